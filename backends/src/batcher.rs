@@ -16,43 +16,43 @@ use tokio::{sync::Semaphore, task::yield_now};
 
 /// Combines requests into batches, and hands each caller the response to its own request.
 pub(super) struct Batcher<Req, Resp> {
-    max: usize,
+    max_batch_size: usize,
     /// If set, only one call is in flight at a time. Requests that arrive during a call are
     /// batched.
-    turns: Option<Arc<Semaphore>>,
+    call_permits: Option<Arc<Semaphore>>,
     /// The latest batch. New requests join it until it is full or has been sent.
-    open: Mutex<Option<Group<Req, Resp>>>,
+    open_batch: Mutex<Option<OpenBatch<Req, Resp>>>,
 }
 
 /// Requests that are sent together.
-struct Group<Req, Resp> {
-    requests: Requests<Req>,
+struct OpenBatch<Req, Resp> {
+    requests: BatchRequests<Req>,
     /// A weak reference, so that the call is dropped when all its requests are cancelled. Otherwise
     /// it could keep the call permit forever.
-    answers: WeakShared<BoxFuture<'static, Answers<Resp>>>,
+    responses: WeakShared<BoxFuture<'static, BatchResponses<Resp>>>,
 }
 
 /// The requests of a batch. Sending the batch leaves the vector empty.
-type Requests<Req> = Arc<Mutex<Vec<Req>>>;
+type BatchRequests<Req> = Arc<Mutex<Vec<Req>>>;
 /// The responses, in request order. Each caller takes its own.
-type Answers<Resp> = Arc<Mutex<Vec<Option<Resp>>>>;
+type BatchResponses<Resp> = Arc<Mutex<Vec<Option<Resp>>>>;
 
 impl<Req: Send + 'static, Resp: Send + 'static> Batcher<Req, Resp> {
     /// Creates a batcher whose calls may run concurrently.
-    pub(super) const fn new(max: usize) -> Self {
+    pub(super) const fn new(max_batch_size: usize) -> Self {
         Self {
-            max,
-            turns: None,
-            open: Mutex::new(None),
+            max_batch_size,
+            call_permits: None,
+            open_batch: Mutex::new(None),
         }
     }
 
     /// Creates a batcher that makes one call at a time. If no call is in flight, a request is sent
     /// immediately.
-    pub(super) fn in_turns(max: usize) -> Self {
+    pub(super) fn serial(max_batch_size: usize) -> Self {
         Self {
-            turns: Some(Arc::new(Semaphore::new(1))),
-            ..Self::new(max)
+            call_permits: Some(Arc::new(Semaphore::new(1))),
+            ..Self::new(max_batch_size)
         }
     }
 
@@ -70,83 +70,87 @@ impl<Req: Send + 'static, Resp: Send + 'static> Batcher<Req, Resp> {
     where
         F: Future<Output = Vec<Resp>> + Send,
     {
-        let (place, answers) = self.join(request, send);
+        let (index, responses) = self.join_batch(request, send);
 
-        let answers = answers.await;
-        let mut answers = answers.lock();
-        answers.get_mut(place).and_then(Option::take)
+        let responses = responses.await;
+        let mut responses = responses.lock();
+        responses.get_mut(index).and_then(Option::take)
     }
 
     /// Adds a request to the open batch, or starts a new batch. Returns the request's index in the
     /// batch, and a future for all of the batch's responses.
-    fn join<F>(
+    fn join_batch<F>(
         &self,
         request: Req,
         send: impl FnOnce(Vec<Req>) -> F + Send + 'static,
-    ) -> (usize, Shared<BoxFuture<'static, Answers<Resp>>>)
+    ) -> (usize, Shared<BoxFuture<'static, BatchResponses<Resp>>>)
     where
         F: Future<Output = Vec<Resp>> + Send,
     {
-        let mut open = self.open.lock();
-        if let Some(group) = &*open {
-            let mut requests = group.requests.lock();
-            if (1..self.max).contains(&requests.len())
-                && let Some(answers) = group.answers.upgrade()
+        let mut open_batch = self.open_batch.lock();
+        if let Some(batch) = &*open_batch {
+            let mut requests = batch.requests.lock();
+            if (1..self.max_batch_size).contains(&requests.len())
+                && let Some(responses) = batch.responses.upgrade()
             {
                 requests.push(request);
-                return (requests.len() - 1, answers);
+                return (requests.len() - 1, responses);
             }
         }
 
-        let requests: Requests<Req> = Arc::new(Mutex::new(vec![request]));
-        let joined = Arc::clone(&requests);
-        let turns = self.turns.clone();
+        let requests: BatchRequests<Req> = Arc::new(Mutex::new(vec![request]));
+        let batched = Arc::clone(&requests);
+        let permits = self.call_permits.clone();
 
-        let answers = async move {
-            let free = turns.as_ref().and_then(|turns| turns.try_acquire().ok());
-            let (_turn, requests) = match (free, &turns) {
+        let responses = async move {
+            let free_permit = permits
+                .as_ref()
+                .and_then(|permits| permits.try_acquire().ok());
+            let (_permit, requests) = match (free_permit, &permits) {
                 // Send immediately, so that a lone caller does not pay for a yield.
-                (Some(turn), _) => (Some(turn), mem::take(&mut *joined.lock())),
-                (None, Some(turns)) => {
-                    (turns.acquire().await.ok(), all_of_this_turn(&joined).await)
-                }
-                (None, None) => (None, all_of_this_turn(&joined).await),
+                (Some(permit), _) => (Some(permit), mem::take(&mut *batched.lock())),
+                (None, Some(permits)) => (
+                    permits.acquire().await.ok(),
+                    collect_requests(&batched).await,
+                ),
+                (None, None) => (None, collect_requests(&batched).await),
             };
 
-            let answers = send(requests).await;
-            Arc::new(Mutex::new(answers.into_iter().map(Some).collect()))
+            let responses = send(requests).await;
+            Arc::new(Mutex::new(responses.into_iter().map(Some).collect()))
         };
 
-        let answers = answers.boxed().shared();
+        let responses = responses.boxed().shared();
         // `downgrade` fails only for a completed future, and this one has not been polled yet.
-        *open = answers
-            .downgrade()
-            .map(|answers| Group { requests, answers });
+        *open_batch = responses.downgrade().map(|responses| OpenBatch {
+            requests,
+            responses,
+        });
 
-        (0, answers)
+        (0, responses)
     }
 }
 
 /// Yields to other tasks until they stop adding requests, and then takes the requests.
-async fn all_of_this_turn<Req>(requests: &Mutex<Vec<Req>>) -> Vec<Req> {
-    let mut before = 0;
+async fn collect_requests<Req>(requests: &Mutex<Vec<Req>>) -> Vec<Req> {
+    let mut previous_count = 0;
     loop {
         let count = requests.lock().len();
-        if count == before {
+        if count == previous_count {
             return mem::take(&mut *requests.lock());
         }
 
-        before = count;
+        previous_count = count;
         yield_now().await;
     }
 }
 
 /// Repeats the error of a failed call for each request in its batch.
-pub(super) fn for_each<Resp>(
+pub(super) fn repeat_error<Resp>(
     error: BackendError,
-    requests: usize,
+    count: usize,
 ) -> Vec<Result<Resp, BackendError>> {
-    std::iter::repeat_n(error, requests).map(Err).collect()
+    std::iter::repeat_n(error, count).map(Err).collect()
 }
 
 #[cfg(test)]
@@ -167,23 +171,26 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn requests_of_one_turn_are_sent_together() {
-        let joint = Batcher::new(100);
+    async fn concurrent_requests_are_batched_up_to_the_max_size() {
+        let batcher = Batcher::new(100);
         for _ in 0..2 {
-            let answers = join_all((0..250).map(|number| joint.submit(number, echo))).await;
-            for (number, answer) in (0..250).zip(answers) {
-                assert_eq!(answer, Some((number, if number < 200 { 100 } else { 50 })));
+            let responses = join_all((0..250).map(|number| batcher.submit(number, echo))).await;
+            for (number, response) in (0..250).zip(responses) {
+                assert_eq!(
+                    response,
+                    Some((number, if number < 200 { 100 } else { 50 }))
+                );
             }
         }
 
-        assert_eq!(joint.submit(7, echo).await, Some((7, 1)));
+        assert_eq!(batcher.submit(7, echo).await, Some((7, 1)));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_cancelled_request_leaves_the_others() {
-        let joint = Batcher::new(100);
-        let first = timeout(Duration::from_millis(1), joint.submit(1, echo));
-        let (first, second) = tokio::join!(first, joint.submit(2, echo));
+    async fn cancelling_a_request_does_not_affect_the_rest_of_its_batch() {
+        let batcher = Batcher::new(100);
+        let first = timeout(Duration::from_millis(1), batcher.submit(1, echo));
+        let (first, second) = tokio::join!(first, batcher.submit(2, echo));
 
         assert!(first.is_err());
         assert_eq!(second, Some((2, 2)));
@@ -191,38 +198,42 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn requests_that_arrive_during_a_call_are_sent_together() {
-        let joint = Batcher::in_turns(100);
-        let late = async |number| {
+        let batcher = Batcher::serial(100);
+        let submit_late = async |number| {
             sleep(Duration::from_millis(1)).await;
-            joint.submit(number, echo).await
+            batcher.submit(number, echo).await
         };
 
-        let answers = tokio::join!(joint.submit(1, echo), late(2), late(3));
-        assert_eq!(answers, (Some((1, 1)), Some((2, 2)), Some((3, 2))));
+        let responses = tokio::join!(batcher.submit(1, echo), submit_late(2), submit_late(3));
+        assert_eq!(responses, (Some((1, 1)), Some((2, 2)), Some((3, 2))));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_cancelled_call_gives_up_its_turn() {
-        let joint = Batcher::in_turns(100);
+    async fn a_cancelled_call_releases_its_permit() {
+        let batcher = Batcher::serial(100);
         let stuck = |_| std::future::pending::<Vec<(u32, usize)>>();
-        let first = timeout(Duration::from_millis(1), joint.submit(1, stuck));
+        let first = timeout(Duration::from_millis(1), batcher.submit(1, stuck));
         assert!(first.await.is_err());
 
-        let second = timeout(Duration::from_secs(5), joint.submit(2, echo));
+        let second = timeout(Duration::from_secs(5), batcher.submit(2, echo));
         assert_eq!(second.await, Ok(Some((2, 1))));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_missing_answer_is_none() {
-        let joint: Batcher<u32, u32> = Batcher::new(100);
-        let first = |numbers: Vec<u32>| async move { numbers[..1].to_vec() };
-        let answers = join_all([joint.submit(1, first), joint.submit(2, first)]).await;
-        assert_eq!(answers, [Some(1), None]);
+    async fn a_missing_response_is_none() {
+        let batcher: Batcher<u32, u32> = Batcher::new(100);
+        let respond_to_first = |numbers: Vec<u32>| async move { numbers[..1].to_vec() };
+        let responses = join_all([
+            batcher.submit(1, respond_to_first),
+            batcher.submit(2, respond_to_first),
+        ])
+        .await;
+        assert_eq!(responses, [Some(1), None]);
     }
 
     #[test]
     fn an_error_is_reported_to_each_request() {
-        let errors: Vec<Result<(), _>> = for_each(BackendError::timeout(), 3);
+        let errors: Vec<Result<(), _>> = repeat_error(BackendError::timeout(), 3);
         assert_eq!(errors.len(), 3);
         for error in errors.into_iter().map(Result::unwrap_err) {
             assert_eq!(error.outcome(), CallOutcome::Unknown);

@@ -46,7 +46,7 @@ use tokio::{
 };
 
 use super::sink::EventSubscription;
-use cache::{Cache, Decided, Moment, Snapshot};
+use cache::{Decision, DecisionContext, RecordCache, RecordSnapshot};
 use store::{ConditionalWrite, RecordName, Store, StoredRecord, WriteResult};
 
 mod cache;
@@ -65,25 +65,25 @@ pub const RECORD_FULL: &str = "record_full";
 const MAX_TRIES: u32 = 40;
 /// How many of those iterations may be spent on querying heartbeats. Each round resolves all
 /// queries of one decision.
-const MAX_LOOKS: u32 = 20;
+const MAX_HEARTBEAT_ROUNDS: u32 = 20;
 /// The initial upper bound of the random delay after a write conflict. It doubles with each try.
 const INITIAL_CONFLICT_BACKOFF: Duration = Duration::from_millis(1);
 /// The cap on that bound.
 const MAX_CONFLICT_BACKOFF: Duration = Duration::from_millis(50);
 /// How often to check for holds that are no longer being renewed.
-const TIDY: Duration = Duration::from_millis(500);
+const CLEANUP_INTERVAL: Duration = Duration::from_millis(500);
 /// The timeout for releasing such a hold.
-const TIDY_TIMEOUT: Duration = Duration::from_secs(2);
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A [`Backend`] that keeps its locks in a compare-and-swap [`Store`].
 pub struct CasBackend<S> {
     store: S,
-    cache: Cache,
+    cache: RecordCache,
     /// Enforces [`Store::MAX_CALLS`].
-    calls: Semaphore,
+    call_permits: Semaphore,
     /// One mutex per ttl, which serializes its beats. Renewals that wait for the mutex share the
     /// beat that is in flight.
-    beating: Mutex<HashMap<Duration, Arc<tokio::sync::Mutex<()>>>>,
+    beat_mutexes: Mutex<HashMap<Duration, Arc<tokio::sync::Mutex<()>>>>,
     /// When the next sweep is due. The mutex is held during a sweep. The time survives
     /// [`Backend::disconnect`], because otherwise a sidecar that rarely takes a lock would never
     /// sweep.
@@ -99,9 +99,9 @@ impl<S: Store> CasBackend<S> {
     pub(super) fn new(store: S, clock: Clock) -> Self {
         Self {
             store,
-            cache: Cache::new(clock, !S::IS_LOCAL),
-            calls: Semaphore::new(S::MAX_CALLS),
-            beating: Mutex::default(),
+            cache: RecordCache::new(clock, !S::IS_LOCAL),
+            call_permits: Semaphore::new(S::MAX_CALLS),
+            beat_mutexes: Mutex::default(),
             next_sweep: tokio::sync::Mutex::default(),
             sweep_now: Notify::new(),
             first_mark: Once::new(),
@@ -114,15 +114,15 @@ impl<S: Store> CasBackend<S> {
 
     /// Waits until fewer than [`Store::MAX_CALLS`] calls are in flight. If a permit is available,
     /// this does not yield to other tasks.
-    async fn turn(&self) -> Option<SemaphorePermit<'_>> {
-        match self.calls.try_acquire() {
-            Ok(turn) => Some(turn),
-            Err(_) => self.calls.acquire().await.ok(),
+    async fn acquire_permit(&self) -> Option<SemaphorePermit<'_>> {
+        match self.call_permits.try_acquire() {
+            Ok(permit) => Some(permit),
+            Err(_) => self.call_permits.acquire().await.ok(),
         }
     }
 
     /// Returns the delay before the next try: an exponential backoff with full jitter.
-    fn pause(&self, tries: u32) -> Duration {
+    fn conflict_backoff(&self, tries: u32) -> Duration {
         let bound = INITIAL_CONFLICT_BACKOFF
             .saturating_mul(1 << tries.min(10))
             .min(MAX_CONFLICT_BACKOFF);
@@ -130,12 +130,12 @@ impl<S: Store> CasBackend<S> {
         bound * percent.unwrap_or(0) / 100
     }
 
-    fn moment(&self, floor: u64) -> Moment {
-        Moment {
+    fn decision_context(&self, floor: u64) -> DecisionContext {
+        DecisionContext {
             now: self.now(),
-            wall: self.store.wall_clock_ms(),
+            wall_ms: self.store.wall_clock_ms(),
             floor,
-            pace: self.store.pace(),
+            queue_write_interval: self.store.queue_write_interval(),
         }
     }
 
@@ -143,55 +143,61 @@ impl<S: Store> CasBackend<S> {
     /// and the record's revision afterwards.
     ///
     /// `apply` may run several times, each time on the latest known record.
-    async fn change<T>(
+    async fn update_record<T>(
         &self,
         key: &Key,
-        mut act: impl FnMut(&mut RecordUpdate<'_>) -> Result<T, CapacityError>,
+        mut apply: impl FnMut(&mut RecordUpdate<'_>) -> Result<T, CapacityError>,
     ) -> Result<(T, u64), BackendError> {
         let name = RecordName::Lock(key.clone());
-        let _turn = self.turn().await;
+        let _permit = self.acquire_permit().await;
 
         // A record that is not cached usually does not exist. If it does, the write conflicts.
-        let mut known = self.cache.latest(key);
+        let mut snapshot = self.cache.latest(key);
         let mut is_fresh = false;
         let mut heartbeat_rounds = 0;
-        if S::READS_FIRST && known.is_none() {
-            known = self.read(key, &name).await?;
+        if S::READS_FIRST && snapshot.is_none() {
+            snapshot = self.read_snapshot(key, &name).await?;
             is_fresh = true;
         }
 
         for tries in 0..MAX_TRIES {
             let floor = self.store.floor().await?;
-            let moment = self.moment(floor);
-            let decided = self.cache.decide(key, known.as_ref(), moment, &mut act);
-            let decided = decided.map_err(|why| {
-                let message = format!("the lock {key} cannot be written: {why}");
+            let context = self.decision_context(floor);
+            let decision = self
+                .cache
+                .decide(key, snapshot.as_ref(), context, &mut apply);
+            let decision = decision.map_err(|error| {
+                let message = format!("the lock {key} cannot be written: {error}");
                 BackendError::not_applied(ErrorCategory::Full, message).with_reason(RECORD_FULL)
             })?;
 
-            match decided {
-                Decided::Needs(_) if heartbeat_rounds == MAX_LOOKS => break,
-                Decided::Needs(needs) => {
+            match decision {
+                Decision::Query(_) if heartbeat_rounds == MAX_HEARTBEAT_ROUNDS => break,
+                Decision::Query(queries) => {
                     heartbeat_rounds += 1;
-                    try_join_all(needs.into_iter().map(|need| self.find_out(need))).await?;
+                    try_join_all(queries.into_iter().map(|query| self.resolve_query(query)))
+                        .await?;
                 }
-                Decided::Answer(answer) if is_fresh => {
-                    return Ok((answer, known.map_or(0, |known| known.record.revision)));
+                Decision::NoWrite(result) if is_fresh => {
+                    return Ok((
+                        result,
+                        snapshot.map_or(0, |snapshot| snapshot.record.revision),
+                    ));
                 }
                 // A response without a write must not rely on a cached record.
-                Decided::Answer(_) => {
-                    known = self.read(key, &name).await?;
+                Decision::NoWrite(_) => {
+                    snapshot = self.read_snapshot(key, &name).await?;
                     is_fresh = true;
                 }
-                Decided::Write {
-                    answer,
+                Decision::Write {
+                    result,
                     record,
                     is_grant,
                 } => {
-                    let put = ConditionalWrite {
+                    let write = ConditionalWrite {
                         name: &name,
                         value: record.encode(),
-                        version: known.as_ref().map(|known| &known.version),
+                        version: snapshot.as_ref().map(|snapshot| &snapshot.version),
                         floor,
                         is_grant,
                         lock: Some(&record),
@@ -199,21 +205,22 @@ impl<S: Store> CasBackend<S> {
 
                     // From here on the write may take effect, whatever the response is.
                     self.cache.invalidate(key);
-                    match self.store.write(put).await? {
-                        WriteResult::Done(version) => {
+                    match self.store.write(write).await? {
+                        WriteResult::Applied(version) => {
                             let revision = record.revision;
-                            let known = Some(Snapshot { record, version });
-                            self.cache.saw(key, known, self.now(), moment.now);
-                            return Ok((answer, revision));
+                            let snapshot = Some(RecordSnapshot { record, version });
+                            self.cache
+                                .store_snapshot(key, snapshot, self.now(), context.now);
+                            return Ok((result, revision));
                         }
-                        WriteResult::Found(current) if tries == 0 => {
-                            known = self.note(key, current, moment.now)?;
+                        WriteResult::ConflictWith(current) if tries == 0 => {
+                            snapshot = self.cache_response(key, current, context.now)?;
                         }
-                        WriteResult::Found(_) | WriteResult::Changed => {
+                        WriteResult::ConflictWith(_) | WriteResult::Conflict => {
                             // Other processes write during the backoff, so a record from before it
                             // would only cause another conflict.
-                            sleep(self.pause(tries)).await;
-                            known = self.read(key, &name).await?;
+                            sleep(self.conflict_backoff(tries)).await;
+                            snapshot = self.read_snapshot(key, &name).await?;
                         }
                     }
                     is_fresh = true;
@@ -229,49 +236,56 @@ impl<S: Store> CasBackend<S> {
     }
 
     /// Reads a key's record from the store and caches it.
-    async fn read(&self, key: &Key, name: &RecordName) -> Result<Option<Snapshot>, BackendError> {
-        let asked = self.now();
-        let read = self.store.read(name).await;
-        let read = read.map_err(|error| error.with_outcome(CallOutcome::NotApplied))?;
-        self.note(key, read, asked)
+    async fn read_snapshot(
+        &self,
+        key: &Key,
+        name: &RecordName,
+    ) -> Result<Option<RecordSnapshot>, BackendError> {
+        let sent_at = self.now();
+        let stored = self.store.read(name).await;
+        let stored = stored.map_err(|error| error.with_outcome(CallOutcome::NotApplied))?;
+        self.cache_response(key, stored, sent_at)
     }
 
     /// Parses and caches the record that the server returned for a request sent at `sent_at`.
-    fn note(
+    fn cache_response(
         &self,
         key: &Key,
         stored: Option<StoredRecord>,
-        asked: Instant,
-    ) -> Result<Option<Snapshot>, BackendError> {
+        sent_at: Instant,
+    ) -> Result<Option<RecordSnapshot>, BackendError> {
         let age = stored.as_ref().map_or(Duration::ZERO, |stored| stored.age);
-        let known = stored
-            .map(|stored| Snapshot::parse(key, &stored))
+        let snapshot = stored
+            .map(|stored| RecordSnapshot::parse(key, &stored))
             .transpose()
-            .map_err(|why| unreadable(&self.store, &RecordName::Lock(key.clone()), &why))?;
+            .map_err(|error| {
+                unreadable_record_error(&self.store, &RecordName::Lock(key.clone()), &error)
+            })?;
 
-        let at = self.now().saturating_sub(age);
-        self.cache.saw(key, known.clone(), at, asked);
-        Ok(known)
+        let unchanged_since = self.now().saturating_sub(age);
+        self.cache
+            .store_snapshot(key, snapshot.clone(), unchanged_since, sent_at);
+        Ok(snapshot)
     }
 
     /// Reads or stops another process's heartbeat, and writes a placeholder if its record is
     /// missing.
-    async fn find_out(&self, need: HeartbeatQuery) -> Result<(), BackendError> {
-        let HeartbeatQuery { id, ttl, must_stop } = need;
+    async fn resolve_query(&self, query: HeartbeatQuery) -> Result<(), BackendError> {
+        let HeartbeatQuery { id, ttl, must_stop } = query;
         let name = RecordName::Heartbeat(id);
         self.cache.watch_heartbeat(id);
 
-        let wall = self.store.wall_clock_ms();
+        let wall_ms = self.store.wall_clock_ms();
         let random = (self.cache.random)();
         let stop = self
             .cache
-            .heartbeats(|heartbeats| heartbeats.stop(id, wall, random));
+            .with_heartbeats(|heartbeats| heartbeats.prepare_stop(id, wall_ms, random));
         let mut current = match stop.filter(|_| must_stop) {
             Some(stop) => self.overwrite_heartbeat(stop).await?,
             None => self.store.read(&name).await?,
         };
         if current.is_none() {
-            let placeholder = HeartbeatTable::placeholder(id, ttl, wall, random);
+            let placeholder = HeartbeatTable::placeholder(id, ttl, wall_ms, random);
             current = self.overwrite_heartbeat(placeholder).await?;
         }
 
@@ -280,8 +294,8 @@ impl<S: Store> CasBackend<S> {
             return Ok(());
         };
         self.cache
-            .saw_heartbeat(id, &current)
-            .map_err(|why| unreadable(&self.store, &name, &why))
+            .record_heartbeat(id, &current)
+            .map_err(|error| unreadable_record_error(&self.store, &name, &error))
     }
 
     /// Tries to write another process's heartbeat. Returns the record that the server has
@@ -292,61 +306,64 @@ impl<S: Store> CasBackend<S> {
     ) -> Result<Option<StoredRecord>, BackendError> {
         let name = RecordName::Heartbeat(write.id);
         let floor = self.store.floor().await?;
-        let put = ConditionalWrite::of(&name, write.beat.encode(), write.version.as_ref(), floor);
+        let conditional =
+            ConditionalWrite::new(&name, write.record.encode(), write.version.as_ref(), floor);
 
-        match self.store.write(put).await? {
-            WriteResult::Done(version) => Ok(Some(StoredRecord::new(write.beat.encode(), version))),
-            WriteResult::Found(current) => Ok(current),
-            WriteResult::Changed => self.store.read(&name).await,
+        match self.store.write(conditional).await? {
+            WriteResult::Applied(version) => {
+                Ok(Some(StoredRecord::new(write.record.encode(), version)))
+            }
+            WriteResult::ConflictWith(current) => Ok(current),
+            WriteResult::Conflict => self.store.read(&name).await,
         }
     }
 
     /// Records the result of an acquire in the cache, and adds the session number to a grant.
-    fn acquired(
+    fn record_acquire_response(
         &self,
         request: &AcquireRequest,
-        acquired: AcquireResponse,
+        response: AcquireResponse,
         revision: u64,
     ) -> AcquireResponse {
-        match acquired {
+        match response {
             AcquireResponse::Granted(mut granted) => {
-                granted.session = self.cache.holds(request, revision);
+                granted.session = self.cache.record_grant(request, revision);
                 AcquireResponse::Granted(granted)
             }
             AcquireResponse::Busy(busy) => {
-                self.cache.waits(request, revision);
+                self.cache.record_busy(request, revision);
                 AcquireResponse::Busy(busy)
             }
         }
     }
 
     /// Removes an attempt's claim from the record, and hands the key over if that frees it.
-    async fn remove(&self, key: &Key, hold: HoldId) -> Result<(), BackendError> {
-        let removed = self.change(key, |draft| {
-            draft.abandon(hold);
-            draft.hand_over()
+    async fn remove_claim(&self, key: &Key, hold: HoldId) -> Result<(), BackendError> {
+        let removal = self.update_record(key, |update| {
+            update.abandon(hold);
+            update.hand_over()
         });
-        removed.await?;
-        self.cache.leaves(key, hold);
+        removal.await?;
+        self.cache.forget_claim(key, hold);
         Ok(())
     }
 
     /// Periodically forgets the claims that no longer get calls, and releases those among them that
     /// a heartbeat may still extend. Never returns.
-    async fn keep_tidy(&self) {
+    async fn cleanup_loop(&self) {
         loop {
-            sleep(TIDY).await;
+            sleep(CLEANUP_INTERVAL).await;
             // Drop the mutexes that no renewal is using.
-            self.beating
+            self.beat_mutexes
                 .lock()
-                .retain(|_, gate| Arc::strong_count(gate) > 1);
+                .retain(|_, mutex| Arc::strong_count(mutex) > 1);
 
-            for (key, hold, may_have_heartbeat) in self.cache.overdue() {
+            for (key, hold, may_have_heartbeat) in self.cache.overdue_claims() {
                 if !may_have_heartbeat {
-                    self.cache.leaves(&key, hold);
+                    self.cache.forget_claim(&key, hold);
                     continue;
                 }
-                let removed = timeout(TIDY_TIMEOUT, self.remove(&key, hold)).await;
+                let removed = timeout(CLEANUP_TIMEOUT, self.remove_claim(&key, hold)).await;
                 if let Ok(Err(error)) = removed {
                     tracing::debug!(%error, %key, "failed to release an overdue hold; will retry");
                 }
@@ -363,12 +380,12 @@ impl<S: Store> Backend for CasBackend<S> {
 
     async fn acquire(&self, request: &AcquireRequest) -> Result<AcquireResponse, BackendError> {
         self.store.admit().await?;
-        self.store.note_ttl(request.ttl.as_duration());
-        self.cache.asks(request);
+        self.store.record_ttl(request.ttl.as_duration());
+        self.cache.record_request(request);
 
-        let changed = self.change(&request.key, |draft| draft.acquire(request));
-        let (acquired, revision) = changed.await?;
-        Ok(self.acquired(request, acquired, revision))
+        let updating = self.update_record(&request.key, |update| update.acquire(request));
+        let (response, revision) = updating.await?;
+        Ok(self.record_acquire_response(request, response, revision))
     }
 
     async fn renew(&self, request: &RenewRequest) -> Result<RenewResponse, BackendError> {
@@ -377,38 +394,38 @@ impl<S: Store> Backend for CasBackend<S> {
 
     async fn release(&self, request: &ReleaseRequest) -> Result<ReleaseResponse, BackendError> {
         // Mark the hold before the write, so that its disappearance is not reported as a loss.
-        self.cache.releases(&request.key, request.hold);
+        self.cache.record_release(&request.key, request.hold);
         if let Some(next) = &request.next {
             self.store.admit().await?;
-            self.cache.asks(next);
+            self.cache.record_request(next);
         }
 
         let mut was_owner = false;
-        let changed = self.change(&request.key, |draft| {
+        let updating = self.update_record(&request.key, |update| {
             was_owner = if request.remaining_min_hold.is_zero() {
-                draft.release(request.hold)
+                update.release(request.hold)
             } else {
-                draft.release_with_min_hold(request.hold, request.remaining_min_hold)
+                update.release_with_min_hold(request.hold, request.remaining_min_hold)
             };
             let next = request.next.as_ref();
-            let next = next.map(|next| draft.acquire(next)).transpose()?;
-            if draft.is_changed {
-                draft.hand_over()?;
+            let next = next.map(|next| update.acquire(next)).transpose()?;
+            if update.is_changed {
+                update.hand_over()?;
             }
             Ok(next)
         });
 
-        let (next, revision) = match changed.await {
+        let (next, revision) = match updating.await {
             // If the record has no room for the next attempt, release the hold on its own.
             Err(error)
                 if error.category() == ErrorCategory::Full
                     && request.remaining_min_hold.is_zero() =>
             {
-                let released = self.change(&request.key, |draft| {
-                    was_owner = draft.release(request.hold);
+                let releasing = self.update_record(&request.key, |update| {
+                    was_owner = update.release(request.hold);
                     Ok(None)
                 });
-                released.await?
+                releasing.await?
             }
             result => result?,
         };
@@ -416,65 +433,65 @@ impl<S: Store> Backend for CasBackend<S> {
         // Keep tracking a hold that had expired: its claim stays in the record, where a beat that
         // is acknowledged late could revive it.
         if was_owner || S::IS_LOCAL {
-            self.cache.leaves(&request.key, request.hold);
+            self.cache.forget_claim(&request.key, request.hold);
         }
 
         let next = request.next.as_ref().zip(next);
         Ok(ReleaseResponse {
             was_owner,
-            next: next.map(|(request, next)| self.acquired(request, next, revision)),
+            next: next.map(|(request, next)| self.record_acquire_response(request, next, revision)),
         })
     }
 
     async fn abandon(&self, request: &AbandonRequest) -> Result<AbandonResponse, BackendError> {
-        self.remove(&request.key, request.hold).await?;
+        self.remove_claim(&request.key, request.hold).await?;
         Ok(AbandonResponse::Settled)
     }
 
     async fn inspect(&self, key: &Key) -> Result<KeyInspection, BackendError> {
         self.store.admit().await?;
-        let read = self.change(key, |draft| Ok(draft.inspect()));
-        Ok(read.await?.0)
+        let reading = self.update_record(key, |update| Ok(update.inspect()));
+        Ok(reading.await?.0)
     }
 
     async fn fence(&self, key: &Key, token: FencingToken) -> Result<FenceResult, BackendError> {
         self.store.admit().await?;
-        let _turn = self.turn().await;
+        let _permit = self.acquire_permit().await;
         let name = RecordName::Fence(key.clone());
-        let mut known: Option<(FenceRecord, RecordVersion)> = None;
+        let mut latest: Option<(FenceRecord, RecordVersion)> = None;
 
         for tries in 0..MAX_TRIES {
             let floor = self.store.floor().await?;
-            let fence = known.as_ref().map(|(fence, _)| fence);
-            let (verdict, fence) =
-                FenceRecord::present(key, fence, token, self.store.wall_clock_ms());
+            let fence = latest.as_ref().map(|(fence, _)| fence);
+            let (result, fence) =
+                FenceRecord::check_token(key, fence, token, self.store.wall_clock_ms());
             let Some(fence) = fence else {
-                return Ok(verdict);
+                return Ok(result);
             };
 
-            let put = ConditionalWrite::of(
+            let write = ConditionalWrite::new(
                 &name,
                 fence.encode(),
-                known.as_ref().map(|(_, version)| version),
+                latest.as_ref().map(|(_, version)| version),
                 floor,
             );
-            let current = match self.store.write(put).await? {
-                WriteResult::Done(_) => return Ok(verdict),
-                WriteResult::Found(current) => current,
-                WriteResult::Changed => {
-                    sleep(self.pause(tries)).await;
+            let current = match self.store.write(write).await? {
+                WriteResult::Applied(_) => return Ok(result),
+                WriteResult::ConflictWith(current) => current,
+                WriteResult::Conflict => {
+                    sleep(self.conflict_backoff(tries)).await;
                     self.store.read(&name).await?
                 }
             };
 
             let parse = |stored: StoredRecord| match FenceRecord::parse(&stored.value)? {
                 fence if fence.key == key.as_str() => Ok((fence, stored.version)),
-                fence => Err(RecordParseError::OtherKey(fence.key)),
+                fence => Err(RecordParseError::WrongKey(fence.key)),
             };
-            known = current
+            latest = current
                 .map(parse)
                 .transpose()
-                .map_err(|why| unreadable(&self.store, &name, &why))?;
+                .map_err(|error| unreadable_record_error(&self.store, &name, &error))?;
         }
 
         let message = format!("too many programs present tokens for {key} at once");
@@ -489,7 +506,10 @@ impl<S: Store> Backend for CasBackend<S> {
         // Every `once` run leaves a record behind, and a job's sidecar may exit before its first
         // scheduled sweep, so sweep now.
         self.first_mark.call_once(|| self.sweep_now.notify_one());
-        Ok(self.change(key, |draft| Ok(draft.mark(new))).await?.0)
+        Ok(self
+            .update_record(key, |update| Ok(update.mark(new)))
+            .await?
+            .0)
     }
 
     async fn check(&self) -> Result<Vec<Finding>, BackendError> {
@@ -520,38 +540,38 @@ impl<S: Store> Backend for CasBackend<S> {
         let subscription = EventSubscription::new(Arc::clone(&self.cache.sink), events);
         Box::pin(async move {
             let _subscription = subscription;
-            let tidy = async {
+            let cleanup = async {
                 if !S::IS_LOCAL {
-                    self.keep_tidy().await;
+                    self.cleanup_loop().await;
                 }
             };
-            tokio::join!(self.store.watch(&self.cache), tidy, self.keep_swept());
+            tokio::join!(self.store.watch(&self.cache), cleanup, self.sweep_loop());
         })
     }
 }
 
 /// Builds the error for a record that cannot be parsed, including advice on how to fix it.
-pub(super) fn unreadable(
+pub(super) fn unreadable_record_error(
     store: &impl Store,
     name: &RecordName,
-    why: &RecordParseError,
+    error: &RecordParseError,
 ) -> BackendError {
-    let what = match name {
+    let subject = match name {
         RecordName::Lock(key) => format!("the record of {key}"),
         RecordName::Fence(key) => format!("the fence of {key}"),
         RecordName::Heartbeat(_) => "the heartbeat of a holder".to_owned(),
         RecordName::Sweep | RecordName::Floor => "the record of the policy".to_owned(),
     };
 
-    let remedy = match why {
-        RecordParseError::Format(_) => String::new(),
+    let remedy = match error {
+        RecordParseError::UnsupportedFormat(_) => String::new(),
         _ => format!(
             "; stop the programs that use it, then remove it: {}",
-            store.removal(name)
+            store.removal_command(name)
         ),
     };
 
-    let message = format!("{what} cannot be used: {why}{remedy}");
+    let message = format!("{subject} cannot be used: {error}{remedy}");
     BackendError::not_applied(ErrorCategory::Config, message)
         .with_reason(reasons::VERSION_UNSUPPORTED)
 }

@@ -18,30 +18,32 @@ use pawl_lock::{
 
 /// Parses a hint. Returns `None` for an unrecognized message, because other programs may use the
 /// same channel. `decode_key` converts a key from the form in which the backend stores it.
-pub(super) fn parse(message: &[u8], read: fn(&str) -> Option<Key>) -> Option<BackendEvent> {
+pub(super) fn parse(message: &[u8], decode_key: fn(&str) -> Option<Key>) -> Option<BackendEvent> {
     let message = std::str::from_utf8(message).ok()?;
     let (kind, rest) = message.split_once(' ')?;
 
     match kind {
-        "T" => Some(BackendEvent::MayBeFree { key: read(rest)? }),
+        "T" => Some(BackendEvent::MayBeFree {
+            key: decode_key(rest)?,
+        }),
         "G" => {
-            let mut words = rest.splitn(6, ' ');
-            let hold = HoldId::from_bits(u128::from_str_radix(words.next()?, 16).ok()?);
-            let request = words.next()?.parse().ok()?;
-            let token = BackendToken::try_new(words.next()?.parse().ok()?).ok()?;
-            let wanted = match words.next()? {
+            let mut fields = rest.splitn(6, ' ');
+            let hold = HoldId::from_bits(u128::from_str_radix(fields.next()?, 16).ok()?);
+            let sequence = fields.next()?.parse().ok()?;
+            let token = BackendToken::try_new(fields.next()?.parse().ok()?).ok()?;
+            let wanted = match fields.next()? {
                 "-" => {
                     // Skip the age, which is meaningless without a waiter.
-                    words.next()?;
+                    fields.next()?;
                     None
                 }
-                mode => Some(wanted(mode, words.next()?)?),
+                mode => Some(parse_waiter(mode, fields.next()?)?),
             };
 
             Some(BackendEvent::Granted {
-                key: read(words.next()?)?,
+                key: decode_key(fields.next()?)?,
                 hold,
-                sequence: request,
+                sequence,
                 granted: HoldGrant {
                     token,
                     previous: None,
@@ -55,15 +57,15 @@ pub(super) fn parse(message: &[u8], read: fn(&str) -> Option<Key>) -> Option<Bac
             let (mode, rest) = rest.split_once(' ')?;
             let (age, key) = rest.split_once(' ')?;
             Some(BackendEvent::Wanted {
-                key: read(key)?,
-                wanted: wanted(mode, age)?,
+                key: decode_key(key)?,
+                wanted: parse_waiter(mode, age)?,
             })
         }
         _ => None,
     }
 }
 
-fn wanted(mode: &str, age: &str) -> Option<RemoteWaiter> {
+fn parse_waiter(mode: &str, age: &str) -> Option<RemoteWaiter> {
     let mode = match mode {
         "x" => LockMode::Exclusive,
         "s" => LockMode::Shared,
@@ -76,7 +78,7 @@ fn wanted(mode: &str, age: &str) -> Option<RemoteWaiter> {
 }
 
 /// Decodes a key for backends that store keys verbatim.
-pub(super) fn plain(key: &str) -> Option<Key> {
+pub(super) fn decode_plain_key(key: &str) -> Option<Key> {
     Key::try_new(key).ok()
 }
 
@@ -85,11 +87,11 @@ mod tests {
     use super::*;
 
     fn parse(message: &[u8]) -> Option<BackendEvent> {
-        super::parse(message, plain)
+        super::parse(message, decode_plain_key)
     }
 
     #[test]
-    fn a_key_may_have_blanks() {
+    fn a_key_may_contain_spaces() {
         let key = Key::try_new("x 1 a/b").unwrap();
         assert_eq!(
             parse(b"T x 1 a/b"),

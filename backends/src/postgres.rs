@@ -51,15 +51,15 @@ use pawl_lock::{
 };
 use tokio::sync::Notify;
 
-use common::Common;
-use errors::Failure;
-use holds::Holds;
-use open::{Dialler, Link};
-use renewals::Renewals;
+use context::BackendContext;
+use dialer::{PostgresDialer, SessionManager};
+use errors::PostgresError;
+use holds::HoldClient;
+use renewals::RenewalClient;
 
 pub use config::{
     Credentials, CredentialsSource, InvalidSchemaName, PostgresConfig, PostgresMode, SchemaName,
-    SourceError, TlsSource, read_value,
+    SourceError, TlsSource, read_value_file,
 };
 pub use endpoint::{Endpoint, InvalidEndpoint};
 pub use schema::{grants_sql, schema_sql};
@@ -68,21 +68,21 @@ mod advisory;
 mod calls;
 mod clock;
 mod cluster;
-mod common;
 mod config;
 mod connect;
 mod connection;
+mod context;
+mod dialer;
 mod endpoint;
 mod errors;
-mod held;
 mod history;
 mod holds;
 mod key;
-mod open;
+mod maintenance;
+mod own_holds;
 mod probe;
 mod renewals;
 mod schema;
-mod upkeep;
 
 /// The number of connections in Row mode. With only one, each call would have to wait for all
 /// earlier calls to commit.
@@ -90,10 +90,10 @@ const ROW_CONNECTIONS: usize = 2;
 
 /// The Postgres backend for one scope. Dropping it closes its connections.
 pub struct Postgres {
-    common: Arc<Common>,
+    context: Arc<BackendContext>,
     /// One client for each connection. Keys are distributed over them by hash.
-    holds: Vec<Holds>,
-    renewals: Renewals,
+    holds: Vec<HoldClient>,
+    renewals: RenewalClient,
     /// Wakes the maintenance loop, so that it records a higher maximum ttl at the server.
     max_ttl_raised: Notify,
 }
@@ -105,34 +105,37 @@ impl Postgres {
             PostgresMode::Advisory => 1,
             PostgresMode::Row => ROW_CONNECTIONS,
         };
-        let common = Arc::new(Common::new(config));
+        let context = Arc::new(BackendContext::new(config));
 
         let holds: Vec<_> = (0..connection_count)
             .map(|index| {
-                let dialer = Dialler {
-                    common: Arc::clone(&common),
-                    listens: index == 0,
+                let dialer = PostgresDialer {
+                    context: Arc::clone(&context),
+                    is_listener: index == 0,
                 };
-                Holds::new(Link::to(dialer, Arc::clone(&common.patience)))
+                HoldClient::new(SessionManager::with_dialer(
+                    dialer,
+                    Arc::clone(&context.response_timeout),
+                ))
             })
             .collect();
 
         Self {
-            renewals: Renewals::new(holds[0].link.clone()),
+            renewals: RenewalClient::new(holds[0].manager.clone()),
             holds,
             max_ttl_raised: Notify::new(),
-            common,
+            context,
         }
     }
 
     /// Returns the manager of the connection that carries notifications, renewals and maintenance.
-    fn first(&self) -> &Link {
-        &self.holds[0].link
+    fn main_connection(&self) -> &SessionManager {
+        &self.holds[0].manager
     }
 
     /// Returns the client for a key. A key always uses the same connection, so that its acquires
     /// and releases reach the server in order.
-    fn holds(&self, key: &Key) -> &Holds {
+    fn holds(&self, key: &Key) -> &HoldClient {
         let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(key);
         &self.holds[usize::from(hash.to_le_bytes()[0]) % self.holds.len()]
     }
@@ -162,26 +165,26 @@ impl Backend for Postgres {
     }
 
     async fn inspect(&self, key: &Key) -> Result<KeyInspection, BackendError> {
-        let link = &self.holds(key).link;
-        let call = link.call(|connection| async move { connection.inspect(key).await });
+        let manager = &self.holds(key).manager;
+        let call = manager.call(|connection| async move { connection.inspect(key).await });
         Ok(call.await?.response)
     }
 
     async fn fence(&self, key: &Key, token: FencingToken) -> Result<FenceResult, BackendError> {
-        let link = &self.holds(key).link;
-        let call = link.call(|connection| async move { connection.fence(key, token).await });
+        let manager = &self.holds(key).manager;
+        let call = manager.call(|connection| async move { connection.fence(key, token).await });
         Ok(call.await?.response)
     }
 
     async fn mark(&self, key: &Key, new: Option<NewMark>) -> Result<Option<Mark>, BackendError> {
-        let link = &self.holds(key).link;
-        let call = link.call(|connection| async move { connection.mark(key, new).await });
+        let manager = &self.holds(key).manager;
+        let call = manager.call(|connection| async move { connection.mark(key, new).await });
         Ok(call.await?.response)
     }
 
     async fn check(&self) -> Result<Vec<Finding>, BackendError> {
-        let common = &self.common;
-        let connection = match self.first().connection().await {
+        let context = &self.context;
+        let connection = match self.main_connection().connection().await {
             Err(error) if error.category() == ErrorCategory::Unsafe => {
                 let reason = error.reason().ok_or_else(|| error.clone())?;
                 let message = error.to_string();
@@ -195,40 +198,44 @@ impl Backend for Postgres {
         };
 
         let rows = connection
-            .query(&probe::facts_sql(&common.config.schema))
+            .query(&probe::server_info_sql(&context.config.schema))
             .await?;
-        let server = probe::read_facts(&rows).map_err(|error| common.fail(error))?;
+        let server =
+            probe::parse_server_info(&rows).map_err(|error| context.backend_error(error))?;
 
         if server.is_read_only || !server.has_tables {
             // Reconnecting finds the new primary, or creates the missing tables.
             connection.discard();
             let error = if server.has_tables {
-                Failure::ReadOnly
+                PostgresError::ReadOnly
             } else {
-                Failure::Gone
+                PostgresError::ConnectionClosed
             };
-            return Err(common.fail(error));
+            return Err(context.backend_error(error));
         }
 
-        let mut findings = probe::findings(&server, connection.is_pooled, common.config.mode);
+        let mut findings =
+            probe::collect_findings(&server, connection.is_pooled, context.config.mode);
         let connections: Vec<_> = self
             .holds
             .iter()
-            .filter_map(|holds| holds.link.current())
+            .filter_map(|holds| holds.manager.current())
             .collect();
-        findings.extend(cluster::check(common, &connections).await);
+        findings.extend(cluster::check(context, &connections).await);
 
         Ok(findings)
     }
 
     fn set_ttls(&self, ttl: Ttl, max_ttl: Ttl) {
-        if self.common.set_times(ttl, max_ttl) {
+        if self.context.set_ttls(ttl, max_ttl) {
             self.max_ttl_raised.notify_one();
         }
     }
 
     fn disconnect(&self) -> bool {
-        self.holds.iter().for_each(|holds| holds.link.disconnect());
+        self.holds
+            .iter()
+            .for_each(|holds| holds.manager.disconnect());
         true
     }
 
@@ -236,6 +243,6 @@ impl Backend for Postgres {
         self: Arc<Self>,
         events: Arc<dyn EventHandler>,
     ) -> Pin<Box<dyn Future<Output = ()> + Send>> {
-        Box::pin(async move { self.keep_up(events).await })
+        Box::pin(async move { self.run_maintenance(events).await })
     }
 }

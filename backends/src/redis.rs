@@ -60,106 +60,121 @@ use super::{
     Scope, hint,
     sink::{EventSink, EventSubscription},
 };
-use calls::{Calls, Server, channel};
-pub use cluster::RedisCluster;
-pub use config::{InvalidUrl, RedisConfig, SentinelConfig};
-use connection::{Address, CallResult, Connection, Endpoint, Kind, Link, Notice, Subscription};
-use renewals::Renewals;
-use repeated::Repeated;
+use calls::{ScriptClient, ServerRole, hint_channel};
+pub use cluster::RedisClusterBackend;
+pub use config::{InvalidUrlError, RedisConfig, SentinelConfig};
+use connection::{
+    CallResult, ChannelSubscription, RedisConnection, RedisConnectionManager, RedisEndpoint,
+    ServerAddress, ServerKind, SubscriptionEvent,
+};
+use renewals::RenewalBatcher;
+use repeated::RepeatedAttempts;
 
 pub(super) mod calls;
 mod cluster;
 mod config;
 pub mod connection;
 pub mod errors;
-pub mod probe;
+mod hash_slot;
+pub mod health;
 mod renewals;
 mod repeated;
 pub mod reply;
 pub mod scripts;
-mod slot;
 
 /// How long the tombstone of an abandoned attempt outlives the attempt's ttl. No call stays in
 /// flight for longer than this.
-pub(super) const TOMBSTONE: Duration = Duration::from_mins(1);
+pub(super) const TOMBSTONE_MARGIN: Duration = Duration::from_mins(1);
 
 /// A backend that stores locks on a single Redis server.
-pub struct Redis {
+pub struct RedisBackend {
     config: RedisConfig,
-    calls: Arc<Calls>,
-    link: Link,
+    scripts: Arc<ScriptClient>,
+    manager: RedisConnectionManager,
     /// A separate connection for grants that replicas must confirm, so that renewals are not
     /// blocked behind their `WAIT`. `None` if no confirmation is required.
-    confirmed: Option<Link>,
-    confirmation: Confirmation,
-    renewals: Renewals,
-    repeated: Repeated,
+    grant_manager: Option<RedisConnectionManager>,
+    confirmation: ReplicaConfirmation,
+    renewals: RenewalBatcher,
+    repeated: RepeatedAttempts,
     sink: Arc<EventSink>,
 }
 
 /// How many replicas must confirm a grant or renewal, and how long they may take.
 #[derive(Clone, Copy, Debug)]
-struct Confirmation {
+struct ReplicaConfirmation {
     replicas: u32,
     timeout: Duration,
 }
 
-impl Confirmation {
+impl ReplicaConfirmation {
     /// Returns whether enough replicas have received all writes that have completed on the
     /// connection. Waits for at most about a quarter of `ttl`.
-    async fn wait(self, connection: &Arc<Connection>, ttl: Duration) -> Result<bool, BackendError> {
+    async fn wait(
+        self,
+        connection: &Arc<RedisConnection>,
+        ttl: Duration,
+    ) -> Result<bool, BackendError> {
         if self.replicas == 0 {
             return Ok(true);
         }
 
-        let until = Instant::now() + self.timeout.min(ttl / 4);
+        let give_up_at = Instant::now() + self.timeout.min(ttl / 4);
         loop {
             let confirmed = connection.is_replicated(self.replicas).await;
             // The preceding write has taken effect, even if `WAIT` itself was not applied.
             let confirmed = confirmed.map_err(|error| error.with_outcome(CallOutcome::Unknown))?;
-            if confirmed || Instant::now() >= until {
+            if confirmed || Instant::now() >= give_up_at {
                 return Ok(confirmed);
             }
         }
     }
 }
 
-impl Redis {
+impl RedisBackend {
     /// Creates a backend that connects on its first call. `sidecar_id` is 64 random bits that
     /// identify this sidecar.
     ///
     /// # Errors
     /// Returns [`InvalidUrlError`] if [`RedisConfig::url`] is invalid or contains credentials.
-    pub fn new(config: RedisConfig, scope: Scope, process: u64) -> Result<Self, InvalidUrl> {
-        Self::build(config, scope, process, Kind::Standalone)
+    pub fn new(
+        config: RedisConfig,
+        scope: Scope,
+        sidecar_id: u64,
+    ) -> Result<Self, InvalidUrlError> {
+        Self::build(config, scope, sidecar_id, ServerKind::Standalone)
     }
 
     /// Like [`Self::new`], but for one node of a cluster.
-    fn node(config: RedisConfig, scope: Scope, process: u64) -> Result<Self, InvalidUrl> {
-        Self::build(config, scope, process, Kind::ClusterNode)
+    fn for_cluster_node(
+        config: RedisConfig,
+        scope: Scope,
+        sidecar_id: u64,
+    ) -> Result<Self, InvalidUrlError> {
+        Self::build(config, scope, sidecar_id, ServerKind::ClusterNode)
     }
 
     fn build(
         config: RedisConfig,
         scope: Scope,
-        process: u64,
-        kind: Kind,
-    ) -> Result<Self, InvalidUrl> {
-        let endpoint = Endpoint {
+        sidecar_id: u64,
+        kind: ServerKind,
+    ) -> Result<Self, InvalidUrlError> {
+        let endpoint = RedisEndpoint {
             kind,
             ..config.endpoint()?
         };
-        let is_clustered = kind == Kind::ClusterNode;
+        let is_clustered = kind == ServerKind::ClusterNode;
         let must_confirm = config.wait_replicas > 0;
 
         let sink: Arc<EventSink> = Arc::default();
         let events = Arc::clone(&sink);
-        let subscription = Subscription {
-            channel: channel(process),
-            notify: Arc::new(move |notice| match notice {
-                Notice::Again => events.send(BackendEvent::Resync),
-                Notice::Message(message) => {
-                    match hint::parse(message, hint::plain) {
+        let subscription = ChannelSubscription {
+            channel: hint_channel(sidecar_id),
+            notify: Arc::new(move |notification| match notification {
+                SubscriptionEvent::Resubscribed => events.send(BackendEvent::Resync),
+                SubscriptionEvent::Message(message) => {
+                    match hint::parse(message, hint::decode_plain_key) {
                         // A handover has not been confirmed by the replicas, so treat it as a plain
                         // hint. The next acquire reads the grant and waits for them.
                         Some(BackendEvent::Granted { key, .. }) if must_confirm => {
@@ -172,34 +187,45 @@ impl Redis {
             }),
         };
 
-        let confirmed = must_confirm.then(|| Link::new(endpoint.clone(), None));
-        let calls = Arc::new(Calls::new(&scope, process, config.remember, Server::Alone));
-        let link = Link::new(endpoint, Some(subscription));
-        let confirmation = Confirmation {
+        let grant_manager =
+            must_confirm.then(|| RedisConnectionManager::new(endpoint.clone(), None));
+        let scripts = Arc::new(ScriptClient::new(
+            &scope,
+            sidecar_id,
+            config.keep_tokens,
+            ServerRole::Standalone,
+        ));
+        let manager = RedisConnectionManager::new(endpoint, Some(subscription));
+        let confirmation = ReplicaConfirmation {
             replicas: config.wait_replicas,
             timeout: config.replica_timeout,
         };
 
         Ok(Self {
-            renewals: Renewals::new(link.clone(), Arc::clone(&calls), confirmation, is_clustered),
-            calls,
-            link,
-            confirmed,
+            renewals: RenewalBatcher::new(
+                manager.clone(),
+                Arc::clone(&scripts),
+                confirmation,
+                is_clustered,
+            ),
+            scripts,
+            manager,
+            grant_manager,
             confirmation,
-            repeated: Repeated::default(),
+            repeated: RepeatedAttempts::default(),
             sink,
             config,
         })
     }
 
     /// Returns the connection manager for calls that may grant a hold.
-    fn granting(&self) -> &Link {
-        self.confirmed.as_ref().unwrap_or(&self.link)
+    fn manager_for_grants(&self) -> &RedisConnectionManager {
+        self.grant_manager.as_ref().unwrap_or(&self.manager)
     }
 
     /// Fails if the server may evict locks and the policy does not allow that.
-    fn trust(&self, connection: &Connection) -> Result<(), BackendError> {
-        match probe::eviction(&connection.server(), self.config.allow_eviction) {
+    fn check_eviction(&self, connection: &RedisConnection) -> Result<(), BackendError> {
+        match health::eviction_finding(&connection.server_info(), self.config.allow_eviction) {
             Some(finding) if finding.is_fatal => Err(BackendError::new(
                 ErrorCategory::Unsafe,
                 CallOutcome::NotApplied,
@@ -211,27 +237,27 @@ impl Redis {
 
     /// Abandons a repeated attempt that was refused and not queued. Otherwise its first call, which
     /// may still be in flight, could acquire the key for a caller that has already been refused.
-    async fn settle_refused(
+    async fn abandon_if_refused(
         &self,
         request: &AcquireRequest,
-        answer: &AcquireResponse,
+        response: &AcquireResponse,
     ) -> Result<(), BackendError> {
-        if matches!(answer, AcquireResponse::Granted(_)) || request.queue_entry.is_some() {
+        if matches!(response, AcquireResponse::Granted(_)) || request.queue_entry.is_some() {
             return Ok(());
         }
 
-        self.abandon(&abandonment(&request.key, request.hold, request.mode))
+        self.abandon(&abandon_request(&request.key, request.hold, request.mode))
             .await
             .map(|_| ())
     }
 
     /// Releases a hold and leaves a tombstone, so that a repeated call that is still in flight
     /// cannot acquire the key again.
-    async fn release_for_good(
+    async fn release_with_tombstone(
         &self,
         request: &ReleaseRequest,
     ) -> Result<ReleaseResponse, BackendError> {
-        self.abandon(&abandonment(&request.key, request.hold, request.mode))
+        self.abandon(&abandon_request(&request.key, request.hold, request.mode))
             .await?;
 
         let next = match &request.next {
@@ -248,10 +274,10 @@ impl Redis {
 
     /// Reports a ttl in use to both connection managers, whose response timeout is a fraction of
     /// the shortest ttl.
-    fn note(&self, ttl: Ttl) {
-        self.link.note(ttl.as_duration());
-        if let Some(confirmed) = &self.confirmed {
-            confirmed.note(ttl.as_duration());
+    fn record_ttl(&self, ttl: Ttl) {
+        self.manager.record_ttl(ttl.as_duration());
+        if let Some(grant_manager) = &self.grant_manager {
+            grant_manager.record_ttl(ttl.as_duration());
         }
     }
 
@@ -262,7 +288,7 @@ impl Redis {
     /// granted.
     async fn confirm_grant(
         &self,
-        connection: &Arc<Connection>,
+        connection: &Arc<RedisConnection>,
         ttl: Duration,
     ) -> Result<(), BackendError> {
         // Boxed, like the other rare paths, to keep the future of every call small.
@@ -272,34 +298,34 @@ impl Redis {
             return Ok(());
         }
 
-        Err(unconfirmed())
+        Err(unconfirmed_error())
     }
 
     /// Reads the server's settings again, and returns findings for the unsafe ones.
     async fn check_server(&self) -> Result<Vec<Finding>, BackendError> {
-        let connection = self.link.connection().await?;
-        connection.refresh().await?;
-        let server = connection.server();
+        let connection = self.manager.connection().await?;
+        connection.refresh_server_info().await?;
+        let server = connection.server_info();
 
-        if let Some(confirmed) = &self.confirmed {
-            confirmed
+        if let Some(grant_manager) = &self.grant_manager {
+            grant_manager
                 .connection()
                 .await?
-                .set_server(Arc::clone(&server));
+                .set_server_info(Arc::clone(&server));
         }
 
-        Ok(probe::findings(&server, &self.config))
+        Ok(health::server_findings(&server, &self.config))
     }
 
     /// Checks that the server accepts every command that locks need. Returns findings if hints are
     /// forbidden or the server's clock is implausible.
-    async fn check_rights(&self) -> Result<Vec<Finding>, BackendError> {
-        let connection = self.link.connection().await?;
-        let probed = self.calls.probe(&connection).await?;
+    async fn check_permissions(&self) -> Result<Vec<Finding>, BackendError> {
+        let connection = self.manager.connection().await?;
+        let report = self.scripts.probe(&connection).await?;
 
-        let mut findings = Vec::from_iter(probe::clock_finding(probed.clock_millis));
-        if !(probed.can_tell && connection.can_hear()) {
-            findings.push(probe::hints_forbidden());
+        let mut findings = Vec::from_iter(health::clock_finding(report.clock_millis));
+        if !(report.can_publish && connection.receives_hints()) {
+            findings.push(health::hints_forbidden_finding());
         }
         Ok(findings)
     }
@@ -307,7 +333,7 @@ impl Redis {
 
 /// Builds an abandon request. Even with the minimum ttl, its tombstone outlives every call in
 /// flight.
-fn abandonment(key: &Key, hold: HoldId, mode: LockMode) -> AbandonRequest {
+fn abandon_request(key: &Key, hold: HoldId, mode: LockMode) -> AbandonRequest {
     AbandonRequest {
         key: key.clone(),
         hold,
@@ -316,7 +342,7 @@ fn abandonment(key: &Key, hold: HoldId, mode: LockMode) -> AbandonRequest {
     }
 }
 
-fn unconfirmed() -> BackendError {
+fn unconfirmed_error() -> BackendError {
     BackendError::new(
         ErrorCategory::Unavailable,
         CallOutcome::Unknown,
@@ -325,17 +351,17 @@ fn unconfirmed() -> BackendError {
 }
 
 #[async_trait]
-impl Backend for Redis {
+impl Backend for RedisBackend {
     fn profile(&self) -> BackendProfile {
         BackendProfile::REDIS
     }
 
     async fn acquire(&self, request: &AcquireRequest) -> Result<AcquireResponse, BackendError> {
-        self.note(request.ttl);
+        self.record_ttl(request.ttl);
 
-        let asked = self.granting().call(|connection| async move {
-            self.trust(&connection)?;
-            let acquired = self.calls.acquire(&connection, request, None).await?;
+        let call = self.manager_for_grants().call(|connection| async move {
+            self.check_eviction(&connection)?;
+            let acquired = self.scripts.acquire(&connection, request, None).await?;
             if let AcquireResponse::Granted(_) = acquired {
                 self.confirm_grant(&connection, request.ttl.as_duration())
                     .await?;
@@ -343,54 +369,59 @@ impl Backend for Redis {
             Ok(acquired)
         });
         let CallResult {
-            response: answer,
+            response,
             is_repeated,
-        } = asked.await?;
+        } = call.await?;
 
         if is_repeated {
-            self.repeated.note(request.hold);
-            Box::pin(self.settle_refused(request, &answer)).await?;
+            self.repeated.insert(request.hold);
+            Box::pin(self.abandon_if_refused(request, &response)).await?;
         }
 
-        Ok(answer)
+        Ok(response)
     }
 
     async fn renew(&self, request: &RenewRequest) -> Result<RenewResponse, BackendError> {
-        self.note(request.ttl);
+        self.record_ttl(request.ttl);
         self.renewals.renew(request).await
     }
 
     async fn release(&self, request: &ReleaseRequest) -> Result<ReleaseResponse, BackendError> {
         if !request.remaining_min_hold.is_zero() {
-            let rest =
-                |connection: Arc<_>| async move { self.calls.rest(&connection, request).await };
-            return Ok(Box::pin(self.link.call(rest)).await?.response);
+            let release_with_min_hold = |connection: Arc<_>| async move {
+                self.scripts
+                    .release_with_min_hold(&connection, request)
+                    .await
+            };
+            return Ok(Box::pin(self.manager.call(release_with_min_hold))
+                .await?
+                .response);
         }
 
         if self.repeated.contains(request.hold) {
-            return Box::pin(self.release_for_good(request)).await;
+            return Box::pin(self.release_with_tombstone(request)).await;
         }
 
         let hold = (&request.key, request.hold);
         let Some(next) = &request.next else {
-            let asked = self.link.call(|connection| async move {
-                self.calls.release(&connection, hold, None, None).await
+            let call = self.manager.call(|connection| async move {
+                self.scripts.release(&connection, hold, None, None).await
             });
-            return Ok(asked.await?.response);
+            return Ok(call.await?.response);
         };
 
         // Release the hold and try the next attempt in the same script.
-        self.note(next.ttl);
-        let asked = self.granting().call(|connection| async move {
-            if self.trust(&connection).is_err() {
+        self.record_ttl(next.ttl);
+        let call = self.manager_for_grants().call(|connection| async move {
+            if self.check_eviction(&connection).is_err() {
                 // Release the hold anyway. The next attempt gets the error when it calls `acquire`.
-                let released = self.calls.release(&connection, hold, None, None).await?;
+                let released = self.scripts.release(&connection, hold, None, None).await?;
                 let next = Some(AcquireResponse::Busy(BusyInfo::default()));
                 return Ok(ReleaseResponse { next, ..released });
             }
 
             let released = self
-                .calls
+                .scripts
                 .release(&connection, hold, Some(next), None)
                 .await?;
             if let Some(AcquireResponse::Granted(_)) = released.next {
@@ -400,62 +431,66 @@ impl Backend for Redis {
             Ok(released)
         });
         let CallResult {
-            response: answer,
+            response,
             is_repeated,
-        } = asked.await?;
+        } = call.await?;
 
-        if is_repeated && let Some(acquired) = &answer.next {
-            self.repeated.note(next.hold);
-            Box::pin(self.settle_refused(next, acquired)).await?;
+        if is_repeated && let Some(acquired) = &response.next {
+            self.repeated.insert(next.hold);
+            Box::pin(self.abandon_if_refused(next, acquired)).await?;
         }
 
-        Ok(answer)
+        Ok(response)
     }
 
     async fn abandon(&self, request: &AbandonRequest) -> Result<AbandonResponse, BackendError> {
-        let asked = self
-            .link
-            .call(|connection| async move { self.calls.abandon(&connection, request).await });
-        let abandoned = asked.await?.response;
+        let call = self
+            .manager
+            .call(|connection| async move { self.scripts.abandon(&connection, request).await });
+        let abandoned = call.await?.response;
 
-        self.repeated.settled(request.hold);
+        self.repeated.remove(request.hold);
         Ok(abandoned)
     }
 
     async fn inspect(&self, key: &Key) -> Result<KeyInspection, BackendError> {
-        let asked = self
-            .link
-            .call(|connection| async move { self.calls.inspect(&connection, key).await });
-        Ok(asked.await?.response)
+        let call = self
+            .manager
+            .call(|connection| async move { self.scripts.inspect(&connection, key).await });
+        Ok(call.await?.response)
     }
 
     async fn fence(&self, key: &Key, token: FencingToken) -> Result<FenceResult, BackendError> {
-        let asked = self
-            .link
-            .call(|connection| async move { self.calls.fence(&connection, key, token).await });
-        Ok(asked.await?.response)
+        let call = self
+            .manager
+            .call(|connection| async move { self.scripts.fence(&connection, key, token).await });
+        Ok(call.await?.response)
     }
 
-    async fn mark(&self, key: &Key, new: Option<NewMark>) -> Result<Option<Mark>, BackendError> {
-        let asked = self.granting().call(|connection| async move {
-            let mark = self.calls.mark(&connection, key, new).await?;
-            if let Some(new) = new {
-                self.confirm_grant(&connection, new.keep).await?;
+    async fn mark(
+        &self,
+        key: &Key,
+        new_mark: Option<NewMark>,
+    ) -> Result<Option<Mark>, BackendError> {
+        let call = self.manager_for_grants().call(|connection| async move {
+            let mark = self.scripts.mark(&connection, key, new_mark).await?;
+            if let Some(new_mark) = new_mark {
+                self.confirm_grant(&connection, new_mark.keep).await?;
             }
             Ok(mark)
         });
-        Ok(asked.await?.response)
+        Ok(call.await?.response)
     }
 
     async fn check(&self) -> Result<Vec<Finding>, BackendError> {
         let mut findings = self.check_server().await?;
-        findings.extend(self.check_rights().await?);
+        findings.extend(self.check_permissions().await?);
         Ok(findings)
     }
 
     fn disconnect(&self) -> bool {
-        self.link.disconnect();
-        self.granting().disconnect();
+        self.manager.disconnect();
+        self.manager_for_grants().disconnect();
         true
     }
 
@@ -467,23 +502,24 @@ impl Backend for Redis {
         Box::pin(async move {
             let _subscription = subscription;
 
-            let links = [Some(&self.link), self.confirmed.as_ref()];
-            let links: Vec<&Link> = links.into_iter().flatten().collect();
-            let kept = futures::future::join_all(links.iter().map(|link| link.maintain()));
+            let managers = [Some(&self.manager), self.grant_manager.as_ref()];
+            let managers: Vec<&RedisConnectionManager> = managers.into_iter().flatten().collect();
+            let maintain_all =
+                futures::future::join_all(managers.iter().map(|manager| manager.maintain()));
 
-            match &self.link.endpoint().address {
-                Address::Primary(sentinels) => {
-                    futures::join!(kept, sentinels.follow(&links));
+            match &self.manager.endpoint().address {
+                ServerAddress::SentinelPrimary(sentinels) => {
+                    futures::join!(maintain_all, sentinels.follow_failovers(&managers));
                 }
-                Address::Tcp { .. } | Address::Unix(_) => {
-                    kept.await;
+                ServerAddress::Tcp { .. } | ServerAddress::Unix(_) => {
+                    maintain_all.await;
                 }
             }
         })
     }
 }
 
-impl std::fmt::Debug for Redis {
+impl std::fmt::Debug for RedisBackend {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Redis")
             .field("url", &self.config.url)

@@ -44,32 +44,32 @@ use pawl_lock::{
 use super::{
     Scope, hint,
     redis::{
-        calls::{Calls, Server, channel},
-        connection::{Link, Notice, Subscription},
+        calls::{ScriptClient, ServerRole, hint_channel},
+        connection::{ChannelSubscription, RedisConnectionManager, SubscriptionEvent},
     },
     sink::{EventSink, EventSubscription},
 };
-use attempt::attempt;
-pub use config::{InvalidNodes, RedlockConfig};
-use node::Node;
-use nodes::Nodes;
+use attempt::run_attempt;
+pub use config::{InvalidNodesError, RedlockConfig};
+use node::QuorumNode;
+use nodes::NodeSet;
 
 mod attempt;
 mod config;
-mod longest;
+mod holds;
+mod longest_ttl;
 mod node;
 mod nodes;
-mod reading;
-pub mod tally;
-mod upkeep;
+mod queries;
+pub mod votes;
 
 /// A backend that stores each lock on a majority of independent Redis servers.
-pub struct Redlock {
-    nodes: Arc<Nodes>,
+pub struct RedlockBackend {
+    nodes: Arc<NodeSet>,
     sink: Arc<EventSink>,
 }
 
-impl Redlock {
+impl RedlockBackend {
     /// Creates a backend that connects on its first call. `sidecar_id` is 64 random bits that
     /// identify this sidecar.
     ///
@@ -79,50 +79,59 @@ impl Redlock {
     pub fn new(
         config: RedlockConfig,
         scope: Scope,
-        process: u64,
+        sidecar_id: u64,
         clock: Clock,
-    ) -> Result<Self, InvalidNodes> {
+    ) -> Result<Self, InvalidNodesError> {
         let quorum = Quorum::try_new(config.nodes.len())?;
         let sink: Arc<EventSink> = Arc::default();
 
-        let mut nodes: Vec<Node> = Vec::with_capacity(config.nodes.len());
+        let mut nodes: Vec<QuorumNode> = Vec::with_capacity(config.nodes.len());
         for (index, url) in config.nodes.iter().enumerate() {
-            let endpoint = config
-                .node(url)
-                .endpoint()
-                .map_err(|source| InvalidNodes::Url {
-                    node: index + 1,
-                    source,
-                })?;
+            let endpoint =
+                config
+                    .node_config(url)
+                    .endpoint()
+                    .map_err(|source| InvalidNodesError::Url {
+                        node: index + 1,
+                        source,
+                    })?;
 
             let server = endpoint.name();
             if nodes
                 .iter()
                 .any(|node| node.name().eq_ignore_ascii_case(&server))
             {
-                return Err(InvalidNodes::Twice { server });
+                return Err(InvalidNodesError::Duplicate { server });
             }
 
-            let subscription = subscription(process, Arc::clone(&sink));
-            nodes.push(Node::new(Link::new(endpoint, Some(subscription))));
+            let subscription = hint_subscription(sidecar_id, Arc::clone(&sink));
+            nodes.push(QuorumNode::new(RedisConnectionManager::new(
+                endpoint,
+                Some(subscription),
+            )));
         }
 
-        let calls = Calls::new(&scope, process, config.remember, Server::Node);
+        let scripts = ScriptClient::new(
+            &scope,
+            sidecar_id,
+            config.keep_tokens,
+            ServerRole::RedlockNode,
+        );
         Ok(Self {
-            nodes: Arc::new(Nodes::new(config, quorum, calls, clock, nodes)),
+            nodes: Arc::new(NodeSet::new(config, quorum, scripts, clock, nodes)),
             sink,
         })
     }
 }
 
 /// Creates a subscription that forwards one node's hints to `sink`.
-fn subscription(process: u64, sink: Arc<EventSink>) -> Subscription {
-    Subscription {
-        channel: channel(process),
-        notify: Arc::new(move |notice| match notice {
-            Notice::Again => sink.send(BackendEvent::Resync),
-            Notice::Message(message) => {
-                if let Some(event) = hint::parse(message, hint::plain) {
+fn hint_subscription(sidecar_id: u64, sink: Arc<EventSink>) -> ChannelSubscription {
+    ChannelSubscription {
+        channel: hint_channel(sidecar_id),
+        notify: Arc::new(move |notification| match notification {
+            SubscriptionEvent::Resubscribed => sink.send(BackendEvent::Resync),
+            SubscriptionEvent::Message(message) => {
+                if let Some(event) = hint::parse(message, hint::decode_plain_key) {
                     sink.send(event);
                 }
             }
@@ -131,52 +140,56 @@ fn subscription(process: u64, sink: Arc<EventSink>) -> Subscription {
 }
 
 #[async_trait]
-impl Backend for Redlock {
+impl Backend for RedlockBackend {
     fn profile(&self) -> BackendProfile {
         BackendProfile::REDLOCK
     }
 
     async fn acquire(&self, request: &AcquireRequest) -> Result<AcquireResponse, BackendError> {
-        self.nodes.reconnected().await;
-        let answer = attempt(&self.nodes, None, request).await?;
-        Ok(answer
+        self.nodes.ensure_connected().await;
+        let response = run_attempt(&self.nodes, None, request).await?;
+        Ok(response
             .next
             .unwrap_or(AcquireResponse::Busy(BusyInfo::default())))
     }
 
     async fn renew(&self, request: &RenewRequest) -> Result<RenewResponse, BackendError> {
-        upkeep::renew(&self.nodes, request).await
+        holds::renew(&self.nodes, request).await
     }
 
     async fn release(&self, request: &ReleaseRequest) -> Result<ReleaseResponse, BackendError> {
         match &request.next {
-            Some(next) => attempt(&self.nodes, Some(request.clone()), next).await,
-            None => upkeep::release(&self.nodes, request).await,
+            Some(next) => run_attempt(&self.nodes, Some(request.clone()), next).await,
+            None => holds::release(&self.nodes, request).await,
         }
     }
 
     async fn abandon(&self, request: &AbandonRequest) -> Result<AbandonResponse, BackendError> {
-        upkeep::abandon(&self.nodes, request).await
+        holds::abandon(&self.nodes, request).await
     }
 
     async fn inspect(&self, key: &Key) -> Result<KeyInspection, BackendError> {
-        self.nodes.reconnected().await;
-        reading::inspect(&self.nodes, key).await
+        self.nodes.ensure_connected().await;
+        queries::inspect(&self.nodes, key).await
     }
 
     async fn fence(&self, key: &Key, token: FencingToken) -> Result<FenceResult, BackendError> {
-        self.nodes.reconnected().await;
-        reading::fence(&self.nodes, key, token).await
+        self.nodes.ensure_connected().await;
+        queries::fence(&self.nodes, key, token).await
     }
 
-    async fn mark(&self, key: &Key, new: Option<NewMark>) -> Result<Option<Mark>, BackendError> {
-        self.nodes.reconnected().await;
-        reading::mark(&self.nodes, key, new).await
+    async fn mark(
+        &self,
+        key: &Key,
+        new_mark: Option<NewMark>,
+    ) -> Result<Option<Mark>, BackendError> {
+        self.nodes.ensure_connected().await;
+        queries::mark(&self.nodes, key, new_mark).await
     }
 
     async fn check(&self) -> Result<Vec<Finding>, BackendError> {
-        self.nodes.reconnected().await;
-        reading::check(&self.nodes).await
+        self.nodes.ensure_connected().await;
+        queries::check(&self.nodes).await
     }
 
     fn disconnect(&self) -> bool {
@@ -184,7 +197,7 @@ impl Backend for Redlock {
     }
 
     fn set_ttls(&self, _: Ttl, max_ttl: Ttl) {
-        self.nodes.longest.set(max_ttl);
+        self.nodes.longest_ttl.set(max_ttl);
     }
 
     fn run(
@@ -194,14 +207,14 @@ impl Backend for Redlock {
         let subscription = EventSubscription::new(Arc::clone(&self.sink), events);
         Box::pin(async move {
             let _subscription = subscription;
-            join_all(self.nodes.iter().map(|node| node.link().maintain())).await;
+            join_all(self.nodes.iter().map(|node| node.manager().maintain())).await;
         })
     }
 }
 
-impl std::fmt::Debug for Redlock {
+impl std::fmt::Debug for RedlockBackend {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let nodes: Vec<String> = self.nodes.iter().map(Node::name).collect();
+        let nodes: Vec<String> = self.nodes.iter().map(QuorumNode::name).collect();
         f.debug_struct("Redlock")
             .field("nodes", &nodes)
             .finish_non_exhaustive()

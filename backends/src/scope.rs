@@ -2,7 +2,7 @@
 
 use std::{fmt, sync::Arc};
 
-use pawl_lock::{Key, Namespace, PolicyName, name::InvalidName};
+use pawl_lock::{Key, Namespace, PolicyName, name::InvalidNameError};
 
 /// The prefix of a policy's keys on the server: `<namespace>/<policy>`, or `=<prefix>` if the
 /// policy sets a prefix in order to share its keys.
@@ -20,7 +20,7 @@ impl Scope {
     pub const MAX_PREFIX_LEN: usize = 253;
 
     /// Returns the scope of a policy that sets no prefix.
-    pub fn of(namespace: &Namespace, policy: &PolicyName) -> Self {
+    pub fn for_policy(namespace: &Namespace, policy: &PolicyName) -> Self {
         Self(format!("{namespace}/{policy}").into())
     }
 
@@ -28,22 +28,22 @@ impl Scope {
     /// `[A-Za-z0-9._:/@-]`.
     ///
     /// # Errors
-    /// [`InvalidName`] if the prefix is empty or too long, or for its first invalid byte.
-    pub fn with_prefix(prefix: &str) -> Result<Self, InvalidName> {
+    /// [`InvalidNameError`] if the prefix is empty or too long, or for its first invalid byte.
+    pub fn with_prefix(prefix: &str) -> Result<Self, InvalidNameError> {
         if prefix.is_empty() {
-            return Err(InvalidName::Empty);
+            return Err(InvalidNameError::Empty);
         }
         if prefix.len() > Self::MAX_PREFIX_LEN {
-            return Err(InvalidName::TooLong {
+            return Err(InvalidNameError::TooLong {
                 length: prefix.len(),
-                most: Self::MAX_PREFIX_LEN,
+                max: Self::MAX_PREFIX_LEN,
             });
         }
 
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._:/@-".contains(&byte);
         match prefix.bytes().position(|byte| !is_allowed(byte)) {
             None => Ok(Self(format!("={prefix}").into())),
-            Some(offset) => Err(InvalidName::Byte {
+            Some(offset) => Err(InvalidNameError::InvalidByte {
                 offset,
                 allowed: "[A-Za-z0-9._:/@-]",
             }),
@@ -56,7 +56,7 @@ impl Scope {
     }
 
     /// Returns the name under which the server stores a key: `<scope>|<key>`, at most 571 bytes.
-    pub fn name(&self, key: &Key) -> String {
+    pub fn qualify(&self, key: &Key) -> String {
         let mut name = String::with_capacity(self.0.len() + 1 + key.as_str().len());
         name.push_str(&self.0);
         name.push('|');
@@ -80,12 +80,12 @@ impl fmt::Debug for Scope {
 /// Generates two distinct keys that end in fragments with a special meaning in backends, patterns
 /// or URLs. The keys are up to 253 bytes long, and long ones often differ only at the end.
 #[cfg(test)]
-pub(super) fn odd_keys() -> impl proptest::strategy::Strategy<Value = (Key, Key)> {
+pub(super) fn tricky_key_pairs() -> impl proptest::strategy::Strategy<Value = (Key, Key)> {
     use proptest::{
         collection::vec, prop_oneof, sample::select, strategy::Just, strategy::Strategy as _,
     };
 
-    const PARTS: [&str; 22] = [
+    const FRAGMENTS: [&str; 22] = [
         "a",
         "A",
         "|",
@@ -112,10 +112,10 @@ pub(super) fn odd_keys() -> impl proptest::strategy::Strategy<Value = (Key, Key)
 
     let length = || prop_oneof![Just(0), Just(Key::MAX_LEN), 1..Key::MAX_LEN];
     let key = || {
-        (length(), vec(select(&PARTS[..]), 1..5)).prop_filter_map(
+        (length(), vec(select(&FRAGMENTS[..]), 1..5)).prop_filter_map(
             "the key must be valid",
-            |(length, parts)| {
-                let end = parts.concat();
+            |(length, fragments)| {
+                let end = fragments.concat();
                 let start = "x".repeat(length.saturating_sub(end.len()));
                 Key::try_new(&(start + &end)).ok()
             },
@@ -135,17 +135,17 @@ mod tests {
 
     proptest! {
         #[test]
-        fn different_keys_have_different_names((one, other) in odd_keys()) {
-            let scopes = [of("a", "a"), Scope::with_prefix("a/a").unwrap()];
+        fn different_keys_have_different_names((one, other) in tricky_key_pairs()) {
+            let scopes = [policy_scope("a", "a"), Scope::with_prefix("a/a").unwrap()];
             for (here, there) in [(0, 0), (0, 1), (1, 0), (1, 1)] {
-                prop_assert_ne!(scopes[here].name(&one), scopes[there].name(&other));
+                prop_assert_ne!(scopes[here].qualify(&one), scopes[there].qualify(&other));
             }
-            prop_assert_ne!(scopes[0].name(&one), scopes[1].name(&one));
+            prop_assert_ne!(scopes[0].qualify(&one), scopes[1].qualify(&one));
         }
     }
 
-    fn of(namespace: &str, policy: &str) -> Scope {
-        Scope::of(
+    fn policy_scope(namespace: &str, policy: &str) -> Scope {
+        Scope::for_policy(
             &Namespace::try_new(namespace).unwrap(),
             &PolicyName::try_new(policy).unwrap(),
         )
@@ -154,10 +154,10 @@ mod tests {
     #[test]
     fn names_are_injective() {
         let scopes = [
-            of("a", "b"),
-            of("a", "b.c"),
-            of("a-b", "c"),
-            of("a", "b-c"),
+            policy_scope("a", "b"),
+            policy_scope("a", "b.c"),
+            policy_scope("a-b", "c"),
+            policy_scope("a", "b-c"),
             Scope::with_prefix("a/b").unwrap(),
             Scope::with_prefix("a").unwrap(),
             Scope::with_prefix("a/").unwrap(),
@@ -170,17 +170,20 @@ mod tests {
 
         let names: HashSet<String> = scopes
             .iter()
-            .flat_map(|scope| keys.iter().map(|key| scope.name(key)))
+            .flat_map(|scope| keys.iter().map(|key| scope.qualify(key)))
             .collect();
         assert_eq!(names.len(), scopes.len() * keys.len());
     }
 
     #[test]
-    fn a_prefix_keeps_to_the_alphabet() {
-        assert_eq!(Scope::with_prefix(""), Err(InvalidName::Empty));
+    fn invalid_prefixes_are_rejected() {
+        assert_eq!(Scope::with_prefix(""), Err(InvalidNameError::Empty));
         for bad in ["a|b", "a b", "{a}", "ä", "a=b", "a\n"] {
             assert!(
-                matches!(Scope::with_prefix(bad), Err(InvalidName::Byte { .. })),
+                matches!(
+                    Scope::with_prefix(bad),
+                    Err(InvalidNameError::InvalidByte { .. })
+                ),
                 "{bad:?}"
             );
         }
@@ -189,9 +192,9 @@ mod tests {
         assert!(Scope::with_prefix(&long).is_ok());
         assert!(matches!(
             Scope::with_prefix(&format!("{long}x")),
-            Err(InvalidName::TooLong {
+            Err(InvalidNameError::TooLong {
                 length: 254,
-                most: 253
+                max: 253
             })
         ));
     }

@@ -10,13 +10,13 @@ use pawl_lock::backend::{BackendEvent, EventHandler};
 /// Events are dropped while there is no subscriber. The exception is `SessionLost`, which is kept
 /// for the next subscriber because leases depend on it.
 #[derive(Default)]
-pub(crate) struct EventSink(Mutex<Subscriber>);
+pub(crate) struct EventSink(Mutex<SinkState>);
 
 #[derive(Default)]
-struct Subscriber {
-    events: Option<Arc<dyn EventHandler>>,
+struct SinkState {
+    handler: Option<Arc<dyn EventHandler>>,
     /// The sessions that were lost while there was no subscriber.
-    unreported: Option<RangeInclusive<u64>>,
+    unreported_sessions: Option<RangeInclusive<u64>>,
 }
 
 /// Keeps a handler subscribed to an [`EventSink`]. Dropping it unsubscribes the handler.
@@ -24,18 +24,18 @@ pub(crate) struct EventSubscription(Arc<EventSink>);
 
 impl EventSink {
     pub(crate) fn send(&self, event: BackendEvent) {
-        let mut subscriber = self.0.lock();
-        match (&subscriber.events, event) {
-            (Some(events), event) => {
+        let mut state = self.0.lock();
+        match (&state.handler, event) {
+            (Some(handler), event) => {
                 // Unlock before the handler runs, because it may call back into the backend.
-                let events = events.clone();
-                drop(subscriber);
-                events.notify(event);
+                let handler = handler.clone();
+                drop(state);
+                handler.notify(event);
             }
             (None, BackendEvent::SessionLost { session }) => {
-                let unreported = subscriber.unreported.as_ref();
+                let unreported = state.unreported_sessions.as_ref();
                 let first = unreported.map_or(session, |lost| *lost.start());
-                subscriber.unreported = Some(first..=session);
+                state.unreported_sessions = Some(first..=session);
             }
             (None, _) => {}
         }
@@ -44,15 +44,15 @@ impl EventSink {
 
 impl EventSubscription {
     /// Subscribes `handler`, and first delivers the lost sessions that have not been reported yet.
-    pub(crate) fn new(sink: Arc<EventSink>, events: Arc<dyn EventHandler>) -> Self {
+    pub(crate) fn new(sink: Arc<EventSink>, handler: Arc<dyn EventHandler>) -> Self {
         let unreported = {
-            let mut subscriber = sink.0.lock();
-            subscriber.events = Some(Arc::clone(&events));
-            subscriber.unreported.take()
+            let mut state = sink.0.lock();
+            state.handler = Some(Arc::clone(&handler));
+            state.unreported_sessions.take()
         };
 
         for session in unreported.into_iter().flatten() {
-            events.notify(BackendEvent::SessionLost { session });
+            handler.notify(BackendEvent::SessionLost { session });
         }
 
         Self(sink)
@@ -61,7 +61,7 @@ impl EventSubscription {
 
 impl Drop for EventSubscription {
     fn drop(&mut self) {
-        self.0.0.lock().events = None;
+        self.0.0.lock().handler = None;
     }
 }
 
@@ -70,9 +70,9 @@ mod tests {
     use super::*;
 
     #[derive(Default)]
-    struct Recorder(Mutex<Vec<BackendEvent>>);
+    struct EventRecorder(Mutex<Vec<BackendEvent>>);
 
-    impl EventHandler for Recorder {
+    impl EventHandler for EventRecorder {
         fn notify(&self, event: BackendEvent) {
             self.0.lock().push(event);
         }
@@ -86,7 +86,7 @@ mod tests {
         }
         sink.send(BackendEvent::Resync);
 
-        let recorder = Arc::new(Recorder::default());
+        let recorder = Arc::new(EventRecorder::default());
         let subscription = EventSubscription::new(Arc::clone(&sink), recorder.clone());
         sink.send(BackendEvent::SessionLost { session: 5 });
 

@@ -8,42 +8,42 @@ use std::{
 
 use crate::{
     Error,
-    results::{Figure, Results},
-    table::{self, number},
+    results::{BenchResults, Measurement},
+    table::{self, format_number},
 };
 
 /// How much work a run does.
 #[derive(Clone, Copy, Debug)]
-pub struct Effort {
+pub struct RunSettings {
     /// The number of rounds for each side of a comparison, after one warm-up round. Must be odd, so
     /// that there is a median.
     pub(crate) rounds: usize,
     /// The duration of a round.
-    pub(crate) round: Duration,
+    pub(crate) round_duration: Duration,
     /// The number of cycles that are counted, or that are run to warm up a client.
     pub(crate) cycles: u32,
     /// The number of locks for the "10,000 held" rows.
-    pub(crate) held: u32,
+    pub(crate) held_locks: u32,
     /// The ttl of those locks.
     pub(crate) ttl: Duration,
 }
 
-impl Effort {
+impl RunSettings {
     /// The settings for results that can be published.
     pub const FULL: Self = Self {
         rounds: 7,
-        round: Duration::from_millis(400),
+        round_duration: Duration::from_millis(400),
         cycles: 1_000,
-        held: 10_000,
+        held_locks: 10_000,
         ttl: Duration::from_secs(10),
     };
 
     /// Just enough to show that each case runs, even in a debug build. The results are meaningless.
     pub const TRIAL: Self = Self {
         rounds: 1,
-        round: Duration::from_millis(300),
+        round_duration: Duration::from_millis(300),
         cycles: 20,
-        held: 100,
+        held_locks: 100,
         ttl: Duration::from_secs(3),
     };
 }
@@ -51,39 +51,39 @@ impl Effort {
 /// The state of one benchmark run.
 #[derive(Debug)]
 pub struct Bench {
-    pub(crate) effort: Effort,
+    pub(crate) settings: RunSettings,
     /// The directory for results, profiles and the binaries of other clients.
-    pub(crate) folder: PathBuf,
+    pub(crate) dir: PathBuf,
     /// The results of this run, merged with those of earlier runs in the same directory.
-    pub results: Results,
+    pub results: BenchResults,
 }
 
 impl Bench {
     /// Starts a run that adds its results to those in `dir`.
-    pub fn open(folder: &Path, effort: Effort) -> Result<Self, Error> {
-        fs::create_dir_all(folder)?;
-        let mut results = Results::read(folder)?;
-        results.machine = machine();
+    pub fn open(dir: &Path, settings: RunSettings) -> Result<Self, Error> {
+        fs::create_dir_all(dir)?;
+        let mut results = BenchResults::read(dir)?;
+        results.machine = describe_machine();
 
-        let folder = folder.canonicalize()?;
+        let dir = dir.canonicalize()?;
         Ok(Self {
-            effort,
-            folder,
+            settings,
+            dir,
             results,
         })
     }
 
     /// Prints a row's result and saves it immediately, so that a later failure cannot lose it.
-    pub(crate) fn record(&mut self, row: &str, figure: Figure) -> Result<(), Error> {
-        let line =
-            table::line(row, &figure).ok_or_else(|| format!("the table has no row {row}"))?;
-        if !figure.value.is_finite() {
+    pub(crate) fn record(&mut self, row: &str, measurement: Measurement) -> Result<(), Error> {
+        let line = table::format_line(row, &measurement)
+            .ok_or_else(|| format!("the table has no row {row}"))?;
+        if !measurement.value.is_finite() {
             return Err(format!("nothing was measured: {line}").into());
         }
 
         eprintln!("  {line}");
-        self.results.figures.insert(row.to_owned(), figure);
-        self.results.write(&self.folder)
+        self.results.figures.insert(row.to_owned(), measurement);
+        self.results.write(&self.dir)
     }
 
     /// Compares Pawl with the reference client `name`, and records the median of the rounds'
@@ -105,7 +105,7 @@ impl Bench {
         let mut pawl = Vec::new();
         let mut reference = Vec::new();
         let mut ratios = Vec::new();
-        for _ in 0..self.effort.rounds {
+        for _ in 0..self.settings.rounds {
             let our_value = ours().await?;
             let their_value = theirs().await?;
             pawl.push(our_value);
@@ -115,13 +115,13 @@ impl Bench {
 
         // `median` sorts the ratios, so the lowest and the highest are at the ends.
         let ratio = median(&mut ratios);
-        let pawl = number(median(&mut pawl));
-        let reference = number(median(&mut reference));
-        let lowest = number(ratios[0]);
-        let highest = number(ratios[ratios.len() - 1]);
+        let pawl = format_number(median(&mut pawl));
+        let reference = format_number(median(&mut reference));
+        let lowest = format_number(ratios[0]);
+        let highest = format_number(ratios[ratios.len() - 1]);
 
         let details = format!("{pawl} {unit}; {name} {reference}; {lowest}x to {highest}x");
-        self.record(row, Figure::new(ratio, details))
+        self.record(row, Measurement::new(ratio, details))
     }
 }
 
@@ -133,12 +133,12 @@ pub(crate) fn median(values: &mut [f64]) -> f64 {
 
 /// Converts a count to `f64`.
 #[expect(clippy::cast_precision_loss, reason = "counts are far below 2^53")]
-pub(crate) const fn float(count: u64) -> f64 {
+pub(crate) const fn to_f64(count: u64) -> f64 {
     count as f64
 }
 
 /// Returns the model of this machine's processor and its number of cores.
-fn machine() -> String {
+fn describe_machine() -> String {
     let processor = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let name = processor
         .lines()

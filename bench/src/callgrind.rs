@@ -12,7 +12,7 @@ use std::{
 
 use pawl_e2e::{
     server::redis::RedisServer,
-    sidecar::{PROGRAM, Sidecar},
+    sidecar::{PROGRAM_ENV_VAR, SidecarProcess},
 };
 use seccompiler::{
     BpfProgram, SeccompAction, SeccompCmpArgLen as ArgLen, SeccompCmpOp as Operator,
@@ -20,21 +20,23 @@ use seccompiler::{
 };
 use tempfile::TempDir;
 
-use crate::{Error, caller::Caller, cases::redis_spec, cycles::Cycles, peers::run};
+use crate::{
+    Error, api_client::ApiClient, cases::redis_spec, cycles::CycleRunner, peers::run_command,
+};
 
 /// The C library functions whose calls count as allocations.
 const ALLOCATORS: [&str; 4] = ["malloc", "calloc", "realloc", "posix_memalign"];
 
 /// The costs of one cycle.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Cost {
+pub(crate) struct CycleCost {
     pub(crate) instructions: f64,
     pub(crate) allocations: f64,
 }
 
 /// Collects profiles from a process that runs under callgrind.
 pub(crate) struct Profiler<'a> {
-    folder: &'a Path,
+    dir: &'a Path,
     pid: i32,
     /// The number of dumps so far, which callgrind appends to the file name.
     dumps: u32,
@@ -42,12 +44,8 @@ pub(crate) struct Profiler<'a> {
 
 impl<'a> Profiler<'a> {
     /// Creates a profiler for a process that was started with [`valgrind_arguments`] for `dir`.
-    pub(crate) const fn new(folder: &'a Path, pid: i32) -> Self {
-        Self {
-            folder,
-            pid,
-            dumps: 0,
-        }
+    pub(crate) const fn new(dir: &'a Path, pid: i32) -> Self {
+        Self { dir, pid, dumps: 0 }
     }
 
     /// Runs `work`, which performs `cycles` cycles, and returns the cost per cycle. Copies the
@@ -55,55 +53,56 @@ impl<'a> Profiler<'a> {
     pub(crate) async fn count(
         &mut self,
         cycles: u32,
-        keep: &Path,
+        profile_path: &Path,
         work: impl Future<Output = Result<(), Error>>,
-    ) -> Result<Cost, Error> {
+    ) -> Result<CycleCost, Error> {
         // The first dump resets the counters.
         self.dump()?;
         work.await?;
-        fs::copy(self.dump()?, keep)?;
-        parse(&fs::read_to_string(keep)?, cycles)
+        fs::copy(self.dump()?, profile_path)?;
+        parse_profile(&fs::read_to_string(profile_path)?, cycles)
     }
 
     /// Dumps the costs since the previous dump, and returns the path of the file.
     fn dump(&mut self) -> Result<PathBuf, Error> {
-        run(Command::new("callgrind_control").args(["-d", &self.pid.to_string()]))?;
+        run_command(Command::new("callgrind_control").args(["-d", &self.pid.to_string()]))?;
         self.dumps += 1;
         Ok(self
-            .folder
+            .dir
             .join(format!("callgrind.{}.{}", self.pid, self.dumps)))
     }
 }
 
 /// Returns the arguments that make valgrind write callgrind profiles to `dir`.
-pub(crate) fn arguments(folder: &Path) -> [String; 3] {
-    let output = format!("--callgrind-out-file={}/callgrind.%p", folder.display());
+pub(crate) fn valgrind_arguments(dir: &Path) -> [String; 3] {
+    let output = format!("--callgrind-out-file={}/callgrind.%p", dir.display());
     ["--tool=callgrind", "--compress-strings=no", &output].map(str::to_owned)
 }
 
 /// Measures the sidecar's cost per cycle, first with fresh keys and then with one repeated key. The
 /// profiles are saved in `out`.
-pub(crate) async fn of_sidecar(
+pub(crate) async fn profile_sidecar(
     redis: &RedisServer,
     cycles: u32,
     out: &Path,
-) -> Result<[Cost; 2], Error> {
-    let folder = TempDir::with_prefix("pawl-bench-")?;
-    let environment = [(PROGRAM, wrapper(folder.path())?.into())];
-    let sidecar = Sidecar::start_in(&environment, "sidecar", &redis_spec(redis.port())).await;
-    let mut caller = Caller::of(&sidecar).await?;
-    let mut profiler = Profiler::new(folder.path(), sidecar.id());
+) -> Result<[CycleCost; 2], Error> {
+    let dir = TempDir::with_prefix("pawl-bench-")?;
+    let environment = [(PROGRAM_ENV_VAR, write_wrapper_script(dir.path())?.into())];
+    let sidecar =
+        SidecarProcess::start_with_env(&environment, "sidecar", &redis_spec(redis.port())).await;
+    let mut client = ApiClient::connect_to(&sidecar).await?;
+    let mut profiler = Profiler::new(dir.path(), sidecar.pid());
 
-    let mut costs = [Cost::default(); 2];
+    let mut costs = [CycleCost::default(); 2];
     let kinds = [
         ("fresh.callgrind", None),
         ("same.callgrind", Some("instructions")),
     ];
     for (cost, (file, key)) in costs.iter_mut().zip(kinds) {
         // Warm up before counting.
-        caller.run(cycles / 5, key).await?;
+        client.run(cycles / 5, key).await?;
         *cost = profiler
-            .count(cycles, &out.join(file), caller.run(cycles, key))
+            .count(cycles, &out.join(file), client.run(cycles, key))
             .await?;
     }
 
@@ -112,15 +111,15 @@ pub(crate) async fn of_sidecar(
 
 /// Writes a script that runs this build's sidecar under callgrind through [`exec`], and returns its
 /// path.
-fn wrapper(folder: &Path) -> Result<PathBuf, Error> {
-    let this = std::env::current_exe()?;
+fn write_wrapper_script(dir: &Path) -> Result<PathBuf, Error> {
+    let bench_exe = std::env::current_exe()?;
     let script = format!(
         "#!/bin/sh\nexec '{}' callgrind '{}' -- \"$@\"\n",
-        this.display(),
-        folder.display()
+        bench_exe.display(),
+        dir.display()
     );
 
-    let path = folder.join("sidecar");
+    let path = dir.join("sidecar");
     fs::write(&path, script)?;
     fs::set_permissions(&path, fs::Permissions::from_mode(0o755))?;
     Ok(path)
@@ -135,18 +134,18 @@ fn wrapper(folder: &Path) -> Result<PathBuf, Error> {
 ///
 /// # Errors
 /// Fails if the filter is rejected or valgrind is missing. On success it does not return.
-pub fn exec(folder: &Path, flags: &[OsString]) -> Result<(), Error> {
+pub fn exec(dir: &Path, flags: &[OsString]) -> Result<(), Error> {
     const PR_GET_AUXV: u64 = 0x4155_5856;
 
-    let first = SeccompCondition::new(0, ArgLen::Dword, Operator::Eq, PR_GET_AUXV)?;
-    let rules = [(libc::SYS_prctl, vec![SeccompRule::new(vec![first])?])];
+    let is_get_auxv = SeccompCondition::new(0, ArgLen::Dword, Operator::Eq, PR_GET_AUXV)?;
+    let rules = [(libc::SYS_prctl, vec![SeccompRule::new(vec![is_get_auxv])?])];
     let refuse = SeccompAction::Errno(libc::EINVAL.cast_unsigned());
     let architecture = std::env::consts::ARCH.try_into()?;
     let filter = SeccompFilter::new(rules.into(), SeccompAction::Allow, refuse, architecture)?;
     apply_filter(&BpfProgram::try_from(filter)?)?;
 
     let error = Command::new("valgrind")
-        .args(arguments(folder))
+        .args(valgrind_arguments(dir))
         .arg(std::env::current_exe()?.with_file_name("pawl-sidecar"))
         .args(flags)
         .exec();
@@ -155,8 +154,8 @@ pub fn exec(folder: &Path, flags: &[OsString]) -> Result<(), Error> {
 
 /// Parses a callgrind profile. `totals: N` is the number of instructions, and `calls=N POSITION`
 /// after `cfn=NAME` counts the calls to the function `NAME`.
-fn parse(profile: &str, cycles: u32) -> Result<Cost, Error> {
-    let mut cost = Cost::default();
+fn parse_profile(profile: &str, cycles: u32) -> Result<CycleCost, Error> {
+    let mut cost = CycleCost::default();
     let mut is_allocator = false;
     for line in profile.lines() {
         if let Some(total) = line.strip_prefix("totals: ") {
@@ -179,14 +178,14 @@ fn parse(profile: &str, cycles: u32) -> Result<Cost, Error> {
 
 #[cfg(test)]
 mod tests {
-    use super::parse;
+    use super::parse_profile;
 
     #[test]
     fn reads_instructions_and_allocations() {
         let profile = "events: Ir\nfn=a\n0 5\ncfn=malloc\ncalls=30 0\n0 900\ncfn=free\ncalls=99 0\n0 1\n\ntotals: 5000\n";
-        let cost = parse(profile, 10).unwrap();
+        let cost = parse_profile(profile, 10).unwrap();
         assert!((cost.instructions - 500.0).abs() < 1e-9);
         assert!((cost.allocations - 3.0).abs() < 1e-9);
-        assert!(parse("events: Ir\n", 10).is_err());
+        assert!(parse_profile("events: Ir\n", 10).is_err());
     }
 }

@@ -17,7 +17,7 @@ use crate::{Error, bench::Bench};
 
 /// A group of measurements that can be selected on the command line.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
-pub enum Case {
+pub enum BenchCase {
     /// One connection to Redis, local and with added latency, and the handover, against redsync.
     Redis,
     /// 64 connections and 10,000 keys on Redis, with one sidecar and with four, against redsync.
@@ -36,15 +36,15 @@ pub enum Case {
     Memory,
 }
 
-impl Case {
+impl BenchCase {
     /// Measures the rows of this case.
     pub async fn run(self, bench: &mut Bench) -> Result<(), Error> {
         match self {
             Self::Redis => redis::measure(bench).await,
             Self::Fleet => fleet::measure(bench).await,
             Self::Postgres => postgres::measure(bench).await,
-            Self::Etcd => stores::etcd(bench).await,
-            Self::Zookeeper => stores::zookeeper(bench).await,
+            Self::Etcd => stores::measure_etcd(bench).await,
+            Self::Zookeeper => stores::measure_zookeeper(bench).await,
             Self::Held => held::measure(bench).await,
             Self::Instructions => instructions::measure(bench).await,
             Self::Memory => memory::measure(bench).await,
@@ -53,17 +53,17 @@ impl Case {
 }
 
 /// Returns a policy spec for `backend`.
-pub(crate) fn spec(backend: Value) -> Value {
+pub(crate) fn policy_spec(backend: Value) -> Value {
     json!({ "backend": backend, "keys": { "maxHeld": 100_000 } })
 }
 
 /// Returns a policy spec for the local Redis on `port`.
 pub(crate) fn redis_spec(port: u16) -> Value {
-    spec(json!({ "redis": { "url": format!("redis://127.0.0.1:{port}") } }))
+    policy_spec(json!({ "redis": { "url": format!("redis://127.0.0.1:{port}") } }))
 }
 
 /// Returns how many script commands the server has received so far.
-pub(crate) fn scripts(redis: &RedisServer) -> u64 {
+pub(crate) fn script_calls(redis: &RedisServer) -> u64 {
     let commands = [
         "evalsha",
         "evalsha_ro",
@@ -73,5 +73,8 @@ pub(crate) fn scripts(redis: &RedisServer) -> u64 {
         "fcall_ro",
         "script|load",
     ];
-    commands.map(|command| redis.calls(command)).iter().sum()
+    commands
+        .map(|command| redis.call_count(command))
+        .iter()
+        .sum()
 }

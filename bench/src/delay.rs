@@ -17,10 +17,10 @@ use tokio::{
     task::JoinSet,
 };
 
-use crate::{Error, timer::Timer};
+use crate::{Error, timer::PreciseTimer};
 
 /// The maximum number of chunks in flight in each direction.
-const PIECES: usize = 4096;
+const MAX_CHUNKS_IN_FLIGHT: usize = 4096;
 
 /// The added latency of both directions together.
 const ROUND_TRIP: Duration = Duration::from_millis(1);
@@ -77,25 +77,25 @@ async fn forward(
     delay: Duration,
 ) -> Result<(), Error> {
     let clock = Clock::system();
-    let (sender, mut pieces) = mpsc::channel::<(Instant, Vec<u8>)>(PIECES);
+    let (sender, mut chunks) = mpsc::channel::<(Instant, Vec<u8>)>(MAX_CHUNKS_IN_FLIGHT);
 
     let read = async {
         loop {
-            let mut piece = Vec::with_capacity(16 * 1024);
-            if from.read_buf(&mut piece).await? == 0 {
+            let mut chunk = Vec::with_capacity(16 * 1024);
+            if from.read_buf(&mut chunk).await? == 0 {
                 drop(sender);
                 return Ok(());
             }
             let due = clock.now().saturating_add(delay);
-            sender.send((due, piece)).await?;
+            sender.send((due, chunk)).await?;
         }
     };
 
     let write = async {
-        let timer = Timer::default();
-        while let Some((due, piece)) = pieces.recv().await {
+        let timer = PreciseTimer::default();
+        while let Some((due, chunk)) = chunks.recv().await {
             timer.wait(due.saturating_since(clock.now())).await?;
-            to.write_all(&piece).await?;
+            to.write_all(&chunk).await?;
         }
         to.shutdown().await?;
         Ok::<_, Error>(())

@@ -8,9 +8,9 @@
 //! [`table`] defines the result rows and their targets, and each of the [`cases`] measures some of
 //! those rows. [`quick`] measures the counts that CI checks.
 
+mod advisory_client;
+mod api_client;
 pub mod bench;
-mod by_hand;
-mod caller;
 pub mod callgrind;
 pub mod cases;
 mod cycles;

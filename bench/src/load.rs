@@ -8,87 +8,99 @@ use std::{
 };
 
 use futures::future::try_join_all;
-use pawl_e2e::sidecar::Sidecar;
+use pawl_e2e::sidecar::SidecarProcess;
 use pawl_kit::clock::Clock;
 use rand::{RngExt as _, SeedableRng as _};
 
-use crate::{Error, caller::Caller};
+use crate::{Error, api_client::ApiClient};
 
 pub(crate) const CONNECTIONS: usize = 64;
-const KEYS: usize = 10_000;
+const KEY_COUNT: usize = 10_000;
 
 /// The length of the key sequence. Each connection starts at a different offset, and wraps around
 /// at the end.
-const DRAWN: usize = 1 << 16;
+const SEQUENCE_LENGTH: usize = 1 << 16;
 
 /// The order in which keys are locked, which is the same for every client.
-pub(crate) struct Keys {
-    drawn: Vec<usize>,
+pub(crate) struct KeySequence {
+    sequence: Vec<usize>,
     /// A file with one key number per line, for the clients in other languages.
     pub(crate) file: PathBuf,
 }
 
-impl Keys {
+impl KeySequence {
     /// Draws a uniformly random sequence of keys, and writes it to a file in `dir`.
-    pub(crate) fn draw(folder: &Path) -> Result<Self, Error> {
+    pub(crate) fn generate(dir: &Path) -> Result<Self, Error> {
         let mut random = rand::rngs::StdRng::seed_from_u64(18);
-        let drawn: Vec<usize> = (0..DRAWN).map(|_| random.random_range(0..KEYS)).collect();
+        let sequence: Vec<usize> = (0..SEQUENCE_LENGTH)
+            .map(|_| random.random_range(0..KEY_COUNT))
+            .collect();
 
-        let file = folder.join("keys");
-        let lines: Vec<String> = drawn.iter().map(usize::to_string).collect();
+        let file = dir.join("keys");
+        let lines: Vec<String> = sequence.iter().map(usize::to_string).collect();
         fs::write(&file, lines.join("\n"))?;
-        Ok(Self { drawn, file })
+        Ok(Self { sequence, file })
     }
 }
 
 /// Connections to one or more sidecars.
-pub(crate) struct Fleet {
-    connections: Vec<Caller>,
+pub(crate) struct ClientFleet {
+    connections: Vec<ApiClient>,
     /// The last fencing token of each key.
     tokens: Vec<Cell<u64>>,
 }
 
-impl Fleet {
+impl ClientFleet {
     /// Opens the connections, distributing them round-robin over `sidecars`.
-    pub(crate) async fn open(sidecars: &[Sidecar]) -> Result<Self, Error> {
-        let connections = sidecars.iter().cycle().take(CONNECTIONS).map(Caller::of);
+    pub(crate) async fn open(sidecars: &[SidecarProcess]) -> Result<Self, Error> {
+        let connections = sidecars
+            .iter()
+            .cycle()
+            .take(CONNECTIONS)
+            .map(ApiClient::connect_to);
         Ok(Self {
             connections: try_join_all(connections).await?,
-            tokens: vec![Cell::new(0); KEYS],
+            tokens: vec![Cell::new(0); KEY_COUNT],
         })
     }
 
     /// Runs one round, and returns the cycles per second. Fails if a key's fencing tokens do not
     /// increase.
-    pub(crate) async fn load(&mut self, keys: &Keys, round: Duration) -> Result<f64, Error> {
+    pub(crate) async fn run_load(
+        &mut self,
+        keys: &KeySequence,
+        round: Duration,
+    ) -> Result<f64, Error> {
         let clock = Clock::system();
         let tokens = &self.tokens;
         let end = clock.now().saturating_add(round);
-        let prefix = Sidecar::lock("load/");
+        let prefix = SidecarProcess::lock_path("load/");
 
         let work = self
             .connections
             .iter_mut()
             .enumerate()
-            .map(async |(index, caller)| {
+            .map(async |(index, client)| {
                 let mut cycles = 0;
                 for key in keys
-                    .drawn
+                    .sequence
                     .iter()
                     .cycle()
-                    .skip(index * (DRAWN / CONNECTIONS))
+                    .skip(index * (SEQUENCE_LENGTH / CONNECTIONS))
                 {
-                    let lease = caller
+                    let lease = client
                         .acquire(&format!("{prefix}{key}"), r#"{"wait":"30s"}"#)
                         .await?;
-                    let before = tokens[*key].replace(lease.token);
-                    if lease.token <= before {
-                        return Err(
-                            format!("the fencing token {} follows {before}", lease.token).into(),
-                        );
+                    let previous = tokens[*key].replace(lease.token);
+                    if lease.token <= previous {
+                        return Err(format!(
+                            "the fencing token {} follows {previous}",
+                            lease.token
+                        )
+                        .into());
                     }
 
-                    caller.release(&lease.id).await?;
+                    client.release(&lease.id).await?;
                     if clock.now() >= end {
                         break;
                     }

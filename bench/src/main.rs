@@ -12,9 +12,9 @@ use clap::{Parser, Subcommand, ValueEnum};
 use futures::FutureExt as _;
 use pawl_bench::{
     Error,
-    bench::{Bench, Effort},
+    bench::{Bench, RunSettings},
     callgrind,
-    cases::Case,
+    cases::BenchCase,
     delay, quick, results, table,
 };
 use pawl_kit::clock::Clock;
@@ -27,10 +27,10 @@ use pawl_kit::clock::Clock;
 #[command(version)]
 struct Arguments {
     #[command(subcommand)]
-    role: Option<Role>,
+    role: Option<BenchCommand>,
     /// The cases to run. Runs all of them by default.
     #[arg(value_enum)]
-    cases: Vec<Case>,
+    cases: Vec<BenchCase>,
     /// Only checks that the cases run, with tiny counts. The results are not published.
     #[arg(long)]
     trial: bool,
@@ -40,7 +40,7 @@ struct Arguments {
 }
 
 #[derive(Subcommand)]
-enum Role {
+enum BenchCommand {
     /// Writes the results into docs/performance.md and docs/development/measurements.md. Rows
     /// without a new result keep their figures.
     Publish {
@@ -69,15 +69,15 @@ async fn main() -> ExitCode {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
-            eprintln!("pawl-bench: {}", with_causes(error.as_ref()));
+            eprintln!("pawl-bench: {}", format_with_causes(error.as_ref()));
             ExitCode::from(2)
         }
     }
 }
 
-fn with_causes(error: &dyn std::error::Error) -> String {
+fn format_with_causes(error: &dyn std::error::Error) -> String {
     match error.source() {
-        Some(cause) => format!("{error}: {}", with_causes(cause)),
+        Some(cause) => format!("{error}: {}", format_with_causes(cause)),
         None => error.to_string(),
     }
 }
@@ -92,37 +92,39 @@ async fn run(arguments: Arguments) -> Result<bool, Error> {
     } = arguments;
 
     match role {
-        None if trial => return measure(&cases, &out.join("trial"), Effort::TRIAL).await,
-        None => return measure(&cases, &out, Effort::FULL).await,
-        Some(Role::Quick) => return quick::run(&out).await,
-        Some(Role::Publish { docs }) => results::publish(&out, &docs)?,
-        Some(Role::Delay { server }) => delay::serve(server).await?,
-        Some(Role::Callgrind { folder, arguments }) => callgrind::exec(&folder, &arguments)?,
+        None if trial => return measure(&cases, &out.join("trial"), RunSettings::TRIAL).await,
+        None => return measure(&cases, &out, RunSettings::FULL).await,
+        Some(BenchCommand::Quick) => return quick::run(&out).await,
+        Some(BenchCommand::Publish { docs }) => results::publish(&out, &docs)?,
+        Some(BenchCommand::Delay { server }) => delay::serve(server).await?,
+        Some(BenchCommand::Callgrind { folder, arguments }) => {
+            callgrind::exec(&folder, &arguments)?
+        }
     }
     Ok(true)
 }
 
 /// Runs the selected cases and prints the table. Returns whether all of them completed.
-async fn measure(cases: &[Case], folder: &Path, effort: Effort) -> Result<bool, Error> {
-    use_two_cores();
-    let mut bench = Bench::open(folder, effort)?;
+async fn measure(cases: &[BenchCase], dir: &Path, settings: RunSettings) -> Result<bool, Error> {
+    pin_to_two_cores();
+    let mut bench = Bench::open(dir, settings)?;
     let clock = Clock::system();
     let mut failed = Vec::new();
 
-    let chosen = |case: &&Case| cases.is_empty() || cases.contains(case);
-    for case in Case::value_variants().iter().filter(chosen) {
+    let is_selected = |case: &&BenchCase| cases.is_empty() || cases.contains(case);
+    for case in BenchCase::value_variants().iter().filter(is_selected) {
         eprintln!("{case:?}");
         let start = clock.now();
         // The code that starts servers is shared with the tests, so it panics on failure.
-        let ended = AssertUnwindSafe(case.run(&mut bench)).catch_unwind().await;
-        if let Err(error) = ended.unwrap_or_else(|_| Err("a panic, see above".into())) {
-            eprintln!("  failed: {}", with_causes(error.as_ref()));
+        let result = AssertUnwindSafe(case.run(&mut bench)).catch_unwind().await;
+        if let Err(error) = result.unwrap_or_else(|_| Err("a panic, see above".into())) {
+            eprintln!("  failed: {}", format_with_causes(error.as_ref()));
             failed.push(case);
         }
         eprintln!("  {:.0?}", clock.now().saturating_since(start));
     }
 
-    print!("{}", table::whole(&bench.results));
+    print!("{}", table::render_all(&bench.results));
     if !failed.is_empty() {
         eprintln!("These cases failed, and their remaining rows keep earlier figures: {failed:?}");
     }
@@ -131,11 +133,9 @@ async fn measure(cases: &[Case], folder: &Path, effort: Effort) -> Result<bool, 
 
 /// Pins this process to two cores, because the ratios depend on the number of cores and the bounds
 /// assume two. All servers and clients inherit the affinity.
-fn use_two_cores() {
-    let this = std::process::id().to_string();
-    let pinned = Command::new("taskset")
-        .args(["-acp", "0,1", &this])
-        .output();
+fn pin_to_two_cores() {
+    let pid = std::process::id().to_string();
+    let pinned = Command::new("taskset").args(["-acp", "0,1", &pid]).output();
     if !pinned.is_ok_and(|output| output.status.success()) {
         eprintln!("taskset cannot restrict the run to the cores 0 and 1, so it uses all");
     }

@@ -14,42 +14,47 @@ use tokio::{
 use crate::{
     Error,
     bench::Bench,
-    load::{CONNECTIONS, Keys},
+    load::{CONNECTIONS, KeySequence},
 };
 
 /// A running peer program. Dropping it kills the process.
-pub(crate) struct Peer {
+pub(crate) struct PeerProcess {
     _process: Child,
     input: ChildStdin,
     output: Lines<BufReader<ChildStdout>>,
 }
 
-impl Peer {
+impl PeerProcess {
     /// Starts the Go program with the lock library `client`, for the server at `address`.
     pub(crate) fn go(bench: &Bench, client: &str, address: &str) -> Result<Self, Error> {
-        Self::start(go(bench)?.args([client, address]))
+        Self::start(build_go_peer(bench)?.args([client, address]))
     }
 
     /// Starts the Go program with the single-file Pawl client from the recipes, on the sidecar's
     /// Unix socket.
     pub(crate) fn go_client_file(bench: &Bench, socket: &Path) -> Result<Self, Error> {
-        Self::start(go(bench)?.arg("pawl").env("PAWL_SOCKET", socket))
+        Self::start(build_go_peer(bench)?.arg("pawl").env("PAWL_SOCKET", socket))
     }
 
     /// Starts the Apache Curator program, for the ZooKeeper at `address`. Downloads its
     /// dependencies on first use.
     pub(crate) fn curator(bench: &Bench, address: &str) -> Result<Self, Error> {
-        let packages = bench.folder.join("curator");
+        let packages = bench.dir.join("curator");
         if !packages.exists() {
-            run(Command::new("mvn")
-                .args(["-q", "-B", "dependency:copy-dependencies"])
-                .arg(format!("-DoutputDirectory={}", packages.display()))
-                .current_dir(sources().join("java")))?;
+            run_command(
+                Command::new("mvn")
+                    .args(["-q", "-B", "dependency:copy-dependencies"])
+                    .arg(format!("-DoutputDirectory={}", packages.display()))
+                    .current_dir(source_dir().join("java")),
+            )?;
         }
 
         let mut java = tokio::process::Command::new("java");
         java.arg("-cp").arg(packages.join("*"));
-        Self::start(java.arg(sources().join("java/Curator.java")).arg(address))
+        Self::start(
+            java.arg(source_dir().join("java/Curator.java"))
+                .arg(address),
+        )
     }
 
     fn start(command: &mut tokio::process::Command) -> Result<Self, Error> {
@@ -67,19 +72,23 @@ impl Peer {
     }
 
     /// Locks the keys from many connections for one round, and returns the cycles per second.
-    pub(crate) async fn load(&mut self, keys: &Keys, round: Duration) -> Result<f64, Error> {
+    pub(crate) async fn run_load(
+        &mut self,
+        keys: &KeySequence,
+        round: Duration,
+    ) -> Result<f64, Error> {
         let command = format!(
             "load {} {CONNECTIONS} {}",
             keys.file.display(),
             round.as_millis()
         );
-        let cycles: f64 = self.ask(&command).await?.trim().parse()?;
+        let cycles: f64 = self.send(&command).await?.trim().parse()?;
         Ok(cycles / round.as_secs_f64())
     }
 
     /// Sends a command, and returns the part of the reply that follows `done`. The program writes
     /// its own errors to standard error.
-    pub(crate) async fn ask(&mut self, command: &str) -> Result<String, Error> {
+    pub(crate) async fn send(&mut self, command: &str) -> Result<String, Error> {
         self.input
             .write_all(format!("{command}\n").as_bytes())
             .await?;
@@ -95,21 +104,23 @@ impl Peer {
 }
 
 /// Builds the Go program, and returns the command that starts it.
-fn go(bench: &Bench) -> Result<tokio::process::Command, Error> {
-    let program = bench.folder.join("go-peer");
-    run(Command::new("go")
-        .args(["build", "-o"])
-        .arg(&program)
-        .current_dir(sources().join("go")))?;
+fn build_go_peer(bench: &Bench) -> Result<tokio::process::Command, Error> {
+    let program = bench.dir.join("go-peer");
+    run_command(
+        Command::new("go")
+            .args(["build", "-o"])
+            .arg(&program)
+            .current_dir(source_dir().join("go")),
+    )?;
     Ok(tokio::process::Command::new(program))
 }
 
-fn sources() -> PathBuf {
+fn source_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("peers")
 }
 
 /// Runs a command to completion. If it fails, the error contains its output.
-pub(crate) fn run(command: &mut Command) -> Result<(), Error> {
+pub(crate) fn run_command(command: &mut Command) -> Result<(), Error> {
     let output = command
         .output()
         .map_err(|error| format!("{command:?}: {error}"))?;
@@ -117,6 +128,6 @@ pub(crate) fn run(command: &mut Command) -> Result<(), Error> {
         return Ok(());
     }
 
-    let said = [output.stdout, output.stderr].concat();
-    Err(format!("{command:?}: {}", String::from_utf8_lossy(&said)).into())
+    let combined = [output.stdout, output.stderr].concat();
+    Err(format!("{command:?}: {}", String::from_utf8_lossy(&combined)).into())
 }

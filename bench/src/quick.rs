@@ -8,25 +8,25 @@ use std::{fmt::Write as _, fs, path::Path};
 
 use pawl_e2e::{
     server::redis::{RedisOptions, RedisServer},
-    sidecar::Sidecar,
+    sidecar::SidecarProcess,
 };
 
 use crate::{
     Error,
-    bench::float,
-    caller::Caller,
+    api_client::ApiClient,
+    bench::to_f64,
     callgrind,
-    cases::{redis_spec, scripts},
-    cycles::Cycles,
-    table::number,
+    cases::{redis_spec, script_calls},
+    cycles::CycleRunner,
+    table::format_number,
 };
 
-mod calls;
+mod syscalls;
 mod waiters;
 
 /// One measured cost and its limit.
-struct Count {
-    what: &'static str,
+struct CountedCost {
+    description: &'static str,
     value: f64,
     /// The regression threshold: the current value plus a tolerance.
     limit: f64,
@@ -35,7 +35,7 @@ struct Count {
 /// Returns the two key arguments of a measurement: `None` for fresh keys, and `name` as the
 /// repeated key. Each measurement needs its own name, because the previous measurement's sidecar
 /// may still retain its key.
-fn keys(name: &str) -> [Option<&str>; 2] {
+fn key_variants(name: &str) -> [Option<&str>; 2] {
     [None, Some(name)]
 }
 
@@ -44,19 +44,23 @@ fn keys(name: &str) -> [Option<&str>; 2] {
 ///
 /// # Errors
 /// Fails if a server fails, or if `strace` or `valgrind` is missing.
-pub async fn run(folder: &Path) -> Result<bool, Error> {
-    fs::create_dir_all(folder)?;
+pub async fn run(dir: &Path) -> Result<bool, Error> {
+    fs::create_dir_all(dir)?;
     let redis = RedisServer::start(RedisOptions::default());
 
-    let commands = commands(&redis).await?;
-    let calls = calls::count(&redis).await?;
-    let [fresh, same] = callgrind::of_sidecar(&redis, 1_000, folder).await?;
+    let commands = count_commands(&redis).await?;
+    let calls = syscalls::count(&redis).await?;
+    let [fresh, same] = callgrind::profile_sidecar(&redis, 1_000, dir).await?;
     if fresh.allocations == 0.0 {
         return Err("the profile of callgrind has no calls of malloc".into());
     }
-    let waiter = waiters::kilobytes().await?;
+    let waiter = waiters::kilobytes_per_waiter().await?;
 
-    let count = |what, value, limit| Count { what, value, limit };
+    let count = |description, value, limit| CountedCost {
+        description,
+        value,
+        limit,
+    };
     let counts = [
         count("fresh key: commands at Redis", commands[0], 2.1),
         count("same key: commands at Redis", commands[1], 0.05),
@@ -69,47 +73,51 @@ pub async fn run(folder: &Path) -> Result<bool, Error> {
         count("memory of a waiter (KB)", waiter, 3.0),
     ];
 
-    let table = table(&counts);
+    let table = render_table(&counts);
     print!("{table}");
-    fs::write(folder.join("quick.md"), table)?;
+    fs::write(dir.join("quick.md"), table)?;
 
-    Ok(counts.iter().all(Count::is_within_limit))
+    Ok(counts.iter().all(CountedCost::is_within_limit))
 }
 
-impl Count {
+impl CountedCost {
     /// Returns `false` if the value is NaN.
     fn is_within_limit(&self) -> bool {
         self.value <= self.limit
     }
 }
 
-fn table(counts: &[Count]) -> String {
+fn render_table(counts: &[CountedCost]) -> String {
     let mut table = "| a cycle of the sidecar | value | limit | |\n|---|---|---|---|\n".to_owned();
     for count in counts {
-        let within = if count.is_within_limit() {
+        let status = if count.is_within_limit() {
             "ok"
         } else {
             "**FAILED**"
         };
-        let [value, limit] = [count.value, count.limit].map(number);
+        let [value, limit] = [count.value, count.limit].map(format_number);
         // Writing to a string cannot fail.
-        let _ = writeln!(table, "| {} | {value} | {limit} | {within} |", count.what);
+        let _ = writeln!(
+            table,
+            "| {} | {value} | {limit} | {status} |",
+            count.description
+        );
     }
     table
 }
 
 /// Counts the Redis commands per cycle, with fresh keys and with the same key.
-async fn commands(redis: &RedisServer) -> Result<[f64; 2], Error> {
+async fn count_commands(redis: &RedisServer) -> Result<[f64; 2], Error> {
     const CYCLES: u32 = 5_000;
-    let sidecar = Sidecar::start(&redis_spec(redis.port())).await;
-    let mut caller = Caller::of(&sidecar).await?;
+    let sidecar = SidecarProcess::start(&redis_spec(redis.port())).await;
+    let mut client = ApiClient::connect_to(&sidecar).await?;
 
     let mut counts = [0.0; 2];
-    for (count, key) in counts.iter_mut().zip(keys("commands")) {
-        caller.run(100, key).await?;
-        let before = scripts(redis);
-        caller.run(CYCLES, key).await?;
-        *count = float(scripts(redis) - before) / f64::from(CYCLES);
+    for (count, key) in counts.iter_mut().zip(key_variants("commands")) {
+        client.run(100, key).await?;
+        let before = script_calls(redis);
+        client.run(CYCLES, key).await?;
+        *count = to_f64(script_calls(redis) - before) / f64::from(CYCLES);
     }
     Ok(counts)
 }
@@ -120,8 +128,8 @@ mod tests {
 
     #[test]
     fn only_a_value_above_its_limit_fails() {
-        let count = |value| Count {
-            what: "calls",
+        let count = |value| CountedCost {
+            description: "calls",
             value,
             limit: 17.0,
         };
@@ -129,6 +137,6 @@ mod tests {
         assert!(count(16.0).is_within_limit());
         assert!(!count(17.5).is_within_limit());
         assert!(!count(f64::NAN).is_within_limit());
-        assert!(table(&[count(16.0)]).contains("| 16 | 17 | ok |"));
+        assert!(render_table(&[count(16.0)]).contains("| 16 | 17 | ok |"));
     }
 }

@@ -8,32 +8,32 @@ use serde::{Deserialize, Serialize};
 use crate::{Error, table};
 
 /// The name of the file with the results.
-pub const FILE: &str = "bench.json";
+pub const RESULTS_FILE: &str = "bench.json";
 
-type Table = fn(&Results) -> String;
+type TableRenderer = fn(&BenchResults) -> String;
 
 /// The pages in `docs`, each with the function that renders its table.
-const PAGES: [(&str, Table); 2] = [
-    ("performance.md", table::ten),
-    ("development/measurements.md", table::whole),
+const PAGES: [(&str, TableRenderer); 2] = [
+    ("performance.md", table::render_summary),
+    ("development/measurements.md", table::render_all),
 ];
 
 /// The markers that enclose the generated part of a page.
-const START: &str = "<!-- bench -->\n";
-const END: &str = "<!-- end -->";
+const START_MARKER: &str = "<!-- bench -->\n";
+const END_MARKER: &str = "<!-- end -->";
 
 /// The latest result for each row of the table.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Results {
+pub struct BenchResults {
     /// The processor and its number of cores.
     pub machine: String,
     /// The results, keyed by row id.
-    pub figures: BTreeMap<String, Figure>,
+    pub figures: BTreeMap<String, Measurement>,
 }
 
 /// The result for one row.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Figure {
+pub struct Measurement {
     /// The value, in the unit of its row.
     pub value: f64,
     /// What the value was computed from, such as the two sides of a ratio.
@@ -42,7 +42,7 @@ pub struct Figure {
     pub date: String,
 }
 
-impl Figure {
+impl Measurement {
     /// Creates a result dated today.
     pub fn new(value: f64, details: impl Into<String>) -> Self {
         let mut date = Clock::system().wall().to_string();
@@ -57,10 +57,10 @@ impl Figure {
     }
 }
 
-impl Results {
+impl BenchResults {
     /// Reads the results in `dir`. Returns empty results if the file is missing.
-    pub fn read(folder: &Path) -> Result<Self, Error> {
-        let file = folder.join(FILE);
+    pub fn read(dir: &Path) -> Result<Self, Error> {
+        let file = dir.join(RESULTS_FILE);
         match fs::read(&file) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Self::default()),
             read => serde_json::from_slice(&read?)
@@ -69,9 +69,9 @@ impl Results {
     }
 
     /// Writes the results to `dir`, replacing the file.
-    pub fn write(&self, folder: &Path) -> Result<(), Error> {
+    pub fn write(&self, dir: &Path) -> Result<(), Error> {
         Ok(fs::write(
-            folder.join(FILE),
+            dir.join(RESULTS_FILE),
             serde_json::to_string_pretty(self)? + "\n",
         )?)
     }
@@ -80,30 +80,30 @@ impl Results {
 /// Merges the results in `from` into the tables of the pages in `docs`. Rows that were not measured
 /// keep their published values.
 pub fn publish(from: &Path, docs: &Path) -> Result<(), Error> {
-    let new = Results::read(from)?;
+    let new = BenchResults::read(from)?;
     if new.figures.is_empty() {
         return Err(format!("no results in {}: run `make bench` first", from.display()).into());
     }
 
-    let folder = docs.join("performance");
-    let mut published = Results::read(&folder)?;
+    let dir = docs.join("performance");
+    let mut published = BenchResults::read(&dir)?;
     published.machine = new.machine;
     published.figures.extend(new.figures);
 
     for (page, table) in PAGES {
         let page = docs.join(page);
-        let made = render(&fs::read_to_string(&page)?, &table(&published))?;
-        fs::write(&page, made)?;
+        let updated = replace_table(&fs::read_to_string(&page)?, &table(&published))?;
+        fs::write(&page, updated)?;
     }
-    published.write(&folder)
+    published.write(&dir)
 }
 
 /// Returns `page` with the part between the markers replaced by `table`.
-fn render(page: &str, table: &str) -> Result<String, Error> {
-    let missing = || format!("the page needs the lines {START} and {END}");
-    let (before, rest) = page.split_once(START).ok_or_else(missing)?;
-    let (_, after) = rest.split_once(END).ok_or_else(missing)?;
-    Ok([before, START, table, END, after].concat())
+fn replace_table(page: &str, table: &str) -> Result<String, Error> {
+    let missing = || format!("the page needs the lines {START_MARKER} and {END_MARKER}");
+    let (before, rest) = page.split_once(START_MARKER).ok_or_else(missing)?;
+    let (_, after) = rest.split_once(END_MARKER).ok_or_else(missing)?;
+    Ok([before, START_MARKER, table, END_MARKER, after].concat())
 }
 
 #[cfg(test)]
@@ -113,11 +113,11 @@ mod tests {
     #[test]
     fn golden_the_pages_have_the_published_results() {
         let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs");
-        let results = Results::read(&docs.join("performance")).unwrap();
+        let results = BenchResults::read(&docs.join("performance")).unwrap();
         for (name, table) in PAGES {
             let page = fs::read_to_string(docs.join(name)).unwrap();
-            let made = render(&page, &table(&results)).unwrap();
-            expect_test::expect_file![docs.join(name)].assert_eq(&made);
+            let updated = replace_table(&page, &table(&results)).unwrap();
+            expect_test::expect_file![docs.join(name)].assert_eq(&updated);
         }
     }
 
@@ -125,20 +125,20 @@ mod tests {
     fn publishing_some_rows_keeps_the_others() {
         let run = tempfile::tempdir().unwrap();
         let docs = tempfile::tempdir().unwrap();
-        for folder in ["performance", "development"] {
-            fs::create_dir(docs.path().join(folder)).unwrap();
+        for dir in ["performance", "development"] {
+            fs::create_dir(docs.path().join(dir)).unwrap();
         }
         let [short, page] = PAGES.map(|(name, _)| docs.path().join(name));
         for page in [&short, &page] {
-            fs::write(page, format!("a\n{START}old\n{END}\nb")).unwrap();
+            fs::write(page, format!("a\n{START_MARKER}old\n{END_MARKER}\nb")).unwrap();
         }
 
         assert!(publish(run.path(), docs.path()).is_err());
 
         for (id, value) in [("ready", 7.0), ("program", 8.0), ("ready", 9.0)] {
-            let figures = [(id.to_owned(), Figure::new(value, ""))].into();
+            let figures = [(id.to_owned(), Measurement::new(value, ""))].into();
             let machine = String::new();
-            Results { machine, figures }.write(run.path()).unwrap();
+            BenchResults { machine, figures }.write(run.path()).unwrap();
             publish(run.path(), docs.path()).unwrap();
         }
 

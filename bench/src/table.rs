@@ -3,23 +3,23 @@
 
 use std::fmt::Write as _;
 
-use Bound::{AtLeast, AtMost, Unbounded};
+use TargetBound::{AtLeast, AtMost, Unbounded};
 
-use crate::results::{Figure, Results};
+use crate::results::{BenchResults, Measurement};
 
 /// The target that a row's result should meet.
 #[derive(Clone, Copy)]
-enum Bound {
+enum TargetBound {
     AtMost(f64),
     AtLeast(f64),
     Unbounded,
 }
 
 /// A row's id in the results, its description, its unit (`x` for a ratio) and its target.
-type Row = (&'static str, &'static str, &'static str, Bound);
+type TableRow = (&'static str, &'static str, &'static str, TargetBound);
 
 #[rustfmt::skip]
-const ROWS: [Row; 30] = [
+const ROWS: [TableRow; 30] = [
     ("redis-cold", "Redis: fresh key, Unix socket", "x", AtMost(1.1)),
     ("redis-repeated", "Redis: same key, Unix socket", "x", AtMost(0.6)),
     ("go-cold", "Redis: fresh key, Go client file", "x", Unbounded),
@@ -54,7 +54,7 @@ const ROWS: [Row; 30] = [
 
 /// The ids of the rows in the summary for users, with descriptions that need no further context.
 #[rustfmt::skip]
-const TEN: [(&str, &str); 10] = [
+const SUMMARY_ROWS: [(&str, &str); 10] = [
     ("go-cold", "A cycle on a local Redis, from Go"),
     ("go-repeated", "The same key again"),
     ("far-cold", "A cycle on a Redis 1 ms away"),
@@ -68,16 +68,16 @@ const TEN: [(&str, &str); 10] = [
 ];
 
 /// Renders the summary for users as Markdown, without targets.
-pub fn ten(results: &Results) -> String {
+pub fn render_summary(results: &BenchResults) -> String {
     let mut text = "| | result | details |\n|---|---|---|\n".to_owned();
-    for (id, what) in TEN {
+    for (id, description) in SUMMARY_ROWS {
         let row = ROWS.into_iter().find(|(row_id, ..)| *row_id == id);
-        if let Some(((_, _, unit, _), figure)) = row.zip(results.figures.get(id)) {
+        if let Some(((_, _, unit, _), measurement)) = row.zip(results.figures.get(id)) {
             // Drop the third part of the details, which is the range of the ratios.
-            let sides: Vec<&str> = figure.details.split("; ").take(2).collect();
+            let sides: Vec<&str> = measurement.details.split("; ").take(2).collect();
             let sides = sides.join("; ");
-            let value = number(figure.value);
-            let _ = writeln!(text, "| {what} | {value}{unit} | {sides} |");
+            let value = format_number(measurement.value);
+            let _ = writeln!(text, "| {description} | {value}{unit} | {sides} |");
         }
     }
 
@@ -85,14 +85,24 @@ pub fn ten(results: &Results) -> String {
 }
 
 /// Renders all rows as Markdown.
-pub fn whole(results: &Results) -> String {
+pub fn render_all(results: &BenchResults) -> String {
     let mut text =
         "| | result | bound | | details | measured |\n|---|---|---|---|---|---|\n".to_owned();
     for row @ (id, description, ..) in ROWS {
         // Writing to a string cannot fail.
         let _ = match results.figures.get(id) {
-            Some(figure) => writeln!(text, "| {} | {} |", cells(row, figure), figure.date),
-            None => writeln!(text, "| {} | | {} | | | not yet |", description, bound(row)),
+            Some(measurement) => writeln!(
+                text,
+                "| {} | {} |",
+                format_cells(row, measurement),
+                measurement.date
+            ),
+            None => writeln!(
+                text,
+                "| {} | | {} | | | not yet |",
+                description,
+                format_bound(row)
+            ),
         };
     }
 
@@ -100,38 +110,41 @@ pub fn whole(results: &Results) -> String {
 }
 
 /// Formats one result for the terminal. Returns `None` if the table has no row `id`.
-pub(crate) fn line(id: &str, figure: &Figure) -> Option<String> {
+pub(crate) fn format_line(id: &str, measurement: &Measurement) -> Option<String> {
     let row = ROWS.into_iter().find(|(row_id, ..)| *row_id == id)?;
-    Some(cells(row, figure))
+    Some(format_cells(row, measurement))
 }
 
-fn cells(row @ (_, what, unit, aim): Row, figure: &Figure) -> String {
-    let verdict = match aim {
+fn format_cells(
+    row @ (_, description, unit, target): TableRow,
+    measurement: &Measurement,
+) -> String {
+    let status = match target {
         Unbounded => "",
-        AtMost(most) if figure.value <= most => "reached",
-        AtLeast(least) if figure.value >= least => "reached",
+        AtMost(max) if measurement.value <= max => "reached",
+        AtLeast(min) if measurement.value >= min => "reached",
         _ => "**missed**",
     };
 
-    let value = number(figure.value);
-    let bound = bound(row);
+    let value = format_number(measurement.value);
+    let bound = format_bound(row);
     format!(
-        "{what} | {value}{unit} | {bound} | {verdict} | {}",
-        figure.details
+        "{description} | {value}{unit} | {bound} | {status} | {}",
+        measurement.details
     )
 }
 
-fn bound((_, _, unit, bound): Row) -> String {
+fn format_bound((_, _, unit, bound): TableRow) -> String {
     match bound {
         Unbounded => String::new(),
-        AtMost(most) => format!("≤ {most}{unit}"),
-        AtLeast(least) => format!("≥ {least}{unit}"),
+        AtMost(max) => format!("≤ {max}{unit}"),
+        AtLeast(min) => format!("≥ {min}{unit}"),
     }
 }
 
 /// Formats a number with about three significant digits and no trailing zeros. Values of 100 or
 /// more are rounded to an integer.
-pub(crate) fn number(value: f64) -> String {
+pub(crate) fn format_number(value: f64) -> String {
     let text = match value.abs() {
         large if large >= 100.0 => return format!("{value:.0}"),
         middle if middle >= 10.0 => format!("{value:.1}"),
@@ -146,25 +159,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_missed_bound_is_shown() {
-        let shown = |id, value| line(id, &Figure::new(value, "")).unwrap();
+    fn a_missed_bound_is_marked() {
+        let formatted = |id, value| format_line(id, &Measurement::new(value, "")).unwrap();
 
-        assert!(shown("redis-cold", 1.1).contains("| 1.1x | ≤ 1.1x | reached |"));
-        assert!(shown("redis-cold", 1.2).contains("**missed**"));
-        assert!(shown("redis-cold", f64::NAN).contains("**missed**"));
-        assert!(shown("one-sidecar", 2.1).contains("| ≥ 2.2x | **missed** |"));
+        assert!(formatted("redis-cold", 1.1).contains("| 1.1x | ≤ 1.1x | reached |"));
+        assert!(formatted("redis-cold", 1.2).contains("**missed**"));
+        assert!(formatted("redis-cold", f64::NAN).contains("**missed**"));
+        assert!(formatted("one-sidecar", 2.1).contains("| ≥ 2.2x | **missed** |"));
     }
 
     #[test]
     fn the_rows_for_users_are_rows_of_the_table() {
-        for (id, _) in TEN {
+        for (id, _) in SUMMARY_ROWS {
             assert!(ROWS.iter().any(|(row_id, ..)| *row_id == id), "{id}");
         }
     }
 
     #[test]
     fn numbers_have_three_digits() {
-        let shown = [0.0, 0.0123, 0.5, 1.239, 12.04, 123.4, 20_000.0].map(number);
-        assert_eq!(shown, ["0", "0.0123", "0.5", "1.24", "12", "123", "20000"]);
+        let formatted = [0.0, 0.0123, 0.5, 1.239, 12.04, 123.4, 20_000.0].map(format_number);
+        assert_eq!(
+            formatted,
+            ["0", "0.0123", "0.5", "1.24", "12", "123", "20000"]
+        );
     }
 }

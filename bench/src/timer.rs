@@ -13,19 +13,19 @@ use crate::Error;
 /// A timer based on `timerfd_create(2)`. Its descriptor becomes readable when the timer expires, so
 /// tokio can treat it as a pipe. The descriptor is opened on the first wait.
 #[derive(Debug, Default)]
-pub(crate) struct Timer(OnceCell<Receiver>);
+pub(crate) struct PreciseTimer(OnceCell<Receiver>);
 
-impl Timer {
+impl PreciseTimer {
     /// Waits until `duration` has passed.
-    pub(crate) async fn wait(&self, time: Duration) -> Result<(), Error> {
-        if time.is_zero() {
+    pub(crate) async fn wait(&self, duration: Duration) -> Result<(), Error> {
+        if duration.is_zero() {
             return Ok(());
         }
 
-        let timer = self.0.get_or_try_init(async || open()).await?;
+        let timer = self.0.get_or_try_init(async || open_timerfd()).await?;
         let once = Itimerspec {
             it_interval: Timespec::default(),
-            it_value: Timespec::try_from(time)?,
+            it_value: Timespec::try_from(duration)?,
         };
         timerfd_settime(timer, TimerfdTimerFlags::empty(), &once)?;
 
@@ -39,7 +39,7 @@ impl Timer {
     }
 }
 
-fn open() -> Result<Receiver, Error> {
+fn open_timerfd() -> Result<Receiver, Error> {
     let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
     let timer = timerfd_create(TimerfdClockId::Monotonic, flags)?;
     Ok(Receiver::from_owned_fd_unchecked(timer)?)
@@ -54,7 +54,7 @@ mod tests {
     #[tokio::test]
     async fn a_timer_waits_for_less_than_a_millisecond() {
         let clock = Clock::system();
-        let timer = Timer::default();
+        let timer = PreciseTimer::default();
 
         let mut shortest = Duration::MAX;
         for _ in 0..50 {

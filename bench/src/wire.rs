@@ -11,7 +11,7 @@ use crate::Error;
 
 /// The address of a server.
 #[derive(Clone, Debug)]
-pub(crate) enum Address {
+pub(crate) enum ServerAddress {
     Tcp(SocketAddr),
     /// The path of a Unix socket.
     Unix(PathBuf),
@@ -19,58 +19,58 @@ pub(crate) enum Address {
 
 /// A TCP or Unix connection, with a reusable buffer for responses.
 #[derive(Debug)]
-pub(crate) struct Wire {
-    stream: Stream,
-    answer: Vec<u8>,
+pub(crate) struct RawConnection {
+    stream: SocketStream,
+    received: Vec<u8>,
 }
 
 #[derive(Debug)]
-enum Stream {
+enum SocketStream {
     Tcp(TcpStream),
     Unix(UnixStream),
 }
 
-impl Wire {
-    pub(crate) async fn open(address: &Address) -> Result<Self, Error> {
+impl RawConnection {
+    pub(crate) async fn open(address: &ServerAddress) -> Result<Self, Error> {
         let stream = match address {
-            Address::Tcp(address) => {
+            ServerAddress::Tcp(address) => {
                 let stream = TcpStream::connect(address).await?;
                 stream.set_nodelay(true)?;
-                Stream::Tcp(stream)
+                SocketStream::Tcp(stream)
             }
-            Address::Unix(path) => Stream::Unix(UnixStream::connect(path).await?),
+            ServerAddress::Unix(path) => SocketStream::Unix(UnixStream::connect(path).await?),
         };
 
         Ok(Self {
             stream,
-            answer: Vec::with_capacity(4096),
+            received: Vec::with_capacity(4096),
         })
     }
 
     /// Sends `request`, and reads until `parse` returns a value. `parse` is called with everything
     /// received so far.
-    pub(crate) async fn ask<T>(
+    pub(crate) async fn round_trip<T>(
         &mut self,
         request: &[u8],
         parse: impl Fn(&[u8]) -> Result<Option<T>, Error>,
     ) -> Result<T, Error> {
         match &mut self.stream {
-            Stream::Tcp(stream) => stream.write_all(request).await?,
-            Stream::Unix(stream) => stream.write_all(request).await?,
+            SocketStream::Tcp(stream) => stream.write_all(request).await?,
+            SocketStream::Unix(stream) => stream.write_all(request).await?,
         }
 
-        self.answer.clear();
+        self.received.clear();
         loop {
             let read = match &mut self.stream {
-                Stream::Tcp(stream) => stream.read_buf(&mut self.answer).await?,
-                Stream::Unix(stream) => stream.read_buf(&mut self.answer).await?,
+                SocketStream::Tcp(stream) => stream.read_buf(&mut self.received).await?,
+                SocketStream::Unix(stream) => stream.read_buf(&mut self.received).await?,
             };
             if read == 0 {
                 return Err("the server closed the connection".into());
             }
 
-            if let Some(answer) = parse(&self.answer)? {
-                return Ok(answer);
+            if let Some(response) = parse(&self.received)? {
+                return Ok(response);
             }
         }
     }

@@ -6,7 +6,7 @@ use clap::{Parser, Subcommand};
 use clap_complete::Shell;
 use pawl_lock::Key;
 
-use crate::{run::Run, show::Show};
+use crate::{run::RunOptions, show::ShowOptions};
 
 const EXIT_CODES: &str = "\
 Exit codes:
@@ -29,28 +29,28 @@ Examples:
 /// Runs commands under Pawl's distributed locks
 #[derive(Debug, Parser)]
 #[command(name = "pawl", version, after_help = EXIT_CODES)]
-pub(crate) struct Args {
+pub(crate) struct CliArgs {
     #[command(subcommand)]
-    pub(crate) verb: Verb,
+    pub(crate) subcommand: CliCommand,
 }
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Verb {
+pub(crate) enum CliCommand {
     /// Run a command while holding a lock, and stop it before the lock is lost
     #[command(after_help = format!("{EXAMPLES}\n\n{EXIT_CODES}"))]
-    Run(Run),
+    Run(RunOptions),
     /// Show who holds a key
     Who {
         /// The key to look up
         #[arg(value_parser = Key::try_new)]
         key: Key,
         #[command(flatten)]
-        show: Show,
+        options: ShowOptions,
     },
     /// Show the leases and waiters of this sidecar
     List {
         #[command(flatten)]
-        show: Show,
+        options: ShowOptions,
     },
     /// Check that no newer fencing token was presented for a key; exit with 76 if one was
     Fence {
@@ -60,7 +60,7 @@ pub(crate) enum Verb {
         /// The token to check, such as $PAWL_FENCING_TOKEN
         token: u64,
         #[command(flatten)]
-        show: Show,
+        options: ShowOptions,
     },
     /// Print a shell completion script
     Completions {

@@ -6,28 +6,28 @@ use pawl_lock::Instant;
 use rustix::time::{ClockId, clock_gettime};
 
 #[cfg(target_os = "linux")]
-const BOOT: ClockId = ClockId::Boottime;
+const BOOT_CLOCK: ClockId = ClockId::Boottime;
 /// On macOS, the monotonic clock includes the time spent suspended.
 #[cfg(not(target_os = "linux"))]
-const BOOT: ClockId = ClockId::Monotonic;
+const BOOT_CLOCK: ClockId = ClockId::Monotonic;
 
 /// The maximum time to sleep while a command is running. System timeouts do not advance while the
 /// machine is suspended, so this bounds how long a command can outlive its deadline after the
 /// machine resumes.
-pub(crate) const NAP: Duration = Duration::from_millis(50);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(crate) fn now() -> Instant {
     let since_boot =
-        Duration::try_from(clock_gettime(BOOT)).expect("the time since boot is not negative");
+        Duration::try_from(clock_gettime(BOOT_CLOCK)).expect("the time since boot is not negative");
     Instant::default().saturating_add(since_boot)
 }
 
 /// Reads the wall clock. It may jump, so it is only used to name the occurrences of a job.
-pub(crate) fn wall() -> jiff::Timestamp {
+pub(crate) fn wall_time() -> jiff::Timestamp {
     jiff::Timestamp::now()
 }
 
 /// Returns the time until `instant`, or zero if it has passed.
-pub(crate) fn until(instant: Instant) -> Duration {
+pub(crate) fn time_until(instant: Instant) -> Duration {
     instant.saturating_since(now())
 }

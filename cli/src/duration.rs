@@ -5,7 +5,7 @@ use std::time::Duration;
 use pawl_lock::duration::{self, DurationSyntax};
 
 /// The API accepts at most five digits for the hours.
-const MAX: Duration = Duration::from_hours(99_999);
+const MAX_DURATION: Duration = Duration::from_hours(99_999);
 
 /// Parses a duration with units, or a plain number of seconds as `flock` accepts it.
 pub(crate) fn parse(text: &str) -> Result<Duration, &'static str> {
@@ -15,7 +15,7 @@ pub(crate) fn parse(text: &str) -> Result<Duration, &'static str> {
     };
 
     parsed
-        .filter(|parsed| *parsed <= MAX)
+        .filter(|parsed| *parsed <= MAX_DURATION)
         .ok_or("expected seconds, or a duration such as 250ms, 10m or 1h30m, of at most 99999h")
 }
 

@@ -21,28 +21,28 @@ use std::{
 use clap::{CommandFactory, Parser};
 
 use crate::{
-    args::{Args, Verb},
-    failure::Failure,
+    args::{CliArgs, CliCommand},
+    error::CliError,
 };
 
 mod args;
 mod clock;
 mod duration;
-mod failure;
+mod error;
 mod run;
 mod show;
 mod sidecar;
 
 fn main() -> ExitCode {
     // `pawl run` re-executes this program for its helper processes, which bypass clap.
-    let result = run::helper::main(env::args_os().skip(1)).unwrap_or_else(|| {
-        match Args::try_parse() {
-            Ok(args) => execute(args.verb),
+    let result = run::helper::try_run(env::args_os().skip(1)).unwrap_or_else(|| {
+        match CliArgs::try_parse() {
+            Ok(args) => execute(args.subcommand),
             Err(error) => {
                 // Printing only fails if the reader has closed the pipe.
                 let _ = error.print();
                 Ok(if error.use_stderr() {
-                    failure::USAGE
+                    error::EXIT_USAGE
                 } else {
                     0
                 })
@@ -51,26 +51,30 @@ fn main() -> ExitCode {
     });
 
     ExitCode::from(result.unwrap_or_else(|error| {
-        say(&error);
-        error.code()
+        print_stderr(&error);
+        error.exit_code()
     }))
 }
 
 /// Executes a subcommand, and returns the exit code.
-fn execute(subcommand: Verb) -> Result<u8, Failure> {
+fn execute(subcommand: CliCommand) -> Result<u8, CliError> {
     match subcommand {
-        Verb::Run(run) => return run::run(run),
-        Verb::Who { key, show } => show::who(&show, &key)?,
-        Verb::List { show } => show::list(&show)?,
-        Verb::Fence { key, token, show } => show::fence(&show, &key, token)?,
-        Verb::Completions { shell } => {
+        CliCommand::Run(options) => return run::run(options),
+        CliCommand::Who { key, options } => show::who(&options, &key)?,
+        CliCommand::List { options } => show::list(&options)?,
+        CliCommand::Fence {
+            key,
+            token,
+            options,
+        } => show::fence(&options, &key, token)?,
+        CliCommand::Completions { shell } => {
             let mut script = Vec::new();
-            clap_complete::generate(shell, &mut Args::command(), "pawl", &mut script);
-            print(String::from_utf8_lossy(&script).trim_end())?;
+            clap_complete::generate(shell, &mut CliArgs::command(), "pawl", &mut script);
+            print_stdout(String::from_utf8_lossy(&script).trim_end())?;
         }
-        Verb::Man { directory } => {
-            clap_mangen::generate_to(Args::command(), &directory).map_err(|error| {
-                Failure::Usage(format!("cannot write to {}: {error}", directory.display()))
+        CliCommand::Man { directory } => {
+            clap_mangen::generate_to(CliArgs::command(), &directory).map_err(|error| {
+                CliError::Usage(format!("cannot write to {}: {error}", directory.display()))
             })?;
         }
     }
@@ -80,7 +84,7 @@ fn execute(subcommand: Verb) -> Result<u8, Failure> {
 
 /// Writes a line to standard output. It is not an error if the reader has closed the pipe, as
 /// `head` does.
-fn print(line: impl Display) -> Result<(), Failure> {
+fn print_stdout(line: impl Display) -> Result<(), CliError> {
     match writeln!(io::stdout(), "{line}") {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),
         _ => Ok(()),
@@ -89,7 +93,7 @@ fn print(line: impl Display) -> Result<(), Failure> {
 
 /// Writes a line to standard error. It uses a single write, because other processes share the
 /// stream.
-fn say(line: impl Display) {
+fn print_stderr(line: impl Display) {
     // If this fails, there is nowhere left to report it.
     let _ = io::stderr().write_all(format!("pawl: {line}\n").as_bytes());
 }

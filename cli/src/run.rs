@@ -23,12 +23,12 @@ use std::{
 
 use pawl_lock::{Key, Owner};
 
-use self::{signals::Signals, stream::Stream, wait::Waiter};
+use self::{signals::SignalQueue, stream::EventStream, wait::LeaseWaiter};
 use crate::{
     duration,
-    failure::Failure,
-    say,
-    sidecar::{self, Sidecar},
+    error::CliError,
+    print_stderr,
+    sidecar::{self, SidecarClient},
 };
 
 mod group;
@@ -45,7 +45,7 @@ mod wait;
 /// The options of `pawl run`.
 #[derive(Debug, clap::Args)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
-pub(crate) struct Run {
+pub(crate) struct RunOptions {
     /// Fail immediately if the key is busy, instead of waiting
     #[arg(short, long, conflicts_with_all = ["wait", "standby"])]
     nonblock: bool,
@@ -97,29 +97,29 @@ pub(crate) struct Run {
     #[arg(last = true, value_name = "COMMAND", required_unless_present = "line")]
     words: Vec<OsString>,
     #[command(flatten)]
-    sidecar: sidecar::Options,
+    sidecar: sidecar::SidecarOptions,
 }
 
-impl Run {
+impl RunOptions {
     /// Rejects options that conflict with `--once`, and expands the placeholders in the key. They
     /// are expanded only once, so a caller that has to wait still runs the same occurrence.
-    fn prepare_once(&mut self) -> Result<(), Failure> {
+    fn prepare_once(&mut self) -> Result<(), CliError> {
         let conflict = if self.shared {
             "--shared, because only one caller may run the command"
         } else if self.standby {
             "--standby, because a leader runs in every term"
         } else {
-            self.key = occurrence::key(&self.key)?;
+            self.key = occurrence::expand_key(&self.key)?;
             return Ok(());
         };
 
-        Err(Failure::Usage(format!(
+        Err(CliError::Usage(format!(
             "--once cannot be used with {conflict}; remove one of them"
         )))
     }
 
     /// Returns the program to run, followed by its arguments.
-    fn command(&self) -> Vec<OsString> {
+    fn argv(&self) -> Vec<OsString> {
         match &self.line {
             Some(line) => vec!["/bin/sh".into(), "-c".into(), line.clone()],
             None => self.words.clone(),
@@ -129,26 +129,26 @@ impl Run {
     /// Prints a progress message, unless `--quiet` is set.
     fn report(&self, line: impl std::fmt::Display) {
         if !self.quiet {
-            say(line);
+            print_stderr(line);
         }
     }
 }
 
 /// Executes `pawl run`, and returns the exit code.
-pub(crate) fn run(mut run: Run) -> Result<u8, Failure> {
-    if run.once {
-        run.prepare_once()?;
+pub(crate) fn run(mut options: RunOptions) -> Result<u8, CliError> {
+    if options.once {
+        options.prepare_once()?;
     }
 
-    let sidecar = Sidecar::new(&run.sidecar)?;
-    match signals::catch(|signals| terms(&run, &sidecar, signals)) {
-        Err(busy @ Failure::Busy { .. }) => {
-            run.report(&busy);
-            Ok(run.conflict_exit_code.unwrap_or(busy.code()))
+    let sidecar = SidecarClient::new(&options.sidecar)?;
+    match signals::with_handlers(|signals| acquire_and_run(&options, &sidecar, signals)) {
+        Err(busy @ CliError::Busy { .. }) => {
+            options.report(&busy);
+            Ok(options.conflict_exit_code.unwrap_or(busy.exit_code()))
         }
-        Err(done @ Failure::Done { .. }) => {
-            run.report(format_args!("{}: {done}", run.key.as_str()));
-            Ok(done.code())
+        Err(done @ CliError::AlreadyDone { .. }) => {
+            options.report(format_args!("{}: {done}", options.key.as_str()));
+            Ok(done.exit_code())
         }
         result => result,
     }
@@ -158,33 +158,39 @@ pub(crate) fn run(mut run: Run) -> Result<u8, Failure> {
 /// with `--standby`, until the command exits on its own or an error is final.
 ///
 /// Each period in which the command runs under one lease is called a *term*.
-fn terms(run: &Run, sidecar: &Sidecar<'_>, signals: &Signals) -> Result<u8, Failure> {
-    let mut waiter = Waiter::new(run, sidecar, signals);
+fn acquire_and_run(
+    options: &RunOptions,
+    sidecar: &SidecarClient<'_>,
+    signals: &SignalQueue,
+) -> Result<u8, CliError> {
+    let mut waiter = LeaseWaiter::new(options, sidecar, signals);
     loop {
         // Leaving the scope closes the stream and so releases the lease. By then `supervise` has
         // terminated the command.
-        let result = waiter.ask().and_then(|(socket, sent_at)| {
+        let result = waiter.send_acquire().and_then(|(socket, sent_at)| {
             thread::scope(|scope| {
-                let stream = Stream::read(scope, sidecar, &socket)?;
-                let lease = waiter.wait(&stream, sent_at)?;
-                supervise::supervise(run, lease, &stream, signals)
+                let stream = EventStream::spawn(scope, sidecar, &socket)?;
+                let lease = waiter.wait_for_grant(&stream, sent_at)?;
+                supervise::supervise(options, lease, &stream, signals)
             })
         });
 
         match result {
             Ok(code) => return Ok(code),
-            Err(lost @ Failure::Lost(_)) if run.standby && !signals.was_asked_to_end() => {
-                say(format_args!("{lost}; waiting for the next term"));
-                waiter.stand_by()?;
+            Err(lost @ CliError::Lost(_))
+                if options.standby && !signals.is_termination_requested() =>
+            {
+                print_stderr(format_args!("{lost}; waiting for the next term"));
+                waiter.enter_standby()?;
             }
-            Err(failure) => waiter.pause(failure)?,
+            Err(error) => waiter.wait_before_retry(error)?,
         }
     }
 }
 
 /// Spawns a thread that forwards `items` to the returned channel, and unparks the calling thread
 /// after each one. The thread exits when the iterator ends or the receiver is dropped.
-fn feed<'scope, T: Send + 'scope>(
+fn spawn_forwarder<'scope, T: Send + 'scope>(
     scope: &'scope Scope<'scope, '_>,
     items: impl Iterator<Item = T> + Send + 'scope,
 ) -> io::Result<Receiver<T>> {

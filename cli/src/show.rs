@@ -7,108 +7,121 @@ use serde_json::{Value, json};
 
 use crate::{
     duration,
-    failure::Failure,
-    print,
-    sidecar::{self, SILENCE, Sidecar},
+    error::CliError,
+    print_stdout,
+    sidecar::{self, READ_TIMEOUT, SidecarClient},
 };
 
 /// The options that `who`, `list` and `fence` share.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Show {
+pub(crate) struct ShowOptions {
     /// The output format: text, or json for the API's response
     #[arg(short, long, default_value = "text", value_name = "FORMAT")]
-    output: Output,
+    output: OutputFormat,
     #[command(flatten)]
-    sidecar: sidecar::Options,
+    sidecar: sidecar::SidecarOptions,
 }
 
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
-enum Output {
+enum OutputFormat {
     Text,
     Json,
 }
 
 /// Prints the holders of a key and the number of its waiters.
-pub(crate) fn who(show: &Show, key: &Key) -> Result<(), Failure> {
-    let sidecar = Sidecar::new(&show.sidecar)?;
-    let state = call(&sidecar, "GET", &sidecar.key_path("locks", key), "")?;
+pub(crate) fn who(options: &ShowOptions, key: &Key) -> Result<(), CliError> {
+    let sidecar = SidecarClient::new(&options.sidecar)?;
+    let state = call_with_retries(&sidecar, "GET", &sidecar.key_path("locks", key), "")?;
 
-    show.print(
+    options.print(
         &state,
-        format!("{}; waiters: {}", holders(&state), state["waiters"]),
+        format!(
+            "{}; waiters: {}",
+            describe_holders(&state),
+            state["waiters"]
+        ),
     )
 }
 
 /// Prints a table of the sidecar's leases.
-pub(crate) fn list(show: &Show) -> Result<(), Failure> {
-    let sidecar = Sidecar::new(&show.sidecar)?;
-    let overview = call(&sidecar, "GET", &sidecar.policy_path("locks"), "")?;
+pub(crate) fn list(options: &ShowOptions) -> Result<(), CliError> {
+    let sidecar = SidecarClient::new(&options.sidecar)?;
+    let overview = call_with_retries(&sidecar, "GET", &sidecar.policy_path("locks"), "")?;
 
     let mut rows = vec![["KEY", "OWNER", "MODE", "STATE", "TOKEN", "AGE"].map(String::from)];
-    rows.extend(items(&overview["leases"]).map(|lease| {
-        let [key, owner, mode, state, token] =
-            ["key", "owner", "mode", "state", "fencingToken"].map(|field| text(&lease[field]));
+    rows.extend(array_items(&overview["leases"]).map(|lease| {
+        let [key, owner, mode, state, token] = ["key", "owner", "mode", "state", "fencingToken"]
+            .map(|field| plain_text(&lease[field]));
         [
             key,
             owner,
             mode,
             state,
             token,
-            age(lease).unwrap_or_default(),
+            format_age(lease).unwrap_or_default(),
         ]
     }));
 
     let leases = &overview["leaseCount"];
     let waiters = &overview["waiters"];
-    show.print(
+    options.print(
         &overview,
-        format!("{}\nleases: {leases}; waiters: {waiters}", table(&rows)),
+        format!(
+            "{}\nleases: {leases}; waiters: {waiters}",
+            format_table(&rows)
+        ),
     )
 }
 
 /// Presents a fencing token for a key. Fails if a newer one was presented before.
-pub(crate) fn fence(show: &Show, key: &Key, token: u64) -> Result<(), Failure> {
-    let sidecar = Sidecar::new(&show.sidecar)?;
+pub(crate) fn fence(options: &ShowOptions, key: &Key, token: u64) -> Result<(), CliError> {
+    let sidecar = SidecarClient::new(&options.sidecar)?;
     let body = json!({ "fencingToken": token }).to_string();
-    let response = call(&sidecar, "POST", &sidecar.key_path("fences", key), &body)?;
+    let response = call_with_retries(&sidecar, "POST", &sidecar.key_path("fences", key), &body)?;
 
-    show.print(
+    options.print(
         &response,
         format!("{token} is the newest token of {}", key.as_str()),
     )
 }
 
-impl Show {
-    fn print(&self, response: &Value, text: impl Display) -> Result<(), Failure> {
+impl ShowOptions {
+    fn print(&self, response: &Value, text: impl Display) -> Result<(), CliError> {
         match self.output {
-            Output::Text => print(text),
-            Output::Json => print(response),
+            OutputFormat::Text => print_stdout(text),
+            OutputFormat::Json => print_stdout(response),
         }
     }
 }
 
 /// Sends a request, and retries it while the sidecar or its backend is unavailable.
-fn call(sidecar: &Sidecar<'_>, method: &str, path: &str, body: &str) -> Result<Value, Failure> {
-    let mut retries = sidecar.retries();
+fn call_with_retries(
+    sidecar: &SidecarClient<'_>,
+    method: &str,
+    path: &str,
+    body: &str,
+) -> Result<Value, CliError> {
+    let mut backoff = sidecar.backoff();
     loop {
-        match sidecar.call(method, path, body, SILENCE) {
+        match sidecar.call(method, path, body, READ_TIMEOUT) {
             Ok(response) => return Ok(response),
-            Err(failure) => thread::sleep(retries.pause(failure)?),
+            Err(error) => thread::sleep(backoff.next_delay(error)?),
         }
     }
 }
 
 /// Describes who holds a key, given the key's state as the API returns it.
-pub(crate) fn holders(state: &Value) -> String {
+pub(crate) fn describe_holders(state: &Value) -> String {
     let describe = |holder: &Value| {
-        let owner = text(&holder["owner"]);
-        let mode = text(&holder["mode"]);
-        let since = age(holder).map(|age| format!(" since {}, for {age}", text(&holder["since"])));
+        let owner = plain_text(&holder["owner"]);
+        let mode = plain_text(&holder["mode"]);
+        let since = format_age(holder)
+            .map(|age| format!(" since {}, for {age}", plain_text(&holder["since"])));
         format!("{owner} ({mode}){}", since.unwrap_or_default())
     };
 
-    let holders: Vec<String> = items(&state["holders"]).map(describe).collect();
-    let key = text(&state["key"]);
+    let holders: Vec<String> = array_items(&state["holders"]).map(describe).collect();
+    let key = plain_text(&state["key"]);
     if holders.is_empty() {
         return format!("{key} is free");
     }
@@ -117,22 +130,22 @@ pub(crate) fn holders(state: &Value) -> String {
 }
 
 /// Formats how long a holder has had its key, in whole seconds.
-fn age(holder: &Value) -> Option<String> {
+fn format_age(holder: &Value) -> Option<String> {
     let seconds = holder["heldForMs"].as_u64()? / 1_000;
     Some(duration::format(Duration::from_secs(seconds)))
 }
 
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
+fn array_items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }
 
 /// Formats a JSON value, without quotes if it is a string.
-pub(crate) fn text(value: &Value) -> String {
+pub(crate) fn plain_text(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), Into::into)
 }
 
 /// Formats rows as left-aligned columns.
-fn table<const N: usize>(rows: &[[String; N]]) -> String {
+fn format_table<const N: usize>(rows: &[[String; N]]) -> String {
     let widths: [usize; N] = std::array::from_fn(|column| {
         let widths = rows.iter().map(|row| row[column].chars().count());
         widths.max().unwrap_or_default()

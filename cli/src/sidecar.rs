@@ -15,14 +15,14 @@ use pawl_lock::{Instant, Key, PolicyName};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
-use crate::{clock, duration, failure::Failure};
+use crate::{clock, duration, error::CliError};
 
 const DEFAULT_URL: &str = "http://127.0.0.1:4600";
 /// The maximum size of a response or an event. The largest list of leases is about 2 MB.
-const MAX_ANSWER: u64 = 8 << 20;
+const MAX_RESPONSE_BYTES: u64 = 8 << 20;
 /// How long the sidecar may send nothing before it is considered hung. This is two keep-alive
 /// intervals of an event stream.
-pub(crate) const SILENCE: Duration = Duration::from_secs(30);
+pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A connection to the sidecar. TCP connections use this type too, because the system calls that
 /// are needed work the same for both kinds of socket.
@@ -31,9 +31,9 @@ pub(crate) type Socket = UnixStream;
 /// The options that select a sidecar and a policy.
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Sidecar")]
-pub(crate) struct Options {
+pub(crate) struct SidecarOptions {
     /// The policy that the key belongs to; `-` selects the sidecar's only policy
-    #[arg(long, env = "PAWL_POLICY", default_value = "-", value_name = "NAME", value_parser = policy)]
+    #[arg(long, env = "PAWL_POLICY", default_value = "-", value_name = "NAME", value_parser = parse_policy)]
     policy: String,
     /// The sidecar's address, http://HOST:PORT or unix:/PATH. Default: the socket in PAWL_SOCKET,
     /// or else port 4600
@@ -48,7 +48,7 @@ pub(crate) struct Options {
 }
 
 /// Validates the value of `--policy`.
-fn policy(name: &str) -> Result<String, pawl_lock::name::InvalidName> {
+fn parse_policy(name: &str) -> Result<String, pawl_lock::name::InvalidNameError> {
     if name != "-" {
         PolicyName::try_new(name)?;
     }
@@ -57,14 +57,14 @@ fn policy(name: &str) -> Result<String, pawl_lock::name::InvalidName> {
 
 /// Sends requests to one sidecar, each over a new connection.
 #[derive(Debug)]
-pub(crate) struct Sidecar<'a> {
+pub(crate) struct SidecarClient<'a> {
     pub(crate) url: String,
-    address: Address,
-    options: &'a Options,
+    address: SidecarAddress,
+    options: &'a SidecarOptions,
 }
 
 #[derive(Debug)]
-enum Address {
+enum SidecarAddress {
     Tcp {
         host: String,
         resolved: Vec<SocketAddr>,
@@ -72,7 +72,7 @@ enum Address {
     Unix(PathBuf),
 }
 
-impl Address {
+impl SidecarAddress {
     fn parse(url: &str) -> io::Result<Self> {
         if let Some(path) = url.strip_prefix("unix:") {
             return Ok(Self::Unix(path.into()));
@@ -103,8 +103,8 @@ impl Address {
     }
 }
 
-impl<'a> Sidecar<'a> {
-    pub(crate) fn new(options: &'a Options) -> Result<Self, Failure> {
+impl<'a> SidecarClient<'a> {
+    pub(crate) fn new(options: &'a SidecarOptions) -> Result<Self, CliError> {
         let socket_url = || Some(format!("unix:{}", env::var("PAWL_SOCKET").ok()?));
         let url = options
             .sidecar
@@ -112,8 +112,8 @@ impl<'a> Sidecar<'a> {
             .or_else(socket_url)
             .unwrap_or_else(|| DEFAULT_URL.into());
 
-        let address = Address::parse(&url).map_err(|error| {
-            Failure::Usage(format!(
+        let address = SidecarAddress::parse(&url).map_err(|error| {
+            CliError::Usage(format!(
                 "--sidecar (PAWL_URL): `{url}` is no address ({error}); give http://HOST:PORT or unix:/PATH"
             ))
         })?;
@@ -136,9 +136,9 @@ impl<'a> Sidecar<'a> {
         format!("{}/{key}", self.policy_path(collection))
     }
 
-    pub(crate) const fn retries(&self) -> Retries {
-        Retries {
-            limit: self.options.connect,
+    pub(crate) const fn backoff(&self) -> RetryBackoff {
+        RetryBackoff {
+            max_outage: self.options.connect,
             failing_since: None,
         }
     }
@@ -151,7 +151,7 @@ impl<'a> Sidecar<'a> {
         path: &str,
         body: &str,
         timeout: Duration,
-    ) -> Result<Value, Failure> {
+    ) -> Result<Value, CliError> {
         let socket = self.send(method, path, "application/json", body, timeout)?;
         self.read_body(self.read_head(&socket)?)
     }
@@ -164,8 +164,8 @@ impl<'a> Sidecar<'a> {
         accept: &str,
         body: &str,
         timeout: Duration,
-    ) -> Result<Socket, Failure> {
-        let unreachable = |error| self.unreachable(error);
+    ) -> Result<Socket, CliError> {
+        let unreachable = |error| self.unreachable_error(error);
         let (mut socket, host) = self.address.connect(timeout).map_err(unreachable)?;
 
         // Read the token only after connecting, because a sidecar that is still starting may not
@@ -173,7 +173,7 @@ impl<'a> Sidecar<'a> {
         let request = format!(
             "{method} {path} HTTP/1.0\r\nHost: {host}\r\nAccept: {accept}\r\n{}\
              Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
-            self.authorization()?,
+            self.authorization_header()?,
             body.len(),
         );
 
@@ -183,14 +183,14 @@ impl<'a> Sidecar<'a> {
     }
 
     /// Returns the `Authorization` header line, or an empty string if there is no token file.
-    fn authorization(&self) -> Result<String, Failure> {
+    fn authorization_header(&self) -> Result<String, CliError> {
         let Some(file) = &self.options.token_file else {
             return Ok(String::new());
         };
 
         let token = fs::read_to_string(file).map_err(|error| {
             let file = file.display();
-            Failure::Usage(format!(
+            CliError::Usage(format!(
                 "--token-file (PAWL_TOKEN_FILE): cannot read {file}: {error}"
             ))
         })?;
@@ -204,78 +204,80 @@ impl<'a> Sidecar<'a> {
     pub(crate) fn read_head<'s>(
         &self,
         socket: &'s Socket,
-    ) -> Result<BufReader<&'s Socket>, Failure> {
+    ) -> Result<BufReader<&'s Socket>, CliError> {
         let mut reader = BufReader::new(socket);
         let head = self.read_block(&mut reader)?;
 
         match head.split(' ').nth(1) {
             Some("200" | "204") => Ok(reader),
-            _ => Err(self.problem(&self.read_body(reader)?)),
+            _ => Err(self.problem_to_error(&self.read_body(reader)?)),
         }
     }
 
     /// Reads up to the next empty line, which ends both a response head and a server-sent event.
-    pub(crate) fn read_block(&self, reader: &mut impl BufRead) -> Result<String, Failure> {
-        let mut reader = reader.take(MAX_ANSWER);
+    pub(crate) fn read_block(&self, reader: &mut impl BufRead) -> Result<String, CliError> {
+        let mut reader = reader.take(MAX_RESPONSE_BYTES);
         let mut block = String::new();
 
         while !block.ends_with("\n\n") && !block.ends_with("\n\r\n") {
             match reader.read_line(&mut block) {
-                Ok(0) => return Err(self.unreachable(io::ErrorKind::UnexpectedEof.into())),
+                Ok(0) => return Err(self.unreachable_error(io::ErrorKind::UnexpectedEof.into())),
                 Ok(_) => {}
-                Err(error) => return Err(self.unreachable(error)),
+                Err(error) => return Err(self.unreachable_error(error)),
             }
         }
 
         Ok(block)
     }
 
-    fn read_body(&self, reader: impl Read) -> Result<Value, Failure> {
+    fn read_body(&self, reader: impl Read) -> Result<Value, CliError> {
         let mut body = Vec::new();
-        match reader.take(MAX_ANSWER).read_to_end(&mut body) {
+        match reader.take(MAX_RESPONSE_BYTES).read_to_end(&mut body) {
             Ok(0) => Ok(Value::Null),
-            Ok(_) => serde_json::from_slice(&body).map_err(|error| self.unreachable(error.into())),
-            Err(error) => Err(self.unreachable(error)),
+            Ok(_) => {
+                serde_json::from_slice(&body).map_err(|error| self.unreachable_error(error.into()))
+            }
+            Err(error) => Err(self.unreachable_error(error)),
         }
     }
 
     /// Converts a problem document, the API's error response, into an error.
-    pub(crate) fn problem(&self, problem: &Value) -> Failure {
+    pub(crate) fn problem_to_error(&self, problem: &Value) -> CliError {
         let (Some(status), Some(detail)) = (problem["status"].as_u64(), problem["detail"].as_str())
         else {
-            return self.unreachable(io::Error::other("the answer is not one of Pawl"));
+            return self.unreachable_error(io::Error::other("the answer is not one of Pawl"));
         };
 
         let number = |value: &Value| value.as_u64().unwrap_or_default();
         match status {
-            401 => Failure::Usage(format!("{detail}; check --token-file (PAWL_TOKEN_FILE)")),
+            401 => CliError::Usage(format!("{detail}; check --token-file (PAWL_TOKEN_FILE)")),
             404 if problem["code"] != "unknown_lease" => {
-                Failure::Usage(format!("{detail}; check --policy (PAWL_POLICY)"))
+                CliError::Usage(format!("{detail}; check --policy (PAWL_POLICY)"))
             }
-            409 if problem["code"] == "already_done" => Failure::Done {
+            409 if problem["code"] == "already_done" => CliError::AlreadyDone {
                 token: number(&problem["done"]["fencingToken"]),
                 ago: Duration::from_secs(number(&problem["done"]["agoMs"]) / 1_000),
             },
-            409 | 410 => Failure::Lost(detail.into()),
-            423 => Failure::Busy {
+            409 | 410 => CliError::Lost(detail.into()),
+            423 => CliError::Busy {
                 detail: detail.into(),
                 free_in: (problem["reason"] == "overdue")
                     .then(|| Duration::from_millis(number(&problem["retryAfterMs"]))),
             },
-            202 | 408 | 429 | 500.. => Failure::Unavailable(detail.into()),
-            _ => Failure::Usage(detail.into()),
+            202 | 408 | 429 | 500.. => CliError::Unavailable(detail.into()),
+            _ => CliError::Usage(detail.into()),
         }
     }
 
     /// Builds the error for a sidecar that cannot be reached or sent no valid response.
-    pub(crate) fn unreachable(&self, error: io::Error) -> Failure {
+    pub(crate) fn unreachable_error(&self, error: io::Error) -> CliError {
         let cause = match error.kind() {
             io::ErrorKind::WouldBlock => "timed out".into(),
             io::ErrorKind::UnexpectedEof => "it closed the connection".into(),
             _ => error.to_string(),
         };
 
-        Failure::Unavailable(format!(
+        CliError::Unavailable(format!(
             "no answer from a sidecar at {}: {cause}; start pawl-sidecar, give the pod the label pawl.dev/inject, \
              or set PAWL_URL",
             self.url
@@ -285,24 +287,24 @@ impl<'a> Sidecar<'a> {
 
 /// Decides whether and when to retry while the sidecar or its backend is unavailable.
 #[derive(Debug)]
-pub(crate) struct Retries {
+pub(crate) struct RetryBackoff {
     /// How long an outage may last before its error is final.
-    pub(crate) limit: Duration,
+    pub(crate) max_outage: Duration,
     failing_since: Option<Instant>,
 }
 
-impl Retries {
+impl RetryBackoff {
     /// Returns the delay before the next retry. Returns the error instead if it is not retryable,
     /// or if the outage has lasted too long.
-    pub(crate) fn pause(&mut self, failure: Failure) -> Result<Duration, Failure> {
+    pub(crate) fn next_delay(&mut self, error: CliError) -> Result<Duration, CliError> {
         let now = clock::now();
         let outage = now.saturating_since(*self.failing_since.get_or_insert(now));
-        if !matches!(failure, Failure::Unavailable(_)) || outage >= self.limit {
-            return Err(failure);
+        if !matches!(error, CliError::Unavailable(_)) || outage >= self.max_outage {
+            return Err(error);
         }
 
         let delay = (outage / 4).clamp(Duration::from_millis(20), Duration::from_secs(1));
-        Ok(delay.min(self.limit.saturating_sub(outage)))
+        Ok(delay.min(self.max_outage.saturating_sub(outage)))
     }
 
     /// Records that the sidecar is working, which ends the current outage.

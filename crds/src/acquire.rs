@@ -5,11 +5,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::ApiDuration;
 use crate::duration::{HOUR, MINUTE};
-use crate::rule::{Rule, condition::not_longer};
+use crate::rule::{ValidationRule, condition::not_longer_than};
 
 /// The order in which the waiters for a key are served.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
-pub enum Order {
+pub enum QueueOrder {
     /// First come, first served, across all pods.
     #[default]
     Fifo,
@@ -20,7 +20,7 @@ pub enum Order {
 
 /// How the delays between retries are randomized.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
-pub enum Jitter {
+pub enum RetryJitter {
     /// Each delay is drawn uniformly between 0 and its upper bound.
     #[default]
     Full,
@@ -31,7 +31,7 @@ pub enum Jitter {
 /// How callers queue for a key.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub struct Acquire {
+pub struct AcquireSpec {
     /// How long an acquire waits in the queue if the caller does not specify a wait. With 0s, it
     /// returns immediately. 0s to `maxWait`. Default 0s.
     pub wait: ApiDuration,
@@ -40,30 +40,30 @@ pub struct Acquire {
     /// Which waiter gets the key next. Fifo is first come, first served, across all pods. Any is
     /// the fastest: waiters in the pod that holds the key may overtake others, up to 16 times in a
     /// row. redlock has no queue across its nodes and requires Any. Default Fifo.
-    pub order: Order,
+    pub order: QueueOrder,
     /// Backoff between attempts. It applies after backend errors, and to waiters that the backend
     /// cannot notify.
-    pub retry: Retry,
+    pub retry: RetrySpec,
 }
 
-impl Default for Acquire {
+impl Default for AcquireSpec {
     fn default() -> Self {
         Self {
             wait: ApiDuration::ZERO,
             max_wait: ApiDuration::from_secs(60),
-            order: Order::Fifo,
-            retry: Retry::default(),
+            order: QueueOrder::Fifo,
+            retry: RetrySpec::default(),
         }
     }
 }
 
-pub(crate) fn rules() -> Vec<Rule> {
+pub(crate) fn rules() -> Vec<ValidationRule> {
     vec![
-        Rule::within("wait", 0..=HOUR),
-        Rule::within("maxWait", 0..=HOUR),
-        Rule::new(
+        ValidationRule::duration_within("wait", 0..=HOUR),
+        ValidationRule::duration_within("maxWait", 0..=HOUR),
+        ValidationRule::new(
             "wait",
-            not_longer("wait", "maxWait"),
+            not_longer_than("wait", "maxWait"),
             "must not be longer than acquire.maxWait",
         ),
     ]
@@ -72,7 +72,7 @@ pub(crate) fn rules() -> Vec<Rule> {
 /// Exponential backoff: the upper bound of the nth delay is `initial * factor^n`, capped at `max`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub struct Retry {
+pub struct RetrySpec {
     /// Upper bound of the first delay. 1ms to 1m, and at most `max`. Default 50ms.
     pub initial: ApiDuration,
     /// Upper bound of every delay. 1ms to 1m. Default 2s.
@@ -83,27 +83,27 @@ pub struct Retry {
     /// How each delay is randomized. Full draws it uniformly between 0 and its upper bound, so that
     /// callers that failed together do not retry together. None uses exactly the upper bound.
     /// redlock requires Full. Default Full.
-    pub jitter: Jitter,
+    pub jitter: RetryJitter,
 }
 
-impl Default for Retry {
+impl Default for RetrySpec {
     fn default() -> Self {
         Self {
             initial: ApiDuration::from_millis(50),
             max: ApiDuration::from_secs(2),
             factor: 2,
-            jitter: Jitter::Full,
+            jitter: RetryJitter::Full,
         }
     }
 }
 
-pub(crate) fn retry_rules() -> Vec<Rule> {
+pub(crate) fn retry_rules() -> Vec<ValidationRule> {
     vec![
-        Rule::within("initial", 1..=MINUTE),
-        Rule::within("max", 1..=MINUTE),
-        Rule::new(
+        ValidationRule::duration_within("initial", 1..=MINUTE),
+        ValidationRule::duration_within("max", 1..=MINUTE),
+        ValidationRule::new(
             "initial",
-            not_longer("initial", "max"),
+            not_longer_than("initial", "max"),
             "must not be longer than retry.max",
         ),
     ]

@@ -5,8 +5,8 @@
 //! is a DNS name, a dotted IPv4 address or a bracketed IPv6 address. Other numeric notations are
 //! rejected, because they can disguise an address.
 
-use crate::rule::Rule;
-use crate::rule::condition::{At, Test::Matches};
+use crate::rule::ValidationRule;
+use crate::rule::condition::{StringField, StringTest::Matches};
 
 /// The maximum length of a URL or address, in characters.
 pub(crate) const MAX_ADDRESS_LENGTH: u32 = 512;
@@ -14,7 +14,7 @@ pub(crate) const MAX_ADDRESS_LENGTH: u32 = 512;
 const OCTET: &str = "(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])";
 /// Matches a DNS name. Its last label must start with a letter, because some resolvers would
 /// interpret a label that starts with a digit as a number.
-const NAME: &str =
+const DNS_NAME: &str =
     "([A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?[.])*[A-Za-z]([A-Za-z0-9_-]*[A-Za-z0-9])?";
 const IPV6: &str = "\\[[0-9A-Fa-f:]{2,39}\\]";
 const PORT: &str =
@@ -22,68 +22,87 @@ const PORT: &str =
 /// Matches anything up to an `@`. This includes a password, which a separate rule rejects with a
 /// more specific message.
 const USER_INFO: &str = "([^/?#@ ]*@)?";
-const PASSWORD: &str = "^[a-z]+://[^/@]*:[^/@]*@";
+const URL_WITH_PASSWORD: &str = "^[a-z]+://[^/@]*:[^/@]*@";
 /// Matches link-local addresses, cloud metadata services and IPv4 addresses in IPv6 notation, at
 /// any position in a list of hosts.
-const OFF_LIMITS: &str = "(?i)^([a-z]+://([^/@]*@)?([^/@]*,)?)?(169[.]254[.]|100[.]100[.]100[.]200([,:/]|$)|metadata[.]goog|instance-data[.]ec2[.]internal|\\[fe[89ab][0-9a-f]:|\\[fd00:ec2:|\\[64:ff9b:|\\[[0:]*:ffff:|\\[[0:]*:a9fe:)";
+const FORBIDDEN_HOST: &str = "(?i)^([a-z]+://([^/@]*@)?([^/@]*,)?)?(169[.]254[.]|100[.]100[.]100[.]200([,:/]|$)|metadata[.]goog|instance-data[.]ec2[.]internal|\\[fe[89ab][0-9a-f]:|\\[fd00:ec2:|\\[64:ff9b:|\\[[0:]*:ffff:|\\[[0:]*:a9fe:)";
 
 /// Whether an address must include a port.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Port {
+pub(crate) enum PortRequirement {
     Required,
     Optional,
 }
 
 /// Whether a URL may include a user name before the host.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum User {
+pub(crate) enum UserInfo {
     Allowed,
-    Refused,
+    Forbidden,
 }
 
 /// Returns a regular expression for `host:port`.
-pub(crate) fn host_and_port() -> String {
-    format!("^{}$", authority(Port::Required))
+pub(crate) fn host_port_pattern() -> String {
+    format!("^{}$", authority_pattern(PortRequirement::Required))
 }
 
 /// Returns a regular expression for `scheme://user@host:port/path`. The arguments `schemes` and
 /// `path` are regular expressions too.
-pub(crate) fn url(schemes: &str, user: User, port: Port, path: &str) -> String {
-    let user = if user == User::Allowed { USER_INFO } else { "" };
-    format!("^{schemes}://{user}{}{path}$", authority(port))
+pub(crate) fn url_pattern(
+    schemes: &str,
+    user: UserInfo,
+    port: PortRequirement,
+    path: &str,
+) -> String {
+    let user = if user == UserInfo::Allowed {
+        USER_INFO
+    } else {
+        ""
+    };
+    format!("^{schemes}://{user}{}{path}$", authority_pattern(port))
 }
 
 /// Like [`url_pattern`], but for a URL that lists up to `max_servers` servers of one cluster:
 /// `scheme://user@host:port,host:port/path`.
-pub(crate) fn url_of_cluster(schemes: &str, max_servers: u32, path: &str) -> String {
-    let server = authority(Port::Optional);
+pub(crate) fn cluster_url_pattern(schemes: &str, max_servers: u32, path: &str) -> String {
+    let server = authority_pattern(PortRequirement::Optional);
     let max_additional = max_servers - 1;
     format!("^{schemes}://{USER_INFO}{server}(,{server}){{0,{max_additional}}}{path}$")
 }
 
-fn authority(port: Port) -> String {
+fn authority_pattern(port: PortRequirement) -> String {
     let ipv4 = format!("({OCTET}[.]){{3}}{OCTET}");
-    let port = if port == Port::Required {
+    let port = if port == PortRequirement::Required {
         format!(":{PORT}")
     } else {
         format!("(:{PORT})?")
     };
 
-    format!("({ipv4}|{NAME}|{IPV6}){port}")
+    format!("({ipv4}|{DNS_NAME}|{IPV6}){port}")
 }
 
 /// Returns the rules that apply to every address: it must match `grammar`, must not contain a
 /// password, and must not point to a forbidden host. `format_message` is reported if it does not
 /// match `grammar`.
-pub(crate) fn rules(field: At, grammar: String, format_message: &str) -> Vec<Rule> {
+pub(crate) fn rules(
+    field: StringField,
+    grammar: String,
+    format_message: &str,
+) -> Vec<ValidationRule> {
     let password_message =
         "must not contain a password: put it into the Secret named by credentialsSecretRef";
     let forbidden_host_message = "must not be a link-local address or a metadata service";
 
     vec![
-        Rule::texts(field, Matches(grammar), format_message),
-        Rule::texts(field, !Matches(PASSWORD.into()), password_message).forbidden(),
-        Rule::texts(field, !Matches(OFF_LIMITS.into()), forbidden_host_message).forbidden(),
+        ValidationRule::all_strings(field, Matches(grammar), format_message),
+        ValidationRule::all_strings(field, !Matches(URL_WITH_PASSWORD.into()), password_message)
+            .forbidden(),
+        ValidationRule::all_strings(
+            field,
+            !Matches(FORBIDDEN_HOST.into()),
+            forbidden_host_message,
+        )
+        .forbidden(),
     ]
 }
 
@@ -93,8 +112,8 @@ mod tests {
     use crate::pattern::is_match;
 
     #[test]
-    fn hosts_are_names_dotted_quads_or_bracketed() {
-        let grammar = host_and_port();
+    fn hosts_must_be_dns_names_dotted_ipv4_or_bracketed_ipv6() {
+        let grammar = host_port_pattern();
         for valid in [
             "redis:6379",
             "a.b-c.d:1",
@@ -133,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn metadata_services_are_off_limits() {
+    fn metadata_services_are_forbidden() {
         for forbidden in [
             "http://169.254.169.254",
             "redis://user@169.254.1.1:6379",
@@ -152,7 +171,7 @@ mod tests {
             "postgres://me@db,other,metadata.google.internal/app",
             "postgres://100.100.100.200,db/app",
         ] {
-            assert!(is_match(OFF_LIMITS, forbidden), "{forbidden}");
+            assert!(is_match(FORBIDDEN_HOST, forbidden), "{forbidden}");
         }
 
         for allowed in [
@@ -164,7 +183,7 @@ mod tests {
             "redis://169.254@redis",
             "postgres://db,10.169.254.1/app",
         ] {
-            assert!(!is_match(OFF_LIMITS, allowed), "{allowed}");
+            assert!(!is_match(FORBIDDEN_HOST, allowed), "{allowed}");
         }
     }
 }

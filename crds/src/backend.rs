@@ -15,73 +15,73 @@ use pawl_lock::profile::BackendProfile;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::rule::Rule;
-use bucket::Bucket;
-use etcd::Etcd;
-use kubernetes::Kubernetes;
-use memory::Memory;
-use postgres::Postgres;
-use redis::Redis;
-use redlock::Redlock;
-use zookeeper::Zookeeper;
+use crate::rule::ValidationRule;
+use bucket::BucketSpec;
+use etcd::EtcdSpec;
+use kubernetes::KubernetesSpec;
+use memory::MemorySpec;
+use postgres::PostgresSpec;
+use redis::RedisSpec;
+use redlock::RedlockSpec;
+use zookeeper::ZookeeperSpec;
 
 /// Where the locks are stored. Exactly one field must be set.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub struct Backend {
+pub struct BackendSpec {
     /// One Redis or Valkey deployment. Class `BestEffort`: a failover can lose a lock, so it is
     /// safe only if the protected resource checks fencing tokens.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub redis: Option<Redis>,
+    pub redis: Option<RedisSpec>,
     /// An odd number of independent Redis servers that grant locks by majority. Class `BestEffort`:
     /// it is safe only if the protected resource checks fencing tokens. Requires `acquire.order` to
     /// be Any.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub redlock: Option<Redlock>,
+    pub redlock: Option<RedlockSpec>,
     /// A `PostgreSQL` database. Class Safe.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub postgres: Option<Postgres>,
+    pub postgres: Option<PostgresSpec>,
     /// etcd 3.4 or newer. Class Safe. Requires a `lease.ttl` of at least 1s, because each renewal
     /// waits until a majority of the members has written it to disk.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub etcd: Option<Etcd>,
+    pub etcd: Option<EtcdSpec>,
     /// `ZooKeeper` 3.5 or newer. Class Safe. Requires a `lease.ttl` of at least 1s.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub zookeeper: Option<Zookeeper>,
+    pub zookeeper: Option<ZookeeperSpec>,
     /// Lease objects (coordination.k8s.io/v1) in the policy's namespace, so no additional server is
     /// needed. Class Safe. Suited to coarse-grained locks: it requires a `lease.ttl` of at least
     /// 5s, so that renewals do not overload the API server.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub kubernetes: Option<Kubernetes>,
+    pub kubernetes: Option<KubernetesSpec>,
     /// A bucket in S3, Google Cloud Storage or Azure, so there is no server to run. Class Safe.
     /// Suited to coarse-grained locks: it requires a `lease.ttl` of at least 5s, and waiters poll.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub bucket: Option<Bucket>,
+    pub bucket: Option<BucketSpec>,
     /// Each sidecar's own memory, for development and tests. Class Local: a lock excludes only
     /// other callers of the same sidecar.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub memory: Option<Memory>,
+    pub memory: Option<MemorySpec>,
 }
 
 /// The backend that a [`BackendSpec`] selects, with its settings.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub enum Chosen<'a> {
+pub enum SelectedBackend<'a> {
     /// One Redis or Valkey deployment.
-    Redis(&'a Redis),
+    Redis(&'a RedisSpec),
     /// Several independent Redis servers.
-    Redlock(&'a Redlock),
+    Redlock(&'a RedlockSpec),
     /// A `PostgreSQL` database.
-    Postgres(&'a Postgres),
+    Postgres(&'a PostgresSpec),
     /// An etcd cluster.
-    Etcd(&'a Etcd),
+    Etcd(&'a EtcdSpec),
     /// A `ZooKeeper` ensemble.
-    Zookeeper(&'a Zookeeper),
+    Zookeeper(&'a ZookeeperSpec),
     /// Kubernetes Lease objects.
-    Kubernetes(&'a Kubernetes),
+    Kubernetes(&'a KubernetesSpec),
     /// An object storage bucket.
-    Bucket(&'a Bucket),
+    Bucket(&'a BucketSpec),
     /// The sidecar's memory.
-    Memory(&'a Memory),
+    Memory(&'a MemorySpec),
 }
 
 /// The kind of a backend, without its settings.
@@ -144,7 +144,7 @@ impl fmt::Display for BackendKind {
     }
 }
 
-impl Chosen<'_> {
+impl SelectedBackend<'_> {
     /// Returns the kind of the backend, without its settings.
     pub const fn kind(self) -> BackendKind {
         match self {
@@ -160,11 +160,11 @@ impl Chosen<'_> {
     }
 }
 
-impl Backend {
+impl BackendSpec {
     /// Returns the selected backend, or `None` unless exactly one is set. Always `Some` for a
     /// policy that [`crate::validate`] or the API server has accepted.
-    pub fn chosen(&self) -> Option<Chosen<'_>> {
-        let mut backends = self.set();
+    pub fn selected(&self) -> Option<SelectedBackend<'_>> {
+        let mut backends = self.configured_backends();
         let first = backends.next();
         if backends.next().is_some() {
             None
@@ -174,7 +174,7 @@ impl Backend {
     }
 
     /// Returns every backend whose field is set.
-    fn set(&self) -> impl Iterator<Item = Chosen<'_>> {
+    fn configured_backends(&self) -> impl Iterator<Item = SelectedBackend<'_>> {
         // Destructure, so that this fails to compile if a new backend is forgotten.
         let Self {
             redis,
@@ -188,20 +188,22 @@ impl Backend {
         } = self;
 
         [
-            redis.as_ref().map(Chosen::Redis),
-            redlock.as_ref().map(Chosen::Redlock),
-            postgres.as_ref().map(Chosen::Postgres),
-            etcd.as_ref().map(Chosen::Etcd),
-            zookeeper.as_ref().map(Chosen::Zookeeper),
-            kubernetes.as_ref().map(Chosen::Kubernetes),
-            bucket.as_ref().map(Chosen::Bucket),
-            memory.as_ref().map(Chosen::Memory),
+            redis.as_ref().map(SelectedBackend::Redis),
+            redlock.as_ref().map(SelectedBackend::Redlock),
+            postgres.as_ref().map(SelectedBackend::Postgres),
+            etcd.as_ref().map(SelectedBackend::Etcd),
+            zookeeper.as_ref().map(SelectedBackend::Zookeeper),
+            kubernetes.as_ref().map(SelectedBackend::Kubernetes),
+            bucket.as_ref().map(SelectedBackend::Bucket),
+            memory.as_ref().map(SelectedBackend::Memory),
         ]
         .into_iter()
         .flatten()
     }
 }
 
-pub(crate) fn rules() -> Vec<Rule> {
-    vec![Rule::one_of(BackendKind::ALL.map(BackendKind::as_str))]
+pub(crate) fn rules() -> Vec<ValidationRule> {
+    vec![ValidationRule::exactly_one_of(
+        BackendKind::ALL.map(BackendKind::as_str),
+    )]
 }

@@ -19,7 +19,7 @@ const MAX_DEPTH: usize = 100;
 /// Why a document could not be parsed as a policy. The messages name fields and positions, but do
 /// not quote values.
 #[derive(Debug, thiserror::Error)]
-pub enum ParseError {
+pub enum PolicyParseError {
     /// The input is longer than [`MAX_DOCUMENT_BYTES`].
     #[error("the document is longer than {MAX_DOCUMENT_BYTES} bytes")]
     TooLong,
@@ -31,30 +31,30 @@ pub enum ParseError {
     Empty,
     /// The input contains more than one YAML document.
     #[error("there is more than one document; write each policy into a file of its own")]
-    Several,
+    MultipleDocuments,
     /// The input is not valid YAML or JSON, or has a duplicate key.
     #[error("the document cannot be read: {0}")]
     Syntax(String),
     /// The document is well-formed, but is not a valid policy. Contains at least one violation.
-    #[error("the policy is refused: {}", list(.0))]
-    Refused(Vec<Violation>),
+    #[error("the policy is refused: {}", join_violations(.0))]
+    Invalid(Vec<Violation>),
 }
 
-impl ParseError {
+impl PolicyParseError {
     /// Returns the value of the `reason` metric label for this error.
     pub const fn category(&self) -> &'static str {
         match self {
             Self::TooLong => "too_long",
             Self::TooDeep => "too_deep",
             Self::Empty => "empty",
-            Self::Several => "several",
+            Self::MultipleDocuments => "several",
             Self::Syntax(_) => "syntax",
-            Self::Refused(_) => "refused",
+            Self::Invalid(_) => "refused",
         }
     }
 }
 
-fn list(violations: &[Violation]) -> String {
+fn join_violations(violations: &[Violation]) -> String {
     violations
         .iter()
         .map(Violation::to_string)
@@ -69,57 +69,57 @@ fn list(violations: &[Violation]) -> String {
 ///
 /// # Errors
 /// Returns a [`PolicyParseError`] if the input is malformed or is not a valid policy.
-pub fn parse(text: &str) -> Result<LockPolicy, ParseError> {
-    let document = read(text)?;
+pub fn parse(text: &str) -> Result<LockPolicy, PolicyParseError> {
+    let document = parse_document(text)?;
     if document.is_null() {
-        return Err(ParseError::Empty);
+        return Err(PolicyParseError::Empty);
     }
 
-    validate(&document).map_err(ParseError::Refused)
+    validate(&document).map_err(PolicyParseError::Invalid)
 }
 
 /// Returns the `metadata.name` of a well-formed document, even if [`parse`] rejects it as a policy.
-pub fn name_of(text: &str) -> Option<String> {
-    let document = read(text).ok()?;
+pub fn parse_name(text: &str) -> Option<String> {
+    let document = parse_document(text).ok()?;
     document["metadata"]["name"].as_str().map(str::to_owned)
 }
 
 /// Parses YAML or JSON without validating it as a policy.
-fn read(text: &str) -> Result<Value, ParseError> {
+fn parse_document(text: &str) -> Result<Value, PolicyParseError> {
     if text.len() > MAX_DOCUMENT_BYTES {
-        return Err(ParseError::TooLong);
+        return Err(PolicyParseError::TooLong);
     }
 
     // Skip the byte order mark, if there is one.
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     if text.trim_start().starts_with('{') {
-        json(text)
+        parse_json(text)
     } else {
-        yaml(text)
+        parse_yaml(text)
     }
 }
 
-fn json(text: &str) -> Result<Value, ParseError> {
+fn parse_json(text: &str) -> Result<Value, PolicyParseError> {
     serde_json::from_str(text)
-        .map(|Strict(value)| value)
-        .map_err(|error| ParseError::Syntax(error.to_string()))
+        .map(|StrictValue(value)| value)
+        .map_err(|error| PolicyParseError::Syntax(error.to_string()))
 }
 
-fn yaml(text: &str) -> Result<Value, ParseError> {
+fn parse_yaml(text: &str) -> Result<Value, PolicyParseError> {
     if text
         .lines()
         .all(|line| line.trim().is_empty() || line.trim_start().starts_with('#'))
     {
-        return Err(ParseError::Empty);
+        return Err(PolicyParseError::Empty);
     }
-    if is_deep(text) {
-        return Err(ParseError::TooDeep);
+    if is_too_deep(text) {
+        return Err(PolicyParseError::TooDeep);
     }
 
     let mut result = Value::Null;
     for document in serde_yaml::Deserializer::from_str(text) {
-        let Strict(value) =
-            Strict::deserialize(document).map_err(|error| ParseError::Syntax(error.to_string()))?;
+        let StrictValue(value) = StrictValue::deserialize(document)
+            .map_err(|error| PolicyParseError::Syntax(error.to_string()))?;
 
         // Tools that join or split manifests leave a `---` at the start or the end, which produces
         // an empty document.
@@ -127,7 +127,7 @@ fn yaml(text: &str) -> Result<Value, ParseError> {
             continue;
         }
         if !result.is_null() {
-            return Err(ParseError::Several);
+            return Err(PolicyParseError::MultipleDocuments);
         }
 
         result = value;
@@ -140,7 +140,7 @@ fn yaml(text: &str) -> Result<Value, ParseError> {
 ///
 /// Brackets in strings and comments are counted too. That is harmless, because a policy has few of
 /// them and they are usually balanced.
-fn is_deep(text: &str) -> bool {
+fn is_too_deep(text: &str) -> bool {
     let mut depth = 0_usize;
     text.bytes().any(|byte| {
         match byte {
@@ -154,17 +154,19 @@ fn is_deep(text: &str) -> bool {
 
 /// A JSON value that fails to deserialize if it has duplicate keys. Common parsers silently keep
 /// the last duplicate, whereas a reviewer may read only the first.
-struct Strict(Value);
+struct StrictValue(Value);
 
-impl<'de> Deserialize<'de> for Strict {
+impl<'de> Deserialize<'de> for StrictValue {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(Plain).map(Strict)
+        deserializer
+            .deserialize_any(StrictValueVisitor)
+            .map(StrictValue)
     }
 }
 
-struct Plain;
+struct StrictValueVisitor;
 
-impl<'de> Visitor<'de> for Plain {
+impl<'de> Visitor<'de> for StrictValueVisitor {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -204,7 +206,7 @@ impl<'de> Visitor<'de> for Plain {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Value, A::Error> {
         let mut list = Vec::new();
-        while let Some(Strict(item)) = items.next_element()? {
+        while let Some(StrictValue(item)) = items.next_element()? {
             list.push(item);
         }
         Ok(Value::Array(list))
@@ -220,7 +222,7 @@ impl<'de> Visitor<'de> for Plain {
                 )));
             }
 
-            let Strict(value) = entries.next_value()?;
+            let StrictValue(value) = entries.next_value()?;
             object.insert(key, value);
         }
         Ok(Value::Object(object))

@@ -5,7 +5,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use pawl_lock::duration::{self, DurationSyntax, InvalidDuration};
+use pawl_lock::duration::{self, DurationSyntax, ParseDurationError};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
@@ -80,11 +80,11 @@ impl From<ApiDuration> for Duration {
 }
 
 impl FromStr for ApiDuration {
-    type Err = InvalidDuration;
+    type Err = ParseDurationError;
 
-    fn from_str(text: &str) -> Result<Self, InvalidDuration> {
+    fn from_str(text: &str) -> Result<Self, ParseDurationError> {
         let parsed = duration::parse(text, DurationSyntax::GatewayApi)?;
-        let millis = u64::try_from(parsed.as_millis()).map_err(|_| InvalidDuration::TooLong)?;
+        let millis = u64::try_from(parsed.as_millis()).map_err(|_| ParseDurationError::TooLong)?;
         Ok(Self { millis })
     }
 }
@@ -109,9 +109,9 @@ impl Serialize for ApiDuration {
 
 impl<'de> Deserialize<'de> for ApiDuration {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Text;
+        struct DurationVisitor;
 
-        impl de::Visitor<'_> for Text {
+        impl de::Visitor<'_> for DurationVisitor {
             type Value = ApiDuration;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -123,7 +123,7 @@ impl<'de> Deserialize<'de> for ApiDuration {
             }
         }
 
-        deserializer.deserialize_str(Text)
+        deserializer.deserialize_str(DurationVisitor)
     }
 }
 
@@ -153,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_what_the_gateway_api_reads() {
+    fn parses_gateway_api_durations() {
         for (text, millis) in [
             ("0s", 0),
             ("0h", 0),
@@ -171,8 +171,8 @@ mod tests {
     }
 
     #[test]
-    fn errors_name_the_fault() {
-        use InvalidDuration::*;
+    fn invalid_durations_return_specific_errors() {
+        use ParseDurationError::*;
 
         for (text, error) in [
             ("", Empty),
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_back_from_json_and_names_the_type() {
+    fn deserializes_from_json_with_helpful_errors() {
         let parse =
             |json: &str| serde_json::from_str::<ApiDuration>(json).map_err(|e| e.to_string());
 
@@ -229,7 +229,7 @@ mod tests {
         }
 
         #[test]
-        fn reads_exactly_what_the_pattern_matches(
+        fn parser_accepts_the_same_strings_as_the_pattern(
             text in "[0-9]{0,6}[hms]{0,2}([0-9]{1,6}(h|m|s|ms|d)){0,5}",
         ) {
             let pattern = regex_lite::Regex::new(ApiDuration::PATTERN).unwrap();
@@ -237,7 +237,7 @@ mod tests {
 
             prop_assert_eq!(
                 pattern.is_match(&text),
-                parsed.is_ok() || parsed == Err(InvalidDuration::TooLong)
+                parsed.is_ok() || parsed == Err(ParseDurationError::TooLong)
             );
         }
 

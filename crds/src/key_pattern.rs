@@ -28,7 +28,7 @@ pub struct KeyPattern {
 
 /// Why a string is not a valid key pattern.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum InvalidKeyPattern {
+pub enum KeyPatternError {
     /// The pattern is empty or longer than 253 characters.
     #[error("a key pattern has 1 to 253 characters")]
     Length,
@@ -49,13 +49,13 @@ impl KeyPattern {
     /// # Errors
     /// Returns a [`KeyPatternError`] for the same strings that the API server rejects in
     /// `spec.keys.allow`.
-    pub fn try_new(text: &str) -> Result<Self, InvalidKeyPattern> {
+    pub fn try_new(text: &str) -> Result<Self, KeyPatternError> {
         if text.is_empty() || text.chars().count() > MAX_LENGTH {
-            Err(InvalidKeyPattern::Length)
+            Err(KeyPatternError::Length)
         } else if !is_match(GRAMMAR, text) {
-            Err(InvalidKeyPattern::Grammar)
+            Err(KeyPatternError::Grammar)
         } else if is_match(DOT_SEGMENT, text) {
-            Err(InvalidKeyPattern::DotSegment)
+            Err(KeyPatternError::DotSegment)
         } else {
             Ok(Self { text: text.into() })
         }
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn stars_stay_in_their_segment() {
+    fn single_star_does_not_match_across_segments() {
         for (text, matching_keys, other_keys) in [
             (
                 "account/*",
@@ -177,8 +177,8 @@ mod tests {
     }
 
     #[test]
-    fn refuses_what_cannot_compile() {
-        use InvalidKeyPattern::*;
+    fn invalid_patterns_are_rejected() {
+        use KeyPatternError::*;
 
         let long = "a".repeat(254);
         for (text, error) in [
@@ -204,7 +204,7 @@ mod tests {
     }
 
     /// Translates a pattern to an equivalent regular expression, as a reference implementation.
-    fn reference(text: &str) -> regex_lite::Regex {
+    fn reference_regex(text: &str) -> regex_lite::Regex {
         let (head, tail) = match text.strip_suffix("**") {
             Some(head) => (head, ".*"),
             None => (text, ""),
@@ -217,12 +217,12 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(2_000))]
 
         #[test]
-        fn matches_as_the_reference_does(
+        fn matching_agrees_with_the_reference_regex(
             text in "[ab*]{1,4}(/[ab.*]{1,4}){0,2}(/[*][*])?",
             key in "[ab.]{1,5}(/[ab]{1,4}){0,3}",
         ) {
             if let Ok(pattern) = KeyPattern::try_new(&text) {
-                prop_assert_eq!(pattern.matches(&key), reference(&text).is_match(&key));
+                prop_assert_eq!(pattern.matches(&key), reference_regex(&text).is_match(&key));
             }
         }
 

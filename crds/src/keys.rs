@@ -4,13 +4,13 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::key_pattern::{DOT_SEGMENT, GRAMMAR};
-use crate::rule::Rule;
-use crate::rule::condition::{At, Test::Matches};
+use crate::rule::ValidationRule;
+use crate::rule::condition::{StringField, StringTest::Matches};
 
 /// Which keys may be locked, and how many at a time.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub struct Keys {
+pub struct KeysSpec {
     /// Prefix of each key's name at the backend. Policies with the same prefix share their keys and
     /// exclude each other. Up to 63 letters, digits and characters from `._:/@-`, starting with a
     /// letter, a digit or `/`. Default empty, which uses the policy's namespace and name, so that
@@ -46,7 +46,7 @@ pub struct Keys {
     pub max_marks: u32,
 }
 
-impl Default for Keys {
+impl Default for KeysSpec {
     fn default() -> Self {
         Self {
             prefix: String::new(),
@@ -58,15 +58,15 @@ impl Default for Keys {
     }
 }
 
-pub(crate) fn rules() -> Vec<Rule> {
+pub(crate) fn rules() -> Vec<ValidationRule> {
     vec![
-        Rule::texts(
-            At::Each("allow"),
+        ValidationRule::all_strings(
+            StringField::List("allow"),
             Matches(GRAMMAR.into()),
             "must be key patterns: text without control characters and without / at its start or end, with ** only as the last segment",
         ),
-        Rule::texts(
-            At::Each("allow"),
+        ValidationRule::all_strings(
+            StringField::List("allow"),
             !Matches(DOT_SEGMENT.into()),
             "must not have a segment . or .., which no key has",
         ),

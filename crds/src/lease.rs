@@ -6,14 +6,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::ApiDuration;
 use crate::duration::{HOUR, MINUTE, SECOND};
-use crate::rule::Rule;
-use crate::rule::condition::{has, not_longer, not_shorter};
+use crate::rule::ValidationRule;
+use crate::rule::condition::{has, not_longer_than, not_shorter_than};
 
-const MIN_TTL: u64 = Ttl::MIN.as_millis() as u64;
+const MIN_TTL_MILLIS: u64 = Ttl::MIN.as_millis() as u64;
 
 /// Who renews a lease, unless the caller specifies otherwise.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
-pub enum Renew {
+pub enum RenewMode {
     /// The sidecar renews the lease until it is released or reaches `maxHold` or `idle`.
     #[default]
     Auto,
@@ -25,7 +25,7 @@ pub enum Renew {
 /// `1h30m`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub struct Lease {
+pub struct LeaseSpec {
     /// Time to live of a lease if the caller does not specify one. If the holder crashes, the key
     /// becomes free this long after the last renewal. 100ms to 1h, and at most `maxTtl`. Some
     /// backends have a higher minimum: 1s for etcd and zookeeper, 5s for kubernetes and bucket.
@@ -36,7 +36,7 @@ pub struct Lease {
     /// Who renews a lease if the caller does not specify it. With Auto, the sidecar renews every
     /// third of the ttl, until the lease is released or reaches `maxHold` or `idle`. With Manual,
     /// the application renews. Default Auto.
-    pub renew: Renew,
+    pub renew: RenewMode,
     /// Maximum lifetime of a lease, including renewals. After this time the lease expires, even if
     /// it is in use or has an open event stream. Between `ttl` and 24h. If unset, there is no
     /// limit.
@@ -64,12 +64,12 @@ pub struct Lease {
     pub idle: Option<ApiDuration>,
 }
 
-impl Default for Lease {
+impl Default for LeaseSpec {
     fn default() -> Self {
         Self {
             ttl: ApiDuration::from_secs(10),
             max_ttl: ApiDuration::from_secs(300),
-            renew: Renew::Auto,
+            renew: RenewMode::Auto,
             max_hold: None,
             min_hold: None,
             lock_delay: ApiDuration::ZERO,
@@ -79,32 +79,32 @@ impl Default for Lease {
     }
 }
 
-pub(crate) fn rules() -> Vec<Rule> {
+pub(crate) fn rules() -> Vec<ValidationRule> {
     vec![
-        Rule::within("ttl", MIN_TTL..=HOUR),
-        Rule::within("maxTtl", MIN_TTL..=HOUR),
-        Rule::within("maxHold", MIN_TTL..=24 * HOUR),
-        Rule::within("lockDelay", 0..=10 * MINUTE),
-        Rule::within("retain", 0..=MINUTE),
-        Rule::within("idle", SECOND..=24 * HOUR),
-        Rule::new(
+        ValidationRule::duration_within("ttl", MIN_TTL_MILLIS..=HOUR),
+        ValidationRule::duration_within("maxTtl", MIN_TTL_MILLIS..=HOUR),
+        ValidationRule::duration_within("maxHold", MIN_TTL_MILLIS..=24 * HOUR),
+        ValidationRule::duration_within("lockDelay", 0..=10 * MINUTE),
+        ValidationRule::duration_within("retain", 0..=MINUTE),
+        ValidationRule::duration_within("idle", SECOND..=24 * HOUR),
+        ValidationRule::new(
             "ttl",
-            not_longer("ttl", "maxTtl"),
+            not_longer_than("ttl", "maxTtl"),
             "must not be longer than lease.maxTtl",
         ),
-        Rule::new(
+        ValidationRule::new(
             "maxHold",
-            !has("maxHold") | not_shorter("maxHold", "ttl"),
+            !has("maxHold") | not_shorter_than("maxHold", "ttl"),
             "must not be shorter than lease.ttl",
         ),
-        Rule::new(
+        ValidationRule::new(
             "minHold",
-            !has("minHold") | not_longer("minHold", "maxTtl"),
+            !has("minHold") | not_longer_than("minHold", "maxTtl"),
             "must not be longer than lease.maxTtl",
         ),
-        Rule::new(
+        ValidationRule::new(
             "idle",
-            !has("idle") | !has("maxHold") | not_longer("idle", "maxHold"),
+            !has("idle") | !has("maxHold") | not_longer_than("idle", "maxHold"),
             "must not be longer than lease.maxHold, which ends the lease first",
         ),
     ]

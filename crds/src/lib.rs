@@ -48,28 +48,28 @@ mod structure;
 mod validate;
 mod violation;
 
-pub use acquire::{Acquire, Jitter, Order, Retry};
+pub use acquire::{AcquireSpec, QueueOrder, RetryJitter, RetrySpec};
 pub use backend::{
-    Backend, BackendKind, Chosen,
-    bucket::Bucket,
-    etcd::Etcd,
-    kubernetes::Kubernetes,
-    memory::Memory,
-    postgres::{Postgres, PostgresMode},
-    redis::{Eviction, Redis, RedisCluster, RedisSentinel, RedisTopology},
-    redlock::{Redlock, RedlockNode},
-    zookeeper::Zookeeper,
+    BackendKind, BackendSpec, SelectedBackend,
+    bucket::BucketSpec,
+    etcd::EtcdSpec,
+    kubernetes::KubernetesSpec,
+    memory::MemorySpec,
+    postgres::{PostgresMode, PostgresSpec},
+    redis::{EvictionMode, RedisCluster, RedisSentinel, RedisSpec, RedisTopology},
+    redlock::{RedlockNode, RedlockSpec},
+    zookeeper::ZookeeperSpec,
 };
-pub use document::{MAX_DOCUMENT_BYTES, ParseError, name_of, parse};
+pub use document::{MAX_DOCUMENT_BYTES, PolicyParseError, parse, parse_name};
 pub use duration::ApiDuration;
-pub use key_pattern::{InvalidKeyPattern, KeyPattern};
-pub use keys::Keys;
-pub use lease::{Lease, Renew};
+pub use key_pattern::{KeyPattern, KeyPatternError};
+pub use keys::KeysSpec;
+pub use lease::{LeaseSpec, RenewMode};
 pub use location::StorageLocation;
 pub use policy::{LockPolicy, LockPolicySpec, is_policy_name};
 pub use purpose::Purpose;
-pub use secret::{SecretRef, Tls};
-pub use sidecar::{Auth, Quantity, ResourceAmounts, Resources, Sidecar};
+pub use secret::{SecretRef, TlsSpec};
+pub use sidecar::{AuthMode, Quantity, ResourceAmounts, SidecarResources, SidecarSpec};
 pub use status::{LockPolicyStatus, PodCounts};
 pub use validate::validate;
 pub use violation::Violation;

@@ -9,7 +9,7 @@
 use kube::core::{Reason, Rule as CelRule};
 use serde::{Deserialize, Serialize};
 
-use crate::{Backend, Chosen, Purpose, Violation};
+use crate::{BackendSpec, Purpose, SelectedBackend, Violation};
 
 /// Where a policy stores its keys, together with its purpose, which determines whether that
 /// location may change.
@@ -19,7 +19,7 @@ pub struct StorageLocation {
     /// The policy's `spec.purpose`.
     pub purpose: Purpose,
     /// The policy's `spec.backend`.
-    pub backend: Backend,
+    pub backend: BackendSpec,
     /// The policy's `spec.keys.prefix`.
     pub prefix: String,
 }
@@ -31,45 +31,45 @@ impl StorageLocation {
     /// Changing credentials, TLS settings or timeouts is allowed, and so is changing some of the
     /// addresses of a cluster. Changing only the purpose is allowed too, so the check can be
     /// bypassed in two steps: first the purpose, then the server.
-    pub fn forbids(&self, next: &Self) -> Vec<Violation> {
+    pub fn change_violations(&self, next: &Self) -> Vec<Violation> {
         if self.purpose != Purpose::Correctness && next.purpose != Purpose::Correctness {
             return Vec::new();
         }
 
         rules()
             .into_iter()
-            .filter(|rule| !(rule.stays)(self, next))
+            .filter(|rule| !(rule.is_allowed)(self, next))
             .map(|rule| Violation::new(format!("spec.{}", rule.field), rule.message))
             .collect()
     }
 }
 
 /// A rule that compares a policy before and after a change (`oldSelf` and `self` in CEL).
-struct Rule {
+struct TransitionRule {
     field: &'static str,
     message: String,
     cel: String,
     /// The Rust equivalent of `cel`. Takes the old location, then the new one.
-    stays: fn(&StorageLocation, &StorageLocation) -> bool,
+    is_allowed: fn(&StorageLocation, &StorageLocation) -> bool,
 }
 
 /// The end of each rule's message, which explains the restriction and what to do instead.
-const WAY_OUT: &str = "with purpose Correctness, since sidecars read a change at different times and one key would have two holders: \
+const MESSAGE_SUFFIX: &str = "with purpose Correctness, since sidecars read a change at different times and one key would have two holders: \
      delete the policy and create it anew, then the operator waits until the leases of the old one have ended";
 
-fn rules() -> Vec<Rule> {
+fn rules() -> Vec<TransitionRule> {
     vec![
-        Rule {
+        TransitionRule {
             field: "backend",
-            message: format!("must stay with the same server and schema {WAY_OUT}"),
-            cel: same_server(),
-            stays: |old, new| is_same_server(&old.backend, &new.backend),
+            message: format!("must stay with the same server and schema {MESSAGE_SUFFIX}"),
+            cel: same_server_cel(),
+            is_allowed: |old, new| is_same_server(&old.backend, &new.backend),
         },
-        Rule {
+        TransitionRule {
             field: "keys.prefix",
-            message: format!("must stay as it is {WAY_OUT}"),
+            message: format!("must stay as it is {MESSAGE_SUFFIX}"),
             cel: "self.keys.prefix == oldSelf.keys.prefix".to_owned(),
-            stays: |old, new| old.prefix == new.prefix,
+            is_allowed: |old, new| old.prefix == new.prefix,
         },
     ]
 }
@@ -88,17 +88,17 @@ pub(crate) fn cel_rules() -> impl Iterator<Item = CelRule> {
 }
 
 /// Matches the end of a Postgres URL: the slash, the database name, and any socket parameters.
-const DATABASE: &str = "/[A-Za-z0-9_-]+([?].*)?$";
+const DATABASE_PATTERN: &str = "/[A-Za-z0-9_-]+([?].*)?$";
 /// Matches the server list that precedes the database name, without the scheme and the user name.
 /// In a socket URL, it matches the empty string.
-const SERVERS: &str = "[^/@]*";
+const SERVERS_PATTERN: &str = "[^/@]*";
 /// Matches the host and port at the end of an etcd URL.
-const ADDRESS: &str = "[^/]+$";
+const HOST_PORT_PATTERN: &str = "[^/]+$";
 
 /// Returns the CEL equivalent of [`is_same_server`].
 ///
 /// Only backends of class Safe are compared, because a `Correctness` policy cannot use any other.
-fn same_server() -> String {
+fn same_server_cel() -> String {
     let both_use = |kind: &str, extra_conditions: &str| {
         format!("(has(self.backend.{kind}) && has(oldSelf.backend.{kind}){extra_conditions})")
     };
@@ -106,19 +106,19 @@ fn same_server() -> String {
     // The servers of a cluster may be added and replaced, so one server in common is enough.
     let servers = |policy: &str| {
         format!(
-            "{policy}.backend.postgres.url.find('{SERVERS}{DATABASE}').split('/')[0].split(',')"
+            "{policy}.backend.postgres.url.find('{SERVERS_PATTERN}{DATABASE_PATTERN}').split('/')[0].split(',')"
         )
     };
     let new_servers = servers("self");
     let old_servers = servers("oldSelf");
     let postgres = format!(
-        " && self.backend.postgres.url.find('{DATABASE}') == oldSelf.backend.postgres.url.find('{DATABASE}')\
+        " && self.backend.postgres.url.find('{DATABASE_PATTERN}') == oldSelf.backend.postgres.url.find('{DATABASE_PATTERN}')\
          \x20&& {new_servers}.exists(x, x in {old_servers})\
          \x20&& self.backend.postgres.schema == oldSelf.backend.postgres.schema"
     );
 
     let etcd = format!(
-        " && self.backend.etcd.endpoints.exists(x, oldSelf.backend.etcd.endpoints.exists(y, x.find('{ADDRESS}') == y.find('{ADDRESS}')))"
+        " && self.backend.etcd.endpoints.exists(x, oldSelf.backend.etcd.endpoints.exists(y, x.find('{HOST_PORT_PATTERN}') == y.find('{HOST_PORT_PATTERN}')))"
     );
 
     let zookeeper = " && self.backend.zookeeper.chroot == oldSelf.backend.zookeeper.chroot\
@@ -146,28 +146,28 @@ fn same_server() -> String {
 }
 
 /// Returns whether two backends store their keys in the same place.
-fn is_same_server(old: &Backend, new: &Backend) -> bool {
-    match (old.chosen(), new.chosen()) {
-        (Some(Chosen::Postgres(old)), Some(Chosen::Postgres(new))) => {
+fn is_same_server(old: &BackendSpec, new: &BackendSpec) -> bool {
+    match (old.selected(), new.selected()) {
+        (Some(SelectedBackend::Postgres(old)), Some(SelectedBackend::Postgres(new))) => {
             is_same_database(&old.url, &new.url) && old.schema == new.schema
         }
-        (Some(Chosen::Etcd(old)), Some(Chosen::Etcd(new))) => {
+        (Some(SelectedBackend::Etcd(old)), Some(SelectedBackend::Etcd(new))) => {
             let was_listed = |url: &String| {
                 old.endpoints
                     .iter()
-                    .any(|old_url| address(old_url) == address(url))
+                    .any(|old_url| host_and_port(old_url) == host_and_port(url))
             };
             new.endpoints.iter().any(was_listed)
         }
-        (Some(Chosen::Zookeeper(old)), Some(Chosen::Zookeeper(new))) => {
+        (Some(SelectedBackend::Zookeeper(old)), Some(SelectedBackend::Zookeeper(new))) => {
             old.chroot == new.chroot
                 && new
                     .servers
                     .iter()
                     .any(|server| old.servers.contains(server))
         }
-        (Some(Chosen::Kubernetes(_)), Some(Chosen::Kubernetes(_))) => true,
-        (Some(Chosen::Bucket(old)), Some(Chosen::Bucket(new))) => {
+        (Some(SelectedBackend::Kubernetes(_)), Some(SelectedBackend::Kubernetes(_))) => true,
+        (Some(SelectedBackend::Bucket(old)), Some(SelectedBackend::Bucket(new))) => {
             old.url == new.url && old.endpoint == new.endpoint
         }
         _ => false,
@@ -176,8 +176,8 @@ fn is_same_server(old: &Backend, new: &Backend) -> bool {
 
 /// Returns whether two Postgres URLs name the same database and have at least one server in common.
 fn is_same_database(old_url: &str, new_url: &str) -> bool {
-    let (old_servers, old_database) = database(old_url);
-    let (new_servers, new_database) = database(new_url);
+    let (old_servers, old_database) = split_postgres_url(old_url);
+    let (new_servers, new_database) = split_postgres_url(new_url);
 
     let is_common = |server| new_servers.split(',').any(|new| new == server);
     old_database == new_database && old_servers.split(',').any(is_common)
@@ -185,7 +185,7 @@ fn is_same_database(old_url: &str, new_url: &str) -> bool {
 
 /// Splits a Postgres URL into its server list and its database name, including any socket
 /// parameters.
-fn database(url: &str) -> (&str, &str) {
+fn split_postgres_url(url: &str) -> (&str, &str) {
     let after_scheme = url.split_once("://").map_or(url, |(_, rest)| rest);
     let after_user = after_scheme
         .rsplit_once('@')
@@ -193,6 +193,6 @@ fn database(url: &str) -> (&str, &str) {
     after_user.split_once('/').unwrap_or((after_user, ""))
 }
 
-fn address(url: &str) -> &str {
+fn host_and_port(url: &str) -> &str {
     url.rsplit_once('/').map_or(url, |(_, address)| address)
 }

@@ -14,7 +14,7 @@ pub const FIELD_MANAGER: &str = "pawl-operator";
 pub const DEFAULT_NAMESPACE: &str = "default";
 /// Maximum length of a policy's name, in bytes. The name is used in object, volume and directory
 /// names.
-pub const MAX_POLICY_NAME: usize = 63;
+pub const MAX_POLICY_NAME_LENGTH: usize = 63;
 
 /// Labels on pods and on the objects that Pawl creates.
 pub mod labels {
@@ -58,7 +58,7 @@ pub mod annotations {
     /// Set by the operator on a bound pod when a policy's `ConfigMap` has changed: the checksum of
     /// the rendered policies. Updating the pod makes the kubelet refresh the mount immediately
     /// instead of within a minute.
-    pub const POLICY_SUM: &str = "pawl.dev/policy-sum";
+    pub const POLICY_CHECKSUM: &str = "pawl.dev/policy-sum";
     /// Set by the operator on a bound pod after an application container has restarted: an RFC 3339
     /// timestamp. It is the start time of the oldest running application container or, if none is
     /// running, the time at which the last one exited. The sidecar reads it from

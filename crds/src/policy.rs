@@ -6,11 +6,11 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::pattern::is_match;
-use crate::rule::Rule;
-use crate::rule::condition::{Condition, Test, has, is, is_not, millis};
+use crate::rule::ValidationRule;
+use crate::rule::condition::{RuleCondition, StringTest, equals, has, millis_at, not_equals};
 use crate::{
-    Acquire, ApiDuration, Backend, BackendKind, Keys, Lease, LockPolicyStatus, Purpose, Sidecar,
-    StorageLocation,
+    AcquireSpec, ApiDuration, BackendKind, BackendSpec, KeysSpec, LeaseSpec, LockPolicyStatus,
+    Purpose, SidecarSpec, StorageLocation,
 };
 
 /// Which backend stores the locks, how long leases last, and which keys may be locked.
@@ -73,30 +73,30 @@ pub struct LockPolicySpec {
     #[serde(default)]
     pub purpose: Purpose,
     /// The backend that stores the locks. Exactly one field must be set.
-    pub backend: Backend,
+    pub backend: BackendSpec,
     /// How long leases last and how they are renewed.
     #[serde(default)]
-    pub lease: Lease,
+    pub lease: LeaseSpec,
     /// How callers queue for a key.
     #[serde(default)]
-    pub acquire: Acquire,
+    pub acquire: AcquireSpec,
     /// Which keys may be locked, and how many at a time.
     #[serde(default)]
-    pub keys: Keys,
+    pub keys: KeysSpec,
     /// Settings of the sidecar that runs next to the application.
     #[serde(default)]
-    pub sidecar: Sidecar,
+    pub sidecar: SidecarSpec,
 }
 
 /// Policy names are DNS labels, because they appear in object, volume and directory names, in URLs,
 /// and in the annotation that lists a pod's policies.
-const NAME: &str = "^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$";
-pub(crate) const NAME_MESSAGE: &str =
+const NAME_PATTERN: &str = "^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$";
+pub(crate) const INVALID_NAME_MESSAGE: &str =
     "must be 1 to 63 lower-case letters, digits and -, starting and ending with a letter or digit";
 
 /// Returns whether `name` is a valid policy name: a DNS label of at most 63 bytes.
 pub fn is_policy_name(name: &str) -> bool {
-    is_match(NAME, name)
+    is_match(NAME_PATTERN, name)
 }
 
 /// Returns the CEL rule for the policy's name.
@@ -104,13 +104,13 @@ pub fn is_policy_name(name: &str) -> bool {
 /// The rule cannot have a field path, because a resource's schema does not include its metadata.
 /// The message names the field instead.
 pub(crate) fn name_rule() -> kube::core::Rule {
-    let matches = Test::Matches(NAME.into()).cel("self.metadata.name");
-    kube::core::Rule::new(matches).message(format!("metadata.name {NAME_MESSAGE}").as_str())
+    let matches = StringTest::Matches(NAME_PATTERN.into()).to_cel("self.metadata.name");
+    kube::core::Rule::new(matches).message(format!("metadata.name {INVALID_NAME_MESSAGE}").as_str())
 }
 
 impl LockPolicySpec {
     /// Returns where the policy stores its keys.
-    pub fn place(&self) -> StorageLocation {
+    pub fn storage_location(&self) -> StorageLocation {
         StorageLocation {
             purpose: self.purpose,
             backend: self.backend.clone(),
@@ -120,50 +120,50 @@ impl LockPolicySpec {
 }
 
 /// Returns the rules that relate different sections of the spec to each other.
-pub(crate) fn rules() -> Vec<Rule> {
+pub(crate) fn rules() -> Vec<ValidationRule> {
     let quorum_write_reason = "each renewal waits for a majority's disks";
     let unless_redlock = |condition| !has("backend.redlock") | condition;
 
     vec![
-        not_for_correctness(
+        forbid_for_correctness(
             SafetyClass::BestEffort,
             "redis and redlock are BestEffort; use Efficiency and fencing at the resource",
         ),
-        not_for_correctness(
+        forbid_for_correctness(
             SafetyClass::Local,
             "memory excludes only callers of the same sidecar",
         ),
-        Rule::new(
+        ValidationRule::new(
             "acquire.order",
-            !uses(|profile| !profile.has_queue) | is_not("acquire.order", "Fifo"),
+            !uses_backend(|profile| !profile.has_queue) | not_equals("acquire.order", "Fifo"),
             "redlock has no queue across its nodes: set acquire.order to Any",
         )
         .forbidden(),
-        Rule::new(
+        ValidationRule::new(
             "acquire.retry.jitter",
-            unless_redlock(is("acquire.retry.jitter", "Full")),
+            unless_redlock(equals("acquire.retry.jitter", "Full")),
             "redlock needs Full: callers that split the vote must not retry together",
         )
         .forbidden(),
-        Rule::new(
-            NODE_TIMEOUT,
-            unless_redlock(!has(NODE_TIMEOUT) | is_fifth_of_ttl(NODE_TIMEOUT)),
+        ValidationRule::new(
+            NODE_TIMEOUT_PATH,
+            unless_redlock(!has(NODE_TIMEOUT_PATH) | is_at_most_fifth_of_ttl(NODE_TIMEOUT_PATH)),
             "must be at most a fifth of lease.ttl",
         ),
-        shortest_ttl(&BackendProfile::ETCD, quorum_write_reason),
-        shortest_ttl(&BackendProfile::ZOOKEEPER, quorum_write_reason),
-        shortest_ttl(
+        min_ttl_rule(&BackendProfile::ETCD, quorum_write_reason),
+        min_ttl_rule(&BackendProfile::ZOOKEEPER, quorum_write_reason),
+        min_ttl_rule(
             &BackendProfile::KUBERNETES,
             "each renewal is a write to the API server",
         ),
-        shortest_ttl(&BackendProfile::BUCKET, "a write can take a second"),
+        min_ttl_rule(&BackendProfile::BUCKET, "a write can take a second"),
     ]
 }
 
-const NODE_TIMEOUT: &str = "backend.redlock.nodeTimeout";
+const NODE_TIMEOUT_PATH: &str = "backend.redlock.nodeTimeout";
 
 /// Returns the condition that the policy's backend has a profile that satisfies `predicate`.
-fn uses(predicate: impl Fn(BackendProfile) -> bool) -> Condition {
+fn uses_backend(predicate: impl Fn(BackendProfile) -> bool) -> RuleCondition {
     BackendKind::ALL
         .into_iter()
         .filter(|kind| predicate(kind.profile()))
@@ -173,35 +173,36 @@ fn uses(predicate: impl Fn(BackendProfile) -> bool) -> Condition {
 }
 
 /// Returns a rule that forbids backends of `class` when the purpose is `Correctness`.
-fn not_for_correctness(class: SafetyClass, reason: &str) -> Rule {
-    let condition = is_not("purpose", "Correctness") | !uses(|profile| profile.class == class);
+fn forbid_for_correctness(class: SafetyClass, reason: &str) -> ValidationRule {
+    let condition =
+        not_equals("purpose", "Correctness") | !uses_backend(|profile| profile.class == class);
     let requirement =
         "Correctness needs a backend of class Safe (postgres, etcd, zookeeper, kubernetes, bucket)";
-    Rule::new("purpose", condition, format!("{requirement}: {reason}")).forbidden()
+    ValidationRule::new("purpose", condition, format!("{requirement}: {reason}")).forbidden()
 }
 
 /// Returns the condition that the duration at `path` is at most a fifth of `lease.ttl`.
-fn is_fifth_of_ttl(path: &'static str) -> Condition {
+fn is_at_most_fifth_of_ttl(path: &'static str) -> RuleCondition {
     // CEL cannot multiply durations, so add the value five times.
     let sum = vec![format!("duration(self.{path})"); 5].join(" + ");
 
-    Condition::new(format!("{sum} <= duration(self.lease.ttl)"), move |spec| {
-        millis(spec, path).map(|time| 5 * time) <= millis(spec, "lease.ttl")
+    RuleCondition::new(format!("{sum} <= duration(self.lease.ttl)"), move |spec| {
+        millis_at(spec, path).map(|time| 5 * time) <= millis_at(spec, "lease.ttl")
     })
 }
 
 /// Returns a rule that enforces the minimum `lease.ttl` of a backend.
-fn shortest_ttl(profile: &BackendProfile, reason: &str) -> Rule {
+fn min_ttl_rule(profile: &BackendProfile, reason: &str) -> ValidationRule {
     let name = profile.name;
     let min_millis = u64::from(profile.min_ttl.as_millis());
     let min_ttl = ApiDuration::from_millis(min_millis);
 
     let cel = format!("duration(self.lease.ttl) >= duration('{min_ttl}')");
-    let is_long_enough = Condition::new(cel, move |spec| {
-        millis(spec, "lease.ttl") >= Some(min_millis)
+    let is_long_enough = RuleCondition::new(cel, move |spec| {
+        millis_at(spec, "lease.ttl") >= Some(min_millis)
     });
 
     let condition = !has(format!("backend.{name}")) | is_long_enough;
     let message = format!("must be at least {min_ttl} with {name}: {reason}");
-    Rule::new("lease.ttl", condition, message)
+    ValidationRule::new("lease.ttl", condition, message)
 }

@@ -15,61 +15,62 @@ use kube::core::{Reason, Rule as CelRule};
 use serde_json::Value;
 
 use crate::ApiDuration;
-use condition::{At, Condition, Test, has, millis};
+use condition::{RuleCondition, StringField, StringTest, has, millis_at};
 
 /// Returns the positions in an object that violate a rule, relative to the rule's field: an empty
 /// string for the field itself, or a suffix such as `[2].url` for a list entry.
-type Faults = dyn Fn(&Value) -> Vec<String>;
+type ViolationFinder = dyn Fn(&Value) -> Vec<String>;
 
 /// A validation rule for one object in the spec.
-pub(crate) struct Rule {
+pub(crate) struct ValidationRule {
     /// The field that violations are reported on, relative to the object, such as `retry.max`.
     /// Empty for the object as a whole.
     field: &'static str,
     cel: String,
     message: String,
     reason: Reason,
-    faults: Box<Faults>,
+    find_violations: Box<ViolationFinder>,
 }
 
-impl Rule {
+impl ValidationRule {
     /// Creates a rule that reports `message` on `field` unless `condition` holds.
     pub(crate) fn new(
         field: &'static str,
-        condition: Condition,
+        condition: RuleCondition,
         message: impl Into<String>,
     ) -> Self {
-        let Condition { cel, holds } = condition;
-        let faults = move |value: &Value| Vec::from_iter((!holds(value)).then(String::new));
-        Self::with_faults(field, cel, message, faults)
+        let RuleCondition { cel, evaluate } = condition;
+        let find_violations =
+            move |value: &Value| Vec::from_iter((!evaluate(value)).then(String::new));
+        Self::with_finder(field, cel, message, find_violations)
     }
 
     /// Creates a rule whose Rust form can report individual list entries. The API server reports
     /// only the list, because the field path of a CEL rule cannot contain an index.
-    pub(crate) fn with_faults(
+    pub(crate) fn with_finder(
         field: &'static str,
         cel: impl Into<String>,
         message: impl Into<String>,
-        faults: impl Fn(&Value) -> Vec<String> + 'static,
+        find_violations: impl Fn(&Value) -> Vec<String> + 'static,
     ) -> Self {
         Self {
             field,
             cel: cel.into(),
             message: message.into(),
             reason: Reason::FieldValueInvalid,
-            faults: Box::new(faults),
+            find_violations: Box::new(find_violations),
         }
     }
 
     /// Creates a rule that every string in `field` passes `test`.
-    pub(crate) fn texts(field: At, test: Test, message: &str) -> Self {
-        Self::with_faults(field.field(), field.cel(&test), message, move |value| {
-            field.failing(&test, value)
+    pub(crate) fn all_strings(field: StringField, test: StringTest, message: &str) -> Self {
+        Self::with_finder(field.name(), field.to_cel(&test), message, move |value| {
+            field.failing_positions(&test, value)
         })
     }
 
     /// Creates a rule that the duration in `field`, if present, is within a range of milliseconds.
-    pub(crate) fn within(field: &'static str, range: RangeInclusive<u64>) -> Self {
+    pub(crate) fn duration_within(field: &'static str, range: RangeInclusive<u64>) -> Self {
         let min = ApiDuration::from_millis(*range.start());
         let max = ApiDuration::from_millis(*range.end());
 
@@ -77,14 +78,14 @@ impl Rule {
             "(duration(self.{field}) >= duration('{min}') && duration(self.{field}) <= duration('{max}'))"
         );
         let is_within =
-            move |value: &Value| millis(value, field).is_some_and(|time| range.contains(&time));
-        let condition = !has(field) | Condition::new(cel, is_within);
+            move |value: &Value| millis_at(value, field).is_some_and(|time| range.contains(&time));
+        let condition = !has(field) | RuleCondition::new(cel, is_within);
 
         Self::new(field, condition, format!("must be between {min} and {max}"))
     }
 
     /// Creates a rule that exactly one of `fields` is present.
-    pub(crate) fn one_of<const N: usize>(fields: [&'static str; N]) -> Self {
+    pub(crate) fn exactly_one_of<const N: usize>(fields: [&'static str; N]) -> Self {
         let cel_terms = fields.map(|field| format!("(has(self.{field}) ? 1 : 0)"));
         let count = move |value: &Value| {
             fields
@@ -92,7 +93,7 @@ impl Rule {
                 .filter(|field| !value[field].is_null())
                 .count()
         };
-        let condition = Condition::new(cel_terms.join(" + ") + " == 1", move |value| {
+        let condition = RuleCondition::new(cel_terms.join(" + ") + " == 1", move |value| {
             count(value) == 1
         });
 

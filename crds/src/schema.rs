@@ -4,14 +4,14 @@ use schemars::Schema;
 use schemars::transform::transform_subschemas;
 use serde_json::{Map, Value, json};
 
-use crate::rule::{Rule, registry::RULES};
+use crate::rule::{ValidationRule, registry::RULES};
 
 /// Converts the schema of `spec`, and attaches the CEL rules to the objects that they belong to.
 pub(crate) fn make_structural_with_rules(schema: &mut Schema) {
     make_structural(schema);
 
     for (path, rules) in RULES {
-        let mut rules: Vec<_> = rules().into_iter().map(Rule::into_cel).collect();
+        let mut rules: Vec<_> = rules().into_iter().map(ValidationRule::into_cel).collect();
         if path.is_empty() {
             rules.extend(crate::location::cel_rules());
         }
@@ -41,7 +41,7 @@ pub(crate) fn make_structural(schema: &mut Schema) {
         return;
     };
 
-    take_out_null(fields);
+    remove_null(fields);
     fields.remove("$schema");
     fields.remove("title");
     if fields.get("additionalProperties") == Some(&Value::Bool(false)) {
@@ -58,13 +58,13 @@ pub(crate) fn make_structural(schema: &mut Schema) {
         fields.insert("format".to_owned(), json!("int64"));
     }
     if let Some(Value::String(text)) = fields.get_mut("description") {
-        *text = unwrap_lines(text);
+        *text = to_plain_text(text);
     }
 }
 
 /// Removes the `null` alternative that an `Option` adds to `type`, `enum` or `anyOf`. If only one
 /// type or schema remains, it replaces the list.
-fn take_out_null(fields: &mut Map<String, Value>) {
+fn remove_null(fields: &mut Map<String, Value>) {
     if let Some(Value::Array(types)) = fields.get_mut("type") {
         types.retain(|name| name != "null");
         if let [only] = types.as_slice() {
@@ -91,7 +91,7 @@ fn take_out_null(fields: &mut Map<String, Value>) {
 }
 
 /// Joins the lines of each paragraph of a doc comment, and removes its backticks.
-fn unwrap_lines(text: &str) -> String {
+fn to_plain_text(text: &str) -> String {
     let paragraphs = text
         .split("\n\n")
         .map(|paragraph| paragraph.split_whitespace().collect::<Vec<_>>().join(" "));

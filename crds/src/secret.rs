@@ -22,7 +22,7 @@ pub struct SecretRef {
 /// verified. Verification cannot be disabled, and there is no fallback to plain text.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct Tls {
+pub struct TlsSpec {
     /// Secret whose key `ca.crt` contains the trusted certificate authorities (one or more PEM
     /// certificates). Reloaded when it changes. If unset, the default authorities are used: the
     /// system's, or the public web's if the system has none.

@@ -7,12 +7,12 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, de};
 
 use crate::pattern::is_match;
-use crate::rule::Rule;
-use crate::rule::condition::{Condition, get, has, member};
+use crate::rule::ValidationRule;
+use crate::rule::condition::{RuleCondition, cel_path, has, value_at};
 
 /// Which processes in the pod may call the lock API.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
-pub enum Auth {
+pub enum AuthMode {
     /// Every process in the pod.
     #[default]
     None,
@@ -23,22 +23,22 @@ pub enum Auth {
 /// Settings of the sidecar: who may call it, and which resources its container gets.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub struct Sidecar {
+pub struct SidecarSpec {
     /// Which callers may use the lock API. None allows every process in the pod. Token requires the
     /// pod's bearer token, which is mounted into the application's containers from an in-memory
     /// volume. The token is required only for requests that use this policy. Default None.
-    pub auth: Auth,
+    pub auth: AuthMode,
     /// Compute resources of the sidecar container. If a pod is bound to several policies, it gets
     /// the largest value of each amount. The pod's own annotation takes precedence. If unset, the
     /// operator's defaults apply.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub resources: Option<Resources>,
+    pub resources: Option<SidecarResources>,
 }
 
 /// Resource requests and limits, in the same format as for a container.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub struct Resources {
+pub struct SidecarResources {
     /// Amounts that the scheduler reserves.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub requests: Option<ResourceAmounts>,
@@ -48,36 +48,46 @@ pub struct Resources {
     pub limits: Option<ResourceAmounts>,
 }
 
-pub(crate) fn rules() -> Vec<Rule> {
+pub(crate) fn rules() -> Vec<ValidationRule> {
     // A field path can contain a hyphen only in bracket notation, so the rule for
     // `ephemeral-storage` is reported on `requests` and names the resource in its message.
     vec![
-        fits("requests.cpu", "", "cpu"),
-        fits("requests.memory", "", "memory"),
-        fits("requests", "ephemeral-storage ", "ephemeral-storage"),
+        request_within_limit("requests.cpu", "", "cpu"),
+        request_within_limit("requests.memory", "", "memory"),
+        request_within_limit("requests", "ephemeral-storage ", "ephemeral-storage"),
     ]
 }
 
 /// Returns a rule that the request for `resource` does not exceed its limit.
-fn fits(field: &'static str, message_prefix: &str, resource: &str) -> Rule {
+fn request_within_limit(
+    field: &'static str,
+    message_prefix: &str,
+    resource: &str,
+) -> ValidationRule {
     let request = format!("requests.{resource}");
     let limit = format!("limits.{resource}");
     let message = format!("{message_prefix}must not be more than {limit}");
 
     let is_unset = !has("requests") | !has("limits") | !has(&request) | !has(&limit);
 
-    let cel_quantity = |path: &str| format!("quantity(string({}))", member(path));
+    let cel_quantity = |path: &str| format!("quantity(string({}))", cel_path(path));
     let cel = format!(
         "{}.compareTo({}) <= 0",
         cel_quantity(&request),
         cel_quantity(&limit)
     );
-    let is_within_limit = Condition::new(cel, move |value| {
-        let amount = |path| Some(Quantity::deserialize(get(value, path)).ok()?.micros());
+    let is_within_limit = RuleCondition::new(cel, move |value| {
+        let amount = |path| {
+            Some(
+                Quantity::deserialize(value_at(value, path))
+                    .ok()?
+                    .as_millionths(),
+            )
+        };
         amount(&request) <= amount(&limit)
     });
 
-    Rule::new(field, is_unset | is_within_limit, message)
+    ValidationRule::new(field, is_unset | is_within_limit, message)
 }
 
 /// Amounts of the resources that a sidecar uses.
@@ -118,29 +128,29 @@ impl Quantity {
 
     /// Returns the value in millionths of the base unit, so that quantities can be compared. The
     /// result is meaningful only if [`Self::is_valid`] returns true.
-    pub fn micros(&self) -> u128 {
+    pub fn as_millionths(&self) -> u128 {
         let digits = self.0.trim_end_matches(|c: char| c.is_ascii_alphabetic());
         let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
-        let micros: u128 = format!("{whole}{fraction:0<6}").parse().unwrap_or_default();
+        let millionths: u128 = format!("{whole}{fraction:0<6}").parse().unwrap_or_default();
 
         match &self.0[digits.len()..] {
-            "m" => micros / 1_000,
-            "k" => micros * 1_000,
-            "M" => micros * 1_000_000,
-            "G" => micros * 1_000_000_000,
-            "Ki" => micros << 10,
-            "Mi" => micros << 20,
-            "Gi" => micros << 30,
-            _ => micros,
+            "m" => millionths / 1_000,
+            "k" => millionths * 1_000,
+            "M" => millionths * 1_000_000,
+            "G" => millionths * 1_000_000_000,
+            "Ki" => millionths << 10,
+            "Mi" => millionths << 20,
+            "Gi" => millionths << 30,
+            _ => millionths,
         }
     }
 }
 
 impl<'de> Deserialize<'de> for Quantity {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Text;
+        struct QuantityVisitor;
 
-        impl de::Visitor<'_> for Text {
+        impl de::Visitor<'_> for QuantityVisitor {
             type Value = Quantity;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -156,7 +166,7 @@ impl<'de> Deserialize<'de> for Quantity {
             }
         }
 
-        deserializer.deserialize_any(Text)
+        deserializer.deserialize_any(QuantityVisitor)
     }
 }
 

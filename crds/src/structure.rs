@@ -38,7 +38,7 @@ fn check_object(
     // A known field that is `null` counts as absent. An unknown one is kept, to be reported below.
     object.retain(|name, value| !value.is_null() || fields[name].is_null());
 
-    for name in texts(&schema["required"]) {
+    for name in string_items(&schema["required"]) {
         if !object.contains_key(name) {
             violations.push(Violation::new(format!("{prefix}{name}"), "is required"));
         }
@@ -47,7 +47,7 @@ fn check_object(
     for (name, value) in object {
         match fields.get(name) {
             Some(field) => check_value(field, value, &format!("{prefix}{name}"), violations),
-            None => violations.push(Violation::unknown(prefix, name)),
+            None => violations.push(Violation::unknown_field(prefix, name)),
         }
     }
 }
@@ -61,17 +61,17 @@ fn check_value(schema: &Value, value: &mut Value, path: &str, violations: &mut V
         }
         (Some("array"), Value::Array(list)) => {
             check_items(schema, list, path, violations);
-            vec![size_fault(schema, "Items", list.len(), "items")]
+            vec![size_error(schema, "Items", list.len(), "items")]
         }
         (Some("string") | None, Value::String(text)) => vec![
-            choice_fault(schema, text),
-            size_fault(schema, "Length", text.chars().count(), "characters"),
-            pattern_fault(schema, text),
+            enum_error(schema, text),
+            size_error(schema, "Length", text.chars().count(), "characters"),
+            pattern_error(schema, text),
         ],
         (Some("integer") | None, Value::Number(number)) if !number.is_f64() => {
-            vec![range_fault(schema, number)]
+            vec![range_error(schema, number)]
         }
-        _ => vec![Some(format!("must be {}", expected(schema)))],
+        _ => vec![Some(format!("must be {}", expected_type(schema)))],
     };
 
     for message in errors.iter().flatten() {
@@ -90,7 +90,7 @@ fn check_items(schema: &Value, list: &mut [Value], path: &str, violations: &mut 
 }
 
 /// Describes the type of value that `schema` expects, for use in an error message.
-fn expected(schema: &Value) -> &'static str {
+fn expected_type(schema: &Value) -> &'static str {
     match schema["type"].as_str() {
         _ if schema["pattern"] == ApiDuration::PATTERN => "a duration such as 250ms, 10s or 1h30m",
         Some("object") => "an object",
@@ -101,14 +101,14 @@ fn expected(schema: &Value) -> &'static str {
     }
 }
 
-fn choice_fault(schema: &Value, text: &str) -> Option<String> {
-    let choices = texts(schema.get("enum")?);
+fn enum_error(schema: &Value, text: &str) -> Option<String> {
+    let choices = string_items(schema.get("enum")?);
     (!choices.contains(&text)).then(|| format!("must be one of {}", choices.join(", ")))
 }
 
 /// Checks `size` against the schema's `min<suffix>` and `max<suffix>`, where `suffix` is `Items` or
 /// `Length`. Like the API server, callers measure strings in characters.
-fn size_fault(schema: &Value, suffix: &str, size: usize, unit: &str) -> Option<String> {
+fn size_error(schema: &Value, suffix: &str, size: usize, unit: &str) -> Option<String> {
     let bound = |side| schema[format!("{side}{suffix}")].as_u64();
     match (bound("min"), bound("max"), size as u64) {
         (Some(min), _, size) if size < min => Some(format!("must have at least {min} {unit}")),
@@ -117,7 +117,7 @@ fn size_fault(schema: &Value, suffix: &str, size: usize, unit: &str) -> Option<S
     }
 }
 
-fn pattern_fault(schema: &Value, text: &str) -> Option<String> {
+fn pattern_error(schema: &Value, text: &str) -> Option<String> {
     match schema["pattern"].as_str()? {
         // The duration parser gives a more helpful message than the pattern would.
         ApiDuration::PATTERN => Some(text.parse::<ApiDuration>().err()?.to_string()),
@@ -127,7 +127,7 @@ fn pattern_fault(schema: &Value, text: &str) -> Option<String> {
 
 /// Checks an integer against the schema's bounds. The CRD stores them as floating-point numbers,
 /// which is exact because they are far below 2^53.
-fn range_fault(schema: &Value, number: &Number) -> Option<String> {
+fn range_error(schema: &Value, number: &Number) -> Option<String> {
     let min = schema["minimum"].as_f64()?;
     let max = schema["maximum"].as_f64()?;
     let is_in_range = (min..=max).contains(&number.as_f64()?);
@@ -135,7 +135,7 @@ fn range_fault(schema: &Value, number: &Number) -> Option<String> {
     (!is_in_range).then(|| format!("must be between {min} and {max}"))
 }
 
-fn texts(list: &Value) -> Vec<&str> {
+fn string_items(list: &Value) -> Vec<&str> {
     let entries = list.as_array().into_iter().flatten();
     entries.filter_map(Value::as_str).collect()
 }

@@ -4,7 +4,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::Value;
 
 use crate::names::{API_VERSION, DEFAULT_NAMESPACE, KIND};
-use crate::policy::{NAME_MESSAGE, is_policy_name};
+use crate::policy::{INVALID_NAME_MESSAGE, is_policy_name};
 use crate::{LockPolicy, Violation, rule, structure};
 
 /// Validates a document and converts it to a policy with all defaults applied.
@@ -31,7 +31,7 @@ pub fn validate(document: &Value) -> Result<LockPolicy, Vec<Violation>> {
         }
     }
 
-    let metadata = metadata(fields.remove("metadata"), &mut violations);
+    let metadata = parse_metadata(fields.remove("metadata"), &mut violations);
     let metadata = metadata.map_err(|violation| violations.push(violation));
 
     fields.remove("status");
@@ -45,7 +45,7 @@ pub fn validate(document: &Value) -> Result<LockPolicy, Vec<Violation>> {
 
     // The rules expect the defaults, so evaluate them on the deserialized spec, not on the input.
     let defaulted_spec = serde_json::to_value(&spec).map_err(to_violations)?;
-    let rule_violations = rule::registry::violations(&defaulted_spec);
+    let rule_violations = rule::registry::evaluate(&defaulted_spec);
     if !rule_violations.is_empty() {
         return Err(rule_violations);
     }
@@ -59,7 +59,7 @@ pub fn validate(document: &Value) -> Result<LockPolicy, Vec<Violation>> {
 
 /// The known fields of `metadata`. Most are set by the API server, and appear in the output of
 /// `kubectl get -o yaml`.
-const METADATA: [&str; 15] = [
+const METADATA_FIELDS: [&str; 15] = [
     "annotations",
     "creationTimestamp",
     "deletionGracePeriodSeconds",
@@ -79,7 +79,7 @@ const METADATA: [&str; 15] = [
 
 /// Parses and validates `metadata`. Returns an error if it cannot be parsed at all, and adds any
 /// other problem to `violations`.
-fn metadata(
+fn parse_metadata(
     value: Option<Value>,
     violations: &mut Vec<Violation>,
 ) -> Result<ObjectMeta, Violation> {
@@ -89,19 +89,19 @@ fn metadata(
 
     let unknown = fields
         .keys()
-        .filter(|name| !METADATA.contains(&name.as_str()));
-    violations.extend(unknown.map(|name| Violation::unknown("metadata.", name)));
+        .filter(|name| !METADATA_FIELDS.contains(&name.as_str()));
+    violations.extend(unknown.map(|name| Violation::unknown_field("metadata.", name)));
 
     let mut metadata: ObjectMeta = serde_json::from_value(Value::Object(fields))
         .map_err(|error| Violation::new("metadata", error.to_string()))?;
 
     match metadata.name.as_deref().map(is_policy_name) {
         None => violations.push(Violation::new("metadata.name", "is required")),
-        Some(false) => violations.push(Violation::new("metadata.name", NAME_MESSAGE)),
+        Some(false) => violations.push(Violation::new("metadata.name", INVALID_NAME_MESSAGE)),
         Some(true) => {}
     }
     if !is_policy_name(metadata.namespace.get_or_insert(DEFAULT_NAMESPACE.into())) {
-        violations.push(Violation::new("metadata.namespace", NAME_MESSAGE));
+        violations.push(Violation::new("metadata.namespace", INVALID_NAME_MESSAGE));
     }
 
     Ok(metadata)

@@ -24,7 +24,7 @@ impl Violation {
 
     /// Reports an unknown field. Its name is untrusted input, so it is truncated and escaped to
     /// make it safe for a log line.
-    pub(crate) fn unknown(prefix: &str, name: &str) -> Self {
+    pub(crate) fn unknown_field(prefix: &str, name: &str) -> Self {
         let name: String = name.chars().take(64).flat_map(char::escape_debug).collect();
         Self::new(format!("{prefix}{name}"), "is not a field")
     }

@@ -9,7 +9,7 @@ use pawl_crds::parse;
 
 /// The expected examples. Every backend has at least one, whose file name starts with the backend's
 /// name.
-const BUILT: [&str; 11] = [
+const EXPECTED_FILES: [&str; 11] = [
     "bucket.yaml",
     "etcd.yaml",
     "kubernetes.yaml",
@@ -49,5 +49,5 @@ fn every_example_is_a_valid_policy_of_the_backend_in_its_name() {
         files.insert(file);
     }
 
-    assert_eq!(files, BTreeSet::from(BUILT.map(str::to_owned)));
+    assert_eq!(files, BTreeSet::from(EXPECTED_FILES.map(str::to_owned)));
 }

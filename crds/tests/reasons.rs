@@ -10,19 +10,19 @@ use pawl_crds::conditions::reasons;
 use regex_lite::Regex;
 
 /// The directories whose code emits reasons.
-const SOURCES: [&str; 4] = [
+const SOURCE_DIRS: [&str; 4] = [
     "backends/src",
     "sidecar/src/engine",
     "sidecar/src/policy",
     "operator/src/policy",
 ];
 
-fn root() -> PathBuf {
+fn repo_root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
 /// Appends the Rust code under `dir` to `text`, excluding tests.
-fn sources(dir: &Path, text: &mut String) {
+fn append_sources(dir: &Path, text: &mut String) {
     for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         let name = path.file_stem().unwrap().to_string_lossy().into_owned();
@@ -31,7 +31,7 @@ fn sources(dir: &Path, text: &mut String) {
         }
 
         if path.is_dir() {
-            sources(&path, text);
+            append_sources(&path, text);
         } else if path.extension().is_some_and(|extension| extension == "rs") {
             let file = fs::read_to_string(&path).unwrap();
             let (code, _) = file
@@ -43,10 +43,10 @@ fn sources(dir: &Path, text: &mut String) {
 }
 
 /// Returns every reason that the code emits, either as a constant or as a string literal.
-fn emitted() -> BTreeSet<String> {
+fn emitted_reasons() -> BTreeSet<String> {
     let mut text = String::new();
-    for dir in SOURCES {
-        sources(&root().join(dir), &mut text);
+    for dir in SOURCE_DIRS {
+        append_sources(&repo_root().join(dir), &mut text);
     }
 
     // A constant after `==` or `!=`, or in a list, is part of a comparison and is not emitted.
@@ -82,7 +82,7 @@ fn each_reason_is_declared_emitted_and_documented() {
     );
 
     // `BestEffort` is a safety class, but its string literal looks like a reason to the search.
-    let emitted: BTreeSet<_> = emitted()
+    let emitted: BTreeSet<_> = emitted_reasons()
         .into_iter()
         .filter(|reason| reason != "BestEffort")
         .collect();
@@ -91,7 +91,7 @@ fn each_reason_is_declared_emitted_and_documented() {
         "the emitted reasons differ from those declared in crds/src/conditions.rs"
     );
 
-    let page = fs::read_to_string(root().join("docs/troubleshooting.md")).unwrap();
+    let page = fs::read_to_string(repo_root().join("docs/troubleshooting.md")).unwrap();
     let (_, section) = page.split_once("\n## Reasons\n").unwrap();
     let (section, _) = section.split_once("\n## ").unwrap();
     let names = section

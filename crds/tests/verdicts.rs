@@ -69,19 +69,19 @@ fn testdata(name: &str) -> PathBuf {
         .join(name)
 }
 
-fn read<T: for<'de> Deserialize<'de>>(path: &Path) -> T {
+fn read_yaml<T: for<'de> Deserialize<'de>>(path: &Path) -> T {
     serde_yaml::from_str(&fs::read_to_string(path).unwrap()).unwrap()
 }
 
 /// Loads the base policies from `testdata/policies`, sorted by name.
-fn policies() -> Vec<(String, Value)> {
+fn base_policies() -> Vec<(String, Value)> {
     let mut policies: Vec<_> = fs::read_dir(testdata("policies"))
         .unwrap()
         .map(|entry| entry.unwrap().path())
         .map(|path| {
             (
                 path.file_stem().unwrap().to_string_lossy().into_owned(),
-                read(&path),
+                read_yaml(&path),
             )
         })
         .collect();
@@ -93,8 +93,8 @@ fn policies() -> Vec<(String, Value)> {
 
 /// Loads a base policy and sets the given fields, by their dotted paths. A `null` value removes the
 /// field.
-fn document(base: &str, overrides: &BTreeMap<String, Value>) -> Value {
-    let mut document: Value = read(&testdata(&format!("policies/{base}.yaml")));
+fn build_document(base: &str, overrides: &BTreeMap<String, Value>) -> Value {
+    let mut document: Value = read_yaml(&testdata(&format!("policies/{base}.yaml")));
 
     for (path, value) in overrides {
         let (parents, name) = path.rsplit_once('.').unwrap_or(("", path));
@@ -117,7 +117,7 @@ fn document(base: &str, overrides: &BTreeMap<String, Value>) -> Value {
     document
 }
 
-fn schema() -> Value {
+fn crd_schema() -> Value {
     let definition = serde_json::to_value(LockPolicy::crd()).unwrap();
     definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"].clone()
 }
@@ -128,8 +128,8 @@ struct CelValidator {
     compiled: CompiledSchema,
 }
 
-fn judge() -> CelValidator {
-    let schema = schema();
+fn compile_cel_validator() -> CelValidator {
+    let schema = crd_schema();
     let compiled = compile_schema(&schema);
 
     assert!(
@@ -142,13 +142,16 @@ fn judge() -> CelValidator {
 }
 
 /// Evaluates the CEL rules for a new policy. Returns the path and message of each violation.
-fn cel(validator: &CelValidator, document: &Value) -> BTreeSet<(String, String)> {
-    cel_of_change(validator, None, document)
+fn cel_violations_on_create(
+    validator: &CelValidator,
+    document: &Value,
+) -> BTreeSet<(String, String)> {
+    cel_violations_on_update(validator, None, document)
 }
 
 /// Evaluates the CEL rules as the API server does, after dropping nulls and applying defaults. If
 /// `old` is `None`, the transition rules are skipped.
-fn cel_of_change(
+fn cel_violations_on_update(
     validator: &CelValidator,
     old: Option<&Value>,
     document: &Value,
@@ -169,13 +172,13 @@ fn cel_of_change(
 
     errors
         .iter()
-        .map(|error| place(&error.field_path, &error.message))
+        .map(|error| normalize_cel_error(&error.field_path, &error.message))
         .collect()
 }
 
 /// Converts a CEL error to the path and message that the Rust validator reports. The rule for the
 /// policy's name has no path, and names the field in its message instead.
-fn place(path: &str, message: &str) -> (String, String) {
+fn normalize_cel_error(path: &str, message: &str) -> (String, String) {
     match message.strip_prefix("metadata.name ") {
         Some(rest) => ("metadata.name".to_owned(), rest.to_owned()),
         None => (path.trim_start_matches('.').to_owned(), message.to_owned()),
@@ -206,7 +209,7 @@ fn drop_nulls(value: &mut Value) {
 
 /// Returns the path and message of each violation. Paths are cut off at the first list index,
 /// because a CEL rule reports the list and not the invalid entry.
-fn pairs(violations: &[Violation]) -> BTreeSet<(String, String)> {
+fn paths_and_messages(violations: &[Violation]) -> BTreeSet<(String, String)> {
     let without_index = |path: &str| path.split('[').next().unwrap().to_owned();
     violations
         .iter()
@@ -215,29 +218,33 @@ fn pairs(violations: &[Violation]) -> BTreeSet<(String, String)> {
 }
 
 #[test]
-fn every_accepted_policy_passes_both_judges() {
-    let validator = judge();
-    let bases = policies()
+fn valid_policies_pass_both_validators() {
+    let validator = compile_cel_validator();
+    let bases = base_policies()
         .into_iter()
         .map(|(name, document)| (format!("policies/{name}"), document));
-    let cases: Vec<AcceptedCase> = read(&testdata("accepted.yaml"));
+    let cases: Vec<AcceptedCase> = read_yaml(&testdata("accepted.yaml"));
     let cases = cases
         .into_iter()
-        .map(|case| (case.name, document(&case.base, &case.set)));
+        .map(|case| (case.name, build_document(&case.base, &case.set)));
 
     for (name, document) in bases.chain(cases) {
         assert_eq!(validate(&document).map(|_| ()), Ok(()), "{name}");
-        assert_eq!(cel(&validator, &document), BTreeSet::new(), "{name}");
+        assert_eq!(
+            cel_violations_on_create(&validator, &document),
+            BTreeSet::new(),
+            "{name}"
+        );
     }
 }
 
 #[test]
-fn every_refused_policy_names_its_field_and_both_judges_agree() {
-    let validator = judge();
-    let cases: Vec<RejectedCase> = read(&testdata("refused.yaml"));
+fn invalid_policies_report_their_field_and_both_validators_agree() {
+    let validator = compile_cel_validator();
+    let cases: Vec<RejectedCase> = read_yaml(&testdata("refused.yaml"));
 
     for case in cases {
-        let document = document(&case.base, &case.set);
+        let document = build_document(&case.base, &case.set);
         let violations = validate(&document).expect_err(&case.name);
 
         assert!(
@@ -258,8 +265,8 @@ fn every_refused_policy_names_its_field_and_both_judges_agree() {
 
         if case.by == ValidationStage::Rule {
             assert_eq!(
-                pairs(&violations),
-                cel(&validator, &document),
+                paths_and_messages(&violations),
+                cel_violations_on_create(&validator, &document),
                 "{}",
                 case.name
             );
@@ -268,51 +275,63 @@ fn every_refused_policy_names_its_field_and_both_judges_agree() {
 }
 
 /// Returns the policy before and after the update.
-fn change(case: &UpdateCase) -> (Value, Value) {
+fn old_and_new_documents(case: &UpdateCase) -> (Value, Value) {
     let mut overrides = case.from.clone();
-    let old = document(&case.base, &overrides);
+    let old = build_document(&case.base, &overrides);
     overrides.extend(case.to.clone());
-    (old, document(&case.base, &overrides))
+    (old, build_document(&case.base, &overrides))
 }
 
 #[test]
-fn both_judges_agree_on_each_change() {
-    let validator = judge();
-    let cases: Vec<UpdateCase> = read(&testdata("changes.yaml"));
+fn both_validators_agree_on_each_update() {
+    let validator = compile_cel_validator();
+    let cases: Vec<UpdateCase> = read_yaml(&testdata("changes.yaml"));
 
     for case in cases {
-        let (old, new) = change(&case);
-        let location = |document| validate(document).expect(&case.name).spec.place();
-        let violations = location(&old).forbids(&location(&new));
+        let (old, new) = old_and_new_documents(&case);
+        let location = |document| {
+            validate(document)
+                .expect(&case.name)
+                .spec
+                .storage_location()
+        };
+        let violations = location(&old).change_violations(&location(&new));
 
         let fields: Vec<_> = violations.iter().map(|v| v.path.as_str()).collect();
         let expected: Vec<_> = case.field.as_deref().into_iter().collect();
         assert_eq!(fields, expected, "{}", case.name);
 
-        let cel_violations = cel_of_change(&validator, Some(&old), &new);
-        assert_eq!(pairs(&violations), cel_violations, "{}", case.name);
+        let cel_violations = cel_violations_on_update(&validator, Some(&old), &new);
+        assert_eq!(
+            paths_and_messages(&violations),
+            cel_violations,
+            "{}",
+            case.name
+        );
     }
 }
 
 #[test]
-fn every_rule_of_the_definition_is_broken_by_a_case() {
-    let validator = judge();
+fn every_cel_rule_is_violated_by_some_case() {
+    let validator = compile_cel_validator();
 
     let mut rules = BTreeSet::new();
     collect_rules(&validator.schema, "", &mut rules);
     assert!(rules.len() > 50, "only {} rules found", rules.len());
 
-    let cases: Vec<RejectedCase> = read(&testdata("refused.yaml"));
+    let cases: Vec<RejectedCase> = read_yaml(&testdata("refused.yaml"));
     for case in cases.iter().filter(|case| case.by == ValidationStage::Rule) {
-        for violation in cel(&validator, &document(&case.base, &case.set)) {
+        for violation in
+            cel_violations_on_create(&validator, &build_document(&case.base, &case.set))
+        {
             rules.remove(&violation);
         }
     }
 
-    let changes: Vec<UpdateCase> = read(&testdata("changes.yaml"));
+    let changes: Vec<UpdateCase> = read_yaml(&testdata("changes.yaml"));
     for case in &changes {
-        let (old, new) = change(case);
-        for violation in cel_of_change(&validator, Some(&old), &new) {
+        let (old, new) = old_and_new_documents(case);
+        for violation in cel_violations_on_update(&validator, Some(&old), &new) {
             rules.remove(&violation);
         }
     }
@@ -333,7 +352,7 @@ fn collect_rules(schema: &Value, path: &str, rules: &mut BTreeSet<(String, Strin
             .as_str()
             .unwrap_or_else(|| panic!("a rule at {path} has no message"));
         assert!(
-            rules.insert(place(&path, message)),
+            rules.insert(normalize_cel_error(&path, message)),
             "two rules at {path} have the same message"
         );
     }
@@ -349,9 +368,9 @@ fn collect_rules(schema: &Value, path: &str, rules: &mut BTreeSet<(String, Strin
 /// The sidecar reads policy files without an API server, so the Rust types must apply the same
 /// defaults as the schema.
 #[test]
-fn defaults_are_the_schemas() {
-    let schema = schema();
-    for (name, document) in policies() {
+fn rust_defaults_match_the_schema_defaults() {
+    let schema = crd_schema();
+    for (name, document) in base_policies() {
         let from_schema = with_defaults(&schema, &document);
         let from_types = serde_json::to_value(validate(&document).unwrap()).unwrap();
         assert_eq!(from_types["spec"], from_schema["spec"], "{name}");
@@ -359,12 +378,12 @@ fn defaults_are_the_schemas() {
 }
 
 #[test]
-fn no_refusal_repeats_a_value() {
-    let cases: Vec<RejectedCase> = read(&testdata("refused.yaml"));
+fn violations_never_quote_a_password() {
+    let cases: Vec<RejectedCase> = read_yaml(&testdata("refused.yaml"));
     let mut cases_with_password = 0;
 
     for case in cases {
-        let document = document(&case.base, &case.set);
+        let document = build_document(&case.base, &case.set);
         if document.to_string().contains("hunter2") {
             cases_with_password += 1;
             let violations = validate(&document).unwrap_err();

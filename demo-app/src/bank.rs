@@ -12,10 +12,10 @@ use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use crate::error::{CommandError, failed, usage};
-use crate::locks::Locks;
-use crate::patience::patiently;
-use crate::store::{Store, StoreError};
+use crate::error::{CommandError, command_error, usage_error};
+use crate::locks::LockProvider;
+use crate::retry::retry_with_timeout;
+use crate::store::{BankStore, StoreError};
 
 mod api;
 mod execute;
@@ -33,20 +33,20 @@ mod route;
 mod server;
 
 use mode::LockMode;
-pub use options::Options;
+pub use options::BankOptions;
 
 /// The state of one replica, which all its requests share.
 struct Bank {
-    store: Store,
+    store: BankStore,
     mode: LockMode,
     /// Whether writes carry fencing tokens.
     fencing: bool,
     /// The sidecar client. It is present only in the `sidecar` lock mode.
-    locks: Option<Locks>,
+    locks: Option<LockProvider>,
     /// The pause between checking the balance and writing it.
-    think: Duration,
+    think_time: Duration,
     /// How long the `optimistic` lock mode keeps retrying.
-    patience: Duration,
+    retry_timeout: Duration,
     /// The name of this replica.
     replica: String,
     /// The URL of this replica, for the live page.
@@ -58,7 +58,7 @@ struct Bank {
 }
 
 /// Runs a bank until `stop` is cancelled, and then waits for pending requests to finish.
-pub async fn run(options: &Options, stop: &CancellationToken) -> Result<(), CommandError> {
+pub async fn run(options: &BankOptions, stop: &CancellationToken) -> Result<(), CommandError> {
     let Some(opened) = stop.run_until_cancelled(open(options)).await else {
         return Ok(());
     };
@@ -73,7 +73,7 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> Result<(), Comm
 
     tokio::join!(
         server::serve(listener, &bank, stop),
-        report::keep_announcing(&bank, stop),
+        report::publish_loop(&bank, stop),
     );
 
     // Stop the sidecar last, because pending requests need it to release their locks.
@@ -85,7 +85,7 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> Result<(), Comm
 }
 
 /// Binds the address, connects to the sidecar and opens the store.
-async fn open(options: &Options) -> Result<(Arc<Bank>, TcpListener), CommandError> {
+async fn open(options: &BankOptions) -> Result<(Arc<Bank>, TcpListener), CommandError> {
     let mode = options.lock_mode();
     let store_options = options.store_options()?;
     if options.lock_mode.is_none() && mode == LockMode::None {
@@ -94,23 +94,23 @@ async fn open(options: &Options) -> Result<(Arc<Bank>, TcpListener), CommandErro
         );
     }
 
-    let listen_error = || failed(format!("cannot listen on {}", options.address()));
-    let listener = TcpListener::bind(options.address()).await;
+    let listen_error = || command_error(format!("cannot listen on {}", options.listen_address()));
+    let listener = TcpListener::bind(options.listen_address()).await;
     let listener = listener.map_err(listen_error())?;
     let address = listener.local_addr().map_err(listen_error())?;
 
-    let replica = options.replica(address.port());
+    let replica = options.replica_name(address.port());
     let locks = match mode {
         LockMode::Sidecar => Some(options.locks.open(&replica).await?),
         _ => None,
     };
 
     let is_unreachable = |error: &StoreError| matches!(error, StoreError::Unreachable(_));
-    let open_store = async || Store::open(&options.store, &store_options).await;
-    let store = patiently(options.store_patience, is_unreachable, open_store).await;
+    let open_store = async || BankStore::open(&options.store, &store_options).await;
+    let store = retry_with_timeout(options.store_patience, is_unreachable, open_store).await;
     let store = store.map_err(|error| match error {
-        StoreError::Url => usage("--store")(error),
-        StoreError::CaFile(_) => usage("--store-ca")(error),
+        StoreError::InvalidUrl => usage_error("--store")(error),
+        StoreError::CaFile(_) => usage_error("--store-ca")(error),
         _ => CommandError::Failed(error.to_string()),
     })?;
 
@@ -120,8 +120,8 @@ async fn open(options: &Options) -> Result<(Arc<Bank>, TcpListener), CommandErro
         mode,
         fencing: options.fencing(),
         locks,
-        think: options.think,
-        patience: options.locks.lock_wait.max(Duration::from_secs(1)),
+        think_time: options.think,
+        retry_timeout: options.locks.lock_wait.max(Duration::from_secs(1)),
         replica,
         url: advertised.unwrap_or_else(|| format!("http://{address}")),
         delayed: 0.into(),

@@ -8,12 +8,12 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 use tracing_subscriber::EnvFilter;
 
-use crate::error::{CommandError, failed};
+use crate::error::{CommandError, command_error};
 use crate::supervisor::child;
 use crate::{bank, hold, load, race};
 
 /// The exit code for invalid usage or configuration (`EX_USAGE` in sysexits.h).
-const USAGE: u8 = 64;
+const EXIT_USAGE: u8 = 64;
 
 /// A bank that loses money without Pawl and keeps it with Pawl.
 #[derive(Debug, Parser)]
@@ -41,7 +41,7 @@ struct Cli {
     log_format: LogFormat,
 
     #[command(subcommand)]
-    command: Command,
+    command: DemoCommand,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -53,19 +53,19 @@ enum LogFormat {
 }
 
 #[derive(Debug, Subcommand)]
-enum Command {
+enum DemoCommand {
     /// Run one replica of the bank
-    Bank(bank::Options),
+    Bank(bank::BankOptions),
     /// Start banks and sidecars, run deductions concurrently in every lock mode, and check the
     /// results
-    Race(race::Options),
+    Race(race::RaceOptions),
     /// Send requests to a running bank at a fixed rate, and report latencies
-    Load(load::Options),
+    Load(load::LoadOptions),
     /// Acquire a lock, hold it for a while and release it, printing each step
-    Hold(hold::Options),
+    Hold(hold::HoldOptions),
     /// Run a program that is killed when its parent exits
     #[command(hide = true, disable_help_flag = true)]
-    Child(child::Options),
+    Child(child::ChildOptions),
 }
 
 /// Parses the command line, runs the command, and returns the exit code.
@@ -78,7 +78,7 @@ pub fn main() -> ExitCode {
 
             // clap also returns `--help` and `--version` as errors, but prints them to stdout.
             return if error.use_stderr() {
-                ExitCode::from(USAGE)
+                ExitCode::from(EXIT_USAGE)
             } else {
                 ExitCode::SUCCESS
             };
@@ -86,39 +86,39 @@ pub fn main() -> ExitCode {
     };
 
     let default_filter = match cli.command {
-        Command::Bank(_) => "info",
+        DemoCommand::Bank(_) => "info",
         _ => "warn",
     };
-    log_to_stderr(cli.log_format, default_filter);
+    init_logging(cli.log_format, default_filter);
 
     let runtime = Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(failed("the runtime cannot be started"));
+    let runtime = runtime.map_err(command_error("the runtime cannot be started"));
     let Err(error) = runtime.and_then(|runtime| runtime.block_on(run(&cli.command))) else {
         return ExitCode::SUCCESS;
     };
 
     eprintln!("pawl-demo: {error}");
     match error {
-        CommandError::Usage(_) => ExitCode::from(USAGE),
+        CommandError::Usage(_) => ExitCode::from(EXIT_USAGE),
         CommandError::Failed(_) => ExitCode::FAILURE,
     }
 }
 
 /// Runs a command. The first Ctrl-C or SIGTERM starts a graceful shutdown, and the second one
 /// aborts the command.
-async fn run(command: &Command) -> Result<(), CommandError> {
+async fn run(command: &DemoCommand) -> Result<(), CommandError> {
     let stop = CancellationToken::new();
     let work = async {
         match command {
-            Command::Bank(options) => bank::run(options, &stop).await,
-            Command::Race(options) => race::run(options, &stop).await,
-            Command::Load(options) => load::run(options, &stop).await,
-            Command::Hold(options) => hold::run(options, &stop).await,
-            Command::Child(options) => child::run(options),
+            DemoCommand::Bank(options) => bank::run(options, &stop).await,
+            DemoCommand::Race(options) => race::run(options, &stop).await,
+            DemoCommand::Load(options) => load::run(options, &stop).await,
+            DemoCommand::Hold(options) => hold::run(options, &stop).await,
+            DemoCommand::Child(options) => child::run(options),
         }
     };
 
-    let listen = |kind| signal(kind).map_err(failed("signals cannot be received"));
+    let listen = |kind| signal(kind).map_err(command_error("signals cannot be received"));
     let mut interrupt = listen(SignalKind::interrupt())?;
     let mut terminate = listen(SignalKind::terminate())?;
     let signals = async {
@@ -137,7 +137,7 @@ async fn run(command: &Command) -> Result<(), CommandError> {
 }
 
 /// Sends logs to stderr. `default_filter` applies unless `RUST_LOG` holds a valid filter.
-fn log_to_stderr(format: LogFormat, default_filter: &str) {
+fn init_logging(format: LogFormat, default_filter: &str) {
     let filter =
         EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(default_filter));
     let subscriber = tracing_subscriber::fmt()

@@ -13,26 +13,26 @@ use serde::{Deserialize, Serialize};
 /// An instant on `CLOCK_BOOTTIME`, in microseconds since boot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct Instant(u64);
+pub struct BootInstant(u64);
 
-impl Instant {
+impl BootInstant {
     /// Returns the time from `earlier` to `self`, or zero if `earlier` is the later of the two.
-    pub fn since(self, earlier: Self) -> Duration {
+    pub fn duration_since(self, earlier: Self) -> Duration {
         Duration::from_micros(self.0.saturating_sub(earlier.0))
     }
 
     /// Returns the time since this instant, or zero if it is in the future.
     pub fn elapsed(self) -> Duration {
-        now().since(self)
+        now().duration_since(self)
     }
 
     /// Returns the time until this instant, or zero if it has passed.
-    pub fn left(self) -> Duration {
-        self.since(now())
+    pub fn remaining(self) -> Duration {
+        self.duration_since(now())
     }
 }
 
-impl Add<Duration> for Instant {
+impl Add<Duration> for BootInstant {
     type Output = Self;
 
     fn add(self, rhs: Duration) -> Self {
@@ -42,17 +42,17 @@ impl Add<Duration> for Instant {
 }
 
 /// Returns the current time on the boot clock. Use it for every decision about a lock.
-pub fn now() -> Instant {
-    Instant(micros_of(ClockId::Boottime))
+pub fn now() -> BootInstant {
+    BootInstant(read_micros(ClockId::Boottime))
 }
 
 /// Returns the milliseconds since the Unix epoch. This clock can jump, so no decision about a lock
 /// may depend on it.
 pub fn wall_ms() -> i64 {
-    i64::try_from(micros_of(ClockId::Realtime) / 1000).unwrap_or(i64::MAX)
+    i64::try_from(read_micros(ClockId::Realtime) / 1000).unwrap_or(i64::MAX)
 }
 
-fn micros_of(clock: ClockId) -> u64 {
+fn read_micros(clock: ClockId) -> u64 {
     let time = clock_gettime(clock);
     let secs = u64::try_from(time.tv_sec).unwrap_or(0);
     let nanos = u64::try_from(time.tv_nsec).unwrap_or(0);
@@ -69,11 +69,14 @@ mod tests {
         let second = now();
 
         assert!(second >= first);
-        assert_eq!(first.since(first + Duration::from_secs(1)), Duration::ZERO);
         assert_eq!(
-            (first + Duration::from_secs(1)).since(first),
+            first.duration_since(first + Duration::from_secs(1)),
+            Duration::ZERO
+        );
+        assert_eq!(
+            (first + Duration::from_secs(1)).duration_since(first),
             Duration::from_secs(1)
         );
-        assert!((first + Duration::from_mins(1)).left() > Duration::from_secs(59));
+        assert!((first + Duration::from_mins(1)).remaining() > Duration::from_secs(59));
     }
 }

@@ -15,12 +15,12 @@ pub enum CommandError {
 }
 
 /// Returns a closure for `map_err` that reports an error as an invalid value for `option`.
-pub fn usage<E: Display>(option: impl Display) -> impl FnOnce(E) -> CommandError {
+pub fn usage_error<E: Display>(option: impl Display) -> impl FnOnce(E) -> CommandError {
     move |cause| CommandError::Usage(format!("{option}: {cause}"))
 }
 
 /// Returns a closure for `map_err` that reports an error as a failed command, prefixed with
 /// `context`.
-pub fn failed<E: Display>(context: impl Display) -> impl FnOnce(E) -> CommandError {
+pub fn command_error<E: Display>(context: impl Display) -> impl FnOnce(E) -> CommandError {
     move |cause| CommandError::Failed(format!("{context}: {cause}"))
 }

@@ -9,13 +9,13 @@ use clap::Args;
 use tokio_util::sync::CancellationToken;
 
 use crate::clock;
-use crate::error::{CommandError, failed};
-use crate::locks::{self, Locks};
-use crate::pawl::{Event, PawlError, Stream, Terms};
+use crate::error::{CommandError, command_error};
+use crate::locks::{self, LockProvider};
+use crate::pawl::{AcquireOptions, LockStream, PawlError, StreamEvent};
 use crate::units::parse_duration;
 
 /// The maximum pause between two attempts.
-const LONGEST_PAUSE: Duration = Duration::from_secs(30);
+const MAX_BACKOFF: Duration = Duration::from_secs(30);
 
 /// Acquires a lock, holds it for a while and releases it, printing each step to stdout.
 #[derive(Debug, Clone, Args)]
@@ -25,7 +25,7 @@ EXAMPLES
   USE_REDIS_LOCK=true pawl-demo hold job/7 --for 2s --retries 5    # tries, and again after 100, 200, 400, … ms
 
 Exits 1 when it did not get the lock, or lost it.")]
-pub struct Options {
+pub struct HoldOptions {
     /// The key to lock
     pub key: String,
 
@@ -47,115 +47,124 @@ pub struct Options {
 
     /// Where locks come from
     #[command(flatten)]
-    pub locks: locks::Options,
+    pub locks: locks::LockOptions,
 }
 
 /// Acquires the lock, holds it, and releases it. Returns early if `stop` is cancelled.
-pub async fn run(options: &Options, stop: &CancellationToken) -> Result<(), CommandError> {
+pub async fn run(options: &HoldOptions, stop: &CancellationToken) -> Result<(), CommandError> {
     let name = options.name.clone();
     let name = name.unwrap_or_else(|| format!("process-{}", std::process::id()));
-    let worker = Worker {
+    let holder = LockHolder {
         locks: options.locks.open(&name).await?,
         name,
         options,
     };
 
-    let result = stop.run_until_cancelled(worker.work()).await;
-    worker.locks.close().await;
+    let result = stop.run_until_cancelled(holder.hold_lock()).await;
+    holder.locks.close().await;
     result.unwrap_or(Ok(()))
 }
 
 /// The state of one run of `pawl-demo hold`.
-struct Worker<'a> {
+struct LockHolder<'a> {
     name: String,
-    options: &'a Options,
-    locks: Locks,
+    options: &'a HoldOptions,
+    locks: LockProvider,
 }
 
-impl Worker<'_> {
-    fn say(&self, text: &str) {
+impl LockHolder<'_> {
+    fn print_step(&self, text: &str) {
         println!("{}: {text}", self.name);
     }
 
-    async fn work(&self) -> Result<(), CommandError> {
+    async fn hold_lock(&self) -> Result<(), CommandError> {
         let name = &self.name;
         let key = &self.options.key;
         let started_at = clock::now();
 
         let (acquired, error_suffix) = match self.options.retries {
-            Some(n) => (self.retry(n).await, format!(" with {} tries", n + 1)),
-            None => (self.ask(&self.locks.terms).await, String::new()),
+            Some(n) => (
+                self.try_lock_with_retries(n).await,
+                format!(" with {} tries", n + 1),
+            ),
+            None => (
+                self.acquire(&self.locks.acquire_options).await,
+                String::new(),
+            ),
         };
-        let to_command_error = failed(format!(
+        let to_command_error = command_error(format!(
             "{name}: unable to acquire lock {key}{error_suffix}"
         ));
         let mut lock = acquired.map_err(to_command_error)?;
         let waited = started_at.elapsed().as_millis();
-        self.say(&format!("got {key} after {waited} ms"));
+        self.print_step(&format!("got {key} after {waited} ms"));
 
         // A timeout is the good case here: the lock was held for the whole duration.
-        let lost = tokio::time::timeout(self.options.duration, until_lost(&mut lock)).await;
+        let lost = tokio::time::timeout(self.options.duration, wait_for_loss(&mut lock)).await;
         if let Ok(reason) = lost {
-            return Err(reason).map_err(failed(format!("{name}: lost {key}")));
+            return Err(reason).map_err(command_error(format!("{name}: lost {key}")));
         }
 
         // Print before closing the stream, so that this line appears before the next holder's.
-        self.say(&format!("releases {key}"));
+        self.print_step(&format!("releases {key}"));
         drop(lock);
         Ok(())
     }
 
     /// Sends a try-lock, and retries it up to `retries` times with exponential backoff.
-    async fn retry(&self, retries: u32) -> Result<Stream, PawlError> {
-        let acquire_options = Terms {
+    async fn try_lock_with_retries(&self, retries: u32) -> Result<LockStream, PawlError> {
+        let acquire_options = AcquireOptions {
             wait: Some(Duration::ZERO),
-            ..self.locks.terms.clone()
+            ..self.locks.acquire_options.clone()
         };
 
         for attempt in 1..=retries {
-            let cause = match self.ask(&acquire_options).await {
+            let cause = match self.acquire(&acquire_options).await {
                 Ok(lock) => return Ok(lock),
                 Err(cause) => cause,
             };
 
-            let delay = pause(self.options.backoff, attempt);
+            let delay = backoff_delay(self.options.backoff, attempt);
             let ms = delay.as_millis();
-            self.say(&format!("try {attempt}: {cause}; again in {ms} ms"));
+            self.print_step(&format!("try {attempt}: {cause}; again in {ms} ms"));
             tokio::time::sleep(delay).await;
         }
 
-        let last_attempt = self.ask(&acquire_options).await;
-        last_attempt
-            .inspect_err(|cause| self.say(&format!("try {}: {cause}; gives up", retries + 1)))
+        let last_attempt = self.acquire(&acquire_options).await;
+        last_attempt.inspect_err(|cause| {
+            self.print_step(&format!("try {}: {cause}; gives up", retries + 1))
+        })
     }
 
     /// Sends one acquire request, and prints its position in the queue until the lock is granted.
-    async fn ask(&self, acquire_options: &Terms) -> Result<Stream, PawlError> {
+    async fn acquire(&self, acquire_options: &AcquireOptions) -> Result<LockStream, PawlError> {
         let mut lock = self
             .locks
-            .pawl
-            .stream(&self.options.key, acquire_options)
+            .client
+            .acquire_stream(&self.options.key, acquire_options)
             .await?;
 
-        while let Some(Event { name, data }) = lock.next().await {
+        while let Some(StreamEvent { name, data }) = lock.next().await {
             match name.as_str() {
                 "granted" => return Ok(lock),
                 "queued" => {
                     let key = &self.options.key;
                     let position = &data["position"];
-                    self.say(&format!("waits for {key} at place {position}"));
+                    self.print_step(&format!("waits for {key} at place {position}"));
                 }
-                "failed" | "lost" => return Err(PawlError::of(&data)),
+                "failed" | "lost" => return Err(PawlError::from_problem(&data)),
                 _ => {}
             }
         }
 
-        Err(PawlError::Strange("the stream ended before the grant"))
+        Err(PawlError::InvalidResponse(
+            "the stream ended before the grant",
+        ))
     }
 }
 
 /// Waits until the lock is lost, and returns the reason.
-async fn until_lost(lock: &mut Stream) -> String {
+async fn wait_for_loss(lock: &mut LockStream) -> String {
     while let Some(event) = lock.next().await {
         if event.name == "lost" {
             let reason = event.data["reason"].as_str();
@@ -167,10 +176,10 @@ async fn until_lost(lock: &mut Stream) -> String {
 
 /// Returns the delay after the given attempt, counting from 1. The delay doubles with each attempt.
 /// It has up to 25% of jitter, so that processes that failed together do not retry together.
-fn pause(initial: Duration, attempt: u32) -> Duration {
+fn backoff_delay(initial: Duration, attempt: u32) -> Duration {
     let doubled = initial.saturating_mul(1 << (attempt - 1).min(20));
     doubled
-        .min(LONGEST_PAUSE)
+        .min(MAX_BACKOFF)
         .mul_f64(rand::random_range(0.75..1.25))
 }
 
@@ -179,13 +188,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_pause_is_longer_than_the_one_before() {
+    fn backoff_increases_up_to_the_maximum() {
         for _ in 0..1000 {
-            let delays = [1, 2, 3, 4].map(|attempt| pause(Duration::from_millis(100), attempt));
+            let delays =
+                [1, 2, 3, 4].map(|attempt| backoff_delay(Duration::from_millis(100), attempt));
             assert!(delays.is_sorted(), "{delays:?}");
             assert!(delays[3] >= Duration::from_millis(600) && delays[3] <= Duration::from_secs(1));
         }
 
-        assert!(pause(Duration::from_secs(1), 100) < Duration::from_secs(40));
+        assert!(backoff_delay(Duration::from_secs(1), 100) < Duration::from_secs(40));
     }
 }

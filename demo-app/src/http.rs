@@ -20,31 +20,31 @@ use serde_json::Value;
 use tokio::net::UnixStream;
 
 /// Maximum size of a response body, in bytes.
-const ANSWER_LIMIT: usize = 4 << 20;
-const IDLE_LIMIT: usize = 64;
+const MAX_RESPONSE_BYTES: usize = 4 << 20;
+const MAX_IDLE_CONNECTIONS: usize = 64;
 /// A connection that has been idle for longer than this is not reused. The server might close it
 /// just as a request arrives, which would leave the outcome unknown. The bank closes idle
 /// connections after 10 s, and a sidecar after 75 s.
-const IDLE_AGE: Duration = Duration::from_secs(5);
-const CONNECT_LIMIT: Duration = Duration::from_secs(5);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The reason why a request got no response.
 #[derive(Debug, thiserror::Error)]
 pub enum HttpError {
     /// The address is malformed or has an unsupported scheme.
     #[error("`{0}` is not an address; write http://HOST:PORT or unix:/PATH")]
-    Address(String),
+    InvalidAddress(String),
     /// Connecting failed, so nothing was sent. The fields are the address and the cause.
     #[error("cannot connect to {0}: {1}")]
     Connect(String, String),
     /// The request may have been sent, but no complete response arrived, so its outcome is unknown.
     /// The fields are the address and the cause.
     #[error("no answer from {0}: {1}")]
-    Silent(String, String),
+    NoResponse(String, String),
 }
 
 /// An HTTP client for a single server, over TCP or a Unix socket.
-pub struct Client {
+pub struct HttpClient {
     address: String,
     /// The scheme and authority of each request URI.
     origin: String,
@@ -53,19 +53,19 @@ pub struct Client {
     pool: Box<dyn Fn(Request<String>) -> ResponseFuture + Send + Sync>,
 }
 
-impl std::fmt::Debug for Client {
+impl std::fmt::Debug for HttpClient {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&self.address)
     }
 }
 
-impl Client {
+impl HttpClient {
     /// Creates a client for the server at `address` (`http://HOST:PORT` or `unix:/PATH`). It
     /// connects on first use.
     pub fn new(address: &str) -> Result<Self, HttpError> {
         let mut builder = legacy::Client::builder(TokioExecutor::new());
-        builder.pool_idle_timeout(IDLE_AGE);
-        builder.pool_max_idle_per_host(IDLE_LIMIT);
+        builder.pool_idle_timeout(IDLE_TIMEOUT);
+        builder.pool_max_idle_per_host(MAX_IDLE_CONNECTIONS);
 
         let origin = address.strip_suffix('/').unwrap_or(address);
         let (origin, pool): (_, Box<dyn Fn(_) -> _ + Send + Sync>) = match origin.split_once(':') {
@@ -79,14 +79,14 @@ impl Client {
                     Box::new(move |request| pool.request(request)),
                 )
             }
-            Some(("http", rest)) if rest.strip_prefix("//").is_some_and(is_server) => {
+            Some(("http", rest)) if rest.strip_prefix("//").is_some_and(is_valid_authority) => {
                 let mut connector = HttpConnector::new();
-                connector.set_connect_timeout(Some(CONNECT_LIMIT));
+                connector.set_connect_timeout(Some(CONNECT_TIMEOUT));
                 connector.set_nodelay(true);
                 let pool = builder.build(connector);
                 (origin, Box::new(move |request| pool.request(request)))
             }
-            _ => return Err(HttpError::Address(address.to_owned())),
+            _ => return Err(HttpError::InvalidAddress(address.to_owned())),
         };
 
         Ok(Self {
@@ -128,13 +128,16 @@ impl Client {
         body: &Value,
         timeout: Duration,
     ) -> Result<Response<Bytes>, HttpError> {
-        let exchange = async { self.read(self.open(head, body, timeout).await?).await };
-        self.within(timeout, exchange).await
+        let exchange = async {
+            self.read_body(self.send_streaming(head, body, timeout).await?)
+                .await
+        };
+        self.with_timeout(timeout, exchange).await
     }
 
     /// Like [`HttpClient::send`], but returns as soon as the response headers arrive, so that the
     /// body can be streamed.
-    pub async fn open(
+    pub async fn send_streaming(
         &self,
         head: Builder,
         body: &Value,
@@ -154,40 +157,43 @@ impl Client {
             if error.is_connect() {
                 connect_error(&error)
             } else {
-                self.silent(&error)
+                self.no_response_error(&error)
             }
         });
 
-        self.within(timeout, response).await
+        self.with_timeout(timeout, response).await
     }
 
     /// Reads the body of a response that [`HttpClient::send_streaming`] returned.
-    pub async fn read(&self, response: Response<Incoming>) -> Result<Response<Bytes>, HttpError> {
+    pub async fn read_body(
+        &self,
+        response: Response<Incoming>,
+    ) -> Result<Response<Bytes>, HttpError> {
         let (head, body) = response.into_parts();
-        let body = Limited::new(body, ANSWER_LIMIT).collect().await;
-        let body = body.map_err(|error| self.silent(&*error))?;
+        let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await;
+        let body = body.map_err(|error| self.no_response_error(&*error))?;
         Ok(Response::from_parts(head, body.to_bytes()))
     }
 
-    async fn within<T>(
+    async fn with_timeout<T>(
         &self,
         timeout: Duration,
         call: impl Future<Output = Result<T, HttpError>>,
     ) -> Result<T, HttpError> {
         let timed_out =
-            |_| HttpError::Silent(self.address.clone(), format!("nothing within {timeout:?}"));
+            |_| HttpError::NoResponse(self.address.clone(), format!("nothing within {timeout:?}"));
         tokio::time::timeout(timeout, call)
             .await
             .map_err(timed_out)?
     }
 
-    fn silent(&self, error: &dyn Error) -> HttpError {
-        HttpError::Silent(self.address.clone(), root_cause(error))
+    fn no_response_error(&self, error: &dyn Error) -> HttpError {
+        HttpError::NoResponse(self.address.clone(), root_cause(error))
     }
 }
 
 /// Returns whether `text` has the form `HOST` or `HOST:PORT`.
-fn is_server(text: &str) -> bool {
+fn is_valid_authority(text: &str) -> bool {
     text.parse::<Authority>().is_ok_and(|server| {
         let port_is_valid_or_absent = server.port_u16().is_some() || server.host() == text;
         port_is_valid_or_absent && !server.host().is_empty() && !text.contains('@')
@@ -205,14 +211,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_are_read_or_refused() {
+    fn only_http_and_unix_addresses_are_accepted() {
         for valid in [
             "http://127.0.0.1:4600",
             "http://[::1]:4600/",
             "http://bank",
             "unix:/run/pawl.sock",
         ] {
-            assert!(Client::new(valid).is_ok(), "{valid}");
+            assert!(HttpClient::new(valid).is_ok(), "{valid}");
         }
 
         for invalid in [
@@ -224,7 +230,7 @@ mod tests {
             "http://bank:x",
             "http://bank/path",
         ] {
-            assert!(Client::new(invalid).is_err(), "{invalid}");
+            assert!(HttpClient::new(invalid).is_err(), "{invalid}");
         }
     }
 }

@@ -17,12 +17,12 @@ use tokio_util::sync::CancellationToken;
 
 use crate::bank::limits::MAX_AMOUNT;
 use crate::clock;
-use crate::error::{CommandError, failed, usage};
-use crate::http::{Client, HttpError};
-use crate::patience::patiently;
-use crate::units::{millis, parse_duration};
+use crate::error::{CommandError, command_error, usage_error};
+use crate::http::{HttpClient, HttpError};
+use crate::retry::retry_with_timeout;
+use crate::units::{parse_duration, rounded_millis};
 
-const ANSWER: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Sends deductions to a running bank at a fixed rate (open loop), and reports rate, latency and
 /// errors.
@@ -34,7 +34,7 @@ EXAMPLES
 
 Latency counts from when an operation was due, so a stalled server is not measured too kindly.
 Exits 1 when no operation was done or the bank cannot be reached.")]
-pub struct Options {
+pub struct LoadOptions {
     /// The bank's address; if given more than once, operations alternate between the addresses
     #[arg(long, default_value = "http://127.0.0.1:8080", value_name = "URL")]
     pub url: Vec<String>,
@@ -79,21 +79,21 @@ pub struct Options {
 
 /// The latencies and errors that a run has recorded.
 #[derive(Debug)]
-struct Tally {
+struct LoadStats {
     /// Latencies of the successful operations, in microseconds.
     latency: Histogram<u64>,
-    done: u32,
+    succeeded: u32,
     /// The number of failed operations, by kind of error.
     errors: BTreeMap<String, u32>,
 }
 
 /// Runs until the duration has elapsed or `stop` is cancelled, and then prints the report to
 /// stdout.
-pub async fn run(options: &Options, stop: &CancellationToken) -> Result<(), CommandError> {
+pub async fn run(options: &LoadOptions, stop: &CancellationToken) -> Result<(), CommandError> {
     let none_succeeded = || CommandError::Failed("not one operation was done".to_owned());
-    let clients: Result<Vec<_>, _> = options.url.iter().map(|url| Client::new(url)).collect();
-    let clients = clients.map_err(usage("--url"))?;
-    let planned = operations(options)?;
+    let clients: Result<Vec<_>, _> = options.url.iter().map(|url| HttpClient::new(url)).collect();
+    let clients = clients.map_err(usage_error("--url"))?;
+    let planned = planned_operations(options)?;
 
     let opened = stop.run_until_cancelled(open_accounts(options, &clients[0], planned));
     let users = opened.await.ok_or_else(none_succeeded)??;
@@ -110,33 +110,35 @@ pub async fn run(options: &Options, stop: &CancellationToken) -> Result<(), Comm
             // Even a zero-length sleep waits for the timer's next millisecond tick, which would cap
             // the rate.
             if due > clock::now() {
-                tokio::time::sleep(due.left()).await;
+                tokio::time::sleep(due.remaining()).await;
             }
             (due, target)
         })
         .take_until(stop.cancelled())
         .map(async |(due, (client, user))| {
-            let result = operation(options, client, user).await;
+            let result = send_deduction(options, client, user).await;
             (due.elapsed(), result)
         })
         .buffer_unordered(options.in_flight as usize);
 
     let mut results = std::pin::pin!(results);
-    let mut stats = Tally {
-        latency: histogram(),
-        done: 0,
+    let mut stats = LoadStats {
+        latency: new_histogram(),
+        succeeded: 0,
         errors: BTreeMap::new(),
     };
     while let Some(result) = results.next().await {
-        stats.count(result);
+        stats.record(result);
     }
 
-    print(options, &stats, started_at.elapsed());
-    (stats.done > 0).then_some(()).ok_or_else(none_succeeded)
+    print_report(options, &stats, started_at.elapsed());
+    (stats.succeeded > 0)
+        .then_some(())
+        .ok_or_else(none_succeeded)
 }
 
 /// Returns the number of operations in the run, which is the rate times the duration.
-fn operations(options: &Options) -> Result<u32, CommandError> {
+fn planned_operations(options: &LoadOptions) -> Result<u32, CommandError> {
     let planned = options.duration.saturating_mul(options.rate).as_secs();
     match u32::try_from(planned) {
         Ok(planned @ 1..=100_000_000) => Ok(planned),
@@ -148,8 +150,8 @@ fn operations(options: &Options) -> Result<u32, CommandError> {
 
 /// Opens the accounts with enough money for `planned` operations, and returns their user ids.
 async fn open_accounts(
-    options: &Options,
-    client: &Client,
+    options: &LoadOptions,
+    client: &HttpClient,
     planned: u32,
 ) -> Result<Vec<String>, CommandError> {
     let users: Vec<String> = match options.accounts {
@@ -160,9 +162,13 @@ async fn open_accounts(
 
     for user in &users {
         let body = json!({"userId": user, "balance": balance});
-        let open = async || client.post("/api/balance/init", &body, ANSWER).await;
-        let response = patiently(options.patience, |_| true, open).await;
-        let response = response.map_err(failed("the bank cannot be reached"))?;
+        let open = async || {
+            client
+                .post("/api/balance/init", &body, RESPONSE_TIMEOUT)
+                .await
+        };
+        let response = retry_with_timeout(options.patience, |_| true, open).await;
+        let response = response.map_err(command_error("the bank cannot be reached"))?;
 
         if !response.status().is_success() {
             let problem: Value = serde_json::from_slice(response.body()).unwrap_or_default();
@@ -177,14 +183,18 @@ async fn open_accounts(
 }
 
 /// Sends one deduction. On failure, returns the label under which the report counts the error.
-async fn operation(options: &Options, client: &Client, user: &str) -> Result<(), String> {
+async fn send_deduction(
+    options: &LoadOptions,
+    client: &HttpClient,
+    user: &str,
+) -> Result<(), String> {
     let body = json!({"userId": user, "amount": options.amount});
     let mut head = client.request(Method::POST, "/api/deduct");
     if options.reconnect {
         head = head.header("connection", "close");
     }
 
-    match client.send(head, &body, ANSWER).await {
+    match client.send(head, &body, RESPONSE_TIMEOUT).await {
         Ok(response) if response.status().is_success() => Ok(()),
         Ok(response) => {
             let problem: Value = serde_json::from_slice(response.body()).unwrap_or_default();
@@ -197,17 +207,17 @@ async fn operation(options: &Options, client: &Client, user: &str) -> Result<(),
 }
 
 /// Creates a histogram for values from one microsecond to one hour, with three significant digits.
-fn histogram() -> Histogram<u64> {
+fn new_histogram() -> Histogram<u64> {
     Histogram::new_with_max(3_600_000_000, 3)
         .expect("an hour in microseconds with three digits is in range")
 }
 
-impl Tally {
-    fn count(&mut self, (latency, result): (Duration, Result<(), String>)) {
+impl LoadStats {
+    fn record(&mut self, (latency, result): (Duration, Result<(), String>)) {
         let micros = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
         match result {
             Ok(()) => {
-                self.done += 1;
+                self.succeeded += 1;
                 self.latency.saturating_record(micros);
             }
             Err(kind) => *self.errors.entry(kind).or_insert(0) += 1,
@@ -215,19 +225,20 @@ impl Tally {
     }
 }
 
-fn print(options: &Options, stats: &Tally, elapsed: Duration) {
-    let done = stats.done;
+fn print_report(options: &LoadOptions, stats: &LoadStats, elapsed: Duration) {
+    let done = stats.succeeded;
     let seconds = elapsed.as_secs_f64();
     let issued = done + stats.errors.values().sum::<u32>();
     let rate = (f64::from(done) / seconds * 10.0).round() / 10.0;
-    let quantile_ms = |q: f64| millis(Duration::from_micros(stats.latency.value_at_quantile(q)));
+    let quantile_ms =
+        |q: f64| rounded_millis(Duration::from_micros(stats.latency.value_at_quantile(q)));
     let [p50, p90, p99, max] = [0.5, 0.9, 0.99, 1.0].map(quantile_ms);
 
     if options.json {
         let report = json!({
             "operations": issued,
             "done": done,
-            "seconds": millis(elapsed) / 1000.0,
+            "seconds": rounded_millis(elapsed) / 1000.0,
             "targetRate": options.rate,
             "achievedRate": rate,
             "errors": stats.errors,
@@ -257,8 +268,8 @@ fn print(options: &Options, stats: &Tally, elapsed: Duration) {
 mod tests {
     use super::*;
 
-    fn options(rate: u32, duration: Duration) -> Options {
-        Options {
+    fn options(rate: u32, duration: Duration) -> LoadOptions {
+        LoadOptions {
             url: vec![],
             rate,
             duration,
@@ -275,28 +286,28 @@ mod tests {
     #[test]
     fn the_number_of_operations_is_rate_times_duration() {
         assert_eq!(
-            operations(&options(50, Duration::from_secs(30))).unwrap(),
+            planned_operations(&options(50, Duration::from_secs(30))).unwrap(),
             1500
         );
         assert_eq!(
-            operations(&options(3, Duration::from_millis(500))).unwrap(),
+            planned_operations(&options(3, Duration::from_millis(500))).unwrap(),
             1
         );
-        assert!(operations(&options(1, Duration::from_millis(10))).is_err());
+        assert!(planned_operations(&options(1, Duration::from_millis(10))).is_err());
     }
 
     #[test]
-    fn only_what_was_done_counts_as_latency() {
-        let mut stats = Tally {
-            latency: histogram(),
-            done: 0,
+    fn latency_is_recorded_only_for_successful_operations() {
+        let mut stats = LoadStats {
+            latency: new_histogram(),
+            succeeded: 0,
             errors: BTreeMap::new(),
         };
 
-        stats.count((Duration::from_millis(10), Ok(())));
-        stats.count((Duration::from_secs(9), Err("503 lock_held".to_owned())));
+        stats.record((Duration::from_millis(10), Ok(())));
+        stats.record((Duration::from_secs(9), Err("503 lock_held".to_owned())));
 
-        assert_eq!((stats.done, stats.latency.len()), (1, 1));
+        assert_eq!((stats.succeeded, stats.latency.len()), (1, 1));
         assert!(stats.latency.max() < 11_000);
         assert_eq!(stats.errors["503 lock_held"], 1);
     }

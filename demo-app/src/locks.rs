@@ -6,24 +6,24 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 
-use crate::error::{CommandError, usage};
-use crate::pawl::{Pawl, Terms};
-use crate::sidecar::{Policy, Sidecars, backend::Backend};
-use crate::units::{parse_duration, parse_switch};
+use crate::error::{CommandError, usage_error};
+use crate::pawl::{AcquireOptions, PawlClient};
+use crate::sidecar::{PolicyConfig, SidecarGroup, backend::BackendConfig};
+use crate::units::{parse_bool, parse_duration};
 
-const SIDECAR: &str = "http://127.0.0.1:4600";
+const DEFAULT_SIDECAR_URL: &str = "http://127.0.0.1:4600";
 /// The policy name for a sidecar that this program starts. Every process uses the same name, so
 /// that their locks exclude each other.
-const OWN_POLICY: &str = "bank";
+const DEFAULT_POLICY_NAME: &str = "bank";
 /// The default lease ttl for a sidecar that this program starts.
-const TTL: Duration = Duration::from_secs(10);
+const DEFAULT_TTL: Duration = Duration::from_secs(10);
 /// The default lease ttl with Redlock. It is short because a Redlock node counts towards the quorum
 /// only after it has been up for longer than the maximum ttl.
 const REDLOCK_TTL: Duration = Duration::from_secs(3);
 
 /// How a lease is renewed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Renew {
+pub enum RenewMode {
     /// The sidecar renews the lease until it is released.
     Auto,
     /// The lease is not renewed and expires after its ttl.
@@ -34,14 +34,14 @@ pub enum Renew {
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Locks")]
 #[group(skip)]
-pub struct Options {
+pub struct LockOptions {
     /// The sidecar's address, http://HOST:PORT or unix:/PATH. Default: port 4600 on this machine
     #[arg(long, env = "PAWL_URL", value_name = "URL")]
     pub sidecar: Option<String>,
 
     /// If no sidecar address is given, start a sidecar that stores its locks in Redis and exits
     /// with this process
-    #[arg(long, env = "USE_REDIS_LOCK", value_parser = parse_switch, num_args = 0..=1, require_equals = true,
+    #[arg(long, env = "USE_REDIS_LOCK", value_parser = parse_bool, num_args = 0..=1, require_equals = true,
           default_value = "false", default_missing_value = "true", value_name = "true|false")]
     pub use_redis_lock: bool,
 
@@ -79,43 +79,43 @@ pub struct Options {
 
     /// How leases are renewed. Default: the policy's setting
     #[arg(long, env = "LOCK_RENEW", value_enum)]
-    pub lock_renew: Option<Renew>,
+    pub lock_renew: Option<RenewMode>,
 }
 
 /// A sidecar client, together with the options that a command acquires its locks with.
 #[derive(Debug)]
-pub struct Locks {
+pub struct LockProvider {
     /// The client for the selected policy.
-    pub pawl: Pawl,
+    pub client: PawlClient,
     /// The options to send with each acquire.
-    pub terms: Terms,
+    pub acquire_options: AcquireOptions,
     /// The sidecar's process, if this program started it.
-    child: Option<Sidecars>,
+    own_sidecar: Option<SidecarGroup>,
 }
 
-impl Locks {
+impl LockProvider {
     /// Shuts the sidecar down, if this program started it.
     pub async fn close(&self) {
-        if let Some(child) = &self.child {
+        if let Some(child) = &self.own_sidecar {
             child.supervisor.stop().await;
         }
     }
 }
 
-impl Options {
+impl LockOptions {
     /// Returns the sidecar address that the user specified. An empty string counts as unset.
-    fn named(&self) -> Option<&str> {
+    fn explicit_address(&self) -> Option<&str> {
         self.sidecar.as_deref().filter(|url| !url.is_empty())
     }
 
     /// Returns whether the user either specified a sidecar or requested that one be started.
-    pub fn are_wanted(&self) -> bool {
-        self.use_redis_lock || self.named().is_some()
+    pub fn is_configured(&self) -> bool {
+        self.use_redis_lock || self.explicit_address().is_some()
     }
 
     /// Creates the client, after starting a sidecar if necessary. `owner` is the display name that
     /// other clients see.
-    pub async fn open(&self, owner: &str) -> Result<Locks, CommandError> {
+    pub async fn open(&self, owner: &str) -> Result<LockProvider, CommandError> {
         let name = &self.policy;
         let is_name_byte = |b: u8| b.is_ascii_alphanumeric() || b"-.".contains(&b);
         if name.is_empty() || !name.bytes().all(is_name_byte) {
@@ -123,34 +123,44 @@ impl Options {
             return Err(CommandError::Usage(message));
         }
 
-        let child = match self.named() {
-            None if self.use_redis_lock => Some(self.start(owner).await?),
+        let own_sidecar = match self.explicit_address() {
+            None if self.use_redis_lock => Some(self.start_sidecar(owner).await?),
             _ => None,
         };
 
-        let url = child.as_ref().map(|child| child.urls[0].as_str());
-        let pawl = Pawl::new(url.or(self.named()).unwrap_or(SIDECAR), name);
-        let pawl = pawl.map_err(usage("--sidecar"))?;
-        let pawl = pawl.with_token_file(self.token_file.clone());
+        let url = own_sidecar
+            .as_ref()
+            .map(|own_sidecar| own_sidecar.urls[0].as_str());
+        let client = PawlClient::new(
+            url.or(self.explicit_address())
+                .unwrap_or(DEFAULT_SIDECAR_URL),
+            name,
+        );
+        let client = client.map_err(usage_error("--sidecar"))?;
+        let client = client.with_token_file(self.token_file.clone());
 
-        let terms = Terms {
+        let acquire_options = AcquireOptions {
             ttl: self.lock_ttl,
             wait: Some(self.lock_wait),
             owner: Some(owner.to_owned()),
-            auto_renew: self.lock_renew.map(|renew| renew == Renew::Auto),
+            auto_renew: self.lock_renew.map(|renew| renew == RenewMode::Auto),
         };
 
-        Ok(Locks { pawl, terms, child })
+        Ok(LockProvider {
+            client,
+            acquire_options,
+            own_sidecar,
+        })
     }
 
     /// Starts a sidecar that stores its locks at `REDIS_URL`.
-    async fn start(&self, owner: &str) -> Result<Sidecars, CommandError> {
-        let backend = Backend::of_redis(&self.redis_url);
+    async fn start_sidecar(&self, owner: &str) -> Result<SidecarGroup, CommandError> {
+        let backend = BackendConfig::from_redis_url(&self.redis_url);
         let is_redlock = backend.kind == "redlock";
-        let ttl = if is_redlock { REDLOCK_TTL } else { TTL };
-        let policy = Policy {
+        let ttl = if is_redlock { REDLOCK_TTL } else { DEFAULT_TTL };
+        let policy = PolicyConfig {
             name: match self.policy.as_str() {
-                "-" => OWN_POLICY,
+                "-" => DEFAULT_POLICY_NAME,
                 name => name,
             },
             namespace: "default",
@@ -161,15 +171,15 @@ impl Options {
         };
 
         let program = self.sidecar_bin.as_deref();
-        let child = Sidecars::start(program, &policy, &[owner.to_owned()], None).await?;
+        let sidecar = SidecarGroup::start(program, &policy, &[owner.to_owned()], None).await?;
 
-        let url = &child.urls[0];
+        let url = &sidecar.urls[0];
         tracing::info!(
             url,
             ?backend,
             "started a pawl-sidecar that exits with this process"
         );
 
-        Ok(child)
+        Ok(sidecar)
     }
 }

@@ -40,25 +40,25 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
 use crate::clock;
-use crate::http::{Client, HttpError};
+use crate::http::{HttpClient, HttpError};
 
 mod error;
 mod lease;
+mod options;
 mod stream;
-mod terms;
 pub use error::PawlError;
-pub use lease::Lease;
-pub use stream::{Event, Stream};
-pub use terms::Terms;
+pub use lease::GrantedLease;
+pub use options::AcquireOptions;
+pub use stream::{LockStream, StreamEvent};
 
 /// How long to wait for a response, on top of the time that the request may spend in the queue.
-const ANSWER: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The initial interval between backend checks while an acquire is waiting.
-const LOOK: Duration = Duration::from_millis(300);
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// The interval doubles after each check that finds no outage, up to this maximum.
-const LONGEST_LOOK: Duration = Duration::from_secs(5);
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The characters to percent-encode in a key: everything except letters, digits and `._:/@-`.
-const NOT_IN_KEY: &AsciiSet = &NON_ALPHANUMERIC
+const KEY_ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'.')
     .remove(b'_')
     .remove(b':')
@@ -68,19 +68,19 @@ const NOT_IN_KEY: &AsciiSet = &NON_ALPHANUMERIC
 
 /// A sidecar client that is bound to one policy.
 #[derive(Debug)]
-pub struct Pawl {
-    sidecar: Client,
+pub struct PawlClient {
+    http: HttpClient,
     policy: String,
     token_file: Option<PathBuf>,
 }
 
-impl Pawl {
+impl PawlClient {
     /// Creates a client for `policy` on the sidecar at `address` (`http://HOST:PORT` or
     /// `unix:/PATH`).
     pub fn new(address: &str, policy: &str) -> Result<Self, HttpError> {
-        let sidecar = Client::new(address)?;
+        let http = HttpClient::new(address)?;
         Ok(Self {
-            sidecar,
+            http,
             policy: policy.to_owned(),
             token_file: None,
         })
@@ -96,10 +96,14 @@ impl Pawl {
 
     /// Acquires either all of `keys` or none of them, waiting in the queue for up to
     /// `options.wait`. Dropping the future leaves the queue.
-    pub async fn acquire(&self, keys: &[&str], options: &Terms) -> Result<Lease, PawlError> {
+    pub async fn acquire(
+        &self,
+        keys: &[&str],
+        options: &AcquireOptions,
+    ) -> Result<GrantedLease, PawlError> {
         let (path, body) = match keys {
-            [key] => (self.path(key), options.body(None)),
-            keys => (self.list(), options.body(Some(keys))),
+            [key] => (self.key_path(key), options.request_body(None)),
+            keys => (self.policy_path(), options.request_body(Some(keys))),
         };
 
         let sent_at = clock::now();
@@ -107,7 +111,8 @@ impl Pawl {
             .call(Method::POST, &path, &body, options.wait.unwrap_or_default())
             .await?;
 
-        Lease::granted(keys, &grant, sent_at).ok_or(PawlError::Strange("a grant without its terms"))
+        GrantedLease::from_grant(keys, &grant, sent_at)
+            .ok_or(PawlError::InvalidResponse("a grant without its terms"))
     }
 
     /// Like [`PawlClient::acquire`], but leaves the queue and fails early if the backend is
@@ -116,34 +121,34 @@ impl Pawl {
     pub async fn acquire_if_reachable(
         &self,
         keys: &[&str],
-        options: &Terms,
-    ) -> Result<Lease, PawlError> {
+        options: &AcquireOptions,
+    ) -> Result<GrantedLease, PawlError> {
         tokio::select! {
             biased;
             lease = self.acquire(keys, options) => lease,
-            error = self.unreachable(keys) => Err(error),
+            error = self.wait_for_outage(keys) => Err(error),
         }
     }
 
     /// Polls the first key, and returns the error once the backend has been unavailable for two
     /// polls in a row.
-    async fn unreachable(&self, keys: &[&str]) -> PawlError {
-        let mut interval = LOOK;
+    async fn wait_for_outage(&self, keys: &[&str]) -> PawlError {
+        let mut interval = MIN_POLL_INTERVAL;
         let mut was_unavailable = false;
 
         loop {
             tokio::time::sleep(interval).await;
 
-            match self.holder(keys.first().unwrap_or(&"")).await {
+            match self.inspect(keys.first().unwrap_or(&"")).await {
                 Err(error @ PawlError::Unavailable { .. }) => {
                     if was_unavailable {
                         return error;
                     }
-                    interval = LOOK;
+                    interval = MIN_POLL_INTERVAL;
                     was_unavailable = true;
                 }
                 _ => {
-                    interval = (interval * 2).min(LONGEST_LOOK);
+                    interval = (interval * 2).min(MAX_POLL_INTERVAL);
                     was_unavailable = false;
                 }
             }
@@ -152,7 +157,7 @@ impl Pawl {
 
     /// Extends a lease by its ttl, or fails with [`PawlError::Lost`]. After any error, the lease
     /// keeps its previous deadline.
-    pub async fn renew(&self, lease: &mut Lease) -> Result<(), PawlError> {
+    pub async fn renew(&self, lease: &mut GrantedLease) -> Result<(), PawlError> {
         let sent_at = clock::now();
         let path = format!("/v1/leases/{}/renew", lease.id);
         let renewal = self
@@ -161,7 +166,7 @@ impl Pawl {
 
         let expires_in = renewal["expiresInMs"].as_u64().map(Duration::from_millis);
         lease.deadline =
-            sent_at + expires_in.ok_or(PawlError::Strange("a renewal without its end"))?;
+            sent_at + expires_in.ok_or(PawlError::InvalidResponse("a renewal without its end"))?;
         Ok(())
     }
 
@@ -169,7 +174,7 @@ impl Pawl {
     ///
     /// [`PawlError::Lost`] means that the lease had already been lost, so another holder may have
     /// had the lock while the caller was still working.
-    pub async fn release(&self, lease: &Lease) -> Result<(), PawlError> {
+    pub async fn release(&self, lease: &GrantedLease) -> Result<(), PawlError> {
         let path = format!("/v1/leases/{}", lease.id);
         // All attempts share one idempotency key. Otherwise, if the first response went missing,
         // the retry would find no lease and report the lock as lost.
@@ -179,8 +184,8 @@ impl Pawl {
         loop {
             let head = self.request(Method::DELETE, &path);
             let head = head.header("idempotency-key", &idempotency_key);
-            match self.sidecar.send(head, &Value::Null, ANSWER).await {
-                Ok(response) => return error::check(&response).map(drop),
+            match self.http.send(head, &Value::Null, RESPONSE_TIMEOUT).await {
+                Ok(response) => return error::parse_response(&response).map(drop),
                 Err(error) if retries == 2 => return Err(error.into()),
                 Err(_) => retries += 1,
             }
@@ -189,40 +194,48 @@ impl Pawl {
 
     /// Acquires a key and holds it until the returned stream is dropped. The stream reports changes
     /// in the state of the lock.
-    pub async fn stream(&self, key: &str, options: &Terms) -> Result<Stream, PawlError> {
-        let head = self.request(Method::POST, &self.path(key));
+    pub async fn acquire_stream(
+        &self,
+        key: &str,
+        options: &AcquireOptions,
+    ) -> Result<LockStream, PawlError> {
+        let head = self.request(Method::POST, &self.key_path(key));
         let head = head.header("accept", "text/event-stream");
 
-        let timeout = ANSWER + options.wait.unwrap_or_default();
+        let timeout = RESPONSE_TIMEOUT + options.wait.unwrap_or_default();
         let response = self
-            .sidecar
-            .open(head, &options.body(None), timeout)
+            .http
+            .send_streaming(head, &options.request_body(None), timeout)
             .await?;
 
         if response.status() == StatusCode::OK {
-            return Ok(Stream::new(response.into_body()));
+            return Ok(LockStream::new(response.into_body()));
         }
 
-        error::check(&self.sidecar.read(response).await?)?;
-        Err(PawlError::Strange("a success without a stream"))
+        error::parse_response(&self.http.read_body(response).await?)?;
+        Err(PawlError::InvalidResponse("a success without a stream"))
     }
 
     /// Fetches the state of `key`: who holds it, since when, and how many callers are waiting.
-    pub async fn holder(&self, key: &str) -> Result<Value, PawlError> {
-        self.get(&self.path(key)).await
+    pub async fn inspect(&self, key: &str) -> Result<Value, PawlError> {
+        self.get(&self.key_path(key)).await
     }
 
     /// Lists the sidecar's leases, holds and waiters for this policy.
-    pub async fn locks(&self) -> Result<Value, PawlError> {
-        self.get(&self.list()).await
+    pub async fn list_locks(&self) -> Result<Value, PawlError> {
+        self.get(&self.policy_path()).await
     }
 
-    fn list(&self) -> String {
+    fn policy_path(&self) -> String {
         format!("/v1/locks/{}", self.policy)
     }
 
-    fn path(&self, key: &str) -> String {
-        format!("{}/{}", self.list(), utf8_percent_encode(key, NOT_IN_KEY))
+    fn key_path(&self, key: &str) -> String {
+        format!(
+            "{}/{}",
+            self.policy_path(),
+            utf8_percent_encode(key, KEY_ENCODE_SET)
+        )
     }
 
     async fn get(&self, path: &str) -> Result<Value, PawlError> {
@@ -240,12 +253,12 @@ impl Pawl {
         wait: Duration,
     ) -> Result<Value, PawlError> {
         let head = self.request(method, path);
-        error::check(&self.sidecar.send(head, body, wait + ANSWER).await?)
+        error::parse_response(&self.http.send(head, body, wait + RESPONSE_TIMEOUT).await?)
     }
 
     /// Starts building a request, and adds the pod's bearer token if there is one.
     fn request(&self, method: Method, path: &str) -> Builder {
-        let head = self.sidecar.request(method, path);
+        let head = self.http.request(method, path);
         match self.token_file.as_ref().map(std::fs::read_to_string) {
             Some(Ok(token)) => head.header("authorization", format!("Bearer {}", token.trim_end())),
             _ => head,

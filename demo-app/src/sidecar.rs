@@ -13,27 +13,27 @@ use std::time::Duration;
 use serde_json::json;
 use tokio::process::Command;
 
-use crate::error::{CommandError, failed};
-use crate::supervisor::{Program, Supervisor, ports::free_address};
+use crate::error::{CommandError, command_error};
+use crate::supervisor::{ProcessSpec, ProcessSupervisor, ports::free_address};
 use crate::units::format_duration;
 
 pub mod backend;
-pub mod folder;
+pub mod scratch_dir;
 
-use backend::Backend;
-use folder::Folder;
+use backend::BackendConfig;
+use scratch_dir::ScratchDir;
 
-const PROGRAM: &str = "pawl-sidecar";
+const SIDECAR_EXECUTABLE: &str = "pawl-sidecar";
 
 /// The policy settings that the demo chooses. The sidecar's defaults apply to everything else.
 #[derive(Debug)]
-pub struct Policy<'a> {
+pub struct PolicyConfig<'a> {
     /// The name that clients use in request paths.
     pub name: &'a str,
     /// The policy's namespace. Policies with the same name and namespace share their locks.
     pub namespace: &'a str,
     /// Where the locks are stored.
-    pub backend: &'a Backend,
+    pub backend: &'a BackendConfig,
     /// The ttl of a lease whose caller does not request one.
     pub ttl: Duration,
     /// The maximum ttl that a caller may request. A Redlock node counts towards the quorum only
@@ -45,35 +45,35 @@ pub struct Policy<'a> {
 
 /// A group of running sidecars that serve the same policy.
 #[derive(Debug)]
-pub struct Sidecars {
+pub struct SidecarGroup {
     /// The API address of each sidecar, as `http://HOST:PORT`. It does not change when a sidecar is
     /// restarted.
     pub urls: Vec<String>,
     /// The supervisor of the sidecar processes.
-    pub supervisor: Supervisor,
-    _folder: Folder,
+    pub supervisor: ProcessSupervisor,
+    _scratch_dir: ScratchDir,
 }
 
-impl Sidecars {
+impl SidecarGroup {
     /// Starts one sidecar for each identity, and waits until all are ready. Their backend may still
     /// be unavailable at that point.
     ///
     /// If `log_dir` is `None`, the logs are written to a temporary directory.
     pub async fn start(
         executable: Option<&Path>,
-        policy: &Policy<'_>,
+        policy: &PolicyConfig<'_>,
         identities: &[String],
         log_dir: Option<&Path>,
     ) -> Result<Self, CommandError> {
-        let path = find(executable)?;
+        let path = find_executable(executable)?;
 
-        let scratch_dir = Folder::new().map_err(failed("no temporary directory"))?;
+        let scratch_dir = ScratchDir::new().map_err(command_error("no temporary directory"))?;
         let policy_dir = scratch_dir.path().join("policies");
         let secrets_dir = scratch_dir.path().join("secrets");
         policy
             .write(&policy_dir, &secrets_dir)
-            .map_err(failed("the policy cannot be written"))?;
-        check(&path, &policy_dir, policy.backend.option).await?;
+            .map_err(command_error("the policy cannot be written"))?;
+        validate_policy(&path, &policy_dir, policy.backend.option).await?;
 
         let log_dir = log_dir.unwrap_or(scratch_dir.path());
         let mut urls = Vec::new();
@@ -82,36 +82,36 @@ impl Sidecars {
             let listen = free_address()?;
             let admin = free_address()?;
             urls.push(format!("http://{listen}"));
-            programs.push(Program {
+            programs.push(ProcessSpec {
                 name: format!("sidecar {number}"),
                 path: path.clone(),
-                command: None,
-                variables: vec![
+                subcommand: None,
+                env: vec![
                     ("PAWL_POLICIES", policy_dir.display().to_string()),
                     ("PAWL_SECRETS", secrets_dir.display().to_string()),
                     ("PAWL_LISTEN", listen.to_string()),
                     ("PAWL_ADMIN", admin.to_string()),
                     ("PAWL_IDENTITY", identity.clone()),
                 ],
-                probe: admin,
-                log: log_dir.join(format!("sidecar-{number}.log")),
+                probe_address: admin,
+                log_file: log_dir.join(format!("sidecar-{number}.log")),
             });
         }
 
         Ok(Self {
             urls,
-            supervisor: Supervisor::start(programs).await?,
-            _folder: scratch_dir,
+            supervisor: ProcessSupervisor::start(programs).await?,
+            _scratch_dir: scratch_dir,
         })
     }
 }
 
 /// Locates the sidecar executable. Without an `explicit` path, it searches next to this program and
 /// then on the PATH.
-fn find(explicit: Option<&Path>) -> Result<PathBuf, CommandError> {
-    let sibling = std::env::current_exe().map(|current| current.with_file_name(PROGRAM));
+fn find_executable(explicit: Option<&Path>) -> Result<PathBuf, CommandError> {
+    let sibling = std::env::current_exe().map(|current| current.with_file_name(SIDECAR_EXECUTABLE));
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let on_path = std::env::split_paths(&path).map(|dir| dir.join(PROGRAM));
+    let on_path = std::env::split_paths(&path).map(|dir| dir.join(SIDECAR_EXECUTABLE));
     let mut candidates = sibling.into_iter().chain(on_path);
 
     let found = match explicit {
@@ -131,11 +131,15 @@ fn find(explicit: Option<&Path>) -> Result<PathBuf, CommandError> {
 
 /// Validates the policy with `pawl-sidecar --check`. This is needed because a running sidecar only
 /// logs an invalid policy. `option` is the command-line option to blame in the error.
-async fn check(program: &Path, policy_dir: &Path, option: &str) -> Result<(), CommandError> {
+async fn validate_policy(
+    program: &Path,
+    policy_dir: &Path,
+    option: &str,
+) -> Result<(), CommandError> {
     let mut command = Command::new(program);
     command.arg("--check").arg(policy_dir).env_clear();
     let output = command.kill_on_drop(true).output().await;
-    let output = output.map_err(failed(format!("cannot run {}", program.display())))?;
+    let output = output.map_err(command_error(format!("cannot run {}", program.display())))?;
 
     if output.status.success() {
         return Ok(());
@@ -148,11 +152,11 @@ async fn check(program: &Path, policy_dir: &Path, option: &str) -> Result<(), Co
     )))
 }
 
-impl Policy<'_> {
+impl PolicyConfig<'_> {
     /// Writes the policy to `policy_dir`, and its credentials to files under `secrets_dir` that
     /// only this user can read.
     fn write(&self, policy_dir: &Path, secrets_dir: &Path) -> io::Result<()> {
-        let Backend { kind, spec, .. } = self.backend;
+        let BackendConfig { kind, spec, .. } = self.backend;
         // Redlock nodes are independent of each other, so they cannot agree on a queue order.
         let order = if *kind == "redlock" { "Any" } else { "Fifo" };
         let document = json!({
@@ -198,9 +202,9 @@ mod tests {
             "etcd://ann:hunt%40er2@h,i",
             "zookeeper://ann:hunt%40er2@h,i/x",
         ] {
-            let backend = Backend::parse(url).unwrap();
+            let backend = BackendConfig::parse(url).unwrap();
             let second = Duration::from_secs(1);
-            let policy = Policy {
+            let policy = PolicyConfig {
                 name: "accounts",
                 namespace: "race",
                 backend: &backend,

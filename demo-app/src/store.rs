@@ -25,19 +25,22 @@ mod statements;
 mod transaction;
 
 pub use error::StoreError;
-use pool::{Database, Pool};
-pub use rows::{AMOUNT, Account, BALANCE, Order, Row, Snapshot, Token, Totals, USER};
-pub use transaction::{Change, Transaction, Writer};
+use pool::{ConnectionPool, DatabaseDriver};
+pub use rows::{
+    Account, AccountTotals, DEFAULT_AMOUNT, DEFAULT_BALANCE, DEFAULT_USER_ID, FencingToken, Order,
+    RowId, RowSnapshot,
+};
+pub use transaction::{RowChanges, Transaction, WriteContext};
 
 /// How long a statement may wait for a connection or for another transaction.
-const BUSY_LIMIT: Duration = Duration::from_secs(30);
+const BUSY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The number of read-only connections. They have their own pool, so that health probes succeed
 /// even while all writers are blocked.
-const READERS: usize = 4;
+const READER_POOL_SIZE: usize = 4;
 
 /// Options for a Postgres store, in addition to its URL.
 #[derive(Debug, Clone)]
-pub struct Options {
+pub struct StoreOptions {
     /// The schema that contains the tables. It is created if it is missing.
     pub schema: String,
     /// A file with trusted CA certificates. If `None`, the system's certificates are used.
@@ -45,31 +48,33 @@ pub struct Options {
 }
 
 /// An open store. Its methods are cancel safe: an unfinished transaction is rolled back.
-pub struct Store {
-    readers: Pool,
-    writers: Pool,
+pub struct BankStore {
+    readers: ConnectionPool,
+    writers: ConnectionPool,
 }
 
-impl Store {
+impl BankStore {
     /// Opens the store at `url` (`postgres://…`, `sqlite:PATH` or a path), and creates missing
     /// tables.
-    pub async fn open(url: &str, options: &Options) -> Result<Self, StoreError> {
+    pub async fn open(url: &str, options: &StoreOptions) -> Result<Self, StoreError> {
         let path = url.strip_prefix("sqlite:").unwrap_or(url);
-        let database: Arc<dyn Database> = match url.split_once("://") {
-            Some(("postgres" | "postgresql", _)) => Arc::new(postgres::Server::new(url, options)?),
-            None if !path.is_empty() => Arc::new(sqlite::File(path.into())),
-            _ => return Err(StoreError::Url),
+        let database: Arc<dyn DatabaseDriver> = match url.split_once("://") {
+            Some(("postgres" | "postgresql", _)) => {
+                Arc::new(postgres::PostgresDriver::new(url, options)?)
+            }
+            None if !path.is_empty() => Arc::new(sqlite::SqliteDriver(path.into())),
+            _ => return Err(StoreError::InvalidUrl),
         };
         let store = Self {
-            readers: Pool::new(database.clone(), READERS),
-            writers: Pool::new(database.clone(), database.dialect().writers),
+            readers: ConnectionPool::new(database.clone(), READER_POOL_SIZE),
+            writers: ConnectionPool::new(database.clone(), database.dialect().writer_pool_size),
         };
 
-        let connection = store.writers.take().await?;
-        for batch in database.setup(statements::TABLES) {
-            connection.batch(&batch).await?;
+        let connection = store.writers.acquire().await?;
+        for batch in database.setup_batches(statements::CREATE_TABLES) {
+            connection.execute_batch(&batch).await?;
         }
-        connection.give_back();
+        connection.return_to_pool();
 
         Ok(store)
     }
@@ -94,15 +99,15 @@ impl Store {
     }
 
     /// Creates any of `rows` that do not exist yet, with default values.
-    pub async fn add_missing(&self, rows: &[Row]) -> Result<(), StoreError> {
+    pub async fn create_missing(&self, rows: &[RowId]) -> Result<(), StoreError> {
         let found = self.read(rows).await?;
         for row in rows {
             match row {
-                Row::Account(user_id) if found.account.is_none() => {
-                    let values = json!([user_id, BALANCE, clock::wall_ms()]);
+                RowId::Account(user_id) if found.account.is_none() => {
+                    let values = json!([user_id, DEFAULT_BALANCE, clock::wall_ms()]);
                     self.write(statements::ADD_ACCOUNT, values).await?;
                 }
-                Row::Order(id) if found.order.is_none() => {
+                RowId::Order(id) if found.order.is_none() => {
                     self.create_order(&Order::new(id)).await?;
                 }
                 _ => {}
@@ -112,10 +117,10 @@ impl Store {
     }
 
     /// Reads rows without locking them.
-    pub async fn read(&self, rows: &[Row]) -> Result<Snapshot, StoreError> {
-        let connection = self.readers.take().await?;
-        let snapshot = Snapshot::read(&connection, rows, "").await?;
-        connection.give_back();
+    pub async fn read(&self, rows: &[RowId]) -> Result<RowSnapshot, StoreError> {
+        let connection = self.readers.acquire().await?;
+        let snapshot = RowSnapshot::read(&connection, rows, "").await?;
+        connection.return_to_pool();
         Ok(snapshot)
     }
 
@@ -124,34 +129,36 @@ impl Store {
     /// From then on, a write with a lower token is refused, even though nothing has been written
     /// with this token yet. Without this step, a late write could land between a newer holder's
     /// read and write, and be overwritten.
-    pub async fn present(&self, row: &Row, token: Token) -> Result<(), StoreError> {
-        let (table, key, id) = row.place();
-        let (column, token) = token.place();
+    pub async fn raise_fence(&self, row: &RowId, token: FencingToken) -> Result<(), StoreError> {
+        let (table, key, id) = row.location();
+        let (column, token) = token.column_and_value();
         let sql = format!("UPDATE {table} SET {column} = $2 WHERE {key} = $1 AND {column} < $2");
         self.write(&sql, json!([id, token])).await.map(drop)
     }
 
     /// Issues a token that is higher than all earlier tokens of an existing row, and raises the
     /// fence to it. This is for writers that have no lock to get a token from.
-    pub async fn draw(&self, row: &Row) -> Result<Token, StoreError> {
-        let (table, key, id) = row.place();
+    pub async fn issue_token(&self, row: &RowId) -> Result<FencingToken, StoreError> {
+        let (table, key, id) = row.location();
         let sql = format!(
             "UPDATE {table} SET last_token = last_token + 1 WHERE {key} = $1 RETURNING last_token"
         );
 
         let updated = self.write(&sql, json!([id])).await?.pop();
         let token = updated.and_then(|row| row["last_token"].as_i64());
-        token.map(Token::Own).ok_or(StoreError::Changed)
+        token
+            .map(FencingToken::Own)
+            .ok_or(StoreError::ConcurrentChange)
     }
 
     /// Starts a transaction. In SQLite, it blocks all other writers of the file.
     pub async fn begin(&self) -> Result<Transaction<'_>, StoreError> {
-        Transaction::begin(self.writers.take().await?).await
+        Transaction::begin(self.writers.acquire().await?).await
     }
 
     /// Returns the sums over all accounts.
-    pub async fn totals(&self) -> Result<Totals, StoreError> {
-        let mut sums = self.select(statements::TOTALS, json!([])).await?;
+    pub async fn totals(&self) -> Result<AccountTotals, StoreError> {
+        let mut sums = self.select(statements::SELECT_TOTALS, json!([])).await?;
         Ok(sums.pop().unwrap_or_default())
     }
 
@@ -164,17 +171,19 @@ impl Store {
 
     /// Stores a replica's report for the other replicas to read, and deletes reports that are more
     /// than a minute old.
-    pub async fn announce(&self, replica: &str, report: &Value) -> Result<(), StoreError> {
+    pub async fn publish_report(&self, replica: &str, report: &Value) -> Result<(), StoreError> {
         let now = clock::wall_ms();
         let sql = "DELETE FROM replicas WHERE seen_at < $1";
         self.write(sql, json!([now - 60_000])).await?;
 
         let values = json!([replica, now, report.to_string()]);
-        self.write(statements::ANNOUNCE, values).await.map(drop)
+        self.write(statements::UPSERT_REPORT, values)
+            .await
+            .map(drop)
     }
 
     /// Deletes a replica's report.
-    pub async fn withdraw(&self, replica: &str) -> Result<(), StoreError> {
+    pub async fn delete_report(&self, replica: &str) -> Result<(), StoreError> {
         let sql = "DELETE FROM replicas WHERE name = $1";
         self.write(sql, json!([replica])).await.map(drop)
     }

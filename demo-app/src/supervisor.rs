@@ -17,57 +17,57 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::clock;
-use crate::error::{CommandError, failed};
-use crate::http::Client;
+use crate::error::{CommandError, command_error};
+use crate::http::HttpClient;
 
 pub mod child;
 pub mod ports;
 
 /// How long a child may take to become ready.
-const READY_LIMIT: Duration = Duration::from_secs(20);
+const READY_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a child may take to shut down. A bank waits up to 10 s for its pending requests.
-const STOP_LIMIT: Duration = Duration::from_secs(12);
+const STOP_TIMEOUT: Duration = Duration::from_secs(12);
 /// The delay before a restart. It prevents a busy loop if a child keeps exiting immediately.
-const RESTART_PAUSE: Duration = Duration::from_secs(1);
+const RESTART_DELAY: Duration = Duration::from_secs(1);
 /// Prefixes of the environment variables that configure banks and sidecars. Children do not inherit
 /// these variables.
-const NOT_INHERITED: [&str; 6] = ["BANK_", "LOCK_", "PAWL_", "USE_", "FENCING", "LOG_FORMAT"];
+const CONFIG_ENV_PREFIXES: [&str; 6] = ["BANK_", "LOCK_", "PAWL_", "USE_", "FENCING", "LOG_FORMAT"];
 
 /// Describes how to start and probe a child process.
 #[derive(Debug)]
-pub struct Program {
+pub struct ProcessSpec {
     /// The name to use in log and error messages.
     pub name: String,
     /// The path of the executable.
     pub path: PathBuf,
     /// The subcommand, if the executable needs one.
-    pub command: Option<&'static str>,
+    pub subcommand: Option<&'static str>,
     /// The child's configuration. It is passed in the environment, because any user on the machine
     /// can read command-line arguments.
-    pub variables: Vec<(&'static str, String)>,
+    pub env: Vec<(&'static str, String)>,
     /// The address on which the child serves `/readyz`.
-    pub probe: SocketAddr,
+    pub probe_address: SocketAddr,
     /// The file that receives the child's stdout and stderr.
-    pub log: PathBuf,
+    pub log_file: PathBuf,
 }
 
 /// Supervises a group of child processes. Dropping it starts their shutdown, but does not wait for
 /// them to exit.
 #[derive(Debug, Default)]
-pub struct Supervisor {
+pub struct ProcessSupervisor {
     stop: CancellationToken,
     tasks: TaskTracker,
 }
 
-impl Supervisor {
+impl ProcessSupervisor {
     /// Starts all programs and waits until they are ready. Cancel safe.
-    pub async fn start(programs: Vec<Program>) -> Result<Self, CommandError> {
-        let children: io::Result<Vec<Child>> = programs.iter().map(Program::spawn).collect();
-        let children = children.map_err(failed("a process cannot be started"))?;
+    pub async fn start(programs: Vec<ProcessSpec>) -> Result<Self, CommandError> {
+        let children: io::Result<Vec<Child>> = programs.iter().map(ProcessSpec::spawn).collect();
+        let children = children.map_err(command_error("a process cannot be started"))?;
 
         let supervisor = Self::default();
         for (program, mut child) in programs.into_iter().zip(children) {
-            if let Err(reason) = program.ready(&mut child).await {
+            if let Err(reason) = program.wait_until_ready(&mut child).await {
                 let name = &program.name;
                 let tail = program.log_tail();
                 let message = format!("{name} did not start: {reason}\n{tail}");
@@ -89,21 +89,24 @@ impl Supervisor {
     }
 }
 
-impl Drop for Supervisor {
+impl Drop for ProcessSupervisor {
     fn drop(&mut self) {
         self.stop.cancel();
     }
 }
 
-impl Program {
+impl ProcessSpec {
     /// Starts the program through `pawl-demo child`, so that it cannot outlive this process.
     fn spawn(&self) -> io::Result<Child> {
-        let log = File::options().create(true).append(true).open(&self.log)?;
+        let log = File::options()
+            .create(true)
+            .append(true)
+            .open(&self.log_file)?;
 
         let mut command = Command::new(std::env::current_exe()?);
         for (name, _) in std::env::vars_os() {
             let name_str = name.to_string_lossy();
-            if NOT_INHERITED
+            if CONFIG_ENV_PREFIXES
                 .iter()
                 .any(|prefix| name_str.starts_with(prefix))
             {
@@ -114,8 +117,8 @@ impl Program {
         command
             .args(["child", "--parent", &std::process::id().to_string(), "--"])
             .arg(&self.path)
-            .args(self.command)
-            .envs(self.variables.clone())
+            .args(self.subcommand)
+            .envs(self.env.clone())
             // With a separate process group, Ctrl-C reaches only this process, which then stops its
             // children in order.
             .process_group(0)
@@ -128,8 +131,9 @@ impl Program {
 
     /// Polls `/readyz` until it succeeds. Fails with the reason if the child exits or the timeout
     /// expires first.
-    async fn ready(&self, child: &mut Child) -> Result<(), String> {
-        let client = Client::new(&format!("http://{}", self.probe)).map_err(|e| e.to_string())?;
+    async fn wait_until_ready(&self, child: &mut Child) -> Result<(), String> {
+        let client = HttpClient::new(&format!("http://{}", self.probe_address))
+            .map_err(|e| e.to_string())?;
         let started_at = clock::now();
 
         loop {
@@ -143,9 +147,9 @@ impl Program {
             if let Ok(Ok(status)) = timeout(Duration::from_millis(10), child.wait()).await {
                 return Err(format!("it ended: {status}"));
             }
-            if started_at.elapsed() > READY_LIMIT {
+            if started_at.elapsed() > READY_TIMEOUT {
                 return Err(format!(
-                    "it was not ready within {READY_LIMIT:?}: {last_error}"
+                    "it was not ready within {READY_TIMEOUT:?}: {last_error}"
                 ));
             }
         }
@@ -158,7 +162,7 @@ impl Program {
             let tail = self.log_tail();
             tracing::warn!("{name} ended ({status}); starting it again\n{tail}");
 
-            let delay_elapsed = stop.run_until_cancelled(sleep(RESTART_PAUSE)).await;
+            let delay_elapsed = stop.run_until_cancelled(sleep(RESTART_DELAY)).await;
             match delay_elapsed.map(|()| self.spawn()) {
                 Some(Ok(restarted)) => child = restarted,
                 Some(Err(error)) => tracing::error!(%error, "{name} cannot be restarted"),
@@ -171,16 +175,16 @@ impl Program {
         if let Some(pid) = child.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
             // If the signal fails or the child ignores it, dropping the child kills it.
             let _ = kill_process(pid, Signal::TERM);
-            let _ = timeout(STOP_LIMIT, child.wait()).await;
+            let _ = timeout(STOP_TIMEOUT, child.wait()).await;
         }
     }
 
     /// Returns the last lines of the child's log, for error messages.
     fn log_tail(&self) -> String {
-        let log = fs::read(&self.log).unwrap_or_default();
+        let log = fs::read(&self.log_file).unwrap_or_default();
         let log = String::from_utf8_lossy(&log);
         let lines: Vec<&str> = log.lines().collect();
         let tail = lines[lines.len().saturating_sub(6)..].join("\n");
-        format!("--- last lines of {} ---\n{tail}", self.log.display())
+        format!("--- last lines of {} ---\n{tail}", self.log_file.display())
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// The maximum duration that an option or header may specify.
-pub const LONGEST: Duration = Duration::from_hours(24);
+pub const MAX_DURATION: Duration = Duration::from_hours(24);
 
 /// Parses a duration in the Gateway API format, such as `1h30m`, `10s`, `250ms` or `0s`. The
 /// maximum is 24 hours.
@@ -36,7 +36,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
         rest = &rest[unit_len..];
 
         total += Duration::from_millis(number.saturating_mul(millis_per_unit));
-        if total > LONGEST {
+        if total > MAX_DURATION {
             return Err(format!("`{excerpt}` is too long; at most 24h"));
         }
     }
@@ -45,7 +45,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
 }
 
 /// Parses a boolean from a flag or an environment variable. An empty string means `false`.
-pub fn parse_switch(text: &str) -> Result<bool, &'static str> {
+pub fn parse_bool(text: &str) -> Result<bool, &'static str> {
     match text.to_ascii_lowercase().as_str() {
         "true" | "on" | "yes" | "1" => Ok(true),
         "" | "false" | "off" | "no" | "0" => Ok(false),
@@ -64,7 +64,7 @@ pub fn format_duration(duration: Duration) -> String {
 }
 
 /// Converts a duration to milliseconds, rounded to two decimal places, for tables and reports.
-pub fn millis(duration: Duration) -> f64 {
+pub fn rounded_millis(duration: Duration) -> f64 {
     (duration.as_secs_f64() * 100_000.0).round() / 100.0
 }
 
@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_of_the_api_are_parsed() {
+    fn durations_are_parsed_and_formatted() {
         for (text, ms) in [
             ("250ms", 250),
             ("10s", 10_000),
@@ -95,21 +95,21 @@ mod tests {
     }
 
     #[test]
-    fn a_switch_is_on_or_off() {
+    fn booleans_accept_common_spellings() {
         for (text, expected) in [
             ("true", Ok(true)),
             ("1", Ok(true)),
             ("", Ok(false)),
             ("False", Ok(false)),
         ] {
-            assert_eq!(parse_switch(text), expected, "{text}");
+            assert_eq!(parse_bool(text), expected, "{text}");
         }
 
-        assert!(parse_switch("maybe").is_err());
+        assert!(parse_bool("maybe").is_err());
     }
 
     #[test]
-    fn invalid_durations_are_refused() {
+    fn invalid_durations_are_rejected() {
         for text in [
             "",
             "10",

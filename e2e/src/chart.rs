@@ -12,22 +12,22 @@ pub mod values;
 use std::path::{Path, PathBuf};
 
 /// The names of all charts in the repository.
-pub const ALL: [&str; 2] = ["pawl", "pawl-demo"];
+pub const ALL_CHARTS: [&str; 2] = ["pawl", "pawl-demo"];
 
 /// Returns the root directory of the repository.
-pub fn root() -> PathBuf {
+pub fn repo_root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
 /// Returns the directory of the named chart.
-pub fn folder(chart: &str) -> PathBuf {
-    root().join("charts").join(chart)
+pub fn chart_dir(chart: &str) -> PathBuf {
+    repo_root().join("charts").join(chart)
 }
 
 /// Reads a file into a string.
 ///
 /// # Panics
 /// If the file cannot be read. The message includes the path.
-pub fn read(path: &Path) -> String {
+pub fn read_file(path: &Path) -> String {
     std::fs::read_to_string(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }

@@ -29,6 +29,6 @@ pub mod node;
 pub mod processes;
 mod run;
 
-pub use error::{Error, Result};
-pub use layout::Layout;
-pub use network::{Family, Network};
+pub use error::{ClusterError, Result};
+pub use layout::ClusterLayout;
+pub use network::{ClusterNetwork, IpFamily};

@@ -12,11 +12,11 @@ use std::fmt::Write as _;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-pub mod judge;
+pub mod checker;
 
 /// An event in a history, with its time and origin.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Entry {
+pub struct HistoryEntry {
     /// When the event was recorded, in microseconds since the start of the round.
     pub at: u64,
     /// The index of the sidecar that the event was observed at.
@@ -25,16 +25,16 @@ pub struct Entry {
     pub lease: u32,
     /// What happened. In JSON, its fields appear next to those of the entry.
     #[serde(flatten)]
-    pub what: What,
+    pub event: HistoryEvent,
 }
 
 /// Something that a worker observed or the nemesis did. In JSON, the field `f` names the variant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "f", rename_all = "camelCase", rename_all_fields = "camelCase")]
-pub enum What {
+pub enum HistoryEvent {
     /// A worker sends an acquire.
     #[serde(rename = "ask")]
-    Ask {
+    Acquire {
         /// The keys, which are granted all together or not at all.
         keys: Vec<String>,
         /// Whether the keys are requested in shared mode.
@@ -50,7 +50,7 @@ pub enum What {
         tokens: Vec<(String, u64)>,
         /// The expiry that the grant reported.
         #[serde(rename = "told")]
-        told: Told,
+        expiry: ReportedExpiry,
     },
     /// The acquire was refused.
     Refused {
@@ -63,7 +63,7 @@ pub enum What {
     Unknown,
     /// A renewal, a `GET` of the lease or a stream event reported an expiry to the worker.
     #[serde(rename = "told")]
-    Told(Told),
+    ExpiryReported(ReportedExpiry),
     /// The worker wrote to a key's resource, which either applied the write or rejected its token
     /// as stale.
     Write {
@@ -81,7 +81,7 @@ pub enum What {
     /// The worker will never release the lease or refer to it again, but relies on it until the
     /// reported expiry.
     #[serde(rename = "leave")]
-    Leave,
+    Leak,
     /// The worker sends a release, or closes the stream that the lease is bound to.
     Release,
     /// The sidecar confirmed the release.
@@ -93,14 +93,14 @@ pub enum What {
     },
     /// The stream that the lease is bound to closed or failed.
     #[serde(rename = "ended")]
-    Ended,
+    StreamClosed,
     /// A key could not be acquired in time after the last fault.
     Stuck {
         /// The key that stayed unavailable.
         key: String,
         /// The response or error of the last attempt.
         #[serde(rename = "answer")]
-        answer: String,
+        last_error: String,
     },
     /// A fault is over. The entry's time is the end of the fault.
     Fault {
@@ -110,7 +110,7 @@ pub enum What {
         began: u64,
         /// The affected sidecar, or `None` if the fault affects all of them.
         #[serde(rename = "only")]
-        only: Option<usize>,
+        affected_sidecar: Option<usize>,
         /// Whether leases must survive the fault.
         is_harmless: bool,
     },
@@ -118,12 +118,12 @@ pub enum What {
     Died {
         /// The last lines of the sidecar's log, newest first.
         #[serde(rename = "last")]
-        last: String,
+        log_tail: String,
     },
     /// The nemesis deleted a key from the servers, so the lock's guarantees no longer apply to that
     /// key.
     #[serde(rename = "forgotten")]
-    Forgotten {
+    KeyDeleted {
         /// The deleted key.
         key: String,
     },
@@ -131,21 +131,21 @@ pub enum What {
 
 /// The time until which a worker may rely on a lease, in the two forms that a response reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub struct Told {
+pub struct ReportedExpiry {
     /// The expiry according to the formula in `docs/api.md`: the worker's time before it sent the
     /// request, plus `waitedMs` and `expiresInMs`.
     #[serde(rename = "until")]
-    pub until: u64,
+    pub computed: u64,
     /// The response's `validUntil`, converted from wall time to the history's clock.
     #[serde(rename = "valid")]
-    pub valid: u64,
+    pub valid_until: u64,
 }
 
-impl What {
+impl HistoryEvent {
     /// Returns the event's `type` in Jepsen's terms.
-    fn kind(&self) -> &'static str {
+    fn jepsen_type(&self) -> &'static str {
         match self {
-            Self::Ask { .. } | Self::Release => "invoke",
+            Self::Acquire { .. } | Self::Release => "invoke",
             Self::Refused { .. }
             | Self::Stuck { .. }
             | Self::Died { .. }
@@ -153,23 +153,23 @@ impl What {
                 is_applied: false, ..
             } => "fail",
             Self::Unknown => "unknown",
-            Self::Leave | Self::Fault { .. } | Self::Forgotten { .. } => "info",
+            Self::Leak | Self::Fault { .. } | Self::KeyDeleted { .. } => "info",
             Self::Granted { .. }
-            | Self::Told(_)
+            | Self::ExpiryReported(_)
             | Self::Write { .. }
             | Self::Released
             | Self::Lost { .. }
-            | Self::Ended => "ok",
+            | Self::StreamClosed => "ok",
         }
     }
 }
 
 /// Serializes a history as JSON lines, one for each entry.
-pub fn to_json_lines(history: &[Entry]) -> String {
+pub fn to_json_lines(history: &[HistoryEntry]) -> String {
     let mut lines = String::new();
     for entry in history {
         let mut line = serde_json::to_value(entry).unwrap_or(Value::Null);
-        line["type"] = json!(entry.what.kind());
+        line["type"] = json!(entry.event.jepsen_type());
         // Writing to a string does not fail.
         let _ = writeln!(lines, "{line}");
     }
@@ -178,50 +178,50 @@ pub fn to_json_lines(history: &[Entry]) -> String {
 
 /// Counts of the events in a history.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Tally {
+pub struct HistoryStats {
     /// Acquires that were sent.
-    pub asked: u32,
+    pub acquires: u32,
     /// Acquires that were granted.
     pub granted: u32,
     /// Acquires that got no response, or were refused for another reason than a held key.
     pub failed: u32,
     /// Leases whose holder learned of their loss.
-    pub deposed: u32,
+    pub lost: u32,
     /// Writes that a resource accepted.
-    pub applied: u32,
+    pub applied_writes: u32,
     /// Late writes that a resource rejected because of their token.
-    pub refused: u32,
+    pub rejected_writes: u32,
     /// Faults that were injected.
     pub faults: u32,
     /// Times that the machine was too busy to meet deadlines.
-    pub busy: u32,
+    pub stalls: u32,
 }
 
 /// The fault name under which a stall of the machine is recorded. This fault is observed, not
 /// injected.
-pub const BUSY: &str = "BusyMachine";
+pub const BUSY_MACHINE_FAULT: &str = "BusyMachine";
 /// The HTTP status of an acquire that is refused because the key is held.
-const HELD: u16 = 423;
+const STATUS_LOCKED: u16 = 423;
 
 /// Counts the events in a history.
-pub fn tally(history: &[Entry]) -> Tally {
-    let mut tally = Tally::default();
+pub fn count_events(history: &[HistoryEntry]) -> HistoryStats {
+    let mut stats = HistoryStats::default();
     for entry in history {
-        let count = match &entry.what {
-            What::Ask { .. } => &mut tally.asked,
-            What::Granted { .. } => &mut tally.granted,
-            What::Refused { status, .. } if *status == HELD => continue,
-            What::Refused { .. } | What::Unknown => &mut tally.failed,
-            What::Lost { .. } => &mut tally.deposed,
-            What::Write {
+        let count = match &entry.event {
+            HistoryEvent::Acquire { .. } => &mut stats.acquires,
+            HistoryEvent::Granted { .. } => &mut stats.granted,
+            HistoryEvent::Refused { status, .. } if *status == STATUS_LOCKED => continue,
+            HistoryEvent::Refused { .. } | HistoryEvent::Unknown => &mut stats.failed,
+            HistoryEvent::Lost { .. } => &mut stats.lost,
+            HistoryEvent::Write {
                 is_applied: true, ..
-            } => &mut tally.applied,
-            What::Write { .. } => &mut tally.refused,
-            What::Fault { name, .. } if name == BUSY => &mut tally.busy,
-            What::Fault { .. } => &mut tally.faults,
+            } => &mut stats.applied_writes,
+            HistoryEvent::Write { .. } => &mut stats.rejected_writes,
+            HistoryEvent::Fault { name, .. } if name == BUSY_MACHINE_FAULT => &mut stats.stalls,
+            HistoryEvent::Fault { .. } => &mut stats.faults,
             _ => continue,
         };
         *count += 1;
     }
-    tally
+    stats
 }

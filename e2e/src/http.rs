@@ -12,11 +12,11 @@ use hyper_util::rt::TokioIo;
 use tokio::{net::TcpStream, task::JoinSet};
 
 /// A connection failure, or a response with an unexpected status.
-pub type Error = Box<dyn std::error::Error + Send + Sync>;
+pub type HttpError = Box<dyn std::error::Error + Send + Sync>;
 
 /// An HTTP/1.1 connection to a server, and the task that drives it.
 #[derive(Debug)]
-pub struct Connection {
+pub struct HttpConnection {
     sender: SendRequest<Full<Bytes>>,
     host: String,
     // Dropping this aborts the driver task, which closes the connection.
@@ -25,16 +25,16 @@ pub struct Connection {
 
 /// An open stream of server-sent events. Dropping it closes its connection.
 #[derive(Debug)]
-pub struct Stream {
+pub struct EventStream {
     body: Incoming,
     /// Received bytes that have not been parsed yet.
-    rest: Vec<u8>,
-    _connection: Connection,
+    buffer: Vec<u8>,
+    _connection: HttpConnection,
 }
 
 /// The fields of a grant that a holder needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Lease {
+pub struct GrantedLease {
     /// The `leaseId`, which renews and releases the lease.
     pub id: String,
     /// The fencing token of the lease's first key.
@@ -43,12 +43,12 @@ pub struct Lease {
     pub expires_in_ms: u64,
 }
 
-impl Connection {
+impl HttpConnection {
     /// Connects to `address`, with Nagle's algorithm disabled.
     ///
     /// # Errors
     /// If the TCP connection or the HTTP handshake fails.
-    pub async fn open(address: SocketAddr) -> Result<Self, Error> {
+    pub async fn open(address: SocketAddr) -> Result<Self, HttpError> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
         let (sender, connection) = handshake(TokioIo::new(stream)).await?;
@@ -75,8 +75,8 @@ impl Connection {
         method: Method,
         path: &str,
         body: impl Into<Bytes>,
-    ) -> Result<(StatusCode, Bytes), Error> {
-        let request = self.request(method, path, body.into())?;
+    ) -> Result<(StatusCode, Bytes), HttpError> {
+        let request = self.build_request(method, path, body.into())?;
         self.exchange(request).await
     }
 
@@ -85,14 +85,14 @@ impl Connection {
     ///
     /// # Errors
     /// If the connection fails.
-    pub async fn send_once(
+    pub async fn send_idempotent(
         &mut self,
         method: Method,
         path: &str,
         body: impl Into<Bytes>,
         idempotency_key: &str,
-    ) -> Result<(StatusCode, Bytes), Error> {
-        let mut request = self.request(method, path, body.into())?;
+    ) -> Result<(StatusCode, Bytes), HttpError> {
+        let mut request = self.build_request(method, path, body.into())?;
         request
             .headers_mut()
             .insert("idempotency-key", idempotency_key.parse()?);
@@ -102,18 +102,18 @@ impl Connection {
     async fn exchange(
         &mut self,
         request: Request<Full<Bytes>>,
-    ) -> Result<(StatusCode, Bytes), Error> {
-        let answer = self.sender.send_request(request).await?;
-        let status = answer.status();
-        Ok((status, answer.into_body().collect().await?.to_bytes()))
+    ) -> Result<(StatusCode, Bytes), HttpError> {
+        let response = self.sender.send_request(request).await?;
+        let status = response.status();
+        Ok((status, response.into_body().collect().await?.to_bytes()))
     }
 
-    fn request(
+    fn build_request(
         &self,
         method: Method,
         path: &str,
         body: Bytes,
-    ) -> Result<Request<Full<Bytes>>, Error> {
+    ) -> Result<Request<Full<Bytes>>, HttpError> {
         let mut request = Request::builder()
             .method(method)
             .uri(path)
@@ -129,9 +129,13 @@ impl Connection {
     /// # Errors
     /// If the connection fails, or the response is not a grant. The error then includes the
     /// response.
-    pub async fn acquire(&mut self, path: &str, body: impl Into<Bytes>) -> Result<Lease, Error> {
+    pub async fn acquire(
+        &mut self,
+        path: &str,
+        body: impl Into<Bytes>,
+    ) -> Result<GrantedLease, HttpError> {
         let (status, grant) = self.send(Method::POST, path, body).await?;
-        let lease = Lease::read(&grant).filter(|_| status == StatusCode::OK);
+        let lease = GrantedLease::parse(&grant).filter(|_| status == StatusCode::OK);
         lease.ok_or_else(|| format!("acquire: {status} {}", String::from_utf8_lossy(&grant)).into())
     }
 
@@ -139,13 +143,13 @@ impl Connection {
     ///
     /// # Errors
     /// If the connection fails, or the status is not 204. The error then includes the response.
-    pub async fn release(&mut self, lease: &str) -> Result<(), Error> {
-        let path = format!("/v1/leases/{lease}");
-        let (status, answer) = self.send(Method::DELETE, &path, Bytes::new()).await?;
+    pub async fn release(&mut self, lease_id: &str) -> Result<(), HttpError> {
+        let path = format!("/v1/leases/{lease_id}");
+        let (status, body) = self.send(Method::DELETE, &path, Bytes::new()).await?;
         if status == StatusCode::NO_CONTENT {
             Ok(())
         } else {
-            Err(format!("release: {status} {}", String::from_utf8_lossy(&answer)).into())
+            Err(format!("release: {status} {}", String::from_utf8_lossy(&body)).into())
         }
     }
 
@@ -153,7 +157,11 @@ impl Connection {
     ///
     /// # Errors
     /// See [`Self::acquire`] and [`Self::release`].
-    pub async fn cycle(&mut self, path: &str, body: impl Into<Bytes>) -> Result<(), Error> {
+    pub async fn acquire_and_release(
+        &mut self,
+        path: &str,
+        body: impl Into<Bytes>,
+    ) -> Result<(), HttpError> {
         let lease = self.acquire(path, body).await?;
         self.release(&lease.id).await
     }
@@ -163,50 +171,59 @@ impl Connection {
     ///
     /// # Errors
     /// If the connection fails, or the status is not 200. The error then includes the response.
-    pub async fn stream(self, path: &str, body: impl Into<Bytes>) -> Result<Stream, Error> {
-        self.events(Method::POST, path, body.into()).await
+    pub async fn acquire_stream(
+        self,
+        path: &str,
+        body: impl Into<Bytes>,
+    ) -> Result<EventStream, HttpError> {
+        self.open_stream(Method::POST, path, body.into()).await
     }
 
     /// Subscribes to the events of a lease. Closing the stream does not release the lease.
     ///
     /// # Errors
     /// If the connection fails, or the status is not 200. The error then includes the response.
-    pub async fn watch(self, lease: &str) -> Result<Stream, Error> {
-        let path = format!("/v1/leases/{lease}/events");
-        self.events(Method::GET, &path, Bytes::new()).await
+    pub async fn watch(self, lease_id: &str) -> Result<EventStream, HttpError> {
+        let path = format!("/v1/leases/{lease_id}/events");
+        self.open_stream(Method::GET, &path, Bytes::new()).await
     }
 
-    async fn events(mut self, method: Method, path: &str, body: Bytes) -> Result<Stream, Error> {
-        let mut request = self.request(method, path, body)?;
+    async fn open_stream(
+        mut self,
+        method: Method,
+        path: &str,
+        body: Bytes,
+    ) -> Result<EventStream, HttpError> {
+        let mut request = self.build_request(method, path, body)?;
         request
             .headers_mut()
             .insert("accept", "text/event-stream".parse()?);
 
-        let answer = self.sender.send_request(request).await?;
-        if answer.status() == StatusCode::OK {
-            return Ok(Stream {
-                body: answer.into_body(),
-                rest: Vec::new(),
+        let response = self.sender.send_request(request).await?;
+        if response.status() == StatusCode::OK {
+            return Ok(EventStream {
+                body: response.into_body(),
+                buffer: Vec::new(),
                 _connection: self,
             });
         }
 
-        let status = answer.status();
-        let text = answer.into_body().collect().await?.to_bytes();
+        let status = response.status();
+        let text = response.into_body().collect().await?.to_bytes();
         Err(format!("stream: {status} {}", String::from_utf8_lossy(&text)).into())
     }
 }
 
-impl Stream {
+impl EventStream {
     /// Returns the name and data of the next event, or `None` at the end of the stream.
     ///
     /// # Errors
     /// If the connection fails.
-    pub async fn next(&mut self) -> Result<Option<(String, String)>, Error> {
+    pub async fn next(&mut self) -> Result<Option<(String, String)>, HttpError> {
         loop {
             // An empty line terminates a block. Blocks without an event name are skipped.
-            if let Some(end) = self.rest.windows(2).position(|bytes| bytes == b"\n\n") {
-                let block: Vec<u8> = self.rest.drain(..end + 2).collect();
+            if let Some(end) = self.buffer.windows(2).position(|bytes| bytes == b"\n\n") {
+                let block: Vec<u8> = self.buffer.drain(..end + 2).collect();
                 let block = String::from_utf8(block)?;
                 let field = |name: &str| block.lines().find_map(|line| line.strip_prefix(name));
                 if let Some(event) = field("event: ") {
@@ -222,7 +239,7 @@ impl Stream {
                 None => return Ok(None),
                 Some(frame) => {
                     if let Ok(data) = frame?.into_data() {
-                        self.rest.extend_from_slice(&data);
+                        self.buffer.extend_from_slice(&data);
                     }
                 }
             }
@@ -230,10 +247,10 @@ impl Stream {
     }
 }
 
-impl Lease {
+impl GrantedLease {
     /// Extracts the lease from the body of a grant, or returns `None` if a field is missing. It
     /// uses substring searches, so that benchmarks do not measure a JSON parser.
-    pub fn read(grant: &[u8]) -> Option<Self> {
+    pub fn parse(grant: &[u8]) -> Option<Self> {
         let text = str::from_utf8(grant).ok()?;
         let after = |name: &str| text.split_once(name).map(|(_, rest)| rest);
         let number = |name: &str| {
@@ -253,18 +270,18 @@ impl Lease {
 
 #[cfg(test)]
 mod tests {
-    use super::Lease;
+    use super::GrantedLease;
 
     #[test]
-    fn reads_a_grant() {
+    fn parses_a_grant() {
         let grant = br#"{"leaseId":"ab12","policy":"p","fencingToken":7168,"ttlMs":10000,"expiresInMs":9898}"#;
-        let lease = Lease {
+        let lease = GrantedLease {
             id: "ab12".into(),
             token: 7168,
             expires_in_ms: 9898,
         };
 
-        assert_eq!(Lease::read(grant), Some(lease));
-        assert_eq!(Lease::read(br#"{"code":"held"}"#), None);
+        assert_eq!(GrantedLease::parse(grant), Some(lease));
+        assert_eq!(GrantedLease::parse(br#"{"code":"held"}"#), None);
     }
 }

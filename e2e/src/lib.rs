@@ -2,12 +2,14 @@
 //!
 //! * [`chart`]: the charts' values, generated documentation and rendered objects.
 //! * [`mod@conformance`]: the tests that every backend passes on a real server.
-//! * [`harness`]: calls a backend directly, for the conformance suite and the tests of each backend.
+//! * [`harness`]: calls a backend directly, for the conformance suite and the tests of each
+//!   backend.
 //! * [`mod@nemesis`], [`history`]: workers under faults, and a check of what they observed.
 //! * [`http`], [`sidecar`]: sidecars as processes, and an HTTP client for them.
 //! * [`cluster`]: a one-node Kubernetes cluster on this machine.
 //! * [`programs`]: where the programs are that tests start.
-//! * [`server`]: real servers on free ports of the loopback interface. They always end with the test process.
+//! * [`server`]: real servers on free ports of the loopback interface. They always end with the
+//!   test process.
 //! * [`stalls`]: how busy the machine is.
 //!
 //! This crate is not part of a release, so it may use any crate of the workspace.

@@ -22,61 +22,67 @@ use tokio::{
 
 use crate::{
     history::{
-        self, Entry, Tally, What,
-        judge::{Level, Violation, free_tries, judge},
+        self, HistoryEntry, HistoryEvent, HistoryStats,
+        checker::{GuaranteeLevel, Violation, count_free_try_locks, find_violations},
     },
-    http::Connection,
-    server::packets::Packets,
+    http::HttpConnection,
+    server::packets::PacketFilter,
 };
-use bed::Bed;
-use plan::{Backend, Plan, SIDECARS};
-use stage::Stage;
-use turn::{MAX_HOLD, Role};
+use harness::NemesisHarness;
+use operation::{MAX_HOLD, WorkerRole};
+use plan::{BackendSetup, RoundPlan, SIDECAR_COUNT};
+use round::RoundContext;
 use worker::Worker;
 
-mod bed;
-mod callers;
+mod caller_faults;
 mod failover;
+mod harness;
+mod inject;
+mod operation;
 pub mod plan;
-mod stage;
-mod strike;
-mod turn;
+mod round;
 mod worker;
 
 /// The fault-free time at the start of a round. It is long enough to test that try-locks on a free
 /// key are granted.
-const QUIET: Duration = Duration::from_secs(4);
+const WARM_UP: Duration = Duration::from_secs(4);
 /// Minimum number of try-locks on free keys for a round to be meaningful.
-const FREE_TRIES: usize = 2;
+const MIN_FREE_TRY_LOCKS: usize = 2;
 /// Maximum number of violations of one kind that a report prints.
-const SHOWN: usize = 12;
+const MAX_VIOLATIONS_PER_KIND: usize = 12;
 /// The roles of the workers at each sidecar. The two pollers use the same key.
-const ROLES: [[Role; 6]; SIDECARS] = {
-    use Role::{Keeper, Poller, Rival};
+const WORKER_ROLES: [[WorkerRole; 6]; SIDECAR_COUNT] = {
+    use WorkerRole::{Contender, LongHolder, Poller};
     [
-        [Rival, Rival, Rival, Rival, Keeper, Poller],
-        [Rival, Rival, Rival, Rival, Keeper, Poller],
-        [Rival, Rival, Rival, Rival, Rival, Keeper],
+        [
+            Contender, Contender, Contender, Contender, LongHolder, Poller,
+        ],
+        [
+            Contender, Contender, Contender, Contender, LongHolder, Poller,
+        ],
+        [
+            Contender, Contender, Contender, Contender, Contender, LongHolder,
+        ],
     ]
 };
 
 /// Runs consecutive rounds of faults against one set of servers and sidecars.
 pub struct Nemesis {
-    bed: Bed,
+    harness: NemesisHarness,
     rounds: u32,
 }
 
 /// The results of a round.
 #[derive(Debug)]
-pub struct Report {
+pub struct RoundReport {
     /// The plan that the round executed.
-    pub plan: Plan,
+    pub plan: RoundPlan,
     /// Counts of the operations and faults in the round's history.
-    pub tally: Tally,
+    pub stats: HistoryStats,
     /// The number of try-locks on a free key with no recent fault. These must be granted.
-    pub free_tries: usize,
+    pub free_try_locks: usize,
     /// How long the round took.
-    pub time: Duration,
+    pub duration: Duration,
     /// The violations that the checker found. The round has failed if there are any.
     pub violations: Vec<Violation>,
 }
@@ -87,9 +93,9 @@ impl Nemesis {
     ///
     /// # Panics
     /// If a process does not start.
-    pub async fn start(backend: Backend, packets: Option<Packets>) -> Self {
+    pub async fn start(backend: BackendSetup, packets: Option<PacketFilter>) -> Self {
         Self {
-            bed: Bed::start(backend, packets).await,
+            harness: NemesisHarness::start(backend, packets).await,
             rounds: 0,
         }
     }
@@ -100,55 +106,66 @@ impl Nemesis {
     ///
     /// # Panics
     /// If a server or sidecar does not restart, or the directory is not writable.
-    pub async fn play(&mut self, plan: Plan, are_fenced: bool, folder: &Path) -> Report {
-        let stage = Stage::new(are_fenced);
+    pub async fn run_round(
+        &mut self,
+        plan: RoundPlan,
+        fencing_enabled: bool,
+        dir: &Path,
+    ) -> RoundReport {
+        let context = RoundContext::new(fencing_enabled);
         self.rounds += 1;
 
         let stop = watch::Sender::new(false);
-        let mut workers = self.workers(&plan, &stage, &stop);
-        workers.spawn(stage.clone().watch_machine(stop.subscribe()));
+        let mut workers = self.spawn_workers(&plan, &context, &stop);
+        workers.spawn(context.clone().record_stalls(stop.subscribe()));
 
-        sleep(QUIET).await;
-        self.bed.strike(&plan, &stage).await;
+        sleep(WARM_UP).await;
+        self.harness.inject_faults(&plan, &context).await;
 
         stop.send_replace(true);
         while workers.join_next().await.is_some() {}
-        self.seek_all(&stage).await;
+        self.acquire_all_keys(&context).await;
 
-        let history = stage.history();
-        let backend = self.bed.backend;
-        write(
-            folder,
+        let history = context.history();
+        let backend = self.harness.backend;
+        write_history(
+            dir,
             &format!("{backend}-{}-{:?}", plan.seed, plan.level),
             &history,
         );
 
-        Report {
-            tally: history::tally(&history),
-            violations: judge(&history, plan.level),
-            free_tries: free_tries(&history),
-            time: Duration::from_micros(stage.now()),
+        RoundReport {
+            stats: history::count_events(&history),
+            violations: find_violations(&history, plan.level),
+            free_try_locks: count_free_try_locks(&history),
+            duration: Duration::from_micros(context.now()),
             plan,
         }
     }
 
-    fn workers(&self, plan: &Plan, stage: &Stage, stop: &watch::Sender<bool>) -> JoinSet<()> {
+    fn spawn_workers(
+        &self,
+        plan: &RoundPlan,
+        context: &RoundContext,
+        stop: &watch::Sender<bool>,
+    ) -> JoinSet<()> {
         let mut workers = JoinSet::new();
-        let places = (0..SIDECARS).flat_map(|sidecar| ROLES[sidecar].map(|role| (sidecar, role)));
-        for (number, (sidecar, role)) in (0..).zip(places) {
+        let assignments = (0..SIDECAR_COUNT)
+            .flat_map(|sidecar| WORKER_ROLES[sidecar].map(|role| (sidecar, role)));
+        for (number, (sidecar, role)) in (0..).zip(assignments) {
             let worker = Worker {
                 number,
                 sidecar,
-                address: self.bed.pods[sidecar].sidecar.api,
+                address: self.harness.pods[sidecar].sidecar.api,
                 role,
-                backend: self.bed.backend,
+                backend: self.harness.backend,
                 round: self.rounds,
-                dice: StdRng::seed_from_u64(plan.seed ^ u64::from(number + 1) << 32),
-                stage: stage.clone(),
+                rng: StdRng::seed_from_u64(plan.seed ^ u64::from(number + 1) << 32),
+                context: context.clone(),
                 stop: stop.subscribe(),
-                late: Vec::new(),
+                leaked: Vec::new(),
             };
-            workers.spawn(worker.work());
+            workers.spawn(worker.run());
         }
         workers
     }
@@ -156,23 +173,27 @@ impl Nemesis {
     /// Checks that every key can be acquired after the faults, and records those that cannot as
     /// stuck. The timeout leaves time for leaked leases to expire and for restarted Redlock nodes
     /// to count towards the quorum again.
-    async fn seek_all(&self, stage: &Stage) {
-        let patience = MAX_HOLD + self.bed.backend.max_ttl() + Duration::from_secs(3);
+    async fn acquire_all_keys(&self, context: &RoundContext) {
+        let max_wait = MAX_HOLD + self.harness.backend.max_ttl() + Duration::from_secs(3);
 
-        let mut seekers = JoinSet::new();
-        for (place, key) in stage.keys().into_iter().enumerate() {
-            let sidecar = place % SIDECARS;
-            let address = self.bed.pods[sidecar].sidecar.api;
-            seekers.spawn(async move {
-                seek(address, &key, patience)
+        let mut acquires = JoinSet::new();
+        for (index, key) in context.keys().into_iter().enumerate() {
+            let sidecar = index % SIDECAR_COUNT;
+            let address = self.harness.pods[sidecar].sidecar.api;
+            acquires.spawn(async move {
+                acquire_with_retries(address, &key, max_wait)
                     .await
                     .map_err(|error| (key, error))
             });
         }
 
-        while let Some(sought) = seekers.join_next().await {
-            if let Err((key, answer)) = sought.expect("the acquire task does not panic") {
-                stage.note(SIDECARS, u32::MAX, What::Stuck { key, answer });
+        while let Some(result) = acquires.join_next().await {
+            if let Err((key, last_error)) = result.expect("the acquire task does not panic") {
+                context.record(
+                    SIDECAR_COUNT,
+                    u32::MAX,
+                    HistoryEvent::Stuck { key, last_error },
+                );
             }
         }
     }
@@ -180,89 +201,95 @@ impl Nemesis {
 
 /// Acquires and releases a key, retrying until `max_wait` has passed. Returns the last error if no
 /// attempt succeeds.
-async fn seek(address: std::net::SocketAddr, key: &str, patience: Duration) -> Result<(), String> {
+async fn acquire_with_retries(
+    address: std::net::SocketAddr,
+    key: &str,
+    max_wait: Duration,
+) -> Result<(), String> {
     // Contenders' keys have the form `round/policy/name`. All other keys use the plain policy.
     let policy = key
         .split('/')
         .nth(1)
-        .filter(|name| *name == turn::IDLE)
-        .unwrap_or(turn::PLAIN);
+        .filter(|name| *name == operation::IDLE_POLICY)
+        .unwrap_or(operation::PLAIN_POLICY);
 
-    let mut last = "no response".to_owned();
-    let asking = async {
+    let mut last_error = "no response".to_owned();
+    let retry_loop = async {
         loop {
-            let asked = async {
-                let mut connection = Connection::open(address).await?;
+            let attempt = async {
+                let mut connection = HttpConnection::open(address).await?;
                 let path = format!("/v1/locks/{policy}/{key}");
-                let (status, answer) = connection
+                let (status, response) = connection
                     .send(Method::POST, &path, r#"{"wait":"2s"}"#)
                     .await?;
                 if status == StatusCode::OK {
-                    let lease = crate::http::Lease::read(&answer).ok_or("the grant has no id")?;
+                    let lease =
+                        crate::http::GrantedLease::parse(&response).ok_or("the grant has no id")?;
                     connection.release(&lease.id).await?;
                     return Ok(());
                 }
-                Err::<(), crate::http::Error>(String::from_utf8_lossy(&answer).into())
+                Err::<(), crate::http::HttpError>(String::from_utf8_lossy(&response).into())
             };
 
-            match asked.await {
+            match attempt.await {
                 Ok(()) => return,
-                Err(error) => last = error.to_string(),
+                Err(error) => last_error = error.to_string(),
             }
             sleep(Duration::from_millis(100)).await;
         }
     };
 
-    let is_had = timeout(patience, asking).await.is_ok();
-    if is_had { Ok(()) } else { Err(last) }
+    let is_acquired = timeout(max_wait, retry_loop).await.is_ok();
+    if is_acquired { Ok(()) } else { Err(last_error) }
 }
 
-fn write(folder: &Path, name: &str, history: &[Entry]) {
-    fs::create_dir_all(folder).expect("the directory is writable");
-    let path = folder.join(format!("{name}.jsonl"));
+fn write_history(dir: &Path, name: &str, history: &[HistoryEntry]) {
+    fs::create_dir_all(dir).expect("the directory is writable");
+    let path = dir.join(format!("{name}.jsonl"));
     fs::write(path, history::to_json_lines(history)).expect("the directory is writable");
 }
 
-impl Report {
+impl RoundReport {
     /// Returns whether the round tested enough for a pass to mean something.
     ///
     /// At least one acquire must have been granted, and at least one must have failed because of a
     /// fault. Lossy rounds are short and need no more than that. In other rounds, a resource must
     /// also have rejected a late write and, unless the machine stalled, there must have been enough
     /// grants, writes and try-locks on free keys.
-    pub fn has_teeth(&self) -> bool {
-        let Tally {
+    pub fn is_meaningful(&self) -> bool {
+        let HistoryStats {
             granted,
             failed,
-            applied,
-            refused,
-            busy,
+            applied_writes,
+            rejected_writes,
+            stalls,
             ..
-        } = self.tally;
+        } = self.stats;
 
-        let is_short = self.plan.level < Level::Exclusion;
-        let has_worked = busy > 0 || granted > 50 && applied > 50 && self.free_tries >= FREE_TRIES;
+        let is_lossy = self.plan.level < GuaranteeLevel::Exclusion;
+        let did_enough_work = stalls > 0
+            || granted > 50 && applied_writes > 50 && self.free_try_locks >= MIN_FREE_TRY_LOCKS;
 
-        failed > 0 && granted > 0 && (is_short || refused > 0 && has_worked)
+        failed > 0 && granted > 0 && (is_lossy || rejected_writes > 0 && did_enough_work)
     }
 }
 
-impl fmt::Display for Report {
+impl fmt::Display for RoundReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
             plan,
-            tally,
-            free_tries,
-            time,
+            stats,
+            free_try_locks,
+            duration,
             violations,
         } = self;
 
         writeln!(
             f,
-            "seed {} ({:?}), {} s: {tally:?}, {free_tries} tries on free keys",
+            "seed {} ({:?}), {} s: {stats:?}, {free_try_locks} tries on free keys",
             plan.seed,
             plan.level,
-            time.as_secs()
+            duration.as_secs()
         )?;
         writeln!(f, "  faults: {:?}", plan.faults)?;
 
@@ -271,9 +298,9 @@ impl fmt::Display for Report {
             by_kind.entry(violation.kind()).or_default().push(violation);
         }
 
-        for (kind, found) in by_kind {
-            writeln!(f, "  {kind}: {}", found.len())?;
-            for violation in found.iter().take(SHOWN) {
+        for (kind, of_kind) in by_kind {
+            writeln!(f, "  {kind}: {}", of_kind.len())?;
+            for violation in of_kind.iter().take(MAX_VIOLATIONS_PER_KIND) {
                 writeln!(f, "    {violation}")?;
             }
         }

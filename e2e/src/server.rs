@@ -4,11 +4,10 @@
 pub mod bucket;
 pub mod certs;
 pub mod clock;
-pub mod cluster;
-pub mod distance;
 pub mod etcd;
 pub mod holder;
 pub mod kubernetes;
+pub mod latency;
 pub mod packets;
 pub mod pgbouncer;
 mod ports;
@@ -17,23 +16,24 @@ mod process;
 pub mod prometheus;
 pub mod proxy;
 pub mod redis;
+pub mod redis_cluster;
 pub mod redlock;
 pub mod replication;
 pub mod sentinel;
-pub mod wire;
+pub mod veth;
 pub mod zookeeper;
 
 pub use ports::free_port;
-pub use process::{Process, Program};
+pub use process::{ChildProcess, ProgramSpec};
 
 /// The number of distinct keys to lock in tests that check the cleanup of unused keys:
 /// `PAWL_DISTINCT_KEYS`, or 2,000 by default.
 ///
 /// # Panics
 /// If the variable is not a number.
-pub fn distinct_keys() -> u32 {
-    let wanted = std::env::var("PAWL_DISTINCT_KEYS").ok();
-    wanted.map_or(2_000, |keys| {
+pub fn distinct_key_count() -> u32 {
+    let configured = std::env::var("PAWL_DISTINCT_KEYS").ok();
+    configured.map_or(2_000, |keys| {
         keys.parse().expect("PAWL_DISTINCT_KEYS is a number")
     })
 }

@@ -16,51 +16,51 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::{
-    http::{Connection, Error},
-    server::{Process, Program, free_port},
+    http::{HttpConnection, HttpError},
+    server::{ChildProcess, ProgramSpec, free_port},
 };
 
 /// If a sidecar's `environment` has this variable, its value is the program to run instead of the
 /// `pawl-sidecar` that was built with the tests. Benchmarks use it for a wrapper script that
 /// measures the sidecar.
-pub const PROGRAM: &str = "PAWL_TEST_SIDECAR";
+pub const PROGRAM_ENV_VAR: &str = "PAWL_TEST_SIDECAR";
 
 /// The name of the policy that is generated for a sidecar that is started from a `spec`.
-pub const POLICY: &str = "test";
+pub const POLICY_NAME: &str = "test";
 
 /// How long a sidecar may take to become ready. It allows for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(20);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A running sidecar. Dropping it kills the process.
 #[derive(Debug)]
-pub struct Sidecar {
-    process: Process,
+pub struct SidecarProcess {
+    process: ChildProcess,
     /// The address of the lock API.
     pub api: SocketAddr,
     /// The address of the admin server, which serves probes and metrics.
     pub admin: SocketAddr,
     /// How long the process took to become ready after its latest start.
-    pub ready_after: Duration,
+    pub startup_time: Duration,
     arguments: Vec<String>,
     environment: Vec<(String, OsString)>,
-    folder: TempDir,
+    temp_dir: TempDir,
 }
 
-impl Sidecar {
+impl SidecarProcess {
     /// Starts a sidecar whose only policy has the given `spec`, and waits until it is ready.
     ///
     /// # Panics
     /// If the sidecar does not start, or is not ready within 20 s.
     pub async fn start(spec: &Value) -> Self {
-        Self::start_as("sidecar", spec).await
+        Self::start_with_identity("sidecar", spec).await
     }
 
     /// Like [`Self::start`], but with the given `--identity`.
     ///
     /// # Panics
     /// See [`Self::start`].
-    pub async fn start_as(identity: &str, spec: &Value) -> Self {
-        Self::start_in(&[], identity, spec).await
+    pub async fn start_with_identity(identity: &str, spec: &Value) -> Self {
+        Self::start_with_env(&[], identity, spec).await
     }
 
     /// Like [`Self::start_with_identity`], but with additional environment variables, such as
@@ -68,21 +68,25 @@ impl Sidecar {
     ///
     /// # Panics
     /// See [`Self::start`].
-    pub async fn start_in(environment: &[(&str, OsString)], identity: &str, spec: &Value) -> Self {
-        let folder = TempDir::with_prefix("pawl-sidecar-").expect("the directory can be created");
-        let policies = folder.path().join("policies");
+    pub async fn start_with_env(
+        environment: &[(&str, OsString)],
+        identity: &str,
+        spec: &Value,
+    ) -> Self {
+        let temp_dir = TempDir::with_prefix("pawl-sidecar-").expect("the directory can be created");
+        let policies = temp_dir.path().join("policies");
         fs::create_dir(&policies).expect("the directory can be created");
 
         let document = json!({
             "apiVersion": "pawl.dev/v1alpha1",
             "kind": "LockPolicy",
-            "metadata": { "name": POLICY, "namespace": "e2e" },
+            "metadata": { "name": POLICY_NAME, "namespace": "e2e" },
             "spec": spec,
         });
         fs::write(policies.join("policy.json"), document.to_string())
             .expect("the directory is writable");
 
-        Self::launch(environment, identity, folder, &policies).await
+        Self::launch(environment, identity, temp_dir, &policies).await
     }
 
     /// Starts a sidecar that reads its policies from an existing directory, and waits until it is
@@ -90,35 +94,35 @@ impl Sidecar {
     ///
     /// # Panics
     /// See [`Self::start`].
-    pub async fn start_with(
+    pub async fn start_with_policy_dir(
         environment: &[(&str, OsString)],
         identity: &str,
         policies: &Path,
     ) -> Self {
-        let folder = TempDir::with_prefix("pawl-sidecar-").expect("the directory can be created");
-        Self::launch(environment, identity, folder, policies).await
+        let temp_dir = TempDir::with_prefix("pawl-sidecar-").expect("the directory can be created");
+        Self::launch(environment, identity, temp_dir, policies).await
     }
 
     async fn launch(
         environment: &[(&str, OsString)],
         identity: &str,
-        folder: TempDir,
+        temp_dir: TempDir,
         policies: &Path,
     ) -> Self {
-        let address = || SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
-        let api = address();
-        let admin = address();
+        let free_address = || SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
+        let api = free_address();
+        let admin = free_address();
 
         let policies = policies.display().to_string();
-        let listen = api.to_string();
-        let admin_at = admin.to_string();
+        let api_address = api.to_string();
+        let admin_address = admin.to_string();
         let arguments = [
             "--policies",
             &policies,
             "--listen",
-            &listen,
+            &api_address,
             "--admin",
-            &admin_at,
+            &admin_address,
             "--identity",
             identity,
         ];
@@ -126,18 +130,18 @@ impl Sidecar {
 
         let start = Clock::system().now();
         let mut sidecar = Self {
-            process: run(&arguments, environment, folder.path()),
+            process: spawn_process(&arguments, environment, temp_dir.path()),
             api,
             admin,
-            ready_after: Duration::ZERO,
+            startup_time: Duration::ZERO,
             arguments,
             environment: environment
                 .iter()
                 .map(|(name, value)| ((*name).to_owned(), value.clone()))
                 .collect(),
-            folder,
+            temp_dir,
         };
-        sidecar.until_ready(start).await;
+        sidecar.wait_until_ready(start).await;
         sidecar
     }
 
@@ -146,7 +150,7 @@ impl Sidecar {
     ///
     /// # Panics
     /// See [`Self::start`].
-    pub async fn start_again(&mut self) {
+    pub async fn restart(&mut self) {
         self.process.kill();
 
         let environment: Vec<_> = self
@@ -155,38 +159,38 @@ impl Sidecar {
             .map(|(name, value)| (name.as_str(), value.clone()))
             .collect();
         let start = Clock::system().now();
-        self.process = run(&self.arguments, &environment, self.folder.path());
-        self.until_ready(start).await;
+        self.process = spawn_process(&self.arguments, &environment, self.temp_dir.path());
+        self.wait_until_ready(start).await;
     }
 
-    async fn until_ready(&mut self, start: Instant) {
+    async fn wait_until_ready(&mut self, start: Instant) {
         let clock = Clock::system();
         while !self.is_ready().await {
             assert!(
-                !self.process.has_ended(),
+                !self.process.has_exited(),
                 "the sidecar exited: {}",
                 self.log()
             );
             let waited = clock.now().saturating_since(start);
             assert!(
-                waited < PATIENCE,
+                waited < STARTUP_TIMEOUT,
                 "the sidecar is not ready: {}",
                 self.log()
             );
             tokio::time::sleep(Duration::from_micros(500)).await;
         }
 
-        self.ready_after = clock.now().saturating_since(start);
+        self.startup_time = clock.now().saturating_since(start);
     }
 
     /// Returns whether `/readyz` succeeds and the API accepts connections.
     async fn is_ready(&self) -> bool {
-        let Ok(mut admin) = Connection::open(self.admin).await else {
+        let Ok(mut admin) = HttpConnection::open(self.admin).await else {
             return false;
         };
 
-        let answer = admin.send(Method::GET, "/readyz", Bytes::new()).await;
-        matches!(answer, Ok((StatusCode::OK, _))) && Connection::open(self.api).await.is_ok()
+        let response = admin.send(Method::GET, "/readyz", Bytes::new()).await;
+        matches!(response, Ok((StatusCode::OK, _))) && HttpConnection::open(self.api).await.is_ok()
     }
 
     /// Returns the base URL of the lock API, without a trailing slash.
@@ -195,20 +199,20 @@ impl Sidecar {
     }
 
     /// Returns the API path of the lock on `key` under [`POLICY_NAME`].
-    pub fn lock(key: &str) -> String {
-        format!("/v1/locks/{POLICY}/{key}")
+    pub fn lock_path(key: &str) -> String {
+        format!("/v1/locks/{POLICY_NAME}/{key}")
     }
 
     /// Opens a new connection to the lock API.
     ///
     /// # Errors
     /// If the connection fails.
-    pub async fn connect(&self) -> Result<Connection, Error> {
-        Connection::open(self.api).await
+    pub async fn connect(&self) -> Result<HttpConnection, HttpError> {
+        HttpConnection::open(self.api).await
     }
 
     /// Returns the sidecar's process id, which changes with each restart.
-    pub fn id(&self) -> i32 {
+    pub fn pid(&self) -> i32 {
         self.process.id()
     }
 
@@ -223,8 +227,8 @@ impl Sidecar {
     }
 
     /// Returns whether the process has exited.
-    pub fn has_ended(&self) -> bool {
-        self.process.has_ended()
+    pub fn has_exited(&self) -> bool {
+        self.process.has_exited()
     }
 
     /// Returns what the sidecar has logged so far.
@@ -236,8 +240,8 @@ impl Sidecar {
     ///
     /// # Panics
     /// If the process has exited.
-    pub fn resident(&self) -> u64 {
-        self.memory("VmRSS:")
+    pub fn resident_bytes(&self) -> u64 {
+        self.read_memory_size("VmRSS:")
     }
 
     /// Returns the part of [`Self::resident_bytes`] that is not backed by a file such as the
@@ -245,13 +249,13 @@ impl Sidecar {
     ///
     /// # Panics
     /// If the process has exited.
-    pub fn anonymous(&self) -> u64 {
-        self.memory("RssAnon:")
+    pub fn anonymous_bytes(&self) -> u64 {
+        self.read_memory_size("RssAnon:")
     }
 
     /// Reads a memory size from `/proc/<pid>/status`, and converts it to bytes.
-    fn memory(&self, field: &str) -> u64 {
-        let status = fs::read_to_string(format!("/proc/{}/status", self.id()))
+    fn read_memory_size(&self, field: &str) -> u64 {
+        let status = fs::read_to_string(format!("/proc/{}/status", self.pid()))
             .expect("the process is running");
         let line = status.lines().find_map(|line| line.strip_prefix(field));
         let kibibytes = line
@@ -261,13 +265,19 @@ impl Sidecar {
     }
 }
 
-fn run(arguments: &[String], environment: &[(&str, OsString)], folder: &Path) -> Process {
-    let other = environment.iter().find(|(name, _)| *name == PROGRAM);
-    let other = other.map(|(_, path)| path.to_string_lossy().into_owned());
-    let program = Program {
-        name: other.map_or("pawl-sidecar", |path| path.leak()),
-        install: "cargo build --workspace --bins",
+fn spawn_process(
+    arguments: &[String],
+    environment: &[(&str, OsString)],
+    log_dir: &Path,
+) -> ChildProcess {
+    let custom_program = environment
+        .iter()
+        .find(|(name, _)| *name == PROGRAM_ENV_VAR);
+    let custom_program = custom_program.map(|(_, path)| path.to_string_lossy().into_owned());
+    let program = ProgramSpec {
+        name: custom_program.map_or("pawl-sidecar", |path| path.leak()),
+        install_command: "cargo build --workspace --bins",
     };
 
-    Process::start(program, arguments, environment, None, &folder.join("log"))
+    ChildProcess::start(program, arguments, environment, None, &log_dir.join("log"))
 }

@@ -16,21 +16,24 @@ use pawl_kit::clock::Clock;
 
 /// How long the measuring thread sleeps. A wake-up that is late by more than this counts as a
 /// stall.
-const SLEEP: Duration = Duration::from_millis(2);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The total duration of all stalls so far, in microseconds.
 static STALLED_US: AtomicU64 = AtomicU64::new(0);
 
 /// The measuring thread, which runs until the process exits.
-static METER: LazyLock<thread::JoinHandle<()>> = LazyLock::new(|| {
+static METER_THREAD: LazyLock<thread::JoinHandle<()>> = LazyLock::new(|| {
     thread::spawn(|| {
         let clock = Clock::system();
         loop {
             let before = clock.now();
-            thread::sleep(SLEEP);
+            thread::sleep(SAMPLE_INTERVAL);
 
-            let late = clock.now().saturating_since(before).saturating_sub(SLEEP);
-            if late > SLEEP {
+            let late = clock
+                .now()
+                .saturating_since(before)
+                .saturating_sub(SAMPLE_INTERVAL);
+            if late > SAMPLE_INTERVAL {
                 let micros = u64::try_from(late.as_micros()).unwrap_or(u64::MAX);
                 STALLED_US.fetch_add(micros, Ordering::Relaxed);
             }
@@ -40,22 +43,22 @@ static METER: LazyLock<thread::JoinHandle<()>> = LazyLock::new(|| {
 
 /// Adds up the machine's stalls from the moment the meter is started.
 #[derive(Clone, Copy, Debug)]
-pub struct Stalls(u64);
+pub struct StallMeter(u64);
 
-impl Stalls {
+impl StallMeter {
     /// Starts a measurement. The first call also spawns the measuring thread.
-    pub fn from_now() -> Self {
-        LazyLock::force(&METER);
+    pub fn start() -> Self {
+        LazyLock::force(&METER_THREAD);
         Self(STALLED_US.load(Ordering::Relaxed))
     }
 
     /// Returns the total duration of the stalls since [`Self::start`], and prints it unless it is
     /// zero.
-    pub fn sum(self) -> Duration {
-        let sum = Duration::from_micros(STALLED_US.load(Ordering::Relaxed) - self.0);
-        if !sum.is_zero() {
-            println!("the machine is busy: it stalled for {sum:?}");
+    pub fn total(self) -> Duration {
+        let total = Duration::from_micros(STALLED_US.load(Ordering::Relaxed) - self.0);
+        if !total.is_zero() {
+            println!("the machine is busy: it stalled for {total:?}");
         }
-        sum
+        total
     }
 }

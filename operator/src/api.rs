@@ -17,34 +17,34 @@ pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) enum CallError {
     /// The API server rejected the call or could not be reached.
     #[error("{0}")]
-    Refused(#[from] kube::Error),
+    Failed(#[from] kube::Error),
     /// No response arrived in time. The request may still have been applied.
     #[error("the API server did not answer within {} s", CALL_TIMEOUT.as_secs())]
     Timeout,
 }
 
 impl CallError {
-    fn code(&self) -> Option<u16> {
+    fn status_code(&self) -> Option<u16> {
         match self {
-            Self::Refused(kube::Error::Api(status)) => Some(status.code),
-            Self::Refused(_) | Self::Timeout => None,
+            Self::Failed(kube::Error::Api(status)) => Some(status.code),
+            Self::Failed(_) | Self::Timeout => None,
         }
     }
 
     /// Returns whether the call conflicted with another write (HTTP 409), typically because the
     /// object has changed since it was read.
     pub(crate) fn is_conflict(&self) -> bool {
-        self.code() == Some(409)
+        self.status_code() == Some(409)
     }
 
     /// Returns whether the object does not exist (HTTP 404).
-    pub(crate) fn is_missing(&self) -> bool {
-        self.code() == Some(404)
+    pub(crate) fn is_not_found(&self) -> bool {
+        self.status_code() == Some(404)
     }
 
     /// Returns a stable label for logs and metrics.
     pub(crate) fn category(&self) -> &'static str {
-        match self.code() {
+        match self.status_code() {
             Some(409) => "conflict",
             Some(404) => "missing",
             Some(403) => "forbidden",
@@ -70,7 +70,7 @@ pub(crate) async fn call<T>(
 }
 
 /// Returns an [`Api`] for the objects in `namespace`, or in all namespaces if it is `None`.
-pub(crate) fn scoped<K>(client: &Client, namespace: Option<&str>) -> Api<K>
+pub(crate) fn scoped_api<K>(client: &Client, namespace: Option<&str>) -> Api<K>
 where
     K: Resource<DynamicType = (), Scope = NamespaceResourceScope>,
 {

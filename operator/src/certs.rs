@@ -29,7 +29,7 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use kube::Client;
 use pawl_kit::{
-    admin::{Concern, Latch, Readiness},
+    admin::{HealthConcern, Readiness, ReadinessLatch},
     clock::{Clock, WallTime},
     metrics::register,
 };
@@ -38,30 +38,30 @@ use rustls::server::ResolvesServerCert;
 
 mod authority;
 mod bundle;
+mod directory;
 #[cfg(test)]
 mod fixtures;
-mod folder;
 mod publish;
+mod resolver;
 mod self_signed;
-mod serving;
 
-use serving::Serving;
+use resolver::CertificateResolver;
 
 /// The prefix of the common name of a replica's CA. The rest is the name of the replica's pod.
-pub const AUTHORITY: &str = "pawl-operator/";
+pub const CA_NAME_PREFIX: &str = "pawl-operator/";
 
 /// A certificate that expires within this time is reported as a concern. The chart's alert uses the
 /// same threshold.
-const EXPIRY_WARNING: Duration = Duration::from_hours(1);
+const EXPIRY_WARNING_THRESHOLD: Duration = Duration::from_hours(1);
 
 /// Where the webhook's certificate comes from.
 #[derive(Clone)]
-pub enum Source {
+pub enum CertificateSource {
     /// The operator issues and rotates the certificate itself.
     SelfSigned(SelfSignedConfig),
     /// The files `tls.crt` and `tls.key` in this directory, which are reloaded when they change.
     /// Whoever provides the files also has to maintain the `caBundle`.
-    Folder(PathBuf),
+    Directory(PathBuf),
 }
 
 /// Settings for certificates that the operator issues.
@@ -78,54 +78,54 @@ pub struct SelfSignedConfig {
     /// The name of this replica's pod.
     pub pod: String,
     /// The lifetime of the certificates, and the delays of their rotation.
-    pub timing: Timing,
+    pub timing: RotationTiming,
 }
 
 /// The lifetime of self-signed certificates, and the delays of their rotation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Timing {
+pub struct RotationTiming {
     /// The lifetime of CAs and certificates. They are rotated after two thirds of it.
     pub lifetime: Duration,
     /// The delay between publishing the first CA and serving its certificate. API servers learn of
     /// the new bundle through a watch, which takes a moment.
-    pub start: Duration,
+    pub startup_delay: Duration,
     /// The corresponding delay during a rotation. It can be longer than the one at startup, because
     /// the old certificate still works in the meantime.
-    pub settle: Duration,
+    pub propagation_delay: Duration,
     /// How often the bundle is checked while the watch reports no change.
-    pub check: Duration,
+    pub check_interval: Duration,
 }
 
-impl Default for Timing {
+impl Default for RotationTiming {
     /// Returns a lifetime of 24 hours, a startup delay of 5 seconds, a propagation delay of one
     /// minute, and a check interval of 10 minutes.
     fn default() -> Self {
         Self {
             lifetime: Duration::from_hours(24),
-            start: Duration::from_secs(5),
-            settle: Duration::from_mins(1),
-            check: Duration::from_mins(10),
+            startup_delay: Duration::from_secs(5),
+            propagation_delay: Duration::from_mins(1),
+            check_interval: Duration::from_mins(10),
         }
     }
 }
 
 /// Keeps the webhook's certificate valid.
-pub struct Certs {
-    source: Source,
+pub struct CertificateManager {
+    source: CertificateSource,
     clock: Clock,
-    serving: Arc<Serving>,
+    resolver: Arc<CertificateResolver>,
     readiness: Readiness,
-    latch: Latch,
+    latch: ReadinessLatch,
 }
 
-impl Certs {
+impl CertificateManager {
     /// Creates the manager. It provides no certificate until [`CertificateManager::run`] is called,
     /// and keeps the operator unready until it has one that API servers trust.
     ///
     /// # Errors
     /// Fails if the expiry metric is already registered, which is a bug.
     pub fn new(
-        source: Source,
+        source: CertificateSource,
         clock: Clock,
         readiness: &Readiness,
         registry: &Registry,
@@ -138,7 +138,7 @@ impl Certs {
         Ok(Self {
             source,
             clock,
-            serving: Arc::new(Serving::new(register(registry, expiry)?)),
+            resolver: Arc::new(CertificateResolver::new(register(registry, expiry)?)),
             latch: readiness.latch("certificate"),
             readiness: readiness.clone(),
         })
@@ -146,7 +146,7 @@ impl Certs {
 
     /// Returns the resolver from which the TLS server gets the certificate for each handshake.
     pub fn resolver(&self) -> Arc<dyn ResolvesServerCert> {
-        self.serving.clone()
+        self.resolver.clone()
     }
 
     /// Rotates or reloads the certificate forever.
@@ -156,29 +156,29 @@ impl Certs {
         let concern = self.readiness.concern("certificate");
 
         match self.source {
-            Source::SelfSigned(config) => {
+            CertificateSource::SelfSigned(config) => {
                 let expiry_concern = self.readiness.concern("certificate/end");
                 self_signed::run(
                     config,
                     self.clock,
-                    &self.serving,
+                    &self.resolver,
                     self.latch,
                     &concern,
                     &expiry_concern,
                 )
                 .await;
             }
-            Source::Folder(folder) => {
-                folder::run(&folder, &self.clock, &self.serving, self.latch, &concern).await;
+            CertificateSource::Directory(path) => {
+                directory::run(&path, &self.clock, &self.resolver, self.latch, &concern).await;
             }
         }
     }
 }
 
 /// Raises `concern` if the served certificate expires soon or has expired, and clears it otherwise.
-fn report_expiry(not_after: i64, now: WallTime, concern: &Concern) {
+fn report_expiry(not_after: i64, now: WallTime, concern: &HealthConcern) {
     let remaining = not_after.saturating_sub(now.unix_seconds());
-    if remaining > i64::try_from(EXPIRY_WARNING.as_secs()).unwrap_or(i64::MAX) {
+    if remaining > i64::try_from(EXPIRY_WARNING_THRESHOLD.as_secs()).unwrap_or(i64::MAX) {
         concern.clear();
     } else {
         concern.raise(format!(

@@ -29,14 +29,14 @@ use serde_json::json;
 
 /// The webhook's name in its configuration. The API server quotes it when the webhook denies a
 /// request.
-pub const WEBHOOK: &str = "inject.pawl.dev";
+pub const WEBHOOK_NAME: &str = "inject.pawl.dev";
 /// The delay between two attempts.
-const RETRY_PERIOD: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Waits until the API server reaches the webhook; changes nothing.
 #[derive(Parser, Debug)]
 #[command(name = "pawl-operator check-webhook", version, max_term_width = 110)]
-struct Args {
+struct CheckArgs {
     /// A namespace that the webhook serves; the account needs permission to create pods there
     #[arg(long, env = "POD_NAMESPACE", value_name = "NS")]
     namespace: String,
@@ -49,21 +49,21 @@ struct Args {
 ///
 /// The exit code is 0 if the webhook responded, 1 if it did not, and 64 for invalid arguments.
 pub async fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
-    let args: Args = match cli::parse(args) {
+    let args: CheckArgs = match cli::parse(args) {
         Ok(args) => args,
         Err(code) => return code,
     };
 
-    let checked = match Client::try_default().await {
+    let result = match Client::try_default().await {
         Ok(client) => check(client, &args.namespace, args.timeout.as_std()).await,
         Err(error) => Err(CheckError::Client(error)),
     };
 
-    match &checked {
+    match &result {
         Ok(()) => println!("the webhook answers"),
         Err(error) => eprintln!("pawl-operator: {error}"),
     }
-    ExitCode::from(u8::from(checked.is_err()))
+    ExitCode::from(u8::from(result.is_err()))
 }
 
 /// Why the check failed.
@@ -73,12 +73,12 @@ pub enum CheckError {
     #[error("the API server cannot be reached: {0}")]
     Client(#[source] kube::Error),
     /// The webhook did not respond before the timeout.
-    #[error("the webhook does not answer within {within:?}: {last}")]
+    #[error("the webhook does not answer within {timeout:?}: {last_error}")]
     Timeout {
         /// How long the check retried.
-        within: Duration,
+        timeout: Duration,
         /// Why the last attempt failed.
-        last: String,
+        last_error: String,
     },
 }
 
@@ -86,40 +86,43 @@ pub enum CheckError {
 ///
 /// # Errors
 /// Returns [`CheckError::Timeout`] with the reason why the last attempt failed.
-pub async fn check(client: Client, namespace: &str, within: Duration) -> Result<(), CheckError> {
+pub async fn check(client: Client, namespace: &str, timeout: Duration) -> Result<(), CheckError> {
     let pods: Api<Pod> = Api::namespaced(client, namespace);
     let dry_run = PostParams {
         dry_run: true,
         ..PostParams::default()
     };
 
-    let mut last = "not tried".to_owned();
-    let tries = async {
+    let mut last_error = "not tried".to_owned();
+    let attempts = async {
         loop {
-            last = match pods.create(&dry_run, &pod()).await {
+            last_error = match pods.create(&dry_run, &probe_pod()).await {
                 Ok(_) => format!("no webhook reviews pods of the namespace {namespace}"),
-                Err(kube::Error::Api(status)) if is_denied(&status.message) => return,
+                Err(kube::Error::Api(status)) if is_webhook_denial(&status.message) => return,
                 Err(kube::Error::Api(status)) => status.message,
                 Err(error) => error.to_string(),
             };
-            tokio::time::sleep(RETRY_PERIOD).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     };
 
-    let ended = tokio::time::timeout(within, tries).await;
-    ended.map_err(|_| CheckError::Timeout { within, last })
+    let result = tokio::time::timeout(timeout, attempts).await;
+    result.map_err(|_| CheckError::Timeout {
+        timeout,
+        last_error,
+    })
 }
 
 /// Returns whether an error message of the API server reports a denial by Pawl's webhook.
-fn is_denied(message: &str) -> bool {
+fn is_webhook_denial(message: &str) -> bool {
     message.contains(&format!(
-        "admission webhook \"{WEBHOOK}\" denied the request"
+        "admission webhook \"{WEBHOOK_NAME}\" denied the request"
     ))
 }
 
 /// Builds a pod that requests a sidecar but names no policy. It complies with the `restricted` Pod
 /// Security Standard, so that the check also works in namespaces that enforce it.
-fn pod() -> Pod {
+fn probe_pod() -> Pod {
     let pod = json!({
         "metadata": {
             "generateName": "pawl-check-",
@@ -150,20 +153,20 @@ mod tests {
     #[test]
     fn only_a_refusal_by_the_webhook_proves_that_it_works() {
         let denied = "admission webhook \"inject.pawl.dev\" denied the request: pawl.dev/policies: names no policy";
-        assert!(is_denied(denied));
+        assert!(is_webhook_denial(denied));
 
         for other in [
             "Internal error occurred: failed calling webhook \"inject.pawl.dev\": failed to call webhook: connection refused",
             "admission webhook \"other.example.org\" denied the request: no",
             "pods is forbidden: User \"x\" cannot create resource \"pods\"",
         ] {
-            assert!(!is_denied(other), "{other}");
+            assert!(!is_webhook_denial(other), "{other}");
         }
     }
 
     #[test]
     fn the_pod_requests_a_sidecar_but_names_no_policy() {
-        let pod = pod();
+        let pod = probe_pod();
         assert_eq!(pod.metadata.labels.unwrap()[labels::INJECT], "true");
         assert_eq!(pod.metadata.annotations.unwrap()[annotations::POLICIES], "");
     }

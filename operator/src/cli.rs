@@ -11,20 +11,20 @@ use clap::Parser;
 use pawl_crds::ApiDuration;
 use pawl_kit::{
     cli::{self, LogArgs},
-    config::{ConfigError, Setting, address},
+    config::{ConfigError, SettingName, parse_address},
     telemetry::{LogFilter, LogFormat},
 };
 
-use crate::inject::{Defaults, PullPolicy, is_image};
+use crate::inject::{PullPolicy, SidecarDefaults, is_image_reference};
 
 mod defaults;
 
-use defaults::DefaultArgs;
+use defaults::InjectionDefaultArgs;
 
 /// The program's name, as shown in help, logs and error messages.
 pub const PROGRAM: &str = "pawl-operator";
 
-const EXAMPLES: &str = "\
+const AFTER_HELP: &str = "\
 The chart `pawl` runs it, with arguments such as:
     pawl-operator --release=pawl --sidecar-image=ghcr.io/pawl-dev/pawl-sidecar:0.1.0
 
@@ -45,8 +45,8 @@ Exit codes:
 /// Injects the lock sidecar into pods, delivers LockPolicies to the sidecars, and writes the
 /// policies' status.
 #[derive(Parser, Debug)]
-#[command(name = PROGRAM, version, after_help = EXAMPLES, max_term_width = 110)]
-pub struct Args {
+#[command(name = PROGRAM, version, after_help = AFTER_HELP, max_term_width = 110)]
+pub struct OperatorArgs {
     /// Name prefix of the operator's objects: the Lease <release>-operator, the Service
     /// <release>-webhook and the MutatingWebhookConfiguration 00-<release>-inject
     #[arg(
@@ -101,7 +101,7 @@ pub struct Args {
     sidecar_image_pull_policy: String,
 
     #[command(flatten)]
-    defaults: DefaultArgs,
+    defaults: InjectionDefaultArgs,
 
     /// Listen address of the webhook (HTTPS, path /inject). [::] listens on all IPv4 and IPv6
     /// addresses
@@ -174,7 +174,7 @@ pub struct Args {
 
 /// The operator's validated settings.
 #[derive(Clone, Debug)]
-pub struct Config {
+pub struct OperatorConfig {
     /// The name prefix of the operator's objects.
     pub release: String,
     /// The name of the webhook's MutatingWebhookConfiguration.
@@ -190,11 +190,11 @@ pub struct Config {
     /// The pull policy of the sidecar image.
     pub sidecar_image_pull_policy: PullPolicy,
     /// The injection settings for pods that do not override them.
-    pub defaults: Defaults,
+    pub defaults: SidecarDefaults,
     /// The address that the webhook listens on.
     pub webhook_listen: SocketAddr,
     /// Where the webhook's certificate comes from.
-    pub certs: CertsFrom,
+    pub certs: CertificateMode,
     /// The lifetime of the certificates that the operator issues, from 4 to 720 hours.
     pub certs_lifetime: Duration,
     /// The address that the admin server listens on.
@@ -211,56 +211,56 @@ pub struct Config {
 
 /// Where the webhook's certificate comes from.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum CertsFrom {
+pub enum CertificateMode {
     /// The operator issues the certificate itself.
     SelfSigned,
     /// The certificate is read from `tls.crt` and `tls.key` in this directory.
     Directory(PathBuf),
 }
 
-const RELEASE: Setting = Setting::new("--release", "PAWL_RELEASE");
-const NAMESPACE: Setting = Setting::new("--namespace", "POD_NAMESPACE");
-const POD_NAME: Setting = Setting::new("--pod-name", "POD_NAME");
-const WATCH_NAMESPACE: Setting = Setting::new("--watch-namespace", "PAWL_WATCH_NAMESPACES");
-const IMAGE: Setting = Setting::new("--sidecar-image", "PAWL_SIDECAR_IMAGE");
-const PULL_POLICY: Setting = Setting::new(
+const RELEASE: SettingName = SettingName::new("--release", "PAWL_RELEASE");
+const NAMESPACE: SettingName = SettingName::new("--namespace", "POD_NAMESPACE");
+const POD_NAME: SettingName = SettingName::new("--pod-name", "POD_NAME");
+const WATCH_NAMESPACE: SettingName = SettingName::new("--watch-namespace", "PAWL_WATCH_NAMESPACES");
+const IMAGE: SettingName = SettingName::new("--sidecar-image", "PAWL_SIDECAR_IMAGE");
+const PULL_POLICY: SettingName = SettingName::new(
     "--sidecar-image-pull-policy",
     "PAWL_SIDECAR_IMAGE_PULL_POLICY",
 );
-const WEBHOOK_LISTEN: Setting = Setting::new("--webhook-listen", "PAWL_WEBHOOK_LISTEN");
-const CERTS: Setting = Setting::new("--certs", "PAWL_CERTS");
-const CERTS_LIFETIME: Setting = Setting::new("--certs-lifetime", "PAWL_CERTS_LIFETIME");
-const ADMIN: Setting = Setting::new("--admin", "PAWL_ADMIN");
-const LINGER: Setting = Setting::new("--linger", "PAWL_LINGER");
-const DRAIN_TIMEOUT: Setting = Setting::new("--drain-timeout", "PAWL_DRAIN_TIMEOUT");
+const WEBHOOK_LISTEN: SettingName = SettingName::new("--webhook-listen", "PAWL_WEBHOOK_LISTEN");
+const CERTS: SettingName = SettingName::new("--certs", "PAWL_CERTS");
+const CERTS_LIFETIME: SettingName = SettingName::new("--certs-lifetime", "PAWL_CERTS_LIFETIME");
+const ADMIN: SettingName = SettingName::new("--admin", "PAWL_ADMIN");
+const LINGER: SettingName = SettingName::new("--linger", "PAWL_LINGER");
+const DRAIN_TIMEOUT: SettingName = SettingName::new("--drain-timeout", "PAWL_DRAIN_TIMEOUT");
 
 /// The maximum length of a release name. With the longest suffix, `-operator`, the name must still
 /// fit in a DNS label.
-const MAX_RELEASE: usize = 53;
+const MAX_RELEASE_LEN: usize = 53;
 /// The maximum length of a DNS label (RFC 1123).
-const MAX_LABEL: usize = 63;
+const MAX_LABEL_LEN: usize = 63;
 /// The maximum length of a DNS subdomain (RFC 1123).
-const MAX_NAME: usize = 253;
+const MAX_NAME_LEN: usize = 253;
 /// The maximum number of `--watch-namespace` values.
 const MAX_NAMESPACES: usize = 100;
 
-impl Config {
+impl OperatorConfig {
     /// Parses and validates the command line and the environment.
     ///
     /// # Errors
     /// Prints the help text or an error, and returns the code to exit with: 0 for `--help` and
     /// `--version`, or 64 for an invalid configuration.
     pub fn from_args(args: impl IntoIterator<Item = OsString>) -> Result<Self, ExitCode> {
-        let args: Args = cli::parse(args)?;
+        let args: OperatorArgs = cli::parse(args)?;
         Self::try_from(args).map_err(|error| error.report(PROGRAM))
     }
 }
 
-impl TryFrom<Args> for Config {
+impl TryFrom<OperatorArgs> for OperatorConfig {
     type Error = ConfigError;
 
-    fn try_from(args: Args) -> Result<Self, ConfigError> {
-        let Args {
+    fn try_from(args: OperatorArgs) -> Result<Self, ConfigError> {
+        let OperatorArgs {
             release,
             namespace,
             pod_name,
@@ -277,7 +277,7 @@ impl TryFrom<Args> for Config {
             log,
         } = args;
 
-        let (log_format, log_filter) = log.check()?;
+        let (log_format, log_filter) = log.validate()?;
 
         if watch_namespaces.len() > MAX_NAMESPACES {
             return Err(ConfigError::new(
@@ -288,39 +288,39 @@ impl TryFrom<Args> for Config {
         }
         let mut watched = watch_namespaces
             .into_iter()
-            .map(|name| label(WATCH_NAMESPACE, name, MAX_LABEL))
+            .map(|name| validate_label(WATCH_NAMESPACE, name, MAX_LABEL_LEN))
             .collect::<Result<Vec<_>, _>>()?;
         watched.sort();
         watched.dedup();
 
-        let release = label(RELEASE, release, MAX_RELEASE)?;
+        let release = validate_label(RELEASE, release, MAX_RELEASE_LEN)?;
         Ok(Self {
             // The API server calls webhooks in the order of their configurations' names. The prefix
             // `00-` puts this one before those of service meshes.
             webhook_configuration: format!("00-{release}-inject"),
             release,
-            namespace: label(NAMESPACE, namespace, MAX_LABEL)?,
-            pod_name: name(POD_NAME, pod_name)?,
+            namespace: validate_label(NAMESPACE, namespace, MAX_LABEL_LEN)?,
+            pod_name: validate_object_name(POD_NAME, pod_name)?,
             watch_namespaces: watched,
-            sidecar_image: image(sidecar_image)?,
-            sidecar_image_pull_policy: pull_policy(&sidecar_image_pull_policy)?,
+            sidecar_image: validate_image(sidecar_image)?,
+            sidecar_image_pull_policy: parse_pull_policy(&sidecar_image_pull_policy)?,
             defaults: defaults.try_into()?,
-            webhook_listen: address(WEBHOOK_LISTEN, &webhook_listen)?,
-            certs: certs_from(certs)?,
-            certs_lifetime: duration(
+            webhook_listen: parse_address(WEBHOOK_LISTEN, &webhook_listen)?,
+            certs: parse_certificate_mode(certs)?,
+            certs_lifetime: parse_duration(
                 CERTS_LIFETIME,
                 &certs_lifetime,
                 Duration::from_hours(4)..=Duration::from_hours(720),
                 "give a duration from 4h to 720h, such as 24h",
             )?,
-            admin: address(ADMIN, &admin)?,
-            linger: duration(
+            admin: parse_address(ADMIN, &admin)?,
+            linger: parse_duration(
                 LINGER,
                 &linger,
                 Duration::ZERO..=Duration::from_mins(1),
                 "give a duration from 0s to 1m, such as 5s",
             )?,
-            drain_timeout: duration(
+            drain_timeout: parse_duration(
                 DRAIN_TIMEOUT,
                 &drain_timeout,
                 Duration::ZERO..=Duration::from_mins(1),
@@ -333,8 +333,12 @@ impl TryFrom<Args> for Config {
 }
 
 /// Validates a DNS label (RFC 1123) of at most `max_len` characters.
-fn label(setting: Setting, text: String, max_len: usize) -> Result<String, ConfigError> {
-    if text.len() <= max_len && !text.contains('.') && is_name(&text) {
+fn validate_label(
+    setting: SettingName,
+    text: String,
+    max_len: usize,
+) -> Result<String, ConfigError> {
+    if text.len() <= max_len && !text.contains('.') && has_label_syntax(&text) {
         return Ok(text);
     }
 
@@ -348,8 +352,8 @@ fn label(setting: Setting, text: String, max_len: usize) -> Result<String, Confi
 }
 
 /// Validates the name of an object such as a pod, which must be a DNS subdomain (RFC 1123).
-fn name(setting: Setting, text: String) -> Result<String, ConfigError> {
-    if text.len() <= MAX_NAME && text.split('.').all(is_name) {
+fn validate_object_name(setting: SettingName, text: String) -> Result<String, ConfigError> {
+    if text.len() <= MAX_NAME_LEN && text.split('.').all(has_label_syntax) {
         return Ok(text);
     }
 
@@ -362,7 +366,7 @@ fn name(setting: Setting, text: String) -> Result<String, ConfigError> {
 
 /// Returns whether `text` consists of lower-case letters, digits and hyphens, and begins and ends
 /// with a letter or digit. The length is not checked.
-fn is_name(text: &str) -> bool {
+fn has_label_syntax(text: &str) -> bool {
     let is_alphanumeric = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     let bytes = text.as_bytes();
     bytes
@@ -372,8 +376,8 @@ fn is_name(text: &str) -> bool {
         && bytes.last().is_some_and(|last| is_alphanumeric(*last))
 }
 
-fn image(text: String) -> Result<String, ConfigError> {
-    if is_image(&text) {
+fn validate_image(text: String) -> Result<String, ConfigError> {
+    if is_image_reference(&text) {
         return Ok(text);
     }
 
@@ -383,7 +387,7 @@ fn image(text: String) -> Result<String, ConfigError> {
     Err(ConfigError::new(IMAGE, problem, remedy))
 }
 
-fn pull_policy(text: &str) -> Result<PullPolicy, ConfigError> {
+fn parse_pull_policy(text: &str) -> Result<PullPolicy, ConfigError> {
     text.parse().map_err(|_| {
         let problem = format!("`{}` is not a pull policy", text.escape_debug());
         ConfigError::new(PULL_POLICY, problem, "give Always, IfNotPresent or Never")
@@ -392,9 +396,9 @@ fn pull_policy(text: &str) -> Result<PullPolicy, ConfigError> {
 
 /// Parses the value of `--certs`. A regular file is rejected. A path that does not exist yet is
 /// accepted, because the directory may be mounted later.
-fn certs_from(text: String) -> Result<CertsFrom, ConfigError> {
+fn parse_certificate_mode(text: String) -> Result<CertificateMode, ConfigError> {
     if text == "self" {
-        return Ok(CertsFrom::SelfSigned);
+        return Ok(CertificateMode::SelfSigned);
     }
 
     let path = PathBuf::from(text);
@@ -404,12 +408,12 @@ fn certs_from(text: String) -> Result<CertsFrom, ConfigError> {
         return Err(ConfigError::new(CERTS, problem, remedy));
     }
 
-    Ok(CertsFrom::Directory(path))
+    Ok(CertificateMode::Directory(path))
 }
 
 /// Parses a duration that must be within `range`. `remedy` is the advice that the error gives.
-fn duration(
-    setting: Setting,
+fn parse_duration(
+    setting: SettingName,
     text: &str,
     range: RangeInclusive<Duration>,
     remedy: &str,

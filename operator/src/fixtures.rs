@@ -16,20 +16,20 @@ use serde_json::{Value, json};
 use tower_test::mock::{self, Handle, SendResponse};
 
 type ApiResponse = Response<UnsyncBoxBody<Bytes, Infallible>>;
-type Watch = mpsc::UnboundedSender<Result<Frame<Bytes>, Infallible>>;
+type WatchSender = mpsc::UnboundedSender<Result<Frame<Bytes>, Infallible>>;
 
 /// How the fake API server handles calls.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) enum Behavior {
+pub(crate) enum ApiBehavior {
     /// Applies each call and responds.
     #[default]
     Normal,
     /// Rejects each call with this status code, without applying it.
-    Refuses(u16),
+    Rejects(u16),
     /// Neither applies calls nor responds to them.
-    Silent,
+    Unresponsive,
     /// Applies each call, but never responds.
-    Lossy,
+    DropsResponses,
     /// Applies each call and responds, with this total latency. The call is applied halfway
     /// through.
     Slow(Duration),
@@ -37,7 +37,7 @@ pub(crate) enum Behavior {
 
 /// A call that the fake API server has received.
 #[derive(Clone, Debug)]
-pub(crate) struct Call {
+pub(crate) struct RecordedCall {
     pub(crate) at: Instant,
     pub(crate) method: Method,
     pub(crate) path: String,
@@ -53,27 +53,27 @@ pub(crate) struct FakeApi(Arc<Mutex<FakeCluster>>);
 
 struct FakeCluster {
     clock: Clock,
-    behavior: Behavior,
+    behavior: ApiBehavior,
     /// The most recently assigned `resourceVersion`.
     version: u64,
     /// The stored objects, by [`ResourceSelection::object_key`].
     objects: BTreeMap<String, Value>,
-    watches: Vec<(Selection, Watch)>,
-    calls: Vec<Call>,
+    watches: Vec<(ResourceSelection, WatchSender)>,
+    calls: Vec<RecordedCall>,
     /// The responses that are never sent. They are kept so that the calls hang instead of failing.
-    unanswered: Vec<SendResponse<ApiResponse>>,
+    unsent_responses: Vec<SendResponse<ApiResponse>>,
     /// The path and object that another client writes just before the next write is handled.
-    race: Option<(&'static str, Value)>,
+    racing_write: Option<(&'static str, Value)>,
     /// Calls whose path starts with this prefix are rejected with this status code.
-    refused_below: Option<(&'static str, u16)>,
+    rejected_prefix: Option<(&'static str, u16)>,
     /// The events that are buffered while watches are paused, as (event type, key, object). `None`
     /// while events are delivered immediately.
-    held_back: Option<Vec<(&'static str, String, Value)>>,
+    buffered_events: Option<Vec<(&'static str, String, Value)>>,
 }
 
 /// The object or collection that a request's path and query refer to.
 #[derive(Clone, Debug)]
-struct Selection {
+struct ResourceSelection {
     /// The path segments that identify the API group and version, such as `api/v1`.
     root: String,
     namespace: Option<String>,
@@ -81,12 +81,12 @@ struct Selection {
     name: Option<String>,
     is_status: bool,
     is_watch: bool,
-    field: Option<String>,
-    label: Option<String>,
+    field_selector: Option<String>,
+    label_selector: Option<String>,
 }
 
-impl Selection {
-    fn of(uri: &Uri) -> Self {
+impl ResourceSelection {
+    fn from_uri(uri: &Uri) -> Self {
         let parts: Vec<_> = uri.path().trim_matches('/').split('/').collect();
         let (root, rest) = parts.split_at(if parts[0] == "api" { 2 } else { 3 });
         let (namespace, rest) = match rest {
@@ -112,17 +112,17 @@ impl Selection {
             name: rest.get(1).map(|name| (*name).to_owned()),
             is_status: rest.get(2) == Some(&"status"),
             is_watch: query_param("watch").is_some(),
-            field: query_param("fieldSelector"),
-            label: query_param("labelSelector"),
+            field_selector: query_param("fieldSelector"),
+            label_selector: query_param("labelSelector"),
         }
     }
 
-    fn key(&self, name: &str) -> String {
+    fn object_key(&self, name: &str) -> String {
         let namespace = self.namespace.as_deref().unwrap_or_default();
         format!("{}/{namespace}/{}/{name}", self.root, self.plural)
     }
 
-    fn selects(&self, key: &str, object: &Value) -> bool {
+    fn matches(&self, key: &str, object: &Value) -> bool {
         let metadata = &object["metadata"];
         let is_kind = key.starts_with(&format!("{}/", self.root))
             && key.contains(&format!("/{}/", self.plural));
@@ -138,11 +138,11 @@ impl Selection {
                 .namespace
                 .as_deref()
                 .is_none_or(|namespace| metadata["namespace"] == namespace)
-            && self.field.as_deref().is_none_or(|field| {
+            && self.field_selector.as_deref().is_none_or(|field| {
                 matches_selector(field.trim_start_matches("metadata."), metadata)
             })
             && self
-                .label
+                .label_selector
                 .as_deref()
                 .is_none_or(|label| matches_selector(label, &metadata["labels"]))
     }
@@ -155,40 +155,40 @@ impl FakeApi {
         let (service, calls) = mock::pair::<Request<Body>, ApiResponse>();
         let api = Self(Arc::new(Mutex::new(FakeCluster {
             clock,
-            behavior: Behavior::Normal,
+            behavior: ApiBehavior::Normal,
             version: 0,
             objects: BTreeMap::new(),
             watches: Vec::new(),
             calls: Vec::new(),
-            unanswered: Vec::new(),
-            race: None,
-            refused_below: None,
-            held_back: None,
+            unsent_responses: Vec::new(),
+            racing_write: None,
+            rejected_prefix: None,
+            buffered_events: None,
         })));
 
         let server = api.clone().serve(calls);
         (api, Client::new(service, "default"), server)
     }
 
-    pub(crate) fn behave(&self, behavior: Behavior) {
+    pub(crate) fn set_behavior(&self, behavior: ApiBehavior) {
         self.state().behavior = behavior;
     }
 
     /// Removes and returns all recorded calls.
-    pub(crate) fn calls(&self) -> Vec<Call> {
+    pub(crate) fn take_calls(&self) -> Vec<RecordedCall> {
         std::mem::take(&mut self.state().calls)
     }
 
     /// Removes all recorded calls, and returns only the writes among them.
-    pub(crate) fn writes(&self) -> Vec<Call> {
-        let calls = self.calls().into_iter();
+    pub(crate) fn take_writes(&self) -> Vec<RecordedCall> {
+        let calls = self.take_calls().into_iter();
         calls.filter(|call| call.method != Method::GET).collect()
     }
 
     /// Returns the object at `path`, if it exists.
     pub(crate) fn get(&self, path: &'static str) -> Option<Value> {
-        let selection = Selection::of(&Uri::from_static(path));
-        let key = selection.key(selection.name.as_deref()?);
+        let selection = ResourceSelection::from_uri(&Uri::from_static(path));
+        let key = selection.object_key(selection.name.as_deref()?);
         self.state().objects.get(&key).cloned()
     }
 
@@ -207,32 +207,32 @@ impl FakeApi {
     /// Makes another client write `object` just before the next write is handled, so that the
     /// latter conflicts.
     pub(crate) fn race_next_write(&self, path: &'static str, object: Value) {
-        self.state().race = Some((path, object));
+        self.state().racing_write = Some((path, object));
     }
 
     /// Rejects calls whose path starts with the given prefix, using the given status code. `None`
     /// stops rejecting them.
-    pub(crate) fn refuse_below(&self, prefix_and_code: Option<(&'static str, u16)>) {
-        self.state().refused_below = prefix_and_code;
+    pub(crate) fn reject_path_prefix(&self, prefix_and_code: Option<(&'static str, u16)>) {
+        self.state().rejected_prefix = prefix_and_code;
     }
 
     /// Starts buffering watch events instead of delivering them.
-    pub(crate) fn hold_watches(&self) {
-        self.state().held_back = Some(Vec::new());
+    pub(crate) fn pause_watches(&self) {
+        self.state().buffered_events = Some(Vec::new());
     }
 
     /// Delivers the buffered watch events and stops buffering.
-    pub(crate) fn release_watches(&self) {
+    pub(crate) fn resume_watches(&self) {
         let mut state = self.state();
-        for (kind, key, object) in state.held_back.take().unwrap_or_default() {
+        for (kind, key, object) in state.buffered_events.take().unwrap_or_default() {
             state.notify_watches(kind, &key, &object);
         }
     }
 
     /// Deletes an object on behalf of another client.
     pub(crate) fn delete(&self, path: &'static str) {
-        let selection = Selection::of(&Uri::from_static(path));
-        let key = selection.key(selection.name.as_deref().unwrap_or_default());
+        let selection = ResourceSelection::from_uri(&Uri::from_static(path));
+        let key = selection.object_key(selection.name.as_deref().unwrap_or_default());
 
         let mut state = self.state();
         if let Some(object) = state.objects.remove(&key) {
@@ -247,19 +247,19 @@ impl FakeApi {
             let body: Value = serde_json::from_slice(&body).unwrap_or_default();
 
             let behavior = self.state().behavior;
-            if let Behavior::Slow(latency) = behavior {
+            if let ApiBehavior::Slow(latency) = behavior {
                 tokio::time::sleep(latency / 2).await;
             }
             let reply =
                 self.state()
                     .handle(&parts.method, &parts.uri, &parts.headers, body, behavior);
-            if let Behavior::Slow(latency) = behavior {
+            if let ApiBehavior::Slow(latency) = behavior {
                 tokio::time::sleep(latency / 2).await;
             }
 
             match reply {
                 Some(reply) => responder.send_response(reply),
-                None => self.state().unanswered.push(responder),
+                None => self.state().unsent_responses.push(responder),
             }
         }
     }
@@ -271,7 +271,7 @@ impl FakeApi {
 
 impl FakeCluster {
     fn put(&mut self, path: &'static str, object: Value) {
-        let selection = Selection::of(&Uri::from_static(path));
+        let selection = ResourceSelection::from_uri(&Uri::from_static(path));
         let name = selection.name.clone().unwrap_or_default();
         self.store(&selection, &name, object);
     }
@@ -283,40 +283,43 @@ impl FakeCluster {
         uri: &Uri,
         headers: &HeaderMap,
         body: Value,
-        behavior: Behavior,
+        behavior: ApiBehavior,
     ) -> Option<ApiResponse> {
         if *method != Method::GET
-            && let Some((path, object)) = self.race.take()
+            && let Some((path, object)) = self.racing_write.take()
         {
             self.put(path, object);
         }
 
-        let selection = Selection::of(uri);
+        let selection = ResourceSelection::from_uri(uri);
         let is_strategic = headers
             .get(CONTENT_TYPE)
             .is_some_and(|kind| kind == "application/strategic-merge-patch+json");
         let rejection = self
-            .refused_below
+            .rejected_prefix
             .filter(|(prefix, _)| uri.path().starts_with(prefix));
 
         let result = match behavior {
             _ if let Some((_, code)) = rejection => Err(code),
-            Behavior::Refuses(code) => Err(code),
-            Behavior::Silent => Err(0),
-            Behavior::Normal | Behavior::Lossy | Behavior::Slow(_) => {
+            ApiBehavior::Rejects(code) => Err(code),
+            ApiBehavior::Unresponsive => Err(0),
+            ApiBehavior::Normal | ApiBehavior::DropsResponses | ApiBehavior::Slow(_) => {
                 if selection.is_watch {
                     return Some(self.watch(selection, uri));
                 }
-                self.done(method, &selection, body.clone(), is_strategic)
+                self.execute(method, &selection, body.clone(), is_strategic)
             }
         };
         let (code, payload) = match result {
             Ok(object) => (200, object),
-            Err(code) => (code, failure(code)),
+            Err(code) => (code, failure_status(code)),
         };
 
-        let is_lost = matches!(behavior, Behavior::Silent | Behavior::Lossy);
-        self.calls.push(Call {
+        let is_lost = matches!(
+            behavior,
+            ApiBehavior::Unresponsive | ApiBehavior::DropsResponses
+        );
+        self.calls.push(RecordedCall {
             at: self.clock.now(),
             method: method.clone(),
             path: uri.path().to_owned(),
@@ -330,10 +333,10 @@ impl FakeCluster {
 
     /// Executes a call other than a watch. Returns the response body, or the status code of the
     /// error.
-    fn done(
+    fn execute(
         &mut self,
         method: &Method,
-        selection: &Selection,
+        selection: &ResourceSelection,
         body: Value,
         is_strategic: bool,
     ) -> Result<Value, u16> {
@@ -345,7 +348,7 @@ impl FakeCluster {
             return Ok(self.list(selection));
         };
 
-        let existing = self.objects.get(&selection.key(&name)).cloned();
+        let existing = self.objects.get(&selection.object_key(&name)).cloned();
         if *method == Method::GET {
             return existing.ok_or(404);
         }
@@ -374,7 +377,7 @@ impl FakeCluster {
                 Ok(self.store(selection, &name, existing))
             }
             (&Method::DELETE, Some(existing)) => {
-                let key = selection.key(&name);
+                let key = selection.object_key(&name);
                 self.objects.remove(&key);
                 self.notify_watches("DELETED", &key, &existing);
                 Ok(existing)
@@ -383,11 +386,11 @@ impl FakeCluster {
         }
     }
 
-    fn list(&self, selection: &Selection) -> Value {
+    fn list(&self, selection: &ResourceSelection) -> Value {
         let items: Vec<_> = self
             .objects
             .iter()
-            .filter(|(key, object)| selection.selects(key, object))
+            .filter(|(key, object)| selection.matches(key, object))
             .map(|(_, object)| object)
             .collect();
 
@@ -395,8 +398,8 @@ impl FakeCluster {
         json!({"apiVersion": "v1", "kind": "List", "metadata": {"resourceVersion": version}, "items": items})
     }
 
-    fn store(&mut self, selection: &Selection, name: &str, mut object: Value) -> Value {
-        let key = selection.key(name);
+    fn store(&mut self, selection: &ResourceSelection, name: &str, mut object: Value) -> Value {
+        let key = selection.object_key(name);
         self.version += 1;
 
         let metadata = &mut object["metadata"];
@@ -415,7 +418,7 @@ impl FakeCluster {
         object
     }
 
-    fn watch(&mut self, selection: Selection, uri: &Uri) -> ApiResponse {
+    fn watch(&mut self, selection: ResourceSelection, uri: &Uri) -> ApiResponse {
         let (watch, events) = mpsc::unbounded();
 
         // Replay the changes that happened between the client's list and the start of this watch.
@@ -429,10 +432,10 @@ impl FakeCluster {
         for (key, object) in &self.objects {
             let version = object["metadata"]["resourceVersion"].as_str();
             let is_newer = version.and_then(|text| text.parse().ok()) > Some(from_version);
-            if is_newer && selection.selects(key, object) {
-                match &mut self.held_back {
+            if is_newer && selection.matches(key, object) {
+                match &mut self.buffered_events {
                     Some(buffered) => buffered.push(("ADDED", key.clone(), object.clone())),
-                    None => drop(watch.unbounded_send(Ok(event("ADDED", object)))),
+                    None => drop(watch.unbounded_send(Ok(watch_event("ADDED", object)))),
                 }
             }
         }
@@ -442,25 +445,26 @@ impl FakeCluster {
     }
 
     fn notify_watches(&mut self, kind: &'static str, key: &str, object: &Value) {
-        if let Some(buffered) = &mut self.held_back {
+        if let Some(buffered) = &mut self.buffered_events {
             buffered.push((kind, key.to_owned(), object.clone()));
             return;
         }
 
         self.watches.retain(|(selection, watch)| {
-            !selection.selects(key, object) || watch.unbounded_send(Ok(event(kind, object))).is_ok()
+            !selection.matches(key, object)
+                || watch.unbounded_send(Ok(watch_event(kind, object))).is_ok()
         });
     }
 }
 
-fn event(kind: &str, object: &Value) -> Frame<Bytes> {
+fn watch_event(kind: &str, object: &Value) -> Frame<Bytes> {
     Frame::data(Bytes::from(format!(
         "{}\n",
         json!({"type": kind, "object": object})
     )))
 }
 
-fn failure(code: u16) -> Value {
+fn failure_status(code: u16) -> Value {
     let reason = match code {
         404 => "NotFound",
         409 => "Conflict",
@@ -507,7 +511,7 @@ fn merge(target: &mut Value, patch: &Value, is_strategic: bool) {
 
 /// Advances a manual clock in step with tokio's paused clock, so that timers on both clocks fire at
 /// the right time. Never returns.
-pub(crate) async fn in_step(clock_handle: &ManualClockHandle, step: Duration) {
+pub(crate) async fn advance_in_step(clock_handle: &ManualClockHandle, step: Duration) {
     loop {
         tokio::time::sleep(step).await;
         clock_handle.advance(step);

@@ -25,9 +25,8 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::EnvVar;
-use pawl_crds::{LockPolicy, Resources};
+use pawl_crds::{LockPolicy, SidecarResources};
 
-mod amounts;
 mod annotations;
 mod cli;
 mod conflicts;
@@ -38,30 +37,31 @@ mod mutate;
 mod no_proxy;
 mod pod;
 mod refusal;
+mod resources;
 mod review;
 mod server;
 mod volumes;
 
-pub use amounts::{USUAL as USUAL_RESOURCES, parse as parse_resources};
-pub use annotations::is_image;
-pub use mesh::{Annotations, is_mesh_container, is_port_list};
-pub use metrics::{METRIC, Outcome};
-pub use refusal::Refusal;
+pub use annotations::is_image_reference;
+pub use mesh::{Annotations, is_mesh_container, is_port_list_annotation};
+pub use metrics::{ADMISSIONS_METRIC, ReviewOutcome};
+pub use refusal::PodRefusal;
+pub use resources::{DEFAULT_RESOURCES, parse as parse_resources};
 pub use review::{ReviewError, review};
-pub use server::{MAX_BODY_BYTES, MAX_CONNECTIONS, Webhook, server_config};
+pub use server::{MAX_BODY_BYTES, MAX_CONNECTIONS, WebhookServer, server_config};
 
 /// The URL path at which the webhook accepts reviews.
-pub const PATH: &str = "/inject";
+pub const WEBHOOK_PATH: &str = "/inject";
 
 /// Provides the cluster objects that a review needs in addition to the pod.
-pub trait Policies: Send + Sync {
+pub trait PolicySource: Send + Sync {
     /// Returns the policy with this name, if it is cached and valid.
     fn get(&self, namespace: &str, name: &str) -> Option<Arc<LockPolicy>>;
 
     /// Like [`Self::get`], but may spend a second or two fetching a policy that is not cached.
     /// Users apply a policy and its pods together, so the watch may deliver the policy only after
     /// the pod's review.
-    fn find<'a>(
+    fn get_or_fetch<'a>(
         &'a self,
         namespace: &'a str,
         name: &'a str,
@@ -71,7 +71,10 @@ pub trait Policies: Send + Sync {
 
     /// Returns the annotations of a namespace, some of which its pods inherit, or `None` if they
     /// cannot be read within a second or two.
-    fn annotations<'a>(&'a self, _namespace: &'a str) -> BoxFuture<'a, Option<Annotations>> {
+    fn namespace_annotations<'a>(
+        &'a self,
+        _namespace: &'a str,
+    ) -> BoxFuture<'a, Option<Annotations>> {
         Box::pin(std::future::ready(None))
     }
 }
@@ -102,24 +105,24 @@ impl PullPolicy {
 /// The error returned when a string is not the name of a [`PullPolicy`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("not a pull policy: use Always, IfNotPresent or Never")]
-pub struct UnknownPullPolicy;
+pub struct ParsePullPolicyError;
 
 impl std::str::FromStr for PullPolicy {
-    type Err = UnknownPullPolicy;
+    type Err = ParsePullPolicyError;
 
-    fn from_str(text: &str) -> Result<Self, UnknownPullPolicy> {
+    fn from_str(text: &str) -> Result<Self, ParsePullPolicyError> {
         [Self::Always, Self::IfNotPresent, Self::Never]
             .into_iter()
             .find(|policy| policy.as_str() == text)
-            .ok_or(UnknownPullPolicy)
+            .ok_or(ParsePullPolicyError)
     }
 }
 
 /// The operator-wide sidecar settings, which apply unless a pod overrides them.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Defaults {
+pub struct SidecarDefaults {
     /// The sidecar's resources, if neither the pod nor its policies set any.
-    pub resources: Resources,
+    pub resources: SidecarResources,
     /// Extra environment variables. They replace those of the same name that the webhook sets.
     pub env: Vec<EnvVar>,
     /// The names of the Secrets that hold credentials for pulling the sidecar's image.
@@ -134,22 +137,23 @@ pub struct Defaults {
     pub mesh_ports: Annotations,
 }
 
-impl Default for Defaults {
+impl Default for SidecarDefaults {
     fn default() -> Self {
         Self {
-            resources: amounts::parse(USUAL_RESOURCES).expect("the default resources are valid"),
+            resources: resources::parse(DEFAULT_RESOURCES)
+                .expect("the default resources are valid"),
             env: Vec::new(),
             pull_secrets: Vec::new(),
-            user: Some(container::USER),
+            user: Some(container::SIDECAR_USER_ID),
             bypass_mesh: false,
-            mesh_ports: mesh::usual_ports(),
+            mesh_ports: mesh::default_excluded_ports(),
         }
     }
 }
 
 /// Configuration of the webhook.
 #[derive(Clone)]
-pub struct Config {
+pub struct WebhookConfig {
     /// The sidecar's image, unless the pod's annotation sets another.
     pub image: String,
     /// When the image is pulled. This also applies to an image that the pod sets.
@@ -157,12 +161,12 @@ pub struct Config {
     /// The version that is written to the `pawl.dev/injected` annotation of injected pods.
     pub version: String,
     /// Where the policies that a pod names are looked up.
-    pub policies: Arc<dyn Policies>,
+    pub policies: Arc<dyn PolicySource>,
     /// The sidecar settings that apply unless a pod overrides them.
-    pub defaults: Defaults,
+    pub defaults: SidecarDefaults,
 }
 
-impl std::fmt::Debug for Config {
+impl std::fmt::Debug for WebhookConfig {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("WebhookConfig")
             .field("image", &self.image)

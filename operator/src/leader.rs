@@ -37,11 +37,11 @@ const RENEW_DEADLINE: Duration = Duration::from_millis(14_850);
 const RENEW_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Tracks how long the Lease's spec has been unchanged.
-type Observed = Observations<(), LeaseSpec>;
+type LeaseObservations = Observations<(), LeaseSpec>;
 
 /// One replica's participation in the election.
 #[derive(Debug)]
-pub struct Election {
+pub struct LeaderElection {
     /// The Lease API of the operator's namespace.
     pub leases: Api<Lease>,
     /// The name of the Lease that the replicas compete for.
@@ -51,16 +51,16 @@ pub struct Election {
     /// The clock on which renewals and expiry are measured.
     pub clock: Clock,
     /// Set to 1 while this replica is the leader, and to 0 when it steps down.
-    pub gauge: IntGauge,
+    pub leader_gauge: IntGauge,
 }
 
 /// Returns the replica's name with a random suffix, so that a restarted process is not mistaken for
 /// its predecessor.
-pub fn identity(replica: &str) -> String {
+pub fn generate_identity(replica: &str) -> String {
     format!("{replica}_{:08x}", rand::rng().random::<u32>())
 }
 
-impl Election {
+impl LeaderElection {
     /// Takes part in the election until the drain begins.
     ///
     /// `work` is called each time this replica becomes the leader, and its future is dropped when
@@ -74,7 +74,7 @@ impl Election {
                 sent_at = self.acquire() => sent_at,
             };
 
-            self.gauge.set(1);
+            self.leader_gauge.set(1);
             tracing::info!(identity = self.identity, "became the leader");
             let loss_reason = tokio::select! {
                 biased;
@@ -83,7 +83,7 @@ impl Election {
                 () = work() => None,
             };
 
-            self.gauge.set(0);
+            self.leader_gauge.set(0);
             if let Some(reason) = loss_reason {
                 tracing::warn!("lost leadership: {reason}");
             } else if let Err(error) = self.release().await {
@@ -95,11 +95,11 @@ impl Election {
     /// Waits until this replica holds the Lease, and returns the instant just before the successful
     /// write was sent. Cancel safe.
     async fn acquire(&self) -> Instant {
-        let mut observed = Observed::default();
+        let mut observed = LeaseObservations::default();
         loop {
-            match self.hold(&mut observed).await {
+            match self.acquire_or_renew(&mut observed).await {
                 Some(sent_at) => return sent_at,
-                None => pause().await,
+                None => sleep_before_retry().await,
             }
         }
     }
@@ -120,7 +120,8 @@ impl Election {
             let renewal = async {
                 let due = sent_at.saturating_add(RENEW_INTERVAL);
                 self.clock.sleep_until(due).await;
-                self.hold(&mut Observed::default()).await
+                self.acquire_or_renew(&mut LeaseObservations::default())
+                    .await
             };
 
             let renewed = tokio::select! {
@@ -137,21 +138,24 @@ impl Election {
 
     /// Acquires or renews the Lease, retrying after errors. Returns the instant just before the
     /// write was sent, or `None` if another replica holds the Lease.
-    async fn hold(&self, observed: &mut Observed) -> Option<Instant> {
+    async fn acquire_or_renew(&self, observed: &mut LeaseObservations) -> Option<Instant> {
         loop {
-            match self.try_hold(observed).await {
+            match self.try_acquire_or_renew(observed).await {
                 Ok(sent_at) => return sent_at,
                 Err(error) if error.is_conflict() => {}
                 Err(error) => {
                     tracing::warn!(%error, lease = self.name, "failed to read or write the Lease, will retry");
                 }
             }
-            pause().await;
+            sleep_before_retry().await;
         }
     }
 
     /// Makes a single attempt to acquire or renew the Lease. See [`Self::acquire_or_renew`].
-    async fn try_hold(&self, observed: &mut Observed) -> Result<Option<Instant>, CallError> {
+    async fn try_acquire_or_renew(
+        &self,
+        observed: &mut LeaseObservations,
+    ) -> Result<Option<Instant>, CallError> {
         let stored = call(self.leases.get_opt(&self.name)).await?;
         let now = self.clock.now();
         let wall_millis = self.clock.wall().unix_millis();
@@ -203,7 +207,7 @@ impl Election {
 }
 
 /// Sleeps for a random time of 1 to 2 s, so that replicas do not retry in lockstep.
-async fn pause() {
+async fn sleep_before_retry() {
     let millis = rand::rng().random_range(1_000..=2_000);
     tokio::time::sleep(Duration::from_millis(millis)).await;
 }

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use pawl_kit::{daemon, telemetry};
 use pawl_operator::{
     check,
-    cli::{Config, PROGRAM},
+    cli::{OperatorConfig, PROGRAM},
     run,
 };
 
@@ -26,12 +26,12 @@ async fn start() -> ExitCode {
         return check::main(args).await;
     }
 
-    let config = match Config::from_args(std::env::args_os()) {
+    let config = match OperatorConfig::from_args(std::env::args_os()) {
         Ok(config) => config,
         Err(code) => return code,
     };
 
-    let options = telemetry::Options {
+    let options = telemetry::TelemetryOptions {
         service: PROGRAM,
         version: env!("CARGO_PKG_VERSION"),
         format: config.log_format,

@@ -9,15 +9,15 @@ use prometheus::{HistogramOpts, HistogramVec, IntGauge, Opts, Registry};
 
 /// Metrics about leadership and the work that the leader does.
 #[derive(Clone, Debug)]
-pub struct Metrics {
-    reconcile: HistogramVec,
+pub struct LeaderMetrics {
+    reconcile_duration: HistogramVec,
     /// 1 while this replica is the leader, and 0 otherwise.
     pub leader: IntGauge,
     /// The number of pods that reference a policy but have no sidecar. It is 0 on followers.
     pub pods_without_sidecar: IntGauge,
 }
 
-impl Metrics {
+impl LeaderMetrics {
     /// Creates the metrics and registers them with `registry`.
     ///
     /// # Errors
@@ -40,7 +40,7 @@ impl Metrics {
         )?;
 
         Ok(Self {
-            reconcile: register(registry, HistogramVec::new(reconcile, &["result"])?)?,
+            reconcile_duration: register(registry, HistogramVec::new(reconcile, &["result"])?)?,
             leader: register(registry, leader)?,
             pods_without_sidecar: register(registry, without_sidecar)?,
         })
@@ -48,8 +48,8 @@ impl Metrics {
 
     /// Records the duration of one reconcile. `result` is `ok` or an error category. It must come
     /// from a small set of values, because each value creates a time series.
-    pub fn reconciled(&self, result: &'static str, elapsed: Duration) {
-        self.reconcile
+    pub fn record_reconcile(&self, result: &'static str, elapsed: Duration) {
+        self.reconcile_duration
             .with_label_values(&[result])
             .observe(elapsed.as_secs_f64());
     }

@@ -48,6 +48,6 @@ mod sweep;
 mod sync;
 pub mod validate;
 
-pub use controller::Controller;
-pub use lookup::Lookup;
+pub use controller::PolicyController;
+pub use lookup::ClusterLookup;
 pub use observed::ObservedPolicy;

@@ -5,9 +5,9 @@ use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 use futures::{StreamExt as _, future::join_all};
 use kube::{Api, Client, runtime::reflector::Store};
 use pawl_kit::{
-    admin::{Admin, AdminServer, Readiness},
+    admin::{AdminServer, AdminState, Readiness},
     clock::Clock,
-    drain::{Drain, DrainSignal, Failure, Signals, Tasks},
+    drain::{Drain, DrainSignal, ShutdownSignals, TaskError, TaskSet},
     listen::listen,
     metrics::{BuildInfo, registry},
 };
@@ -16,18 +16,18 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
 use crate::{
-    api::scoped,
-    certs::{self, Certs},
-    cli::{CertsFrom, Config},
-    inject::{self, Webhook},
-    leader::{self, Election},
-    metrics::Metrics,
-    policy::{Controller, Lookup, ObservedPolicy},
+    api::scoped_api,
+    certs::{self, CertificateManager},
+    cli::{CertificateMode, OperatorConfig},
+    inject::{self, WebhookServer},
+    leader::{self, LeaderElection},
+    metrics::LeaderMetrics,
+    policy::{ClusterLookup, ObservedPolicy, PolicyController},
     watch::watch,
 };
 
 /// Extra time for the servers to finish after the linger period and the drain timeout have elapsed.
-const GRACE: Duration = Duration::from_secs(2);
+const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_secs(2);
 
 /// The reason why the operator failed to start or did not exit cleanly.
 #[derive(Debug, thiserror::Error)]
@@ -39,7 +39,7 @@ pub enum RunError {
     #[error(
         "the API server is not configured: {0}; run in a pod with a service account, or set KUBECONFIG"
     )]
-    Access(#[source] kube::config::InferConfigError),
+    ClientConfig(#[source] kube::config::InferConfigError),
     /// A listener could not be bound.
     #[error("{address} cannot be bound: {source}")]
     Bind {
@@ -56,7 +56,7 @@ pub enum RunError {
     Metrics(#[from] prometheus::Error),
     /// A task failed or did not finish in time.
     #[error("{0}")]
-    Task(#[from] Failure),
+    Task(#[from] TaskError),
 }
 
 /// Runs the operator until it has drained.
@@ -68,9 +68,9 @@ pub enum RunError {
 ///
 /// # Errors
 /// Returns a [`RunError`] if startup fails, or if a task fails or does not finish in time.
-pub async fn run(config: Config) -> Result<(), RunError> {
-    let signals = Signals::install().map_err(RunError::Signals)?;
-    let client = client().await?;
+pub async fn run(config: OperatorConfig) -> Result<(), RunError> {
+    let signals = ShutdownSignals::install().map_err(RunError::Signals)?;
+    let client = create_client().await?;
     let readiness = Readiness::new();
     let clock = Clock::system();
     let registry = registry(BuildInfo {
@@ -78,30 +78,34 @@ pub async fn run(config: Config) -> Result<(), RunError> {
         version: env!("CARGO_PKG_VERSION"),
         revision: option_env!("PAWL_REVISION").unwrap_or("unknown"),
     })?;
-    let metrics = Metrics::register(&registry)?;
+    let metrics = LeaderMetrics::register(&registry)?;
 
     // Admission reviews need policies and certificates, so those tasks outlive `drain`. They stop
     // on `reviews_done`, which starts once the last review has finished.
     let drain = Drain::new();
     let reviews_done = Drain::new();
-    let mut tasks = Tasks::new();
+    let mut tasks = TaskSet::new();
     let policies = watch_policies(&config, &client, &readiness, &reviews_done, &mut tasks);
 
-    let source = certificates(&config, client.clone());
-    let certs = Certs::new(source, clock.clone(), &readiness, &registry)?;
+    let source = certificate_source(&config, client.clone());
+    let certs = CertificateManager::new(source, clock.clone(), &readiness, &registry)?;
     let tls = inject::server_config(certs.resolver());
-    let injection = inject::Config {
+    let injection = inject::WebhookConfig {
         image: config.sidecar_image.clone(),
         pull_policy: config.sidecar_image_pull_policy,
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        policies: Arc::new(Lookup::new(client.clone(), policies.clone(), clock.clone())),
+        policies: Arc::new(ClusterLookup::new(
+            client.clone(),
+            policies.clone(),
+            clock.clone(),
+        )),
         defaults: config.defaults.clone(),
     };
-    let webhook = Webhook::new(injection, &registry)?;
-    let listener = bind(config.webhook_listen)?;
+    let webhook = WebhookServer::new(injection, &registry)?;
+    let listener = bind_webhook(config.webhook_listen)?;
 
-    let status = status(metrics.leader.clone(), policies);
-    let admin = Admin::new(readiness.clone(), registry, status);
+    let status = status_handler(metrics.leader.clone(), policies);
+    let admin = AdminState::new(readiness.clone(), registry, status);
     let admin = AdminServer::bind(config.admin, admin);
     let admin = admin.map_err(|source| RunError::Bind {
         address: config.admin,
@@ -109,33 +113,36 @@ pub async fn run(config: Config) -> Result<(), RunError> {
     })?;
     tracing::info!(address = %admin.local_addr(), "admin server listening");
 
-    tasks.onlooker("signals", signals.run(drain.clone()));
-    let certs = until(reviews_done.signal().draining(), certs.run());
-    tasks.essential("certificates", certs);
-    tasks.essential("admin", admin.run(reviews_done.signal().draining()));
+    tasks.spawn_auxiliary("signals", signals.run(drain.clone()));
+    let certs = run_until(reviews_done.signal().draining(), certs.run());
+    tasks.spawn_essential("certificates", certs);
+    tasks.spawn_essential("admin", admin.run(reviews_done.signal().draining()));
 
-    let controller = Controller {
+    let controller = PolicyController {
         client,
         instance: config.pod_name.clone(),
         clock,
         metrics,
         readiness: readiness.clone(),
     };
-    tasks.essential("leader", lead(config.clone(), controller, drain.signal()));
+    tasks.spawn_essential(
+        "leader",
+        run_election(config.clone(), controller, drain.signal()),
+    );
 
-    let stop_accepting = ending(drain.signal(), readiness, config.linger);
-    tasks.essential("webhook", async move {
+    let stop_accepting = linger_after_drain(drain.signal(), readiness, config.linger);
+    tasks.spawn_essential("webhook", async move {
         webhook.serve(listener, tls, stop_accepting).await;
         reviews_done.start();
     });
 
-    let shutdown_timeout = config.linger + config.drain_timeout + GRACE;
+    let shutdown_timeout = config.linger + config.drain_timeout + SHUTDOWN_GRACE_PERIOD;
     tasks.run(&drain, shutdown_timeout).await?;
     Ok(())
 }
 
 /// Returns the namespaces to watch, each of which gets its own watch. `None` means all namespaces.
-fn scopes(config: &Config) -> Vec<Option<&str>> {
+fn watch_scopes(config: &OperatorConfig) -> Vec<Option<&str>> {
     if config.watch_namespaces.is_empty() {
         return vec![None];
     }
@@ -150,11 +157,11 @@ fn scopes(config: &Config) -> Vec<Option<&str>> {
 /// Starts the watches that fill the webhook's policy caches, and returns one cache for each watched
 /// namespace. The watches run until `reviews_done` starts.
 fn watch_policies(
-    config: &Config,
+    config: &OperatorConfig,
     client: &Client,
     readiness: &Readiness,
     reviews_done: &Drain,
-    tasks: &mut Tasks,
+    tasks: &mut TaskSet,
 ) -> Vec<Store<ObservedPolicy>> {
     // The operator stays unready until every watch has dropped its reference to this latch, which
     // it does after its initial list.
@@ -162,7 +169,7 @@ fn watch_policies(
 
     let start_watch = |namespace| {
         let trim = |policy: &mut ObservedPolicy| policy.status = Value::Null;
-        let (store, mut changes) = watch(scoped(client, namespace), "", trim, readiness);
+        let (store, mut changes) = watch(scoped_api(client, namespace), "", trim, readiness);
 
         let mut latch = Some(Arc::clone(&latch));
         let poll_changes = async move {
@@ -171,29 +178,29 @@ fn watch_policies(
             }
         };
 
-        tasks.essential(
+        tasks.spawn_essential(
             "policies",
-            until(reviews_done.signal().draining(), poll_changes),
+            run_until(reviews_done.signal().draining(), poll_changes),
         );
         store
     };
 
-    scopes(config).into_iter().map(start_watch).collect()
+    watch_scopes(config).into_iter().map(start_watch).collect()
 }
 
 /// Takes part in the leader election, and runs the controller while this replica is the leader.
-async fn lead(config: Config, controller: Controller, drain: DrainSignal) {
-    let election = Election {
+async fn run_election(config: OperatorConfig, controller: PolicyController, drain: DrainSignal) {
+    let election = LeaderElection {
         leases: Api::namespaced(controller.client.clone(), &config.namespace),
         name: format!("{}-operator", config.release),
-        identity: leader::identity(&config.pod_name),
+        identity: leader::generate_identity(&config.pod_name),
         clock: controller.clock.clone(),
-        gauge: controller.metrics.leader.clone(),
+        leader_gauge: controller.metrics.leader.clone(),
     };
 
     let work = || async {
-        let scopes = scopes(&config).into_iter();
-        join_all(scopes.map(|namespace| controller.lead(namespace))).await;
+        let scopes = watch_scopes(&config).into_iter();
+        join_all(scopes.map(|namespace| controller.run(namespace))).await;
     };
     election.run(drain, work).await;
 }
@@ -202,7 +209,7 @@ async fn lead(config: Config, controller: Controller, drain: DrainSignal) {
 ///
 /// The pod becomes unready as soon as the drain begins, but API servers keep sending it reviews
 /// until they have noticed that.
-async fn ending(drain: DrainSignal, readiness: Readiness, linger: Duration) {
+async fn linger_after_drain(drain: DrainSignal, readiness: Readiness, linger: Duration) {
     drain.draining().await;
     readiness.drain();
     tokio::time::sleep(linger).await;
@@ -210,30 +217,36 @@ async fn ending(drain: DrainSignal, readiness: Readiness, linger: Duration) {
 
 /// Creates a Kubernetes client with automatic retries disabled, because only the caller knows
 /// whether and when a request can be retried.
-async fn client() -> Result<Client, RunError> {
-    let mut config = kube::Config::infer().await.map_err(RunError::Access)?;
+async fn create_client() -> Result<Client, RunError> {
+    let mut config = kube::Config::infer()
+        .await
+        .map_err(RunError::ClientConfig)?;
     config.default_retry = false;
     Client::try_from(config).map_err(RunError::Client)
 }
 
-fn certificates(config: &Config, client: Client) -> certs::Source {
+fn certificate_source(config: &OperatorConfig, client: Client) -> certs::CertificateSource {
     match &config.certs {
-        CertsFrom::SelfSigned => certs::Source::SelfSigned(certs::SelfSignedConfig {
-            client,
-            configuration: config.webhook_configuration.clone(),
-            service: format!("{}-webhook", config.release),
-            namespace: config.namespace.clone(),
-            pod: config.pod_name.clone(),
-            timing: certs::Timing {
-                lifetime: config.certs_lifetime,
-                ..certs::Timing::default()
-            },
-        }),
-        CertsFrom::Directory(directory) => certs::Source::Folder(directory.clone()),
+        CertificateMode::SelfSigned => {
+            certs::CertificateSource::SelfSigned(certs::SelfSignedConfig {
+                client,
+                configuration: config.webhook_configuration.clone(),
+                service: format!("{}-webhook", config.release),
+                namespace: config.namespace.clone(),
+                pod: config.pod_name.clone(),
+                timing: certs::RotationTiming {
+                    lifetime: config.certs_lifetime,
+                    ..certs::RotationTiming::default()
+                },
+            })
+        }
+        CertificateMode::Directory(directory) => {
+            certs::CertificateSource::Directory(directory.clone())
+        }
     }
 }
 
-fn bind(address: SocketAddr) -> Result<TcpListener, RunError> {
+fn bind_webhook(address: SocketAddr) -> Result<TcpListener, RunError> {
     let (local_address, listener) = listen(address)
         .and_then(|listener| Ok((listener.local_addr()?, listener)))
         .map_err(|source| RunError::Bind { address, source })?;
@@ -243,7 +256,7 @@ fn bind(address: SocketAddr) -> Result<TcpListener, RunError> {
 }
 
 /// Returns a function that builds the JSON document for `/status`.
-fn status(leader: IntGauge, policies: Vec<Store<ObservedPolicy>>) -> impl Fn() -> Value {
+fn status_handler(leader: IntGauge, policies: Vec<Store<ObservedPolicy>>) -> impl Fn() -> Value {
     move || {
         let policy_count: usize = policies.iter().map(Store::len).sum();
         json!({
@@ -255,7 +268,7 @@ fn status(leader: IntGauge, policies: Vec<Store<ObservedPolicy>>) -> impl Fn() -
 }
 
 /// Runs `work` until it finishes or `stop` completes, whichever happens first.
-async fn until(stop: impl Future<Output = ()>, work: impl Future<Output = ()>) {
+async fn run_until(stop: impl Future<Output = ()>, work: impl Future<Output = ()>) {
     tokio::select! {
         () = stop => {}
         () = work => {}

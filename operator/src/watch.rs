@@ -18,17 +18,17 @@ use kube::{
         watcher::{self, Event, watcher},
     },
 };
-use pawl_kit::admin::{Concern, Readiness};
+use pawl_kit::admin::{HealthConcern, Readiness};
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
 /// A watch that reports no error for this long has recovered, because its backoff delays are always
 /// shorter.
-const RECOVERED_AFTER: Duration = Duration::from_mins(1);
+const RECOVERY_PERIOD: Duration = Duration::from_mins(1);
 
 /// A stream of batches of objects that were created, changed or deleted. The first batch is the
 /// initial list.
-pub(crate) type Changes<K> = BoxStream<'static, Vec<Arc<K>>>;
+pub(crate) type ChangeStream<K> = BoxStream<'static, Vec<Arc<K>>>;
 
 /// Watches the objects that match the label `selector`, and returns their cache and a stream of
 /// changes. The cache is updated only while the stream is polled.
@@ -40,7 +40,7 @@ pub(crate) fn watch<K>(
     selector: &str,
     trim: fn(&mut K),
     readiness: &Readiness,
-) -> (Store<K>, Changes<K>)
+) -> (Store<K>, ChangeStream<K>)
 where
     K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + Sync + 'static,
 {
@@ -48,7 +48,7 @@ where
         .default_backoff()
         .modify(|object| object.meta_mut().managed_fields = None)
         .modify(trim);
-    let watch = Watch {
+    let watch = CachingWatch {
         events: events.boxed(),
         writer: Writer::default(),
         concern: readiness.concern(format!("watch/{}", K::plural(&()))),
@@ -56,7 +56,7 @@ where
 
     let store = watch.writer.as_reader();
     let changes = stream::unfold(watch, |mut watch| async {
-        Some((watch.next().await?, watch))
+        Some((watch.next_changes().await?, watch))
     });
     (store, changes.boxed())
 }
@@ -72,21 +72,21 @@ pub(crate) fn is_deleted<K: Resource<DynamicType = ()> + Clone>(
 }
 
 /// A watch, together with the cache that it fills.
-struct Watch<K: Resource<DynamicType = ()> + Clone + 'static> {
+struct CachingWatch<K: Resource<DynamicType = ()> + Clone + 'static> {
     events: BoxStream<'static, watcher::Result<Event<K>>>,
     writer: Writer<K>,
     /// Raised while the watch is failing.
-    concern: Concern,
+    concern: HealthConcern,
 }
 
-impl<K: Resource<DynamicType = ()> + Clone> Watch<K> {
+impl<K: Resource<DynamicType = ()> + Clone> CachingWatch<K> {
     /// Waits until the cache changes, and returns the affected objects. Returns `None` if the event
     /// stream has ended.
-    async fn next(&mut self) -> Option<Vec<Arc<K>>> {
+    async fn next_changes(&mut self) -> Option<Vec<Arc<K>>> {
         loop {
-            match timeout(RECOVERED_AFTER, self.events.next()).await {
+            match timeout(RECOVERY_PERIOD, self.events.next()).await {
                 Ok(Some(Ok(event))) => {
-                    if let Some(changed) = self.store(event) {
+                    if let Some(changed) = self.apply_event(event) {
                         self.concern.clear();
                         return Some(changed);
                     }
@@ -106,7 +106,7 @@ impl<K: Resource<DynamicType = ()> + Clone> Watch<K> {
     /// Applies an event to the cache, and returns the objects that it affected. Returns `None`
     /// while a list is still in progress, because the cache is replaced only when the list is
     /// complete.
-    fn store(&mut self, event: Event<K>) -> Option<Vec<Arc<K>>> {
+    fn apply_event(&mut self, event: Event<K>) -> Option<Vec<Arc<K>>> {
         let store = self.writer.as_reader();
         let before = matches!(event, Event::InitDone).then(|| store.state());
         self.writer.apply_watcher_event(&event);

@@ -20,49 +20,57 @@ use prometheus::Registry;
 use serde_json::Value;
 
 use crate::{
-    cli::{Config, Reach},
+    cli::{CheckScope, SidecarConfig},
     engine::{self, Engine, ShutdownOptions},
     metrics::Metrics,
-    policy::{Backends, Directory, Reloader},
+    policy::{BuiltinBackends, PolicyDirectory, PolicyReloader},
 };
 
 /// How long to wait for all backends to respond. It is longer than the timeout of any single
 /// backend call.
-const TIMEOUT: Duration = Duration::from_secs(20);
+const BACKEND_TIMEOUT: Duration = Duration::from_secs(20);
 /// How often to poll the status while waiting for the backends.
-const INTERVAL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Checks the policies in `config` and prints a line for each file. The exit code is 0 if every
 /// file can be served and, with [`CheckScope::Backends`], every backend grants locks.
 ///
 /// Must run in a [`tokio::runtime::LocalRuntime`] or a [`tokio::task::LocalSet`].
-pub async fn run(config: Config, reach: Reach) -> ExitCode {
-    let directory = Directory::new(&config.policies);
+pub async fn run(config: SidecarConfig, scope: CheckScope) -> ExitCode {
+    let directory = PolicyDirectory::new(&config.policies);
     let result = match directory.read() {
-        Ok(_) => look(config, directory, reach).await,
+        Ok(_) => collect_status(config, directory, scope).await,
         Err(error) => Err(format!("the directory cannot be read: {error}")),
     };
-    let (text, is_good) = match result {
-        Ok(status) => describe(&status, reach),
+    let (text, all_passed) = match result {
+        Ok(status) => format_report(&status, scope),
         Err(problem) => (problem + "\n", false),
     };
 
     // If stdout is closed, the exit code still reports the result.
     let _ = io::stdout().write_all(text.as_bytes());
-    ExitCode::from(u8::from(!is_good))
+    ExitCode::from(u8::from(!all_passed))
 }
 
 /// Loads the policies into an engine, and returns the document that `/status` would serve.
-async fn look(config: Config, directory: Directory, reach: Reach) -> Result<Value, String> {
+async fn collect_status(
+    config: SidecarConfig,
+    directory: PolicyDirectory,
+    scope: CheckScope,
+) -> Result<Value, String> {
     let clock = Clock::system();
     let metrics = Metrics::register(&Registry::new()).map_err(|error| error.to_string())?;
     // Secrets are not read until the first connection. A check of only the files never connects, so
     // any directory will do as a placeholder.
     let secrets = config
         .secrets
-        .or_else(|| (reach == Reach::Files).then(|| config.policies.clone()));
-    let engine = Engine::new(engine::Config {
-        opener: Box::new(Backends::new(&clock, config.identity.clone(), secrets)),
+        .or_else(|| (scope == CheckScope::Files).then(|| config.policies.clone()));
+    let engine = Engine::new(engine::EngineConfig {
+        opener: Box::new(BuiltinBackends::new(
+            &clock,
+            config.identity.clone(),
+            secrets,
+        )),
         clock,
         identity: config.identity,
         limits: config.limits,
@@ -70,9 +78,9 @@ async fn look(config: Config, directory: Directory, reach: Reach) -> Result<Valu
         readiness: Readiness::new(),
     });
 
-    Reloader::new(directory, engine.clone(), metrics).reload();
-    let board = engine.status();
-    if reach == Reach::Files {
+    PolicyReloader::new(directory, engine.clone(), metrics).reload();
+    let board = engine.status_board();
+    if scope == CheckScope::Files {
         return Ok(board.status());
     }
 
@@ -80,71 +88,71 @@ async fn look(config: Config, directory: Directory, reach: Reach) -> Result<Valu
     let drain = Drain::new();
     let wait_for_status = async {
         let all_checked = async {
-            while !is_known(&board.status()) {
-                tokio::time::sleep(INTERVAL).await;
+            while !is_health_known(&board.status()) {
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
         // A backend that has not responded by then is reported as `Unknown`.
-        let _ = tokio::time::timeout(TIMEOUT, all_checked).await;
+        let _ = tokio::time::timeout(BACKEND_TIMEOUT, all_checked).await;
         let status = board.status();
         drain.start();
         status
     };
 
-    let (ended, status) = join(
+    let (result, status) = join(
         engine.run(drain.signal(), ShutdownOptions::default()),
         wait_for_status,
     )
     .await;
-    ended.map_err(|error| error.to_string())?;
+    result.map_err(|error| error.to_string())?;
     Ok(status)
 }
 
 /// Returns whether the health of every policy's backend is known.
-fn is_known(status: &Value) -> bool {
-    rows(status, "policies").all(|policy| ready(policy)["status"] != "Unknown")
+fn is_health_known(status: &Value) -> bool {
+    items(status, "policies").all(|policy| backend_ready_condition(policy)["status"] != "Unknown")
 }
 
 /// Iterates over the array in the member `list`. A missing member counts as empty.
-fn rows<'a>(status: &'a Value, list: &str) -> impl Iterator<Item = &'a Value> {
+fn items<'a>(status: &'a Value, list: &str) -> impl Iterator<Item = &'a Value> {
     status[list].as_array().into_iter().flatten()
 }
 
 /// Returns a policy's `BackendReady` condition, or null if it has none.
-fn ready(policy: &Value) -> &Value {
-    rows(policy, "conditions")
+fn backend_ready_condition(policy: &Value) -> &Value {
+    items(policy, "conditions")
         .find(|condition| condition["type"] == BACKEND_READY)
         .unwrap_or(&Value::Null)
 }
 
 /// Returns a report with a line for each file, and whether all files passed.
-fn describe(status: &Value, reach: Reach) -> (String, bool) {
+fn format_report(status: &Value, scope: CheckScope) -> (String, bool) {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let mut lines = Vec::new();
-    let mut is_good = true;
+    let mut all_passed = true;
 
-    for fault in rows(status, "faults") {
-        let file = text(&fault["file"]);
-        let reason = text(&fault["reason"]);
+    for error in items(status, "faults") {
+        let file = text(&error["file"]);
+        let reason = text(&error["reason"]);
         lines.push(format!(
             "{file}: refused ({reason}): {}",
-            text(&fault["message"])
+            text(&error["message"])
         ));
-        is_good = false;
+        all_passed = false;
     }
 
-    for policy in rows(status, "policies").filter(|policy| policy["state"] != "Refused") {
+    for policy in items(status, "policies").filter(|policy| policy["state"] != "Refused") {
         let file = text(&policy["file"]);
         let name = text(&policy["name"]);
         let backend = text(&policy["backend"]);
         let mut line = format!("{file}: the policy {name} is valid; its backend is {backend}");
 
-        if reach == Reach::Backends {
-            let ready = ready(policy);
+        if scope == CheckScope::Backends {
+            let ready = backend_ready_condition(policy);
             let is_ready = ready["status"] == "True";
-            is_good &= is_ready;
+            all_passed &= is_ready;
 
-            let verdict = if is_ready {
+            let summary = if is_ready {
                 "grants locks"
             } else {
                 "grants no locks"
@@ -152,9 +160,9 @@ fn describe(status: &Value, reach: Reach) -> (String, bool) {
             let reason = text(&ready["reason"]);
             let message = text(&ready["message"]);
             // Writing to a String cannot fail.
-            let _ = write!(line, ", which {verdict} ({reason}): {message}");
+            let _ = write!(line, ", which {summary} ({reason}): {message}");
 
-            for finding in rows(policy, "findings").filter(|finding| finding["isFatal"] == false) {
+            for finding in items(policy, "findings").filter(|finding| finding["isFatal"] == false) {
                 let reason = text(&finding["reason"]);
                 let message = text(&finding["message"]);
                 let _ = write!(line, "\n{file}: warning ({reason}): {message}");
@@ -165,9 +173,9 @@ fn describe(status: &Value, reach: Reach) -> (String, bool) {
 
     if lines.is_empty() {
         lines.push("there is no policy: files end in .yaml, .yml or .json".to_owned());
-        is_good = false;
+        all_passed = false;
     }
 
     lines.sort();
-    (lines.join("\n") + "\n", is_good)
+    (lines.join("\n") + "\n", all_passed)
 }

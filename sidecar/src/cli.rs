@@ -11,14 +11,14 @@ use clap::Parser;
 use pawl_crds::ApiDuration;
 use pawl_kit::{
     cli::{self, LogArgs},
-    config::{ConfigError, Setting, address, identity, number},
+    config::{ConfigError, SettingName, parse_address, parse_number, resolve_identity},
     telemetry::{LogFilter, LogFormat},
 };
 use pawl_lock::Owner;
 
 use crate::{
-    audience::Audience,
-    engine::{Limits, OnTerm},
+    engine::{EngineLimits, OnTerm},
+    file_access::FileAccess,
 };
 
 /// The program's name in help, logs and errors.
@@ -221,7 +221,7 @@ pub struct Args {
 
 /// What `--check` verifies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Reach {
+pub enum CheckScope {
     /// Only that the policy files are valid.
     Files,
     /// That the policy files are valid and that their backends grant locks.
@@ -230,9 +230,9 @@ pub enum Reach {
 
 /// The sidecar's validated configuration.
 #[derive(Clone, Debug)]
-pub struct Config {
+pub struct SidecarConfig {
     /// If set, check the policies and exit instead of serving them.
-    pub check: Option<Reach>,
+    pub check: Option<CheckScope>,
     /// The directory that contains the policy files.
     pub policies: PathBuf,
     /// The directory that contains a subdirectory of secrets for each policy.
@@ -246,7 +246,7 @@ pub struct Config {
     /// The file that contains the bearer token.
     pub token_file: Option<PathBuf>,
     /// Which users may use the socket and read the token file.
-    pub audience: Audience,
+    pub file_access: FileAccess,
     /// The path to which the `pawl` binary is copied at startup.
     pub copy_cli: Option<PathBuf>,
     /// The address of the admin server.
@@ -260,21 +260,21 @@ pub struct Config {
     /// The filter that selects which events are logged.
     pub log_filter: LogFilter,
     /// The limits that apply across all policies.
-    pub limits: Limits,
+    pub limits: EngineLimits,
 }
 
-const POLICIES: Setting = Setting::new("--policies", "PAWL_POLICIES");
-const CHECK: Setting = Setting::new("--check", "PAWL_CHECK");
-const SECRETS: Setting = Setting::new("--secrets", "PAWL_SECRETS");
-const IDENTITY: Setting = Setting::new("--identity", "PAWL_IDENTITY");
-const LISTEN: Setting = Setting::new("--listen", "PAWL_LISTEN");
-pub(crate) const ADMIN: Setting = Setting::new("--admin", "PAWL_ADMIN");
-const DRAIN_TIMEOUT: Setting = Setting::new("--drain-timeout", "PAWL_DRAIN_TIMEOUT");
+const POLICIES: SettingName = SettingName::new("--policies", "PAWL_POLICIES");
+const CHECK: SettingName = SettingName::new("--check", "PAWL_CHECK");
+const SECRETS: SettingName = SettingName::new("--secrets", "PAWL_SECRETS");
+const IDENTITY: SettingName = SettingName::new("--identity", "PAWL_IDENTITY");
+const LISTEN: SettingName = SettingName::new("--listen", "PAWL_LISTEN");
+pub(crate) const ADMIN: SettingName = SettingName::new("--admin", "PAWL_ADMIN");
+const DRAIN_TIMEOUT: SettingName = SettingName::new("--drain-timeout", "PAWL_DRAIN_TIMEOUT");
 
 /// The maximum value of `--drain-timeout`.
-const MAX_DRAIN: Duration = Duration::from_hours(1);
+const MAX_DRAIN_TIMEOUT: Duration = Duration::from_hours(1);
 
-impl Config {
+impl SidecarConfig {
     /// Parses the command line and the environment.
     ///
     /// # Errors
@@ -286,7 +286,7 @@ impl Config {
     }
 }
 
-impl TryFrom<Args> for Config {
+impl TryFrom<Args> for SidecarConfig {
     type Error = ConfigError;
 
     fn try_from(args: Args) -> Result<Self, ConfigError> {
@@ -310,39 +310,42 @@ impl TryFrom<Args> for Config {
             max_waiters,
         } = args;
 
-        let (log_format, log_filter) = log.check()?;
-        let most =
-            |flag, env, text: &str| number(Setting::new(flag, env), text, 1..=1_000_000_usize);
+        let (log_format, log_filter) = log.validate()?;
+        let parse_limit = |flag, env, text: &str| {
+            parse_number(SettingName::new(flag, env), text, 1..=1_000_000_usize)
+        };
         let (setting, policies, check) = match check {
-            Some(dir) if connect => (CHECK, dir, Some(Reach::Backends)),
-            Some(dir) => (CHECK, dir, Some(Reach::Files)),
+            Some(dir) if connect => (CHECK, dir, Some(CheckScope::Backends)),
+            Some(dir) => (CHECK, dir, Some(CheckScope::Files)),
             // clap requires --policies unless --check is given.
             None => (POLICIES, policies.unwrap_or_default(), None),
         };
 
         Ok(Self {
             check,
-            policies: directory(setting, policies)?,
-            secrets: secrets.map(|dir| directory(SECRETS, dir)).transpose()?,
-            identity: owner(name.as_deref())?,
-            listen: loopback(&listen)?,
+            policies: check_directory(setting, policies)?,
+            secrets: secrets
+                .map(|dir| check_directory(SECRETS, dir))
+                .transpose()?,
+            identity: parse_identity(name.as_deref())?,
+            listen: parse_listen_address(&listen)?,
             socket,
             token_file,
-            audience: if shared_files {
-                Audience::Everyone
+            file_access: if shared_files {
+                FileAccess::Everyone
             } else {
-                Audience::Group
+                FileAccess::Group
             },
             copy_cli,
-            admin: address(ADMIN, &admin)?,
-            drain_timeout: drain(&drain_timeout)?,
+            admin: parse_address(ADMIN, &admin)?,
+            drain_timeout: parse_drain_timeout(&drain_timeout)?,
             on_term,
             log_format,
             log_filter,
-            limits: Limits {
-                keys: most("--max-keys", "PAWL_MAX_KEYS", &max_keys)?,
-                leases: most("--max-leases", "PAWL_MAX_LEASES", &max_leases)?,
-                waiters: most("--max-waiters", "PAWL_MAX_WAITERS", &max_waiters)?,
+            limits: EngineLimits {
+                keys: parse_limit("--max-keys", "PAWL_MAX_KEYS", &max_keys)?,
+                leases: parse_limit("--max-leases", "PAWL_MAX_LEASES", &max_leases)?,
+                waiters: parse_limit("--max-waiters", "PAWL_MAX_WAITERS", &max_waiters)?,
             },
         })
     }
@@ -350,7 +353,7 @@ impl TryFrom<Args> for Config {
 
 /// Validates a directory path. It must not be a file, but it need not exist yet, because a mount
 /// can create it later.
-fn directory(setting: Setting, path: PathBuf) -> Result<PathBuf, ConfigError> {
+fn check_directory(setting: SettingName, path: PathBuf) -> Result<PathBuf, ConfigError> {
     if path.as_os_str().is_empty() || path.is_file() {
         let problem = format!("`{}` is not a directory", path.display());
         return Err(ConfigError::new(setting, problem, "give a directory"));
@@ -358,8 +361,8 @@ fn directory(setting: Setting, path: PathBuf) -> Result<PathBuf, ConfigError> {
     Ok(path)
 }
 
-fn owner(name: Option<&str>) -> Result<Owner, ConfigError> {
-    let name = identity(IDENTITY, name)?;
+fn parse_identity(name: Option<&str>) -> Result<Owner, ConfigError> {
+    let name = resolve_identity(IDENTITY, name)?;
     Owner::try_new(&name).map_err(|error| {
         let remedy = "give 1 to 128 printable ASCII characters without spaces";
         ConfigError::new(IDENTITY, error.to_string(), remedy)
@@ -368,8 +371,8 @@ fn owner(name: Option<&str>) -> Result<Owner, ConfigError> {
 
 /// Parses the address of the lock API. It must be a loopback address, because the API serves any
 /// client that can reach it.
-fn loopback(text: &str) -> Result<SocketAddr, ConfigError> {
-    let listen = address(LISTEN, text)?;
+fn parse_listen_address(text: &str) -> Result<SocketAddr, ConfigError> {
+    let listen = parse_address(LISTEN, text)?;
     if listen.ip().is_loopback() {
         return Ok(listen);
     }
@@ -380,8 +383,8 @@ fn loopback(text: &str) -> Result<SocketAddr, ConfigError> {
     Err(ConfigError::new(LISTEN, problem, remedy))
 }
 
-fn drain(text: &str) -> Result<Duration, ConfigError> {
-    let wrong = |problem: String| {
+fn parse_drain_timeout(text: &str) -> Result<Duration, ConfigError> {
+    let invalid = |problem: String| {
         ConfigError::new(
             DRAIN_TIMEOUT,
             problem,
@@ -391,9 +394,9 @@ fn drain(text: &str) -> Result<Duration, ConfigError> {
 
     let timeout: ApiDuration = text
         .parse()
-        .map_err(|error: pawl_lock::duration::InvalidDuration| wrong(error.to_string()))?;
-    if timeout.as_std() > MAX_DRAIN {
-        return Err(wrong(format!("{timeout} is too long")));
+        .map_err(|error: pawl_lock::duration::ParseDurationError| invalid(error.to_string()))?;
+    if timeout.as_std() > MAX_DRAIN_TIMEOUT {
+        return Err(invalid(format!("{timeout} is too long")));
     }
 
     Ok(timeout.as_std())

@@ -24,8 +24,8 @@ pub struct CopyError {
 /// Copies the `pawl` binary from the current executable's directory to the file `to`.
 pub(crate) fn run(to: &Path) -> Result<(), CopyError> {
     // Without /proc, fall back to /pawl, which is the binary's path in the image.
-    let own = env::current_exe().unwrap_or_else(|_| "/".into());
-    let from = own.with_file_name("pawl");
+    let current_exe = env::current_exe().unwrap_or_else(|_| "/".into());
+    let from = current_exe.with_file_name("pawl");
     let to = to.to_owned();
 
     copy(&from, &to).map_err(|source| CopyError { from, to, source })
@@ -39,10 +39,10 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
     }
 
     // Copy to a temporary name and rename, so that a file at `to` is always complete.
-    let beside = to.with_added_extension("new");
-    fs::copy(from, &beside)?;
-    fs::set_permissions(&beside, fs::Permissions::from_mode(0o755))?;
-    fs::rename(beside, to)
+    let temp_path = to.with_added_extension("new");
+    fs::copy(from, &temp_path)?;
+    fs::set_permissions(&temp_path, fs::Permissions::from_mode(0o755))?;
+    fs::rename(temp_path, to)
 }
 
 #[cfg(test)]
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_program_and_a_directory_in_its_place_are_errors() {
+    fn a_missing_binary_or_a_directory_at_the_target_is_an_error() {
         let dir = tempfile::tempdir().unwrap();
         let from = dir.path().join("image");
         let to = dir.path().join("pawl");

@@ -33,26 +33,26 @@ use std::{
 use pawl_kit::{admin::Readiness, clock::Clock};
 use pawl_lock::Owner;
 
-pub use driver::EngineFailure;
-pub use error::{EngineError, FieldProblem, Limit};
-pub use key_info::{HolderInfo, KeyInfo, KeyRow, LeaseRow, PolicyView};
+pub use driver::EngineTaskError;
+pub use error::{EngineError, FieldError, LimitKind};
+pub use key_info::{HolderInfo, KeyInfo, KeySummary, LeaseSummary, PolicyView};
 pub use lease_id::LeaseId;
 pub use lease_info::{KeyGrant, LeaseEvent, LeaseEvents, LeaseInfo};
 pub use operations::{
-    apply_policy::{Applied, SWITCH_TIMEOUT},
+    apply_policy::{ApplyResult, SWITCH_TIMEOUT},
     handle::{AttachGuard, WaiterHandle},
     once::DEFAULT_KEEP,
-    owner_liveness::Connected,
+    owner_liveness::ConnectionGuard,
 };
-pub use options::{AcquireOptions, Keys, MAX_KEYS};
-pub use settings::{BackendConfig, OpenError, Opener, Origin, PolicySettings};
+pub use options::{AcquireKeys, AcquireOptions, MAX_KEYS};
+pub use settings::{BackendConfig, BackendOpener, OpenError, PolicyOrigin, PolicySettings};
 pub use shutdown::{OnTerm, ShutdownOptions};
 pub use state::policy::Policy;
 pub use status::{PolicyFileError, StatusBoard};
 
 use crate::metrics::Metrics;
 use state::{EngineState, mailbox::Wakeups};
-use status::Reporter;
+use status::StatusReporter;
 
 mod driver;
 mod error;
@@ -80,32 +80,32 @@ type IdMap<K, V> = HashMap<K, V, foldhash::fast::RandomState>;
 /// [module documentation](self).
 #[derive(Clone, Debug)]
 pub struct Engine {
-    inner: Rc<Inner>,
+    inner: Rc<EngineInner>,
 }
 
 #[derive(Debug)]
-struct Inner {
+struct EngineInner {
     clock: Clock,
-    opener: Box<dyn Opener>,
+    opener: Box<dyn BackendOpener>,
     metrics: Metrics,
-    bell: Arc<Wakeups>,
+    wakeups: Arc<Wakeups>,
     state: RefCell<EngineState>,
-    reporter: RefCell<Reporter>,
+    reporter: RefCell<StatusReporter>,
     /// Whether the published status is out of date.
-    is_stale: Cell<bool>,
+    is_status_stale: Cell<bool>,
 }
 
 /// The dependencies and limits that an [`Engine`] is created with.
 #[derive(Debug)]
-pub struct Config {
+pub struct EngineConfig {
     /// The clock that all instants and deadlines are measured on.
     pub clock: Clock,
     /// The sidecar's name, which is the default owner of a lease.
     pub identity: Owner,
     /// The limits that apply across all policies.
-    pub limits: Limits,
+    pub limits: EngineLimits,
     /// Opens the backend of each policy.
-    pub opener: Box<dyn Opener>,
+    pub opener: Box<dyn BackendOpener>,
     /// The metrics that the engine updates.
     pub metrics: Metrics,
     /// Where the engine reports unhealthy policies and the start of the drain.
@@ -114,7 +114,7 @@ pub struct Config {
 
 /// The sidecar's own limits, which apply to all policies together.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Limits {
+pub struct EngineLimits {
     /// The maximum number of keys that are held, waited for or still being cleaned up.
     pub keys: usize,
     /// The maximum number of active leases.
@@ -123,7 +123,7 @@ pub struct Limits {
     pub waiters: usize,
 }
 
-impl Default for Limits {
+impl Default for EngineLimits {
     fn default() -> Self {
         Self {
             keys: 100_000,
@@ -136,8 +136,8 @@ impl Default for Limits {
 impl Engine {
     /// Creates an engine without policies. It does no background work until [`Engine::run`] is
     /// polled.
-    pub fn new(config: Config) -> Self {
-        let Config {
+    pub fn new(config: EngineConfig) -> Self {
+        let EngineConfig {
             clock,
             identity,
             limits,
@@ -146,19 +146,19 @@ impl Engine {
             readiness,
         } = config;
 
-        let reporter = Reporter::new(&identity, readiness);
-        let bell = Arc::<Wakeups>::default();
-        let state = EngineState::new(clock.clone(), identity, limits, Arc::clone(&bell));
+        let reporter = StatusReporter::new(&identity, readiness);
+        let wakeups = Arc::<Wakeups>::default();
+        let state = EngineState::new(clock.clone(), identity, limits, Arc::clone(&wakeups));
 
         Self {
-            inner: Rc::new(Inner {
+            inner: Rc::new(EngineInner {
                 clock,
                 opener,
                 metrics,
-                bell,
+                wakeups,
                 state: RefCell::new(state),
                 reporter: RefCell::new(reporter),
-                is_stale: Cell::new(true),
+                is_status_stale: Cell::new(true),
             }),
         }
     }
@@ -170,34 +170,37 @@ impl Engine {
     }
 
     /// Returns the board from which `/status` reads the latest report.
-    pub fn status(&self) -> StatusBoard {
+    pub fn status_board(&self) -> StatusBoard {
         self.inner.reporter.borrow().board()
     }
 
     /// Replaces the list of refused policy files, and publishes the new status.
-    pub fn set_faults(&self, faults: Vec<PolicyFileError>) {
-        self.inner.reporter.borrow_mut().set_faults(faults);
-        self.inner.is_stale.set(true);
-        self.report(&self.state());
+    pub fn set_file_errors(&self, errors: Vec<PolicyFileError>) {
+        self.inner.reporter.borrow_mut().set_file_errors(errors);
+        self.inner.is_status_stale.set(true);
+        self.refresh_status(&self.state());
     }
 
     /// Sets or clears the reason why no policy can be read. `/readyz` reports this reason.
-    pub fn set_unreadable(&self, why: Option<String>) {
-        self.inner.reporter.borrow_mut().set_unreadable(why);
+    pub fn set_unreadable_reason(&self, reason: Option<String>) {
+        self.inner
+            .reporter
+            .borrow_mut()
+            .set_unreadable_reason(reason);
     }
 
     /// Marks the status as out of date, and wakes the driver so that it publishes a new one.
-    fn mark_stale(&self) {
-        self.inner.is_stale.set(true);
-        self.inner.bell.engine.wake();
+    fn mark_status_stale(&self) {
+        self.inner.is_status_stale.set(true);
+        self.inner.wakeups.driver.wake();
     }
 
     /// Publishes a new status if the current one is out of date.
-    fn report(&self, state: &EngineState) {
-        if self.inner.is_stale.replace(false) {
+    fn refresh_status(&self, state: &EngineState) {
+        if self.inner.is_status_stale.replace(false) {
             let policies = state.policies.values();
             let mut reporter = self.inner.reporter.borrow_mut();
-            reporter.report(policies, state.is_draining());
+            reporter.publish(policies, state.is_draining());
         }
     }
 
@@ -211,7 +214,7 @@ impl Engine {
     pub fn lease_requires_token(&self, id: &LeaseId) -> bool {
         let state = self.state();
         let lease = state.leases.get(id);
-        lease.is_ok_and(|lease| lease.service.settings.borrow().requires_token)
+        lease.is_ok_and(|lease| lease.backend.settings.borrow().requires_token)
     }
 }
 

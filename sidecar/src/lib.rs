@@ -17,11 +17,11 @@
 //!   without a cluster.
 
 pub mod api;
-pub mod audience;
 pub mod check;
 pub mod cli;
 pub mod copy_cli;
 pub mod engine;
+pub mod file_access;
 pub mod metrics;
 pub mod policy;
 pub mod probe;

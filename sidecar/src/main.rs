@@ -5,14 +5,14 @@ use std::{io, process::ExitCode, time::Duration};
 use pawl_kit::{daemon, telemetry, watchdog::Watchdog};
 use pawl_sidecar::{
     check,
-    cli::{Config, PROGRAM},
+    cli::{PROGRAM, SidecarConfig},
     probe, run,
 };
 use tokio::runtime::{Builder, LocalOptions};
 
 /// How long the event loop may be blocked before the watchdog terminates the process. Transient
 /// stalls of the machine are shorter than this, and few leases survive this long without a renewal.
-const STUCK: Duration = Duration::from_secs(30);
+const WATCHDOG_TIMEOUT: Duration = Duration::from_secs(30);
 
 fn main() -> ExitCode {
     if std::env::args_os()
@@ -22,7 +22,7 @@ fn main() -> ExitCode {
         return probe::main();
     }
 
-    let config = match Config::from_args(std::env::args_os()) {
+    let config = match SidecarConfig::from_args(std::env::args_os()) {
         Ok(config) => config,
         Err(code) => return code,
     };
@@ -32,33 +32,33 @@ fn main() -> ExitCode {
     let runtime = Builder::new_current_thread()
         .enable_all()
         .build_local(LocalOptions::default());
-    let ended = runtime.and_then(|runtime| {
-        let ended = runtime.block_on(watched(config));
+    let result = runtime.and_then(|runtime| {
+        let result = runtime.block_on(serve_with_watchdog(config));
         // Don't wait for the runtime's blocking threads: a DNS lookup on one of them can hang.
         runtime.shutdown_background();
-        ended
+        result
     });
 
-    ended.unwrap_or_else(|error| {
+    result.unwrap_or_else(|error| {
         eprintln!("{PROGRAM}: the event loop cannot be made: {error}");
         ExitCode::FAILURE
     })
 }
 
-async fn watched(config: Config) -> io::Result<ExitCode> {
-    let watchdog = Watchdog::start(STUCK)?;
+async fn serve_with_watchdog(config: SidecarConfig) -> io::Result<ExitCode> {
+    let watchdog = Watchdog::start(WATCHDOG_TIMEOUT)?;
     tokio::select! {
         code = serve(config) => Ok(code),
-        never = watchdog.beat() => match never {},
+        never = watchdog.heartbeat_loop() => match never {},
     }
 }
 
-async fn serve(config: Config) -> ExitCode {
-    if let Some(reach) = config.check {
-        return check::run(config, reach).await;
+async fn serve(config: SidecarConfig) -> ExitCode {
+    if let Some(scope) = config.check {
+        return check::run(config, scope).await;
     }
 
-    let options = telemetry::Options {
+    let options = telemetry::TelemetryOptions {
         service: PROGRAM,
         version: env!("CARGO_PKG_VERSION"),
         format: config.log_format,

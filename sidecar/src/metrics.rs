@@ -13,7 +13,7 @@ use prometheus::{
 
 mod policy;
 
-pub use policy::{Operation, PolicyMetrics};
+pub use policy::{BackendOperation, PolicyMetrics};
 
 /// Ranges from 50 µs (a retained hold) to 60 s (a long wait).
 const ACQUIRE_BUCKETS: &[f64] = &[
@@ -53,89 +53,89 @@ impl Metrics {
     /// # Errors
     /// Fails if one of the metrics is already registered.
     pub fn register(registry: &Registry) -> prometheus::Result<Self> {
-        let policy = &["policy", "backend"];
+        let policy_labels = &["policy", "backend"];
         Ok(Self {
-            acquire_seconds: histograms(
+            acquire_seconds: histogram_vec(
                 registry,
                 "pawl_lock_acquire_seconds",
                 "Time from the request to the grant of a lease",
                 ACQUIRE_BUCKETS,
-                policy,
+                policy_labels,
             )?,
-            hold_seconds: histograms(
+            hold_seconds: histogram_vec(
                 registry,
                 "pawl_lock_hold_seconds",
                 "Time from the grant of a lease to its release or loss",
                 HOLD_BUCKETS,
-                policy,
+                policy_labels,
             )?,
-            acquires: counters(
+            acquires: counter_vec(
                 registry,
                 "pawl_lock_acquires_total",
                 "Requests for a lease, by how they ended",
                 &["policy", "backend", "result"],
             )?,
-            held: gauges(
+            held: gauge_vec(
                 registry,
                 "pawl_locks_held",
                 "Leases that applications hold through this sidecar, each key counted",
-                policy,
+                policy_labels,
             )?,
-            waiters: gauges(
+            waiters: gauge_vec(
                 registry,
                 "pawl_lock_waiters",
                 "Callers that wait for a lease in this sidecar",
-                policy,
+                policy_labels,
             )?,
-            renewals: counters(
+            renewals: counter_vec(
                 registry,
                 "pawl_lease_renewals_total",
                 "Renewals of holds at the backend, by how they ended",
                 &["policy", "backend", "result"],
             )?,
-            lost: counters(
+            lost: counter_vec(
                 registry,
                 "pawl_leases_lost_total",
                 "Leases that ended without release, by why",
                 &["policy", "backend", "reason"],
             )?,
-            fence_rejections: counters(
+            fence_rejections: counter_vec(
                 registry,
                 "pawl_fence_rejections_total",
                 "Fencing tokens that were presented and were not the newest",
-                policy,
+                policy_labels,
             )?,
-            request_seconds: histograms(
+            request_seconds: histogram_vec(
                 registry,
                 "pawl_backend_request_seconds",
                 "Time of one call to the backend, failed ones included",
                 REQUEST_BUCKETS,
                 &["policy", "backend", "operation"],
             )?,
-            errors: counters(
+            errors: counter_vec(
                 registry,
                 "pawl_backend_errors_total",
                 "Calls to the backend that failed, by why",
                 &["policy", "backend", "operation", "reason"],
             )?,
-            generation: gauges(
+            generation: gauge_vec(
                 registry,
                 "pawl_policy_generation",
                 "metadata.generation of the policy that is served; 0 if its file has none",
                 &["policy"],
             )?,
-            reloads: reloads(registry)?,
+            reloads: register_reloads(registry)?,
         })
     }
 
     /// Creates the series of one policy on one backend. The series on the hot path are looked up
     /// here once, rather than at each use.
-    pub fn policy(&self, policy: &str, backend: &'static str) -> PolicyMetrics {
+    pub fn for_policy(&self, policy: &str, backend: &'static str) -> PolicyMetrics {
         PolicyMetrics::new(self, policy, backend)
     }
 
     /// Counts a load of a policy file. `result` is `ok` or `error`.
-    pub fn reloaded(&self, result: &str) {
+    pub fn record_reload(&self, result: &str) {
         self.reloads.with_label_values(&[result]).inc();
     }
 
@@ -145,14 +145,14 @@ impl Metrics {
     }
 
     /// Removes the generation of a policy that is no longer served.
-    pub fn forget_generation(&self, policy: &str) {
+    pub fn remove_generation(&self, policy: &str) {
         // This fails only if the generation was never set.
         let _ = self.generation.remove_label_values(&[policy]);
     }
 }
 
-fn reloads(registry: &Registry) -> prometheus::Result<IntCounterVec> {
-    let reloads = counters(
+fn register_reloads(registry: &Registry) -> prometheus::Result<IntCounterVec> {
+    let reloads = counter_vec(
         registry,
         "pawl_policy_reloads_total",
         "Policy files that were read because they were new or had changed, by how that ended",
@@ -166,7 +166,7 @@ fn reloads(registry: &Registry) -> prometheus::Result<IntCounterVec> {
     Ok(reloads)
 }
 
-fn histograms(
+fn histogram_vec(
     registry: &Registry,
     name: &str,
     help: &str,
@@ -179,7 +179,7 @@ fn histograms(
     Ok(metric)
 }
 
-fn counters(
+fn counter_vec(
     registry: &Registry,
     name: &str,
     help: &str,
@@ -190,7 +190,7 @@ fn counters(
     Ok(metric)
 }
 
-fn gauges(
+fn gauge_vec(
     registry: &Registry,
     name: &str,
     help: &str,

@@ -4,9 +4,9 @@
 //! engine's settings. [`BuiltinBackends`] opens their backends. [`PolicyReloader`] applies changes
 //! and reports errors. If a file becomes unreadable or invalid, its last valid policy stays in use.
 
-pub use directory::{Directory, FileError, Loaded, PolicyFile};
-pub use opener::Backends;
-pub use reload::Reloader;
+pub use directory::{LoadError, LoadedPolicy, PolicyDirectory, PolicyFile};
+pub use opener::BuiltinBackends;
+pub use reload::PolicyReloader;
 pub use settings::settings;
 
 mod directory;

@@ -19,7 +19,7 @@ use std::{
 use pawl_crds::names::DEFAULT_ADMIN_PORT;
 use pawl_kit::{
     clock::Clock,
-    config::{EX_USAGE, address},
+    config::{EX_USAGE, parse_address},
 };
 
 use crate::cli::{ADMIN, PROGRAM};
@@ -28,14 +28,14 @@ use crate::cli::{ADMIN, PROGRAM};
 pub const FLAG: &str = "--probe";
 /// How long to wait for the sidecar. It is less than the probe's `timeoutSeconds`, so that the
 /// kubelet can show the reason for a failure.
-const TIMEOUT: Duration = Duration::from_secs(8);
+const READY_TIMEOUT: Duration = Duration::from_secs(8);
 /// The delay between two requests.
-const PAUSE: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// The timeout for connecting, and for each read and write.
-const LONGEST: Duration = Duration::from_secs(1);
+const IO_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of response bytes to read. The status line is at the start, so this is
 /// enough.
-const LONGEST_ANSWER: u64 = 4 * 1024;
+const MAX_RESPONSE_BYTES: u64 = 4 * 1024;
 
 /// Probes the sidecar that listens at `PAWL_ADMIN`. The exit code is 0 if it is ready, 1 if it does
 /// not become ready within 8 s, and 64 if the address is invalid.
@@ -43,7 +43,7 @@ pub fn main() -> ExitCode {
     let configured = std::env::var(ADMIN.env)
         .ok()
         .filter(|text| !text.is_empty());
-    let admin = match configured.as_deref().map(|text| address(ADMIN, text)) {
+    let admin = match configured.as_deref().map(|text| parse_address(ADMIN, text)) {
         None => SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), DEFAULT_ADMIN_PORT),
         Some(Ok(admin)) => admin,
         Some(Err(error)) => {
@@ -52,7 +52,7 @@ pub fn main() -> ExitCode {
         }
     };
 
-    match wait(admin, TIMEOUT) {
+    match wait_until_ready(admin, READY_TIMEOUT) {
         Ok(()) => ExitCode::SUCCESS,
         Err(reason) => {
             eprintln!("{PROGRAM}: not ready: {reason}");
@@ -62,29 +62,29 @@ pub fn main() -> ExitCode {
 }
 
 /// Polls until the sidecar is ready. On timeout, returns the reason for the last failure.
-fn wait(admin: SocketAddr, timeout: Duration) -> Result<(), String> {
+fn wait_until_ready(admin: SocketAddr, timeout: Duration) -> Result<(), String> {
     let clock = Clock::system();
     let start = clock.now();
 
     loop {
-        let Err(reason) = ask(admin) else {
+        let Err(reason) = check_ready(admin) else {
             return Ok(());
         };
         if clock.now().saturating_since(start) >= timeout {
             return Err(reason);
         }
-        sleep(PAUSE);
+        sleep(RETRY_DELAY);
     }
 }
 
 /// Requests `/readyz` from the first local address that responds. The error is the response on a
 /// single line, or the last I/O error.
-fn ask(admin: SocketAddr) -> Result<(), String> {
+fn check_ready(admin: SocketAddr) -> Result<(), String> {
     let mut reason = String::new();
-    for ip in local(admin.ip()) {
-        match status(SocketAddr::new(ip, admin.port())) {
-            Ok(answer) if answer.starts_with("HTTP/1.1 200 ") => return Ok(()),
-            Ok(answer) => return Err(answer.split_whitespace().collect::<Vec<_>>().join(" ")),
+    for ip in local_addresses(admin.ip()) {
+        match fetch_readyz(SocketAddr::new(ip, admin.port())) {
+            Ok(response) if response.starts_with("HTTP/1.1 200 ") => return Ok(()),
+            Ok(response) => return Err(response.split_whitespace().collect::<Vec<_>>().join(" ")),
             Err(error) => reason = format!("{ip}: {error}"),
         }
     }
@@ -92,7 +92,7 @@ fn ask(admin: SocketAddr) -> Result<(), String> {
 }
 
 /// Returns the addresses at which this container can reach a listener that is bound to `ip`.
-fn local(ip: IpAddr) -> Vec<IpAddr> {
+fn local_addresses(ip: IpAddr) -> Vec<IpAddr> {
     let v4 = Ipv4Addr::LOCALHOST.into();
     let v6 = Ipv6Addr::LOCALHOST.into();
     match ip {
@@ -103,15 +103,15 @@ fn local(ip: IpAddr) -> Vec<IpAddr> {
     }
 }
 
-fn status(address: SocketAddr) -> io::Result<String> {
-    let mut stream = TcpStream::connect_timeout(&address, LONGEST)?;
-    stream.set_read_timeout(Some(LONGEST))?;
-    stream.set_write_timeout(Some(LONGEST))?;
+fn fetch_readyz(address: SocketAddr) -> io::Result<String> {
+    let mut stream = TcpStream::connect_timeout(&address, IO_TIMEOUT)?;
+    stream.set_read_timeout(Some(IO_TIMEOUT))?;
+    stream.set_write_timeout(Some(IO_TIMEOUT))?;
 
     let request = format!("GET /readyz HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes())?;
 
-    let mut answer = Vec::new();
-    stream.take(LONGEST_ANSWER).read_to_end(&mut answer)?;
-    Ok(String::from_utf8_lossy(&answer).into_owned())
+    let mut response = Vec::new();
+    stream.take(MAX_RESPONSE_BYTES).read_to_end(&mut response)?;
+    Ok(String::from_utf8_lossy(&response).into_owned())
 }

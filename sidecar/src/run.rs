@@ -3,26 +3,26 @@
 use std::{convert::Infallible, io, net::SocketAddr, path::PathBuf, time::Duration};
 
 use pawl_kit::{
-    admin::{Admin, AdminServer, Readiness, StatusSource},
+    admin::{AdminServer, AdminState, Readiness, StatusSource},
     clock::Clock,
-    drain::{Drain, Failure, Hangups, Signals, Tasks},
+    drain::{Drain, HangupListener, ShutdownSignals, TaskError, TaskSet},
     metrics::{BuildInfo, registry},
 };
 use tokio::sync::oneshot;
 
 use crate::{
     api,
-    cli::Config,
+    cli::SidecarConfig,
     copy_cli::{self, CopyError},
     engine::{self, Engine},
     metrics::Metrics,
-    policy::{Backends, Directory, Reloader},
-    token::Token,
+    policy::{BuiltinBackends, PolicyDirectory, PolicyReloader},
+    token::BearerToken,
 };
 
 /// How long the components get to stop after the drain timeout, before they are aborted: 5 s for
 /// the engine's backends and 1 s for the servers.
-const GRACE: Duration = Duration::from_secs(6);
+const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_secs(6);
 
 /// Why the sidecar failed to start or to shut down cleanly.
 #[derive(Debug, thiserror::Error)]
@@ -57,7 +57,7 @@ pub enum RunError {
     Metrics(#[from] prometheus::Error),
     /// A task failed, or did not stop in time.
     #[error("{0}")]
-    Task(#[from] Failure),
+    Task(#[from] TaskError),
 }
 
 /// Runs the sidecar until it has drained.
@@ -74,9 +74,9 @@ pub enum RunError {
 ///
 /// # Errors
 /// Returns a [`RunError`] if startup fails, or if a task fails or does not stop in time.
-pub async fn run(config: Config) -> Result<(), RunError> {
-    let signals = Signals::install().map_err(RunError::Signals)?;
-    let hangups = Hangups::install().map_err(RunError::Signals)?;
+pub async fn run(config: SidecarConfig) -> Result<(), RunError> {
+    let signals = ShutdownSignals::install().map_err(RunError::Signals)?;
+    let hangups = HangupListener::install().map_err(RunError::Signals)?;
     config.copy_cli.as_deref().map_or(Ok(()), copy_cli::run)?;
 
     let readiness = Readiness::new();
@@ -89,8 +89,8 @@ pub async fn run(config: Config) -> Result<(), RunError> {
     let metrics = Metrics::register(&registry)?;
 
     let clock = Clock::system();
-    let engine = Engine::new(engine::Config {
-        opener: Box::new(Backends::new(
+    let engine = Engine::new(engine::EngineConfig {
+        opener: Box::new(BuiltinBackends::new(
             &clock,
             config.identity.clone(),
             config.secrets.clone(),
@@ -102,67 +102,73 @@ pub async fn run(config: Config) -> Result<(), RunError> {
         readiness: readiness.clone(),
     });
 
-    let api = api::Server::bind(api::Config {
+    let api = api::ApiServer::bind(api::ApiConfig {
         engine: engine.clone(),
         token: load_token(&config)?,
         listen: config.listen,
         socket: config.socket.clone(),
-        audience: config.audience,
+        file_access: config.file_access,
     })?;
     for address in api.addresses() {
         tracing::info!(%address, "lock API listening");
     }
 
-    let admin = Admin::new(readiness, registry, with_addresses(engine.status(), &api));
+    let admin = AdminState::new(
+        readiness,
+        registry,
+        with_addresses(engine.status_board(), &api),
+    );
     let admin = bind_admin(config.admin, admin)?;
 
     // Each component stops when the one before it has stopped.
     let drain = Drain::new();
-    let engine_ended = Drain::new();
-    let api_ended = Drain::new();
-    let engine_signal = engine_ended.signal();
-    let api_signal = api_ended.signal();
+    let engine_stopped = Drain::new();
+    let api_stopped = Drain::new();
+    let engine_signal = engine_stopped.signal();
+    let api_signal = api_stopped.signal();
 
-    let mut tasks = Tasks::new();
-    tasks.onlooker("signals", signals.run(drain.clone()));
+    let mut tasks = TaskSet::new();
+    tasks.spawn_auxiliary("signals", signals.run(drain.clone()));
 
-    let policies = Directory::new(&config.policies);
-    let reloader = Reloader::new(policies, engine.clone(), metrics);
+    let policies = PolicyDirectory::new(&config.policies);
+    let reloader = PolicyReloader::new(policies, engine.clone(), metrics);
     let (loading, loaded) = oneshot::channel::<Infallible>();
     let stop = drain.signal();
-    tasks.essential_local("policies", async move {
+    tasks.spawn_essential_local("policies", async move {
         tokio::select! {
-            ended = reloader.run(hangups, (starting, loading)) => ended,
+            result = reloader.run(hangups, (starting, loading)) => result,
             () = stop.draining() => Ok(()),
         }
     });
 
     let signal = drain.signal();
-    let ending = engine::ShutdownOptions::new(config.drain_timeout, config.on_term);
-    tasks.essential_local("engine", async move {
-        let ended = engine.run(signal, ending).await;
-        engine_ended.start();
-        ended
+    let shutdown = engine::ShutdownOptions::new(config.drain_timeout, config.on_term);
+    tasks.spawn_essential_local("engine", async move {
+        let result = engine.run(signal, shutdown).await;
+        engine_stopped.start();
+        result
     });
 
-    tasks.essential_local("api", async move {
+    tasks.spawn_essential_local("api", async move {
         // Wait for the policies, so that the first request finds them. Nothing is ever sent: the
         // sender is dropped after the first load, or if the drain starts before that.
         let _ = loaded.await;
-        let ended = api.run(engine_signal.draining()).await;
-        api_ended.start();
-        ended
+        let result = api.run(engine_signal.draining()).await;
+        api_stopped.start();
+        result
     });
 
-    tasks.essential("admin", admin.run(api_signal.draining()));
+    tasks.spawn_essential("admin", admin.run(api_signal.draining()));
 
-    tasks.run(&drain, ending.grace() + GRACE).await?;
+    tasks
+        .run(&drain, shutdown.grace() + SHUTDOWN_GRACE_PERIOD)
+        .await?;
     Ok(())
 }
 
 /// Adds the lock API's addresses to the engine's status. With port 0, clients have no other way to
 /// query them.
-fn with_addresses(engine: impl StatusSource, api: &api::Server) -> impl StatusSource {
+fn with_addresses(engine: impl StatusSource, api: &api::ApiServer) -> impl StatusSource {
     let addresses: Vec<String> = api.addresses().iter().map(ToString::to_string).collect();
     move || {
         let mut status = engine.status();
@@ -171,9 +177,9 @@ fn with_addresses(engine: impl StatusSource, api: &api::Server) -> impl StatusSo
     }
 }
 
-fn load_token(config: &Config) -> Result<Option<Token>, RunError> {
+fn load_token(config: &SidecarConfig) -> Result<Option<BearerToken>, RunError> {
     let load = |path: &PathBuf| {
-        Token::load_or_create(path, config.audience).map_err(|source| RunError::Token {
+        BearerToken::load_or_create(path, config.file_access).map_err(|source| RunError::Token {
             path: path.clone(),
             source,
         })
@@ -181,7 +187,7 @@ fn load_token(config: &Config) -> Result<Option<Token>, RunError> {
     config.token_file.as_ref().map(load).transpose()
 }
 
-fn bind_admin(address: SocketAddr, admin: Admin) -> Result<AdminServer, RunError> {
+fn bind_admin(address: SocketAddr, admin: AdminState) -> Result<AdminServer, RunError> {
     let server =
         AdminServer::bind(address, admin).map_err(|source| RunError::Bind { address, source })?;
     tracing::info!(address = %server.local_addr(), "admin server listening");

@@ -15,74 +15,74 @@ use pawl_lock::{
 
 use super::{
     store::{ConditionalWrite, RecordName, Store, WriteResult},
-    unreadable,
+    unreadable_record_error,
 };
 
 /// The floor as this process last read it.
-pub(crate) struct KnownFloor {
+pub(crate) struct CachedFloor {
     clock: Clock,
     /// The floor, and when this cached value expires.
-    known: Mutex<(u64, Instant)>,
+    cached: Mutex<(u64, Instant)>,
 }
 
-impl KnownFloor {
+impl CachedFloor {
     pub(crate) fn new(clock: Clock) -> Self {
         Self {
             clock,
-            known: Mutex::default(),
+            cached: Mutex::default(),
         }
     }
 
     /// Returns the floor, and reads it again if the cached value has expired. See [`Store::floor`].
     pub(crate) async fn get(&self, store: &impl Store) -> Result<u64, BackendError> {
-        let (token, until) = *self.known.lock();
-        if self.clock.now() < until {
+        let (token, expires_at) = *self.cached.lock();
+        if self.clock.now() < expires_at {
             return Ok(token);
         }
-        Ok(self.read(store).await?.0)
+        Ok(self.refresh(store).await?.0)
     }
 
     /// Reads the floor and its version from the store. [`Store::check`] calls this often enough
     /// that lock operations do not have to.
-    pub(crate) async fn read(
+    pub(crate) async fn refresh(
         &self,
         store: &impl Store,
     ) -> Result<(u64, Option<RecordVersion>), BackendError> {
-        let until = self.clock.now().saturating_add(validity(store));
+        let expires_at = self.clock.now().saturating_add(cache_lifetime(store));
         let stored = store.read(&RecordName::Floor).await?;
         let floor = stored
             .as_ref()
             .map(|stored| FloorRecord::parse(&stored.value))
             .transpose()
-            .map_err(|why| unreadable(store, &RecordName::Floor, &why))?;
+            .map_err(|error| unreadable_record_error(store, &RecordName::Floor, &error))?;
 
         let token = floor.map_or(0, |floor| floor.token);
-        *self.known.lock() = (token, until);
+        *self.cached.lock() = (token, expires_at);
         Ok((token, stored.map(|stored| stored.version)))
     }
 
     /// Raises the floor to at least `token`, and waits until every process's cached value has
     /// expired. Returns false if another process wrote the floor concurrently.
     pub(crate) async fn raise(&self, store: &impl Store, token: u64) -> Result<bool, BackendError> {
-        let (known, version) = self.read(store).await?;
-        if known < token {
-            let put = ConditionalWrite::of(
+        let (current, version) = self.refresh(store).await?;
+        if current < token {
+            let write = ConditionalWrite::new(
                 &RecordName::Floor,
-                FloorRecord::at(token).encode(),
+                FloorRecord::new(token).encode(),
                 version.as_ref(),
-                known,
+                current,
             );
-            if !matches!(store.write(put).await?, WriteResult::Done(_)) {
+            if !matches!(store.write(write).await?, WriteResult::Applied(_)) {
                 return Ok(false);
             }
         }
 
-        self.clock.sleep(validity(store) * 2).await;
+        self.clock.sleep(cache_lifetime(store) * 2).await;
         Ok(true)
     }
 }
 
 /// Returns how long a process may use the floor after it started to read it.
-fn validity(store: &impl Store) -> Duration {
+fn cache_lifetime(store: &impl Store) -> Duration {
     store.unused_after() / 10
 }

@@ -15,7 +15,7 @@ use super::{
 };
 
 /// The maximum number of beats per ttl. Renewals between two beats rely on the earlier one.
-const BEATS: u32 = 10;
+const MAX_BEATS_PER_TTL: u32 = 10;
 
 impl<S: Store> CasBackend<S> {
     pub(super) async fn renew_claim(
@@ -25,58 +25,62 @@ impl<S: Store> CasBackend<S> {
         let key = &request.key;
         let hold = request.hold;
         let ttl = request.ttl.as_duration();
-        let asked = self.now();
+        let started_at = self.now();
 
         if !S::IS_LOCAL {
-            self.store.note_ttl(ttl);
+            self.store.record_ttl(ttl);
             // Record this before any write, because a write whose response is lost may still attach
             // the hold to the heartbeat.
-            self.cache.renews(key, hold, ttl);
-            self.read_if_old(request).await?;
+            self.cache.record_renewal_start(key, hold, ttl);
+            self.refresh_if_stale(request).await?;
 
             // The heartbeat is checked again after the beat, because it may have been retired in
             // the meantime, in which case the beat belonged to its successor.
-            if let Some(ttl) = self.cache.heartbeat_of(request)
-                && let Some(sent) = self.beat(ttl).await?
-                && self.cache.heartbeat_of(request).is_some()
+            if let Some(ttl) = self.cache.heartbeat_ttl(request)
+                && let Some(sent_at) = self.send_beat(ttl).await?
+                && self.cache.heartbeat_ttl(request).is_some()
             {
                 return Ok(RenewResponse::Extended {
-                    wanted: self.cache.wanted(key, request.mode, self.moment(0)),
+                    wanted: self
+                        .cache
+                        .blocked_waiter(key, request.mode, self.decision_context(0)),
                     token: None,
-                    valid_for: Some(ttl.saturating_sub(asked.saturating_since(sent))),
+                    valid_for: Some(ttl.saturating_sub(started_at.saturating_since(sent_at))),
                 });
             }
 
             // The write below can only attach the hold to a heartbeat that is beating. If the first
             // beat finds the heartbeat retired, the second one starts a new heartbeat.
-            if !request.is_confirming && self.beat(ttl).await?.is_none() {
-                self.beat(ttl).await?;
+            if !request.is_confirming && self.send_beat(ttl).await?.is_none() {
+                self.send_beat(ttl).await?;
             }
         }
 
-        let (renewed, revision) = self.change(key, |draft| draft.renew(request)).await?;
-        match renewed {
-            RenewResponse::NotOwner if S::IS_LOCAL => self.cache.leaves(key, hold),
-            RenewResponse::NotOwner => self.cache.releases(key, hold),
-            RenewResponse::Extended { .. } => self.cache.renewed(key, hold, revision),
+        let (response, revision) = self
+            .update_record(key, |update| update.renew(request))
+            .await?;
+        match response {
+            RenewResponse::NotOwner if S::IS_LOCAL => self.cache.forget_claim(key, hold),
+            RenewResponse::NotOwner => self.cache.record_release(key, hold),
+            RenewResponse::Extended { .. } => self.cache.record_renewal_write(key, hold, revision),
         }
-        Ok(renewed)
+        Ok(response)
     }
 
     /// Reads the record if it has not been received from the server for three fifths of the ttl.
     /// Somebody may have deleted it without the watch noticing. With a reliable watch, any cached
     /// record is recent enough.
-    async fn read_if_old(&self, request: &RenewRequest) -> Result<(), BackendError> {
+    async fn refresh_if_stale(&self, request: &RenewRequest) -> Result<(), BackendError> {
         let name = RecordName::Lock(request.key.clone());
-        let since = if self.store.misses_no_change(&name) {
+        let since = if self.store.has_reliable_watch(&name) {
             Instant::default()
         } else {
             self.now().saturating_sub(request.ttl.as_duration() / 5 * 3)
         };
 
-        if !self.cache.was_shown(&request.key, since) {
-            let _turn = self.turn().await;
-            self.read(&request.key, &name).await?;
+        if !self.cache.was_received_since(&request.key, since) {
+            let _permit = self.acquire_permit().await;
+            self.read_snapshot(&request.key, &name).await?;
         }
         Ok(())
     }
@@ -86,47 +90,47 @@ impl<S: Store> CasBackend<S> {
     ///
     /// Returns `None` if the heartbeat was silent for too long or was stopped. Its holds must then
     /// be written one by one.
-    async fn beat(&self, ttl: Duration) -> Result<Option<Instant>, BackendError> {
-        let recently = self.now().saturating_sub(ttl / BEATS);
-        let gate = Arc::clone(self.beating.lock().entry(ttl).or_default());
-        let _turn = gate.lock().await;
+    async fn send_beat(&self, ttl: Duration) -> Result<Option<Instant>, BackendError> {
+        let recently = self.now().saturating_sub(ttl / MAX_BEATS_PER_TTL);
+        let mutex = Arc::clone(self.beat_mutexes.lock().entry(ttl).or_default());
+        let _guard = mutex.lock().await;
 
-        let last = self
+        let last_beat = self
             .cache
-            .heartbeats(|heartbeats| heartbeats.last_beat(ttl));
-        if last >= Some(recently) {
-            return Ok(last);
+            .with_heartbeats(|heartbeats| heartbeats.last_beat(ttl));
+        if last_beat >= Some(recently) {
+            return Ok(last_beat);
         }
 
         let mut is_alive = true;
         while is_alive {
             let now = self.now();
-            let wall = self.store.wall_clock_ms();
+            let wall_ms = self.store.wall_clock_ms();
             let random = (self.cache.random)();
             let next = self
                 .cache
-                .heartbeats(|heartbeats| heartbeats.beat(ttl, now, wall, random));
+                .with_heartbeats(|heartbeats| heartbeats.prepare_beat(ttl, now, wall_ms, random));
             let Some(next) = next else {
                 return Ok(None);
             };
 
             let name = RecordName::Heartbeat(next.id);
-            let put = ConditionalWrite {
+            let write = ConditionalWrite {
                 name: &name,
-                value: next.beat.encode(),
+                value: next.record.encode(),
                 version: next.version.as_ref(),
                 floor: self.store.floor().await?,
                 is_grant: true,
                 lock: None,
             };
-            let current = match self.store.write(put).await? {
-                WriteResult::Done(version) => {
+            let current = match self.store.write(write).await? {
+                WriteResult::Applied(version) => {
                     self.cache
-                        .heartbeats(|heartbeats| heartbeats.beaten(&next, version, now));
+                        .with_heartbeats(|heartbeats| heartbeats.record_beat(&next, version, now));
                     return Ok(Some(now));
                 }
-                WriteResult::Found(current) => current,
-                WriteResult::Changed => self.store.read(&name).await?,
+                WriteResult::ConflictWith(current) => current,
+                WriteResult::Conflict => self.store.read(&name).await?,
             };
 
             // The write conflicted. Retry if the cause was an earlier beat whose response was lost.
@@ -136,7 +140,7 @@ impl<S: Store> CasBackend<S> {
             });
             is_alive = self
                 .cache
-                .heartbeats(|heartbeats| heartbeats.was_refused(&next, found, now));
+                .with_heartbeats(|heartbeats| heartbeats.handle_conflict(&next, found, now));
         }
         Ok(None)
     }

@@ -184,9 +184,9 @@ mod tests {
 
     #[test]
     fn a_local_clock_that_agrees_keeps_its_precision() {
-        let (clock, hand) = Clock::manual();
+        let (clock, clock_handle) = Clock::manual();
         let estimate = ServerClock::new(clock.clone());
-        hand.advance(Duration::from_millis(1_900));
+        clock_handle.advance(Duration::from_millis(1_900));
         assert_eq!(error_ms(&estimate, 0), 0);
 
         let cached = ServerTime::from_http_date(b"Thu, 01 Jan 2026 00:00:00 GMT").unwrap();
@@ -197,25 +197,25 @@ mod tests {
     }
 
     #[test]
-    fn the_estimate_follows_a_server_whose_clock_is_set() {
-        let (clock, hand) = Clock::manual();
+    fn the_estimate_follows_a_server_whose_clock_jumps() {
+        let (clock, clock_handle) = Clock::manual();
         let estimate = ServerClock::new(clock.clone());
         for ahead_ms in [4 * HOUR_MS, -4 * HOUR_MS, 0] {
             estimate.observe(clock.now(), reading(&clock, ahead_ms));
-            hand.advance(Duration::from_hours(1));
+            clock_handle.advance(Duration::from_hours(1));
             assert!(error_ms(&estimate, ahead_ms) <= TOLERANCE_MS + 1);
         }
     }
 
     #[test]
     fn a_response_that_is_read_after_a_pause_costs_no_precision() {
-        let (clock, hand) = Clock::manual();
+        let (clock, clock_handle) = Clock::manual();
         let estimate = ServerClock::new(clock.clone());
         estimate.observe(clock.now(), reading(&clock, HOUR_MS));
 
         let sent = clock.now();
         let time = reading(&clock, HOUR_MS);
-        hand.advance(Duration::from_mins(10));
+        clock_handle.advance(Duration::from_mins(10));
         estimate.observe(sent, time);
 
         assert!(error_ms(&estimate, HOUR_MS) <= TOLERANCE_MS);

@@ -19,7 +19,7 @@ pub mod memory;
 pub mod zookeeper;
 
 /// The default value of [`Store::queue_write_interval`].
-pub(super) const PACE: Duration = Duration::from_millis(125);
+pub(super) const DEFAULT_QUEUE_WRITE_INTERVAL: Duration = Duration::from_millis(125);
 
 /// The name of a record within its scope.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -43,22 +43,26 @@ impl RecordName {
     ///
     /// Two keys could have the same short name. The record contains the full key, so such a
     /// collision is an error rather than a shared lock.
-    pub(crate) fn short(&self, scope: &Scope) -> String {
-        let of_key = |key: &Key| {
+    pub(crate) fn short_name(&self, scope: &Scope) -> String {
+        let name_for_key = |key: &Key| {
             let words = key
                 .as_str()
                 .split(|char: char| !char.is_ascii_alphanumeric());
             let words: Vec<_> = words.filter(|word| !word.is_empty()).collect();
-            let mut shown = words.join("-").to_ascii_lowercase();
-            shown.truncate(40);
+            let mut slug = words.join("-").to_ascii_lowercase();
+            slug.truncate(40);
 
-            let name = format!("{}-{}", shown.trim_end_matches('-'), hash(&scope.name(key)));
+            let name = format!(
+                "{}-{}",
+                slug.trim_end_matches('-'),
+                short_hash(&scope.qualify(key))
+            );
             name.trim_start_matches('-').to_owned()
         };
 
         match self {
-            Self::Lock(key) => of_key(key),
-            Self::Fence(key) => format!("fence.{}", of_key(key)),
+            Self::Lock(key) => name_for_key(key),
+            Self::Fence(key) => format!("fence.{}", name_for_key(key)),
             Self::Heartbeat(id) => format!("heartbeat.{id}"),
             Self::Sweep => "sweep".to_owned(),
             Self::Floor => "floor".to_owned(),
@@ -67,18 +71,18 @@ impl RecordName {
 
     /// Recovers the name of a lock, a fence or a heartbeat from its [short name](Self::short_name)
     /// and its stored value. Returns `None` for any other record.
-    pub(crate) fn of_short(scope: &Scope, short: &str, value: &[u8]) -> Option<Self> {
+    pub(crate) fn from_short_name(scope: &Scope, short: &str, value: &[u8]) -> Option<Self> {
         let name = match short.split_once('.') {
             Some(("heartbeat", id)) => Self::Heartbeat(id.parse().ok()?),
             Some(_) => Self::Fence(Key::try_new(&FenceRecord::parse(value).ok()?.key).ok()?),
             None => Self::Lock(Key::try_new(&LockRecord::parse(value).ok()?.key).ok()?),
         };
-        (name.short(scope) == short).then_some(name)
+        (name.short_name(scope) == short).then_some(name)
     }
 }
 
 /// Returns the first 80 bits of a string's SHA-256 as 20 hexadecimal digits.
-pub(crate) fn hash(text: &str) -> String {
+pub(crate) fn short_hash(text: &str) -> String {
     let digest = Sha256::digest(text.as_bytes());
     let bits = digest[..10]
         .iter()
@@ -91,7 +95,7 @@ pub(crate) fn hash(text: &str) -> String {
 pub struct RecordPage {
     pub(crate) records: Vec<(RecordName, StoredRecord)>,
     /// The store-specific cursor of the next page, or `None` if this is the last page.
-    pub(crate) next: Option<String>,
+    pub(crate) next_cursor: Option<String>,
 }
 
 /// A record's raw value and version, as read from the server.
@@ -137,7 +141,7 @@ impl<'a> ConditionalWrite<'a> {
     ///
     /// `version` is the version that the record must still have, or `None` if the record must not
     /// exist yet. `floor` is the value of [`Store::floor`] that the write is based on.
-    pub const fn of(
+    pub const fn new(
         name: &'a RecordName,
         value: Vec<u8>,
         version: Option<&'a RecordVersion>,
@@ -158,13 +162,13 @@ impl<'a> ConditionalWrite<'a> {
 #[derive(Debug)]
 pub enum WriteResult {
     /// The write took effect, and the record now has this version.
-    Done(RecordVersion),
+    Applied(RecordVersion),
     /// The write was rejected, and the server returned the current record, or `None` if there is
     /// none.
-    Found(Option<StoredRecord>),
+    ConflictWith(Option<StoredRecord>),
     /// The write was rejected because the version has changed or the floor has risen. The caller
     /// must read the record again.
-    Changed,
+    Conflict,
 }
 
 /// An instruction to start or stop watching a record.
@@ -172,26 +176,26 @@ pub enum WriteResult {
 pub enum WatchCommand {
     /// Report all changes to the record after this version. If there is no version, first read the
     /// record and report its current value.
-    Begin(RecordName, Option<RecordVersion>),
+    Start(RecordName, Option<RecordVersion>),
     /// Stop reporting changes to the record.
-    End(RecordName),
+    Stop(RecordName),
 }
 
 /// The consumer of [`Store::watch`]. It chooses the records to watch, and receives their changes.
-pub trait Watcher: Sync {
+pub trait StoreWatcher: Sync {
     /// Waits for the next watch to start or stop. Cancel safe.
-    fn next_watch(&self) -> impl Future<Output = WatchCommand> + Send;
+    fn next_command(&self) -> impl Future<Output = WatchCommand> + Send;
 
     /// Reports a record's new value, or `None` if it was deleted. `wall` is
     /// [`Store::wall_clock_ms`].
-    fn changed(&self, name: &RecordName, stored: Option<StoredRecord>, wall: i64);
+    fn on_change(&self, name: &RecordName, stored: Option<StoredRecord>, wall_ms: i64);
 
     /// Reports that all watches were lost and changes may have been missed. The watcher then
     /// requests its watches again.
-    fn forget(&self);
+    fn on_watches_lost(&self);
 
     /// Reports that a change may have been missed, although the watches continue.
-    fn resync(&self);
+    fn request_resync(&self);
 
     /// Returns this process's heartbeats that are beating at `now`, each with its ttl.
     fn own_heartbeats(&self, now: Instant) -> Vec<(HeartbeatId, Duration)>;
@@ -203,7 +207,7 @@ pub trait Watcher: Sync {
 /// records of one [`Scope`], and the `cas` module builds a [`pawl_lock::Backend`] on top of that.
 ///
 /// # Contract
-/// * [`Store::read`] is linearizable.
+/// * [`BankStore::read`] is linearizable.
 /// * A write that got no response may still take effect later, but only on the version that it
 ///   expected.
 /// * A record's version does not recur within an hour, even if the record is deleted in between. If
@@ -276,8 +280,8 @@ pub trait Store: Send + Sync + 'static {
 
     /// Returns the target interval between writes that refresh the queue entries of one record,
     /// however many waiters it has.
-    fn pace(&self) -> Duration {
-        PACE
+    fn queue_write_interval(&self) -> Duration {
+        DEFAULT_QUEUE_WRITE_INTERVAL
     }
 
     /// Applies the store's rate limit, if it has one. Called before every call that no existing
@@ -288,21 +292,21 @@ pub trait Store: Send + Sync + 'static {
 
     /// Records that a hold with this ttl exists, so that a silent connection is replaced before the
     /// hold expires.
-    fn note_ttl(&self, ttl: Duration) {
+    fn record_ttl(&self, ttl: Duration) {
         let _ = ttl;
     }
 
     /// Returns whether a watch is certain to report every change to this record, or else to report
     /// its own failure through [`StoreWatcher::on_watches_lost`]. If not, renewals read the record
     /// periodically.
-    fn misses_no_change(&self, name: &RecordName) -> bool {
+    fn has_reliable_watch(&self, name: &RecordName) -> bool {
         let _ = name;
         false
     }
 
     /// Returns the command with which an administrator can delete a record, for use in error
     /// messages.
-    fn removal(&self, name: &RecordName) -> String;
+    fn removal_command(&self, name: &RecordName) -> String;
 
     /// Reads a record. Returns `None` if it does not exist.
     fn read(
@@ -314,7 +318,7 @@ pub trait Store: Send + Sync + 'static {
     /// an error.
     fn write(
         &self,
-        put: ConditionalWrite<'_>,
+        write: ConditionalWrite<'_>,
     ) -> impl Future<Output = Result<WriteResult, BackendError>> + Send;
 
     /// Returns the highest token of all deleted records.
@@ -329,13 +333,13 @@ pub trait Store: Send + Sync + 'static {
 
     /// Watches the records that [`StoreWatcher::next_command`] asks for, and reports their changes
     /// to [`StoreWatcher::on_change`]. Runs until the future is dropped.
-    fn watch(&self, watcher: &impl Watcher) -> impl Future<Output = ()> + Send;
+    fn watch(&self, watcher: &impl StoreWatcher) -> impl Future<Output = ()> + Send;
 
     /// Lists one page of records: the first one, or the one at a cursor from
     /// [`RecordPage::next_cursor`].
     fn list(
         &self,
-        from: Option<String>,
+        cursor: Option<String>,
     ) -> impl Future<Output = Result<RecordPage, BackendError>> + Send;
 
     /// Raises the floor to `floor`, and then deletes each of the records that still has the given
@@ -372,21 +376,21 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::scope::odd_keys;
+    use crate::scope::tricky_key_pairs;
 
     proptest! {
         #[test]
-        fn short_names_differ_and_are_parts_of_a_host_name((one, other) in odd_keys()) {
+        fn short_names_differ_and_are_parts_of_a_host_name((one, other) in tricky_key_pairs()) {
             let scope = Scope::with_prefix("s").unwrap();
             let mut record = LockRecord::default();
             record.key = one.to_string();
             let one = RecordName::Lock(one);
-            let other = RecordName::Lock(other).short(&scope);
-            let short = one.short(&scope);
+            let other = RecordName::Lock(other).short_name(&scope);
+            let short = one.short_name(&scope);
 
             prop_assert!(pawl_crds::is_policy_name(&short), "{short}");
-            prop_assert_eq!(RecordName::of_short(&scope, &short, &record.encode()), Some(one));
-            prop_assert_eq!(RecordName::of_short(&scope, &other, &record.encode()), None);
+            prop_assert_eq!(RecordName::from_short_name(&scope, &short, &record.encode()), Some(one));
+            prop_assert_eq!(RecordName::from_short_name(&scope, &other, &record.encode()), None);
         }
     }
 }

@@ -16,28 +16,28 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{
     CasBackend,
-    cache::Snapshot,
+    cache::RecordSnapshot,
     store::{ConditionalWrite, RecordName, Store, StoredRecord, WriteResult},
 };
 
 /// How long a heartbeat's record is kept after its last write. This is longer than any ttl.
-const SILENT: Duration = Duration::from_hours(3);
+const MAX_HEARTBEAT_AGE: Duration = Duration::from_hours(3);
 /// How long a fence is kept after its last use.
-const FENCED: Duration = Duration::from_hours(31 * 24);
+const MAX_FENCE_AGE: Duration = Duration::from_hours(31 * 24);
 /// How long a mark is kept after it expires, in milliseconds. This allows for errors in the
 /// estimates of the server's clock.
 const MARK_GRACE_MS: i64 = 60_000;
 /// How many unused records are collected before they are deleted together.
-const BATCH: usize = 10_000;
+const DELETE_BATCH_SIZE: usize = 10_000;
 
 impl<S: Store> CasBackend<S> {
     /// Sweeps at intervals of half of [`Store::unused_after`], plus up to 50 % jitter. Never
     /// returns.
-    pub(super) async fn keep_swept(&self) {
+    pub(super) async fn sweep_loop(&self) {
         loop {
-            let pause = self.store.unused_after() / 2;
-            let part = u32::try_from((self.cache.random)() % 100).unwrap_or(0);
-            let next = Instant::now() + pause + pause * part / 200;
+            let interval = self.store.unused_after() / 2;
+            let jitter_percent = u32::try_from((self.cache.random)() % 100).unwrap_or(0);
+            let next = Instant::now() + interval + interval * jitter_percent / 200;
             let due = *self.next_sweep.lock().await.get_or_insert(next);
             let _is_early = timeout_at(due, self.sweep_now.notified()).await;
 
@@ -70,44 +70,44 @@ impl<S: Store> CasBackend<S> {
 
         // Only the sidecar that wins this write sweeps.
         let floor = self.store.floor().await?;
-        let put = ConditionalWrite::of(
+        let write = ConditionalWrite::new(
             &RecordName::Sweep,
-            SweepRecord::at(self.store.wall_clock_ms()).encode(),
+            SweepRecord::new(self.store.wall_clock_ms()).encode(),
             last.as_ref().map(|last| &last.version),
             floor,
         );
-        if let WriteResult::Done(_) = self.store.write(put).await? {
+        if let WriteResult::Applied(_) = self.store.write(write).await? {
             self.sweep().await?;
         }
         Ok(())
     }
 
-    fn is_older(&self, written_ms: i64, age: Duration) -> bool {
-        let passed = self.store.wall_clock_ms().saturating_sub(written_ms);
-        Duration::from_millis(u64::try_from(passed).unwrap_or(0)) > age
+    fn is_older_than(&self, written_ms: i64, age: Duration) -> bool {
+        let elapsed_ms = self.store.wall_clock_ms().saturating_sub(written_ms);
+        Duration::from_millis(u64::try_from(elapsed_ms).unwrap_or(0)) > age
     }
 
     async fn sweep(&self) -> Result<(), BackendError> {
-        let mut from = None;
+        let mut cursor = None;
         let mut unused = Vec::new();
         let mut floor = 0;
 
         loop {
-            let page = self.store.list(from).await?;
+            let page = self.store.list(cursor).await?;
             for (name, stored) in page.records {
-                if let Some((version, needed_floor)) = self.unused(&name, stored).await {
+                if let Some((version, needed_floor)) = self.check_unused(&name, stored).await {
                     unused.push((name, version));
                     floor = floor.max(needed_floor);
                 }
             }
 
-            from = page.next;
-            if unused.len() >= BATCH || (from.is_none() && !unused.is_empty()) {
+            cursor = page.next_cursor;
+            if unused.len() >= DELETE_BATCH_SIZE || (cursor.is_none() && !unused.is_empty()) {
                 self.store
                     .delete(std::mem::take(&mut unused), floor)
                     .await?;
             }
-            if from.is_none() {
+            if cursor.is_none() {
                 return Ok(());
             }
         }
@@ -115,7 +115,7 @@ impl<S: Store> CasBackend<S> {
 
     /// If a record is unused, returns its version and the floor that must be stored before it is
     /// deleted. Also removes expired claims from old lock records.
-    async fn unused(
+    async fn check_unused(
         &self,
         name: &RecordName,
         stored: StoredRecord,
@@ -123,37 +123,37 @@ impl<S: Store> CasBackend<S> {
         // Records that cannot be parsed are left alone.
         match name {
             RecordName::Lock(key) => {
-                let known = Snapshot::parse(key, &stored).ok()?;
-                if !self.is_older(known.record.written_ms, self.store.unused_after()) {
+                let snapshot = RecordSnapshot::parse(key, &stored).ok()?;
+                if !self.is_older_than(snapshot.record.written_ms, self.store.unused_after()) {
                     return None;
                 }
 
-                if known.record.claims.is_empty() {
-                    let is_marked = known
+                if snapshot.record.claims.is_empty() {
+                    let is_marked = snapshot
                         .record
-                        .is_marked(self.store.wall_clock_ms() - MARK_GRACE_MS);
-                    return (!is_marked).then_some((known.version, known.record.floor()));
+                        .has_mark(self.store.wall_clock_ms() - MARK_GRACE_MS);
+                    return (!is_marked).then_some((snapshot.version, snapshot.record.floor()));
                 }
 
                 // The claims may belong to sidecars that have exited. They expire once they have
                 // been seen unchanged for their lifetime, and a later sweep deletes the record.
-                let tidied = self.change(key, |draft| {
-                    draft.remove_expired();
+                let cleanup = self.update_record(key, |update| {
+                    update.remove_expired();
                     Ok(())
                 });
-                if let Err(error) = tidied.await {
+                if let Err(error) = cleanup.await {
                     tracing::debug!(%error, %key, "failed to remove expired claims; will retry");
                 }
                 None
             }
             RecordName::Heartbeat(_) => {
                 let beat = HeartbeatRecord::parse(&stored.value).ok()?;
-                self.is_older(beat.written_ms, SILENT)
+                self.is_older_than(beat.written_ms, MAX_HEARTBEAT_AGE)
                     .then_some((stored.version, 0))
             }
             RecordName::Fence(_) => {
                 let fence = FenceRecord::parse(&stored.value).ok()?;
-                self.is_older(fence.written_ms, FENCED)
+                self.is_older_than(fence.written_ms, MAX_FENCE_AGE)
                     .then_some((stored.version, 0))
             }
             RecordName::Sweep | RecordName::Floor => None,

@@ -34,26 +34,26 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use sidecar::{Message, Sidecar};
-use world::{Flaw, Process, Versions, World, between, chance, millis, seed};
+use sidecar::{SimulatedSidecar, SlotMessage};
+use world::{Flaw, SimulatedProcess, VersionScheme, World, between, chance, millis, reseed};
 
 mod costs;
+mod scenarios;
 mod sidecar;
-mod stories;
 mod world;
 
 /// The period in which an application relied on a lease, in true time.
 #[derive(Clone, Debug)]
-struct Belief {
+struct LeasePeriod {
     key: usize,
     mode: LockMode,
     token: u64,
-    asked: Instant,
-    granted: Instant,
+    requested_at: Instant,
+    granted_at: Instant,
     /// The latest reported expiry.
-    until: Instant,
+    expires_at: Instant,
     /// When the application released the lease, if it did.
-    ended: Option<Instant>,
+    released_at: Option<Instant>,
 }
 
 /// A token that passed the fence check of a key.
@@ -66,22 +66,24 @@ struct AcceptedToken {
 
 /// What the applications of one world observed.
 #[derive(Default)]
-struct Log {
-    beliefs: Mutex<Vec<Belief>>,
-    accepted: Mutex<Vec<AcceptedToken>>,
-    waiters: AtomicU64,
+struct WorldHistory {
+    leases: Mutex<Vec<LeasePeriod>>,
+    accepted_tokens: Mutex<Vec<AcceptedToken>>,
+    next_waiter_id: AtomicU64,
 }
 
 /// A sidecar that is replaced by a new one when it is killed.
-type Shared = Arc<Mutex<Arc<Sidecar>>>;
+type RestartableSidecar = Arc<Mutex<Arc<SimulatedSidecar>>>;
 
-impl Belief {
+impl LeasePeriod {
     fn end(&self) -> Instant {
-        self.ended.map_or(self.until, |ended| ended.min(self.until))
+        self.released_at.map_or(self.expires_at, |released_at| {
+            released_at.min(self.expires_at)
+        })
     }
 }
 
-fn terms() -> SlotConfig {
+fn random_slot_config() -> SlotConfig {
     SlotConfig {
         order: if chance(60) {
             QueueOrder::Fifo
@@ -90,7 +92,7 @@ fn terms() -> SlotConfig {
         },
         lock_delay: millis(if chance(30) { 700 } else { 0 }),
         retain: millis(if chance(50) { 300 } else { 0 }),
-        idle: None,
+        idle_limit: None,
         retry: Backoff {
             initial: millis(5),
             max: millis(300),
@@ -102,11 +104,11 @@ fn terms() -> SlotConfig {
     }
 }
 
-fn acquire(waiter: u64, ttl: u64, wait_until: pawl_lock::Instant) -> NewWaiter {
+fn new_waiter(id: u64, ttl_ms: u64, wait_until: pawl_lock::Instant) -> NewWaiter {
     NewWaiter {
-        waiter: WaiterId(waiter),
+        waiter: WaiterId(id),
         mode: LockMode::Exclusive,
-        ttl: Ttl::try_new(millis(ttl)).unwrap(),
+        ttl: Ttl::try_new(millis(ttl_ms)).unwrap(),
         wait_until,
         renew: RenewMode::Auto,
         max_hold: Duration::from_secs(20),
@@ -117,7 +119,13 @@ fn acquire(waiter: u64, ttl: u64, wait_until: pawl_lock::Instant) -> NewWaiter {
 }
 
 /// Simulates an application that takes one lease after another until `stop`.
-async fn apply(sidecar: Shared, keys: Vec<Key>, log: Arc<Log>, is_slow: bool, stop: Instant) {
+async fn run_application(
+    sidecar: RestartableSidecar,
+    keys: Vec<Key>,
+    history: Arc<WorldHistory>,
+    is_slow: bool,
+    stop: Instant,
+) {
     while Instant::now() < stop {
         sleep(millis(between(0, 300))).await;
 
@@ -127,8 +135,8 @@ async fn apply(sidecar: Shared, keys: Vec<Key>, log: Arc<Log>, is_slow: bool, st
         let process = Arc::clone(&sidecar.process);
         let wait_ms = if chance(25) { 0 } else { between(100, 12_000) };
         let wait_until = process.now().saturating_add(millis(wait_ms));
-        let id = log.waiters.fetch_add(1, Ordering::Relaxed);
-        let mut waiter = acquire(id, if chance(70) { 1_000 } else { 2_000 }, wait_until);
+        let id = history.next_waiter_id.fetch_add(1, Ordering::Relaxed);
+        let mut waiter = new_waiter(id, if chance(70) { 1_000 } else { 2_000 }, wait_until);
         if chance(30) {
             waiter.mode = LockMode::Shared;
         }
@@ -140,7 +148,7 @@ async fn apply(sidecar: Shared, keys: Vec<Key>, log: Arc<Log>, is_slow: bool, st
         let requested_at = Instant::now();
         let mode = waiter.mode;
         let (reply, response) = oneshot::channel();
-        sidecar.tell(&keys[key], Message::Acquire(waiter, reply));
+        sidecar.send(&keys[key], SlotMessage::Acquire(waiter, reply));
         let timeout_ms = if chance(10) {
             between(0, 300)
         } else {
@@ -151,22 +159,22 @@ async fn apply(sidecar: Shared, keys: Vec<Key>, log: Arc<Log>, is_slow: bool, st
             Ok(_) => continue,
             Err(_) => {
                 let cancel = SlotEvent::Cancel(WaiterId(id));
-                sidecar.tell(&keys[key], Message::Event(cancel));
+                sidecar.send(&keys[key], SlotMessage::Event(cancel));
                 continue;
             }
         };
 
-        let period = Belief {
+        let period = LeasePeriod {
             key,
             mode,
             token: grant.token.get(),
-            asked: requested_at,
-            granted: Instant::now(),
-            until: process.truth(grant.deadline.instant()),
-            ended: None,
+            requested_at,
+            granted_at: Instant::now(),
+            expires_at: process.to_true_time(grant.deadline.instant()),
+            released_at: None,
         };
         let index = {
-            let mut leases = log.beliefs.lock();
+            let mut leases = history.leases.lock();
             leases.push(period);
             leases.len() - 1
         };
@@ -176,11 +184,11 @@ async fn apply(sidecar: Shared, keys: Vec<Key>, log: Arc<Log>, is_slow: bool, st
         let end = Instant::now() + millis(between(0, if is_short { 50 } else { 3_000 }));
         // Only one key is fenced, so that the record of the other one can be deleted.
         let is_fenced = key == 0 && chance(30);
-        let check_fence = || present(&sidecar, &keys[key], key, grant.token, &log);
+        let check_fence = || present_token(&sidecar, &keys[key], key, grant.token, &history);
         if is_fenced {
             check_fence().await;
         }
-        poll_lease(&sidecar, &keys[key], grant.lease, end, &log, index).await;
+        poll_lease(&sidecar, &keys[key], grant.lease, end, &history, index).await;
         if is_fenced {
             // The lease may be lost by now, which is the case that fencing exists for.
             check_fence().await;
@@ -188,12 +196,12 @@ async fn apply(sidecar: Shared, keys: Vec<Key>, log: Arc<Log>, is_slow: bool, st
 
         // Some applications forget to release.
         if chance(90) {
-            log.beliefs.lock()[index].ended = Some(Instant::now());
+            history.leases.lock()[index].released_at = Some(Instant::now());
             let release = SlotEvent::Release {
                 lease: grant.lease,
                 confirm: chance(30),
             };
-            sidecar.tell(&keys[key], Message::Event(release));
+            sidecar.send(&keys[key], SlotMessage::Event(release));
         }
     }
 }
@@ -201,22 +209,24 @@ async fn apply(sidecar: Shared, keys: Vec<Key>, log: Arc<Log>, is_slow: bool, st
 /// Polls a lease until `end` or until it is lost, and records each reported expiry in the history's
 /// lease period at `index`.
 async fn poll_lease(
-    sidecar: &Sidecar,
+    sidecar: &SimulatedSidecar,
     key: &Key,
     lease: LeaseRef,
     end: Instant,
-    history: &Log,
+    history: &WorldHistory,
     index: usize,
 ) {
     while Instant::now() < end {
         sleep(millis(between(20, 400)).min(end - Instant::now())).await;
 
         let (reply, response) = oneshot::channel();
-        sidecar.tell(key, Message::Look(lease, reply));
+        sidecar.send(key, SlotMessage::GetDeadline(lease, reply));
         match timeout(millis(500), response).await {
             Ok(Ok(Some(deadline))) => {
-                let period = &mut history.beliefs.lock()[index];
-                period.until = period.until.max(sidecar.process.truth(deadline));
+                let period = &mut history.leases.lock()[index];
+                period.expires_at = period
+                    .expires_at
+                    .max(sidecar.process.to_true_time(deadline));
             }
             Ok(Ok(None)) => break,
             _ => {}
@@ -225,12 +235,12 @@ async fn poll_lease(
 }
 
 /// Presents a token to the key's fence, and records it in the history if it is accepted.
-async fn present(
-    sidecar: &Sidecar,
+async fn present_token(
+    sidecar: &SimulatedSidecar,
     key: &Key,
     key_index: usize,
     token: FencingToken,
-    history: &Log,
+    history: &WorldHistory,
 ) {
     let presented_at = Instant::now();
     let result = timeout(millis(800), sidecar.backend.fence(key, token)).await;
@@ -241,20 +251,20 @@ async fn present(
             presented_at,
             accepted_at: Instant::now(),
         };
-        history.accepted.lock().push(accepted);
+        history.accepted_tokens.lock().push(accepted);
     }
 }
 
 /// Holds a private key for as long as the sidecar lives, so that its heartbeat keeps beating.
-async fn hold(sidecar: Arc<Sidecar>, ttl: u64) {
-    let key = own_key(&sidecar.process, ttl);
+async fn hold_private_key(sidecar: Arc<SimulatedSidecar>, ttl_ms: u64) {
+    let key = private_key(&sidecar.process, ttl_ms);
     loop {
-        let (answer, answered) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let wait_until = sidecar.process.now().saturating_add(millis(5_000));
-        let mut acquire = acquire(u64::MAX, ttl, wait_until);
-        acquire.max_hold = Duration::from_secs(1_000);
-        sidecar.tell(&key, Message::Acquire(acquire, answer));
-        let Ok(Some(grant)) = answered.await else {
+        let mut waiter = new_waiter(u64::MAX, ttl_ms, wait_until);
+        waiter.max_hold = Duration::from_secs(1_000);
+        sidecar.send(&key, SlotMessage::Acquire(waiter, reply));
+        let Ok(Some(grant)) = response.await else {
             sleep(millis(100)).await;
             continue;
         };
@@ -265,43 +275,44 @@ async fn hold(sidecar: Arc<Sidecar>, ttl: u64) {
                 return;
             }
 
-            let (answer, answered) = oneshot::channel();
-            sidecar.tell(&key, Message::Look(grant.lease, answer));
-            if let Ok(None) = answered.await {
+            let (reply, response) = oneshot::channel();
+            sidecar.send(&key, SlotMessage::GetDeadline(grant.lease, reply));
+            if let Ok(None) = response.await {
                 break;
             }
         }
     }
 }
 
-fn own_key(process: &Process, ttl: u64) -> Key {
-    Key::try_new(&format!("own/{}/{ttl}", process.number)).unwrap()
+fn private_key(process: &SimulatedProcess, ttl_ms: u64) -> Key {
+    Key::try_new(&format!("own/{}/{ttl_ms}", process.number)).unwrap()
 }
 
 /// Partitions, freezes and kills sidecars, skews their wall clocks, and deletes their heartbeats.
-async fn disturb(
+async fn inject_faults(
     world: Arc<World>,
-    sidecars: Vec<Shared>,
+    sidecars: Vec<RestartableSidecar>,
     keys: Vec<Key>,
-    terms: SlotConfig,
-    holders: Holders,
+    config: SlotConfig,
+    holders: HolderTasks,
     stop: Instant,
 ) {
-    let mut number = 100;
+    let mut process_number = 100;
     while Instant::now() < stop {
         sleep(millis(between(200, 3_000))).await;
 
         let victim = usize::try_from(between(0, sidecars.len() as u64 - 1)).unwrap();
         let sidecar = Arc::clone(&sidecars[victim].lock());
         match between(0, 10) {
-            0..2 => sidecar.process.cut_off(millis(between(100, 6_000))),
+            0..2 => sidecar.process.partition(millis(between(100, 6_000))),
             2..6 => sidecar.process.freeze(millis(between(50, 2_500))),
             6..8 => sidecar.process.set_wall_clock(random_skew()),
             8 => world.delete_heartbeats(),
             _ => {
                 sidecar.process.is_dead.store(true, Ordering::Relaxed);
-                number += 1;
-                *sidecars[victim].lock() = start(&world, number, &keys, &terms, &holders);
+                process_number += 1;
+                *sidecars[victim].lock() =
+                    start_sidecar(&world, process_number, &keys, &config, &holders);
             }
         }
     }
@@ -314,36 +325,41 @@ fn random_skew() -> i64 {
     if chance(50) { skew } else { -skew }
 }
 
-type Holders = Arc<Mutex<JoinSet<()>>>;
+type HolderTasks = Arc<Mutex<JoinSet<()>>>;
 
 /// Starts a sidecar that always holds one private key for each ttl.
-fn start(
+fn start_sidecar(
     world: &Arc<World>,
     number: usize,
     keys: &[Key],
-    terms: &SlotConfig,
-    holders: &Holders,
-) -> Arc<Sidecar> {
-    let process = Process::new(world, number);
-    let own = [1_000, 2_000].map(|ttl| own_key(&process, ttl));
-    let sidecar = Arc::new(Sidecar::start(
+    config: &SlotConfig,
+    holders: &HolderTasks,
+) -> Arc<SimulatedSidecar> {
+    let process = SimulatedProcess::new(world, number);
+    let private_keys = [1_000, 2_000].map(|ttl| private_key(&process, ttl));
+    let sidecar = Arc::new(SimulatedSidecar::start(
         world,
         process,
-        &[keys, &own].concat(),
-        terms,
+        &[keys, &private_keys].concat(),
+        config,
     ));
 
     for ttl in [1_000, 2_000] {
-        holders.lock().spawn(hold(Arc::clone(&sidecar), ttl));
+        holders
+            .lock()
+            .spawn(hold_private_key(Arc::clone(&sidecar), ttl));
     }
     sidecar
 }
 
 /// Runs a world for 40 simulated seconds, and then checks the invariants.
-async fn run(world_seed: u64, flaw: Flaw) -> Result<(), String> {
-    seed(world_seed);
-    let versions = [Versions::Global, Versions::Own, Versions::Content]
-        [usize::try_from(world_seed / 3 % 3).unwrap()];
+async fn simulate(world_seed: u64, flaw: Flaw) -> Result<(), String> {
+    reseed(world_seed);
+    let versions = [
+        VersionScheme::Global,
+        VersionScheme::PerRecord,
+        VersionScheme::ContentHash,
+    ][usize::try_from(world_seed / 3 % 3).unwrap()];
     // Every third world targets the moment when a hold ends: it has slow messages, a single key,
     // long holds and many waiters.
     let is_slow = world_seed % 3 == 2;
@@ -351,11 +367,15 @@ async fn run(world_seed: u64, flaw: Flaw) -> Result<(), String> {
     let names = if is_slow { &["a"][..] } else { &["a", "b"] };
     let keys: Vec<_> = names.iter().map(|key| Key::try_new(key).unwrap()).collect();
 
-    let terms = terms();
-    let log = Arc::new(Log::default());
-    let holders = Holders::default();
-    let begin = |number| Arc::new(Mutex::new(start(&world, number, &keys, &terms, &holders)));
-    let sidecars: Vec<_> = (0..3).map(begin).collect();
+    let config = random_slot_config();
+    let history = Arc::new(WorldHistory::default());
+    let holders = HolderTasks::default();
+    let start_restartable = |number| {
+        Arc::new(Mutex::new(start_sidecar(
+            &world, number, &keys, &config, &holders,
+        )))
+    };
+    let sidecars: Vec<_> = (0..3).map(start_restartable).collect();
     let stop = Instant::now() + Duration::from_secs(40);
 
     // Run three applications per sidecar while faults are injected.
@@ -364,14 +384,20 @@ async fn run(world_seed: u64, flaw: Flaw) -> Result<(), String> {
     for sidecar in &sidecars {
         for _ in 0..3 {
             let (sidecar, keys) = (Arc::clone(sidecar), keys.clone());
-            tasks.spawn(apply(sidecar, keys, Arc::clone(&log), is_slow, stop));
+            tasks.spawn(run_application(
+                sidecar,
+                keys,
+                Arc::clone(&history),
+                is_slow,
+                stop,
+            ));
         }
     }
-    tasks.spawn(disturb(
+    tasks.spawn(inject_faults(
         Arc::clone(&world),
         sidecars.clone(),
         keys.clone(),
-        terms.clone(),
+        config.clone(),
         Arc::clone(&holders),
         stop,
     ));
@@ -381,7 +407,7 @@ async fn run(world_seed: u64, flaw: Flaw) -> Result<(), String> {
         sleep(Duration::from_secs(5)).await;
         world.restore(Duration::from_secs(5)).await;
     }
-    let restored = Instant::now();
+    let restored_at = Instant::now();
 
     // Wait for the applications to finish, and stop the faults.
     while tasks.join_next().await.is_some() {}
@@ -394,42 +420,45 @@ async fn run(world_seed: u64, flaw: Flaw) -> Result<(), String> {
         return Err("the field of a newer version was lost".to_owned());
     }
 
-    let mut beliefs = log.beliefs.lock().clone();
+    let mut leases = history.leases.lock().clone();
     if is_restored {
         // The backup lacks the latest holds and tokens, so ignore the time right after the restore.
         // Each holder must notice within the longest ttl, and its reported expiry may be one more
         // ttl away.
-        let healed = restored + millis(4_000);
-        beliefs.retain(|belief| belief.end() > healed);
-        log.accepted
+        let recovered_at = restored_at + millis(4_000);
+        leases.retain(|lease| lease.end() > recovered_at);
+        history
+            .accepted_tokens
             .lock()
-            .retain(|accepted| accepted.accepted_at > healed);
+            .retain(|accepted| accepted.accepted_at > recovered_at);
     }
 
-    one_believer_and_rising_tokens(&beliefs)?;
-    guards_are_strict(&log.accepted.lock())?;
-    every_key_is_free(&world, &keys, &terms, &beliefs).await
+    check_exclusion_and_token_order(&leases)?;
+    check_fences(&history.accepted_tokens.lock())?;
+    check_keys_are_free(&world, &keys, &config, &leases).await
 }
 
 /// Checks that no conflicting leases overlap (invariant: Mutual exclusion), and that later grants
 /// have larger tokens (invariant: Increasing tokens).
-fn one_believer_and_rising_tokens(beliefs: &[Belief]) -> Result<(), String> {
-    for (index, one) in beliefs.iter().enumerate() {
-        for other in beliefs[..index].iter().filter(|other| other.key == one.key) {
-            let fault = |what: &str| Err(format!("{what}:\n  {other:?}\n  {one:?}"));
+fn check_exclusion_and_token_order(leases: &[LeasePeriod]) -> Result<(), String> {
+    for (index, one) in leases.iter().enumerate() {
+        for other in leases[..index].iter().filter(|other| other.key == one.key) {
+            let violation = |what: &str| Err(format!("{what}:\n  {other:?}\n  {one:?}"));
 
             if one.token == other.token {
-                return fault("a token was granted twice");
+                return violation("a token was granted twice");
             }
 
-            let has_fallen = |a: &Belief, b: &Belief| a.granted < b.asked && a.token > b.token;
-            if has_fallen(one, other) || has_fallen(other, one) {
-                return fault("a token decreased");
+            let has_decreased = |a: &LeasePeriod, b: &LeasePeriod| {
+                a.granted_at < b.requested_at && a.token > b.token
+            };
+            if has_decreased(one, other) || has_decreased(other, one) {
+                return violation("a token decreased");
             }
 
-            let overlap = one.granted < other.end() && other.granted < one.end();
+            let overlap = one.granted_at < other.end() && other.granted_at < one.end();
             if overlap && !one.mode.is_compatible(other.mode) {
-                return fault("two conflicting leases overlap");
+                return violation("two conflicting leases overlap");
             }
         }
     }
@@ -437,7 +466,7 @@ fn one_believer_and_rising_tokens(beliefs: &[Belief]) -> Result<(), String> {
 }
 
 /// Checks that no fence accepted a token that was presented after a higher one had been accepted.
-fn guards_are_strict(accepted: &[AcceptedToken]) -> Result<(), String> {
+fn check_fences(accepted: &[AcceptedToken]) -> Result<(), String> {
     for one in accepted {
         let supersedes = |other: &&AcceptedToken| {
             other.key == one.key && other.token > one.token && other.accepted_at < one.presented_at
@@ -454,27 +483,30 @@ fn guards_are_strict(accepted: &[AcceptedToken]) -> Result<(), String> {
 
 /// Checks that a new sidecar can acquire every key, once all applications have stopped and their
 /// unreleased leases have expired.
-async fn every_key_is_free(
+async fn check_keys_are_free(
     world: &Arc<World>,
     keys: &[Key],
-    terms: &SlotConfig,
-    beliefs: &[Belief],
+    config: &SlotConfig,
+    leases: &[LeasePeriod],
 ) -> Result<(), String> {
     sleep(Duration::from_secs(22)).await;
-    let last = Sidecar::start(world, Process::new(world, 99), keys, terms);
+    let newcomer = SimulatedSidecar::start(world, SimulatedProcess::new(world, 99), keys, config);
 
     for (index, key) in keys.iter().enumerate() {
-        let (answer, answered) = oneshot::channel();
-        let wait_until = last.process.now().saturating_add(Duration::from_secs(10));
-        let acquire = acquire(u64::MAX, 1_000, wait_until);
-        last.tell(key, Message::Acquire(acquire, answer));
-        let record = || world.show(key);
-        let Ok(Ok(Some(grant))) = timeout(Duration::from_secs(12), answered).await else {
+        let (reply, response) = oneshot::channel();
+        let wait_until = newcomer
+            .process
+            .now()
+            .saturating_add(Duration::from_secs(10));
+        let waiter = new_waiter(u64::MAX, 1_000, wait_until);
+        newcomer.send(key, SlotMessage::Acquire(waiter, reply));
+        let record = || world.describe_record(key);
+        let Ok(Ok(Some(grant))) = timeout(Duration::from_secs(12), response).await else {
             return Err(format!("a free key is not granted: {}", record()));
         };
 
-        let of_key = beliefs.iter().filter(|belief| belief.key == index);
-        let highest = of_key.map(|belief| belief.token).max();
+        let key_leases = leases.iter().filter(|lease| lease.key == index);
+        let highest = key_leases.map(|lease| lease.token).max();
         if highest >= Some(grant.token.get()) {
             return Err(format!(
                 "the last token {} is not above {highest:?}",
@@ -485,7 +517,7 @@ async fn every_key_is_free(
         // A new sidecar must observe a dead sidecar's queue entry for its whole lifetime before it
         // treats the entry as expired.
         sleep(Duration::from_secs(21)).await;
-        let inspected = last.backend.inspect(key).await;
+        let inspected = newcomer.backend.inspect(key).await;
         if inspected.map_err(|error| error.to_string())?.waiters > 0 {
             return Err(format!("a queue entry was left behind: {}", record()));
         }
@@ -494,7 +526,7 @@ async fn every_key_is_free(
 }
 
 /// Runs one world on a runtime of its own, with paused time.
-fn play(number: u64, flaw: Flaw) -> Result<(), String> {
+fn run_world(seed: u64, flaw: Flaw) -> Result<(), String> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .start_paused(true)
@@ -502,45 +534,45 @@ fn play(number: u64, flaw: Flaw) -> Result<(), String> {
         .unwrap();
 
     let limit = Duration::from_secs(600);
-    let ended = runtime.block_on(async { timeout(limit, run(number, flaw)).await });
-    ended.unwrap_or_else(|_| Err("the world did not finish".to_owned()))
+    let result = runtime.block_on(async { timeout(limit, simulate(seed, flaw)).await });
+    result.unwrap_or_else(|_| Err("the world did not finish".to_owned()))
 }
 
-fn number(name: &str, default: u64) -> u64 {
+fn read_env_number(name: &str, default: u64) -> u64 {
     let value = std::env::var(name).ok();
     value.map_or(default, |value| value.parse().unwrap())
 }
 
 #[test]
-fn no_fault_makes_two_believers() {
-    let first = number("PAWL_SEED", 1);
-    for world in first..first + number("PAWL_WORLDS", 15) {
-        if let Err(fault) = play(world, Flaw::None) {
-            panic!("PAWL_SEED={world}: {fault}");
+fn no_fault_breaks_the_invariants() {
+    let first = read_env_number("PAWL_SEED", 1);
+    for seed in first..first + read_env_number("PAWL_WORLDS", 15) {
+        if let Err(violation) = run_world(seed, Flaw::None) {
+            panic!("PAWL_SEED={seed}: {violation}");
         }
     }
 }
 
 /// Runs each flaw in a world that is known to expose it.
 #[test]
-fn each_missing_safeguard_is_found() {
-    let mut hidden = Flaw::ALL.to_vec();
-    hidden.retain(|(flaw, world)| play(*world, *flaw).is_ok());
+fn each_missing_safeguard_is_detected() {
+    let mut undetected = Flaw::ALL.to_vec();
+    undetected.retain(|(flaw, seed)| run_world(*seed, *flaw).is_ok());
     assert!(
-        hidden.is_empty(),
-        "{hidden:?}: find new seeds with the test `search_for_seeds`"
+        undetected.is_empty(),
+        "{undetected:?}: find new seeds with the test `search_for_seeds`"
     );
 }
 
 #[test]
 #[ignore = "searches for new seeds: PAWL_WORLDS=1000 PAWL_FLAW=ForgetsFloor"]
-fn search() {
-    let wanted = std::env::var("PAWL_FLAW").unwrap_or_default();
+fn search_for_seeds() {
+    let filter = std::env::var("PAWL_FLAW").unwrap_or_default();
     let flaws = Flaw::ALL.into_iter().map(|(flaw, _)| flaw);
-    for flaw in flaws.filter(|flaw| format!("{flaw:?}").contains(&wanted)) {
-        let first = number("PAWL_SEED", 1);
-        let mut worlds = first..first + number("PAWL_WORLDS", 100);
-        let found = worlds.find_map(|world| Some((world, play(world, flaw).err()?)));
+    for flaw in flaws.filter(|flaw| format!("{flaw:?}").contains(&filter)) {
+        let first = read_env_number("PAWL_SEED", 1);
+        let mut seeds = first..first + read_env_number("PAWL_WORLDS", 100);
+        let found = seeds.find_map(|seed| Some((seed, run_world(seed, flaw).err()?)));
         println!("{flaw:?}: {found:?}");
         assert!(found.is_some(), "no world exposes {flaw:?}");
     }

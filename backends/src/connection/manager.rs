@@ -40,16 +40,16 @@ mod open;
 mod tests;
 
 /// How long a call is willing to wait for a backoff to end.
-const REDIAL_WAIT: Duration = Duration::from_millis(250);
+const MAX_BACKOFF_WAIT: Duration = Duration::from_millis(250);
 /// The number of failed connection attempts after which the server counts as down, and calls fail
 /// without waiting for the backoff.
-const DOWN_AFTER: u32 = 3;
+const FAILURES_UNTIL_DOWN: u32 = 3;
 /// How many configuration errors are retried with the short backoff, if the server has accepted a
 /// connection before.
-const QUICK_RETRIES: u32 = 6;
+const MAX_QUICK_RETRIES: u32 = 6;
 /// How often [`ConnectionManager::maintain`] probes the connection, so that a silent one is
 /// detected before a call needs it.
-const PROBE_EVERY: Duration = Duration::from_secs(5);
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A function that returns the current value of a setting that may change or be temporarily
 /// unavailable, such as a password in a mounted file.
@@ -70,13 +70,13 @@ pub trait Dialer: Send + Sync + 'static {
     type Connection: Send + Sync + 'static;
 
     /// Returns the number of cluster members. They are dialed in round-robin order.
-    fn members(&self) -> usize {
+    fn member_count(&self) -> usize {
         1
     }
 
     /// Returns the fingerprint of the policy's secret files. When it changes, the backoff after a
     /// configuration error ends early.
-    fn files(&self) -> Option<Fingerprint> {
+    fn secrets_fingerprint(&self) -> Option<Fingerprint> {
         None
     }
 
@@ -85,7 +85,7 @@ pub trait Dialer: Send + Sync + 'static {
     fn dial(
         &self,
         member: usize,
-        left: &CancellationToken,
+        closed: &CancellationToken,
     ) -> impl Future<Output = Result<Self::Connection, BackendError>> + Send;
 
     /// Makes a cheap call, and returns whether it succeeded.
@@ -97,42 +97,42 @@ pub trait Dialer: Send + Sync + 'static {
 /// Returns the timeout for each step of opening a connection. It is longer if there is no other
 /// member to try, because a server that has just started responds only after it has elected a
 /// leader.
-pub(crate) const fn step(members: usize) -> Duration {
-    Duration::from_secs(if members > 1 { 1 } else { 3 })
+pub(crate) const fn dial_step_timeout(member_count: usize) -> Duration {
+    Duration::from_secs(if member_count > 1 { 1 } else { 3 })
 }
 
 /// Maintains at most one connection to a server. Clones share the connection, which closes when the
 /// last clone is dropped.
 pub struct ConnectionManager<D: Dialer> {
-    shared: Arc<Shared<D>>,
+    inner: Arc<ManagerInner<D>>,
     /// The tasks that open and monitor connections, so that cancelling a call interrupts neither.
     tasks: Arc<Mutex<JoinSet<()>>>,
 }
 
 /// The part of a [`ConnectionManager`] that its background tasks share.
-struct Shared<D: Dialer> {
-    dial: D,
-    patience: Arc<ResponseTimeout>,
-    phase: watch::Sender<Phase<D::Connection>>,
+struct ManagerInner<D: Dialer> {
+    dialer: D,
+    response_timeout: Arc<ResponseTimeout>,
+    state: watch::Sender<ConnectionState<D::Connection>>,
     /// The previous connection, if it went silent. It is put back into use if no new connection can
     /// be opened and it responds to a probe.
-    slow: Mutex<Option<Arc<OpenConnection<D::Connection>>>>,
+    slow_connection: Mutex<Option<Arc<OpenConnection<D::Connection>>>>,
     /// Whether any connection attempt has ever succeeded.
-    was_up: AtomicBool,
+    has_connected: AtomicBool,
     /// The number of failed attempts since the last successful one.
     failures: AtomicU32,
     /// The total number of dials, which selects the next member.
-    tried: AtomicUsize,
+    dial_count: AtomicUsize,
 }
 
-enum Phase<C> {
-    Down,
-    Dialling,
+enum ConnectionState<C> {
+    Disconnected,
+    Connecting,
     /// A connection was opened. It may have been discarded since.
-    Up(Arc<OpenConnection<C>>),
+    Connected(Arc<OpenConnection<C>>),
     /// The last attempt failed. Holds the end of the backoff, the error that calls fail with, and
     /// the fingerprint of the secret files that the attempt used.
-    Paused(Instant, BackendError, Option<Fingerprint>),
+    BackingOff(Instant, BackendError, Option<Fingerprint>),
 }
 
 /// The response to a [`ConnectionManager::call`], and whether the call was repeated.
@@ -145,36 +145,38 @@ pub struct CallResult<T> {
 
 impl<D: Dialer> ConnectionManager<D> {
     /// Creates a manager that connects on its first call.
-    pub(crate) fn to(dial: D, patience: Arc<ResponseTimeout>) -> Self {
-        let shared = Shared {
-            dial,
-            patience,
-            phase: watch::Sender::new(Phase::Down),
-            slow: Mutex::default(),
-            was_up: AtomicBool::new(false),
+    pub(crate) fn with_dialer(dialer: D, response_timeout: Arc<ResponseTimeout>) -> Self {
+        let inner = ManagerInner {
+            dialer,
+            response_timeout,
+            state: watch::Sender::new(ConnectionState::Disconnected),
+            slow_connection: Mutex::default(),
+            has_connected: AtomicBool::new(false),
             failures: AtomicU32::new(0),
-            tried: AtomicUsize::new(0),
+            dial_count: AtomicUsize::new(0),
         };
         Self {
-            shared: Arc::new(shared),
+            inner: Arc::new(inner),
             tasks: Arc::default(),
         }
     }
 
-    pub(crate) fn dial(&self) -> &D {
-        &self.shared.dial
+    pub(crate) fn dialer(&self) -> &D {
+        &self.inner.dialer
     }
 
     /// Records a ttl that is in use. A silent connection is replaced after a fraction of the
     /// shortest ttl.
-    pub fn note(&self, ttl: Duration) {
-        self.shared.patience.note(ttl, Instant::now());
+    pub fn record_ttl(&self, ttl: Duration) {
+        self.inner.response_timeout.record_ttl(ttl, Instant::now());
     }
 
     /// Returns the connection that is in use, without opening one.
     pub(crate) fn current(&self) -> Option<Arc<OpenConnection<D::Connection>>> {
-        match &*self.shared.phase.borrow() {
-            Phase::Up(open) if open.is_in_use() => Some(Arc::clone(open)),
+        match &*self.inner.state.borrow() {
+            ConnectionState::Connected(connection) if connection.is_in_use() => {
+                Some(Arc::clone(connection))
+            }
             _ => None,
         }
     }
@@ -186,7 +188,7 @@ impl<D: Dialer> ConnectionManager<D> {
     /// [`CallOutcome::NotApplied`].
     pub async fn connection(&self) -> Result<Arc<OpenConnection<D::Connection>>, BackendError> {
         match self.current() {
-            Some(open) => Ok(open),
+            Some(connection) => Ok(connection),
             // Boxed to keep this rare path out of every caller's future.
             None => Box::pin(self.next_connection()).await,
         }
@@ -194,49 +196,52 @@ impl<D: Dialer> ConnectionManager<D> {
 
     /// Starts a connection attempt if necessary, and waits for its result.
     async fn next_connection(&self) -> Result<Arc<OpenConnection<D::Connection>>, BackendError> {
-        let patient_until = Instant::now() + REDIAL_WAIT;
-        let mut phases = self.shared.phase.subscribe();
-        self.begin_dialling();
+        let wait_until = Instant::now() + MAX_BACKOFF_WAIT;
+        let mut states = self.inner.state.subscribe();
+        self.start_connecting();
 
         loop {
-            let is_down = self.shared.failures.load(Ordering::Relaxed) >= DOWN_AFTER;
-            match &*phases.borrow_and_update() {
-                Phase::Up(open) => return Ok(Arc::clone(open)),
+            let is_down = self.inner.failures.load(Ordering::Relaxed) >= FAILURES_UNTIL_DOWN;
+            match &*states.borrow_and_update() {
+                ConnectionState::Connected(connection) => return Ok(Arc::clone(connection)),
                 // The secret files have changed, so the backoff is about to end.
-                Phase::Paused(_, error, files)
-                    if backoff::is_configured(error.category())
-                        && self.dial().files() != *files => {}
-                Phase::Paused(until, error, _) if is_down || *until > patient_until => {
+                ConnectionState::BackingOff(_, error, fingerprint)
+                    if backoff::is_config_error(error.category())
+                        && self.dialer().secrets_fingerprint() != *fingerprint => {}
+                ConnectionState::BackingOff(until, error, _) if is_down || *until > wait_until => {
                     return Err(error.clone());
                 }
-                Phase::Down | Phase::Dialling | Phase::Paused(..) => {}
+                ConnectionState::Disconnected
+                | ConnectionState::Connecting
+                | ConnectionState::BackingOff(..) => {}
             }
 
-            self.begin_dialling();
+            self.start_connecting();
             // `self` owns the sender, so the channel cannot be closed.
-            let _changed = phases.changed().await;
+            let _changed = states.changed().await;
         }
     }
 
     /// Starts a connection attempt, unless a connection is in use, or an attempt or a backoff is in
     /// progress.
-    fn begin_dialling(&self) {
-        let mut pause = Duration::ZERO;
-        let begins = self.shared.phase.send_if_modified(|phase| {
-            match phase {
-                Phase::Up(open) if !open.is_in_use() => {
-                    pause = open.pause();
-                    *self.shared.slow.lock() = open.is_slow().then(|| Arc::clone(open));
+    fn start_connecting(&self) {
+        let mut delay = Duration::ZERO;
+        let should_connect = self.inner.state.send_if_modified(|state| {
+            match state {
+                ConnectionState::Connected(connection) if !connection.is_in_use() => {
+                    delay = connection.reconnect_delay();
+                    *self.inner.slow_connection.lock() =
+                        connection.is_slow().then(|| Arc::clone(connection));
                 }
-                Phase::Down => {}
+                ConnectionState::Disconnected => {}
                 _ => return false,
             }
-            *phase = Phase::Dialling;
+            *state = ConnectionState::Connecting;
             true
         });
 
-        if begins {
-            self.spawn(Arc::clone(&self.shared).connect(pause));
+        if should_connect {
+            self.spawn(Arc::clone(&self.inner).connect(delay));
         }
     }
 
@@ -249,35 +254,42 @@ impl<D: Dialer> ConnectionManager<D> {
 
     /// Discards a connection that turned out to be unusable, and backs off as if the attempt to
     /// open it had failed.
-    pub(crate) fn failed(&self, open: &OpenConnection<D::Connection>, error: &BackendError) {
-        open.discard();
+    pub(crate) fn discard_and_back_off(
+        &self,
+        connection: &OpenConnection<D::Connection>,
+        error: &BackendError,
+    ) {
+        connection.discard();
 
-        let is_last = matches!(&*self.shared.phase.borrow(), Phase::Up(last) if !last.is_in_use());
-        if is_last {
-            let files = self.shared.dial.files();
-            self.spawn(Arc::clone(&self.shared).back_off(error.clone(), files));
+        let needs_backoff = matches!(&*self.inner.state.borrow(), ConnectionState::Connected(latest) if !latest.is_in_use());
+        if needs_backoff {
+            let fingerprint = self.inner.dialer.secrets_fingerprint();
+            self.spawn(Arc::clone(&self.inner).back_off(error.clone(), fingerprint));
         }
     }
 
     /// Closes the connection. The next call opens a new one.
     pub(crate) fn disconnect(&self) {
         self.tasks.lock().abort_all();
-        self.shared.slow.lock().take();
-        if let Phase::Up(open) = self.shared.phase.send_replace(Phase::Down) {
-            open.discard();
+        self.inner.slow_connection.lock().take();
+        if let ConnectionState::Connected(connection) =
+            self.inner.state.send_replace(ConnectionState::Disconnected)
+        {
+            connection.discard();
         }
     }
 
     /// Waits until there is a connection, however many attempts that takes. Cancel safe.
-    pub(crate) async fn opened(&self) -> Arc<OpenConnection<D::Connection>> {
+    pub(crate) async fn wait_until_connected(&self) -> Arc<OpenConnection<D::Connection>> {
         loop {
-            if let Ok(open) = self.connection().await {
-                return open;
+            if let Ok(connection) = self.connection().await {
+                return connection;
             }
 
-            let mut phases = self.shared.phase.subscribe();
-            let is_over = |phase: &Phase<_>| !matches!(phase, Phase::Paused(..));
-            drop(phases.wait_for(is_over).await);
+            let mut states = self.inner.state.subscribe();
+            let is_backoff_over =
+                |state: &ConnectionState<_>| !matches!(state, ConnectionState::BackingOff(..));
+            drop(states.wait_for(is_backoff_over).await);
         }
     }
 
@@ -285,9 +297,15 @@ impl<D: Dialer> ConnectionManager<D> {
     /// returns.
     pub async fn maintain(&self) {
         loop {
-            let open = self.opened().await;
-            while timeout(PROBE_EVERY, open.discarded()).await.is_err() {
-                open.discarded.run_until_cancelled(D::probe(&open)).await;
+            let connection = self.wait_until_connected().await;
+            while timeout(PROBE_INTERVAL, connection.discarded())
+                .await
+                .is_err()
+            {
+                connection
+                    .discarded
+                    .run_until_cancelled(D::probe(&connection))
+                    .await;
             }
         }
     }
@@ -295,19 +313,19 @@ impl<D: Dialer> ConnectionManager<D> {
     /// Waits for a response, or returns `None` if the connection goes silent. The response is still
     /// accepted while the replacement is being opened, so a server that is merely slow does not
     /// fail the call.
-    pub(crate) async fn answered<T>(
+    pub(crate) async fn wait_for_response<T>(
         &self,
-        open: &OpenConnection<D::Connection>,
-        answer: impl Future<Output = T>,
+        connection: &OpenConnection<D::Connection>,
+        response: impl Future<Output = T>,
     ) -> Option<T> {
         let replaced = async {
-            open.silent.cancelled().await;
+            connection.silent.cancelled().await;
             drop(self.connection().await);
         };
 
         tokio::select! {
             biased;
-            answer = open.awaits(answer) => Some(answer),
+            response = connection.track_response(response) => Some(response),
             () = replaced => None,
         }
     }
@@ -336,22 +354,22 @@ impl<D: Dialer> ConnectionManager<D> {
             }
         };
 
-        let open = self.connection().await?;
-        let mut first = pin!(call(Arc::clone(&open)));
-        let failed = tokio::select! {
+        let connection = self.connection().await?;
+        let mut first = pin!(call(Arc::clone(&connection)));
+        let first_error = tokio::select! {
             biased;
             response = &mut first => match response {
-                Err(error) if is_broken(&error) || !open.is_in_use() => Some(error),
+                Err(error) if is_connection_broken(&error) || !connection.is_in_use() => Some(error),
                 response => return response.map(to_result(false)),
             },
-            () = open.silent.cancelled() => None,
+            () = connection.silent.cancelled() => None,
         };
 
         // Repeat the call. If the connection is only silent, the two copies race.
         let second = Box::pin(async { call(self.connection().await?).await });
-        let (sooner, later) = match failed {
+        let (sooner, later) = match first_error {
             Some(error) => {
-                open.discard();
+                connection.discard();
                 (Err(error), Either::Left(second))
             }
             None => future::select(first, second).await.factor_first(),
@@ -369,47 +387,48 @@ impl<D: Dialer> ConnectionManager<D> {
     }
 }
 
-impl<D: Dialer> Shared<D> {
+impl<D: Dialer> ManagerInner<D> {
     /// Opens a connection after `delay`, and monitors it for as long as it is in use.
-    async fn connect(self: Arc<Self>, pause: Duration) {
-        if !pause.is_zero() {
-            sleep(pause).await;
+    async fn connect(self: Arc<Self>, delay: Duration) {
+        if !delay.is_zero() {
+            sleep(delay).await;
         }
 
-        let files = self.dial.files();
+        let fingerprint = self.dialer.secrets_fingerprint();
         match self.try_members().await {
-            Ok(open) => self.serve(open).await,
-            Err(error) => self.back_off(error, files).await,
+            Ok(connection) => self.activate(connection).await,
+            Err(error) => self.back_off(error, fingerprint).await,
         }
     }
 
     /// Publishes a connection to callers, and monitors it until it goes silent or is dropped.
-    async fn serve(&self, open: OpenConnection<D::Connection>) {
-        let open = Arc::new(open);
-        self.slow.lock().take();
-        self.was_up.store(true, Ordering::Relaxed);
+    async fn activate(&self, connection: OpenConnection<D::Connection>) {
+        let connection = Arc::new(connection);
+        self.slow_connection.lock().take();
+        self.has_connected.store(true, Ordering::Relaxed);
         self.failures.store(0, Ordering::Relaxed);
 
-        let watched = Arc::downgrade(&open);
-        self.phase.send_replace(Phase::Up(open));
-        OpenConnection::watch(watched, &self.patience).await;
+        let weak = Arc::downgrade(&connection);
+        self.state
+            .send_replace(ConnectionState::Connected(connection));
+        OpenConnection::monitor_silence(weak, &self.response_timeout).await;
     }
 
     /// Dials each member at most once, and returns the first connection or the last error.
     async fn try_members(&self) -> Result<OpenConnection<D::Connection>, BackendError> {
-        let members = self.dial.members();
-        let mut last =
+        let member_count = self.dialer.member_count();
+        let mut last_error =
             BackendError::not_applied(ErrorCategory::Config, "the policy names no server");
 
-        for _ in 0..members {
-            let member = self.tried.fetch_add(1, Ordering::Relaxed) % members;
-            let left = CancellationToken::new();
-            match self.dial.dial(member, &left).await {
-                Ok(connection) => return Ok(OpenConnection::new(connection, left)),
-                Err(error) => last = error,
+        for _ in 0..member_count {
+            let member = self.dial_count.fetch_add(1, Ordering::Relaxed) % member_count;
+            let closed = CancellationToken::new();
+            match self.dialer.dial(member, &closed).await {
+                Ok(connection) => return Ok(OpenConnection::new(connection, closed)),
+                Err(error) => last_error = error,
             }
         }
-        Err(last)
+        Err(last_error)
     }
 
     /// Enters the backoff after a failed attempt that used the secret files with this
@@ -418,7 +437,7 @@ impl<D: Dialer> Shared<D> {
     fn back_off(
         self: Arc<Self>,
         error: BackendError,
-        files: Option<Fingerprint>,
+        fingerprint: Option<Fingerprint>,
     ) -> impl Future<Output = ()> {
         let failures = self.failures.fetch_add(1, Ordering::Relaxed);
         if failures == 0 {
@@ -428,33 +447,37 @@ impl<D: Dialer> Shared<D> {
 
         // A server that has accepted the configuration before may be refusing it only briefly, for
         // example during a failover.
-        let may_pass = self.was_up.load(Ordering::Relaxed) && failures < QUICK_RETRIES;
-        let is_configured = backoff::is_configured(error.category());
-        let pause = if is_configured && !may_pass {
-            backoff::after(failures, error.category())
+        let may_be_transient =
+            self.has_connected.load(Ordering::Relaxed) && failures < MAX_QUICK_RETRIES;
+        let is_config_error = backoff::is_config_error(error.category());
+        let delay = if is_config_error && !may_be_transient {
+            backoff::delay_after_failure(failures, error.category())
         } else {
             // Cap the delay, so that holds with a short ttl survive a failover.
-            backoff::after(failures, ErrorCategory::Connection)
-                .min(self.patience.get(Instant::now()))
+            backoff::delay_after_failure(failures, ErrorCategory::Connection)
+                .min(self.response_timeout.current(Instant::now()))
         };
 
         let error = error.with_outcome(CallOutcome::NotApplied);
-        self.phase
-            .send_replace(Phase::Paused(Instant::now() + pause, error, files));
+        self.state.send_replace(ConnectionState::BackingOff(
+            Instant::now() + delay,
+            error,
+            fingerprint,
+        ));
 
         async move {
-            let slow = self.slow.lock().clone();
-            let answers = async {
+            let slow = self.slow_connection.lock().clone();
+            let revived = async {
                 let slow = slow?;
-                D::probe(&slow).await.then(|| slow.again())
+                D::probe(&slow).await.then(|| slow.revive())
             };
 
             tokio::select! {
-                Some(open) = answers => return self.serve(open).await,
-                () = sleep(pause) => {}
-                () = backoff::until_changed(|| self.dial.files(), files), if is_configured => {}
+                Some(connection) = revived => return self.activate(connection).await,
+                () = sleep(delay) => {}
+                () = backoff::wait_for_new_secrets(|| self.dialer.secrets_fingerprint(), fingerprint), if is_config_error => {}
             }
-            self.phase.send_replace(Phase::Down);
+            self.state.send_replace(ConnectionState::Disconnected);
         }
     }
 }
@@ -462,13 +485,13 @@ impl<D: Dialer> Shared<D> {
 impl<D: Dialer> Clone for ConnectionManager<D> {
     fn clone(&self) -> Self {
         Self {
-            shared: Arc::clone(&self.shared),
+            inner: Arc::clone(&self.inner),
             tasks: Arc::clone(&self.tasks),
         }
     }
 }
 
 /// Returns whether the connection broke while the call was waiting for its response.
-fn is_broken(error: &BackendError) -> bool {
+fn is_connection_broken(error: &BackendError) -> bool {
     error.category() == ErrorCategory::Connection && error.outcome() == CallOutcome::Unknown
 }

@@ -16,7 +16,7 @@ use hyper_util::{
     client::legacy::{self, connect::HttpConnector},
     rt::{TokioExecutor, TokioTimer},
 };
-use pawl_kit::tls::tls_reason_in;
+use pawl_kit::tls::find_tls_reason;
 use pawl_lock::{
     BackendError,
     backend::{CallOutcome, ErrorCategory},
@@ -28,60 +28,60 @@ use super::manager::OpenConnection;
 
 /// The timeout of a request. Lock operations have shorter timeouts of their own, but background
 /// work has only this one.
-const MAX_CALL: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum size of a response body. The largest responses are the pages of a listing.
-const MAX_ANSWER: usize = 32 << 20;
+const MAX_RESPONSE_BYTES: usize = 32 << 20;
 
 /// Drives a `request` that was issued on `client`, and reads the whole response.
 ///
 /// The client is discarded if the request fails, times out, is cancelled or gets a 5xx response.
-pub(crate) async fn exchange<C, B, E>(
+pub(crate) async fn complete_request<C, B, E>(
     client: &OpenConnection<C>,
-    sent: impl Future<Output = Result<Response<B>, E>>,
+    request: impl Future<Output = Result<Response<B>, E>>,
 ) -> Result<Response<Bytes>, BoxError>
 where
     B: Body<Error: Into<BoxError>>,
     E: Into<BoxError>,
 {
-    let unproven = client.discard_on_drop();
+    let discard_guard = client.discard_on_drop();
 
-    let answer = timeout(MAX_CALL, async {
-        let (head, body) = sent.await.map_err(Into::into)?.into_parts();
-        let body = Limited::new(body, MAX_ANSWER).collect().await?;
+    let response = timeout(REQUEST_TIMEOUT, async {
+        let (head, body) = request.await.map_err(Into::into)?.into_parts();
+        let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await?;
         Ok::<_, BoxError>(Response::from_parts(head, body.to_bytes()))
     });
-    let answer = answer.await??;
+    let response = response.await??;
 
-    if !answer.status().is_server_error() {
-        unproven.disarm();
+    if !response.status().is_server_error() {
+        discard_guard.disarm();
     }
-    Ok(answer)
+    Ok(response)
 }
 
 /// Creates a connector with TCP keepalive, so that the kernel probes idle connections.
-pub(crate) fn tcp() -> HttpConnector {
-    let mut tcp = HttpConnector::new();
-    tcp.enforce_http(false);
-    tcp.set_nodelay(true);
-    tcp.set_connect_timeout(Some(Duration::from_secs(2)));
-    tcp.set_keepalive(Some(Duration::from_secs(15)));
-    tcp.set_keepalive_interval(Some(Duration::from_secs(5)));
-    tcp.set_keepalive_retries(Some(3));
-    tcp
+pub(crate) fn tcp_connector() -> HttpConnector {
+    let mut connector = HttpConnector::new();
+    connector.enforce_http(false);
+    connector.set_nodelay(true);
+    connector.set_connect_timeout(Some(Duration::from_secs(2)));
+    connector.set_keepalive(Some(Duration::from_secs(15)));
+    connector.set_keepalive_interval(Some(Duration::from_secs(5)));
+    connector.set_keepalive_retries(Some(3));
+    connector
 }
 
 /// Returns a builder for clients that keep unused connections open for `idle_timeout`.
-pub(crate) fn builder(idle: Duration) -> legacy::Builder {
+pub(crate) fn client_builder(idle_timeout: Duration) -> legacy::Builder {
     let mut builder = legacy::Client::builder(TokioExecutor::new());
     builder
         .pool_timer(TokioTimer::new())
-        .pool_idle_timeout(idle)
+        .pool_idle_timeout(idle_timeout)
         .pool_max_idle_per_host(32);
     builder
 }
 
 /// Iterates over an error and its chain of sources.
-pub(crate) fn causes<'a>(
+pub(crate) fn error_chain<'a>(
     error: &'a (dyn Error + 'static),
 ) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
     std::iter::successors(Some(error), |error| (*error).source())
@@ -89,32 +89,33 @@ pub(crate) fn causes<'a>(
 
 /// Converts the error of a request that got no response from `server`. `explain_tls` maps the
 /// reason of a TLS failure to advice for the user.
-pub(crate) fn unanswered(
+pub(crate) fn transport_error(
     server: &str,
     error: &(dyn Error + 'static),
-    explain: fn(&str) -> &'static str,
+    explain_tls: fn(&str) -> &'static str,
 ) -> BackendError {
-    let mut of_client = causes(error).filter_map(|cause| cause.downcast_ref::<legacy::Error>());
-    let is_connect = of_client.any(legacy::Error::is_connect);
-    let outcome = if is_connect {
+    let mut client_errors =
+        error_chain(error).filter_map(|root_cause| root_cause.downcast_ref::<legacy::Error>());
+    let is_connect_error = client_errors.any(legacy::Error::is_connect);
+    let outcome = if is_connect_error {
         CallOutcome::NotApplied
     } else {
         CallOutcome::Unknown
     };
 
-    let cause = causes(error).last().unwrap_or(error);
-    let (category, message) = match tls_reason_in(error) {
+    let root_cause = error_chain(error).last().unwrap_or(error);
+    let (category, message) = match find_tls_reason(error) {
         Some(reason) => (
             ErrorCategory::Tls,
-            format!("{server} {} ({reason})", explain(reason)),
+            format!("{server} {} ({reason})", explain_tls(reason)),
         ),
-        None if is_connect => (
+        None if is_connect_error => (
             ErrorCategory::Connection,
-            format!("{server} cannot be reached: {cause}"),
+            format!("{server} cannot be reached: {root_cause}"),
         ),
         None => (
             ErrorCategory::Connection,
-            format!("the connection to {server} broke: {cause}"),
+            format!("the connection to {server} broke: {root_cause}"),
         ),
     };
 

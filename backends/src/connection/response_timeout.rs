@@ -8,81 +8,84 @@ use tokio::time::Instant;
 
 /// The lower bound of the timeout. A healthy server responds faster, so connections are rarely
 /// replaced needlessly.
-pub(crate) const SHORTEST: Duration = Duration::from_millis(250);
+pub(crate) const MIN_TIMEOUT: Duration = Duration::from_millis(250);
 /// The timeout is the shortest ttl in use divided by this. A hold is renewed after a third of its
 /// ttl, which leaves enough time for a new connection and several retries.
 const TTL_DIVISOR: u32 = 6;
 /// Replaces [`TTL_DIVISOR`] for a while after a connection has gone silent.
 const TTL_DIVISOR_AFTER_SILENCE: u32 = 4;
 /// How long the timeout stays extended after a connection has gone silent.
-const MEMORY: Duration = Duration::from_secs(10);
+const EXTENSION_PERIOD: Duration = Duration::from_secs(10);
 
 /// The response timeout of a connection, derived from the shortest ttl of the current holds.
 pub(crate) struct ResponseTimeout {
-    longest: Duration,
-    state: Mutex<Recent>,
+    max_timeout: Duration,
+    state: Mutex<TimeoutInputs>,
 }
 
 #[derive(Default)]
-struct Recent {
+struct TimeoutInputs {
     /// The policy's ttl, which applies even while there are no holds.
-    usual: Option<Duration>,
+    policy_ttl: Option<Duration>,
     /// The shortest ttl that was recorded, and when that entry expires.
-    shortest: Option<(Duration, Instant)>,
+    shortest_recorded: Option<(Duration, Instant)>,
     /// When a connection last went silent.
-    silence: Option<Instant>,
+    last_silence: Option<Instant>,
 }
 
 impl Default for ResponseTimeout {
     fn default() -> Self {
-        Self::up_to(Duration::from_secs(1))
+        Self::with_max(Duration::from_secs(1))
     }
 }
 
 impl ResponseTimeout {
-    pub(crate) fn up_to(longest: Duration) -> Self {
+    pub(crate) fn with_max(max_timeout: Duration) -> Self {
         let state = Mutex::default();
-        Self { longest, state }
+        Self { max_timeout, state }
     }
 
-    pub(crate) fn set_usual(&self, ttl: Duration) {
-        self.state.lock().usual = Some(ttl);
+    pub(crate) fn set_policy_ttl(&self, ttl: Duration) {
+        self.state.lock().policy_ttl = Some(ttl);
     }
 
     /// Records the ttl of an acquire or a renewal. The entry expires after that ttl: a hold that is
     /// still in use is renewed before then, which records it again.
-    pub(crate) fn note(&self, ttl: Duration, now: Instant) {
-        let shortest = &mut self.state.lock().shortest;
-        if shortest.is_none_or(|(least, until)| ttl <= least || until <= now) {
+    pub(crate) fn record_ttl(&self, ttl: Duration, now: Instant) {
+        let shortest = &mut self.state.lock().shortest_recorded;
+        if shortest.is_none_or(|(min_ttl, until)| ttl <= min_ttl || until <= now) {
             *shortest = Some((ttl, now + ttl));
         }
     }
 
     /// Records that a silent connection was replaced. This extends the timeout for a while, so that
     /// a slow server or machine is not flooded with new connections.
-    pub(crate) fn ran_out(&self, now: Instant) {
-        self.state.lock().silence = Some(now);
+    pub(crate) fn record_silence(&self, now: Instant) {
+        self.state.lock().last_silence = Some(now);
     }
 
     /// Returns the shortest ttl in use, or [`Duration::MAX`] if there is none.
     pub(crate) fn shortest_ttl(&self, now: Instant) -> Duration {
         let state = self.state.lock();
-        let noted = state.shortest.filter(|(_, until)| *until > now);
-        let ttls = noted.map(|(ttl, _)| ttl).into_iter().chain(state.usual);
+        let recorded = state.shortest_recorded.filter(|(_, until)| *until > now);
+        let ttls = recorded
+            .map(|(ttl, _)| ttl)
+            .into_iter()
+            .chain(state.policy_ttl);
         ttls.min().unwrap_or(Duration::MAX)
     }
 
     /// Returns the timeout that applies at `now`.
-    pub(crate) fn get(&self, now: Instant) -> Duration {
-        let silence = self.state.lock().silence;
-        let was_silent = silence.is_some_and(|at| now < at + MEMORY);
+    pub(crate) fn current(&self, now: Instant) -> Duration {
+        let last_silence = self.state.lock().last_silence;
+        let was_silent = last_silence.is_some_and(|at| now < at + EXTENSION_PERIOD);
         let divisor = if was_silent {
             TTL_DIVISOR_AFTER_SILENCE
         } else {
             TTL_DIVISOR
         };
 
-        (self.shortest_ttl(now) / divisor).clamp(SHORTEST, self.longest)
+        (self.shortest_ttl(now) / divisor).clamp(MIN_TIMEOUT, self.max_timeout)
     }
 }
 
@@ -91,37 +94,40 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_limit_follows_the_shortest_ttl_in_use() {
+    fn the_timeout_follows_the_shortest_ttl_in_use() {
         let seconds = Duration::from_secs;
         let start = Instant::now();
-        let patience = ResponseTimeout::default();
-        assert_eq!(patience.get(start), seconds(1));
+        let timeout = ResponseTimeout::default();
+        assert_eq!(timeout.current(start), seconds(1));
 
-        patience.note(seconds(3), start);
-        patience.note(seconds(60), start);
-        assert_eq!(patience.get(start), seconds(3) / 6);
+        timeout.record_ttl(seconds(3), start);
+        timeout.record_ttl(seconds(60), start);
+        assert_eq!(timeout.current(start), seconds(3) / 6);
 
-        patience.note(seconds(3), start + seconds(2));
-        assert_eq!(patience.get(start + seconds(4)), seconds(3) / 6);
-        assert_eq!(patience.get(start + seconds(5)), seconds(1));
+        timeout.record_ttl(seconds(3), start + seconds(2));
+        assert_eq!(timeout.current(start + seconds(4)), seconds(3) / 6);
+        assert_eq!(timeout.current(start + seconds(5)), seconds(1));
 
-        patience.note(Duration::from_millis(100), start + seconds(5));
-        assert_eq!(patience.get(start + seconds(5)), SHORTEST);
+        timeout.record_ttl(Duration::from_millis(100), start + seconds(5));
+        assert_eq!(timeout.current(start + seconds(5)), MIN_TIMEOUT);
     }
 
     #[test]
-    fn the_limit_grows_after_a_silent_connection() {
+    fn the_timeout_grows_after_a_silent_connection() {
         let start = Instant::now();
-        let patience = ResponseTimeout::default();
-        patience.note(Duration::from_secs(100), start);
-        patience.note(Duration::from_millis(1_800), start);
+        let timeout = ResponseTimeout::default();
+        timeout.record_ttl(Duration::from_secs(100), start);
+        timeout.record_ttl(Duration::from_millis(1_800), start);
 
         for expected in [300, 450, 450] {
-            assert_eq!(patience.get(start), Duration::from_millis(expected));
-            patience.ran_out(start);
+            assert_eq!(timeout.current(start), Duration::from_millis(expected));
+            timeout.record_silence(start);
         }
 
-        patience.note(Duration::from_millis(1_800), start + MEMORY);
-        assert_eq!(patience.get(start + MEMORY), Duration::from_millis(300));
+        timeout.record_ttl(Duration::from_millis(1_800), start + EXTENSION_PERIOD);
+        assert_eq!(
+            timeout.current(start + EXTENSION_PERIOD),
+            Duration::from_millis(300)
+        );
     }
 }

@@ -14,26 +14,26 @@ use pawl_lock::Instant;
 pub(super) struct ServerClock {
     local: Clock,
     /// A server time, and a local instant by which the server's clock had reached that time.
-    heard: Mutex<(i64, Instant)>,
+    reference: Mutex<(i64, Instant)>,
 }
 
 impl ServerClock {
     /// Starts from the timestamp in a response that has just arrived.
     pub(super) fn new(local: Clock, server_us: i64) -> Self {
         Self {
-            heard: Mutex::new((server_us, local.now())),
+            reference: Mutex::new((server_us, local.now())),
             local,
         }
     }
 
     /// Updates the estimate with the timestamp in a response that has just arrived. The request
     /// must have been sent no earlier than `sent_at`.
-    pub(super) fn hear(&self, server_us: i64, sent_at: Instant) {
+    pub(super) fn observe(&self, server_us: i64, sent_at: Instant) {
         let now = self.local.now();
-        let upper_bound = server_us.saturating_add(micros(now.saturating_since(sent_at)));
+        let upper_bound = server_us.saturating_add(to_micros(now.saturating_since(sent_at)));
 
-        let mut reference = self.heard.lock();
-        let estimate = at(*reference, now);
+        let mut reference = self.reference.lock();
+        let estimate = extrapolate(*reference, now);
         // An estimate above the upper bound means that the server's clock was set back.
         let keep_estimate = (server_us..=upper_bound).contains(&estimate);
         *reference = (if keep_estimate { estimate } else { server_us }, now);
@@ -41,19 +41,19 @@ impl ServerClock {
 
     /// Returns a time that the server's clock has reached by `instant`, unless it was set back
     /// after the last fast response.
-    pub(super) fn at(&self, instant: Instant) -> i64 {
-        at(*self.heard.lock(), instant)
+    pub(super) fn estimate_at(&self, instant: Instant) -> i64 {
+        extrapolate(*self.reference.lock(), instant)
     }
 }
 
-fn at((server_us, observed_at): (i64, Instant), instant: Instant) -> i64 {
+fn extrapolate((server_us, observed_at): (i64, Instant), instant: Instant) -> i64 {
     // `instant` may lie on either side of `observed_at`. At least one of these is zero.
-    let after = micros(instant.saturating_since(observed_at));
-    let before = micros(observed_at.saturating_since(instant));
+    let after = to_micros(instant.saturating_since(observed_at));
+    let before = to_micros(observed_at.saturating_since(instant));
     server_us.saturating_add(after).saturating_sub(before)
 }
 
-fn micros(duration: Duration) -> i64 {
+fn to_micros(duration: Duration) -> i64 {
     i64::try_from(duration.as_micros()).unwrap_or(i64::MAX)
 }
 
@@ -61,43 +61,43 @@ fn micros(duration: Duration) -> i64 {
 mod tests {
     use super::*;
 
-    const SECOND: i64 = 1_000_000;
+    const MICROS_PER_SECOND: i64 = 1_000_000;
 
     #[test]
     fn a_call_that_waited_does_not_set_the_clock_back() {
         let (local, handle) = Clock::manual();
-        let clock = ServerClock::new(local.clone(), 100 * SECOND);
+        let clock = ServerClock::new(local.clone(), 100 * MICROS_PER_SECOND);
 
         let sent_at = local.now();
         handle.advance(Duration::from_secs(2));
-        clock.hear(100 * SECOND, sent_at);
+        clock.observe(100 * MICROS_PER_SECOND, sent_at);
 
-        assert_eq!(clock.at(local.now()), 102 * SECOND);
-        assert_eq!(clock.at(sent_at), 100 * SECOND);
+        assert_eq!(clock.estimate_at(local.now()), 102 * MICROS_PER_SECOND);
+        assert_eq!(clock.estimate_at(sent_at), 100 * MICROS_PER_SECOND);
     }
 
     #[test]
-    fn a_later_reading_is_a_better_bound() {
+    fn a_timestamp_ahead_of_the_estimate_replaces_it() {
         let (local, handle) = Clock::manual();
         // The response with this timestamp took a second to arrive, so the estimate lags behind.
-        let clock = ServerClock::new(local.clone(), 100 * SECOND);
+        let clock = ServerClock::new(local.clone(), 100 * MICROS_PER_SECOND);
 
         let sent_at = local.now();
         handle.advance(Duration::from_millis(1));
-        clock.hear(101 * SECOND, sent_at);
+        clock.observe(101 * MICROS_PER_SECOND, sent_at);
 
-        assert_eq!(clock.at(local.now()), 101 * SECOND);
+        assert_eq!(clock.estimate_at(local.now()), 101 * MICROS_PER_SECOND);
     }
 
     #[test]
-    fn a_clock_that_was_set_back_is_noticed() {
+    fn a_server_clock_that_was_set_back_is_detected() {
         let (local, handle) = Clock::manual();
-        let clock = ServerClock::new(local.clone(), 100 * SECOND);
+        let clock = ServerClock::new(local.clone(), 100 * MICROS_PER_SECOND);
 
         let sent_at = local.now();
         handle.advance(Duration::from_millis(1));
-        clock.hear(40 * SECOND, sent_at);
+        clock.observe(40 * MICROS_PER_SECOND, sent_at);
 
-        assert_eq!(clock.at(local.now()), 40 * SECOND);
+        assert_eq!(clock.estimate_at(local.now()), 40 * MICROS_PER_SECOND);
     }
 }

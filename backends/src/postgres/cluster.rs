@@ -22,35 +22,35 @@ use tokio::time::{Instant, timeout_at};
 use tokio_postgres::Row;
 
 use super::{
-    common::Common,
-    connect::{self, Connected},
+    connect::{self, RawConnection},
     connection::Connection,
-    errors::{Failure, Refusal},
-    history::{History, Member},
+    context::BackendContext,
+    errors::{ClusterError, PostgresError},
+    history::{ClusterHistory, ClusterMember},
 };
 
 /// How long to wait for the remaining servers once a writable one has responded. Both grace periods
 /// are shorter than the timeout of the whole dial.
-const AFTER_PRIMARY: Duration = Duration::from_millis(500);
+const GRACE_AFTER_PRIMARY: Duration = Duration::from_millis(500);
 /// How long to wait for the remaining servers once a read-only one has responded.
-const AFTER_STANDBY: Duration = Duration::from_secs(2);
+const GRACE_AFTER_STANDBY: Duration = Duration::from_secs(2);
 
 /// The result of connecting to one server and querying its role.
-struct Reached {
+struct ServerReport {
     /// The server's position in the URL.
     server: usize,
-    result: Result<(Member, Connected), Failure>,
+    result: Result<(ClusterMember, RawConnection), PostgresError>,
 }
 
 /// Connects to the server in the URL, or to the primary if the URL lists several.
-pub(super) async fn connect(common: &Common) -> Result<Connected, Failure> {
-    if let [_] = common.config.endpoint.servers() {
-        return connect_to(common, 0).await;
+pub(super) async fn connect(context: &BackendContext) -> Result<RawConnection, PostgresError> {
+    if let [_] = context.config.endpoint.servers() {
+        return connect_to(context, 0).await;
     }
 
     let mut first_error = None;
     let mut reachable = Vec::new();
-    for report in ask(common).await {
+    for report in query_all_servers(context).await {
         match report.result {
             Ok(member) => reachable.push(member),
             Err(error) => first_error = first_error.or(Some(error)),
@@ -60,24 +60,27 @@ pub(super) async fn connect(common: &Common) -> Result<Connected, Failure> {
         return Err(error);
     }
 
-    let members: Vec<Member> = reachable.iter().map(|(member, _)| *member).collect();
-    let primary = common.history.find_primary(&members)?;
+    let members: Vec<ClusterMember> = reachable.iter().map(|(member, _)| *member).collect();
+    let primary = context.history.find_primary(&members)?;
     let (_, connection) = reachable.swap_remove(primary);
     Ok(connection)
 }
 
-async fn connect_to(common: &Common, server: usize) -> Result<Connected, Failure> {
-    connect::connect(common, &common.config.endpoint.servers()[server]).await
+async fn connect_to(
+    context: &BackendContext,
+    server: usize,
+) -> Result<RawConnection, PostgresError> {
+    connect::connect(context, &context.config.endpoint.servers()[server]).await
 }
 
 /// Queries all servers concurrently, each over a new connection. The first successful response
 /// starts a grace period, and servers that miss it are left out.
-async fn ask(common: &Common) -> Vec<Reached> {
-    let mut pending: FuturesUnordered<_> = (0..common.config.endpoint.servers().len())
+async fn query_all_servers(context: &BackendContext) -> Vec<ServerReport> {
+    let mut pending: FuturesUnordered<_> = (0..context.config.endpoint.servers().len())
         .map(|server| async move {
-            Reached {
+            ServerReport {
                 server,
-                result: meet(common, server).await,
+                result: query_server(context, server).await,
             }
         })
         .collect();
@@ -95,9 +98,9 @@ async fn ask(common: &Common) -> Vec<Reached> {
 
         if let Ok((member, _)) = &report.result {
             let grace_period = if member.is_writable {
-                AFTER_PRIMARY
+                GRACE_AFTER_PRIMARY
             } else {
-                AFTER_STANDBY
+                GRACE_AFTER_STANDBY
             };
             let grace_end = Instant::now() + grace_period;
             deadline = Some(deadline.map_or(grace_end, |deadline| deadline.min(grace_end)));
@@ -106,15 +109,18 @@ async fn ask(common: &Common) -> Vec<Reached> {
     }
 }
 
-async fn meet(common: &Common, server: usize) -> Result<(Member, Connected), Failure> {
-    let connection = connect_to(common, server).await?;
-    let rows = connection.client.query_typed(MEMBER, &[]).await?;
-    Ok((read_member(&rows)?, connection))
+async fn query_server(
+    context: &BackendContext,
+    server: usize,
+) -> Result<(ClusterMember, RawConnection), PostgresError> {
+    let connection = connect_to(context, server).await?;
+    let rows = connection.client.query_typed(MEMBER_SQL, &[]).await?;
+    Ok((parse_member(&rows)?, connection))
 }
 
 /// Selects the fields of a [`ClusterMember`]. A standby takes its timeline from its last restart
 /// point, or from its connection to the primary if that is newer and the role is allowed to see it.
-const MEMBER: &str = "SELECT (SELECT system_identifier FROM pg_control_system()), \
+const MEMBER_SQL: &str = "SELECT (SELECT system_identifier FROM pg_control_system()), \
      CASE WHEN pg_is_in_recovery() \
           THEN greatest((SELECT timeline_id FROM pg_control_checkpoint()), \
                         (SELECT received_tli FROM pg_stat_wal_receiver))::int8 \
@@ -122,10 +128,10 @@ const MEMBER: &str = "SELECT (SELECT system_identifier FROM pg_control_system())
      (extract(epoch FROM pg_postmaster_start_time()) * 1000000)::int8, \
      NOT (pg_is_in_recovery() OR current_setting('transaction_read_only') = 'on')";
 
-fn read_member(rows: &[Row]) -> Result<Member, Failure> {
-    let row = rows.first().ok_or(Failure::Protocol("no member"))?;
-    Ok(Member {
-        system: row.try_get(0)?,
+fn parse_member(rows: &[Row]) -> Result<ClusterMember, PostgresError> {
+    let row = rows.first().ok_or(PostgresError::Protocol("no member"))?;
+    Ok(ClusterMember {
+        system_id: row.try_get(0)?,
         timeline: row.try_get(1)?,
         started_us: row.try_get(2)?,
         is_writable: row.try_get(3)?,
@@ -134,12 +140,15 @@ fn read_member(rows: &[Row]) -> Result<Member, Failure> {
 
 /// Queries all servers over new connections, and discards those of `connections` that lead to a
 /// former primary. Returns findings for unreachable servers and for a split cluster.
-pub(super) async fn check(common: &Common, connections: &[Arc<Connection>]) -> Vec<Finding> {
-    let servers = common.config.endpoint.servers();
+pub(super) async fn check(
+    context: &BackendContext,
+    connections: &[Arc<Connection>],
+) -> Vec<Finding> {
+    let servers = context.config.endpoint.servers();
 
     let mut members = Vec::new();
     let mut findings = Vec::new();
-    for Reached { server, result } in ask(common).await {
+    for ServerReport { server, result } in query_all_servers(context).await {
         match result {
             Ok((member, _)) => members.push(member),
             Err(error) if servers.len() > 1 => findings.push(Finding {
@@ -157,23 +166,23 @@ pub(super) async fn check(common: &Common, connections: &[Arc<Connection>]) -> V
 
     // A single host name may deliberately be pointed at a different cluster. So ignore what was
     // seen earlier, and only compare its current server with the open connections.
-    let empty_history = History::default();
+    let empty_history = ClusterHistory::default();
     let history = match servers {
         [_] => &empty_history,
-        _ => &common.history,
+        _ => &context.history,
     };
     match history.find_primary(&members) {
-        Ok(_) | Err(Refusal::Replaced { .. }) => {}
-        Err(Refusal::NoPrimary) => return findings,
+        Ok(_) | Err(ClusterError::PrimaryReplaced { .. }) => {}
+        Err(ClusterError::NoPrimary) => return findings,
         Err(error) => {
-            findings.push(split(true, error.to_string()));
+            findings.push(cluster_split_finding(true, error.to_string()));
             return findings;
         }
     }
 
     for connection in connections {
-        let rows = connection.query(MEMBER).await.unwrap_or_default();
-        let Ok(member) = read_member(&rows) else {
+        let rows = connection.query(MEMBER_SQL).await.unwrap_or_default();
+        let Ok(member) = parse_member(&rows) else {
             continue;
         };
         if history.is_replaced(member) {
@@ -189,13 +198,13 @@ pub(super) async fn check(common: &Common, connections: &[Arc<Connection>]) -> V
     {
         let message = "a former primary still accepts writes, and sidecars that cannot reach the new one get locks from it: stop \
                        it, or make it a standby of the new primary";
-        findings.push(split(false, message.to_owned()));
+        findings.push(cluster_split_finding(false, message.to_owned()));
     }
 
     findings
 }
 
-fn split(is_fatal: bool, message: String) -> Finding {
+fn cluster_split_finding(is_fatal: bool, message: String) -> Finding {
     Finding {
         reason: reasons::CLUSTER_SPLIT,
         is_fatal,

@@ -6,7 +6,7 @@ use pawl_kit::clock::Clock;
 use pawl_lock::Ttl;
 
 use super::Endpoint;
-use crate::{Scope, connection::backoff::FilesVersion};
+use crate::{Scope, connection::backoff::FingerprintSource};
 
 /// The configuration of a [`Postgres`](super::Postgres) backend.
 #[derive(Clone)]
@@ -35,7 +35,7 @@ pub struct PostgresConfig {
     pub tls: Option<TlsSource>,
     /// Returns a fingerprint of the policy's secret files. While the server rejects the login or a
     /// certificate, a change to these files triggers an immediate reconnect.
-    pub files: FilesVersion,
+    pub files_version: FingerprintSource,
     /// The clock on which local deadlines are measured.
     pub clock: Clock,
 }
@@ -131,7 +131,7 @@ impl Default for SchemaName {
 /// # Errors
 /// Fails if the file cannot be read or is not UTF-8. The error includes the path, but never the
 /// content.
-pub fn read_value(path: &Path) -> Result<String, SourceError> {
+pub fn read_value_file(path: &Path) -> Result<String, SourceError> {
     let text = std::fs::read_to_string(path)
         .map_err(|error| format!("{}: {}", path.display(), error.kind()))?;
     Ok(text.trim_end_matches(['\r', '\n']).to_owned())
@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_schema_name_needs_no_escape() {
+    fn only_schema_names_that_need_no_escaping_are_valid() {
         for valid in ["pawl", "_x", "a1_b"] {
             assert_eq!(SchemaName::try_new(valid).unwrap().as_str(), valid);
         }
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn credentials_are_not_shown() {
+    fn debug_output_hides_credentials() {
         let credentials = Credentials {
             username: Some("app".into()),
             password: Some("hunter2".into()),

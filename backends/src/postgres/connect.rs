@@ -10,33 +10,36 @@ use tokio_postgres::{AsyncMessage, Client, Connection, NoTls};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::{
-    common::Common,
-    endpoint::{Server, tcp_silence},
-    errors::Failure,
-    key::read_key,
+    context::BackendContext,
+    endpoint::{ServerAddress, tcp_user_timeout},
+    errors::PostgresError,
+    key::decode_key,
 };
 use crate::{hint, sink::EventSink};
 
 /// An authenticated connection whose session has not been set up yet.
-pub(super) struct Connected {
+pub(super) struct RawConnection {
     pub(super) client: Client,
     /// The task that performs the connection's I/O until it closes.
     pub(super) driver: JoinSet<()>,
 }
 
 /// Connects and authenticates to `server`, with freshly read credentials and TLS files.
-pub(super) async fn connect(common: &Common, server: &Server) -> Result<Connected, Failure> {
-    let config = &common.config;
-    let events = Arc::clone(&common.events);
-    let credentials = (config.credentials)().map_err(Failure::Credentials)?;
+pub(super) async fn connect(
+    context: &BackendContext,
+    server: &ServerAddress,
+) -> Result<RawConnection, PostgresError> {
+    let config = &context.config;
+    let events = Arc::clone(&context.events);
+    let credentials = (config.credentials)().map_err(PostgresError::Credentials)?;
 
     let has_tls = config.tls.is_some();
-    let ttl = common.shortest_ttl();
+    let ttl = context.shortest_ttl();
     let mut options = config
         .endpoint
-        .driver(server, &config.identity, has_tls, ttl);
+        .driver_config(server, &config.identity, has_tls, ttl);
     let user = credentials.username.as_deref().or(config.endpoint.user());
-    options.user(user.ok_or(Failure::NoUser)?);
+    options.user(user.ok_or(PostgresError::MissingUser)?);
     if let Some(password) = credentials.password {
         options.password(password);
     }
@@ -49,14 +52,14 @@ pub(super) async fn connect(common: &Common, server: &Server) -> Result<Connecte
             client
         }
         Some(tls) => {
-            let tls = tls().map_err(Failure::TlsFiles)?;
+            let tls = tls().map_err(PostgresError::TlsFiles)?;
             let (client, connection) = options.connect(MakeRustlsConnect::new(tls)).await?;
             driver.spawn(drive(connection, events));
             client
         }
     };
 
-    Ok(Connected { client, driver })
+    Ok(RawConnection { client, driver })
 }
 
 /// Performs a connection's I/O until it closes, and forwards the server's notifications as events.
@@ -68,13 +71,13 @@ where
     while let Some(message) = poll_fn(|context| connection.poll_message(context)).await {
         match message {
             Ok(AsyncMessage::Notification(notification)) => {
-                if let Some(event) = hint::parse(notification.payload().as_bytes(), read_key) {
+                if let Some(event) = hint::parse(notification.payload().as_bytes(), decode_key) {
                     events.send(event);
                 }
             }
             Ok(_) => {}
             Err(error) => {
-                let error = Failure::Server(error);
+                let error = PostgresError::Server(error);
                 return tracing::warn!(%error, "lost the connection to postgres");
             }
         }
@@ -83,9 +86,9 @@ where
 
 /// Returns the `SET` statements for a new session. They must not be sent through a pooler, which
 /// would leak the settings to other clients.
-pub(super) fn settings(server_version: i64, common: &Common) -> String {
-    let tcp_timeout_ms = tcp_silence(common.shortest_ttl()).as_millis();
-    let max_ttl_ms = common.max_ttl_ms();
+pub(super) fn session_settings_sql(server_version: i64, context: &BackendContext) -> String {
+    let tcp_timeout_ms = tcp_user_timeout(context.shortest_ttl()).as_millis();
+    let max_ttl_ms = context.max_ttl_ms();
     let keepalive_idle_secs = (tcp_timeout_ms / 1000).saturating_sub(2).max(1);
 
     let mut sql = format!(

@@ -21,21 +21,21 @@ use tokio_postgres::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    calls::Call, clock::ServerClock, common::Common, config::PostgresMode, connect::Connected,
-    errors::Failure,
+    calls::SqlCall, clock::ServerClock, config::PostgresMode, connect::RawConnection,
+    context::BackendContext, errors::PostgresError,
 };
 use crate::connection::manager::OpenConnection;
 
-/// A [`Session`] together with the connection manager's tracking of its health.
-pub(super) type Connection = OpenConnection<Session>;
+/// A [`PostgresSession`] together with the connection manager's tracking of its health.
+pub(super) type Connection = OpenConnection<PostgresSession>;
 
 /// A connection that has been checked and set up, and is ready for calls.
-pub(super) struct Session {
-    pub(super) common: Arc<Common>,
+pub(super) struct PostgresSession {
+    pub(super) context: Arc<BackendContext>,
     pub(super) client: Arc<Client>,
     /// The id under which the loss of this session is reported in Advisory mode. It is 0 in Row
     /// mode, which has no sessions to lose.
-    pub(super) number: u64,
+    pub(super) id: u64,
     /// Whether there is a pooler between the sidecar and the server.
     pub(super) is_pooled: bool,
     /// The sidecar's notification channel. A pooler does not forward notifications, so behind one
@@ -45,24 +45,25 @@ pub(super) struct Session {
     /// lock table.
     pub(super) max_locks: usize,
     pub(super) server_clock: ServerClock,
-    /// The session's current `lock_timeout` in milliseconds, or 0 until a call has set it.
-    lock_timeout: AtomicU64,
+    /// The session's current `current_lock_timeout_ms` in milliseconds, or 0 until a call has set
+    /// it.
+    current_lock_timeout_ms: AtomicU64,
     /// The prepared statements, indexed by [`SqlCall`].
-    statements: Mutex<[Option<Statement>; Call::COUNT]>,
+    statements: Mutex<[Option<Statement>; SqlCall::COUNT]>,
     /// Allows only one call at a time through a pooler.
     ///
     /// If a client disconnects with several calls in flight, PgBouncer before 1.21 hands the server
     /// connection to the next client while responses are still outstanding, and that client
     /// mistakes them for its own. So a second call is never sent early, and even a cancelled call
     /// is driven to completion.
-    turn: Arc<tokio::sync::Mutex<()>>,
+    pooler_permit: Arc<tokio::sync::Mutex<()>>,
     /// The connection's I/O task, and the call that is in flight through a pooler, if any.
     tasks: Mutex<JoinSet<()>>,
 }
 
 /// Returns whether the error means that a prepared statement is no longer valid: either "cached
 /// plan must not change result type", or the statement was discarded.
-fn is_outdated(error: &tokio_postgres::Error) -> bool {
+fn is_stale_statement(error: &tokio_postgres::Error) -> bool {
     error.code().is_some_and(|code| {
         [
             &SqlState::FEATURE_NOT_SUPPORTED,
@@ -75,9 +76,9 @@ fn is_outdated(error: &tokio_postgres::Error) -> bool {
 /// A parameter that is already encoded, so that it can be moved into a spawned task. `None` is
 /// SQL's `NULL`.
 #[derive(Debug)]
-struct Encoded(Option<BytesMut>);
+struct EncodedParam(Option<BytesMut>);
 
-impl ToSql for Encoded {
+impl ToSql for EncodedParam {
     fn to_sql(&self, _: &Type, out: &mut BytesMut) -> Result<IsNull, Box<dyn Error + Sync + Send>> {
         let Some(bytes) = &self.0 else {
             return Ok(IsNull::Yes);
@@ -94,24 +95,24 @@ impl ToSql for Encoded {
     to_sql_checked!();
 }
 
-fn encode((value, r#type): &Param<'_>) -> Result<(Encoded, Type), Failure> {
+fn encode_param((value, r#type): &SqlParam<'_>) -> Result<(EncodedParam, Type), PostgresError> {
     let mut bytes = BytesMut::new();
     let is_null = value
         .to_sql_checked(r#type, &mut bytes)
-        .map_err(|_| Failure::Protocol("a parameter of another type"))?;
+        .map_err(|_| PostgresError::Protocol("a parameter of another type"))?;
 
     let value = matches!(is_null, IsNull::No).then_some(bytes);
-    Ok((Encoded(value), r#type.clone()))
+    Ok((EncodedParam(value), r#type.clone()))
 }
 
 /// The value and SQL type of a statement parameter.
-pub(super) type Param<'a> = (&'a (dyn ToSql + Sync), Type);
+pub(super) type SqlParam<'a> = (&'a (dyn ToSql + Sync), Type);
 
-impl Session {
+impl PostgresSession {
     /// Creates a session that cancels `closed` when its connection closes.
     pub(super) fn new(
-        common: Arc<Common>,
-        Connected { client, mut driver }: Connected,
+        context: Arc<BackendContext>,
+        RawConnection { client, mut driver }: RawConnection,
         closed: &CancellationToken,
         is_pooled: bool,
         max_locks: usize,
@@ -126,68 +127,74 @@ impl Session {
 
         Self {
             client: Arc::new(client),
-            number: 0,
+            id: 0,
             is_pooled,
-            channel: [if is_pooled { "-" } else { "" }, &common.channel].concat(),
+            channel: [if is_pooled { "-" } else { "" }, &context.channel].concat(),
             max_locks,
             server_clock,
-            lock_timeout: AtomicU64::new(0),
+            current_lock_timeout_ms: AtomicU64::new(0),
             statements: Mutex::default(),
-            turn: Arc::default(),
+            pooler_permit: Arc::default(),
             tasks: Mutex::new(tasks),
-            common,
+            context,
         }
     }
 
     /// Puts the session into service. Emits a resync event, because notifications may have been
     /// missed while there was no connection.
-    pub(super) fn begin(mut self) -> Self {
-        if self.common.config.mode == PostgresMode::Advisory {
-            self.number = self.common.sessions.fetch_add(1, Ordering::Relaxed) + 1;
+    pub(super) fn activate(mut self) -> Self {
+        if self.context.config.mode == PostgresMode::Advisory {
+            self.id = self.context.session_count.fetch_add(1, Ordering::Relaxed) + 1;
         }
-        self.common.events.send(BackendEvent::Resync);
+        self.context.events.send(BackendEvent::Resync);
         self
     }
 
     /// Records the policy's maximum ttl at the server. Returns the remaining recovery pause in
     /// milliseconds.
-    pub(super) async fn allow_ttl(&self) -> Result<u64, Failure> {
-        let max_ttl_ms = self.common.max_ttl_ms();
-        let known_created_us = *self.common.made_us.lock();
-        let params: [Param<'_>; 2] = [(&max_ttl_ms, Type::INT8), (&known_created_us, Type::INT8)];
+    pub(super) async fn record_max_ttl(&self) -> Result<u64, PostgresError> {
+        let max_ttl_ms = self.context.max_ttl_ms();
+        let known_created_us = *self.context.schema_created_us.lock();
+        let params: [SqlParam<'_>; 2] =
+            [(&max_ttl_ms, Type::INT8), (&known_created_us, Type::INT8)];
 
-        let (recovery_pause_ms, created_us) = self.answer(Call::AllowTtl, &params).await?;
-        *self.common.made_us.lock() = Some(created_us);
+        let (recovery_pause_ms, created_us) = self.execute(SqlCall::AllowTtl, &params).await?;
+        *self.context.schema_created_us.lock() = Some(created_us);
         Ok(recovery_pause_ms)
     }
 
     /// Sends a call, and parses the JSON that the SQL function returns.
-    async fn answer<T: DeserializeOwned>(
+    async fn execute<T: DeserializeOwned>(
         &self,
-        call: Call,
-        params: &[Param<'_>],
-    ) -> Result<T, Failure> {
+        call: SqlCall,
+        params: &[SqlParam<'_>],
+    ) -> Result<T, PostgresError> {
         let rows = if self.is_pooled {
-            Box::pin(self.pooled(call, params)).await?
+            Box::pin(self.execute_pooled(call, params)).await?
         } else {
-            let ((), rows) = tokio::join!(biased; self.limit_waits(), self.direct(call, params));
+            let ((), rows) =
+                tokio::join!(biased; self.sync_lock_timeout(), self.execute_direct(call, params));
             rows?
         };
 
         let json = rows.first().and_then(|row| row.try_get(0).ok());
         let response = json.and_then(|json| serde_json::from_str(json).ok());
-        response.ok_or(Failure::Protocol("not the JSON of Pawl's functions"))
+        response.ok_or(PostgresError::Protocol("not the JSON of Pawl's functions"))
     }
 
-    fn lock_wait_ms(&self) -> u64 {
-        u64::try_from(self.common.lock_wait().as_millis()).unwrap_or(u64::MAX)
+    fn lock_timeout_ms(&self) -> u64 {
+        u64::try_from(self.context.lock_timeout().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Updates the session's `lock_timeout` if it has changed. The statement is pipelined with the
-    /// next call, so it costs no extra round trip.
-    async fn limit_waits(&self) {
-        let timeout_ms = self.lock_wait_ms();
-        if self.lock_timeout.swap(timeout_ms, Ordering::Relaxed) != timeout_ms {
+    /// Updates the session's `current_lock_timeout_ms` if it has changed. The statement is
+    /// pipelined with the next call, so it costs no extra round trip.
+    async fn sync_lock_timeout(&self) {
+        let timeout_ms = self.lock_timeout_ms();
+        if self
+            .current_lock_timeout_ms
+            .swap(timeout_ms, Ordering::Relaxed)
+            != timeout_ms
+        {
             let sql = format!("SET lock_timeout = {timeout_ms}");
             // This can only fail if the connection does, and the call itself reports that.
             let _result = Box::pin(self.client.batch_execute(&sql)).await;
@@ -196,28 +203,32 @@ impl Session {
 
     /// Builds the statement for a call, with `columns` appended to its select list and `conditions`
     /// to its `WHERE` clause.
-    fn sql(&self, call: Call, columns: &str, conditions: &str) -> String {
-        let config = &self.common.config;
+    fn build_sql(&self, call: SqlCall, columns: &str, conditions: &str) -> String {
+        let config = &self.context.config;
         let (expression, commit_mode) = call.sql(config.mode);
         let sql = format!("SELECT {expression}{columns} WHERE {commit_mode}{conditions}");
         sql.replace("\"pawl\"", &config.schema.quoted())
     }
 
     /// Sends a call over a direct connection, using a prepared statement if there is one.
-    async fn direct(&self, call: Call, params: &[Param<'_>]) -> Result<Vec<Row>, Failure> {
+    async fn execute_direct(
+        &self,
+        call: SqlCall,
+        params: &[SqlParam<'_>],
+    ) -> Result<Vec<Row>, PostgresError> {
         let prepared = self.statements.lock()[call as usize].clone();
         if let Some(statement) = prepared {
             let values: Vec<_> = params.iter().map(|(value, _)| *value).collect();
             match self.client.query(&statement, &values).await {
                 // The functions were replaced, or the session's statements were discarded. The call
                 // had no effect, so it is sent again below.
-                Err(error) if is_outdated(&error) => {}
+                Err(error) if is_stale_statement(&error) => {}
                 rows => return Ok(rows?),
             }
         }
 
         // Send the call unprepared, and prepare it for next time in the same round trip.
-        let sql = self.sql(call, "", "");
+        let sql = self.build_sql(call, "", "");
         let types: Vec<Type> = params.iter().map(|(_, r#type)| r#type.clone()).collect();
         let query_and_prepare = futures::future::join(
             self.client.query_typed(&sql, params),
@@ -236,25 +247,32 @@ impl Session {
     ///
     /// The response echoes a random nonce, so that a response meant for another client of the
     /// pooler is never mistaken for a grant.
-    async fn pooled(&self, call: Call, params: &[Param<'_>]) -> Result<Vec<Row>, Failure> {
-        let permit = Arc::clone(&self.turn).lock_owned().await;
+    async fn execute_pooled(
+        &self,
+        call: SqlCall,
+        params: &[SqlParam<'_>],
+    ) -> Result<Vec<Row>, PostgresError> {
+        let permit = Arc::clone(&self.pooler_permit).lock_owned().await;
 
         let nonce: i64 = rand::random();
         let settings = format!(
             " AND pg_catalog.concat(pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true), \
              pg_catalog.set_config('lock_timeout', '{}', true), pg_catalog.set_config('pawl.max_ttl', '{}', true)) IS NOT NULL",
-            self.lock_wait_ms(),
-            self.common.max_ttl_ms()
+            self.lock_timeout_ms(),
+            self.context.max_ttl_ms()
         );
-        let sql = self.sql(call, &format!(", '{nonce}'::int8"), &settings);
+        let sql = self.build_sql(call, &format!(", '{nonce}'::int8"), &settings);
 
-        let params = params.iter().map(encode).collect::<Result<Vec<_>, _>>()?;
+        let params = params
+            .iter()
+            .map(encode_param)
+            .collect::<Result<Vec<_>, _>>()?;
         let client = Arc::clone(&self.client);
         let (sender, receiver) = oneshot::channel();
 
-        self.run(async move {
+        self.spawn_call(async move {
             let _permit = permit;
-            let params: Vec<Param<'_>> = params
+            let params: Vec<SqlParam<'_>> = params
                 .iter()
                 .map(|(value, r#type)| (value as _, r#type.clone()))
                 .collect();
@@ -262,28 +280,32 @@ impl Session {
             let _sent = sender.send(client.query_typed(&sql, &params).await);
         });
 
-        let rows = receiver.await.map_err(|_| Failure::Gone)??;
+        let rows = receiver
+            .await
+            .map_err(|_| PostgresError::ConnectionClosed)??;
         let is_ours = |row: &Row| row.try_get(1).is_ok_and(|echoed: i64| echoed == nonce);
         if rows.iter().all(is_ours) {
             Ok(rows)
         } else {
-            Err(Failure::Protocol("the answer to another client's call"))
+            Err(PostgresError::Protocol(
+                "the answer to another client's call",
+            ))
         }
     }
 
     /// Spawns a call, so that it runs until it completes or the session is dropped, even if its
     /// caller is cancelled.
-    fn run(&self, call: impl Future<Output = ()> + Send + 'static) {
+    fn spawn_call(&self, call: impl Future<Output = ()> + Send + 'static) {
         let mut tasks = self.tasks.lock();
         while tasks.try_join_next().is_some() {}
         tasks.spawn(call);
     }
 }
 
-impl Drop for Session {
+impl Drop for PostgresSession {
     fn drop(&mut self) {
-        if let session @ 1.. = self.number {
-            self.common
+        if let session @ 1.. = self.id {
+            self.context
                 .events
                 .send(BackendEvent::SessionLost { session });
         }
@@ -297,36 +319,36 @@ impl Connection {
     /// dropped.
     pub(super) async fn call<T: DeserializeOwned>(
         &self,
-        call: Call,
-        params: &[Param<'_>],
+        call: SqlCall,
+        params: &[SqlParam<'_>],
     ) -> Result<T, BackendError> {
-        self.finish(self.answer(call, params)).await
+        self.complete_call(self.execute(call, params)).await
     }
 
     /// Runs a statement without parameters.
     pub(super) async fn query(&self, sql: &str) -> Result<Vec<Row>, BackendError> {
         let rows = async {
-            let _permit = self.turn.lock().await;
+            let _permit = self.pooler_permit.lock().await;
             Ok(self.client.query_typed(sql, &[]).await?)
         };
-        self.finish(rows).await
+        self.complete_call(rows).await
     }
 
     /// Awaits a response, and discards the connection if the error shows that it is unusable.
-    pub(super) async fn finish<T>(
+    pub(super) async fn complete_call<T>(
         &self,
-        response: impl Future<Output = Result<T, Failure>>,
+        response: impl Future<Output = Result<T, PostgresError>>,
     ) -> Result<T, BackendError> {
         if self.client.is_closed() {
             self.discard();
-            return Err(self.common.fail(Failure::Gone));
+            return Err(self.context.backend_error(PostgresError::ConnectionClosed));
         }
 
-        self.awaits(response).await.map_err(|error| {
-            if error.is_end() {
+        self.track_response(response).await.map_err(|error| {
+            if error.is_connection_unusable() {
                 self.discard();
             }
-            self.common.fail(error)
+            self.context.backend_error(error)
         })
     }
 }

@@ -14,14 +14,14 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// `postgres://[user@]/database?host=/directory[&port=port]` for a Unix socket.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Endpoint {
-    servers: Vec<Server>,
+    servers: Vec<ServerAddress>,
     database: String,
     user: Option<String>,
 }
 
 /// The address of one server.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Server {
+pub(super) struct ServerAddress {
     host: Host,
     port: u16,
 }
@@ -32,13 +32,13 @@ pub(super) struct Server {
 pub enum InvalidEndpoint {
     /// The URL is malformed, has a different scheme, or combines a Unix socket with other servers.
     #[error("it must have the form postgres://host:5432/database")]
-    Form,
+    Malformed,
     /// The URL contains a password, which belongs in a Secret.
     #[error("it contains a password: put it into the policy's Secret")]
     Password,
     /// The URL has no host.
     #[error("it names no host")]
-    Host,
+    MissingHost,
     /// The URL has a TLS parameter such as `sslmode`. The policy's `tls` field replaces these.
     #[error("it has the parameter sslmode or sslnegotiation: set the policy's tls instead")]
     Tls,
@@ -56,27 +56,27 @@ impl Endpoint {
     /// Returns an [`InvalidEndpoint`], which contains no part of the URL.
     pub fn try_new(url: &str) -> Result<Self, InvalidEndpoint> {
         if !url.starts_with("postgres://") && !url.starts_with("postgresql://") {
-            return Err(InvalidEndpoint::Form);
+            return Err(InvalidEndpoint::Malformed);
         }
         check_parameters(url)?;
 
-        let config: Config = url.parse().map_err(|_| InvalidEndpoint::Form)?;
+        let config: Config = url.parse().map_err(|_| InvalidEndpoint::Malformed)?;
         if config.get_password().is_some() {
             return Err(InvalidEndpoint::Password);
         }
 
         let hosts = config.get_hosts();
         let ports = config.get_ports();
-        let to_server = |(index, host): (usize, &Host)| Server {
+        let to_server = |(index, host): (usize, &Host)| ServerAddress {
             host: host.clone(),
             port: ports.get(index).copied().unwrap_or(5432),
         };
-        let servers: Vec<Server> = hosts.iter().enumerate().map(to_server).collect();
+        let servers: Vec<ServerAddress> = hosts.iter().enumerate().map(to_server).collect();
         if servers.is_empty() {
-            return Err(InvalidEndpoint::Host);
+            return Err(InvalidEndpoint::MissingHost);
         }
-        if servers.len() > 1 && servers.iter().any(Server::is_socket) {
-            return Err(InvalidEndpoint::Form);
+        if servers.len() > 1 && servers.iter().any(ServerAddress::is_socket) {
+            return Err(InvalidEndpoint::Malformed);
         }
 
         Ok(Self {
@@ -87,14 +87,14 @@ impl Endpoint {
     }
 
     /// Returns the servers. There is at least one, and all must belong to the same cluster.
-    pub(super) fn servers(&self) -> &[Server] {
+    pub(super) fn servers(&self) -> &[ServerAddress] {
         &self.servers
     }
 
     /// Builds the driver's configuration for a connection to `server`.
-    pub(super) fn driver(
+    pub(super) fn driver_config(
         &self,
-        server: &Server,
+        server: &ServerAddress,
         identity: &str,
         has_tls: bool,
         ttl: Duration,
@@ -105,7 +105,7 @@ impl Endpoint {
             Host::Unix(directory) => config.host_path(directory),
         };
 
-        let tcp_timeout = tcp_silence(ttl);
+        let tcp_timeout = tcp_user_timeout(ttl);
         config
             .port(server.port)
             .dbname(&self.database)
@@ -130,7 +130,7 @@ impl Endpoint {
     }
 }
 
-impl Server {
+impl ServerAddress {
     fn is_socket(&self) -> bool {
         matches!(self.host, Host::Unix(_))
     }
@@ -161,7 +161,7 @@ fn application_name(identity: &str) -> String {
     "pawl/".chars().chain(printable).take(63).collect()
 }
 
-impl fmt::Display for Server {
+impl fmt::Display for ServerAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.host {
             Host::Tcp(name) => write!(f, "{name}:{}", self.port),
@@ -191,7 +191,7 @@ impl fmt::Debug for Endpoint {
 /// ttl, but at least 2 s so that TCP's normal delays do not trigger it.
 ///
 /// It is only a fallback: the connection manager replaces an unresponsive connection sooner.
-pub(super) fn tcp_silence(ttl: Duration) -> Duration {
+pub(super) fn tcp_user_timeout(ttl: Duration) -> Duration {
     ttl.max(Duration::from_secs(2))
 }
 
@@ -200,7 +200,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_endpoint_is_shown_without_its_user() {
+    fn an_endpoint_is_displayed_without_its_user() {
         for (url, expected) in [
             ("postgres://app@db:6543,db2/app", "db:6543,db2:5432/app"),
             ("postgres://app@[::1]/app", "::1:5432/app"),
@@ -217,10 +217,10 @@ mod tests {
     }
 
     #[test]
-    fn an_endpoint_has_no_secret_and_no_setting() {
+    fn malformed_urls_passwords_and_parameters_are_rejected() {
         for (url, expected) in [
-            ("redis://db", InvalidEndpoint::Form),
-            ("host=db", InvalidEndpoint::Form),
+            ("redis://db", InvalidEndpoint::Malformed),
+            ("host=db", InvalidEndpoint::Malformed),
             ("postgres://a:secret@db/app", InvalidEndpoint::Password),
             ("postgres://db/app?password=x", InvalidEndpoint::Password),
             ("postgres://db/app?sslmode=disable", InvalidEndpoint::Tls),
@@ -233,8 +233,8 @@ mod tests {
                 InvalidEndpoint::Parameter,
             ),
             ("postgres:///app?host=db", InvalidEndpoint::Parameter),
-            ("postgres://db/app?host=/run", InvalidEndpoint::Form),
-            ("postgres:///app", InvalidEndpoint::Host),
+            ("postgres://db/app?host=/run", InvalidEndpoint::Malformed),
+            ("postgres:///app", InvalidEndpoint::MissingHost),
         ] {
             assert_eq!(Endpoint::try_new(url).map(|_| ()), Err(expected), "{url}");
         }

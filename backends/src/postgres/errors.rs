@@ -3,7 +3,7 @@
 use std::error::Error as StdError;
 
 use pawl_crds::conditions::reasons;
-use pawl_kit::tls::{tls_explanation, tls_reason_in};
+use pawl_kit::tls::{find_tls_reason, tls_explanation};
 use pawl_lock::{
     BackendError,
     backend::{CallOutcome, ErrorCategory, Finding},
@@ -14,7 +14,7 @@ use super::config::SourceError;
 
 /// An error that occurred while connecting or during a call.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Failure {
+pub(super) enum PostgresError {
     /// The files with the credentials cannot be read.
     #[error("the credentials cannot be read: {0}")]
     Credentials(#[source] SourceError),
@@ -22,31 +22,31 @@ pub(super) enum Failure {
     #[error(
         "neither the policy's Secret nor its URL names a user: add the key username to the Secret"
     )]
-    NoUser,
+    MissingUser,
     /// The TLS files cannot be read or are invalid.
     #[error("the TLS files cannot be used: {0}")]
     TlsFiles(#[source] SourceError),
     /// The driver reported an error, which came from the server or from the connection.
-    #[error("{}", explain(.0))]
+    #[error("{}", describe_error(.0))]
     Server(#[from] tokio_postgres::Error),
     /// The connection was not ready in time.
     #[error("connecting took too long")]
-    Slow,
+    ConnectTimeout,
     /// The connection was closed.
     #[error("the connection ended")]
-    Gone,
+    ConnectionClosed,
     /// The server does not accept writes.
     #[error("it is read-only, a standby or in recovery")]
     ReadOnly,
     /// The servers in the URL do not form one cluster with one primary.
     #[error("{0}")]
-    Cluster(#[from] Refusal),
+    Cluster(#[from] ClusterError),
     /// The tables are missing, and the role lacks the privilege to create them.
     #[error(
         "the schema \"{schema}\" is missing, and this role may not create it: have an administrator run the SQL \
          in docs/backends/postgres.md, then GRANT this role its use"
     )]
-    NoSchema {
+    SchemaMissing {
         schema: String,
         source: tokio_postgres::Error,
     },
@@ -55,7 +55,7 @@ pub(super) enum Failure {
         "the schema \"{schema}\" has version {version}, and this sidecar knows version {known} alone: give the sidecar the \
          image of the release that made the schema, or name another schema in the policy (backend.postgres.schema)"
     )]
-    OtherVersion {
+    SchemaVersionMismatch {
         schema: String,
         /// The version that is installed.
         version: i32,
@@ -67,15 +67,15 @@ pub(super) enum Failure {
     Unsafe(Finding),
     /// The acquire arrived after its deadline, or after its attempt was abandoned.
     #[error("the call arrived too late")]
-    Late,
+    TooLate,
     /// Another transaction has locked the hold's row.
     #[error("the key is busy with other calls")]
-    Locked,
+    RowLocked,
     /// Two keys have the same hash.
     #[error(
         "the key has the same 64-bit hash as another key in its database: choose another name for one of them"
     )]
-    Collision,
+    HashCollision,
     /// The response cannot be parsed, or does not belong to the call.
     #[error("it sent an unexpected answer: {0}")]
     Protocol(&'static str),
@@ -83,17 +83,17 @@ pub(super) enum Failure {
 
 /// Why none of the servers in the URL can be used as the primary.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub(super) enum Refusal {
+pub(super) enum ClusterError {
     #[error(
         "its servers belong to different clusters, or to another one than before: name the servers of one cluster, and \
          restart the pods after the cluster was replaced on purpose"
     )]
-    Mixed,
+    MixedClusters,
     #[error(
         "the server that accepts writes is on timeline {timeline}, and timeline {newest} exists: it was replaced by a \
          promoted standby; make it a standby of the new primary"
     )]
-    Replaced { timeline: i64, newest: i64 },
+    PrimaryReplaced { timeline: i64, newest: i64 },
     #[error(
         "two of its servers accept writes on the same timeline: stop the one that is not the primary"
     )]
@@ -104,23 +104,23 @@ pub(super) enum Refusal {
     NoPrimary,
 }
 
-impl Failure {
+impl PostgresError {
     pub(super) fn category(&self) -> ErrorCategory {
         match self {
             Self::Credentials(_)
-            | Self::NoUser
-            | Self::NoSchema { .. }
-            | Self::OtherVersion { .. } => ErrorCategory::Config,
+            | Self::MissingUser
+            | Self::SchemaMissing { .. }
+            | Self::SchemaVersionMismatch { .. } => ErrorCategory::Config,
             Self::TlsFiles(_) => ErrorCategory::Tls,
             Self::Server(error) => categorize(error),
-            Self::Slow | Self::Gone => ErrorCategory::Connection,
+            Self::ConnectTimeout | Self::ConnectionClosed => ErrorCategory::Connection,
             Self::ReadOnly
-            | Self::Late
-            | Self::Locked
-            | Self::Cluster(Refusal::NoPrimary | Refusal::Replaced { .. }) => {
+            | Self::TooLate
+            | Self::RowLocked
+            | Self::Cluster(ClusterError::NoPrimary | ClusterError::PrimaryReplaced { .. }) => {
                 ErrorCategory::Unavailable
             }
-            Self::Unsafe(_) | Self::Collision | Self::Cluster(_) => ErrorCategory::Unsafe,
+            Self::Unsafe(_) | Self::HashCollision | Self::Cluster(_) => ErrorCategory::Unsafe,
             Self::Protocol(_) => ErrorCategory::Protocol,
         }
     }
@@ -143,9 +143,9 @@ impl Failure {
     /// Returns whether the connection must be discarded: it was closed, its responses are out of
     /// sync, or its server no longer accepts writes, as after a switchover. The call can be retried
     /// on a new connection.
-    pub(super) fn is_end(&self) -> bool {
+    pub(super) fn is_connection_unusable(&self) -> bool {
         match self {
-            Self::Gone | Self::Protocol(_) => true,
+            Self::ConnectionClosed | Self::Protocol(_) => true,
             Self::Server(error) => {
                 error.code() == Some(&SqlState::READ_ONLY_SQL_TRANSACTION)
                     || (self.outcome() == CallOutcome::Unknown
@@ -156,7 +156,7 @@ impl Failure {
     }
 
     /// Converts this into a [`BackendError`]. `server` identifies the server in the message.
-    pub(super) fn into_error(self, server: &str) -> BackendError {
+    pub(super) fn into_backend_error(self, server: &str) -> BackendError {
         let message = format!("postgres {server}: {self}");
         let error = BackendError::new(self.category(), self.outcome(), message);
 
@@ -171,10 +171,10 @@ impl Failure {
     /// enough.
     fn reason(&self) -> Option<&'static str> {
         match self {
-            Self::NoSchema { .. } => Some(reasons::SCHEMA_MISSING),
-            Self::OtherVersion { .. } => Some(reasons::VERSION_UNSUPPORTED),
+            Self::SchemaMissing { .. } => Some(reasons::SCHEMA_MISSING),
+            Self::SchemaVersionMismatch { .. } => Some(reasons::VERSION_UNSUPPORTED),
             Self::Unsafe(finding) => Some(finding.reason),
-            Self::Cluster(Refusal::NoPrimary) => None,
+            Self::Cluster(ClusterError::NoPrimary) => None,
             Self::Cluster(_) => Some(reasons::CLUSTER_SPLIT),
             Self::Server(error) => {
                 let is_missing = [
@@ -193,20 +193,20 @@ impl Failure {
 
 /// Describes a driver error for users, including the server's own message. The server's `DETAIL`
 /// and `HINT` fields may contain data, so they only appear in the log.
-fn explain(error: &tokio_postgres::Error) -> String {
+fn describe_error(error: &tokio_postgres::Error) -> String {
     let Some(code) = error.code() else {
         return match categorize(error) {
-            ErrorCategory::Tls => match tls_reason_in(error) {
+            ErrorCategory::Tls => match find_tls_reason(error) {
                 Some(reason) => format!("it {} ({reason})", tls_explanation(reason)),
-                None if root(error).contains("does not support TLS") => {
+                None if root_cause(error).contains("does not support TLS") => {
                     format!("it {} (not_tls)", tls_explanation("not_tls"))
                 }
-                None => format!("the TLS handshake failed: {}", root(error)),
+                None => format!("the TLS handshake failed: {}", root_cause(error)),
             },
             ErrorCategory::Config => "the configuration was refused".to_owned(),
             ErrorCategory::Protocol => format!("it sent an unexpected answer: {error}"),
             _ if error.is_closed() => "the connection ended".to_owned(),
-            _ => format!("no connection: {}", root(error)),
+            _ => format!("no connection: {}", root_cause(error)),
         };
     };
 
@@ -259,13 +259,13 @@ fn explain(error: &tokio_postgres::Error) -> String {
     format!(
         "{summary} (SQLSTATE {}: {}){hint}",
         code.code(),
-        shown(server_message)
+        sanitize_message(server_message)
     )
 }
 
 /// Truncates a message from the server, and replaces control characters so that it fits on one
 /// line.
-fn shown(message: &str) -> String {
+fn sanitize_message(message: &str) -> String {
     const MAX_CHARS: usize = 300;
     let replace_control = |char: char| if char.is_control() { ' ' } else { char };
     message
@@ -280,7 +280,9 @@ fn categorize(error: &tokio_postgres::Error) -> ErrorCategory {
         // The driver only exposes the kind of an error through its message.
         let text = error.to_string();
         return match text.as_str() {
-            _ if is_tls(error) || text.starts_with("error performing TLS") => ErrorCategory::Tls,
+            _ if is_tls_error(error) || text.starts_with("error performing TLS") => {
+                ErrorCategory::Tls
+            }
             "authentication error" | "invalid configuration" | "invalid connection string" => {
                 ErrorCategory::Config
             }
@@ -321,7 +323,7 @@ fn categorize(error: &tokio_postgres::Error) -> ErrorCategory {
 }
 
 /// Returns whether the chain of causes contains a TLS error, possibly wrapped in an I/O error.
-fn is_tls(error: &tokio_postgres::Error) -> bool {
+fn is_tls_error(error: &tokio_postgres::Error) -> bool {
     let mut cause: Option<&(dyn StdError + 'static)> = Some(error);
     while let Some(error) = cause {
         if error.is::<rustls::Error>() {
@@ -339,7 +341,7 @@ fn is_tls(error: &tokio_postgres::Error) -> bool {
 }
 
 /// Returns the message of the innermost cause, which is the most specific one.
-fn root(error: &tokio_postgres::Error) -> String {
+fn root_cause(error: &tokio_postgres::Error) -> String {
     let mut cause: &dyn StdError = error;
     while let Some(next) = cause.source() {
         cause = next;

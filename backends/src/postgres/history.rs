@@ -2,13 +2,13 @@
 
 use parking_lot::Mutex;
 
-use super::errors::Refusal;
+use super::errors::ClusterError;
 
 /// What a server reports about its role in the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Member {
+pub(super) struct ClusterMember {
     /// The system identifier of the database cluster. Standbys share it with their primary.
-    pub(super) system: i64,
+    pub(super) system_id: i64,
     /// The WAL timeline, which increases with each promotion.
     pub(super) timeline: i64,
     /// When the server started, in microseconds since the Unix epoch. This reveals whether two
@@ -19,44 +19,52 @@ pub(super) struct Member {
 
 /// The cluster's identity, and the newest timeline that any of its servers has reported.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Seen {
-    system: i64,
+struct KnownCluster {
+    system_id: i64,
     timeline: i64,
 }
 
 /// What this sidecar has learned about the cluster since it opened the policy's backend.
 #[derive(Default)]
-pub(super) struct History(Mutex<Option<Seen>>);
+pub(super) struct ClusterHistory(Mutex<Option<KnownCluster>>);
 
-impl History {
+impl ClusterHistory {
     /// Returns the index of the primary in `members`, and remembers the newest timeline that they
     /// report.
-    pub(super) fn find_primary(&self, members: &[Member]) -> Result<usize, Refusal> {
+    pub(super) fn find_primary(&self, members: &[ClusterMember]) -> Result<usize, ClusterError> {
         let mut seen = self.0.lock();
         find_primary(&mut seen, members)
     }
 
     /// Returns whether `member` has been superseded by a newer timeline or by a different cluster.
-    pub(super) fn is_replaced(&self, member: Member) -> bool {
+    pub(super) fn is_replaced(&self, member: ClusterMember) -> bool {
         let seen = *self.0.lock();
-        seen.is_some_and(|seen| seen.system != member.system || seen.timeline > member.timeline)
+        seen.is_some_and(|seen| {
+            seen.system_id != member.system_id || seen.timeline > member.timeline
+        })
     }
 }
 
-fn find_primary(seen: &mut Option<Seen>, members: &[Member]) -> Result<usize, Refusal> {
-    let first = members.first().ok_or(Refusal::NoPrimary)?;
-    let known = seen.unwrap_or(Seen {
-        system: first.system,
+fn find_primary(
+    seen: &mut Option<KnownCluster>,
+    members: &[ClusterMember],
+) -> Result<usize, ClusterError> {
+    let first = members.first().ok_or(ClusterError::NoPrimary)?;
+    let known = seen.unwrap_or(KnownCluster {
+        system_id: first.system_id,
         timeline: first.timeline,
     });
-    if members.iter().any(|member| member.system != known.system) {
-        return Err(Refusal::Mixed);
+    if members
+        .iter()
+        .any(|member| member.system_id != known.system_id)
+    {
+        return Err(ClusterError::MixedClusters);
     }
 
     // Remember the newest timeline even if no usable primary is found below.
     let timelines = members.iter().map(|member| member.timeline);
     let newest = timelines.fold(known.timeline, i64::max);
-    *seen = Some(Seen {
+    *seen = Some(KnownCluster {
         timeline: newest,
         ..known
     });
@@ -64,9 +72,9 @@ fn find_primary(seen: &mut Option<Seen>, members: &[Member]) -> Result<usize, Re
     let writable = || members.iter().enumerate().filter(|(_, m)| m.is_writable);
     let (index, primary) = writable()
         .max_by_key(|(_, member)| member.timeline)
-        .ok_or(Refusal::NoPrimary)?;
+        .ok_or(ClusterError::NoPrimary)?;
     if primary.timeline < newest {
-        return Err(Refusal::Replaced {
+        return Err(ClusterError::PrimaryReplaced {
             timeline: primary.timeline,
             newest,
         });
@@ -74,10 +82,11 @@ fn find_primary(seen: &mut Option<Seen>, members: &[Member]) -> Result<usize, Re
 
     // A writable member with a different start time is a second server, and not just a second
     // address of the primary.
-    let is_rival =
-        |member: &Member| member.timeline == newest && member.started_us != primary.started_us;
+    let is_rival = |member: &ClusterMember| {
+        member.timeline == newest && member.started_us != primary.started_us
+    };
     if writable().any(|(_, member)| is_rival(member)) {
-        return Err(Refusal::TwoPrimaries);
+        return Err(ClusterError::TwoPrimaries);
     }
 
     Ok(index)

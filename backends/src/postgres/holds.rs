@@ -15,30 +15,30 @@ use pawl_lock::{
     lease::LockMode,
 };
 
-use super::{calls::Timed, common::Common, open::Link};
+use super::{calls::TimedAcquire, context::BackendContext, dialer::SessionManager};
 use crate::{batcher::Batcher, connection::manager::CallResult};
 
 /// The maximum number of keys in a batch, chosen so that the response fits into the server's 8 KiB
 /// send buffer. The server would start sending a longer response before it commits, so a sidecar
 /// that stopped reading would keep the keys' rows locked.
-const MAX_JOINED: usize = 64;
+const MAX_BATCH_SIZE: usize = 64;
 
 /// The result of one request in a batch, or `None` if the request must be sent individually.
-type Joined<T> = Option<Result<T, BackendError>>;
+type BatchResult<T> = Option<Result<T, BackendError>>;
 
 /// Acquires and releases holds over one connection.
-pub(super) struct Holds {
-    pub(super) link: Link,
-    acquires: Batcher<Timed, Joined<AcquireResponse>>,
-    releases: Batcher<ReleaseRequest, Joined<ReleaseResponse>>,
+pub(super) struct HoldClient {
+    pub(super) manager: SessionManager,
+    acquires: Batcher<TimedAcquire, BatchResult<AcquireResponse>>,
+    releases: Batcher<ReleaseRequest, BatchResult<ReleaseResponse>>,
 }
 
-impl Holds {
-    pub(super) fn new(link: Link) -> Self {
+impl HoldClient {
+    pub(super) fn new(manager: SessionManager) -> Self {
         Self {
-            link,
-            acquires: Batcher::in_turns(MAX_JOINED),
-            releases: Batcher::in_turns(MAX_JOINED),
+            manager,
+            acquires: Batcher::serial(MAX_BATCH_SIZE),
+            releases: Batcher::serial(MAX_BATCH_SIZE),
         }
     }
 
@@ -46,22 +46,24 @@ impl Holds {
         &self,
         request: &AcquireRequest,
     ) -> Result<AcquireResponse, BackendError> {
-        let common = &self.link.dial().common;
-        self.link.note(request.ttl.as_duration());
-        let attempt = Timed::new(request, common.now());
+        let context = &self.manager.dialer().context;
+        self.manager.record_ttl(request.ttl.as_duration());
+        let attempt = TimedAcquire::new(request, context.now());
 
         let mut batched = None;
-        if attempt.is_first_exclusive() {
-            let link = self.link.clone();
-            let send = move |attempts: Vec<_>| async move { acquire_all(&link, &attempts).await };
+        if attempt.can_use_fast_path() {
+            let manager = self.manager.clone();
+            let send = move |attempts: Vec<_>| async move {
+                send_acquire_batch(&manager, &attempts).await
+            };
             batched = self.acquires.submit(attempt.clone(), send).await.flatten();
         }
 
         let result = match batched {
             Some(result) => result,
-            None => acquire(&self.link, &attempt).await,
+            None => send_acquire(&self.manager, &attempt).await,
         };
-        common.settle(request, result)
+        context.resolve_acquire(request, result)
     }
 
     /// Releases a hold, and then runs the follow-up acquire if the request has one. An acquire of
@@ -70,29 +72,33 @@ impl Holds {
         &self,
         request: &ReleaseRequest,
     ) -> Result<ReleaseResponse, BackendError> {
-        let common = &self.link.dial().common;
+        let context = &self.manager.dialer().context;
 
         let mut batched = None;
         let frees_key = request.remaining_min_hold.is_zero();
         if frees_key {
-            batched = self.release_for_good(request).await;
+            batched = self.release_with_tombstone(request).await;
         }
 
         let can_batch = frees_key && request.mode == LockMode::Exclusive && request.next.is_none();
         if batched.is_none() && can_batch {
-            let link = self.link.clone();
-            let send = move |requests: Vec<_>| async move { release_all(&link, &requests).await };
+            let manager = self.manager.clone();
+            let send = move |requests: Vec<_>| async move {
+                send_release_batch(&manager, &requests).await
+            };
             batched = self.releases.submit(request.clone(), send).await.flatten();
         }
 
         let ReleaseResponse { was_owner, next } = match batched {
             Some(result) => result?,
-            None => release(&self.link, request).await?,
+            None => send_release(&self.manager, request).await?,
         };
-        common.held.released(request.hold);
+        context.own_holds.record_release(request.hold);
 
         let next = match (&request.next, next) {
-            (Some(request), Some(response)) => Some(common.settle(request, Ok(response))?),
+            (Some(request), Some(response)) => {
+                Some(context.resolve_acquire(request, Ok(response))?)
+            }
             (Some(request), None) => Some(Box::pin(self.acquire(request)).await?),
             (None, _) => None,
         };
@@ -101,15 +107,18 @@ impl Holds {
 
     /// Releases a hold by abandoning it, if a duplicate of its acquire may still reach the server.
     /// Returns `None` if there is no such duplicate, so that a normal release is enough.
-    async fn release_for_good(&self, request: &ReleaseRequest) -> Joined<ReleaseResponse> {
-        let common = &self.link.dial().common;
-        let not_after = common.repeated.lock().remove(&request.hold)?;
+    async fn release_with_tombstone(
+        &self,
+        request: &ReleaseRequest,
+    ) -> BatchResult<ReleaseResponse> {
+        let context = &self.manager.dialer().context;
+        let not_after = context.duplicate_acquires.lock().remove(&request.hold)?;
 
         let abandon_request = AbandonRequest {
             key: request.key.clone(),
             hold: request.hold,
             mode: request.mode,
-            ttl: Ttl::nearest(not_after.saturating_since(common.now())),
+            ttl: Ttl::nearest(not_after.saturating_since(context.now())),
         };
 
         // Abandoning does not report whether the hold was still valid, but the last renewal
@@ -126,23 +135,27 @@ impl Holds {
     }
 
     pub(super) async fn abandon(&self, request: &AbandonRequest) -> Result<(), BackendError> {
-        self.link
+        self.manager
             .call(|connection| async move { connection.abandon(request).await })
             .await?;
-        self.link.dial().common.held.released(request.hold);
+        self.manager
+            .dialer()
+            .context
+            .own_holds
+            .record_release(request.hold);
         Ok(())
     }
 }
 
-impl Common {
+impl BackendContext {
     /// Returns the response of a call. If the call was sent twice, records that a duplicate of each
     /// attempt may still reach the server.
-    fn note_repeated<T>(&self, result: CallResult<T>, attempts: &[Timed]) -> T {
+    fn record_duplicates<T>(&self, result: CallResult<T>, attempts: &[TimedAcquire]) -> T {
         if result.is_repeated {
             let duplicates = attempts
                 .iter()
                 .map(|attempt| (attempt.request.hold, attempt.not_after));
-            self.repeated.lock().extend(duplicates);
+            self.duplicate_acquires.lock().extend(duplicates);
         }
         result.response
     }
@@ -152,14 +165,14 @@ impl Common {
     /// While there is such a duplicate, only two results are reliable: a grant, and a queue entry,
     /// which is eventually abandoned anyway. Any other result becomes an error with an unknown
     /// outcome.
-    fn settle(
+    fn resolve_acquire(
         &self,
         request: &AcquireRequest,
         result: Result<AcquireResponse, BackendError>,
     ) -> Result<AcquireResponse, BackendError> {
         match result {
-            Ok(AcquireResponse::Granted(_)) => self.held.granted(request, self.now()),
-            _ if !self.repeated.lock().contains_key(&request.hold) => {}
+            Ok(AcquireResponse::Granted(_)) => self.own_holds.record_grant(request, self.now()),
+            _ if !self.duplicate_acquires.lock().contains_key(&request.hold) => {}
             Ok(AcquireResponse::Busy(_)) if request.queue_entry.is_some() => {}
             Ok(AcquireResponse::Busy(_)) => return Err(BackendError::timeout()),
             Err(error) => return Err(error.with_outcome(CallOutcome::Unknown)),
@@ -168,50 +181,65 @@ impl Common {
     }
 }
 
-async fn acquire(link: &Link, attempt: &Timed) -> Result<AcquireResponse, BackendError> {
-    let call = link.call(|connection| async move { connection.acquire(attempt).await });
+async fn send_acquire(
+    manager: &SessionManager,
+    attempt: &TimedAcquire,
+) -> Result<AcquireResponse, BackendError> {
+    let call = manager.call(|connection| async move { connection.acquire(attempt).await });
     let attempts = std::slice::from_ref(attempt);
-    Ok(link.dial().common.note_repeated(call.await?, attempts))
+    Ok(manager
+        .dialer()
+        .context
+        .record_duplicates(call.await?, attempts))
 }
 
-async fn acquire_all(link: &Link, attempts: &[Timed]) -> Vec<Joined<AcquireResponse>> {
+async fn send_acquire_batch(
+    manager: &SessionManager,
+    attempts: &[TimedAcquire],
+) -> Vec<BatchResult<AcquireResponse>> {
     if let [attempt] = attempts {
-        return vec![Some(acquire(link, attempt).await)];
+        return vec![Some(send_acquire(manager, attempt).await)];
     }
 
-    let call = link.call(|connection| async move { connection.acquire_all(attempts).await });
-    let common = &link.dial().common;
+    let call = manager.call(|connection| async move { connection.acquire_batch(attempts).await });
+    let context = &manager.dialer().context;
     let responses = call
         .await
-        .map(|result| common.note_repeated(result, attempts));
-    each(responses, attempts.len(), |response| response)
+        .map(|result| context.record_duplicates(result, attempts));
+    split_batch_result(responses, attempts.len(), |response| response)
 }
 
-async fn release(link: &Link, request: &ReleaseRequest) -> Result<ReleaseResponse, BackendError> {
-    let common = &link.dial().common;
+async fn send_release(
+    manager: &SessionManager,
+    request: &ReleaseRequest,
+) -> Result<ReleaseResponse, BackendError> {
+    let context = &manager.dialer().context;
     let next = request
         .next
         .as_ref()
         .filter(|next| next.key == request.key)
-        .map(|next| Timed::new(next, common.now()));
+        .map(|next| TimedAcquire::new(next, context.now()));
     let attempt = next.as_ref();
 
-    let call = link.call(|connection| async move { connection.release(request, attempt).await });
-    Ok(common.note_repeated(call.await?, next.as_slice()))
+    let call = manager.call(|connection| async move { connection.release(request, attempt).await });
+    Ok(context.record_duplicates(call.await?, next.as_slice()))
 }
 
-async fn release_all(link: &Link, requests: &[ReleaseRequest]) -> Vec<Joined<ReleaseResponse>> {
+async fn send_release_batch(
+    manager: &SessionManager,
+    requests: &[ReleaseRequest],
+) -> Vec<BatchResult<ReleaseResponse>> {
     if let [request] = requests {
-        return vec![Some(release(link, request).await)];
+        return vec![Some(send_release(manager, request).await)];
     }
 
-    let call = link.call(|connection| async move { connection.release_all(requests).await });
+    let call = manager.call(|connection| async move { connection.release_batch(requests).await });
     let to_response = |was_owner| ReleaseResponse {
         was_owner,
         next: None,
     };
 
-    each(
+    split_batch_result(
         call.await.map(|result| result.response),
         requests.len(),
         to_response,
@@ -222,11 +250,11 @@ async fn release_all(link: &Link, requests: &[ReleaseRequest]) -> Vec<Joined<Rel
 ///
 /// An error for one key rolls back the whole batch. In that case no results are returned, so that
 /// every request is retried individually.
-fn each<A, T>(
+fn split_batch_result<A, T>(
     responses: Result<Vec<Option<A>>, BackendError>,
     request_count: usize,
     convert: impl Fn(A) -> T,
-) -> Vec<Joined<T>> {
+) -> Vec<BatchResult<T>> {
     match responses {
         Ok(responses) => responses
             .into_iter()

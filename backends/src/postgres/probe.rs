@@ -27,7 +27,7 @@ use tokio_postgres::{
 
 use super::{
     config::{PostgresMode, SchemaName},
-    errors::Failure,
+    errors::PostgresError,
 };
 
 /// The oldest supported server version, in the format of `server_version_num`.
@@ -39,24 +39,24 @@ const MIN_SERVER_VERSION: i64 = 120_000;
     clippy::struct_excessive_bools,
     reason = "they are the server's settings"
 )]
-pub(super) struct Facts {
+pub(super) struct PostgresServerInfo {
     pub(super) version: i64,
     /// The id of the server process that ran the query.
-    pub(super) process: i64,
+    pub(super) backend_pid: i64,
     /// The server's clock, in microseconds since the Unix epoch.
     pub(super) server_us: i64,
     pub(super) is_read_only: bool,
     pub(super) has_tables: bool,
     /// The setting `max_locks_per_transaction`.
     pub(super) max_locks: usize,
-    is_fsync: bool,
-    is_full_page: bool,
-    is_synchronous: bool,
-    standbys: i64,
+    has_fsync: bool,
+    has_full_page_writes: bool,
+    has_synchronous_standby: bool,
+    standby_count: i64,
 }
 
 /// Returns the query whose result [`parse_server_info`] parses.
-pub(super) fn facts_sql(schema: &SchemaName) -> String {
+pub(super) fn server_info_sql(schema: &SchemaName) -> String {
     format!(
         "SELECT current_setting('server_version_num')::int8, pg_backend_pid()::int8, \
                 (extract(epoch FROM clock_timestamp()) * 1000000)::int8, \
@@ -69,24 +69,28 @@ pub(super) fn facts_sql(schema: &SchemaName) -> String {
     )
 }
 
-pub(super) fn read_facts(rows: &[Row]) -> Result<Facts, Failure> {
-    let row = rows.first().ok_or(Failure::Protocol("no facts"))?;
-    Ok(Facts {
+pub(super) fn parse_server_info(rows: &[Row]) -> Result<PostgresServerInfo, PostgresError> {
+    let row = rows.first().ok_or(PostgresError::Protocol("no facts"))?;
+    Ok(PostgresServerInfo {
         version: row.try_get(0)?,
-        process: row.try_get(1)?,
+        backend_pid: row.try_get(1)?,
         server_us: row.try_get(2)?,
         is_read_only: row.try_get(3)?,
         has_tables: row.try_get(4)?,
-        is_fsync: row.try_get(5)?,
-        is_full_page: row.try_get(6)?,
-        is_synchronous: row.try_get(7)?,
-        standbys: row.try_get(8)?,
+        has_fsync: row.try_get(5)?,
+        has_full_page_writes: row.try_get(6)?,
+        has_synchronous_standby: row.try_get(7)?,
+        standby_count: row.try_get(8)?,
         max_locks: usize::try_from(row.try_get::<_, i64>(9)?).unwrap_or(0),
     })
 }
 
 /// Returns a finding for each property of the server that is unsupported or weakens its guarantees.
-pub(super) fn findings(server: &Facts, is_pooled: bool, mode: PostgresMode) -> Vec<Finding> {
+pub(super) fn collect_findings(
+    server: &PostgresServerInfo,
+    is_pooled: bool,
+    mode: PostgresMode,
+) -> Vec<Finding> {
     let mut findings = Vec::new();
 
     if server.version < MIN_SERVER_VERSION {
@@ -101,10 +105,10 @@ pub(super) fn findings(server: &Facts, is_pooled: bool, mode: PostgresMode) -> V
     }
 
     if is_pooled {
-        findings.push(pooler(mode));
+        findings.push(pooler_finding(mode));
     }
 
-    if !server.is_fsync || !server.is_full_page {
+    if !server.has_fsync || !server.has_full_page_writes {
         findings.push(Finding {
             reason: "DurabilityOff",
             is_fatal: false,
@@ -114,7 +118,7 @@ pub(super) fn findings(server: &Facts, is_pooled: bool, mode: PostgresMode) -> V
         });
     }
 
-    if server.standbys > 0 && !server.is_synchronous {
+    if server.standby_count > 0 && !server.has_synchronous_standby {
         findings.push(Finding {
             reason: "ReplicationAsynchronous",
             is_fatal: false,
@@ -128,7 +132,7 @@ pub(super) fn findings(server: &Facts, is_pooled: bool, mode: PostgresMode) -> V
 }
 
 /// Returns the finding for a detected pooler, which is only fatal in Advisory mode.
-fn pooler(mode: PostgresMode) -> Finding {
+fn pooler_finding(mode: PostgresMode) -> Finding {
     match mode {
         PostgresMode::Advisory => Finding {
             reason: "PoolerDetected",
@@ -148,9 +152,9 @@ fn pooler(mode: PostgresMode) -> Finding {
 }
 
 /// Returns the process id that the server or pooler sent during the handshake.
-pub(super) async fn greeted_as(token: &CancelToken) -> Result<i64, Failure> {
-    let mut stream = Tape(Vec::new());
-    token.cancel_query_raw(&mut stream, AsIs).await?;
+pub(super) async fn handshake_pid(token: &CancelToken) -> Result<i64, PostgresError> {
+    let mut stream = CaptureStream(Vec::new());
+    token.cancel_query_raw(&mut stream, PassthroughTls).await?;
 
     // A cancel request has four fields of four bytes each: length, request code, process id and
     // secret key.
@@ -160,14 +164,14 @@ pub(super) async fn greeted_as(token: &CancelToken) -> Result<i64, Failure> {
         .next()
         .and_then(|request| request.get(8..12)?.try_into().ok())
         .map(|pid| i64::from(i32::from_be_bytes(pid)))
-        .ok_or(Failure::Protocol("no cancel request"))
+        .ok_or(PostgresError::Protocol("no cancel request"))
 }
 
 /// A fake stream that captures everything written to it. Reads return `S`, with which a server
 /// accepts a request for TLS.
-struct Tape(Vec<u8>);
+struct CaptureStream(Vec<u8>);
 
-impl AsyncRead for Tape {
+impl AsyncRead for CaptureStream {
     fn poll_read(
         self: Pin<&mut Self>,
         _: &mut Context<'_>,
@@ -180,7 +184,7 @@ impl AsyncRead for Tape {
     }
 }
 
-impl AsyncWrite for Tape {
+impl AsyncWrite for CaptureStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         _: &mut Context<'_>,
@@ -199,7 +203,7 @@ impl AsyncWrite for Tape {
     }
 }
 
-impl TlsStream for &mut Tape {
+impl TlsStream for &mut CaptureStream {
     fn channel_binding(&self) -> ChannelBinding {
         ChannelBinding::none()
     }
@@ -207,14 +211,14 @@ impl TlsStream for &mut Tape {
 
 /// A TLS connector that skips the handshake and encryption. This is safe because a
 /// [`CaptureStream`] is not connected to anything.
-struct AsIs;
+struct PassthroughTls;
 
-impl<'a> TlsConnect<&'a mut Tape> for AsIs {
-    type Stream = &'a mut Tape;
+impl<'a> TlsConnect<&'a mut CaptureStream> for PassthroughTls {
+    type Stream = &'a mut CaptureStream;
     type Error = io::Error;
-    type Future = Ready<io::Result<&'a mut Tape>>;
+    type Future = Ready<io::Result<&'a mut CaptureStream>>;
 
-    fn connect(self, stream: &'a mut Tape) -> Self::Future {
+    fn connect(self, stream: &'a mut CaptureStream) -> Self::Future {
         ready(Ok(stream))
     }
 }
@@ -223,63 +227,70 @@ impl<'a> TlsConnect<&'a mut Tape> for AsIs {
 mod tests {
     use super::*;
 
-    fn facts() -> Facts {
-        Facts {
+    fn healthy_server() -> PostgresServerInfo {
+        PostgresServerInfo {
             version: 150_000,
-            process: 1,
+            backend_pid: 1,
             server_us: 1,
             is_read_only: false,
             has_tables: true,
             max_locks: 64,
-            is_fsync: true,
-            is_full_page: true,
-            is_synchronous: false,
-            standbys: 0,
+            has_fsync: true,
+            has_full_page_writes: true,
+            has_synchronous_standby: false,
+            standby_count: 0,
         }
     }
 
-    fn reasons(server: &Facts, is_pooled: bool, mode: PostgresMode) -> Vec<(&'static str, bool)> {
-        findings(server, is_pooled, mode)
+    fn reasons(
+        server: &PostgresServerInfo,
+        is_pooled: bool,
+        mode: PostgresMode,
+    ) -> Vec<(&'static str, bool)> {
+        collect_findings(server, is_pooled, mode)
             .iter()
             .map(|finding| (finding.reason, finding.is_fatal))
             .collect()
     }
 
     #[test]
-    fn a_sound_server_has_no_findings() {
-        assert_eq!(reasons(&facts(), false, PostgresMode::Advisory), []);
+    fn a_healthy_server_has_no_findings() {
+        assert_eq!(
+            reasons(&healthy_server(), false, PostgresMode::Advisory),
+            []
+        );
 
-        let mut replicated = facts();
-        replicated.standbys = 1;
-        replicated.is_synchronous = true;
+        let mut replicated = healthy_server();
+        replicated.standby_count = 1;
+        replicated.has_synchronous_standby = true;
         assert_eq!(reasons(&replicated, false, PostgresMode::Row), []);
     }
 
     #[test]
-    fn each_unsafe_setting_is_found() {
-        let mut old = facts();
+    fn each_unsafe_setting_is_reported() {
+        let mut old = healthy_server();
         old.version = 110_022;
         assert_eq!(
             reasons(&old, false, PostgresMode::Row),
             [("VersionUnsupported", true)]
         );
 
-        let mut no_fsync = facts();
-        no_fsync.is_fsync = false;
+        let mut no_fsync = healthy_server();
+        no_fsync.has_fsync = false;
         assert_eq!(
             reasons(&no_fsync, false, PostgresMode::Row),
             [("DurabilityOff", false)]
         );
 
-        let mut no_full_page_writes = facts();
-        no_full_page_writes.is_full_page = false;
+        let mut no_full_page_writes = healthy_server();
+        no_full_page_writes.has_full_page_writes = false;
         assert_eq!(
             reasons(&no_full_page_writes, false, PostgresMode::Row),
             [("DurabilityOff", false)]
         );
 
-        let mut replicated = facts();
-        replicated.standbys = 1;
+        let mut replicated = healthy_server();
+        replicated.standby_count = 1;
         assert_eq!(
             reasons(&replicated, false, PostgresMode::Row),
             [("ReplicationAsynchronous", false)]
@@ -287,13 +298,13 @@ mod tests {
     }
 
     #[test]
-    fn a_pooler_is_fatal_for_session_locks_alone() {
+    fn a_pooler_is_only_fatal_in_advisory_mode() {
         assert_eq!(
-            reasons(&facts(), true, PostgresMode::Advisory),
+            reasons(&healthy_server(), true, PostgresMode::Advisory),
             [("PoolerDetected", true)]
         );
         assert_eq!(
-            reasons(&facts(), true, PostgresMode::Row),
+            reasons(&healthy_server(), true, PostgresMode::Row),
             [("PoolerDetected", false)]
         );
     }

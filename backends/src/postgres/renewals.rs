@@ -24,45 +24,45 @@ use tokio::{sync::Mutex, time::sleep};
 use tokio_postgres::types::Type;
 
 use super::{
-    calls::{Call, Refused, Verdict},
-    connection::Param,
-    errors::Failure,
-    held::Heartbeat,
-    key::{stored, stored_owner},
-    open::Link,
+    calls::{HoldResponse, RejectReason, SqlCall},
+    connection::SqlParam,
+    dialer::SessionManager,
+    errors::PostgresError,
+    key::{encode_key, encode_owner},
+    own_holds::HeartbeatRowId,
 };
 use crate::{batcher, batcher::Batcher};
 
 /// The maximum number of rows to renew in one statement. As in [`holds`](super::holds), the
 /// response must fit into the server's send buffer.
-const MAX_JOINED: usize = 100;
+const MAX_BATCH_SIZE: usize = 100;
 /// How many times a renewal tries a locked row. The tries are spread over
 /// [`BackendContext::lock_timeout`](super::context::BackendContext::lock_timeout).
-const LOCKED_PAUSES: u32 = 8;
+const MAX_LOCKED_ROW_TRIES: u32 = 8;
 
 /// The heartbeat that was extended or started, and the ids of its holds that another sidecar is
 /// waiting for. The set is `None` if there were too many to list.
-type Beat = Arc<(Heartbeat, Option<HashSet<String>>)>;
+type BeatResponse = Arc<(HeartbeatRowId, Option<HashSet<String>>)>;
 
 /// The current heartbeat for each ttl, and when it expires without another beat. The mutex is held
 /// for the duration of a beat.
-type Heartbeats = Mutex<HashMap<Ttl, (Heartbeat, Instant)>>;
+type HeartbeatsByTtl = Mutex<HashMap<Ttl, (HeartbeatRowId, Instant)>>;
 
 /// Renews holds over one connection.
-pub(super) struct Renewals {
-    link: Link,
-    heartbeats: Arc<Heartbeats>,
-    beats: Batcher<Ttl, Result<Beat, BackendError>>,
-    rows: Batcher<(Ttl, Value), Result<Verdict, BackendError>>,
+pub(super) struct RenewalClient {
+    manager: SessionManager,
+    heartbeats: Arc<HeartbeatsByTtl>,
+    beats: Batcher<Ttl, Result<BeatResponse, BackendError>>,
+    rows: Batcher<(Ttl, Value), Result<HoldResponse, BackendError>>,
 }
 
-impl Renewals {
-    pub(super) fn new(link: Link) -> Self {
+impl RenewalClient {
+    pub(super) fn new(manager: SessionManager) -> Self {
         Self {
-            link,
+            manager,
             heartbeats: Arc::default(),
             beats: Batcher::new(usize::MAX),
-            rows: Batcher::new(MAX_JOINED),
+            rows: Batcher::new(MAX_BATCH_SIZE),
         }
     }
 
@@ -70,8 +70,8 @@ impl Renewals {
         &self,
         request: &RenewRequest,
     ) -> Result<RenewResponse, BackendError> {
-        let common = &self.link.dial().common;
-        self.link.note(request.ttl.as_duration());
+        let context = &self.manager.dialer().context;
+        self.manager.record_ttl(request.ttl.as_duration());
 
         // A beat only extends exclusive holds. It cannot issue a new token, or confirm that a
         // particular hold still exists.
@@ -79,18 +79,20 @@ impl Renewals {
             return self.renew_row(request, None).await;
         }
 
-        let link = self.link.clone();
+        let manager = self.manager.clone();
         let heartbeats = Arc::clone(&self.heartbeats);
-        let send = move |ttls: Vec<_>| async move { beat_all(&link, &heartbeats, &ttls).await };
+        let send =
+            move |ttls: Vec<_>| async move { send_beats(&manager, &heartbeats, &ttls).await };
         let beat = self.beats.submit(request.ttl, send).await;
         let (heartbeat, wanted) = &*beat.ok_or_else(BackendError::timeout)??;
 
         let is_wanted = wanted
             .as_ref()
             .is_none_or(|wanted| !wanted.is_empty() && wanted.contains(&request.hold.to_string()));
-        let is_extended = common
-            .held
-            .is_extended_by(*heartbeat, request, common.now());
+        let is_extended =
+            context
+                .own_holds
+                .try_extend_by_heartbeat(*heartbeat, request, context.now());
         let heartbeat_response = is_extended.then_some(RenewResponse::Extended {
             token: None,
             wanted: None,
@@ -114,38 +116,42 @@ impl Renewals {
     async fn renew_row(
         &self,
         request: &RenewRequest,
-        heartbeat: Option<Heartbeat>,
+        heartbeat: Option<HeartbeatRowId>,
     ) -> Result<RenewResponse, BackendError> {
-        let common = &self.link.dial().common;
+        let context = &self.manager.dialer().context;
         let row = json!({
-            "key": stored(&request.key),
+            "key": encode_key(&request.key),
             "hold": request.hold.to_string(),
             "shared": request.mode == LockMode::Shared,
             "ttl_ms": request.ttl.as_millis(),
-            "owner": stored_owner(&request.owner),
+            "owner": encode_owner(&request.owner),
             "fresh": request.needs_new_token,
-            "heartbeat": common.held.renews(request, common.now()),
+            "heartbeat": context.own_holds.start_renewal(request, context.now()),
             "next_heartbeat": heartbeat,
         });
 
-        for _ in 0..LOCKED_PAUSES {
-            let link = self.link.clone();
-            let send = move |rows| async move { renew_rows(&link, rows).await };
+        for _ in 0..MAX_LOCKED_ROW_TRIES {
+            let manager = self.manager.clone();
+            let send = move |rows| async move { renew_rows(&manager, rows).await };
             let response = self.rows.submit((request.ttl, row.clone()), send).await;
             let response = response.ok_or_else(BackendError::timeout)??;
 
             match response.error {
-                Some(Refused::Locked) => sleep(common.lock_wait() / LOCKED_PAUSES).await,
+                Some(RejectReason::Locked) => {
+                    sleep(context.lock_timeout() / MAX_LOCKED_ROW_TRIES).await
+                }
                 Some(_) => {
-                    common.held.lost(request.hold);
+                    context.own_holds.record_loss(request.hold);
                     return Ok(RenewResponse::NotOwner);
                 }
                 None => {
-                    common
-                        .held
-                        .renewed(request, response.heartbeat, common.now());
+                    context
+                        .own_holds
+                        .record_renewal(request, response.heartbeat, context.now());
                     return Ok(RenewResponse::Extended {
-                        token: response.token().map_err(|error| common.fail(error))?,
+                        token: response
+                            .token()
+                            .map_err(|error| context.backend_error(error))?,
                         wanted: response.wanted(),
                         valid_for: None,
                     });
@@ -153,33 +159,33 @@ impl Renewals {
             }
         }
 
-        Err(common.fail(Failure::Locked))
+        Err(context.backend_error(PostgresError::RowLocked))
     }
 }
 
 /// Sends one beat for each distinct ttl, and returns a result for each element of `ttls`.
-async fn beat_all(
-    link: &Link,
-    heartbeats: &Heartbeats,
+async fn send_beats(
+    manager: &SessionManager,
+    heartbeats: &HeartbeatsByTtl,
     ttls: &[Ttl],
-) -> Vec<Result<Beat, BackendError>> {
+) -> Vec<Result<BeatResponse, BackendError>> {
     let mut heartbeats = heartbeats.lock().await;
-    let common = &link.dial().common;
+    let context = &manager.dialer().context;
 
     // Drop expired heartbeats. If a hold was orphaned, drop all of them so that it can expire.
-    let now = common.now();
-    let has_orphan = common.held.take_orphan(now);
+    let now = context.now();
+    let has_orphan = context.own_holds.take_orphan_flag(now);
     heartbeats.retain(|_, (_, expires_at)| now < *expires_at && !has_orphan);
 
     let distinct_ttls: BTreeSet<_> = ttls.iter().copied().collect();
     let beats = distinct_ttls.into_iter().map(|ttl| {
         let current = heartbeats.get(&ttl).map(|(heartbeat, _)| *heartbeat);
-        async move { (ttl, beat(link, current, ttl).await) }
+        async move { (ttl, send_beat(manager, current, ttl).await) }
     });
     let beats: HashMap<_, _> = join_all(beats).await.into_iter().collect();
 
     for (ttl, beat) in &beats {
-        let expires_at = common.now().saturating_add(ttl.as_duration());
+        let expires_at = context.now().saturating_add(ttl.as_duration());
         heartbeats.extend(beat.iter().map(|beat| (*ttl, (beat.0, expires_at))));
     }
 
@@ -188,30 +194,38 @@ async fn beat_all(
 
 /// Extends the `current` heartbeat. If there is none or it cannot be extended, the server starts a
 /// new one with the random id that is sent along.
-async fn beat(link: &Link, current: Option<Heartbeat>, ttl: Ttl) -> Result<Beat, BackendError> {
-    let params: &[Param<'_>] = &[
+async fn send_beat(
+    manager: &SessionManager,
+    current: Option<HeartbeatRowId>,
+    ttl: Ttl,
+) -> Result<BeatResponse, BackendError> {
+    let params: &[SqlParam<'_>] = &[
         (&current, Type::INT8),
-        (&rand::random::<Heartbeat>(), Type::INT8),
+        (&rand::random::<HeartbeatRowId>(), Type::INT8),
         (&i64::from(ttl.as_millis()), Type::INT8),
     ];
 
-    let call = link.call(|connection| async move { connection.call(Call::Beat, params).await });
+    let call =
+        manager.call(|connection| async move { connection.call(SqlCall::Beat, params).await });
     Ok(Arc::new(call.await?.response))
 }
 
-async fn renew_rows(link: &Link, rows: Vec<(Ttl, Value)>) -> Vec<Result<Verdict, BackendError>> {
+async fn renew_rows(
+    manager: &SessionManager,
+    rows: Vec<(Ttl, Value)>,
+) -> Vec<Result<HoldResponse, BackendError>> {
     let count = rows.len();
     let max_ttl_ms = rows.iter().map(|(ttl, _)| ttl.as_millis()).max();
-    let params: &[Param<'_>] = &[(&max_ttl_ms.map(i64::from), Type::INT8)];
+    let params: &[SqlParam<'_>] = &[(&max_ttl_ms.map(i64::from), Type::INT8)];
     let rows: &Value = &rows.into_iter().map(|(_, row)| row).collect();
 
-    let call = link.call(|connection| async move {
+    let call = manager.call(|connection| async move {
         connection
-            .for_all::<Vec<Verdict>>(Call::Renew, rows, params)
+            .call_for_batch::<Vec<HoldResponse>>(SqlCall::Renew, rows, params)
             .await
     });
     match call.await {
         Ok(result) => result.response.into_iter().map(Ok).collect(),
-        Err(error) => batcher::for_each(error, count),
+        Err(error) => batcher::repeat_error(error, count),
     }
 }

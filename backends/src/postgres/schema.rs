@@ -2,15 +2,15 @@
 
 use tokio_postgres::{Client, error::SqlState, types::Type};
 
-use super::{config::SchemaName, errors::Failure};
+use super::{config::SchemaName, errors::PostgresError};
 
 /// The schema version that the SQL files create, and the only one that this code accepts. The test
 /// `sql_digest_matches_the_schema_version` ties it to the contents of the files.
-const VERSION: i32 = 1;
+const SCHEMA_VERSION: i32 = 1;
 
 /// The SQL files, in the order in which they must run. They refer to the schema as `"pawl"`, which
 /// is replaced with the configured name.
-const FILES: [&str; 5] = [
+const SQL_FILES: [&str; 5] = [
     include_str!("schema/tables.sql"),
     include_str!("schema/epochs.sql"),
     include_str!("schema/helpers.sql"),
@@ -21,7 +21,7 @@ const FILES: [&str; 5] = [
 /// Returns the SQL with which an administrator can create the schema. It runs as one transaction,
 /// and is idempotent.
 pub fn schema_sql(schema: &SchemaName) -> String {
-    let sql = FILES.concat().replace("\"pawl\"", &schema.quoted());
+    let sql = SQL_FILES.concat().replace("\"pawl\"", &schema.quoted());
     format!("BEGIN;\n{sql}COMMIT;\n")
 }
 
@@ -47,13 +47,13 @@ pub fn grants_sql(schema: &SchemaName, role: &str) -> String {
 /// missing now, they were dropped and holds may have been lost with them.
 ///
 /// Fails without changing anything if the schema has a different version.
-pub(super) async fn ensure(
+pub(super) async fn ensure_installed(
     client: &Client,
     schema: &SchemaName,
     has_tables: bool,
     was_used: bool,
-) -> Result<(), Failure> {
-    if has_tables && is_current(client, schema).await? {
+) -> Result<(), PostgresError> {
+    if has_tables && is_installed(client, schema).await? {
         return Ok(());
     }
 
@@ -80,18 +80,18 @@ pub(super) async fn ensure(
             .await?;
         let has_version_table = rows.first().is_some_and(|row| row.get(0));
 
-        if !(has_version_table && is_current(client, schema).await?) {
-            let sql = FILES.concat().replace("\"pawl\"", &quoted);
+        if !(has_version_table && is_installed(client, schema).await?) {
+            let sql = SQL_FILES.concat().replace("\"pawl\"", &quoted);
             client.batch_execute(&sql).await?;
         }
-        Ok::<_, Failure>(client.batch_execute("COMMIT").await?)
+        Ok::<_, PostgresError>(client.batch_execute("COMMIT").await?)
     };
 
     match install.await {
-        Err(Failure::Server(source))
+        Err(PostgresError::Server(source))
             if source.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) =>
         {
-            Err(Failure::NoSchema {
+            Err(PostgresError::SchemaMissing {
                 schema: schema.as_str().to_owned(),
                 source,
             })
@@ -100,8 +100,9 @@ pub(super) async fn ensure(
     }
 }
 
-/// Returns whether the schema is fully installed. Fails if its version differs from [`VERSION`].
-async fn is_current(client: &Client, schema: &SchemaName) -> Result<bool, Failure> {
+/// Returns whether the schema is fully installed. Fails if its version differs from
+/// [`SCHEMA_VERSION`].
+async fn is_installed(client: &Client, schema: &SchemaName) -> Result<bool, PostgresError> {
     let sql = format!(
         "SELECT max(version) FROM {}.schema_version",
         schema.quoted()
@@ -109,16 +110,16 @@ async fn is_current(client: &Client, schema: &SchemaName) -> Result<bool, Failur
     let rows = client.query_typed(&sql, &[]).await?;
     let version: Option<i32> = rows
         .first()
-        .ok_or(Failure::Protocol("no version"))?
+        .ok_or(PostgresError::Protocol("no version"))?
         .try_get(0)?;
 
     match version {
         None => Ok(false),
-        Some(VERSION) => Ok(true),
-        Some(version) => Err(Failure::OtherVersion {
+        Some(SCHEMA_VERSION) => Ok(true),
+        Some(version) => Err(PostgresError::SchemaVersionMismatch {
             schema: schema.as_str().to_owned(),
             version,
-            known: VERSION,
+            known: SCHEMA_VERSION,
         }),
     }
 }
@@ -130,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn another_schema_name_is_everywhere() {
+    fn a_custom_schema_name_replaces_every_occurrence() {
         let sql = schema_sql(&SchemaName::try_new("locks").unwrap());
         assert!(!sql.contains("\"pawl\""));
         assert!(sql.contains("CREATE TABLE IF NOT EXISTS \"locks\".sharers"));
@@ -138,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn the_documents_have_what_an_administrator_needs() {
+    fn the_docs_list_the_grants_and_the_sql_files() {
         let docs = include_str!("../../../docs/backends/postgres.md");
         assert!(docs.contains(&grants_sql(&SchemaName::default(), "app")));
         assert!(docs.contains("cat tables.sql epochs.sql helpers.sql calls.sql upkeep.sql | psql"));
@@ -147,12 +148,12 @@ mod tests {
     /// Existing databases keep the functions that they were installed with. After the first
     /// release, any change to the SQL therefore needs a new version.
     #[test]
-    fn the_text_is_that_of_the_version() {
-        let digest = Sha256::digest(FILES.concat())
+    fn sql_digest_matches_the_schema_version() {
+        let digest = Sha256::digest(SQL_FILES.concat())
             .iter()
             .fold(String::new(), |hex, byte| format!("{hex}{byte:02x}"));
         assert_eq!(
-            (VERSION, &*digest),
+            (SCHEMA_VERSION, &*digest),
             (
                 1,
                 "cf97458185e20f025cf2b05d5c26bc904db193eb98c04a8a48fb7e3dcd6c2c3d"
@@ -163,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn a_role_is_quoted() {
+    fn role_names_are_quoted() {
         let sql = grants_sql(&SchemaName::default(), "a\"b");
         assert!(sql.contains("TO \"a\"\"b\";"));
     }

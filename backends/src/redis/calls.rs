@@ -13,22 +13,22 @@ use pawl_lock::{
 };
 
 use super::{
-    TOMBSTONE,
-    connection::{Connection, Invocation},
-    reply::{self, Probed},
+    TOMBSTONE_MARGIN,
+    connection::{RedisConnection, ScriptInvocation},
+    hash_slot,
+    reply::{self, ProbeReport},
     scripts::{
-        ABANDON, ACQUIRE, FENCE, INSPECT, MARK, PROBE, RAISE, RELEASE, RENEW, REST, Script,
-        TAKE_BACK,
+        ABANDON, ACQUIRE, FENCE, INSPECT, MARK, PROBE, RAISE_TOKEN, RELEASE, RELEASE_WITH_MIN_HOLD,
+        RENEW, Script, UNDO_GRANT,
     },
-    slot,
 };
 use crate::Scope;
 
 /// How long a fence is kept after its last use.
-const FENCE_MEMORY: Duration = Duration::from_hours(30 * 24);
+const FENCE_TTL: Duration = Duration::from_hours(30 * 24);
 
 /// The suffixes of a lock's head and entries, which the scripts receive as `KEYS`.
-const SUFFIXES: [&str; 2] = ["", ":e"];
+const LOCK_SUFFIXES: [&str; 2] = ["", ":e"];
 const FENCE_SUFFIX: &str = ":f";
 const MARK_SUFFIX: &str = ":d";
 
@@ -36,39 +36,44 @@ const MARK_SUFFIX: &str = ":d";
 pub(super) const PROBE_KEY: &str = "";
 
 /// Builds and sends the script invocations for one scope.
-pub(crate) struct Calls {
+pub(crate) struct ScriptClient {
     /// The part of every Redis key name that precedes the lock's key.
     prefix: String,
     /// The suffix of this sidecar's channel: its id in hexadecimal.
     channel: String,
     /// How long a head is kept after its last use, in milliseconds.
-    remember: u64,
+    keep_tokens_millis: u64,
 }
 
 /// How a server takes part in granting locks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Server {
+pub(crate) enum ServerRole {
     /// The server decides on its own.
-    Alone,
+    Standalone,
     /// The server is one Redlock node. Its keys have a different prefix, so that `redis` and
     /// `redlock` policies can share a server.
-    Node,
+    RedlockNode,
 }
 
 /// Returns the channel on which scripts publish hints for a sidecar.
-pub(crate) fn channel(process: u64) -> String {
-    format!("pawl:ch:{process:016x}")
+pub(crate) fn hint_channel(sidecar_id: u64) -> String {
+    format!("pawl:ch:{sidecar_id:016x}")
 }
 
-impl Calls {
-    pub(crate) fn new(scope: &Scope, process: u64, remember: Duration, server: Server) -> Self {
+impl ScriptClient {
+    pub(crate) fn new(
+        scope: &Scope,
+        sidecar_id: u64,
+        keep_tokens: Duration,
+        role: ServerRole,
+    ) -> Self {
         Self {
-            prefix: match server {
-                Server::Alone => format!("pawl:{{{scope}|"),
-                Server::Node => format!("pawl:redlock:{{{scope}|"),
+            prefix: match role {
+                ServerRole::Standalone => format!("pawl:{{{scope}|"),
+                ServerRole::RedlockNode => format!("pawl:redlock:{{{scope}|"),
             },
-            channel: format!("{process:016x}"),
-            remember: millis(remember),
+            channel: format!("{sidecar_id:016x}"),
+            keep_tokens_millis: millis(keep_tokens),
         }
     }
 
@@ -76,31 +81,31 @@ impl Calls {
     ///
     /// The server treats names as bytes, so nothing is escaped. The last closing brace ends the
     /// lock's key, and the hash tag is the same for all suffixes.
-    fn name(&self, key: &str, suffix: &str) -> impl Display {
+    fn redis_key(&self, key: &str, suffix: &str) -> impl Display {
         std::fmt::from_fn(move |f| write!(f, "{}{key}}}{suffix}", self.prefix))
     }
 
     /// Returns the cluster hash slot that contains all Redis keys of a lock.
-    pub(super) fn slot(&self, key: &str) -> u16 {
-        slot::of(&self.name(key, "").to_string())
+    pub(super) fn hash_slot(&self, key: &str) -> u16 {
+        hash_slot::for_key(&self.redis_key(key, "").to_string())
     }
 
     /// Starts an invocation with the Redis keys of the given locks, and with the first argument
     /// that all lock scripts take.
-    fn on(&self, script: &'static Script, keys: &[&str]) -> Invocation {
-        let mut invocation = Invocation::new(script, keys.len() * SUFFIXES.len());
+    fn invocation(&self, script: &'static Script, keys: &[&str]) -> ScriptInvocation {
+        let mut invocation = ScriptInvocation::new(script, keys.len() * LOCK_SUFFIXES.len());
         for key in keys {
-            for suffix in SUFFIXES {
-                invocation.arg(self.name(key, suffix));
+            for suffix in LOCK_SUFFIXES {
+                invocation.arg(self.redis_key(key, suffix));
             }
         }
 
-        invocation.arg(self.remember);
+        invocation.arg(self.keep_tokens_millis);
         invocation
     }
 
     /// Formats a claim without its `IDLE` field (see `scripts/prelude.lua`).
-    fn claim(&self, mode: LockMode, ttl: Ttl, hold: HoldId, owner: &Owner) -> impl Display {
+    fn format_claim(&self, mode: LockMode, ttl: Ttl, hold: HoldId, owner: &Owner) -> impl Display {
         let mode = if mode == LockMode::Shared { 's' } else { 'x' };
         let ttl = ttl.as_millis();
         let channel = &self.channel;
@@ -108,8 +113,13 @@ impl Calls {
     }
 
     /// Adds the arguments of an attempt: its claim, its queueing options, and the proposed token.
-    fn attempt(&self, script: &mut Invocation, request: &AcquireRequest, proposed: Option<u64>) {
-        let claim = self.claim(request.mode, request.ttl, request.hold, &request.owner);
+    fn add_attempt_args(
+        &self,
+        script: &mut ScriptInvocation,
+        request: &AcquireRequest,
+        proposed: Option<u64>,
+    ) {
+        let claim = self.format_claim(request.mode, request.ttl, request.hold, &request.owner);
         script.arg(format_args!("{} {claim}", u8::from(request.may_idle)));
 
         let order = match request.order {
@@ -133,33 +143,33 @@ impl Calls {
 
     pub(crate) async fn acquire(
         &self,
-        connection: &Connection,
+        connection: &RedisConnection,
         request: &AcquireRequest,
         proposed: Option<u64>,
     ) -> Result<AcquireResponse, BackendError> {
-        let mut script = self.on(&ACQUIRE, &[request.key.as_str()]);
-        self.attempt(&mut script, request, proposed);
-        reply::read(&connection.invoke(&script).await?, reply::acquired)
+        let mut script = self.invocation(&ACQUIRE, &[request.key.as_str()]);
+        self.add_attempt_args(&mut script, request, proposed);
+        reply::decode(&connection.invoke(&script).await?, reply::parse_acquire)
     }
 
     pub(crate) async fn renew(
         &self,
-        connection: &Connection,
+        connection: &RedisConnection,
         request: &RenewRequest,
         proposed: Option<u64>,
     ) -> Result<RenewResponse, BackendError> {
         let requests = std::slice::from_ref(request);
-        let mut renewed = self.renew_all(connection, requests, proposed).await?;
-        renewed.pop().flatten().ok_or_else(reply::not_understood)
+        let mut renewed = self.renew_batch(connection, requests, proposed).await?;
+        renewed.pop().flatten().ok_or_else(reply::unexpected_reply)
     }
 
     /// Extends several holds with one command. In a cluster, their keys must share a hash slot.
     ///
     /// A response is `None` if that renewal failed. Retry it with [`ScriptClient::renew`] to get
     /// the error.
-    pub(super) async fn renew_all(
+    pub(super) async fn renew_batch(
         &self,
-        connection: &Connection,
+        connection: &RedisConnection,
         requests: &[RenewRequest],
         proposed: Option<u64>,
     ) -> Result<Vec<Option<RenewResponse>>, BackendError> {
@@ -167,10 +177,10 @@ impl Calls {
             .iter()
             .map(|request| request.key.as_str())
             .collect();
-        let mut script = self.on(&RENEW, &keys);
+        let mut script = self.invocation(&RENEW, &keys);
 
         for request in requests {
-            let claim = self.claim(request.mode, request.ttl, request.hold, &request.owner);
+            let claim = self.format_claim(request.mode, request.ttl, request.hold, &request.owner);
             match proposed {
                 _ if !request.needs_new_token => script.arg(claim),
                 Some(proposed) => script.arg(format_args!("{proposed} {claim}")),
@@ -178,122 +188,125 @@ impl Calls {
             };
         }
 
-        let answer = connection.invoke(&script).await?;
-        reply::read(&answer, |text| reply::renewed(text, requests.len()))
+        let value = connection.invoke(&script).await?;
+        reply::decode(&value, |text| reply::parse_renewals(text, requests.len()))
     }
 
     /// Releases a hold, and tries the attempt `next` in the same step.
     pub(crate) async fn release(
         &self,
-        connection: &Connection,
+        connection: &RedisConnection,
         (key, hold): (&Key, HoldId),
         next: Option<&AcquireRequest>,
         proposed: Option<u64>,
     ) -> Result<ReleaseResponse, BackendError> {
-        let mut script = self.on(&RELEASE, &[key.as_str()]);
+        let mut script = self.invocation(&RELEASE, &[key.as_str()]);
         script.arg(hold);
         if let Some(next) = next {
-            self.attempt(&mut script, next, proposed);
+            self.add_attempt_args(&mut script, next, proposed);
         }
 
-        let answer = connection.invoke(&script).await?;
-        reply::read(&answer, |text| reply::released(text, next.is_some()))
+        let value = connection.invoke(&script).await?;
+        reply::decode(&value, |text| reply::parse_release(text, next.is_some()))
     }
 
     /// Releases a hold, but keeps its key closed for [`ReleaseRequest::remaining_min_hold`].
-    pub(crate) async fn rest(
+    pub(crate) async fn release_with_min_hold(
         &self,
-        connection: &Connection,
+        connection: &RedisConnection,
         request: &ReleaseRequest,
     ) -> Result<ReleaseResponse, BackendError> {
-        let mut script = self.on(&REST, &[request.key.as_str()]);
+        let mut script = self.invocation(&RELEASE_WITH_MIN_HOLD, &[request.key.as_str()]);
         script
             .arg(request.hold)
             .arg(millis(request.remaining_min_hold));
 
-        let answer = connection.invoke(&script).await?;
-        reply::read(&answer, |text| reply::released(text, false))
+        let value = connection.invoke(&script).await?;
+        reply::decode(&value, |text| reply::parse_release(text, false))
     }
 
     pub(crate) async fn mark(
         &self,
-        connection: &Connection,
+        connection: &RedisConnection,
         key: &Key,
-        new: Option<NewMark>,
+        new_mark: Option<NewMark>,
     ) -> Result<Option<Mark>, BackendError> {
-        let mut script = Invocation::new(&MARK, SUFFIXES.len() + 1);
-        for suffix in SUFFIXES.into_iter().chain([MARK_SUFFIX]) {
-            script.arg(self.name(key.as_str(), suffix));
+        let mut script = ScriptInvocation::new(&MARK, LOCK_SUFFIXES.len() + 1);
+        for suffix in LOCK_SUFFIXES.into_iter().chain([MARK_SUFFIX]) {
+            script.arg(self.redis_key(key.as_str(), suffix));
         }
 
-        script.arg(self.remember);
-        if let Some(NewMark { hold, token, keep }) = new {
+        script.arg(self.keep_tokens_millis);
+        if let Some(NewMark { hold, token, keep }) = new_mark {
             script.arg(hold).arg(token).arg(millis(keep));
         }
 
-        reply::read(&connection.invoke(&script).await?, reply::marked)
+        reply::decode(&connection.invoke(&script).await?, reply::parse_mark)
     }
 
     /// Undoes a grant that did not reach a majority, without waking any waiters.
-    pub(crate) async fn take_back(
+    pub(crate) async fn undo_grant(
         &self,
-        connection: &Connection,
+        connection: &RedisConnection,
         request: &AcquireRequest,
     ) -> Result<(), BackendError> {
-        let mut script = self.on(&TAKE_BACK, &[request.key.as_str()]);
+        let mut script = self.invocation(&UNDO_GRANT, &[request.key.as_str()]);
         connection.invoke(script.arg(request.hold)).await.map(drop)
     }
 
-    /// Requests a token for a hold (see [`pawl_lock::quorum::raise`]). Returns the token that the
-    /// hold has afterwards, or `None` if the hold does not exist.
-    pub(crate) async fn raise(
+    /// Requests a token for a hold (see [`pawl_lock::quorum::raise_token`]). Returns the token that
+    /// the hold has afterwards, or `None` if the hold does not exist.
+    pub(crate) async fn raise_token(
         &self,
-        connection: &Connection,
+        connection: &RedisConnection,
         (key, hold): (&Key, HoldId),
-        wanted: BackendToken,
+        requested: BackendToken,
     ) -> Result<Option<BackendToken>, BackendError> {
-        let mut script = self.on(&RAISE, &[key.as_str()]);
-        script.arg(hold).arg(wanted);
-        reply::read(&connection.invoke(&script).await?, reply::raised)
+        let mut script = self.invocation(&RAISE_TOKEN, &[key.as_str()]);
+        script.arg(hold).arg(requested);
+        reply::decode(&connection.invoke(&script).await?, reply::parse_raise)
     }
 
     pub(crate) async fn abandon(
         &self,
-        connection: &Connection,
+        connection: &RedisConnection,
         request: &AbandonRequest,
     ) -> Result<AbandonResponse, BackendError> {
-        let mut script = self.on(&ABANDON, &[request.key.as_str()]);
-        let lifetime = millis(request.ttl.as_duration() + TOMBSTONE);
+        let mut script = self.invocation(&ABANDON, &[request.key.as_str()]);
+        let lifetime = millis(request.ttl.as_duration() + TOMBSTONE_MARGIN);
         script.arg(request.hold).arg(lifetime);
-        reply::read(&connection.invoke(&script).await?, reply::abandoned)
+        reply::decode(&connection.invoke(&script).await?, reply::parse_abandon)
     }
 
     pub(crate) async fn inspect(
         &self,
-        connection: &Connection,
+        connection: &RedisConnection,
         key: &Key,
     ) -> Result<KeyInspection, BackendError> {
-        let script = self.on(&INSPECT, &[key.as_str()]);
-        reply::read(&connection.invoke(&script).await?, reply::inspected)
+        let script = self.invocation(&INSPECT, &[key.as_str()]);
+        reply::decode(&connection.invoke(&script).await?, reply::parse_inspection)
     }
 
     pub(crate) async fn fence(
         &self,
-        connection: &Connection,
+        connection: &RedisConnection,
         key: &Key,
         token: FencingToken,
     ) -> Result<FenceResult, BackendError> {
-        let mut script = Invocation::new(&FENCE, 1);
-        script.arg(self.name(key.as_str(), FENCE_SUFFIX));
-        script.arg(millis(FENCE_MEMORY)).arg(token);
-        reply::read(&connection.invoke(&script).await?, reply::fenced)
+        let mut script = ScriptInvocation::new(&FENCE, 1);
+        script.arg(self.redis_key(key.as_str(), FENCE_SUFFIX));
+        script.arg(millis(FENCE_TTL)).arg(token);
+        reply::decode(&connection.invoke(&script).await?, reply::parse_fence)
     }
 
     /// Runs every command that the scripts use, so that a missing permission is detected early.
-    pub(crate) async fn probe(&self, connection: &Connection) -> Result<Probed, BackendError> {
-        let mut script = self.on(&PROBE, &[PROBE_KEY]);
+    pub(crate) async fn probe(
+        &self,
+        connection: &RedisConnection,
+    ) -> Result<ProbeReport, BackendError> {
+        let mut script = self.invocation(&PROBE, &[PROBE_KEY]);
         script.arg(&self.channel);
-        reply::read(&connection.invoke(&script).await?, reply::probed)
+        reply::decode(&connection.invoke(&script).await?, reply::parse_probe)
     }
 }
 
@@ -310,17 +323,17 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::scope::odd_keys;
+    use crate::scope::tricky_key_pairs;
 
     proptest! {
         #[test]
-        fn redis_key_names_of_different_locks_never_collide((one, other) in odd_keys()) {
+        fn redis_key_names_of_different_locks_never_collide((one, other) in tricky_key_pairs()) {
             let team = Namespace::try_new("team").unwrap();
-            let scope = Scope::of(&team, &PolicyName::try_new("p").unwrap());
-            let calls = Calls::new(&scope, 0, Duration::ZERO, Server::Alone);
+            let scope = Scope::for_policy(&team, &PolicyName::try_new("p").unwrap());
+            let calls = ScriptClient::new(&scope, 0, Duration::ZERO, ServerRole::Standalone);
             let names = |key| {
-                ["", SUFFIXES[1], FENCE_SUFFIX, MARK_SUFFIX]
-                    .map(|suffix| calls.name(key, suffix).to_string())
+                ["", LOCK_SUFFIXES[1], FENCE_SUFFIX, MARK_SUFFIX]
+                    .map(|suffix| calls.redis_key(key, suffix).to_string())
             };
 
             let others = [names(other.as_str()), names(PROBE_KEY)].concat();

@@ -40,48 +40,48 @@ use tokio::{
 };
 
 use super::{
-    InvalidUrl, Redis, RedisConfig,
-    calls::{Calls, PROBE_KEY, Server},
-    connection::{Endpoint, Kind, Link},
+    InvalidUrlError, RedisBackend, RedisConfig,
+    calls::{PROBE_KEY, ScriptClient, ServerRole},
+    connection::{RedisConnectionManager, RedisEndpoint, ServerKind},
 };
 use crate::Scope;
-use errors::{Redirect, redirect, refused};
-use map::{Map, read};
+use errors::{ClusterRedirect, explain_slots_error, parse_redirect};
+use map::{HashSlotMap, parse_slot_ranges};
 
 mod errors;
 mod map;
 
 /// How long a call is retried while its slot is being migrated.
-const REPEATED_FOR: Duration = Duration::from_secs(1);
+const MAX_RETRY_TIME: Duration = Duration::from_secs(1);
 /// The pause before the first retry. It doubles with each further retry.
-const FIRST_PAUSE: Duration = Duration::from_millis(5);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(5);
 /// How long one node may take to respond to `CLUSTER SLOTS`. Also the interval between refreshes
 /// while no node is known.
-const PATIENCE: Duration = Duration::from_secs(1);
+const MAP_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// The minimum time between two refreshes of the slot map.
-const ASK_AFTER: Duration = Duration::from_millis(200);
+const MIN_REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 /// How often the slot map is refreshed in the background, so that waiters receive hints from new
 /// nodes.
-const ASK_EVERY: Duration = Duration::from_mins(1);
+const REFRESH_INTERVAL: Duration = Duration::from_mins(1);
 
 /// A backend that stores locks in a Redis Cluster.
-pub struct RedisCluster {
+pub struct RedisClusterBackend {
     /// The configuration that all nodes share.
     config: RedisConfig,
     /// The nodes listed in the policy, each as `host:port`.
     seeds: Vec<String>,
     scope: Scope,
-    process: u64,
+    sidecar_id: u64,
     /// Only used to compute the hash slots of keys. Each node has its own client for calls.
-    names: Calls,
-    map: Mutex<Map<Arc<Redis>>>,
+    scripts: ScriptClient,
+    map: Mutex<HashSlotMap<Arc<RedisBackend>>>,
     /// When the slot map was last refreshed. The mutex is held during a refresh.
-    asked: AsyncMutex<Option<Instant>>,
+    last_refresh: AsyncMutex<Option<Instant>>,
     /// Notified when the slot map changes.
-    changed: Notify,
+    map_changed: Notify,
 }
 
-impl RedisCluster {
+impl RedisClusterBackend {
     /// Creates a backend that connects on its first call.
     ///
     /// `nodes` lists some of the cluster's nodes, each as `host:port`. The URL in `config` is
@@ -93,27 +93,32 @@ impl RedisCluster {
         config: RedisConfig,
         nodes: Vec<String>,
         scope: Scope,
-        process: u64,
-    ) -> Result<Self, InvalidUrl> {
+        sidecar_id: u64,
+    ) -> Result<Self, InvalidUrlError> {
         let cluster = Self {
-            names: Calls::new(&scope, process, config.remember, Server::Alone),
+            scripts: ScriptClient::new(
+                &scope,
+                sidecar_id,
+                config.keep_tokens,
+                ServerRole::Standalone,
+            ),
             config,
             seeds: nodes,
             scope,
-            process,
+            sidecar_id,
             map: Mutex::default(),
-            asked: AsyncMutex::default(),
-            changed: Notify::new(),
+            last_refresh: AsyncMutex::default(),
+            map_changed: Notify::new(),
         };
 
         for node in &cluster.seeds {
-            cluster.config_of(node).endpoint()?;
+            cluster.node_config(node).endpoint()?;
         }
 
         Ok(cluster)
     }
 
-    fn config_of(&self, address: &str) -> RedisConfig {
+    fn node_config(&self, address: &str) -> RedisConfig {
         let scheme = if self.config.tls.is_some() {
             "rediss"
         } else {
@@ -126,16 +131,20 @@ impl RedisCluster {
     }
 
     /// Returns the known node with this address, or creates a new one.
-    fn node(
+    fn get_or_create_node(
         &self,
-        known: &HashMap<String, Arc<Redis>>,
+        known: &HashMap<String, Arc<RedisBackend>>,
         address: &str,
-    ) -> Result<Arc<Redis>, BackendError> {
+    ) -> Result<Arc<RedisBackend>, BackendError> {
         if let Some(node) = known.get(address) {
             return Ok(Arc::clone(node));
         }
 
-        let node = Redis::node(self.config_of(address), self.scope.clone(), self.process);
+        let node = RedisBackend::for_cluster_node(
+            self.node_config(address),
+            self.scope.clone(),
+            self.sidecar_id,
+        );
         node.map(Arc::new).map_err(|error| {
             BackendError::new(
                 ErrorCategory::Protocol,
@@ -149,12 +158,12 @@ impl RedisCluster {
 
     /// Returns the node that serves a slot. Refreshes the map first if it has no owner for the
     /// slot.
-    async fn owner(&self, slot: u16) -> Result<Arc<Redis>, BackendError> {
+    async fn slot_owner(&self, slot: u16) -> Result<Arc<RedisBackend>, BackendError> {
         if let Some(node) = self.map.lock().owner(slot) {
             return Ok(node);
         }
 
-        self.ask_for_map().await?;
+        self.refresh_map().await?;
         self.map.lock().owner(slot).ok_or_else(|| {
             BackendError::new(
                 ErrorCategory::Unavailable,
@@ -166,37 +175,39 @@ impl RedisCluster {
 
     /// Runs a call on the node that serves `key`. Retries the call if it was not applied because
     /// the slot has moved or is being migrated.
-    async fn at_owner<T, F>(
+    async fn call_owner<T, F>(
         &self,
         key: &Key,
-        call: impl Fn(Arc<Redis>) -> F,
+        call: impl Fn(Arc<RedisBackend>) -> F,
     ) -> Result<T, BackendError>
     where
         F: Future<Output = Result<T, BackendError>>,
     {
-        let slot = self.names.slot(key.as_str());
+        let slot = self.scripts.hash_slot(key.as_str());
         let start = Instant::now();
-        let mut pause = FIRST_PAUSE;
+        let mut backoff = INITIAL_BACKOFF;
 
         loop {
-            let node = self.owner(slot).await?;
+            let node = self.slot_owner(slot).await?;
             let error = match call(Arc::clone(&node)).await {
                 Err(error) if error.outcome() == CallOutcome::NotApplied => error,
-                answer => return answer,
+                result => return result,
             };
 
-            let is_late = start.elapsed() > REPEATED_FOR;
-            match redirect(&error) {
-                Some(Redirect::Moved(address)) if !is_late => self.assign(slot, &address)?,
-                Some(Redirect::Moving) if !is_late => {
-                    sleep(pause).await;
-                    pause *= 2;
+            let is_out_of_time = start.elapsed() > MAX_RETRY_TIME;
+            match parse_redirect(&error) {
+                Some(ClusterRedirect::Moved(address)) if !is_out_of_time => {
+                    self.reassign_slot(slot, &address)?
+                }
+                Some(ClusterRedirect::Migrating) if !is_out_of_time => {
+                    sleep(backoff).await;
+                    backoff *= 2;
                 }
                 None if error.category() == ErrorCategory::Connection => {
                     // Another node may have taken over the slots of the unreachable one.
-                    self.ask_for_map().await?;
-                    let owner = self.owner(slot).await?;
-                    if is_late || Arc::ptr_eq(&owner, &node) {
+                    self.refresh_map().await?;
+                    let owner = self.slot_owner(slot).await?;
+                    if is_out_of_time || Arc::ptr_eq(&owner, &node) {
                         return Err(error);
                     }
                 }
@@ -207,48 +218,48 @@ impl RedisCluster {
 
     /// Records a slot's new owner. Other slots have probably moved too, which the next refresh will
     /// show.
-    fn assign(&self, slot: u16, address: &str) -> Result<(), BackendError> {
+    fn reassign_slot(&self, slot: u16, address: &str) -> Result<(), BackendError> {
         let mut map = self.map.lock();
-        let node = self.node(map.nodes(), address)?;
+        let node = self.get_or_create_node(map.nodes(), address)?;
         map.assign(slot, address, node);
         drop(map);
 
-        self.changed.notify_one();
+        self.map_changed.notify_one();
         Ok(())
     }
 
     /// Fetches the slot map from the first node that responds, unless it was refreshed a moment
     /// ago. Cancel safe.
-    async fn ask_for_map(&self) -> Result<(), BackendError> {
-        let mut asked = self.asked.lock().await;
-        if asked.is_some_and(|at| at.elapsed() < ASK_AFTER) {
+    async fn refresh_map(&self) -> Result<(), BackendError> {
+        let mut last_refresh = self.last_refresh.lock().await;
+        if last_refresh.is_some_and(|at| at.elapsed() < MIN_REFRESH_INTERVAL) {
             return Ok(());
         }
 
         let known: Vec<String> = self.map.lock().nodes().keys().cloned().collect();
-        let mut failure = None;
+        let mut last_error = None;
         for address in known.iter().chain(&self.seeds) {
-            match self.ask_node(address).await {
+            match self.fetch_slot_ranges(address).await {
                 Ok(ranges) => {
                     let mut map = self.map.lock();
                     let mut nodes = HashMap::new();
                     for (_, address) in &ranges {
-                        let node = self.node(map.nodes(), address)?;
+                        let node = self.get_or_create_node(map.nodes(), address)?;
                         nodes.insert(address.clone(), node);
                     }
-                    *map = Map::new(&ranges, nodes);
+                    *map = HashSlotMap::new(&ranges, nodes);
                     drop(map);
 
-                    *asked = Some(Instant::now());
-                    self.changed.notify_one();
+                    *last_refresh = Some(Instant::now());
+                    self.map_changed.notify_one();
                     return Ok(());
                 }
-                Err(error) => failure = Some(error),
+                Err(error) => last_error = Some(error),
             }
         }
 
-        *asked = Some(Instant::now());
-        Err(failure.unwrap_or_else(|| {
+        *last_refresh = Some(Instant::now());
+        Err(last_error.unwrap_or_else(|| {
             BackendError::new(
                 ErrorCategory::Connection,
                 CallOutcome::NotApplied,
@@ -258,41 +269,45 @@ impl RedisCluster {
     }
 
     /// Sends `CLUSTER SLOTS` to one node, over a temporary connection.
-    async fn ask_node(&self, address: &str) -> Result<map::Ranges, BackendError> {
-        let endpoint = self.config_of(address).endpoint().map_err(|error| {
+    async fn fetch_slot_ranges(&self, address: &str) -> Result<map::SlotRanges, BackendError> {
+        let endpoint = self.node_config(address).endpoint().map_err(|error| {
             BackendError::new(
                 ErrorCategory::Config,
                 CallOutcome::NotApplied,
                 error.to_string(),
             )
         })?;
-        let endpoint = Endpoint {
-            kind: Kind::ClusterNode,
+        let endpoint = RedisEndpoint {
+            kind: ServerKind::ClusterNode,
             ..endpoint
         };
 
-        let asked = async {
-            let connection = Link::new(endpoint, None).connection().await?;
+        let request = async {
+            let connection = RedisConnectionManager::new(endpoint, None)
+                .connection()
+                .await?;
             let mut command = redis::Cmd::new();
             command.arg("CLUSTER").arg("SLOTS");
             connection
                 .call(&command)
                 .await
-                .map_err(|error| refused(error, address))
+                .map_err(|error| explain_slots_error(error, address))
         };
-        let answer = timeout(PATIENCE, asked).await.unwrap_or_else(|_| {
-            Err(BackendError::new(
-                ErrorCategory::Connection,
-                CallOutcome::NotApplied,
-                format!("the node {address} of the Redis Cluster does not answer"),
-            ))
-        })?;
+        let response = timeout(MAP_REQUEST_TIMEOUT, request)
+            .await
+            .unwrap_or_else(|_| {
+                Err(BackendError::new(
+                    ErrorCategory::Connection,
+                    CallOutcome::NotApplied,
+                    format!("the node {address} of the Redis Cluster does not answer"),
+                ))
+            })?;
 
-        read(&answer, address).ok_or_else(super::reply::not_understood)
+        parse_slot_ranges(&response, address).ok_or_else(super::reply::unexpected_reply)
     }
 
     /// Maintains a connection to every primary, following changes of the slot map. Never returns.
-    async fn keep_up(&self, events: Arc<dyn EventHandler>) {
+    async fn maintain_connections(&self, events: Arc<dyn EventHandler>) {
         let mut running = FuturesUnordered::new();
         let mut handles: HashMap<String, AbortHandle> = HashMap::new();
         loop {
@@ -300,11 +315,11 @@ impl RedisCluster {
 
             // Stop the nodes that have left the map, and start the new ones.
             handles.retain(|address, handle| {
-                let stays = nodes.contains_key(address);
-                if !stays {
+                let is_in_map = nodes.contains_key(address);
+                if !is_in_map {
                     handle.abort();
                 }
-                stays
+                is_in_map
             });
             for (address, node) in nodes {
                 handles.entry(address).or_insert_with(|| {
@@ -315,79 +330,90 @@ impl RedisCluster {
             }
 
             let has_nodes = !handles.is_empty();
-            let pause = if has_nodes { ASK_EVERY } else { PATIENCE };
+            let pause = if has_nodes {
+                REFRESH_INTERVAL
+            } else {
+                MAP_REQUEST_TIMEOUT
+            };
             tokio::select! {
-                () = self.changed.notified() => {}
+                () = self.map_changed.notified() => {}
                 // A node's future only completes when it has been aborted.
                 Some(_) = running.next() => {}
-                () = sleep(pause) => drop(self.ask_for_map().await),
+                () = sleep(pause) => drop(self.refresh_map().await),
             }
         }
     }
 }
 
 #[async_trait]
-impl Backend for RedisCluster {
+impl Backend for RedisClusterBackend {
     fn profile(&self) -> BackendProfile {
         BackendProfile::REDIS
     }
 
     async fn acquire(&self, request: &AcquireRequest) -> Result<AcquireResponse, BackendError> {
-        self.at_owner(&request.key, move |node| async move {
+        self.call_owner(&request.key, move |node| async move {
             node.acquire(request).await
         })
         .await
     }
 
     async fn renew(&self, request: &RenewRequest) -> Result<RenewResponse, BackendError> {
-        self.at_owner(&request.key, move |node| async move {
+        self.call_owner(&request.key, move |node| async move {
             node.renew(request).await
         })
         .await
     }
 
     async fn release(&self, request: &ReleaseRequest) -> Result<ReleaseResponse, BackendError> {
-        self.at_owner(&request.key, move |node| async move {
+        self.call_owner(&request.key, move |node| async move {
             node.release(request).await
         })
         .await
     }
 
     async fn abandon(&self, request: &AbandonRequest) -> Result<AbandonResponse, BackendError> {
-        self.at_owner(&request.key, move |node| async move {
+        self.call_owner(&request.key, move |node| async move {
             node.abandon(request).await
         })
         .await
     }
 
     async fn inspect(&self, key: &Key) -> Result<KeyInspection, BackendError> {
-        self.at_owner(key, move |node| async move { node.inspect(key).await })
+        self.call_owner(key, move |node| async move { node.inspect(key).await })
             .await
     }
 
     async fn fence(&self, key: &Key, token: FencingToken) -> Result<FenceResult, BackendError> {
-        self.at_owner(key, move |node| async move { node.fence(key, token).await })
+        self.call_owner(key, move |node| async move { node.fence(key, token).await })
             .await
     }
 
-    async fn mark(&self, key: &Key, new: Option<NewMark>) -> Result<Option<Mark>, BackendError> {
-        self.at_owner(key, move |node| async move { node.mark(key, new).await })
-            .await
+    async fn mark(
+        &self,
+        key: &Key,
+        new_mark: Option<NewMark>,
+    ) -> Result<Option<Mark>, BackendError> {
+        self.call_owner(
+            key,
+            move |node| async move { node.mark(key, new_mark).await },
+        )
+        .await
     }
 
     /// Returns the findings of all nodes, with at most one finding for each reason.
     async fn check(&self) -> Result<Vec<Finding>, BackendError> {
-        self.ask_for_map().await?;
-        let nodes: Vec<Arc<Redis>> = self.map.lock().nodes().values().cloned().collect();
-        let checked = join_all(nodes.iter().map(|node| node.check_server())).await;
+        self.refresh_map().await?;
+        let nodes: Vec<Arc<RedisBackend>> = self.map.lock().nodes().values().cloned().collect();
+        let server_results = join_all(nodes.iter().map(|node| node.check_server())).await;
 
         // The probe script can only run on the node that serves its key.
-        let probe = self.owner(self.names.slot(PROBE_KEY)).await?;
-        let probed = probe.check_rights().await?;
+        let probe_node = self.slot_owner(self.scripts.hash_slot(PROBE_KEY)).await?;
+        let permission_findings = probe_node.check_permissions().await?;
 
         let mut findings: Vec<Finding> = Vec::new();
-        for found in checked.into_iter().chain([Ok(probed)]) {
-            for finding in found? {
+        for result in server_results.into_iter().chain([Ok(permission_findings)]) {
+            for finding in result? {
                 if findings.iter().all(|known| known.reason != finding.reason) {
                     findings.push(finding);
                 }
@@ -409,6 +435,6 @@ impl Backend for RedisCluster {
         self: Arc<Self>,
         events: Arc<dyn EventHandler>,
     ) -> Pin<Box<dyn Future<Output = ()> + Send>> {
-        Box::pin(async move { self.keep_up(events).await })
+        Box::pin(async move { self.maintain_connections(events).await })
     }
 }

@@ -2,7 +2,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use super::connection::{Address, CredentialsSource, Endpoint, Kind, Sentinels, TlsSource};
+use super::connection::{
+    CredentialsSource, RedisEndpoint, SentinelClient, ServerAddress, ServerKind, TlsSource,
+};
 
 /// The configuration of a [`super::RedisBackend`].
 #[derive(Clone)]
@@ -28,7 +30,7 @@ pub struct RedisConfig {
     /// How long a key's last token is kept after the key's last use. Tokens keep increasing even if
     /// the server's clock is set back by this much. The hold is stored together with the token, so
     /// this must be longer than any ttl plus its lock delay.
-    pub remember: Duration,
+    pub keep_tokens: Duration,
     /// The timeout for dialing, including TLS and authentication.
     pub connect_timeout: Duration,
 }
@@ -49,19 +51,19 @@ pub struct SentinelConfig {
 
 /// The reason why a Redis URL is invalid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum InvalidUrl {
+pub enum InvalidUrlError {
     /// The URL matches none of the supported forms.
     #[error("the URL must be redis://host:port/database or unix:///path/of/the.sock")]
-    Form,
+    Malformed,
     /// The scheme is not `redis`, `rediss` or `unix`.
     #[error("the URL's scheme must be redis, rediss or unix")]
-    Scheme,
+    UnsupportedScheme,
     /// The URL contains credentials, which belong in a Secret.
     #[error("the URL contains a user or a password: use credentialsSecretRef")]
-    Credentials,
+    ContainsCredentials,
     /// The scheme is `rediss`, but there is no TLS configuration.
     #[error("the URL asks for TLS, which is not configured")]
-    NoTls,
+    TlsNotConfigured,
 }
 
 impl RedisConfig {
@@ -75,7 +77,7 @@ impl RedisConfig {
             wait_replicas: 0,
             replica_timeout: Duration::from_millis(500),
             allow_eviction: false,
-            remember: Duration::from_hours(24),
+            keep_tokens: Duration::from_hours(24),
             connect_timeout: Duration::from_secs(2),
         }
     }
@@ -84,38 +86,41 @@ impl RedisConfig {
     ///
     /// # Errors
     /// Returns [`InvalidUrlError`] if the URL or the address of a Sentinel is invalid.
-    pub fn endpoint(&self) -> Result<Endpoint, InvalidUrl> {
+    pub fn endpoint(&self) -> Result<RedisEndpoint, InvalidUrlError> {
         if let Some(sentinel) = &self.sentinel {
-            return self.primary(sentinel);
+            return self.sentinel_endpoint(sentinel);
         }
 
         let (address, database) = match self.url.strip_prefix("unix://") {
-            Some(socket) => at_socket(socket)?,
-            None => at_host(&self.url)?,
+            Some(socket) => parse_socket_url(socket)?,
+            None => parse_tcp_url(&self.url)?,
         };
         let tls = match (self.url.starts_with("rediss://"), &self.tls) {
             (false, _) => None,
             (true, Some(tls)) => Some(tls.clone()),
-            (true, None) => return Err(InvalidUrl::NoTls),
+            (true, None) => return Err(InvalidUrlError::TlsNotConfigured),
         };
 
-        Ok(Endpoint {
+        Ok(RedisEndpoint {
             address,
             database,
             tls,
             credentials: self.credentials.clone(),
             connect_timeout: self.connect_timeout,
-            kind: Kind::Standalone,
+            kind: ServerKind::Standalone,
         })
     }
 
-    fn primary(&self, sentinel: &SentinelConfig) -> Result<Endpoint, InvalidUrl> {
+    fn sentinel_endpoint(
+        &self,
+        sentinel: &SentinelConfig,
+    ) -> Result<RedisEndpoint, InvalidUrlError> {
         let nodes = sentinel
             .nodes
             .iter()
-            .map(|node| at_host(&format!("redis://{node}")).map(|(address, _)| address))
+            .map(|node| parse_tcp_url(&format!("redis://{node}")).map(|(address, _)| address))
             .collect::<Result<Vec<_>, _>>()?;
-        let sentinels = Sentinels::new(
+        let sentinels = SentinelClient::new(
             sentinel.primary.clone(),
             nodes,
             self.tls.as_ref(),
@@ -123,32 +128,32 @@ impl RedisConfig {
             self.connect_timeout,
         );
 
-        Ok(Endpoint {
-            address: Address::Primary(Arc::new(sentinels)),
+        Ok(RedisEndpoint {
+            address: ServerAddress::SentinelPrimary(Arc::new(sentinels)),
             database: sentinel.database.into(),
             tls: self.tls.clone(),
             credentials: self.credentials.clone(),
             connect_timeout: self.connect_timeout,
-            kind: Kind::Standalone,
+            kind: ServerKind::Standalone,
         })
     }
 }
 
 /// Parses `redis://host:port/database` into an address and a database number.
-fn at_host(url: &str) -> Result<(Address, i64), InvalidUrl> {
-    let url: http::Uri = url.parse().map_err(|_| InvalidUrl::Form)?;
+fn parse_tcp_url(url: &str) -> Result<(ServerAddress, i64), InvalidUrlError> {
+    let url: http::Uri = url.parse().map_err(|_| InvalidUrlError::Malformed)?;
     match url.scheme_str() {
         Some("redis" | "rediss") => {}
-        Some(_) => return Err(InvalidUrl::Scheme),
-        None => return Err(InvalidUrl::Form),
+        Some(_) => return Err(InvalidUrlError::UnsupportedScheme),
+        None => return Err(InvalidUrlError::Malformed),
     }
 
-    let authority = url.authority().ok_or(InvalidUrl::Form)?;
+    let authority = url.authority().ok_or(InvalidUrlError::Malformed)?;
     if authority.as_str().contains('@') {
-        return Err(InvalidUrl::Credentials);
+        return Err(InvalidUrlError::ContainsCredentials);
     }
     if url.query().is_some() {
-        return Err(InvalidUrl::Form);
+        return Err(InvalidUrlError::Malformed);
     }
 
     let host = authority
@@ -157,31 +162,33 @@ fn at_host(url: &str) -> Result<(Address, i64), InvalidUrl> {
         .trim_end_matches(']');
     let port = authority.port().map_or(6379, |port| port.as_u16());
     if host.is_empty() || port == 0 {
-        return Err(InvalidUrl::Form);
+        return Err(InvalidUrlError::Malformed);
     }
 
     let host = host.to_owned();
     let database = url.path().trim_start_matches('/');
-    Ok((Address::Tcp { host, port }, read_database(database)?))
+    Ok((ServerAddress::Tcp { host, port }, parse_database(database)?))
 }
 
 /// Parses `/path?db=database`, the part of a URL after `unix://`.
-fn at_socket(socket: &str) -> Result<(Address, i64), InvalidUrl> {
+fn parse_socket_url(socket: &str) -> Result<(ServerAddress, i64), InvalidUrlError> {
     let (path, query) = socket.split_once('?').unwrap_or((socket, "db="));
-    let database = query.strip_prefix("db=").ok_or(InvalidUrl::Form)?;
+    let database = query
+        .strip_prefix("db=")
+        .ok_or(InvalidUrlError::Malformed)?;
     if !path.starts_with('/') || path.ends_with('/') {
-        return Err(InvalidUrl::Form);
+        return Err(InvalidUrlError::Malformed);
     }
 
-    Ok((Address::Unix(path.into()), read_database(database)?))
+    Ok((ServerAddress::Unix(path.into()), parse_database(database)?))
 }
 
 /// Parses a database number. An empty string means 0.
-fn read_database(text: &str) -> Result<i64, InvalidUrl> {
+fn parse_database(text: &str) -> Result<i64, InvalidUrlError> {
     if text.is_empty() {
         return Ok(0);
     }
-    let database: u16 = text.parse().map_err(|_| InvalidUrl::Form)?;
+    let database: u16 = text.parse().map_err(|_| InvalidUrlError::Malformed)?;
     Ok(database.into())
 }
 
@@ -189,13 +196,13 @@ fn read_database(text: &str) -> Result<i64, InvalidUrl> {
 mod tests {
     use super::*;
 
-    fn parse(url: &str) -> Result<(String, i64), InvalidUrl> {
+    fn parse(url: &str) -> Result<(String, i64), InvalidUrlError> {
         let endpoint = RedisConfig::new(url).endpoint()?;
         Ok((endpoint.name(), endpoint.database))
     }
 
     #[test]
-    fn urls_are_taken_apart() {
+    fn valid_urls_are_parsed() {
         for (url, expected) in [
             ("redis://redis", ("redis:6379", 0)),
             ("redis://redis:7000/3", ("redis:7000", 3)),
@@ -210,24 +217,27 @@ mod tests {
     }
 
     #[test]
-    fn others_are_refused() {
-        for (url, why) in [
-            ("", InvalidUrl::Form),
-            ("redis", InvalidUrl::Form),
-            ("redis://", InvalidUrl::Form),
-            ("redis://host:0", InvalidUrl::Form),
-            ("redis://host/one", InvalidUrl::Form),
-            ("redis://host/-1", InvalidUrl::Form),
-            ("redis://host?db=1", InvalidUrl::Form),
-            ("unix://run/redis.sock", InvalidUrl::Form),
-            ("unix:///run/", InvalidUrl::Form),
-            ("unix:///run/redis.sock?pass=secret", InvalidUrl::Form),
-            ("http://host", InvalidUrl::Scheme),
-            ("redis://:secret@host", InvalidUrl::Credentials),
-            ("redis://user@host", InvalidUrl::Credentials),
-            ("rediss://host", InvalidUrl::NoTls),
+    fn invalid_urls_are_rejected() {
+        for (url, expected) in [
+            ("", InvalidUrlError::Malformed),
+            ("redis", InvalidUrlError::Malformed),
+            ("redis://", InvalidUrlError::Malformed),
+            ("redis://host:0", InvalidUrlError::Malformed),
+            ("redis://host/one", InvalidUrlError::Malformed),
+            ("redis://host/-1", InvalidUrlError::Malformed),
+            ("redis://host?db=1", InvalidUrlError::Malformed),
+            ("unix://run/redis.sock", InvalidUrlError::Malformed),
+            ("unix:///run/", InvalidUrlError::Malformed),
+            (
+                "unix:///run/redis.sock?pass=secret",
+                InvalidUrlError::Malformed,
+            ),
+            ("http://host", InvalidUrlError::UnsupportedScheme),
+            ("redis://:secret@host", InvalidUrlError::ContainsCredentials),
+            ("redis://user@host", InvalidUrlError::ContainsCredentials),
+            ("rediss://host", InvalidUrlError::TlsNotConfigured),
         ] {
-            assert_eq!(parse(url), Err(why), "{url}");
+            assert_eq!(parse(url), Err(expected), "{url}");
         }
     }
 }

@@ -7,29 +7,29 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use pawl_kit::secrets::{Fingerprint, Secret};
 
-use super::errors::Failure;
+use super::errors::RedisBackendError;
 
 pub use crate::connection::manager::CallResult;
+pub use established::{RedisConnection, RedisSocket};
 pub use info::ServerInfo;
-pub use invocation::Invocation;
-pub use link::Link;
-pub use live::{Connection, Socket};
-pub use sentinel::Sentinels;
+pub use invocation::ScriptInvocation;
+pub use manager::RedisConnectionManager;
+pub use sentinel::SentinelClient;
 
 mod dial;
-mod follow;
+mod established;
+mod failover;
 mod info;
 mod invocation;
-mod link;
-mod live;
+mod manager;
 mod sentinel;
 
 /// How long background calls wait for a response. By then, TCP has given up on unacknowledged data.
-pub const STALLED_AFTER: Duration = Duration::from_secs(10);
+pub const BACKGROUND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The login for a Redis server or Sentinel.
 #[derive(Clone, Debug, Default)]
-pub struct Credentials {
+pub struct RedisCredentials {
     /// The ACL user. `None` selects the user `default`.
     pub username: Option<String>,
     /// The password. `None` disables authentication.
@@ -37,23 +37,25 @@ pub struct Credentials {
 }
 
 /// A function that reads a value which may change or be temporarily unavailable.
-type Source<T> = dyn Fn() -> Result<T, Failure> + Send + Sync;
+type SourceFn<T> = dyn Fn() -> Result<T, RedisBackendError> + Send + Sync;
 
 /// Provides the current credentials each time a connection is dialed.
 #[derive(Clone)]
 pub struct CredentialsSource {
-    read: Arc<Source<Credentials>>,
+    read: Arc<SourceFn<RedisCredentials>>,
     version: Arc<dyn Fn() -> Option<Fingerprint> + Send + Sync>,
 }
 
 /// Provides the current TLS configuration each time a connection is dialed.
 #[derive(Clone)]
-pub struct TlsSource(Arc<Source<Arc<rustls::ClientConfig>>>);
+pub struct TlsSource(Arc<SourceFn<Arc<rustls::ClientConfig>>>);
 
 impl CredentialsSource {
     /// Creates a source from a function, whose errors should have the category
     /// [`Config`](pawl_lock::backend::ErrorCategory::Config).
-    pub fn new(source: impl Fn() -> Result<Credentials, Failure> + Send + Sync + 'static) -> Self {
+    pub fn new(
+        source: impl Fn() -> Result<RedisCredentials, RedisBackendError> + Send + Sync + 'static,
+    ) -> Self {
         Self {
             read: Arc::new(source),
             version: Arc::new(|| None),
@@ -76,10 +78,10 @@ impl CredentialsSource {
 
     /// Creates a source for a server that needs no authentication.
     pub fn none() -> Self {
-        Self::new(|| Ok(Credentials::default()))
+        Self::new(|| Ok(RedisCredentials::default()))
     }
 
-    fn get(&self) -> Result<Credentials, Failure> {
+    fn get(&self) -> Result<RedisCredentials, RedisBackendError> {
         (self.read)()
     }
 }
@@ -88,19 +90,22 @@ impl TlsSource {
     /// Creates a source from a function, whose errors should have the category
     /// [`Tls`](pawl_lock::backend::ErrorCategory::Tls).
     pub fn new(
-        source: impl Fn() -> Result<Arc<rustls::ClientConfig>, Failure> + Send + Sync + 'static,
+        source: impl Fn() -> Result<Arc<rustls::ClientConfig>, RedisBackendError>
+        + Send
+        + Sync
+        + 'static,
     ) -> Self {
         Self(Arc::new(source))
     }
 
-    fn get(&self) -> Result<Arc<rustls::ClientConfig>, Failure> {
+    fn get(&self) -> Result<Arc<rustls::ClientConfig>, RedisBackendError> {
         (self.0)()
     }
 }
 
 /// Where a server listens.
 #[derive(Clone, Debug)]
-pub enum Address {
+pub enum ServerAddress {
     /// A TCP host and port.
     Tcp {
         /// The server's DNS name or IP address. With TLS, its certificate must be valid for this
@@ -112,14 +117,14 @@ pub enum Address {
     /// The path of a Unix socket.
     Unix(PathBuf),
     /// The current primary, which is looked up at these Sentinels for each new connection.
-    Primary(Arc<Sentinels>),
+    SentinelPrimary(Arc<SentinelClient>),
 }
 
 /// A server's address and the settings for connecting to it.
 #[derive(Clone)]
-pub struct Endpoint {
+pub struct RedisEndpoint {
     /// Where the server listens.
-    pub address: Address,
+    pub address: ServerAddress,
     /// The number of the database to select.
     pub database: i64,
     /// The TLS configuration, or `None` for plain text.
@@ -129,12 +134,12 @@ pub struct Endpoint {
     /// The timeout for dialing, including TLS and authentication.
     pub connect_timeout: Duration,
     /// The kind of server that is expected at this address.
-    pub kind: Kind,
+    pub kind: ServerKind,
 }
 
 /// A kind of server that speaks the Redis protocol.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum Kind {
+pub enum ServerKind {
     /// A server that serves all keys.
     #[default]
     Standalone,
@@ -144,39 +149,39 @@ pub enum Kind {
     Sentinel,
 }
 
-impl Endpoint {
+impl RedisEndpoint {
     /// Returns the server's name for logs and error messages.
     pub fn name(&self) -> String {
         self.address.name()
     }
 }
 
-impl Address {
+impl ServerAddress {
     /// Formats the address for logs and error messages.
     pub fn name(&self) -> String {
         match self {
             Self::Tcp { host, port } if host.contains(':') => format!("[{host}]:{port}"),
             Self::Tcp { host, port } => format!("{host}:{port}"),
             Self::Unix(path) => path.display().to_string(),
-            Self::Primary(sentinels) => sentinels.name().to_owned(),
+            Self::SentinelPrimary(sentinels) => sentinels.name().to_owned(),
         }
     }
 }
 
 /// A Pub/Sub subscription, which is restored on each new connection.
 #[derive(Clone)]
-pub struct Subscription {
+pub struct ChannelSubscription {
     /// The name of the channel to subscribe to.
     pub channel: String,
     /// Called for each event. It runs in the connection's task, so it must not block.
-    pub notify: Arc<dyn Fn(Notice<'_>) + Send + Sync>,
+    pub notify: Arc<dyn Fn(SubscriptionEvent<'_>) + Send + Sync>,
 }
 
-/// An event of a [`Subscription`].
+/// An event of a [`ChannelSubscription`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Notice<'a> {
+pub enum SubscriptionEvent<'a> {
     /// The payload of a message that was published to the channel.
     Message(&'a [u8]),
     /// The subscription was restored on a new connection, so messages may have been lost.
-    Again,
+    Resubscribed,
 }

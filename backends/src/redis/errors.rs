@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use pawl_crds::conditions::reasons;
-use pawl_kit::tls::{tls_explanation, tls_reason_in};
+use pawl_kit::tls::{find_tls_reason, tls_explanation};
 use pawl_lock::{
     BackendError,
     backend::{CallOutcome, ErrorCategory},
@@ -12,7 +12,7 @@ use redis::{ErrorKind, RedisError};
 
 /// An error from a call or from dialing. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Failure {
+pub struct RedisBackendError {
     /// The category, which decides how the error is retried and reported.
     pub category: ErrorCategory,
     /// Whether the call may have taken effect.
@@ -24,7 +24,7 @@ pub struct Failure {
     pub reason: Option<&'static str>,
 }
 
-impl Failure {
+impl RedisBackendError {
     /// Creates an error whose reason is implied by its category.
     pub fn new(
         category: ErrorCategory,
@@ -50,8 +50,8 @@ impl Failure {
     ///
     /// If the server refuses a script before running it, the error code says why, and the call was
     /// not applied. After any other error, including a broken connection, the outcome is unknown.
-    pub fn of_call(error: &RedisError) -> Self {
-        if let Some(known) = Self::known(error) {
+    pub fn from_call(error: &RedisError) -> Self {
+        if let Some(known) = Self::classify_known(error) {
             return known;
         }
 
@@ -78,34 +78,34 @@ impl Failure {
     }
 
     /// Classifies an error that occurred while dialing. The outcome is always *not applied*.
-    pub fn of_connect(server: &str, error: &RedisError) -> Self {
-        let failed = |category, what: &str| {
+    pub fn from_connect(server: &str, error: &RedisError) -> Self {
+        let connect_error = |category, problem: &str| {
             Self::new(
                 category,
                 CallOutcome::NotApplied,
-                format!("the Redis server {server} {what}"),
+                format!("the Redis server {server} {problem}"),
             )
         };
-        let says = |part| error.detail().is_some_and(|detail| detail.contains(part));
+        let detail_contains = |part| error.detail().is_some_and(|detail| detail.contains(part));
 
-        let failure = if let Some(known) = Self::known(error) {
+        let failure = if let Some(known) = Self::classify_known(error) {
             known
-        } else if let Some(reason) = tls_reason_in(error) {
+        } else if let Some(reason) = find_tls_reason(error) {
             Self::tls(server, reason)
         } else if error.kind() == ErrorKind::RESP3NotSupported {
-            Self::too_old(server)
+            Self::unsupported_version(server)
         } else if error.kind() == ErrorKind::Io {
-            failed(ErrorCategory::Connection, "closed the connection")
-        } else if says("number of clients") {
-            failed(
+            connect_error(ErrorCategory::Connection, "closed the connection")
+        } else if detail_contains("number of clients") {
+            connect_error(
                 ErrorCategory::Unavailable,
                 "takes no more clients (maxclients)",
             )
-        } else if says("DB index") {
-            failed(ErrorCategory::Config, "has no such database")
+        } else if detail_contains("DB index") {
+            connect_error(ErrorCategory::Config, "has no such database")
                 .with_reason(reasons::SCHEMA_MISSING)
         } else {
-            failed(ErrorCategory::Protocol, "does not speak as Redis does")
+            connect_error(ErrorCategory::Protocol, "does not speak as Redis does")
         };
 
         Self {
@@ -115,7 +115,7 @@ impl Failure {
     }
 
     /// Creates the error for a server that is older than Redis 7.0.
-    pub fn too_old(server: &str) -> Self {
+    pub fn unsupported_version(server: &str) -> Self {
         Self::new(
             ErrorCategory::Config,
             CallOutcome::NotApplied,
@@ -125,7 +125,7 @@ impl Failure {
     }
 
     /// Creates the error for a Sentinel that was configured as a data server.
-    pub fn is_sentinel(server: &str) -> Self {
+    pub fn unexpected_sentinel(server: &str) -> Self {
         Self::new(
             ErrorCategory::Config,
             CallOutcome::NotApplied,
@@ -136,7 +136,7 @@ impl Failure {
 
     /// Creates the error for a cluster node that was configured as a standalone server. Such a node
     /// would refuse the keys of the other nodes.
-    pub fn is_cluster_node(server: &str) -> Self {
+    pub fn unexpected_cluster_node(server: &str) -> Self {
         Self::new(
             ErrorCategory::Config,
             CallOutcome::NotApplied,
@@ -145,7 +145,7 @@ impl Failure {
         .with_reason(reasons::UNREACHABLE)
     }
 
-    /// Creates the error for a failed TLS handshake. `reason` comes from [`tls_reason_in`].
+    /// Creates the error for a failed TLS handshake. `reason` comes from [`find_tls_reason`].
     pub fn tls(server: &str, reason: &str) -> Self {
         Self::new(
             ErrorCategory::Tls,
@@ -158,7 +158,7 @@ impl Failure {
     }
 
     /// Creates the error for a required command that the server does not support.
-    pub fn no_command(command: &str) -> Self {
+    pub fn missing_command(command: &str) -> Self {
         Self::new(
             ErrorCategory::Config,
             CallOutcome::NotApplied,
@@ -172,11 +172,11 @@ impl Failure {
 
     /// Classifies the errors that have a specific meaning and message. Returns `None` for all
     /// others.
-    fn known(error: &RedisError) -> Option<Self> {
+    fn classify_known(error: &RedisError) -> Option<Self> {
         use ErrorCategory::{Config, Full, Unavailable};
 
         if let Some(command) = unknown_command(error) {
-            return Some(Self::no_command(command));
+            return Some(Self::missing_command(command));
         }
 
         let not_applied =
@@ -244,8 +244,8 @@ impl Failure {
     }
 }
 
-impl From<Failure> for BackendError {
-    fn from(failure: Failure) -> Self {
+impl From<RedisBackendError> for BackendError {
+    fn from(failure: RedisBackendError) -> Self {
         let error = Self::new(failure.category, failure.outcome, failure.message);
         match failure.reason {
             Some(reason) => error.with_reason(reason),
@@ -255,7 +255,7 @@ impl From<Failure> for BackendError {
 }
 
 /// The commands that locks need, whether they are sent directly or called by scripts.
-pub const COMMANDS: [&str; 14] = [
+pub const REQUIRED_COMMANDS: [&str; 14] = [
     "EVALSHA",
     "EVAL",
     "TIME",
@@ -273,7 +273,7 @@ pub const COMMANDS: [&str; 14] = [
 ];
 
 /// The commands that locks can do without. `WAIT` is only needed for `waitReplicas`.
-const OPTIONAL: [&str; 7] = [
+const OPTIONAL_COMMANDS: [&str; 7] = [
     "HELLO",
     "INFO",
     "CLIENT",
@@ -291,7 +291,7 @@ pub fn unknown_command(error: &RedisError) -> Option<&'static str> {
     let rest = error.detail()?.strip_prefix("unknown command ")?;
     let name = rest.get(1..)?.split(['\'', '`']).next()?;
 
-    let mut known = COMMANDS.iter().chain(&OPTIONAL);
+    let mut known = REQUIRED_COMMANDS.iter().chain(&OPTIONAL_COMMANDS);
     known
         .find(|command| command.eq_ignore_ascii_case(name))
         .copied()
@@ -300,14 +300,14 @@ pub fn unknown_command(error: &RedisError) -> Option<&'static str> {
 /// Returns whether a script failed on a command that the ACL forbids. Redis 7.0 and 7.2 word this
 /// error differently.
 fn is_forbidden_in_script(error: &RedisError) -> bool {
-    const WORDS: [&str; 2] = [
+    const PREFIXES: [&str; 2] = [
         "The user executing the script can't",
         "ACL failure in script",
     ];
 
     error
         .detail()
-        .is_some_and(|detail| WORDS.iter().any(|words| detail.starts_with(words)))
+        .is_some_and(|detail| PREFIXES.iter().any(|prefix| detail.starts_with(prefix)))
 }
 
 #[cfg(test)]
@@ -316,7 +316,7 @@ mod tests {
 
     use super::*;
 
-    fn error(line: &str) -> RedisError {
+    fn parse_error(line: &str) -> RedisError {
         let reply = format!("-{line}\r\n");
         parse_redis_value(reply.as_bytes())
             .unwrap()
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_of_calls_are_sorted() {
+    fn call_errors_are_classified() {
         use CallOutcome::{NotApplied, Unknown};
         use ErrorCategory::{Config, Full, Protocol, Unavailable};
         for (line, category, outcome) in [
@@ -389,7 +389,7 @@ mod tests {
             ("PAWLCLOCK the clock", Protocol, Unknown),
             ("NEWERROR nobody knows", Protocol, Unknown),
         ] {
-            let failure = Failure::of_call(&error(line));
+            let failure = RedisBackendError::from_call(&parse_error(line));
             assert_eq!(
                 (failure.category, failure.outcome),
                 (category, outcome),
@@ -399,15 +399,15 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_connection_leaves_the_outcome_open() {
+    fn broken_connection_has_an_unknown_outcome_unless_dialing() {
         let broken = RedisError::from(std::io::Error::from(std::io::ErrorKind::BrokenPipe));
-        let failure = Failure::of_call(&broken);
+        let failure = RedisBackendError::from_call(&broken);
         assert_eq!(
             (failure.category, failure.outcome),
             (ErrorCategory::Connection, CallOutcome::Unknown)
         );
 
-        let failure = Failure::of_connect("redis:6379", &broken);
+        let failure = RedisBackendError::from_connect("redis:6379", &broken);
         assert_eq!(
             (failure.category, failure.outcome),
             (ErrorCategory::Connection, CallOutcome::NotApplied)
@@ -415,36 +415,40 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_handshake_is_found_at_the_bottom() {
+    fn nested_tls_error_is_classified_as_tls() {
         let alert = rustls::Error::AlertReceived(rustls::AlertDescription::CertificateRequired);
-        let failure = Failure::of_connect("redis:6379", &std::io::Error::other(alert).into());
+        let failure =
+            RedisBackendError::from_connect("redis:6379", &std::io::Error::other(alert).into());
         assert_eq!(failure.category, ErrorCategory::Tls);
     }
 
     #[test]
-    fn a_command_that_is_not_there_is_named() {
+    fn error_names_the_missing_command() {
         for line in [
             "ERR unknown command 'evalsha', with args beginning with: 'abc' '5' ",
             "ERR unknown command `EVALSHA`, with args beginning with: `abc`, ",
         ] {
-            let failure = Failure::of_call(&error(line));
+            let failure = RedisBackendError::from_call(&parse_error(line));
             assert_eq!(failure.category, ErrorCategory::Config);
             assert!(failure.message.contains("EVALSHA"), "{failure:?}");
         }
 
         assert_eq!(
-            unknown_command(&error("ERR unknown command 'hunter2'")),
+            unknown_command(&parse_error("ERR unknown command 'hunter2'")),
             None
         );
     }
 
     #[test]
-    fn no_part_of_a_command_is_repeated() {
+    fn messages_never_echo_command_arguments() {
         let line = "ERR unknown command `HELLO`, with args beginning with: `3`, `AUTH`, `default`, `hunter2`";
         for failure in [
-            Failure::of_call(&error(line)),
-            Failure::of_connect("redis:6379", &error(line)),
-            Failure::of_connect("redis:6379", &error(&line.replace("ERR", "NEW"))),
+            RedisBackendError::from_call(&parse_error(line)),
+            RedisBackendError::from_connect("redis:6379", &parse_error(line)),
+            RedisBackendError::from_connect(
+                "redis:6379",
+                &parse_error(&line.replace("ERR", "NEW")),
+            ),
         ] {
             assert!(!failure.message.contains("hunter2"), "{failure:?}");
         }

@@ -8,45 +8,45 @@ use pawl_lock::{
 };
 
 use super::{
-    Confirmation,
-    calls::Calls,
-    connection::{Connection, Link},
-    reply, unconfirmed,
+    ReplicaConfirmation,
+    calls::ScriptClient,
+    connection::{RedisConnection, RedisConnectionManager},
+    reply, unconfirmed_error,
 };
 use crate::{batcher, batcher::Batcher};
 
 /// The maximum number of holds in one command. A full batch blocks the server for about a
 /// millisecond.
-const MAX_JOINED: usize = 128;
+const MAX_BATCH_SIZE: usize = 128;
 
 /// Renews holds on one server, in batches.
-pub(super) struct Renewals {
+pub(super) struct RenewalBatcher {
     /// A response of `None` means that the hold must be renewed on its own.
-    joint: Batcher<RenewRequest, Result<Option<RenewResponse>, BackendError>>,
-    server: Arc<Server>,
+    batcher: Batcher<RenewRequest, Result<Option<RenewResponse>, BackendError>>,
+    sender: Arc<RenewalSender>,
 }
 
 /// Sends renewals to the server, and waits for the replicas to confirm them.
-struct Server {
-    link: Link,
-    calls: Arc<Calls>,
-    confirmation: Confirmation,
+struct RenewalSender {
+    manager: RedisConnectionManager,
+    scripts: Arc<ScriptClient>,
+    confirmation: ReplicaConfirmation,
 }
 
-impl Renewals {
+impl RenewalBatcher {
     /// Creates a batcher. In a cluster, the keys of a command must share a hash slot, so each hold
     /// gets its own command.
     pub(super) fn new(
-        link: Link,
-        calls: Arc<Calls>,
-        confirmation: Confirmation,
+        manager: RedisConnectionManager,
+        scripts: Arc<ScriptClient>,
+        confirmation: ReplicaConfirmation,
         is_clustered: bool,
     ) -> Self {
         Self {
-            joint: Batcher::new(if is_clustered { 1 } else { MAX_JOINED }),
-            server: Arc::new(Server {
-                link,
-                calls,
+            batcher: Batcher::new(if is_clustered { 1 } else { MAX_BATCH_SIZE }),
+            sender: Arc::new(RenewalSender {
+                manager,
+                scripts,
                 confirmation,
             }),
         }
@@ -56,66 +56,69 @@ impl Renewals {
         &self,
         request: &RenewRequest,
     ) -> Result<RenewResponse, BackendError> {
-        let server = Arc::clone(&self.server);
+        let sender = Arc::clone(&self.sender);
         let renewed = self
-            .joint
+            .batcher
             .submit(request.clone(), move |requests| async move {
-                server.renew_all(&requests).await
+                sender.renew_batch(&requests).await
             });
 
         match renewed.await {
             Some(Ok(Some(renewed))) => Ok(renewed),
             Some(Err(error)) => Err(error),
             // A batch does not report why one renewal failed. Retry it alone to get the error.
-            Some(Ok(None)) | None => self.server.renew(request).await,
+            Some(Ok(None)) | None => self.sender.renew_one(request).await,
         }
     }
 }
 
-impl Server {
-    async fn renew_all(
+impl RenewalSender {
+    async fn renew_batch(
         &self,
         requests: &[RenewRequest],
     ) -> Vec<Result<Option<RenewResponse>, BackendError>> {
-        match self.ask(requests).await {
-            Ok(answers) => answers.into_iter().map(Ok).collect(),
-            Err(error) => batcher::for_each(error, requests.len()),
+        match self.send(requests).await {
+            Ok(responses) => responses.into_iter().map(Ok).collect(),
+            Err(error) => batcher::repeat_error(error, requests.len()),
         }
     }
 
-    async fn renew(&self, request: &RenewRequest) -> Result<RenewResponse, BackendError> {
-        let mut answers = self.ask(std::slice::from_ref(request)).await?;
-        answers.pop().flatten().ok_or_else(reply::not_understood)
+    async fn renew_one(&self, request: &RenewRequest) -> Result<RenewResponse, BackendError> {
+        let mut responses = self.send(std::slice::from_ref(request)).await?;
+        responses
+            .pop()
+            .flatten()
+            .ok_or_else(reply::unexpected_reply)
     }
 
-    async fn ask(
+    async fn send(
         &self,
         requests: &[RenewRequest],
     ) -> Result<Vec<Option<RenewResponse>>, BackendError> {
-        let asked = self
-            .link
-            .call(|connection| async move { self.renew_over(&connection, requests).await });
-        Ok(asked.await?.response)
+        let call = self
+            .manager
+            .call(|connection| async move { self.renew_and_confirm(&connection, requests).await });
+        Ok(call.await?.response)
     }
 
-    async fn renew_over(
+    async fn renew_and_confirm(
         &self,
-        connection: &Arc<Connection>,
+        connection: &Arc<RedisConnection>,
         requests: &[RenewRequest],
     ) -> Result<Vec<Option<RenewResponse>>, BackendError> {
-        let renewed = self.calls.renew_all(connection, requests, None).await?;
+        let renewed = self.scripts.renew_batch(connection, requests, None).await?;
 
         let is_extended = |renewed: &Option<RenewResponse>| {
             matches!(renewed, Some(RenewResponse::Extended { .. }))
         };
         if renewed.iter().any(is_extended) {
-            let shortest = requests
+            let shortest_ttl = requests
                 .iter()
                 .map(|request| request.ttl.as_duration())
                 .min();
-            let shortest = shortest.unwrap_or(Duration::ZERO);
-            if !self.confirmation.wait(connection, shortest).await? {
-                return Err(unconfirmed());
+            let shortest_ttl = shortest_ttl.unwrap_or(Duration::ZERO);
+            if !self.confirmation.wait(connection, shortest_ttl).await? {
+                return Err(unconfirmed_error());
             }
         }
 

@@ -6,10 +6,10 @@ use parking_lot::{Mutex, MutexGuard};
 use pawl_lock::HoldId;
 use tokio::time::Instant;
 
-use super::TOMBSTONE;
+use super::TOMBSTONE_MARGIN;
 
 /// The maximum number of attempts to track. Beyond it, every attempt is treated as repeated.
-const MAX_HOLDS: usize = 10_000;
+const MAX_TRACKED_ATTEMPTS: usize = 10_000;
 
 /// The attempts whose call was sent on two connections, each with the time until which the first
 /// call may still arrive.
@@ -17,24 +17,24 @@ const MAX_HOLDS: usize = 10_000;
 /// If that call arrived after the hold's release, it would acquire the key for nobody. So such a
 /// hold is abandoned instead of released, which leaves a tombstone.
 #[derive(Default)]
-pub(super) struct Repeated(Mutex<HashMap<HoldId, Instant>>);
+pub(super) struct RepeatedAttempts(Mutex<HashMap<HoldId, Instant>>);
 
-impl Repeated {
-    pub(super) fn note(&self, hold: HoldId) {
+impl RepeatedAttempts {
+    pub(super) fn insert(&self, hold: HoldId) {
         let now = Instant::now();
         let mut holds = self.holds();
-        if holds.len() >= MAX_HOLDS {
+        if holds.len() >= MAX_TRACKED_ATTEMPTS {
             holds.retain(|_, until| *until > now);
         }
 
-        holds.insert(hold, now + TOMBSTONE);
+        holds.insert(hold, now + TOMBSTONE_MARGIN);
     }
 
     /// Returns whether a call of this attempt may still be in flight.
     pub(super) fn contains(&self, hold: HoldId) -> bool {
         let holds = self.holds();
         !holds.is_empty()
-            && (holds.len() > MAX_HOLDS
+            && (holds.len() > MAX_TRACKED_ATTEMPTS
                 || holds
                     .get(&hold)
                     .is_some_and(|until| *until > Instant::now()))
@@ -42,7 +42,7 @@ impl Repeated {
 
     /// Forgets an attempt once it has a tombstone, because its delayed calls can no longer take
     /// effect.
-    pub(super) fn settled(&self, hold: HoldId) {
+    pub(super) fn remove(&self, hold: HoldId) {
         self.holds().remove(&hold);
     }
 

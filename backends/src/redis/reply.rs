@@ -18,27 +18,27 @@ use redis::Value;
 
 /// The result of the probe script.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Probed {
+pub struct ProbeReport {
     /// The server's clock, in milliseconds since the Unix epoch.
     pub clock_millis: u64,
     /// Whether scripts may publish hints.
-    pub can_tell: bool,
+    pub can_publish: bool,
 }
 
 /// Decodes a RESP value with one of this module's parsers.
 ///
 /// # Errors
 /// Returns [`ErrorCategory::Protocol`] if the value is not a string, or if the parser rejects it.
-pub fn read<T>(value: &Value, parse: impl FnOnce(&str) -> Option<T>) -> Result<T, BackendError> {
+pub fn decode<T>(value: &Value, parse: impl FnOnce(&str) -> Option<T>) -> Result<T, BackendError> {
     let text = match value {
         Value::BulkString(bytes) => std::str::from_utf8(bytes).ok(),
         _ => None,
     };
-    text.and_then(parse).ok_or_else(not_understood)
+    text.and_then(parse).ok_or_else(unexpected_reply)
 }
 
 /// Creates the error for a reply that cannot be parsed.
-pub(super) fn not_understood() -> BackendError {
+pub(super) fn unexpected_reply() -> BackendError {
     BackendError::new(
         ErrorCategory::Protocol,
         CallOutcome::Unknown,
@@ -47,42 +47,42 @@ pub(super) fn not_understood() -> BackendError {
 }
 
 /// Splits a string into its first `N - 1` fields and the remainder. Missing fields are empty.
-fn words<const N: usize>(text: &str) -> [&str; N] {
-    let mut words = text.splitn(N, ' ');
-    std::array::from_fn(|_| words.next().unwrap_or_default())
+fn split_fields<const N: usize>(text: &str) -> [&str; N] {
+    let mut fields = text.splitn(N, ' ');
+    std::array::from_fn(|_| fields.next().unwrap_or_default())
 }
 
-fn millis(word: &str) -> Option<Duration> {
-    word.parse().ok().map(Duration::from_millis)
+fn parse_millis(field: &str) -> Option<Duration> {
+    field.parse().ok().map(Duration::from_millis)
 }
 
-fn token(word: &str) -> Option<BackendToken> {
-    BackendToken::try_new(word.parse().ok()?).ok()
+fn parse_token(field: &str) -> Option<BackendToken> {
+    BackendToken::try_new(field.parse().ok()?).ok()
 }
 
-fn mode(word: &str) -> Option<LockMode> {
-    match word {
+fn parse_mode(field: &str) -> Option<LockMode> {
+    match field {
         "x" => Some(LockMode::Exclusive),
         "s" => Some(LockMode::Shared),
         _ => None,
     }
 }
 
-fn wanted(text: &str) -> Option<RemoteWaiter> {
-    let [letter, age] = words(text);
+fn parse_waiter(text: &str) -> Option<RemoteWaiter> {
+    let [mode, age] = split_fields(text);
     Some(RemoteWaiter {
-        mode: mode(letter)?,
-        age: millis(age)?,
+        mode: parse_mode(mode)?,
+        age: parse_millis(age)?,
     })
 }
 
-fn holder(text: &str) -> Option<Holder> {
-    let [letter, number, held_for, expires_in, idle, owner] = words(text);
+fn parse_holder(text: &str) -> Option<Holder> {
+    let [mode, token, held_for, expires_in, idle, owner] = split_fields(text);
     Some(Holder {
-        mode: mode(letter)?,
-        token: token(number),
-        held_for: millis(held_for),
-        expires_in: millis(expires_in),
+        mode: parse_mode(mode)?,
+        token: parse_token(token),
+        held_for: parse_millis(held_for),
+        expires_in: parse_millis(expires_in),
         owner: owner.parse().ok()?,
         may_be_idle: idle == "1",
     })
@@ -90,19 +90,19 @@ fn holder(text: &str) -> Option<Holder> {
 
 /// Parses the reply to an acquire: `granted TOKEN PREVIOUS [WAITER]` or
 /// `busy [AHEAD RETRY_IN [HOLDER]]`.
-pub fn acquired(text: &str) -> Option<AcquireResponse> {
-    match words(text) {
-        ["granted", number, previous, waiter] => Some(AcquireResponse::Granted(HoldGrant {
-            token: token(number)?,
-            previous: token(previous),
+pub fn parse_acquire(text: &str) -> Option<AcquireResponse> {
+    match split_fields(text) {
+        ["granted", token, previous, waiter] => Some(AcquireResponse::Granted(HoldGrant {
+            token: parse_token(token)?,
+            previous: parse_token(previous),
             session: 0,
             valid_for: None,
-            wanted: wanted(waiter),
+            wanted: parse_waiter(waiter),
         })),
-        ["busy", ahead, retry_in, shown] => Some(AcquireResponse::Busy(BusyInfo {
+        ["busy", ahead, retry_in, holder] => Some(AcquireResponse::Busy(BusyInfo {
             ahead: ahead.parse().ok(),
-            retry_in: millis(retry_in).filter(|retry| !retry.is_zero()),
-            holder: holder(shown),
+            retry_in: parse_millis(retry_in).filter(|retry| !retry.is_zero()),
+            holder: parse_holder(holder),
             is_overdue: false,
         })),
         _ => None,
@@ -111,11 +111,11 @@ pub fn acquired(text: &str) -> Option<AcquireResponse> {
 
 /// Parses the reply to a batch of `expected_count` renewals. The entry of a failed renewal is
 /// `None`.
-pub fn renewed(text: &str, requests: usize) -> Option<Vec<Option<RenewResponse>>> {
-    let answers = text.lines().map(|line| match words(line) {
-        ["extended", number, waiter] => Some(Some(RenewResponse::Extended {
-            token: token(number),
-            wanted: wanted(waiter),
+pub fn parse_renewals(text: &str, expected_count: usize) -> Option<Vec<Option<RenewResponse>>> {
+    let responses = text.lines().map(|line| match split_fields(line) {
+        ["extended", token, waiter] => Some(Some(RenewResponse::Extended {
+            token: parse_token(token),
+            wanted: parse_waiter(waiter),
             valid_for: None,
         })),
         ["ended", ..] => Some(Some(RenewResponse::NotOwner)),
@@ -123,20 +123,20 @@ pub fn renewed(text: &str, requests: usize) -> Option<Vec<Option<RenewResponse>>
         _ => None,
     });
 
-    let answers: Vec<_> = answers.collect::<Option<_>>()?;
-    (answers.len() == requests).then_some(answers)
+    let responses: Vec<_> = responses.collect::<Option<_>>()?;
+    (responses.len() == expected_count).then_some(responses)
 }
 
 /// Parses the reply to a release. With `has_next`, it must include the reply to the next attempt.
-pub fn released(text: &str, has_next: bool) -> Option<ReleaseResponse> {
-    let [was_owner @ ("0" | "1"), next] = words(text) else {
+pub fn parse_release(text: &str, has_next: bool) -> Option<ReleaseResponse> {
+    let [was_owner @ ("0" | "1"), next] = split_fields(text) else {
         return None;
     };
 
     Some(ReleaseResponse {
         was_owner: was_owner == "1",
         next: if has_next {
-            Some(acquired(next)?)
+            Some(parse_acquire(next)?)
         } else {
             None
         },
@@ -144,30 +144,30 @@ pub fn released(text: &str, has_next: bool) -> Option<ReleaseResponse> {
 }
 
 /// Parses the reply to an abandon request, which is always `settled`.
-pub fn abandoned(text: &str) -> Option<AbandonResponse> {
+pub fn parse_abandon(text: &str) -> Option<AbandonResponse> {
     (text == "settled").then_some(AbandonResponse::Settled)
 }
 
 /// Parses the reply to a request to raise a token. The inner value is the hold's token, or `None`
 /// if the hold does not exist.
-pub fn raised(text: &str) -> Option<Option<BackendToken>> {
+pub fn parse_raise(text: &str) -> Option<Option<BackendToken>> {
     match text {
         "0" => Some(None),
-        number => token(number).map(Some),
+        token => parse_token(token).map(Some),
     }
 }
 
 /// Parses the number of a key's waiters, followed by one line for each holder.
-pub fn inspected(text: &str) -> Option<KeyInspection> {
+pub fn parse_inspection(text: &str) -> Option<KeyInspection> {
     let mut lines = text.lines();
     Some(KeyInspection {
         waiters: lines.next()?.parse().ok()?,
-        holders: lines.filter_map(holder).collect(),
+        holders: lines.filter_map(parse_holder).collect(),
     })
 }
 
 /// Parses the reply of the fence script: 0 if the token is the newest, or else the highest token.
-pub fn fenced(text: &str) -> Option<FenceResult> {
+pub fn parse_fence(text: &str) -> Option<FenceResult> {
     Some(match text.parse().ok()? {
         0 => FenceResult::Newest,
         highest => FenceResult::Stale {
@@ -177,21 +177,21 @@ pub fn fenced(text: &str) -> Option<FenceResult> {
 }
 
 /// Parses the reply of the mark script. The inner value is `None` if the key has no mark.
-pub fn marked(text: &str) -> Option<Option<Mark>> {
-    match words(text) {
+pub fn parse_mark(text: &str) -> Option<Option<Mark>> {
+    match split_fields(text) {
         ["", ""] => Some(None),
-        [number, age] => Some(Some(Mark {
-            token: FencingToken::try_new(number.parse().ok()?).ok()?,
-            age: millis(age)?,
+        [token, age] => Some(Some(Mark {
+            token: FencingToken::try_new(token.parse().ok()?).ok()?,
+            age: parse_millis(age)?,
         })),
     }
 }
 
 /// Parses the reply of the probe script: the server's clock, and 1 if scripts may publish.
-pub fn probed(text: &str) -> Option<Probed> {
-    let [clock, can_tell] = words(text);
-    Some(Probed {
+pub fn parse_probe(text: &str) -> Option<ProbeReport> {
+    let [clock, can_publish] = split_fields(text);
+    Some(ProbeReport {
         clock_millis: clock.parse().ok()?,
-        can_tell: can_tell == "1",
+        can_publish: can_publish == "1",
     })
 }

@@ -10,22 +10,22 @@ use std::sync::LazyLock;
 
 /// A Lua script and its SHA-1 hash.
 pub struct Script {
-    text: &'static str,
+    source: &'static str,
     hash: String,
 }
 
 impl Script {
     /// Creates a script from its source code, and computes its hash.
-    pub fn new(text: &'static str) -> Self {
+    pub fn new(source: &'static str) -> Self {
         Self {
-            text,
-            hash: redis::Script::new(text).get_hash().to_owned(),
+            source,
+            hash: redis::Script::new(source).get_hash().to_owned(),
         }
     }
 
     /// Returns the source code, for `EVAL`.
-    pub const fn text(&self) -> &'static str {
-        self.text
+    pub const fn source(&self) -> &'static str {
+        self.source
     }
 
     /// Returns the hash, for `EVALSHA`, as 40 hexadecimal digits.
@@ -79,7 +79,7 @@ pub static ABANDON: LazyLock<Script> = script!(
 );
 
 /// Undoes a Redlock node's grant that did not reach a majority.
-pub static TAKE_BACK: LazyLock<Script> = script!(
+pub static UNDO_GRANT: LazyLock<Script> = script!(
     "#!lua flags=allow-oom\n",
     include_str!("scripts/prelude.lua"),
     include_str!("scripts/common.lua"),
@@ -87,7 +87,7 @@ pub static TAKE_BACK: LazyLock<Script> = script!(
 );
 
 /// Assigns a larger token to a hold, so that Redlock nodes can agree on one.
-pub static RAISE: LazyLock<Script> = script!(
+pub static RAISE_TOKEN: LazyLock<Script> = script!(
     "#!lua flags=allow-oom\n",
     include_str!("scripts/prelude.lua"),
     include_str!("scripts/common.lua"),
@@ -95,7 +95,7 @@ pub static RAISE: LazyLock<Script> = script!(
 );
 
 /// Releases a hold, but keeps its key closed for the remaining `minHold`.
-pub static REST: LazyLock<Script> = script!(
+pub static RELEASE_WITH_MIN_HOLD: LazyLock<Script> = script!(
     "#!lua flags=allow-oom\n",
     include_str!("scripts/prelude.lua"),
     include_str!("scripts/common.lua"),

@@ -17,17 +17,17 @@ use pawl_lock::{
 use tokio::{sync::oneshot, time::timeout};
 
 use super::{
-    nodes::{Answers, Nodes},
-    tally::Tally,
+    nodes::{NodeResponses, NodeSet},
+    votes::VoteCounter,
 };
-use crate::redis::connection::STALLED_AFTER;
+use crate::redis::connection::BACKGROUND_TIMEOUT;
 
 /// The maximum number of rounds in which the nodes try to agree on a token. An exclusive hold needs
 /// only one, but shared holds that arrive together may compete for the same token.
-const MAX_RAISES: u32 = 8;
+const MAX_AGREEMENT_ROUNDS: u32 = 8;
 
 /// One node's response to an attempt.
-struct Cast {
+struct NodeVote {
     /// Whether the node had the hold to be released. `None` if there was no release, or if it
     /// failed.
     was_owner: Option<bool>,
@@ -38,63 +38,66 @@ struct Cast {
 /// Requests a hold from all nodes. If `release` is given, that hold is released in the same step.
 ///
 /// The result of the attempt is in [`ReleaseResponse::next`].
-pub(super) async fn attempt(
-    nodes: &Arc<Nodes>,
+pub(super) async fn run_attempt(
+    nodes: &Arc<NodeSet>,
     release: Option<ReleaseRequest>,
     request: &AcquireRequest,
 ) -> Result<ReleaseResponse, BackendError> {
     let start = nodes.clock.now();
-    let proposed = nodes.proposed();
-    nodes.note(request.ttl);
-    let patience = nodes.config.patience(request.ttl);
+    let proposed = nodes.propose_token();
+    nodes.record_ttl(request.ttl);
+    let node_timeout = nodes.config.timeout_for(request.ttl);
 
     let request = Arc::new(request.clone());
     let release = release.map(Arc::new);
-    let mut answers = nodes.ask(patience, |nodes, node| {
-        cast(nodes, node, release.clone(), Arc::clone(&request), proposed)
+    let mut responses = nodes.broadcast(node_timeout, |nodes, node| {
+        request_vote(nodes, node, release.clone(), Arc::clone(&request), proposed)
     });
 
-    let mut tally = Tally::new(nodes.quorum);
+    let mut votes = VoteCounter::new(nodes.quorum);
     let mut owners = 0;
-    let mut strangers = 0;
-    let mut late = Vec::new();
-    while tally.verdict() == VoteResult::Undecided {
-        let Some((node, cast)) = answers.next().await else {
+    let mut non_owners = 0;
+    let mut timed_out = Vec::new();
+    while votes.result() == VoteResult::Undecided {
+        let Some((node, response)) = responses.next().await else {
             // The remaining nodes have timed out, but the call may still reach them.
-            late = tally.close();
-            for node in &late {
-                nodes.node(*node).may_follow(request.ttl.as_duration());
+            timed_out = votes.time_out_pending();
+            for node in &timed_out {
+                nodes
+                    .node(*node)
+                    .record_timed_out_call(request.ttl.as_duration());
             }
             break;
         };
 
-        match cast.was_owner {
+        match response.was_owner {
             Some(true) => owners += 1,
-            Some(false) => strangers += 1,
+            Some(false) => non_owners += 1,
             None => {}
         }
-        tally.note(node, cast.vote);
+        votes.record(node, response.vote);
     }
 
-    let next = match settle(nodes, start, &request, &tally).await {
+    let next = match decide_token(nodes, start, &request, &votes).await {
         Ok(token) => {
-            finish(nodes, answers, &tally, &request);
+            finish_in_background(nodes, responses, &votes, &request);
             AcquireResponse::Granted(HoldGrant {
                 token,
-                previous: tally.previous,
+                previous: votes.previous,
                 session: 0,
                 valid_for: None,
-                wanted: tally.wanted(),
+                wanted: votes.oldest_waiter(),
             })
         }
-        Err(failed) => {
-            late.extend(tally.open());
-            let is_clean = undo(nodes, &request, &tally, late, answers, patience).await;
-            match failed {
-                Failed::Busy if is_clean => AcquireResponse::Busy(tally.busy()),
-                Failed::Busy => return Err(unsettled()),
-                Failed::Error(error) if is_clean => return Err(error),
-                Failed::Error(error) => {
+        Err(failure) => {
+            timed_out.extend(votes.pending_nodes());
+            let is_undone =
+                undo_grants(nodes, &request, &votes, timed_out, responses, node_timeout).await;
+            match failure {
+                AttemptError::Busy if is_undone => AcquireResponse::Busy(votes.busy_info()),
+                AttemptError::Busy => return Err(unconfirmed_undo_error()),
+                AttemptError::Backend(error) if is_undone => return Err(error),
+                AttemptError::Backend(error) => {
                     return Err(BackendError::new(
                         error.category(),
                         CallOutcome::Unknown,
@@ -106,56 +109,56 @@ pub(super) async fn attempt(
     };
 
     // The nodes that did not respond may have been part of the released hold's majority.
-    let unheard = nodes.quorum.nodes() - owners - strangers;
+    let unknown = nodes.quorum.nodes() - owners - non_owners;
     Ok(ReleaseResponse {
-        was_owner: owners > 0 && nodes.quorum.is_majority(owners + unheard),
+        was_owner: owners > 0 && nodes.quorum.is_majority(owners + unknown),
         next: Some(next),
     })
 }
 
 /// The reason why an attempt did not get a token.
-pub(super) enum Failed {
+pub(super) enum AttemptError {
     Busy,
-    Error(BackendError),
+    Backend(BackendError),
 }
 
 /// Sends the attempt, and the release if there is one, to a single node. A node that may not vote
 /// only gets the release.
-async fn cast(
-    nodes: Arc<Nodes>,
+async fn request_vote(
+    nodes: Arc<NodeSet>,
     index: usize,
     release: Option<Arc<ReleaseRequest>>,
     request: Arc<AcquireRequest>,
     proposed: u64,
-) -> (usize, Cast) {
+) -> (usize, NodeVote) {
     let node = nodes.node(index);
-    let unheard = |error| Cast {
+    let failed_vote = |error| NodeVote {
         was_owner: None,
         vote: Err(error),
     };
 
     let connection = match node.connection().await {
         Ok(connection) => connection,
-        Err(error) => return (index, unheard(error)),
+        Err(error) => return (index, failed_vote(error)),
     };
 
-    let refused = node.refuse(
+    let vote_error = node.vote_error(
         &connection,
-        nodes.longest.get(),
+        nodes.longest_ttl.get(),
         nodes.config.allow_eviction,
         request.hold,
     );
 
-    let calls = &nodes.calls;
-    let cast = match (release, refused) {
-        (None, Some(error)) => unheard(error),
-        (None, None) => Cast {
+    let scripts = &nodes.scripts;
+    let response = match (release, vote_error) {
+        (None, Some(error)) => failed_vote(error),
+        (None, None) => NodeVote {
             was_owner: None,
-            vote: calls.acquire(&connection, &request, Some(proposed)).await,
+            vote: scripts.acquire(&connection, &request, Some(proposed)).await,
         },
-        (Some(release), refused) => {
-            let next = refused.is_none().then_some(&*request);
-            match calls
+        (Some(release), vote_error) => {
+            let next = vote_error.is_none().then_some(&*request);
+            match scripts
                 .release(
                     &connection,
                     (&release.key, release.hold),
@@ -164,10 +167,10 @@ async fn cast(
                 )
                 .await
             {
-                Err(error) => unheard(error),
-                Ok(ReleaseResponse { was_owner, next }) => Cast {
+                Err(error) => failed_vote(error),
+                Ok(ReleaseResponse { was_owner, next }) => NodeVote {
                     was_owner: Some(was_owner),
-                    vote: match (next, refused) {
+                    vote: match (next, vote_error) {
                         (Some(acquired), _) => Ok(acquired),
                         (None, Some(error)) => Err(error),
                         (None, None) => Err(BackendError::timeout()),
@@ -177,34 +180,34 @@ async fn cast(
         }
     };
 
-    (index, cast)
+    (index, response)
 }
 
 /// Turns the votes into a token, running the second phase if necessary. Fails if the ttl has run
 /// out by then.
-async fn settle(
-    nodes: &Arc<Nodes>,
+async fn decide_token(
+    nodes: &Arc<NodeSet>,
     start: Instant,
     request: &Arc<AcquireRequest>,
-    tally: &Tally,
-) -> Result<BackendToken, Failed> {
-    let token = match tally.verdict() {
+    votes: &VoteCounter,
+) -> Result<BackendToken, AttemptError> {
+    let token = match votes.result() {
         VoteResult::Granted(token) => token,
         VoteResult::Raise(largest) => {
-            let granted = tally.granted.iter().map(|(node, _)| *node).collect();
-            agree(nodes, &Claim::of(request), granted, largest).await?
+            let granted = votes.granted.iter().map(|(node, _)| *node).collect();
+            agree_on_token(nodes, &PendingHold::from_request(request), granted, largest).await?
         }
-        VoteResult::Busy => return Err(Failed::Busy),
+        VoteResult::Busy => return Err(AttemptError::Busy),
         VoteResult::Undecided | VoteResult::Unreachable => {
-            let error = nodes.unreachable(tally.answered(), &tally.errors);
-            return Err(Failed::Error(error));
+            let error = nodes.quorum_error(votes.vote_count(), &votes.errors);
+            return Err(AttemptError::Backend(error));
         }
     };
 
     if is_still_valid(start, nodes.clock.now(), request.ttl) {
         return Ok(token);
     }
-    Err(Failed::Error(BackendError::new(
+    Err(AttemptError::Backend(BackendError::new(
         ErrorCategory::Timeout,
         CallOutcome::NotApplied,
         "the Redis servers answered too late: nothing of the ttl is left",
@@ -213,14 +216,14 @@ async fn settle(
 
 /// A hold whose token the nodes must agree on.
 #[derive(Clone)]
-pub(super) struct Claim {
+pub(super) struct PendingHold {
     pub(super) key: Key,
     pub(super) hold: HoldId,
     pub(super) ttl: Ttl,
 }
 
-impl Claim {
-    fn of(request: &AcquireRequest) -> Self {
+impl PendingHold {
+    fn from_request(request: &AcquireRequest) -> Self {
         Self {
             key: request.key.clone(),
             hold: request.hold,
@@ -231,32 +234,39 @@ impl Claim {
 
 /// The second phase: requests the same token from all nodes that granted the hold, until a majority
 /// has assigned it.
-pub(super) async fn agree(
-    nodes: &Arc<Nodes>,
-    claim: &Claim,
-    holding: Vec<usize>,
+pub(super) async fn agree_on_token(
+    nodes: &Arc<NodeSet>,
+    pending_hold: &PendingHold,
+    granting_nodes: Vec<usize>,
     largest: BackendToken,
-) -> Result<BackendToken, Failed> {
-    let mut wanted = largest;
-    for _ in 0..MAX_RAISES {
-        let patience = nodes.config.patience(claim.ttl);
-        let mut answers = nodes.ask_some(holding.iter().copied(), patience, |nodes, index| {
-            let claim = claim.clone();
-            async move {
-                let raised = async {
-                    let connection = nodes.node(index).connection().await?;
-                    let hold = (&claim.key, claim.hold);
-                    nodes.calls.raise(&connection, hold, wanted).await
-                };
-                (index, raised.await)
-            }
-        });
+) -> Result<BackendToken, AttemptError> {
+    let mut requested = largest;
+    for _ in 0..MAX_AGREEMENT_ROUNDS {
+        let node_timeout = nodes.config.timeout_for(pending_hold.ttl);
+        let mut responses = nodes.send_to(
+            granting_nodes.iter().copied(),
+            node_timeout,
+            |nodes, index| {
+                let pending_hold = pending_hold.clone();
+                async move {
+                    let raised = async {
+                        let connection = nodes.node(index).connection().await?;
+                        let hold = (&pending_hold.key, pending_hold.hold);
+                        nodes
+                            .scripts
+                            .raise_token(&connection, hold, requested)
+                            .await
+                    };
+                    (index, raised.await)
+                }
+            },
+        );
 
-        let mut numbers = Vec::new();
+        let mut tokens = Vec::new();
         let mut errors = Vec::new();
-        while nodes.quorum.agreed(&numbers).is_none() {
-            match answers.next().await {
-                Some((_, Ok(Some(number)))) => numbers.push(number),
+        while nodes.quorum.agreed_token(&tokens).is_none() {
+            match responses.next().await {
+                Some((_, Ok(Some(token)))) => tokens.push(token),
                 // The node has lost the hold, because it restarted or its clock jumped.
                 Some((_, Ok(None))) => {}
                 Some((_, Err(error))) => errors.push(error),
@@ -264,49 +274,55 @@ pub(super) async fn agree(
             }
         }
 
-        if let Some(agreed) = nodes.quorum.agreed(&numbers) {
-            nodes.leave_rest(answers);
+        if let Some(agreed) = nodes.quorum.agreed_token(&tokens) {
+            nodes.read_in_background(responses);
             return Ok(agreed);
         }
-        if !nodes.quorum.is_majority(numbers.len()) {
-            return Err(Failed::Error(nodes.unreachable(numbers.len(), &errors)));
+        if !nodes.quorum.is_majority(tokens.len()) {
+            return Err(AttemptError::Backend(
+                nodes.quorum_error(tokens.len(), &errors),
+            ));
         }
 
         // Some nodes had already used this token. Retry with the largest one that they assigned.
-        wanted = numbers.into_iter().max().unwrap_or(wanted);
+        requested = tokens.into_iter().max().unwrap_or(requested);
     }
 
-    Err(Failed::Busy)
+    Err(AttemptError::Busy)
 }
 
 /// After a majority has granted the hold, waits in the background for the remaining nodes. The
 /// nodes that time out are flagged, because the call may still take effect there later.
-fn finish<F>(nodes: &Arc<Nodes>, mut rest: Answers<F>, tally: &Tally, request: &AcquireRequest)
-where
-    F: Future<Output = (usize, Cast)> + Send + 'static,
+fn finish_in_background<F>(
+    nodes: &Arc<NodeSet>,
+    mut remaining: NodeResponses<F>,
+    votes: &VoteCounter,
+    request: &AcquireRequest,
+) where
+    F: Future<Output = (usize, NodeVote)> + Send + 'static,
 {
-    if rest.open() == 0 {
+    if remaining.pending_count() == 0 {
         return;
     }
 
-    let mut open = tally.open();
+    let mut pending_nodes = votes.pending_nodes();
     let ttl = request.ttl.as_duration();
     let task = {
         let nodes = Arc::clone(nodes);
         async move {
-            while let Some((node, _)) = rest.next().await {
-                open.retain(|other| *other != node);
+            while let Some((node, _)) = remaining.next().await {
+                pending_nodes.retain(|other| *other != node);
             }
 
-            for node in &open {
-                nodes.node(*node).may_follow(ttl);
+            for node in &pending_nodes {
+                nodes.node(*node).record_timed_out_call(ttl);
             }
 
-            rest.extend(STALLED_AFTER);
-            while rest.next().await.is_some() {}
+            remaining.reset_timeout(BACKGROUND_TIMEOUT);
+            while remaining.next().await.is_some() {}
         }
     };
-    nodes.leave(task);
+    nodes.spawn_background(task);
 }
 
 /// Undoes the grants of a failed attempt: immediately on the nodes that have granted it, and in the
@@ -314,85 +330,85 @@ where
 ///
 /// Returns whether all nodes in the first group confirmed this within `node_timeout`. A node cannot
 /// vote on the attempt again until it has confirmed.
-async fn undo<F>(
-    nodes: &Arc<Nodes>,
+async fn undo_grants<F>(
+    nodes: &Arc<NodeSet>,
     request: &Arc<AcquireRequest>,
-    tally: &Tally,
-    silent: Vec<usize>,
-    mut rest: Answers<F>,
-    patience: Duration,
+    votes: &VoteCounter,
+    unresponsive: Vec<usize>,
+    mut remaining: NodeResponses<F>,
+    node_timeout: Duration,
 ) -> bool
 where
-    F: Future<Output = (usize, Cast)> + Send + 'static,
+    F: Future<Output = (usize, NodeVote)> + Send + 'static,
 {
-    let granted: Vec<usize> = tally.granted.iter().map(|(node, _)| *node).collect();
-    if granted.is_empty() && rest.open() == 0 {
+    let granted: Vec<usize> = votes.granted.iter().map(|(node, _)| *node).collect();
+    if granted.is_empty() && remaining.pending_count() == 0 {
         return true;
     }
 
-    for node in granted.iter().chain(&silent) {
-        nodes.node(*node).doubt(request.hold);
+    for node in granted.iter().chain(&unresponsive) {
+        nodes.node(*node).begin_undo(request.hold);
     }
 
-    let (done, is_done) = oneshot::channel();
+    let (result_tx, result_rx) = oneshot::channel();
     let task = {
         let nodes = Arc::clone(nodes);
         let request = Arc::clone(request);
         async move {
-            let now = async {
-                let taken = granted
+            let undo_granted = async {
+                let undos = granted
                     .iter()
-                    .map(|node| take_back(&nodes, *node, &request));
-                let is_clean = join_all(taken).await.into_iter().all(|is_taken| is_taken);
-                let _ = done.send(is_clean);
+                    .map(|node| undo_on_node(&nodes, *node, &request));
+                let all_undone = join_all(undos).await.into_iter().all(|is_undone| is_undone);
+                let _ = result_tx.send(all_undone);
             };
 
-            let later = async {
-                rest.extend(STALLED_AFTER);
-                let mut taken = FuturesUnordered::new();
-                let mut is_open = true;
-                while is_open || !taken.is_empty() {
+            let undo_late_grants = async {
+                remaining.reset_timeout(BACKGROUND_TIMEOUT);
+                let mut undos = FuturesUnordered::new();
+                let mut expects_responses = true;
+                while expects_responses || !undos.is_empty() {
                     tokio::select! {
-                        response = rest.next(), if is_open => match response {
-                            None => is_open = false,
-                            Some((node, cast))
-                                if matches!(cast.vote, Ok(AcquireResponse::Granted(_))) =>
+                        response = remaining.next(), if expects_responses => match response {
+                            None => expects_responses = false,
+                            Some((node, node_vote))
+                                if matches!(node_vote.vote, Ok(AcquireResponse::Granted(_))) =>
                             {
-                                taken.push(take_back(&nodes, node, &request));
+                                undos.push(undo_on_node(&nodes, node, &request));
                             }
                             // The node did not grant the attempt, so no undo is sent that could
                             // affect a later grant.
-                            Some((node, _)) => nodes.node(node).settled(request.hold),
+                            Some((node, _)) => nodes.node(node).finish_undo(request.hold),
                         },
-                        _ = taken.next(), if !taken.is_empty() => {}
+                        _ = undos.next(), if !undos.is_empty() => {}
                     }
                 }
             };
 
-            join(now, later).await;
+            join(undo_granted, undo_late_grants).await;
         }
     };
 
-    nodes.leave(task);
-    matches!(timeout(patience, is_done).await, Ok(Ok(true)))
+    nodes.spawn_background(task);
+    matches!(timeout(node_timeout, result_rx).await, Ok(Ok(true)))
 }
 
 /// Undoes one node's grant, and returns whether the node confirmed that.
-async fn take_back(nodes: &Nodes, index: usize, request: &AcquireRequest) -> bool {
+async fn undo_on_node(nodes: &NodeSet, index: usize, request: &AcquireRequest) -> bool {
     let node = nodes.node(index);
-    let taken = async {
+    let undo = async {
         let connection = node.connection().await?;
-        nodes.calls.take_back(&connection, request).await
+        nodes.scripts.undo_grant(&connection, request).await
     };
 
-    let is_taken = matches!(timeout(STALLED_AFTER, taken).await, Ok(Ok(())));
-    if is_taken {
-        node.settled(request.hold);
+    let is_undone = matches!(timeout(BACKGROUND_TIMEOUT, undo).await, Ok(Ok(())));
+    if is_undone {
+        node.finish_undo(request.hold);
     }
-    is_taken
+    is_undone
 }
 
-fn unsettled() -> BackendError {
+fn unconfirmed_undo_error() -> BackendError {
     BackendError::new(
         ErrorCategory::Timeout,
         CallOutcome::Unknown,

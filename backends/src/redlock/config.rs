@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use pawl_lock::{Ttl, quorum::InvalidQuorum};
+use pawl_lock::{Ttl, quorum::InvalidQuorumError};
 
 use crate::redis::{
-    InvalidUrl, RedisConfig,
+    InvalidUrlError, RedisConfig,
     connection::{CredentialsSource, TlsSource},
 };
 
@@ -31,34 +31,34 @@ pub struct RedlockConfig {
     /// `noeviction`).
     pub allow_eviction: bool,
     /// How long each node keeps a key's last token. See [`RedisConfig::keep_tokens`].
-    pub remember: Duration,
+    pub keep_tokens: Duration,
     /// The timeout for dialing, including TLS and authentication.
     pub connect_timeout: Duration,
 }
 
 /// The reason why a list of nodes is invalid.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum InvalidNodes {
+pub enum InvalidNodesError {
     /// The number of nodes is too small, too large, or even.
     #[error(transparent)]
-    Count(#[from] InvalidQuorum),
+    Count(#[from] InvalidQuorumError),
     /// The URL of a node is invalid.
     #[error("node {node} (counted from 1): {source}")]
     Url {
         /// The node's position in the list, starting at 1.
         node: usize,
         /// The reason why the URL is invalid.
-        source: InvalidUrl,
+        source: InvalidUrlError,
     },
     /// A server is listed twice, and would have two votes.
     #[error("the server {server} is named twice: name independent servers")]
-    Twice {
+    Duplicate {
         /// The server's address.
         server: String,
     },
 }
 
-impl InvalidNodes {
+impl InvalidNodesError {
     /// Returns the error category, for metrics.
     pub const fn category(&self) -> pawl_lock::backend::ErrorCategory {
         pawl_lock::backend::ErrorCategory::Config
@@ -67,42 +67,42 @@ impl InvalidNodes {
 
 impl RedlockConfig {
     /// The upper bound of the default `node_timeout`.
-    const LONGEST: Duration = Duration::from_millis(250);
+    const MAX_DEFAULT_TIMEOUT: Duration = Duration::from_millis(250);
     /// The lower bound of the default `node_timeout`.
-    const SHORTEST: Duration = Duration::from_millis(5);
+    const MIN_DEFAULT_TIMEOUT: Duration = Duration::from_millis(5);
 
     /// Returns the default configuration for these nodes: no password, no TLS, and a maximum ttl of
     /// five minutes.
     pub fn new(nodes: impl IntoIterator<Item = impl Into<String>>) -> Self {
-        let one = RedisConfig::new("");
+        let defaults = RedisConfig::new("");
         Self {
             nodes: nodes.into_iter().map(Into::into).collect(),
-            credentials: one.credentials,
+            credentials: defaults.credentials,
             tls: None,
             node_timeout: None,
             max_ttl: Ttl::try_new(Duration::from_mins(5)).unwrap_or(Ttl::MAX),
-            allow_eviction: one.allow_eviction,
-            remember: one.remember,
-            connect_timeout: one.connect_timeout,
+            allow_eviction: defaults.allow_eviction,
+            keep_tokens: defaults.keep_tokens,
+            connect_timeout: defaults.connect_timeout,
         }
     }
 
     /// Returns how long the nodes may take to respond to one phase of a call with this ttl.
-    pub fn patience(&self, ttl: Ttl) -> Duration {
+    pub fn timeout_for(&self, ttl: Ttl) -> Duration {
         let ttl = ttl.as_duration();
         match self.node_timeout {
             Some(timeout) => timeout.min(ttl / 5),
-            None => (ttl / 20).clamp(Self::SHORTEST, Self::LONGEST),
+            None => (ttl / 20).clamp(Self::MIN_DEFAULT_TIMEOUT, Self::MAX_DEFAULT_TIMEOUT),
         }
     }
 
     /// Returns how long the nodes may take to respond to a call that has no ttl.
-    pub fn patience_without_ttl(&self) -> Duration {
-        self.node_timeout.unwrap_or(Self::LONGEST)
+    pub fn timeout_without_ttl(&self) -> Duration {
+        self.node_timeout.unwrap_or(Self::MAX_DEFAULT_TIMEOUT)
     }
 
     /// Returns the connection settings for one node.
-    pub(super) fn node(&self, url: &str) -> RedisConfig {
+    pub(super) fn node_config(&self, url: &str) -> RedisConfig {
         RedisConfig {
             credentials: self.credentials.clone(),
             tls: self.tls.clone(),
@@ -117,18 +117,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes_have_little_time_against_the_ttl() {
+    fn node_timeout_is_a_fraction_of_the_ttl() {
         let mut config = RedlockConfig::new(["redis://a"]);
-        let patience = |config: &RedlockConfig, millis| {
-            config.patience(Ttl::try_new(Duration::from_millis(millis)).unwrap())
+        let timeout = |config: &RedlockConfig, millis| {
+            config.timeout_for(Ttl::try_new(Duration::from_millis(millis)).unwrap())
         };
 
-        assert_eq!(patience(&config, 100), Duration::from_millis(5));
-        assert_eq!(patience(&config, 2_000), Duration::from_millis(100));
-        assert_eq!(patience(&config, 60_000), Duration::from_millis(250));
+        assert_eq!(timeout(&config, 100), Duration::from_millis(5));
+        assert_eq!(timeout(&config, 2_000), Duration::from_millis(100));
+        assert_eq!(timeout(&config, 60_000), Duration::from_millis(250));
 
         config.node_timeout = Some(Duration::from_secs(1));
-        assert_eq!(patience(&config, 2_000), Duration::from_millis(400));
-        assert_eq!(patience(&config, 60_000), Duration::from_secs(1));
+        assert_eq!(timeout(&config, 2_000), Duration::from_millis(400));
+        assert_eq!(timeout(&config, 60_000), Duration::from_secs(1));
     }
 }

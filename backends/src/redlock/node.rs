@@ -11,18 +11,18 @@ use pawl_lock::{
 use tokio::time::Instant;
 
 use crate::redis::{
-    TOMBSTONE,
-    connection::{Connection, Link},
-    probe,
+    TOMBSTONE_MARGIN,
+    connection::{RedisConnection, RedisConnectionManager},
+    health,
 };
 
 /// The maximum number of attempts with pending undos on one node. Beyond it, the node may not vote
 /// on any attempt.
-const MAX_DOUBTS: usize = 10_000;
+const MAX_PENDING_UNDOS: usize = 10_000;
 
 /// One of the independent Redis servers.
-pub(super) struct Node {
-    link: Link,
+pub(super) struct QuorumNode {
+    manager: RedisConnectionManager,
     state: Mutex<LateCalls>,
 }
 
@@ -31,47 +31,47 @@ pub(super) struct Node {
 struct LateCalls {
     /// The attempts that this node may not vote on, because a command that undoes their grant is in
     /// flight and might undo a later grant of the same attempt.
-    doubts: HashMap<HoldId, Doubt>,
+    pending_undos: HashMap<HoldId, PendingUndo>,
     /// The time until which a timed-out call may still take effect.
     late_until: Option<Instant>,
 }
 
 /// The calls of one attempt that are still being undone.
-struct Doubt {
+struct PendingUndo {
     until: Instant,
     calls: u32,
 }
 
-impl Node {
-    pub(super) fn new(link: Link) -> Self {
+impl QuorumNode {
+    pub(super) fn new(manager: RedisConnectionManager) -> Self {
         Self {
-            link,
+            manager,
             state: Mutex::default(),
         }
     }
 
     /// Returns the server's name for logs and error messages.
     pub(super) fn name(&self) -> String {
-        self.link.endpoint().name()
+        self.manager.endpoint().name()
     }
 
-    pub(super) const fn link(&self) -> &Link {
-        &self.link
+    pub(super) const fn manager(&self) -> &RedisConnectionManager {
+        &self.manager
     }
 
-    pub(super) async fn connection(&self) -> Result<Arc<Connection>, BackendError> {
-        self.link.connection().await
+    pub(super) async fn connection(&self) -> Result<Arc<RedisConnection>, BackendError> {
+        self.manager.connection().await
     }
 
     /// Returns the reason why this node may not vote, if there is one. `longest_ttl` is the longest
     /// ttl that any lease may have.
-    pub(super) fn unfit(
+    pub(super) fn ineligibility(
         &self,
-        connection: &Connection,
-        longest: Ttl,
+        connection: &RedisConnection,
+        longest_ttl: Ttl,
         allow_eviction: bool,
     ) -> Option<Finding> {
-        if !quorum::is_eligible(connection.uptime(), longest) {
+        if !quorum::is_eligible(connection.uptime(), longest_ttl) {
             return Some(Finding {
                 reason: "NodeRestarted",
                 is_fatal: false,
@@ -83,19 +83,20 @@ impl Node {
             });
         }
 
-        probe::eviction(&connection.server(), allow_eviction).filter(|finding| finding.is_fatal)
+        health::eviction_finding(&connection.server_info(), allow_eviction)
+            .filter(|finding| finding.is_fatal)
     }
 
     /// Returns an error if this node may not vote on the attempt, either because the node is
     /// ineligible or because an undo of the attempt is pending.
-    pub(super) fn refuse(
+    pub(super) fn vote_error(
         &self,
-        connection: &Connection,
-        longest: Ttl,
+        connection: &RedisConnection,
+        longest_ttl: Ttl,
         allow_eviction: bool,
         hold: HoldId,
     ) -> Option<BackendError> {
-        if let Some(finding) = self.unfit(connection, longest, allow_eviction) {
+        if let Some(finding) = self.ineligibility(connection, longest_ttl, allow_eviction) {
             let category = match finding.reason {
                 "NodeRestarted" => ErrorCategory::Unavailable,
                 _ => ErrorCategory::Unsafe,
@@ -104,7 +105,7 @@ impl Node {
             return Some(error.with_reason(finding.reason));
         }
 
-        self.is_doubted(hold).then(|| {
+        self.has_pending_undo(hold).then(|| {
             BackendError::new(
                 ErrorCategory::Unavailable,
                 CallOutcome::NotApplied,
@@ -118,62 +119,62 @@ impl Node {
 
     /// Bars this node from voting on the attempt until each call of this method has been matched by
     /// a [`Self::finish_undo`], or until [`Self::clear_pending_undos`] is called.
-    pub(super) fn doubt(&self, hold: HoldId) {
+    pub(super) fn begin_undo(&self, hold: HoldId) {
         let now = Instant::now();
         let mut state = self.state();
-        if state.doubts.len() >= MAX_DOUBTS {
-            state.doubts.retain(|_, doubt| doubt.until > now);
+        if state.pending_undos.len() >= MAX_PENDING_UNDOS {
+            state.pending_undos.retain(|_, undo| undo.until > now);
         }
 
-        let doubt = state.doubts.entry(hold).or_insert(Doubt {
+        let undo = state.pending_undos.entry(hold).or_insert(PendingUndo {
             until: now,
             calls: 0,
         });
-        doubt.until = now + TOMBSTONE;
-        doubt.calls += 1;
+        undo.until = now + TOMBSTONE_MARGIN;
+        undo.calls += 1;
     }
 
     /// Records that one call of the attempt was undone or had no effect. Others may still be
     /// pending.
-    pub(super) fn settled(&self, hold: HoldId) {
+    pub(super) fn finish_undo(&self, hold: HoldId) {
         let mut state = self.state();
-        if let Some(doubt) = state.doubts.get_mut(&hold) {
-            doubt.calls = doubt.calls.saturating_sub(1);
-            if doubt.calls == 0 {
-                state.doubts.remove(&hold);
+        if let Some(undo) = state.pending_undos.get_mut(&hold) {
+            undo.calls = undo.calls.saturating_sub(1);
+            if undo.calls == 0 {
+                state.pending_undos.remove(&hold);
             }
         }
     }
 
     /// Forgets all pending undos of an attempt that has been released or abandoned. Where needed, a
     /// tombstone keeps its earlier calls from taking effect.
-    pub(super) fn trust(&self, hold: HoldId) {
-        self.state().doubts.remove(&hold);
+    pub(super) fn clear_pending_undos(&self, hold: HoldId) {
+        self.state().pending_undos.remove(&hold);
     }
 
-    pub(super) fn is_doubted(&self, hold: HoldId) -> bool {
+    pub(super) fn has_pending_undo(&self, hold: HoldId) -> bool {
         let state = self.state();
-        if state.doubts.is_empty() {
+        if state.pending_undos.is_empty() {
             return false;
         }
 
-        state.doubts.len() > MAX_DOUBTS
+        state.pending_undos.len() > MAX_PENDING_UNDOS
             || state
-                .doubts
+                .pending_undos
                 .get(&hold)
-                .is_some_and(|doubt| doubt.until > Instant::now())
+                .is_some_and(|undo| undo.until > Instant::now())
     }
 
     /// Records that a call timed out. It may still take effect for `ttl` plus [`TOMBSTONE_MARGIN`].
-    pub(super) fn may_follow(&self, ttl: Duration) {
-        let until = Some(Instant::now() + ttl + TOMBSTONE);
+    pub(super) fn record_timed_out_call(&self, ttl: Duration) {
+        let until = Some(Instant::now() + ttl + TOMBSTONE_MARGIN);
         let mut state = self.state();
         // An earlier call with a longer ttl may have timed out too.
         state.late_until = state.late_until.max(until);
     }
 
     /// Returns whether a timed-out call may still take effect.
-    pub(super) fn may_be_late(&self) -> bool {
+    pub(super) fn may_receive_late_call(&self) -> bool {
         self.state()
             .late_until
             .is_some_and(|until| until > Instant::now())
@@ -190,56 +191,56 @@ mod tests {
     use crate::redlock::RedlockConfig;
 
     #[tokio::test]
-    async fn a_short_call_does_not_make_a_longer_one_forgotten() {
+    async fn shorter_ttl_does_not_shorten_the_late_call_window() {
         let config = RedlockConfig::new(["redis://a"]);
-        let node = Node::new(Link::new(
-            config.node("redis://a").endpoint().unwrap(),
+        let node = QuorumNode::new(RedisConnectionManager::new(
+            config.node_config("redis://a").endpoint().unwrap(),
             None,
         ));
 
-        node.may_follow(Duration::from_hours(1));
+        node.record_timed_out_call(Duration::from_hours(1));
         let until = node.state().late_until;
 
-        node.may_follow(Duration::ZERO);
+        node.record_timed_out_call(Duration::ZERO);
         assert_eq!(node.state().late_until, until);
     }
 
     #[tokio::test]
-    async fn a_doubt_lasts_until_it_is_settled() {
+    async fn undo_is_pending_until_finished_or_cleared() {
         let config = RedlockConfig::new(["redis://a"]);
-        let endpoint = config.node("redis://a").endpoint().unwrap();
-        let node = Node::new(Link::new(endpoint, None));
+        let endpoint = config.node_config("redis://a").endpoint().unwrap();
+        let node = QuorumNode::new(RedisConnectionManager::new(endpoint, None));
         let one = HoldId::from_bits(1);
         let other = HoldId::from_bits(2);
 
-        node.doubt(one);
-        assert!(node.is_doubted(one) && !node.is_doubted(other));
-        node.trust(one);
-        assert!(!node.is_doubted(one));
+        node.begin_undo(one);
+        assert!(node.has_pending_undo(one) && !node.has_pending_undo(other));
+        node.clear_pending_undos(one);
+        assert!(!node.has_pending_undo(one));
 
         // The attempt's second call fails immediately, while the first call's grant has yet to be
         // undone.
-        node.doubt(one);
-        node.doubt(one);
-        node.settled(one);
-        assert!(node.is_doubted(one));
-        node.settled(one);
-        assert!(!node.is_doubted(one));
+        node.begin_undo(one);
+        node.begin_undo(one);
+        node.finish_undo(one);
+        assert!(node.has_pending_undo(one));
+        node.finish_undo(one);
+        assert!(!node.has_pending_undo(one));
 
-        assert!(!node.may_be_late());
-        node.may_follow(Duration::ZERO);
-        assert!(node.may_be_late());
+        assert!(!node.may_receive_late_call());
+        node.record_timed_out_call(Duration::ZERO);
+        assert!(node.may_receive_late_call());
     }
 
     #[tokio::test]
-    async fn too_many_doubts_are_doubts_about_all() {
+    async fn too_many_pending_undos_bar_all_attempts() {
         let config = RedlockConfig::new(["redis://a"]);
-        let endpoint = config.node("redis://a").endpoint().unwrap();
-        let node = Node::new(Link::new(endpoint, None));
+        let endpoint = config.node_config("redis://a").endpoint().unwrap();
+        let node = QuorumNode::new(RedisConnectionManager::new(endpoint, None));
 
-        for bits in 0..=MAX_DOUBTS as u128 {
-            node.doubt(HoldId::from_bits(bits));
+        for bits in 0..=MAX_PENDING_UNDOS as u128 {
+            node.begin_undo(HoldId::from_bits(bits));
         }
-        assert!(node.is_doubted(HoldId::from_bits(u128::MAX)));
+        assert!(node.has_pending_undo(HoldId::from_bits(u128::MAX)));
     }
 }

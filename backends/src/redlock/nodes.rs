@@ -22,78 +22,84 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::{RedlockConfig, longest::LongestTtl, node::Node};
-use crate::redis::{calls::Calls, connection::STALLED_AFTER};
+use super::{RedlockConfig, longest_ttl::LongestTtl, node::QuorumNode};
+use crate::redis::{calls::ScriptClient, connection::BACKGROUND_TIMEOUT};
 
 /// The maximum number of background tasks that finish calls. Beyond it, the rest of a call is
 /// dropped, although the commands that it has already queued are still sent.
-const MAX_LEFT: usize = 256;
+const MAX_BACKGROUND_TASKS: usize = 256;
 
 /// All nodes of a backend, and the state that their calls share.
-pub(super) struct Nodes {
+pub(super) struct NodeSet {
     pub(super) config: RedlockConfig,
     pub(super) quorum: Quorum,
-    pub(super) calls: Calls,
+    pub(super) scripts: ScriptClient,
     pub(super) clock: Clock,
-    pub(super) longest: LongestTtl,
-    all: Vec<Node>,
+    pub(super) longest_ttl: LongestTtl,
+    members: Vec<QuorumNode>,
     /// The tasks that finish calls which have already returned to their callers.
-    left: Mutex<JoinSet<()>>,
+    background_tasks: Mutex<JoinSet<()>>,
     is_disconnected: AtomicBool,
 }
 
 /// The nodes' responses to a call, in the order of arrival, each with the node's index.
-pub(super) struct Answers<F> {
+pub(super) struct NodeResponses<F> {
     pending: FuturesUnordered<F>,
-    until: Instant,
+    give_up_at: Instant,
 }
 
-impl Nodes {
+impl NodeSet {
     pub(super) fn new(
         config: RedlockConfig,
         quorum: Quorum,
-        calls: Calls,
+        scripts: ScriptClient,
         clock: Clock,
-        all: Vec<Node>,
+        members: Vec<QuorumNode>,
     ) -> Self {
         Self {
-            longest: LongestTtl::new(config.max_ttl),
+            longest_ttl: LongestTtl::new(config.max_ttl),
             config,
             quorum,
-            calls,
+            scripts,
             clock,
-            all,
-            left: Mutex::default(),
+            members,
+            background_tasks: Mutex::default(),
             is_disconnected: AtomicBool::new(false),
         }
     }
 
     /// Reports a ttl in use to every connection manager, whose response timeout is a fraction of
     /// the shortest ttl.
-    pub(super) fn note(&self, ttl: Ttl) {
-        for node in &self.all {
-            node.link().note(ttl.as_duration());
+    pub(super) fn record_ttl(&self, ttl: Ttl) {
+        for node in &self.members {
+            node.manager().record_ttl(ttl.as_duration());
         }
     }
 
     /// Closes all connections, and returns whether it did. They stay open if a node hides its
     /// uptime, because the age of its connection is then the only evidence of that uptime.
     pub(super) fn disconnect(&self) -> bool {
-        let mut open = self.all.iter().filter_map(|node| node.link().current());
-        if open.any(|connection| connection.server().uptime.is_zero()) {
+        let mut connections = self
+            .members
+            .iter()
+            .filter_map(|node| node.manager().current());
+        if connections.any(|connection| connection.server_info().uptime.is_zero()) {
             return false;
         }
 
-        self.all.iter().for_each(|node| node.link().disconnect());
+        self.members
+            .iter()
+            .for_each(|node| node.manager().disconnect());
         self.is_disconnected.store(true, Ordering::Relaxed);
         true
     }
 
     /// After [`Self::disconnect`], waits until a majority of the nodes is connected again. Dialing
     /// may take longer than the node timeout of a call allows.
-    pub(super) async fn reconnected(&self) {
+    pub(super) async fn ensure_connected(&self) {
         if self.is_disconnected.load(Ordering::Relaxed) {
-            let dials: FuturesUnordered<_> = self.all.iter().map(Node::connection).collect();
+            let dials: FuturesUnordered<_> =
+                self.members.iter().map(QuorumNode::connection).collect();
             let connected = dials.filter(|dialed| std::future::ready(dialed.is_ok()));
             connected.take(self.quorum.majority()).count().await;
             self.is_disconnected.store(false, Ordering::Relaxed);
@@ -101,37 +107,37 @@ impl Nodes {
     }
 
     /// Returns the token that this sidecar proposes for a hold: its wall clock in milliseconds.
-    pub(super) fn proposed(&self) -> u64 {
+    pub(super) fn propose_token(&self) -> u64 {
         u64::try_from(self.clock.wall().unix_millis()).unwrap_or(0)
     }
 
-    pub(super) fn node(&self, index: usize) -> &Node {
-        &self.all[index]
+    pub(super) fn node(&self, index: usize) -> &QuorumNode {
+        &self.members[index]
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Node> {
-        self.all.iter()
+    pub(super) fn iter(&self) -> impl Iterator<Item = &QuorumNode> {
+        self.members.iter()
     }
 
     /// Sends a call to all nodes at once. Their responses are awaited for at most `timeout`.
-    pub(super) fn ask<F, T>(
+    pub(super) fn broadcast<F, T>(
         self: &Arc<Self>,
-        patience: Duration,
+        timeout: Duration,
         call: impl Fn(Arc<Self>, usize) -> F,
-    ) -> Answers<F>
+    ) -> NodeResponses<F>
     where
         F: Future<Output = (usize, T)>,
     {
-        self.ask_some(0..self.all.len(), patience, call)
+        self.send_to(0..self.members.len(), timeout, call)
     }
 
     /// Like [`Self::broadcast`], but only for the nodes with the given indices.
-    pub(super) fn ask_some<F, T>(
+    pub(super) fn send_to<F, T>(
         self: &Arc<Self>,
         nodes: impl IntoIterator<Item = usize>,
-        patience: Duration,
+        timeout: Duration,
         call: impl Fn(Arc<Self>, usize) -> F,
-    ) -> Answers<F>
+    ) -> NodeResponses<F>
     where
         F: Future<Output = (usize, T)>,
     {
@@ -139,37 +145,37 @@ impl Nodes {
             .into_iter()
             .map(|node| call(Arc::clone(self), node))
             .collect();
-        Answers {
+        NodeResponses {
             pending,
-            until: Instant::now() + patience,
+            give_up_at: Instant::now() + timeout,
         }
     }
 
     /// Runs a task in the background, so that its caller can return. If too many are running, the
     /// task is dropped. The commands that it has already sent still arrive.
-    pub(super) fn leave(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let mut left = self.left.lock();
-        while left.try_join_next().is_some() {}
-        if left.len() < MAX_LEFT {
-            left.spawn(task);
+    pub(super) fn spawn_background(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let mut tasks = self.background_tasks.lock();
+        while tasks.try_join_next().is_some() {}
+        if tasks.len() < MAX_BACKGROUND_TASKS {
+            tasks.spawn(task);
         }
     }
 
     /// Reads and ignores the remaining responses in the background.
-    pub(super) fn leave_rest<F, T>(&self, mut rest: Answers<F>)
+    pub(super) fn read_in_background<F, T>(&self, mut remaining: NodeResponses<F>)
     where
         F: Future<Output = (usize, T)> + Send + 'static,
         T: Send,
     {
-        if !rest.pending.is_empty() {
-            rest.until = Instant::now() + STALLED_AFTER;
-            self.leave(async move { while rest.next().await.is_some() {} });
+        if !remaining.pending.is_empty() {
+            remaining.give_up_at = Instant::now() + BACKGROUND_TIMEOUT;
+            self.spawn_background(async move { while remaining.next().await.is_some() {} });
         }
     }
 
     /// Creates the error for a call that too few nodes responded to, based on the most useful of
     /// their errors.
-    pub(super) fn unreachable(&self, answered: usize, errors: &[BackendError]) -> BackendError {
+    pub(super) fn quorum_error(&self, responded: usize, errors: &[BackendError]) -> BackendError {
         // Prefer an error that an administrator must fix to a temporary one.
         let cause = errors.iter().max_by_key(|error| match error.category() {
             ErrorCategory::Config | ErrorCategory::Tls | ErrorCategory::Unsafe => 3,
@@ -187,10 +193,10 @@ impl Nodes {
         // The node's own reason is more specific, such as a missing database or an old version.
         let reason = cause.and_then(BackendError::reason).unwrap_or(reason);
 
-        let is_open = errors
+        let may_have_applied = errors
             .iter()
             .any(|error| error.outcome() == CallOutcome::Unknown);
-        let outcome = if is_open {
+        let outcome = if may_have_applied {
             CallOutcome::Unknown
         } else {
             CallOutcome::NotApplied
@@ -201,7 +207,7 @@ impl Nodes {
             category,
             outcome,
             format!(
-                "only {answered} of {} Redis servers can be used and {} must: {detail}",
+                "only {responded} of {} Redis servers can be used and {} must: {detail}",
                 self.quorum.nodes(),
                 self.quorum.majority(),
             ),
@@ -210,25 +216,25 @@ impl Nodes {
     }
 }
 
-impl<F, T> Answers<F>
+impl<F, T> NodeResponses<F>
 where
     F: Future<Output = (usize, T)>,
 {
     /// Returns the next response, or `None` after the last one or after the timeout.
     pub(super) async fn next(&mut self) -> Option<(usize, T)> {
-        timeout_at(self.until, self.pending.next())
+        timeout_at(self.give_up_at, self.pending.next())
             .await
             .ok()
             .flatten()
     }
 
     /// Returns the number of nodes that have not responded yet.
-    pub(super) fn open(&self) -> usize {
+    pub(super) fn pending_count(&self) -> usize {
         self.pending.len()
     }
 
     /// Restarts the timeout, counting from now.
-    pub(super) fn extend(&mut self, by: Duration) {
-        self.until = Instant::now() + by;
+    pub(super) fn reset_timeout(&mut self, timeout: Duration) {
+        self.give_up_at = Instant::now() + timeout;
     }
 }

@@ -2,12 +2,12 @@ use pawl_lock::{Namespace, PolicyName};
 
 use super::*;
 
-fn made(nodes: &[&str]) -> Result<Redlock, InvalidNodes> {
-    let scope = Scope::of(
+fn create_backend(nodes: &[&str]) -> Result<RedlockBackend, InvalidNodesError> {
+    let scope = Scope::for_policy(
         &Namespace::try_new("a").unwrap(),
         &PolicyName::try_new("b").unwrap(),
     );
-    Redlock::new(
+    RedlockBackend::new(
         RedlockConfig::new(nodes.iter().copied()),
         scope,
         1,
@@ -16,11 +16,11 @@ fn made(nodes: &[&str]) -> Result<Redlock, InvalidNodes> {
 }
 
 #[test]
-fn nodes_are_an_odd_number_of_different_servers() {
+fn nodes_must_be_an_odd_number_of_distinct_servers() {
     let [a, b, c, d] = ["redis://a:1", "redis://b:1", "redis://a:2", "redis://d"];
-    assert!(made(&[a, b, c]).is_ok());
+    assert!(create_backend(&[a, b, c]).is_ok());
 
-    for (nodes, why) in [
+    for (nodes, expected) in [
         (&[a, b][..], "must be odd"),
         (&[a, b, c, d], "must be odd"),
         (&[a], "must be odd"),
@@ -29,12 +29,15 @@ fn nodes_are_an_odd_number_of_different_servers() {
         (&[d, b, "redis://d:6379"], "named twice"),
         (&[a, b, "redis://u:p@c"], "node 3"),
     ] {
-        match made(nodes) {
-            Ok(_) => assert!(why.is_empty(), "{nodes:?}"),
+        match create_backend(nodes) {
+            Ok(_) => assert!(expected.is_empty(), "{nodes:?}"),
             Err(error) => {
-                let told = error.to_string();
-                assert!(!why.is_empty() && told.contains(why), "{nodes:?}: {told}");
-                assert!(!told.contains("u:p"), "{told}");
+                let message = error.to_string();
+                assert!(
+                    !expected.is_empty() && message.contains(expected),
+                    "{nodes:?}: {message}"
+                );
+                assert!(!message.contains("u:p"), "{message}");
             }
         }
     }

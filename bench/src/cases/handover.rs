@@ -2,67 +2,67 @@
 
 use std::time::Duration;
 
-use pawl_e2e::sidecar::Sidecar;
+use pawl_e2e::sidecar::SidecarProcess;
 use pawl_kit::clock::Clock;
 use serde_json::Value;
 use tokio::time::sleep;
 
 use crate::{
     Error,
+    advisory_client::AdvisoryLockClient,
+    api_client::ApiClient,
     bench::{Bench, median},
-    by_hand::ByHand,
-    caller::Caller,
-    peers::Peer,
+    peers::PeerProcess,
 };
 
 /// How long the holder waits before releasing, so that the waiter has time to queue.
-const QUEUED: Duration = Duration::from_millis(5);
+const QUEUE_DELAY: Duration = Duration::from_millis(5);
 const KEY: &str = "moving";
 
 /// A client that can acquire and release the contended key.
-pub(super) trait Holder {
+pub(super) trait LockClient {
     /// Waits for the lock and keeps holding it.
-    async fn hold(&mut self) -> Result<(), Error>;
+    async fn lock(&mut self) -> Result<(), Error>;
 
     /// Releases the lock.
-    async fn free(&mut self) -> Result<(), Error>;
+    async fn unlock(&mut self) -> Result<(), Error>;
 }
 
 /// A connection to a sidecar, with the id of the lease that it acquired last.
-struct Client {
-    api: Caller,
+struct SidecarLockClient {
+    api: ApiClient,
     lease_id: String,
 }
 
-impl Holder for Client {
-    async fn hold(&mut self) -> Result<(), Error> {
-        let path = Sidecar::lock(KEY);
+impl LockClient for SidecarLockClient {
+    async fn lock(&mut self) -> Result<(), Error> {
+        let path = SidecarProcess::lock_path(KEY);
         self.lease_id = self.api.acquire(&path, r#"{"wait":"30s"}"#).await?.id;
         Ok(())
     }
 
-    async fn free(&mut self) -> Result<(), Error> {
+    async fn unlock(&mut self) -> Result<(), Error> {
         self.api.release(&self.lease_id).await
     }
 }
 
-impl Holder for ByHand {
-    async fn hold(&mut self) -> Result<(), Error> {
-        self.wait(KEY).await
+impl LockClient for AdvisoryLockClient {
+    async fn lock(&mut self) -> Result<(), Error> {
+        self.wait_for_lock(KEY).await
     }
 
-    async fn free(&mut self) -> Result<(), Error> {
+    async fn unlock(&mut self) -> Result<(), Error> {
         self.release(KEY).await
     }
 }
 
-impl Holder for Peer {
-    async fn hold(&mut self) -> Result<(), Error> {
-        self.ask(&format!("hold {KEY}")).await.map(drop)
+impl LockClient for PeerProcess {
+    async fn lock(&mut self) -> Result<(), Error> {
+        self.send(&format!("hold {KEY}")).await.map(drop)
     }
 
-    async fn free(&mut self) -> Result<(), Error> {
-        self.ask("free").await.map(drop)
+    async fn unlock(&mut self) -> Result<(), Error> {
+        self.send("free").await.map(drop)
     }
 }
 
@@ -72,23 +72,28 @@ pub(super) async fn measure(
     bench: &mut Bench,
     row: &str,
     spec: &Value,
-    (name, mut theirs): (&str, [impl Holder; 2]),
+    (name, mut theirs): (&str, [impl LockClient; 2]),
 ) -> Result<(), Error> {
-    let a = Sidecar::start_as("a", spec).await;
-    let b = Sidecar::start_as("b", spec).await;
-    let connections = [Caller::of(&a).await?, Caller::of(&b).await?];
-    let mut ours = connections.map(|api| Client {
+    let a = SidecarProcess::start_with_identity("a", spec).await;
+    let b = SidecarProcess::start_with_identity("b", spec).await;
+    let connections = [
+        ApiClient::connect_to(&a).await?,
+        ApiClient::connect_to(&b).await?,
+    ];
+    let mut ours = connections.map(|api| SidecarLockClient {
         api,
         lease_id: String::new(),
     });
 
-    let round = bench.effort.round;
-    let reference = (name, async || handovers(&mut theirs, round).await);
+    let round = bench.settings.round_duration;
+    let reference = (name, async || {
+        median_handover_micros(&mut theirs, round).await
+    });
     bench
         .compare(
             row,
             "µs",
-            async || handovers(&mut ours, round).await,
+            async || median_handover_micros(&mut ours, round).await,
             reference,
         )
         .await
@@ -96,22 +101,25 @@ pub(super) async fn measure(
 
 /// Passes the lock back and forth for one round. Returns the median time from the start of a
 /// release to the waiter's grant, in µs.
-async fn handovers(pair: &mut [impl Holder; 2], round: Duration) -> Result<f64, Error> {
+async fn median_handover_micros(
+    pair: &mut [impl LockClient; 2],
+    round: Duration,
+) -> Result<f64, Error> {
     let clock = Clock::system();
     let [holder, waiter] = pair;
     let mut times = Vec::new();
 
-    holder.hold().await?;
+    holder.lock().await?;
     let end = clock.now().saturating_add(round);
     while times.is_empty() || clock.now() < end {
         let granted = async {
-            waiter.hold().await?;
+            waiter.lock().await?;
             Ok::<_, Error>(clock.now())
         };
         let released = async {
-            sleep(QUEUED).await;
+            sleep(QUEUE_DELAY).await;
             let start = clock.now();
-            holder.free().await?;
+            holder.unlock().await?;
             Ok(start)
         };
 
@@ -120,6 +128,6 @@ async fn handovers(pair: &mut [impl Holder; 2], round: Duration) -> Result<f64, 
         std::mem::swap(holder, waiter);
     }
 
-    holder.free().await?;
+    holder.unlock().await?;
     Ok(median(&mut times))
 }

@@ -5,16 +5,16 @@ use std::fs;
 
 use pawl_e2e::{
     server::redis::{RedisOptions, RedisServer},
-    sidecar::Sidecar,
+    sidecar::SidecarProcess,
 };
 use tokio::time::sleep;
 
-use super::{held::hold, redis_spec};
+use super::{held::acquire_all, redis_spec};
 use crate::{
     Error,
-    bench::{Bench, float, median},
-    results::Figure,
-    table::number,
+    bench::{Bench, median, to_f64},
+    results::Measurement,
+    table::format_number,
 };
 
 const MIB: f64 = 1024.0 * 1024.0;
@@ -23,33 +23,42 @@ pub(super) async fn measure(bench: &mut Bench) -> Result<(), Error> {
     let redis = RedisServer::start(RedisOptions::default());
     let spec = redis_spec(redis.port());
 
-    let mut ready = Vec::new();
-    for _ in 0..bench.effort.rounds {
-        ready.push(Sidecar::start(&spec).await.ready_after.as_secs_f64() * 1e3);
+    let mut startup_ms = Vec::new();
+    for _ in 0..bench.settings.rounds {
+        startup_ms.push(
+            SidecarProcess::start(&spec)
+                .await
+                .startup_time
+                .as_secs_f64()
+                * 1e3,
+        );
     }
-    bench.record("ready", Figure::new(median(&mut ready), ""))?;
+    bench.record("ready", Measurement::new(median(&mut startup_ms), ""))?;
 
-    let sidecar = Sidecar::start(&spec).await;
-    let program = fs::metadata(format!("/proc/{}/exe", sidecar.id()))?.len();
-    bench.record("program", Figure::new(float(program) / 1e6, ""))?;
+    let sidecar = SidecarProcess::start(&spec).await;
+    let binary_size = fs::metadata(format!("/proc/{}/exe", sidecar.pid()))?.len();
+    bench.record("program", Measurement::new(to_f64(binary_size) / 1e6, ""))?;
 
-    let all = bench.effort.held;
+    let total = bench.settings.held_locks;
     for (row, keys) in [
         ("memory-0", 0..0),
-        ("memory-1000", 0..all / 10),
-        ("memory-10000", all / 10..all),
+        ("memory-1000", 0..total / 10),
+        ("memory-10000", total / 10..total),
     ] {
         if !keys.is_empty() {
-            hold(&sidecar, keys).await?;
+            acquire_all(&sidecar, keys).await?;
         }
 
         // Give the sidecar time to check its server and to renew each lease.
-        sleep(bench.effort.ttl / 2).await;
-        let own = format!(
+        sleep(bench.settings.ttl / 2).await;
+        let details = format!(
             "{} MiB without files",
-            number(float(sidecar.anonymous()) / MIB)
+            format_number(to_f64(sidecar.anonymous_bytes()) / MIB)
         );
-        bench.record(row, Figure::new(float(sidecar.resident()) / MIB, own))?;
+        bench.record(
+            row,
+            Measurement::new(to_f64(sidecar.resident_bytes()) / MIB, details),
+        )?;
     }
     Ok(())
 }

@@ -3,63 +3,63 @@
 
 use pawl_e2e::{
     server::postgres::{PostgresOptions, PostgresServer},
-    sidecar::Sidecar,
+    sidecar::SidecarProcess,
 };
 use serde_json::{Value, json};
 
-use super::{handover, spec};
+use super::{handover, policy_spec};
 use crate::{
     Error,
+    advisory_client::AdvisoryLockClient,
+    api_client::ApiClient,
     bench::Bench,
-    by_hand::ByHand,
-    caller::Caller,
-    cycles::{against, compare},
+    cycles::{compare_cold_and_repeated, compare_cycle_time},
 };
 
 pub(super) async fn measure(bench: &mut Bench) -> Result<(), Error> {
-    let (server, spec) = start("Advisory");
-    let sidecar = Sidecar::start(&spec).await;
-    let mut by_hand = ByHand::open(&url(&server)).await?;
-    against(
+    let (server, spec) = start_postgres("Advisory");
+    let sidecar = SidecarProcess::start(&spec).await;
+    let mut advisory = AdvisoryLockClient::open(&url(&server)).await?;
+    compare_cold_and_repeated(
         bench,
         "advisory",
-        &mut Caller::of(&sidecar).await?,
+        &mut ApiClient::connect_to(&sidecar).await?,
         "by hand",
-        &mut by_hand,
+        &mut advisory,
     )
     .await?;
     drop(sidecar);
 
     let reference = (
         "`pg_advisory_lock`",
-        [by_hand, ByHand::open(&url(&server)).await?],
+        [advisory, AdvisoryLockClient::open(&url(&server)).await?],
     );
     handover::measure(bench, "advisory-handover", &spec, reference).await?;
     drop(server);
 
-    let (server, spec) = start("Row");
-    let sidecar = Sidecar::start(&spec).await;
-    let mut by_hand = ByHand::open(&url(&server)).await?;
-    let mut caller = Caller::of(&sidecar).await?;
-    compare(
+    let (server, spec) = start_postgres("Row");
+    let sidecar = SidecarProcess::start(&spec).await;
+    let mut advisory = AdvisoryLockClient::open(&url(&server)).await?;
+    let mut client = ApiClient::connect_to(&sidecar).await?;
+    compare_cycle_time(
         bench,
         "row-cold",
         None,
-        &mut caller,
+        &mut client,
         "by hand",
-        &mut by_hand,
+        &mut advisory,
     )
     .await
 }
 
 /// Starts a server that, unlike those in tests, syncs its commits to disk. Returns it with a policy
 /// spec for it.
-pub(super) fn start(mode: &str) -> (PostgresServer, Value) {
+pub(super) fn start_postgres(mode: &str) -> (PostgresServer, Value) {
     let server = PostgresServer::start(PostgresOptions {
         settings: vec![("fsync", "on".to_owned())],
         ..PostgresOptions::default()
     });
-    let spec = spec(json!({ "postgres": { "url": url(&server), "mode": mode } }));
+    let spec = policy_spec(json!({ "postgres": { "url": url(&server), "mode": mode } }));
     (server, spec)
 }
 

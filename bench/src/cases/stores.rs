@@ -4,51 +4,51 @@ use std::time::Duration;
 
 use pawl_e2e::{
     server::{etcd::EtcdServer, zookeeper::ZookeeperServer},
-    sidecar::Sidecar,
+    sidecar::SidecarProcess,
 };
 use serde_json::{Value, json};
 
-use super::spec;
+use super::policy_spec;
 use crate::{
     Error,
+    api_client::ApiClient,
     bench::Bench,
-    caller::Caller,
-    cycles::{Cycles, against},
-    peers::Peer,
+    cycles::{CycleRunner, compare_cold_and_repeated},
+    peers::PeerProcess,
 };
 
-pub(super) async fn etcd(bench: &mut Bench) -> Result<(), Error> {
+pub(super) async fn measure_etcd(bench: &mut Bench) -> Result<(), Error> {
     let (server, spec) = start_etcd();
-    let sidecar = Sidecar::start(&spec).await;
-    let mut peer = Peer::go(bench, "concurrency", &server.url())?;
+    let sidecar = SidecarProcess::start(&spec).await;
+    let mut peer = PeerProcess::go(bench, "concurrency", &server.url())?;
 
-    against(
+    compare_cold_and_repeated(
         bench,
         "etcd",
-        &mut Caller::of(&sidecar).await?,
+        &mut ApiClient::connect_to(&sidecar).await?,
         "`concurrency`",
         &mut peer,
     )
     .await
 }
 
-pub(super) async fn zookeeper(bench: &mut Bench) -> Result<(), Error> {
+pub(super) async fn measure_zookeeper(bench: &mut Bench) -> Result<(), Error> {
     let (server, spec) = start_zookeeper();
-    let sidecar = Sidecar::start(&spec).await;
-    let mut peer = Peer::curator(bench, &format!("127.0.0.1:{}", server.port()))?;
-    let mut caller = Caller::of(&sidecar).await?;
+    let sidecar = SidecarProcess::start(&spec).await;
+    let mut peer = PeerProcess::curator(bench, &format!("127.0.0.1:{}", server.port()))?;
+    let mut client = ApiClient::connect_to(&sidecar).await?;
 
     // Warm up the JIT compilers of the server and of the Java client.
-    peer.run(bench.effort.cycles, None).await?;
-    caller.run(bench.effort.cycles, None).await?;
+    peer.run(bench.settings.cycles, None).await?;
+    client.run(bench.settings.cycles, None).await?;
 
-    against(bench, "zookeeper", &mut caller, "Curator", &mut peer).await
+    compare_cold_and_repeated(bench, "zookeeper", &mut client, "Curator", &mut peer).await
 }
 
 /// Starts etcd, and returns it with a policy spec for it.
 pub(super) fn start_etcd() -> (EtcdServer, Value) {
     let server = EtcdServer::start();
-    let spec = spec(json!({ "etcd": { "endpoints": [server.url()] } }));
+    let spec = policy_spec(json!({ "etcd": { "endpoints": [server.url()] } }));
     (server, spec)
 }
 
@@ -56,5 +56,8 @@ pub(super) fn start_etcd() -> (EtcdServer, Value) {
 pub(super) fn start_zookeeper() -> (ZookeeperServer, Value) {
     let server = ZookeeperServer::start(Duration::from_secs(2));
     let servers = [format!("127.0.0.1:{}", server.port())];
-    (server, spec(json!({ "zookeeper": { "servers": servers } })))
+    (
+        server,
+        policy_spec(json!({ "zookeeper": { "servers": servers } })),
+    )
 }

@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use hyper::{Method, body::Bytes};
-use pawl_e2e::{http::Connection, sidecar::Sidecar};
+use pawl_e2e::{http::HttpConnection, sidecar::SidecarProcess};
 use serde_json::json;
 use tokio::{io::AsyncWriteExt, net::TcpStream};
 
-use crate::{Error, bench::float};
+use crate::{Error, bench::to_f64};
 
 const WAITERS: u32 = 10_000;
 
 /// Returns the sidecar's resident memory per waiter, in KB.
-pub(super) async fn kilobytes() -> Result<f64, Error> {
+pub(super) async fn kilobytes_per_waiter() -> Result<f64, Error> {
     // The sidecar reserves some file descriptors for purposes other than callers.
     raise_file_limit(2 * WAITERS)?;
 
@@ -22,24 +22,24 @@ pub(super) async fn kilobytes() -> Result<f64, Error> {
         "acquire": { "maxWait": "10m" },
         "keys": { "maxWaiters": WAITERS },
     });
-    let sidecar = Sidecar::start(&spec).await;
+    let sidecar = SidecarProcess::start(&spec).await;
 
-    let path = Sidecar::lock("parked");
-    let mut holder = Connection::open(sidecar.api).await?;
+    let path = SidecarProcess::lock_path("parked");
+    let mut holder = HttpConnection::open(sidecar.api).await?;
     holder.acquire(&path, Bytes::new()).await?;
 
-    let before = sidecar.resident();
-    let _parked = park(&sidecar, &mut holder, WAITERS).await?;
-    Ok(float(sidecar.resident() - before) / f64::from(WAITERS) / 1e3)
+    let before = sidecar.resident_bytes();
+    let _parked = start_waiters(&sidecar, &mut holder, WAITERS).await?;
+    Ok(to_f64(sidecar.resident_bytes() - before) / f64::from(WAITERS) / 1e3)
 }
 
 /// Starts `count` callers that wait for the held key.
-async fn park(
-    sidecar: &Sidecar,
-    holder: &mut Connection,
+async fn start_waiters(
+    sidecar: &SidecarProcess,
+    holder: &mut HttpConnection,
     count: u32,
 ) -> Result<Vec<TcpStream>, Error> {
-    let path = Sidecar::lock("parked");
+    let path = SidecarProcess::lock_path("parked");
     let host = sidecar.api;
     let request = format!(
         "POST {path} HTTP/1.1\r\nhost: {host}\r\ncontent-type: application/json\r\ncontent-length: 14\r\n\r\n{{\"wait\":\"10m\"}}"
@@ -52,13 +52,13 @@ async fn park(
         parked.push(stream);
     }
 
-    until_waiting(holder, count).await?;
+    wait_for_waiters(holder, count).await?;
     Ok(parked)
 }
 
 /// Waits until the key has `count` waiters.
-async fn until_waiting(connection: &mut Connection, count: u32) -> Result<(), Error> {
-    let path = Sidecar::lock("parked");
+async fn wait_for_waiters(connection: &mut HttpConnection, count: u32) -> Result<(), Error> {
+    let path = SidecarProcess::lock_path("parked");
     for _ in 0..600 {
         let (_, body) = connection.send(Method::GET, &path, Bytes::new()).await?;
         let view: serde_json::Value = serde_json::from_slice(&body)?;

@@ -20,31 +20,31 @@ use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 
 use super::{group, helper};
 use crate::{
-    clock::{self, NAP},
-    failure::Failure,
+    clock::{self, POLL_INTERVAL},
+    error::CliError,
 };
 
 const NEVER: Instant = Instant::from_nanos(u64::MAX);
-const TICK: Duration = Duration::from_millis(1);
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// How long the guard keeps the lease while it waits for killed processes to exit. Without a limit,
 /// zombies that no init process reaps would keep the lease forever.
-const DYING: Duration = Duration::from_secs(1);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The wrapper's handle to the guard. Dropping it kills the guard.
-pub(super) struct Guard {
+pub(super) struct GuardHandle {
     /// `None` once the guard has been reaped, because its process id may then be reused.
     process: Option<Pid>,
     connection: UnixStream,
     /// The kill time that was last sent to the guard.
-    sent: Instant,
+    last_sent: Instant,
 }
 
-impl Guard {
+impl GuardHandle {
     pub(super) fn start(group: Pid) -> io::Result<Self> {
         let (connection, guard_end) = UnixStream::pair()?;
         connection.set_nonblocking(true)?;
 
-        let process = helper::command(helper::GUARD, group)
+        let process = helper::command(helper::GUARD_ROLE, group)
             .stdin(OwnedFd::from(guard_end))
             .stdout(Stdio::null())
             .spawn()?;
@@ -52,14 +52,14 @@ impl Guard {
         Ok(Self {
             process: Some(Pid::from_child(&process)),
             connection,
-            sent: NEVER,
+            last_sent: NEVER,
         })
     }
 
     /// Tells the guard when to kill the group. `None` cancels the kill.
-    pub(super) fn kill_at(&mut self, instant: Option<Instant>) {
+    pub(super) fn set_kill_time(&mut self, instant: Option<Instant>) {
         let instant = instant.unwrap_or(NEVER);
-        if instant != std::mem::replace(&mut self.sent, instant) {
+        if instant != std::mem::replace(&mut self.last_sent, instant) {
             // An error means that the guard is dead or stopped. The wrapper still enforces the
             // deadline itself.
             let _ = self.connection.write(&instant.as_nanos().to_ne_bytes());
@@ -72,12 +72,12 @@ impl Guard {
     }
 
     /// Records that a child of the wrapper was reaped, in case it was the guard.
-    pub(super) fn reaped(&mut self, child: Pid) {
+    pub(super) fn record_reaped(&mut self, child: Pid) {
         self.process.take_if(|process| *process == child);
     }
 }
 
-impl Drop for Guard {
+impl Drop for GuardHandle {
     fn drop(&mut self) {
         if let Some(process) = self.process {
             // Neither call can fail for a child that has not been reaped.
@@ -88,19 +88,19 @@ impl Drop for Guard {
 }
 
 /// The entry point of the guard process.
-pub(super) fn guard(group: Pid) -> Result<u8, Failure> {
+pub(super) fn run_guard(group: Pid) -> Result<u8, CliError> {
     let mut wrapper = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
     let mut kill_at = NEVER;
 
     loop {
         // Read the clock before the socket, so that an extension that has already arrived is never
         // missed.
-        let remaining = clock::until(kill_at);
-        wrapper.set_read_timeout(Some(remaining.clamp(TICK, NAP)))?;
+        let remaining = clock::time_until(kill_at);
+        wrapper.set_read_timeout(Some(remaining.clamp(MIN_POLL_INTERVAL, POLL_INTERVAL)))?;
         let mut nanos = [0; 8];
         let read = wrapper.read_exact(&mut nanos).map_err(|error| error.kind());
 
-        if group::has_ended(group) {
+        if group::has_exited(group) {
             // The group's id may be reused from now on, so it must not be signalled.
             return Ok(0);
         }
@@ -115,11 +115,11 @@ pub(super) fn guard(group: Pid) -> Result<u8, Failure> {
     // Report the kill first, so that the byte is there when the wrapper sees the group exit. An
     // error means that the wrapper has died.
     let _ = wrapper.write(&[0]);
-    group::signal(group, Signal::KILL);
+    group::signal_group(group, Signal::KILL);
 
-    let give_up_at = clock::now().saturating_add(DYING);
-    while !group::has_ended(group) && clock::now() < give_up_at {
-        thread::sleep(TICK);
+    let give_up_at = clock::now().saturating_add(EXIT_TIMEOUT);
+    while !group::has_exited(group) && clock::now() < give_up_at {
+        thread::sleep(MIN_POLL_INTERVAL);
     }
     Ok(0)
 }

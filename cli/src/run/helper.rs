@@ -8,23 +8,23 @@ use std::{env, ffi::OsString, os::unix::process::CommandExt, path::PathBuf, proc
 use rustix::process::Pid;
 
 use super::{group, guard, terminal};
-use crate::failure::Failure;
+use crate::error::CliError;
 
-pub(super) const EXEC: &str = "__exec";
-pub(super) const GUARD: &str = "__guard";
-pub(super) const FOREGROUND: &str = "__foreground";
+pub(super) const EXEC_ROLE: &str = "__exec";
+pub(super) const GUARD_ROLE: &str = "__guard";
+pub(super) const FOREGROUND_ROLE: &str = "__foreground";
 
 /// Runs the helper that the arguments select, and returns its exit code. Returns `None` if this is
 /// not a helper invocation.
-pub(crate) fn main(mut args: impl Iterator<Item = OsString>) -> Option<Result<u8, Failure>> {
+pub(crate) fn try_run(mut args: impl Iterator<Item = OsString>) -> Option<Result<u8, CliError>> {
     let role = args.next()?;
     let raw_pid: u32 = args.next()?.to_str()?.parse().ok()?;
     let pid = Pid::from_raw(raw_pid.try_into().ok()?)?;
 
     match role.to_str()? {
-        EXEC => Some(group::exec(pid, args)),
-        GUARD => Some(guard::guard(pid)),
-        FOREGROUND => Some(terminal::foreground(pid)),
+        EXEC_ROLE => Some(group::exec_command(pid, args)),
+        GUARD_ROLE => Some(guard::run_guard(pid)),
+        FOREGROUND_ROLE => Some(terminal::move_to_foreground(pid)),
         _ => None,
     }
 }
@@ -36,7 +36,7 @@ pub(super) fn command(role: &str, pid: Pid) -> Command {
     let mut command = Command::new(if self_exe.exists() {
         self_exe
     } else {
-        program()
+        current_binary()
     });
 
     command
@@ -48,6 +48,6 @@ pub(super) fn command(role: &str, pid: Pid) -> Command {
 }
 
 /// Returns the path of this program's binary.
-pub(super) fn program() -> PathBuf {
+pub(super) fn current_binary() -> PathBuf {
     env::current_exe().unwrap_or_else(|_| env::args_os().next().unwrap_or_default().into())
 }

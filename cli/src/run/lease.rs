@@ -10,18 +10,18 @@ use pawl_lock::Instant;
 use serde::Deserialize;
 
 use crate::{
-    clock::{self, NAP},
-    failure::Failure,
-    sidecar::Sidecar,
+    clock::{self, POLL_INTERVAL},
+    error::CliError,
+    sidecar::SidecarClient,
 };
 
 /// The maximum time to wait for the response to a request about the lease.
-pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The payload of the `granted` event.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Grant {
+pub(super) struct GrantedPayload {
     lease_id: String,
     policy: String,
     key: String,
@@ -32,18 +32,22 @@ pub(super) struct Grant {
 }
 
 /// A granted lease, with the wrapper's local view of its deadline.
-pub(super) struct Lease<'a> {
-    sidecar: &'a Sidecar<'a>,
-    grant: Grant,
+pub(super) struct HeldLease<'a> {
+    sidecar: &'a SidecarClient<'a>,
+    grant: GrantedPayload,
     ttl: Duration,
     deadline: Instant,
     /// When the last refresh of the deadline finished, whether or not it succeeded.
-    refreshed: Instant,
+    refreshed_at: Instant,
 }
 
-impl<'a> Lease<'a> {
+impl<'a> HeldLease<'a> {
     /// `sent_at` is the instant just before the acquire request was sent.
-    pub(super) fn new(sidecar: &'a Sidecar<'a>, grant: Grant, sent_at: Instant) -> Self {
+    pub(super) fn new(
+        sidecar: &'a SidecarClient<'a>,
+        grant: GrantedPayload,
+        sent_at: Instant,
+    ) -> Self {
         let granted_at = sent_at.saturating_add(Duration::from_millis(grant.waited_ms));
         let remaining = Duration::from_millis(grant.expires_in_ms);
 
@@ -53,13 +57,13 @@ impl<'a> Lease<'a> {
             // ttl in that case, or TERM could be due before the command starts.
             ttl: Duration::from_millis(grant.ttl_ms).min(remaining.saturating_mul(2)),
             deadline: granted_at.saturating_add(remaining),
-            refreshed: granted_at,
+            refreshed_at: granted_at,
             grant,
         }
     }
 
     /// Returns the environment variables for the command.
-    pub(super) fn variables(&self) -> [(&'static str, String); 4] {
+    pub(super) fn env_vars(&self) -> [(&'static str, String); 4] {
         [
             ("PAWL_FENCING_TOKEN", self.grant.fencing_token.to_string()),
             ("PAWL_KEY", self.grant.key.clone()),
@@ -75,8 +79,8 @@ impl<'a> Lease<'a> {
     }
 
     /// Returns whether TERM is due, even after a final refresh.
-    pub(super) fn is_ending(&self) -> bool {
-        self.refreshed >= self.term_at()
+    pub(super) fn is_term_due(&self) -> bool {
+        self.refreshed_at >= self.term_at()
     }
 
     /// Returns when the command gets KILL.
@@ -87,15 +91,15 @@ impl<'a> Lease<'a> {
     /// Returns when to call [`Self::refresh`] next: at regular intervals, and one final time before
     /// TERM.
     pub(super) fn refresh_at(&self) -> Instant {
-        self.refreshed
+        self.refreshed_at
             .saturating_add(self.ttl / 10)
             .min(self.term_at())
     }
 
     /// Returns how long [`Self::refresh`] may block the wrapper while the command is running.
-    pub(super) fn patience(&self) -> Duration {
-        let timeout = (self.ttl / 20).min(clock::until(self.kill_at()));
-        timeout.clamp(Duration::from_millis(1), TIMEOUT)
+    pub(super) fn refresh_timeout(&self) -> Duration {
+        let timeout = (self.ttl / 20).min(clock::time_until(self.kill_at()));
+        timeout.clamp(Duration::from_millis(1), REQUEST_TIMEOUT)
     }
 
     /// Fetches the current deadline from the sidecar. If that fails, the deadline is unchanged. A
@@ -111,14 +115,16 @@ impl<'a> Lease<'a> {
             let deadline = sent_at.saturating_add(Duration::from_millis(remaining_ms));
             self.deadline = self.deadline.max(deadline);
         }
-        self.refreshed = clock::now();
+        self.refreshed_at = clock::now();
     }
 
     /// Returns whether the sidecar responds to a request about the lease within
     /// [`Self::refresh_timeout`].
-    pub(super) fn sidecar_answers(&self) -> bool {
-        let response = self.sidecar.call("GET", &self.path(), "", self.patience());
-        matches!(response, Ok(_) | Err(Failure::Lost(_)))
+    pub(super) fn is_sidecar_responding(&self) -> bool {
+        let response = self
+            .sidecar
+            .call("GET", &self.path(), "", self.refresh_timeout());
+        matches!(response, Ok(_) | Err(CliError::Lost(_)))
     }
 
     /// Moves the deadline into the past, because another owner may already hold the key.
@@ -128,25 +134,30 @@ impl<'a> Lease<'a> {
 
     /// Releases the lease after the command has exited. Fails unless the lease is known to have
     /// been valid until then.
-    pub(super) fn release(self) -> Result<(), Failure> {
+    pub(super) fn release(self) -> Result<(), CliError> {
         let is_before_deadline = clock::now() < self.deadline;
-        match self.sidecar.call("DELETE", &self.path(), "", TIMEOUT) {
+        match self
+            .sidecar
+            .call("DELETE", &self.path(), "", REQUEST_TIMEOUT)
+        {
             Ok(_) => Ok(()),
-            Err(lost @ Failure::Lost(_)) => Err(lost),
+            Err(lost @ CliError::Lost(_)) => Err(lost),
             Err(_) if is_before_deadline => Ok(()),
-            Err(failure) => Err(Failure::Lost(failure.to_string())),
+            Err(error) => Err(CliError::Lost(error.to_string())),
         }
     }
 
     /// Releases the lease, and marks the run as done. Retries until the outcome is known or the
     /// deadline has passed.
-    pub(super) fn mark(self) -> Result<(), Failure> {
+    pub(super) fn release_and_mark_done(self) -> Result<(), CliError> {
         let path = format!("{}?done=true", self.path());
         loop {
-            match self.sidecar.call("DELETE", &path, "", TIMEOUT) {
+            match self.sidecar.call("DELETE", &path, "", REQUEST_TIMEOUT) {
                 Ok(_) => return Ok(()),
-                Err(Failure::Unavailable(_)) if clock::now() < self.deadline => thread::sleep(NAP),
-                Err(failure) => return Err(Failure::Unmarked(failure.to_string())),
+                Err(CliError::Unavailable(_)) if clock::now() < self.deadline => {
+                    thread::sleep(POLL_INTERVAL)
+                }
+                Err(error) => return Err(CliError::NotMarked(error.to_string())),
             }
         }
     }

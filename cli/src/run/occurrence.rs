@@ -2,12 +2,12 @@
 
 use pawl_lock::Key;
 
-use crate::{clock, failure::Failure};
+use crate::{clock, error::CliError};
 
 /// Replaces `{minute}`, `{hour}` and `{day}` with the current time in UTC.
-pub(super) fn key(template: &Key) -> Result<Key, Failure> {
+pub(super) fn expand_key(template: &Key) -> Result<Key, CliError> {
     // The format is RFC 3339, such as 2027-01-31T23:59:00Z.
-    let now = clock::wall().to_string();
+    let now = clock::wall_time().to_string();
     let key = (template.as_str())
         .replace("{minute}", &format!("{}Z", &now[..16]))
         .replace("{hour}", &format!("{}Z", &now[..13]))
@@ -20,10 +20,10 @@ pub(super) fn key(template: &Key) -> Result<Key, Failure> {
         .skip(1)
         .filter_map(|rest| rest.split_once('}'));
     if let Some((name, _)) = placeholders.find(|(name, _)| name.chars().all(char::is_alphabetic)) {
-        return Err(Failure::Usage(format!(
+        return Err(CliError::Usage(format!(
             "--once: the key has {{{name}}}; expected {{minute}}, {{hour}} or {{day}}"
         )));
     }
 
-    Key::try_new(&key).map_err(|error| Failure::Usage(format!("--once: {key}: {error}")))
+    Key::try_new(&key).map_err(|error| CliError::Usage(format!("--once: {key}: {error}")))
 }

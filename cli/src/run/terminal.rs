@@ -12,24 +12,27 @@ use rustix::{
 };
 
 use super::helper;
-use crate::failure::Failure;
+use crate::error::CliError;
 
 /// The signal with which the wrapper stops itself. TSTP would not work, because the wrapper catches
 /// it. Unlike STOP, this signal is discarded if there is no shell to continue the job.
-pub(super) const SUSPEND: Signal = Signal::TTIN;
+pub(super) const SUSPEND_SIGNAL: Signal = Signal::TTIN;
 
-const PATH: &str = "/dev/tty";
+const TTY_PATH: &str = "/dev/tty";
 
-pub(super) struct Terminal {
+pub(super) struct ControllingTerminal {
     /// `None` if the wrapper has no terminal.
     file: Option<File>,
-    command: Pid,
+    command_group: Pid,
 }
 
-impl Terminal {
+impl ControllingTerminal {
     pub(super) fn new(command: Pid) -> Self {
-        let file = File::open(PATH).ok();
-        Self { file, command }
+        let file = File::open(TTY_PATH).ok();
+        Self {
+            file,
+            command_group: command,
+        }
     }
 
     /// Moves the command's group to the foreground. Returns `false` if that fails, for example
@@ -37,14 +40,14 @@ impl Terminal {
     pub(super) fn lend(&self) -> bool {
         self.file.as_ref().is_some_and(|file| {
             tcgetpgrp(file).is_ok_and(|group| group == getpgrp())
-                && tcsetpgrp(file, self.command).is_ok()
+                && tcsetpgrp(file, self.command_group).is_ok()
         })
     }
 
     pub(super) fn is_lent(&self) -> bool {
         self.file
             .as_ref()
-            .is_some_and(|file| tcgetpgrp(file) == Ok(self.command))
+            .is_some_and(|file| tcgetpgrp(file) == Ok(self.command_group))
     }
 
     /// Moves the wrapper's group back to the foreground, because the calling script may need the
@@ -56,15 +59,18 @@ impl Terminal {
             // script either.
             let _ = Command::new("/bin/sh")
                 .args(["-c", "trap '' TTOU; exec \"$@\"", "sh"])
-                .arg(helper::program())
-                .args([helper::FOREGROUND, &getpgrp().as_raw_nonzero().to_string()])
+                .arg(helper::current_binary())
+                .args([
+                    helper::FOREGROUND_ROLE,
+                    &getpgrp().as_raw_nonzero().to_string(),
+                ])
                 .status();
         }
     }
 }
 
 /// The entry point of the helper that moves a process group to the foreground.
-pub(super) fn foreground(group: Pid) -> Result<u8, Failure> {
-    tcsetpgrp(File::open(PATH)?, group)?;
+pub(super) fn move_to_foreground(group: Pid) -> Result<u8, CliError> {
+    tcsetpgrp(File::open(TTY_PATH)?, group)?;
     Ok(0)
 }

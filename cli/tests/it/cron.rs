@@ -5,39 +5,45 @@ use std::process::Command;
 
 use rustix::process::{Signal, kill_process};
 
-use crate::support::{PAWL, Process, Site, WORK, children, etcd, redis, until};
+use crate::support::{
+    CliFixture, PAWL_BINARY, TestProcess, WORK_SCRIPT, children, start_etcd, start_redis,
+    wait_until,
+};
 
 /// A fixture whose sidecar runs with a wall clock that is `ahead_minutes` fast.
-struct Replica {
-    site: Site,
+struct SkewedReplica {
+    fixture: CliFixture,
     ahead_minutes: usize,
-    faketime: Process,
+    faketime: TestProcess,
 }
 
-impl Replica {
+impl SkewedReplica {
     fn new(backend: &str, ahead_minutes: usize) -> Self {
-        let site = Site::new(backend);
-        let faketime = site.start_sidecar(faketime(&site, &format!("+{ahead_minutes}m")), &[]);
+        let fixture = CliFixture::new(backend);
+        let faketime = fixture.start_sidecar_via(
+            faketime_command(&fixture, &format!("+{ahead_minutes}m")),
+            &[],
+        );
         let replica = Self {
-            site,
+            fixture,
             ahead_minutes,
             faketime,
         };
 
-        replica.faketime.prints("the backend is ready");
+        replica.faketime.wait_for_output("the backend is ready");
         replica
     }
 
     /// Starts the job as this replica's cron would when the true time is `minute` minutes past
     /// noon.
-    fn fire(&self, minute: usize, line: &str) -> Process {
+    fn start_job(&self, minute: usize, line: &str) -> TestProcess {
         let time = format!("@2027-01-31 12:{:02}:00", minute + self.ahead_minutes);
-        let args = [PAWL, "run", "--once", "report/{minute}", "-c", line];
-        Process::start(faketime(&self.site, &time).args(args))
+        let args = [PAWL_BINARY, "run", "--once", "report/{minute}", "-c", line];
+        TestProcess::start(faketime_command(&self.fixture, &time).args(args))
     }
 }
 
-impl Drop for Replica {
+impl Drop for SkewedReplica {
     fn drop(&mut self) {
         // Kill the sidecar rather than `faketime`, which forwards no signals and only removes its
         // shared memory after its child has exited.
@@ -49,8 +55,8 @@ impl Drop for Replica {
 }
 
 /// Builds a `faketime` command, which runs the arguments appended to it with a fake wall clock.
-fn faketime(site: &Site, time: &str) -> Command {
-    let mut command = site.command("faketime");
+fn faketime_command(fixture: &CliFixture, time: &str) -> Command {
+    let mut command = fixture.command("faketime");
     command
         .env("TZ", "UTC")
         .args(["-m", "--exclude-monotonic", "-f", time]);
@@ -58,10 +64,10 @@ fn faketime(site: &Site, time: &str) -> Command {
 }
 
 #[test]
-fn the_key_names_the_time_in_utc() {
-    let (site, _sidecar) = Site::running();
+fn key_placeholders_expand_to_the_time_in_utc() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
     let args = [
-        PAWL,
+        PAWL_BINARY,
         "run",
         "--once",
         "{day}/{hour}/{minute}/{42}",
@@ -71,23 +77,23 @@ fn the_key_names_the_time_in_utc() {
     ];
 
     // EST5 is five hours behind UTC.
-    let mut command = faketime(&site, "@2027-01-31 22:07:00");
-    let key = Process::start(command.env("TZ", "EST5").args(args)).exits(0);
+    let mut command = faketime_command(&fixture, "@2027-01-31 22:07:00");
+    let key = TestProcess::start(command.env("TZ", "EST5").args(args)).assert_exit(0);
 
     assert_eq!(key, "2027-02-01/2027-02-01T03Z/2027-02-01T03:07Z/{42}\n");
 }
 
-fn three_replicas_run_each_occurrence_once(backend: &str) {
-    let replicas = [0, 2, 4].map(|ahead| Replica::new(backend, ahead));
-    let log_dir = &replicas[0].site;
+fn assert_each_occurrence_runs_once(backend: &str) {
+    let replicas = [0, 2, 4].map(|ahead| SkewedReplica::new(backend, ahead));
+    let log_dir = &replicas[0].fixture;
     let line = format!("echo $PAWL_KEY >> {}", log_dir.path("runs").display());
 
     for minute in 0..6 {
         for mut job in replicas
             .each_ref()
-            .map(|replica| replica.fire(minute, &line))
+            .map(|replica| replica.start_job(minute, &line))
         {
-            job.exits(0);
+            job.assert_exit(0);
         }
     }
 
@@ -100,71 +106,80 @@ fn three_replicas_run_each_occurrence_once(backend: &str) {
 
 #[test]
 fn three_replicas_whose_clocks_differ_run_each_occurrence_once_on_redis() {
-    let (_redis, backend) = redis();
-    three_replicas_run_each_occurrence_once(&backend);
+    let (_redis, backend) = start_redis();
+    assert_each_occurrence_runs_once(&backend);
 }
 
 #[test]
 fn three_replicas_whose_clocks_differ_run_each_occurrence_once_on_etcd() {
-    let (_etcd, backend) = etcd();
-    three_replicas_run_each_occurrence_once(&backend);
+    let (_etcd, backend) = start_etcd();
+    assert_each_occurrence_runs_once(&backend);
 }
 
 /// Runs `pawl run ARGS` next to a sidecar that only lives for this run, as in the pod of a
 /// `CronJob`. Asserts the exit code, and returns the output.
-fn pod(spec: &str, args: &str, code: i32) -> String {
-    let site = Site::new(spec);
-    let _sidecar = site.sidecar(&[]);
-    site.run(args, "echo ran").exits(code)
+fn run_in_new_pod(spec: &str, args: &str, code: i32) -> String {
+    let fixture = CliFixture::new(spec);
+    let _sidecar = fixture.start_sidecar(&[]);
+    fixture.run(args, "echo ran").assert_exit(code)
 }
 
 #[test]
-fn a_try_beside_a_new_sidecar_is_refused_by_a_live_holder_and_takes_over_from_a_dead_one() {
-    let (_etcd, backend) = etcd();
+fn a_try_lock_on_a_new_sidecar_respects_a_live_holder_and_takes_over_from_a_dead_one() {
+    let (_etcd, backend) = start_etcd();
     let spec = format!("{backend}, lease: {{ttl: 2s, lockDelay: 200ms}}");
-    let site = Site::new(&spec);
-    let sidecar = site.sidecar(&[]);
-    let _holder = site.hold("--owner ann k", "");
+    let fixture = CliFixture::new(&spec);
+    let sidecar = fixture.start_sidecar(&[]);
+    let _holder = fixture.start_holder("--owner ann k", "");
 
-    until("only renewals keep the key", || {
-        site.who()["heldForMs"].as_u64() > Some(2_300)
+    wait_until("only renewals keep the key", || {
+        fixture.key_state()["heldForMs"].as_u64() > Some(2_300)
     });
-    assert_eq!(pod(&spec, "-n k", 75), "pawl: the key k is held by ann\n");
+    assert_eq!(
+        run_in_new_pod(&spec, "-n k", 75),
+        "pawl: the key k is held by ann\n"
+    );
 
     // Acquire a second key just before the sidecar is killed, to cover a fresh hold too.
-    let _recent_holder = site.run("new", &format!("echo > started; {WORK}"));
-    site.line("started");
+    let _recent_holder = fixture.run("new", &format!("echo > started; {WORK_SCRIPT}"));
+    fixture.wait_for_line("started");
     drop(sidecar);
 
     for args in ["-n -E 0 k", "-w 10ms -E 0 new"] {
-        until("a job runs", || pod(&spec, args, 0).ends_with("ran\n"));
+        wait_until("a job runs", || {
+            run_in_new_pod(&spec, args, 0).ends_with("ran\n")
+        });
     }
 }
 
 #[test]
 fn a_wrong_clock_does_not_make_a_live_holder_seem_dead() {
-    let (_etcd, backend) = etcd();
-    let site = Site::new(&backend);
-    let skewed = Replica::new(&backend, 2);
-    let _sidecar = site.sidecar(&[]);
-    let (mut holder, _) = site.hold("--ttl 2s k", "");
+    let (_etcd, backend) = start_etcd();
+    let fixture = CliFixture::new(&backend);
+    let skewed = SkewedReplica::new(&backend, 2);
+    let _sidecar = fixture.start_sidecar(&[]);
+    let (mut holder, _) = fixture.start_holder("--ttl 2s k", "");
 
-    let output = skewed.site.run("-n k", "true").exits(75);
+    let output = skewed.fixture.run("-n k", "true").assert_exit(75);
     assert!(!output.contains("seems dead"), "{output}");
 
-    site.touch("go");
-    holder.exits(0);
+    fixture.touch("go");
+    holder.assert_exit(0);
 }
 
 #[test]
 fn a_key_in_its_min_hold_does_not_seem_dead() {
-    let (_etcd, backend) = etcd();
-    let sites = [Site::new(&backend), Site::new(&backend)];
-    let _sidecars = sites.each_ref().map(|site| site.sidecar(&[]));
+    let (_etcd, backend) = start_etcd();
+    let fixtures = [CliFixture::new(&backend), CliFixture::new(&backend)];
+    let _sidecars = fixtures
+        .each_ref()
+        .map(|fixture| fixture.start_sidecar(&[]));
 
     // After this, the remaining minHold is shorter than the time since the grant.
-    sites[0].run("--min-hold 3s k", "sleep 1.6").exits(0);
+    fixtures[0]
+        .run("--min-hold 3s k", "sleep 1.6")
+        .assert_exit(0);
 
-    let output = sites[1].run("-n -E 0 k", "true").exits(0);
+    let output = fixtures[1].run("-n -E 0 k", "true").assert_exit(0);
     assert!(!output.contains("seems dead"), "{output}");
 }

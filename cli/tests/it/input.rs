@@ -2,11 +2,11 @@
 
 use std::{fs, time::Duration};
 
-use crate::support::{MEMORY, PAWL, Process, Site, now};
+use crate::support::{CliFixture, MEMORY_BACKEND, PAWL_BINARY, TestProcess, now};
 
 #[test]
-fn wrong_usage_is_64_with_the_cause() {
-    let (site, _sidecar) = Site::running();
+fn invalid_usage_exits_with_64_and_names_the_cause() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
     let long_key = "k".repeat(254);
 
     for (args, cause) in [
@@ -42,58 +42,67 @@ fn wrong_usage_is_64_with_the_cause() {
         ),
         ("--token-file none k -- touch ran", "cannot read none"),
     ] {
-        site.pawl(&format!("run {args}")).fails(64, cause);
+        fixture
+            .pawl(&format!("run {args}"))
+            .assert_exit_with(64, cause);
     }
 
-    assert!(!site.path("ran").exists());
+    assert!(!fixture.path("ran").exists());
 }
 
 #[test]
-fn a_command_that_cannot_run_is_127_or_126_and_frees_the_key() {
-    let (site, _sidecar) = Site::running();
-    site.touch("text");
+fn a_command_that_cannot_run_exits_with_127_or_126_and_frees_the_key() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+    fixture.touch("text");
 
-    site.pawl("run -n k -- no-such-program")
-        .fails(127, "cannot run no-such-program");
-    site.pawl("run -n k -- ./text")
-        .fails(126, "cannot run ./text");
-    site.pawl("run --standby k -- ./none").exits(127);
+    fixture
+        .pawl("run -n k -- no-such-program")
+        .assert_exit_with(127, "cannot run no-such-program");
+    fixture
+        .pawl("run -n k -- ./text")
+        .assert_exit_with(126, "cannot run ./text");
+    fixture.pawl("run --standby k -- ./none").assert_exit(127);
 
-    assert_eq!(site.who()["held"], false);
+    assert_eq!(fixture.key_state()["held"], false);
 }
 
 #[test]
-fn a_missing_sidecar_is_waited_for_and_then_69_with_the_remedy() {
-    let site = Site::new(MEMORY);
+fn a_missing_sidecar_is_retried_before_exiting_with_69_and_a_hint() {
+    let fixture = CliFixture::new(MEMORY_BACKEND);
 
     let start = now();
-    site.pawl("run -q --connect 300ms k -- true")
-        .fails(69, "start pawl-sidecar");
+    fixture
+        .pawl("run -q --connect 300ms k -- true")
+        .assert_exit_with(69, "start pawl-sidecar");
     assert!(now() >= start + Duration::from_millis(300));
-    site.pawl("who --connect 0 k")
-        .fails(69, "start pawl-sidecar");
+    fixture
+        .pawl("who --connect 0 k")
+        .assert_exit_with(69, "start pawl-sidecar");
 
     // A wrapper that starts before its sidecar succeeds once the sidecar is up.
-    let mut wrapper = site.pawl("run --connect 1m k -- true");
-    wrapper.prints("retrying");
-    let _sidecar = site.sidecar(&[]);
-    wrapper.exits(0);
+    let mut wrapper = fixture.pawl("run --connect 1m k -- true");
+    wrapper.wait_for_output("retrying");
+    let _sidecar = fixture.start_sidecar(&[]);
+    wrapper.assert_exit(0);
 }
 
 #[test]
-fn a_missing_backend_is_69_and_not_busy() {
-    let site = Site::new("backend: {redis: {url: 'redis://127.0.0.1:1'}}");
-    let _sidecar = site.listening_sidecar(&[]);
+fn an_unreachable_backend_exits_with_69_instead_of_reporting_busy() {
+    let fixture = CliFixture::new("backend: {redis: {url: 'redis://127.0.0.1:1'}}");
+    let _sidecar = fixture.start_listening_sidecar(&[]);
 
-    site.pawl("run -n -E 0 --connect 200ms k -- true").exits(69);
-    site.pawl("run -w 200ms -E 0 --connect 200ms k -- true")
-        .exits(69);
+    fixture
+        .pawl("run -n -E 0 --connect 200ms k -- true")
+        .assert_exit(69);
+    fixture
+        .pawl("run -w 200ms -E 0 --connect 200ms k -- true")
+        .assert_exit(69);
 }
 
 #[test]
-fn the_token_is_sent_over_tcp() {
-    let site = Site::new(&format!("{MEMORY}, sidecar: {{auth: Token}}"));
-    let sidecar = site.sidecar(&["--token-file", "token"]);
+fn the_bearer_token_is_sent_over_tcp() {
+    let fixture = CliFixture::new(&format!("{MEMORY_BACKEND}, sidecar: {{auth: Token}}"));
+    let sidecar = fixture.start_sidecar(&["--token-file", "token"]);
 
     let log = sidecar.output();
     let url = log[log.find("http://127").unwrap()..]
@@ -101,13 +110,13 @@ fn the_token_is_sent_over_tcp() {
         .next()
         .unwrap();
     let run = |file: &str| {
-        let mut command = site.command(PAWL);
+        let mut command = fixture.command(PAWL_BINARY);
         command.env("PAWL_URL", url).env("PAWL_TOKEN_FILE", file);
-        Process::start(command.args(["run", "k", "--", "printenv", "PAWL_URL"]))
+        TestProcess::start(command.args(["run", "k", "--", "printenv", "PAWL_URL"]))
     };
 
-    assert_eq!(run("token").exits(0).trim(), url);
+    assert_eq!(run("token").assert_exit(0).trim(), url);
 
-    fs::write(site.path("wrong"), "wrong\n").unwrap();
-    run("wrong").fails(64, "PAWL_TOKEN_FILE");
+    fs::write(fixture.path("wrong"), "wrong\n").unwrap();
+    run("wrong").assert_exit_with(64, "PAWL_TOKEN_FILE");
 }

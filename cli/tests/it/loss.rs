@@ -10,123 +10,131 @@ use std::{
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::{MEMORY, Process, Site, WORK, children, pid, redis, state, until};
+use crate::support::{
+    CliFixture, MEMORY_BACKEND, TestProcess, WORK_SCRIPT, children, parse_pid, process_state,
+    start_redis, wait_until,
+};
 
 /// A script that records TERM in the file `term` and keeps running. It also locks the file
 /// `running`, which the kernel unlocks once all of its processes have exited.
-const STUBBORN: &str = "trap 'echo > term' TERM; exec 9> running; flock 9";
+const IGNORE_TERM_SCRIPT: &str = "trap 'echo > term' TERM; exec 9> running; flock 9";
 
 /// Two sidecars that share one Redis. Faults are injected at the local one, while a successor waits
 /// at the remote one.
-struct Pair {
-    here: Site,
-    there: Site,
-    sidecar: Process,
-    redis: Process,
-    _other: Process,
+struct SidecarPair {
+    local: CliFixture,
+    remote: CliFixture,
+    sidecar: TestProcess,
+    redis: TestProcess,
+    _remote_sidecar: TestProcess,
 }
 
-impl Pair {
+impl SidecarPair {
     fn new() -> Self {
-        let (redis, backend) = redis();
-        let here = Site::new(&backend);
-        let there = Site::new(&backend);
+        let (redis, backend) = start_redis();
+        let local = CliFixture::new(&backend);
+        let remote = CliFixture::new(&backend);
 
         Self {
-            sidecar: here.sidecar(&[]),
-            _other: there.sidecar(&[]),
-            here,
-            there,
+            sidecar: local.start_sidecar(&[]),
+            _remote_sidecar: remote.start_sidecar(&[]),
+            local,
+            remote,
             redis,
         }
     }
 
     /// Queues a command that fails if an [`IGNORE_TERM_SCRIPT`] is still running when it starts.
-    fn successor(&self) -> Process {
-        let line = format!("flock -n {} true", self.here.path("running").display());
-        let successor = self.there.run("k", &line);
-        successor.prints("waiting");
+    fn queue_successor(&self) -> TestProcess {
+        let line = format!("flock -n {} true", self.local.path("running").display());
+        let successor = self.remote.run("k", &line);
+        successor.wait_for_output("waiting");
         successor
     }
 }
 
 /// Returns the process id of a wrapper's guard, which is its only child apart from the command.
-fn guard(wrapper: &Process, command: Pid) -> Pid {
+fn guard_pid(wrapper: &TestProcess, command: Pid) -> Pid {
     children(wrapper.id())
         .into_iter()
         .find(|child| *child != command)
         .unwrap()
 }
 
-fn gets_term_and_is_killed_before_its_successor_starts(inject_fault: impl FnOnce(&Pair)) {
-    let pair = Pair::new();
-    let (mut wrapper, _) = pair.here.hold("--ttl 2s k", STUBBORN);
-    let mut successor = pair.successor();
+fn assert_term_then_kill_before_successor(inject_fault: impl FnOnce(&SidecarPair)) {
+    let pair = SidecarPair::new();
+    let (mut wrapper, _) = pair.local.start_holder("--ttl 2s k", IGNORE_TERM_SCRIPT);
+    let mut successor = pair.queue_successor();
 
     inject_fault(&pair);
 
-    successor.exits(0);
-    wrapper.fails(76, "lost the lock");
-    assert!(pair.here.path("term").exists());
+    successor.assert_exit(0);
+    wrapper.assert_exit_with(76, "lost the lock");
+    assert!(pair.local.path("term").exists());
 }
 
 #[test]
-fn the_sidecar_is_killed() {
-    gets_term_and_is_killed_before_its_successor_starts(|pair| pair.sidecar.signal(Signal::KILL));
+fn the_command_is_terminated_when_the_sidecar_is_killed() {
+    assert_term_then_kill_before_successor(|pair| pair.sidecar.signal(Signal::KILL));
 }
 
 #[test]
-fn the_sidecar_hangs() {
-    gets_term_and_is_killed_before_its_successor_starts(|pair| pair.sidecar.signal(Signal::STOP));
+fn the_command_is_terminated_when_the_sidecar_hangs() {
+    assert_term_then_kill_before_successor(|pair| pair.sidecar.signal(Signal::STOP));
 }
 
 #[test]
-fn the_sidecar_shuts_down() {
-    gets_term_and_is_killed_before_its_successor_starts(|pair| pair.sidecar.signal(Signal::TERM));
+fn the_command_is_terminated_when_the_sidecar_shuts_down() {
+    assert_term_then_kill_before_successor(|pair| pair.sidecar.signal(Signal::TERM));
 }
 
 #[test]
-fn the_backend_hangs() {
-    gets_term_and_is_killed_before_its_successor_starts(|pair| {
+fn the_command_is_terminated_when_the_backend_hangs() {
+    assert_term_then_kill_before_successor(|pair| {
         pair.redis.signal(Signal::STOP);
-        pair.here.line("term");
+        pair.local.wait_for_line("term");
         pair.redis.signal(Signal::CONT);
     });
 }
 
 #[test]
-fn max_hold_ends_the_command_in_time_even_if_the_ttl_is_longer() {
-    let site = Site::new(&format!(
-        "{MEMORY}, lease: {{ttl: 1s, maxTtl: 1m, maxHold: 2s}}"
+fn max_hold_terminates_the_command_in_time_even_if_the_ttl_is_longer() {
+    let fixture = CliFixture::new(&format!(
+        "{MEMORY_BACKEND}, lease: {{ttl: 1s, maxTtl: 1m, maxHold: 2s}}"
     ));
-    let _sidecar = site.sidecar(&[]);
-    let (mut wrapper, _) = site.hold("--ttl 1m k", STUBBORN);
+    let _sidecar = fixture.start_sidecar(&[]);
+    let (mut wrapper, _) = fixture.start_holder("--ttl 1m k", IGNORE_TERM_SCRIPT);
 
-    site.run("k", "flock -n running true").exits(0);
-    wrapper.fails(76, "maxHold");
-    assert!(site.path("term").exists());
+    fixture.run("k", "flock -n running true").assert_exit(0);
+    wrapper.assert_exit_with(76, "maxHold");
+    assert!(fixture.path("term").exists());
 }
 
 #[test]
-fn a_lock_that_the_backend_has_forgotten_is_kill_without_term() {
-    let pair = Pair::new();
-    let (mut wrapper, _) = pair.here.hold("--ttl 3s k", STUBBORN);
+fn the_command_gets_kill_without_term_if_the_backend_loses_the_lock() {
+    let pair = SidecarPair::new();
+    let (mut wrapper, _) = pair.local.start_holder("--ttl 3s k", IGNORE_TERM_SCRIPT);
 
-    let policy = pair.here.read("policies/p.yaml");
+    let policy = pair.local.read("policies/p.yaml");
     let url = policy.split('\'').nth(1).unwrap();
-    Process::start(pair.here.command("redis-cli").args(["-u", url, "flushall"])).exits(0);
+    TestProcess::start(
+        pair.local
+            .command("redis-cli")
+            .args(["-u", url, "flushall"]),
+    )
+    .assert_exit(0);
 
-    wrapper.exits(76);
-    assert!(!pair.here.path("term").exists());
+    wrapper.assert_exit(76);
+    assert!(!pair.local.path("term").exists());
 }
 
 #[test]
-fn a_stream_that_breaks_while_the_sidecar_runs_is_kill_at_once() {
-    let (site, _sidecar) = Site::running();
+fn the_command_is_killed_immediately_if_the_stream_to_a_running_sidecar_breaks() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
 
     // Connect through a relay, so that the test can break the stream without stopping the sidecar.
-    let relay = site.path("relay");
-    let api = site.path("api");
+    let relay = fixture.path("relay");
+    let api = fixture.path("api");
     let listener = UnixListener::bind(&relay).unwrap();
     let (sender, connections) = mpsc::channel();
     thread::spawn(move || {
@@ -144,7 +152,7 @@ fn a_stream_that_breaks_while_the_sidecar_runs_is_kill_at_once() {
     });
 
     let args = format!("--sidecar unix:{} --ttl 1m k", relay.display());
-    let (mut wrapper, _) = site.hold(&args, STUBBORN);
+    let (mut wrapper, _) = fixture.start_holder(&args, IGNORE_TERM_SCRIPT);
 
     connections
         .recv()
@@ -153,110 +161,121 @@ fn a_stream_that_breaks_while_the_sidecar_runs_is_kill_at_once() {
         .unwrap();
 
     // The lease's deadline is beyond the test's timeout, so only an immediate kill passes.
-    wrapper.fails(76, "closed the connection");
+    wrapper.assert_exit_with(76, "closed the connection");
 }
 
 #[test]
-fn a_command_runs_for_longer_than_the_ttl_of_a_policy_with_manual_renewal() {
-    let site = Site::new(&format!("{MEMORY}, lease: {{ttl: 2s, renew: Manual}}"));
-    let _sidecar = site.sidecar(&[]);
-    site.pawl("run k -- sleep 2.5").exits(0);
+fn a_command_can_outlast_the_ttl_of_a_policy_with_manual_renewal() {
+    let fixture = CliFixture::new(&format!(
+        "{MEMORY_BACKEND}, lease: {{ttl: 2s, renew: Manual}}"
+    ));
+    let _sidecar = fixture.start_sidecar(&[]);
+    fixture.pawl("run k -- sleep 2.5").assert_exit(0);
 }
 
 #[test]
-fn the_guard_keeps_the_deadline_of_a_stopped_wrapper() {
-    let pair = Pair::new();
-    let (mut wrapper, _) = pair.here.hold("--ttl 2s k", STUBBORN);
-    let mut successor = pair.successor();
+fn the_guard_enforces_the_deadline_while_the_wrapper_is_stopped() {
+    let pair = SidecarPair::new();
+    let (mut wrapper, _) = pair.local.start_holder("--ttl 2s k", IGNORE_TERM_SCRIPT);
+    let mut successor = pair.queue_successor();
 
     wrapper.signal(Signal::STOP);
     pair.sidecar.signal(Signal::KILL);
 
-    successor.exits(0);
+    successor.assert_exit(0);
 
     wrapper.signal(Signal::CONT);
-    wrapper.exits(76);
+    wrapper.assert_exit(76);
 }
 
 #[test]
-fn the_wrapper_keeps_the_deadline_without_its_guard() {
-    let pair = Pair::new();
-    let (mut wrapper, command) = pair.here.hold("--ttl 2s k", STUBBORN);
-    let mut successor = pair.successor();
+fn the_wrapper_enforces_the_deadline_without_its_guard() {
+    let pair = SidecarPair::new();
+    let (mut wrapper, command) = pair.local.start_holder("--ttl 2s k", IGNORE_TERM_SCRIPT);
+    let mut successor = pair.queue_successor();
 
-    kill_process(guard(&wrapper, command), Signal::KILL).unwrap();
+    kill_process(guard_pid(&wrapper, command), Signal::KILL).unwrap();
     pair.sidecar.signal(Signal::KILL);
 
-    successor.exits(0);
-    wrapper.exits(76);
+    successor.assert_exit(0);
+    wrapper.assert_exit(76);
 }
 
 #[test]
 fn a_killed_wrapper_takes_the_group_with_it_and_frees_the_key() {
-    let (site, _sidecar) = Site::running();
-    let wrapper = site.run("--ttl 1m k", &format!("{STUBBORN}; ({WORK}) & wait"));
-    site.line("pid");
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+    let wrapper = fixture.run(
+        "--ttl 1m k",
+        &format!("{IGNORE_TERM_SCRIPT}; ({WORK_SCRIPT}) & wait"),
+    );
+    fixture.wait_for_line("pid");
 
     wrapper.signal(Signal::KILL);
 
-    site.run("-w 20 k", "flock -n running true").exits(0);
+    fixture
+        .run("-w 20 k", "flock -n running true")
+        .assert_exit(0);
 }
 
 #[test]
 fn without_wrapper_and_guard_the_command_dies_and_its_children_keep_the_key() {
-    let (site, _sidecar) = Site::running();
-    let wrapper = site.run("--ttl 1s k", &format!("({WORK}) & wait"));
-    let command = pid(&site.line("pid"));
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+    let wrapper = fixture.run("--ttl 1s k", &format!("({WORK_SCRIPT}) & wait"));
+    let command = parse_pid(&fixture.wait_for_line("pid"));
 
-    kill_process(guard(&wrapper, command), Signal::KILL).unwrap();
+    kill_process(guard_pid(&wrapper, command), Signal::KILL).unwrap();
     wrapper.signal(Signal::KILL);
 
-    until("the command dies", || state(command).is_none());
-    site.pawl("run -w 1.5 k -- true").exits(75);
+    wait_until("the command dies", || process_state(command).is_none());
+    fixture.pawl("run -w 1.5 k -- true").assert_exit(75);
 
-    site.touch("go");
-    site.pawl("run k -- true").exits(0);
+    fixture.touch("go");
+    fixture.pawl("run k -- true").assert_exit(0);
 }
 
 #[test]
-fn a_command_whose_wrapper_has_died_already_does_not_start() {
+fn a_command_does_not_start_if_its_wrapper_has_already_died() {
     // The helper's actual parent is this test, not the wrapper id that it is given.
     let wrapper = i32::MAX;
-    Site::new(MEMORY)
+    CliFixture::new(MEMORY_BACKEND)
         .pawl(&format!("__exec {wrapper} true"))
-        .fails(76, "before the command started");
+        .assert_exit_with(76, "before the command started");
 }
 
 #[test]
 fn a_grant_that_was_lost_during_a_pause_starts_no_command() {
-    let site = Site::new(&format!("{MEMORY}, lease: {{ttl: 2s, maxHold: 2s}}"));
-    let _sidecar = site.sidecar(&[]);
-    let _holder = site.hold("k", "trap '' TERM");
-    let mut paused = site.run("k", "echo > ran");
-    paused.prints("waiting");
+    let fixture = CliFixture::new(&format!(
+        "{MEMORY_BACKEND}, lease: {{ttl: 2s, maxHold: 2s}}"
+    ));
+    let _sidecar = fixture.start_sidecar(&[]);
+    let _holder = fixture.start_holder("k", "trap '' TERM");
+    let mut paused = fixture.run("k", "echo > ran");
+    paused.wait_for_output("waiting");
     paused.signal(Signal::STOP);
 
-    site.touch("go");
-    site.pawl("run k -- true").exits(0);
+    fixture.touch("go");
+    fixture.pawl("run k -- true").assert_exit(0);
 
     paused.signal(Signal::CONT);
 
-    paused.exits(76);
-    assert!(!site.path("ran").exists());
+    paused.assert_exit(76);
+    assert!(!fixture.path("ran").exists());
 }
 
 #[test]
 fn a_standby_starts_its_command_in_each_term() {
-    let (site, sidecar) = Site::running();
-    let (mut wrapper, first) = site.hold("--standby --connect 0 k", "");
+    let (fixture, sidecar) = CliFixture::with_sidecar();
+    let (mut wrapper, first) = fixture.start_holder("--standby --connect 0 k", "");
 
     drop(sidecar);
-    wrapper.prints("retrying");
-    assert_eq!(state(first), None);
+    wrapper.wait_for_output("retrying");
+    assert_eq!(process_state(first), None);
 
-    let _sidecar = site.sidecar(&[]);
-    until("the second term", || pid(&site.line("pid")) != first);
+    let _sidecar = fixture.start_sidecar(&[]);
+    wait_until("the second term", || {
+        parse_pid(&fixture.wait_for_line("pid")) != first
+    });
 
-    site.touch("go");
-    wrapper.exits(0);
+    fixture.touch("go");
+    wrapper.assert_exit(0);
 }

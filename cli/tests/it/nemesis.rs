@@ -9,9 +9,11 @@ use std::{thread, time::Duration};
 use rand::random_range;
 use rustix::process::{Signal, kill_process, kill_process_group};
 
-use crate::support::{Process, Site, children, etcd, eventually, pid, redis};
+use crate::support::{
+    CliFixture, TestProcess, children, eventually, parse_pid, start_etcd, start_redis,
+};
 
-const WRAPPERS: usize = 3;
+const WRAPPER_COUNT: usize = 3;
 
 /// Which processes to kill.
 #[derive(Clone, Copy, Debug)]
@@ -40,18 +42,21 @@ const FAULTS: [Fault; 8] = [
 
 /// Injects `rounds` faults, each against the current holder of a key that wrappers on two sidecars
 /// compete for.
-fn play(backend: &str, key: usize, rounds: usize) {
-    let sites = [Site::new(backend), Site::new(backend)];
-    let mut sidecars = sites.each_ref().map(|site| Some(site.sidecar(&[])));
-    let log_dir = &sites[0];
+fn inject_faults(backend: &str, key: usize, rounds: usize) {
+    let fixtures = [CliFixture::new(backend), CliFixture::new(backend)];
+    let mut sidecars = fixtures
+        .each_ref()
+        .map(|fixture| Some(fixture.start_sidecar(&[])));
+    let log_dir = &fixtures[0];
     let line = format!(
         "trap '' TERM; cd {}; exec 9> running; flock -n 9 || echo $$ >> overlaps
          echo $$ $PPID $PAWL_FENCING_TOKEN >> starts; exec sleep 60",
         log_dir.path("").display()
     );
 
-    let start = |index: usize| sites[index % 2].run(&format!("--ttl 1s --connect 1m {key}"), &line);
-    let mut wrappers: Vec<Process> = (0..WRAPPERS).map(start).collect();
+    let start =
+        |index: usize| fixtures[index % 2].run(&format!("--ttl 1s --connect 1m {key}"), &line);
+    let mut wrappers: Vec<TestProcess> = (0..WRAPPER_COUNT).map(start).collect();
 
     let mut injected = Vec::new();
     let mut newest_token = 0_u64;
@@ -71,7 +76,7 @@ fn play(backend: &str, key: usize, rounds: usize) {
             "two commands ran at once after {injected:?}"
         );
         let fields: Vec<&str> = start_record.split(' ').collect();
-        let command = pid(fields[0]);
+        let command = parse_pid(fields[0]);
         let token = fields[2].parse().unwrap();
         assert!(
             std::mem::replace(&mut newest_token, token) < token,
@@ -84,7 +89,7 @@ fn play(backend: &str, key: usize, rounds: usize) {
         // Continue any wrapper that the last round stopped, and occasionally kill a waiter.
         let holder = wrappers
             .iter()
-            .position(|wrapper| wrapper.id() == pid(fields[1]));
+            .position(|wrapper| wrapper.id() == parse_pid(fields[1]));
         for (index, wrapper) in wrappers.iter().enumerate() {
             let is_victim = Some(index) != holder && random_range(0..8) == 0;
             wrapper.signal(if is_victim {
@@ -121,27 +126,27 @@ fn play(backend: &str, key: usize, rounds: usize) {
             Fault::Sidecar | Fault::Pod | Fault::SidecarOfStoppedWrapper
         ) {
             sidecars[index % 2] = None;
-            sidecars[index % 2] = Some(sites[index % 2].sidecar(&[]));
+            sidecars[index % 2] = Some(fixtures[index % 2].start_sidecar(&[]));
         }
     }
 }
 
-fn never_two_commands(backend: &str, keys: usize, rounds: usize) {
+fn assert_no_overlaps(backend: &str, keys: usize, rounds: usize) {
     thread::scope(|scope| {
         for key in 0..keys {
-            scope.spawn(move || play(backend, key, rounds));
+            scope.spawn(move || inject_faults(backend, key, rounds));
         }
     });
 }
 
 #[test]
 fn two_commands_never_run_at_once() {
-    let (_redis, backend) = redis();
-    never_two_commands(&backend, 5, 8);
+    let (_redis, backend) = start_redis();
+    assert_no_overlaps(&backend, 5, 8);
 }
 
 #[test]
 fn two_commands_never_run_at_once_in_a_thousand_faults_on_a_safe_backend() {
-    let (_etcd, backend) = etcd();
-    never_two_commands(&backend, 10, 100);
+    let (_etcd, backend) = start_etcd();
+    assert_no_overlaps(&backend, 10, 100);
 }

@@ -4,142 +4,158 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
-use crate::support::{Site, WORK, now, pid, redis, state, until};
+use crate::support::{
+    CliFixture, WORK_SCRIPT, now, parse_pid, process_state, start_redis, wait_until,
+};
 
 #[test]
 fn a_failure_leaves_no_mark_and_a_success_is_not_repeated() {
-    let (site, _sidecar) = Site::running();
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
 
-    site.run("--once k", "exit 3").exits(3);
-    site.run("--once k", "kill -KILL $$").exits(137);
-    site.pawl("run --once k -- ./none").exits(127);
+    fixture.run("--once k", "exit 3").assert_exit(3);
+    fixture.run("--once k", "kill -KILL $$").assert_exit(137);
+    fixture.pawl("run --once k -- ./none").assert_exit(127);
 
-    let token = site.run("--once k", "echo $PAWL_FENCING_TOKEN").exits(0);
-    let output = site.run("--once k", "exit 1").exits(0);
+    let token = fixture
+        .run("--once k", "echo $PAWL_FENCING_TOKEN")
+        .assert_exit(0);
+    let output = fixture.run("--once k", "exit 1").assert_exit(0);
     assert!(output.starts_with("pawl: k: already done "), "{output}");
     assert!(output.ends_with(&format!("token {token}")), "{output}");
-    assert_eq!(site.run("--once -q -n -E 9 k", "exit 1").exits(0), "");
+    assert_eq!(
+        fixture.run("--once -q -n -E 9 k", "exit 1").assert_exit(0),
+        ""
+    );
 
     // A run without `--once` ignores the mark.
-    site.run("-n k", "exit 4").exits(4);
+    fixture.run("-n k", "exit 4").assert_exit(4);
 }
 
 #[test]
-fn a_waiter_runs_after_a_failure_and_finds_a_success_done() {
-    let (_redis, backend) = redis();
-    let sites = [Site::new(&backend), Site::new(&backend)];
-    let _sidecars = sites.each_ref().map(|site| site.sidecar(&[]));
-    let [here, there] = &sites;
+fn a_waiter_runs_after_a_failure_and_skips_after_a_success() {
+    let (_redis, backend) = start_redis();
+    let fixtures = [CliFixture::new(&backend), CliFixture::new(&backend)];
+    let _sidecars = fixtures
+        .each_ref()
+        .map(|fixture| fixture.start_sidecar(&[]));
+    let [local, remote] = &fixtures;
 
-    let (mut failing, _) = here.hold("--once k", "trap 'exit 3' TERM");
-    there.run("--once -n k", "exit 1").fails(75, "is held by");
+    let (mut failing, _) = local.start_holder("--once k", "trap 'exit 3' TERM");
+    remote
+        .run("--once -n k", "exit 1")
+        .assert_exit_with(75, "is held by");
 
-    let mut second = there.run("--once k", WORK);
-    second.prints("waiting");
+    let mut second = remote.run("--once k", WORK_SCRIPT);
+    second.wait_for_output("waiting");
     failing.signal(Signal::TERM);
-    failing.exits(3);
-    there.line("pid");
+    failing.assert_exit(3);
+    remote.wait_for_line("pid");
 
-    let waiters = sites.each_ref().map(|site| site.run("--once k", "exit 1"));
+    let waiters = fixtures
+        .each_ref()
+        .map(|fixture| fixture.run("--once k", "exit 1"));
     for waiter in &waiters {
-        waiter.prints("waiting");
+        waiter.wait_for_output("waiting");
     }
 
-    there.touch("go");
-    second.exits(0);
+    remote.touch("go");
+    second.assert_exit(0);
     for mut waiter in waiters {
-        waiter.fails(0, "already done");
+        waiter.assert_exit_with(0, "already done");
     }
 }
 
 #[test]
-fn the_mark_waits_for_the_whole_group() {
-    let (site, _sidecar) = Site::running();
-    let wrapper = site.run("--once k", &format!("({WORK}) & exit 0"));
-    let leader = pid(&site.line("pid"));
-    until("the command ends", || state(leader).is_none());
+fn a_run_is_not_marked_until_the_whole_group_has_exited() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+    let wrapper = fixture.run("--once k", &format!("({WORK_SCRIPT}) & exit 0"));
+    let leader = parse_pid(&fixture.wait_for_line("pid"));
+    wait_until("the command ends", || process_state(leader).is_none());
 
-    site.run("--once -w 200ms k", "exit 1").exits(75);
+    fixture.run("--once -w 200ms k", "exit 1").assert_exit(75);
 
     wrapper.signal(Signal::KILL);
-    site.run("--once k", "exit 4").exits(4);
+    fixture.run("--once k", "exit 4").assert_exit(4);
 }
 
 #[test]
 fn a_command_that_exits_with_0_after_a_loss_leaves_no_mark() {
-    let (_redis, backend) = redis();
-    let here = Site::new(&backend);
-    let there = Site::new(&backend);
-    let sidecar = here.sidecar(&[]);
-    let _remote_sidecar = there.sidecar(&[]);
-    let (mut wrapper, _) = here.hold("--once --ttl 2s k", "trap 'exit 0' TERM");
+    let (_redis, backend) = start_redis();
+    let local = CliFixture::new(&backend);
+    let remote = CliFixture::new(&backend);
+    let sidecar = local.start_sidecar(&[]);
+    let _remote_sidecar = remote.start_sidecar(&[]);
+    let (mut wrapper, _) = local.start_holder("--once --ttl 2s k", "trap 'exit 0' TERM");
 
     sidecar.signal(Signal::TERM);
-    wrapper.fails(76, "lost the lock");
+    wrapper.assert_exit_with(76, "lost the lock");
 
-    there.run("--once k", "exit 4").exits(4);
+    remote.run("--once k", "exit 4").assert_exit(4);
 }
 
 #[test]
 fn a_command_that_exits_with_0_after_term_leaves_no_mark() {
-    let (site, _sidecar) = Site::running();
-    let (mut wrapper, _) = site.hold("--once k", "trap 'exit 0' TERM");
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+    let (mut wrapper, _) = fixture.start_holder("--once k", "trap 'exit 0' TERM");
 
     wrapper.signal(Signal::TERM);
-    wrapper.fails(76, "a signal asked it to end");
+    wrapper.assert_exit_with(76, "a signal asked it to end");
 
-    site.run("--once k", "exit 4").exits(4);
+    fixture.run("--once k", "exit 4").assert_exit(4);
 }
 
 #[test]
-fn a_success_that_is_not_marked_in_time_is_76() {
-    let (redis, backend) = redis();
-    let site = Site::new(&backend);
-    let _sidecar = site.sidecar(&[]);
+fn a_success_that_is_not_marked_in_time_exits_with_76() {
+    let (redis, backend) = start_redis();
+    let fixture = CliFixture::new(&backend);
+    let _sidecar = fixture.start_sidecar(&[]);
 
     let line = format!("kill -STOP {}", redis.child.id());
-    site.run("--once --ttl 2s k", &line)
-        .fails(76, "the command succeeded, but was not marked as done");
+    fixture
+        .run("--once --ttl 2s k", &line)
+        .assert_exit_with(76, "the command succeeded, but was not marked as done");
 }
 
 #[test]
-fn the_mark_is_repeated_until_the_backend_answers() {
-    let (redis, backend) = redis();
-    let site = Site::new(&backend);
-    let _sidecar = site.sidecar(&[]);
+fn marking_is_retried_until_the_backend_responds() {
+    let (redis, backend) = start_redis();
+    let fixture = CliFixture::new(&backend);
+    let _sidecar = fixture.start_sidecar(&[]);
 
     // Redis stays stopped for longer than the timeout of one request.
     let line = format!(
         "kill -STOP {0}; setsid sh -c 'sleep 2.5; kill -CONT {0}' &",
         redis.child.id()
     );
-    site.run("--once --ttl 30s k", &line).exits(0);
+    fixture.run("--once --ttl 30s k", &line).assert_exit(0);
 
-    site.run("--once k", "exit 1").fails(0, "already done");
+    fixture
+        .run("--once k", "exit 1")
+        .assert_exit_with(0, "already done");
 }
 
 #[test]
-fn a_mark_counts_for_the_time_in_keep() {
-    let (site, _sidecar) = Site::running();
+fn a_mark_expires_after_the_keep_duration() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
     let start = now();
 
-    site.run("--once --keep 1s k", "true").exits(0);
-    until("the job runs again", || {
-        site.run("--once k", "exit 4").status().code() == Some(4)
+    fixture.run("--once --keep 1s k", "true").assert_exit(0);
+    wait_until("the job runs again", || {
+        fixture.run("--once k", "exit 4").wait_for_exit().code() == Some(4)
     });
 
     assert!(now() >= start + Duration::from_secs(1));
 }
 
 #[test]
-fn min_hold_keeps_the_key_after_pawl_has_ended() {
-    let (site, _sidecar) = Site::running();
+fn min_hold_keeps_the_key_locked_after_pawl_has_exited() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
 
-    site.run("--min-hold 1m long", "true").exits(0);
-    site.run("-n long", "true").exits(75);
+    fixture.run("--min-hold 1m long", "true").assert_exit(0);
+    fixture.run("-n long", "true").assert_exit(75);
 
     let start = now();
-    site.run("--min-hold 500ms short", "true").exits(0);
-    site.run("short", "true").exits(0);
+    fixture.run("--min-hold 500ms short", "true").assert_exit(0);
+    fixture.run("short", "true").assert_exit(0);
     assert!(now() >= start + Duration::from_millis(500));
 }

@@ -4,27 +4,30 @@ use std::os::unix::process::ExitStatusExt;
 
 use rustix::process::Signal;
 
-use crate::support::{MEMORY, PAWL, Process, Site, WORK, children, eventually, pid, state, until};
+use crate::support::{
+    CliFixture, MEMORY_BACKEND, PAWL_BINARY, TestProcess, WORK_SCRIPT, children, eventually,
+    parse_pid, process_state, wait_until,
+};
 
 #[test]
-fn the_command_gets_its_words_and_variables_and_sets_the_exit_code() {
-    let (site, _sidecar) = Site::running();
+fn the_command_gets_its_arguments_and_environment_and_sets_the_exit_code() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
 
     assert_eq!(
-        site.pawl("run -n k -- echo $HOME ; -n *").exits(0),
+        fixture.pawl("run -n k -- echo $HOME ; -n *").assert_exit(0),
         "$HOME ; -n *\n"
     );
-    site.run("-n k", "exit 7").exits(7);
-    site.run("-n k", "kill -USR1 $$").exits(138);
+    fixture.run("-n k", "exit 7").assert_exit(7);
+    fixture.run("-n k", "kill -USR1 $$").assert_exit(138);
 
     let line = "echo $PAWL_POLICY \"$PAWL_KEY\" $PAWL_URL; echo $PAWL_FENCING_TOKEN; pawl who -o json \"$PAWL_KEY\"";
-    let output = site.run("/é//?%", line).exits(0);
+    let output = fixture.run("/é//?%", line).assert_exit(0);
     let [variables, token, key_state] = output.lines().collect::<Vec<_>>()[..] else {
         panic!("{output}");
     };
     assert_eq!(
         variables,
-        format!("p /é//?% unix:{}", site.path("api").display())
+        format!("p /é//?% unix:{}", fixture.path("api").display())
     );
     assert!(
         key_state.contains(&format!("\"fencingToken\":{token},")),
@@ -33,46 +36,48 @@ fn the_command_gets_its_words_and_variables_and_sets_the_exit_code() {
 }
 
 #[test]
-fn a_busy_key_is_75_or_is_waited_for_beyond_max_wait() {
-    let site = Site::new(&format!("{MEMORY}, acquire: {{maxWait: 1ms}}"));
-    let _sidecar = site.sidecar(&[]);
-    let (mut holder, _) = site.hold("--owner ann k", "");
+fn a_busy_key_exits_with_75_or_is_waited_for_beyond_max_wait() {
+    let fixture = CliFixture::new(&format!("{MEMORY_BACKEND}, acquire: {{maxWait: 1ms}}"));
+    let _sidecar = fixture.start_sidecar(&[]);
+    let (mut holder, _) = fixture.start_holder("--owner ann k", "");
 
-    let mut first = site.run("k", "echo first >> order");
-    first.prints("waiting at position 1: k is held by ann (exclusive) since 20");
-    let mut second = site.run("-w 2h30m k", "echo second >> order");
-    second.prints("waiting at position 2");
+    let mut first = fixture.run("k", "echo first >> order");
+    first.wait_for_output("waiting at position 1: k is held by ann (exclusive) since 20");
+    let mut second = fixture.run("-w 2h30m k", "echo second >> order");
+    second.wait_for_output("waiting at position 2");
 
-    site.pawl("run -n k -- true").fails(75, "held by ann");
-    site.pawl("run -n -E 0 k -- false").exits(0);
-    assert_eq!(site.pawl("run -q -w 0.2 k -- true").exits(75), "");
+    fixture
+        .pawl("run -n k -- true")
+        .assert_exit_with(75, "held by ann");
+    fixture.pawl("run -n -E 0 k -- false").assert_exit(0);
+    assert_eq!(fixture.pawl("run -q -w 0.2 k -- true").assert_exit(75), "");
 
-    site.touch("go");
-    holder.exits(0);
-    assert_eq!(first.exits(0).lines().count(), 1);
-    second.exits(0);
-    assert_eq!(site.read("order"), "first\nsecond\n");
+    fixture.touch("go");
+    holder.assert_exit(0);
+    assert_eq!(first.assert_exit(0).lines().count(), 1);
+    second.assert_exit(0);
+    assert_eq!(fixture.read("order"), "first\nsecond\n");
 }
 
 #[test]
 fn shared_holders_run_together() {
-    let (site, _sidecar) = Site::running();
-    let _holder = site.hold("-s k", "");
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+    let _holder = fixture.start_holder("-s k", "");
 
-    site.pawl("run -n -s k -- true").exits(0);
-    site.pawl("run -n k -- true").exits(75);
+    fixture.pawl("run -n -s k -- true").assert_exit(0);
+    fixture.pawl("run -n k -- true").assert_exit(75);
 }
 
 #[test]
-fn signals_are_forwarded_and_end_a_waiter() {
-    let (site, _sidecar) = Site::running();
-    let (mut holder, _) = site.hold("k", "trap 'echo > hup' HUP; trap 'exit 3' TERM");
+fn signals_are_forwarded_to_the_command_and_terminate_a_waiter() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+    let (mut holder, _) = fixture.start_holder("k", "trap 'echo > hup' HUP; trap 'exit 3' TERM");
 
     for signal in [Signal::TERM, Signal::INT] {
-        let mut waiter = site.run("k", "echo > ran");
-        waiter.prints("waiting");
+        let mut waiter = fixture.run("k", "echo > ran");
+        waiter.wait_for_output("waiting");
         waiter.signal(signal);
-        let status = waiter.status();
+        let status = waiter.wait_for_exit();
         let expected = if signal == Signal::INT {
             (None, Some(2))
         } else {
@@ -82,59 +87,61 @@ fn signals_are_forwarded_and_end_a_waiter() {
     }
 
     holder.signal(Signal::HUP);
-    site.line("hup");
+    fixture.wait_for_line("hup");
     holder.signal(Signal::TERM);
-    holder.exits(3);
-    assert!(!site.path("ran").exists());
+    holder.assert_exit(3);
+    assert!(!fixture.path("ran").exists());
 }
 
 #[test]
-fn nohup_reaches_the_command() {
-    let (site, _sidecar) = Site::running();
-    let args = [PAWL, "run", "k", "-c", "kill -HUP $$; exit 4"];
+fn nohup_also_applies_to_the_command() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+    let args = [PAWL_BINARY, "run", "k", "-c", "kill -HUP $$; exit 4"];
 
-    Process::start(site.command("nohup").args(args)).exits(4);
+    TestProcess::start(fixture.command("nohup").args(args)).assert_exit(4);
 }
 
 #[test]
-fn the_key_is_held_until_the_whole_group_has_ended() {
-    let (site, _sidecar) = Site::running();
-    let mut wrapper = site.run("k", &format!("({WORK}) & exit 5"));
-    let leader = pid(&site.line("pid"));
-    until("the command ends", || state(leader).is_none());
+fn the_key_is_held_until_the_whole_group_has_exited() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+    let mut wrapper = fixture.run("k", &format!("({WORK_SCRIPT}) & exit 5"));
+    let leader = parse_pid(&fixture.wait_for_line("pid"));
+    wait_until("the command ends", || process_state(leader).is_none());
 
-    site.pawl("run -w 200ms k -- true").exits(75);
+    fixture.pawl("run -w 200ms k -- true").assert_exit(75);
 
-    site.touch("go");
-    wrapper.exits(5);
-    site.pawl("run -n k -- true").exits(0);
+    fixture.touch("go");
+    wrapper.assert_exit(5);
+    fixture.pawl("run -n k -- true").assert_exit(0);
 }
 
 #[test]
 fn a_daemon_that_left_the_group_does_not_keep_the_key() {
-    let (site, _sidecar) = Site::running();
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
 
-    site.run("k", &format!("setsid sh -c '{WORK}' &")).exits(0);
-    let daemon = pid(&site.line("pid"));
+    fixture
+        .run("k", &format!("setsid sh -c '{WORK_SCRIPT}' &"))
+        .assert_exit(0);
+    let daemon = parse_pid(&fixture.wait_for_line("pid"));
 
-    site.pawl("run -n k -- true").exits(0);
-    assert!(state(daemon).is_some());
+    fixture.pawl("run -n k -- true").assert_exit(0);
+    assert!(process_state(daemon).is_some());
 }
 
 #[test]
 fn as_pid_1_it_reaps_orphans_and_forwards_term() {
-    let (site, _sidecar) = Site::running();
-    let line = format!("(setsid true &); (true &); {WORK}");
-    let mut command = site.command("unshare");
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+    let line = format!("(setsid true &); (true &); {WORK_SCRIPT}");
+    let mut command = fixture.command("unshare");
     command.args(["--map-root-user", "--pid", "--kill-child", "--mount-proc"]);
-    let mut unshare = Process::start(command.args([PAWL, "run", "k", "-c", &line]));
+    let mut unshare = TestProcess::start(command.args([PAWL_BINARY, "run", "k", "-c", &line]));
 
-    site.line("pid");
+    fixture.wait_for_line("pid");
     let wrapper = eventually("the wrapper", || children(unshare.id()).pop());
-    until("only command and guard are left", || {
+    wait_until("only command and guard are left", || {
         children(wrapper).len() == 2
     });
 
     rustix::process::kill_process(wrapper, Signal::TERM).unwrap();
-    unshare.exits(143);
+    unshare.assert_exit(143);
 }

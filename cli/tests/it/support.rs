@@ -16,14 +16,14 @@ use rustix::{
 use serde_json::Value;
 use tempfile::{NamedTempFile, TempDir};
 
-pub(crate) const PAWL: &str = env!("CARGO_BIN_EXE_pawl");
-pub(crate) const MEMORY: &str = "backend: {memory: {}}";
+pub(crate) const PAWL_BINARY: &str = env!("CARGO_BIN_EXE_pawl");
+pub(crate) const MEMORY_BACKEND: &str = "backend: {memory: {}}";
 /// How long to wait for a condition. This is longer than any step takes on a busy machine.
-const LONG: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A script that writes its process id to the file `pid`, and then runs until the file `go` appears
 /// or its directory is removed.
-pub(crate) const WORK: &str =
+pub(crate) const WORK_SCRIPT: &str =
     "echo $$ > pid; while [ -e pid ] && [ ! -e go ]; do sleep 0.02 || :; done";
 
 pub(crate) fn now() -> Duration {
@@ -33,7 +33,7 @@ pub(crate) fn now() -> Duration {
 /// Polls until `poll` returns a value. Panics with `what` after [`WAIT_TIMEOUT`].
 #[track_caller]
 pub(crate) fn eventually<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
-    let deadline = now() + LONG;
+    let deadline = now() + WAIT_TIMEOUT;
     loop {
         if let Some(value) = poll() {
             return value;
@@ -44,12 +44,12 @@ pub(crate) fn eventually<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> 
 }
 
 #[track_caller]
-pub(crate) fn until(what: &str, mut condition: impl FnMut() -> bool) {
+pub(crate) fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     eventually(what, || condition().then_some(()));
 }
 
 /// Returns the state letter of a process as `ps` shows it, or `None` if it has exited.
-pub(crate) fn state(process: Pid) -> Option<char> {
+pub(crate) fn process_state(process: Pid) -> Option<char> {
     let stat = fs::read_to_string(format!("/proc/{}/stat", process.as_raw_nonzero())).ok()?;
     let letter = stat.rsplit_once(") ")?.1.chars().next();
     letter.filter(|letter| !matches!(letter, 'Z' | 'X'))
@@ -59,20 +59,20 @@ pub(crate) fn state(process: Pid) -> Option<char> {
 pub(crate) fn children(process: Pid) -> Vec<Pid> {
     let id = process.as_raw_nonzero();
     let ids = fs::read_to_string(format!("/proc/{id}/task/{id}/children")).unwrap_or_default();
-    ids.split_whitespace().map(pid).collect()
+    ids.split_whitespace().map(parse_pid).collect()
 }
 
-pub(crate) fn pid(text: &str) -> Pid {
+pub(crate) fn parse_pid(text: &str) -> Pid {
     Pid::from_raw(text.trim().parse().unwrap()).unwrap()
 }
 
 /// A child process whose output is captured. It is killed when this is dropped.
-pub(crate) struct Process {
+pub(crate) struct TestProcess {
     pub(crate) child: Child,
     output: NamedTempFile,
 }
 
-impl Process {
+impl TestProcess {
     pub(crate) fn start(command: &mut Command) -> Self {
         let output = NamedTempFile::new().unwrap();
         let file = || File::options().append(true).open(&output).unwrap();
@@ -99,28 +99,28 @@ impl Process {
     }
 
     #[track_caller]
-    pub(crate) fn prints(&self, text: &str) {
-        until(text, || self.output().contains(text));
+    pub(crate) fn wait_for_output(&self, text: &str) {
+        wait_until(text, || self.output().contains(text));
     }
 
     /// Waits until a server prints `text`. Returns `false` if it exits first, which happens when
     /// its port is in use.
-    fn starts(&mut self, text: &str) -> bool {
-        until(text, || {
+    fn wait_for_startup(&mut self, text: &str) -> bool {
+        wait_until(text, || {
             self.output().contains(text) || self.child.try_wait().unwrap().is_some()
         });
         self.output().contains(text)
     }
 
     #[track_caller]
-    pub(crate) fn status(&mut self) -> ExitStatus {
+    pub(crate) fn wait_for_exit(&mut self) -> ExitStatus {
         eventually("the process exits", || self.child.try_wait().unwrap())
     }
 
     /// Waits for the process to exit, asserts that it exited with `code`, and returns its output.
     #[track_caller]
-    pub(crate) fn exits(&mut self, code: i32) -> String {
-        let status = self.status();
+    pub(crate) fn assert_exit(&mut self, code: i32) -> String {
+        let status = self.wait_for_exit();
         assert_eq!(
             (status.code(), status.signal()),
             (Some(code), None),
@@ -132,13 +132,13 @@ impl Process {
 
     /// Waits for the process to exit, and asserts that it exited with `code` and printed `text`.
     #[track_caller]
-    pub(crate) fn fails(&mut self, code: i32, text: &str) {
-        let output = self.exits(code);
+    pub(crate) fn assert_exit_with(&mut self, code: i32, text: &str) {
+        let output = self.assert_exit(code);
         assert!(output.contains(text), "{text} is not in: {output}");
     }
 }
 
-impl Drop for Process {
+impl Drop for TestProcess {
     fn drop(&mut self) {
         // An error means that the process has already exited.
         let _ = self.child.kill();
@@ -148,27 +148,27 @@ impl Drop for Process {
 
 /// A temporary working directory that contains the policy `p`. Its sidecar listens on the socket
 /// `api` in that directory.
-pub(crate) struct Site(TempDir);
+pub(crate) struct CliFixture(TempDir);
 
-impl Site {
+impl CliFixture {
     /// Creates the fixture, with `spec` as the fields of the policy's spec. No sidecar is started.
     pub(crate) fn new(spec: &str) -> Self {
-        let site = Self(tempfile::tempdir().unwrap());
-        fs::create_dir(site.path("policies")).unwrap();
+        let fixture = Self(tempfile::tempdir().unwrap());
+        fs::create_dir(fixture.path("policies")).unwrap();
 
         let policy = format!(
             "{{apiVersion: pawl.dev/v1alpha1, kind: LockPolicy, metadata: {{name: p}}, spec: {{{spec}}}}}"
         );
-        fs::write(site.path("policies/p.yaml"), format!("---\n{policy}")).unwrap();
+        fs::write(fixture.path("policies/p.yaml"), format!("---\n{policy}")).unwrap();
 
-        site
+        fixture
     }
 
     /// Creates a fixture with the `memory` backend, and starts its sidecar.
-    pub(crate) fn running() -> (Self, Process) {
-        let site = Self::new(MEMORY);
-        let sidecar = site.sidecar(&[]);
-        (site, sidecar)
+    pub(crate) fn with_sidecar() -> (Self, TestProcess) {
+        let fixture = Self::new(MEMORY_BACKEND);
+        let sidecar = fixture.start_sidecar(&[]);
+        (fixture, sidecar)
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
@@ -184,7 +184,7 @@ impl Site {
         command.arg("--default-signal").arg(program.as_ref());
 
         let path = std::env::var("PATH").unwrap();
-        let bin_dir = Path::new(PAWL).parent().unwrap().display();
+        let bin_dir = Path::new(PAWL_BINARY).parent().unwrap().display();
 
         command.env_clear().env("PATH", format!("{bin_dir}:{path}"));
         command.env("PAWL_SOCKET", self.path("api"));
@@ -196,21 +196,21 @@ impl Site {
     }
 
     /// Starts the sidecar, and waits until its backend is ready.
-    pub(crate) fn sidecar(&self, args: &[&str]) -> Process {
-        let sidecar = self.listening_sidecar(args);
-        sidecar.prints("the backend is ready");
+    pub(crate) fn start_sidecar(&self, args: &[&str]) -> TestProcess {
+        let sidecar = self.start_listening_sidecar(args);
+        sidecar.wait_for_output("the backend is ready");
         sidecar
     }
 
     /// Starts the sidecar, and only waits until it is listening.
-    pub(crate) fn listening_sidecar(&self, args: &[&str]) -> Process {
-        self.start_sidecar(self.command("env"), args)
+    pub(crate) fn start_listening_sidecar(&self, args: &[&str]) -> TestProcess {
+        self.start_sidecar_via(self.command("env"), args)
     }
 
     /// Starts the sidecar by appending it to the arguments of a launcher such as `env` or
     /// `faketime`, and waits until it is listening.
-    pub(crate) fn start_sidecar(&self, mut command: Command, args: &[&str]) -> Process {
-        let program = Path::new(PAWL).with_file_name("pawl-sidecar");
+    pub(crate) fn start_sidecar_via(&self, mut command: Command, args: &[&str]) -> TestProcess {
+        let program = Path::new(PAWL_BINARY).with_file_name("pawl-sidecar");
         assert!(program.exists(), "run `cargo build -p pawl-sidecar` first");
 
         command
@@ -220,20 +220,20 @@ impl Site {
             .args(args);
         command.args(["--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0"]);
 
-        let sidecar = Process::start(&mut command);
-        sidecar.prints("lock API listening");
+        let sidecar = TestProcess::start(&mut command);
+        sidecar.wait_for_output("lock API listening");
         sidecar
     }
 
     /// Starts `pawl` with space-separated arguments.
-    pub(crate) fn pawl(&self, args: &str) -> Process {
-        Process::start(self.command(PAWL).args(args.split(' ')))
+    pub(crate) fn pawl(&self, args: &str) -> TestProcess {
+        TestProcess::start(self.command(PAWL_BINARY).args(args.split(' ')))
     }
 
     /// Starts `pawl run ARGS -c LINE`.
-    pub(crate) fn run(&self, args: &str, line: &str) -> Process {
-        Process::start(
-            self.command(PAWL)
+    pub(crate) fn run(&self, args: &str, line: &str) -> TestProcess {
+        TestProcess::start(
+            self.command(PAWL_BINARY)
                 .arg("run")
                 .args(args.split(' '))
                 .args(["-c", line]),
@@ -242,14 +242,14 @@ impl Site {
 
     /// Starts `pawl run ARGS` with a command that runs `setup` and then [`WORK_SCRIPT`]. Waits
     /// until that script is running, and returns the wrapper and the command's process id.
-    pub(crate) fn hold(&self, args: &str, setup: &str) -> (Process, Pid) {
-        let wrapper = self.run(args, &format!("{setup}\n{WORK}"));
-        (wrapper, pid(&self.line("pid")))
+    pub(crate) fn start_holder(&self, args: &str, setup: &str) -> (TestProcess, Pid) {
+        let wrapper = self.run(args, &format!("{setup}\n{WORK_SCRIPT}"));
+        (wrapper, parse_pid(&self.wait_for_line("pid")))
     }
 
     /// Waits until a file ends with a newline, and returns its contents without that newline.
     #[track_caller]
-    pub(crate) fn line(&self, name: &str) -> String {
+    pub(crate) fn wait_for_line(&self, name: &str) -> String {
         let read = || Some(self.read(name).strip_suffix('\n')?.to_owned());
         eventually(name, read)
     }
@@ -264,14 +264,14 @@ impl Site {
     }
 
     /// Returns the state of the key `k`, as `pawl who` prints it in JSON.
-    pub(crate) fn who(&self) -> Value {
-        serde_json::from_str(&self.pawl("who k -o json").exits(0)).unwrap()
+    pub(crate) fn key_state(&self) -> Value {
+        serde_json::from_str(&self.pawl("who k -o json").assert_exit(0)).unwrap()
     }
 }
 
 /// Starts etcd. Returns its process and data directory, and the `backend` field of a policy that
 /// uses it.
-pub(crate) fn etcd() -> ((Process, TempDir), String) {
+pub(crate) fn start_etcd() -> ((TestProcess, TempDir), String) {
     eventually("etcd finds free ports", || {
         let random_url = || format!("http://127.0.0.1:{}", rand::random_range(10_000..30_000));
         // Prefer a directory in memory, because on a disk each write would wait for other tests'
@@ -291,23 +291,31 @@ pub(crate) fn etcd() -> ((Process, TempDir), String) {
             "--advertise-client-urls",
             &client_url,
         ]);
-        let mut etcd = Process::start(&mut command);
+        let mut etcd = TestProcess::start(&mut command);
 
         let backend = format!("backend: {{etcd: {{endpoints: ['{client_url}']}}}}");
-        etcd.starts("ready to serve client requests")
+        etcd.wait_for_startup("ready to serve client requests")
             .then_some(((etcd, data_dir), backend))
     })
 }
 
 /// Starts Redis. Returns its process, and the `backend` field of a policy that uses it.
-pub(crate) fn redis() -> (Process, String) {
+pub(crate) fn start_redis() -> (TestProcess, String) {
     eventually("Redis finds a free port", || {
         let port = rand::random_range(10_000..30_000).to_string();
         let mut command = Command::new("redis-server");
-        let mut redis =
-            Process::start(command.args(["--bind", "127.0.0.1", "--save", "", "--port", &port]));
+        let mut redis = TestProcess::start(command.args([
+            "--bind",
+            "127.0.0.1",
+            "--save",
+            "",
+            "--port",
+            &port,
+        ]));
 
         let backend = format!("backend: {{redis: {{url: 'redis://127.0.0.1:{port}'}}}}");
-        redis.starts("Ready to accept").then_some((redis, backend))
+        redis
+            .wait_for_startup("Ready to accept")
+            .then_some((redis, backend))
     })
 }

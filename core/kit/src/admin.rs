@@ -26,16 +26,16 @@ use tokio::task::{AbortHandle, JoinSet};
 
 use crate::listen::listen;
 
-mod answer;
+mod handlers;
 mod readiness;
 
-pub use readiness::{Concern, Latch, Readiness};
+pub use readiness::{HealthConcern, Readiness, ReadinessLatch};
 
 /// The maximum number of open connections.
 pub const MAX_CONNECTIONS: usize = 64;
 
 const HEAD_TIMEOUT: Duration = Duration::from_secs(5);
-const CONNECTION_LIFE: Duration = Duration::from_secs(10);
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_HEADERS: usize = 64;
 const MAX_HEAD_BYTES: usize = 16 * 1024;
 
@@ -43,7 +43,7 @@ const MAX_HEAD_BYTES: usize = 16 * 1024;
 const SHUTDOWN_GRACE: Duration = Duration::from_millis(200);
 
 /// How long to pause after a failed `accept`, which usually means that file descriptors ran out.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Produces the body of `/status`. It is called on the event loop for each request, so it must not
 /// block. It is implemented for closures.
@@ -60,13 +60,13 @@ impl<F: Fn() -> Value + Send + Sync + 'static> StatusSource for F {
 
 /// The data that the admin server's endpoints expose. Cheap to clone.
 #[derive(Clone)]
-pub struct Admin {
+pub struct AdminState {
     readiness: Readiness,
     registry: Registry,
     status: Arc<dyn StatusSource>,
 }
 
-impl Admin {
+impl AdminState {
     /// Combines the sources of `/readyz`, `/metrics` and `/status`.
     pub fn new(readiness: Readiness, registry: Registry, status: impl StatusSource) -> Self {
         Self {
@@ -77,7 +77,7 @@ impl Admin {
     }
 }
 
-impl std::fmt::Debug for Admin {
+impl std::fmt::Debug for AdminState {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("AdminState")
             .field("readiness", &self.readiness)
@@ -91,7 +91,7 @@ impl std::fmt::Debug for Admin {
 pub struct AdminServer {
     listener: TcpListener,
     address: SocketAddr,
-    admin: Admin,
+    admin: AdminState,
 }
 
 impl AdminServer {
@@ -103,7 +103,7 @@ impl AdminServer {
     ///
     /// # Panics
     /// Panics if called outside a tokio runtime.
-    pub fn bind(address: SocketAddr, admin: Admin) -> io::Result<Self> {
+    pub fn bind(address: SocketAddr, admin: AdminState) -> io::Result<Self> {
         let listener = listen(address)?;
         let address = listener.local_addr()?;
 
@@ -150,28 +150,29 @@ impl AdminServer {
                         oldest.abort();
                     }
 
-                    oldest_first.push_back(connections.spawn(serve(stream, self.admin.clone())));
+                    oldest_first
+                        .push_back(connections.spawn(serve_connection(stream, self.admin.clone())));
                 }
                 Err(error) => {
                     tracing::warn!(%error, "failed to accept an admin connection");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    tokio::time::sleep(ACCEPT_BACKOFF).await;
                 }
             }
         }
 
         drop(self.listener);
-        let ended = async { while connections.join_next().await.is_some() {} };
+        let all_closed = async { while connections.join_next().await.is_some() {} };
         // Connections that are still open after the grace period are aborted below.
-        let _ = tokio::time::timeout(SHUTDOWN_GRACE, ended).await;
+        let _ = tokio::time::timeout(SHUTDOWN_GRACE, all_closed).await;
         connections.shutdown().await;
     }
 }
 
 /// Serves one connection. Errors are caused by the client and affect only this connection, so they
 /// are logged at debug level.
-async fn serve(stream: TcpStream, admin: Admin) {
+async fn serve_connection(stream: TcpStream, admin: AdminState) {
     let service = service_fn(move |request: Request<hyper::body::Incoming>| {
-        let response = admin.answer(request.method(), request.uri().path());
+        let response = admin.handle(request.method(), request.uri().path());
         async move { Ok::<_, Infallible>(response) }
     });
     let connection = http1::Builder::new()
@@ -182,7 +183,7 @@ async fn serve(stream: TcpStream, admin: Admin) {
         .keep_alive(false)
         .serve_connection(TokioIo::new(stream), service);
 
-    match tokio::time::timeout(CONNECTION_LIFE, connection).await {
+    match tokio::time::timeout(CONNECTION_TIMEOUT, connection).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::debug!(%error, "an admin connection failed"),
         Err(_) => tracing::debug!("an admin connection timed out"),

@@ -8,12 +8,12 @@ use std::{
 use clap::{Args, Command, Parser, builder::Resettable};
 
 use crate::{
-    config::{ConfigError, EX_USAGE, Setting},
+    config::{ConfigError, EX_USAGE, SettingName},
     telemetry::{LogFilter, LogFormat},
 };
 
-const LOG_FORMAT: Setting = Setting::new("--log-format", "PAWL_LOG_FORMAT");
-const LOG_LEVEL: Setting = Setting::new("--log-level", "PAWL_LOG_LEVEL");
+const LOG_FORMAT: SettingName = SettingName::new("--log-format", "PAWL_LOG_FORMAT");
+const LOG_LEVEL: SettingName = SettingName::new("--log-level", "PAWL_LOG_LEVEL");
 
 /// The logging flags.
 #[derive(Args, Debug)]
@@ -75,7 +75,7 @@ impl LogArgs {
     ///
     /// # Errors
     /// Returns a [`ConfigError`] for the first flag that is invalid.
-    pub fn check(&self) -> Result<(LogFormat, LogFilter), ConfigError> {
+    pub fn validate(&self) -> Result<(LogFormat, LogFilter), ConfigError> {
         let format = match self.log_format.as_str() {
             "text" => LogFormat::Text,
             "json" => LogFormat::Json,

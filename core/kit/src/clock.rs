@@ -13,7 +13,7 @@ use serde::{Serialize, Serializer};
 use tokio::sync::watch;
 
 /// The maximum time that [`Clock::sleep_until`] sleeps before it reads the boot clock again.
-const RECHECK: Duration = Duration::from_secs(1);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The initial time of a manual clock. It is not zero, so that tests can use earlier instants.
 const MANUAL_START: Duration = Duration::from_hours(1);
@@ -24,10 +24,10 @@ const MANUAL_WALL_START: i64 = 1_767_225_600;
 /// A source of boot time and wall time. Cheap to clone; all clones of a manual clock show the same
 /// time.
 #[derive(Clone)]
-pub struct Clock(Source);
+pub struct Clock(ClockSource);
 
 #[derive(Clone)]
-enum Source {
+enum ClockSource {
     System,
     /// Nanoseconds since boot, as set by the [`ManualClockHandle`].
     Manual(watch::Receiver<u64>),
@@ -45,55 +45,58 @@ impl fmt::Debug for Clock {
 pub struct ManualClockHandle(watch::Sender<u64>);
 
 /// The maximum number of samples that [`Clock::wall_at`] takes for one estimate.
-const MAX_READS: usize = 8;
+const MAX_SAMPLES: usize = 8;
 
 /// A sample of both clocks that took less than this is assumed not to have been interrupted.
-const UNINTERRUPTED: Duration = Duration::from_micros(50);
+const UNINTERRUPTED_THRESHOLD: Duration = Duration::from_micros(50);
 
 impl Clock {
     /// Returns the machine's clock, `CLOCK_BOOTTIME` (see `clock_gettime(2)`).
     pub const fn system() -> Self {
-        Self(Source::System)
+        Self(ClockSource::System)
     }
 
     /// Creates a clock for tests, which advances only through its [`ManualClockHandle`]. It starts
     /// one hour after boot, at 2026-01-01T00:00:00Z.
     pub fn manual() -> (Self, ManualClockHandle) {
-        let (hand, shown) = watch::channel(nanos(MANUAL_START));
-        (Self(Source::Manual(shown)), ManualClockHandle(hand))
+        let (sender, receiver) = watch::channel(saturating_nanos(MANUAL_START));
+        (
+            Self(ClockSource::Manual(receiver)),
+            ManualClockHandle(sender),
+        )
     }
 
     /// Creates a clock for simulations, which gets its time from `now`. Its wall time starts at the
     /// Unix epoch.
     pub fn simulated(now: impl Fn() -> Instant + Send + Sync + 'static) -> Self {
-        Self(Source::Simulated(Arc::new(now)))
+        Self(ClockSource::Simulated(Arc::new(now)))
     }
 
     /// Returns the current instant, for lock decisions. It never goes back, and it includes the
     /// time spent suspended.
     pub fn now(&self) -> Instant {
         match &self.0 {
-            Source::System => {
+            ClockSource::System => {
                 let time = clock_gettime(ClockId::Boottime);
                 let seconds = u64::try_from(time.tv_sec).unwrap_or(0);
                 let nanos = u64::try_from(time.tv_nsec).unwrap_or(0);
                 Instant::from_nanos(seconds.saturating_mul(1_000_000_000).saturating_add(nanos))
             }
-            Source::Manual(shown) => Instant::from_nanos(*shown.borrow()),
-            Source::Simulated(now) => now(),
+            ClockSource::Manual(receiver) => Instant::from_nanos(*receiver.borrow()),
+            ClockSource::Simulated(now) => now(),
         }
     }
 
     /// Returns the wall time. It may jump, so no lease may depend on it.
     pub fn wall(&self) -> WallTime {
         match &self.0 {
-            Source::System => WallTime(jiff::Timestamp::now()),
-            Source::Manual(shown) => {
-                let passed = Duration::from_nanos(*shown.borrow()).saturating_sub(MANUAL_START);
+            ClockSource::System => WallTime(jiff::Timestamp::now()),
+            ClockSource::Manual(receiver) => {
+                let elapsed = Duration::from_nanos(*receiver.borrow()).saturating_sub(MANUAL_START);
                 let start = jiff::Timestamp::from_second(MANUAL_WALL_START);
-                WallTime(start.unwrap_or(jiff::Timestamp::UNIX_EPOCH)).plus(passed)
+                WallTime(start.unwrap_or(jiff::Timestamp::UNIX_EPOCH)).plus(elapsed)
             }
-            Source::Simulated(now) => {
+            ClockSource::Simulated(now) => {
                 WallTime(jiff::Timestamp::UNIX_EPOCH).plus(Duration::from_nanos(now().as_nanos()))
             }
         }
@@ -106,28 +109,28 @@ impl Clock {
     pub fn wall_at(&self, at: Instant) -> WallTime {
         // If the thread is preempted between reading the two clocks, the estimate is off by that
         // time. So take several samples, and use the one that took the least time.
-        let mut closest: Option<(Duration, WallTime, Instant)> = None;
-        for _ in 0..MAX_READS {
+        let mut best: Option<(Duration, WallTime, Instant)> = None;
+        for _ in 0..MAX_SAMPLES {
             let before = self.now();
             let wall = self.wall();
             let after = self.now();
-            let between = after.saturating_since(before);
+            let gap = after.saturating_since(before);
 
-            if closest.is_none_or(|(known, ..)| between < known) {
-                closest = Some((between, wall, after));
+            if best.is_none_or(|(best_gap, ..)| gap < best_gap) {
+                best = Some((gap, wall, after));
             }
-            if between < UNINTERRUPTED {
+            if gap < UNINTERRUPTED_THRESHOLD {
                 break;
             }
         }
 
-        let (_, wall, now) = closest.unwrap_or_else(|| (Duration::ZERO, self.wall(), self.now()));
+        let (_, wall, now) = best.unwrap_or_else(|| (Duration::ZERO, self.wall(), self.now()));
         wall.plus(at.saturating_since(now))
     }
 
     /// Returns the wall time at which the boot clock started. It changes only when the wall clock
     /// is set.
-    pub fn boot(&self) -> WallTime {
+    pub fn boot_time(&self) -> WallTime {
         let now = self.now();
         self.wall_at(now)
             .minus(Duration::from_nanos(now.as_nanos()))
@@ -143,16 +146,16 @@ impl Clock {
     /// Cancel safe: its only state is the deadline.
     pub async fn sleep_until(&self, deadline: Instant) {
         match &self.0 {
-            Source::System | Source::Simulated(_) => loop {
-                let left = deadline.saturating_since(self.now());
-                if left.is_zero() {
+            ClockSource::System | ClockSource::Simulated(_) => loop {
+                let remaining = deadline.saturating_since(self.now());
+                if remaining.is_zero() {
                     return;
                 }
-                tokio::time::sleep(left.min(RECHECK)).await;
+                tokio::time::sleep(remaining.min(RECHECK_INTERVAL)).await;
             },
-            Source::Manual(shown) => {
-                let mut shown = shown.clone();
-                let reached = shown
+            ClockSource::Manual(receiver) => {
+                let mut receiver = receiver.clone();
+                let reached = receiver
                     .wait_for(|nanos| *nanos >= deadline.as_nanos())
                     .await
                     .is_ok();
@@ -166,18 +169,18 @@ impl Clock {
 
     /// Waits until `duration` has passed on this clock, counted from this call and not from the
     /// first poll. Cancel safe. See [`Clock::sleep_until`].
-    pub fn sleep(&self, by: Duration) -> impl Future<Output = ()> + Send + 'static {
+    pub fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + Send + 'static {
         let clock = self.clone();
-        let deadline = clock.now().saturating_add(by);
+        let deadline = clock.now().saturating_add(duration);
         async move { clock.sleep_until(deadline).await }
     }
 }
 
 impl ManualClockHandle {
     /// Advances the clock by `duration`, and wakes the sleepers whose deadline is reached.
-    pub fn advance(&self, by: Duration) {
+    pub fn advance(&self, duration: Duration) {
         self.0
-            .send_modify(|shown| *shown = shown.saturating_add(nanos(by)));
+            .send_modify(|now| *now = now.saturating_add(saturating_nanos(duration)));
     }
 }
 
@@ -188,14 +191,22 @@ pub struct WallTime(jiff::Timestamp);
 impl WallTime {
     /// Adds `duration`, saturating at the end of the range (the year 9999).
     #[must_use]
-    pub fn plus(self, by: Duration) -> Self {
-        Self(self.0.saturating_add(by).unwrap_or(jiff::Timestamp::MAX))
+    pub fn plus(self, duration: Duration) -> Self {
+        Self(
+            self.0
+                .saturating_add(duration)
+                .unwrap_or(jiff::Timestamp::MAX),
+        )
     }
 
     /// Subtracts `duration`, saturating at the start of the range.
     #[must_use]
-    pub fn minus(self, by: Duration) -> Self {
-        Self(self.0.saturating_sub(by).unwrap_or(jiff::Timestamp::MIN))
+    pub fn minus(self, duration: Duration) -> Self {
+        Self(
+            self.0
+                .saturating_sub(duration)
+                .unwrap_or(jiff::Timestamp::MIN),
+        )
     }
 
     /// Returns the time elapsed since `earlier`, or zero if `earlier` is the later time.
@@ -243,7 +254,7 @@ impl Serialize for WallTime {
     }
 }
 
-fn nanos(duration: Duration) -> u64 {
+fn saturating_nanos(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 
@@ -256,10 +267,10 @@ mod tests {
         let clock = Clock::system();
         let uptime = std::fs::read_to_string("/proc/uptime").unwrap();
         let uptime: f64 = uptime.split(' ').next().unwrap().parse().unwrap();
-        let shown = Duration::from_nanos(clock.now().as_nanos()).as_secs_f64();
+        let seconds = Duration::from_nanos(clock.now().as_nanos()).as_secs_f64();
         assert!(
-            (shown - uptime).abs() < 2.0,
-            "{shown} against /proc/uptime {uptime}"
+            (seconds - uptime).abs() < 2.0,
+            "{seconds} against /proc/uptime {uptime}"
         );
 
         let mut last = clock.now();
@@ -285,17 +296,17 @@ mod tests {
             .output()
             .expect("unshare, from the package util-linux, is installed");
 
-        let text = String::from_utf8_lossy(&output.stdout);
-        let failed = String::from_utf8_lossy(&output.stderr);
+        let stdout = String::from_utf8_lossy(&output.stdout);
+        let stderr = String::from_utf8_lossy(&output.stderr);
         assert!(
             output.status.success(),
-            "needs user and time namespaces: {failed}{text}"
+            "needs user and time namespaces: {stderr}{stdout}"
         );
-        assert!(text.contains("1 passed"), "{text}");
+        assert!(stdout.contains("1 passed"), "{stdout}");
     }
 
     #[tokio::test]
-    async fn sleeping_on_the_system_clock_never_ends_early() {
+    async fn sleeping_on_the_system_clock_never_returns_early() {
         let clock = Clock::system();
         for millis in [0, 1, 7, 30] {
             let deadline = clock.now().saturating_add(Duration::from_millis(millis));
@@ -305,13 +316,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_manual_clock_moves_only_by_its_hand() {
-        let (clock, hand) = Clock::manual();
+    async fn a_manual_clock_advances_only_through_its_handle() {
+        let (clock, handle) = Clock::manual();
         let start = clock.now();
         let mut sleeper = tokio::task::JoinSet::new();
         sleeper.spawn(clock.sleep(Duration::from_secs(10)));
 
-        hand.advance(Duration::from_millis(9_999));
+        handle.advance(Duration::from_millis(9_999));
         tokio::task::yield_now().await;
         assert!(sleeper.try_join_next().is_none());
         assert_eq!(
@@ -319,7 +330,7 @@ mod tests {
             Duration::from_millis(9_999)
         );
 
-        hand.advance(Duration::from_millis(1));
+        handle.advance(Duration::from_millis(1));
         sleeper.join_next().await.unwrap().unwrap();
         assert_eq!(clock.now().saturating_since(start), Duration::from_secs(10));
     }
@@ -359,10 +370,10 @@ mod tests {
 
     #[test]
     fn wall_time_is_rfc_3339_in_utc_with_milliseconds() {
-        let (clock, hand) = Clock::manual();
+        let (clock, handle) = Clock::manual();
         assert_eq!(clock.wall().to_string(), "2026-01-01T00:00:00.000Z");
 
-        hand.advance(Duration::from_micros(61_234_567));
+        handle.advance(Duration::from_micros(61_234_567));
         assert_eq!(clock.wall().to_string(), "2026-01-01T00:01:01.234Z");
         assert_eq!(clock.wall().to_http_date(), "Thu, 01 Jan 2026 00:01:01 GMT");
 
@@ -372,9 +383,9 @@ mod tests {
             r#""2026-01-01T00:01:02.234Z""#
         );
 
-        let passed = Duration::from_micros(61_234_567);
+        let elapsed = Duration::from_micros(61_234_567);
         assert_eq!(
-            clock.wall().minus(passed).to_string(),
+            clock.wall().minus(elapsed).to_string(),
             "2026-01-01T00:00:00.000Z"
         );
         assert_eq!(
@@ -382,15 +393,15 @@ mod tests {
             Some("9999")
         );
 
-        let boot = clock.boot();
-        hand.advance(Duration::from_secs(5));
-        assert_eq!(clock.boot(), boot);
+        let boot = clock.boot_time();
+        handle.advance(Duration::from_secs(5));
+        assert_eq!(clock.boot_time(), boot);
         let since_boot = Duration::from_nanos(clock.now().as_nanos());
         assert_eq!(clock.wall().saturating_since(boot), since_boot);
         assert_eq!(boot.saturating_since(clock.wall()), Duration::ZERO);
 
-        let read: WallTime = "2026-01-01T00:01:06.234567Z".parse().unwrap();
-        assert_eq!(read, clock.wall());
+        let parsed: WallTime = "2026-01-01T00:01:06.234567Z".parse().unwrap();
+        assert_eq!(parsed, clock.wall());
 
         let now = Clock::system().wall().unix_seconds();
         assert!(now > MANUAL_WALL_START - 86_400 * 365, "{now}");

@@ -13,18 +13,18 @@ use std::str::FromStr;
 pub const EX_USAGE: u8 = 64;
 
 /// The maximum length of an identity in bytes, which is the limit for DNS names.
-const MAX_IDENTITY: usize = 253;
+const MAX_IDENTITY_BYTES: usize = 253;
 
 /// The flag and the environment variable of a setting, displayed as `--listen (PAWL_LISTEN)`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Setting {
+pub struct SettingName {
     /// The flag, including its dashes, or `None` if the setting has only an environment variable.
     pub flag: Option<&'static str>,
     /// The name of the environment variable.
     pub env: &'static str,
 }
 
-impl Setting {
+impl SettingName {
     /// Names a setting that has a flag and an environment variable.
     pub const fn new(flag: &'static str, env: &'static str) -> Self {
         Self {
@@ -39,7 +39,7 @@ impl Setting {
     }
 }
 
-impl fmt::Display for Setting {
+impl fmt::Display for SettingName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.flag {
             Some(flag) => write!(f, "{flag} ({})", self.env),
@@ -53,7 +53,7 @@ impl fmt::Display for Setting {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{setting}: {problem}; {remedy}")]
 pub struct ConfigError {
-    setting: Setting,
+    setting: SettingName,
     problem: String,
     remedy: String,
 }
@@ -61,7 +61,11 @@ pub struct ConfigError {
 impl ConfigError {
     /// Creates an error. `problem` and `remedy` are clauses without a full stop, such as "`x` is
     /// not a port" and "give 1 to 65535".
-    pub fn new(setting: Setting, problem: impl Into<String>, remedy: impl Into<String>) -> Self {
+    pub fn new(
+        setting: SettingName,
+        problem: impl Into<String>,
+        remedy: impl Into<String>,
+    ) -> Self {
         Self {
             setting,
             problem: problem.into(),
@@ -79,18 +83,22 @@ impl ConfigError {
 /// Parses an IP address and a port, such as `127.0.0.1:4600` or `[::1]:4600`. Host names are
 /// rejected, because a daemon must be able to listen without a resolver. With port 0 the system
 /// chooses a port.
-pub fn address(setting: Setting, text: &str) -> Result<SocketAddr, ConfigError> {
+pub fn parse_address(setting: SettingName, text: &str) -> Result<SocketAddr, ConfigError> {
     text.trim().parse().map_err(|_| {
         ConfigError::new(
             setting,
-            format!("`{}` is not an address", shown(text)),
+            format!("`{}` is not an address", escape_for_message(text)),
             "give IP:PORT, such as 127.0.0.1:4600 or [::1]:4600",
         )
     })
 }
 
 /// Parses an integer and checks that it is within `range`.
-pub fn number<T>(setting: Setting, text: &str, range: RangeInclusive<T>) -> Result<T, ConfigError>
+pub fn parse_number<T>(
+    setting: SettingName,
+    text: &str,
+    range: RangeInclusive<T>,
+) -> Result<T, ConfigError>
 where
     T: FromStr + PartialOrd + fmt::Display,
 {
@@ -101,7 +109,10 @@ where
         .ok_or_else(|| {
             ConfigError::new(
                 setting,
-                format!("`{}` is not a number in its range", shown(text)),
+                format!(
+                    "`{}` is not a number in its range",
+                    escape_for_message(text)
+                ),
                 format!("give {} to {}", range.start(), range.end()),
             )
         })
@@ -114,16 +125,19 @@ where
 ///
 /// # Errors
 /// Fails if that value is invalid, or if all of them are unset or empty.
-pub fn identity(setting: Setting, given: Option<&str>) -> Result<String, ConfigError> {
+pub fn resolve_identity(
+    setting: SettingName,
+    configured: Option<&str>,
+) -> Result<String, ConfigError> {
     let host = rustix::system::uname()
         .nodename()
         .to_string_lossy()
         .into_owned();
 
-    identity_among([
-        (setting, given.map(str::to_owned)),
-        (Setting::env("POD_NAME"), std::env::var("POD_NAME").ok()),
-        (Setting::env("HOSTNAME"), std::env::var("HOSTNAME").ok()),
+    first_identity([
+        (setting, configured.map(str::to_owned)),
+        (SettingName::env("POD_NAME"), std::env::var("POD_NAME").ok()),
+        (SettingName::env("HOSTNAME"), std::env::var("HOSTNAME").ok()),
         (setting, Some(host)),
     ])
     .unwrap_or_else(|| {
@@ -136,18 +150,19 @@ pub fn identity(setting: Setting, given: Option<&str>) -> Result<String, ConfigE
 }
 
 /// Validates the first non-empty name in `sources`. Returns `None` if there is none.
-fn identity_among<const N: usize>(
-    sources: [(Setting, Option<String>); N],
+fn first_identity<const N: usize>(
+    sources: [(SettingName, Option<String>); N],
 ) -> Option<Result<String, ConfigError>> {
     let (setting, name) = sources
         .into_iter()
         .find_map(|(setting, name)| Some((setting, name.filter(|name| !name.is_empty())?)))?;
 
-    let fits = name.len() <= MAX_IDENTITY && name.bytes().all(|byte| byte.is_ascii_graphic());
-    Some(if fits {
+    let is_valid =
+        name.len() <= MAX_IDENTITY_BYTES && name.bytes().all(|byte| byte.is_ascii_graphic());
+    Some(if is_valid {
         Ok(name)
     } else {
-        let problem = format!("`{}` cannot be an identity", shown(&name));
+        let problem = format!("`{}` cannot be an identity", escape_for_message(&name));
         Err(ConfigError::new(
             setting,
             problem,
@@ -157,7 +172,7 @@ fn identity_among<const N: usize>(
 }
 
 /// Truncates and escapes a value so that an error message stays on one short line.
-fn shown(text: &str) -> String {
+fn escape_for_message(text: &str) -> String {
     text.chars().take(64).flat_map(char::escape_debug).collect()
 }
 
@@ -167,11 +182,11 @@ mod tests {
 
     use super::*;
 
-    const LISTEN: Setting = Setting::new("--listen", "PAWL_LISTEN");
+    const LISTEN: SettingName = SettingName::new("--listen", "PAWL_LISTEN");
 
     #[test]
-    fn an_error_names_the_setting_both_ways_and_the_remedy() {
-        let error = address(LISTEN, "localhost:4600").unwrap_err();
+    fn an_error_names_the_flag_the_variable_and_the_remedy() {
+        let error = parse_address(LISTEN, "localhost:4600").unwrap_err();
         assert_eq!(
             error.to_string(),
             "--listen (PAWL_LISTEN): `localhost:4600` is not an address; give IP:PORT, such as 127.0.0.1:4600 or \
@@ -185,8 +200,8 @@ mod tests {
 
     #[test]
     fn addresses_need_an_ip_and_a_port() {
-        assert_eq!(address(LISTEN, " 127.0.0.1:0 ").unwrap().port(), 0);
-        assert!(address(LISTEN, "[::1]:4600").unwrap().is_ipv6());
+        assert_eq!(parse_address(LISTEN, " 127.0.0.1:0 ").unwrap().port(), 0);
+        assert!(parse_address(LISTEN, "[::1]:4600").unwrap().is_ipv6());
         for bad in [
             "",
             ":4600",
@@ -196,41 +211,44 @@ mod tests {
             "127.0.0.1:65536",
             "127.0.0.1:-1",
         ] {
-            assert!(address(LISTEN, bad).is_err(), "{bad}");
+            assert!(parse_address(LISTEN, bad).is_err(), "{bad}");
         }
     }
 
     #[test]
     fn the_first_name_that_is_set_is_the_identity() {
-        const POD: Setting = Setting::env("POD_NAME");
-        let among = |given: Option<&str>, pod: Option<&str>| {
-            identity_among([
+        const POD: SettingName = SettingName::env("POD_NAME");
+        let resolve = |given: Option<&str>, pod: Option<&str>| {
+            first_identity([
                 (LISTEN, given.map(str::to_owned)),
                 (POD, pod.map(str::to_owned)),
             ])
         };
 
-        assert_eq!(among(Some("a"), Some("b")), Some(Ok("a".to_owned())));
-        assert_eq!(among(Some(""), Some("b")), Some(Ok("b".to_owned())));
-        assert_eq!(among(None, None), None);
+        assert_eq!(resolve(Some("a"), Some("b")), Some(Ok("a".to_owned())));
+        assert_eq!(resolve(Some(""), Some("b")), Some(Ok("b".to_owned())));
+        assert_eq!(resolve(None, None), None);
         for bad in ["a b", "a\nb", "ü", &"x".repeat(254)] {
-            assert_eq!(among(None, Some(bad)).unwrap().unwrap_err().setting, POD);
+            assert_eq!(resolve(None, Some(bad)).unwrap().unwrap_err().setting, POD);
         }
 
-        assert_eq!(identity(LISTEN, Some("me")), Ok("me".to_owned()));
-        assert!(identity(LISTEN, None).is_ok(), "this host has a name");
+        assert_eq!(resolve_identity(LISTEN, Some("me")), Ok("me".to_owned()));
+        assert!(
+            resolve_identity(LISTEN, None).is_ok(),
+            "this host has a name"
+        );
     }
 
     proptest! {
         #[test]
         fn numbers_outside_of_their_range_are_refused(value in any::<i64>(), low in -100_i64..0, high in 0_i64..100) {
-            let parsed = number(LISTEN, &value.to_string(), low..=high);
+            let parsed = parse_number(LISTEN, &value.to_string(), low..=high);
             prop_assert_eq!(parsed.ok(), (low..=high).contains(&value).then_some(value));
         }
 
         #[test]
         fn any_text_stays_on_one_short_line(text in "(?s).{0,300}") {
-            if let Err(error) = number(LISTEN, &text, 0..=9) {
+            if let Err(error) = parse_number(LISTEN, &text, 0..=9) {
                 let line = error.to_string();
                 prop_assert!(!line.contains('\n') && line.len() < 1000);
             }

@@ -10,7 +10,7 @@ use crate::{config::EX_USAGE, telemetry};
 /// the daemon returns. The exit code is 0 on success, 1 if the daemon returned an error, and 64 if
 /// telemetry could not be initialized.
 pub async fn run<E: Display>(
-    options: &telemetry::Options,
+    options: &telemetry::TelemetryOptions,
     daemon: impl Future<Output = Result<(), E>>,
 ) -> ExitCode {
     let telemetry = match telemetry::init(options) {
@@ -21,8 +21,8 @@ pub async fn run<E: Display>(
         }
     };
 
-    let ended = daemon.await;
-    if let Err(error) = &ended {
+    let result = daemon.await;
+    if let Err(error) = &result {
         if tracing::enabled!(tracing::Level::ERROR) {
             tracing::error!(%error, "exiting with an error");
         } else {
@@ -32,5 +32,5 @@ pub async fn run<E: Display>(
     }
 
     telemetry.shutdown();
-    ExitCode::from(u8::from(ended.is_err()))
+    ExitCode::from(u8::from(result.is_err()))
 }

@@ -35,11 +35,11 @@ use tokio::sync::watch;
 
 mod tasks;
 
-pub use tasks::{Ending, Failure, Tasks};
+pub use tasks::{TaskError, TaskOutput, TaskSet};
 
 /// How far the shutdown has progressed. The phase only moves forward.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub enum Phase {
+pub enum DrainPhase {
     /// The shutdown has not begun.
     #[default]
     Running,
@@ -52,7 +52,7 @@ pub enum Phase {
 /// The handle that starts a drain. Clones control the same drain, which also starts when the last
 /// clone is dropped.
 #[derive(Clone, Debug, Default)]
-pub struct Drain(watch::Sender<Phase>);
+pub struct Drain(watch::Sender<DrainPhase>);
 
 impl Drain {
     /// Creates a drain that has not begun.
@@ -67,21 +67,21 @@ impl Drain {
 
     /// Begins the drain, unless it has begun already.
     pub fn start(&self) {
-        self.raise(Phase::Draining);
+        self.advance_to(DrainPhase::Draining);
     }
 
     /// Cuts the drain short, which makes [`TaskSet::run`] abort the remaining tasks.
     pub fn force(&self) {
-        self.raise(Phase::Forced);
+        self.advance_to(DrainPhase::Forced);
     }
 
-    fn raise(&self, to: Phase) {
+    fn advance_to(&self, to: DrainPhase) {
         self.0.send_if_modified(|phase| {
-            let later = to > *phase;
-            if later {
+            let is_later = to > *phase;
+            if is_later {
                 *phase = to;
             }
-            later
+            is_later
         });
     }
 }
@@ -89,14 +89,14 @@ impl Drain {
 /// Notifies a component when the drain begins. Await it (`signal.await` or
 /// `signal.draining().await`) or check its phase.
 #[derive(Clone, Debug)]
-pub struct DrainSignal(watch::Receiver<Phase>);
+pub struct DrainSignal(watch::Receiver<DrainPhase>);
 
 impl DrainSignal {
     /// Returns the current phase. Once every [`Drain`] is dropped, it is at least `Draining`.
-    pub fn phase(&self) -> Phase {
+    pub fn phase(&self) -> DrainPhase {
         let phase = *self.0.borrow();
         if self.0.has_changed().is_err() {
-            phase.max(Phase::Draining)
+            phase.max(DrainPhase::Draining)
         } else {
             phase
         }
@@ -104,7 +104,7 @@ impl DrainSignal {
 
     /// Returns whether the drain has begun.
     pub fn is_draining(&self) -> bool {
-        self.phase() >= Phase::Draining
+        self.phase() >= DrainPhase::Draining
     }
 
     /// Waits until the drain begins. Returns immediately if it already has, or if every [`Drain`]
@@ -113,7 +113,7 @@ impl DrainSignal {
         let mut phase = self.0.clone();
         async move {
             // An error means that every `Drain` was dropped, which also starts the drain.
-            let _ = phase.wait_for(|phase| *phase >= Phase::Draining).await;
+            let _ = phase.wait_for(|phase| *phase >= DrainPhase::Draining).await;
         }
     }
 
@@ -122,7 +122,7 @@ impl DrainSignal {
         let mut phase = self.0.clone();
         async move {
             if phase
-                .wait_for(|phase| *phase >= Phase::Forced)
+                .wait_for(|phase| *phase >= DrainPhase::Forced)
                 .await
                 .is_err()
             {
@@ -143,12 +143,12 @@ impl IntoFuture for DrainSignal {
 
 /// Handles SIGTERM and SIGINT, from the moment that [`ShutdownSignals::install`] is called.
 #[derive(Debug)]
-pub struct Signals {
+pub struct ShutdownSignals {
     terminate: unix::Signal,
     interrupt: unix::Signal,
 }
 
-impl Signals {
+impl ShutdownSignals {
     /// Installs the signal handlers. Call this before binding the first socket. Until then, a
     /// signal kills the process (the default action), or is ignored if the process is PID 1 of a
     /// container.
@@ -162,14 +162,14 @@ impl Signals {
     /// # Panics
     /// Panics if called outside a tokio runtime with I/O enabled.
     pub fn install() -> io::Result<Self> {
-        for harmless in [
+        for ignored in [
             SignalKind::hangup(),
             SignalKind::user_defined1(),
             SignalKind::user_defined2(),
         ] {
             // Tokio keeps the handler installed for the life of the process, even after the
             // listener is dropped.
-            drop(unix::signal(harmless)?);
+            drop(unix::signal(ignored)?);
         }
 
         Ok(Self {
@@ -206,9 +206,9 @@ impl Signals {
 
 /// Listens for SIGHUP, with which an administrator requests a reload of the configuration.
 #[derive(Debug)]
-pub struct Hangups(unix::Signal);
+pub struct HangupListener(unix::Signal);
 
-impl Hangups {
+impl HangupListener {
     /// Starts listening for SIGHUP.
     ///
     /// # Errors

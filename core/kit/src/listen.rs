@@ -22,7 +22,7 @@ const BACKLOG: u32 = 1024;
 /// # Panics
 /// Panics if called outside a tokio runtime.
 pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
-    bind(address).or_else(|error| match without_ipv6(address, &error) {
+    bind(address).or_else(|error| match ipv4_fallback(address, &error) {
         Some(address) => {
             tracing::info!(%error, %address, "IPv6 is not available; falling back to IPv4");
             bind(address)
@@ -41,7 +41,7 @@ fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     // Let a restarted process bind the port while the previous one's connections are in
     // `TIME_WAIT`.
     socket.set_reuseaddr(true)?;
-    if is_any_ipv6(address) {
+    if is_unspecified_ipv6(address) {
         set_ipv6_v6only(&socket, false)?;
     }
 
@@ -51,16 +51,16 @@ fn bind(address: SocketAddr) -> io::Result<TcpListener> {
 
 /// Returns the IPv4 address to listen on instead, if `address` is `[::]` and `error` means that the
 /// system has no IPv6.
-fn without_ipv6(address: SocketAddr, error: &io::Error) -> Option<SocketAddr> {
-    let is_missing = [Errno::AFNOSUPPORT, Errno::ADDRNOTAVAIL]
+fn ipv4_fallback(address: SocketAddr, error: &io::Error) -> Option<SocketAddr> {
+    let is_ipv6_missing = [Errno::AFNOSUPPORT, Errno::ADDRNOTAVAIL]
         .iter()
         .any(|errno| error.raw_os_error() == Some(errno.raw_os_error()));
 
-    (is_any_ipv6(address) && is_missing)
+    (is_unspecified_ipv6(address) && is_ipv6_missing)
         .then(|| SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), address.port()))
 }
 
-fn is_any_ipv6(address: SocketAddr) -> bool {
+fn is_unspecified_ipv6(address: SocketAddr) -> bool {
     address.ip() == IpAddr::V6(Ipv6Addr::UNSPECIFIED)
 }
 
@@ -86,18 +86,18 @@ mod tests {
     }
 
     #[test]
-    fn only_a_missing_ipv6_leads_to_ipv4() {
+    fn only_missing_ipv6_support_falls_back_to_ipv4() {
         let error = |errno: Errno| io::Error::from_raw_os_error(errno.raw_os_error());
-        let instead = |address: &str, errno| {
-            without_ipv6(address.parse().unwrap(), &error(errno)).map(|found| found.to_string())
+        let fallback = |address: &str, errno| {
+            ipv4_fallback(address.parse().unwrap(), &error(errno)).map(|found| found.to_string())
         };
 
         assert_eq!(
-            instead("[::]:4601", Errno::AFNOSUPPORT).as_deref(),
+            fallback("[::]:4601", Errno::AFNOSUPPORT).as_deref(),
             Some("0.0.0.0:4601")
         );
-        assert_eq!(instead("[::]:4601", Errno::ADDRINUSE), None);
-        assert_eq!(instead("[::1]:4601", Errno::ADDRNOTAVAIL), None);
-        assert_eq!(instead("10.0.0.1:4601", Errno::ADDRNOTAVAIL), None);
+        assert_eq!(fallback("[::]:4601", Errno::ADDRINUSE), None);
+        assert_eq!(fallback("[::1]:4601", Errno::ADDRNOTAVAIL), None);
+        assert_eq!(fallback("10.0.0.1:4601", Errno::ADDRNOTAVAIL), None);
     }
 }

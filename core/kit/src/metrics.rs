@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn buckets_climb_from_a_quarter_millisecond_to_a_minute() {
+    fn buckets_increase_from_a_quarter_millisecond_to_a_minute() {
         assert!(LATENCY_BUCKETS.is_sorted_by(|a, b| a < b));
         assert_eq!((LATENCY_BUCKETS[0], LATENCY_BUCKETS[16]), (0.000_25, 60.0));
     }

@@ -17,7 +17,7 @@ use serde::{Serialize, Serializer};
 use serde_json::Value;
 
 /// The `type` member is this prefix followed by the code.
-const TYPE_BASE: &str = "https://pawl.dev/problems/";
+const TYPE_PREFIX: &str = "https://pawl.dev/problems/";
 
 const MEDIA_TYPE: HeaderValue = HeaderValue::from_static("application/problem+json");
 
@@ -136,7 +136,7 @@ impl Problem {
         headers.insert(CONTENT_TYPE, MEDIA_TYPE);
         headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
         if let Some(after) = self.retry_after {
-            headers.insert(RETRY_AFTER, HeaderValue::from(whole_seconds(after)));
+            headers.insert(RETRY_AFTER, HeaderValue::from(ceil_seconds(after)));
         }
 
         response
@@ -144,21 +144,21 @@ impl Problem {
 }
 
 /// Rounds up to whole seconds, so that a caller that waits this long never retries early.
-fn whole_seconds(after: Duration) -> u64 {
+fn ceil_seconds(after: Duration) -> u64 {
     after
         .as_secs()
         .saturating_add(u64::from(after.subsec_nanos() > 0))
 }
 
 /// Rounds up to whole milliseconds.
-fn whole_millis(after: Duration) -> u64 {
+fn ceil_millis(after: Duration) -> u64 {
     u64::try_from(after.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
 }
 
 impl Serialize for Problem {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut map = serializer.serialize_map(None)?;
-        map.serialize_entry("type", &format_args!("{TYPE_BASE}{}", self.code))?;
+        map.serialize_entry("type", &format_args!("{TYPE_PREFIX}{}", self.code))?;
         map.serialize_entry("code", self.code)?;
         map.serialize_entry("title", self.title)?;
         map.serialize_entry("status", &self.status.as_u16())?;
@@ -167,7 +167,7 @@ impl Serialize for Problem {
             map.serialize_entry("detail", detail)?;
         }
         if let Some(after) = self.retry_after {
-            map.serialize_entry("retryAfterMs", &whole_millis(after))?;
+            map.serialize_entry("retryAfterMs", &ceil_millis(after))?;
         }
         if let Some(holder) = &self.holder {
             map.serialize_entry("holder", holder)?;
@@ -211,7 +211,7 @@ mod tests {
         "The key is held by another owner",
     );
 
-    async fn parts(problem: &Problem) -> (http::response::Parts, String) {
+    async fn response_parts(problem: &Problem) -> (http::response::Parts, String) {
         let (parts, body) = problem.to_response().into_parts();
         let body = body.collect().await.unwrap().to_bytes();
         (parts, String::from_utf8(body.to_vec()).unwrap())
@@ -219,7 +219,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_smallest_problem_has_type_code_title_and_status() {
-        let (parts, body) = parts(&HELD).await;
+        let (parts, body) = response_parts(&HELD).await;
 
         assert_eq!(parts.status, StatusCode::LOCKED);
         assert_eq!(parts.headers[CONTENT_TYPE], "application/problem+json");
@@ -242,7 +242,7 @@ mod tests {
             .with_retry_after(Duration::from_micros(1_500_001))
             .with_detail("key \"a/b\"");
 
-        let (parts, body) = parts(&problem).await;
+        let (parts, body) = response_parts(&problem).await;
         assert_eq!(parts.headers[RETRY_AFTER], "2");
         assert_eq!(
             body,
@@ -259,8 +259,8 @@ mod tests {
         #[test]
         fn a_caller_that_obeys_retry_after_is_never_early(nanos in 0_u64..u64::MAX) {
             let after = Duration::from_nanos(nanos);
-            let seconds = Duration::from_secs(whole_seconds(after));
-            let millis = Duration::from_millis(whole_millis(after));
+            let seconds = Duration::from_secs(ceil_seconds(after));
+            let millis = Duration::from_millis(ceil_millis(after));
 
             prop_assert!(seconds >= after && seconds.saturating_sub(after) < Duration::from_secs(1));
             prop_assert!(millis >= after && millis.saturating_sub(after) < Duration::from_millis(1));

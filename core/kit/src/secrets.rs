@@ -18,10 +18,10 @@ use zeroize::Zeroizing;
 pub const MAX_SECRET_BYTES: usize = 64 * 1024;
 
 /// How many times a policy's files are read again if the kubelet replaces them during the read.
-const SWAP_RETRIES: usize = 10;
+const MAX_SWAP_RETRIES: usize = 10;
 
 /// The symlink that the kubelet replaces to update all files of a mount atomically.
-const KUBELET_DATA: &str = "..data";
+const KUBELET_DATA_LINK: &str = "..data";
 
 /// A string that is never displayed: `Debug` redacts it and there is no `Display`. Its memory is
 /// zeroed on drop.
@@ -39,7 +39,7 @@ impl Secret {
     /// # Errors
     /// Fails if the file is missing, empty, too large, not UTF-8 or unreadable.
     pub fn read(path: &Path) -> Result<Self, SecretError> {
-        read(path)?.ok_or_else(|| SecretError::Missing {
+        read_secret_file(path)?.ok_or_else(|| SecretError::Missing {
             path: path.to_owned(),
         })
     }
@@ -178,7 +178,7 @@ impl SecretDir {
     /// The files must come from the same version of the mount, so they are read again if the
     /// kubelet replaces them in between. This call blocks on the file system while it reads up to
     /// seven small files.
-    pub fn load(&self, policy: &str) -> Result<Secrets, SecretError> {
+    pub fn load(&self, policy: &str) -> Result<SecretBundle, SecretError> {
         let mut parts = Path::new(policy).components();
         let (Some(Component::Normal(_)), None) = (parts.next(), parts.next()) else {
             return Err(SecretError::InvalidName {
@@ -187,39 +187,39 @@ impl SecretDir {
         };
 
         let dir = self.0.join(policy);
-        let mut before = version_of(&dir);
-        for _ in 0..SWAP_RETRIES {
-            let secrets = Secrets::read(&dir);
-            let after = version_of(&dir);
+        let mut before = mount_version(&dir);
+        for _ in 0..MAX_SWAP_RETRIES {
+            let secrets = SecretBundle::read(&dir);
+            let after = mount_version(&dir);
             if after == before {
                 return secrets;
             }
             before = after;
         }
 
-        Secrets::read(&dir)
+        SecretBundle::read(&dir)
     }
 }
 
 /// Returns the target of the kubelet's symlink, which is a new directory after each update, or
 /// `None` if there is no such link.
-fn version_of(dir: &Path) -> Option<PathBuf> {
-    fs::read_link(dir.join(KUBELET_DATA)).ok()
+fn mount_version(dir: &Path) -> Option<PathBuf> {
+    fs::read_link(dir.join(KUBELET_DATA_LINK)).ok()
 }
 
 /// A snapshot of one policy's secret files.
 #[derive(Clone, Debug)]
-pub struct Secrets {
+pub struct SecretBundle {
     dir: PathBuf,
     /// Indexed by [`SecretFile`].
     files: [Option<Secret>; SecretFile::ALL.len()],
 }
 
-impl Secrets {
+impl SecretBundle {
     fn read(dir: &Path) -> Result<Self, SecretError> {
         let mut files = [const { None }; SecretFile::ALL.len()];
         for file in SecretFile::ALL {
-            files[file as usize] = read(&dir.join(file.name()))?;
+            files[file as usize] = read_secret_file(&dir.join(file.name()))?;
         }
 
         Ok(Self {
@@ -248,11 +248,11 @@ impl Secrets {
 
     /// Returns a fingerprint that changes when any of the files changes.
     pub fn fingerprint(&self) -> Fingerprint {
-        let texts = self
+        let contents = self
             .files
             .each_ref()
             .map(|file| file.as_ref().map(Secret::expose));
-        Fingerprint::of(&texts)
+        Fingerprint::from_content(&contents)
     }
 }
 
@@ -265,7 +265,7 @@ pub struct Fingerprint(u64);
 
 impl Fingerprint {
     /// Computes the fingerprint of `content`.
-    pub fn of(content: &impl Hash) -> Self {
+    pub fn from_content(content: &impl Hash) -> Self {
         static KEY: OnceLock<RandomState> = OnceLock::new();
         Self(KEY.get_or_init(RandomState::new).hash_one(content))
     }
@@ -279,7 +279,7 @@ impl fmt::Debug for Fingerprint {
 
 /// Reads one secret file, stripping one trailing newline. Returns `None` if the file is missing or
 /// empty.
-fn read(path: &Path) -> Result<Option<Secret>, SecretError> {
+fn read_secret_file(path: &Path) -> Result<Option<Secret>, SecretError> {
     let unreadable = |source| SecretError::Unreadable {
         path: path.to_owned(),
         source,

@@ -37,7 +37,7 @@ pub use request::RequestTrace;
 const REQUEST_TARGET: &str = "pawl::request";
 
 /// The common prefix of Pawl's targets.
-const OURS: &str = "pawl";
+const PAWL_TARGET: &str = "pawl";
 
 /// The format of log lines.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -67,20 +67,20 @@ impl FromStr for LogFilter {
         }
 
         // A default level more verbose than `info` applies only to Pawl's targets.
-        let given = Targets::from_str(text).map_err(|error| error.to_string())?;
-        let Some(level) = given
+        let targets = Targets::from_str(text).map_err(|error| error.to_string())?;
+        let Some(level) = targets
             .default_level()
             .filter(|level| *level > LevelFilter::INFO)
         else {
-            return Ok(Self(given));
+            return Ok(Self(targets));
         };
 
-        let ours_is_given = given.iter().any(|(target, _)| target == OURS);
-        let capped = given.with_default(LevelFilter::INFO);
-        Ok(Self(if ours_is_given {
+        let has_pawl_target = targets.iter().any(|(target, _)| target == PAWL_TARGET);
+        let capped = targets.with_default(LevelFilter::INFO);
+        Ok(Self(if has_pawl_target {
             capped
         } else {
-            capped.with_target(OURS, level)
+            capped.with_target(PAWL_TARGET, level)
         }))
     }
 }
@@ -94,7 +94,7 @@ impl Default for LogFilter {
 
 /// The logging options, and the service identity that exported spans carry.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct TelemetryOptions {
     /// The program's name. It is the `service.name` of spans, unless `OTEL_SERVICE_NAME` or
     /// `OTEL_RESOURCE_ATTRIBUTES` sets one.
     pub service: &'static str,
@@ -128,15 +128,15 @@ impl Telemetry {
 /// # Errors
 /// Returns an error message if an `OTEL_*` variable is invalid or the process already has a
 /// subscriber.
-pub(crate) fn init(options: &Options) -> Result<Telemetry, String> {
+pub(crate) fn init(options: &TelemetryOptions) -> Result<Telemetry, String> {
     let ansi = std::io::stderr().is_terminal();
-    let (subscriber, telemetry) = build(options, std::io::stderr, ansi)?;
+    let (subscriber, telemetry) = build_subscriber(options, std::io::stderr, ansi)?;
     tracing::subscriber::set_global_default(subscriber).map_err(|error| error.to_string())?;
     Ok(telemetry)
 }
 
-fn build<W>(
-    options: &Options,
+fn build_subscriber<W>(
+    options: &TelemetryOptions,
     writer: W,
     ansi: bool,
 ) -> Result<(impl Subscriber + Send + Sync + use<W>, Telemetry), String>
@@ -146,19 +146,19 @@ where
     let provider =
         otlp::start(options).map_err(|error| format!("traces cannot be exported: {error}"))?;
 
-    let LogFilter(mut lines) = options.filter.clone();
+    let LogFilter(mut log_filter) = options.filter.clone();
     if provider.is_some() {
         // The request span is created for export anyway, so let log lines show its trace id.
-        lines = lines.with_target(REQUEST_TARGET, LevelFilter::DEBUG);
+        log_filter = log_filter.with_target(REQUEST_TARGET, LevelFilter::DEBUG);
     }
-    let log = fmt_layer(options.format, writer, ansi).with_filter(lines);
+    let log = fmt_layer(options.format, writer, ansi).with_filter(log_filter);
 
     let spans = provider.as_ref().map(|provider| {
         let spans = Targets::new()
-            .with_target(OURS, LevelFilter::INFO)
+            .with_target(PAWL_TARGET, LevelFilter::INFO)
             .with_target(REQUEST_TARGET, LevelFilter::DEBUG);
         tracing_opentelemetry::layer()
-            .with_tracer(provider.tracer(OURS))
+            .with_tracer(provider.tracer(PAWL_TARGET))
             .with_location(false)
             .with_threads(false)
             .with_target(false)

@@ -19,18 +19,18 @@ use rustls::pki_types::{CertificateDer, InvalidDnsNameError, PrivateKeyDer, Serv
 use rustls::{ClientConfig, RootCertStore};
 use rustls_native_certs::CertificateResult;
 
-use crate::secrets::{Fingerprint, Secret, SecretError, SecretFile, Secrets};
+use crate::secrets::{Fingerprint, Secret, SecretBundle, SecretError, SecretFile};
 
 mod reason;
 mod reload;
 mod verifier;
 
-pub use reason::{tls_error_reason, tls_explanation, tls_reason_in};
+pub use reason::{find_tls_reason, tls_error_reason, tls_explanation};
 pub use reload::ReloadingTls;
 
 /// Which certificate authorities to trust.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum Authorities {
+pub enum TrustedAuthorities {
     /// The system's authorities, from `SSL_CERT_FILE` and `SSL_CERT_DIR` or from the platform's
     /// store. They are loaded when a configuration needs them. If the system has none, as in an
     /// image that contains only the binary, the bundled `webpki-roots` are used.
@@ -44,7 +44,7 @@ pub enum Authorities {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ClientTls {
     /// The authorities that may sign the server's certificate.
-    pub authorities: Authorities,
+    pub authorities: TrustedAuthorities,
     /// Whether to present the client certificate in `tls.crt` and `tls.key`.
     pub client_certificate: bool,
     /// The name that the server's certificate must be valid for. With `None`, the host in the
@@ -168,25 +168,28 @@ impl TlsMaterial {
     ///
     /// # Errors
     /// Fails if a required file is missing or invalid. The error names the file and the problem.
-    pub fn build(tls: &ClientTls, secrets: &Secrets) -> Result<Self, TlsError> {
-        let pem = |file| {
+    pub fn build(tls: &ClientTls, secrets: &SecretBundle) -> Result<Self, TlsError> {
+        let load_pem = |file| {
             let text = secrets.require(file)?.clone();
             let path = secrets.path(file);
-            Ok::<_, TlsError>(Pem { text, path })
+            Ok::<_, TlsError>(PemFile { text, path })
         };
 
         let roots = match tls.authorities {
-            Authorities::System => Roots::system()?,
-            Authorities::File => Roots::read(&pem(SecretFile::Authorities)?)?,
+            TrustedAuthorities::System => TrustRoots::system()?,
+            TrustedAuthorities::File => TrustRoots::read(&load_pem(SecretFile::Authorities)?)?,
         };
         let pair = if tls.client_certificate {
-            Some((pem(SecretFile::Certificate)?, pem(SecretFile::Key)?))
+            Some((
+                load_pem(SecretFile::Certificate)?,
+                load_pem(SecretFile::Key)?,
+            ))
         } else {
             None
         };
 
         Ok(Self {
-            config: configure(roots, tls.server_name.as_ref(), pair)?,
+            config: build_config(roots, tls.server_name.as_ref(), pair)?,
             fingerprint: fingerprint(tls, secrets),
         })
     }
@@ -213,26 +216,26 @@ impl fmt::Debug for TlsMaterial {
 
 /// Returns the fingerprint of the files that `tls` uses. The password is excluded, because changing
 /// it does not require a new handshake.
-fn fingerprint(tls: &ClientTls, secrets: &Secrets) -> Fingerprint {
-    let text = |wanted: bool, file| secrets.get(file).filter(|_| wanted).map(Secret::expose);
-    Fingerprint::of(&[
-        text(
-            tls.authorities == Authorities::File,
+fn fingerprint(tls: &ClientTls, secrets: &SecretBundle) -> Fingerprint {
+    let content = |is_used: bool, file| secrets.get(file).filter(|_| is_used).map(Secret::expose);
+    Fingerprint::from_content(&[
+        content(
+            tls.authorities == TrustedAuthorities::File,
             SecretFile::Authorities,
         ),
-        text(tls.client_certificate, SecretFile::Certificate),
-        text(tls.client_certificate, SecretFile::Key),
+        content(tls.client_certificate, SecretFile::Certificate),
+        content(tls.client_certificate, SecretFile::Key),
     ])
 }
 
 /// The content of a PEM file, with its path for error messages.
-struct Pem {
+struct PemFile {
     text: Secret,
     path: PathBuf,
 }
 
 /// The trust anchors for verifying a server.
-struct Roots {
+struct TrustRoots {
     store: RootCertStore,
     /// The certificates in the policy's `ca.crt`, any of which a server may present as its own.
     /// Empty if the system's authorities are used.
@@ -240,12 +243,12 @@ struct Roots {
 }
 
 /// Builds the rustls configuration. `pair` is the client's certificate and private key.
-fn configure(
-    roots: Roots,
+fn build_config(
+    roots: TrustRoots,
     server_name: Option<&ServerName<'static>>,
-    pair: Option<(Pem, Pem)>,
+    pair: Option<(PemFile, PemFile)>,
 ) -> Result<Arc<ClientConfig>, TlsError> {
-    let Roots { store, trusted } = roots;
+    let TrustRoots { store, trusted } = roots;
     let store = Arc::new(store);
 
     let builder = ClientConfig::builder_with_provider(provider())
@@ -257,9 +260,9 @@ fn configure(
         let inner = WebPkiServerVerifier::builder_with_provider(store, provider())
             .build()
             .map_err(|error| TlsError::Setup(error.to_string()))?;
-        let verifier = verifier::Verifier {
+        let verifier = verifier::PolicyVerifier {
             inner,
-            name: server_name.cloned(),
+            name_override: server_name.cloned(),
             trusted,
         };
         builder
@@ -287,15 +290,15 @@ pub(crate) fn config_from_files(
     pair: Option<&(PathBuf, PathBuf)>,
 ) -> Result<Arc<ClientConfig>, TlsError> {
     let roots = match authorities {
-        None => Roots::system()?,
-        Some(path) => Roots::read(&Pem::read(path)?)?,
+        None => TrustRoots::system()?,
+        Some(path) => TrustRoots::read(&PemFile::read(path)?)?,
     };
     let pair = match pair {
         None => None,
-        Some((certificate, key)) => Some((Pem::read(certificate)?, Pem::read(key)?)),
+        Some((certificate, key)) => Some((PemFile::read(certificate)?, PemFile::read(key)?)),
     };
 
-    configure(roots, None, pair)
+    build_config(roots, None, pair)
 }
 
 /// Loads the certificate authorities that the system trusts, or the bundled `webpki-roots` if it
@@ -305,16 +308,16 @@ pub(crate) fn config_from_files(
 /// Fails if `SSL_CERT_FILE` or `SSL_CERT_DIR` is set and no certificate is found.
 fn system_roots() -> Result<RootCertStore, TlsError> {
     let is_set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
-    let is_chosen = is_set("SSL_CERT_FILE") || is_set("SSL_CERT_DIR");
-    roots_among(rustls_native_certs::load_native_certs(), is_chosen)
+    let is_explicit = is_set("SSL_CERT_FILE") || is_set("SSL_CERT_DIR");
+    root_store_from(rustls_native_certs::load_native_certs(), is_explicit)
 }
 
 /// Builds a store from the certificates that were `found`. If there are none, falls back to the
 /// bundled roots, unless the environment chose the location (`is_explicit`).
-fn roots_among(found: CertificateResult, is_chosen: bool) -> Result<RootCertStore, TlsError> {
+fn root_store_from(found: CertificateResult, is_explicit: bool) -> Result<RootCertStore, TlsError> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(found.certs);
-    if roots.is_empty() && !is_chosen {
+    if roots.is_empty() && !is_explicit {
         roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
     }
 
@@ -328,7 +331,7 @@ fn roots_among(found: CertificateResult, is_chosen: bool) -> Result<RootCertStor
     Ok(roots)
 }
 
-impl Roots {
+impl TrustRoots {
     fn system() -> Result<Self, TlsError> {
         Ok(Self {
             store: system_roots()?,
@@ -336,7 +339,7 @@ impl Roots {
         })
     }
 
-    fn read(pem: &Pem) -> Result<Self, TlsError> {
+    fn read(pem: &PemFile) -> Result<Self, TlsError> {
         let trusted = pem.certificates()?;
         let mut store = RootCertStore::empty();
         for certificate in &trusted {
@@ -352,7 +355,7 @@ impl Roots {
     }
 }
 
-impl Pem {
+impl PemFile {
     fn read(path: &Path) -> Result<Self, SecretError> {
         let text = Secret::read(path)?;
         let path = path.to_owned();

@@ -30,64 +30,64 @@ mod scan;
 
 /// The delays and intervals of a [`DirectoryWatch`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Timing {
+pub struct WatchTiming {
     /// A change is reported once no further change has occurred for this long.
-    pub quiet: Duration,
+    pub debounce: Duration,
     /// The maximum delay of a report while changes keep occurring.
-    pub at_most: Duration,
+    pub max_delay: Duration,
     /// The polling interval when inotify is available.
-    pub poll: Duration,
+    pub poll_interval: Duration,
     /// The polling interval when inotify is not available.
-    pub poll_without_hints: Duration,
+    pub fallback_poll_interval: Duration,
 }
 
-impl Default for Timing {
+impl Default for WatchTiming {
     /// Debounces for 50 ms but at most 1 s, and polls every 10 s, or every 2 s without inotify.
     fn default() -> Self {
         Self {
-            quiet: Duration::from_millis(50),
-            at_most: Duration::from_secs(1),
-            poll: Duration::from_secs(10),
-            poll_without_hints: Duration::from_secs(2),
+            debounce: Duration::from_millis(50),
+            max_delay: Duration::from_secs(1),
+            poll_interval: Duration::from_secs(10),
+            fallback_poll_interval: Duration::from_secs(2),
         }
     }
 }
 
 /// Watches a directory for changes. The directory need not exist yet.
 #[derive(Debug)]
-pub struct Watch {
+pub struct DirectoryWatch {
     dir: PathBuf,
-    timing: Timing,
+    timing: WatchTiming,
     /// Notified by the watcher's thread on each relevant inotify event.
     hint: Arc<Notify>,
     /// `None` if inotify is not available.
     watcher: Option<RecommendedWatcher>,
     watched: BTreeSet<PathBuf>,
     /// The directory's fingerprint at the last report, or at the start.
-    reported: Fingerprint,
-    pending: Option<Pending>,
+    last_fingerprint: Fingerprint,
+    pending: Option<PendingChange>,
     next_poll: Instant,
 }
 
 /// A burst of changes that has not been reported yet, with the times of its first and last hint.
 #[derive(Clone, Copy, Debug)]
-struct Pending {
+struct PendingChange {
     first: Instant,
     last: Instant,
 }
 
-impl Watch {
+impl DirectoryWatch {
     /// Starts watching `dir`. Any change to a file that is read after this call will be reported.
     /// Must be called inside a tokio runtime with time enabled.
     pub fn new(dir: impl AsRef<Path>) -> Self {
-        Self::with_timing(dir, Timing::default())
+        Self::with_timing(dir, WatchTiming::default())
     }
 
     /// Like [`DirectoryWatch::new`], but with custom delays and intervals.
-    pub fn with_timing(dir: impl AsRef<Path>, timing: Timing) -> Self {
+    pub fn with_timing(dir: impl AsRef<Path>, timing: WatchTiming) -> Self {
         let dir = std::path::absolute(dir.as_ref()).unwrap_or_else(|_| dir.as_ref().to_owned());
         let hint = Arc::new(Notify::new());
-        let watcher = watcher(dir.clone(), Arc::clone(&hint))
+        let watcher = create_watcher(dir.clone(), Arc::clone(&hint))
             .inspect_err(|error| {
                 tracing::warn!(
                     dir = %dir.display(), %error,
@@ -97,7 +97,7 @@ impl Watch {
             .ok();
 
         let mut watch = Self {
-            reported: scan::fingerprint(&dir),
+            last_fingerprint: scan::fingerprint(&dir),
             dir,
             timing,
             hint,
@@ -106,14 +106,14 @@ impl Watch {
             pending: None,
             next_poll: Instant::now(),
         };
-        watch.rewatch();
+        watch.refresh_watches();
 
         // Scan again to catch a change between the first scan and the start of the watch.
-        if scan::fingerprint(&watch.dir) != watch.reported {
-            watch.begin();
+        if scan::fingerprint(&watch.dir) != watch.last_fingerprint {
+            watch.record_hint();
         }
 
-        watch.next_poll = watch.poll_after(Instant::now());
+        watch.next_poll = watch.next_poll_after(Instant::now());
         watch
     }
 
@@ -128,8 +128,8 @@ impl Watch {
     pub async fn changed(&mut self) {
         loop {
             let due = match self.pending {
-                Some(Pending { first, last }) => {
-                    (last + self.timing.quiet).min(first + self.timing.at_most)
+                Some(PendingChange { first, last }) => {
+                    (last + self.timing.debounce).min(first + self.timing.max_delay)
                 }
                 None => self.next_poll,
             };
@@ -137,22 +137,22 @@ impl Watch {
                 biased;
                 () = sleep_until(due) => {}
                 () = self.hint.notified() => {
-                    self.begin();
+                    self.record_hint();
                     continue;
                 }
             }
 
             let hinted = self.pending.take().is_some();
-            let mut seen = scan::fingerprint(&self.dir);
-            if hinted || seen != self.reported {
+            let mut current = scan::fingerprint(&self.dir);
+            if hinted || current != self.last_fingerprint {
                 // Add the watches before scanning again, so that any change after the scan produces
                 // a new hint.
-                self.rewatch();
-                seen = scan::fingerprint(&self.dir);
+                self.refresh_watches();
+                current = scan::fingerprint(&self.dir);
             }
 
-            self.next_poll = self.poll_after(Instant::now());
-            let differs = std::mem::replace(&mut self.reported, seen) != seen;
+            self.next_poll = self.next_poll_after(Instant::now());
+            let differs = std::mem::replace(&mut self.last_fingerprint, current) != current;
             if hinted || differs {
                 return;
             }
@@ -160,33 +160,33 @@ impl Watch {
     }
 
     /// Starts a pending change, or extends the current one.
-    fn begin(&mut self) {
+    fn record_hint(&mut self) {
         let now = Instant::now();
         let first = self.pending.map_or(now, |pending| pending.first);
-        self.pending = Some(Pending { first, last: now });
+        self.pending = Some(PendingChange { first, last: now });
     }
 
-    fn poll_after(&self, now: Instant) -> Instant {
+    fn next_poll_after(&self, now: Instant) -> Instant {
         now + if self.watcher.is_some() {
-            self.timing.poll
+            self.timing.poll_interval
         } else {
-            self.timing.poll_without_hints
+            self.timing.fallback_poll_interval
         }
     }
 
     /// Watches the directories that exist now. All of them are added every time, because a
     /// directory that was deleted and recreated has lost its watch, even if it has the same inode
     /// number. Adding a watch twice has no effect.
-    fn rewatch(&mut self) {
+    fn refresh_watches(&mut self) {
         let Some(watcher) = &mut self.watcher else {
             return;
         };
 
-        let wanted = scan::directories(&self.dir);
-        for gone in self.watched.difference(&wanted) {
+        let wanted = scan::directories_to_watch(&self.dir);
+        for removed in self.watched.difference(&wanted) {
             // The kernel removed the watch along with the directory. This only clears the watcher's
             // own record of it.
-            let _ = watcher.unwatch(gone);
+            let _ = watcher.unwatch(removed);
         }
 
         self.watched = wanted;
@@ -200,15 +200,15 @@ impl Watch {
 
 /// Creates a watcher that notifies `hint` of every possible change to `dir` or its contents. The
 /// watcher has its own thread, which exits when the watcher is dropped.
-fn watcher(dir: PathBuf, hint: Arc<Notify>) -> notify::Result<RecommendedWatcher> {
+fn create_watcher(dir: PathBuf, hint: Arc<Notify>) -> notify::Result<RecommendedWatcher> {
     notify::recommended_watcher(move |event: notify::Result<Event>| {
-        let concerns_us = event.map_or(true, |event| {
+        let is_relevant = event.map_or(true, |event| {
             // Opening or reading a file is not a change. An event without paths means that the
             // queue overflowed.
             !matches!(event.kind, EventKind::Access(_))
                 && (event.paths.is_empty() || event.paths.iter().any(|path| path.starts_with(&dir)))
         });
-        if concerns_us {
+        if is_relevant {
             hint.notify_one();
         }
     })

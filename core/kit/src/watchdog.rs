@@ -25,20 +25,20 @@ use std::{
 pub const EX_STUCK: u8 = 70;
 
 /// How many times the thread checks for progress within the limit.
-const WAITS: u32 = 10;
+const CHECKS_PER_LIMIT: u32 = 10;
 
 /// The timeout for writing the final log line. It is needed because logging may be what blocks the
 /// loop.
-const LAST_WORDS: Duration = Duration::from_secs(1);
+const FINAL_LOG_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Monitors one event loop. Dropping it stops the monitoring thread.
 #[derive(Debug)]
 pub struct Watchdog {
     /// A counter that the event loop increments and the thread reads.
-    beats: Arc<AtomicU64>,
-    pause: Duration,
+    heartbeats: Arc<AtomicU64>,
+    interval: Duration,
     /// The thread exits when this sender is dropped.
-    owner: Option<mpsc::Sender<Infallible>>,
+    stop: Option<mpsc::Sender<Infallible>>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -49,36 +49,36 @@ impl Watchdog {
     /// # Errors
     /// Fails if the system cannot create a thread.
     pub fn start(limit: Duration) -> io::Result<Self> {
-        let beats = Arc::new(AtomicU64::new(0));
-        let pause = limit / WAITS;
-        let (owner, ended) = mpsc::channel();
+        let heartbeats = Arc::new(AtomicU64::new(0));
+        let interval = limit / CHECKS_PER_LIMIT;
+        let (stop, stopped) = mpsc::channel();
 
-        let seen = Arc::clone(&beats);
+        let thread_heartbeats = Arc::clone(&heartbeats);
         let thread = thread::Builder::new()
             .name("watchdog".to_owned())
-            .spawn(move || watch(&seen, &ended, pause))?;
+            .spawn(move || monitor(&thread_heartbeats, &stopped, interval))?;
 
         Ok(Self {
-            beats,
-            pause,
-            owner: Some(owner),
+            heartbeats,
+            interval,
+            stop: Some(stop),
             thread: Some(thread),
         })
     }
 
     /// Signals to the thread that the event loop is making progress. Poll this future on that loop
     /// for as long as the process runs. Cancel safe.
-    pub async fn beat(&self) -> Infallible {
+    pub async fn heartbeat_loop(&self) -> Infallible {
         loop {
-            self.beats.fetch_add(1, Ordering::Relaxed);
-            tokio::time::sleep(self.pause).await;
+            self.heartbeats.fetch_add(1, Ordering::Relaxed);
+            tokio::time::sleep(self.interval).await;
         }
     }
 }
 
 impl Drop for Watchdog {
     fn drop(&mut self) {
-        self.owner = None;
+        self.stop = None;
         if let Some(thread) = self.thread.take() {
             // Joining fails only if the thread panicked, in which case it has exited too.
             let _ = thread.join();
@@ -87,38 +87,41 @@ impl Drop for Watchdog {
 }
 
 /// The body of the monitoring thread. Returns when the [`Watchdog`] is dropped.
-fn watch(beats: &AtomicU64, ended: &mpsc::Receiver<Infallible>, pause: Duration) {
-    let mut last = beats.load(Ordering::Relaxed);
-    let mut still = 0;
+fn monitor(heartbeats: &AtomicU64, stopped: &mpsc::Receiver<Infallible>, interval: Duration) {
+    let mut last = heartbeats.load(Ordering::Relaxed);
+    let mut stalled_checks = 0;
 
-    while matches!(ended.recv_timeout(pause), Err(RecvTimeoutError::Timeout)) {
-        let now = beats.load(Ordering::Relaxed);
-        still = if now == last { still + 1 } else { 0 };
-        last = now;
+    while matches!(
+        stopped.recv_timeout(interval),
+        Err(RecvTimeoutError::Timeout)
+    ) {
+        let current = heartbeats.load(Ordering::Relaxed);
+        stalled_checks = if current == last {
+            stalled_checks + 1
+        } else {
+            0
+        };
+        last = current;
 
-        if still > WAITS {
-            end(pause * still);
+        if stalled_checks > CHECKS_PER_LIMIT {
+            exit_blocked(interval * stalled_checks);
         }
     }
 }
 
 /// Logs the stall and exits. It does not use `abort`, because a core dump would contain secrets.
-fn end(still: Duration) -> ! {
+fn exit_blocked(blocked_for: Duration) -> ! {
     // Log from another thread, because the write may block forever.
-    let last_words = thread::Builder::new().spawn(move || {
+    let logger = thread::Builder::new().spawn(move || {
         tracing::error!(
-            seconds = still.as_secs_f64(),
+            seconds = blocked_for.as_secs_f64(),
             "the event loop is blocked: the process exits without releasing any lease"
         );
     });
 
     let mut waited = Duration::ZERO;
-    while waited < LAST_WORDS
-        && last_words
-            .as_ref()
-            .is_ok_and(|thread| !thread.is_finished())
-    {
-        let step = LAST_WORDS / 100;
+    while waited < FINAL_LOG_TIMEOUT && logger.as_ref().is_ok_and(|thread| !thread.is_finished()) {
+        let step = FINAL_LOG_TIMEOUT / 100;
         thread::sleep(step);
         waited += step;
     }
@@ -133,13 +136,13 @@ mod tests {
     use super::*;
 
     const LIMIT: Duration = Duration::from_millis(500);
-    const IS_CHILD: &str = "PAWL_TEST_WATCHDOG";
+    const CHILD_ENV_VAR: &str = "PAWL_TEST_WATCHDOG";
 
     /// The child process of the next test. Its loop runs normally for longer than the limit, and
     /// then blocks.
     #[test]
     fn a_loop_that_blocks() {
-        if std::env::var_os(IS_CHILD).is_none() {
+        if std::env::var_os(CHILD_ENV_VAR).is_none() {
             return;
         }
         tracing_subscriber::fmt().init();
@@ -151,7 +154,7 @@ mod tests {
 
         runtime.block_on(async {
             tokio::select! {
-                never = watchdog.beat() => match never {},
+                never = watchdog.heartbeat_loop() => match never {},
                 () = async {
                     tokio::time::sleep(3 * LIMIT).await;
                     println!("it ran");
@@ -163,25 +166,25 @@ mod tests {
 
     #[test]
     fn a_process_exits_when_its_loop_is_blocked_and_not_before() {
-        let ended = Command::new(std::env::current_exe().unwrap())
+        let output = Command::new(std::env::current_exe().unwrap())
             .args([
                 "--exact",
                 "watchdog::tests::a_loop_that_blocks",
                 "--nocapture",
             ])
-            .env(IS_CHILD, "1")
+            .env(CHILD_ENV_VAR, "1")
             .output()
             .unwrap();
 
-        let text = String::from_utf8_lossy(&ended.stdout);
-        assert_eq!(ended.status.code(), Some(EX_STUCK.into()), "{text}");
+        let text = String::from_utf8_lossy(&output.stdout);
+        assert_eq!(output.status.code(), Some(EX_STUCK.into()), "{text}");
         let ran = text.find("it ran").expect("the loop ran first");
         let reported = text.find("the event loop is blocked");
         assert!(reported > Some(ran), "{text}");
     }
 
     #[test]
-    fn its_thread_ends_with_it() {
+    fn dropping_the_watchdog_stops_its_thread() {
         let watchdog = Watchdog::start(Duration::from_hours(1)).unwrap();
         drop(watchdog);
     }

@@ -25,7 +25,7 @@ pub enum DurationSyntax {
 
 /// The reason why a string is not a valid duration. The messages never repeat the input.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum InvalidDuration {
+pub enum ParseDurationError {
     /// The string is empty.
     #[error("a duration is empty; write for example 250ms, 10s or 1h30m")]
     Empty,
@@ -52,9 +52,9 @@ pub enum InvalidDuration {
 }
 
 /// Parses a duration of at most [`MAX`], in whole milliseconds.
-pub fn parse(text: &str, syntax: DurationSyntax) -> Result<Duration, InvalidDuration> {
+pub fn parse(text: &str, syntax: DurationSyntax) -> Result<Duration, ParseDurationError> {
     if text.is_empty() {
-        return Err(InvalidDuration::Empty);
+        return Err(ParseDurationError::Empty);
     }
 
     let mut rest = text;
@@ -62,14 +62,14 @@ pub fn parse(text: &str, syntax: DurationSyntax) -> Result<Duration, InvalidDura
     let mut components = 0;
     while !rest.is_empty() {
         if syntax == DurationSyntax::GatewayApi && components == GATEWAY_API_MAX_COMPONENTS {
-            return Err(InvalidDuration::TooManyComponents);
+            return Err(ParseDurationError::TooManyComponents);
         }
         total = total.saturating_add(take_component(&mut rest, syntax)?);
         components += 1;
     }
 
     if total > MAX {
-        return Err(InvalidDuration::TooLong);
+        return Err(ParseDurationError::TooLong);
     }
     Ok(total)
 }
@@ -94,25 +94,25 @@ pub fn display(duration: Duration) -> impl fmt::Display {
 }
 
 /// Removes the first component from `text`, and returns its value.
-fn take_component(text: &mut &str, syntax: DurationSyntax) -> Result<Duration, InvalidDuration> {
+fn take_component(text: &mut &str, syntax: DurationSyntax) -> Result<Duration, ParseDurationError> {
     let digits = take_while(text, u8::is_ascii_digit);
     if digits.is_empty() {
-        return Err(InvalidDuration::NoDigits);
+        return Err(ParseDurationError::NoDigits);
     }
     if syntax == DurationSyntax::GatewayApi && digits.len() > GATEWAY_API_MAX_DIGITS {
-        return Err(InvalidDuration::TooManyDigits);
+        return Err(ParseDurationError::TooManyDigits);
     }
 
     let unit = take_while(text, u8::is_ascii_alphabetic);
     if unit.is_empty() {
-        return Err(InvalidDuration::NoUnit);
+        return Err(ParseDurationError::NoUnit);
     }
     let (_, millis) = UNITS
         .into_iter()
         .find(|(name, _)| *name == unit)
-        .ok_or(InvalidDuration::UnknownUnit)?;
+        .ok_or(ParseDurationError::UnknownUnit)?;
 
-    let count: u64 = digits.parse().map_err(|_| InvalidDuration::TooLong)?;
+    let count: u64 = digits.parse().map_err(|_| ParseDurationError::TooLong)?;
     Ok(Duration::from_millis(count.saturating_mul(millis)))
 }
 

@@ -165,5 +165,5 @@ pub struct LeaseView {
     /// When the lease ends unless it is renewed.
     pub deadline: Deadline,
     /// When the lease was granted.
-    pub granted: Instant,
+    pub granted_at: Instant,
 }

@@ -16,21 +16,21 @@ pub struct Key(Arc<str>);
 
 /// The reason why a string is not a valid [`Key`], [`PolicyName`], [`Namespace`] or [`Owner`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum InvalidName {
+pub enum InvalidNameError {
     /// The string is empty.
     #[error("it is empty")]
     Empty,
     /// The string has more bytes than allowed.
-    #[error("it has {length} bytes, but at most {most} are allowed")]
+    #[error("it has {length} bytes, but at most {max} are allowed")]
     TooLong {
         /// The actual length in bytes.
         length: usize,
         /// The maximum length in bytes.
-        most: usize,
+        max: usize,
     },
     /// The string contains a byte that is not allowed.
     #[error("the byte at offset {offset} is not one of {allowed}")]
-    Byte {
+    InvalidByte {
         /// The zero-based offset of the byte.
         offset: usize,
         /// A description of the bytes that are allowed at that offset.
@@ -38,13 +38,13 @@ pub enum InvalidName {
     },
     /// The string contains a control character.
     #[error("there is a control character at offset {offset}")]
-    Control {
+    ControlCharacter {
         /// The zero-based byte offset of the character.
         offset: usize,
     },
     /// A key contains the segment `.` or `..`.
     #[error("the segment at offset {offset} is \".\" or \"..\"")]
-    Segment {
+    DotSegment {
         /// The zero-based byte offset of the segment.
         offset: usize,
     },
@@ -58,14 +58,14 @@ impl Key {
     ///
     /// # Errors
     /// Fails if the key is empty or too long, or contains a control character or a dot segment.
-    pub fn try_new(key: &str) -> Result<Self, InvalidName> {
+    pub fn try_new(key: &str) -> Result<Self, InvalidNameError> {
         check_length(key, Self::MAX_LEN)?;
-        check_controls(key)?;
+        check_no_control_chars(key)?;
 
         let mut offset = 0;
         for segment in key.split('/') {
             if matches!(segment, "." | "..") {
-                return Err(InvalidName::Segment { offset });
+                return Err(InvalidNameError::DotSegment { offset });
             }
             offset += segment.len() + 1;
         }
@@ -79,17 +79,17 @@ impl Key {
     }
 }
 
-fn check_length(name: &str, most: usize) -> Result<(), InvalidName> {
+fn check_length(name: &str, max: usize) -> Result<(), InvalidNameError> {
     match name.len() {
-        0 => Err(InvalidName::Empty),
-        length if length > most => Err(InvalidName::TooLong { length, most }),
+        0 => Err(InvalidNameError::Empty),
+        length if length > max => Err(InvalidNameError::TooLong { length, max }),
         _ => Ok(()),
     }
 }
 
-fn check_controls(name: &str) -> Result<(), InvalidName> {
+fn check_no_control_chars(name: &str) -> Result<(), InvalidNameError> {
     match name.find(char::is_control) {
-        Some(offset) => Err(InvalidName::Control { offset }),
+        Some(offset) => Err(InvalidNameError::ControlCharacter { offset }),
         None => Ok(()),
     }
 }
@@ -98,9 +98,9 @@ fn check_bytes(
     name: &str,
     allowed: &'static str,
     is_allowed: impl Fn(u8) -> bool,
-) -> Result<(), InvalidName> {
+) -> Result<(), InvalidNameError> {
     match name.bytes().position(|byte| !is_allowed(byte)) {
-        Some(offset) => Err(InvalidName::Byte { offset, allowed }),
+        Some(offset) => Err(InvalidNameError::InvalidByte { offset, allowed }),
         None => Ok(()),
     }
 }
@@ -121,8 +121,8 @@ impl PolicyName {
     ///
     /// # Errors
     /// Fails if the name is empty or too long, or contains a byte that is not allowed.
-    pub fn try_new(name: &str) -> Result<Self, InvalidName> {
-        kubernetes_name(name, 253, true).map(|()| Self(name.into()))
+    pub fn try_new(name: &str) -> Result<Self, InvalidNameError> {
+        check_kubernetes_name(name, 253, true).map(|()| Self(name.into()))
     }
 
     /// Returns the name as a string.
@@ -141,8 +141,8 @@ impl Namespace {
     ///
     /// # Errors
     /// Fails if the name is empty or too long, or contains a byte that is not allowed.
-    pub fn try_new(name: &str) -> Result<Self, InvalidName> {
-        kubernetes_name(name, 63, false).map(|()| Self(name.into()))
+    pub fn try_new(name: &str) -> Result<Self, InvalidNameError> {
+        check_kubernetes_name(name, 63, false).map(|()| Self(name.into()))
     }
 
     /// Returns the namespace as a string.
@@ -151,19 +151,27 @@ impl Namespace {
     }
 }
 
-fn kubernetes_name(name: &str, most: usize, dots: bool) -> Result<(), InvalidName> {
-    let allowed = if dots { "[a-z0-9.-]" } else { "[a-z0-9-]" };
+fn check_kubernetes_name(
+    name: &str,
+    max_len: usize,
+    allow_dots: bool,
+) -> Result<(), InvalidNameError> {
+    let allowed = if allow_dots {
+        "[a-z0-9.-]"
+    } else {
+        "[a-z0-9-]"
+    };
     let is_alphanumeric = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
 
-    check_length(name, most)?;
+    check_length(name, max_len)?;
     check_bytes(name, allowed, |byte| {
-        is_alphanumeric(byte) || byte == b'-' || (dots && byte == b'.')
+        is_alphanumeric(byte) || byte == b'-' || (allow_dots && byte == b'.')
     })?;
 
     let bytes = name.as_bytes();
     for offset in [0, bytes.len() - 1] {
         if !is_alphanumeric(bytes[offset]) {
-            return Err(InvalidName::Byte {
+            return Err(InvalidNameError::InvalidByte {
                 offset,
                 allowed: "[a-z0-9] at the start and the end",
             });
@@ -186,9 +194,9 @@ impl Owner {
     ///
     /// # Errors
     /// Fails if the name is empty or too long, or contains a control character.
-    pub fn try_new(name: &str) -> Result<Self, InvalidName> {
+    pub fn try_new(name: &str) -> Result<Self, InvalidNameError> {
         check_length(name, Self::MAX_LEN)?;
-        check_controls(name)?;
+        check_no_control_chars(name)?;
         Ok(Self(name.into()))
     }
 
@@ -257,7 +265,7 @@ impl FromStr for HoldId {
 }
 
 impl FromStr for Owner {
-    type Err = InvalidName;
+    type Err = InvalidNameError;
 
     fn from_str(name: &str) -> Result<Self, Self::Err> {
         Self::try_new(name)
@@ -340,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_keys_are_refused_with_the_offset() {
+    fn invalid_keys_are_rejected_with_the_offset() {
         let long = "k".repeat(Key::MAX_LEN + 1);
         let table = [
             ("", "empty"),
@@ -378,15 +386,15 @@ mod tests {
     }
 
     #[test]
-    fn an_owner_is_printable() {
+    fn owner_names_must_be_short_and_printable() {
         assert!(Owner::try_new("worker 1 (blue)").is_ok());
-        for wrong in ["", "a\nb", "\u{7f}", &"o".repeat(129)] {
-            assert!(Owner::try_new(wrong).is_err(), "{wrong:?}");
+        for invalid in ["", "a\nb", "\u{7f}", &"o".repeat(129)] {
+            assert!(Owner::try_new(invalid).is_err(), "{invalid:?}");
         }
     }
 
     #[test]
-    fn ids_of_attempts_are_unique_and_can_be_read_back() {
+    fn hold_ids_are_unique_and_can_be_parsed() {
         let mut ids = HoldIdGenerator::new(0xfeed, 3);
         let one = ids.next_id();
         let two = ids.next_id();

@@ -42,20 +42,20 @@ impl<K: PartialEq, V: PartialEq> Observations<K, V> {
     pub fn observe(&mut self, parts: impl IntoIterator<Item = (K, V)>, now: Instant) {
         // Most parts are unchanged and in the same order, so each search starts at the position of
         // the previous match.
-        let mut next = 0;
+        let mut cursor = 0;
         let observed = parts.into_iter().map(|(part, value)| {
             let is_same =
                 |earlier: &&Observation<K, V>| earlier.part == part && earlier.value == value;
-            let (before, after) = self.observed.split_at(next);
+            let (before, after) = self.observed.split_at(cursor);
             let position = after
                 .iter()
                 .chain(before)
                 .position(|earlier| is_same(&earlier));
             if let Some(position) = position {
-                next = (next + position) % self.observed.len();
+                cursor = (cursor + position) % self.observed.len();
             }
 
-            let same = position.map(|_| &self.observed[next]);
+            let same = position.map(|_| &self.observed[cursor]);
             let same = same.or_else(|| self.written.iter().find(is_same));
             let since = same.map_or(now, |earlier| earlier.since);
             Observation { part, value, since }
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_value_and_a_returning_part_start_again() {
+    fn changed_and_reappearing_parts_restart_their_time() {
         let mut observations = Observations::default();
         observations.observe([('a', 1)], at(10));
         observations.observe([('a', 2), ('b', 1)], at(20));
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_that_was_written_here_counts_from_before_the_write() {
+    fn own_writes_count_from_before_they_were_sent() {
         let mut observations = Observations::default();
         observations.observe([('a', 1)], at(10));
         observations.record_writes([('a', 2)], at(11));

@@ -59,7 +59,7 @@ pub enum ExpiryMode {
 
 /// Keeps the delay after a lost event short, at the cost of one call per second for each key that a
 /// sidecar is waiting for.
-const POLL: Duration = Duration::from_secs(1);
+const DEFAULT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 impl BackendProfile {
     /// A single Redis server.
@@ -68,7 +68,7 @@ impl BackendProfile {
         class: SafetyClass::BestEffort,
         has_queue: true,
         min_ttl: Ttl::MIN,
-        poll_interval: POLL,
+        poll_interval: DEFAULT_POLL_INTERVAL,
         expiry: ExpiryMode::Ttl,
         supports_retention: true,
         round_trips: 2,
@@ -135,7 +135,7 @@ impl BackendProfile {
     /// idle holds are not retained.
     pub const BUCKET: Self = Self {
         name: "bucket",
-        poll_interval: POLL,
+        poll_interval: DEFAULT_POLL_INTERVAL,
         exception: "its objects are edited, deleted or restored",
         ..Self::KUBERNETES
     };

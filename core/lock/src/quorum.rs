@@ -43,7 +43,7 @@ pub struct Quorum(u8);
 /// The error for a number of nodes that is even or out of range.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("the number of nodes must be odd and from 3 to 15, not {0}")]
-pub struct InvalidQuorum(usize);
+pub struct InvalidQuorumError(usize);
 
 /// One node's response to an attempt.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -92,12 +92,12 @@ impl Quorum {
     ///
     /// # Errors
     /// Fails unless `nodes` is odd and from [`Quorum::MIN_NODES`] to [`Quorum::MAX_NODES`].
-    pub fn try_new(nodes: usize) -> Result<Self, InvalidQuorum> {
+    pub fn try_new(nodes: usize) -> Result<Self, InvalidQuorumError> {
         match u8::try_from(nodes) {
             Ok(count) if nodes % 2 == 1 && (Self::MIN_NODES..=Self::MAX_NODES).contains(&nodes) => {
                 Ok(Self(count))
             }
-            _ => Err(InvalidQuorum(nodes)),
+            _ => Err(InvalidQuorumError(nodes)),
         }
     }
 
@@ -117,7 +117,7 @@ impl Quorum {
     }
 
     /// Returns the token that a majority of nodes assigned, if there is one.
-    pub fn agreed(self, tokens: &[BackendToken]) -> Option<BackendToken> {
+    pub fn agreed_token(self, tokens: &[BackendToken]) -> Option<BackendToken> {
         tokens
             .iter()
             .copied()
@@ -140,19 +140,19 @@ impl Ballot {
     ///
     /// # Panics
     /// Panics if there are more votes than nodes.
-    pub fn count(&mut self, vote: Vote) {
+    pub fn add_vote(&mut self, vote: Vote) {
         match vote {
             Vote::Granted(token) => self.granted.push(token),
             Vote::Refused => self.refused += 1,
             Vote::Silent => self.silent += 1,
         }
         assert!(
-            self.voted() <= self.quorum.nodes(),
+            self.vote_count() <= self.quorum.nodes(),
             "each node must vote at most once per attempt"
         );
     }
 
-    fn voted(&self) -> usize {
+    fn vote_count(&self) -> usize {
         self.granted.len() + self.refused + self.silent
     }
 
@@ -167,7 +167,7 @@ impl Ballot {
         } = self;
 
         if quorum.is_majority(granted.len()) {
-            if let Some(token) = quorum.agreed(granted) {
+            if let Some(token) = quorum.agreed_token(granted) {
                 return VoteResult::Granted(token);
             }
             if let Some(largest) = granted.iter().max() {
@@ -175,8 +175,8 @@ impl Ballot {
             }
         }
 
-        let open = quorum.nodes() - self.voted();
-        if quorum.is_majority(granted.len() + open) {
+        let pending = quorum.nodes() - self.vote_count();
+        if quorum.is_majority(granted.len() + pending) {
             return VoteResult::Undecided;
         }
         if quorum.is_majority(granted.len() + refused) {
@@ -239,11 +239,11 @@ pub fn assign(last: u64, proposed: u64) -> u64 {
 /// Returns the number that a node assigns to a hold that has the number `current` and requests
 /// `requested`. This is `requested` if it equals `current` or is above the node's `last` number,
 /// and otherwise the node's next number.
-pub fn raise(last: u64, own: u64, wanted: u64) -> u64 {
-    if wanted == own {
-        own
+pub fn raise(last: u64, current: u64, requested: u64) -> u64 {
+    if requested == current {
+        current
     } else {
-        assign(last, wanted)
+        assign(last, requested)
     }
 }
 

@@ -39,14 +39,14 @@ mod overdue;
 mod update;
 
 /// The version of the record format that this crate reads and writes.
-pub const FORMAT: u32 = 1;
+pub const FORMAT_VERSION: u32 = 1;
 
 /// The maximum number of claims in a record. A full record takes about 100 kB.
 pub const MAX_CLAIMS: usize = 500;
 
 /// The maximum size of a stored value. This is enough for [`MAX_CLAIMS`] claims with the longest
 /// owner names, and still fits into the annotations of a Kubernetes Lease.
-pub const MAX_BYTES: usize = 260_000;
+pub const MAX_RECORD_BYTES: usize = 260_000;
 
 /// The stored state of one key.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -119,7 +119,7 @@ pub struct Claim {
         default,
         skip_serializing_if = "codec::is_default"
     )]
-    pub keep: Duration,
+    pub queue_entry_ttl: Duration,
     /// The [`LockRecord::revision`] in which the claim last changed.
     pub revision: u64,
     /// Whether the key was handed over to this claim, and its owner has not written it since. The
@@ -167,17 +167,17 @@ pub struct RecordVersion(pub Arc<str>);
 #[derive(Debug, thiserror::Error)]
 pub enum RecordParseError {
     /// The record has another format version, so a newer version of Pawl wrote it.
-    #[error("it has the format {0}, and this version of Pawl knows {FORMAT}: upgrade")]
-    Format(u32),
+    #[error("it has the format {0}, and this version of Pawl knows {FORMAT_VERSION}: upgrade")]
+    UnsupportedFormat(u32),
     /// The value was not written by Pawl, or has been edited.
     #[error("it is not a record of Pawl: {0}")]
-    Garbled(#[from] serde_json::Error),
+    Malformed(#[from] serde_json::Error),
     /// The value is larger than [`MAX_RECORD_BYTES`].
-    #[error("it is not a record of Pawl: it has {0} bytes, more than {MAX_BYTES}")]
-    Large(usize),
+    #[error("it is not a record of Pawl: it has {0} bytes, more than {MAX_RECORD_BYTES}")]
+    TooLarge(usize),
     /// The record belongs to another key. Either it was copied, or two keys have the same hash.
     #[error("it belongs to the key {0:?}")]
-    OtherKey(String),
+    WrongKey(String),
 }
 
 /// A limit that prevents a record from being updated.
@@ -185,16 +185,16 @@ pub enum RecordParseError {
 pub enum CapacityError {
     /// The record would exceed [`MAX_CLAIMS`].
     #[error("{MAX_CLAIMS} sidecars hold the key or wait for it: ask again later, or use more keys")]
-    Claims,
+    TooManyClaims,
     /// The key has reached the largest possible token.
     #[error("its tokens are used up")]
-    Tokens,
+    TokensExhausted,
 }
 
 impl Default for LockRecord {
     fn default() -> Self {
         Self {
-            format: FORMAT,
+            format: FORMAT_VERSION,
             key: String::new(),
             revision: 0,
             written_ms: 0,
@@ -217,14 +217,14 @@ impl RecordCodec for LockRecord {
 impl LockRecord {
     /// Returns the id and revision of each claim, which is what
     /// [`Observations`](crate::observation::Observations) tracks.
-    pub fn parts(&self) -> impl Iterator<Item = (HoldId, u64)> {
+    pub fn claim_revisions(&self) -> impl Iterator<Item = (HoldId, u64)> {
         self.claims.iter().map(|claim| (claim.id, claim.revision))
     }
 
     /// Returns whether the record has a mark that is still valid at `wall_ms`, in milliseconds
     /// since the Unix epoch.
-    pub fn is_marked(&self, wall: i64) -> bool {
-        self.done.is_some_and(|done| wall < done.until_ms)
+    pub fn has_mark(&self, wall_ms: i64) -> bool {
+        self.done.is_some_and(|mark| wall_ms < mark.until_ms)
     }
 
     /// Returns the floor that must be stored before this record is deleted, so that the key's
@@ -248,9 +248,9 @@ impl Claim {
             mode: request.mode,
             since_ms,
             ttl: request.ttl.as_duration(),
-            keep: request
+            queue_entry_ttl: request
                 .queue_entry
-                .map_or(Duration::ZERO, |place| place.ttl),
+                .map_or(Duration::ZERO, |entry| entry.ttl),
             revision: 0,
             is_given: false,
             may_idle: request.may_idle,
@@ -261,7 +261,7 @@ impl Claim {
     }
 
     /// Raises the claim's ttl. It is never lowered, because a late call must not undo a newer one.
-    fn extend(&mut self, ttl: Ttl) {
+    fn raise_ttl(&mut self, ttl: Ttl) {
         self.ttl = self.ttl.max(ttl.as_duration());
     }
 
@@ -274,8 +274,8 @@ impl Claim {
     pub fn lifetime(&self) -> Duration {
         match (self.is_held(), self.is_given) {
             (true, false) => self.ttl,
-            (true, true) => self.ttl.min(self.keep),
-            (false, _) => self.keep,
+            (true, true) => self.ttl.min(self.queue_entry_ttl),
+            (false, _) => self.queue_entry_ttl,
         }
     }
 }
@@ -298,21 +298,21 @@ impl RecordCodec for FenceRecord {}
 impl FenceRecord {
     /// Compares `token` with the highest token in the `stored` record. Returns the result and,
     /// unless the token is stale, the new record to store.
-    pub fn present(
+    pub fn check_token(
         key: &Key,
-        known: Option<&Self>,
+        stored: Option<&Self>,
         token: FencingToken,
-        wall: i64,
+        wall_ms: i64,
     ) -> (FenceResult, Option<Self>) {
-        let highest = known.map_or(0, |known| known.highest);
+        let highest = stored.map_or(0, |stored| stored.highest);
         match FencingToken::try_new(highest) {
             Ok(highest) if token < highest => (FenceResult::Stale { highest }, None),
             _ => {
                 let fence = Self {
-                    format: FORMAT,
+                    format: FORMAT_VERSION,
                     key: key.to_string(),
                     highest: token.get(),
-                    written_ms: wall,
+                    written_ms: wall_ms,
                 };
                 (FenceResult::Newest, Some(fence))
             }
@@ -333,10 +333,10 @@ impl RecordCodec for SweepRecord {}
 
 impl SweepRecord {
     /// Creates the record of a sweep that starts at `wall_ms`.
-    pub const fn at(wall: i64) -> Self {
+    pub const fn new(wall_ms: i64) -> Self {
         Self {
-            format: FORMAT,
-            written_ms: wall,
+            format: FORMAT_VERSION,
+            written_ms: wall_ms,
         }
     }
 }
@@ -353,9 +353,9 @@ impl RecordCodec for FloorRecord {}
 
 impl FloorRecord {
     /// Creates a record with `token` as the floor.
-    pub const fn at(token: u64) -> Self {
+    pub const fn new(token: u64) -> Self {
         Self {
-            format: FORMAT,
+            format: FORMAT_VERSION,
             token,
         }
     }

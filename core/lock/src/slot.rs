@@ -84,9 +84,9 @@ pub use event::{
     WaiterId,
 };
 use jitter::Jitter;
-use leases::Leases;
-use phase::{Hold, Phase, Remote};
-use queue::{Queue, Waiter};
+use leases::ActiveLeases;
+use phase::{Hold, RemoteWaiterState, SlotPhase};
+use queue::{LocalWaiter, WaiterQueue};
 pub use retention::RetentionStats;
 use serve::Admission;
 
@@ -99,7 +99,7 @@ use crate::{
 };
 
 mod action;
-mod ask;
+mod calls;
 mod confirm;
 mod end;
 mod event;
@@ -195,37 +195,37 @@ mod view;
 #[derive(Clone, Debug)]
 pub struct Slot {
     key: Key,
-    terms: Arc<SlotConfig>,
-    ids: HoldIdGenerator,
+    config: Arc<SlotConfig>,
+    hold_ids: HoldIdGenerator,
     jitter: Jitter,
-    queue: Queue,
-    leases: Leases,
-    phase: Phase,
+    queue: WaiterQueue,
+    leases: ActiveLeases,
+    phase: SlotPhase,
     /// The id and start time of the call in flight. If the hold ends first, the call outlives the
     /// phase that started it.
-    call: Option<(CallId, Instant)>,
+    call_in_flight: Option<(CallId, Instant)>,
     /// The oldest known waiter of another sidecar.
-    remote: Option<Remote>,
+    remote_waiter: Option<RemoteWaiterState>,
     /// Whether the backend has hinted that the key may be free. If so, the next acquire is sent
     /// without waiting for the poll interval.
-    turn: bool,
+    may_be_free: bool,
     /// The end of the lock delay, during which no waiter is served.
-    quiet_until: Option<Instant>,
+    lock_delay_until: Option<Instant>,
     /// Until this instant, an owner may still rely on a lease that the sidecar has ended. Before
     /// then the hold is not released, and serves only leases that are compatible with the ended
     /// one.
     reserved_until: Instant,
     /// Lease renewals that are waiting for a renewal of the hold, each with its arrival time.
-    renewals: Vec<(RenewId, LeaseRef, Instant)>,
+    pending_renewals: Vec<(RenewId, LeaseRef, Instant)>,
     /// Released leases whose callers are waiting for the backend's confirmation.
-    confirms: Vec<(LeaseRef, confirm::Progress)>,
+    confirmations: Vec<(LeaseRef, confirm::ConfirmationProgress)>,
     /// How long a try-lock waits for a conflicting hold (rule: Try-lock grace period). Zero if
     /// waiting cannot help.
-    look: Duration,
+    try_lock_grace: Duration,
     /// When the last acquire request was sent.
-    asked_at: Instant,
+    last_acquire_at: Instant,
     /// When the last lease ended, or `None` if another sidecar has held or wanted the key since.
-    used_at: Option<Instant>,
+    last_used_at: Option<Instant>,
     /// The token of the hold that served the last lease.
     last_token: Option<BackendToken>,
     /// The most recent waiter's [`NewWaiter::may_retain`].
@@ -242,12 +242,12 @@ pub struct Slot {
     /// The highest number of a backend session that has ended.
     lost_session: Option<u64>,
     /// The number of consecutive failed acquires.
-    failures: u32,
-    calls_made: u64,
-    leases_made: u64,
+    acquire_failures: u32,
+    call_count: u64,
+    lease_count: u64,
     /// The latest instant that was passed to [`Slot::handle`]. Earlier instants are raised to it,
     /// so that time never runs backwards.
-    latest: Instant,
+    latest_instant: Instant,
 }
 
 /// A snapshot of a slot's state, for display.
@@ -267,26 +267,26 @@ pub struct SlotView {
 impl Slot {
     /// Creates a slot without a hold. `hold_ids` generates the ids of its attempts, and seeds its
     /// jitter.
-    pub fn new(key: Key, terms: Arc<SlotConfig>, mut ids: HoldIdGenerator) -> Self {
-        let jitter = Jitter::seeded_by(ids.next_id());
+    pub fn new(key: Key, config: Arc<SlotConfig>, mut hold_ids: HoldIdGenerator) -> Self {
+        let jitter = Jitter::from_hold_id(hold_ids.next_id());
         Self {
             key,
-            terms,
-            ids,
+            config,
+            hold_ids,
             jitter,
-            queue: Queue::default(),
-            leases: Leases::default(),
-            phase: Phase::Free { retry_at: None },
-            call: None,
-            remote: None,
-            turn: false,
-            quiet_until: None,
+            queue: WaiterQueue::default(),
+            leases: ActiveLeases::default(),
+            phase: SlotPhase::Free { retry_at: None },
+            call_in_flight: None,
+            remote_waiter: None,
+            may_be_free: false,
+            lock_delay_until: None,
             reserved_until: Instant::default(),
-            renewals: Vec::new(),
-            confirms: Vec::new(),
-            look: Duration::ZERO,
-            asked_at: Instant::default(),
-            used_at: None,
+            pending_renewals: Vec::new(),
+            confirmations: Vec::new(),
+            try_lock_grace: Duration::ZERO,
+            last_acquire_at: Instant::default(),
+            last_used_at: None,
             last_token: None,
             may_retain: false,
             draining: None,
@@ -294,23 +294,23 @@ impl Slot {
             last_error: None,
             is_permanent_error: false,
             lost_session: None,
-            failures: 0,
-            calls_made: 0,
-            leases_made: 0,
-            latest: Instant::default(),
+            acquire_failures: 0,
+            call_count: 0,
+            lease_count: 0,
+            latest_instant: Instant::default(),
         }
     }
 
     /// Handles an event that occurred at `now`, and appends the resulting actions to `actions`.
     pub fn handle(&mut self, now: Instant, event: SlotEvent, actions: &mut Vec<SlotAction>) {
-        let now = self.latest.max(now);
-        self.latest = now;
+        let now = self.latest_instant.max(now);
+        self.latest_instant = now;
         self.expire(now, actions);
 
         match event {
-            SlotEvent::Acquire(acquire) => {
-                self.may_retain = acquire.may_retain;
-                self.arrive(now, Waiter::new(now, acquire), actions);
+            SlotEvent::Acquire(new_waiter) => {
+                self.may_retain = new_waiter.may_retain;
+                self.add_waiter(now, LocalWaiter::new(now, new_waiter), actions);
             }
             SlotEvent::Cancel(waiter) => {
                 self.queue.remove(waiter);
@@ -318,7 +318,7 @@ impl Slot {
             SlotEvent::Renew { lease, id, ttl } => self.renew_lease(now, lease, id, ttl, actions),
             SlotEvent::Touch(lease) => {
                 if let Some(lease) = self.leases.get_mut(lease) {
-                    lease.sign_of_life(now);
+                    lease.record_activity(now);
                 }
             }
             SlotEvent::Attach { lease, is_attached } => {
@@ -326,51 +326,51 @@ impl Slot {
             }
             SlotEvent::Orphaned { lease, since } => {
                 if let Some(lease) = self.leases.get_mut(lease) {
-                    lease.orphaned(now, since);
+                    lease.mark_orphaned(now, since);
                 }
             }
             SlotEvent::Release { lease, confirm } => {
                 self.release_lease(now, lease, confirm, actions);
             }
             SlotEvent::Revoke { lease, reason } => self.revoke(now, lease, reason, actions),
-            SlotEvent::CallFinished {
-                call,
-                response: answer,
-            } => {
-                if let Some(called) = self.answered(now, call, answer, actions) {
-                    self.refuse_answered(now, called, actions);
+            SlotEvent::CallFinished { call, response } => {
+                if let Some(started_at) = self.on_response(now, call, response, actions) {
+                    self.refuse_after_response(now, started_at, actions);
                 }
             }
             SlotEvent::Wanted(wanted) => {
-                self.report_kept(false, actions);
-                self.want(now, Remote::new(now, wanted.mode, wanted.age));
+                self.report_retention_ended(false, actions);
+                self.record_remote_waiter(
+                    now,
+                    RemoteWaiterState::new(now, wanted.mode, wanted.age),
+                );
             }
-            SlotEvent::MayBeFree => self.turn = true,
+            SlotEvent::MayBeFree => self.may_be_free = true,
             SlotEvent::Granted {
                 hold,
-                sequence: request,
+                sequence,
                 granted,
-            } => self.granted(now, hold, request, granted),
-            SlotEvent::SessionLost { session } => self.session_lost(now, session, actions),
+            } => self.on_handover(now, hold, sequence, granted),
+            SlotEvent::SessionLost { session } => self.on_session_lost(now, session, actions),
             SlotEvent::Reconnected => {
-                self.turn = true;
-                if let Phase::Holding(hold) = &mut self.phase {
-                    hold.doubt(now);
+                self.may_be_free = true;
+                if let SlotPhase::Holding(hold) = &mut self.phase {
+                    hold.mark_unconfirmed(now);
                 }
             }
             SlotEvent::Tick => {}
-            SlotEvent::Reconfigure(terms) => self.terms = terms,
+            SlotEvent::Reconfigure(config) => self.config = config,
             SlotEvent::Drain(reason) => self.drain(now, reason, actions),
-            SlotEvent::Shutdown(farewell) => self.shut_down(now, farewell, actions),
+            SlotEvent::Shutdown(mode) => self.shut_down(now, mode, actions),
         }
 
-        self.settle(now, actions);
-        self.answer_confirms(self.draining.unwrap_or(LossReason::Expired), actions);
+        self.advance(now, actions);
+        self.finish_confirmations(self.draining.unwrap_or(LossReason::Expired), actions);
     }
 
     /// Grants a new waiter a lease immediately if the hold can serve it, and queues it otherwise. A
     /// draining slot refuses it.
-    fn arrive(&mut self, now: Instant, waiter: Waiter, actions: &mut Vec<SlotAction>) {
+    fn add_waiter(&mut self, now: Instant, waiter: LocalWaiter, actions: &mut Vec<SlotAction>) {
         if let Some(reason) = self.draining {
             actions.push(SlotAction::Refuse {
                 waiter: waiter.id,
@@ -379,11 +379,11 @@ impl Slot {
             return;
         }
 
-        if let Phase::Holding(hold) = &self.phase
+        if let SlotPhase::Holding(hold) = &self.phase
             && self.queue.is_empty()
-            && let Admission::Granted(token) = self.admit(now, hold, &waiter)
+            && let Admission::Granted(token) = self.check_admission(now, hold, &waiter)
         {
-            self.report_kept(true, actions);
+            self.report_retention_ended(true, actions);
             self.grant(now, waiter, token, actions);
             return;
         }
@@ -392,23 +392,25 @@ impl Slot {
     }
 
     /// Records that another sidecar wants the key. Only the oldest remote waiter is remembered.
-    fn want(&mut self, now: Instant, remote: Remote) {
-        self.used_at = None;
+    fn record_remote_waiter(&mut self, now: Instant, remote: RemoteWaiterState) {
+        self.last_used_at = None;
 
-        let older = self.remote.filter(|known| known.since <= remote.since);
-        self.remote = Some(Remote {
-            noted: now,
+        let older = self
+            .remote_waiter
+            .filter(|known| known.arrived_at <= remote.arrived_at);
+        self.remote_waiter = Some(RemoteWaiterState {
+            learned_at: now,
             ..older.unwrap_or(remote)
         });
     }
 
     /// Runs the state machine until it can make no more progress, and refuses the waiters that have
     /// timed out.
-    fn settle(&mut self, now: Instant, actions: &mut Vec<SlotAction>) {
+    fn advance(&mut self, now: Instant, actions: &mut Vec<SlotAction>) {
         while self.step(now, actions) {}
 
         // Refusing a waiter changes the queue, which may allow further steps.
-        if !self.is_answer_due() && self.refuse_timed_out(now, actions) {
+        if !self.is_awaiting_response() && self.refuse_timed_out(now, actions) {
             while self.step(now, actions) {}
         }
     }
@@ -417,61 +419,68 @@ impl Slot {
     fn step(&mut self, now: Instant, actions: &mut Vec<SlotAction>) -> bool {
         // Between two polls, first refuse the waiters that have timed out, so that the checks below
         // see the queue without them.
-        if let Phase::Waiting { ask_at, .. } = &self.phase
-            && self.call.is_none()
-            && !self.turn
-            && now < *ask_at
+        if let SlotPhase::Waiting { next_call_at, .. } = &self.phase
+            && self.call_in_flight.is_none()
+            && !self.may_be_free
+            && now < *next_call_at
             && self.refuse_timed_out(now, actions)
         {
             return true;
         }
 
-        let is_leaving = self.queue.is_empty() || self.draining.is_some();
+        let has_no_waiters = self.queue.is_empty() || self.draining.is_some();
         match &self.phase {
-            Phase::Asking(_) | Phase::Releasing { .. } => false,
-            Phase::Holding(_) => self.serve(now, actions),
-            Phase::Free { retry_at } => {
-                if !is_leaving
-                    && self.call.is_none()
+            SlotPhase::Acquiring(_) | SlotPhase::Releasing { .. } => false,
+            SlotPhase::Holding(_) => self.serve(now, actions),
+            SlotPhase::Free { retry_at } => {
+                if !has_no_waiters
+                    && self.call_in_flight.is_none()
                     && retry_at.is_none_or(|retry_at| retry_at <= now)
-                    && self.needs_call(now)
+                    && self.needs_acquire(now)
                 {
-                    self.ask_first(now, actions);
+                    self.start_acquire(now, actions);
                 }
                 false
             }
-            Phase::Waiting {
-                attempt, ask_at, ..
+            SlotPhase::Waiting {
+                attempt,
+                next_call_at,
+                ..
             } => {
                 // The attempt cannot be reused if the next waiter needs another mode. In FIFO order
                 // the queue entry is also dated to its waiter's arrival, so a different waiter
                 // needs a new entry.
-                let is_other = self.placed_waiter(now).is_none_or(|first| {
-                    let is_dated = attempt.is_placed && self.terms.order == QueueOrder::Fifo;
-                    first.mode != attempt.mode || is_dated && first.arrived != attempt.arrived
+                let needs_new_attempt = self.queue_entry_waiter(now).is_none_or(|first| {
+                    let is_backdated = attempt.is_queued && self.config.order == QueueOrder::Fifo;
+                    first.mode != attempt.mode
+                        || is_backdated && first.arrived_at != attempt.arrived_at
                 });
-                if is_leaving || is_other {
-                    self.phase = attempt.clone().abandoned(now, None);
+                if has_no_waiters || needs_new_attempt {
+                    self.phase = attempt.clone().abandon(now, None);
                     return true;
                 }
 
-                if self.call.is_none() && (self.turn || *ask_at <= now) {
+                if self.call_in_flight.is_none() && (self.may_be_free || *next_call_at <= now) {
                     let attempt = attempt.clone();
-                    self.ask_again(now, attempt, actions);
+                    self.retry_acquire(now, attempt, actions);
                 }
                 false
             }
-            Phase::Abandoning { until, ask_at, .. } => {
-                if self.call.is_some() {
+            SlotPhase::Abandoning {
+                give_up_at,
+                next_call_at,
+                ..
+            } => {
+                if self.call_in_flight.is_some() {
                     return false;
                 }
-                if *until <= now {
-                    self.end_abandoning(now);
+                if *give_up_at <= now {
+                    self.stop_abandoning(now);
                     return true;
                 }
 
-                if *ask_at <= now {
-                    self.ask_abandon(now, actions);
+                if *next_call_at <= now {
+                    self.start_abandon(now, actions);
                 }
                 false
             }
@@ -480,16 +489,19 @@ impl Slot {
 
     /// Returns whether a new acquire could help any waiter: one that still has time to wait, one
     /// that arrived after the last acquire was sent, or a try-lock whose grace period is over.
-    fn needs_call(&self, now: Instant) -> bool {
+    fn needs_acquire(&self, now: Instant) -> bool {
         self.queue.first_that_can_wait(now).is_some()
-            || self.queue.last_arrival() > Some(self.asked_at)
-            || self.queue.next_look(self.look).is_some_and(|at| at <= now)
+            || self.queue.last_arrival() > Some(self.last_acquire_at)
+            || self
+                .queue
+                .next_grace_end(self.try_lock_grace)
+                .is_some_and(|at| at <= now)
     }
 
     /// Returns the waiter on whose behalf the slot queues at the backend. This is the first waiter
     /// that still has time to wait, provided that its mode matches the head of the queue. Otherwise
     /// it is the head itself.
-    fn placed_waiter(&self, now: Instant) -> Option<&Waiter> {
+    fn queue_entry_waiter(&self, now: Instant) -> Option<&LocalWaiter> {
         let first = self.queue.front()?;
         let waiting = self.queue.first_that_can_wait(now);
         Some(
@@ -501,47 +513,52 @@ impl Slot {
 
     /// Returns whether the first waiter depends on the call in flight. Waiters do not time out
     /// until such a call has finished.
-    fn is_answer_due(&self) -> bool {
-        let is_called = self.call.is_some();
+    fn is_awaiting_response(&self) -> bool {
+        let has_call = self.call_in_flight.is_some();
         match &self.phase {
-            Phase::Asking(_) | Phase::Releasing { .. } => true,
-            Phase::Free { retry_at } => is_called && retry_at.is_none(),
-            Phase::Abandoning { failures, .. } => is_called && *failures == 0,
-            Phase::Holding(hold) => {
+            SlotPhase::Acquiring(_) | SlotPhase::Releasing { .. } => true,
+            SlotPhase::Free { retry_at } => has_call && retry_at.is_none(),
+            SlotPhase::Abandoning { failures, .. } => has_call && *failures == 0,
+            SlotPhase::Holding(hold) => {
                 let front = self.queue.front();
-                is_called
+                has_call
                     && front.is_some_and(|front| {
-                        let admission = self.admit(self.latest, hold, front);
-                        matches!(admission, Admission::NeedsRenewal | Admission::Elsewhere)
+                        let admission = self.check_admission(self.latest_instant, hold, front);
+                        matches!(
+                            admission,
+                            Admission::NeedsRenewal | Admission::NeedsReacquire
+                        )
                     })
             }
-            Phase::Waiting { .. } => false,
+            SlotPhase::Waiting { .. } => false,
         }
     }
 
     /// Returns the instant by which the driver should send the next [`SlotEvent::Tick`], or `None`
     /// if no timer is pending.
     pub fn next_wake(&self) -> Option<Instant> {
-        let waiters = self
+        let waiter_timeout = self
             .queue
-            .next_end(self.look())
-            .filter(|_| !self.is_answer_due());
+            .next_timeout(self.current_grace())
+            .filter(|_| !self.is_awaiting_response());
 
-        let is_callable = self.call.is_none();
-        let phase = match &self.phase {
-            Phase::Asking(_) | Phase::Releasing { .. } => None,
-            Phase::Free { .. } if self.queue.is_empty() => {
-                self.use_forgotten_at().filter(|end| self.latest < *end)
-            }
-            Phase::Free { retry_at } => retry_at.filter(|_| is_callable),
-            Phase::Waiting { ask_at, .. } => Some(*ask_at).filter(|_| is_callable),
-            Phase::Abandoning { until, ask_at, .. } => {
-                Some(*ask_at.min(until)).filter(|_| is_callable)
-            }
-            Phase::Holding(hold) => Some(self.hold_wake(hold)),
+        let can_call = self.call_in_flight.is_none();
+        let phase_wake = match &self.phase {
+            SlotPhase::Acquiring(_) | SlotPhase::Releasing { .. } => None,
+            SlotPhase::Free { .. } if self.queue.is_empty() => self
+                .recent_use_ends_at()
+                .filter(|end| self.latest_instant < *end),
+            SlotPhase::Free { retry_at } => retry_at.filter(|_| can_call),
+            SlotPhase::Waiting { next_call_at, .. } => Some(*next_call_at).filter(|_| can_call),
+            SlotPhase::Abandoning {
+                give_up_at,
+                next_call_at,
+                ..
+            } => Some(*next_call_at.min(give_up_at)).filter(|_| can_call),
+            SlotPhase::Holding(hold) => Some(self.next_hold_wake(hold)),
         };
 
-        [waiters, phase, self.leases.next_end()]
+        [waiter_timeout, phase_wake, self.leases.next_end()]
             .into_iter()
             .flatten()
             .min()
@@ -549,21 +566,21 @@ impl Slot {
 
     /// Returns the next instant at which the hold needs attention: its deadline, its next renewal,
     /// or the end of its reservation, lock delay or retention.
-    fn hold_wake(&self, hold: &Hold) -> Instant {
+    fn next_hold_wake(&self, hold: &Hold) -> Instant {
         let mut wake = hold.deadline.instant();
-        if let Some(renew) = self.renew_due() {
-            wake = wake.min(renew);
+        if let Some(renew_at) = self.renewal_due_at() {
+            wake = wake.min(renew_at);
         }
 
-        if self.latest < self.reserved_until {
+        if self.latest_instant < self.reserved_until {
             wake = wake.min(self.reserved_until);
-        } else if let Some(quiet) = self.quiet_until
-            && self.latest < quiet
+        } else if let Some(delay_end) = self.lock_delay_until
+            && self.latest_instant < delay_end
         {
-            wake = wake.min(quiet);
+            wake = wake.min(delay_end);
         } else if self.leases.is_empty()
             && self.queue.is_empty()
-            && self.call.is_none()
+            && self.call_in_flight.is_none()
             && !self.is_confirming()
         {
             wake = wake.min(self.retained_until(hold));
@@ -575,12 +592,14 @@ impl Slot {
     /// Returns whether the slot has no waiter, no hold and no call in flight. The driver may drop
     /// such a slot to make room for another.
     pub fn is_unused(&self) -> bool {
-        matches!(self.phase, Phase::Free { .. }) && self.call.is_none() && self.queue.is_empty()
+        matches!(self.phase, SlotPhase::Free { .. })
+            && self.call_in_flight.is_none()
+            && self.queue.is_empty()
     }
 
     /// Returns whether the slot is unused and its last use is too old to matter for
     /// [`SlotConfig::retain`]. Dropping such a slot loses nothing.
     pub fn is_idle(&self) -> bool {
-        self.is_unused() && !self.remembers_use(self.latest)
+        self.is_unused() && !self.was_used_recently(self.latest_instant)
     }
 }

@@ -23,20 +23,20 @@ impl Instant {
 
     /// Adds a duration, saturating at the end of the range (584 years after boot).
     #[must_use]
-    pub const fn saturating_add(self, by: Duration) -> Self {
-        Self(self.0.saturating_add(nanos(by)))
+    pub const fn saturating_add(self, duration: Duration) -> Self {
+        Self(self.0.saturating_add(saturating_nanos(duration)))
     }
 
     /// Subtracts a duration, saturating at boot.
     #[must_use]
-    pub const fn saturating_sub(self, by: Duration) -> Self {
-        Self(self.0.saturating_sub(nanos(by)))
+    pub const fn saturating_sub(self, duration: Duration) -> Self {
+        Self(self.0.saturating_sub(saturating_nanos(duration)))
     }
 
     /// Rounds up to a multiple of `step`. A zero `step` leaves the instant unchanged.
     #[must_use]
-    pub const fn round_up(self, grain: Duration) -> Self {
-        match self.0.checked_next_multiple_of(nanos(grain)) {
+    pub const fn round_up(self, step: Duration) -> Self {
+        match self.0.checked_next_multiple_of(saturating_nanos(step)) {
             Some(nanos) => Self(nanos),
             None => self,
         }
@@ -45,10 +45,10 @@ impl Instant {
     /// Rounds down to `offset` plus a multiple of `step`. A zero `step` leaves the instant
     /// unchanged.
     #[must_use]
-    pub const fn round_down(self, grain: Duration, phase: Duration) -> Self {
-        let since = self.0.saturating_sub(nanos(phase));
-        match since.checked_rem(nanos(grain)) {
-            Some(rest) => Self(self.0 - rest),
+    pub const fn round_down(self, step: Duration, offset: Duration) -> Self {
+        let since = self.0.saturating_sub(saturating_nanos(offset));
+        match since.checked_rem(saturating_nanos(step)) {
+            Some(remainder) => Self(self.0 - remainder),
             None => self,
         }
     }
@@ -59,8 +59,8 @@ impl Instant {
     }
 }
 
-const fn nanos(by: Duration) -> u64 {
-    let nanos = by.as_nanos();
+const fn saturating_nanos(duration: Duration) -> u64 {
+    let nanos = duration.as_nanos();
     if nanos > u64::MAX as u128 {
         u64::MAX
     } else {
@@ -86,7 +86,7 @@ pub struct Ttl(u32);
 /// The error for a duration that is outside the range of a [`Ttl`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("a ttl must be from 100ms to 1h, not {}ms", .0.as_millis())]
-pub struct InvalidTtl(Duration);
+pub struct InvalidTtlError(Duration);
 
 impl Ttl {
     /// The shortest ttl. With less, the safety margin of [`Deadline`] would leave too little time
@@ -99,10 +99,10 @@ impl Ttl {
     ///
     /// # Errors
     /// Fails if `ttl` is not from [`Ttl::MIN`] to [`Ttl::MAX`].
-    pub fn try_new(ttl: Duration) -> Result<Self, InvalidTtl> {
+    pub fn try_new(ttl: Duration) -> Result<Self, InvalidTtlError> {
         match u32::try_from(ttl.as_millis()) {
             Ok(millis) if (Self::MIN.0..=Self::MAX.0).contains(&millis) => Ok(Self(millis)),
-            _ => Err(InvalidTtl(ttl)),
+            _ => Err(InvalidTtlError(ttl)),
         }
     }
 
@@ -156,18 +156,21 @@ impl Deadline {
 
     /// Like [`Deadline::after`], but for a hold that the server may keep for less than the
     /// requested `ttl`. If `valid_for` is shorter than `ttl`, it is used instead.
-    pub fn within(start: Instant, ttl: Ttl, kept: Option<Duration>) -> Self {
-        let lifetime = kept.map_or(ttl.as_duration(), |kept| kept.min(ttl.as_duration()));
-        Self(start.saturating_add(Self::less_margin(lifetime)))
+    pub fn for_hold(start: Instant, ttl: Ttl, valid_for: Option<Duration>) -> Self {
+        let lifetime = valid_for.map_or(ttl.as_duration(), |valid_for| {
+            valid_for.min(ttl.as_duration())
+        });
+        Self(start.saturating_add(Self::subtract_margin(lifetime)))
     }
 
     /// Returns how long a holder may rely on a `ttl`, which is the ttl minus the safety margin.
     pub fn validity(ttl: Ttl) -> Duration {
-        Self::less_margin(ttl.as_duration())
+        Self::subtract_margin(ttl.as_duration())
     }
 
-    fn less_margin(kept: Duration) -> Duration {
-        kept.saturating_sub(kept / 100)
+    fn subtract_margin(lifetime: Duration) -> Duration {
+        lifetime
+            .saturating_sub(lifetime / 100)
             .saturating_sub(Self::GRANULARITY)
     }
 
@@ -198,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_deadline_is_a_hundredth_and_two_milliseconds_before_the_end_of_the_ttl() {
+    fn deadline_is_the_ttl_minus_one_percent_and_two_milliseconds() {
         let ttl = Ttl::try_new(Duration::from_secs(10)).unwrap();
         let start = Instant::from_nanos(5_000_000_000);
         let deadline = Deadline::after(start, ttl);
@@ -217,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn every_ttl_leaves_time_and_ends_before_the_server_does() {
+    fn validity_is_positive_and_shorter_than_the_ttl() {
         for millis in (Ttl::MIN.as_millis()..=Ttl::MAX.as_millis()).step_by(997) {
             let ttl = Ttl::try_new(Duration::from_millis(millis.into())).unwrap();
             let validity = Deadline::validity(ttl);
@@ -227,19 +230,19 @@ mod tests {
     }
 
     #[test]
-    fn a_ttl_out_of_range_is_refused_with_the_range() {
-        for wrong in [
+    fn ttl_error_states_the_valid_range() {
+        for invalid in [
             Duration::ZERO,
             Duration::from_millis(99),
             Duration::from_secs(3_601),
         ] {
-            let error = Ttl::try_new(wrong).unwrap_err().to_string();
+            let error = Ttl::try_new(invalid).unwrap_err().to_string();
             assert!(error.contains("100ms") && error.contains("1h"), "{error}");
         }
     }
 
     #[test]
-    fn time_stops_at_the_ends_of_its_range_instead_of_wrapping() {
+    fn instant_arithmetic_saturates_instead_of_wrapping() {
         let late = Instant::from_nanos(u64::MAX - 1);
         assert_eq!(
             late.saturating_add(Duration::MAX),

@@ -22,10 +22,10 @@ pub struct FencingToken(u64);
 
 /// The error for a number that is outside the range of a token type.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("a token must be from 1 to {most}, not {token}")]
-pub struct InvalidToken {
+#[error("a token must be from 1 to {max}, not {token}")]
+pub struct InvalidTokenError {
     token: u64,
-    most: u64,
+    max: u64,
 }
 
 impl BackendToken {
@@ -38,13 +38,13 @@ impl BackendToken {
     ///
     /// # Errors
     /// Fails if `token` is not from [`BackendToken::MIN`] to [`BackendToken::MAX`].
-    pub const fn try_new(token: u64) -> Result<Self, InvalidToken> {
+    pub const fn try_new(token: u64) -> Result<Self, InvalidTokenError> {
         if token >= Self::MIN.0 && token <= Self::MAX.0 {
             Ok(Self(token))
         } else {
-            Err(InvalidToken {
+            Err(InvalidTokenError {
                 token,
-                most: Self::MAX.0,
+                max: Self::MAX.0,
             })
         }
     }
@@ -56,7 +56,7 @@ impl BackendToken {
 
     /// Returns the fencing token for this hold's lease number `n`, counted from 0. Returns `None`
     /// once `n` reaches [`LEASES_PER_HOLD`], at which point the key must be acquired again.
-    pub const fn lease(self, n: u16) -> Option<FencingToken> {
+    pub const fn fencing_token(self, n: u16) -> Option<FencingToken> {
         if n < LEASES_PER_HOLD {
             Some(FencingToken(self.0 * LEASES_PER_HOLD as u64 + n as u64))
         } else {
@@ -75,13 +75,13 @@ impl FencingToken {
     ///
     /// # Errors
     /// Fails if `token` is not from [`FencingToken::MIN`] to [`FencingToken::MAX`].
-    pub const fn try_new(token: u64) -> Result<Self, InvalidToken> {
+    pub const fn try_new(token: u64) -> Result<Self, InvalidTokenError> {
         if token >= Self::MIN.0 && token <= Self::MAX.0 {
             Ok(Self(token))
         } else {
-            Err(InvalidToken {
+            Err(InvalidTokenError {
                 token,
-                most: Self::MAX.0,
+                max: Self::MAX.0,
             })
         }
     }
@@ -119,13 +119,13 @@ mod tests {
         let hold = BackendToken::try_new(7).unwrap();
         let next = BackendToken::try_new(8).unwrap();
         let tokens: Vec<_> = (0..LEASES_PER_HOLD)
-            .map(|n| hold.lease(n).unwrap())
+            .map(|n| hold.fencing_token(n).unwrap())
             .collect();
 
         assert!(tokens.is_sorted_by(|a, b| a < b));
-        assert!(tokens.last() < next.lease(0).as_ref());
+        assert!(tokens.last() < next.fencing_token(0).as_ref());
         assert_eq!(
-            hold.lease(LEASES_PER_HOLD),
+            hold.fencing_token(LEASES_PER_HOLD),
             None,
             "a hold has no tokens beyond its last lease"
         );
@@ -133,13 +133,13 @@ mod tests {
 
     #[test]
     fn the_largest_token_is_exact_in_a_double() {
-        let largest = BackendToken::MAX.lease(LEASES_PER_HOLD - 1);
+        let largest = BackendToken::MAX.fencing_token(LEASES_PER_HOLD - 1);
         assert_eq!(largest, Some(FencingToken::MAX));
         assert_eq!(FencingToken::MAX.get(), (1 << 53) - 1);
     }
 
     #[test]
-    fn zero_and_too_large_tokens_are_refused() {
+    fn zero_and_too_large_tokens_are_rejected() {
         assert!(BackendToken::try_new(0).is_err() && BackendToken::try_new(1 << 43).is_err());
         assert!(FencingToken::try_new(0).is_err() && FencingToken::try_new(1 << 53).is_err());
         assert!(FencingToken::try_new(1).is_ok() && FencingToken::try_new((1 << 53) - 1).is_ok());

@@ -11,19 +11,19 @@
 
 #![allow(clippy::unwrap_used, clippy::panic, reason = "test code")]
 
-#[path = "model_drain/slot.rs"]
-mod ours;
+#[path = "model_drain/hashable_slot.rs"]
+mod hashable_slot;
 #[path = "model_drain/server.rs"]
 mod server;
 
 use std::{collections::BTreeMap, hash::Hash};
 
-use ours::{Ours, acquire, at};
+use hashable_slot::{HashableSlot, acquire_event, instant_at};
 use pawl_lock::{
     HoldId, LeaseRef, LeaseState,
     slot::{self, CallId, ShutdownMode, SlotEvent},
 };
-use server::{Reply, Sent, Server, Verb, Who};
+use server::{HoldOwner, ModelRequest, ModelResponse, ModelServer, RequestKind};
 use stateright::{Checker as _, HasDiscoveries, Model, Property};
 
 /// The ttl of all holds, in ticks.
@@ -31,11 +31,11 @@ const TTL: u8 = 3;
 
 /// The maximum duration of a drain in ticks, whatever the backend does. It is twice the ttl,
 /// because a request may arrive up to one ttl late, plus the timeout of the last call.
-const DRAIN: u8 = 2 * TTL + 1;
+const MAX_DRAIN_TICKS: u8 = 2 * TTL + 1;
 
 /// A safeguard that is deliberately removed from the model.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Flaw {
+enum ModelFlaw {
     None,
     /// A renewal does not check who owns the hold.
     RenewsAnyone,
@@ -53,41 +53,41 @@ enum Flaw {
 
 /// The parameters that bound the state space.
 #[derive(Clone, Copy)]
-struct Drain {
-    flaw: Flaw,
+struct DrainModel {
+    flaw: ModelFlaw,
     /// The number of callers that may request the lock.
-    callers: u64,
+    max_callers: u64,
     /// The maximum number of timed-out requests that may still be in flight.
-    late: usize,
+    max_late_requests: usize,
     /// The total number of ticks for which the process may be suspended before the drain.
-    sleep: u8,
+    max_suspended_ticks: u8,
     /// The tick at which time stops.
-    end: u8,
+    last_tick: u8,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-struct State {
+struct DrainState {
     now: u8,
-    slot: Ours,
+    slot: HashableSlot,
     /// The last lease that the slot granted.
     lease: Option<u64>,
     callers: u64,
     /// The tick at which the drain started.
-    drained: Option<u8>,
+    drain_started_at: Option<u8>,
     /// For each hold, the tick of the last call that could acquire or renew it.
-    asked: BTreeMap<HoldId, u8>,
+    last_requested_at: BTreeMap<HoldId, u8>,
     /// The call whose response the slot is waiting for.
-    waits_for: Option<Sent>,
+    pending_call: Option<ModelRequest>,
     /// The requests in flight.
-    requests: Vec<Sent>,
+    requests: Vec<ModelRequest>,
     /// The response in flight.
-    answer: Option<Reply>,
-    server: Server,
+    response: Option<ModelResponse>,
+    server: ModelServer,
     /// The tick until which the other owner relies on its lock.
-    other: Option<u8>,
-    has_taken: bool,
-    slept: u8,
-    seen: Seen,
+    other_holds_until: Option<u8>,
+    has_other_acquired: bool,
+    suspended_ticks: u8,
+    seen: ObservedEvents,
 }
 
 /// The events that have occurred on the path to a state.
@@ -96,13 +96,13 @@ struct State {
     clippy::struct_excessive_bools,
     reason = "each flag records an independent event"
 )]
-struct Seen {
+struct ObservedEvents {
     /// The slot tried to acquire or renew a hold after the drain had started.
-    new_call: bool,
+    request_during_drain: bool,
     /// A call timed out.
     timeout: bool,
     /// One of the slot's calls changed the other owner's hold.
-    harm: bool,
+    changed_other_hold: bool,
     /// A renewal arrived after its hold was released.
     late_renewal: bool,
     /// An acquire arrived after its attempt was abandoned.
@@ -112,40 +112,42 @@ struct Seen {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Action {
+enum DrainAction {
     /// A caller requests the lock, and waits indefinitely.
-    Ask,
+    Acquire,
     Release,
     Drain,
     /// The request with this index arrives at the server.
-    Arrive(usize),
+    DeliverRequest(usize),
     /// The response in flight reaches the slot.
-    CallAnswer,
+    DeliverResponse,
     /// The other owner acquires the free key.
-    Take,
+    OtherAcquires,
     Tick,
     /// A tick passes while the process is suspended.
-    Sleep,
+    Suspend,
 }
 
-impl State {
+impl DrainState {
     /// Passes an event to the slot, and sends the resulting calls to the server.
     fn send(&mut self, event: SlotEvent) {
         let mut actions = Vec::new();
-        self.slot.slot.handle(at(self.now), event, &mut actions);
-        self.slot.text = format!("{:?}", self.slot.slot);
+        self.slot
+            .inner
+            .handle(instant_at(self.now), event, &mut actions);
+        self.slot.debug_output = format!("{:?}", self.slot.inner);
 
         for action in actions {
             match action {
                 slot::SlotAction::Call { id, call, .. } => {
-                    let sent = Sent::new(id, self.now, &call);
-                    if let Some(hold) = sent.asks_for() {
-                        self.asked.insert(hold, self.now);
-                        self.seen.new_call |= self.drained.is_some();
+                    let request = ModelRequest::new(id, self.now, &call);
+                    if let Some(hold) = request.requested_hold() {
+                        self.last_requested_at.insert(hold, self.now);
+                        self.seen.request_during_drain |= self.drain_started_at.is_some();
                     }
 
-                    self.waits_for = Some(sent);
-                    self.requests.push(sent);
+                    self.pending_call = Some(request);
+                    self.requests.push(request);
                 }
                 slot::SlotAction::Grant { grant, .. } => self.lease = Some(grant.lease.0),
                 _ => {}
@@ -154,57 +156,57 @@ impl State {
     }
 
     /// Returns whether the slot would tell the owner that its lease is still valid.
-    fn believes(&self) -> bool {
+    fn is_lease_valid(&self) -> bool {
         let lease = self.lease.map(LeaseRef);
-        let view = lease.and_then(|lease| self.slot.slot.lease(at(self.now), lease));
+        let view = lease.and_then(|lease| self.slot.inner.lease(instant_at(self.now), lease));
         view.is_some_and(|view| matches!(view.state, LeaseState::Held | LeaseState::Uncertain))
     }
 
     /// Applies a request at the server. Its response is sent only if the slot is still waiting for
     /// it.
-    fn arrive(&mut self, flaw: Flaw, index: usize) {
+    fn deliver_request(&mut self, flaw: ModelFlaw, index: usize) {
         let request = self.requests.remove(index);
         let was_ended = self.server.ended.contains(&request.hold);
-        self.seen.late_renewal |= request.verb == Verb::Renew && was_ended;
-        self.seen.late_acquire |= request.verb == Verb::Acquire && was_ended;
+        self.seen.late_renewal |= request.kind == RequestKind::Renew && was_ended;
+        self.seen.late_acquire |= request.kind == RequestKind::Acquire && was_ended;
 
-        let others = self.server.held.filter(|(who, _)| *who == Who::Other);
+        let other_hold = self.server.held.filter(|(who, _)| *who == HoldOwner::Other);
         let reply = self.server.apply(flaw, self.now, request);
-        self.seen.harm |= others.is_some() && self.server.held != others;
+        self.seen.changed_other_hold |= other_hold.is_some() && self.server.held != other_hold;
 
-        if self.waits_for == Some(request) {
-            self.answer = Some(reply);
+        if self.pending_call == Some(request) {
+            self.response = Some(reply);
         }
     }
 
     /// Advances the clock by one tick, and removes the holds that have expired at the server.
-    fn pass(&mut self) {
+    fn advance_clock(&mut self) {
         self.now += 1;
         let now = self.now;
         self.server.held = self.server.held.filter(|(_, until)| now < *until);
-        self.other = self.other.filter(|until| now < *until);
+        self.other_holds_until = self.other_holds_until.filter(|until| now < *until);
     }
 
     /// Advances the clock, times out the pending call, and wakes the slot.
-    fn tick(&mut self, flaw: Flaw, late: usize) {
-        self.pass();
+    fn tick(&mut self, flaw: ModelFlaw, max_late_requests: usize) {
+        self.advance_clock();
 
         let now = self.now;
-        if let Some(call) = self.waits_for.take_if(|call| call.at < now) {
+        if let Some(call) = self.pending_call.take_if(|call| call.sent_at < now) {
             self.seen.timeout = true;
-            let was_done = self.answer.take().is_some();
-            self.seen.lost_release |= was_done && matches!(call.verb, Verb::Release(_));
+            let was_applied = self.response.take().is_some();
+            self.seen.lost_release |= was_applied && matches!(call.kind, RequestKind::Release(_));
 
-            let answer = call.timeout_answer(flaw);
+            let response = call.timeout_response(flaw);
             self.send(SlotEvent::CallFinished {
-                call: CallId(call.call),
-                response: answer,
+                call: CallId(call.call_id),
+                response,
             });
         }
         self.send(SlotEvent::Tick);
 
-        let is_late = |sent: &&Sent| self.waits_for != Some(**sent);
-        if self.requests.iter().filter(is_late).count() > late {
+        let is_late = |request: &&ModelRequest| self.pending_call != Some(**request);
+        if self.requests.iter().filter(is_late).count() > max_late_requests {
             // Drop the oldest request, to keep the state space bounded.
             self.requests.remove(0);
         }
@@ -213,113 +215,113 @@ impl State {
     /// Returns whether the drain has finished and nothing of the slot is left in the network or at
     /// the server.
     fn is_finished(&self) -> bool {
-        self.is_drained() && self.requests.is_empty() && self.server.ours().is_none()
+        self.is_drained() && self.requests.is_empty() && self.server.slot_hold().is_none()
     }
 
     fn is_drained(&self) -> bool {
-        self.drained.is_some() && self.slot.slot.is_idle()
+        self.drain_started_at.is_some() && self.slot.inner.is_idle()
     }
 }
 
-impl Model for Drain {
-    type State = State;
-    type Action = Action;
+impl Model for DrainModel {
+    type State = DrainState;
+    type Action = DrainAction;
 
-    fn init_states(&self) -> Vec<State> {
-        vec![State {
+    fn init_states(&self) -> Vec<DrainState> {
+        vec![DrainState {
             now: 0,
-            slot: Ours::new(),
+            slot: HashableSlot::new(),
             lease: None,
             callers: 0,
-            drained: None,
-            asked: BTreeMap::new(),
-            waits_for: None,
+            drain_started_at: None,
+            last_requested_at: BTreeMap::new(),
+            pending_call: None,
             requests: Vec::new(),
-            answer: None,
-            server: Server {
+            response: None,
+            server: ModelServer {
                 held: None,
                 token: 0,
                 ended: Vec::new(),
                 abandoned: Vec::new(),
             },
-            other: None,
-            has_taken: false,
-            slept: 0,
-            seen: Seen::default(),
+            other_holds_until: None,
+            has_other_acquired: false,
+            suspended_ticks: 0,
+            seen: ObservedEvents::default(),
         }]
     }
 
-    fn actions(&self, state: &State, actions: &mut Vec<Action>) {
+    fn actions(&self, state: &DrainState, actions: &mut Vec<DrainAction>) {
         if state.is_finished() {
             return;
         }
 
-        if state.now < self.end {
-            actions.push(Action::Tick);
+        if state.now < self.last_tick {
+            actions.push(DrainAction::Tick);
         }
-        if state.now < self.end && state.slept < self.sleep && state.drained.is_none() {
-            actions.push(Action::Sleep);
+        if state.now < self.last_tick
+            && state.suspended_ticks < self.max_suspended_ticks
+            && state.drain_started_at.is_none()
+        {
+            actions.push(DrainAction::Suspend);
         }
 
         // A caller that arrives during the drain is refused immediately, which adds no interesting
         // states.
-        if state.callers < self.callers && state.drained.is_none() {
-            actions.push(Action::Ask);
+        if state.callers < self.max_callers && state.drain_started_at.is_none() {
+            actions.push(DrainAction::Acquire);
         }
-        if state.believes() {
-            actions.push(Action::Release);
+        if state.is_lease_valid() {
+            actions.push(DrainAction::Release);
         }
-        if state.callers > 0 && state.drained.is_none() {
-            actions.push(Action::Drain);
+        if state.callers > 0 && state.drain_started_at.is_none() {
+            actions.push(DrainAction::Drain);
         }
 
-        actions.extend((0..state.requests.len()).map(Action::Arrive));
-        if state.answer.is_some() {
-            actions.push(Action::CallAnswer);
+        actions.extend((0..state.requests.len()).map(DrainAction::DeliverRequest));
+        if state.response.is_some() {
+            actions.push(DrainAction::DeliverResponse);
         }
-        if state.server.held.is_none() && !state.has_taken {
-            actions.push(Action::Take);
+        if state.server.held.is_none() && !state.has_other_acquired {
+            actions.push(DrainAction::OtherAcquires);
         }
     }
 
-    fn next_state(&self, last: &State, action: Action) -> Option<State> {
+    fn next_state(&self, last: &DrainState, action: DrainAction) -> Option<DrainState> {
         let mut state = last.clone();
 
         match action {
-            Action::Ask => {
+            DrainAction::Acquire => {
                 state.callers += 1;
-                state.send(acquire(state.callers));
+                state.send(acquire_event(state.callers));
             }
-            Action::Release => {
+            DrainAction::Release => {
                 let lease = LeaseRef(state.lease.take()?);
                 state.send(SlotEvent::Release {
                     lease,
                     confirm: true,
                 });
             }
-            Action::Drain => {
-                state.drained = Some(state.now);
+            DrainAction::Drain => {
+                state.drain_started_at = Some(state.now);
                 state.send(SlotEvent::Shutdown(ShutdownMode::Release));
             }
-            Action::Arrive(index) => state.arrive(self.flaw, index),
-            Action::CallAnswer => {
-                let call = CallId(state.waits_for.take()?.call);
-                let answer = state.answer.take()?.answer();
-                state.send(SlotEvent::CallFinished {
-                    call,
-                    response: answer,
-                });
+            DrainAction::DeliverRequest(index) => state.deliver_request(self.flaw, index),
+            DrainAction::DeliverResponse => {
+                let call = CallId(state.pending_call.take()?.call_id);
+                let response = state.response.take()?.into_call_response();
+                state.send(SlotEvent::CallFinished { call, response });
             }
-            Action::Take => {
-                state.has_taken = true;
+            DrainAction::OtherAcquires => {
+                state.has_other_acquired = true;
                 state.server.token += 1;
-                state.server.held = Some((Who::Other, state.now + TTL));
-                state.other = Some(state.now + TTL);
+                state.server.held = Some((HoldOwner::Other, state.now + TTL));
+                state.other_holds_until = Some(state.now + TTL);
             }
-            Action::Tick => state.tick(self.flaw, self.late),
-            Action::Sleep => {
-                state.slept += 1;
-                state.pass();
+            DrainAction::Tick => state.tick(self.flaw, self.max_late_requests),
+            DrainAction::Suspend => {
+                state.suspended_ticks += 1;
+                state.advance_clock();
             }
         }
 
@@ -328,90 +330,100 @@ impl Model for Drain {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always(ONE, |_, state: &State| {
-                !(state.believes() && state.other.is_some())
+            Property::always(MUTUAL_EXCLUSION, |_, state: &DrainState| {
+                !(state.is_lease_valid() && state.other_holds_until.is_some())
             }),
-            Property::always(UNHARMED, |_, state: &State| !state.seen.harm),
-            Property::always(GONE, |_, state: &State| {
+            Property::always(OTHER_HOLD_UNCHANGED, |_, state: &DrainState| {
+                !state.seen.changed_other_hold
+            }),
+            Property::always(RELEASE_IS_FINAL, |_, state: &DrainState| {
                 !state
                     .server
                     .ended
                     .iter()
-                    .any(|hold| state.server.is_of(*hold))
+                    .any(|hold| state.server.is_held_by(*hold))
             }),
-            Property::always(RELEASED, |_, state: &State| {
-                let left = state.server.ours().filter(|_| state.is_drained());
-                left.is_none_or(|hold| state.now >= state.asked[&hold] + TTL)
+            Property::always(NO_HOLD_AFTER_DRAIN, |_, state: &DrainState| {
+                let leftover = state.server.slot_hold().filter(|_| state.is_drained());
+                leftover.is_none_or(|hold| state.now >= state.last_requested_at[&hold] + TTL)
             }),
-            Property::always("a drain requests no hold", |_, state: &State| {
-                !state.seen.new_call
-            }),
-            Property::always("a drain finishes in bounded time", |_, state: &State| {
-                state
-                    .drained
-                    .is_none_or(|since| state.now < since + DRAIN || state.slot.slot.is_idle())
+            Property::always("a drain requests no hold", |_, state: &DrainState| {
+                !state.seen.request_during_drain
             }),
             Property::always(
-                "without a fault a drain releases immediately",
-                |_, state: &State| {
-                    let may_wait = state.seen.timeout || state.waits_for.is_some();
-                    state.drained.is_none() || may_wait || state.slot.slot.is_idle()
+                "a drain finishes in bounded time",
+                |_, state: &DrainState| {
+                    state.drain_started_at.is_none_or(|since| {
+                        state.now < since + MAX_DRAIN_TICKS || state.slot.inner.is_idle()
+                    })
                 },
             ),
-            Property::sometimes("a renewal arrives after the release", |_, state: &State| {
-                state.seen.late_renewal && state.is_drained()
-            }),
-            Property::sometimes("an acquire arrives after the drain", |_, state: &State| {
-                state.seen.late_acquire && state.is_drained()
-            }),
-            Property::sometimes("the response to a release is lost", |_, state: &State| {
-                state.seen.lost_release && state.other.is_some()
-            }),
-            Property::sometimes("the last caller is served", |model, state: &State| {
-                state.callers == model.callers
-                    && state.server.token >= model.callers
-                    && state.believes()
+            Property::always(
+                "without a fault a drain releases immediately",
+                |_, state: &DrainState| {
+                    let may_wait = state.seen.timeout || state.pending_call.is_some();
+                    state.drain_started_at.is_none() || may_wait || state.slot.inner.is_idle()
+                },
+            ),
+            Property::sometimes(
+                "a renewal arrives after the release",
+                |_, state: &DrainState| state.seen.late_renewal && state.is_drained(),
+            ),
+            Property::sometimes(
+                "an acquire arrives after the drain",
+                |_, state: &DrainState| state.seen.late_acquire && state.is_drained(),
+            ),
+            Property::sometimes(
+                "the response to a release is lost",
+                |_, state: &DrainState| {
+                    state.seen.lost_release && state.other_holds_until.is_some()
+                },
+            ),
+            Property::sometimes("the last caller is served", |model, state: &DrainState| {
+                state.callers == model.max_callers
+                    && state.server.token >= model.max_callers
+                    && state.is_lease_valid()
             }),
         ]
     }
 }
 
 // The names of the properties that the flawed models must violate.
-const ONE: &str = "mutual exclusion";
+const MUTUAL_EXCLUSION: &str = "mutual exclusion";
 
-const UNHARMED: &str = "no call changes another owner's hold";
+const OTHER_HOLD_UNCHANGED: &str = "no call changes another owner's hold";
 
-const GONE: &str = "a hold that was released does not come back";
+const RELEASE_IS_FINAL: &str = "a hold that was released does not come back";
 
-const RELEASED: &str = "after the drain every hold is released or has expired";
+const NO_HOLD_AFTER_DRAIN: &str = "after the drain every hold is released or has expired";
 
-const ONE_CALLER: Drain = Drain {
-    flaw: Flaw::None,
-    callers: 1,
-    late: 2,
-    sleep: 0,
-    end: 7,
+const ONE_CALLER: DrainModel = DrainModel {
+    flaw: ModelFlaw::None,
+    max_callers: 1,
+    max_late_requests: 2,
+    max_suspended_ticks: 0,
+    last_tick: 7,
 };
 
 /// With a second caller, the release of the first hold can include the next acquire, and a caller
 /// can still be waiting when the drain starts.
-const TWO_CALLERS: Drain = Drain {
-    callers: 2,
-    late: 1,
-    end: 4,
+const TWO_CALLERS: DrainModel = DrainModel {
+    max_callers: 2,
+    max_late_requests: 1,
+    last_tick: 4,
     ..ONE_CALLER
 };
 
 /// The process may be suspended for up to one ttl, so that responses can arrive after the deadline.
-const ASLEEP: Drain = Drain {
-    late: 1,
-    sleep: TTL,
-    end: 5,
+const WITH_SUSPENSION: DrainModel = DrainModel {
+    max_late_requests: 1,
+    max_suspended_ticks: TTL,
+    last_tick: 5,
     ..ONE_CALLER
 };
 
 /// Explores the whole state space, and asserts that all properties hold.
-fn assert_sound(model: Drain) {
+fn assert_properties_hold(model: DrainModel) {
     let checker = model.checker().threads(2).spawn_bfs().join();
     eprintln!("{} states", checker.unique_state_count());
 
@@ -420,54 +432,54 @@ fn assert_sound(model: Drain) {
 }
 
 /// Asserts that the checker finds a violation of `property` in a model with this flaw.
-fn assert_found(flaw: Flaw, property: &'static str) {
+fn assert_violation_found(flaw: ModelFlaw, property: &'static str) {
     let found = HasDiscoveries::AnyOf([property].into());
-    let twin = Drain { flaw, ..ONE_CALLER };
-    let checker = twin.checker().finish_when(found).spawn_bfs().join();
+    let model = DrainModel { flaw, ..ONE_CALLER };
+    let checker = model.checker().finish_when(found).spawn_bfs().join();
     checker.assert_any_discovery(property);
 }
 
 #[test]
-fn renew_release_and_drain_keep_the_laws() {
-    assert_sound(ONE_CALLER);
+fn invariants_hold_with_one_caller() {
+    assert_properties_hold(ONE_CALLER);
 }
 
 #[test]
-fn a_second_caller_breaks_no_law() {
-    assert_sound(TWO_CALLERS);
+fn invariants_hold_with_two_callers() {
+    assert_properties_hold(TWO_CALLERS);
 }
 
 #[test]
-fn a_suspended_process_breaks_no_law() {
-    assert_sound(ASLEEP);
+fn invariants_hold_with_a_suspended_process() {
+    assert_properties_hold(WITH_SUSPENSION);
 }
 
 #[test]
-fn a_renewal_that_does_not_compare_the_owner_is_found() {
-    assert_found(Flaw::RenewsAnyone, UNHARMED);
+fn renewal_without_owner_check_changes_another_hold() {
+    assert_violation_found(ModelFlaw::RenewsAnyone, OTHER_HOLD_UNCHANGED);
 }
 
 #[test]
-fn a_renewal_that_creates_a_hold_revives_a_released_one() {
-    assert_found(Flaw::RenewsEndedHolds, GONE);
+fn renewal_that_creates_a_hold_revives_a_released_one() {
+    assert_violation_found(ModelFlaw::RenewsEndedHolds, RELEASE_IS_FINAL);
 }
 
 #[test]
-fn a_release_that_does_not_compare_the_owner_is_found() {
-    assert_found(Flaw::ReleasesAnyone, UNHARMED);
+fn release_without_owner_check_changes_another_hold() {
+    assert_violation_found(ModelFlaw::ReleasesAnyone, OTHER_HOLD_UNCHANGED);
 }
 
 #[test]
-fn an_abandonment_that_is_forgotten_lets_a_late_acquire_hold_after_the_drain() {
-    assert_found(Flaw::ForgetsAbandonments, RELEASED);
+fn forgetting_abandoned_attempts_leaves_a_hold_after_the_drain() {
+    assert_violation_found(ModelFlaw::ForgetsAbandonments, NO_HOLD_AFTER_DRAIN);
 }
 
 #[test]
-fn an_unknown_acquire_that_is_not_abandoned_holds_after_the_drain() {
-    assert_found(Flaw::TimeoutIsRefusal, RELEASED);
+fn ignoring_a_timed_out_acquire_leaves_a_hold_after_the_drain() {
+    assert_violation_found(ModelFlaw::TimeoutIsRefusal, NO_HOLD_AFTER_DRAIN);
 }
 
 #[test]
-fn a_renewal_that_counts_without_an_answer_makes_two_believers() {
-    assert_found(Flaw::TimeoutIsSuccess, ONE);
+fn trusting_a_timed_out_renewal_breaks_mutual_exclusion() {
+    assert_violation_found(ModelFlaw::TimeoutIsSuccess, MUTUAL_EXCLUSION);
 }

@@ -10,37 +10,37 @@ use stateright::{Checker as _, Model, Property};
 
 const CLIENTS: usize = 2;
 /// The number of leases that each client may acquire.
-const TURNS: u8 = 2;
+const LEASES_PER_CLIENT: u8 = 2;
 
-struct Fenced {
+struct FenceModel {
     /// Whether the resource checks fencing tokens.
-    checks: bool,
+    checks_tokens: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-struct State {
+struct FenceState {
     /// The holder according to the lock service. The lease can expire there without the client
     /// noticing.
     holder: Option<usize>,
     /// The last token that was granted.
-    token: u8,
+    last_token: u8,
     clients: [Client; CLIENTS],
     /// The value of the resource, which each write is meant to increment.
     value: u8,
     /// The highest token that the resource has seen.
-    highest: u8,
+    highest_token: u8,
     /// The number of accepted writes.
-    accepted: u8,
+    accepted_writes: u8,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct Client {
-    turns: u8,
-    step: Step,
+    remaining_leases: u8,
+    step: ClientStep,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-enum Step {
+enum ClientStep {
     Idle,
     Holding {
         token: u8,
@@ -59,101 +59,103 @@ enum Step {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Action {
+enum FenceAction {
     Acquire(usize),
     Read(usize),
-    Send(usize),
-    Arrive(usize),
+    SendWrite(usize),
+    ApplyWrite(usize),
     Expire,
 }
 
-impl Model for Fenced {
-    type State = State;
-    type Action = Action;
+impl Model for FenceModel {
+    type State = FenceState;
+    type Action = FenceAction;
 
-    fn init_states(&self) -> Vec<State> {
+    fn init_states(&self) -> Vec<FenceState> {
         let client = Client {
-            turns: TURNS,
-            step: Step::Idle,
+            remaining_leases: LEASES_PER_CLIENT,
+            step: ClientStep::Idle,
         };
-        vec![State {
+        vec![FenceState {
             holder: None,
-            token: 0,
+            last_token: 0,
             clients: [client.clone(), client],
             value: 0,
-            highest: 0,
-            accepted: 0,
+            highest_token: 0,
+            accepted_writes: 0,
         }]
     }
 
-    fn actions(&self, state: &State, actions: &mut Vec<Action>) {
+    fn actions(&self, state: &FenceState, actions: &mut Vec<FenceAction>) {
         for (id, client) in state.clients.iter().enumerate() {
             match client.step {
-                Step::Idle if state.holder.is_none() && client.turns > 0 => {
-                    actions.push(Action::Acquire(id));
+                ClientStep::Idle if state.holder.is_none() && client.remaining_leases > 0 => {
+                    actions.push(FenceAction::Acquire(id));
                 }
-                Step::Idle => {}
-                Step::Holding { .. } => actions.push(Action::Read(id)),
-                Step::Read { .. } => actions.push(Action::Send(id)),
-                Step::Sent { .. } => actions.push(Action::Arrive(id)),
+                ClientStep::Idle => {}
+                ClientStep::Holding { .. } => actions.push(FenceAction::Read(id)),
+                ClientStep::Read { .. } => actions.push(FenceAction::SendWrite(id)),
+                ClientStep::Sent { .. } => actions.push(FenceAction::ApplyWrite(id)),
             }
         }
 
         if state.holder.is_some() {
-            actions.push(Action::Expire);
+            actions.push(FenceAction::Expire);
         }
     }
 
-    fn next_state(&self, last: &State, action: Action) -> Option<State> {
+    fn next_state(&self, last: &FenceState, action: FenceAction) -> Option<FenceState> {
         let mut state = last.clone();
         match action {
-            Action::Acquire(id) => {
-                state.token += 1;
+            FenceAction::Acquire(id) => {
+                state.last_token += 1;
                 state.holder = Some(id);
-                state.clients[id].turns -= 1;
-                state.clients[id].step = Step::Holding { token: state.token };
+                state.clients[id].remaining_leases -= 1;
+                state.clients[id].step = ClientStep::Holding {
+                    token: state.last_token,
+                };
             }
-            Action::Read(id) => {
-                let Step::Holding { token } = state.clients[id].step else {
+            FenceAction::Read(id) => {
+                let ClientStep::Holding { token } = state.clients[id].step else {
                     return None;
                 };
                 // A read also presents its token, so that the resource rejects writes with older
                 // tokens from then on.
-                if self.checks && token < state.highest {
-                    state.clients[id].step = Step::Idle;
+                if self.checks_tokens && token < state.highest_token {
+                    state.clients[id].step = ClientStep::Idle;
                 } else {
-                    state.highest = state.highest.max(token);
+                    state.highest_token = state.highest_token.max(token);
                     let value = state.value;
-                    state.clients[id].step = Step::Read { token, value };
+                    state.clients[id].step = ClientStep::Read { token, value };
                 }
             }
-            Action::Send(id) => {
-                let Step::Read { token, value } = state.clients[id].step else {
+            FenceAction::SendWrite(id) => {
+                let ClientStep::Read { token, value } = state.clients[id].step else {
                     return None;
                 };
 
-                state.clients[id].step = Step::Sent {
+                state.clients[id].step = ClientStep::Sent {
                     token,
                     value: value + 1,
                 };
             }
-            Action::Arrive(id) => {
-                let Step::Sent { token, value } = state.clients[id].step else {
+            FenceAction::ApplyWrite(id) => {
+                let ClientStep::Sent { token, value } = state.clients[id].step else {
                     return None;
                 };
 
-                if !self.checks || token >= state.highest {
-                    state.highest = state.highest.max(token);
+                if !self.checks_tokens || token >= state.highest_token {
+                    state.highest_token = state.highest_token.max(token);
                     state.value = value;
-                    state.accepted += 1;
+                    state.accepted_writes += 1;
                 }
 
-                state.clients[id].step = Step::Idle;
+                state.clients[id].step = ClientStep::Idle;
                 if state.holder == Some(id) {
                     state.holder = None;
                 }
             }
-            Action::Expire => state.holder = None,
+            FenceAction::Expire => state.holder = None,
         }
 
         Some(state)
@@ -161,20 +163,29 @@ impl Model for Fenced {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always("no update is lost", |_, state: &State| {
-                state.value == state.accepted
+            Property::always("no update is lost", |_, state: &FenceState| {
+                state.value == state.accepted_writes
             }),
             // The following states must be reachable, or the model would prove nothing. In
             // particular, a write must be able to arrive after that of a later holder.
-            Property::sometimes("all leases are used", |_, state: &State| {
-                state.clients.iter().all(|client| client.turns == 0)
-                    && state.clients.iter().all(|client| client.step == Step::Idle)
+            Property::sometimes("all leases are used", |_, state: &FenceState| {
+                state
+                    .clients
+                    .iter()
+                    .all(|client| client.remaining_leases == 0)
+                    && state
+                        .clients
+                        .iter()
+                        .all(|client| client.step == ClientStep::Idle)
             }),
             Property::sometimes(
                 "a lease ends without an accepted write",
-                |_, state: &State| {
-                    state.token > state.accepted
-                        && state.clients.iter().all(|client| client.step == Step::Idle)
+                |_, state: &FenceState| {
+                    state.last_token > state.accepted_writes
+                        && state
+                            .clients
+                            .iter()
+                            .all(|client| client.step == ClientStep::Idle)
                 },
             ),
         ]
@@ -182,8 +193,13 @@ impl Model for Fenced {
 }
 
 #[test]
-fn with_the_fence_no_update_is_lost() {
-    let checker = Fenced { checks: true }.checker().spawn_bfs().join();
+fn no_update_is_lost_with_fencing() {
+    let checker = FenceModel {
+        checks_tokens: true,
+    }
+    .checker()
+    .spawn_bfs()
+    .join();
     checker.assert_properties();
     assert!(
         checker.unique_state_count() > 100,
@@ -193,7 +209,12 @@ fn with_the_fence_no_update_is_lost() {
 }
 
 #[test]
-fn without_the_fence_an_update_is_lost() {
-    let checker = Fenced { checks: false }.checker().spawn_bfs().join();
+fn an_update_is_lost_without_fencing() {
+    let checker = FenceModel {
+        checks_tokens: false,
+    }
+    .checker()
+    .spawn_bfs()
+    .join();
     checker.assert_any_discovery("no update is lost");
 }

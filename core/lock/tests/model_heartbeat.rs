@@ -19,14 +19,14 @@ const TTL: u8 = 2;
 
 /// A safeguard that is deliberately removed from the model.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Flaw {
+enum ModelFlaw {
     None,
     /// The contender takes the key without first stopping the heartbeat.
     TakesWithoutStopping,
     /// When the holder rewrites its hold, it keeps the beat count of the first write.
-    KeepsOldAnchor,
+    KeepsOldBeatCount,
     /// A hold stores the number of acknowledged beats instead of the number of beats sent.
-    CountsAnswers,
+    CountsAcknowledgedBeats,
     /// A beat is written without checking the record's version.
     BeatsAnyVersion,
     /// Stopping a heartbeat immediately ends all of its holds, even those written after the last
@@ -40,20 +40,20 @@ enum Flaw {
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-struct State {
+struct ProtocolState {
     time: u8,
-    key: Key,
-    heartbeat: Heartbeat,
+    key: StoredKey,
+    heartbeat: StoredHeartbeat,
     /// The requests and responses in flight.
-    wire: BTreeSet<Message>,
-    holder: Holder,
-    taker: Taker,
+    in_flight: BTreeSet<StoreMessage>,
+    holder: HolderState,
+    contender: ContenderState,
     /// Whether the heartbeat record may still be deleted. This happens at most once.
     may_delete: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-struct Key {
+struct StoredKey {
     version: u8,
     is_taken: bool,
     /// The number of beats that the holder had sent when it wrote the hold, or `None` if the hold
@@ -62,7 +62,7 @@ struct Key {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-struct Heartbeat {
+struct StoredHeartbeat {
     version: u8,
     beats: u8,
     is_stopped: bool,
@@ -72,25 +72,25 @@ struct Heartbeat {
 /// A write to the store, or the response to a successful write. In a write, `version` is the
 /// version that the record must have. `sent_at` is the tick at which the write was sent.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-enum Message {
+enum StoreMessage {
     Renew {
         version: u8,
         beats: Option<u8>,
-        at: u8,
+        sent_at: u8,
     },
     Renewed {
         version: u8,
-        at: u8,
-        is_extended: bool,
+        sent_at: u8,
+        uses_heartbeat: bool,
     },
     Beat {
         version: u8,
         beats: u8,
-        at: u8,
+        sent_at: u8,
     },
-    Beaten {
+    BeatAcknowledged {
         version: u8,
-        at: u8,
+        sent_at: u8,
     },
     Stop {
         version: u8,
@@ -102,214 +102,220 @@ enum Message {
     Placeholder,
     Take {
         version: u8,
-        at: u8,
+        sent_at: u8,
     },
     Taken {
-        at: u8,
+        sent_at: u8,
     },
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-struct Holder {
+struct HolderState {
     /// The holder relies on its hold until this tick.
-    until: u8,
+    valid_until: u8,
     /// Whether the hold refers to the heartbeat, so that beats extend it.
-    is_extended: bool,
-    key: u8,
-    heartbeat: u8,
-    sent: u8,
-    answered: u8,
+    uses_heartbeat: bool,
+    key_version: u8,
+    heartbeat_version: u8,
+    beats_sent: u8,
+    beats_acknowledged: u8,
     /// How many more times the holder may renew the hold by writing the lock record.
-    renewals: u8,
+    remaining_renewals: u8,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-struct Taker {
+struct ContenderState {
     /// The last observed lock record, and the tick at which it was observed.
-    key: Option<(Key, u8)>,
+    key: Option<(StoredKey, u8)>,
     /// The last observed heartbeat, and the tick at which it was observed.
-    heartbeat: Option<(Heartbeat, u8)>,
+    heartbeat: Option<(StoredHeartbeat, u8)>,
     /// The heartbeat's beat count at the time it was stopped.
-    stopped: Option<u8>,
+    stopped_beats: Option<u8>,
     /// If the contender has taken the key, the tick until which it relies on its hold.
-    until: Option<u8>,
+    valid_until: Option<u8>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-enum Action {
+enum ProtocolAction {
     Tick,
-    Deliver(Message),
+    Deliver(StoreMessage),
     Renew,
     Beat,
-    LookAtKey,
-    LookAtHeartbeat,
+    ReadKey,
+    ReadHeartbeat,
     Stop,
     Take,
     Delete,
 }
 
-struct Heartbeats {
-    flaw: Flaw,
+struct HeartbeatModel {
+    flaw: ModelFlaw,
     /// The tick at which time stops.
-    end: u8,
+    last_tick: u8,
     renewals: u8,
     has_deletion: bool,
 }
 
-impl Model for Heartbeats {
-    type State = State;
-    type Action = Action;
+impl Model for HeartbeatModel {
+    type State = ProtocolState;
+    type Action = ProtocolAction;
 
-    fn init_states(&self) -> Vec<State> {
-        vec![State {
+    fn init_states(&self) -> Vec<ProtocolState> {
+        vec![ProtocolState {
             time: 0,
-            key: Key {
+            key: StoredKey {
                 version: 1,
                 is_taken: false,
                 beats: None,
             },
-            heartbeat: Heartbeat {
+            heartbeat: StoredHeartbeat {
                 version: 1,
                 beats: 1,
                 is_stopped: false,
                 is_missing: false,
             },
             may_delete: self.has_deletion,
-            wire: BTreeSet::new(),
-            holder: Holder {
-                until: TTL,
-                is_extended: false,
-                key: 1,
-                heartbeat: 1,
-                sent: 1,
-                answered: 1,
-                renewals: self.renewals,
+            in_flight: BTreeSet::new(),
+            holder: HolderState {
+                valid_until: TTL,
+                uses_heartbeat: false,
+                key_version: 1,
+                heartbeat_version: 1,
+                beats_sent: 1,
+                beats_acknowledged: 1,
+                remaining_renewals: self.renewals,
             },
-            taker: Taker {
+            contender: ContenderState {
                 key: None,
                 heartbeat: None,
-                stopped: None,
-                until: None,
+                stopped_beats: None,
+                valid_until: None,
             },
         }]
     }
 
-    fn actions(&self, state: &State, actions: &mut Vec<Action>) {
-        let State {
+    fn actions(&self, state: &ProtocolState, actions: &mut Vec<ProtocolAction>) {
+        let ProtocolState {
             time,
             holder,
-            taker,
-            wire,
+            contender,
+            in_flight,
             ..
         } = state;
 
-        if *time < self.end {
-            actions.push(Action::Tick);
+        if *time < self.last_tick {
+            actions.push(ProtocolAction::Tick);
         }
 
         // Lost messages need no action of their own, because a message may never be delivered.
-        actions.extend(wire.iter().copied().map(Action::Deliver));
+        actions.extend(in_flight.iter().copied().map(ProtocolAction::Deliver));
 
-        if *time < holder.until {
-            if holder.renewals > 0 {
-                actions.push(Action::Renew);
+        if *time < holder.valid_until {
+            if holder.remaining_renewals > 0 {
+                actions.push(ProtocolAction::Renew);
             }
-            if holder.sent < 3 {
-                actions.push(Action::Beat);
+            if holder.beats_sent < 3 {
+                actions.push(ProtocolAction::Beat);
             }
         }
 
-        if taker.until.is_some() {
+        if contender.valid_until.is_some() {
             return;
         }
         if state.may_delete {
-            actions.push(Action::Delete);
+            actions.push(ProtocolAction::Delete);
         }
 
-        let is_sent = |is_it: fn(&Message) -> bool| wire.iter().any(is_it);
-        if taker.key.map(|(key, _)| key.version) != Some(state.key.version) {
-            actions.push(Action::LookAtKey);
+        let is_in_flight = |predicate: fn(&StoreMessage) -> bool| in_flight.iter().any(predicate);
+        if contender.key.map(|(key, _)| key.version) != Some(state.key.version) {
+            actions.push(ProtocolAction::ReadKey);
         }
-        if taker.heartbeat.map(|(heartbeat, _)| heartbeat.version) != Some(state.heartbeat.version)
+        if contender.heartbeat.map(|(heartbeat, _)| heartbeat.version)
+            != Some(state.heartbeat.version)
         {
-            actions.push(Action::LookAtHeartbeat);
+            actions.push(ProtocolAction::ReadHeartbeat);
         }
 
-        let ttl = TTL - u8::from(self.flaw == Flaw::StopsEarly);
-        let is_silent = taker
+        let ttl = TTL - u8::from(self.flaw == ModelFlaw::StopsEarly);
+        let is_stale = contender
             .heartbeat
             .is_some_and(|(heartbeat, since)| !heartbeat.is_stopped && *time >= since + ttl);
-        if is_silent && !is_sent(|message| matches!(message, Message::Stop { .. })) {
-            actions.push(Action::Stop);
+        if is_stale && !is_in_flight(|message| matches!(message, StoreMessage::Stop { .. })) {
+            actions.push(ProtocolAction::Stop);
         }
 
-        let is_over = self.is_over(taker, *time);
-        if is_over && !is_sent(|message| matches!(message, Message::Take { .. })) {
-            actions.push(Action::Take);
+        let is_expired = self.is_hold_expired(contender, *time);
+        if is_expired && !is_in_flight(|message| matches!(message, StoreMessage::Take { .. })) {
+            actions.push(ProtocolAction::Take);
         }
     }
 
-    fn next_state(&self, last: &State, action: Action) -> Option<State> {
+    fn next_state(&self, last: &ProtocolState, action: ProtocolAction) -> Option<ProtocolState> {
         let mut state = last.clone();
         let time = state.time;
 
         match action {
-            Action::Tick => state.time += 1,
-            Action::Renew => {
-                state.holder.renewals -= 1;
+            ProtocolAction::Tick => state.time += 1,
+            ProtocolAction::Renew => {
+                state.holder.remaining_renewals -= 1;
                 let beats = match self.flaw {
-                    Flaw::KeepsOldAnchor => state.key.beats.or(Some(state.holder.sent)),
-                    Flaw::CountsAnswers => Some(state.holder.answered),
-                    _ => Some(state.holder.sent),
+                    ModelFlaw::KeepsOldBeatCount => {
+                        state.key.beats.or(Some(state.holder.beats_sent))
+                    }
+                    ModelFlaw::CountsAcknowledgedBeats => Some(state.holder.beats_acknowledged),
+                    _ => Some(state.holder.beats_sent),
                 };
 
-                state.wire.insert(Message::Renew {
-                    version: state.holder.key,
+                state.in_flight.insert(StoreMessage::Renew {
+                    version: state.holder.key_version,
                     beats,
-                    at: time,
+                    sent_at: time,
                 });
             }
-            Action::Beat => {
-                state.holder.sent += 1;
-                state.wire.insert(Message::Beat {
-                    version: state.holder.heartbeat,
-                    beats: state.holder.sent,
-                    at: time,
+            ProtocolAction::Beat => {
+                state.holder.beats_sent += 1;
+                state.in_flight.insert(StoreMessage::Beat {
+                    version: state.holder.heartbeat_version,
+                    beats: state.holder.beats_sent,
+                    sent_at: time,
                 });
             }
-            Action::LookAtKey => state.taker.key = Some((state.key, time)),
-            Action::LookAtHeartbeat if state.heartbeat.is_missing => {
-                if self.flaw == Flaw::TrustsMissingHeartbeat {
-                    state.taker.stopped = Some(0);
+            ProtocolAction::ReadKey => state.contender.key = Some((state.key, time)),
+            ProtocolAction::ReadHeartbeat if state.heartbeat.is_missing => {
+                if self.flaw == ModelFlaw::TrustsMissingHeartbeat {
+                    state.contender.stopped_beats = Some(0);
                 } else {
-                    state.wire.insert(Message::Placeholder);
+                    state.in_flight.insert(StoreMessage::Placeholder);
                 }
             }
-            Action::LookAtHeartbeat => {
-                state.taker.heartbeat = Some((state.heartbeat, time));
+            ProtocolAction::ReadHeartbeat => {
+                state.contender.heartbeat = Some((state.heartbeat, time));
                 if state.heartbeat.is_stopped {
-                    state.taker.stopped = Some(state.heartbeat.beats);
+                    state.contender.stopped_beats = Some(state.heartbeat.beats);
                 }
             }
-            Action::Stop => {
-                let version = state.taker.heartbeat?.0.version;
-                state.wire.insert(Message::Stop { version });
+            ProtocolAction::Stop => {
+                let version = state.contender.heartbeat?.0.version;
+                state.in_flight.insert(StoreMessage::Stop { version });
             }
-            Action::Take => {
-                let version = state.taker.key?.0.version;
-                state.wire.insert(Message::Take { version, at: time });
+            ProtocolAction::Take => {
+                let version = state.contender.key?.0.version;
+                state.in_flight.insert(StoreMessage::Take {
+                    version,
+                    sent_at: time,
+                });
             }
-            Action::Delete => {
+            ProtocolAction::Delete => {
                 state.may_delete = false;
-                state.heartbeat = Heartbeat {
+                state.heartbeat = StoredHeartbeat {
                     version: state.heartbeat.version + 1,
                     beats: 0,
                     is_stopped: false,
                     is_missing: true,
                 };
             }
-            Action::Deliver(message) => {
-                state.wire.remove(&message);
+            ProtocolAction::Deliver(message) => {
+                state.in_flight.remove(&message);
                 self.deliver(&mut state, message);
             }
         }
@@ -319,145 +325,153 @@ impl Model for Heartbeats {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always("mutual exclusion", |_, state: &State| {
-                let taker = state.taker.until;
-                let is_taker = taker.is_some_and(|until| state.time < until);
-                !(state.time < state.holder.until && is_taker)
+            Property::always("mutual exclusion", |_, state: &ProtocolState| {
+                let contender_until = state.contender.valid_until;
+                let is_contender_holding = contender_until.is_some_and(|until| state.time < until);
+                !(state.time < state.holder.valid_until && is_contender_holding)
             }),
-            Property::sometimes("the key is taken over", |_, state: &State| {
-                state.taker.until.is_some()
+            Property::sometimes("the key is taken over", |_, state: &ProtocolState| {
+                state.contender.valid_until.is_some()
             }),
-            Property::sometimes("a heartbeat extends a hold", |_, state: &State| {
+            Property::sometimes("a heartbeat extends a hold", |_, state: &ProtocolState| {
                 let holder = &state.holder;
-                holder.until > TTL && holder.is_extended && holder.answered > 1
+                holder.valid_until > TTL && holder.uses_heartbeat && holder.beats_acknowledged > 1
             }),
         ]
     }
 }
 
-impl Heartbeats {
+impl HeartbeatModel {
     /// Returns whether the contender's observations show that the hold has expired.
-    fn is_over(&self, taker: &Taker, time: u8) -> bool {
-        let Some((key, since)) = taker.key else {
+    fn is_hold_expired(&self, contender: &ContenderState, time: u8) -> bool {
+        let Some((key, since)) = contender.key else {
             return false;
         };
 
-        let is_own_over = time >= since + TTL;
+        let has_own_ttl_passed = time >= since + TTL;
         match key.beats {
             _ if key.is_taken => false,
-            None => is_own_over,
-            Some(_) if self.flaw == Flaw::TakesWithoutStopping => {
-                let is_silent = |(_, since)| time >= since + TTL;
-                is_own_over && taker.heartbeat.is_some_and(is_silent)
+            None => has_own_ttl_passed,
+            Some(_) if self.flaw == ModelFlaw::TakesWithoutStopping => {
+                let is_stale = |(_, since)| time >= since + TTL;
+                has_own_ttl_passed && contender.heartbeat.is_some_and(is_stale)
             }
             // If the stopped heartbeat had no beat after the hold was written, the hold lasts for
             // its own ttl.
-            Some(sent) => taker.stopped.is_some_and(|beats| {
-                beats > sent || is_own_over || self.flaw == Flaw::EndsAllAtOnce
+            Some(sent) => contender.stopped_beats.is_some_and(|beats| {
+                beats > sent || has_own_ttl_passed || self.flaw == ModelFlaw::EndsAllAtOnce
             }),
         }
     }
 
     /// Applies a write to the store, or passes a response to its recipient.
-    fn deliver(&self, state: &mut State, message: Message) {
+    fn deliver(&self, state: &mut ProtocolState, message: StoreMessage) {
         let time = state.time;
-        let State {
+        let ProtocolState {
             key,
             heartbeat,
-            wire,
+            in_flight,
             holder,
-            taker,
+            contender,
             ..
         } = state;
 
         match message {
             // Writes succeed only if the record still has the expected version.
-            Message::Renew { version, beats, at } if key.version == version => {
-                *key = Key {
+            StoreMessage::Renew {
+                version,
+                beats,
+                sent_at,
+            } if key.version == version => {
+                *key = StoredKey {
                     version: version + 1,
                     is_taken: false,
                     beats,
                 };
-                wire.insert(Message::Renewed {
+                in_flight.insert(StoreMessage::Renewed {
                     version: version + 1,
-                    at,
-                    is_extended: beats.is_some(),
+                    sent_at,
+                    uses_heartbeat: beats.is_some(),
                 });
             }
-            Message::Beat { version, beats, at }
-                if heartbeat.version == version || self.flaw == Flaw::BeatsAnyVersion =>
-            {
-                *heartbeat = Heartbeat {
+            StoreMessage::Beat {
+                version,
+                beats,
+                sent_at,
+            } if heartbeat.version == version || self.flaw == ModelFlaw::BeatsAnyVersion => {
+                *heartbeat = StoredHeartbeat {
                     version: heartbeat.version + 1,
                     beats,
                     is_stopped: false,
                     is_missing: false,
                 };
-                wire.insert(Message::Beaten {
+                in_flight.insert(StoreMessage::BeatAcknowledged {
                     version: heartbeat.version,
-                    at,
+                    sent_at,
                 });
             }
-            Message::Stop { version } if heartbeat.version == version => {
-                *heartbeat = Heartbeat {
+            StoreMessage::Stop { version } if heartbeat.version == version => {
+                *heartbeat = StoredHeartbeat {
                     version: version + 1,
                     is_stopped: true,
                     ..*heartbeat
                 };
-                wire.insert(Message::Stopped {
+                in_flight.insert(StoreMessage::Stopped {
                     beats: heartbeat.beats,
                 });
             }
-            Message::Placeholder if heartbeat.is_missing => {
+            StoreMessage::Placeholder if heartbeat.is_missing => {
                 heartbeat.version += 1;
                 heartbeat.is_missing = false;
             }
-            Message::Take { version, at } if key.version == version => {
-                *key = Key {
+            StoreMessage::Take { version, sent_at } if key.version == version => {
+                *key = StoredKey {
                     version: version + 1,
                     is_taken: true,
                     beats: None,
                 };
-                wire.insert(Message::Taken { at });
+                in_flight.insert(StoreMessage::Taken { sent_at });
             }
 
             // After a conflict, the holder learns the record's current version.
-            Message::Renew { .. } if !key.is_taken => holder.key = key.version,
-            Message::Beat { .. } if !heartbeat.is_stopped && heartbeat.beats > 0 => {
-                holder.heartbeat = heartbeat.version;
+            StoreMessage::Renew { .. } if !key.is_taken => holder.key_version = key.version,
+            StoreMessage::Beat { .. } if !heartbeat.is_stopped && heartbeat.beats > 0 => {
+                holder.heartbeat_version = heartbeat.version;
             }
 
-            _ => Self::deliver_response(time, holder, taker, message),
+            _ => Self::deliver_response(time, holder, contender, message),
         }
     }
 
     /// Handles the response to a successful write, and ignores any other message.
-    fn deliver_response(time: u8, holder: &mut Holder, contender: &mut Taker, message: Message) {
+    fn deliver_response(
+        time: u8,
+        holder: &mut HolderState,
+        contender: &mut ContenderState,
+        message: StoreMessage,
+    ) {
         match message {
             // The holder ignores responses that arrive after its deadline, because a lost hold
             // stays lost.
-            Message::Renewed {
+            StoreMessage::Renewed {
                 version,
-                at: sent_at,
-                is_extended: uses_heartbeat,
-            } if time < holder.until => {
-                holder.key = holder.key.max(version);
-                holder.is_extended |= uses_heartbeat;
-                holder.until = holder.until.max(sent_at + TTL);
+                sent_at,
+                uses_heartbeat,
+            } if time < holder.valid_until => {
+                holder.key_version = holder.key_version.max(version);
+                holder.uses_heartbeat |= uses_heartbeat;
+                holder.valid_until = holder.valid_until.max(sent_at + TTL);
             }
-            Message::Beaten {
-                version,
-                at: sent_at,
-            } if time < holder.until => {
-                holder.heartbeat = holder.heartbeat.max(version);
-                holder.answered += 1;
-                if holder.is_extended {
-                    holder.until = holder.until.max(sent_at + TTL);
+            StoreMessage::BeatAcknowledged { version, sent_at } if time < holder.valid_until => {
+                holder.heartbeat_version = holder.heartbeat_version.max(version);
+                holder.beats_acknowledged += 1;
+                if holder.uses_heartbeat {
+                    holder.valid_until = holder.valid_until.max(sent_at + TTL);
                 }
             }
-            Message::Stopped { beats } => contender.stopped = Some(beats),
-            Message::Taken { at: sent_at } if time < sent_at + TTL => {
-                contender.until = Some(sent_at + TTL);
+            StoreMessage::Stopped { beats } => contender.stopped_beats = Some(beats),
+            StoreMessage::Taken { sent_at } if time < sent_at + TTL => {
+                contender.valid_until = Some(sent_at + TTL);
             }
             _ => {}
         }
@@ -465,10 +479,10 @@ impl Heartbeats {
 }
 
 /// Explores the whole state space of the correct protocol, and asserts that all properties hold.
-fn is_safe(end: u8, has_deletion: bool) {
-    let model = Heartbeats {
-        flaw: Flaw::None,
-        end,
+fn assert_properties_hold(last_tick: u8, has_deletion: bool) {
+    let model = HeartbeatModel {
+        flaw: ModelFlaw::None,
+        last_tick,
         renewals: 1,
         has_deletion,
     };
@@ -478,13 +492,13 @@ fn is_safe(end: u8, has_deletion: bool) {
 }
 
 /// Asserts that the checker finds two simultaneous holders in a model with this flaw.
-fn is_found(flaw: Flaw, end: u8) {
-    let model = Heartbeats {
+fn assert_violation_found(flaw: ModelFlaw, last_tick: u8) {
+    let model = HeartbeatModel {
         flaw,
-        end,
+        last_tick,
         // A stale beat count requires that the hold is written twice.
-        renewals: 1 + u8::from(flaw == Flaw::KeepsOldAnchor),
-        has_deletion: flaw == Flaw::TrustsMissingHeartbeat,
+        renewals: 1 + u8::from(flaw == ModelFlaw::KeepsOldBeatCount),
+        has_deletion: flaw == ModelFlaw::TrustsMissingHeartbeat,
     };
 
     let found = HasDiscoveries::AllOf(["mutual exclusion"].into());
@@ -493,56 +507,56 @@ fn is_found(flaw: Flaw, end: u8) {
 }
 
 #[test]
-fn a_hold_on_a_heartbeat_has_one_believer() {
-    is_safe(3, false);
+fn heartbeats_preserve_mutual_exclusion() {
+    assert_properties_hold(3, false);
 }
 
 #[test]
-fn a_key_that_is_taken_without_stopping_the_heartbeat_has_two() {
-    is_found(Flaw::TakesWithoutStopping, 4);
+fn taking_the_key_without_stopping_the_heartbeat_breaks_mutual_exclusion() {
+    assert_violation_found(ModelFlaw::TakesWithoutStopping, 4);
 }
 
 #[test]
-fn a_stopped_heartbeat_that_ends_all_holds_at_once_makes_two() {
-    is_found(Flaw::EndsAllAtOnce, 4);
+fn ending_all_holds_of_a_stopped_heartbeat_breaks_mutual_exclusion() {
+    assert_violation_found(ModelFlaw::EndsAllAtOnce, 4);
 }
 
 #[test]
-fn a_heartbeat_that_is_stopped_early_makes_two() {
-    is_found(Flaw::StopsEarly, 4);
+fn stopping_a_heartbeat_early_breaks_mutual_exclusion() {
+    assert_violation_found(ModelFlaw::StopsEarly, 4);
 }
 
 #[test]
-fn a_missing_heartbeat_that_counts_as_stopped_makes_two_holders() {
-    is_found(Flaw::TrustsMissingHeartbeat, 3);
+fn treating_a_missing_heartbeat_as_stopped_breaks_mutual_exclusion() {
+    assert_violation_found(ModelFlaw::TrustsMissingHeartbeat, 3);
 }
 
 /// Checks with larger state spaces, which take a minute or more.
 mod larger_bounds {
-    use super::{Flaw, is_found, is_safe};
+    use super::{ModelFlaw, assert_properties_hold, assert_violation_found};
 
     #[test]
-    fn a_hold_on_a_heartbeat_has_one_believer_for_longer() {
-        is_safe(4, false);
+    fn heartbeats_preserve_mutual_exclusion_over_more_ticks() {
+        assert_properties_hold(4, false);
     }
 
     #[test]
-    fn a_deleted_heartbeat_makes_no_second_holder() {
-        is_safe(3, true);
+    fn deleting_a_heartbeat_preserves_mutual_exclusion() {
+        assert_properties_hold(3, true);
     }
 
     #[test]
-    fn a_claim_that_keeps_its_first_number_of_beats_has_two() {
-        is_found(Flaw::KeepsOldAnchor, 5);
+    fn keeping_the_old_beat_count_breaks_mutual_exclusion() {
+        assert_violation_found(ModelFlaw::KeepsOldBeatCount, 5);
     }
 
     #[test]
-    fn a_claim_that_counts_answered_beats_has_two() {
-        is_found(Flaw::CountsAnswers, 5);
+    fn counting_acknowledged_beats_breaks_mutual_exclusion() {
+        assert_violation_found(ModelFlaw::CountsAcknowledgedBeats, 5);
     }
 
     #[test]
-    fn a_beat_that_does_not_compare_the_version_makes_two() {
-        is_found(Flaw::BeatsAnyVersion, 5);
+    fn beating_without_a_version_check_breaks_mutual_exclusion() {
+        assert_violation_found(ModelFlaw::BeatsAnyVersion, 5);
     }
 }

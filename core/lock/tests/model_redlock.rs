@@ -24,58 +24,58 @@ const CLIENTS: usize = 2;
 /// The ttl of all holds, in ticks.
 const TTL: u8 = 2;
 /// The first tick. By then, all nodes have been up long enough for their votes to count.
-const START: u8 = 10;
-const END: u8 = 14;
+const FIRST_TICK: u8 = 10;
+const LAST_TICK: u8 = 14;
 /// The node that restarts. All nodes behave identically, so restarting one of them is enough.
-const RESTARTING: usize = 2;
+const RESTARTING_NODE: usize = 2;
 /// The node whose clock jumps. It differs from the node that restarts.
-const JUMPING: usize = 0;
+const JUMPING_NODE: usize = 0;
 
 #[derive(Clone, Copy)]
-struct Redlock {
+struct RedlockModel {
     /// Whether a restarted node's vote counts only once it has been up for longer than the ttl.
     waits_after_restart: bool,
     /// Whether a clock may jump ahead as well as back.
-    jumps_ahead: bool,
+    may_jump_ahead: bool,
     /// The maximum number of clock jumps.
-    jumps: u8,
+    max_jumps: u8,
     /// The maximum number of restarts.
-    restarts: u8,
+    max_restarts: u8,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-struct State {
+struct RedlockState {
     now: u8,
-    nodes: [Node; NODES],
-    clients: [Client; CLIENTS],
+    nodes: [RedisNode; NODES],
+    clients: [ClientState; CLIENTS],
     restarts: u8,
     jumps: u8,
     /// The highest token that has been granted.
-    token: u64,
+    highest_token: u64,
     /// Whether a grant's token failed to exceed all earlier ones. Only checked until a node
     /// restarts.
-    has_fallen: bool,
+    has_token_regressed: bool,
     has_renewed: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-struct Node {
+struct RedisNode {
     /// The current hold, as `(client, expiry tick, assigned number)`.
     held: Option<(usize, u8, u64)>,
     up_since: u8,
     /// The last number that the node has assigned.
-    last: u64,
+    last_number: u64,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-enum Client {
+enum ClientState {
     /// The client has not started yet.
-    Fresh,
+    NotStarted,
     /// The client is collecting votes.
-    Asking {
+    Acquiring {
         start: u8,
         proposed: u64,
-        votes: [Option<Reply>; NODES],
+        votes: [Option<NodeReply>; NODES],
     },
     /// The client holds the lock.
     Granted {
@@ -91,21 +91,21 @@ enum Client {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-enum Reply {
+enum NodeReply {
     Granted(u64),
     Refused,
     Silent,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Action {
+enum RedlockAction {
     Tick,
-    Begin { client: usize, proposed: u64 },
-    Ask { client: usize, node: usize },
+    StartAcquire { client: usize, proposed: u64 },
+    RequestVote { client: usize, node: usize },
     Decide { client: usize },
-    Renew { client: usize },
+    StartRenewal { client: usize },
     Extend { client: usize, node: usize },
-    Renewed { client: usize },
+    FinishRenewal { client: usize },
     Release { client: usize },
     Restart { node: usize },
     JumpBack { node: usize },
@@ -116,7 +116,7 @@ fn ttl() -> Ttl {
     Ttl::try_new(Duration::from_secs(u64::from(TTL))).expect("the ttl is in range")
 }
 
-fn at(tick: u8) -> Instant {
+fn instant_at(tick: u8) -> Instant {
     Instant::from_nanos(u64::from(tick) * 1_000_000_000)
 }
 
@@ -128,80 +128,80 @@ fn quorum() -> Quorum {
     Quorum::try_new(NODES).expect("three nodes are a valid quorum")
 }
 
-fn verdict(votes: &[Option<Reply>; NODES]) -> VoteResult {
+fn vote_result(votes: &[Option<NodeReply>; NODES]) -> VoteResult {
     let mut ballot = Ballot::new(quorum());
     for reply in votes.iter().flatten() {
-        ballot.count(match reply {
-            Reply::Granted(number) => Vote::Granted(token(*number)),
-            Reply::Refused => Vote::Refused,
-            Reply::Silent => Vote::Silent,
+        ballot.add_vote(match reply {
+            NodeReply::Granted(number) => Vote::Granted(token(*number)),
+            NodeReply::Refused => Vote::Refused,
+            NodeReply::Silent => Vote::Silent,
         });
     }
     ballot.result()
 }
 
-impl State {
+impl RedlockState {
     /// Returns whether the client considers itself the holder.
-    fn believes(&self, client: usize) -> bool {
+    fn is_holder(&self, client: usize) -> bool {
         match self.clients[client] {
-            Client::Granted { since, .. } => {
-                !Deadline::after(at(since), ttl()).has_passed(at(self.now))
+            ClientState::Granted { since, .. } => {
+                !Deadline::after(instant_at(since), ttl()).has_passed(instant_at(self.now))
             }
             _ => false,
         }
     }
 
     /// Removes the client's holds from all nodes.
-    fn let_go(&mut self, client: usize) {
+    fn release(&mut self, client: usize) {
         for node in &mut self.nodes {
             if node.held.is_some_and(|(holder, ..)| holder == client) {
                 node.held = None;
             }
         }
-        self.clients[client] = Client::Done;
+        self.clients[client] = ClientState::Done;
     }
 
     /// Runs the second phase of an acquire, in which each node that granted the hold is requested
     /// to assign the largest number. Returns the token if a majority then agrees on it.
-    fn agree(&mut self, client: usize, wanted: u64) -> Option<BackendToken> {
+    fn raise_token(&mut self, client: usize, requested: u64) -> Option<BackendToken> {
         let mut numbers = Vec::new();
         for node in &mut self.nodes {
-            if let Some((holder, until, own)) = node.held
+            if let Some((holder, until, current)) = node.held
                 && holder == client
             {
-                let number = raise(node.last, own, wanted);
-                node.last = node.last.max(number);
+                let number = raise(node.last_number, current, requested);
+                node.last_number = node.last_number.max(number);
                 node.held = Some((holder, until, number));
                 numbers.push(token(number));
             }
         }
 
-        quorum().agreed(&numbers)
+        quorum().agreed_token(&numbers)
     }
 
     /// Finishes an acquire whose votes are decided. Unless it has won in time, the client releases
     /// its holds.
     fn decide(&mut self, client: usize) {
-        let Client::Asking { start, votes, .. } = self.clients[client].clone() else {
+        let ClientState::Acquiring { start, votes, .. } = self.clients[client].clone() else {
             return;
         };
 
-        let token = match verdict(&votes) {
+        let token = match vote_result(&votes) {
             VoteResult::Granted(token) => Some(token),
-            VoteResult::Raise(largest) => self.agree(client, largest.get()),
+            VoteResult::Raise(largest) => self.raise_token(client, largest.get()),
             _ => None,
         };
 
         match token {
-            Some(token) if is_still_valid(at(start), at(self.now), ttl()) => {
-                self.has_fallen |= self.restarts == 0 && token.get() <= self.token;
-                self.token = self.token.max(token.get());
-                self.clients[client] = Client::Granted {
+            Some(token) if is_still_valid(instant_at(start), instant_at(self.now), ttl()) => {
+                self.has_token_regressed |= self.restarts == 0 && token.get() <= self.highest_token;
+                self.highest_token = self.highest_token.max(token.get());
+                self.clients[client] = ClientState::Granted {
                     since: start,
                     renewal: None,
                 };
             }
-            _ => self.let_go(client),
+            _ => self.release(client),
         }
     }
 
@@ -215,7 +215,7 @@ impl State {
             _ => false,
         };
 
-        if let Client::Granted {
+        if let ClientState::Granted {
             renewal: Some((_, votes)),
             ..
         } = &mut self.clients[client]
@@ -225,9 +225,9 @@ impl State {
     }
 }
 
-impl Redlock {
+impl RedlockModel {
     /// Sends an acquire to one node, and records its vote.
-    fn ask(self, state: &mut State, client: usize, index: usize) {
+    fn request_vote(self, state: &mut RedlockState, client: usize, index: usize) {
         let now = state.now;
         let node = &mut state.nodes[index];
 
@@ -235,7 +235,7 @@ impl Redlock {
         let uptime = Duration::from_secs(u64::from(now - node.up_since) + 1);
         let is_counted = !self.waits_after_restart || is_eligible(uptime, ttl());
 
-        let Client::Asking {
+        let ClientState::Acquiring {
             votes, proposed, ..
         } = &mut state.clients[client]
         else {
@@ -243,42 +243,42 @@ impl Redlock {
         };
 
         votes[index] = Some(if !is_counted {
-            Reply::Silent
+            NodeReply::Silent
         } else if node.held.is_some() {
-            Reply::Refused
+            NodeReply::Refused
         } else {
-            node.last = assign(node.last, *proposed);
-            node.held = Some((client, now + TTL, node.last));
-            Reply::Granted(node.last)
+            node.last_number = assign(node.last_number, *proposed);
+            node.held = Some((client, now + TTL, node.last_number));
+            NodeReply::Granted(node.last_number)
         });
     }
 }
 
-impl Model for Redlock {
-    type State = State;
-    type Action = Action;
+impl Model for RedlockModel {
+    type State = RedlockState;
+    type Action = RedlockAction;
 
-    fn init_states(&self) -> Vec<State> {
-        let node = Node {
+    fn init_states(&self) -> Vec<RedlockState> {
+        let node = RedisNode {
             held: None,
             up_since: 0,
-            last: 0,
+            last_number: 0,
         };
-        vec![State {
-            now: START,
+        vec![RedlockState {
+            now: FIRST_TICK,
             nodes: [node.clone(), node.clone(), node],
-            clients: [Client::Fresh, Client::Fresh],
+            clients: [ClientState::NotStarted, ClientState::NotStarted],
             restarts: 0,
             jumps: 0,
-            token: 0,
-            has_fallen: false,
+            highest_token: 0,
+            has_token_regressed: false,
             has_renewed: false,
         }]
     }
 
-    fn actions(&self, state: &State, actions: &mut Vec<Action>) {
-        if state.now < END {
-            actions.push(Action::Tick);
+    fn actions(&self, state: &RedlockState, actions: &mut Vec<RedlockAction>) {
+        if state.now < LAST_TICK {
+            actions.push(RedlockAction::Tick);
         }
 
         for (client, client_state) in state.clients.iter().enumerate() {
@@ -286,58 +286,62 @@ impl Model for Redlock {
                 // The first client starts only at the first tick, because all that matters is the
                 // delay between the two. The second client's wall clock is behind, so it proposes a
                 // smaller number.
-                Client::Fresh if client == 1 || state.now == START => {
-                    actions.push(Action::Begin {
+                ClientState::NotStarted if client == 1 || state.now == FIRST_TICK => {
+                    actions.push(RedlockAction::StartAcquire {
                         client,
                         proposed: [4, 1][client],
                     });
                 }
-                Client::Asking { votes, .. } => {
-                    if verdict(votes) == VoteResult::Undecided {
-                        let open = (0..NODES).filter(|node| votes[*node].is_none());
-                        actions.extend(open.map(|node| Action::Ask { client, node }));
+                ClientState::Acquiring { votes, .. } => {
+                    if vote_result(votes) == VoteResult::Undecided {
+                        let pending = (0..NODES).filter(|node| votes[*node].is_none());
+                        actions.extend(
+                            pending.map(|node| RedlockAction::RequestVote { client, node }),
+                        );
                     } else {
-                        actions.push(Action::Decide { client });
+                        actions.push(RedlockAction::Decide { client });
                     }
                 }
-                Client::Granted { renewal: None, .. } => {
-                    actions.push(Action::Release { client });
+                ClientState::Granted { renewal: None, .. } => {
+                    actions.push(RedlockAction::Release { client });
                     if client == 0 && !state.has_renewed {
-                        actions.push(Action::Renew { client });
+                        actions.push(RedlockAction::StartRenewal { client });
                     }
                 }
-                Client::Granted {
+                ClientState::Granted {
                     renewal: Some((_, votes)),
                     ..
                 } => {
                     let extended = votes.iter().flatten().filter(|vote| **vote).count();
                     if quorum().is_majority(extended) {
-                        actions.push(Action::Renewed { client });
+                        actions.push(RedlockAction::FinishRenewal { client });
                     } else {
-                        let open = (0..NODES).filter(|node| votes[*node].is_none());
-                        actions.extend(open.map(|node| Action::Extend { client, node }));
+                        let pending = (0..NODES).filter(|node| votes[*node].is_none());
+                        actions.extend(pending.map(|node| RedlockAction::Extend { client, node }));
                     }
                 }
-                Client::Fresh | Client::Lost | Client::Done => {}
+                ClientState::NotStarted | ClientState::Lost | ClientState::Done => {}
             }
         }
 
-        if state.restarts < self.restarts {
-            actions.push(Action::Restart { node: RESTARTING });
+        if state.restarts < self.max_restarts {
+            actions.push(RedlockAction::Restart {
+                node: RESTARTING_NODE,
+            });
         }
-        if state.jumps < self.jumps && state.nodes[JUMPING].held.is_some() {
-            actions.push(Action::JumpBack { node: JUMPING });
-            if self.jumps_ahead {
-                actions.push(Action::JumpAhead { node: JUMPING });
+        if state.jumps < self.max_jumps && state.nodes[JUMPING_NODE].held.is_some() {
+            actions.push(RedlockAction::JumpBack { node: JUMPING_NODE });
+            if self.may_jump_ahead {
+                actions.push(RedlockAction::JumpAhead { node: JUMPING_NODE });
             }
         }
     }
 
-    fn next_state(&self, last: &State, action: Action) -> Option<State> {
+    fn next_state(&self, last: &RedlockState, action: RedlockAction) -> Option<RedlockState> {
         let mut state = last.clone();
 
         match action {
-            Action::Tick => {
+            RedlockAction::Tick => {
                 state.now += 1;
                 for node in &mut state.nodes {
                     if node.held.is_some_and(|(_, until, _)| until <= state.now) {
@@ -346,53 +350,55 @@ impl Model for Redlock {
                 }
 
                 for client in 0..CLIENTS {
-                    if matches!(state.clients[client], Client::Granted { .. })
-                        && !state.believes(client)
+                    if matches!(state.clients[client], ClientState::Granted { .. })
+                        && !state.is_holder(client)
                     {
-                        state.clients[client] = Client::Lost;
+                        state.clients[client] = ClientState::Lost;
                     }
                 }
             }
-            Action::Begin { client, proposed } => {
-                state.clients[client] = Client::Asking {
+            RedlockAction::StartAcquire { client, proposed } => {
+                state.clients[client] = ClientState::Acquiring {
                     start: state.now,
                     proposed,
                     votes: [None; NODES],
                 };
             }
-            Action::Ask { client, node } => self.ask(&mut state, client, node),
-            Action::Decide { client } => state.decide(client),
-            Action::Renew { client } => {
+            RedlockAction::RequestVote { client, node } => {
+                self.request_vote(&mut state, client, node)
+            }
+            RedlockAction::Decide { client } => state.decide(client),
+            RedlockAction::StartRenewal { client } => {
                 let now = state.now;
-                if let Client::Granted { renewal, .. } = &mut state.clients[client] {
+                if let ClientState::Granted { renewal, .. } = &mut state.clients[client] {
                     *renewal = Some((now, [None; NODES]));
                     state.has_renewed = true;
                 }
             }
-            Action::Extend { client, node } => state.extend(client, node),
-            Action::Renewed { client } => {
-                if let Client::Granted { since, renewal } = &mut state.clients[client]
+            RedlockAction::Extend { client, node } => state.extend(client, node),
+            RedlockAction::FinishRenewal { client } => {
+                if let ClientState::Granted { since, renewal } = &mut state.clients[client]
                     && let Some((start, _)) = renewal.take()
                 {
                     *since = start;
                 }
             }
-            Action::Release { client } => state.let_go(client),
-            Action::Restart { node } => {
+            RedlockAction::Release { client } => state.release(client),
+            RedlockAction::Restart { node } => {
                 state.restarts += 1;
-                state.nodes[node] = Node {
+                state.nodes[node] = RedisNode {
                     held: None,
                     up_since: state.now,
-                    last: 0,
+                    last_number: 0,
                 };
             }
-            Action::JumpBack { node } => {
+            RedlockAction::JumpBack { node } => {
                 state.jumps += 1;
                 if let Some((_, until, _)) = &mut state.nodes[node].held {
                     *until += 1;
                 }
             }
-            Action::JumpAhead { node } => {
+            RedlockAction::JumpAhead { node } => {
                 state.jumps += 1;
                 state.nodes[node].held = None;
             }
@@ -403,36 +409,40 @@ impl Model for Redlock {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always("mutual exclusion", |_, state: &State| {
+            Property::always("mutual exclusion", |_, state: &RedlockState| {
                 (0..CLIENTS)
-                    .filter(|client| state.believes(*client))
+                    .filter(|client| state.is_holder(*client))
                     .count()
                     <= 1
             }),
-            Property::always("tokens increase", |_, state: &State| !state.has_fallen),
-            Property::sometimes("a renewed hold is released", |_, state: &State| {
-                state.has_renewed && state.clients[0] == Client::Done
+            Property::always("tokens increase", |_, state: &RedlockState| {
+                !state.has_token_regressed
+            }),
+            Property::sometimes("a renewed hold is released", |_, state: &RedlockState| {
+                state.has_renewed && state.clients[0] == ClientState::Done
             }),
             Property::sometimes(
                 "a hold follows an expiry and a restart",
-                |_, state: &State| {
-                    state.restarts > 0 && state.believes(1) && state.clients[0] == Client::Lost
+                |_, state: &RedlockState| {
+                    state.restarts > 0
+                        && state.is_holder(1)
+                        && state.clients[0] == ClientState::Lost
                 },
             ),
         ]
     }
 }
 
-const SOUND: Redlock = Redlock {
+const BASE_MODEL: RedlockModel = RedlockModel {
     waits_after_restart: true,
-    jumps_ahead: false,
-    jumps: 0,
-    restarts: 1,
+    may_jump_ahead: false,
+    max_jumps: 0,
+    max_restarts: 1,
 };
 
 #[test]
-fn there_is_one_believer_and_tokens_climb() {
-    let checker = SOUND.checker().threads(2).spawn_bfs().join();
+fn mutual_exclusion_holds_and_tokens_increase() {
+    let checker = BASE_MODEL.checker().threads(2).spawn_bfs().join();
 
     checker.assert_properties();
     eprintln!("{} states", checker.unique_state_count());
@@ -440,11 +450,11 @@ fn there_is_one_believer_and_tokens_climb() {
 }
 
 #[test]
-fn a_clock_that_is_set_back_breaks_no_law() {
-    let model = Redlock {
-        jumps: 1,
-        restarts: 0,
-        ..SOUND
+fn invariants_hold_if_a_clock_jumps_back() {
+    let model = RedlockModel {
+        max_jumps: 1,
+        max_restarts: 0,
+        ..BASE_MODEL
     };
 
     let checker = model.checker().threads(2).spawn_bfs().join();
@@ -455,27 +465,27 @@ fn a_clock_that_is_set_back_breaks_no_law() {
 }
 
 #[test]
-fn a_node_that_counts_at_once_after_its_restart_makes_two_believers() {
-    let twin = Redlock {
+fn counting_a_node_right_after_its_restart_breaks_mutual_exclusion() {
+    let model = RedlockModel {
         waits_after_restart: false,
-        ..SOUND
+        ..BASE_MODEL
     };
 
     let found = HasDiscoveries::AnyFailures;
-    let checker = twin.checker().finish_when(found).spawn_bfs().join();
+    let checker = model.checker().finish_when(found).spawn_bfs().join();
     checker.assert_any_discovery("mutual exclusion");
 }
 
 #[test]
-fn a_node_whose_clock_jumps_ahead_makes_two_believers() {
-    let twin = Redlock {
-        jumps_ahead: true,
-        jumps: 1,
-        restarts: 0,
-        ..SOUND
+fn clock_that_jumps_ahead_breaks_mutual_exclusion() {
+    let model = RedlockModel {
+        may_jump_ahead: true,
+        max_jumps: 1,
+        max_restarts: 0,
+        ..BASE_MODEL
     };
 
     let found = HasDiscoveries::AnyFailures;
-    let checker = twin.checker().finish_when(found).spawn_bfs().join();
+    let checker = model.checker().finish_when(found).spawn_bfs().join();
     checker.assert_any_discovery("mutual exclusion");
 }

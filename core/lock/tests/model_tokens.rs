@@ -11,20 +11,20 @@ use pawl_lock::token::{BackendToken, LEASES_PER_HOLD};
 use stateright::{Checker as _, Model, Property};
 
 /// The maximum number of holds on one path through the model.
-const HOLDS: usize = 3;
+const MAX_HOLDS: usize = 3;
 /// The maximum number of leases on one path through the model.
-const GRANTS: usize = 6;
+const MAX_GRANTS: usize = 6;
 
-struct Tokens {
+struct TokenModel {
     /// Whether the backend's tokens always increase.
-    climbs: bool,
+    backend_tokens_increase: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-struct State {
+struct TokenState {
     /// The last `T` that the backend assigned.
-    last: u64,
-    holds: usize,
+    last_backend_token: u64,
+    hold_count: usize,
     /// The `T` of the current hold, and the number of leases that it has served.
     hold: Option<(u64, u16)>,
     /// The tokens of all leases, in the order in which they were granted.
@@ -32,78 +32,78 @@ struct State {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Action {
+enum TokenAction {
     /// Acquires a hold whose `T` exceeds the previous one by this amount.
-    Take(u64),
+    Acquire(u64),
     /// Grants a lease from the hold.
-    Serve,
+    GrantLease,
     /// Skips ahead until the hold has only `remaining` tokens left. The tokens in between add no
     /// interesting states.
-    ServeMost { left: u16 },
+    SkipTokens { remaining: u16 },
     /// Ends the hold.
-    End,
+    Release,
     /// The backend loses its last `T`, and starts again from the initial value.
-    Forget,
+    LoseData,
 }
 
-impl Model for Tokens {
-    type State = State;
-    type Action = Action;
+impl Model for TokenModel {
+    type State = TokenState;
+    type Action = TokenAction;
 
-    fn init_states(&self) -> Vec<State> {
-        vec![State {
-            last: 5,
-            holds: 0,
+    fn init_states(&self) -> Vec<TokenState> {
+        vec![TokenState {
+            last_backend_token: 5,
+            hold_count: 0,
             hold: None,
             granted: Vec::new(),
         }]
     }
 
-    fn actions(&self, state: &State, actions: &mut Vec<Action>) {
+    fn actions(&self, state: &TokenState, actions: &mut Vec<TokenAction>) {
         match state.hold {
-            None if state.holds < HOLDS => {
-                actions.extend([Action::Take(1), Action::Take(3)]);
-                if !self.climbs && state.last != 5 {
-                    actions.push(Action::Forget);
+            None if state.hold_count < MAX_HOLDS => {
+                actions.extend([TokenAction::Acquire(1), TokenAction::Acquire(3)]);
+                if !self.backend_tokens_increase && state.last_backend_token != 5 {
+                    actions.push(TokenAction::LoseData);
                 }
             }
             None => {}
             Some((_, served)) => {
-                actions.push(Action::End);
-                if state.granted.len() < GRANTS {
-                    actions.push(Action::Serve);
+                actions.push(TokenAction::Release);
+                if state.granted.len() < MAX_GRANTS {
+                    actions.push(TokenAction::GrantLease);
                     if served < LEASES_PER_HOLD - 2 {
-                        actions.push(Action::ServeMost { left: 1 });
+                        actions.push(TokenAction::SkipTokens { remaining: 1 });
                     }
                 }
             }
         }
     }
 
-    fn next_state(&self, last: &State, action: Action) -> Option<State> {
+    fn next_state(&self, last: &TokenState, action: TokenAction) -> Option<TokenState> {
         let mut state = last.clone();
 
         match action {
-            Action::Take(by) => {
-                state.last += by;
-                state.holds += 1;
-                state.hold = Some((state.last, 0));
+            TokenAction::Acquire(increment) => {
+                state.last_backend_token += increment;
+                state.hold_count += 1;
+                state.hold = Some((state.last_backend_token, 0));
             }
-            Action::Serve => {
+            TokenAction::GrantLease => {
                 let (token, served) = state.hold?;
                 let backend = BackendToken::try_new(token).ok()?;
                 // This returns `None` if the hold has run out of tokens, so the model must acquire
                 // a new hold.
-                let lease = backend.lease(served)?;
+                let lease = backend.fencing_token(served)?;
                 state.granted.push(lease.get());
                 state.hold = Some((token, served + 1));
             }
-            Action::ServeMost { left } => {
+            TokenAction::SkipTokens { remaining } => {
                 let (token, _) = state.hold?;
-                state.hold = Some((token, LEASES_PER_HOLD - left));
+                state.hold = Some((token, LEASES_PER_HOLD - remaining));
             }
-            Action::End => state.hold = None,
-            Action::Forget => state.last = 5,
+            TokenAction::Release => state.hold = None,
+            TokenAction::LoseData => state.last_backend_token = 5,
         }
 
         Some(state)
@@ -111,16 +111,16 @@ impl Model for Tokens {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always("tokens increase", |_, state: &State| {
+            Property::always("tokens increase", |_, state: &TokenState| {
                 state.granted.is_sorted_by(|one, next| one < next)
             }),
-            Property::sometimes("a hold serves its last lease", |_, state: &State| {
+            Property::sometimes("a hold serves its last lease", |_, state: &TokenState| {
                 let last = u64::from(LEASES_PER_HOLD) - 1;
                 state.granted.iter().any(|token| token % 1024 == last)
             }),
             Property::sometimes(
                 "consecutive holds have adjacent tokens",
-                |_, state: &State| {
+                |_, state: &TokenState| {
                     state
                         .granted
                         .windows(2)
@@ -132,14 +132,24 @@ impl Model for Tokens {
 }
 
 #[test]
-fn tokens_climb_over_changes_of_the_hold() {
-    let checker = Tokens { climbs: true }.checker().spawn_bfs().join();
+fn tokens_increase_across_holds() {
+    let checker = TokenModel {
+        backend_tokens_increase: true,
+    }
+    .checker()
+    .spawn_bfs()
+    .join();
     checker.assert_properties();
     assert!(checker.unique_state_count() > 100);
 }
 
 #[test]
-fn a_backend_token_that_does_not_increase_breaks_the_order() {
-    let checker = Tokens { climbs: false }.checker().spawn_bfs().join();
+fn non_increasing_backend_token_breaks_the_order() {
+    let checker = TokenModel {
+        backend_tokens_increase: false,
+    }
+    .checker()
+    .spawn_bfs()
+    .join();
     checker.assert_any_discovery("tokens increase");
 }

@@ -11,31 +11,31 @@
     reason = "test code"
 )]
 
-#[path = "world/laws.rs"]
-mod laws;
+#[path = "world/invariants.rs"]
+mod invariants;
 #[path = "world/network.rs"]
 mod network;
 #[path = "world/plan.rs"]
 mod plan;
-#[path = "world/run.rs"]
-mod run;
 #[path = "world/server.rs"]
 mod server;
+#[path = "world/simulation.rs"]
+mod simulation;
 
 use std::time::Duration;
 
 use pawl_lock::{backend::ErrorCategory, lease::QueueOrder};
-use plan::{Do, Fate, terms};
+use plan::{CallFault, PlanStep, slot_config};
 use proptest::{
     prelude::*,
     test_runner::{FailurePersistence, FileFailurePersistence},
 };
-use run::{Notices, World};
+use simulation::{NotificationDelivery, World};
 
 const SIDECARS: usize = 3;
 
 /// Stores the seeds of failed cases in a file. Later runs replay them before any new case.
-fn seeds() -> Option<Box<dyn FailurePersistence>> {
+fn seed_file() -> Option<Box<dyn FailurePersistence>> {
     Some(Box::new(FileFailurePersistence::Direct(concat!(
         env!("CARGO_MANIFEST_DIR"),
         "/tests/world/seeds.txt"
@@ -43,7 +43,7 @@ fn seeds() -> Option<Box<dyn FailurePersistence>> {
 }
 
 /// Generates an acquire, which is shared with the given probability.
-fn acquire(shared_probability: f64) -> impl Strategy<Value = Do> {
+fn acquire_step(shared_probability: f64) -> impl Strategy<Value = PlanStep> {
     let times = (
         100_u64..4_000,
         prop_oneof![Just(0_u64), 1_u64..5_000],
@@ -57,7 +57,7 @@ fn acquire(shared_probability: f64) -> impl Strategy<Value = Do> {
         times,
     )
         .prop_map(
-            |(sidecar, shared, manual, (ttl_ms, wait_ms, max_hold_ms))| Do::Acquire {
+            |(sidecar, shared, manual, (ttl_ms, wait_ms, max_hold_ms))| PlanStep::Acquire {
                 sidecar,
                 shared,
                 ttl_ms,
@@ -69,56 +69,56 @@ fn acquire(shared_probability: f64) -> impl Strategy<Value = Do> {
 }
 
 /// Generates an ordinary action of a caller.
-fn ordinary(shared: f64) -> impl Strategy<Value = Do> {
+fn caller_step(shared_probability: f64) -> impl Strategy<Value = PlanStep> {
     prop_oneof![
-        5 => acquire(shared),
-        4 => (any::<usize>(), any::<bool>()).prop_map(|(pick, confirm)| Do::Release { pick, confirm }),
-        1 => any::<usize>().prop_map(|pick| Do::Cancel { pick }),
-        1 => (any::<usize>(), prop::option::of(200_u64..4_000)).prop_map(|(pick, ttl_ms)| Do::Renew { pick, ttl_ms }),
-        1 => (any::<usize>(), any::<bool>()).prop_map(|(pick, is_attached)| Do::Attach { pick, is_attached }),
-        1 => any::<usize>().prop_map(|pick| Do::Look { pick }),
+        5 => acquire_step(shared_probability),
+        4 => (any::<usize>(), any::<bool>()).prop_map(|(pick, confirm)| PlanStep::Release { pick, confirm }),
+        1 => any::<usize>().prop_map(|pick| PlanStep::Cancel { pick }),
+        1 => (any::<usize>(), prop::option::of(200_u64..4_000)).prop_map(|(pick, ttl_ms)| PlanStep::Renew { pick, ttl_ms }),
+        1 => (any::<usize>(), any::<bool>()).prop_map(|(pick, is_attached)| PlanStep::Attach { pick, is_attached }),
+        1 => any::<usize>().prop_map(|pick| PlanStep::Inspect { pick }),
     ]
 }
 
 /// Generates a fault, or an event that ends leases early.
-fn fault() -> impl Strategy<Value = Do> {
-    let fate = prop_oneof![
-        Just(Fate::RequestLost),
-        Just(Fate::AnswerLost),
-        (100_u64..3_000).prop_map(Fate::RequestLate),
-        (100_u64..3_000).prop_map(Fate::AnswerLate),
-        Just(Fate::Refused(ErrorCategory::Unavailable)),
-        Just(Fate::Refused(ErrorCategory::Config)),
+fn fault_step() -> impl Strategy<Value = PlanStep> {
+    let fault = prop_oneof![
+        Just(CallFault::RequestLost),
+        Just(CallFault::ResponseLost),
+        (100_u64..3_000).prop_map(CallFault::RequestLate),
+        (100_u64..3_000).prop_map(CallFault::ResponseLate),
+        Just(CallFault::Rejected(ErrorCategory::Unavailable)),
+        Just(CallFault::Rejected(ErrorCategory::Config)),
     ];
-    let notices = prop_oneof![
-        Just(Notices::Prompt),
-        Just(Notices::Lost),
-        (10_u64..3_000).prop_map(|ms| Notices::Late(Duration::from_millis(ms))),
+    let delivery = prop_oneof![
+        Just(NotificationDelivery::Prompt),
+        Just(NotificationDelivery::Lost),
+        (10_u64..3_000).prop_map(|ms| NotificationDelivery::Late(Duration::from_millis(ms))),
     ];
 
     prop_oneof![
-        6 => (0..SIDECARS, fate).prop_map(|(sidecar, fate)| Do::Fate { sidecar, fate }),
-        2 => (0..SIDECARS, notices).prop_map(|(sidecar, notices)| Do::Notices { sidecar, notices }),
-        2 => (0..SIDECARS, 10_u64..6_000).prop_map(|(sidecar, ms)| Do::Pause { sidecar, ms }),
-        1 => any::<usize>().prop_map(|pick| Do::Revoke { pick }),
-        1 => (0..SIDECARS).prop_map(|sidecar| Do::Drain { sidecar }),
-        1 => (0..SIDECARS, any::<bool>()).prop_map(|(sidecar, is_lapsing)| Do::Shutdown { sidecar, is_lapsing }),
-        1 => (0..SIDECARS).prop_map(|sidecar| Do::Reconnect { sidecar }),
+        6 => (0..SIDECARS, fault).prop_map(|(sidecar, fault)| PlanStep::InjectFault { sidecar, fault }),
+        2 => (0..SIDECARS, delivery).prop_map(|(sidecar, delivery)| PlanStep::SetDelivery { sidecar, delivery }),
+        2 => (0..SIDECARS, 10_u64..6_000).prop_map(|(sidecar, ms)| PlanStep::Suspend { sidecar, ms }),
+        1 => any::<usize>().prop_map(|pick| PlanStep::Revoke { pick }),
+        1 => (0..SIDECARS).prop_map(|sidecar| PlanStep::Drain { sidecar }),
+        1 => (0..SIDECARS, any::<bool>()).prop_map(|(sidecar, lets_holds_expire)| PlanStep::Shutdown { sidecar, lets_holds_expire }),
+        1 => (0..SIDECARS).prop_map(|sidecar| PlanStep::Reconnect { sidecar }),
     ]
 }
 
 /// Generates a plan: a list of steps, each with its delay in milliseconds after the previous one.
-fn plan(what: impl Strategy<Value = Do>) -> impl Strategy<Value = Vec<(u64, Do)>> {
-    let pace = prop_oneof![4 => 0_u64..60, 1 => 60_u64..1_500];
-    prop::collection::vec((pace, what), 1..60)
+fn any_plan(step: impl Strategy<Value = PlanStep>) -> impl Strategy<Value = Vec<(u64, PlanStep)>> {
+    let delay_ms = prop_oneof![4 => 0_u64..60, 1 => 60_u64..1_500];
+    prop::collection::vec((delay_ms, step), 1..60)
 }
 
-fn order() -> impl Strategy<Value = QueueOrder> {
+fn any_order() -> impl Strategy<Value = QueueOrder> {
     prop_oneof![Just(QueueOrder::Fifo), Just(QueueOrder::Any)]
 }
 
 /// Generates the lock delay and the retention time, in milliseconds.
-fn delays() -> impl Strategy<Value = (u64, u64)> {
+fn any_delays() -> impl Strategy<Value = (u64, u64)> {
     (
         prop_oneof![3 => Just(0_u64), 1 => 1_u64..1_000],
         prop_oneof![Just(0_u64), 1_u64..2_000],
@@ -126,38 +126,38 @@ fn delays() -> impl Strategy<Value = (u64, u64)> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 8_000, failure_persistence: seeds(), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 8_000, failure_persistence: seed_file(), ..ProptestConfig::default() })]
 
     #[test]
-    fn holds_the_laws_whatever_fails(
-        plan in plan(prop_oneof![3 => ordinary(0.3), 1 => fault()]),
-        order in order(),
-        (lock_delay, retain) in delays(),
+    fn invariants_hold_under_any_faults(
+        plan in any_plan(prop_oneof![3 => caller_step(0.3), 1 => fault_step()]),
+        order in any_order(),
+        (lock_delay, retain) in any_delays(),
         poll_ms in 100_u64..1_000,
         supports_handover: bool,
     ) {
-        let mut world = World::new(SIDECARS, terms(order, lock_delay, retain, poll_ms));
-        world.server.grants_to_places = supports_handover;
+        let mut world = World::new(SIDECARS, slot_config(order, lock_delay, retain, poll_ms));
+        world.server.supports_handover = supports_handover;
 
-        world.play(plan);
+        world.run_plan(plan);
     }
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 4_000, failure_persistence: seeds(), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 4_000, failure_persistence: seed_file(), ..ProptestConfig::default() })]
 
     #[test]
-    fn serves_in_order_when_nothing_fails(
-        plan in plan(ordinary(0.0)),
-        order in order(),
-        (_, retain) in delays(),
+    fn waiters_are_served_in_order_without_faults(
+        plan in any_plan(caller_step(0.0)),
+        order in any_order(),
+        (_, retain) in any_delays(),
         supports_handover: bool,
     ) {
-        let mut world = World::new(SIDECARS, terms(order, 0, retain, 400));
-        world.server.grants_to_places = supports_handover;
+        let mut world = World::new(SIDECARS, slot_config(order, 0, retain, 400));
+        world.server.supports_handover = supports_handover;
 
-        world.play(plan);
+        world.run_plan(plan);
 
-        prop_assert_eq!(world.unknowns, 0, "no call may time out in a world without faults");
+        prop_assert_eq!(world.timeout_count, 0, "no call may time out in a world without faults");
     }
 }

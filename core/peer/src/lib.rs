@@ -17,8 +17,8 @@ use std::{
 /// # Errors
 /// Fails with `ENOPROTOOPT` if the kernel lacks the option, and with other errors if the process
 /// has exited or the socket is not a Unix socket.
-pub fn process(socket: impl AsFd) -> io::Result<OwnedFd> {
-    let mut file: c_int = -1;
+pub fn peer_pidfd(socket: impl AsFd) -> io::Result<OwnedFd> {
+    let mut pidfd: c_int = -1;
     let mut length = libc::socklen_t::try_from(size_of::<c_int>()).map_err(io::Error::other)?;
 
     // SAFETY: the descriptor is open for as long as `socket` is borrowed. The kernel writes at most
@@ -28,36 +28,36 @@ pub fn process(socket: impl AsFd) -> io::Result<OwnedFd> {
             socket.as_fd().as_raw_fd(),
             libc::SOL_SOCKET,
             libc::SO_PEERPIDFD,
-            (&raw mut file).cast(),
+            (&raw mut pidfd).cast(),
             &raw mut length,
         )
     };
     if result != 0 {
         return Err(io::Error::last_os_error());
     }
-    if file < 0 {
+    if pidfd < 0 {
         return Err(io::ErrorKind::NotFound.into());
     }
 
     // SAFETY: the kernel has just opened this descriptor for the caller, so nothing else owns it.
-    Ok(unsafe { OwnedFd::from_raw_fd(file) })
+    Ok(unsafe { OwnedFd::from_raw_fd(pidfd) })
 }
 
 #[cfg(test)]
 mod tests {
     use std::{io::Read, os::unix::net::UnixStream};
 
-    use super::process;
+    use super::peer_pidfd;
 
     #[test]
     fn the_process_at_the_other_end_is_found() {
-        let (one, _other) = UnixStream::pair().expect("a socket pair can be created");
-        let file = process(&one).expect("Linux 6.5 or newer");
+        let (socket, _other) = UnixStream::pair().expect("a socket pair can be created");
+        let pidfd = peer_pidfd(&socket).expect("Linux 6.5 or newer");
 
         let mut info = String::new();
         let path = format!(
             "/proc/self/fdinfo/{}",
-            std::os::fd::AsRawFd::as_raw_fd(&file)
+            std::os::fd::AsRawFd::as_raw_fd(&pidfd)
         );
         std::fs::File::open(path)
             .and_then(|mut fdinfo| fdinfo.read_to_string(&mut info))
@@ -71,6 +71,6 @@ mod tests {
     #[test]
     fn tcp_has_no_process() {
         let socket = std::net::TcpListener::bind("127.0.0.1:0").expect("a port is free");
-        assert!(process(&socket).is_err());
+        assert!(peer_pidfd(&socket).is_err());
     }
 }

@@ -3,19 +3,19 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::address::{self, MAX_ADDRESS_LENGTH, Port, User};
-use crate::rule::Rule;
+use crate::address::{self, MAX_ADDRESS_LENGTH, PortRequirement, UserInfo};
+use crate::rule::ValidationRule;
 use crate::rule::condition::{
-    At,
-    Test::{Matches, StartsWith},
+    StringField,
+    StringTest::{Matches, StartsWith},
     has,
 };
-use crate::{SecretRef, Tls};
+use crate::{SecretRef, TlsSpec};
 
 /// An object storage bucket. The server must support conditional writes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct Bucket {
+pub struct BucketSpec {
     /// The bucket and an optional path prefix: `s3://bucket/prefix`, `gs://bucket/prefix` or
     /// `az://container/prefix`. Up to 512 characters.
     #[schemars(length(min = 1, max = MAX_ADDRESS_LENGTH))]
@@ -39,17 +39,17 @@ pub struct Bucket {
     /// TLS settings for the server. If unset, an `https://` server is verified against the default
     /// certificate authorities.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub tls: Option<Tls>,
+    pub tls: Option<TlsSpec>,
 }
 
-pub(crate) fn rules() -> Vec<Rule> {
-    let url = At::One("url");
-    let endpoint = At::Optional("endpoint");
+pub(crate) fn rules() -> Vec<ValidationRule> {
+    let url = StringField::Required("url");
+    let endpoint = StringField::Optional("endpoint");
 
-    let grammar = address::url(
+    let grammar = address::url_pattern(
         "https?",
-        User::Refused,
-        Port::Optional,
+        UserInfo::Forbidden,
+        PortRequirement::Optional,
         "(/[A-Za-z0-9_-]+)*",
     );
     let format_message = "must be http://host:port or https://host:port";
@@ -57,17 +57,17 @@ pub(crate) fn rules() -> Vec<Rule> {
 
     let tls_uses_https = !has("tls") | endpoint.all(StartsWith("https://"));
     rules.extend([
-        Rule::texts(
+        ValidationRule::all_strings(
             url,
             Matches("^(s3|gs|az)://[a-z0-9][a-z0-9._-]+(/[A-Za-z0-9_-][A-Za-z0-9._-]*)*/?$".into()),
             "must be s3://bucket/prefix, gs://bucket/prefix or az://container/prefix",
         ),
-        Rule::new(
+        ValidationRule::new(
             "endpoint",
             url.all(!StartsWith("az://")) | has("endpoint"),
             "is needed with az://, such as https://account.blob.core.windows.net",
         ),
-        Rule::new("tls", tls_uses_https, "needs an https:// endpoint").forbidden(),
+        ValidationRule::new("tls", tls_uses_https, "needs an https:// endpoint").forbidden(),
     ]);
 
     rules

@@ -3,15 +3,15 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::address::{self, MAX_ADDRESS_LENGTH, Port, User};
-use crate::rule::Rule;
-use crate::rule::condition::{At, Test::StartsWith, has};
-use crate::{SecretRef, Tls};
+use crate::address::{self, MAX_ADDRESS_LENGTH, PortRequirement, UserInfo};
+use crate::rule::ValidationRule;
+use crate::rule::condition::{StringField, StringTest::StartsWith, has};
+use crate::{SecretRef, TlsSpec};
 
 /// An etcd cluster, version 3.4 or newer.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct Etcd {
+pub struct EtcdSpec {
     /// Client URLs of the members of one cluster: `http://host:port`, or `https://host:port` for
     /// TLS. The port defaults to 2379. 1 to 9 distinct URLs of up to 512 characters each.
     #[schemars(
@@ -27,17 +27,18 @@ pub struct Etcd {
     /// TLS settings for the members. Requires `https://` endpoints. If unset, `https://` endpoints
     /// are verified against the default certificate authorities.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub tls: Option<Tls>,
+    pub tls: Option<TlsSpec>,
 }
 
-pub(crate) fn rules() -> Vec<Rule> {
-    let endpoints = At::Each("endpoints");
-    let grammar = address::url("https?", User::Refused, Port::Optional, "");
+pub(crate) fn rules() -> Vec<ValidationRule> {
+    let endpoints = StringField::List("endpoints");
+    let grammar =
+        address::url_pattern("https?", UserInfo::Forbidden, PortRequirement::Optional, "");
     let format_message = "must be http://host:port or https://host:port each";
     let mut rules = address::rules(endpoints, grammar, format_message);
 
     let tls_uses_https = !has("tls") | endpoints.all(StartsWith("https://"));
-    rules.push(Rule::new("tls", tls_uses_https, "needs https:// endpoints").forbidden());
+    rules.push(ValidationRule::new("tls", tls_uses_https, "needs https:// endpoints").forbidden());
 
     rules
 }

@@ -7,4 +7,4 @@ use serde::{Deserialize, Serialize};
 /// service account.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Kubernetes {}
+pub struct KubernetesSpec {}

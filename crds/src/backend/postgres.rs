@@ -4,21 +4,21 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::address::{self, MAX_ADDRESS_LENGTH};
-use crate::rule::Rule;
+use crate::rule::ValidationRule;
 use crate::rule::condition::{
-    At,
-    Test::{Contains, StartsWith},
+    StringField,
+    StringTest::{Contains, StartsWith},
     has,
 };
-use crate::{SecretRef, Tls};
+use crate::{SecretRef, TlsSpec};
 
 /// The maximum number of servers in one URL.
 const MAX_SERVERS: u32 = 8;
 /// Matches the path of a URL: a slash and the database name.
-const DATABASE: &str = "/[A-Za-z0-9_-]{1,63}";
+const DATABASE_PATTERN: &str = "/[A-Za-z0-9_-]{1,63}";
 /// Matches the libpq URL of a database behind a Unix socket. A socket path is limited to 107 bytes,
 /// which must leave room for the file name that the server appends to the directory.
-const AT_SOCKET: &str = "^postgres(ql)?://([^/?#@ ]*@)?/[A-Za-z0-9_-]{1,63}[?]host=/[A-Za-z0-9_./-]{1,90}(&port=[1-9][0-9]{0,4})?$";
+const SOCKET_URL_PATTERN: &str = "^postgres(ql)?://([^/?#@ ]*@)?/[A-Za-z0-9_-]{1,63}[?]host=/[A-Za-z0-9_./-]{1,90}(&port=[1-9][0-9]{0,4})?$";
 
 /// How a lock is stored in the database.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -33,7 +33,7 @@ pub enum PostgresMode {
 /// A `PostgreSQL` database, version 12 or newer.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct Postgres {
+pub struct PostgresSpec {
     /// The server and database: `postgres://host:port/database`. The port defaults to 5432. The URL
     /// may contain a user name, but no password: put that in the Secret. It may list up to 8
     /// servers of one cluster, as in `postgres://a:5432,b:5432/database`. The sidecar then uses the
@@ -62,30 +62,37 @@ pub struct Postgres {
     /// TLS settings for the server, whose certificate and name are both verified. Not allowed with
     /// a Unix socket. If unset, the connection is not encrypted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub tls: Option<Tls>,
+    pub tls: Option<TlsSpec>,
 }
 
 fn default_schema() -> String {
     "pawl".to_owned()
 }
 
-pub(crate) fn rules() -> Vec<Rule> {
-    let tcp_url = address::url_of_cluster("postgres(ql)?", MAX_SERVERS, DATABASE);
+pub(crate) fn rules() -> Vec<ValidationRule> {
+    let tcp_url = address::cluster_url_pattern("postgres(ql)?", MAX_SERVERS, DATABASE_PATTERN);
     let format_message = "must be postgres://host:port/database, with up to 8 servers host:port,host:port and without parameters, or \
                  postgres:///database?host=/directory for a Unix socket";
     let mut rules = address::rules(
-        At::One("url"),
-        format!("{tcp_url}|{AT_SOCKET}"),
+        StringField::Required("url"),
+        format!("{tcp_url}|{SOCKET_URL_PATTERN}"),
         format_message,
     );
 
-    let tls_uses_tcp = !has("tls") | At::One("url").all(!Contains("?host=/"));
+    let tls_uses_tcp = !has("tls") | StringField::Required("url").all(!Contains("?host=/"));
     let tls_message =
         "must be absent with a Unix socket, which has no TLS and does not leave the machine";
-    rules.push(Rule::new("tls", tls_uses_tcp, tls_message).forbidden());
+    rules.push(ValidationRule::new("tls", tls_uses_tcp, tls_message).forbidden());
 
     let schema_message = "must not start with pg_, which PostgreSQL keeps for itself";
-    rules.push(Rule::texts(At::One("schema"), !StartsWith("pg_"), schema_message).forbidden());
+    rules.push(
+        ValidationRule::all_strings(
+            StringField::Required("schema"),
+            !StartsWith("pg_"),
+            schema_message,
+        )
+        .forbidden(),
+    );
 
     rules
 }

@@ -6,17 +6,17 @@ use std::ops::RangeInclusive;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::address::{self, MAX_ADDRESS_LENGTH, Port, User};
+use crate::address::{self, MAX_ADDRESS_LENGTH, PortRequirement, UserInfo};
 use crate::duration::HOUR;
-use crate::rule::Rule;
-use crate::rule::condition::{At, Test::StartsWith, has};
-use crate::{ApiDuration, SecretRef, Tls};
+use crate::rule::ValidationRule;
+use crate::rule::condition::{StringField, StringTest::StartsWith, has};
+use crate::{ApiDuration, SecretRef, TlsSpec};
 
 /// Matches the optional path of a Redis URL, which is the database number.
-pub(crate) const DATABASE: &str = "(/[0-9]{0,5})?";
-pub(crate) const SCHEMES: &str = "rediss?";
+pub(crate) const DATABASE_PATTERN: &str = "(/[0-9]{0,5})?";
+pub(crate) const SCHEME_PATTERN: &str = "rediss?";
 /// Matches the URL of a Unix socket. A socket path is limited to 107 bytes.
-const AT_SOCKET: &str = "^unix:///[A-Za-z0-9_./-]{1,106}([?]db=[0-9]{1,5})?$";
+const SOCKET_URL_PATTERN: &str = "^unix:///[A-Za-z0-9_./-]{1,106}([?]db=[0-9]{1,5})?$";
 
 /// The allowed range of `keepTokens`, in milliseconds.
 ///
@@ -25,11 +25,11 @@ const AT_SOCKET: &str = "^unix:///[A-Za-z0-9_./-]{1,106}([?]db=[0-9]{1,5})?$";
 /// written by another policy with the same `keys.prefix`. The minimum must therefore exceed any
 /// policy's maximum ttl (1h) plus its maximum `lockDelay` (10m). The remaining 50 minutes allow for
 /// clock changes, such as a correction of the server's clock or a failover to a replica.
-pub(crate) const KEEP_TOKENS: RangeInclusive<u64> = 2 * HOUR..=720 * HOUR;
+pub(crate) const KEEP_TOKENS_RANGE: RangeInclusive<u64> = 2 * HOUR..=720 * HOUR;
 
 /// What to do if the server may evict keys, which would lose locks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
-pub enum Eviction {
+pub enum EvictionMode {
     /// Grant no locks unless `maxmemory-policy` is `noeviction`.
     #[default]
     Refuse,
@@ -40,7 +40,7 @@ pub enum Eviction {
 /// One Redis or Valkey deployment. Exactly one of `url`, `sentinel` and `cluster` must be set.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub struct Redis {
+pub struct RedisSpec {
     /// A standalone server: `redis://host:port/database`, or `rediss://` for TLS. The port defaults
     /// to 6379 and the database to 0. The URL may contain a user name, but no password: put that in
     /// the Secret. For a Unix socket on the sidecar's machine, use `unix:///run/redis/redis.sock`,
@@ -61,7 +61,7 @@ pub struct Redis {
     /// TLS settings for the server. If `url` is set, it must start with `rediss://`. If `tls` is
     /// unset, a `rediss://` server is verified against the default certificate authorities.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub tls: Option<Tls>,
+    pub tls: Option<TlsSpec>,
     /// Number of replicas that must confirm a lock (with WAIT) before it is granted. If fewer
     /// confirm, the lock is rolled back and the request fails with status 503. With 0, a failover
     /// may lose locks. 0 to 5. Default 0.
@@ -70,7 +70,7 @@ pub struct Redis {
     /// What to do if the server may evict keys, which would lose locks. This is the case unless
     /// `maxmemory-policy` is `noeviction`. Refuse grants no locks, and Allow accepts the risk. Both
     /// report the problem. Default Refuse.
-    pub eviction: Eviction,
+    pub eviction: EvictionMode,
     /// How long a key's last fencing token is kept after the key was last used. Tokens keep
     /// increasing even if the server's clock is set back by up to this much. For this long, each
     /// unused key occupies about 200 bytes of the server's memory. 2h to 720h. If unset, 24h.
@@ -128,7 +128,7 @@ pub enum RedisTopology<'a> {
     Cluster(&'a RedisCluster),
 }
 
-impl Redis {
+impl RedisSpec {
     /// Returns the selected topology, or `None` unless exactly one is set. Always `Some` for a
     /// validated policy.
     pub fn topology(&self) -> Option<RedisTopology<'_>> {
@@ -151,34 +151,45 @@ impl Redis {
     }
 }
 
-pub(crate) fn rules() -> Vec<Rule> {
-    let mut rules = vec![Rule::one_of(["url", "sentinel", "cluster"])];
+pub(crate) fn rules() -> Vec<ValidationRule> {
+    let mut rules = vec![ValidationRule::exactly_one_of([
+        "url", "sentinel", "cluster",
+    ])];
 
-    let url = At::Optional("url");
-    let tcp_url = address::url(SCHEMES, User::Allowed, Port::Optional, DATABASE);
+    let url = StringField::Optional("url");
+    let tcp_url = address::url_pattern(
+        SCHEME_PATTERN,
+        UserInfo::Allowed,
+        PortRequirement::Optional,
+        DATABASE_PATTERN,
+    );
     let format_message = "must be redis://host:port/database, rediss://host:port/database or unix:///path/of/the.sock";
     rules.extend(address::rules(
         url,
-        format!("{tcp_url}|{AT_SOCKET}"),
+        format!("{tcp_url}|{SOCKET_URL_PATTERN}"),
         format_message,
     ));
 
     let tls_uses_rediss = !has("tls") | url.all(StartsWith("rediss://"));
     rules.extend([
-        Rule::new(
+        ValidationRule::new(
             "tls",
             tls_uses_rediss,
             "needs a rediss:// URL; a Unix socket has no TLS",
         )
         .forbidden(),
-        Rule::within("keepTokens", KEEP_TOKENS),
+        ValidationRule::duration_within("keepTokens", KEEP_TOKENS_RANGE),
     ]);
 
     rules
 }
 
 /// Returns the rules for the `nodes` list of `sentinel` and `cluster`.
-pub(crate) fn node_rules() -> Vec<Rule> {
+pub(crate) fn node_rules() -> Vec<ValidationRule> {
     let format_message = "must be host:port each";
-    address::rules(At::Each("nodes"), address::host_and_port(), format_message)
+    address::rules(
+        StringField::List("nodes"),
+        address::host_port_pattern(),
+        format_message,
+    )
 }

@@ -6,17 +6,17 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::redis::{DATABASE, KEEP_TOKENS, SCHEMES};
-use crate::address::{self, MAX_ADDRESS_LENGTH, Port, User};
+use super::redis::{DATABASE_PATTERN, KEEP_TOKENS_RANGE, SCHEME_PATTERN};
+use crate::address::{self, MAX_ADDRESS_LENGTH, PortRequirement, UserInfo};
 use crate::duration::SECOND;
-use crate::rule::Rule;
-use crate::rule::condition::{At, Condition, Test::StartsWith, has};
-use crate::{ApiDuration, SecretRef, Tls};
+use crate::rule::ValidationRule;
+use crate::rule::condition::{RuleCondition, StringField, StringTest::StartsWith, has};
+use crate::{ApiDuration, SecretRef, TlsSpec};
 
 /// Independent Redis servers that grant locks by majority (the Redlock algorithm).
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct Redlock {
+pub struct RedlockSpec {
     /// The Redis servers. They must be independent: none may be a replica of another. An odd number
     /// of distinct servers, from 3 to 15.
     #[schemars(length(min = 3, max = 15), extend("x-kubernetes-list-type" = "atomic"))]
@@ -33,7 +33,7 @@ pub struct Redlock {
     /// TLS settings for all nodes. Requires `rediss://` URLs. If unset, `rediss://` nodes are
     /// verified against the default certificate authorities.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub tls: Option<Tls>,
+    pub tls: Option<TlsSpec>,
     /// How long each node keeps a key's last fencing token after the key was last used. See
     /// `redis.keepTokens`. 2h to 720h. If unset, 24h.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -51,37 +51,42 @@ pub struct RedlockNode {
     pub url: String,
 }
 
-pub(crate) fn rules() -> Vec<Rule> {
-    let is_odd = Condition::new("size(self.nodes) % 2 == 1", |redlock| {
+pub(crate) fn rules() -> Vec<ValidationRule> {
+    let is_odd = RuleCondition::new("size(self.nodes) % 2 == 1", |redlock| {
         nodes(redlock).count() % 2 == 1
     });
     let mut rules = vec![
-        Rule::new(
+        ValidationRule::new(
             "nodes",
             is_odd,
             "must be an odd number of nodes, so that there is always a majority",
         ),
         // Compare only host and port, ignoring case. A URL that lacks them is skipped here, because
         // the format rule below reports it.
-        Rule::with_faults(
+        ValidationRule::with_finder(
             "nodes",
             "self.nodes.all(x, !x.url.contains('//') || self.nodes.exists_one(y, y.url.contains('//') && y.url.lowerAscii().split('/')[2] == x.url.lowerAscii().split('/')[2]))",
             "must be different servers: no host and port twice, also not with another database",
-            repeated,
+            duplicate_nodes,
         ),
     ];
 
-    let urls = At::EachIn("nodes", "url");
-    let grammar = address::url(SCHEMES, User::Refused, Port::Required, DATABASE);
+    let urls = StringField::InList("nodes", "url");
+    let grammar = address::url_pattern(
+        SCHEME_PATTERN,
+        UserInfo::Forbidden,
+        PortRequirement::Required,
+        DATABASE_PATTERN,
+    );
     let format_message =
         "must be redis://host:port or rediss://host:port each, without user name and with the port";
     rules.extend(address::rules(urls, grammar, format_message));
 
     let tls_uses_rediss = !has("tls") | urls.all(StartsWith("rediss://"));
     rules.extend([
-        Rule::within("nodeTimeout", 1..=10 * SECOND),
-        Rule::new("tls", tls_uses_rediss, "needs rediss:// URLs").forbidden(),
-        Rule::within("keepTokens", KEEP_TOKENS),
+        ValidationRule::duration_within("nodeTimeout", 1..=10 * SECOND),
+        ValidationRule::new("tls", tls_uses_rediss, "needs rediss:// URLs").forbidden(),
+        ValidationRule::duration_within("keepTokens", KEEP_TOKENS_RANGE),
     ]);
 
     rules
@@ -92,7 +97,7 @@ fn nodes(redlock: &Value) -> impl Iterator<Item = &Value> {
 }
 
 /// Returns the positions of the nodes whose host and port already occur earlier in the list.
-fn repeated(redlock: &Value) -> Vec<String> {
+fn duplicate_nodes(redlock: &Value) -> Vec<String> {
     let mut seen = BTreeSet::new();
     nodes(redlock)
         .enumerate()

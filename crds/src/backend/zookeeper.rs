@@ -4,14 +4,14 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::address::{self, MAX_ADDRESS_LENGTH};
-use crate::rule::Rule;
-use crate::rule::condition::{At, Test::Matches};
-use crate::{SecretRef, Tls};
+use crate::rule::ValidationRule;
+use crate::rule::condition::{StringField, StringTest::Matches};
+use crate::{SecretRef, TlsSpec};
 
 /// A `ZooKeeper` ensemble, version 3.5 or newer.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct Zookeeper {
+pub struct ZookeeperSpec {
     /// Servers of one ensemble, as `host:port` (usually port 2181). 1 to 9 distinct addresses of up
     /// to 512 characters each.
     #[schemars(
@@ -34,23 +34,23 @@ pub struct Zookeeper {
     /// object enables TLS with the default certificate authorities. If unset, connections are not
     /// encrypted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub tls: Option<Tls>,
+    pub tls: Option<TlsSpec>,
 }
 
 fn default_chroot() -> String {
     "/pawl".to_owned()
 }
 
-pub(crate) fn rules() -> Vec<Rule> {
+pub(crate) fn rules() -> Vec<ValidationRule> {
     let format_message = "must be host:port each";
     let mut rules = address::rules(
-        At::Each("servers"),
-        address::host_and_port(),
+        StringField::List("servers"),
+        address::host_port_pattern(),
         format_message,
     );
 
-    rules.push(Rule::texts(
-        At::One("chroot"),
+    rules.push(ValidationRule::all_strings(
+        StringField::Required("chroot"),
         !Matches("(/[.][.]?(/|$)|^/zookeeper(/|$))".into()),
         "must not have a segment . or .. and not lie below /zookeeper, which ZooKeeper keeps for itself",
     ));

@@ -1,21 +1,21 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::{ApiDuration, BackendKind, Chosen};
+use crate::{ApiDuration, BackendKind, SelectedBackend};
 
 const YAML: &str = include_str!("../../testdata/policies/redis.yaml");
 
-fn error(text: &str) -> ParseError {
+fn parse_error(text: &str) -> PolicyParseError {
     parse(text).expect_err(text)
 }
 
 #[test]
-fn yaml_and_json_read_alike() {
+fn yaml_and_json_parse_to_the_same_policy() {
     let policy = parse(YAML).unwrap();
     assert_eq!(policy.metadata.name.as_deref(), Some("redis"));
     assert_eq!(policy.metadata.namespace.as_deref(), Some("default"));
     assert_eq!(
-        policy.spec.backend.chosen().map(Chosen::kind),
+        policy.spec.backend.selected().map(SelectedBackend::kind),
         Some(BackendKind::Redis)
     );
     assert_eq!(policy.spec.lease.ttl, ApiDuration::from_secs(10));
@@ -46,14 +46,14 @@ fn fields_that_the_api_server_adds_are_accepted() {
 }
 
 #[test]
-fn a_duplicate_field_is_refused() {
+fn duplicate_fields_are_rejected() {
     for text in [
         YAML.replace("spec:", "spec: {}\nspec:"),
         format!("{YAML}      url: redis://other:6379\n"),
         r#"{"kind":"LockPolicy","kind":"LockPolicy"}"#.to_owned(),
         r#"{"spec":{"lease":{"ttl":"1s","ttl":"2s"}}}"#.to_owned(),
     ] {
-        let ParseError::Syntax(message) = error(&text) else {
+        let PolicyParseError::Syntax(message) = parse_error(&text) else {
             panic!("{text}");
         };
         assert!(
@@ -77,58 +77,73 @@ fn only_one_document_is_accepted() {
     }
 
     assert!(matches!(
-        error(&format!("{YAML}---\n{{}}\n")),
-        ParseError::Several
+        parse_error(&format!("{YAML}---\n{{}}\n")),
+        PolicyParseError::MultipleDocuments
     ));
 
-    assert!(matches!(error(""), ParseError::Empty));
-    assert!(matches!(error("# nothing\n"), ParseError::Empty));
-    assert!(matches!(error("---\n"), ParseError::Empty));
+    assert!(matches!(parse_error(""), PolicyParseError::Empty));
+    assert!(matches!(
+        parse_error("# nothing\n"),
+        PolicyParseError::Empty
+    ));
+    assert!(matches!(parse_error("---\n"), PolicyParseError::Empty));
 
     assert!(matches!(
-        error(&format!("{YAML}---\n{YAML}")),
-        ParseError::Several
+        parse_error(&format!("{YAML}---\n{YAML}")),
+        PolicyParseError::MultipleDocuments
     ));
-    assert!(matches!(error(r#"{"a":1}{"b":2}"#), ParseError::Syntax(_)));
+    assert!(matches!(
+        parse_error(r#"{"a":1}{"b":2}"#),
+        PolicyParseError::Syntax(_)
+    ));
 }
 
 #[test]
-fn long_and_deep_documents_are_refused() {
+fn oversized_and_deeply_nested_documents_are_rejected() {
     let long = format!(
         "{YAML}# {}\n",
         "x".repeat(MAX_DOCUMENT_BYTES - YAML.len() - 3)
     );
     assert_eq!(long.len(), MAX_DOCUMENT_BYTES);
     parse(&long).unwrap();
-    assert!(matches!(error(&format!("{long}#")), ParseError::TooLong));
+    assert!(matches!(
+        parse_error(&format!("{long}#")),
+        PolicyParseError::TooLong
+    ));
 
-    assert!(matches!(error(&"[".repeat(60_000)), ParseError::TooDeep));
-    assert!(matches!(error(&"[a: ".repeat(10_000)), ParseError::TooDeep));
+    assert!(matches!(
+        parse_error(&"[".repeat(60_000)),
+        PolicyParseError::TooDeep
+    ));
+    assert!(matches!(
+        parse_error(&"[a: ".repeat(10_000)),
+        PolicyParseError::TooDeep
+    ));
 
     let balanced = format!("{YAML}# {}\n", "[{}]".repeat(1_000));
     parse(&balanced).unwrap();
 
     assert!(matches!(
-        error(&"{\"a\":".repeat(10_000)),
-        ParseError::Syntax(_)
+        parse_error(&"{\"a\":".repeat(10_000)),
+        PolicyParseError::Syntax(_)
     ));
 }
 
 /// Each level refers to the previous one nine times, so these few lines would expand to a gigabyte
 /// (the "billion laughs" attack).
 #[test]
-fn a_bomb_of_aliases_is_refused() {
+fn yaml_alias_bomb_is_rejected() {
     let mut text = "a0: &a0 [x,x,x,x,x,x,x,x,x]\n".to_owned();
     for level in 1..10 {
         let alias = format!("*a{},", level - 1).repeat(9);
         text.extend([format!("a{level}: &a{level} [{alias}]\n")]);
     }
 
-    assert!(matches!(error(&text), ParseError::Syntax(_)));
+    assert!(matches!(parse_error(&text), PolicyParseError::Syntax(_)));
 }
 
 #[test]
-fn tags_odd_keys_and_non_finite_numbers_are_refused() {
+fn tags_non_string_keys_and_non_finite_numbers_are_rejected() {
     for text in [
         "!include /etc/passwd",
         "spec: !!binary aGk=",
@@ -139,17 +154,23 @@ fn tags_odd_keys_and_non_finite_numbers_are_refused() {
         "~: x",
     ] {
         assert!(
-            matches!(error(text), ParseError::Syntax(_) | ParseError::Refused(_)),
+            matches!(
+                parse_error(text),
+                PolicyParseError::Syntax(_) | PolicyParseError::Invalid(_)
+            ),
             "{text}"
         );
     }
 
-    assert!(matches!(error("spec: .nan"), ParseError::Syntax(_)));
+    assert!(matches!(
+        parse_error("spec: .nan"),
+        PolicyParseError::Syntax(_)
+    ));
 }
 
 #[test]
-fn errors_have_a_category_and_name_every_fault() {
-    let error = error(
+fn errors_have_a_category_and_list_every_violation() {
+    let error = parse_error(
         "apiVersion: pawl.dev/v1alpha1\nkind: LockPolicy\nmetadata: {name: x}\nspec: {backend: {memory: {}}, lease: {ttl: 1d, tll: 1s}}\n",
     );
 
@@ -161,11 +182,11 @@ fn errors_have_a_category_and_name_every_fault() {
     );
     assert!(text.contains("spec.lease.tll: is not a field"), "{text}");
 
-    assert_eq!(ParseError::TooLong.category(), "too_long");
-    assert_eq!(ParseError::TooDeep.category(), "too_deep");
-    assert_eq!(ParseError::Empty.category(), "empty");
-    assert_eq!(ParseError::Several.category(), "several");
-    assert_eq!(ParseError::Syntax(String::new()).category(), "syntax");
+    assert_eq!(PolicyParseError::TooLong.category(), "too_long");
+    assert_eq!(PolicyParseError::TooDeep.category(), "too_deep");
+    assert_eq!(PolicyParseError::Empty.category(), "empty");
+    assert_eq!(PolicyParseError::MultipleDocuments.category(), "several");
+    assert_eq!(PolicyParseError::Syntax(String::new()).category(), "syntax");
 }
 
 proptest! {

@@ -12,32 +12,32 @@ use crate::{ApiDuration, pattern::is_match};
 
 /// A condition on an object whose defaults have been applied. Combine conditions with `a | b` and
 /// `!a`.
-pub(crate) struct Condition {
+pub(crate) struct RuleCondition {
     pub(super) cel: String,
-    pub(super) holds: Box<dyn Fn(&Value) -> bool>,
+    pub(super) evaluate: Box<dyn Fn(&Value) -> bool>,
 }
 
-impl Condition {
-    pub(crate) fn new(cel: impl Into<String>, holds: impl Fn(&Value) -> bool + 'static) -> Self {
+impl RuleCondition {
+    pub(crate) fn new(cel: impl Into<String>, evaluate: impl Fn(&Value) -> bool + 'static) -> Self {
         Self {
             cel: cel.into(),
-            holds: Box::new(holds),
+            evaluate: Box::new(evaluate),
         }
     }
 }
 
-impl BitOr for Condition {
+impl BitOr for RuleCondition {
     type Output = Self;
 
     fn bitor(self, other: Self) -> Self {
         let cel = format!("{} || {}", self.cel, other.cel);
         Self::new(cel, move |value| {
-            (self.holds)(value) || (other.holds)(value)
+            (self.evaluate)(value) || (other.evaluate)(value)
         })
     }
 }
 
-impl Not for Condition {
+impl Not for RuleCondition {
     type Output = Self;
 
     fn not(self) -> Self {
@@ -48,69 +48,69 @@ impl Not for Condition {
             format!("!{}", self.cel)
         };
 
-        Self::new(cel, move |value| !(self.holds)(value))
+        Self::new(cel, move |value| !(self.evaluate)(value))
     }
 }
 
 /// Returns the value at a dotted path, or `null` if there is none.
-pub(crate) fn get<'a>(value: &'a Value, path: &str) -> &'a Value {
+pub(crate) fn value_at<'a>(value: &'a Value, path: &str) -> &'a Value {
     path.split_terminator('.')
         .fold(value, |value, name| &value[name])
 }
 
 /// Returns the duration at `path` in milliseconds, or `None` if it is absent or invalid.
-pub(crate) fn millis(value: &Value, path: &str) -> Option<u64> {
-    let duration = get(value, path).as_str()?.parse().ok();
+pub(crate) fn millis_at(value: &Value, path: &str) -> Option<u64> {
+    let duration = value_at(value, path).as_str()?.parse().ok();
     duration.map(ApiDuration::as_millis)
 }
 
 /// Converts a path to a CEL expression. Hyphens are escaped, because CEL does not allow them in
 /// identifiers.
-pub(crate) fn member(path: &str) -> String {
+pub(crate) fn cel_path(path: &str) -> String {
     format!("self.{}", path.replace('-', "__dash__"))
 }
 
 /// Returns the condition that the field at `path` is set.
-pub(crate) fn has(path: impl Into<String>) -> Condition {
+pub(crate) fn has(path: impl Into<String>) -> RuleCondition {
     let path = path.into();
-    Condition::new(format!("has({})", member(&path)), move |value| {
-        !get(value, &path).is_null()
+    RuleCondition::new(format!("has({})", cel_path(&path)), move |value| {
+        !value_at(value, &path).is_null()
     })
 }
 
-pub(crate) fn is(path: &'static str, text: &'static str) -> Condition {
-    Condition::new(format!("self.{path} == '{text}'"), move |value| {
-        get(value, path) == text
+pub(crate) fn equals(path: &'static str, text: &'static str) -> RuleCondition {
+    RuleCondition::new(format!("self.{path} == '{text}'"), move |value| {
+        value_at(value, path) == text
     })
 }
 
-pub(crate) fn is_not(path: &'static str, text: &'static str) -> Condition {
-    Condition::new(format!("self.{path} != '{text}'"), move |value| {
-        get(value, path) != text
+pub(crate) fn not_equals(path: &'static str, text: &'static str) -> RuleCondition {
+    RuleCondition::new(format!("self.{path} != '{text}'"), move |value| {
+        value_at(value, path) != text
     })
 }
 
-pub(crate) fn not_longer(path: &'static str, other: &'static str) -> Condition {
+pub(crate) fn not_longer_than(path: &'static str, other: &'static str) -> RuleCondition {
     let cel = format!("duration(self.{path}) <= duration(self.{other})");
-    Condition::new(cel, move |value| {
-        millis(value, path) <= millis(value, other)
+    RuleCondition::new(cel, move |value| {
+        millis_at(value, path) <= millis_at(value, other)
     })
 }
 
-pub(crate) fn not_shorter(path: &'static str, other: &'static str) -> Condition {
+pub(crate) fn not_shorter_than(path: &'static str, other: &'static str) -> RuleCondition {
     let cel = format!("duration(self.{path}) >= duration(self.{other})");
-    Condition::new(cel, not_longer(other, path).holds)
+    RuleCondition::new(cel, not_longer_than(other, path).evaluate)
 }
 
 /// A test on a single string, named after the CEL function that implements it.
-pub(crate) enum Test {
+pub(crate) enum StringTest {
     Matches(String),
     StartsWith(&'static str),
     Contains(&'static str),
     Not(Box<Self>),
 }
 
-impl Not for Test {
+impl Not for StringTest {
     type Output = Self;
 
     fn not(self) -> Self {
@@ -118,14 +118,14 @@ impl Not for Test {
     }
 }
 
-impl Test {
+impl StringTest {
     /// Returns the CEL expression that applies this test to the expression `subject`.
-    pub(crate) fn cel(&self, subject: &str) -> String {
+    pub(crate) fn to_cel(&self, subject: &str) -> String {
         let (method, argument) = match self {
             Self::Matches(pattern) => ("matches", pattern.as_str()),
             Self::StartsWith(prefix) => ("startsWith", *prefix),
             Self::Contains(part) => ("contains", *part),
-            Self::Not(test) => return format!("!{}", test.cel(subject)),
+            Self::Not(test) => return format!("!{}", test.to_cel(subject)),
         };
 
         let literal = argument.replace('\\', "\\\\").replace('\'', "\\'");
@@ -144,45 +144,49 @@ impl Test {
 
 /// Selects the strings in a field of an object, by the field's name.
 #[derive(Clone, Copy)]
-pub(crate) enum At {
+pub(crate) enum StringField {
     /// A required string.
-    One(&'static str),
+    Required(&'static str),
     /// A string that may be absent.
     Optional(&'static str),
     /// Every string in a list.
-    Each(&'static str),
+    List(&'static str),
     /// One string field of every object in a list. Holds the name of the list, then the name of
     /// that field.
-    EachIn(&'static str, &'static str),
+    InList(&'static str, &'static str),
 }
 
-impl At {
+impl StringField {
     /// Returns the condition that every selected string passes `test`.
-    pub(crate) fn all(self, test: Test) -> Condition {
-        Condition::new(self.cel(&test), move |value| {
-            self.failing(&test, value).is_empty()
+    pub(crate) fn all(self, test: StringTest) -> RuleCondition {
+        RuleCondition::new(self.to_cel(&test), move |value| {
+            self.failing_positions(&test, value).is_empty()
         })
     }
 
-    pub(super) fn field(self) -> &'static str {
-        let (Self::One(field) | Self::Optional(field) | Self::Each(field) | Self::EachIn(field, _)) =
-            self;
+    pub(super) fn name(self) -> &'static str {
+        let (Self::Required(field)
+        | Self::Optional(field)
+        | Self::List(field)
+        | Self::InList(field, _)) = self;
         field
     }
 
-    pub(super) fn cel(self, test: &Test) -> String {
-        let field = member(self.field());
+    pub(super) fn to_cel(self, test: &StringTest) -> String {
+        let field = cel_path(self.name());
         match self {
-            Self::One(_) => test.cel(&field),
-            Self::Optional(_) => format!("!has({field}) || {}", test.cel(&field)),
-            Self::Each(_) => format!("{field}.all(x, {})", test.cel("x")),
-            Self::EachIn(_, name) => format!("{field}.all(x, {})", test.cel(&format!("x.{name}"))),
+            Self::Required(_) => test.to_cel(&field),
+            Self::Optional(_) => format!("!has({field}) || {}", test.to_cel(&field)),
+            Self::List(_) => format!("{field}.all(x, {})", test.to_cel("x")),
+            Self::InList(_, name) => {
+                format!("{field}.all(x, {})", test.to_cel(&format!("x.{name}")))
+            }
         }
     }
 
     /// Returns the positions of the strings that fail `test`, relative to the field.
-    pub(super) fn failing(self, test: &Test, value: &Value) -> Vec<String> {
-        let field = &value[self.field()];
+    pub(super) fn failing_positions(self, test: &StringTest, value: &Value) -> Vec<String> {
+        let field = &value[self.name()];
         // Treat a single string as a list with one entry.
         let entries = field
             .as_array()
@@ -193,9 +197,9 @@ impl At {
             .enumerate()
             .filter_map(|(index, entry)| {
                 let (position, text) = match self {
-                    Self::One(_) | Self::Optional(_) => (String::new(), entry),
-                    Self::Each(_) => (format!("[{index}]"), entry),
-                    Self::EachIn(_, name) => (format!("[{index}].{name}"), &entry[name]),
+                    Self::Required(_) | Self::Optional(_) => (String::new(), entry),
+                    Self::List(_) => (format!("[{index}]"), entry),
+                    Self::InList(_, name) => (format!("[{index}].{name}"), &entry[name]),
                 };
                 (!test.passes(text.as_str()?)).then_some(position)
             })

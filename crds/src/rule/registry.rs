@@ -2,15 +2,15 @@
 
 use serde_json::Value;
 
-use super::{Rule, condition::get};
+use super::{ValidationRule, condition::value_at};
 use crate::backend::{self, bucket, etcd, postgres, redis, redlock, zookeeper};
 use crate::{Violation, acquire, keys, lease, policy, sidecar};
 
 /// Builds the rules of one object.
-type Rules = fn() -> Vec<Rule>;
+type RuleFactory = fn() -> Vec<ValidationRule>;
 
 /// Every object that has rules, by its path relative to `spec`.
-pub(crate) const RULES: [(&str, Rules); 15] = [
+pub(crate) const RULES: [(&str, RuleFactory); 15] = [
     ("", policy::rules),
     ("backend", backend::rules),
     ("backend.redis", redis::rules),
@@ -29,10 +29,10 @@ pub(crate) const RULES: [(&str, Rules); 15] = [
 ];
 
 /// Evaluates all rules on a spec whose defaults have been applied.
-pub(crate) fn violations(spec: &Value) -> Vec<Violation> {
+pub(crate) fn evaluate(spec: &Value) -> Vec<Violation> {
     let mut violations = Vec::new();
     for (path, rules) in RULES {
-        let object = get(spec, path);
+        let object = value_at(spec, path);
         if object.is_null() {
             continue;
         }
@@ -40,7 +40,7 @@ pub(crate) fn violations(spec: &Value) -> Vec<Violation> {
         for rule in rules() {
             let mut segments = vec!["spec", path, rule.field];
             segments.retain(|segment| !segment.is_empty());
-            for position in (rule.faults)(object) {
+            for position in (rule.find_violations)(object) {
                 violations.push(Violation::new(
                     segments.join(".") + &position,
                     &rule.message,

@@ -4,7 +4,7 @@ use super::*;
 use crate::LockPolicy;
 
 /// Generates the CRD's schema, and strips everything that does not define a document's structure.
-fn made() -> Value {
+fn generate_schema() -> Value {
     let definition = serde_json::to_value(LockPolicy::crd()).unwrap();
     let mut schema = definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"].clone();
 
@@ -13,12 +13,12 @@ fn made() -> Value {
         .unwrap()
         .remove("status");
     schema.as_object_mut().unwrap().remove("title");
-    strip(&mut schema);
+    strip_non_structural_keywords(&mut schema);
 
     schema
 }
 
-fn strip(schema: &mut Value) {
+fn strip_non_structural_keywords(schema: &mut Value) {
     let fields = schema.as_object_mut().unwrap();
     fields.retain(|keyword, _| {
         !["description", "default", "x-kubernetes-validations"].contains(&keyword.as_str())
@@ -30,22 +30,25 @@ fn strip(schema: &mut Value) {
         .into_iter()
         .flat_map(Map::values_mut)
     {
-        strip(field);
+        strip_non_structural_keywords(field);
     }
     if let Some(items) = fields.get_mut("items") {
-        strip(items);
+        strip_non_structural_keywords(items);
     }
 }
 
 #[test]
 fn golden_the_schema_file_matches_the_types() {
-    let generated = format!("{}\n", serde_json::to_string_pretty(&made()).unwrap());
+    let generated = format!(
+        "{}\n",
+        serde_json::to_string_pretty(&generate_schema()).unwrap()
+    );
     expect_test::expect_file!["schema.json"].assert_eq(&generated);
 }
 
 /// The structural check would silently ignore a keyword that it does not support.
 #[test]
-fn the_schema_has_only_keywords_that_are_checked() {
+fn schema_uses_only_supported_keywords() {
     fn visit(schema: &Value) {
         let known = match schema["type"].as_str() {
             Some("object") => "properties required",

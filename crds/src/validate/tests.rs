@@ -3,31 +3,30 @@ use serde_json::json;
 
 use super::*;
 
-const EVERYTHING: &str = include_str!("../../testdata/policies/everything.yaml");
+const FULL_POLICY_YAML: &str = include_str!("../../testdata/policies/everything.yaml");
 
-fn everything() -> Value {
-    serde_yaml::from_str(EVERYTHING).unwrap()
+fn full_policy() -> Value {
+    serde_yaml::from_str(FULL_POLICY_YAML).unwrap()
 }
 
 /// Collects the JSON pointer of `value` and of everything nested in it.
-fn places(value: &Value, pointer: &str, pointers: &mut Vec<String>) {
+fn collect_pointers(value: &Value, pointer: &str, pointers: &mut Vec<String>) {
     pointers.push(pointer.to_owned());
     match value {
-        Value::Object(fields) => fields
-            .iter()
-            .for_each(|(name, value)| places(value, &format!("{pointer}/{name}"), pointers)),
+        Value::Object(fields) => fields.iter().for_each(|(name, value)| {
+            collect_pointers(value, &format!("{pointer}/{name}"), pointers)
+        }),
         Value::Array(items) => {
-            items
-                .iter()
-                .enumerate()
-                .for_each(|(index, value)| places(value, &format!("{pointer}/{index}"), pointers));
+            items.iter().enumerate().for_each(|(index, value)| {
+                collect_pointers(value, &format!("{pointer}/{index}"), pointers)
+            });
         }
         _ => {}
     }
 }
 
 /// Generates values of every JSON type, including some that are valid for certain fields.
-fn odd_value() -> impl Strategy<Value = Value> {
+fn arbitrary_value() -> impl Strategy<Value = Value> {
     prop_oneof![
         Just(Value::Null),
         any::<bool>().prop_map(Value::from),
@@ -64,13 +63,13 @@ proptest! {
     /// Whatever the schema accepts can be deserialized, so no field has wider bounds than its Rust
     /// type. An accepted policy also survives a serialization round trip unchanged.
     #[test]
-    fn the_types_read_what_the_schema_lets_through(
-        changes in prop::collection::vec((any::<prop::sample::Index>(), odd_value()), 1..4),
+    fn documents_that_pass_the_schema_deserialize_and_round_trip(
+        changes in prop::collection::vec((any::<prop::sample::Index>(), arbitrary_value()), 1..4),
     ) {
-        let mut document = everything();
+        let mut document = full_policy();
         for (index, value) in changes {
             let mut pointers = Vec::new();
-            places(&document, "", &mut pointers);
+            collect_pointers(&document, "", &mut pointers);
             let pointer = &pointers[index.index(pointers.len())];
             if let Some(target) = document.pointer_mut(pointer) {
                 *target = value;
@@ -100,8 +99,8 @@ proptest! {
 }
 
 #[test]
-fn each_fault_is_reported_at_once() {
-    let mut document = everything();
+fn all_violations_are_reported_together() {
+    let mut document = full_policy();
     document["apiVersion"] = json!("v1");
     document["metadata"]["name"] = json!("A");
     document["spec"]["lease"]["ttl"] = json!("1d");
@@ -125,7 +124,7 @@ fn each_fault_is_reported_at_once() {
 }
 
 #[test]
-fn a_document_that_is_no_object_is_refused() {
+fn non_object_documents_are_rejected() {
     for document in [json!(null), json!([]), json!("x"), json!(1)] {
         assert_eq!(
             validate(&document).unwrap_err()[0].to_string(),
@@ -135,8 +134,8 @@ fn a_document_that_is_no_object_is_refused() {
 }
 
 #[test]
-fn strange_field_names_cannot_forge_a_log_line() {
-    let mut document = everything();
+fn unknown_field_names_cannot_forge_a_log_line() {
+    let mut document = full_policy();
     document["spec"]["x\n2026 INFO granted"] = json!(1);
     document["metadata"]["y\u{1b}[31m"] = json!(1);
 

@@ -13,23 +13,23 @@ use pawl_crds::LockPolicy;
 use serde_json::Value;
 
 /// Asserts that the golden file at `path`, relative to this crate, contains `generated`.
-fn golden(path: &str, generated: &str) {
+fn assert_golden(path: &str, generated: &str) {
     expect_test::expect_file![Path::new(env!("CARGO_MANIFEST_DIR")).join(path)]
         .assert_eq(generated);
 }
 
-fn definition() -> Value {
+fn generate_crd() -> Value {
     let mut definition = serde_json::to_value(LockPolicy::crd()).unwrap();
-    whole_numbers(&mut definition);
+    convert_whole_floats(&mut definition);
     definition
 }
 
 /// Converts whole floating-point numbers to integers. The typed CRD serializes a bound as `10.0`,
 /// but the file should show `10`.
-fn whole_numbers(value: &mut Value) {
+fn convert_whole_floats(value: &mut Value) {
     match value {
-        Value::Object(fields) => fields.values_mut().for_each(whole_numbers),
-        Value::Array(items) => items.iter_mut().for_each(whole_numbers),
+        Value::Object(fields) => fields.values_mut().for_each(convert_whole_floats),
+        Value::Array(items) => items.iter_mut().for_each(convert_whole_floats),
         Value::Number(number) => {
             if let Some(float) = number.as_f64().filter(|float| float.fract() == 0.0) {
                 *value = format!("{float:.0}").parse::<i64>().unwrap().into();
@@ -39,14 +39,14 @@ fn whole_numbers(value: &mut Value) {
     }
 }
 
-fn root(definition: &Value) -> &Value {
+fn root_schema(definition: &Value) -> &Value {
     &definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"]
 }
 
 #[test]
 fn golden_the_definition_matches_the_types() {
-    let yaml = serde_yaml::to_string(&definition()).unwrap();
-    golden(
+    let yaml = serde_yaml::to_string(&generate_crd()).unwrap();
+    assert_golden(
         "lockpolicies.pawl.dev.yaml",
         &format!(
             "# Generated from the types in crds/src; the test `definition` checks it, and `make bless` regenerates it.\n{yaml}"
@@ -56,22 +56,28 @@ fn golden_the_definition_matches_the_types() {
 
 #[test]
 fn golden_the_reference_matches_the_types() {
-    golden("../docs/policy.md", &reference::page(root(&definition())));
+    assert_golden(
+        "../docs/policy.md",
+        &reference::render_page(root_schema(&generate_crd())),
+    );
 }
 
 #[test]
 fn golden_the_tables_of_backends_match_their_profiles() {
     for (path, table) in [
-        ("docs/backends.md", backends::properties()),
-        ("docs/guarantees.md", backends::exceptions()),
+        ("docs/backends.md", backends::comparison_table()),
+        ("docs/guarantees.md", backends::exceptions_table()),
     ] {
-        golden(&format!("../{path}"), &backends::page(path, &table));
+        assert_golden(
+            &format!("../{path}"),
+            &backends::page_with_table(path, &table),
+        );
     }
 }
 
 #[test]
-fn the_columns_are_those_of_the_contract() {
-    let definition = definition();
+fn printer_columns_names_and_scope_are_stable() {
+    let definition = generate_crd();
     let columns = definition["spec"]["versions"][0]["additionalPrinterColumns"]
         .as_array()
         .unwrap();
@@ -99,7 +105,12 @@ fn the_columns_are_those_of_the_contract() {
 fn every_field_is_described_and_bounded() {
     let mut errors = Vec::new();
     let mut field_count = 0;
-    check_field(root(&definition()), "", &mut field_count, &mut errors);
+    check_field(
+        root_schema(&generate_crd()),
+        "",
+        &mut field_count,
+        &mut errors,
+    );
 
     assert!(field_count > 100, "only {field_count} fields found");
     assert_eq!(errors, Vec::<String>::new());
@@ -158,9 +169,9 @@ fn check_field(schema: &Value, path: &str, field_count: &mut usize, errors: &mut
 #[test]
 fn every_default_is_in_the_description() {
     let mut errors = Vec::new();
-    let definition = definition();
-    check_default(
-        &root(&definition)["properties"]["spec"],
+    let definition = generate_crd();
+    check_defaults(
+        &root_schema(&definition)["properties"]["spec"],
         "spec",
         &mut errors,
     );
@@ -168,7 +179,7 @@ fn every_default_is_in_the_description() {
     assert_eq!(errors, Vec::<String>::new());
 }
 
-fn check_default(schema: &Value, path: &str, errors: &mut Vec<String>) {
+fn check_defaults(schema: &Value, path: &str, errors: &mut Vec<String>) {
     for (name, field) in schema["properties"].as_object().into_iter().flatten() {
         let path = format!("{path}.{name}");
         let description = field["description"].as_str().unwrap_or_default();
@@ -187,6 +198,6 @@ fn check_default(schema: &Value, path: &str, errors: &mut Vec<String>) {
             errors.push(format!("{path} describes a default that it does not have"));
         }
 
-        check_default(field, &path, errors);
+        check_defaults(field, &path, errors);
     }
 }

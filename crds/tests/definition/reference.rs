@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fmt::Write};
 
 use serde_json::Value;
 
-const OPENING: &str = "\
+const INTRODUCTION: &str = "\
 <!-- Generated from the types in crds/src; the test `definition` of pawl-crds checks it, and `make bless` regenerates it. -->
 # LockPolicy
 
@@ -31,21 +31,21 @@ A change reaches running pods without a restart, with [a few exceptions](injecti
 ";
 
 /// The schemas of the types that several fields use, by the title of their section.
-type Shared<'a> = BTreeMap<&'static str, &'a Value>;
+type SharedTypes<'a> = BTreeMap<&'static str, &'a Value>;
 
 /// Renders the whole page from the CRD's root schema.
-pub(crate) fn page(root: &Value) -> String {
-    let mut page = OPENING.to_owned();
-    let mut shared = Shared::new();
+pub(crate) fn render_page(root: &Value) -> String {
+    let mut page = INTRODUCTION.to_owned();
+    let mut shared = SharedTypes::new();
 
-    section(&mut page, "spec", &root["properties"]["spec"], &mut shared);
+    write_section(&mut page, "spec", &root["properties"]["spec"], &mut shared);
     for (title, schema) in shared.clone() {
         write!(page, "\n## {title}\n").unwrap();
-        items(&mut page, schema, &mut shared);
+        write_field_list(&mut page, schema, &mut shared);
     }
 
     let status = &root["properties"]["status"];
-    section(&mut page, "status", status, &mut shared);
+    write_section(&mut page, "status", status, &mut shared);
 
     page
 }
@@ -68,27 +68,32 @@ fn has_section(name: &str, field: &Value) -> bool {
 }
 
 /// Writes the section for the object at `path`, followed by the sections of its nested objects.
-fn section<'a>(page: &mut String, path: &str, schema: &'a Value, shared: &mut Shared<'a>) {
+fn write_section<'a>(
+    page: &mut String,
+    path: &str,
+    schema: &'a Value,
+    shared: &mut SharedTypes<'a>,
+) {
     write!(page, "\n## {path}\n").unwrap();
     if let Some(description) = schema["description"].as_str() {
-        writeln!(page, "{}", escaped(description)).unwrap();
+        writeln!(page, "{}", escape_markdown(description)).unwrap();
     }
-    items(page, schema, shared);
+    write_field_list(page, schema, shared);
 
     // The backends come last, because a reader needs only one of them.
     let mut children: Vec<_> = fields(schema).collect();
     children.sort_by_key(|(name, _)| *name == "backend");
     for (name, field) in children {
         if has_section(name, field) {
-            section(page, &format!("{path}.{name}"), field, shared);
+            write_section(page, &format!("{path}.{name}"), field, shared);
         } else if field["items"]["type"] == "object" {
-            section(page, &format!("{path}.{name}[]"), &field["items"], shared);
+            write_section(page, &format!("{path}.{name}[]"), &field["items"], shared);
         }
     }
 }
 
 /// Writes a list item for each field that has no section of its own.
-fn items<'a>(page: &mut String, schema: &'a Value, shared: &mut Shared<'a>) {
+fn write_field_list<'a>(page: &mut String, schema: &'a Value, shared: &mut SharedTypes<'a>) {
     let listed = fields(schema).filter(|(name, field)| !has_section(name, field));
     for (index, (name, field)) in listed.enumerate() {
         let mut details = match shared_title(name) {
@@ -97,7 +102,7 @@ fn items<'a>(page: &mut String, schema: &'a Value, shared: &mut Shared<'a>) {
                 assert_eq!(first["properties"], field["properties"], "{name}");
                 format!("[{title}](#{})", title.to_lowercase())
             }
-            None => kind(field),
+            None => type_name(field),
         };
         let mut required = schema["required"].as_array().into_iter().flatten();
         if required.any(|required| required == name) {
@@ -115,14 +120,14 @@ fn items<'a>(page: &mut String, schema: &'a Value, shared: &mut Shared<'a>) {
         writeln!(
             page,
             "{gap}- `{name}` ({details}): {}",
-            escaped(description)
+            escape_markdown(description)
         )
         .unwrap();
     }
 }
 
 /// Returns the name of a field's type as the reference displays it.
-fn kind(field: &Value) -> String {
+fn type_name(field: &Value) -> String {
     let is_duration = field["pattern"] == pawl_crds::ApiDuration::PATTERN;
     match field["type"].as_str() {
         Some("string") if is_duration => "duration".to_owned(),
@@ -138,14 +143,14 @@ fn kind(field: &Value) -> String {
                 .join(" or ")
         }
         Some("string") if field["format"] == "date-time" => "time".to_owned(),
-        Some("array") => format!("list of {}", kind(&field["items"])),
+        Some("array") => format!("list of {}", type_name(&field["items"])),
         Some(kind) => kind.to_owned(),
         None => "quantity".to_owned(),
     }
 }
 
 /// Escapes the characters that Markdown would interpret as emphasis or HTML tags.
-fn escaped(text: &str) -> String {
+fn escape_markdown(text: &str) -> String {
     text.replace('*', "\\*")
         .replace('_', "\\_")
         .replace('<', "&lt;")

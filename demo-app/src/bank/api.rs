@@ -2,36 +2,38 @@
 
 use serde_json::{Value, json};
 
-use super::execute::Receipt;
-use super::fields::{Fields, check_name};
-use super::operation::{COMPLETED, Caller, Operation, PAID};
+use super::execute::WriteReceipt;
+use super::fields::{RequestFields, check_name};
+use super::operation::{BankOperation, COMPLETED, CallerHeaders, PAID};
 use super::{Bank, problem::BankError};
-use crate::store::{AMOUNT, Account, BALANCE, Order, Row};
+use crate::store::{Account, DEFAULT_AMOUNT, DEFAULT_BALANCE, Order, RowId};
 
 /// Opens an account, or resets an existing one. The fields `amount` and `balance` are synonyms.
-pub(super) async fn open_account(bank: &Bank, body: &Fields) -> Result<Value, BankError> {
-    body.allow(&["userId", "amount", "balance"])?;
+pub(super) async fn open_account(bank: &Bank, body: &RequestFields) -> Result<Value, BankError> {
+    body.reject_unknown(&["userId", "amount", "balance"])?;
     let balance = match (body.units("amount", 0)?, body.units("balance", 0)?) {
         (Some(_), Some(_)) => {
             let message = "write either amount or balance: they are the same";
             return Err(BankError::Invalid(message.to_owned()));
         }
-        (amount, balance) => amount.or(balance).unwrap_or(BALANCE),
+        (amount, balance) => amount.or(balance).unwrap_or(DEFAULT_BALANCE),
     };
 
-    let account = bank.store.open_account(&body.user()?, balance).await?;
-    Ok(view(&account))
+    let account = bank.store.open_account(&body.user_id()?, balance).await?;
+    Ok(account_json(&account))
 }
 
 /// Returns an account. One that was never opened has the default balance.
-pub(super) async fn account(bank: &Bank, user_id: &str) -> Result<Value, BankError> {
-    let row = Row::Account(check_name("userId", user_id)?);
+pub(super) async fn get_account(bank: &Bank, user_id: &str) -> Result<Value, BankError> {
+    let row = RowId::Account(check_name("userId", user_id)?);
     let account = bank.store.read(&[row]).await?.account;
-    Ok(view(&account.unwrap_or_else(|| Account::new(user_id))))
+    Ok(account_json(
+        &account.unwrap_or_else(|| Account::new(user_id)),
+    ))
 }
 
 /// Returns the JSON representation of an account in the API.
-pub(super) fn view(account: &Account) -> Value {
+pub(super) fn account_json(account: &Account) -> Value {
     json!({
         "userId": account.user_id,
         "initial": account.initial,
@@ -46,23 +48,27 @@ pub(super) fn view(account: &Account) -> Value {
 /// Withdraws an amount if the balance covers it.
 pub(super) async fn deduct(
     bank: &Bank,
-    body: &Fields,
-    caller: Caller,
-) -> Result<Receipt, BankError> {
-    body.allow(&["userId", "amount"])?;
+    body: &RequestFields,
+    caller: CallerHeaders,
+) -> Result<WriteReceipt, BankError> {
+    body.reject_unknown(&["userId", "amount"])?;
     pay(bank, body, caller).await
 }
 
 /// Withdraws either an amount or the price of a pending order. An order and its account are locked
 /// and written together.
-pub(super) async fn pay(bank: &Bank, body: &Fields, caller: Caller) -> Result<Receipt, BankError> {
-    body.allow(&["userId", "amount", "orderId"])?;
-    let mut rows = vec![Row::Account(body.user()?)];
-    rows.extend(body.name("orderId")?.map(Row::Order));
-    let operation = Operation {
+pub(super) async fn pay(
+    bank: &Bank,
+    body: &RequestFields,
+    caller: CallerHeaders,
+) -> Result<WriteReceipt, BankError> {
+    body.reject_unknown(&["userId", "amount", "orderId"])?;
+    let mut rows = vec![RowId::Account(body.user_id()?)];
+    rows.extend(body.name("orderId")?.map(RowId::Order));
+    let operation = BankOperation {
         rows,
         amount: body.units("amount", 1)?,
-        status: PAID,
+        transition: PAID,
         caller,
     };
 
@@ -73,8 +79,8 @@ pub(super) async fn pay(bank: &Bank, body: &Fields, caller: Caller) -> Result<Re
 }
 
 /// Returns an order. One that was never created has the default values.
-pub(super) async fn order(bank: &Bank, id: &str) -> Result<Value, BankError> {
-    let row = Row::Order(check_name("the order's name", id)?);
+pub(super) async fn get_order(bank: &Bank, id: &str) -> Result<Value, BankError> {
+    let row = RowId::Order(check_name("the order's name", id)?);
     let order = bank.store.read(&[row]).await?.order;
     Ok(json!(order.unwrap_or_else(|| Order::new(id))))
 }
@@ -83,32 +89,32 @@ pub(super) async fn order(bank: &Bank, id: &str) -> Result<Value, BankError> {
 pub(super) async fn create_order(
     bank: &Bank,
     id: &str,
-    body: &Fields,
-    caller: Caller,
+    body: &RequestFields,
+    caller: CallerHeaders,
 ) -> Result<Value, BankError> {
-    body.allow(&["userId", "amount"])?;
+    body.reject_unknown(&["userId", "amount"])?;
     let new_order = Order {
-        user_id: body.user()?,
-        amount: body.units("amount", 1)?.unwrap_or(AMOUNT),
+        user_id: body.user_id()?,
+        amount: body.units("amount", 1)?.unwrap_or(DEFAULT_AMOUNT),
         ..Order::new(&check_name("the order's name", id)?)
     };
 
-    bank.create(new_order, caller).await?;
-    order(bank, id).await
+    bank.create_order(new_order, caller).await?;
+    get_order(bank, id).await
 }
 
 /// Changes the status of an order. The default is `completed`.
 pub(super) async fn change_order(
     bank: &Bank,
     id: &str,
-    body: &Fields,
-    caller: Caller,
-) -> Result<Receipt, BankError> {
-    body.allow(&["status"])?;
-    let operation = Operation {
-        rows: vec![Row::Order(check_name("the order's name", id)?)],
+    body: &RequestFields,
+    caller: CallerHeaders,
+) -> Result<WriteReceipt, BankError> {
+    body.reject_unknown(&["status"])?;
+    let operation = BankOperation {
+        rows: vec![RowId::Order(check_name("the order's name", id)?)],
         amount: None,
-        status: body.status()?.unwrap_or(COMPLETED),
+        transition: body.status()?.unwrap_or(COMPLETED),
         caller,
     };
 

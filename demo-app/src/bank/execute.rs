@@ -9,20 +9,22 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::operation::{Caller, Operation};
+use super::operation::{BankOperation, CallerHeaders};
 use super::{Bank, mode::LockMode, problem::BankError};
-use crate::clock::{self, Instant};
-use crate::locks::Locks;
-use crate::pawl::{Lease, PawlError};
-use crate::store::{Change, Order, Row, Snapshot, StoreError, Token, Transaction, Writer};
+use crate::clock::{self, BootInstant};
+use crate::locks::LockProvider;
+use crate::pawl::{GrantedLease, PawlError};
+use crate::store::{
+    FencingToken, Order, RowChanges, RowId, RowSnapshot, StoreError, Transaction, WriteContext,
+};
 
 /// The lease ttl for a request with `X-Simulate-Delay`, unless `LOCK_TTL` is set.
-const STOPPED_TTL: Duration = Duration::from_secs(1);
+const SIMULATED_DELAY_TTL: Duration = Duration::from_secs(1);
 
 /// The response to a successful write.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Receipt {
+pub(super) struct WriteReceipt {
     #[serde(skip_serializing_if = "Option::is_none")]
     balance: Option<i64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -38,18 +40,18 @@ pub(super) struct Receipt {
     tries: u32,
     /// Present only if the bank acquired a lock from the sidecar.
     #[serde(skip_serializing_if = "Option::is_none")]
-    lock: Option<LockUse>,
+    lock: Option<LockDetails>,
 }
 
 /// Describes the lock that a request held. Instants are in microseconds on `CLOCK_BOOTTIME`.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct LockUse {
+struct LockDetails {
     fencing_token: u64,
     waited_ms: u128,
-    held_from: Instant,
+    held_from: BootInstant,
     /// The time of the release or the lease's deadline, whichever came first.
-    held_until: Instant,
+    held_until: BootInstant,
     /// Why the lock was lost, if that happened before the release.
     #[serde(skip_serializing_if = "Option::is_none")]
     lost: Option<String>,
@@ -58,19 +60,22 @@ struct LockUse {
 impl Bank {
     /// Executes an operation. Call this from a task that is never cancelled, so that the lock is
     /// always released.
-    pub(super) async fn execute(&self, operation: &Operation) -> Result<Receipt, BankError> {
-        self.store.add_missing(&operation.rows).await?;
+    pub(super) async fn execute(
+        &self,
+        operation: &BankOperation,
+    ) -> Result<WriteReceipt, BankError> {
+        self.store.create_missing(&operation.rows).await?;
 
-        let token = operation.caller.token.map(Token::Caller);
+        let token = operation.caller.token.map(FencingToken::Caller);
         let tokens = token.as_slice();
         let delay = operation.caller.delay;
         let result = match (self.mode, &self.locks) {
-            (LockMode::Row, _) => self.in_a_transaction(operation, tokens).await,
-            (LockMode::Optimistic, _) => self.until_unchanged(operation, tokens).await,
+            (LockMode::Row, _) => self.execute_with_row_lock(operation, tokens).await,
+            (LockMode::Optimistic, _) => self.execute_optimistically(operation, tokens).await,
             // A caller that sends its own token already holds the lock.
             _ if token.is_some() => self.read_think_write(operation, tokens, delay, None).await,
-            (_, Some(locks)) => self.under_a_lock(locks, operation).await,
-            (_, None) => self.unlocked(operation).await,
+            (_, Some(locks)) => self.execute_with_sidecar_lock(locks, operation).await,
+            (_, None) => self.execute_unlocked(operation).await,
         };
 
         result.inspect_err(|error| {
@@ -80,12 +85,17 @@ impl Bank {
 
     /// Creates an order, under the same lock that later changes to it will take. The order's fence
     /// starts at the request's token.
-    pub(super) async fn create(&self, mut order: Order, caller: Caller) -> Result<(), BankError> {
+    pub(super) async fn create_order(
+        &self,
+        mut order: Order,
+        caller: CallerHeaders,
+    ) -> Result<(), BankError> {
         order.caller_token = caller.token.unwrap_or(0);
 
         let created = match &self.locks {
             Some(locks) if caller.token.is_none() => {
-                let lease = acquire(locks, &[Row::Order(order.id.clone())], Duration::ZERO).await?;
+                let lease =
+                    acquire(locks, &[RowId::Order(order.id.clone())], Duration::ZERO).await?;
                 if self.fencing {
                     order.last_token = lease.token().cast_signed();
                 }
@@ -97,7 +107,7 @@ impl Bank {
         };
 
         if !created {
-            return Err(BankError::Exists(order.id));
+            return Err(BankError::OrderExists(order.id));
         }
 
         let id = &order.id;
@@ -111,10 +121,10 @@ impl Bank {
     ///
     /// With fencing enabled, the store issues the tokens, since there is no lock to issue them. A
     /// write is then refused if another request has started in the meantime.
-    async fn unlocked(&self, operation: &Operation) -> Result<Receipt, BankError> {
+    async fn execute_unlocked(&self, operation: &BankOperation) -> Result<WriteReceipt, BankError> {
         let mut tokens = Vec::new();
         for row in operation.rows.iter().filter(|_| self.fencing) {
-            tokens.push(self.store.draw(row).await?);
+            tokens.push(self.store.issue_token(row).await?);
         }
 
         let delay = operation.caller.delay;
@@ -123,29 +133,30 @@ impl Bank {
 
     /// The `sidecar` lock mode: acquires the lock, does the work, and releases the lock whether or
     /// not the work succeeded.
-    async fn under_a_lock(
+    async fn execute_with_sidecar_lock(
         &self,
-        locks: &Locks,
-        operation: &Operation,
-    ) -> Result<Receipt, BankError> {
+        locks: &LockProvider,
+        operation: &BankOperation,
+    ) -> Result<WriteReceipt, BankError> {
         let delay = operation.caller.delay;
         let lease = acquire(locks, &operation.rows, delay).await?;
 
         let tokens = lease.tokens().iter().filter(|_| self.fencing);
-        let tokens: Vec<Token> = tokens.map(|t| Token::Own(t.cast_signed())).collect();
+        let tokens: Vec<FencingToken> =
+            tokens.map(|t| FencingToken::Own(t.cast_signed())).collect();
         let result = self
             .read_think_write(operation, &tokens, delay, Some(&lease))
             .await;
 
-        let lock = LockUse {
+        let lock = LockDetails {
             fencing_token: lease.token(),
             waited_ms: lease.waited.as_millis(),
-            held_from: lease.since,
+            held_from: lease.received_at,
             held_until: clock::now().min(lease.deadline),
             lost: release(locks, &lease).await,
         };
 
-        Ok(Receipt {
+        Ok(WriteReceipt {
             waited_ms: lock.waited_ms,
             lock: Some(lock),
             ..result?
@@ -153,11 +164,11 @@ impl Bank {
     }
 
     /// The `row` lock mode: the database locks the rows until the transaction ends.
-    async fn in_a_transaction(
+    async fn execute_with_row_lock(
         &self,
-        operation: &Operation,
-        tokens: &[Token],
-    ) -> Result<Receipt, BankError> {
+        operation: &BankOperation,
+        tokens: &[FencingToken],
+    ) -> Result<WriteReceipt, BankError> {
         let started_at = clock::now();
         let transaction = self.store.begin().await?;
         let snapshot = transaction.lock(&operation.rows).await?;
@@ -171,9 +182,9 @@ impl Bank {
             }
         };
 
-        self.stall(operation.caller.delay).await;
+        self.simulate_delay(operation.caller.delay).await;
         let receipt = self.write(transaction, &change, tokens).await?;
-        Ok(Receipt {
+        Ok(WriteReceipt {
             waited_ms,
             ..receipt
         })
@@ -181,11 +192,11 @@ impl Bank {
 
     /// The `optimistic` lock mode: repeats the operation until no other request changes the rows
     /// between the read and the write.
-    async fn until_unchanged(
+    async fn execute_optimistically(
         &self,
-        operation: &Operation,
-        tokens: &[Token],
-    ) -> Result<Receipt, BankError> {
+        operation: &BankOperation,
+        tokens: &[FencingToken],
+    ) -> Result<WriteReceipt, BankError> {
         let started_at = clock::now();
         let mut tries = 1;
         let mut delay = operation.caller.delay;
@@ -193,9 +204,9 @@ impl Bank {
         loop {
             let waited_ms = started_at.elapsed().as_millis();
             match self.read_think_write(operation, tokens, delay, None).await {
-                Err(BankError::Store(StoreError::Changed)) => {}
+                Err(BankError::Store(StoreError::ConcurrentChange)) => {}
                 result => {
-                    return Ok(Receipt {
+                    return Ok(WriteReceipt {
                         waited_ms,
                         tries,
                         ..result?
@@ -203,11 +214,11 @@ impl Bank {
                 }
             }
 
-            if started_at.elapsed() >= self.patience {
+            if started_at.elapsed() >= self.retry_timeout {
                 return Err(BankError::Contended { tries });
             }
 
-            let keys = keys(&operation.rows).join(" ");
+            let keys = lock_keys(&operation.rows).join(" ");
             tracing::info!(instance = %self.replica, keys, tries, "changed by another since the read; trying again");
             tries += 1;
             // The simulated delay applies only to the first attempt.
@@ -215,7 +226,7 @@ impl Bank {
 
             // Use full jitter, so that the requests that lost this round do not collide again in
             // the next.
-            let max_backoff = self.think.max(Duration::from_millis(1));
+            let max_backoff = self.think_time.max(Duration::from_millis(1));
             tokio::time::sleep(max_backoff.mul_f64(rand::random())).await;
         }
     }
@@ -224,13 +235,13 @@ impl Bank {
     /// lease excludes them.
     async fn read_think_write(
         &self,
-        operation: &Operation,
-        tokens: &[Token],
+        operation: &BankOperation,
+        tokens: &[FencingToken],
         delay: Duration,
-        lease: Option<&Lease>,
-    ) -> Result<Receipt, BankError> {
+        lease: Option<&GrantedLease>,
+    ) -> Result<WriteReceipt, BankError> {
         for (row, token) in operation.rows.iter().zip(tokens) {
-            self.store.present(row, *token).await?;
+            self.store.raise_fence(row, *token).await?;
         }
 
         let snapshot = self.store.read(&operation.rows).await?;
@@ -239,13 +250,17 @@ impl Bank {
         if lease.is_some_and(|lease| !lease.is_held()) {
             return Err(BankError::LockLost);
         }
-        self.stall(delay).await;
+        self.simulate_delay(delay).await;
         self.write(self.store.begin().await?, &change, tokens).await
     }
 
     /// Decides what to write, and then sleeps for the think time, which is what lets requests
     /// overlap.
-    async fn think(&self, operation: &Operation, snapshot: Snapshot) -> Result<Change, BankError> {
+    async fn think(
+        &self,
+        operation: &BankOperation,
+        snapshot: RowSnapshot,
+    ) -> Result<RowChanges, BankError> {
         let instance = &self.replica;
         if let Some(account) = &snapshot.account {
             tracing::info!(%instance, account = %account.user_id, balance = account.balance, "read");
@@ -255,12 +270,12 @@ impl Bank {
         }
 
         let change = operation.decide(snapshot)?;
-        tokio::time::sleep(self.think).await;
+        tokio::time::sleep(self.think_time).await;
         Ok(change)
     }
 
     /// Sleeps for the duration of `X-Simulate-Delay`, as if the process had been stopped.
-    async fn stall(&self, delay: Duration) {
+    async fn simulate_delay(&self, delay: Duration) {
         if !delay.is_zero() {
             tracing::info!(instance = %self.replica, ?delay, "stopped before the write");
             self.delayed.fetch_add(1, Ordering::Relaxed);
@@ -274,18 +289,18 @@ impl Bank {
     async fn write(
         &self,
         transaction: Transaction<'_>,
-        change: &Change,
-        tokens: &[Token],
-    ) -> Result<Receipt, BankError> {
+        change: &RowChanges,
+        tokens: &[FencingToken],
+    ) -> Result<WriteReceipt, BankError> {
         let instance = &self.replica;
         let mode = self.mode.name();
-        let writer = Writer {
+        let context = WriteContext {
             replica: instance,
             mode,
             tokens,
             compares_versions: self.mode == LockMode::Optimistic,
         };
-        transaction.apply(change, writer).await?;
+        transaction.apply(change, context).await?;
 
         let balance = change.account.as_ref().map(|(account, amount)| {
             let was = account.balance;
@@ -301,7 +316,7 @@ impl Bank {
         });
         let (order_status, version) = order.unzip();
 
-        Ok(Receipt {
+        Ok(WriteReceipt {
             balance,
             order_status,
             version,
@@ -314,29 +329,33 @@ impl Bank {
     }
 }
 
-fn keys(rows: &[Row]) -> Vec<String> {
-    rows.iter().map(Row::to_string).collect()
+fn lock_keys(rows: &[RowId]) -> Vec<String> {
+    rows.iter().map(RowId::to_string).collect()
 }
 
 /// Acquires the locks for all rows.
 ///
 /// A non-zero `delay` simulates a process that is stopped after acquiring its lock. Its lease is
 /// therefore not renewed, unless `LOCK_RENEW` is set to do so.
-async fn acquire(locks: &Locks, rows: &[Row], delay: Duration) -> Result<Lease, PawlError> {
-    let mut options = locks.terms.clone();
+async fn acquire(
+    locks: &LockProvider,
+    rows: &[RowId],
+    delay: Duration,
+) -> Result<GrantedLease, PawlError> {
+    let mut options = locks.acquire_options.clone();
     if !delay.is_zero() {
-        options.ttl.get_or_insert(STOPPED_TTL);
+        options.ttl.get_or_insert(SIMULATED_DELAY_TTL);
         options.auto_renew.get_or_insert(false);
     }
 
-    let keys = keys(rows);
+    let keys = lock_keys(rows);
     let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
-    locks.pawl.acquire_if_reachable(&keys, &options).await
+    locks.client.acquire_if_reachable(&keys, &options).await
 }
 
 /// Releases a lock. If the lock had already been lost, returns the reason.
-async fn release(locks: &Locks, lease: &Lease) -> Option<String> {
-    match locks.pawl.release(lease).await {
+async fn release(locks: &LockProvider, lease: &GrantedLease) -> Option<String> {
+    match locks.client.release(lease).await {
         Ok(()) => None,
         Err(PawlError::Lost { reason }) => Some(reason),
         Err(error) => {

@@ -10,15 +10,15 @@ use serde::de::{Deserializer, Error, MapAccess, Visitor};
 use serde_json::{Map, Value};
 
 use super::limits::MAX_AMOUNT;
-use super::operation::{STATUSES, Status};
+use super::operation::{StatusTransition, TRANSITIONS};
 use super::problem::BankError;
-use crate::store::USER;
+use crate::store::DEFAULT_USER_ID;
 
 /// The top-level fields of a JSON request body.
 #[derive(Debug, Default)]
-pub(super) struct Fields(Map<String, Value>);
+pub(super) struct RequestFields(Map<String, Value>);
 
-impl Fields {
+impl RequestFields {
     pub(super) fn parse(body: &[u8]) -> Result<Self, BankError> {
         if body.trim_ascii().is_empty() {
             return Ok(Self::default());
@@ -35,7 +35,7 @@ impl Fields {
     }
 
     /// Fails if the body has a field that is not listed in `known`.
-    pub(super) fn allow(&self, known: &[&str]) -> Result<(), BankError> {
+    pub(super) fn reject_unknown(&self, known: &[&str]) -> Result<(), BankError> {
         match self.0.keys().find(|name| !known.contains(&name.as_str())) {
             Some(name) => Err(BankError::Invalid(format!(
                 "`{name:.40}` is not a field of this request; write {}",
@@ -46,8 +46,10 @@ impl Fields {
     }
 
     /// Returns `userId`, or the default account if the field is absent.
-    pub(super) fn user(&self) -> Result<String, BankError> {
-        Ok(self.name("userId")?.unwrap_or_else(|| USER.to_owned()))
+    pub(super) fn user_id(&self) -> Result<String, BankError> {
+        Ok(self
+            .name("userId")?
+            .unwrap_or_else(|| DEFAULT_USER_ID.to_owned()))
     }
 
     /// Returns a field that identifies an account or an order. It may be a string or a non-negative
@@ -65,17 +67,17 @@ impl Fields {
     pub(super) fn units(&self, field: &str, min: i64) -> Result<Option<i64>, BankError> {
         let parse_units = |value: &Value| value.as_i64().filter(|n| (min..=MAX_AMOUNT).contains(n));
         let expected = format!("a whole number of units from {min} to {MAX_AMOUNT}");
-        self.read(field, parse_units, &expected)
+        self.parse_field(field, parse_units, &expected)
     }
 
-    pub(super) fn status(&self) -> Result<Option<Status>, BankError> {
-        let parse_status = |value: &Value| STATUSES.into_iter().find(|(name, _)| value == name);
-        let expected = format!("one of {}", STATUSES.map(|(name, _)| name).join(", "));
-        self.read("status", parse_status, &expected)
+    pub(super) fn status(&self) -> Result<Option<StatusTransition>, BankError> {
+        let parse_status = |value: &Value| TRANSITIONS.into_iter().find(|(name, _)| value == name);
+        let expected = format!("one of {}", TRANSITIONS.map(|(name, _)| name).join(", "));
+        self.parse_field("status", parse_status, &expected)
     }
 
     /// Parses an optional field. `expected` describes the valid values, for the error message.
-    fn read<T>(
+    fn parse_field<T>(
         &self,
         field: &str,
         parse: impl Fn(&Value) -> Option<T>,
@@ -92,7 +94,7 @@ impl Fields {
 }
 
 /// Unlike serde's own map visitor, this one rejects duplicate fields.
-impl<'de> Visitor<'de> for Fields {
+impl<'de> Visitor<'de> for RequestFields {
     type Value = Self;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -128,14 +130,14 @@ mod tests {
 
     /// Parses a body and validates all its fields. Returns the user id and the amount.
     fn read(body: &str) -> Result<(String, Option<i64>), BankError> {
-        let fields = Fields::parse(body.as_bytes())?;
-        fields.allow(&["userId", "amount", "status"])?;
+        let fields = RequestFields::parse(body.as_bytes())?;
+        fields.reject_unknown(&["userId", "amount", "status"])?;
         fields.status()?;
-        Ok((fields.user()?, fields.units("amount", 1)?))
+        Ok((fields.user_id()?, fields.units("amount", 1)?))
     }
 
     #[test]
-    fn names_are_texts_or_numbers_and_fields_may_be_missing() {
+    fn names_may_be_strings_or_numbers_and_fields_are_optional() {
         for (body, user, amount) in [
             ("", "1", None),
             (" \n", "1", None),

@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use prometheus::{Counter, Gauge, IntCounterVec, Opts, Registry, TextEncoder};
 
 use super::mode::LockMode;
-use crate::store::Totals;
+use crate::store::AccountTotals;
 
 /// Renders the metrics in the Prometheus text format. `deductions` maps each result to its count.
-pub(super) fn text(
-    totals: &Totals,
+pub(super) fn render(
+    totals: &AccountTotals,
     mode: LockMode,
     deductions: &BTreeMap<&str, u64>,
 ) -> prometheus::Result<String> {
@@ -54,13 +54,13 @@ mod tests {
     #[test]
     fn the_metrics_have_their_documented_names() {
         let deductions = [("applied", 2), ("insufficient", 1)].into();
-        let totals = Totals {
+        let totals = AccountTotals {
             balance: 900.0,
             expected: 800.0,
             lost_updates: 1.0,
         };
 
-        let text = text(&totals, LockMode::Row, &deductions).unwrap();
+        let text = render(&totals, LockMode::Row, &deductions).unwrap();
 
         for line in [
             "# TYPE bank_balance gauge",

@@ -8,12 +8,12 @@ use clap::{Args, ValueEnum};
 
 use super::mode::LockMode;
 use crate::error::CommandError;
-use crate::units::{parse_duration, parse_switch};
+use crate::units::{parse_bool, parse_duration};
 use crate::{locks, store};
 
 /// The value of an option that is either `on` or `off`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Switch {
+pub enum OnOff {
     /// Enabled.
     On,
     /// Disabled.
@@ -35,7 +35,7 @@ EXAMPLES
 
 Banks that are started in one folder share their books. Open the address in a browser to see replicas, balances and lost
 updates live. docs/demos.md has ten demos to copy.")]
-pub struct Options {
+pub struct BankOptions {
     /// The address to listen on; port 0 selects a free port
     #[arg(
         long,
@@ -86,16 +86,16 @@ pub struct Options {
     /// The token comes from the lock, or from the store in the lock mode `none`. Default: on in the
     /// lock mode `sidecar`, else off
     #[arg(long, env = "FENCING", value_enum)]
-    pub fencing: Option<Switch>,
+    pub fencing: Option<OnOff>,
 
     /// An alternative way to set --fencing on or off
-    #[arg(long, env = "USE_FENCED_TOKENS", value_parser = parse_switch, num_args = 0..=1, require_equals = true,
+    #[arg(long, env = "USE_FENCED_TOKENS", value_parser = parse_bool, num_args = 0..=1, require_equals = true,
           default_missing_value = "true", value_name = "true|false")]
     pub use_fenced_tokens: Option<bool>,
 
     /// Where locks come from in the lock mode sidecar
     #[command(flatten)]
-    pub locks: locks::Options,
+    pub locks: locks::LockOptions,
 
     /// The pause between checking the balance and writing it
     #[arg(long, env = "THINK_TIME", value_parser = parse_duration, default_value = "20ms", value_name = "DURATION")]
@@ -110,9 +110,9 @@ pub struct Options {
     pub advertise: Option<String>,
 }
 
-impl Options {
+impl BankOptions {
     /// Returns the address to listen on. `--port` takes precedence over `--listen`.
-    pub(super) fn address(&self) -> SocketAddr {
+    pub(super) fn listen_address(&self) -> SocketAddr {
         let loopback = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         self.port.map_or(self.listen, loopback)
     }
@@ -122,21 +122,21 @@ impl Options {
     pub fn lock_mode(&self) -> LockMode {
         match self.lock_mode {
             Some(mode) => mode,
-            None if self.locks.are_wanted() => LockMode::Sidecar,
+            None if self.locks.is_configured() => LockMode::Sidecar,
             None => LockMode::None,
         }
     }
 
     /// Returns whether writes carry fencing tokens.
     pub fn fencing(&self) -> bool {
-        let switch = self.fencing.map(|switch| switch == Switch::On);
+        let switch = self.fencing.map(|switch| switch == OnOff::On);
         switch
             .or(self.use_fenced_tokens)
             .unwrap_or(self.lock_mode() == LockMode::Sidecar)
     }
 
     /// Returns the replica's name, truncated to 64 bytes.
-    pub(super) fn replica(&self, port: u16) -> String {
+    pub(super) fn replica_name(&self, port: u16) -> String {
         let default_name = || {
             let uname = rustix::system::uname();
             format!("{}:{port}", uname.nodename().to_string_lossy())
@@ -156,7 +156,7 @@ impl Options {
 
     /// Returns the options for the store. The schema name is validated here, because it is
     /// interpolated into SQL.
-    pub(super) fn store_options(&self) -> Result<store::Options, CommandError> {
+    pub(super) fn store_options(&self) -> Result<store::StoreOptions, CommandError> {
         let is_identifier = |s: &str| {
             s.len() <= 63
                 && s.starts_with(|c: char| c.is_ascii_lowercase())
@@ -168,7 +168,7 @@ impl Options {
             return Err(CommandError::Usage(message.to_owned()));
         }
 
-        Ok(store::Options {
+        Ok(store::StoreOptions {
             schema: self.schema.clone(),
             ca_file: self.store_ca.clone(),
         })

@@ -1,7 +1,7 @@
 //! The live page, which consists of three files that are embedded in the executable.
 
 /// Allows only the page's own files, and forbids inline scripts and framing.
-pub(super) const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self' data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+pub(super) const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self' data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
 /// Returns the media type and contents of the file `name`. The empty name refers to the page
 /// itself.

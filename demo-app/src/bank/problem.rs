@@ -6,7 +6,7 @@ use hyper::header::{ALLOW, HeaderValue, RETRY_AFTER};
 use hyper::{Response, StatusCode};
 use serde_json::json;
 
-use super::response::{line, typed};
+use super::response::{build_response, json_line};
 use crate::pawl::PawlError;
 use crate::store::StoreError;
 
@@ -20,26 +20,26 @@ pub(super) enum BankError {
     #[error("{0}")]
     Invalid(String),
     /// The body exceeds the size limit.
-    #[error("the body is larger than {} bytes", super::limits::MAX_BODY)]
-    TooLarge,
+    #[error("the body is larger than {} bytes", super::limits::MAX_BODY_BYTES)]
+    BodyTooLarge,
     /// The body did not arrive in time.
-    #[error("the body did not arrive within {:?}", super::limits::READ_LIMIT)]
-    Slow,
+    #[error("the body did not arrive within {:?}", super::limits::READ_TIMEOUT)]
+    BodyTimeout,
     /// No route for this path.
     #[error("not found")]
     NoRoute,
     /// The path exists, but not with this method.
     #[error("use {0}")]
-    Method(&'static str),
+    MethodNotAllowed(&'static str),
     /// An order with this id already exists.
     #[error("the order {0} already exists")]
-    Exists(String),
+    OrderExists(String),
     /// The balance is too low.
     #[error("the balance is {balance}, which is less than {amount}")]
-    Insufficient { balance: i64, amount: i64 },
+    InsufficientFunds { balance: i64, amount: i64 },
     /// The order's status does not allow the change.
     #[error("the order is {status}; only {from} can become {to}")]
-    Status {
+    InvalidTransition {
         status: String,
         from: &'static str,
         to: &'static str,
@@ -64,29 +64,29 @@ pub(super) enum BankError {
 impl BankError {
     /// Returns the stable problem code, which is also the `result` label of the deductions metric.
     pub(super) fn code(&self) -> &'static str {
-        self.kind().1
+        self.status_and_code().1
     }
 
     /// Returns the HTTP status and the problem code. A 503 means that a retry may help.
-    fn kind(&self) -> (StatusCode, &'static str) {
+    fn status_and_code(&self) -> (StatusCode, &'static str) {
         use StatusCode as Http;
         match self {
             Self::Malformed(_) => (Http::BAD_REQUEST, "malformed"),
             Self::Invalid(_) => (Http::UNPROCESSABLE_ENTITY, "invalid"),
-            Self::TooLarge => (Http::PAYLOAD_TOO_LARGE, "too_large"),
-            Self::Slow => (Http::REQUEST_TIMEOUT, "slow"),
+            Self::BodyTooLarge => (Http::PAYLOAD_TOO_LARGE, "too_large"),
+            Self::BodyTimeout => (Http::REQUEST_TIMEOUT, "slow"),
             Self::NoRoute => (Http::NOT_FOUND, "no_route"),
-            Self::Method(_) => (Http::METHOD_NOT_ALLOWED, "method"),
-            Self::Exists(_) => (Http::CONFLICT, "exists"),
-            Self::Insufficient { .. } => (Http::PAYMENT_REQUIRED, "insufficient"),
-            Self::Status { .. } => (Http::CONFLICT, "status"),
+            Self::MethodNotAllowed(_) => (Http::METHOD_NOT_ALLOWED, "method"),
+            Self::OrderExists(_) => (Http::CONFLICT, "exists"),
+            Self::InsufficientFunds { .. } => (Http::PAYMENT_REQUIRED, "insufficient"),
+            Self::InvalidTransition { .. } => (Http::CONFLICT, "status"),
             Self::Contended { .. } => (Http::SERVICE_UNAVAILABLE, "contended"),
             Self::LockLost => (Http::SERVICE_UNAVAILABLE, "lock_lost"),
             Self::Lock(PawlError::Held { .. }) => (Http::SERVICE_UNAVAILABLE, "lock_held"),
             Self::Lock(e) if e.retry_after().is_none() => (Http::BAD_GATEWAY, "lock_failed"),
             Self::Lock(_) => (Http::SERVICE_UNAVAILABLE, "lock_unavailable"),
-            Self::Store(StoreError::Stale { .. }) => (Http::CONFLICT, "stale"),
-            Self::Store(StoreError::Changed) => (Http::CONFLICT, "reopened"),
+            Self::Store(StoreError::StaleToken { .. }) => (Http::CONFLICT, "stale"),
+            Self::Store(StoreError::ConcurrentChange) => (Http::CONFLICT, "reopened"),
             Self::Store(StoreError::Overflow) => (Http::UNPROCESSABLE_ENTITY, "overflow"),
             Self::Store(StoreError::Busy) => (Http::SERVICE_UNAVAILABLE, "store_busy"),
             Self::Store(StoreError::Unreachable(_)) => {
@@ -102,15 +102,15 @@ impl BankError {
     fn retry_after(&self) -> Option<Duration> {
         match self {
             Self::Lock(error) => error.retry_after(),
-            _ if self.kind().0 != StatusCode::SERVICE_UNAVAILABLE => None,
+            _ if self.status_and_code().0 != StatusCode::SERVICE_UNAVAILABLE => None,
             Self::Store(_) => Some(Duration::from_secs(1)),
             _ => Some(Duration::from_millis(100)),
         }
     }
 
     /// Builds the response, which is an RFC 9457 problem document.
-    pub(super) fn response(&self) -> Response<String> {
-        let (status, code) = self.kind();
+    pub(super) fn to_response(&self) -> Response<String> {
+        let (status, code) = self.status_and_code();
         let mut body = json!({
             "type": format!("urn:pawl-demo:problem:{code}"),
             "code": code,
@@ -126,15 +126,15 @@ impl BankError {
             let seconds = delay.as_secs() + u64::from(delay.subsec_nanos() > 0);
             headers.push((RETRY_AFTER, HeaderValue::from(seconds)));
         }
-        if let Self::Store(StoreError::Stale { token, highest }) = self {
+        if let Self::Store(StoreError::StaleToken { token, highest }) = self {
             body["fencingToken"] = json!(token);
             body["highestToken"] = json!(highest);
         }
-        if let Self::Method(allowed) = self {
+        if let Self::MethodNotAllowed(allowed) = self {
             headers.push((ALLOW, HeaderValue::from_static(allowed)));
         }
 
-        let mut response = typed(status, "application/problem+json", line(&body));
+        let mut response = build_response(status, "application/problem+json", json_line(&body));
         response.headers_mut().extend(headers);
         response
     }

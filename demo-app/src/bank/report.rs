@@ -16,32 +16,38 @@ use super::{Bank, api, problem::BankError};
 use crate::clock;
 
 /// How often a replica writes its report.
-const EVERY: Duration = Duration::from_millis(700);
+const REPORT_INTERVAL: Duration = Duration::from_millis(700);
 /// A replica whose last report is older than this is not displayed.
-const GONE_AFTER_MS: i64 = 4000;
+const MAX_REPORT_AGE_MS: i64 = 4000;
 /// The maximum number of accounts, and of locks per replica, that the page displays.
-const SHOWN: usize = 24;
+const MAX_DISPLAYED: usize = 24;
 
 /// Publishes this replica's report periodically until `stop` is cancelled, and then deletes it.
-pub(super) async fn keep_announcing(bank: &Bank, stop: &CancellationToken) {
+pub(super) async fn publish_loop(bank: &Bank, stop: &CancellationToken) {
     while !stop.is_cancelled() {
-        if let Err(error) = bank.store.announce(&bank.replica, &own(bank).await).await {
+        if let Err(error) = bank
+            .store
+            .publish_report(&bank.replica, &build_report(bank).await)
+            .await
+        {
             tracing::warn!(%error, "failed to write the replica's report");
         }
-        stop.run_until_cancelled(tokio::time::sleep(EVERY)).await;
+        stop.run_until_cancelled(tokio::time::sleep(REPORT_INTERVAL))
+            .await;
     }
 
-    if let Err(error) = bank.store.withdraw(&bank.replica).await {
+    if let Err(error) = bank.store.delete_report(&bank.replica).await {
         tracing::warn!(%error, "failed to delete the replica's report; it remains until it expires");
     }
 }
 
 /// Builds this replica's report.
-pub(super) async fn own(bank: &Bank) -> Value {
+pub(super) async fn build_report(bank: &Bank) -> Value {
     let (sidecar, locks) = match &bank.locks {
         None => (Value::Null, Value::Null),
-        Some(locks) => match tokio::time::timeout(EVERY, locks.pawl.locks()).await {
-            Ok(Ok(locks)) => ("up".into(), held(&locks)),
+        Some(locks) => match tokio::time::timeout(REPORT_INTERVAL, locks.client.list_locks()).await
+        {
+            Ok(Ok(locks)) => ("up".into(), summarize_locks(&locks)),
             Ok(Err(_)) | Err(_) => ("down".into(), Value::Null),
         },
     };
@@ -62,9 +68,9 @@ pub(super) async fn own(bank: &Bank) -> Value {
 
 /// Extracts the fields that the page displays from a sidecar's list of locks. Lease ids are never
 /// included.
-fn held(locks: &Value) -> Value {
+fn summarize_locks(locks: &Value) -> Value {
     let leases = locks["leases"].as_array().map_or(&[][..], Vec::as_slice);
-    let displayed = leases.iter().take(SHOWN).map(|lease| {
+    let displayed = leases.iter().take(MAX_DISPLAYED).map(|lease| {
         json!({
             "key": lease["key"],
             "owner": lease["owner"],
@@ -86,14 +92,14 @@ fn count(value: &Value) -> u64 {
 
 /// Returns the data for the live page: all replicas, the newest accounts, and the totals.
 pub(super) async fn overview(bank: &Bank) -> Result<Value, BankError> {
-    let accounts = bank.store.newest_accounts(SHOWN).await?;
-    let replicas = bank.store.reports(GONE_AFTER_MS).await?;
+    let accounts = bank.store.newest_accounts(MAX_DISPLAYED).await?;
+    let replicas = bank.store.reports(MAX_REPORT_AGE_MS).await?;
 
     Ok(json!({
         "replica": bank.replica,
         "nowMs": clock::wall_ms(),
         "replicas": replicas,
-        "accounts": accounts.iter().map(api::view).collect::<Value>(),
+        "accounts": accounts.iter().map(api::account_json).collect::<Value>(),
         "totals": bank.store.totals().await?,
     }))
 }
@@ -111,11 +117,11 @@ mod tests {
             "waiters": [{"key": "account/ann"}, {"key": "account/ann"}],
         });
 
-        let summary = held(&locks);
+        let summary = summarize_locks(&locks);
         assert!(!summary.to_string().contains("secret"));
         assert_eq!(summary["leases"][0]["key"], "account/ann");
         assert_eq!(summary["waiters"], 2);
 
-        assert_eq!(held(&json!({"waiters": 3}))["waiters"], 3);
+        assert_eq!(summarize_locks(&json!({"waiters": 3}))["waiters"], 3);
     }
 }

@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::page;
 
 /// Builds a response, with headers that stop browsers from caching it or guessing its content type.
-pub(super) fn typed(
+pub(super) fn build_response(
     status: StatusCode,
     media_type: &'static str,
     body: String,
@@ -18,7 +18,7 @@ pub(super) fn typed(
     for (name, value) in [
         ("content-type", media_type),
         ("cache-control", "no-store"),
-        ("content-security-policy", page::POLICY),
+        ("content-security-policy", page::CONTENT_SECURITY_POLICY),
         ("x-content-type-options", "nosniff"),
         ("referrer-policy", "no-referrer"),
     ] {
@@ -31,6 +31,6 @@ pub(super) fn typed(
 
 /// Serializes a JSON body with a trailing newline, so that a terminal shows each response on its
 /// own line.
-pub(super) fn line(value: &impl Serialize) -> String {
+pub(super) fn json_line(value: &impl Serialize) -> String {
     serde_json::to_string(value).unwrap_or_default() + "\n"
 }

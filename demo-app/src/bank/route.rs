@@ -10,27 +10,31 @@ use hyper::{Request, Response, StatusCode};
 use serde::Serialize;
 use serde_json::json;
 
-use super::limits::{MAX_BODY, MAX_DELAY, MAX_TOKEN, READ_LIMIT};
-use super::response::{line, typed};
+use super::limits::{MAX_BODY_BYTES, MAX_DELAY, MAX_TOKEN, READ_TIMEOUT};
+use super::response::{build_response, json_line};
 use super::{
-    Bank, api, fields::Fields, metrics, operation::Caller, page, problem::BankError, report,
+    Bank, api, fields::RequestFields, metrics, operation::CallerHeaders, page, problem::BankError,
+    report,
 };
-use crate::store::USER;
+use crate::store::DEFAULT_USER_ID;
 use crate::units::parse_duration;
 
 /// Handles one request. Errors are returned as problem documents.
-pub(super) async fn answer(bank: Arc<Bank>, request: Request<Incoming>) -> Response<String> {
+pub(super) async fn handle_request(
+    bank: Arc<Bank>,
+    request: Request<Incoming>,
+) -> Response<String> {
     let method = request.method().clone();
     let path = request.uri().path().to_owned();
     let segments: Vec<&str> = path.split('/').skip(1).collect();
 
-    let result = match methods(&segments) {
+    let result = match allowed_methods(&segments) {
         None => Err(BankError::NoRoute),
         Some(allowed) if !allowed.split(", ").any(|m| m == method) => {
-            Err(BankError::Method(allowed))
+            Err(BankError::MethodNotAllowed(allowed))
         }
-        Some(_) if method == "GET" => read(&bank, &segments).await,
-        Some(_) => write(&bank, &segments, request).await,
+        Some(_) if method == "GET" => handle_read(&bank, &segments).await,
+        Some(_) => handle_write(&bank, &segments, request).await,
     };
 
     match &result {
@@ -40,12 +44,12 @@ pub(super) async fn answer(bank: Arc<Bank>, request: Request<Incoming>) -> Respo
         Err(error) => tracing::debug!(%method, path, code = error.code(), %error, "refused"),
     }
 
-    result.unwrap_or_else(|error| error.response())
+    result.unwrap_or_else(|error| error.to_response())
 }
 
 /// Returns the methods that a path allows, formatted for an `Allow` header, or `None` for an
 /// unknown path. Clients use both `/api/order/1` and `/api/orders/1`.
-fn methods(path: &[&str]) -> Option<&'static str> {
+fn allowed_methods(path: &[&str]) -> Option<&'static str> {
     match path {
         ["api", "balance", "init"] | ["api", "deduct" | "payment" | "order" | "orders"] => {
             Some("POST")
@@ -60,54 +64,58 @@ fn methods(path: &[&str]) -> Option<&'static str> {
 }
 
 /// Handles a `GET` request.
-async fn read(bank: &Bank, path: &[&str]) -> Result<Response<String>, BankError> {
+async fn handle_read(bank: &Bank, path: &[&str]) -> Result<Response<String>, BankError> {
     Ok(match path {
-        ["api", "balance"] => ok(&api::account(bank, USER).await?),
-        ["api", "balance", user_id] => ok(&api::account(bank, user_id).await?),
-        ["api", "order" | "orders", id] => ok(&api::order(bank, id).await?),
-        ["api", "status"] => ok(&report::own(bank).await),
-        ["api", "overview"] => ok(&report::overview(bank).await?),
-        ["livez"] => ok(&json!({"status": "ok"})),
+        ["api", "balance"] => ok_json(&api::get_account(bank, DEFAULT_USER_ID).await?),
+        ["api", "balance", user_id] => ok_json(&api::get_account(bank, user_id).await?),
+        ["api", "order" | "orders", id] => ok_json(&api::get_order(bank, id).await?),
+        ["api", "status"] => ok_json(&report::build_report(bank).await),
+        ["api", "overview"] => ok_json(&report::overview(bank).await?),
+        ["livez"] => ok_json(&json!({"status": "ok"})),
         ["readyz"] => {
             bank.store.totals().await?;
-            ok(&json!({"status": "ok"}))
+            ok_json(&json!({"status": "ok"}))
         }
         ["metrics"] => {
             let totals = bank.store.totals().await?;
-            let text = metrics::text(&totals, bank.mode, &bank.deductions.lock())?;
+            let text = metrics::render(&totals, bank.mode, &bank.deductions.lock())?;
             let media_type = "text/plain; version=0.0.4; charset=utf-8";
-            typed(StatusCode::OK, media_type, text)
+            build_response(StatusCode::OK, media_type, text)
         }
         _ => {
             let (media_type, text) = page::file(&path.join("/")).ok_or(BankError::NoRoute)?;
-            typed(StatusCode::OK, media_type, text.to_owned())
+            build_response(StatusCode::OK, media_type, text.to_owned())
         }
     })
 }
 
 /// Handles a `POST` or `PATCH` request.
-async fn write(
+async fn handle_write(
     bank: &Bank,
     path: &[&str],
     request: Request<Incoming>,
 ) -> Result<Response<String>, BankError> {
     let (head, body) = request.into_parts();
-    let caller = caller(&head.headers)?;
-    let body = &fields(body).await?;
+    let caller = parse_caller_headers(&head.headers)?;
+    let body = &read_fields(body).await?;
 
     let create = async |id: &str| {
         let order = api::create_order(bank, id, body, caller).await?;
-        Ok(typed(StatusCode::CREATED, "application/json", line(&order)))
+        Ok(build_response(
+            StatusCode::CREATED,
+            "application/json",
+            json_line(&order),
+        ))
     };
 
     match path {
-        ["api", "balance", "init"] => Ok(ok(&api::open_account(bank, body).await?)),
-        ["api", "deduct"] => Ok(ok(&api::deduct(bank, body, caller).await?)),
-        ["api", "payment"] => Ok(ok(&api::pay(bank, body, caller).await?)),
+        ["api", "balance", "init"] => Ok(ok_json(&api::open_account(bank, body).await?)),
+        ["api", "deduct"] => Ok(ok_json(&api::deduct(bank, body, caller).await?)),
+        ["api", "payment"] => Ok(ok_json(&api::pay(bank, body, caller).await?)),
         // Random 32-bit ids can collide. The caller then gets a 409, and a retry picks another id.
         ["api", "order" | "orders"] => create(&format!("{:08x}", rand::random::<u32>())).await,
         ["api", "order" | "orders", id] if head.method == "PATCH" || body.status()?.is_some() => {
-            Ok(ok(&api::change_order(bank, id, body, caller).await?))
+            Ok(ok_json(&api::change_order(bank, id, body, caller).await?))
         }
         ["api", "order" | "orders", id] => create(id).await,
         _ => Err(BankError::NoRoute),
@@ -115,7 +123,7 @@ async fn write(
 }
 
 /// Parses `X-Fence-Token` and `X-Simulate-Delay`.
-fn caller(headers: &HeaderMap) -> Result<Caller, BankError> {
+fn parse_caller_headers(headers: &HeaderMap) -> Result<CallerHeaders, BankError> {
     // A value that is not ASCII is treated as empty, and therefore rejected.
     let header = |name| Some(headers.get(name)?.to_str().unwrap_or_default());
 
@@ -136,24 +144,24 @@ fn caller(headers: &HeaderMap) -> Result<Caller, BankError> {
         }
     });
 
-    Ok(Caller {
+    Ok(CallerHeaders {
         token: token.transpose().map_err(BankError::Invalid)?,
         delay: delay.map_err(BankError::Invalid)?,
     })
 }
 
 /// Reads and parses a request body, enforcing the size limit and the read timeout.
-async fn fields(body: Incoming) -> Result<Fields, BankError> {
-    match tokio::time::timeout(READ_LIMIT, Limited::new(body, MAX_BODY).collect()).await {
-        Ok(Ok(body)) => Fields::parse(&body.to_bytes()),
-        Ok(Err(error)) if error.is::<LengthLimitError>() => Err(BankError::TooLarge),
+async fn read_fields(body: Incoming) -> Result<RequestFields, BankError> {
+    match tokio::time::timeout(READ_TIMEOUT, Limited::new(body, MAX_BODY_BYTES).collect()).await {
+        Ok(Ok(body)) => RequestFields::parse(&body.to_bytes()),
+        Ok(Err(error)) if error.is::<LengthLimitError>() => Err(BankError::BodyTooLarge),
         Ok(Err(_)) => Err(BankError::Malformed("the body was cut off".to_owned())),
-        Err(_) => Err(BankError::Slow),
+        Err(_) => Err(BankError::BodyTimeout),
     }
 }
 
-fn ok(value: &impl Serialize) -> Response<String> {
-    typed(StatusCode::OK, "application/json", line(value))
+fn ok_json(value: &impl Serialize) -> Response<String> {
+    build_response(StatusCode::OK, "application/json", json_line(value))
 }
 
 #[cfg(test)]
@@ -175,8 +183,8 @@ mod tests {
     }
 
     #[test]
-    fn a_callers_headers_are_read_or_refused() {
-        let parsed = caller(&headers(&[
+    fn caller_headers_are_parsed_and_validated() {
+        let parsed = parse_caller_headers(&headers(&[
             ("x-fence-token", "9007199254740991"),
             ("x-simulate-delay", "250ms"),
         ]))
@@ -187,11 +195,11 @@ mod tests {
         );
 
         for invalid in ["0", "-1", "1.5", "9007199254740992", "", "x"] {
-            let error = caller(&headers(&[("x-fence-token", invalid)])).unwrap_err();
+            let error = parse_caller_headers(&headers(&[("x-fence-token", invalid)])).unwrap_err();
             assert_eq!(error.code(), "invalid", "{invalid}");
         }
 
-        let bare_number = caller(&headers(&[("x-simulate-delay", "10000")])).unwrap();
+        let bare_number = parse_caller_headers(&headers(&[("x-simulate-delay", "10000")])).unwrap();
         assert_eq!(
             bare_number.delay,
             Duration::from_secs(10),
@@ -199,7 +207,7 @@ mod tests {
         );
         for invalid in ["300001", "301s", "-1s", "-1", "1.5", ""] {
             assert!(
-                caller(&headers(&[("x-simulate-delay", invalid)])).is_err(),
+                parse_caller_headers(&headers(&[("x-simulate-delay", invalid)])).is_err(),
                 "{invalid}"
             );
         }

@@ -13,11 +13,11 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::limits::{MAX_CONNECTIONS, READ_LIMIT};
+use super::limits::{MAX_CONNECTIONS, READ_TIMEOUT};
 use super::{Bank, route};
 
 /// How long pending requests may take to finish during shutdown.
-const GRACE: Duration = Duration::from_secs(10);
+const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 /// Serves until `stop` is cancelled, and then waits up to [`SHUTDOWN_GRACE_PERIOD`] for pending
 /// requests.
@@ -38,7 +38,7 @@ pub(super) async fn serve(listener: TcpListener, bank: &Arc<Bank>, stop: &Cancel
             Ok((socket, _)) => {
                 let bank = bank.clone();
                 let requests = requests.clone();
-                connections.spawn(connection(socket, bank, requests, stop.clone()));
+                connections.spawn(handle_connection(socket, bank, requests, stop.clone()));
             }
             Err(error) => {
                 tracing::warn!(%error, "failed to accept a connection");
@@ -54,12 +54,15 @@ pub(super) async fn serve(listener: TcpListener, bank: &Arc<Bank>, stop: &Cancel
         while connections.join_next().await.is_some() {}
         requests.wait().await;
     };
-    if tokio::time::timeout(GRACE, drained).await.is_err() {
+    if tokio::time::timeout(SHUTDOWN_GRACE_PERIOD, drained)
+        .await
+        .is_err()
+    {
         tracing::warn!("pending requests were aborted");
     }
 }
 
-async fn connection(
+async fn handle_connection(
     socket: TcpStream,
     bank: Arc<Bank>,
     requests: TaskTracker,
@@ -68,10 +71,11 @@ async fn connection(
     // A failure here only increases latency.
     let _ = socket.set_nodelay(true);
 
-    let service = service_fn(|request| requests.spawn(route::answer(bank.clone(), request)));
+    let service =
+        service_fn(|request| requests.spawn(route::handle_request(bank.clone(), request)));
     let serving = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(READ_LIMIT)
+        .header_read_timeout(READ_TIMEOUT)
         .max_headers(64)
         .max_buf_size(16 << 10)
         .serve_connection(TokioIo::new(socket), service);

@@ -45,19 +45,19 @@ pub enum PawlError {
     },
     /// No response arrived. The caller must assume that nothing was granted.
     #[error(transparent)]
-    Unknown(#[from] HttpError),
+    NoResponse(#[from] HttpError),
     /// The response does not conform to the API. The caller must not treat it as a grant.
     #[error("the sidecar's answer makes no sense: {0}")]
-    Strange(&'static str),
+    InvalidResponse(&'static str),
 }
 
 impl PawlError {
     /// Converts a problem document that carries its own HTTP status, such as the data of a `failed`
     /// stream event.
-    pub fn of(body: &Value) -> Self {
+    pub fn from_problem(body: &Value) -> Self {
         let status = body["status"].as_u64().and_then(|s| u16::try_from(s).ok());
         let status = status.and_then(|s| StatusCode::from_u16(s).ok());
-        problem(status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR), body)
+        parse_problem(status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR), body)
     }
 
     /// Returns how long to wait before retrying, or `None` if the error is permanent.
@@ -66,15 +66,15 @@ impl PawlError {
             Self::Held { retry_after, .. } | Self::Unavailable { retry_after, .. } => {
                 Some(*retry_after)
             }
-            Self::Unknown(_) => Some(Duration::from_secs(1)),
-            Self::Lost { .. } | Self::Refused { .. } | Self::Strange(_) => None,
+            Self::NoResponse(_) => Some(Duration::from_secs(1)),
+            Self::Lost { .. } | Self::Refused { .. } | Self::InvalidResponse(_) => None,
         }
     }
 }
 
 /// Returns the JSON body of a successful response (null if the body is empty), or converts an error
 /// response to a [`PawlError`].
-pub(super) fn check(response: &Response<Bytes>) -> Result<Value, PawlError> {
+pub(super) fn parse_response(response: &Response<Bytes>) -> Result<Value, PawlError> {
     let body: Option<Value> = serde_json::from_slice(response.body()).ok();
     let status = response.status();
 
@@ -82,15 +82,15 @@ pub(super) fn check(response: &Response<Bytes>) -> Result<Value, PawlError> {
         return match body {
             Some(body) => Ok(body),
             None if response.body().is_empty() => Ok(Value::Null),
-            None => Err(PawlError::Strange("not JSON")),
+            None => Err(PawlError::InvalidResponse("not JSON")),
         };
     }
 
-    Err(problem(status, &body.unwrap_or_default()))
+    Err(parse_problem(status, &body.unwrap_or_default()))
 }
 
 /// Converts an RFC 9457 problem document to an error.
-fn problem(status: StatusCode, body: &Value) -> PawlError {
+fn parse_problem(status: StatusCode, body: &Value) -> PawlError {
     let field = |name: &str| body[name].as_str().map(str::to_owned);
     let detail = field("detail")
         .or(field("title"))

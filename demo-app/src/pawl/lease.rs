@@ -5,27 +5,27 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::clock::{self, Instant};
+use crate::clock::{self, BootInstant};
 
 /// A lock that the sidecar has granted. The `Debug` output omits the id, because anyone who knows
 /// the id can release the lease.
 #[derive(Clone)]
-pub struct Lease {
+pub struct GrantedLease {
     pub(super) id: String,
     /// One fencing token per key, in the order of the keys.
     tokens: Vec<u64>,
     /// When the grant was received. The lease started no later than this.
-    pub since: Instant,
+    pub received_at: BootInstant,
     /// When the client must stop relying on the lease, unless it is renewed.
-    pub deadline: Instant,
+    pub deadline: BootInstant,
     /// How long the acquire waited in the queue.
     pub waited: Duration,
 }
 
-impl Lease {
+impl GrantedLease {
     /// Parses the response to an acquire that was sent at `sent_at`. Returns `None` if a required
     /// field is missing.
-    pub(super) fn granted(keys: &[&str], grant: &Value, sent_at: Instant) -> Option<Self> {
+    pub(super) fn from_grant(keys: &[&str], grant: &Value, sent_at: BootInstant) -> Option<Self> {
         // A response for several keys lists them under `grants`. A response for a single key is
         // itself the grant.
         let grants = grant["grants"]
@@ -42,7 +42,7 @@ impl Lease {
         Some(Self {
             id: grant["leaseId"].as_str()?.to_owned(),
             tokens: (!tokens.is_empty()).then_some(tokens)?,
-            since: clock::now(),
+            received_at: clock::now(),
             // The sidecar received the request after `sent_at` and granted it `waited` later, so
             // this deadline errs on the early side.
             deadline: sent_at + waited + duration_field("expiresInMs")?,
@@ -68,7 +68,7 @@ impl Lease {
     }
 }
 
-impl fmt::Debug for Lease {
+impl fmt::Debug for GrantedLease {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("GrantedLease")
             .field("tokens", &self.tokens)
@@ -83,15 +83,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_key_has_its_token_in_the_order_of_the_request() {
+    fn tokens_follow_the_order_of_the_requested_keys() {
         let grants = json!([{"key": "a", "fencingToken": 1}, {"key": "b", "fencingToken": 2}]);
         let grant = json!({"leaseId": "0123456789abcdef", "grants": grants, "expiresInMs": 5});
 
-        let lease = Lease::granted(&["b", "a"], &grant, clock::now()).unwrap();
+        let lease = GrantedLease::from_grant(&["b", "a"], &grant, clock::now()).unwrap();
         assert_eq!(lease.tokens(), [2, 1]);
         assert!(!format!("{lease:?}").contains("abcdef"));
 
-        assert!(Lease::granted(&["a", "c"], &grant, clock::now()).is_none());
-        assert!(Lease::granted(&[], &grant, clock::now()).is_none());
+        assert!(GrantedLease::from_grant(&["a", "c"], &grant, clock::now()).is_none());
+        assert!(GrantedLease::from_grant(&[], &grant, clock::now()).is_none());
     }
 }

@@ -8,33 +8,33 @@ use hyper::Response;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::stage::{POLICY, Stage};
+use super::environment::{POLICY_NAME, RaceEnvironment};
 use crate::bank::mode::LockMode;
-use crate::clock::{self, Instant};
-use crate::error::{CommandError, failed};
-use crate::http::{Client, HttpError};
-use crate::supervisor::{Program, Supervisor, ports::free_address};
+use crate::clock::{self, BootInstant};
+use crate::error::{CommandError, command_error};
+use crate::http::{HttpClient, HttpError};
+use crate::supervisor::{ProcessSpec, ProcessSupervisor, ports::free_address};
 use crate::units::format_duration;
 
-const ANSWER: Duration = Duration::from_secs(90);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long to keep retrying a deduction that fails with a transient error.
-const PATIENCE: Duration = Duration::from_secs(45);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// A group of running replicas that use the same lock mode.
 #[derive(Debug)]
-pub(super) struct Banks {
-    pub(super) replicas: Vec<Replica>,
-    pub(super) supervisor: Supervisor,
+pub(super) struct ReplicaGroup {
+    pub(super) replicas: Vec<ReplicaClient>,
+    pub(super) supervisor: ProcessSupervisor,
 }
 
 /// A client for one replica.
 #[derive(Debug)]
-pub(super) struct Replica(Client);
+pub(super) struct ReplicaClient(HttpClient);
 
 /// An account, as returned by the bank's API.
 #[derive(Debug, Clone, Copy, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Account {
+pub(super) struct AccountSummary {
     pub(super) balance: i64,
     /// The initial balance minus the acknowledged deductions.
     pub(super) expected: i64,
@@ -46,12 +46,12 @@ pub(super) struct Account {
 
 /// The outcome of a deduction.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Outcome {
+pub(super) enum DeductionOutcome {
     Applied {
         /// How long the deduction waited for other requests.
         waited: Duration,
         /// The interval during which the replica relied on its lock, if it had one.
-        held: Option<(Instant, Instant)>,
+        held: Option<(BootInstant, BootInstant)>,
     },
     /// The bank refused the deduction with this problem code.
     Refused(String),
@@ -59,16 +59,17 @@ pub(super) enum Outcome {
     Unknown,
 }
 
-impl Banks {
+impl ReplicaGroup {
     /// Starts one replica for each entry of `addresses`, and waits until all are ready. `None`
     /// selects a free port.
     pub(super) async fn start(
-        env: &Stage<'_>,
+        env: &RaceEnvironment<'_>,
         mode: LockMode,
         think: Duration,
         addresses: &[Option<SocketAddr>],
     ) -> Result<Self, CommandError> {
-        let path = std::env::current_exe().map_err(failed("the program cannot find itself"))?;
+        let path =
+            std::env::current_exe().map_err(command_error("the program cannot find itself"))?;
         let sidecars = env.sidecars.urls.iter().cycle();
 
         let mut replicas = Vec::new();
@@ -76,23 +77,25 @@ impl Banks {
         for (number, (address, sidecar)) in (1..).zip(addresses.iter().zip(sidecars)) {
             let address = address.map_or_else(free_address, Ok)?;
             let name = format!("{}-{number}", mode.name());
-            let client = Client::new(&format!("http://{address}"));
-            replicas.push(Replica(client.map_err(failed("the bank's address"))?));
+            let client = HttpClient::new(&format!("http://{address}"));
+            replicas.push(ReplicaClient(
+                client.map_err(command_error("the bank's address"))?,
+            ));
 
-            programs.push(Program {
+            programs.push(ProcessSpec {
                 name: format!("bank {name}"),
                 path: path.clone(),
-                command: Some("bank"),
-                probe: address,
-                log: env.logs.join(format!("bank-{name}.log")),
-                variables: vec![
+                subcommand: Some("bank"),
+                probe_address: address,
+                log_file: env.log_dir.join(format!("bank-{name}.log")),
+                env: vec![
                     ("BANK_LISTEN", address.to_string()),
                     ("BANK_STORE", env.store.clone()),
                     ("BANK_NAME", name),
                     ("LOCK_MODE", mode.name().to_owned()),
                     ("LOCK_WAIT", "30s".to_owned()),
                     ("PAWL_URL", sidecar.clone()),
-                    ("PAWL_POLICY", POLICY.to_owned()),
+                    ("PAWL_POLICY", POLICY_NAME.to_owned()),
                     ("THINK_TIME", format_duration(think)),
                 ],
             });
@@ -100,39 +103,52 @@ impl Banks {
 
         Ok(Self {
             replicas,
-            supervisor: Supervisor::start(programs).await?,
+            supervisor: ProcessSupervisor::start(programs).await?,
         })
     }
 }
 
-impl Replica {
+impl ReplicaClient {
     /// Opens an account, or resets it.
-    pub(super) async fn open(&self, user: &str, balance: i64) -> Result<Account, CommandError> {
+    pub(super) async fn open_account(
+        &self,
+        user: &str,
+        balance: i64,
+    ) -> Result<AccountSummary, CommandError> {
         let body = json!({"userId": user, "balance": balance});
-        account_in(self.0.post("/api/balance/init", &body, ANSWER).await)
+        parse_account(
+            self.0
+                .post("/api/balance/init", &body, RESPONSE_TIMEOUT)
+                .await,
+        )
     }
 
     /// Reads an account.
-    pub(super) async fn account(&self, user: &str) -> Result<Account, CommandError> {
-        account_in(self.0.get(&format!("/api/balance/{user}"), ANSWER).await)
+    pub(super) async fn fetch_account(&self, user: &str) -> Result<AccountSummary, CommandError> {
+        parse_account(
+            self.0
+                .get(&format!("/api/balance/{user}"), RESPONSE_TIMEOUT)
+                .await,
+        )
     }
 
     /// Sends a deduction, and retries for as long as the bank responds that nothing was written and
     /// that a retry may help. Returns the outcome, and the time from the first attempt to the last
     /// response.
-    pub(super) async fn deduct(&self, user: &str, amount: i64) -> (Outcome, Duration) {
+    pub(super) async fn deduct(&self, user: &str, amount: i64) -> (DeductionOutcome, Duration) {
         let started_at = clock::now();
         let request = json!({"userId": user, "amount": amount});
 
         loop {
-            let Ok(response) = self.0.post("/api/deduct", &request, ANSWER).await else {
-                return (Outcome::Unknown, started_at.elapsed());
+            let Ok(response) = self.0.post("/api/deduct", &request, RESPONSE_TIMEOUT).await else {
+                return (DeductionOutcome::Unknown, started_at.elapsed());
             };
 
             let body: Value = serde_json::from_slice(response.body()).unwrap_or_default();
             let retry_after = body["retryAfterMs"].as_u64();
-            let Some(max_delay_ms) = retry_after.filter(|_| started_at.elapsed() < PATIENCE) else {
-                return (Outcome::of(&body), started_at.elapsed());
+            let Some(max_delay_ms) = retry_after.filter(|_| started_at.elapsed() < RETRY_TIMEOUT)
+            else {
+                return (DeductionOutcome::from_body(&body), started_at.elapsed());
             };
 
             let delay_ms = rand::random_range(10..=max_delay_ms.clamp(20, 1000));
@@ -141,10 +157,10 @@ impl Replica {
     }
 }
 
-impl Outcome {
+impl DeductionOutcome {
     /// Parses a response body, which is either a receipt or a problem document.
-    fn of(body: &Value) -> Self {
-        let instant = |name: &str| Instant::deserialize(&body["lock"][name]).ok();
+    fn from_body(body: &Value) -> Self {
+        let instant = |name: &str| BootInstant::deserialize(&body["lock"][name]).ok();
         match (body["waitedMs"].as_u64(), body["code"].as_str()) {
             (Some(waited), _) => Self::Applied {
                 waited: Duration::from_millis(waited),
@@ -157,10 +173,12 @@ impl Outcome {
     }
 }
 
-fn account_in(response: Result<Response<Bytes>, HttpError>) -> Result<Account, CommandError> {
+fn parse_account(
+    response: Result<Response<Bytes>, HttpError>,
+) -> Result<AccountSummary, CommandError> {
     let body = response
-        .map_err(failed("a bank did not answer"))?
+        .map_err(command_error("a bank did not answer"))?
         .into_body();
     let account = serde_json::from_slice(&body).map_err(|_| String::from_utf8_lossy(&body));
-    account.map_err(failed("a bank did not answer with an account"))
+    account.map_err(command_error("a bank did not answer with an account"))
 }

@@ -1,26 +1,28 @@
 //! Draws the results as an SVG chart. Each round gets a row, with bars for its lost updates and its
 //! latencies.
 
-use super::report::Report;
-use super::round::{AMOUNT, BALANCE, Round};
+use super::report::RaceReport;
+use super::round::{DEDUCTION_AMOUNT, INITIAL_BALANCE, RaceRound};
 
 /// The top edge of the first row. All dimensions are in pixels.
-const TOP: usize = 124;
-const LINE: usize = 38;
+const FIRST_ROW_TOP: usize = 124;
+const ROW_HEIGHT: usize = 38;
 /// The left edge of the bars for lost updates.
-const LOST: f64 = 270.0;
+const LOST_UPDATES_LEFT: f64 = 270.0;
 /// The left edge of the bars for latencies.
-const DURATION: f64 = 590.0;
-const LONGEST: f64 = 230.0;
+const LATENCY_LEFT: f64 = 590.0;
+const MAX_BAR_LENGTH: f64 = 230.0;
 
 const STYLE: &str = "text { font: 13px system-ui, 'DejaVu Sans', sans-serif; fill: #1d2129 } \
     .title { font-size: 22px } .head { font-weight: 600 } .note { fill: #5c6370 } line { stroke: #e4e1d8 } \
     .bad { fill: #b3261e } .good { fill: #13795b } rect.p50 { fill: #b0bede } rect.p99 { fill: #2f4d8f }";
 
 /// Draws the chart. All text in it comes from constants or numbers, so nothing needs escaping.
-pub(super) fn draw(report: &Report) -> String {
+pub(super) fn draw(report: &RaceReport) -> String {
     let rounds = &report.rounds;
-    let scale = |value: fn(&Round) -> f64| LONGEST / rounds.iter().map(value).fold(1.0, f64::max);
+    let scale = |value: fn(&RaceRound) -> f64| {
+        MAX_BAR_LENGTH / rounds.iter().map(value).fold(1.0, f64::max)
+    };
     let pixels_per_update = scale(|r| r.lost_updates.into());
     let pixels_per_ms = scale(|r| r.p99_ms);
 
@@ -35,22 +37,22 @@ pub(super) fn draw(report: &Report) -> String {
 
         let lost_class = if lost > 0 { "bad" } else { "good" };
         let bars = [
-            bar(
-                LOST,
+            draw_bar(
+                LOST_UPDATES_LEFT,
                 13,
                 f64::from(lost) * pixels_per_update,
                 lost_class,
                 &lost.to_string(),
             ),
-            bar(
-                DURATION,
+            draw_bar(
+                LATENCY_LEFT,
                 6,
                 p50 * pixels_per_ms,
                 "p50",
                 &format!("p50 {p50:.0}"),
             ),
-            bar(
-                DURATION,
+            draw_bar(
+                LATENCY_LEFT,
                 20,
                 p99 * pixels_per_ms,
                 "p99",
@@ -59,14 +61,14 @@ pub(super) fn draw(report: &Report) -> String {
         ]
         .concat();
 
-        let top = TOP + index * LINE;
+        let top = FIRST_ROW_TOP + index * ROW_HEIGHT;
         rows.push(format!(
             r#"<g transform="translate(0 {top})"><line x1="24" x2="896"/><text x="24" y="24" class="head">{mode}</text>
 <text x="112" y="24" class="note">{operations} on {replicas} replicas</text>{bars}</g>"#
         ));
     }
 
-    let height = TOP + rounds.len() * LINE + 16;
+    let height = FIRST_ROW_TOP + rounds.len() * ROW_HEIGHT + 16;
     let rows = rows.join("\n");
     let result = match report.failures[..] {
         [] => "passed",
@@ -78,10 +80,10 @@ pub(super) fn draw(report: &Report) -> String {
 <style>{STYLE}</style>
 <rect width="100%" height="100%" fill="white"/>
 <text x="24" y="42" class="title">Pawl race on {backend}: {result}</text>
-<text x="24" y="66" class="note">Deductions of {AMOUNT} from a balance of {BALANCE}, all at the same instant</text>
+<text x="24" y="66" class="note">Deductions of {DEDUCTION_AMOUNT} from a balance of {INITIAL_BALANCE}, all at the same instant</text>
 <text x="24" y="112" class="head">Lock mode</text><text x="112" y="112" class="head">Deductions</text>
-<text x="{LOST}" y="112" class="head">Lost updates</text>
-<text x="{DURATION}" y="112" class="head">Duration of a deduction, in ms</text>
+<text x="{LOST_UPDATES_LEFT}" y="112" class="head">Lost updates</text>
+<text x="{LATENCY_LEFT}" y="112" class="head">Duration of a deduction, in ms</text>
 {rows}
 </svg>
 "#,
@@ -90,7 +92,7 @@ pub(super) fn draw(report: &Report) -> String {
 }
 
 /// Draws a horizontal bar with a label at its right end.
-fn bar(left: f64, top: u32, length: f64, class: &str, label: &str) -> String {
+fn draw_bar(left: f64, top: u32, length: f64, class: &str, label: &str) -> String {
     let label_x = left + length + 6.0;
     let label_y = top + 11;
     format!(

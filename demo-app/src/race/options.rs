@@ -23,7 +23,7 @@ Prints a table, and writes race.json, race.svg and the children's logs into --ou
 Exits 1 when a lock mode lost an update, and also when the unlocked mode did not lose one.
 --backend becomes a policy file; a password in it goes into a file that only the sidecars read.
 docs/demos.md shows crashes, late writes, queues and a Redlock that loses nodes.")]
-pub struct Options {
+pub struct RaceOptions {
     /// Where locks are stored: memory, redis://…, redlock:A,B,C, sentinel:NAME@A,B,C,
     /// cluster:A,B,C, etcd://A,B,C, postgres://… or zookeeper://A,B,C
     #[arg(

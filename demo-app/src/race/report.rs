@@ -5,14 +5,14 @@
 use comfy_table::{CellAlignment, Table, TableComponent, presets::UTF8_HORIZONTAL_ONLY};
 use serde_json::{Value, json};
 
-use super::round::{AMOUNT, BALANCE, Round};
-use super::stage::Stage;
+use super::environment::RaceEnvironment;
+use super::round::{DEDUCTION_AMOUNT, INITIAL_BALANCE, RaceRound};
 use crate::clock;
 
 /// A table column: its header, and a function that formats its cell for a round.
-type Column = (&'static str, fn(&Round) -> String);
+type TableColumn = (&'static str, fn(&RaceRound) -> String);
 
-const COLUMNS: [Column; 11] = [
+const COLUMNS: [TableColumn; 11] = [
     ("lock mode", |round| round.mode.name().to_owned()),
     ("replicas", |round| round.replicas.to_string()),
     ("at once", |round| round.operations.to_string()),
@@ -28,30 +28,30 @@ const COLUMNS: [Column; 11] = [
 
 /// The results of a run.
 #[derive(Debug)]
-pub(super) struct Report {
+pub(super) struct RaceReport {
     /// The backend's kind, such as `memory` or `redis`.
     pub(super) backend: &'static str,
-    pub(super) rounds: Vec<Round>,
+    pub(super) rounds: Vec<RaceRound>,
     /// The failed checks of all rounds. The run passed if there are none.
     pub(super) failures: Vec<String>,
     started_at_ms: i64,
     seconds: f64,
 }
 
-impl Report {
-    pub(super) fn new(env: &Stage<'_>, rounds: Vec<Round>) -> Self {
+impl RaceReport {
+    pub(super) fn new(env: &RaceEnvironment<'_>, rounds: Vec<RaceRound>) -> Self {
         let mut failures = Vec::new();
         for round in &rounds {
             let name = format!("mode {}, {} replicas", round.mode.name(), round.replicas);
             failures.extend(
                 round
-                    .faults
+                    .failures
                     .iter()
                     .map(|failure| format!("{name}: {failure}")),
             );
         }
 
-        let elapsed = env.began.elapsed();
+        let elapsed = env.started_at.elapsed();
         Self {
             backend: env.backend,
             rounds,
@@ -62,7 +62,7 @@ impl Report {
     }
 
     /// Renders the title, the table, and whether the run passed.
-    pub(super) fn table(&self) -> String {
+    pub(super) fn render_table(&self) -> String {
         let cells = |round| COLUMNS.map(|(_, cell)| cell(round));
         let mut table = Table::new();
         table
@@ -84,13 +84,13 @@ impl Report {
         };
         let backend = self.backend;
         format!(
-            "Deductions of {AMOUNT} from a balance of {BALANCE}, all at the same instant; Pawl's backend is {backend}\n{table}\n{summary}"
+            "Deductions of {DEDUCTION_AMOUNT} from a balance of {INITIAL_BALANCE}, all at the same instant; Pawl's backend is {backend}\n{table}\n{summary}"
         )
     }
 
     /// Returns the contents of `race.json`.
-    pub(super) fn json(&self) -> Value {
-        let rows = |row: fn(&Round) -> Value| self.rounds.iter().map(row).collect::<Value>();
+    pub(super) fn to_json(&self) -> Value {
+        let rows = |row: fn(&RaceRound) -> Value| self.rounds.iter().map(row).collect::<Value>();
         let race = rows(|round| {
             json!({
                 "mode": round.mode.name(),

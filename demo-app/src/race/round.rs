@@ -6,20 +6,20 @@ use std::time::Duration;
 
 use futures::future::join_all;
 
-use super::banks::{Account, Outcome, Replica};
+use super::banks::{AccountSummary, DeductionOutcome, ReplicaClient};
 use crate::bank::mode::LockMode;
 use crate::error::CommandError;
-use crate::units::millis;
+use crate::units::rounded_millis;
 
-pub(super) const BALANCE: i64 = 1000;
-pub(super) const AMOUNT: i64 = 100;
+pub(super) const INITIAL_BALANCE: i64 = 1000;
+pub(super) const DEDUCTION_AMOUNT: i64 = 100;
 /// The number of deductions that the initial balance covers.
-const AFFORDABLE: usize = 10;
+const AFFORDABLE_DEDUCTIONS: usize = 10;
 
 /// The results of a round. The fields correspond to those of `race.json`, which
 /// `demo-app/README.md` describes.
 #[derive(Debug)]
-pub(super) struct Round {
+pub(super) struct RaceRound {
     pub(super) mode: LockMode,
     pub(super) replicas: usize,
     pub(super) operations: usize,
@@ -34,46 +34,52 @@ pub(super) struct Round {
     pub(super) p50_wait_ms: f64,
     pub(super) max_wait_ms: f64,
     /// The checks that failed, as one sentence each.
-    pub(super) faults: Vec<String>,
+    pub(super) failures: Vec<String>,
 }
 
-impl Round {
+impl RaceRound {
     /// Opens the account of `user`, and sends all deductions at once, spread across the replicas.
-    pub(super) async fn play(
-        replicas: &[Replica],
+    pub(super) async fn run(
+        replicas: &[ReplicaClient],
         mode: LockMode,
         operations: usize,
         user: &str,
     ) -> Result<Self, CommandError> {
-        replicas[0].open(user, BALANCE).await?;
+        replicas[0].open_account(user, INITIAL_BALANCE).await?;
 
         // Warm up each replica's connections, so that all deductions start under the same
         // conditions.
         for replica in replicas {
-            replica.account(user).await?;
+            replica.fetch_account(user).await?;
         }
 
         let targets = replicas.iter().cycle().take(operations);
-        let deductions = join_all(targets.map(|replica| replica.deduct(user, AMOUNT))).await;
+        let deductions =
+            join_all(targets.map(|replica| replica.deduct(user, DEDUCTION_AMOUNT))).await;
 
-        let account = replicas[0].account(user).await?;
-        Ok(Self::of(mode, replicas.len(), account, deductions))
+        let account = replicas[0].fetch_account(user).await?;
+        Ok(Self::from_outcomes(
+            mode,
+            replicas.len(),
+            account,
+            deductions,
+        ))
     }
 
-    fn of(
+    fn from_outcomes(
         mode: LockMode,
         replicas: usize,
-        account: Account,
-        deductions: Vec<(Outcome, Duration)>,
+        account: AccountSummary,
+        deductions: Vec<(DeductionOutcome, Duration)>,
     ) -> Self {
         let (outcomes, latencies): (Vec<_>, Vec<_>) = deductions.into_iter().unzip();
-        let wait_time = |outcome: &Outcome| match outcome {
-            Outcome::Applied { waited, .. } => Some(*waited),
+        let wait_time = |outcome: &DeductionOutcome| match outcome {
+            DeductionOutcome::Applied { waited, .. } => Some(*waited),
             _ => None,
         };
         let waits: Vec<Duration> = outcomes.iter().filter_map(wait_time).collect();
         let count_refused = |code: &str| {
-            let refusal = Outcome::Refused(code.to_owned());
+            let refusal = DeductionOutcome::Refused(code.to_owned());
             outcomes
                 .iter()
                 .filter(|outcome| **outcome == refusal)
@@ -94,13 +100,13 @@ impl Round {
             p99_ms: percentile(&latencies, 99),
             p50_wait_ms: percentile(&waits, 50),
             max_wait_ms: percentile(&waits, 100),
-            faults: judge(mode, account, &outcomes),
+            failures: check_round(mode, account, &outcomes),
         }
     }
 }
 
 /// Formats the round as a line of progress output.
-impl fmt::Display for Round {
+impl fmt::Display for RaceRound {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mode = self.mode.name();
         let replicas = self.replicas;
@@ -118,7 +124,11 @@ impl fmt::Display for Round {
 
 /// Checks a round and returns a message for each failed check. Under a lock no money may be lost,
 /// and without one some must be.
-fn judge(mode: LockMode, account: Account, outcomes: &[Outcome]) -> Vec<String> {
+fn check_round(
+    mode: LockMode,
+    account: AccountSummary,
+    outcomes: &[DeductionOutcome],
+) -> Vec<String> {
     let balance = account.balance;
     let expected = account.expected;
     let lost = account.lost_updates;
@@ -134,12 +144,12 @@ fn judge(mode: LockMode, account: Account, outcomes: &[Outcome]) -> Vec<String> 
     let mut refusals = Vec::new();
     for outcome in outcomes {
         match outcome {
-            Outcome::Applied { held, .. } => {
+            DeductionOutcome::Applied { held, .. } => {
                 applied += 1;
                 holds.extend(*held);
             }
-            Outcome::Refused(code) => refusals.push(code),
-            Outcome::Unknown => unknown += 1,
+            DeductionOutcome::Refused(code) => refusals.push(code),
+            DeductionOutcome::Unknown => unknown += 1,
         }
     }
 
@@ -150,7 +160,7 @@ fn judge(mode: LockMode, account: Account, outcomes: &[Outcome]) -> Vec<String> 
         .filter(|pair| pair[1].0 < pair[0].1)
         .count();
     let stored = account.deductions;
-    let possible = outcomes.len().min(AFFORDABLE);
+    let possible = outcomes.len().min(AFFORDABLE_DEDUCTIONS);
 
     let mut failures = Vec::new();
     if lost > 0 || balance != expected {
@@ -159,7 +169,10 @@ fn judge(mode: LockMode, account: Account, outcomes: &[Outcome]) -> Vec<String> 
         ));
     }
     if expected < 0 {
-        failures.push(format!("{} was paid out of {BALANCE}", BALANCE - expected));
+        failures.push(format!(
+            "{} was paid out of {INITIAL_BALANCE}",
+            INITIAL_BALANCE - expected
+        ));
     }
     if overlaps > 0 {
         failures.push(format!(
@@ -186,15 +199,20 @@ fn percentile(samples: &[Duration], percent: usize) -> f64 {
     let mut sorted = samples.to_vec();
     sorted.sort_unstable();
     let index = (sorted.len() * percent).div_ceil(100).saturating_sub(1);
-    millis(sorted.get(index).copied().unwrap_or_default())
+    rounded_millis(sorted.get(index).copied().unwrap_or_default())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn account(balance: i64, expected: i64, deductions: usize, lost_updates: u32) -> Account {
-        Account {
+    fn account(
+        balance: i64,
+        expected: i64,
+        deductions: usize,
+        lost_updates: u32,
+    ) -> AccountSummary {
+        AccountSummary {
             balance,
             expected,
             deductions,
@@ -203,29 +221,60 @@ mod tests {
     }
 
     /// Returns an applied deduction that held its lock between two instants, in microseconds.
-    fn held(from: u64, until: u64) -> Outcome {
+    fn applied_with_lock(from: u64, until: u64) -> DeductionOutcome {
         let instant = |micros: u64| serde_json::from_value(micros.into()).unwrap();
-        Outcome::Applied {
+        DeductionOutcome::Applied {
             waited: Duration::ZERO,
             held: Some((instant(from), instant(until))),
         }
     }
 
     #[test]
-    fn each_fault_of_a_lock_mode_is_reported() {
-        let check = |account, second: Outcome| {
-            judge(LockMode::Sidecar, account, &[second, held(10, 20)]).join("; ")
+    fn each_violation_under_a_lock_is_reported() {
+        let check = |account, second: DeductionOutcome| {
+            check_round(
+                LockMode::Sidecar,
+                account,
+                &[second, applied_with_lock(10, 20)],
+            )
+            .join("; ")
         };
-        assert_eq!(check(account(800, 800, 2, 0), held(20, 30)), "");
-        assert_eq!(check(account(800, 800, 2, 0), Outcome::Unknown), "");
+        assert_eq!(
+            check(account(800, 800, 2, 0), applied_with_lock(20, 30)),
+            ""
+        );
+        assert_eq!(
+            check(account(800, 800, 2, 0), DeductionOutcome::Unknown),
+            ""
+        );
 
-        let stale = Outcome::Refused("stale".to_owned());
+        let stale = DeductionOutcome::Refused("stale".to_owned());
         for (account, second, expected) in [
-            (account(900, 800, 2, 1), held(20, 30), "1 updates were lost"),
-            (account(900, 800, 2, 0), held(20, 30), "900 and not 800"),
-            (account(-100, -100, 2, 0), held(20, 30), "1100 was paid out"),
-            (account(800, 800, 2, 0), held(19, 30), "the lock at once"),
-            (account(900, 900, 1, 0), held(20, 30), "the store has 1"),
+            (
+                account(900, 800, 2, 1),
+                applied_with_lock(20, 30),
+                "1 updates were lost",
+            ),
+            (
+                account(900, 800, 2, 0),
+                applied_with_lock(20, 30),
+                "900 and not 800",
+            ),
+            (
+                account(-100, -100, 2, 0),
+                applied_with_lock(20, 30),
+                "1100 was paid out",
+            ),
+            (
+                account(800, 800, 2, 0),
+                applied_with_lock(19, 30),
+                "the lock at once",
+            ),
+            (
+                account(900, 900, 1, 0),
+                applied_with_lock(20, 30),
+                "the store has 1",
+            ),
             (account(900, 900, 1, 0), stale, "only 1 of 2"),
         ] {
             let failures = check(account, second);
@@ -234,14 +283,14 @@ mod tests {
     }
 
     #[test]
-    fn the_unlocked_mode_must_lose_something() {
-        let check = |account| judge(LockMode::None, account, &[]).join("; ");
+    fn the_unlocked_mode_must_lose_an_update() {
+        let check = |account| check_round(LockMode::None, account, &[]).join("; ");
         assert_eq!(check(account(900, 800, 2, 1)), "");
         assert!(check(account(800, 800, 2, 0)).contains("proves nothing"));
     }
 
     #[test]
-    fn percentiles_are_samples() {
+    fn percentiles_use_the_nearest_rank() {
         let samples: Vec<_> = (1..=100).rev().map(Duration::from_millis).collect();
         let found = [50, 99, 100].map(|percent| percentile(&samples, percent).to_string());
         assert_eq!(found, ["50", "99", "100"]);

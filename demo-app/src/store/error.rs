@@ -9,7 +9,7 @@ pub enum StoreError {
     #[error(
         "this is not a store; write a file's path, sqlite:PATH or postgres://USER@HOST/DATABASE"
     )]
-    Url,
+    InvalidUrl,
     /// The server is not running, refused the connection, or closed it. The message does not
     /// contain the password.
     #[error("the store cannot be reached: {0}")]
@@ -29,7 +29,7 @@ pub enum StoreError {
     CaFile(String),
     /// The fence refused the write.
     #[error("the fencing token {token} is stale: {highest} was seen before; nothing was written")]
-    Stale {
+    StaleToken {
         /// The token that the write carried.
         token: i64,
         /// The highest token that the fence has seen.
@@ -37,10 +37,10 @@ pub enum StoreError {
     },
     /// Another request changed the row or reset the account between the read and the write.
     #[error("another request changed it after it was read; nothing was written")]
-    Changed,
+    ConcurrentChange,
     /// A row does not have the expected columns.
     #[error("a table has other columns than the bank's: {0}")]
-    Columns(#[from] serde_json::Error),
+    UnexpectedColumns(#[from] serde_json::Error),
     /// The database rejected a statement.
     #[error("{0}")]
     Failed(String),

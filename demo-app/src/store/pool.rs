@@ -11,36 +11,36 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use super::{BUSY_LIMIT, StoreError};
+use super::{BUSY_TIMEOUT, StoreError};
 
 /// The ways in which SQLite and Postgres need different handling.
-pub(super) struct Dialect {
+pub(super) struct SqlDialect {
     /// The statement that starts a write transaction.
-    pub(super) begin: &'static str,
+    pub(super) begin_statement: &'static str,
     /// The clause that makes a `SELECT` lock its rows.
-    pub(super) lock: &'static str,
+    pub(super) lock_clause: &'static str,
     /// The size of the connection pool for writes.
-    pub(super) writers: usize,
+    pub(super) writer_pool_size: usize,
 }
 
 /// Creates connections to one database.
 #[async_trait]
-pub(super) trait Database: Send + Sync {
-    fn dialect(&self) -> Dialect;
+pub(super) trait DatabaseDriver: Send + Sync {
+    fn dialect(&self) -> SqlDialect;
 
     /// Returns the SQL batches that run the statements in `create_tables` while excluding other
     /// replicas.
-    fn setup(&self, create_tables: &str) -> Vec<String>;
+    fn setup_batches(&self, create_tables: &str) -> Vec<String>;
 
-    async fn connect(&self) -> Result<Box<dyn Connection>, StoreError>;
+    async fn connect(&self) -> Result<Box<dyn DatabaseConnection>, StoreError>;
 }
 
 /// An open connection. Dropping it closes the connection, and the database rolls back any open
 /// transaction.
 #[async_trait]
-pub(super) trait Connection: Send + Sync {
+pub(super) trait DatabaseConnection: Send + Sync {
     /// Runs statements that take no parameters, and discards their results.
-    async fn batch(&self, sql: &str) -> Result<(), StoreError>;
+    async fn execute_batch(&self, sql: &str) -> Result<(), StoreError>;
 
     /// Runs one statement, and returns a JSON object for each row. `values` holds the strings,
     /// integers or nulls for `$1`, `$2`, and so on.
@@ -50,23 +50,23 @@ pub(super) trait Connection: Send + Sync {
 }
 
 /// A bounded pool that opens connections on demand and lends each to one caller at a time.
-pub(super) struct Pool {
-    database: Arc<dyn Database>,
-    idle: Mutex<Vec<Box<dyn Connection>>>,
+pub(super) struct ConnectionPool {
+    database: Arc<dyn DatabaseDriver>,
+    idle: Mutex<Vec<Box<dyn DatabaseConnection>>>,
     permits: Semaphore,
 }
 
 /// A connection that is borrowed from the pool. Dropping it closes the connection, so that a
 /// transaction cannot leak into another request after an error or a cancellation. Call
 /// [`PooledConnection::return_to_pool`] to have it reused.
-pub(super) struct Lent<'a> {
-    connection: Box<dyn Connection>,
-    pool: &'a Pool,
+pub(super) struct PooledConnection<'a> {
+    connection: Box<dyn DatabaseConnection>,
+    pool: &'a ConnectionPool,
     _permit: SemaphorePermit<'a>,
 }
 
-impl Pool {
-    pub(super) fn new(database: Arc<dyn Database>, size: usize) -> Self {
+impl ConnectionPool {
+    pub(super) fn new(database: Arc<dyn DatabaseDriver>, size: usize) -> Self {
         Self {
             database,
             idle: Mutex::default(),
@@ -75,13 +75,14 @@ impl Pool {
     }
 
     /// Waits for a connection. Callers are served in FIFO order.
-    pub(super) async fn take(&self) -> Result<Lent<'_>, StoreError> {
-        let Ok(Ok(permit)) = tokio::time::timeout(BUSY_LIMIT, self.permits.acquire()).await else {
+    pub(super) async fn acquire(&self) -> Result<PooledConnection<'_>, StoreError> {
+        let Ok(Ok(permit)) = tokio::time::timeout(BUSY_TIMEOUT, self.permits.acquire()).await
+        else {
             return Err(StoreError::Busy);
         };
 
         let idle = std::iter::from_fn(|| self.idle.lock().pop()).find(|idle| !idle.is_closed());
-        Ok(Lent {
+        Ok(PooledConnection {
             connection: match idle {
                 Some(connection) => connection,
                 None => self.database.connect().await?,
@@ -97,20 +98,20 @@ impl Pool {
         sql: &str,
         values: Value,
     ) -> Result<Vec<T>, StoreError> {
-        let connection = self.take().await?;
+        let connection = self.acquire().await?;
         let rows = connection.query(sql, values).await?;
-        connection.give_back();
+        connection.return_to_pool();
         Ok(rows)
     }
 }
 
-impl Lent<'_> {
-    pub(super) fn dialect(&self) -> Dialect {
+impl PooledConnection<'_> {
+    pub(super) fn dialect(&self) -> SqlDialect {
         self.pool.database.dialect()
     }
 
-    pub(super) async fn batch(&self, sql: &str) -> Result<(), StoreError> {
-        self.connection.batch(sql).await
+    pub(super) async fn execute_batch(&self, sql: &str) -> Result<(), StoreError> {
+        self.connection.execute_batch(sql).await
     }
 
     /// Runs one statement and deserializes its rows. `values` is an array of the statement's
@@ -124,7 +125,7 @@ impl Lent<'_> {
         Ok(serde_json::from_value(rows.await?.into())?)
     }
 
-    pub(super) fn give_back(self) {
+    pub(super) fn return_to_pool(self) {
         self.pool.idle.lock().push(self.connection);
     }
 }

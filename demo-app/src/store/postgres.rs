@@ -9,34 +9,34 @@ use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Client, Column, Config, Row};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
-use super::pool::{Connection, Database, Dialect};
-use super::{BUSY_LIMIT, Options, StoreError};
+use super::pool::{DatabaseConnection, DatabaseDriver, SqlDialect};
+use super::{BUSY_TIMEOUT, StoreError, StoreOptions};
 use crate::http::root_cause;
 
 mod tls;
 
-const CONNECT_LIMIT: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The id of the advisory lock that serializes schema creation. Only this program uses it.
-const SETUP_LOCK: i64 = 8_029_741_205;
+const SETUP_LOCK_ID: i64 = 8_029_741_205;
 
 /// Connects to a Postgres server. It does not implement `Debug`, because the settings contain the
 /// password.
-pub(super) struct Server {
+pub(super) struct PostgresDriver {
     config: Config,
     tls: MakeRustlsConnect,
     schema: String,
 }
 
-struct Session {
+struct PostgresConnection {
     client: Client,
     /// The task that performs the connection's I/O. It is aborted when the connection is dropped.
     _task: JoinSet<()>,
 }
 
-impl Server {
-    pub(super) fn new(url: &str, options: &Options) -> Result<Self, StoreError> {
-        let mut config: Config = url.parse().map_err(|_| StoreError::Url)?;
-        config.connect_timeout(CONNECT_LIMIT);
+impl PostgresDriver {
+    pub(super) fn new(url: &str, options: &StoreOptions) -> Result<Self, StoreError> {
+        let mut config: Config = url.parse().map_err(|_| StoreError::InvalidUrl)?;
+        config.connect_timeout(CONNECT_TIMEOUT);
         config.application_name("pawl-demo");
         if let (None, Ok(password)) = (config.get_password(), std::env::var("PGPASSWORD")) {
             config.password(password);
@@ -51,30 +51,30 @@ impl Server {
 }
 
 #[async_trait]
-impl Database for Server {
-    fn dialect(&self) -> Dialect {
-        Dialect {
-            begin: "BEGIN",
-            lock: "FOR UPDATE",
-            writers: 12,
+impl DatabaseDriver for PostgresDriver {
+    fn dialect(&self) -> SqlDialect {
+        SqlDialect {
+            begin_statement: "BEGIN",
+            lock_clause: "FOR UPDATE",
+            writer_pool_size: 12,
         }
     }
 
     /// `IF NOT EXISTS` does not prevent conflicts between concurrent sessions, so the setup takes
     /// an advisory lock. The lock is taken in a separate, earlier transaction, because a
     /// transaction may not see a schema that was created while it was waiting.
-    fn setup(&self, create_tables: &str) -> Vec<String> {
+    fn setup_batches(&self, create_tables: &str) -> Vec<String> {
         vec![
-            format!("SELECT pg_advisory_lock({SETUP_LOCK})"),
+            format!("SELECT pg_advisory_lock({SETUP_LOCK_ID})"),
             format!(
                 "CREATE SCHEMA IF NOT EXISTS {}; {create_tables}",
                 self.schema
             ),
-            format!("SELECT pg_advisory_unlock({SETUP_LOCK})"),
+            format!("SELECT pg_advisory_unlock({SETUP_LOCK_ID})"),
         ]
     }
 
-    async fn connect(&self) -> Result<Box<dyn Connection>, StoreError> {
+    async fn connect(&self) -> Result<Box<dyn DatabaseConnection>, StoreError> {
         let (client, connection) = self.config.connect(self.tls.clone()).await?;
 
         let mut task = JoinSet::new();
@@ -85,14 +85,14 @@ impl Database for Server {
         });
 
         let schema = &self.schema;
-        let timeout_ms = BUSY_LIMIT.as_millis();
+        let timeout_ms = BUSY_TIMEOUT.as_millis();
         let settings = format!(
             "SET search_path = {schema}; SET lock_timeout = {timeout_ms}; SET statement_timeout = {}",
             timeout_ms * 2
         );
         client.batch_execute(&settings).await?;
 
-        Ok(Box::new(Session {
+        Ok(Box::new(PostgresConnection {
             client,
             _task: task,
         }))
@@ -100,18 +100,23 @@ impl Database for Server {
 }
 
 #[async_trait]
-impl Connection for Session {
-    async fn batch(&self, sql: &str) -> Result<(), StoreError> {
+impl DatabaseConnection for PostgresConnection {
+    async fn execute_batch(&self, sql: &str) -> Result<(), StoreError> {
         Ok(self.client.batch_execute(sql).await?)
     }
 
     async fn query(&self, sql: &str, values: Vec<Value>) -> Result<Vec<Value>, StoreError> {
         let statement = self.client.prepare(sql).await?;
-        let boxed: Vec<_> = statement.params().iter().zip(&values).map(typed).collect();
+        let boxed: Vec<_> = statement
+            .params()
+            .iter()
+            .zip(&values)
+            .map(to_parameter)
+            .collect();
         let params: Vec<_> = boxed.iter().map(|value| &**value as _).collect();
 
         let rows = self.client.query(&statement, &params).await?;
-        Ok(rows.iter().map(object).collect::<Result<_, _>>()?)
+        Ok(rows.iter().map(row_to_json).collect::<Result<_, _>>()?)
     }
 
     fn is_closed(&self) -> bool {
@@ -121,7 +126,7 @@ impl Connection for Session {
 
 /// Converts a JSON value to the parameter type that the server expects. In Postgres, even a null
 /// has a type.
-fn typed<'a>((expected, value): (&Type, &'a Value)) -> Box<dyn ToSql + Send + Sync + 'a> {
+fn to_parameter<'a>((expected, value): (&Type, &'a Value)) -> Box<dyn ToSql + Send + Sync + 'a> {
     match *expected {
         Type::INT8 => Box::new(value.as_i64()),
         _ => Box::new(value.as_str()),
@@ -129,7 +134,7 @@ fn typed<'a>((expected, value): (&Type, &'a Value)) -> Box<dyn ToSql + Send + Sy
 }
 
 /// Converts a row to a JSON object with one field per column.
-fn object(row: &Row) -> Result<Value, tokio_postgres::Error> {
+fn row_to_json(row: &Row) -> Result<Value, tokio_postgres::Error> {
     let field = |column: &Column| {
         let name = column.name();
         let value: Value = match *column.type_() {

@@ -12,27 +12,27 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::{StoreError, pool::Lent};
+use super::{StoreError, pool::PooledConnection};
 
 /// The default account, and the default owner of an order.
-pub const USER: &str = "1";
+pub const DEFAULT_USER_ID: &str = "1";
 /// The default balance of an account.
-pub const BALANCE: i64 = 1000;
+pub const DEFAULT_BALANCE: i64 = 1000;
 /// The default amount of a deduction and of an order.
-pub const AMOUNT: i64 = 100;
+pub const DEFAULT_AMOUNT: i64 = 100;
 
 /// Identifies a row. Its `Display` output is the key of the row's lock.
 #[derive(Debug, Clone)]
-pub enum Row {
+pub enum RowId {
     /// The account of this user.
     Account(String),
     /// The order with this id.
     Order(String),
 }
 
-impl Row {
+impl RowId {
     /// Returns the row's table, the name of the key column, and the key's value.
-    pub(super) fn place(&self) -> (&'static str, &'static str, &str) {
+    pub(super) fn location(&self) -> (&'static str, &'static str, &str) {
         match self {
             Self::Account(user_id) => ("accounts", "user_id", user_id),
             Self::Order(id) => ("orders", "id", id),
@@ -40,7 +40,7 @@ impl Row {
     }
 }
 
-impl fmt::Display for Row {
+impl fmt::Display for RowId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Account(user_id) => write!(f, "account/{user_id}"),
@@ -52,17 +52,17 @@ impl fmt::Display for Row {
 /// A fencing token. Callers and the bank get their tokens from different sources, so the two kinds
 /// are never compared with each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Token {
+pub enum FencingToken {
     /// A token that the bank obtained itself, from its lock or from
     /// [`super::BankStore::issue_token`].
     Own(i64),
-    /// A token that the caller sent in `X-Fence-Token`.
+    /// A token that the caller sent in `X-Fence-FencingToken`.
     Caller(i64),
 }
 
-impl Token {
+impl FencingToken {
     /// Returns the column that stores the highest token of this kind, and the token's value.
-    pub(super) fn place(self) -> (&'static str, i64) {
+    pub(super) fn column_and_value(self) -> (&'static str, i64) {
         match self {
             Self::Own(token) => ("last_token", token),
             Self::Caller(token) => ("caller_token", token),
@@ -100,8 +100,8 @@ impl Account {
     pub fn new(user_id: &str) -> Self {
         Self {
             user_id: user_id.to_owned(),
-            initial: BALANCE,
-            balance: BALANCE,
+            initial: DEFAULT_BALANCE,
+            balance: DEFAULT_BALANCE,
             ..Self::default()
         }
     }
@@ -136,7 +136,7 @@ pub struct Order {
     pub version: i64,
     /// The highest fencing token that the bank itself has presented.
     pub last_token: i64,
-    /// The highest token that a caller has sent in `X-Fence-Token`.
+    /// The highest token that a caller has sent in `X-Fence-FencingToken`.
     pub caller_token: i64,
 }
 
@@ -145,8 +145,8 @@ impl Order {
     pub fn new(id: &str) -> Self {
         Self {
             id: id.to_owned(),
-            user_id: USER.to_owned(),
-            amount: AMOUNT,
+            user_id: DEFAULT_USER_ID.to_owned(),
+            amount: DEFAULT_AMOUNT,
             status: "pending".to_owned(),
             version: 1,
             last_token: 0,
@@ -157,29 +157,31 @@ impl Order {
 
 /// The rows that a request has read.
 #[derive(Debug, Default)]
-pub struct Snapshot {
+pub struct RowSnapshot {
     /// `None` if no account was requested, or if it does not exist.
     pub account: Option<Account>,
     /// `None` if no order was requested, or if it does not exist.
     pub order: Option<Order>,
 }
 
-impl Snapshot {
+impl RowSnapshot {
     /// Reads `rows`. `lock_clause` is appended to each `SELECT`, and may be empty.
     pub(super) async fn read(
-        connection: &Lent<'_>,
-        rows: &[Row],
+        connection: &PooledConnection<'_>,
+        rows: &[RowId],
         lock_clause: &str,
     ) -> Result<Self, StoreError> {
         let mut snapshot = Self::default();
         for row in rows {
-            let (table, key, id) = row.place();
+            let (table, key, id) = row.location();
             let sql = format!("SELECT * FROM {table} WHERE {key} = $1 {lock_clause}");
             match row {
-                Row::Account(_) => {
+                RowId::Account(_) => {
                     snapshot.account = connection.query(&sql, json!([id])).await?.pop();
                 }
-                Row::Order(_) => snapshot.order = connection.query(&sql, json!([id])).await?.pop(),
+                RowId::Order(_) => {
+                    snapshot.order = connection.query(&sql, json!([id])).await?.pop()
+                }
             }
         }
         Ok(snapshot)
@@ -189,7 +191,7 @@ impl Snapshot {
 /// Sums over all accounts.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all(serialize = "camelCase"))]
-pub struct Totals {
+pub struct AccountTotals {
     /// The sum of the actual balances, in units.
     pub balance: f64,
     /// The sum of the expected balances, in units.

@@ -11,36 +11,36 @@ use rusqlite::types::{Value as SqlValue, ValueRef};
 use rusqlite::{ErrorCode, params_from_iter};
 use serde_json::Value;
 
-use super::pool::{Connection, Database, Dialect};
-use super::{BUSY_LIMIT, StoreError};
+use super::pool::{DatabaseConnection, DatabaseDriver, SqlDialect};
+use super::{BUSY_TIMEOUT, StoreError};
 
 /// Connects to the SQLite database at this path.
-pub(super) struct File(pub(super) PathBuf);
+pub(super) struct SqliteDriver(pub(super) PathBuf);
 
-struct Handle(Arc<Mutex<rusqlite::Connection>>);
+struct SqliteConnection(Arc<Mutex<rusqlite::Connection>>);
 
 #[async_trait]
-impl Database for File {
-    fn dialect(&self) -> Dialect {
-        Dialect {
+impl DatabaseDriver for SqliteDriver {
+    fn dialect(&self) -> SqlDialect {
+        SqlDialect {
             // SQLite has a single lock for the whole file instead of row locks.
-            begin: "BEGIN IMMEDIATE",
-            lock: "",
+            begin_statement: "BEGIN IMMEDIATE",
+            lock_clause: "",
             // With one connection, the writers of a replica queue in order instead of polling for
             // the file lock.
-            writers: 1,
+            writer_pool_size: 1,
         }
     }
 
-    fn setup(&self, create_tables: &str) -> Vec<String> {
+    fn setup_batches(&self, create_tables: &str) -> Vec<String> {
         vec![format!("BEGIN IMMEDIATE; {create_tables}; COMMIT")]
     }
 
-    async fn connect(&self) -> Result<Box<dyn Connection>, StoreError> {
+    async fn connect(&self) -> Result<Box<dyn DatabaseConnection>, StoreError> {
         let path = self.0.clone();
-        let connection = blocking(move || {
+        let connection = run_blocking(move || {
             let connection = rusqlite::Connection::open(path)?;
-            connection.busy_handler(Some(wait_for_the_file))?;
+            connection.busy_handler(Some(wait_while_busy))?;
 
             // With these settings, a power failure may lose the latest commits, but a process crash
             // does not. That is good enough for a demo.
@@ -50,22 +50,24 @@ impl Database for File {
             let mut tries = 0;
             loop {
                 match connection.execute_batch(settings).map_err(StoreError::from) {
-                    Err(StoreError::Busy) if wait_for_the_file(tries) => tries += 1,
+                    Err(StoreError::Busy) if wait_while_busy(tries) => tries += 1,
                     result => return result.map(|()| connection),
                 }
             }
         });
 
-        Ok(Box::new(Handle(Arc::new(connection.await?.into()))))
+        Ok(Box::new(SqliteConnection(Arc::new(
+            connection.await?.into(),
+        ))))
     }
 }
 
 #[async_trait]
-impl Connection for Handle {
-    async fn batch(&self, sql: &str) -> Result<(), StoreError> {
+impl DatabaseConnection for SqliteConnection {
+    async fn execute_batch(&self, sql: &str) -> Result<(), StoreError> {
         let connection = self.0.clone();
         let sql = sql.to_owned();
-        blocking(move || Ok(connection.lock().execute_batch(&sql)?)).await
+        run_blocking(move || Ok(connection.lock().execute_batch(&sql)?)).await
     }
 
     async fn query(&self, sql: &str, values: Vec<Value>) -> Result<Vec<Value>, StoreError> {
@@ -78,10 +80,10 @@ impl Connection for Handle {
             other => other.as_i64().into(),
         });
 
-        blocking(move || {
+        run_blocking(move || {
             let connection = connection.lock();
             let mut statement = connection.prepare_cached(&sql)?;
-            let rows = statement.query_map(params_from_iter(values), object)?;
+            let rows = statement.query_map(params_from_iter(values), row_to_json)?;
             Ok(rows.collect::<Result<_, _>>()?)
         })
         .await
@@ -93,7 +95,7 @@ impl Connection for Handle {
 }
 
 /// Converts a row to a JSON object with one field per column.
-fn object(row: &rusqlite::Row<'_>) -> rusqlite::Result<Value> {
+fn row_to_json(row: &rusqlite::Row<'_>) -> rusqlite::Result<Value> {
     let field = |(index, name)| {
         let value: Value = match row.get_ref(index)? {
             ValueRef::Integer(number) => number.into(),
@@ -106,7 +108,7 @@ fn object(row: &rusqlite::Row<'_>) -> rusqlite::Result<Value> {
     names.into_iter().enumerate().map(field).collect()
 }
 
-async fn blocking<T: Send + 'static>(
+async fn run_blocking<T: Send + 'static>(
     job: impl FnOnce() -> Result<T, StoreError> + Send + 'static,
 ) -> Result<T, StoreError> {
     let joined = tokio::task::spawn_blocking(job).await;
@@ -117,10 +119,10 @@ async fn blocking<T: Send + 'static>(
 ///
 /// SQLite's default handler backs off to 100 ms, which would let replicas that have only just
 /// started waiting starve one that has waited for a long time.
-fn wait_for_the_file(tries: i32) -> bool {
+fn wait_while_busy(tries: i32) -> bool {
     let mean = Duration::from_millis(5);
     std::thread::sleep(mean.mul_f64(rand::random_range(0.4..1.6)));
-    mean.saturating_mul(tries.unsigned_abs()) < BUSY_LIMIT
+    mean.saturating_mul(tries.unsigned_abs()) < BUSY_TIMEOUT
 }
 
 impl From<rusqlite::Error> for StoreError {

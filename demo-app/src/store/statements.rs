@@ -1,6 +1,6 @@
 //! The longer SQL statements. Each of them is valid in both SQLite and Postgres.
 
-pub(super) const TABLES: &str = "
+pub(super) const CREATE_TABLES: &str = "
 CREATE TABLE IF NOT EXISTS accounts (
     user_id TEXT PRIMARY KEY, initial BIGINT NOT NULL, balance BIGINT NOT NULL, deducted BIGINT NOT NULL DEFAULT 0,
     applied BIGINT NOT NULL DEFAULT 0, reflected BIGINT NOT NULL DEFAULT 0, lost_before BIGINT NOT NULL DEFAULT 0,
@@ -51,14 +51,14 @@ pub(super) const SET_STATUS: FencedUpdate = FencedUpdate {
     condition: "TRUE",
 };
 
-pub(super) const ENTER: &str = "
+pub(super) const INSERT_LEDGER_ENTRY: &str = "
 INSERT INTO ledger (user_id, amount, balance_read, balance_written, order_id, token, mode, replica, at)
 VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)";
 
 /// Sums over all accounts. The sums use floating point so that they cannot overflow.
-pub(super) const TOTALS: &str = "
+pub(super) const SELECT_TOTALS: &str = "
 SELECT COALESCE(SUM(CAST(balance AS FLOAT)), 0) AS balance, COALESCE(SUM(CAST(initial - deducted AS FLOAT)), 0) AS expected,
     COALESCE(SUM(CAST(lost_before + applied - reflected AS FLOAT)), 0) AS lost_updates FROM accounts";
 
-pub(super) const ANNOUNCE: &str = "
+pub(super) const UPSERT_REPORT: &str = "
 INSERT INTO replicas (name, seen_at, report) VALUES ($1, $2, $3) ON CONFLICT (name) DO UPDATE SET seen_at = $2, report = $3";

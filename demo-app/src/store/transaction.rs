@@ -2,18 +2,18 @@
 
 use serde_json::{Value, json};
 
-use super::pool::Lent;
+use super::pool::PooledConnection;
 use super::statements::FencedUpdate;
-use super::{Account, Order, Row, Snapshot, StoreError, Token, statements};
+use super::{Account, FencingToken, Order, RowId, RowSnapshot, StoreError, statements};
 use crate::clock;
 
 /// The maximum sum of an account's deductions. It is far enough below `i64::MAX` that concurrent
 /// writes cannot cause an overflow.
-const DEDUCTED_LIMIT: i64 = 1_000_000_000_000_000_000;
+const MAX_TOTAL_DEDUCTED: i64 = 1_000_000_000_000_000_000;
 
 /// A write that depends on earlier reads.
 #[derive(Debug)]
-pub struct Change {
+pub struct RowChanges {
     /// The account as it was read, and the amount to withdraw.
     pub account: Option<(Account, i64)>,
     /// The order as it was read, and its new status.
@@ -22,43 +22,49 @@ pub struct Change {
 
 /// Who is writing a [`RowChanges`], and the conditions under which the write is applied.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Writer<'a> {
+pub struct WriteContext<'a> {
     /// The replica's name, which is recorded in the ledger.
     pub replica: &'a str,
     /// The lock mode, which is recorded in the ledger.
     pub mode: &'a str,
     /// One fencing token per row, starting with the account's. A row without a token is not fenced.
-    pub tokens: &'a [Token],
+    pub tokens: &'a [FencingToken],
     /// Whether the write is refused if a row has changed since the read.
     pub compares_versions: bool,
 }
 
 /// An open transaction. Dropping it discards its writes.
-pub struct Transaction<'a>(Lent<'a>);
+pub struct Transaction<'a>(PooledConnection<'a>);
 
 impl<'a> Transaction<'a> {
-    pub(super) async fn begin(connection: Lent<'a>) -> Result<Self, StoreError> {
-        connection.batch(connection.dialect().begin).await?;
+    pub(super) async fn begin(connection: PooledConnection<'a>) -> Result<Self, StoreError> {
+        connection
+            .execute_batch(connection.dialect().begin_statement)
+            .await?;
         Ok(Self(connection))
     }
 
     /// Reads rows, and locks them against all other writers until the transaction ends. List the
     /// account first, so that two payments cannot deadlock.
-    pub async fn lock(&self, rows: &[Row]) -> Result<Snapshot, StoreError> {
-        Snapshot::read(&self.0, rows, self.0.dialect().lock).await
+    pub async fn lock(&self, rows: &[RowId]) -> Result<RowSnapshot, StoreError> {
+        RowSnapshot::read(&self.0, rows, self.0.dialect().lock_clause).await
     }
 
     /// Applies a change atomically and commits it. On an error, the transaction is rolled back.
-    pub async fn apply(self, change: &Change, writer: Writer<'_>) -> Result<(), StoreError> {
-        let written = self.write(change, writer).await;
-        self.end(written).await
+    pub async fn apply(
+        self,
+        change: &RowChanges,
+        context: WriteContext<'_>,
+    ) -> Result<(), StoreError> {
+        let written = self.write(change, context).await;
+        self.finish(written).await
     }
 
     /// Discards the transaction's writes. Unlike dropping the transaction, this keeps the
     /// connection open for reuse.
     pub async fn roll_back(self) {
-        if self.0.batch("ROLLBACK").await.is_ok() {
-            self.0.give_back();
+        if self.0.execute_batch("ROLLBACK").await.is_ok() {
+            self.0.return_to_pool();
         }
     }
 
@@ -70,37 +76,45 @@ impl<'a> Transaction<'a> {
         let sql = "DELETE FROM ledger WHERE user_id = $1";
         self.0.query::<Value>(sql, json!([id])).await?;
 
-        self.end(opened.ok_or(StoreError::Changed)).await
+        self.finish(opened.ok_or(StoreError::ConcurrentChange))
+            .await
     }
 
     /// Commits if `result` is `Ok`, and rolls back otherwise.
-    async fn end<T>(self, result: Result<T, StoreError>) -> Result<T, StoreError> {
+    async fn finish<T>(self, result: Result<T, StoreError>) -> Result<T, StoreError> {
         if result.is_err() {
             self.roll_back().await;
             return result;
         }
 
-        self.0.batch("COMMIT").await.map_err(|error| match error {
-            StoreError::Unreachable(reason) => StoreError::Unconfirmed(reason),
-            other => other,
-        })?;
-        self.0.give_back();
+        self.0
+            .execute_batch("COMMIT")
+            .await
+            .map_err(|error| match error {
+                StoreError::Unreachable(reason) => StoreError::Unconfirmed(reason),
+                other => other,
+            })?;
+        self.0.return_to_pool();
         result
     }
 
-    async fn write(&self, change: &Change, writer: Writer<'_>) -> Result<(), StoreError> {
-        let mut tokens = writer.tokens.iter().copied();
-        let expected_version = |version: i64| writer.compares_versions.then_some(version);
+    async fn write(
+        &self,
+        change: &RowChanges,
+        context: WriteContext<'_>,
+    ) -> Result<(), StoreError> {
+        let mut tokens = context.tokens.iter().copied();
+        let expected_version = |version: i64| context.compares_versions.then_some(version);
 
         if let Some((account, amount)) = &change.account {
-            let is_in_range = account.deducted.saturating_add(*amount) <= DEDUCTED_LIMIT;
+            let is_in_range = account.deducted.saturating_add(*amount) <= MAX_TOTAL_DEDUCTED;
             let balance = account.balance.checked_sub(*amount).filter(|_| is_in_range);
             let balance = balance.ok_or(StoreError::Overflow)?;
 
-            let row = Row::Account(account.user_id.clone());
+            let row = RowId::Account(account.user_id.clone());
             let token = tokens.next();
             let values = [balance, account.reflected + 1, *amount, account.epoch].map(Value::from);
-            self.update(
+            self.fenced_update(
                 statements::DEDUCT,
                 &row,
                 token,
@@ -110,7 +124,7 @@ impl<'a> Transaction<'a> {
             .await?;
 
             let order_id = change.order.as_ref().map(|(order, _)| &order.id);
-            let token = token.map(|token| token.place().1);
+            let token = token.map(|token| token.column_and_value().1);
             let ledger_entry = json!([
                 account.user_id,
                 amount,
@@ -118,20 +132,20 @@ impl<'a> Transaction<'a> {
                 balance,
                 order_id,
                 token,
-                writer.mode,
-                writer.replica,
+                context.mode,
+                context.replica,
                 clock::wall_ms()
             ]);
             self.0
-                .query::<Value>(statements::ENTER, ledger_entry)
+                .query::<Value>(statements::INSERT_LEDGER_ENTRY, ledger_entry)
                 .await?;
         }
 
         if let Some((order, status)) = &change.order {
-            let row = Row::Order(order.id.clone());
+            let row = RowId::Order(order.id.clone());
             let token = tokens.next();
             let values = [json!(status), json!(order.version + 1)];
-            self.update(
+            self.fenced_update(
                 statements::SET_STATUS,
                 &row,
                 token,
@@ -149,11 +163,11 @@ impl<'a> Transaction<'a> {
     /// between.
     ///
     /// `values` are the statement's parameters from `$4` onwards.
-    async fn update(
+    async fn fenced_update(
         &self,
         statement: FencedUpdate,
-        row: &Row,
-        token: Option<Token>,
+        row: &RowId,
+        token: Option<FencingToken>,
         version: Option<i64>,
         values: &[Value],
     ) -> Result<(), StoreError> {
@@ -161,8 +175,8 @@ impl<'a> Transaction<'a> {
             assignments,
             condition,
         } = statement;
-        let (table, key, id) = row.place();
-        let (fence, token) = token.map(Token::place).unzip();
+        let (table, key, id) = row.location();
+        let (fence, token) = token.map(FencingToken::column_and_value).unzip();
         let fence = fence.unwrap_or("last_token");
 
         let sql = format!(
@@ -180,8 +194,8 @@ impl<'a> Transaction<'a> {
         let current: Option<Value> = self.0.query(&sql, json!([id])).await?.pop();
         let highest = current.and_then(|row| row[fence].as_i64());
         Err(match token.zip(highest) {
-            Some((token, highest)) if token < highest => StoreError::Stale { token, highest },
-            _ => StoreError::Changed,
+            Some((token, highest)) if token < highest => StoreError::StaleToken { token, highest },
+            _ => StoreError::ConcurrentChange,
         })
     }
 }

@@ -11,11 +11,11 @@ use std::process::Command;
 use clap::Args;
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
 
-use crate::error::{CommandError, failed};
+use crate::error::{CommandError, command_error};
 
 /// Executes a program that is killed when its parent exits.
 #[derive(Debug, Clone, Args)]
-pub struct Options {
+pub struct ChildOptions {
     /// The parent's process id
     #[arg(long)]
     pub parent: i32,
@@ -26,9 +26,9 @@ pub struct Options {
 }
 
 /// Replaces this process with the program. Returns only on failure.
-pub fn run(options: &Options) -> Result<(), CommandError> {
+pub fn run(options: &ChildOptions) -> Result<(), CommandError> {
     set_parent_process_death_signal(Some(Signal::KILL))
-        .map_err(failed("cannot be tied to the parent"))?;
+        .map_err(command_error("cannot be tied to the parent"))?;
 
     // If the parent exited before the signal was set, the kernel would never kill this process.
     if getppid() != Pid::from_raw(options.parent) {
@@ -36,5 +36,8 @@ pub fn run(options: &Options) -> Result<(), CommandError> {
     }
 
     let error = Command::new(&options.program).args(&options.command).exec();
-    Err(error).map_err(failed(format!("cannot run {}", options.program.display())))
+    Err(error).map_err(command_error(format!(
+        "cannot run {}",
+        options.program.display()
+    )))
 }

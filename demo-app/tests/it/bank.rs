@@ -7,13 +7,13 @@ use hyper::Method;
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::support::{Bank, books, sidecar, until};
+use crate::support::{BankProcess, sqlite_store, start_sidecar, wait_until};
 
 #[tokio::test]
-async fn an_account_is_opened_read_and_spent_from() {
+async fn an_account_is_opened_debited_and_read() {
     let dir = tempfile::tempdir().unwrap();
-    let bank = Bank::start(
-        &books(dir.path()),
+    let bank = BankProcess::start(
+        &sqlite_store(dir.path()),
         &["--lock-mode", "none", "--think", "0s"],
     )
     .await;
@@ -56,7 +56,7 @@ async fn an_account_is_opened_read_and_spent_from() {
     assert_eq!((status, account), (200, expected));
 
     assert_eq!(bank.get("/livez").await.0, 200);
-    let metrics = bank.text("/metrics").await;
+    let metrics = bank.get_text("/metrics").await;
     for line in [
         "bank_balance 150",
         "bank_expected_balance 150",
@@ -72,11 +72,11 @@ async fn an_account_is_opened_read_and_spent_from() {
 }
 
 #[tokio::test]
-async fn two_replicas_without_a_lock_lose_money_and_say_so() {
+async fn two_replicas_without_a_lock_lose_an_update_and_report_it() {
     let dir = tempfile::tempdir().unwrap();
     let options = ["--lock-mode", "none", "--think", "150ms"];
-    let a = Bank::start(&books(dir.path()), &options).await;
-    let b = Bank::start(&books(dir.path()), &options).await;
+    let a = BankProcess::start(&sqlite_store(dir.path()), &options).await;
+    let b = BankProcess::start(&sqlite_store(dir.path()), &options).await;
     a.post(
         "/api/balance/init",
         json!({"userId": "ann", "balance": 1000}),
@@ -84,17 +84,18 @@ async fn two_replicas_without_a_lock_lose_money_and_say_so() {
     .await;
 
     let deduct = json!({"userId": "ann", "amount": 100});
-    let (x, y) = tokio::join!(
+    let (first, second) = tokio::join!(
         a.post("/api/deduct", deduct.clone()),
         b.post("/api/deduct", deduct)
     );
-    assert_eq!((x.0, y.0), (200, 200));
+    assert_eq!((first.0, second.0), (200, 200));
 
     let (_, account) = b.get("/api/balance/ann").await;
-    let shown = ["balance", "expected", "lostUpdates"].map(|n| account[n].as_i64().unwrap());
-    assert_eq!(shown, [900, 800, 1]);
+    let actual =
+        ["balance", "expected", "lostUpdates"].map(|field| account[field].as_i64().unwrap());
+    assert_eq!(actual, [900, 800, 1]);
     assert!(
-        a.text("/metrics")
+        a.get_text("/metrics")
             .await
             .lines()
             .any(|l| l == "bank_lost_updates_total 1")
@@ -102,13 +103,13 @@ async fn two_replicas_without_a_lock_lose_money_and_say_so() {
 }
 
 #[tokio::test]
-async fn row_and_optimistic_lose_nothing_on_two_replicas() {
+async fn row_and_optimistic_modes_lose_no_updates_on_two_replicas() {
     for mode in ["row", "optimistic"] {
         let dir = tempfile::tempdir().unwrap();
         let options = ["--lock-mode", mode, "--think", "10ms", "--lock-wait", "30s"];
         let banks = [
-            Bank::start(&books(dir.path()), &options).await,
-            Bank::start(&books(dir.path()), &options).await,
+            BankProcess::start(&sqlite_store(dir.path()), &options).await,
+            BankProcess::start(&sqlite_store(dir.path()), &options).await,
         ];
         banks[0]
             .post(
@@ -118,9 +119,9 @@ async fn row_and_optimistic_lose_nothing_on_two_replicas() {
             .await;
 
         let deduct = json!({"userId": "ann", "amount": 100});
-        let answers =
+        let responses =
             join_all((0..14).map(|i| banks[i % 2].post("/api/deduct", deduct.clone()))).await;
-        let mut statuses: Vec<u16> = answers.iter().map(|(status, _)| *status).collect();
+        let mut statuses: Vec<u16> = responses.iter().map(|(status, _)| *status).collect();
         statuses.sort_unstable();
         assert_eq!(statuses, [vec![200; 10], vec![402; 4]].concat(), "{mode}");
 
@@ -134,10 +135,10 @@ async fn row_and_optimistic_lose_nothing_on_two_replicas() {
 }
 
 #[tokio::test]
-async fn an_order_is_paid_once_and_together_with_the_account() {
+async fn an_order_is_paid_once_and_atomically_with_the_deduction() {
     let dir = tempfile::tempdir().unwrap();
-    let bank = Bank::start(
-        &books(dir.path()),
+    let bank = BankProcess::start(
+        &sqlite_store(dir.path()),
         &["--lock-mode", "row", "--think", "30ms"],
     )
     .await;
@@ -158,8 +159,8 @@ async fn an_order_is_paid_once_and_together_with_the_account() {
     bank.post("/api/orders/o-2", json!({"amount": 60})).await;
 
     let pay = |order: &str| bank.post("/api/payment", json!({"userId": "ann", "orderId": order}));
-    let (x, y) = tokio::join!(pay("o-1"), pay("o-1"));
-    let mut statuses = [x.0, y.0];
+    let (first, second) = tokio::join!(pay("o-1"), pay("o-1"));
+    let mut statuses = [first.0, second.0];
     statuses.sort_unstable();
     assert_eq!(statuses, [200, 409]);
     assert_eq!(pay("o-2").await.1["code"], "insufficient");
@@ -196,10 +197,10 @@ async fn an_order_is_paid_once_and_together_with_the_account() {
 }
 
 #[tokio::test]
-async fn the_fence_refuses_late_writes() {
+async fn the_fence_rejects_late_writes() {
     let dir = tempfile::tempdir().unwrap();
-    let bank = Bank::start(
-        &books(dir.path()),
+    let bank = BankProcess::start(
+        &sqlite_store(dir.path()),
         &["--lock-mode", "none", "--fencing", "on", "--think", "0s"],
     )
     .await;
@@ -265,10 +266,10 @@ async fn the_fence_refuses_late_writes() {
 }
 
 #[tokio::test]
-async fn pending_requests_are_answered_at_shutdown() {
+async fn pending_requests_complete_during_shutdown() {
     let dir = tempfile::tempdir().unwrap();
-    let mut bank = Bank::start(
-        &books(dir.path()),
+    let mut bank = BankProcess::start(
+        &sqlite_store(dir.path()),
         &["--lock-mode", "none", "--think", "0s"],
     )
     .await;
@@ -285,13 +286,13 @@ async fn pending_requests_are_answered_at_shutdown() {
         r#"{"userId":"ann","amount":10}"#,
         &headers,
     );
-    let (answer, ()) = tokio::join!(deduct, async {
-        until("the request is stalled", async || {
+    let (response, ()) = tokio::join!(deduct, async {
+        wait_until("the request is stalled", async || {
             bank.get("/api/status").await.1["delayed"] == 1
         })
         .await;
         bank.process.signal(Signal::TERM);
-        until("the bank refuses new requests", async || {
+        wait_until("the bank refuses new requests", async || {
             bank.client
                 .get("/livez", Duration::from_secs(5))
                 .await
@@ -300,31 +301,31 @@ async fn pending_requests_are_answered_at_shutdown() {
         .await;
     });
 
-    assert_eq!(answer.0, 200);
-    assert_eq!(bank.process.ended().await.code(), Some(0));
+    assert_eq!(response.0, 200);
+    assert_eq!(bank.process.wait().await.code(), Some(0));
 
-    let bank = Bank::start(&books(dir.path()), &["--lock-mode", "none"]).await;
+    let bank = BankProcess::start(&sqlite_store(dir.path()), &["--lock-mode", "none"]).await;
     assert_eq!(bank.get("/api/balance/ann").await.1["balance"], 90);
 }
 
 #[tokio::test]
-async fn a_caller_that_leaves_does_not_leave_the_lock_behind() {
+async fn a_caller_that_disconnects_does_not_leak_the_lock() {
     let dir = tempfile::tempdir().unwrap();
-    let (sidecar, _process) = sidecar(dir.path()).await;
-    let bank = Bank::start_with_sidecar(dir.path(), &sidecar).await;
+    let (sidecar, _process) = start_sidecar(dir.path()).await;
+    let bank = BankProcess::start_with_sidecar(dir.path(), &sidecar).await;
 
     // Disconnect while the request holds the lock.
     {
         let headers = [("x-simulate-delay", "500ms")];
-        let left = bank.send(
+        let abandoned = bank.send(
             Method::POST,
             "/api/deduct",
             r#"{"userId":"ann","amount":10}"#,
             &headers,
         );
         tokio::select! {
-            _ = left => panic!("the request did not stall"),
-            () = until("the request is stalled", async || {
+            _ = abandoned => panic!("the request did not stall"),
+            () = wait_until("the request is stalled", async || {
                 bank.get("/api/status").await.1["delayed"] == 1
             }) => {}
         }
@@ -353,8 +354,8 @@ async fn a_caller_that_leaves_does_not_leave_the_lock_behind() {
     );
 
     // Each key has its own token. The receipt shows the token of the first key, the account.
-    let of_account = bank.get("/api/balance/ann").await.1["lastToken"].as_i64();
-    let of_order = bank.get("/api/orders/o-1").await.1["lastToken"].as_i64();
-    assert_eq!(of_account, receipt["lock"]["fencingToken"].as_i64());
-    assert!(of_account > Some(token) && of_order > Some(created));
+    let account_token = bank.get("/api/balance/ann").await.1["lastToken"].as_i64();
+    let order_token = bank.get("/api/orders/o-1").await.1["lastToken"].as_i64();
+    assert_eq!(account_token, receipt["lock"]["fencingToken"].as_i64());
+    assert!(account_token > Some(token) && order_token > Some(created));
 }

@@ -2,27 +2,27 @@
 
 use std::net::TcpListener;
 
-use crate::support::{demo, output, script, sidecar_program};
+use crate::support::{demo_command, run_to_completion, sidecar_program, write_script};
 
 /// Runs `pawl-demo`, and returns its exit code, stdout and stderr.
-async fn run(arguments: &[&str]) -> (i32, String, String) {
-    finish(demo(arguments)).await
+async fn run_demo(arguments: &[&str]) -> (i32, String, String) {
+    run_command(demo_command(arguments)).await
 }
 
 /// Runs a command, and returns its exit code, stdout and stderr.
-async fn finish(command: std::process::Command) -> (i32, String, String) {
-    let ended = output(command).await;
+async fn run_command(command: std::process::Command) -> (i32, String, String) {
+    let output = run_to_completion(command).await;
     let text = |bytes| String::from_utf8(bytes).unwrap();
     (
-        ended.status.code().unwrap(),
-        text(ended.stdout),
-        text(ended.stderr),
+        output.status.code().unwrap(),
+        text(output.stdout),
+        text(output.stderr),
     )
 }
 
 #[tokio::test]
-async fn every_command_explains_itself() {
-    for (command, words) in [
+async fn every_command_has_help() {
+    for (command, expected) in [
         (&["--help"][..], &["bank", "race", "load", "EXIT CODES"][..]),
         (
             &["bank", "--help"],
@@ -47,13 +47,13 @@ async fn every_command_explains_itself() {
         (&["load", "--help"], &["--rate", "--for", "due"]),
         (&["hold", "--help"], &["--retries", "REDIS_URL"]),
     ] {
-        let (code, out, err) = run(command).await;
+        let (code, out, err) = run_demo(command).await;
 
         assert_eq!((code, err.as_str()), (0, ""), "{command:?}");
-        for word in words {
+        for phrase in expected {
             assert!(
-                out.contains(word),
-                "{word} is missing in {command:?}:\n{out}"
+                out.contains(phrase),
+                "{phrase} is missing in {command:?}:\n{out}"
             );
         }
         assert!(
@@ -64,11 +64,11 @@ async fn every_command_explains_itself() {
 }
 
 #[tokio::test]
-async fn wrong_usage_exits_with_64_and_says_why() {
+async fn invalid_usage_exits_with_64_and_says_why() {
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().to_str().unwrap();
 
-    for (arguments, words) in [
+    for (arguments, expected) in [
         (&[][..], "Usage"),
         (&["rob"], "unrecognized subcommand"),
         (&["bank", "--lock-mode", "maybe"], "optimistic"),
@@ -135,14 +135,14 @@ async fn wrong_usage_exits_with_64_and_says_why() {
         (&["load", "--url", "https://bank"], "is not an address"),
         (&["load", "--rate", "0"], "0 is not in 1..=100000"),
     ] {
-        let mut command = demo(arguments);
+        let mut command = demo_command(arguments);
         command.env("BANK_LISTEN", "127.0.0.1:0");
-        let (code, _, err) = finish(command).await;
+        let (code, _, err) = run_command(command).await;
 
         assert_eq!(code, 64, "{arguments:?}: {err}");
         assert!(
-            err.contains(words),
-            "{arguments:?}: {words} is missing in\n{err}"
+            err.contains(expected),
+            "{arguments:?}: {expected} is missing in\n{err}"
         );
         assert!(!err.contains("hidden"), "{err}");
     }
@@ -151,14 +151,14 @@ async fn wrong_usage_exits_with_64_and_says_why() {
 /// The demo translates `--backend` into a policy without validating it, so only the sidecar can
 /// confirm that the policy is valid.
 #[tokio::test]
-async fn the_sidecar_accepts_every_spelling_of_a_backend() {
+async fn the_sidecar_accepts_every_backend_url_format() {
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().to_str().unwrap();
     let real = sidecar_program().display().to_string();
     // The wrapper validates policies with the real sidecar but never serves them, so the race fails
     // before it needs a backend server.
     let only_checks = format!("[ \"$1\" = --check ] && exec '{real}' \"$@\"");
-    let only_checks = script(dir.path(), &only_checks);
+    let only_checks = write_script(dir.path(), &only_checks);
 
     for backend in [
         "redis://h",
@@ -172,7 +172,7 @@ async fn the_sidecar_accepts_every_spelling_of_a_backend() {
         "zookeeper://a,b:1/locks",
     ] {
         let arguments = ["race", "--out", out, "--sidecar-bin", &only_checks];
-        let (_, _, err) = run(&[&arguments[..], &["--backend", backend]].concat()).await;
+        let (_, _, err) = run_demo(&[&arguments[..], &["--backend", backend]].concat()).await;
         assert!(err.contains("sidecar 1 did not start"), "{backend}: {err}");
     }
 }
@@ -182,9 +182,9 @@ async fn a_port_in_use_is_reported_as_such() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap().to_string();
     let dir = tempfile::tempdir().unwrap();
-    let store = crate::support::books(dir.path());
+    let store = crate::support::sqlite_store(dir.path());
 
-    let (code, _, err) = run(&[
+    let (code, _, err) = run_demo(&[
         "bank",
         "--lock-mode",
         "none",
@@ -206,7 +206,7 @@ async fn a_port_in_use_is_reported_as_such() {
     let out = dir.path().join("out");
     let serve = format!("--serve={address}");
     let arguments = ["race", "--out", out.to_str().unwrap(), &serve];
-    let (code, _, err) = run(&arguments).await;
+    let (code, _, err) = run_demo(&arguments).await;
 
     assert_eq!(code, 1);
     assert!(
@@ -216,14 +216,14 @@ async fn a_port_in_use_is_reported_as_such() {
 }
 
 #[tokio::test]
-async fn a_sidecar_that_ends_is_reported_with_the_end_of_its_log() {
+async fn a_sidecar_that_exits_is_reported_with_the_tail_of_its_log() {
     let dir = tempfile::tempdir().unwrap();
     let broken =
         "[ \"$1\" = --check ] && exit; echo 'policy accounts: no such backend' >&2; exit 64";
-    let broken = script(dir.path(), broken);
+    let broken = write_script(dir.path(), broken);
     let out = dir.path().join("out");
 
-    let (code, _, err) = run(&[
+    let (code, _, err) = run_demo(&[
         "race",
         "--sidecar-bin",
         &broken,
@@ -233,11 +233,11 @@ async fn a_sidecar_that_ends_is_reported_with_the_end_of_its_log() {
     .await;
 
     assert_eq!(code, 1);
-    for words in [
+    for expected in [
         "sidecar 1 did not start: it ended: exit status: 64",
         "policy accounts: no such backend",
         "sidecar-1.log",
     ] {
-        assert!(err.contains(words), "{words} is missing in\n{err}");
+        assert!(err.contains(expected), "{expected} is missing in\n{err}");
     }
 }

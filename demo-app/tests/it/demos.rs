@@ -11,47 +11,47 @@ use std::time::Duration;
 
 use rustix::process::{Signal, geteuid};
 
-use crate::support::Running;
+use crate::support::ChildGuard;
 
 /// The line that is printed after each command, to separate their outputs.
-const MARK: &str = "=== next ===";
+const SEPARATOR: &str = "=== next ===";
 /// The timeout for running the page twice. It allows for a busy machine.
-const LIMIT: Duration = Duration::from_mins(12);
+const PAGE_TIMEOUT: Duration = Duration::from_mins(12);
 
 /// A command from the page, with its line number and expected output.
 #[derive(Debug, PartialEq)]
-struct Example {
+struct ConsoleExample {
     line: usize,
     command: String,
-    says: Vec<String>,
+    expected: Vec<String>,
 }
 
 /// Extracts the commands from all `console` blocks. A line that starts with `> ` continues the
 /// previous command.
-fn examples(page: &str) -> Vec<Example> {
-    let mut examples: Vec<Example> = Vec::new();
-    let mut is_block = false;
-    for (at, line) in page.lines().enumerate() {
+fn parse_examples(page: &str) -> Vec<ConsoleExample> {
+    let mut examples: Vec<ConsoleExample> = Vec::new();
+    let mut in_block = false;
+    for (index, line) in page.lines().enumerate() {
         if line.starts_with("```") {
             assert!(
-                is_block || line == "```console",
+                in_block || line == "```console",
                 "line {}: a block that is not run",
-                at + 1
+                index + 1
             );
-            is_block = !is_block;
-        } else if is_block && let Some(command) = line.strip_prefix("$ ") {
-            examples.push(Example {
-                line: at + 1,
+            in_block = !in_block;
+        } else if in_block && let Some(command) = line.strip_prefix("$ ") {
+            examples.push(ConsoleExample {
+                line: index + 1,
                 command: command.to_owned(),
-                says: Vec::new(),
+                expected: Vec::new(),
             });
-        } else if is_block {
+        } else if in_block {
             let last = examples.last_mut().expect("a block begins with a command");
             match line.strip_prefix("> ") {
-                Some(more) if last.says.is_empty() => {
-                    last.command = [last.command.as_str(), more].join("\n");
+                Some(continuation) if last.expected.is_empty() => {
+                    last.command = [last.command.as_str(), continuation].join("\n");
                 }
-                _ => last.says.push(line.to_owned()),
+                _ => last.expected.push(line.to_owned()),
             }
         }
     }
@@ -59,10 +59,10 @@ fn examples(page: &str) -> Vec<Example> {
 }
 
 /// Returns whether a line of output matches the expected line, in which `…` matches any text.
-fn is_line(said: &str, expected: &str) -> bool {
+fn line_matches(actual: &str, expected: &str) -> bool {
     let mut parts = expected.split('…');
     let first = parts.next().unwrap_or_default();
-    let Some(mut rest) = said.strip_prefix(first) else {
+    let Some(mut rest) = actual.strip_prefix(first) else {
         return false;
     };
 
@@ -82,22 +82,22 @@ fn is_line(said: &str, expected: &str) -> bool {
 
 /// Returns whether all lines of output match. An expected line that consists of `…` matches any
 /// number of lines.
-fn are_lines(said: &[&str], expected: &[String]) -> bool {
-    match (said, expected) {
-        (said, [expected, rest @ ..]) if expected == "…" => {
-            (0..=said.len()).any(|skipped| are_lines(&said[skipped..], rest))
+fn lines_match(actual: &[&str], expected: &[String]) -> bool {
+    match (actual, expected) {
+        (actual, [expected, rest @ ..]) if expected == "…" => {
+            (0..=actual.len()).any(|skipped| lines_match(&actual[skipped..], rest))
         }
-        ([said, others @ ..], [expected, rest @ ..]) => {
-            is_line(said, expected) && are_lines(others, rest)
+        ([actual, others @ ..], [expected, rest @ ..]) => {
+            line_matches(actual, expected) && lines_match(others, rest)
         }
-        (said, expected) => said.is_empty() && expected.is_empty(),
+        (actual, expected) => actual.is_empty() && expected.is_empty(),
     }
 }
 
 #[test]
 fn the_page_is_parsed_and_compared() {
     let page = "text\n```console\n$ for i in 1 2; do\n>   echo $i\n> done\n1\n…\n$ true\n```\n";
-    let [echo, _] = &examples(page)[..] else {
+    let [echo, _] = &parse_examples(page)[..] else {
         panic!("two commands");
     };
     assert_eq!(
@@ -105,15 +105,19 @@ fn the_page_is_parsed_and_compared() {
         (3, "for i in 1 2; do\n  echo $i\ndone")
     );
 
-    for (said, is_so) in [
+    for (actual, should_match) in [
         (&["1", "2"][..], true),
         (&["1"], true),
         (&["2", "1"], false),
     ] {
-        assert_eq!(are_lines(said, &echo.says), is_so, "{said:?}");
+        assert_eq!(
+            lines_match(actual, &echo.expected),
+            should_match,
+            "{actual:?}"
+        );
     }
 
-    for (said, expected, is_so) in [
+    for (actual, expected, should_match) in [
         ("a b c", "a…c", true),
         ("a b c", "a…b…", true),
         ("a b c", "a…c…b", false),
@@ -121,30 +125,36 @@ fn the_page_is_parsed_and_compared() {
         ("ab", "ab…", true),
         ("ab", "…ab…b", false),
     ] {
-        assert_eq!(is_line(said, expected), is_so, "{said} {expected}");
+        assert_eq!(
+            line_matches(actual, expected),
+            should_match,
+            "{actual} {expected}"
+        );
     }
 }
 
 #[tokio::test]
-async fn every_command_has_the_output_of_the_page() {
+async fn every_command_prints_the_documented_output() {
     let page = include_str!("../../../docs/demos.md");
-    let examples = examples(page);
+    let examples = parse_examples(page);
 
-    let folder = place();
+    let dir = create_work_dir();
     let commands = examples.iter().map(|example| &example.command);
-    let script: Vec<String> = commands.map(|c| format!("{c}\necho '{MARK}'\n")).collect();
+    let script: Vec<String> = commands
+        .map(|c| format!("{c}\necho '{SEPARATOR}'\n"))
+        .collect();
     let script = script.concat();
-    std::fs::write(folder.path().join("page.sh"), script).unwrap();
+    std::fs::write(dir.path().join("page.sh"), script).unwrap();
 
-    let said = run_twice(folder.path()).await;
+    let output = run_twice(dir.path()).await;
 
-    for (round, said) in ["the first time", "the second time"].iter().zip(said) {
-        let mark = format!("{MARK}\n");
-        let mut parts = said.split(&mark);
-        for Example {
+    for (round, output) in ["the first time", "the second time"].iter().zip(output) {
+        let separator = format!("{SEPARATOR}\n");
+        let mut parts = output.split(&separator);
+        for ConsoleExample {
             line,
             command,
-            says,
+            expected,
         } in &examples
         {
             let part = parts.next().unwrap_or_default();
@@ -155,9 +165,9 @@ async fn every_command_has_the_output_of_the_page() {
                 .collect();
 
             assert!(
-                are_lines(&lines, says),
-                "docs/demos.md, line {line}, {round}:\n$ {command}\n--- actual ---\n{part}--- expected ---\n{}\n--- full output ---\n{said}",
-                says.join("\n")
+                lines_match(&lines, expected),
+                "docs/demos.md, line {line}, {round}:\n$ {command}\n--- actual ---\n{part}--- expected ---\n{}\n--- full output ---\n{output}",
+                expected.join("\n")
             );
         }
     }
@@ -165,10 +175,10 @@ async fn every_command_has_the_output_of_the_page() {
 
 /// Creates a working directory with copies of the programs. If this process is root, the directory
 /// belongs to the user `postgres`, because Postgres refuses to run as root.
-fn place() -> tempfile::TempDir {
-    let folder = tempfile::tempdir().unwrap();
+fn create_work_dir() -> tempfile::TempDir {
+    let dir = tempfile::tempdir().unwrap();
     let demo = Path::new(env!("CARGO_BIN_EXE_pawl-demo"));
-    std::fs::create_dir(folder.path().join("bin")).unwrap();
+    std::fs::create_dir(dir.path().join("bin")).unwrap();
     for program in [demo.to_owned(), demo.with_file_name("pawl-sidecar")] {
         let name = program.file_name().unwrap().to_str().unwrap();
         assert!(
@@ -176,26 +186,26 @@ fn place() -> tempfile::TempDir {
             "this test needs {}: cargo build -p {name}",
             program.display()
         );
-        std::fs::copy(&program, folder.path().join("bin").join(name)).unwrap();
+        std::fs::copy(&program, dir.path().join("bin").join(name)).unwrap();
     }
 
     if geteuid().is_root() {
-        std::fs::set_permissions(folder.path(), std::fs::Permissions::from_mode(0o755)).unwrap();
-        let given = Command::new("chown")
+        std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(0o755)).unwrap();
+        let status = Command::new("chown")
             .args(["-R", "postgres"])
-            .arg(folder.path())
+            .arg(dir.path())
             .status();
         assert!(
-            given.unwrap().success(),
+            status.unwrap().success(),
             "this test needs Postgres: apt-get install postgresql"
         );
     }
 
-    folder
+    dir
 }
 
 /// Runs the `page.sh` in `dir` twice in new namespaces, and returns the output of each run.
-async fn run_twice(folder: &Path) -> [String; 2] {
+async fn run_twice(dir: &Path) -> [String; 2] {
     let mut command = Command::new("unshare");
     let as_user: &[&str] = if geteuid().is_root() {
         &[
@@ -223,32 +233,32 @@ async fn run_twice(folder: &Path) -> [String; 2] {
     let path = std::env::var("PATH").unwrap_or_default();
     command
         .env_clear()
-        .env("PATH", format!("{}:{path}", folder.join("bin").display()))
-        .env("HOME", folder)
-        .env("TMPDIR", folder)
+        .env("PATH", format!("{}:{path}", dir.join("bin").display()))
+        .env("HOME", dir)
+        .env("TMPDIR", dir)
         .env("LC_ALL", "C.UTF-8")
-        .current_dir(folder)
+        .current_dir(dir)
         .stdin(Stdio::null());
 
-    let mut running = Running(
+    let mut child = ChildGuard(
         command
             .spawn()
             .expect("this test needs unshare: apt-get install util-linux"),
     );
 
-    let said = |round: u8| -> PathBuf { folder.join(format!("output.{round}")) };
-    let read = |round| std::fs::read_to_string(said(round)).unwrap_or_default();
-    let ended = tokio::time::timeout(LIMIT, running.ended_at_last()).await;
-    if ended.is_err() {
-        running.signal(Signal::KILL);
+    let output_path = |round: u8| -> PathBuf { dir.join(format!("output.{round}")) };
+    let read = |round| std::fs::read_to_string(output_path(round)).unwrap_or_default();
+    let result = tokio::time::timeout(PAGE_TIMEOUT, child.wait_without_timeout()).await;
+    if result.is_err() {
+        child.signal(Signal::KILL);
     }
 
-    let all = [read(1), read(2)];
+    let outputs = [read(1), read(2)];
     assert!(
-        ended.is_ok_and(|status| status.success()),
+        result.is_ok_and(|status| status.success()),
         "{}{}",
-        all[0],
-        all[1]
+        outputs[0],
+        outputs[1]
     );
-    all
+    outputs
 }

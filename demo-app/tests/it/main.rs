@@ -9,15 +9,15 @@
 
 mod bank;
 mod cli;
+mod curl_requests;
 mod demos;
 mod fences;
+mod invalid_requests;
 mod load;
 mod page;
 mod pawl;
 mod postgres;
 mod race;
 mod redis;
-mod refusals;
 mod stores;
 mod support;
-mod typed;

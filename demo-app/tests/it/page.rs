@@ -6,11 +6,11 @@ use std::process::Command;
 use hyper::Method;
 use serde_json::json;
 
-use crate::support::{Bank, books, output, sidecar, until};
+use crate::support::{BankProcess, run_to_completion, sqlite_store, start_sidecar, wait_until};
 
 /// Loads `url` in headless Chromium, and lets its scripts run for four seconds of virtual time.
 /// Returns the resulting DOM and the path of a screenshot.
-async fn browse(url: &str, name: &str, dark: bool) -> (String, PathBuf) {
+async fn render_page(url: &str, name: &str, dark: bool) -> (String, PathBuf) {
     let chromium = [
         "/usr/bin/chromium",
         "/usr/bin/chromium-browser",
@@ -20,10 +20,13 @@ async fn browse(url: &str, name: &str, dark: bool) -> (String, PathBuf) {
         panic!("this test needs a browser: apt-get install -y --no-install-recommends chromium");
     };
 
-    let shots = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/screenshots");
-    std::fs::create_dir_all(&shots).unwrap();
-    let shot = shots.canonicalize().unwrap().join(format!("{name}.png"));
-    let _ = std::fs::remove_file(&shot);
+    let screenshot_dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/screenshots");
+    std::fs::create_dir_all(&screenshot_dir).unwrap();
+    let screenshot = screenshot_dir
+        .canonicalize()
+        .unwrap()
+        .join(format!("{name}.png"));
+    let _ = std::fs::remove_file(&screenshot);
 
     let profile = tempfile::tempdir().unwrap();
     let mut command = Command::new(chromium);
@@ -50,20 +53,20 @@ async fn browse(url: &str, name: &str, dark: bool) -> (String, PathBuf) {
     }
     command.arg(format!("--user-data-dir={}", profile.path().display()));
     command
-        .arg(format!("--screenshot={}", shot.display()))
+        .arg(format!("--screenshot={}", screenshot.display()))
         .arg(url);
 
-    let ended = output(command).await;
+    let output = run_to_completion(command).await;
     assert!(
-        ended.status.success(),
+        output.status.success(),
         "{}",
-        String::from_utf8_lossy(&ended.stderr)
+        String::from_utf8_lossy(&output.stderr)
     );
-    (String::from_utf8(ended.stdout).unwrap(), shot)
+    (String::from_utf8(output.stdout).unwrap(), screenshot)
 }
 
 /// Returns the text of the element with the given id.
-fn text_of(dom: &str, id: &str) -> String {
+fn element_text(dom: &str, id: &str) -> String {
     let (_, rest) = dom
         .split_once(&format!("id=\"{id}\""))
         .unwrap_or_else(|| panic!("{id} is missing in\n{dom}"));
@@ -72,13 +75,13 @@ fn text_of(dom: &str, id: &str) -> String {
 }
 
 /// Returns the text of each row in the table body with the given id.
-fn rows_of(dom: &str, id: &str) -> Vec<String> {
+fn table_rows(dom: &str, id: &str) -> Vec<String> {
     let (_, rest) = dom
         .split_once(&format!("<tbody id=\"{id}\">"))
         .unwrap_or_else(|| panic!("{id} is missing in\n{dom}"));
     let body = rest.split_once("</tbody>").unwrap().0;
 
-    let plain = |row: &str| {
+    let strip_tags = |row: &str| {
         let texts = row
             .split('<')
             .filter_map(|part| part.split_once('>'))
@@ -91,15 +94,15 @@ fn rows_of(dom: &str, id: &str) -> Vec<String> {
 
     body.split("<tr")
         .skip(1)
-        .map(|row| plain(&format!("<tr{row}")))
+        .map(|row| strip_tags(&format!("<tr{row}")))
         .collect()
 }
 
 #[tokio::test]
 async fn the_page_shows_lost_updates_and_lock_holders() {
     let dir = tempfile::tempdir().unwrap();
-    let store = books(dir.path());
-    let (sidecar, _process) = sidecar(dir.path()).await;
+    let store = sqlite_store(dir.path());
+    let (sidecar, _process) = start_sidecar(dir.path()).await;
     let unlocked = ["--lock-mode", "none", "--think", "150ms"];
     let locked = [
         "--sidecar",
@@ -113,9 +116,9 @@ async fn the_page_shows_lost_updates_and_lock_holders() {
         "--name",
         "till-3",
     ];
-    let a = Bank::start(&store, &[&unlocked[..], &["--name", "till-1"]].concat()).await;
-    let b = Bank::start(&store, &[&unlocked[..], &["--name", "till-2"]].concat()).await;
-    let c = Bank::start(&store, &locked).await;
+    let a = BankProcess::start(&store, &[&unlocked[..], &["--name", "till-1"]].concat()).await;
+    let b = BankProcess::start(&store, &[&unlocked[..], &["--name", "till-2"]].concat()).await;
+    let c = BankProcess::start(&store, &locked).await;
 
     for (bank, user) in [(&a, "unlocked"), (&c, "locked")] {
         bank.post(
@@ -138,28 +141,28 @@ async fn the_page_shows_lost_updates_and_lock_holders() {
 
     // Stall a request while it holds the lock, so that the page has a holder to show.
     let body = r#"{"userId":"locked","amount":50}"#;
-    let long = [("x-simulate-delay", "100s")];
-    let holding = c.send(Method::POST, "/api/deduct", body, &long);
+    let long_delay = [("x-simulate-delay", "100s")];
+    let holding = c.send(Method::POST, "/api/deduct", body, &long_delay);
     tokio::select! {
         _ = holding => panic!("the request should still be holding the lock"),
-        () = until("the overview shows the lock", async || {
+        () = wait_until("the overview shows the lock", async || {
             let (_, overview) = a.get("/api/overview").await;
-            overview["replicas"].as_array().is_some_and(|r| r.len() == 3
-                && r[2]["locks"]["leases"][0].is_object()
-                && r[0]["deductions"]["applied"] == 2)
+            overview["replicas"].as_array().is_some_and(|reports| reports.len() == 3
+                && reports[2]["locks"]["leases"][0].is_object()
+                && reports[0]["deductions"]["applied"] == 2)
         }) => {}
     }
 
-    let (dom, shot) = browse(&a.url, "bank-light", false).await;
+    let (dom, screenshot) = render_page(&a.url, "bank-light", false).await;
     assert!(dom.contains("data-ready=\"true\""), "{dom}");
-    let sums = ["balance", "expected", "lost", "count", "modes"].map(|id| text_of(&dom, id));
+    let sums = ["balance", "expected", "lost", "count", "modes"].map(|id| element_text(&dom, id));
     assert_eq!(sums, ["1,500", "1,300", "2", "3", "none, sidecar"]);
     assert_eq!(
-        rows_of(&dom, "accounts"),
+        table_rows(&dom, "accounts"),
         ["locked 700 700 – 2 0", "unlocked 800 600 +200 4 2"]
     );
 
-    let replicas = rows_of(&dom, "replicas");
+    let replicas = table_rows(&dom, "replicas");
     assert_eq!(
         replicas,
         [
@@ -169,43 +172,43 @@ async fn the_page_shows_lost_updates_and_lock_holders() {
         ]
     );
 
-    let locks = rows_of(&dom, "locks");
+    let locks = table_rows(&dom, "locks");
     assert_eq!(locks.len(), 1, "{locks:?}");
     let token = &c.get("/api/balance/locked").await.1["lastToken"];
     let held = format!("account/locked till-3 {token} ");
     assert!(locks[0].starts_with(&held), "{locks:?}");
 
-    assert_eq!(text_of(&dom, "link"), "live");
+    assert_eq!(element_text(&dom, "link"), "live");
     assert!(
-        std::fs::metadata(&shot).unwrap().len() > 20_000,
+        std::fs::metadata(&screenshot).unwrap().len() > 20_000,
         "{}",
-        shot.display()
+        screenshot.display()
     );
 
-    let (dom, _) = browse(&a.url, "bank-dark", true).await;
+    let (dom, _) = render_page(&a.url, "bank-dark", true).await;
     assert!(dom.contains("data-ready=\"true\""), "{dom}");
 }
 
 #[tokio::test]
 async fn the_page_loads_nothing_from_other_hosts() {
     let dir = tempfile::tempdir().unwrap();
-    let bank = Bank::start(&books(dir.path()), &["--lock-mode", "none"]).await;
+    let bank = BankProcess::start(&sqlite_store(dir.path()), &["--lock-mode", "none"]).await;
 
-    for (path, media) in [
+    for (path, media_type) in [
         ("/", "text/html"),
         ("/page.css", "text/css"),
         ("/page.js", "text/javascript"),
     ] {
-        let answer = bank.raw(Method::GET, path, "", &[]).await;
-        assert_eq!(answer.status(), 200);
+        let response = bank.send_raw(Method::GET, path, "", &[]).await;
+        assert_eq!(response.status(), 200);
 
         assert!(
-            answer.headers()["content-type"]
+            response.headers()["content-type"]
                 .to_str()
                 .unwrap()
-                .starts_with(media)
+                .starts_with(media_type)
         );
-        let policy = answer.headers()["content-security-policy"]
+        let policy = response.headers()["content-security-policy"]
             .to_str()
             .unwrap();
         assert!(
@@ -213,15 +216,15 @@ async fn the_page_loads_nothing_from_other_hosts() {
             "{policy}"
         );
 
-        let text = String::from_utf8(answer.body().to_vec()).unwrap();
-        let elsewhere = text.replace("http://www.w3.org/2000/svg", "");
+        let text = String::from_utf8(response.body().to_vec()).unwrap();
+        let without_svg_namespace = text.replace("http://www.w3.org/2000/svg", "");
         assert!(
-            !elsewhere.contains("http:") && !elsewhere.contains("https:"),
+            !without_svg_namespace.contains("http:") && !without_svg_namespace.contains("https:"),
             "{path}"
         );
     }
 
-    let html = bank.text("/").await;
+    let html = bank.get_text("/").await;
     for needed in [
         "lang=\"en\"",
         "<main>",
@@ -234,9 +237,9 @@ async fn the_page_loads_nothing_from_other_hosts() {
         assert!(html.contains(needed), "{needed} is missing");
     }
 
-    let (dom, _) = browse(&bank.url, "bank-empty", false).await;
-    assert_eq!(text_of(&dom, "lost"), "0");
-    assert!(rows_of(&dom, "accounts").is_empty());
+    let (dom, _) = render_page(&bank.url, "bank-empty", false).await;
+    assert_eq!(element_text(&dom, "lost"), "0");
+    assert!(table_rows(&dom, "accounts").is_empty());
     assert!(
         dom.contains("<p class=\"empty\" id=\"no-accounts\">"),
         "{dom}"

@@ -3,54 +3,57 @@
 use std::time::Duration;
 
 use pawl_demo::clock;
-use pawl_demo::pawl::{Event, Pawl, PawlError, Terms};
+use pawl_demo::pawl::{AcquireOptions, PawlClient, PawlError, StreamEvent};
 use serde_json::json;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::task::JoinSet;
 
-use crate::support::{Bank, sidecar, until};
+use crate::support::{BankProcess, start_sidecar, wait_until};
 
 /// A fake sidecar. On each connection it reads one request, waits for a delay, sends the next
 /// canned response, and closes the connection.
-struct Script {
+struct FakeSidecar {
     address: String,
-    asked: JoinSet<Vec<String>>,
+    requests: JoinSet<Vec<String>>,
 }
 
-impl Script {
-    async fn of(delay: Duration, answers: Vec<String>) -> Self {
+impl FakeSidecar {
+    async fn start(delay: Duration, responses: Vec<String>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = format!("http://{}", listener.local_addr().unwrap());
 
-        let mut asked = JoinSet::new();
-        asked.spawn(async move {
+        let mut server = JoinSet::new();
+        server.spawn(async move {
             let mut requests = Vec::new();
-            for answer in answers {
+            for response in responses {
                 let (socket, _) = listener.accept().await.unwrap();
-                requests.push(once(socket, delay, &answer).await);
+                requests.push(serve_one_request(socket, delay, &response).await);
             }
             requests
         });
 
-        Self { address, asked }
+        Self {
+            address,
+            requests: server,
+        }
     }
 
-    fn pawl(&self) -> Pawl {
-        Pawl::new(&self.address, "accounts").unwrap()
+    fn client(&self) -> PawlClient {
+        PawlClient::new(&self.address, "accounts").unwrap()
     }
 
     /// Waits until all responses have been sent, and returns the requests that were received.
-    async fn asked(mut self) -> Vec<String> {
-        self.asked.join_next().await.unwrap().unwrap()
+    async fn requests(mut self) -> Vec<String> {
+        self.requests.join_next().await.unwrap().unwrap()
     }
 }
 
 /// Reads one request, sends `response` after `delay`, and closes the socket. Returns the request.
-async fn once(
+async fn serve_one_request(
     mut socket: impl AsyncRead + AsyncWrite + Unpin,
     delay: Duration,
-    answer: &str,
+    response: &str,
 ) -> String {
     let mut request = Vec::new();
     loop {
@@ -58,33 +61,33 @@ async fn once(
         let n = socket.read(&mut bytes).await.unwrap();
         request.extend_from_slice(&bytes[..n]);
         let text = String::from_utf8_lossy(&request);
-        let whole = text.split_once("\r\n\r\n").is_some_and(|(head, body)| {
-            let length = head.lines().find_map(|l| {
-                l.to_lowercase()
+        let is_complete = text.split_once("\r\n\r\n").is_some_and(|(head, body)| {
+            let length = head.lines().find_map(|line| {
+                line.to_lowercase()
                     .strip_prefix("content-length: ")
                     .map(str::to_owned)
             });
-            body.len() >= length.map_or(0, |l| l.parse().unwrap())
+            body.len() >= length.map_or(0, |line| line.parse().unwrap())
         });
-        if whole || n == 0 {
+        if is_complete || n == 0 {
             break;
         }
     }
 
     tokio::time::sleep(delay).await;
-    socket.write_all(answer.as_bytes()).await.unwrap();
+    socket.write_all(response.as_bytes()).await.unwrap();
     socket.shutdown().await.ok();
     String::from_utf8(request).unwrap()
 }
 
-fn http(status: &str, body: &str) -> String {
+fn http_response(status: &str, body: &str) -> String {
     format!(
         "HTTP/1.1 {status}\r\ncontent-type: application/json\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{body}",
         body.len()
     )
 }
 
-fn grant(waited_ms: u64, expires_in_ms: u64) -> String {
+fn grant_response(waited_ms: u64, expires_in_ms: u64) -> String {
     let body = json!({
         "leaseId": "l1",
         "policy": "accounts",
@@ -96,18 +99,22 @@ fn grant(waited_ms: u64, expires_in_ms: u64) -> String {
         "validUntil": "2026-01-01T00:00:00Z",
         "waitedMs": waited_ms,
     });
-    http("200 OK", &body.to_string())
+    http_response("200 OK", &body.to_string())
 }
 
-const KEY: &[&str] = &["account/ann"];
+const KEYS: &[&str] = &["account/ann"];
 
 #[tokio::test]
-async fn a_lease_ends_by_the_local_clock_counted_from_before_the_request() {
+async fn a_lease_deadline_counts_on_the_local_clock_from_before_the_request() {
     let delay = Duration::from_secs(1);
-    let script = Script::of(delay, vec![grant(100, 1_250)]).await;
+    let fake = FakeSidecar::start(delay, vec![grant_response(100, 1_250)]).await;
 
     let before = clock::now();
-    let lease = script.pawl().acquire(KEY, &Terms::default()).await.unwrap();
+    let lease = fake
+        .client()
+        .acquire(KEYS, &AcquireOptions::default())
+        .await
+        .unwrap();
 
     assert_eq!(
         (lease.token(), lease.waited),
@@ -116,138 +123,155 @@ async fn a_lease_ends_by_the_local_clock_counted_from_before_the_request() {
 
     // The deadline is `waitedMs + expiresInMs` after the request was sent. The delay of the
     // response does not extend it.
-    let life = lease.deadline.since(before);
+    let lifetime = lease.deadline.duration_since(before);
     assert!(
-        life >= Duration::from_millis(1_350) && life < Duration::from_secs(2),
-        "{life:?}"
+        lifetime >= Duration::from_millis(1_350) && lifetime < Duration::from_secs(2),
+        "{lifetime:?}"
     );
 
-    tokio::time::sleep(lease.deadline.left()).await;
+    tokio::time::sleep(lease.deadline.remaining()).await;
     assert!(!lease.is_held());
 }
 
 #[tokio::test]
 async fn a_lease_that_expired_before_its_grant_arrives_is_not_held() {
-    let script = Script::of(Duration::from_millis(120), vec![grant(0, 100)]).await;
-    let lease = script.pawl().acquire(KEY, &Terms::default()).await.unwrap();
+    let fake = FakeSidecar::start(Duration::from_millis(120), vec![grant_response(0, 100)]).await;
+    let lease = fake
+        .client()
+        .acquire(KEYS, &AcquireOptions::default())
+        .await
+        .unwrap();
     assert!(!lease.is_held());
 }
 
 #[tokio::test]
-async fn a_missing_answer_is_not_a_grant() {
+async fn a_missing_or_invalid_response_is_not_a_grant() {
     // The response is missing or truncated.
-    for half in [
+    for truncated in [
         "",
         "HTTP/1.1 200 OK\r\ncontent-length: 400\r\n\r\n{\"leaseId\":\"l1\",",
         "HTTP/1.1 200 OK\r\n",
     ] {
-        let script = Script::of(Duration::ZERO, vec![half.to_owned()]).await;
-        let refused = script
-            .pawl()
-            .acquire(KEY, &Terms::default())
+        let fake = FakeSidecar::start(Duration::ZERO, vec![truncated.to_owned()]).await;
+        let error = fake
+            .client()
+            .acquire(KEYS, &AcquireOptions::default())
             .await
             .unwrap_err();
         assert!(
-            matches!(refused, PawlError::Unknown(_)),
-            "{half:?}: {refused:?}"
+            matches!(error, PawlError::NoResponse(_)),
+            "{truncated:?}: {error:?}"
         );
     }
 
     // The connection is refused.
-    let nobody = Pawl::new("http://127.0.0.1:1", "accounts").unwrap();
+    let unreachable = PawlClient::new("http://127.0.0.1:1", "accounts").unwrap();
     assert!(matches!(
-        nobody.acquire(KEY, &Terms::default()).await,
-        Err(PawlError::Unknown(_))
+        unreachable.acquire(KEYS, &AcquireOptions::default()).await,
+        Err(PawlError::NoResponse(_))
     ));
 
     // The response is complete, but it is not a valid grant.
-    for strange in [
+    for invalid in [
         "{}",
         "hello",
         r#"{"leaseId":"l1","key":"account/ann","fencingToken":1}"#,
     ] {
-        let script = Script::of(Duration::ZERO, vec![http("200 OK", strange)]).await;
-        let refused = script
-            .pawl()
-            .acquire(KEY, &Terms::default())
+        let fake = FakeSidecar::start(Duration::ZERO, vec![http_response("200 OK", invalid)]).await;
+        let error = fake
+            .client()
+            .acquire(KEYS, &AcquireOptions::default())
             .await
             .unwrap_err();
         assert!(
-            matches!(refused, PawlError::Strange(_)),
-            "{strange}: {refused:?}"
+            matches!(error, PawlError::InvalidResponse(_)),
+            "{invalid}: {error:?}"
         );
     }
 }
 
 #[tokio::test]
 async fn a_release_reports_that_the_lock_had_been_lost() {
-    let lost = http(
+    let lost = http_response(
         "410 Gone",
         r#"{"code":"lease_lost","detail":"it is over","reason":"expired"}"#,
     );
-    let script = Script::of(Duration::ZERO, vec![grant(0, 10_000), lost]).await;
-    let pawl = script.pawl();
-    let lease = pawl.acquire(KEY, &Terms::default()).await.unwrap();
+    let fake = FakeSidecar::start(Duration::ZERO, vec![grant_response(0, 10_000), lost]).await;
+    let pawl = fake.client();
+    let lease = pawl
+        .acquire(KEYS, &AcquireOptions::default())
+        .await
+        .unwrap();
 
-    let told = pawl.release(&lease).await.unwrap_err();
+    let error = pawl.release(&lease).await.unwrap_err();
     assert!(
-        matches!(&told, PawlError::Lost { reason } if reason == "expired"),
-        "{told:?}"
+        matches!(&error, PawlError::Lost { reason } if reason == "expired"),
+        "{error:?}"
     );
 }
 
 #[tokio::test]
-async fn a_release_without_an_answer_is_repeated_with_the_same_idempotency_key() {
-    let script = Script::of(
+async fn a_release_without_a_response_is_retried_with_the_same_idempotency_key() {
+    let fake = FakeSidecar::start(
         Duration::ZERO,
-        vec![grant(0, 10_000), String::new(), http("204 No Content", "")],
+        vec![
+            grant_response(0, 10_000),
+            String::new(),
+            http_response("204 No Content", ""),
+        ],
     )
     .await;
-    let pawl = script.pawl();
-    let lease = pawl.acquire(KEY, &Terms::default()).await.unwrap();
+    let pawl = fake.client();
+    let lease = pawl
+        .acquire(KEYS, &AcquireOptions::default())
+        .await
+        .unwrap();
 
     pawl.release(&lease).await.unwrap();
 
-    let asked = script.asked().await;
+    let requests = fake.requests().await;
     let key = |request: &str| {
         request
             .lines()
-            .find(|l| l.starts_with("idempotency-key"))
+            .find(|line| line.starts_with("idempotency-key"))
             .unwrap()
             .to_owned()
     };
     assert!(
-        asked[1].starts_with("DELETE /v1/leases/l1 HTTP/1.1\r\n"),
+        requests[1].starts_with("DELETE /v1/leases/l1 HTTP/1.1\r\n"),
         "{}",
-        asked[1]
+        requests[1]
     );
-    assert_eq!(key(&asked[1]), key(&asked[2]));
+    assert_eq!(key(&requests[1]), key(&requests[2]));
 }
 
 #[tokio::test]
-async fn requests_have_the_form_of_the_api() {
-    let script = Script::of(
+async fn requests_match_the_api() {
+    let fake = FakeSidecar::start(
         Duration::ZERO,
-        vec![grant(0, 9000), http("200 OK", r#"{"expiresInMs":9000}"#)],
+        vec![
+            grant_response(0, 9000),
+            http_response("200 OK", r#"{"expiresInMs":9000}"#),
+        ],
     )
     .await;
-    let pawl = script.pawl();
-    let terms = Terms {
+    let pawl = fake.client();
+    let options = AcquireOptions {
         ttl: Some(Duration::from_secs(9)),
         wait: Some(Duration::from_millis(1500)),
         owner: Some("till 1".to_owned()),
         auto_renew: Some(false),
     };
 
-    let mut lease = pawl.acquire(KEY, &terms).await.unwrap();
+    let mut lease = pawl.acquire(KEYS, &options).await.unwrap();
 
-    let first = lease.deadline;
+    let first_deadline = lease.deadline;
     tokio::time::sleep(Duration::from_millis(20)).await;
     pawl.renew(&mut lease).await.unwrap();
-    assert!(lease.deadline > first);
+    assert!(lease.deadline > first_deadline);
 
-    let asked = script.asked().await;
-    let (head, body) = asked[0].split_once("\r\n\r\n").unwrap();
+    let requests = fake.requests().await;
+    let (head, body) = requests[0].split_once("\r\n\r\n").unwrap();
     assert!(
         head.starts_with("POST /v1/locks/accounts/account/ann HTTP/1.1\r\n"),
         "{head}"
@@ -257,49 +281,60 @@ async fn requests_have_the_form_of_the_api() {
         body,
         json!({"ttl": "9s", "wait": "1500ms", "owner": "till 1", "renew": "manual"})
     );
-    assert!(asked[1].starts_with("POST /v1/leases/l1/renew HTTP/1.1\r\n"));
+    assert!(requests[1].starts_with("POST /v1/leases/l1/renew HTTP/1.1\r\n"));
 }
 
 #[tokio::test]
-async fn the_token_of_the_token_file_is_sent() {
+async fn the_bearer_token_is_read_from_the_token_file() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("token");
-    let script = Script::of(Duration::ZERO, vec![grant(0, 9000), grant(0, 9000)]).await;
-    let pawl = script.pawl().with_token_file(Some(file.clone()));
+    let fake = FakeSidecar::start(
+        Duration::ZERO,
+        vec![grant_response(0, 9000), grant_response(0, 9000)],
+    )
+    .await;
+    let pawl = fake.client().with_token_file(Some(file.clone()));
 
-    pawl.acquire(KEY, &Terms::default()).await.unwrap();
+    pawl.acquire(KEYS, &AcquireOptions::default())
+        .await
+        .unwrap();
 
     // The file is read again for each request.
     std::fs::write(&file, "0123abcd\n").unwrap();
-    pawl.acquire(KEY, &Terms::default()).await.unwrap();
+    pawl.acquire(KEYS, &AcquireOptions::default())
+        .await
+        .unwrap();
 
-    let asked = script.asked().await;
-    assert!(!asked[0].contains("authorization"), "{}", asked[0]);
+    let requests = fake.requests().await;
+    assert!(!requests[0].contains("authorization"), "{}", requests[0]);
     assert!(
-        asked[1].contains("authorization: Bearer 0123abcd\r\n"),
+        requests[1].contains("authorization: Bearer 0123abcd\r\n"),
         "{}",
-        asked[1]
+        requests[1]
     );
 }
 
 #[tokio::test]
 async fn a_stream_reports_the_state_of_the_lock() {
     let events = ": hello\n\nevent: queued\ndata: {\"position\":2}\n\nevent: granted\ndata: {\"fencingToken\":7}\n\nevent: lost\ndata: {}\n\n";
-    let answer = format!(
+    let response = format!(
         "HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\nconnection: close\r\n\r\n{events}"
     );
-    let held = http(
+    let held = http_response(
         "423 Locked",
         r#"{"code":"held","detail":"x","holder":"till 2","retryAfterMs":70}"#,
     );
-    let script = Script::of(Duration::ZERO, vec![answer, held]).await;
-    let pawl = script.pawl();
+    let fake = FakeSidecar::start(Duration::ZERO, vec![response, held]).await;
+    let pawl = fake.client();
 
-    let mut stream = pawl.stream("account/ann", &Terms::default()).await.unwrap();
+    let mut stream = pawl
+        .acquire_stream("account/ann", &AcquireOptions::default())
+        .await
+        .unwrap();
     let queued = stream.next().await.unwrap();
     assert_eq!(
         queued,
-        Event {
+        StreamEvent {
             name: "queued".to_owned(),
             data: json!({"position": 2})
         }
@@ -308,13 +343,13 @@ async fn a_stream_reports_the_state_of_the_lock() {
     assert_eq!(stream.next().await.unwrap().name, "lost");
     assert_eq!(stream.next().await, None);
 
-    let refused = pawl
-        .stream("account/ann", &Terms::default())
+    let error = pawl
+        .acquire_stream("account/ann", &AcquireOptions::default())
         .await
         .unwrap_err();
     assert!(
-        matches!(&refused, PawlError::Held { holder, .. } if holder == "till 2"),
-        "{refused:?}"
+        matches!(&error, PawlError::Held { holder, .. } if holder == "till 2"),
+        "{error:?}"
     );
 }
 
@@ -322,24 +357,24 @@ async fn a_stream_reports_the_state_of_the_lock() {
 #[tokio::test]
 async fn cancelling_an_acquire_or_dropping_a_stream_frees_the_key() {
     let dir = tempfile::tempdir().unwrap();
-    let (address, _process) = sidecar(dir.path()).await;
-    let pawl = Pawl::new(&address, "accounts").unwrap();
-    let terms = Terms {
+    let (address, _process) = start_sidecar(dir.path()).await;
+    let pawl = PawlClient::new(&address, "accounts").unwrap();
+    let options = AcquireOptions {
         wait: Some(Duration::from_mins(1)),
-        ..Terms::default()
+        ..AcquireOptions::default()
     };
-    let state = async |field: &str| pawl.holder(KEY[0]).await.unwrap()[field].take();
+    let state = async |field: &str| pawl.inspect(KEYS[0]).await.unwrap()[field].take();
 
-    let mut stream = pawl.stream(KEY[0], &terms).await.unwrap();
+    let mut stream = pawl.acquire_stream(KEYS[0], &options).await.unwrap();
     assert_eq!(stream.next().await.unwrap().name, "granted");
 
     tokio::select! {
-        lease = pawl.acquire(KEY, &terms) => panic!("the key is held: {lease:?}"),
-        () = until("the acquire is queued", async || state("waiters").await == 1) => {}
+        lease = pawl.acquire(KEYS, &options) => panic!("the key is held: {lease:?}"),
+        () = wait_until("the acquire is queued", async || state("waiters").await == 1) => {}
     }
 
     let cancelled = clock::now();
-    until("the waiter is removed", async || {
+    wait_until("the waiter is removed", async || {
         state("waiters").await == 0
     })
     .await;
@@ -349,7 +384,7 @@ async fn cancelling_an_acquire_or_dropping_a_stream_frees_the_key() {
     );
 
     drop(stream);
-    until("the key is free", async || state("held").await == false).await;
+    wait_until("the key is free", async || state("held").await == false).await;
 }
 
 #[tokio::test]
@@ -357,12 +392,12 @@ async fn a_unix_socket_is_supported() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("pawl.sock");
     let listener = UnixListener::bind(&path).unwrap();
-    let pawl = Pawl::new(&format!("unix:{}", path.display()), "accounts").unwrap();
-    let terms = Terms::default();
+    let pawl = PawlClient::new(&format!("unix:{}", path.display()), "accounts").unwrap();
+    let options = AcquireOptions::default();
 
-    let (lease, request) = tokio::join!(pawl.acquire(KEY, &terms), async {
+    let (lease, request) = tokio::join!(pawl.acquire(KEYS, &options), async {
         let (socket, _) = listener.accept().await.unwrap();
-        once(socket, Duration::ZERO, &grant(0, 1000)).await
+        serve_one_request(socket, Duration::ZERO, &grant_response(0, 1000)).await
     });
 
     assert_eq!(lease.unwrap().token(), 42);
@@ -372,41 +407,41 @@ async fn a_unix_socket_is_supported() {
 #[tokio::test]
 async fn the_bank_maps_the_sidecars_refusals_to_its_own_problems() {
     let problem = |code: &str| format!(r#"{{"code":"{code}","detail":"no","retryAfterMs":1500}}"#);
-    for (answer, status, code, retry_after) in [
+    for (response, status, code, retry_after) in [
         (
-            http("423 Locked", &problem("held")),
+            http_response("423 Locked", &problem("held")),
             503,
             "lock_held",
             Some("2"),
         ),
         (
-            http("429 Too Many Requests", &problem("limit")),
+            http_response("429 Too Many Requests", &problem("limit")),
             503,
             "lock_unavailable",
             Some("2"),
         ),
         (
-            http("503 Service Unavailable", &problem("backend")),
+            http_response("503 Service Unavailable", &problem("backend")),
             503,
             "lock_unavailable",
             Some("2"),
         ),
         (String::new(), 503, "lock_unavailable", Some("1")),
         (
-            http("422 Unprocessable Entity", &problem("invalid")),
+            http_response("422 Unprocessable Entity", &problem("invalid")),
             502,
             "lock_failed",
             None,
         ),
-        (http("200 OK", "{}"), 502, "lock_failed", None),
-        (grant(0, 0), 503, "lock_lost", Some("1")),
+        (http_response("200 OK", "{}"), 502, "lock_failed", None),
+        (grant_response(0, 0), 503, "lock_lost", Some("1")),
     ] {
         let dir = tempfile::tempdir().unwrap();
-        let (sidecar, _serving) = always(answer.clone()).await;
-        let bank = Bank::start_with_sidecar(dir.path(), &sidecar).await;
+        let (sidecar, _server) = serve_fixed_response(response.clone()).await;
+        let bank = BankProcess::start_with_sidecar(dir.path(), &sidecar).await;
 
-        let told = bank
-            .raw(
+        let bank_response = bank
+            .send_raw(
                 hyper::Method::POST,
                 "/api/deduct",
                 r#"{"userId":"ann","amount":10}"#,
@@ -414,18 +449,19 @@ async fn the_bank_maps_the_sidecars_refusals_to_its_own_problems() {
             )
             .await;
 
-        let problem: serde_json::Value = serde_json::from_slice(told.body()).unwrap();
+        let problem: serde_json::Value = serde_json::from_slice(bank_response.body()).unwrap();
         assert_eq!(
-            (told.status().as_u16(), problem["code"].as_str()),
+            (bank_response.status().as_u16(), problem["code"].as_str()),
             (status, Some(code)),
-            "{answer}"
+            "{response}"
         );
         assert_eq!(
-            told.headers()
+            bank_response
+                .headers()
                 .get("retry-after")
-                .map(|v| v.to_str().unwrap()),
+                .map(|value| value.to_str().unwrap()),
             retry_after,
-            "{answer}"
+            "{response}"
         );
         assert_eq!(
             bank.get("/api/balance/ann").await.1["balance"],
@@ -437,19 +473,20 @@ async fn the_bank_maps_the_sidecars_refusals_to_its_own_problems() {
 
 /// Starts a fake sidecar that sends the same response to every request, including those that the
 /// bank sends for its status report.
-async fn always(answer: String) -> (String, JoinSet<()>) {
+async fn serve_fixed_response(response: String) -> (String, JoinSet<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = format!("http://{}", listener.local_addr().unwrap());
 
-    let mut serving = JoinSet::new();
-    serving.spawn(async move {
+    let mut server = JoinSet::new();
+    server.spawn(async move {
         let mut connections = JoinSet::new();
         loop {
             let (socket, _) = listener.accept().await.unwrap();
-            let answer = answer.clone();
-            connections.spawn(async move { once(socket, Duration::ZERO, &answer).await });
+            let response = response.clone();
+            connections
+                .spawn(async move { serve_one_request(socket, Duration::ZERO, &response).await });
         }
     });
 
-    (address, serving)
+    (address, server)
 }

@@ -6,38 +6,38 @@ use std::process::{Command, Stdio};
 
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 
-use crate::support::{Running, free_port, until};
+use crate::support::{ChildGuard, free_port, wait_until};
 
-const BIN: &str = "/usr/lib/postgresql/15/bin";
+const POSTGRES_BIN_DIR: &str = "/usr/lib/postgresql/15/bin";
 
 /// A running Postgres server. Dropping it stops the server and deletes its files.
-pub(crate) struct Server {
-    process: Running,
+pub(crate) struct PostgresServer {
+    process: ChildGuard,
     port: u16,
     _dir: tempfile::TempDir,
 }
 
-impl Server {
+impl PostgresServer {
     /// Starts a server on a free loopback port.
     pub(crate) async fn start() -> Self {
-        Self::start_with(new_cluster(), "").await
+        Self::start_with(init_cluster(), "").await
     }
 
     /// Starts a server that accepts only TLS connections. Also returns the path of its self-signed
     /// certificate.
     pub(crate) async fn start_tls() -> (Self, PathBuf) {
-        let dir = new_cluster();
+        let dir = init_cluster();
 
-        let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+        let generated = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
         let certificate = dir.path().join("server.crt");
         let key = dir.path().join("server.key");
-        std::fs::write(&certificate, made.cert.pem()).unwrap();
-        std::fs::write(&key, made.signing_key.serialize_pem()).unwrap();
+        std::fs::write(&certificate, generated.cert.pem()).unwrap();
+        std::fs::write(&key, generated.signing_key.serialize_pem()).unwrap();
         std::fs::set_permissions(&key, std::fs::Permissions::from_mode(0o600)).unwrap();
 
         let hba = "hostssl all all 127.0.0.1/32 trust\nhostnossl all all 127.0.0.1/32 reject\n";
         std::fs::write(dir.path().join("data/pg_hba.conf"), hba).unwrap();
-        give_to_postgres(&[&key]);
+        chown_to_postgres(&[&key]);
 
         let options = format!(
             "-c ssl=on -c ssl_cert_file={} -c ssl_key_file={}",
@@ -55,13 +55,13 @@ impl Server {
             data.display()
         );
 
-        let mut command = as_postgres("postgres");
+        let mut command = postgres_command("postgres");
         command.args(options.split_whitespace());
         command.stdout(Stdio::null()).stderr(Stdio::null());
-        let process = Running(command.spawn().unwrap());
+        let process = ChildGuard(command.spawn().unwrap());
 
-        until("Postgres is ready", async || {
-            let mut probe = as_postgres("pg_isready");
+        wait_until("Postgres is ready", async || {
+            let mut probe = postgres_command("pg_isready");
             probe.args(format!("-q -h 127.0.0.1 -p {port} -U bank -d postgres").split(' '));
             probe.status().unwrap().success()
         })
@@ -75,15 +75,15 @@ impl Server {
     }
 
     /// Returns the server's URL with the given `sslmode`.
-    pub(crate) fn url(&self, mode: &str) -> String {
+    pub(crate) fn url(&self, sslmode: &str) -> String {
         format!(
-            "postgres://bank@127.0.0.1:{}/postgres?sslmode={mode}",
+            "postgres://bank@127.0.0.1:{}/postgres?sslmode={sslmode}",
             self.port
         )
     }
 }
 
-impl Drop for Server {
+impl Drop for PostgresServer {
     fn drop(&mut self) {
         // SIGINT terminates all sessions and shuts the server down, whereas SIGKILL would leave its
         // child processes running. `setpriv` replaces itself with the server, so the child's
@@ -97,27 +97,27 @@ impl Drop for Server {
 }
 
 /// Runs `initdb` in a new temporary directory.
-fn new_cluster() -> tempfile::TempDir {
+fn init_cluster() -> tempfile::TempDir {
     assert!(
-        Path::new(BIN).join("initdb").exists(),
+        Path::new(POSTGRES_BIN_DIR).join("initdb").exists(),
         "this test needs Postgres: apt-get install -y --no-install-recommends postgresql"
     );
 
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
     std::fs::create_dir(&data).unwrap();
-    give_to_postgres(&[dir.path(), &data]);
+    chown_to_postgres(&[dir.path(), &data]);
 
     let options = format!(
         "-D {} -U bank --auth=trust --no-sync -E UTF8 --locale=C",
         data.display()
     );
-    let mut command = as_postgres("initdb");
-    let made = command.args(options.split(' ')).output().unwrap();
+    let mut command = postgres_command("initdb");
+    let output = command.args(options.split(' ')).output().unwrap();
     assert!(
-        made.status.success(),
+        output.status.success(),
         "{}",
-        String::from_utf8_lossy(&made.stderr)
+        String::from_utf8_lossy(&output.stderr)
     );
 
     dir
@@ -125,17 +125,17 @@ fn new_cluster() -> tempfile::TempDir {
 
 /// Makes the user `postgres` the owner of `paths` if this process is root. The server refuses to
 /// run as root, so it accesses its files as that user.
-fn give_to_postgres(paths: &[&Path]) {
+fn chown_to_postgres(paths: &[&Path]) {
     if geteuid().is_root() {
-        let given = Command::new("chown").arg("postgres").args(paths).status();
-        assert!(given.unwrap().success());
+        let status = Command::new("chown").arg("postgres").args(paths).status();
+        assert!(status.unwrap().success());
     }
 }
 
 /// Builds a command for one of the Postgres programs, which runs as the user `postgres` if this
 /// process is root.
-fn as_postgres(program: &str) -> Command {
-    let path = Path::new(BIN).join(program);
+fn postgres_command(program: &str) -> Command {
+    let path = Path::new(POSTGRES_BIN_DIR).join(program);
     if !geteuid().is_root() {
         return Command::new(path);
     }

@@ -9,12 +9,12 @@ use hyper::{Method, Request, Response};
 use hyper_util::client::legacy;
 use hyper_util::rt::TokioExecutor;
 use pawl_demo::clock;
-use pawl_demo::http::Client;
+use pawl_demo::http::HttpClient;
 use pawl_demo::supervisor::ports::free_address;
 use serde_json::Value;
 
 /// The timeout for a request, or for a condition to become true. It allows for a busy machine.
-pub(crate) const LIMIT: Duration = Duration::from_mins(1);
+pub(crate) const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Returns a free port on the loopback interface.
 pub(crate) fn free_port() -> u16 {
@@ -22,7 +22,7 @@ pub(crate) fn free_port() -> u16 {
 }
 
 /// Builds a `pawl-demo` command that does not inherit the variables which configure the demo.
-pub(crate) fn demo(arguments: &[&str]) -> Command {
+pub(crate) fn demo_command(arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_pawl-demo"));
     command.args(arguments).stdin(Stdio::null());
     for name in [
@@ -43,23 +43,23 @@ pub(crate) fn demo(arguments: &[&str]) -> Command {
 }
 
 /// Kills a child process when dropped, so that it does not outlive a failed test.
-pub(crate) struct Running(pub(crate) Child);
+pub(crate) struct ChildGuard(pub(crate) Child);
 
-impl Running {
+impl ChildGuard {
     /// Waits for the process to exit, and panics after [`TIMEOUT`].
-    pub(crate) async fn ended(&mut self) -> std::process::ExitStatus {
-        let asked = clock::now();
+    pub(crate) async fn wait(&mut self) -> std::process::ExitStatus {
+        let start = clock::now();
         loop {
             if let Some(status) = self.0.try_wait().unwrap() {
                 return status;
             }
-            assert!(asked.elapsed() < LIMIT, "the process did not exit");
+            assert!(start.elapsed() < TIMEOUT, "the process did not exit");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
 
     /// Waits for the process to exit, however long that takes.
-    pub(crate) async fn ended_at_last(&mut self) -> std::process::ExitStatus {
+    pub(crate) async fn wait_without_timeout(&mut self) -> std::process::ExitStatus {
         loop {
             if let Some(status) = self.0.try_wait().unwrap() {
                 return status;
@@ -74,7 +74,7 @@ impl Running {
     }
 }
 
-impl Drop for Running {
+impl Drop for ChildGuard {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -82,7 +82,7 @@ impl Drop for Running {
 }
 
 /// A policy named `accounts` that uses the `memory` backend.
-pub(crate) const IN_MEMORY: &str = r#"{"apiVersion": "pawl.dev/v1alpha1", "kind": "LockPolicy", "metadata": {"name": "accounts"},
+pub(crate) const MEMORY_POLICY: &str = r#"{"apiVersion": "pawl.dev/v1alpha1", "kind": "LockPolicy", "metadata": {"name": "accounts"},
     "spec": {"backend": {"memory": {}}, "lease": {"maxTtl": "1m"}, "acquire": {"maxWait": "1m"}}}"#;
 
 /// Returns the path of `pawl-sidecar`, which must have been built next to `pawl-demo`.
@@ -98,21 +98,21 @@ pub(crate) fn sidecar_program() -> PathBuf {
 
 /// Starts a sidecar with [`MEMORY_POLICY`] and waits until it is ready. Returns its URL and its
 /// process.
-pub(crate) async fn sidecar(dir: &Path) -> (String, Running) {
+pub(crate) async fn start_sidecar(dir: &Path) -> (String, ChildGuard) {
     let policies = dir.join("policies");
     std::fs::create_dir(&policies).unwrap();
-    std::fs::write(policies.join("accounts.json"), IN_MEMORY).unwrap();
+    std::fs::write(policies.join("accounts.json"), MEMORY_POLICY).unwrap();
 
     let [listen, admin] = [(); 2].map(|()| free_address().unwrap().to_string());
     let mut command = Command::new(sidecar_program());
     command.args(["--listen", &listen, "--admin", &admin]);
     command.arg("--policies").arg(policies);
-    let process = Running(command.stderr(Stdio::null()).spawn().unwrap());
+    let process = ChildGuard(command.stderr(Stdio::null()).spawn().unwrap());
 
-    let admin = Client::new(&format!("http://{admin}")).unwrap();
-    until("the sidecar is ready", async || {
-        let answer = admin.get("/readyz", LIMIT).await;
-        answer.is_ok_and(|answer| answer.status().is_success())
+    let admin = HttpClient::new(&format!("http://{admin}")).unwrap();
+    wait_until("the sidecar is ready", async || {
+        let response = admin.get("/readyz", TIMEOUT).await;
+        response.is_ok_and(|response| response.status().is_success())
     })
     .await;
 
@@ -120,7 +120,7 @@ pub(crate) async fn sidecar(dir: &Path) -> (String, Running) {
 }
 
 /// Writes an executable shell script into `dir`, and returns its path.
-pub(crate) fn script(dir: &Path, text: &str) -> String {
+pub(crate) fn write_script(dir: &Path, text: &str) -> String {
     let path = dir.join("script");
     // A separate process writes the file. If this process did, a child of a concurrent test could
     // inherit the open descriptor, and executing the script would fail with `ETXTBSY`.
@@ -133,17 +133,17 @@ pub(crate) fn script(dir: &Path, text: &str) -> String {
 }
 
 /// A running `pawl-demo bank`, with a client for its API.
-pub(crate) struct Bank {
-    pub(crate) process: Running,
-    pub(crate) client: Client,
+pub(crate) struct BankProcess {
+    pub(crate) process: ChildGuard,
+    pub(crate) client: HttpClient,
     pub(crate) url: String,
 }
 
-impl Bank {
+impl BankProcess {
     /// Starts a bank that uses the given store, and waits until it is ready.
     pub(crate) async fn start(store: &str, options: &[&str]) -> Self {
         let log = tempfile::NamedTempFile::new().unwrap();
-        Self::start_logged(store, options, log.path()).await
+        Self::start_with_log(store, options, log.path()).await
     }
 
     /// Starts a bank that takes its locks from `sidecar`, and opens the account `ann` with a
@@ -157,7 +157,7 @@ impl Bank {
             "--think",
             "0s",
         ];
-        let bank = Self::start(&books(dir), &options).await;
+        let bank = Self::start(&sqlite_store(dir), &options).await;
 
         let account = serde_json::json!({"userId": "ann", "balance": 100});
         bank.post("/api/balance/init", account).await;
@@ -165,12 +165,12 @@ impl Bank {
     }
 
     /// Like [`Self::start`], but writes the bank's log to the file `log`.
-    pub(crate) async fn start_logged(store: &str, options: &[&str], log: &Path) -> Self {
+    pub(crate) async fn start_with_log(store: &str, options: &[&str], log: &Path) -> Self {
         Self::launch(store, options, &[], log).await
     }
 
     /// Starts a bank that is configured by environment variables instead of flags.
-    pub(crate) async fn start_with_variables(store: &str, variables: &[(&str, &str)]) -> Self {
+    pub(crate) async fn start_with_env(store: &str, variables: &[(&str, &str)]) -> Self {
         let log = tempfile::NamedTempFile::new().unwrap();
         Self::launch(store, &[], variables, log.path()).await
     }
@@ -178,28 +178,28 @@ impl Bank {
     async fn launch(store: &str, options: &[&str], variables: &[(&str, &str)], log: &Path) -> Self {
         let port = free_port().to_string();
         let url = format!("http://127.0.0.1:{port}");
-        let mut command = demo(&["bank", "--port", &port, "--store", store]);
+        let mut command = demo_command(&["bank", "--port", &port, "--store", store]);
         command
             .args(options)
             .envs(variables.iter().copied())
             .stdout(Stdio::null())
             .stderr(std::fs::File::create(log).unwrap());
-        let mut process = Running(command.spawn().unwrap());
+        let mut process = ChildGuard(command.spawn().unwrap());
 
-        let client = Client::new(&url).unwrap();
-        let asked = clock::now();
+        let client = HttpClient::new(&url).unwrap();
+        let start = clock::now();
         while client
-            .get("/readyz", LIMIT)
+            .get("/readyz", TIMEOUT)
             .await
-            .map(|a| a.status().as_u16())
+            .map(|response| response.status().as_u16())
             .ok()
             != Some(200)
         {
             if let Some(status) = process.0.try_wait().unwrap() {
-                let words = std::fs::read_to_string(log).unwrap();
-                panic!("the bank exited with {status}: {words}");
+                let logged = std::fs::read_to_string(log).unwrap();
+                panic!("the bank exited with {status}: {logged}");
             }
-            assert!(asked.elapsed() < LIMIT, "the bank was not ready");
+            assert!(start.elapsed() < TIMEOUT, "the bank was not ready");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
 
@@ -211,7 +211,7 @@ impl Bank {
     }
 
     pub(crate) async fn get(&self, path: &str) -> (u16, Value) {
-        read(&self.client.get(path, LIMIT).await.unwrap())
+        parse_response(&self.client.get(path, TIMEOUT).await.unwrap())
     }
 
     pub(crate) async fn post(&self, path: &str, body: Value) -> (u16, Value) {
@@ -226,11 +226,11 @@ impl Bank {
         body: &str,
         headers: &[(&'static str, &str)],
     ) -> (u16, Value) {
-        read(&self.raw(method, path, body, headers).await)
+        parse_response(&self.send_raw(method, path, body, headers).await)
     }
 
     /// Sends a request, and returns the unparsed response.
-    pub(crate) async fn raw(
+    pub(crate) async fn send_raw(
         &self,
         method: Method,
         path: &str,
@@ -239,42 +239,48 @@ impl Bank {
     ) -> Response<Bytes> {
         // Bypass the demo's client, which can only send valid JSON.
         let uri = format!("{}{path}", self.url);
-        let mut head = Request::builder().method(method).uri(uri);
+        let mut builder = Request::builder().method(method).uri(uri);
         for (name, value) in headers {
-            head = head.header(*name, *value);
+            builder = builder.header(*name, *value);
         }
 
         let client = legacy::Client::builder(TokioExecutor::new()).build_http();
-        let answer = client.request(head.body(body.to_owned()).unwrap());
-        let answer = tokio::time::timeout(LIMIT, answer).await.unwrap().unwrap();
-        self.client.read(answer).await.unwrap()
+        let response = client.request(builder.body(body.to_owned()).unwrap());
+        let response = tokio::time::timeout(TIMEOUT, response)
+            .await
+            .unwrap()
+            .unwrap();
+        self.client.read_body(response).await.unwrap()
     }
 
-    pub(crate) async fn text(&self, path: &str) -> String {
-        let answer = self.client.get(path, LIMIT).await.unwrap();
-        String::from_utf8(answer.body().to_vec()).unwrap()
+    pub(crate) async fn get_text(&self, path: &str) -> String {
+        let response = self.client.get(path, TIMEOUT).await.unwrap();
+        String::from_utf8(response.body().to_vec()).unwrap()
     }
 }
 
 /// Returns a response's status and JSON body. A body that is not JSON becomes `null`.
-fn read(answer: &Response<Bytes>) -> (u16, Value) {
+fn parse_response(response: &Response<Bytes>) -> (u16, Value) {
     (
-        answer.status().as_u16(),
-        serde_json::from_slice(answer.body()).unwrap_or_default(),
+        response.status().as_u16(),
+        serde_json::from_slice(response.body()).unwrap_or_default(),
     )
 }
 
 /// Polls `condition` until it is true. Panics with `description` after [`TIMEOUT`].
-pub(crate) async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
-    let asked = clock::now();
+pub(crate) async fn wait_until(description: &str, mut condition: impl AsyncFnMut() -> bool) {
+    let start = clock::now();
     while !condition().await {
-        assert!(asked.elapsed() < LIMIT, "timed out waiting until: {what}");
+        assert!(
+            start.elapsed() < TIMEOUT,
+            "timed out waiting until: {description}"
+        );
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
 
 /// Runs a command to completion and captures its output. Panics after five times [`TIMEOUT`].
-pub(crate) async fn output(command: Command) -> Output {
+pub(crate) async fn run_to_completion(command: Command) -> Output {
     let mut command = tokio::process::Command::from(command);
     command
         .stdout(Stdio::piped())
@@ -282,13 +288,13 @@ pub(crate) async fn output(command: Command) -> Output {
         .kill_on_drop(true);
     let child = command.spawn().unwrap();
 
-    tokio::time::timeout(LIMIT * 5, child.wait_with_output())
+    tokio::time::timeout(TIMEOUT * 5, child.wait_with_output())
         .await
         .expect("the command exits in time")
         .unwrap()
 }
 
 /// Returns the path of the SQLite database in `dir`, for use as `--store`.
-pub(crate) fn books(dir: &Path) -> String {
+pub(crate) fn sqlite_store(dir: &Path) -> String {
     dir.join("bank.db").display().to_string()
 }

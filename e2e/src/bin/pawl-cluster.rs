@@ -4,7 +4,7 @@
 use std::{path::PathBuf, process::ExitCode};
 
 use clap::{Parser, Subcommand};
-use pawl_e2e::cluster::{Family, Layout, Result, control, images, node};
+use pawl_e2e::cluster::{ClusterLayout, IpFamily, Result, control, images, node};
 
 /// A one-node Kubernetes cluster on this machine.
 #[derive(Parser)]
@@ -15,11 +15,11 @@ struct Arguments {
     #[arg(long, global = true)]
     dir: Option<PathBuf>,
     #[command(subcommand)]
-    action: Action,
+    action: ClusterCommand,
 }
 
 #[derive(Subcommand)]
-enum Action {
+enum ClusterCommand {
     /// Start the cluster, unless it is already running.
     Up {
         /// Use only IPv6 addresses.
@@ -48,43 +48,43 @@ enum Action {
 async fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let layout = match &arguments.dir {
-        Some(dir) => Layout::at(dir),
-        None => Layout::of_checkout(),
+        Some(dir) => ClusterLayout::new(dir),
+        None => ClusterLayout::for_checkout(),
     };
 
-    match act(&layout, arguments.action).await {
+    match execute(&layout, arguments.action).await {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("error: {}", error.chain());
+            eprintln!("error: {}", error.display_chain());
             ExitCode::FAILURE
         }
     }
 }
 
-async fn act(layout: &Layout, action: Action) -> Result<()> {
+async fn execute(layout: &ClusterLayout, action: ClusterCommand) -> Result<()> {
     match action {
-        Action::Up { ipv6 } => {
-            let family = if ipv6 { Family::V6 } else { Family::V4 };
+        ClusterCommand::Up { ipv6 } => {
+            let family = if ipv6 { IpFamily::V6 } else { IpFamily::V4 };
             control::up(layout, family).await
         }
-        Action::Down => control::down(layout),
-        Action::Status => {
+        ClusterCommand::Down => control::down(layout),
+        ClusterCommand::Status => {
             let version = control::status(layout).await?;
             let file = layout.kubeconfig();
             println!("Kubernetes {version}, KUBECONFIG={}", file.display());
             Ok(())
         }
-        Action::LoadImage { archive } => images::load(layout, &archive),
-        Action::Images => {
-            images::provide(layout, &images::Image::ALL)?;
-            images::name_as_public(layout)
+        ClusterCommand::LoadImage { archive } => images::load(layout, &archive),
+        ClusterCommand::Images => {
+            images::build_and_load(layout, &images::TestImage::ALL)?;
+            images::tag_public_aliases(layout)
         }
-        Action::Archives => {
+        ClusterCommand::Archives => {
             for archive in images::build_all(layout)? {
                 println!("{}", archive.display());
             }
             Ok(())
         }
-        Action::Node => node::serve(layout),
+        ClusterCommand::Node => node::serve(layout),
     }
 }

@@ -19,7 +19,7 @@ use pawl_backends::{
     Scope,
     postgres::{Postgres, PostgresMode},
 };
-use pawl_e2e::server::postgres::{boot_clock, config};
+use pawl_e2e::server::postgres::{boot_clock_now, config};
 use pawl_lock::{
     Backend, Deadline, HoldId, Key, Owner, Ttl,
     backend::{
@@ -35,13 +35,13 @@ use tokio::{
 };
 
 /// The delay before a failed renewal is retried.
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Wakes the renewal loop when the backend loses its session.
 #[derive(Default)]
-struct Ended(Notify);
+struct SessionLossSignal(Notify);
 
-impl EventHandler for Ended {
+impl EventHandler for SessionLossSignal {
     fn notify(&self, event: BackendEvent) {
         if let BackendEvent::SessionLost { .. } = event {
             self.0.notify_one();
@@ -70,9 +70,9 @@ async fn main() {
     );
     config.ttl = ttl;
     let backend = Arc::new(Postgres::new(config));
-    let ended = Arc::new(Ended::default());
-    let mut run = JoinSet::new();
-    run.spawn(backend.clone().run(ended.clone()));
+    let session_lost = Arc::new(SessionLossSignal::default());
+    let mut tasks = JoinSet::new();
+    tasks.spawn(backend.clone().run(session_lost.clone()));
 
     let request = AcquireRequest {
         key: Key::try_new(key).expect("a valid key"),
@@ -86,18 +86,18 @@ async fn main() {
         owner: Owner::try_new("holder").expect("a valid owner"),
     };
 
-    let (granted, deadline) = take(&*backend, &request).await;
-    let reason = hold(&*backend, &request, granted, deadline, &ended).await;
-    say(&format!("lost {reason} {}", boot_clock().as_nanos()));
+    let (granted, deadline) = acquire(&*backend, &request).await;
+    let reason = renew_until_lost(&*backend, &request, granted, deadline, &session_lost).await;
+    report(&format!("lost {reason} {}", boot_clock_now().as_nanos()));
 }
 
 /// Retries the acquire until it is granted, and returns the grant with its deadline.
-async fn take(backend: &dyn Backend, request: &AcquireRequest) -> (HoldGrant, Deadline) {
+async fn acquire(backend: &dyn Backend, request: &AcquireRequest) -> (HoldGrant, Deadline) {
     loop {
-        let start = boot_clock();
+        let start = boot_clock_now();
         if let Ok(AcquireResponse::Granted(granted)) = backend.acquire(request).await {
             let deadline = Deadline::after(start, request.ttl);
-            say(&format!(
+            report(&format!(
                 "granted {} {}",
                 granted.token,
                 deadline.instant().as_nanos()
@@ -109,12 +109,12 @@ async fn take(backend: &dyn Backend, request: &AcquireRequest) -> (HoldGrant, De
 }
 
 /// Renews until the hold is lost, and returns the reason.
-async fn hold(
+async fn renew_until_lost(
     backend: &dyn Backend,
     request: &AcquireRequest,
     granted: HoldGrant,
     mut deadline: Deadline,
-    ended: &Ended,
+    session_lost: &SessionLossSignal,
 ) -> &'static str {
     let renew = RenewRequest {
         needs_new_token: false,
@@ -127,38 +127,43 @@ async fn hold(
         owner: request.owner.clone(),
     };
 
-    let third = request.ttl.as_duration() / 3;
-    let mut pause = third;
+    let renew_interval = request.ttl.as_duration() / 3;
+    let mut delay = renew_interval;
     loop {
         // Wait until the next renewal is due, the deadline passes or the session is lost.
         drop(
             timeout(
-                pause.min(deadline.remaining(boot_clock())),
-                ended.0.notified(),
+                delay.min(deadline.remaining(boot_clock_now())),
+                session_lost.0.notified(),
             )
             .await,
         );
 
         // Like a slot, check the deadline first. Once it has passed, the hold is lost regardless of
         // anything else.
-        let start = boot_clock();
+        let start = boot_clock_now();
         if deadline.has_passed(start) {
             return "expired";
         }
 
-        match timeout(third.min(deadline.remaining(start)), backend.renew(&renew)).await {
-            Ok(Ok(RenewResponse::Extended { .. })) if !deadline.has_passed(boot_clock()) => {
-                pause = third;
+        match timeout(
+            renew_interval.min(deadline.remaining(start)),
+            backend.renew(&renew),
+        )
+        .await
+        {
+            Ok(Ok(RenewResponse::Extended { .. })) if !deadline.has_passed(boot_clock_now()) => {
+                delay = renew_interval;
                 deadline = Deadline::after(start, request.ttl);
-                say(&format!("renewed {}", deadline.instant().as_nanos()));
+                report(&format!("renewed {}", deadline.instant().as_nanos()));
             }
             Ok(Ok(RenewResponse::NotOwner)) => return "not_owner",
-            _ => pause = PAUSE,
+            _ => delay = RETRY_DELAY,
         }
     }
 }
 
-fn say(line: &str) {
+fn report(line: &str) {
     let mut output = std::io::stdout().lock();
     // Writing fails if the test has already exited.
     drop(writeln!(output, "{line}").and_then(|()| output.flush()));

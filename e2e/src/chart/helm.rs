@@ -6,7 +6,7 @@ use serde::Deserialize as _;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::folder;
+use super::chart_dir;
 use crate::programs;
 
 /// Runs `helm` in isolation from the machine's Helm and Kubernetes configuration.
@@ -68,7 +68,7 @@ impl Helm {
     /// # Errors
     /// See [`Self::run`].
     pub fn template(&self, chart: &str, arguments: &[&str]) -> Result<String, String> {
-        let path = folder(chart).display().to_string();
+        let path = chart_dir(chart).display().to_string();
         let namespace = if chart == "pawl" {
             "pawl-system"
         } else {
@@ -77,8 +77,8 @@ impl Helm {
         let fixed = ["template", chart, &path, "--namespace", namespace];
         let version = ["--kube-version", "1.34.0"];
 
-        let made = self.run(fixed.iter().chain(&version).chain(arguments))?;
-        Ok(made.replace("\n\n---\n", "\n---\n"))
+        let rendered = self.run(fixed.iter().chain(&version).chain(arguments))?;
+        Ok(rendered.replace("\n\n---\n", "\n---\n"))
     }
 
     /// Renders a chart, and returns the Kubernetes objects in the output.
@@ -87,7 +87,7 @@ impl Helm {
     /// If `helm` fails.
     pub fn objects(&self, chart: &str, arguments: &[&str]) -> Vec<Value> {
         let text = self.template(chart, arguments);
-        documents(&text.unwrap_or_else(|error| panic!("{chart}: {error}")))
+        parse_documents(&text.unwrap_or_else(|error| panic!("{chart}: {error}")))
     }
 }
 
@@ -95,7 +95,7 @@ impl Helm {
 ///
 /// # Panics
 /// If `text` is not valid YAML.
-pub fn documents(text: &str) -> Vec<Value> {
+pub fn parse_documents(text: &str) -> Vec<Value> {
     serde_yaml::Deserializer::from_str(text)
         .map(|document| Value::deserialize(document).expect("valid YAML"))
         .filter(|document| !document.is_null())

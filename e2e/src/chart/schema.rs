@@ -3,13 +3,13 @@
 
 use serde_json::{Map, Value, json};
 
-use super::values::Field;
+use super::values::ValuesField;
 
 /// Generates the JSON schema of a chart's values, pretty-printed.
 ///
 /// # Panics
 /// If a field's default is `null` and no `@schema` line gives its type.
-pub fn of(chart: &str, fields: &[Field]) -> String {
+pub fn generate(chart: &str, fields: &[ValuesField]) -> String {
     let mut root = json!({
         "$schema": "http://json-schema.org/draft-07/schema#",
         "title": format!("Values of the chart {chart}"),
@@ -26,11 +26,11 @@ pub fn of(chart: &str, fields: &[Field]) -> String {
 
     for field in fields {
         let (last, groups) = field.path.split_last().expect("a path is never empty");
-        let mut at = &mut root;
+        let mut parent = &mut root;
         for group in groups {
-            at = &mut at["properties"][group.as_str()];
+            parent = &mut parent["properties"][group.as_str()];
         }
-        at["properties"][last.as_str()] = Value::Object(property(field));
+        parent["properties"][last.as_str()] = Value::Object(field_schema(field));
     }
 
     let mut text = serde_json::to_string_pretty(&root).expect("valid JSON");
@@ -39,10 +39,10 @@ pub fn of(chart: &str, fields: &[Field]) -> String {
 }
 
 /// Builds the schema of one field. Its `@schema` lines override the derived keywords.
-fn property(field: &Field) -> Map<String, Value> {
+fn field_schema(field: &ValuesField) -> Map<String, Value> {
     let mut property = Map::new();
-    property.insert("description".to_owned(), field.text.clone().into());
-    property.insert("type".to_owned(), type_of(field).into());
+    property.insert("description".to_owned(), field.description.clone().into());
+    property.insert("type".to_owned(), json_type(field).into());
     if field.is_group {
         property.insert("additionalProperties".to_owned(), false.into());
         property.insert("properties".to_owned(), json!({}));
@@ -54,7 +54,7 @@ fn property(field: &Field) -> Map<String, Value> {
     property
 }
 
-fn type_of(field: &Field) -> &'static str {
+fn json_type(field: &ValuesField) -> &'static str {
     match &field.default {
         Value::Bool(_) => "boolean",
         Value::Number(_) => "integer",
@@ -68,13 +68,14 @@ fn type_of(field: &Field) -> &'static str {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::values::read, *};
+    use super::{super::values::parse_fields, *};
 
     #[test]
     fn groups_are_closed_and_values_have_their_type() {
-        let fields =
-            read("# Group.\na:\n  # Value.\n  # @schema {\"enum\":[\"x\",\"y\"]}\n  b: x\n");
-        let schema: Value = serde_json::from_str(&of("test", &fields)).unwrap();
+        let fields = parse_fields(
+            "# Group.\na:\n  # Value.\n  # @schema {\"enum\":[\"x\",\"y\"]}\n  b: x\n",
+        );
+        let schema: Value = serde_json::from_str(&generate("test", &fields)).unwrap();
 
         let group = &schema["properties"]["a"];
         assert_eq!(group["additionalProperties"], false);

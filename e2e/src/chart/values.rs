@@ -3,15 +3,15 @@
 use serde_json::{Map, Value};
 
 /// Marks a comment line that contains a JSON object with additional schema keywords.
-const SCHEMA: &str = "@schema ";
+const SCHEMA_PREFIX: &str = "@schema ";
 
 /// A documented key of `values.yaml`: either a value or a group of values.
 #[derive(Debug, Clone)]
-pub struct Field {
+pub struct ValuesField {
     /// The keys that lead to the field, outermost first.
     pub path: Vec<String>,
     /// The comment above the key, joined into one line and without its `@schema` lines.
-    pub text: String,
+    pub description: String,
     /// The keywords from the comment's `@schema` lines.
     pub schema: Map<String, Value>,
     /// The value that `values.yaml` sets.
@@ -24,7 +24,7 @@ pub struct Field {
 ///
 /// # Panics
 /// If `yaml` is not valid YAML, or a field has no comment directly above it.
-pub fn read(yaml: &str) -> Vec<Field> {
+pub fn parse_fields(yaml: &str) -> Vec<ValuesField> {
     let values: Value = serde_yaml::from_str(yaml).expect("values.yaml is YAML");
     let mut fields = Vec::new();
     let mut comment: Vec<&str> = Vec::new();
@@ -32,7 +32,7 @@ pub fn read(yaml: &str) -> Vec<Field> {
     let mut path: Vec<(usize, String)> = Vec::new();
     // The indentation of the preceding value. Lines that are indented further are its content, not
     // fields.
-    let mut inside: Option<usize> = None;
+    let mut value_indent: Option<usize> = None;
 
     for line in yaml.lines() {
         let indent = line.len() - line.trim_start().len();
@@ -42,10 +42,10 @@ pub fn read(yaml: &str) -> Vec<Field> {
             continue;
         }
 
-        if inside.is_some_and(|leaf| indent > leaf) {
+        if value_indent.is_some_and(|leaf| indent > leaf) {
             continue;
         }
-        inside = None;
+        value_indent = None;
 
         if let Some(text) = line.strip_prefix('#') {
             comment.push(text.trim());
@@ -59,10 +59,10 @@ pub fn read(yaml: &str) -> Vec<Field> {
         path.push((indent, key.to_owned()));
 
         let keys: Vec<String> = path.iter().map(|(_, key)| key.clone()).collect();
-        let field = field(keys, &comment, &values);
+        let field = build_field(keys, &comment, &values);
         comment.clear();
         if !field.is_group {
-            inside = Some(indent);
+            value_indent = Some(indent);
         }
         fields.push(field);
     }
@@ -71,7 +71,7 @@ pub fn read(yaml: &str) -> Vec<Field> {
 }
 
 /// Builds the field at `path` from its comment lines and its default in `values`.
-fn field(path: Vec<String>, comment: &[&str], values: &Value) -> Field {
+fn build_field(path: Vec<String>, comment: &[&str], values: &Value) -> ValuesField {
     let name = path.join(".");
     let pointer = format!("/{}", path.join("/"));
     let default = values
@@ -80,29 +80,29 @@ fn field(path: Vec<String>, comment: &[&str], values: &Value) -> Field {
         .clone();
 
     let mut schema = Map::new();
-    let mut text = Vec::new();
+    let mut description = Vec::new();
     for line in comment {
-        match line.strip_prefix(SCHEMA) {
+        match line.strip_prefix(SCHEMA_PREFIX) {
             Some(json) => schema.extend(
                 serde_json::from_str::<Map<String, Value>>(json)
                     .unwrap_or_else(|error| panic!("{name}: @schema: {error}")),
             ),
-            None => text.push(*line),
+            None => description.push(*line),
         }
     }
 
-    let text = text.join(" ");
+    let description = description.join(" ");
     assert!(
-        text.ends_with('.'),
-        "{name} is not described by a sentence right above it: {text:?}"
+        description.ends_with('.'),
+        "{name} is not described by a sentence right above it: {description:?}"
     );
 
     // A mapping is a single free-form value if it is empty or has an explicit type.
     let is_group = !schema.contains_key("type")
         && default.as_object().is_some_and(|fields| !fields.is_empty());
-    Field {
+    ValuesField {
         path,
-        text,
+        description,
         schema,
         default,
         is_group,
@@ -134,11 +134,11 @@ list:
 
     #[test]
     fn a_comment_describes_the_key_below_it() {
-        let fields = read(YAML);
+        let fields = parse_fields(YAML);
 
         let names: Vec<_> = fields.iter().map(|field| field.path.join(".")).collect();
         assert_eq!(names, ["group", "group.number", "group.free", "list"]);
-        assert_eq!(fields[1].text, "A number of two lines.");
+        assert_eq!(fields[1].description, "A number of two lines.");
         assert_eq!(fields[1].schema["minimum"], json!(1));
         assert_eq!(
             fields
@@ -152,7 +152,7 @@ list:
 
     #[test]
     #[should_panic(expected = "b is not described")]
-    fn a_value_without_a_comment_is_refused() {
-        read("# Described.\na: 1\nb: 2\n");
+    fn a_value_without_a_comment_is_rejected() {
+        parse_fields("# Described.\na: 1\nb: 2\n");
     }
 }

@@ -14,19 +14,19 @@ use kube::{
 use tokio::time::timeout;
 
 use super::{
-    credentials::NODE,
-    error::{Error, Result, at},
+    credentials::NODE_NAME,
+    error::{ClusterError, Result, file_error},
     images::DNS,
-    layout::Layout,
-    network::Network,
+    layout::ClusterLayout,
+    network::ClusterNetwork,
 };
 use crate::server::kubernetes::objects;
 
 /// How long the cluster may take to become ready on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(120);
+const READY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Creates a client for the cluster's administrator.
-pub async fn client(layout: &Layout) -> Result<Client> {
+pub async fn client(layout: &ClusterLayout) -> Result<Client> {
     let file = layout.kubeconfig();
     let config = Kubeconfig::read_from(&file).map_err(Box::new)?;
     let options = KubeConfigOptions::default();
@@ -38,7 +38,7 @@ pub async fn client(layout: &Layout) -> Result<Client> {
 
 /// Waits until the API server and the controller manager are running.
 pub async fn wait_for_api(client: &Client) -> Result<()> {
-    let answer = async {
+    let poll = async {
         loop {
             let accounts: Api<ServiceAccount> = Api::namespaced(client.clone(), "default");
             // The controller manager creates this account, so finding it proves that both are up.
@@ -49,26 +49,30 @@ pub async fn wait_for_api(client: &Client) -> Result<()> {
         }
     };
 
-    timeout(PATIENCE, answer)
+    timeout(READY_TIMEOUT, poll)
         .await
-        .map_err(|_| late("the API server"))
+        .map_err(|_| timeout_error("the API server"))
 }
 
 /// Installs the DNS server, and waits until the node is ready and names can be resolved.
-pub async fn install(client: &Client, network: Network) -> Result<()> {
-    let file = Layout::checkout().join("e2e/cluster/coredns.yaml");
-    let text = fs::read_to_string(&file).map_err(at(&file))?;
+pub async fn install(client: &Client, network: ClusterNetwork) -> Result<()> {
+    let file = ClusterLayout::checkout().join("e2e/cluster/coredns.yaml");
+    let text = fs::read_to_string(&file).map_err(file_error(&file))?;
     let text = text
         .replace("$(IMAGE)", DNS)
-        .replace("$(ADDRESS)", &network.dns().to_string());
+        .replace("$(ADDRESS)", &network.dns_service_ip().to_string());
     objects::apply(client, &text).await;
 
-    wait::<Node>(Api::all(client.clone()), NODE, is_ready).await?;
+    wait_for_object::<Node>(Api::all(client.clone()), NODE_NAME, is_ready).await?;
     let deployments = Api::namespaced(client.clone(), "kube-system");
-    wait::<Deployment>(deployments, "coredns", is_available).await
+    wait_for_object::<Deployment>(deployments, "coredns", is_available).await
 }
 
-async fn wait<K>(api: Api<K>, name: &str, is_so: fn(Option<&K>) -> bool) -> Result<()>
+async fn wait_for_object<K>(
+    api: Api<K>,
+    name: &str,
+    predicate: fn(Option<&K>) -> bool,
+) -> Result<()>
 where
     K: kube::Resource<DynamicType = ()>
         + Clone
@@ -77,18 +81,18 @@ where
         + serde::de::DeserializeOwned
         + 'static,
 {
-    let condition = move |object: Option<&K>| is_so(object);
-    let waited = await_condition(api, name, condition.and(|_: Option<&K>| true));
-    match timeout(PATIENCE, waited).await {
+    let condition = move |object: Option<&K>| predicate(object);
+    let is_met = await_condition(api, name, condition.and(|_: Option<&K>| true));
+    match timeout(READY_TIMEOUT, is_met).await {
         Ok(Ok(_)) => Ok(()),
-        Ok(Err(_)) | Err(_) => Err(late(name)),
+        Ok(Err(_)) | Err(_) => Err(timeout_error(name)),
     }
 }
 
-fn late(what: &str) -> Error {
-    Error::Late {
-        what: format!("waiting for {what}"),
-        seconds: PATIENCE.as_secs(),
+fn timeout_error(description: &str) -> ClusterError {
+    ClusterError::Timeout {
+        operation: format!("waiting for {description}"),
+        seconds: READY_TIMEOUT.as_secs(),
         hint: String::new(),
     }
 }

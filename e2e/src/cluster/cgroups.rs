@@ -8,23 +8,23 @@ use std::{
 };
 
 use super::{
-    error::{Result, at},
-    network::Network,
-    run::until,
+    error::{Result, file_error},
+    network::ClusterNetwork,
+    run::wait_until,
 };
 
 const ROOT: &str = "/sys/fs/cgroup";
 
 /// The path of the cluster's parent cgroup, as used for the kubelet's `cgroupRoot`.
-pub fn name(network: Network) -> String {
+pub fn name(network: ClusterNetwork) -> String {
     format!("/pawl-cluster-{}", network.slot())
 }
 
 /// Creates the cluster's parent cgroup in every hierarchy.
-pub fn make(network: Network) -> Result<()> {
+pub fn create(network: ClusterNetwork) -> Result<()> {
     for hierarchy in hierarchies() {
-        let group = group(&hierarchy, network);
-        fs::create_dir_all(&group).map_err(at(&group))?;
+        let group = group_path(&hierarchy, network);
+        fs::create_dir_all(&group).map_err(file_error(&group))?;
         inherit_cpus(&hierarchy, &group)?;
     }
 
@@ -42,12 +42,12 @@ pub fn make(network: Network) -> Result<()> {
 }
 
 /// Removes the cluster's parent cgroup and all its descendants. Their processes must have exited.
-pub fn remove(network: Network) -> Result<()> {
+pub fn remove(network: ClusterNetwork) -> Result<()> {
     for hierarchy in hierarchies() {
-        let group = group(&hierarchy, network);
+        let group = group_path(&hierarchy, network);
         // A process leaves its cgroup shortly after it exits.
-        until("removing the cgroups", 20, || {
-            remove_below(&group);
+        wait_until("removing the cgroups", 20, || {
+            remove_tree(&group);
             !group.exists()
         })?;
     }
@@ -55,13 +55,13 @@ pub fn remove(network: Network) -> Result<()> {
 }
 
 /// Returns whether the cluster's parent cgroup exists in any hierarchy.
-pub fn is_there(network: Network) -> bool {
+pub fn exists(network: ClusterNetwork) -> bool {
     hierarchies()
         .iter()
-        .any(|hierarchy| group(hierarchy, network).exists())
+        .any(|hierarchy| group_path(hierarchy, network).exists())
 }
 
-fn group(hierarchy: &Path, network: Network) -> PathBuf {
+fn group_path(hierarchy: &Path, network: ClusterNetwork) -> PathBuf {
     hierarchy.join(name(network).trim_start_matches('/'))
 }
 
@@ -90,18 +90,18 @@ fn inherit_cpus(hierarchy: &Path, group: &Path) -> Result<()> {
         let target = group.join(file);
         if target.exists() && !is_unified() {
             let source = hierarchy.join(file);
-            let cpus = fs::read_to_string(&source).map_err(at(&source))?;
-            fs::write(&target, cpus.trim()).map_err(at(&target))?;
+            let cpus = fs::read_to_string(&source).map_err(file_error(&source))?;
+            fs::write(&target, cpus.trim()).map_err(file_error(&target))?;
         }
     }
     Ok(())
 }
 
-fn remove_below(group: &Path) {
+fn remove_tree(group: &Path) {
     let entries = fs::read_dir(group).into_iter().flatten().flatten();
     for entry in entries {
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-            remove_below(&entry.path());
+            remove_tree(&entry.path());
         }
     }
 

@@ -12,31 +12,31 @@ use rcgen::KeyPair;
 use serde_json::json;
 
 use super::{
-    error::{Result, at},
-    layout::Layout,
-    network::Network,
+    error::{Result, file_error},
+    layout::ClusterLayout,
+    network::ClusterNetwork,
 };
-use crate::server::certs::{Authority, Identity};
+use crate::server::certs::{CertificateAuthority, TlsIdentity};
 
 /// The name of the cluster's only Node object.
-pub const NODE: &str = "pawl";
+pub const NODE_NAME: &str = "pawl";
 
 /// The port on which the API server listens.
 pub const API_PORT: u16 = 6443;
 
 /// Creates the components' credentials in `run/credentials`, and the administrator's kubeconfig.
-pub fn make(layout: &Layout, network: Network) -> Result<()> {
-    let folder = layout.state().join("credentials");
-    fs::create_dir_all(&folder).map_err(at(&folder))?;
-    let mut permissions = fs::metadata(&folder).map_err(at(&folder))?.permissions();
+pub fn create(layout: &ClusterLayout, network: ClusterNetwork) -> Result<()> {
+    let dir = layout.state_dir().join("credentials");
+    fs::create_dir_all(&dir).map_err(file_error(&dir))?;
+    let mut permissions = fs::metadata(&dir).map_err(file_error(&dir))?.permissions();
     permissions.set_mode(0o700);
-    fs::set_permissions(&folder, permissions).map_err(at(&folder))?;
+    fs::set_permissions(&dir, permissions).map_err(file_error(&dir))?;
 
-    let authority = Authority::new("pawl-cluster");
-    write(&folder.join("authority.crt"), &authority.certificate())?;
+    let authority = CertificateAuthority::new("pawl-cluster");
+    write(&dir.join("authority.crt"), &authority.certificate())?;
 
-    let node = network.node().to_string();
-    let api = network.api().to_string();
+    let node = network.node_ip().to_string();
+    let api = network.api_service_ip().to_string();
     let server = authority.issue(
         &[
             "kubernetes.default.svc",
@@ -49,14 +49,18 @@ pub fn make(layout: &Layout, network: Network) -> Result<()> {
         ],
         false,
     );
-    write_identity(&folder, "api", &server)?;
-    write_identity(&folder, "kubelet", &authority.issue(&[NODE, &node], false))?;
+    write_identity(&dir, "api", &server)?;
+    write_identity(
+        &dir,
+        "kubelet",
+        &authority.issue(&[NODE_NAME, &node], false),
+    )?;
     let to_kubelet = authority.issue_client("kube-apiserver", "system:masters");
-    write_identity(&folder, "api-to-kubelet", &to_kubelet)?;
+    write_identity(&dir, "api-to-kubelet", &to_kubelet)?;
 
-    let accounts = KeyPair::generate().expect("the key can be created");
-    write(&folder.join("accounts.key"), &accounts.serialize_pem())?;
-    write(&folder.join("accounts.pub"), &accounts.public_key_pem())?;
+    let signing_key = KeyPair::generate().expect("the key can be created");
+    write(&dir.join("accounts.key"), &signing_key.serialize_pem())?;
+    write(&dir.join("accounts.pub"), &signing_key.public_key_pem())?;
 
     for (component, user, group) in [
         (
@@ -68,19 +72,19 @@ pub fn make(layout: &Layout, network: Network) -> Result<()> {
         ("kube-proxy", "system:kube-proxy", "system:node-proxier"),
         ("kubelet", "system:node:pawl", "system:nodes"),
     ] {
-        let file = folder.join(format!("{component}.kubeconfig"));
+        let file = dir.join(format!("{component}.kubeconfig"));
         let client = authority.issue_client(user, group);
         write_kubeconfig(&file, &authority, &client, Ipv4Addr::LOCALHOST.into())?;
     }
 
     let admin = authority.issue_client("admin", "system:masters");
-    write_kubeconfig(&layout.kubeconfig(), &authority, &admin, network.node())
+    write_kubeconfig(&layout.kubeconfig(), &authority, &admin, network.node_ip())
 }
 
 fn write_kubeconfig(
     file: &Path,
-    authority: &Authority,
-    client: &Identity,
+    authority: &CertificateAuthority,
+    client: &TlsIdentity,
     host: IpAddr,
 ) -> Result<()> {
     let encode = |text: &str| BASE64_STANDARD.encode(text);
@@ -101,12 +105,12 @@ fn write_kubeconfig(
     write(file, &config.to_string())
 }
 
-fn write_identity(folder: &Path, name: &str, identity: &Identity) -> Result<()> {
-    write(&folder.join(format!("{name}.crt")), &identity.certificate)?;
-    write(&folder.join(format!("{name}.key")), &identity.key)
+fn write_identity(dir: &Path, name: &str, identity: &TlsIdentity) -> Result<()> {
+    write(&dir.join(format!("{name}.crt")), &identity.certificate)?;
+    write(&dir.join(format!("{name}.key")), &identity.key)
 }
 
 fn write(file: &Path, text: &str) -> Result<()> {
-    fs::write(file, text).map_err(at(file))?;
-    fs::set_permissions(file, fs::Permissions::from_mode(0o600)).map_err(at(file))
+    fs::write(file, text).map_err(file_error(file))?;
+    fs::set_permissions(file, fs::Permissions::from_mode(0o600)).map_err(file_error(file))
 }

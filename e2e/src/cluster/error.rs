@@ -4,7 +4,7 @@ use std::{io, path::PathBuf, process::ExitStatus};
 
 /// The reason why an operation on the cluster failed.
 #[derive(Debug, thiserror::Error)]
-pub enum Error {
+pub enum ClusterError {
     /// The process is not root, so it cannot create namespaces, mounts and interfaces.
     #[error(
         "the test cluster makes namespaces, mounts and network interfaces, which only root may: run it as root, or run the \
@@ -13,7 +13,7 @@ pub enum Error {
     NotRoot,
     /// A program is missing.
     #[error("{program} is not installed: {install}")]
-    Missing {
+    MissingProgram {
         /// The name of the program.
         program: String,
         /// The command that installs it.
@@ -21,7 +21,7 @@ pub enum Error {
     },
     /// A program could not be started.
     #[error("{program} cannot be run")]
-    Run {
+    Spawn {
         /// The name of the program.
         program: String,
         /// The underlying I/O error.
@@ -29,14 +29,14 @@ pub enum Error {
         source: io::Error,
     },
     /// A program exited with a failure status.
-    #[error("`{command}` failed ({status}): {said}")]
-    Failed {
+    #[error("`{command}` failed ({status}): {stderr}")]
+    CommandFailed {
         /// The command line.
         command: String,
         /// The program's exit status.
         status: ExitStatus,
         /// What the program wrote to stderr.
-        said: String,
+        stderr: String,
     },
     /// A file could not be read or written.
     #[error("{path}")]
@@ -48,10 +48,10 @@ pub enum Error {
         source: io::Error,
     },
     /// An operation timed out.
-    #[error("{what} took longer than {seconds} s{hint}")]
-    Late {
+    #[error("{operation} took longer than {seconds} s{hint}")]
+    Timeout {
         /// A description of the operation.
-        what: String,
+        operation: String,
         /// The timeout, in seconds.
         seconds: u64,
         /// A suffix for the message that says where to look for the cause. May be empty.
@@ -61,10 +61,10 @@ pub enum Error {
     #[error(
         "sixteen clusters run on this machine already: end one with `make cluster-down` in its checkout"
     )]
-    Crowded,
+    NoFreeNetwork,
     /// The cluster is not running.
     #[error("no cluster runs in {0}: start it with `make cluster-up`")]
-    Down(PathBuf),
+    NotRunning(PathBuf),
     /// A request to the API server failed.
     #[error("the API server refused")]
     Api(#[from] Box<kube::Error>),
@@ -74,17 +74,17 @@ pub enum Error {
 }
 
 /// The result of an operation on the cluster.
-pub type Result<T> = std::result::Result<T, Error>;
+pub type Result<T> = std::result::Result<T, ClusterError>;
 
-impl From<kube::Error> for Error {
+impl From<kube::Error> for ClusterError {
     fn from(error: kube::Error) -> Self {
         Self::Api(Box::new(error))
     }
 }
 
-impl Error {
+impl ClusterError {
     /// Formats the error and all its causes on one line.
-    pub fn chain(&self) -> String {
+    pub fn display_chain(&self) -> String {
         let mut text = self.to_string();
         let mut cause = std::error::Error::source(self);
         while let Some(error) = cause {
@@ -97,7 +97,7 @@ impl Error {
 }
 
 /// Returns a closure for `map_err` that adds `path` to an I/O error.
-pub(crate) fn at(path: &std::path::Path) -> impl FnOnce(io::Error) -> Error {
+pub(crate) fn file_error(path: &std::path::Path) -> impl FnOnce(io::Error) -> ClusterError {
     let path = path.to_owned();
-    move |source| Error::File { path, source }
+    move |source| ClusterError::File { path, source }
 }

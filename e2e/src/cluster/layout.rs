@@ -6,31 +6,31 @@ use std::{
 };
 
 use super::{
-    error::{Error, Result, at},
-    network::{Family, Network},
+    error::{ClusterError, Result, file_error},
+    network::{ClusterNetwork, IpFamily},
 };
 
 /// Where the state directory is mounted inside the node. The path is short, because the paths of
 /// the Unix sockets below it have a length limit.
-pub const INSIDE: &str = "/run/pawl";
+pub const NODE_STATE_DIR: &str = "/run/pawl";
 
 /// Where the Kubernetes binaries are mounted inside the node.
-pub const PROGRAMS: &str = "/run/programs";
+pub const NODE_BIN_DIR: &str = "/run/programs";
 
 /// The directories and files of one cluster.
 #[derive(Clone, Debug)]
-pub struct Layout {
+pub struct ClusterLayout {
     home: PathBuf,
 }
 
-impl Layout {
+impl ClusterLayout {
     /// The layout of this checkout's default cluster, in `target/cluster`.
-    pub fn of_checkout() -> Self {
-        Self::at(&Self::checkout().join("target/cluster"))
+    pub fn for_checkout() -> Self {
+        Self::new(&Self::checkout().join("target/cluster"))
     }
 
     /// The layout of a cluster in `home`. Clusters in different directories can run side by side.
-    pub fn at(home: &Path) -> Self {
+    pub fn new(home: &Path) -> Self {
         Self {
             home: home.to_owned(),
         }
@@ -48,7 +48,7 @@ impl Layout {
     }
 
     /// The directory with the state of the current run. It is deleted when the cluster stops.
-    pub fn state(&self) -> PathBuf {
+    pub fn state_dir(&self) -> PathBuf {
         self.home.join("run")
     }
 
@@ -59,38 +59,39 @@ impl Layout {
 
     /// The path of a component's log.
     pub fn log(&self, component: &str) -> PathBuf {
-        self.state().join(format!("log/{component}.log"))
+        self.state_dir().join(format!("log/{component}.log"))
     }
 
     /// The directory with the archives of built images, which is kept between runs.
-    pub fn images(&self) -> PathBuf {
+    pub fn image_dir(&self) -> PathBuf {
         Self::checkout().join("target/cluster/images")
     }
 
     /// Saves the network of the current run in the state directory.
-    pub fn save_network(&self, network: Network) -> Result<()> {
-        let file = self.state().join("slot");
-        let family = if network.family() == Family::V6 {
+    pub fn save_network(&self, network: ClusterNetwork) -> Result<()> {
+        let file = self.state_dir().join("slot");
+        let family = if network.family() == IpFamily::V6 {
             "ipv6"
         } else {
             "ipv4"
         };
-        fs::write(&file, format!("{} {family}", network.slot())).map_err(at(&file))
+        fs::write(&file, format!("{} {family}", network.slot())).map_err(file_error(&file))
     }
 
     /// Reads the network that [`Self::save_network`] saved.
-    pub fn network(&self) -> Result<Network> {
-        let file = self.state().join("slot");
-        let text = fs::read_to_string(&file).map_err(|_| Error::Down(self.home.clone()))?;
+    pub fn network(&self) -> Result<ClusterNetwork> {
+        let file = self.state_dir().join("slot");
+        let text =
+            fs::read_to_string(&file).map_err(|_| ClusterError::NotRunning(self.home.clone()))?;
 
         let (slot, family) = text.trim().split_once(' ').unwrap_or((&text, "ipv4"));
         let family = if family == "ipv6" {
-            Family::V6
+            IpFamily::V6
         } else {
-            Family::V4
+            IpFamily::V4
         };
         let slot = slot.parse().ok();
-        slot.and_then(|slot| Network::new(slot, family))
-            .ok_or_else(|| Error::Down(self.home.clone()))
+        slot.and_then(|slot| ClusterNetwork::new(slot, family))
+            .ok_or_else(|| ClusterError::NotRunning(self.home.clone()))
     }
 }

@@ -6,16 +6,16 @@ use std::{
 };
 
 use super::{
-    error::{Error, Result},
-    run::{ip, until},
+    error::{ClusterError, Result},
+    run::{ip, wait_until},
 };
 
 /// Maximum number of clusters on one machine.
-const SLOTS: u8 = 16;
+const MAX_CLUSTERS: u8 = 16;
 
 /// The address family of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Family {
+pub enum IpFamily {
     /// IPv4.
     V4,
     /// IPv6.
@@ -30,23 +30,23 @@ pub enum Family {
 /// | `10.218.<slot>.0/24` | `fd00:10:218:<slot>::/112` | services |
 /// | `10.219.<slot>.0/30` | `fd00:10:219:<slot>::/126` | the link: host is 1, node is 2 |
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Network {
+pub struct ClusterNetwork {
     slot: u8,
-    family: Family,
+    family: IpFamily,
 }
 
-impl Network {
+impl ClusterNetwork {
     /// Returns the network for `slot`, or `None` if the slot is 16 or higher.
-    pub fn new(slot: u8, family: Family) -> Option<Self> {
-        (slot < SLOTS).then_some(Self { slot, family })
+    pub fn new(slot: u8, family: IpFamily) -> Option<Self> {
+        (slot < MAX_CLUSTERS).then_some(Self { slot, family })
     }
 
     /// Finds a network that no cluster uses, judging by whether its interface exists.
-    pub fn free(family: Family) -> Result<Self> {
-        (0..SLOTS)
+    pub fn find_free(family: IpFamily) -> Result<Self> {
+        (0..MAX_CLUSTERS)
             .map(|slot| Self { slot, family })
-            .find(|network| !network.is_there())
-            .ok_or(Error::Crowded)
+            .find(|network| !network.interface_exists())
+            .ok_or(ClusterError::NoFreeNetwork)
     }
 
     /// The slot number, from 0 to 15.
@@ -55,7 +55,7 @@ impl Network {
     }
 
     /// The address family of pods, services and the node.
-    pub fn family(self) -> Family {
+    pub fn family(self) -> IpFamily {
         self.family
     }
 
@@ -65,44 +65,44 @@ impl Network {
     }
 
     /// Returns whether the interface exists on the host.
-    pub fn is_there(self) -> bool {
+    pub fn interface_exists(self) -> bool {
         Path::new("/sys/class/net").join(self.interface()).exists()
     }
 
     /// The address range of pods, in CIDR notation.
-    pub fn pods(self) -> String {
-        self.range(217, [24, 64])
+    pub fn pod_cidr(self) -> String {
+        self.cidr(217, [24, 64])
     }
 
     /// The address range of services, in CIDR notation.
-    pub fn services(self) -> String {
-        self.range(218, [24, 112])
+    pub fn service_cidr(self) -> String {
+        self.cidr(218, [24, 112])
     }
 
     /// The host's address on the link.
-    pub fn machine(self) -> IpAddr {
+    pub fn host_ip(self) -> IpAddr {
         self.address(219, 1)
     }
 
     /// The node's address on the link.
-    pub fn node(self) -> IpAddr {
+    pub fn node_ip(self) -> IpAddr {
         self.address(219, 2)
     }
 
     /// The cluster IP of the API server's service.
-    pub fn api(self) -> IpAddr {
+    pub fn api_service_ip(self) -> IpAddr {
         self.address(218, 1)
     }
 
     /// The cluster IP of the DNS service.
-    pub fn dns(self) -> IpAddr {
+    pub fn dns_service_ip(self) -> IpAddr {
         self.address(218, 10)
     }
 
     fn address(self, network: u8, host: u8) -> IpAddr {
         match self.family {
-            Family::V4 => Ipv4Addr::new(10, network, self.slot, host).into(),
-            Family::V6 => {
+            IpFamily::V4 => Ipv4Addr::new(10, network, self.slot, host).into(),
+            IpFamily::V6 => {
                 // Use the decimal digits as hex digits, so that a number looks the same in both
                 // families.
                 let digits = |number: u8| {
@@ -118,37 +118,37 @@ impl Network {
     }
 
     /// Formats a range in CIDR notation. `bits` holds the prefix lengths for IPv4 and IPv6.
-    fn range(self, network: u8, bits: [u8; 2]) -> String {
-        let bits = bits[usize::from(self.family == Family::V6)];
+    fn cidr(self, network: u8, bits: [u8; 2]) -> String {
+        let bits = bits[usize::from(self.family == IpFamily::V6)];
         format!("{}/{bits}", self.address(network, 0))
     }
 
     /// Formats an address on the link for `ip address add`. Duplicate address detection is
     /// disabled, so that the address is usable immediately.
-    fn end(self, address: IpAddr) -> String {
+    fn link_address(self, address: IpAddr) -> String {
         match self.family {
-            Family::V4 => format!("{address}/30"),
-            Family::V6 => format!("{address}/126 nodad"),
+            IpFamily::V4 => format!("{address}/30"),
+            IpFamily::V6 => format!("{address}/126 nodad"),
         }
     }
 
     /// Creates the link from the host to the node, and the routes to pods and services. `node_pid`
     /// is the id of the node's init process.
-    pub fn connect(self, node: i32) -> Result<()> {
+    pub fn connect(self, node_pid: i32) -> Result<()> {
         let name = self.interface();
         ip(&format!(
-            "link add {name} type veth peer name eth0 netns {node}"
+            "link add {name} type veth peer name eth0 netns {node_pid}"
         ))?;
         ip(&format!(
             "address add {} dev {name}",
-            self.end(self.machine())
+            self.link_address(self.host_ip())
         ))?;
         ip(&format!("link set {name} up"))?;
 
-        for network in [self.pods(), self.services()] {
+        for network in [self.pod_cidr(), self.service_cidr()] {
             ip(&format!(
                 "route add {network} via {} dev {name}",
-                self.node()
+                self.node_ip()
             ))?;
         }
 
@@ -157,26 +157,29 @@ impl Network {
 
     /// Runs inside the node: waits for its end of the link to appear, then sets its address and the
     /// default route.
-    pub fn join(self) -> Result<()> {
+    pub fn configure_node(self) -> Result<()> {
         ip("link set lo up")?;
-        until("the link to the machine", 20, || {
+        wait_until("the link to the machine", 20, || {
             ip("link show dev eth0").is_ok()
         })?;
 
-        ip(&format!("address add {} dev eth0", self.end(self.node())))?;
+        ip(&format!(
+            "address add {} dev eth0",
+            self.link_address(self.node_ip())
+        ))?;
         ip("link set eth0 up")?;
-        ip(&format!("route add default via {}", self.machine()))?;
+        ip(&format!("route add default via {}", self.host_ip()))?;
         Ok(())
     }
 
     /// Removes the host's interface. The kernel would also remove it with the node, but only after
     /// a delay.
     pub fn disconnect(self) -> Result<()> {
-        if self.is_there() {
+        if self.interface_exists() {
             // The kernel may have removed it already.
             drop(ip(&format!("link delete {}", self.interface())));
         }
-        until("removing the interface", 10, || !self.is_there())
+        wait_until("removing the interface", 10, || !self.interface_exists())
     }
 }
 
@@ -186,17 +189,19 @@ mod tests {
 
     #[test]
     fn two_clusters_share_no_address() {
-        let networks: Vec<_> = [Family::V4, Family::V6]
+        let networks: Vec<_> = [IpFamily::V4, IpFamily::V6]
             .iter()
-            .flat_map(|family| (0..SLOTS).filter_map(|slot| Network::new(slot, *family)))
+            .flat_map(|family| {
+                (0..MAX_CLUSTERS).filter_map(|slot| ClusterNetwork::new(slot, *family))
+            })
             .collect();
         assert_eq!(networks.len(), 32);
 
-        for (place, one) in networks.iter().enumerate() {
-            for other in &networks[place + 1..] {
-                assert_ne!(one.pods(), other.pods());
-                assert_ne!(one.services(), other.services());
-                assert_ne!(one.node(), other.node());
+        for (index, one) in networks.iter().enumerate() {
+            for other in &networks[index + 1..] {
+                assert_ne!(one.pod_cidr(), other.pod_cidr());
+                assert_ne!(one.service_cidr(), other.service_cidr());
+                assert_ne!(one.node_ip(), other.node_ip());
                 assert_eq!(
                     one.interface() == other.interface(),
                     one.slot() == other.slot()
@@ -204,10 +209,10 @@ mod tests {
             }
         }
 
-        assert_eq!(Network::new(SLOTS, Family::V4), None);
+        assert_eq!(ClusterNetwork::new(MAX_CLUSTERS, IpFamily::V4), None);
 
-        let last = Network::new(15, Family::V6).unwrap();
-        assert_eq!(last.pods(), "fd00:10:217:15::/64");
-        assert_eq!(last.node().to_string(), "fd00:10:219:15::2");
+        let last = ClusterNetwork::new(15, IpFamily::V6).unwrap();
+        assert_eq!(last.pod_cidr(), "fd00:10:217:15::/64");
+        assert_eq!(last.node_ip().to_string(), "fd00:10:219:15::2");
     }
 }

@@ -18,20 +18,20 @@ use std::{
 use rustix::process::{WaitOptions, wait};
 
 use super::{
-    components::{self, Answers, Component},
-    error::{Error, Result, at},
-    layout::{INSIDE, Layout, PROGRAMS},
-    network::Family,
-    run::{command, run, tell, until},
+    components::{self, NodeComponent, ReadinessCheck},
+    error::{ClusterError, Result, file_error},
+    layout::{ClusterLayout, NODE_BIN_DIR, NODE_STATE_DIR},
+    network::IpFamily,
+    run::{command, print_progress, run, wait_until},
 };
-use crate::programs::kubernetes;
+use crate::programs::kubernetes_dir;
 
 /// The total number of component restarts after which the node gives up.
-const ENDINGS: u32 = 50;
+const MAX_RESTARTS: u32 = 50;
 
 /// Kernel settings that the kubelet requires, and would otherwise change for the whole machine.
 /// Inside the node, files with these values are mounted over them.
-const TUNABLES: [(&str, &str); 6] = [
+const SYSCTLS: [(&str, &str); 6] = [
     ("vm/overcommit_memory", "1"),
     ("vm/panic_on_oom", "0"),
     ("kernel/panic", "10"),
@@ -41,37 +41,37 @@ const TUNABLES: [(&str, &str); 6] = [
 ];
 
 /// Runs the node. Returns only on an error.
-pub fn serve(layout: &Layout) -> Result<()> {
+pub fn serve(layout: &ClusterLayout) -> Result<()> {
     let network = layout.network()?;
     if std::process::id() != 1 {
-        return Err(Error::Late {
-            what: "becoming the first process of a namespace".to_owned(),
+        return Err(ClusterError::Timeout {
+            operation: "becoming the first process of a namespace".to_owned(),
             seconds: 0,
             hint: ": this is started by `pawl-cluster up`".to_owned(),
         });
     }
 
     mount_all(layout)?;
-    pretend_tunables()?;
+    fake_sysctls()?;
 
-    network.join()?;
+    network.configure_node()?;
     let forward = match network.family() {
-        Family::V4 => "/proc/sys/net/ipv4/ip_forward",
-        Family::V6 => "/proc/sys/net/ipv6/conf/all/forwarding",
+        IpFamily::V4 => "/proc/sys/net/ipv4/ip_forward",
+        IpFamily::V6 => "/proc/sys/net/ipv6/conf/all/forwarding",
     };
-    fs::write(forward, "1").map_err(at(Path::new(forward)))?;
+    fs::write(forward, "1").map_err(file_error(Path::new(forward)))?;
 
     let components = components::all(network)?;
     let mut running = HashMap::new();
     for component in &components {
         running.insert(start(layout, component)?, component);
-        wait_for(component)?;
+        wait_until_ready(component)?;
     }
 
     supervise(layout, &mut running)
 }
 
-fn mount_all(layout: &Layout) -> Result<()> {
+fn mount_all(layout: &ClusterLayout) -> Result<()> {
     // Container mounts must not propagate to the host, but the node's mounts must propagate to
     // containers.
     mount("--make-rprivate /")?;
@@ -80,35 +80,35 @@ fn mount_all(layout: &Layout) -> Result<()> {
     mount("-t proc proc /proc")?;
     mount("-t tmpfs tmpfs /run")?;
 
-    fs::create_dir_all(INSIDE).map_err(at(Path::new(INSIDE)))?;
-    let state = layout.state();
-    let bind = [Path::new("--bind"), &state, Path::new(INSIDE)];
+    fs::create_dir_all(NODE_STATE_DIR).map_err(file_error(Path::new(NODE_STATE_DIR)))?;
+    let state = layout.state_dir();
+    let bind = [Path::new("--bind"), &state, Path::new(NODE_STATE_DIR)];
     run(&mut command("mount", bind))?;
 
     // The checkout may be in a directory that a later mount hides.
-    let programs = Path::new(PROGRAMS);
-    fs::create_dir_all(programs).map_err(at(programs))?;
-    let bind = [Path::new("--bind"), &kubernetes(), programs];
+    let programs = Path::new(NODE_BIN_DIR);
+    fs::create_dir_all(programs).map_err(file_error(programs))?;
+    let bind = [Path::new("--bind"), &kubernetes_dir(), programs];
     run(&mut command("mount", bind))?;
 
-    fs::create_dir_all("/run/lock").map_err(at(Path::new("/run/lock")))?;
+    fs::create_dir_all("/run/lock").map_err(file_error(Path::new("/run/lock")))?;
 
     // The kubelet and the plugins write to these paths regardless of their configuration.
     mount("-t tmpfs tmpfs /var/log")?;
     mount("-t tmpfs tmpfs /var/lib")
 }
 
-fn mount(words: &str) -> Result<()> {
-    run(&mut command("mount", words.split_whitespace())).map(drop)
+fn mount(arguments: &str) -> Result<()> {
+    run(&mut command("mount", arguments.split_whitespace())).map(drop)
 }
 
-fn pretend_tunables() -> Result<()> {
-    let folder = Path::new("/run/tunables");
-    fs::create_dir_all(folder).map_err(at(folder))?;
+fn fake_sysctls() -> Result<()> {
+    let dir = Path::new("/run/tunables");
+    fs::create_dir_all(dir).map_err(file_error(dir))?;
 
-    for (name, value) in TUNABLES {
-        let file = folder.join(name.replace('/', "."));
-        fs::write(&file, format!("{value}\n")).map_err(at(&file))?;
+    for (name, value) in SYSCTLS {
+        let file = dir.join(name.replace('/', "."));
+        fs::write(&file, format!("{value}\n")).map_err(file_error(&file))?;
         let target = Path::new("/proc/sys").join(name);
         run(&mut command("mount", [Path::new("--bind"), &file, &target]))?;
     }
@@ -116,28 +116,28 @@ fn pretend_tunables() -> Result<()> {
 }
 
 /// Starts a component and returns its process id.
-fn start(layout: &Layout, component: &Component) -> Result<i32> {
-    let path = Path::new(INSIDE).join(format!("log/{}.log", component.name));
+fn start(layout: &ClusterLayout, component: &NodeComponent) -> Result<i32> {
+    let path = Path::new(NODE_STATE_DIR).join(format!("log/{}.log", component.name));
     let log = File::options()
         .create(true)
         .append(true)
         .open(&path)
-        .map_err(at(&path))?;
+        .map_err(file_error(&path))?;
 
     let child = Command::new(&component.program)
         .args(&component.arguments)
         .current_dir("/")
         .stdin(Stdio::null())
-        .stdout(log.try_clone().map_err(at(&path))?)
+        .stdout(log.try_clone().map_err(file_error(&path))?)
         .stderr(log)
         .process_group(0)
         .spawn()
-        .map_err(|source| Error::Run {
+        .map_err(|source| ClusterError::Spawn {
             program: component.name.to_owned(),
             source,
         })?;
 
-    tell(&format!(
+    print_progress(&format!(
         "{} started, its log is {}",
         component.name,
         layout.log(component.name).display()
@@ -145,35 +145,35 @@ fn start(layout: &Layout, component: &Component) -> Result<i32> {
     Ok(i32::try_from(child.id()).unwrap_or(i32::MAX))
 }
 
-fn wait_for(component: &Component) -> Result<()> {
-    until(component.name, 60, || match &component.answers {
-        Answers::Tcp(address) => TcpStream::connect(address).is_ok(),
-        Answers::Socket(path) => UnixStream::connect(path).is_ok(),
-        Answers::Never => true,
+fn wait_until_ready(component: &NodeComponent) -> Result<()> {
+    wait_until(component.name, 60, || match &component.readiness {
+        ReadinessCheck::Tcp(address) => TcpStream::connect(address).is_ok(),
+        ReadinessCheck::Socket(path) => UnixStream::connect(path).is_ok(),
+        ReadinessCheck::Skip => true,
     })
 }
 
-fn supervise(layout: &Layout, running: &mut HashMap<i32, &Component>) -> Result<()> {
-    for _ in 0..ENDINGS {
-        let component = next_ending(running);
-        tell(&format!("{} exited and will be restarted", component.name));
+fn supervise(layout: &ClusterLayout, running: &mut HashMap<i32, &NodeComponent>) -> Result<()> {
+    for _ in 0..MAX_RESTARTS {
+        let component = wait_for_exit(running);
+        print_progress(&format!("{} exited and will be restarted", component.name));
         thread::sleep(Duration::from_secs(1));
         running.insert(start(layout, component)?, component);
     }
 
-    Err(Error::Late {
-        what: "keeping the components running".to_owned(),
+    Err(ClusterError::Timeout {
+        operation: "keeping the components running".to_owned(),
         seconds: 0,
         hint: format!(
-            ": they ended {ENDINGS} times, see {}",
-            layout.state().join("log").display()
+            ": they ended {MAX_RESTARTS} times, see {}",
+            layout.state_dir().join("log").display()
         ),
     })
 }
 
 /// Waits until a component exits, and removes it from `running`. Other processes that exit in the
 /// meantime are only reaped.
-fn next_ending<'a>(running: &mut HashMap<i32, &'a Component>) -> &'a Component {
+fn wait_for_exit<'a>(running: &mut HashMap<i32, &'a NodeComponent>) -> &'a NodeComponent {
     loop {
         match wait(WaitOptions::empty()) {
             Ok(Some((id, _))) => {

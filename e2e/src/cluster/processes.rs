@@ -8,30 +8,30 @@ use std::{fs, os::unix::ffi::OsStrExt as _, path::Path};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::{error::Result, layout::Layout, run::until};
+use super::{error::Result, layout::ClusterLayout, run::wait_until};
 
 /// The environment variable that marks a cluster's processes. Its value is the cluster's directory.
-pub const MARK: &str = "PAWL_CLUSTER";
+pub const MARKER_ENV: &str = "PAWL_CLUSTER";
 
 /// Lists the ids of a cluster's processes, as seen from this process's PID namespace.
-pub fn of(layout: &Layout) -> Vec<i32> {
-    let mut mark = MARK.as_bytes().to_vec();
-    mark.push(b'=');
-    mark.extend(layout.home().as_os_str().as_bytes());
+pub fn list(layout: &ClusterLayout) -> Vec<i32> {
+    let mut marker = MARKER_ENV.as_bytes().to_vec();
+    marker.push(b'=');
+    marker.extend(layout.home().as_os_str().as_bytes());
 
-    all()
+    all_pids()
         .filter(|id| {
             let environment = fs::read(format!("/proc/{id}/environ")).unwrap_or_default();
             environment
                 .split(|byte| *byte == 0)
-                .any(|word| word == mark)
+                .any(|variable| variable == marker)
         })
         .collect()
 }
 
 /// Finds the node's init process, which has the id 1 in its own PID namespace but not in this one.
-pub fn first(layout: &Layout) -> Option<i32> {
-    of(layout).into_iter().find(|id| {
+pub fn init_pid(layout: &ClusterLayout) -> Option<i32> {
+    list(layout).into_iter().find(|id| {
         let status = fs::read_to_string(format!("/proc/{id}/status")).unwrap_or_default();
         let ids = status.lines().find_map(|line| line.strip_prefix("NSpid:"));
         let ids: Vec<_> = ids.unwrap_or_default().split_whitespace().collect();
@@ -40,28 +40,28 @@ pub fn first(layout: &Layout) -> Option<i32> {
 }
 
 /// Finds the process of a running component, such as `kube-apiserver` or `etcd`.
-pub fn component(layout: &Layout, name: &str) -> Option<i32> {
-    let first = first(layout)?;
-    of(layout).into_iter().find(|id| {
-        let line = fs::read(format!("/proc/{id}/cmdline")).unwrap_or_default();
-        let mut words = line.split(|byte| *byte == 0).take(2);
-        let is_it = words.any(|word| {
+pub fn component(layout: &ClusterLayout, name: &str) -> Option<i32> {
+    let init = init_pid(layout)?;
+    list(layout).into_iter().find(|id| {
+        let cmdline = fs::read(format!("/proc/{id}/cmdline")).unwrap_or_default();
+        let mut words = cmdline.split(|byte| *byte == 0).take(2);
+        let is_match = words.any(|word| {
             let word = Path::new(std::ffi::OsStr::from_bytes(word));
             word.file_name().is_some_and(|file| file == name)
         });
-        is_it && parent(*id) == Some(first)
+        is_match && parent_pid(*id) == Some(init)
     })
 }
 
 /// Kills all processes of the cluster, and returns once they have exited. Killing the init process
 /// also kills everything else on the node.
-pub fn end(layout: &Layout) -> Result<()> {
-    until("killing the cluster's processes", 30, || {
-        let left = of(layout);
-        for id in &left {
+pub fn kill_all(layout: &ClusterLayout) -> Result<()> {
+    wait_until("killing the cluster's processes", 30, || {
+        let remaining = list(layout);
+        for id in &remaining {
             signal(*id, Signal::KILL);
         }
-        left.is_empty()
+        remaining.is_empty()
     })
 }
 
@@ -72,12 +72,12 @@ pub fn signal(id: i32, signal: Signal) {
     }
 }
 
-fn all() -> impl Iterator<Item = i32> {
+fn all_pids() -> impl Iterator<Item = i32> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
 
-fn parent(id: i32) -> Option<i32> {
+fn parent_pid(id: i32) -> Option<i32> {
     let stat = fs::read_to_string(format!("/proc/{id}/stat")).ok()?;
     // The name in parentheses is followed by the state and the parent's id.
     let rest = stat.rsplit_once(')')?.1;

@@ -45,7 +45,7 @@ impl CaseContext {
 
         Self {
             server,
-            scope: Scope::of(&namespace, &policy),
+            scope: Scope::for_policy(&namespace, &policy),
             hold_ids: Mutex::new(HoldIdGenerator::new(unique, 0)),
             next_key: AtomicU32::new(0),
         }

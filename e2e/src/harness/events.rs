@@ -10,7 +10,7 @@ use pawl_lock::{
 use serde_json::Value;
 use tokio::{sync::Notify, time::timeout};
 
-use crate::http::Stream;
+use crate::http::EventStream;
 
 /// Stores the events of one backend, in the order of their arrival.
 #[derive(Default)]
@@ -73,7 +73,7 @@ pub fn is_wakeup(event: &BackendEvent, key: &Key) -> bool {
 ///
 /// # Panics
 /// If the stream ends first, or the event does not arrive in time.
-pub async fn next_stream_event(stream: &mut Stream, name: &str, within: Duration) -> Value {
+pub async fn next_stream_event(stream: &mut EventStream, name: &str, within: Duration) -> Value {
     let next_match = async {
         while let Some((event, data)) = stream.next().await.expect("the stream is readable") {
             if event == name {

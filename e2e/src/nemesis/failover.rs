@@ -5,21 +5,21 @@ use std::time::Duration;
 use tokio::{task::block_in_place, time::sleep};
 
 use super::{
-    bed::{Bed, Edit, Servers},
+    harness::{BackendServers, NemesisHarness, PolicyEdit},
     plan::Fault,
 };
-use crate::server::{redis::RedisServer, replication::Pair};
+use crate::server::{redis::RedisServer, replication::ReplicationPair};
 
 /// The number of primaries in the Redis Cluster.
 const SHARDS: usize = 3;
 
-impl Bed {
+impl NemesisHarness {
     /// Injects `fault` if it is a server fault and the servers have replicas. Otherwise does
     /// nothing and returns `false`. `shard` selects the primary.
-    pub(super) async fn replace_servers(&self, fault: Fault, number: usize) -> bool {
+    pub(super) async fn try_inject_failover(&self, fault: Fault, shard: usize) -> bool {
         let ttl = self.backend.ttl();
         let fail_over =
-            || block_in_place(|| self.servers.fail_over(fault, number, ttl.mul_f32(1.25)));
+            || block_in_place(|| self.servers.fail_over(fault, shard, ttl.mul_f32(1.25)));
 
         match fault {
             _ if self.servers.pairs().is_empty() => return false,
@@ -29,16 +29,18 @@ impl Bed {
             | Fault::IsolateServer
             | Fault::MoveSlots => fail_over(),
             Fault::LoseWrites => {
-                let unconfirmed = Edit {
-                    is_unconfirmed: true,
-                    ..Edit::default()
+                let without_replica_wait = PolicyEdit {
+                    skips_replica_wait: true,
+                    ..PolicyEdit::default()
                 };
-                self.edit(unconfirmed, Duration::ZERO).await;
+                self.edit_policies(without_replica_wait, Duration::ZERO)
+                    .await;
                 // Let the leases that were granted under the previous policy expire first.
                 sleep(ttl).await;
 
                 fail_over();
-                self.edit(Edit::default(), Duration::ZERO).await;
+                self.edit_policies(PolicyEdit::default(), Duration::ZERO)
+                    .await;
             }
             _ => return false,
         }
@@ -46,12 +48,12 @@ impl Bed {
     }
 }
 
-impl Servers {
+impl BackendServers {
     /// Returns each primary with its replica, or nothing if the servers are not replicated.
-    fn pairs(&self) -> Vec<Pair<'_>> {
+    fn pairs(&self) -> Vec<ReplicationPair<'_>> {
         match self {
             Self::Sentinel(set) => vec![set.pair()],
-            Self::Cluster(set) => (0..SHARDS).map(|number| set.pair(number)).collect(),
+            Self::Cluster(set) => (0..SHARDS).map(|shard| set.pair(shard)).collect(),
             _ => Vec::new(),
         }
     }
@@ -60,30 +62,34 @@ impl Servers {
     pub(super) fn primaries(&self) -> Vec<&RedisServer> {
         match self {
             Self::Redis(nodes) => nodes.iter().collect(),
-            _ => self.pairs().into_iter().map(Pair::primary).collect(),
+            _ => self
+                .pairs()
+                .into_iter()
+                .map(ReplicationPair::primary)
+                .collect(),
         }
     }
 
     /// Injects a fault into one primary, or into all of them for a restart. Then waits until every
     /// primary has a replica that has caught up.
-    fn fail_over(&self, fault: Fault, number: usize, time: Duration) {
+    fn fail_over(&self, fault: Fault, shard: usize, duration: Duration) {
         let pairs = self.pairs();
-        let pair = pairs[number % pairs.len()];
+        let pair = pairs[shard % pairs.len()];
 
         match (fault, self) {
-            (Fault::PauseServer, _) => pair.pause_primary(time),
+            (Fault::PauseServer, _) => pair.pause_primary(duration),
             (Fault::CrashServer, _) => pair.crash_primary(),
-            (Fault::LoseWrites, _) => pair.lose_writes(time),
-            (Fault::RestartServer, _) => pairs.iter().copied().for_each(Pair::restart),
-            (Fault::IsolateServer, Self::Sentinel(set)) => set.isolate_primary(time),
+            (Fault::LoseWrites, _) => pair.fail_over_losing_writes(duration),
+            (Fault::RestartServer, _) => pairs.iter().copied().for_each(ReplicationPair::restart),
+            (Fault::IsolateServer, Self::Sentinel(set)) => set.isolate_primary(duration),
             (Fault::MoveSlots, Self::Cluster(set)) => {
-                set.move_used_slots(number, (number + 1) % SHARDS);
+                set.migrate_used_slots(shard, (shard + 1) % SHARDS);
             }
             _ => {}
         }
 
         for pair in pairs {
-            pair.settled();
+            pair.wait_until_synced();
         }
     }
 }

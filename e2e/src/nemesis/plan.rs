@@ -4,14 +4,14 @@ use std::{fmt, str::FromStr, time::Duration};
 
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::SliceRandom as _};
 
-use crate::history::judge::Level;
+use crate::history::checker::GuaranteeLevel;
 
 /// The number of sidecars that share the servers.
-pub const SIDECARS: usize = 3;
+pub const SIDECAR_COUNT: usize = 3;
 
 /// The backend under test, with the topology of its servers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Backend {
+pub enum BackendSetup {
     /// One Redis that persists every write.
     Redis,
     /// A Redis primary and its replica, monitored by three Sentinels.
@@ -46,31 +46,31 @@ pub enum Fault {
     /// A sidecar receives SIGKILL and is restarted.
     KillSidecar,
     /// A sidecar's connections to the servers are closed.
-    ResetLinks,
+    ResetConnections,
     /// A sidecar's open connections silently discard all data from now on. New connections work.
-    StallLinks,
+    StallConnections,
     /// All data between a sidecar and the servers is delayed for more than a ttl, and then
     /// delivered.
-    HoldLinks,
+    DelayTraffic,
     /// Like `DelayTraffic`, but only for the sidecar's requests.
-    HoldRequests,
+    DelayRequests,
     /// Like `DelayTraffic`, but only for the servers' responses.
-    HoldAnswers,
+    DelayResponses,
     /// All packets between a sidecar and the servers are dropped for more than a ttl.
-    LoseLinks,
+    DropTraffic,
     /// Like `DropTraffic`, but only for the packets that the sidecar sends.
-    LoseRequests,
+    DropRequests,
     /// Like `DropTraffic`, but only for the packets that the servers send.
-    LoseAnswers,
+    DropResponses,
     /// The servers receive SIGSTOP, and SIGCONT after more than a ttl. With replication, only one
     /// primary is paused, and its replica takes over.
     PauseServer,
     /// All servers are killed and restarted with their data.
     RestartServer,
     /// One of several servers is killed and restarted without its data.
-    EmptyOneServer,
+    WipeOneServer,
     /// All servers are killed and restarted without their data.
-    EmptyServers,
+    WipeAllServers,
     /// One server process receives SIGKILL and then recovers from the crash. In a cluster, the
     /// leader or a primary is killed.
     CrashServer,
@@ -83,7 +83,7 @@ pub enum Fault {
     /// for replicas.
     LoseWrites,
     /// An administrator terminates all sessions.
-    EndSessions,
+    TerminateSessions,
     /// An administrator revokes all etcd leases.
     RevokeLeases,
     /// An administrator keeps the row of a free key locked for more than a ttl.
@@ -97,9 +97,9 @@ pub enum Fault {
     /// Two connections to a sidecar receive the same grant, and one of them is reset.
     ResetCaller,
     /// One key of a multi-key lease is deleted from the servers.
-    ForgetKey,
+    DeleteKey,
     /// The policies' `lease.ttl` is increased and then restored.
-    EditTimes,
+    ChangeTtl,
     /// The policies are removed and then restored.
     RemovePolicy,
     /// The policies' `keys.prefix` is changed on one sidecar after another, and then restored.
@@ -108,53 +108,69 @@ pub enum Fault {
 
 /// The faults of one round, and the guarantees that must hold despite them.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Plan {
+pub struct RoundPlan {
     /// The seed for the choice of faults and for the workers' operations.
     pub seed: u64,
     /// The guarantees that the history is checked for.
-    pub level: Level,
+    pub level: GuaranteeLevel,
     /// The faults, in the order in which they are injected.
     pub faults: Vec<Fault>,
 }
 
-impl Plan {
+impl RoundPlan {
     /// Generates a round in which the servers keep their data, so that all guarantees must hold. It
     /// has the faults that the backend must tolerate, in random order.
-    pub fn strict(backend: Backend, seed: u64) -> Self {
+    pub fn strict(backend: BackendSetup, seed: u64) -> Self {
         // With Kubernetes the ttl is five seconds, so each fault takes longer and a round has fewer
         // of them.
-        let most = if backend == Backend::Kubernetes {
+        let max_faults = if backend == BackendSetup::Kubernetes {
             5
         } else {
             usize::MAX
         };
-        Self::draw(seed, Level::Exclusion, backend.faults(), most)
+        Self::generate(
+            seed,
+            GuaranteeLevel::Exclusion,
+            backend.tolerated_faults(),
+            max_faults,
+        )
     }
 
     /// Generates a round with a single fault that is allowed to break mutual exclusion: the servers
     /// lose data, or an `Efficiency` policy moves. Returns `None` if the backend has no such fault.
-    pub fn lossy(backend: Backend, seed: u64) -> Option<Self> {
+    pub fn lossy(backend: BackendSetup, seed: u64) -> Option<Self> {
         let (level, fault) = match (backend, seed % 2) {
-            (Backend::Redis | Backend::Redlock, 0) => (Level::Tokens, Fault::EmptyServers),
-            (Backend::Redis | Backend::Redlock, _) => (Level::Liveness, Fault::MovePolicy),
-            (Backend::Sentinel | Backend::Cluster, _) => (Level::Tokens, Fault::LoseWrites),
+            (BackendSetup::Redis | BackendSetup::Redlock, 0) => {
+                (GuaranteeLevel::Tokens, Fault::WipeAllServers)
+            }
+            (BackendSetup::Redis | BackendSetup::Redlock, _) => {
+                (GuaranteeLevel::Liveness, Fault::MovePolicy)
+            }
+            (BackendSetup::Sentinel | BackendSetup::Cluster, _) => {
+                (GuaranteeLevel::Tokens, Fault::LoseWrites)
+            }
             _ => return None,
         };
-        Some(Self::draw(seed, level, vec![fault], 1))
+        Some(Self::generate(seed, level, vec![fault], 1))
     }
 
-    fn draw(seed: u64, level: Level, mut faults: Vec<Fault>, most: usize) -> Self {
-        let mut dice = StdRng::seed_from_u64(seed);
-        faults.shuffle(&mut dice);
-        faults.truncate(most);
+    fn generate(
+        seed: u64,
+        level: GuaranteeLevel,
+        mut faults: Vec<Fault>,
+        max_faults: usize,
+    ) -> Self {
+        let mut rng = StdRng::seed_from_u64(seed);
+        faults.shuffle(&mut rng);
+        faults.truncate(max_faults);
 
         // Each network fault takes longer than a ttl, so a round has only one for each direction,
         // which either delays or drops the traffic.
         for fault in &mut faults {
             *fault = match *fault {
-                Fault::HoldLinks if dice.random() => Fault::LoseLinks,
-                Fault::HoldRequests if dice.random() => Fault::LoseRequests,
-                Fault::HoldAnswers if dice.random() => Fault::LoseAnswers,
+                Fault::DelayTraffic if rng.random() => Fault::DropTraffic,
+                Fault::DelayRequests if rng.random() => Fault::DropRequests,
+                Fault::DelayResponses if rng.random() => Fault::DropResponses,
                 other => other,
             };
         }
@@ -167,7 +183,7 @@ impl Plan {
     }
 }
 
-impl Backend {
+impl BackendSetup {
     /// Every backend that the nemesis can test.
     pub const ALL: [Self; 11] = [
         Self::Redis,
@@ -239,49 +255,50 @@ impl Backend {
     }
 
     /// Returns the faults under which the backend must keep all guarantees.
-    fn faults(self) -> Vec<Fault> {
+    fn tolerated_faults(self) -> Vec<Fault> {
         use Fault::{
-            CrashServer, DelayReplica, EditTimes, EmptyOneServer, EndSessions, ForgetKey,
-            HoldAnswers, HoldLinks, HoldRequests, IsolateServer, KillSidecar, LockRow, MovePolicy,
-            MoveSlots, PauseServer, RefuseWrites, RemovePolicy, ResetCaller, ResetLinks,
-            RestartServer, RestoreDump, RevokeLeases, StallLinks, StopSidecar, TermSidecar,
+            ChangeTtl, CrashServer, DelayReplica, DelayRequests, DelayResponses, DelayTraffic,
+            DeleteKey, IsolateServer, KillSidecar, LockRow, MovePolicy, MoveSlots, PauseServer,
+            RefuseWrites, RemovePolicy, ResetCaller, ResetConnections, RestartServer, RestoreDump,
+            RevokeLeases, StallConnections, StopSidecar, TermSidecar, TerminateSessions,
+            WipeOneServer,
         };
 
         let mut faults = vec![
             StopSidecar,
             TermSidecar,
             KillSidecar,
-            ResetLinks,
-            StallLinks,
-            HoldLinks,
-            HoldRequests,
-            HoldAnswers,
+            ResetConnections,
+            StallConnections,
+            DelayTraffic,
+            DelayRequests,
+            DelayResponses,
             PauseServer,
-            EditTimes,
+            ChangeTtl,
             RemovePolicy,
         ];
 
         faults.extend_from_slice(match self {
-            Self::Redis => &[RestartServer, EndSessions, ForgetKey, ResetCaller],
+            Self::Redis => &[RestartServer, TerminateSessions, DeleteKey, ResetCaller],
             Self::Sentinel => &[
                 DelayReplica,
                 RestartServer,
-                EndSessions,
-                ForgetKey,
+                TerminateSessions,
+                DeleteKey,
                 CrashServer,
                 IsolateServer,
             ],
             Self::Cluster => &[
                 RestartServer,
-                EndSessions,
-                ForgetKey,
+                TerminateSessions,
+                DeleteKey,
                 CrashServer,
                 MoveSlots,
             ],
-            Self::Redlock => &[EmptyOneServer, EndSessions, ForgetKey],
+            Self::Redlock => &[WipeOneServer, TerminateSessions, DeleteKey],
             Self::Advisory | Self::Row | Self::Pooled => &[
                 RestartServer,
-                EndSessions,
+                TerminateSessions,
                 CrashServer,
                 MovePolicy,
                 LockRow,
@@ -304,14 +321,14 @@ impl Fault {
             Self::StopSidecar
                 | Self::TermSidecar
                 | Self::KillSidecar
-                | Self::ResetLinks
-                | Self::StallLinks
-                | Self::HoldLinks
-                | Self::HoldRequests
-                | Self::HoldAnswers
-                | Self::LoseLinks
-                | Self::LoseRequests
-                | Self::LoseAnswers
+                | Self::ResetConnections
+                | Self::StallConnections
+                | Self::DelayTraffic
+                | Self::DelayRequests
+                | Self::DelayResponses
+                | Self::DropTraffic
+                | Self::DropRequests
+                | Self::DropResponses
         )
     }
 
@@ -319,25 +336,25 @@ impl Fault {
     pub const fn is_harmless(self) -> bool {
         matches!(
             self,
-            Self::ResetLinks
-                | Self::StallLinks
-                | Self::EndSessions
+            Self::ResetConnections
+                | Self::StallConnections
+                | Self::TerminateSessions
                 | Self::LockRow
                 | Self::DelayReplica
                 | Self::ResetCaller
-                | Self::EditTimes
+                | Self::ChangeTtl
                 | Self::MoveSlots
         )
     }
 }
 
-impl fmt::Display for Backend {
+impl fmt::Display for BackendSetup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())
     }
 }
 
-impl FromStr for Backend {
+impl FromStr for BackendSetup {
     type Err = String;
 
     fn from_str(name: &str) -> Result<Self, String> {

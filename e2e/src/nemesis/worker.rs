@@ -12,44 +12,44 @@ use tokio::{
 };
 
 use super::{
-    plan::Backend,
-    stage::Stage,
-    turn::{Ending, Role, Turn, Visit, Way},
+    operation::{AcquireMethod, LeaseCheck, LeaseEnding, LockOperation, WorkerRole},
+    plan::BackendSetup,
+    round::RoundContext,
 };
 use crate::{
-    history::What,
-    http::{Connection, Error, Stream},
+    history::HistoryEvent,
+    http::{EventStream, HttpConnection, HttpError},
 };
 
 /// How long a response may take in addition to the requested wait. It is long because sidecars are
 /// paused for more than a ttl.
-const PATIENCE: Duration = Duration::from_secs(6);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(6);
 /// The interval between two checks of a held lease, and the timeout of each check.
-const VISITS: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// How long after a lease's expiry a late write is sent, in microseconds. By then other workers
 /// have acquired the key.
-const LATE: u64 = 1_000_000;
+const LATE_WRITE_DELAY_US: u64 = 1_000_000;
 /// The pause between a poller's try-locks, in milliseconds. It is random, so that the pollers do
 /// not stay synchronized.
-const POLLS: std::ops::Range<u64> = 150..350;
+const POLL_INTERVAL_MS: std::ops::Range<u64> = 150..350;
 
 /// A simulated application that uses one sidecar.
 pub(super) struct Worker {
     pub(super) number: u32,
     pub(super) sidecar: usize,
     pub(super) address: SocketAddr,
-    pub(super) role: Role,
-    pub(super) backend: Backend,
+    pub(super) role: WorkerRole,
+    pub(super) backend: BackendSetup,
     pub(super) round: u32,
-    pub(super) dice: StdRng,
-    pub(super) stage: Stage,
+    pub(super) rng: StdRng,
+    pub(super) context: RoundContext,
     pub(super) stop: watch::Receiver<bool>,
     /// Leaked leases whose late write is still pending.
-    pub(super) late: Vec<Held>,
+    pub(super) leaked: Vec<HeldLease>,
 }
 
 /// A granted lease, as its holder sees it.
-pub(super) struct Held {
+pub(super) struct HeldLease {
     /// The number that identifies the lease in the history.
     lease: u32,
     /// The `leaseId` that identifies the lease in the API.
@@ -58,98 +58,106 @@ pub(super) struct Held {
     /// lease, which writes nothing.
     keys: Vec<(String, u64, i64)>,
     /// The latest reported expiry, in microseconds since the start of the round.
-    until: u64,
-    connection: Option<Connection>,
-    stream: Option<Stream>,
+    expiry: u64,
+    connection: Option<HttpConnection>,
+    stream: Option<EventStream>,
 }
 
 impl Worker {
     /// Runs random lock operations until `stop` is set.
-    pub(super) async fn work(mut self) {
+    pub(super) async fn run(mut self) {
         while !*self.stop.borrow() {
-            let mut turn = Turn::draw(&mut self.dice, self.backend, self.role, self.number);
+            let mut operation =
+                LockOperation::random(&mut self.rng, self.backend, self.role, self.number);
             // Each round uses fresh keys.
-            for key in &mut turn.keys {
+            for key in &mut operation.keys {
                 *key = format!("{}/{key}", self.round);
             }
 
             // Send the late writes that are due.
-            let now = self.stage.now();
-            for late in self
-                .late
-                .extract_if(.., |late| late.until + LATE < now)
+            let now = self.context.now();
+            for leaked in self
+                .leaked
+                .extract_if(.., |leaked| leaked.expiry + LATE_WRITE_DELAY_US < now)
                 .collect::<Vec<_>>()
             {
-                self.write(&late);
+                self.write_resources(&leaked);
             }
 
-            if self.turn(&turn).await.is_none() {
-                self.pause(Duration::from_millis(50)).await;
+            if self.run_operation(&operation).await.is_none() {
+                self.sleep_unless_stopped(Duration::from_millis(50)).await;
             }
-            if self.role == Role::Poller {
-                let pause = self.dice.random_range(POLLS);
-                self.pause(Duration::from_millis(pause)).await;
+            if self.role == WorkerRole::Poller {
+                let pause = self.rng.random_range(POLL_INTERVAL_MS);
+                self.sleep_unless_stopped(Duration::from_millis(pause))
+                    .await;
             }
         }
 
-        self.late.iter().for_each(|late| self.write(late));
+        self.leaked
+            .iter()
+            .for_each(|leaked| self.write_resources(leaked));
     }
 
     /// Sleeps for `duration`. Returns `false` early if the worker should stop.
-    async fn pause(&mut self, time: Duration) -> bool {
-        timeout(time, self.stop.wait_for(|stop| *stop))
+    async fn sleep_unless_stopped(&mut self, duration: Duration) -> bool {
+        timeout(duration, self.stop.wait_for(|stop| *stop))
             .await
             .is_err()
     }
 
-    fn note(&self, lease: u32, what: What) {
-        self.stage.note(self.sidecar, lease, what);
+    fn record(&self, lease: u32, event: HistoryEvent) {
+        self.context.record(self.sidecar, lease, event);
     }
 
     /// Runs one operation from its acquire to its end. Returns `None` if no lease was granted.
-    async fn turn(&mut self, turn: &Turn) -> Option<()> {
-        let lease = self.stage.lease();
-        let ask = What::Ask {
-            keys: turn.keys.clone(),
-            is_shared: turn.is_shared,
-            is_try: self.role == Role::Poller,
-            is_renewed: !turn.is_manual,
+    async fn run_operation(&mut self, operation: &LockOperation) -> Option<()> {
+        let lease = self.context.next_lease_number();
+        let acquire = HistoryEvent::Acquire {
+            keys: operation.keys.clone(),
+            is_shared: operation.is_shared,
+            is_try: self.role == WorkerRole::Poller,
+            is_renewed: !operation.renews_manually,
         };
-        self.note(lease, ask);
+        self.record(lease, acquire);
 
         let mut stop = self.stop.clone();
-        let answer = tokio::select! {
-            answer = timeout(turn.wait + PATIENCE, self.acquire(turn, lease)) => {
-                answer.ok().and_then(Result::ok)
+        let response = tokio::select! {
+            response = timeout(operation.wait + RESPONSE_TIMEOUT, self.acquire(operation, lease)) => {
+                response.ok().and_then(Result::ok)
             }
             _ = stop.wait_for(|stop| *stop) => None,
         };
-        let Some(answer) = answer else {
-            self.note(lease, What::Unknown);
+        let Some(response) = response else {
+            self.record(lease, HistoryEvent::Unknown);
             return None;
         };
 
-        let mut held = answer?;
+        let mut held = response?;
         match held.stream.take() {
-            Some(stream) => self.hold_by_stream(turn, held, stream).await,
-            None => self.hold(turn, held).await,
+            Some(stream) => self.hold_on_stream(operation, held, stream).await,
+            None => self.hold(operation, held).await,
         }
         Some(())
     }
 
     /// Sends the acquire. Returns `None` if it was refused, and an error if its outcome is unknown.
-    async fn acquire(&mut self, turn: &Turn, lease: u32) -> Result<Option<Held>, Error> {
-        let path = turn.path();
-        let body = turn.body();
-        let mut connection = Connection::open(self.address).await?;
-        let mut before = self.stage.now();
-        if turn.way == Way::Stream {
-            return self.acquire_stream(turn, lease, connection).await;
+    async fn acquire(
+        &mut self,
+        operation: &LockOperation,
+        lease: u32,
+    ) -> Result<Option<HeldLease>, HttpError> {
+        let path = operation.path();
+        let body = operation.body();
+        let mut connection = HttpConnection::open(self.address).await?;
+        let mut sent_at = self.context.now();
+        if operation.method == AcquireMethod::Stream {
+            return self.acquire_stream(operation, lease, connection).await;
         }
 
-        let (status, answer) = if turn.way == Way::Repeated {
+        let (status, response) = if operation.method == AcquireMethod::Retried {
             let key = format!("{}-{lease}", self.number);
-            let first = connection.send_once(Method::POST, &path, body.clone(), &key);
+            let first = connection.send_idempotent(Method::POST, &path, body.clone(), &key);
             // Half of the first requests are cancelled after 50 ms, possibly while they still wait.
             // The others run to completion, and their response is discarded.
             let first = timeout(
@@ -158,37 +166,42 @@ impl Worker {
             );
             drop(first.await);
 
-            let mut again = Connection::open(self.address).await?;
-            before = self.stage.now();
-            let answer = again.send_once(Method::POST, &path, body, &key).await?;
-            connection = again;
-            answer
+            let mut retry_connection = HttpConnection::open(self.address).await?;
+            sent_at = self.context.now();
+            let response = retry_connection
+                .send_idempotent(Method::POST, &path, body, &key)
+                .await?;
+            connection = retry_connection;
+            response
         } else {
             connection.send(Method::POST, &path, body).await?
         };
 
-        let answer: Value = serde_json::from_slice(&answer)?;
+        let response: Value = serde_json::from_slice(&response)?;
         if status != StatusCode::OK {
-            self.refused(lease, status, &answer);
+            self.record_refusal(lease, status, &response);
             return Ok(None);
         }
 
-        self.granted(turn, lease, before, &answer, Some(connection))
+        self.handle_grant(operation, lease, sent_at, &response, Some(connection))
             .map(Some)
     }
 
     /// Acquires a lock on an event stream, and reads events until it is granted or refused.
     async fn acquire_stream(
         &mut self,
-        turn: &Turn,
+        operation: &LockOperation,
         lease: u32,
-        connection: Connection,
-    ) -> Result<Option<Held>, Error> {
-        let before = self.stage.now();
-        let mut stream = match connection.stream(&turn.path(), turn.body()).await {
+        connection: HttpConnection,
+    ) -> Result<Option<HeldLease>, HttpError> {
+        let sent_at = self.context.now();
+        let mut stream = match connection
+            .acquire_stream(&operation.path(), operation.body())
+            .await
+        {
             Ok(stream) => stream,
             Err(error) if error.to_string().starts_with("stream: ") => {
-                self.refused(lease, StatusCode::LOCKED, &Value::Null);
+                self.record_refusal(lease, StatusCode::LOCKED, &Value::Null);
                 return Ok(None);
             }
             Err(error) => return Err(error),
@@ -198,12 +211,12 @@ impl Worker {
             let data: Value = serde_json::from_str(&data)?;
             match event.as_str() {
                 "granted" => {
-                    let mut held = self.granted(turn, lease, before, &data, None)?;
+                    let mut held = self.handle_grant(operation, lease, sent_at, &data, None)?;
                     held.stream = Some(stream);
                     return Ok(Some(held));
                 }
                 "failed" => {
-                    self.refused(lease, StatusCode::LOCKED, &data);
+                    self.record_refusal(lease, StatusCode::LOCKED, &data);
                     return Ok(None);
                 }
                 _ => {}
@@ -213,24 +226,24 @@ impl Worker {
         Err("the stream ended".into())
     }
 
-    fn refused(&self, lease: u32, status: StatusCode, problem: &Value) {
+    fn record_refusal(&self, lease: u32, status: StatusCode, problem: &Value) {
         let code = problem["code"].as_str().unwrap_or_default().to_owned();
         let status = status.as_u16();
-        self.note(lease, What::Refused { status, code });
+        self.record(lease, HistoryEvent::Refused { status, code });
     }
 
     /// Records a grant, and reads the resource of each key that the worker will write to.
-    fn granted(
+    fn handle_grant(
         &self,
-        turn: &Turn,
+        operation: &LockOperation,
         lease: u32,
-        before: u64,
+        sent_at: u64,
         grant: &Value,
-        connection: Option<Connection>,
-    ) -> Result<Held, Error> {
-        let told = self
-            .stage
-            .validity(before, grant)
+        connection: Option<HttpConnection>,
+    ) -> Result<HeldLease, HttpError> {
+        let expiry = self
+            .context
+            .expiry_from_response(sent_at, grant)
             .ok_or("the grant has no expiry")?;
 
         let token = |grant: &Value| {
@@ -241,113 +254,126 @@ impl Worker {
         let mut tokens = Vec::new();
         match grant["grants"].as_array() {
             Some(grants) => {
-                for (key, grant) in turn.keys.iter().zip(grants) {
+                for (key, grant) in operation.keys.iter().zip(grants) {
                     tokens.push((key.clone(), token(grant)?));
                 }
             }
-            None => tokens.push((turn.keys[0].clone(), token(grant)?)),
+            None => tokens.push((operation.keys[0].clone(), token(grant)?)),
         }
         let id = grant["leaseId"]
             .as_str()
             .ok_or("the grant has no id")?
             .to_owned();
 
-        let what = What::Granted {
+        let event = HistoryEvent::Granted {
             tokens: tokens.clone(),
-            told,
+            expiry,
         };
-        self.note(lease, what);
+        self.record(lease, event);
 
-        let keys = if turn.is_shared { Vec::new() } else { tokens };
+        let keys = if operation.is_shared {
+            Vec::new()
+        } else {
+            tokens
+        };
         let keys = keys.into_iter().map(|(key, token)| {
-            let read = self.stage.read(&key, token);
+            let read = self.context.read(&key, token);
             (key, token, read)
         });
-        Ok(Held {
+        Ok(HeldLease {
             lease,
             id,
             keys: keys.collect(),
-            until: told.until,
+            expiry: expiry.computed,
             connection,
             stream: None,
         })
     }
 
     /// Writes to the resource of each key, whether or not the lease is still valid.
-    fn write(&self, held: &Held) {
+    fn write_resources(&self, held: &HeldLease) {
         for (key, token, read) in &held.keys {
-            self.stage
+            self.context
                 .write(self.sidecar, held.lease, key, *token, *read);
         }
     }
 
     /// Holds a lease that is not bound to a stream, and then releases or leaks it. The worker
     /// learns of changes to the lease only by checking it.
-    async fn hold(&mut self, turn: &Turn, mut held: Held) {
-        let end = self.stage.now() + super::stage::micros(turn.hold);
+    async fn hold(&mut self, operation: &LockOperation, mut held: HeldLease) {
+        let end = self.context.now() + super::round::to_micros(operation.hold_time);
         let mut is_held = true;
         while is_held {
-            if let Some(visit) = turn.visit {
-                is_held = timeout(VISITS, self.visit(visit, &mut held))
+            if let Some(check) = operation.check {
+                is_held = timeout(CHECK_INTERVAL, self.check_lease(check, &mut held))
                     .await
                     .unwrap_or(true);
             }
 
-            let left = Duration::from_micros(end.saturating_sub(self.stage.now()));
-            if !self.pause(left.min(VISITS)).await || left.is_zero() {
+            let remaining = Duration::from_micros(end.saturating_sub(self.context.now()));
+            if !self
+                .sleep_unless_stopped(remaining.min(CHECK_INTERVAL))
+                .await
+                || remaining.is_zero()
+            {
                 break;
             }
         }
 
-        if is_held && turn.ending == Ending::Oversleep {
-            let left = Duration::from_micros(held.until.saturating_sub(self.stage.now()));
-            self.pause(left + Duration::from_micros(LATE)).await;
+        if is_held && operation.ending == LeaseEnding::Oversleep {
+            let remaining = Duration::from_micros(held.expiry.saturating_sub(self.context.now()));
+            self.sleep_unless_stopped(remaining + Duration::from_micros(LATE_WRITE_DELAY_US))
+                .await;
         }
 
-        if turn.ending == Ending::Leave {
-            self.stage
-                .leave(self.sidecar, held.lease, turn.keys.clone(), held.until);
+        if operation.ending == LeaseEnding::Leak {
+            self.context.record_leak(
+                self.sidecar,
+                held.lease,
+                operation.keys.clone(),
+                held.expiry,
+            );
             held.connection = None;
-            self.late.push(held);
+            self.leaked.push(held);
         } else {
-            self.write(&held);
+            self.write_resources(&held);
             self.release(&mut held).await;
         }
     }
 
     /// Checks a lease once, and records the result. Returns `false` if the lease is lost.
-    async fn visit(&self, visit: Visit, held: &mut Held) -> bool {
+    async fn check_lease(&self, check: LeaseCheck, held: &mut HeldLease) -> bool {
         let path = format!("/v1/leases/{}", held.id);
-        let before = self.stage.now();
-        let answer = match visit {
-            Visit::Look => self.ask(Method::GET, &path, "").await,
-            Visit::Renew => {
+        let sent_at = self.context.now();
+        let response = match check {
+            LeaseCheck::Get => self.send_request(Method::GET, &path, "").await,
+            LeaseCheck::Renew => {
                 let body = format!(r#"{{"ttl":"{}ms"}}"#, self.backend.ttl().as_millis());
-                self.ask(Method::POST, &format!("{path}/renew"), &body)
+                self.send_request(Method::POST, &format!("{path}/renew"), &body)
                     .await
             }
-            Visit::Watch => {
-                let Ok(connection) = Connection::open(self.address).await else {
+            LeaseCheck::Watch => {
+                let Ok(connection) = HttpConnection::open(self.address).await else {
                     return true;
                 };
                 let Ok(mut events) = connection.watch(&held.id).await else {
                     return true;
                 };
                 drop(events.next().await);
-                self.ask(Method::GET, &path, "").await
+                self.send_request(Method::GET, &path, "").await
             }
         };
 
-        match answer {
-            Ok((StatusCode::OK, view)) => {
-                if let Some(told) = self.stage.validity(before, &view) {
-                    held.until = held.until.max(told.until);
-                    self.note(held.lease, What::Told(told));
+        match response {
+            Ok((StatusCode::OK, status)) => {
+                if let Some(expiry) = self.context.expiry_from_response(sent_at, &status) {
+                    held.expiry = held.expiry.max(expiry.computed);
+                    self.record(held.lease, HistoryEvent::ExpiryReported(expiry));
                 }
                 true
             }
             Ok((StatusCode::GONE, problem)) => {
-                self.lost(held.lease, &problem);
+                self.record_loss(held.lease, &problem);
                 false
             }
             // There was no response, or the sidecar has restarted and does not know the lease. In
@@ -357,35 +383,35 @@ impl Worker {
     }
 
     /// Sends a request on a new connection, and parses the response as JSON.
-    async fn ask(
+    async fn send_request(
         &self,
         method: Method,
         path: &str,
         body: &str,
-    ) -> Result<(StatusCode, Value), Error> {
-        let mut connection = Connection::open(self.address).await?;
+    ) -> Result<(StatusCode, Value), HttpError> {
+        let mut connection = HttpConnection::open(self.address).await?;
         let body = Bytes::copy_from_slice(body.as_bytes());
-        let (status, answer) = connection.send(method, path, body).await?;
-        Ok((status, serde_json::from_slice(&answer)?))
+        let (status, response) = connection.send(method, path, body).await?;
+        Ok((status, serde_json::from_slice(&response)?))
     }
 
-    fn lost(&self, lease: u32, problem: &Value) {
+    fn record_loss(&self, lease: u32, problem: &Value) {
         let reason = problem["reason"].as_str().unwrap_or_default().to_owned();
-        self.note(lease, What::Lost { reason });
+        self.record(lease, HistoryEvent::Lost { reason });
     }
 
-    async fn release(&self, held: &mut Held) {
+    async fn release(&self, held: &mut HeldLease) {
         let Some(connection) = &mut held.connection else {
             return;
         };
 
-        self.note(held.lease, What::Release);
+        self.record(held.lease, HistoryEvent::Release);
         let path = format!("/v1/leases/{}", held.id);
-        let answer = connection.send(Method::DELETE, &path, Bytes::new());
-        match timeout(PATIENCE, answer).await {
-            Ok(Ok((StatusCode::NO_CONTENT, _))) => self.note(held.lease, What::Released),
+        let response = connection.send(Method::DELETE, &path, Bytes::new());
+        match timeout(RESPONSE_TIMEOUT, response).await {
+            Ok(Ok((StatusCode::NO_CONTENT, _))) => self.record(held.lease, HistoryEvent::Released),
             Ok(Ok((StatusCode::GONE, problem))) => {
-                self.lost(
+                self.record_loss(
                     held.lease,
                     &serde_json::from_slice(&problem).unwrap_or_default(),
                 );
@@ -395,34 +421,39 @@ impl Worker {
     }
 
     /// Holds a lease that is bound to a stream, and records the events that the sidecar sends.
-    async fn hold_by_stream(&mut self, turn: &Turn, held: Held, mut stream: Stream) {
-        let end = self.stage.now() + super::stage::micros(turn.hold);
+    async fn hold_on_stream(
+        &mut self,
+        operation: &LockOperation,
+        held: HeldLease,
+        mut stream: EventStream,
+    ) {
+        let end = self.context.now() + super::round::to_micros(operation.hold_time);
         loop {
-            let left = Duration::from_micros(end.saturating_sub(self.stage.now()));
+            let remaining = Duration::from_micros(end.saturating_sub(self.context.now()));
             let mut stop = self.stop.clone();
             let event = tokio::select! {
                 event = stream.next() => event,
-                () = sleep(left) => break,
+                () = sleep(remaining) => break,
                 _ = stop.wait_for(|stop| *stop) => break,
             };
 
             let Ok(Some((event, data))) = event else {
-                self.note(held.lease, What::Ended);
+                self.record(held.lease, HistoryEvent::StreamClosed);
                 break;
             };
 
             let data: Value = serde_json::from_str(&data).unwrap_or_default();
             if event == "lost" {
-                self.lost(held.lease, &data);
+                self.record_loss(held.lease, &data);
                 break;
             }
-            if let Some(told) = self.stage.validity_of_event(&data) {
-                self.note(held.lease, What::Told(told));
+            if let Some(expiry) = self.context.expiry_from_event(&data) {
+                self.record(held.lease, HistoryEvent::ExpiryReported(expiry));
             }
         }
 
-        self.write(&held);
+        self.write_resources(&held);
         // Closing the stream releases the lock.
-        self.note(held.lease, What::Release);
+        self.record(held.lease, HistoryEvent::Release);
     }
 }

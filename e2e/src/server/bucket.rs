@@ -9,10 +9,10 @@ use rustix::process::Signal;
 use tempfile::TempDir;
 
 use super::{
-    Process, Program,
-    certs::{Authority, Identity},
+    ChildProcess, ProgramSpec,
+    certs::{CertificateAuthority, TlsIdentity},
     free_port,
-    replication::until,
+    replication::wait_until,
 };
 
 /// The URL of the bucket, including a key prefix.
@@ -25,42 +25,42 @@ const ACCESS_KEY_ID: &str = "pawl";
 const SECRET_ACCESS_KEY: &str = "secret-of-the-test";
 
 /// Environment variables with the credentials of a user who has full access.
-pub const IDENTITY: [(&str, &str); 2] = [
+pub const CREDENTIALS_ENV: [(&str, &str); 2] = [
     ("AWS_ACCESS_KEY_ID", ACCESS_KEY_ID),
     ("AWS_SECRET_ACCESS_KEY", SECRET_ACCESS_KEY),
 ];
 
 /// A running S3-compatible server. It is killed on drop.
 pub struct BucketServer {
-    process: Mutex<Option<Process>>,
-    name: &'static str,
+    process: Mutex<Option<ChildProcess>>,
+    program_name: &'static str,
     arguments: Vec<String>,
     scheme: &'static str,
     port: u16,
-    folder: TempDir,
+    dir: TempDir,
 }
 
 impl BucketServer {
     /// Starts MinIO, with TLS if `identity` is given. MinIO enforces the preconditions of writes to
     /// existing objects.
-    pub fn minio(identity: Option<&Identity>) -> Self {
-        let folder = folder();
+    pub fn minio(identity: Option<&TlsIdentity>) -> Self {
+        let dir = create_temp_dir();
         let port = free_port();
         if let Some(identity) = identity {
-            identity.write(folder.path(), "public");
-            identity.write(folder.path(), "private");
+            identity.write(dir.path(), "public");
+            identity.write(dir.path(), "private");
         }
 
-        let path = folder.path().display();
+        let path = dir.path().display();
         let arguments = format!("server {path}/data --certs-dir {path} --address 127.0.0.1:{port}");
         let scheme = identity.map_or("http", |_| "https");
-        Self::start("minio", &arguments, scheme, port, folder)
+        Self::start("minio", &arguments, scheme, port, dir)
     }
 
     /// Starts SeaweedFS. Unlike MinIO, it also enforces the preconditions of deletes, and of writes
     /// to deleted objects.
     pub fn seaweed() -> Self {
-        let folder = folder();
+        let dir = create_temp_dir();
         let port = free_port();
 
         let ports = [
@@ -78,10 +78,10 @@ impl BucketServer {
         let arguments = format!(
             "server -dir={} -ip=127.0.0.1 -ip.bind=127.0.0.1 -master.peers=none -master.volumeSizeLimitMB=16 -volume.max=100 \
              -master.telemetry=false -s3 -s3.port={port} -s3.port.iceberg=0 {ports}",
-            folder.path().display()
+            dir.path().display()
         );
 
-        Self::start("weed", &arguments, "http", port, folder)
+        Self::start("weed", &arguments, "http", port, dir)
     }
 
     fn start(
@@ -89,16 +89,16 @@ impl BucketServer {
         arguments: &str,
         scheme: &'static str,
         port: u16,
-        folder: TempDir,
+        dir: TempDir,
     ) -> Self {
         let arguments = arguments.split(' ').map(str::to_owned).collect();
         let server = Self {
             process: Mutex::default(),
-            name,
+            program_name: name,
             arguments,
             scheme,
             port,
-            folder,
+            dir,
         };
 
         server.crash_and_restart();
@@ -117,17 +117,17 @@ impl BucketServer {
             ("MINIO_BROWSER", "off"),
             ("MINIO_UPDATE", "off"),
         ];
-        let environment = settings.into_iter().chain(IDENTITY);
+        let environment = settings.into_iter().chain(CREDENTIALS_ENV);
         let environment: Vec<_> = environment
             .map(|(name, value)| (name, OsString::from(value)))
             .collect();
 
-        let program = Program {
-            name: self.name,
-            install: "make needs-all",
+        let program = ProgramSpec {
+            name: self.program_name,
+            install_command: "make needs-all",
         };
-        let log = self.folder.path().join("log");
-        *process = Some(Process::start(
+        let log = self.dir.path().join("log");
+        *process = Some(ChildProcess::start(
             program,
             &self.arguments,
             &environment,
@@ -135,7 +135,7 @@ impl BucketServer {
             &log,
         ));
 
-        until("the bucket accepts writes", || {
+        wait_until("the bucket accepts writes", || {
             self.request("PUT", "", "");
             // SeaweedFS accepts the first write, but delays later ones until all its volumes exist.
             (0..3).all(|_| self.request("PUT", "/ready", "yes").is_some())
@@ -145,7 +145,7 @@ impl BucketServer {
     /// Sends a request for an object, or for the bucket if `path` is empty. Returns the response
     /// body if the request succeeds.
     pub fn request(&self, method: &str, path: &str, body: &str) -> Option<String> {
-        let file = self.folder.path().join("body");
+        let file = self.dir.path().join("body");
         std::fs::write(&file, body).expect("the directory is writable");
 
         let output = Command::new("curl")
@@ -181,7 +181,7 @@ impl BucketServer {
     }
 
     /// Lists the names of the objects that contain `substring`.
-    pub fn objects(&self, part: &str) -> Vec<String> {
+    pub fn list_objects(&self, substring: &str) -> Vec<String> {
         let list = self
             .request("GET", "", "")
             .expect("the bucket can be listed");
@@ -190,7 +190,7 @@ impl BucketServer {
             .skip(1)
             .filter_map(|rest| rest.split('<').next());
         names
-            .filter(|name| name.contains(part))
+            .filter(|name| name.contains(substring))
             .map(str::to_owned)
             .collect()
     }
@@ -214,7 +214,7 @@ pub fn config(port: u16, scope: &Scope) -> BucketConfig {
         username: ACCESS_KEY_ID.to_owned(),
         password: Secret::new(SECRET_ACCESS_KEY.to_owned()),
     };
-    let tls = Authority::new("Nobody").client(None);
+    let tls = CertificateAuthority::new("Nobody").client_config(None);
 
     BucketConfig {
         url: URL.to_owned(),
@@ -229,12 +229,12 @@ pub fn config(port: u16, scope: &Scope) -> BucketConfig {
     }
 }
 
-fn folder() -> TempDir {
+fn create_temp_dir() -> TempDir {
     // Prefer a memory-backed directory, because the servers sync every write to disk.
-    let memory = std::env::var_os("PAWL_TEST_MEMORY");
+    let memory_dir = std::env::var_os("PAWL_TEST_MEMORY");
     TempDir::with_prefix_in(
         "pawl-bucket-",
-        memory.map_or_else(std::env::temp_dir, Into::into),
+        memory_dir.map_or_else(std::env::temp_dir, Into::into),
     )
     .expect("the directory can be created")
 }

@@ -5,7 +5,7 @@ use std::{path::Path, sync::Arc, time::Duration};
 use pawl_kit::{
     clock::Clock,
     secrets::{SecretDir, SecretFile},
-    tls::{Authorities, ClientTls, TlsMaterial},
+    tls::{ClientTls, TlsMaterial, TrustedAuthorities},
 };
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa,
@@ -17,11 +17,11 @@ use rustls::{
 };
 
 /// A self-signed certificate authority (CA) that issues server and client certificates.
-pub struct Authority(CertifiedIssuer<'static, KeyPair>);
+pub struct CertificateAuthority(CertifiedIssuer<'static, KeyPair>);
 
 /// A certificate and its private key.
 #[derive(Clone)]
-pub struct Identity {
+pub struct TlsIdentity {
     /// The certificate, PEM-encoded.
     pub certificate: String,
     /// The private key, PEM-encoded.
@@ -29,7 +29,7 @@ pub struct Identity {
 }
 
 /// When a certificate expires.
-enum Validity {
+enum CertValidity {
     /// Far in the future.
     Long,
     /// In 2001, so the certificate has already expired.
@@ -38,7 +38,7 @@ enum Validity {
     For(Duration),
 }
 
-impl Authority {
+impl CertificateAuthority {
     /// Generates a CA with `name` as its common name.
     ///
     /// # Panics
@@ -58,13 +58,13 @@ impl Authority {
     ///
     /// # Panics
     /// If a name is invalid.
-    pub fn self_signed(names: &[&str]) -> Identity {
-        let alternatives: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
-        let mut params = CertificateParams::new(alternatives).expect("valid names");
+    pub fn self_signed(names: &[&str]) -> TlsIdentity {
+        let alt_names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
+        let mut params = CertificateParams::new(alt_names).expect("valid names");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
 
         let key = KeyPair::generate().expect("the key can be created");
-        Identity {
+        TlsIdentity {
             certificate: params
                 .self_signed(&key)
                 .expect("the certificate can be signed")
@@ -84,23 +84,23 @@ impl Authority {
     ///
     /// # Panics
     /// If a name is invalid.
-    pub fn issue(&self, names: &[&str], is_expired: bool) -> Identity {
+    pub fn issue(&self, names: &[&str], is_expired: bool) -> TlsIdentity {
         let subject = names.first().copied().unwrap_or_default();
         let validity = if is_expired {
-            Validity::Expired
+            CertValidity::Expired
         } else {
-            Validity::Long
+            CertValidity::Long
         };
-        self.issue_to(subject, None, names, validity)
+        self.sign(subject, None, names, validity)
     }
 
     /// Issues a certificate for `names` that expires after `lifetime`.
     ///
     /// # Panics
     /// If a name is invalid.
-    pub fn issue_for(&self, names: &[&str], lifetime: Duration) -> Identity {
+    pub fn issue_with_lifetime(&self, names: &[&str], lifetime: Duration) -> TlsIdentity {
         let subject = names.first().copied().unwrap_or_default();
-        self.issue_to(subject, None, names, Validity::For(lifetime))
+        self.sign(subject, None, names, CertValidity::For(lifetime))
     }
 
     /// Issues a certificate for a client that is identified by common name and organisation, such
@@ -108,19 +108,19 @@ impl Authority {
     ///
     /// # Panics
     /// If the random source fails.
-    pub fn issue_client(&self, name: &str, organisation: &str) -> Identity {
-        self.issue_to(name, Some(organisation), &[], Validity::Long)
+    pub fn issue_client(&self, name: &str, organisation: &str) -> TlsIdentity {
+        self.sign(name, Some(organisation), &[], CertValidity::Long)
     }
 
-    fn issue_to(
+    fn sign(
         &self,
         subject: &str,
         organisation: Option<&str>,
         names: &[&str],
-        validity: Validity,
-    ) -> Identity {
-        let alternatives: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
-        let mut params = CertificateParams::new(alternatives).expect("valid names");
+        validity: CertValidity,
+    ) -> TlsIdentity {
+        let alt_names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
+        let mut params = CertificateParams::new(alt_names).expect("valid names");
         params.distinguished_name.push(DnType::CommonName, subject);
         if let Some(organisation) = organisation {
             let name = DnType::OrganizationName;
@@ -132,12 +132,12 @@ impl Authority {
         ];
 
         match validity {
-            Validity::Long => {}
-            Validity::Expired => {
+            CertValidity::Long => {}
+            CertValidity::Expired => {
                 params.not_before = rcgen::date_time_ymd(2000, 1, 1);
                 params.not_after = rcgen::date_time_ymd(2001, 1, 1);
             }
-            Validity::For(lifetime) => {
+            CertValidity::For(lifetime) => {
                 let now = Clock::system().wall().unix_millis().unsigned_abs();
                 params.not_after =
                     rcgen::date_time_ymd(1970, 1, 1) + Duration::from_millis(now) + lifetime;
@@ -148,7 +148,7 @@ impl Authority {
         let certificate = params
             .signed_by(&key, &self.0)
             .expect("the certificate can be signed");
-        Identity {
+        TlsIdentity {
             certificate: certificate.pem(),
             key: key.serialize_pem(),
         }
@@ -158,7 +158,7 @@ impl Authority {
     ///
     /// # Panics
     /// If the identity is invalid.
-    pub fn client(&self, identity: Option<&Identity>) -> Arc<ClientConfig> {
+    pub fn client_config(&self, identity: Option<&TlsIdentity>) -> Arc<ClientConfig> {
         let mut roots = RootCertStore::empty();
         let root =
             CertificateDer::from_pem_slice(self.certificate().as_bytes()).expect("valid PEM");
@@ -190,16 +190,16 @@ impl Authority {
 ///
 /// # Panics
 /// If the string is not a certificate.
-pub fn trusting(certificate: &str) -> Arc<ClientConfig> {
-    let folder = tempfile::tempdir().expect("the directory can be created");
-    let secrets = folder.path().join("policy");
+pub fn client_config_trusting(certificate: &str) -> Arc<ClientConfig> {
+    let dir = tempfile::tempdir().expect("the directory can be created");
+    let secrets = dir.path().join("policy");
     std::fs::create_dir(&secrets).expect("the directory is writable");
     std::fs::write(secrets.join(SecretFile::Authorities.name()), certificate)
         .expect("the directory is writable");
 
-    let secrets = SecretDir::new(folder.path()).load("policy");
+    let secrets = SecretDir::new(dir.path()).load("policy");
     let tls = ClientTls {
-        authorities: Authorities::File,
+        authorities: TrustedAuthorities::File,
         ..ClientTls::default()
     };
     TlsMaterial::build(&tls, &secrets.expect("the file can be read"))
@@ -207,18 +207,18 @@ pub fn trusting(certificate: &str) -> Arc<ClientConfig> {
         .config()
 }
 
-impl Identity {
+impl TlsIdentity {
     /// Generates a self-signed X.509 version 1 certificate. That version has no extensions, and
     /// therefore no subjectAltName.
     ///
     /// # Panics
     /// If `openssl` is missing or generates a different version.
-    pub fn of_version_1(name: &str) -> Self {
-        let folder = tempfile::tempdir().expect("the directory can be created");
+    pub fn self_signed_v1(name: &str) -> Self {
+        let dir = tempfile::tempdir().expect("the directory can be created");
         let openssl = |arguments: &[&str]| {
             let output = std::process::Command::new("openssl")
                 .args(arguments)
-                .current_dir(folder.path())
+                .current_dir(dir.path())
                 .output()
                 .expect("openssl runs: install it with `apt-get install openssl`");
             assert!(output.status.success(), "{arguments:?}: {output:?}");
@@ -237,9 +237,8 @@ impl Identity {
         let text = openssl(&["x509", "-in", "certificate", "-noout", "-text"]);
         assert!(text.contains("Version: 1 "), "{text}");
 
-        let read = |name| {
-            std::fs::read_to_string(folder.path().join(name)).expect("openssl wrote the file")
-        };
+        let read =
+            |name| std::fs::read_to_string(dir.path().join(name)).expect("openssl wrote the file");
         Self {
             certificate: read("certificate"),
             key: read("key"),
@@ -250,9 +249,9 @@ impl Identity {
     ///
     /// # Panics
     /// If the files cannot be written.
-    pub fn write(&self, folder: &Path, name: &str) {
-        for (ending, text) in [("crt", &self.certificate), ("key", &self.key)] {
-            std::fs::write(folder.join(format!("{name}.{ending}")), text)
+    pub fn write(&self, dir: &Path, name: &str) {
+        for (extension, text) in [("crt", &self.certificate), ("key", &self.key)] {
+            std::fs::write(dir.join(format!("{name}.{extension}")), text)
                 .expect("the directory is writable");
         }
     }

@@ -9,7 +9,7 @@ use tempfile::TempDir;
 /// The server preloads a small library that overrides the C library's time functions. The library
 /// is compiled with `cc`, which Rust already needs for linking.
 pub struct ShiftedClock {
-    folder: TempDir,
+    dir: TempDir,
 }
 
 impl ShiftedClock {
@@ -18,8 +18,8 @@ impl ShiftedClock {
     /// # Panics
     /// If the library cannot be compiled.
     pub fn new() -> Self {
-        let folder = TempDir::with_prefix("pawl-clock-").expect("the directory can be created");
-        let clock = Self { folder };
+        let dir = TempDir::with_prefix("pawl-clock-").expect("the directory can be created");
+        let clock = Self { dir };
 
         let source = clock.path("clock_shift.c");
         std::fs::write(&source, include_str!("clock_shift.c")).expect("the directory is writable");
@@ -34,7 +34,7 @@ impl ShiftedClock {
             String::from_utf8_lossy(&output.stderr)
         );
 
-        clock.shift(0);
+        clock.set_offset(0);
         clock
     }
 
@@ -50,7 +50,7 @@ impl ShiftedClock {
     ///
     /// # Panics
     /// If the file cannot be written.
-    pub fn shift(&self, seconds: i64) {
+    pub fn set_offset(&self, seconds: i64) {
         // The file is overwritten in place. Pad the number to a fixed length, so that a reader
         // never sees old digits after the new ones.
         std::fs::write(self.path("seconds"), format!("{seconds:<20}"))
@@ -58,7 +58,7 @@ impl ShiftedClock {
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.dir.path().join(name)
     }
 }
 

@@ -18,25 +18,25 @@ use tempfile::TempDir;
 use tokio::time::Instant;
 
 use super::{
-    Process, Program,
-    certs::{Authority, Identity},
+    ChildProcess, ProgramSpec,
+    certs::{CertificateAuthority, TlsIdentity},
     free_port,
 };
-use crate::http::Connection;
+use crate::http::HttpConnection;
 
 pub mod cluster;
 
 /// The etcd binary. To test a newer version, put it first in `PATH`.
-const ETCD: Program = Program {
+const ETCD: ProgramSpec = ProgramSpec {
     name: "etcd",
-    install: "apt-get install etcd-server",
+    install_command: "apt-get install etcd-server",
 };
 
 /// The gRPC status code `NOT_FOUND`.
 const GRPC_NOT_FOUND: u32 = 5;
 
 /// How long a server may take to respond, even while a build loads the machine.
-const PATIENCE: Duration = Duration::from_mins(1);
+const SERVER_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Options for starting a server.
 #[derive(Clone, Debug, Default)]
@@ -56,28 +56,28 @@ pub struct EtcdOptions {
 pub struct EtcdServer {
     options: EtcdOptions,
     port: u16,
-    peers: u16,
-    authority: Authority,
-    process: Mutex<Option<Process>>,
-    folder: TempDir,
+    peer_port: u16,
+    authority: CertificateAuthority,
+    process: Mutex<Option<ChildProcess>>,
+    dir: TempDir,
 }
 
 /// Creates the server's directory.
 ///
 /// A cluster keeps its data in memory, because a slow disk (during a build, for example) causes
 /// leader elections. This loses nothing, since the tests kill processes, not machines.
-fn folder(options: &EtcdOptions) -> std::io::Result<TempDir> {
+fn create_temp_dir(options: &EtcdOptions) -> std::io::Result<TempDir> {
     const PREFIX: &str = "pawl-etcd-";
 
-    let memory = std::env::var_os("PAWL_TEST_MEMORY").unwrap_or_else(|| "/dev/shm".into());
+    let memory_dir = std::env::var_os("PAWL_TEST_MEMORY").unwrap_or_else(|| "/dev/shm".into());
     let in_memory = (options.members.0.len() > 1)
-        .then(|| TempDir::with_prefix_in(PREFIX, memory).ok())
+        .then(|| TempDir::with_prefix_in(PREFIX, memory_dir).ok())
         .flatten();
     in_memory.map_or_else(|| TempDir::with_prefix(PREFIX), Ok)
 }
 
 /// Builds a range request for all keys with this prefix, which must end with `/`.
-fn range_of(prefix: &str) -> Value {
+fn prefix_range(prefix: &str) -> Value {
     let end = prefix.strip_suffix('/').expect("a prefix ends with /");
 
     // `0` is the character after `/`.
@@ -103,23 +103,23 @@ impl EtcdServer {
     pub fn start_with(options: EtcdOptions) -> Self {
         // Retry, because another process may bind one of the ports first.
         for _ in 0..5 {
-            let folder = folder(&options).expect("the directory can be created");
-            let authority = Authority::new("etcd");
+            let dir = create_temp_dir(&options).expect("the directory can be created");
+            let authority = CertificateAuthority::new("etcd");
             authority
                 .issue(&["localhost", "127.0.0.1"], false)
-                .write(folder.path(), "server");
-            std::fs::write(folder.path().join("ca.crt"), authority.certificate())
+                .write(dir.path(), "server");
+            std::fs::write(dir.path().join("ca.crt"), authority.certificate())
                 .expect("the directory is writable");
 
             let (peers, member) = &options.members;
-            let listens = options.peer_port.or_else(|| peers.get(*member).copied());
+            let listen_port = options.peer_port.or_else(|| peers.get(*member).copied());
             let server = Self {
                 port: free_port(),
-                peers: listens.unwrap_or_else(free_port),
+                peer_port: listen_port.unwrap_or_else(free_port),
                 options: options.clone(),
                 authority,
                 process: Mutex::default(),
-                folder,
+                dir,
             };
             if server.launch() {
                 return server;
@@ -146,12 +146,12 @@ impl EtcdServer {
     }
 
     /// The CA that issued the server's certificate, and that the server trusts for clients.
-    pub fn authority(&self) -> &Authority {
+    pub fn authority(&self) -> &CertificateAuthority {
         &self.authority
     }
 
     /// Issues a client certificate for the user `name`.
-    pub fn client(&self, name: &str) -> Identity {
+    pub fn issue_client_identity(&self, name: &str) -> TlsIdentity {
         self.authority.issue_client(name, "pawl")
     }
 
@@ -185,9 +185,9 @@ impl EtcdServer {
     ///
     /// # Panics
     /// If the server fails to start.
-    pub fn replace(&self) {
+    pub fn restart_empty(&self) {
         self.kill();
-        std::fs::remove_dir_all(self.data()).expect("the data can be removed");
+        std::fs::remove_dir_all(self.data_dir()).expect("the data can be removed");
         assert!(self.launch(), "etcd exited: {}", self.log());
     }
 
@@ -200,7 +200,7 @@ impl EtcdServer {
 
         let copied = Command::new("cp")
             .arg("-a")
-            .args([self.data(), self.backup()])
+            .args([self.data_dir(), self.backup_dir()])
             .status();
         assert!(copied.is_ok_and(|status| status.success()));
 
@@ -214,13 +214,13 @@ impl EtcdServer {
     /// If there is no backup, or the server fails to start.
     pub fn restore(&self) {
         self.kill();
-        std::fs::remove_dir_all(self.data()).expect("the data can be removed");
-        std::fs::rename(self.backup(), self.data()).expect("there is a backup");
+        std::fs::remove_dir_all(self.data_dir()).expect("the data can be removed");
+        std::fs::rename(self.backup_dir(), self.data_dir()).expect("there is a backup");
         assert!(self.launch(), "etcd exited: {}", self.log());
     }
 
-    fn backup(&self) -> PathBuf {
-        self.folder.path().join("backup")
+    fn backup_dir(&self) -> PathBuf {
+        self.dir.path().join("backup")
     }
 
     /// Calls a method of the JSON gateway, such as `lease/leases`.
@@ -228,9 +228,9 @@ impl EtcdServer {
     /// # Panics
     /// If the call fails.
     pub async fn call(&self, method: &str, body: &Value) -> Value {
-        let (status, answer) = self.try_call(method, body).await;
-        assert!((200..300).contains(&status), "{method}: {answer}");
-        answer
+        let (status, response) = self.try_call(method, body).await;
+        assert!((200..300).contains(&status), "{method}: {response}");
+        response
     }
 
     /// Calls a method of the JSON gateway, and returns the HTTP status and the body.
@@ -239,18 +239,18 @@ impl EtcdServer {
     /// If the server does not respond.
     pub async fn try_call(&self, method: &str, body: &Value) -> (u16, Value) {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, self.port));
-        let mut connection = Connection::open(address)
+        let mut connection = HttpConnection::open(address)
             .await
             .expect("the server accepts connections");
 
         let path = format!("/v3/{method}");
-        let (status, answer) = connection
+        let (status, response) = connection
             .send(Method::POST, &path, body.to_string())
             .await
             .expect("the server responds");
 
-        let answer = serde_json::from_slice(&answer).unwrap_or(Value::Null);
-        (status.as_u16(), answer)
+        let response = serde_json::from_slice(&response).unwrap_or(Value::Null);
+        (status.as_u16(), response)
     }
 
     /// Revokes all etcd leases, as `etcdctl lease revoke` does. Tolerates leases that expire
@@ -261,13 +261,13 @@ impl EtcdServer {
     pub async fn revoke_leases(&self) {
         let leases = self.call("lease/leases", &json!({})).await;
         for lease in leases["leases"].as_array().into_iter().flatten() {
-            let (status, answer) = self
+            let (status, response) = self
                 .try_call("lease/revoke", &json!({"ID": lease["ID"]}))
                 .await;
-            let is_gone = answer["code"] == GRPC_NOT_FOUND;
+            let is_gone = response["code"] == GRPC_NOT_FOUND;
             assert!(
                 is_gone || (200..300).contains(&status),
-                "lease/revoke: {answer}"
+                "lease/revoke: {response}"
             );
         }
     }
@@ -299,13 +299,13 @@ impl EtcdServer {
     ///
     /// # Panics
     /// If the server does not respond.
-    pub async fn count(&self, prefix: &str) -> u64 {
-        let mut range = range_of(prefix);
+    pub async fn count_keys(&self, prefix: &str) -> u64 {
+        let mut range = prefix_range(prefix);
         range["count_only"] = true.into();
-        let answer = self.call("kv/range", &range).await;
+        let response = self.call("kv/range", &range).await;
 
         // The gateway omits the count if it is zero.
-        let count = answer["count"].as_str().map(str::parse);
+        let count = response["count"].as_str().map(str::parse);
         count.map_or(0, |count| count.expect("the count is a number"))
     }
 
@@ -324,20 +324,21 @@ impl EtcdServer {
     /// If a key is not UTF-8.
     pub async fn versions(&self, prefix: &str) -> Vec<(String, u32)> {
         let version = |kv: &Value| kv["version"].as_str().and_then(|text| text.parse().ok());
-        let all = self.range(prefix, version).await;
-        all.into_iter()
+        let entries = self.range(prefix, version).await;
+        entries
+            .into_iter()
             .map(|(key, version)| (key, version.expect("each key has a version")))
             .collect()
     }
 
     /// Lists the keys with this prefix, each with what `extract` returns for its entry.
-    async fn range<T>(&self, prefix: &str, of: impl Fn(&Value) -> T) -> Vec<(String, T)> {
-        let answer = self.call("kv/range", &range_of(prefix)).await;
-        let kvs = answer["kvs"].as_array().cloned().unwrap_or_default();
+    async fn range<T>(&self, prefix: &str, extract: impl Fn(&Value) -> T) -> Vec<(String, T)> {
+        let response = self.call("kv/range", &prefix_range(prefix)).await;
+        let kvs = response["kvs"].as_array().cloned().unwrap_or_default();
 
         let read = |kv: &Value| {
             let key = BASE64_STANDARD.decode(kv["key"].as_str()?).ok()?;
-            Some((String::from_utf8(key).ok()?, of(kv)))
+            Some((String::from_utf8(key).ok()?, extract(kv)))
         };
         kvs.iter()
             .map(|kv| read(kv).expect("the key is UTF-8"))
@@ -349,7 +350,7 @@ impl EtcdServer {
     ///
     /// # Panics
     /// If the binary cannot be run.
-    pub fn lacks_fix(&self) -> bool {
+    pub fn has_lease_revocation_bug(&self) -> bool {
         let output = std::process::Command::new(ETCD.name)
             .arg("--version")
             .output()
@@ -363,7 +364,7 @@ impl EtcdServer {
     /// If the server does not respond.
     pub async fn counter(&self, name: &str) -> u64 {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, self.port));
-        let mut connection = Connection::open(address)
+        let mut connection = HttpConnection::open(address)
             .await
             .expect("the server accepts connections");
         let (_, metrics) = connection
@@ -372,8 +373,8 @@ impl EtcdServer {
             .expect("the server responds");
 
         let metrics = String::from_utf8_lossy(&metrics).into_owned();
-        let of_name = metrics.lines().filter_map(|line| line.strip_prefix(name));
-        let values = of_name.filter_map(|rest| rest.rsplit(' ').next()?.parse::<u64>().ok());
+        let matching = metrics.lines().filter_map(|line| line.strip_prefix(name));
+        let values = matching.filter_map(|rest| rest.rsplit(' ').next()?.parse::<u64>().ok());
         values.sum()
     }
 
@@ -381,7 +382,7 @@ impl EtcdServer {
     pub fn log(&self) -> String {
         self.process()
             .as_ref()
-            .map(Process::log)
+            .map(ChildProcess::log)
             .unwrap_or_default()
     }
 
@@ -391,19 +392,19 @@ impl EtcdServer {
         }
     }
 
-    fn process(&self) -> MutexGuard<'_, Option<Process>> {
+    fn process(&self) -> MutexGuard<'_, Option<ChildProcess>> {
         self.process.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn data(&self) -> PathBuf {
-        self.folder.path().join("data")
+    fn data_dir(&self) -> PathBuf {
+        self.dir.path().join("data")
     }
 
     /// Starts the process and waits until it accepts connections. Returns `false` if it exits
     /// instead.
     fn launch(&self) -> bool {
-        let peers = format!("http://127.0.0.1:{}", self.peers);
-        let path = |name: &str| self.folder.path().join(name).display().to_string();
+        let peer_url = format!("http://127.0.0.1:{}", self.peer_port);
+        let path = |name: &str| self.dir.path().join(name).display().to_string();
         let name = |member: usize| format!("member-{member}");
 
         let (members, member) = &self.options.members;
@@ -412,19 +413,19 @@ impl EtcdServer {
             .enumerate()
             .map(|(member, port)| format!("{}=http://127.0.0.1:{port}", name(member)))
             .collect();
-        let own = members.get(*member).copied().unwrap_or(self.peers);
+        let advertised_port = members.get(*member).copied().unwrap_or(self.peer_port);
         let cluster = if member_urls.is_empty() {
-            format!("{}={peers}", name(0))
+            format!("{}={peer_url}", name(0))
         } else {
             member_urls.join(",")
         };
 
         let mut flags = vec![
-            format!("--data-dir={}", self.data().display()),
+            format!("--data-dir={}", self.data_dir().display()),
             format!("--listen-client-urls={}", self.url()),
             format!("--advertise-client-urls={}", self.url()),
-            format!("--listen-peer-urls={peers}"),
-            format!("--initial-advertise-peer-urls=http://127.0.0.1:{own}"),
+            format!("--listen-peer-urls={peer_url}"),
+            format!("--initial-advertise-peer-urls=http://127.0.0.1:{advertised_port}"),
             format!("--name={}", name(*member)),
             format!("--initial-cluster={cluster}"),
         ];
@@ -438,16 +439,16 @@ impl EtcdServer {
         }
         flags.extend(self.options.flags.iter().cloned());
 
-        let log = self.folder.path().join("etcd.log");
-        let process = Process::start(ETCD, flags, &[], None, &log);
+        let log = self.dir.path().join("etcd.log");
+        let process = ChildProcess::start(ETCD, flags, &[], None, &log);
 
         let start = Instant::now();
         while TcpStream::connect((Ipv4Addr::LOCALHOST, self.port)).is_err() {
-            if process.has_ended() {
+            if process.has_exited() {
                 *self.process() = Some(process);
                 return false;
             }
-            assert!(start.elapsed() < PATIENCE, "etcd: {}", process.log());
+            assert!(start.elapsed() < SERVER_TIMEOUT, "etcd: {}", process.log());
             thread::sleep(Duration::from_millis(10));
         }
 

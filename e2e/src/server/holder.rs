@@ -6,40 +6,45 @@ use pawl_lock::Instant;
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-use super::{Process, Program, postgres::boot_clock};
+use super::{ChildProcess, ProgramSpec, postgres::boot_clock_now};
 
 /// How long to wait for an expected line of output.
-const PATIENCE: Duration = Duration::from_secs(20);
+const OUTPUT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A running `postgres-holder`, which acquires one key and keeps renewing it.
-pub struct Holder {
-    process: Process,
-    _folder: TempDir,
+pub struct HolderProcess {
+    process: ChildProcess,
+    _dir: TempDir,
 }
 
 /// The state of a hold, as the holder last reported it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Belief {
+pub struct HoldReport {
     /// The fencing token of the grant.
     pub token: u64,
     /// The deadline after the latest grant or renewal.
     pub deadline: Instant,
 }
 
-impl Holder {
+impl HolderProcess {
     /// Starts a holder and waits until it holds the key.
     ///
     /// # Panics
     /// If the holder does not acquire the key in time.
-    pub fn start<'a>(program: Program, arguments: impl IntoIterator<Item = &'a str>) -> Self {
-        let folder = tempfile::tempdir().expect("the directory can be created");
-        let log = folder.path().join("log");
+    pub fn start<'a>(program: ProgramSpec, arguments: impl IntoIterator<Item = &'a str>) -> Self {
+        let dir = tempfile::tempdir().expect("the directory can be created");
+        let log = dir.path().join("log");
         let holder = Self {
-            process: Process::start(program, arguments, &[], None, &log),
-            _folder: folder,
+            process: ChildProcess::start(program, arguments, &[], None, &log),
+            _dir: dir,
         };
 
-        holder.until(|| holder.said().iter().any(|line| line.starts_with("granted")));
+        holder.wait_until(|| {
+            holder
+                .output_lines()
+                .iter()
+                .any(|line| line.starts_with("granted"))
+        });
         holder
     }
 
@@ -47,34 +52,34 @@ impl Holder {
     ///
     /// # Panics
     /// If the output is invalid.
-    pub fn belief(&self) -> Belief {
-        let said = self.said();
-        let number = |line: &String, index: usize| {
-            let word = line
+    pub fn last_report(&self) -> HoldReport {
+        let lines = self.output_lines();
+        let parse_field = |line: &String, index: usize| {
+            let field = line
                 .split_whitespace()
                 .nth(index)
                 .expect("the line has enough fields");
-            word.parse::<u64>().expect("a valid number")
+            field.parse::<u64>().expect("a valid number")
         };
 
-        let granted = said.iter().find(|line| line.starts_with("granted"));
-        let token = number(granted.expect("the key was granted"), 1);
+        let granted = lines.iter().find(|line| line.starts_with("granted"));
+        let token = parse_field(granted.expect("the key was granted"), 1);
 
-        let last = said
+        let last = lines
             .iter()
             .rfind(|line| line.starts_with("granted") || line.starts_with("renewed"));
         let last = last.expect("the key was granted");
         let index = if last.starts_with("granted") { 2 } else { 1 };
 
-        Belief {
+        HoldReport {
             token,
-            deadline: Instant::from_nanos(number(last, index)),
+            deadline: Instant::from_nanos(parse_field(last, index)),
         }
     }
 
     /// The number of successful renewals so far.
-    pub fn renewals(&self) -> usize {
-        self.said()
+    pub fn renewal_count(&self) -> usize {
+        self.output_lines()
             .iter()
             .filter(|line| line.starts_with("renewed"))
             .count()
@@ -84,15 +89,15 @@ impl Holder {
     ///
     /// # Panics
     /// If the holder does not report a loss in time.
-    pub fn lost(&self) -> (String, Instant) {
-        self.until(|| self.loss().is_some());
+    pub fn wait_for_loss(&self) -> (String, Instant) {
+        self.wait_until(|| self.loss().is_some());
         self.loss().expect("the loss was just reported")
     }
 
     /// Returns the reason and the time of the loss, if the holder has reported one.
     pub fn loss(&self) -> Option<(String, Instant)> {
-        let said = self.said();
-        let line = said.iter().find_map(|line| line.strip_prefix("lost "))?;
+        let lines = self.output_lines();
+        let line = lines.iter().find_map(|line| line.strip_prefix("lost "))?;
         let (reason, at) = line.split_once(' ')?;
         Some((reason.to_owned(), Instant::from_nanos(at.parse().ok()?)))
     }
@@ -112,20 +117,20 @@ impl Holder {
         self.process.kill();
     }
 
-    fn said(&self) -> Vec<String> {
+    fn output_lines(&self) -> Vec<String> {
         let text = self.process.log();
         // The last line may be incomplete.
-        let whole = text.rsplit_once('\n').map_or("", |(whole, _)| whole);
-        whole.lines().map(str::to_owned).collect()
+        let complete = text.rsplit_once('\n').map_or("", |(complete, _)| complete);
+        complete.lines().map(str::to_owned).collect()
     }
 
-    fn until(&self, is_so: impl Fn() -> bool) {
-        let start = boot_clock();
-        while !is_so() {
+    fn wait_until(&self, condition: impl Fn() -> bool) {
+        let start = boot_clock_now();
+        while !condition() {
             assert!(
-                boot_clock().saturating_since(start) < PATIENCE,
+                boot_clock_now().saturating_since(start) < OUTPUT_TIMEOUT,
                 "timed out; the holder's output is {:?}",
-                self.said()
+                self.output_lines()
             );
             thread::sleep(Duration::from_millis(2));
         }

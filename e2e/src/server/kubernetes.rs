@@ -26,25 +26,25 @@ use tempfile::TempDir;
 use tokio::time::Instant;
 
 use super::{
-    Process, Program,
-    certs::{Authority, Identity},
+    ChildProcess, ProgramSpec,
+    certs::{CertificateAuthority, TlsIdentity},
     free_port,
 };
 
-pub use access::{Access, Account, Rule};
-pub use front::{Front, Trouble};
+pub use access::{AccountPermissions, ApiAccount, RbacRule};
+pub use api_proxy::{ApiProxy, InjectedError};
 
 mod access;
-mod front;
+mod api_proxy;
 pub mod objects;
 
-const ETCD: Program = Program {
+const ETCD: ProgramSpec = ProgramSpec {
     name: "etcd",
-    install: "apt-get install etcd-server",
+    install_command: "apt-get install etcd-server",
 };
 
 /// How long a server may take to become ready on a busy machine.
-const PATIENCE: Duration = Duration::from_mins(2);
+const STARTUP_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Options for starting a server.
 #[derive(Clone, Debug, Default)]
@@ -60,20 +60,20 @@ pub struct KubernetesOptions {
 pub struct KubernetesServer {
     options: KubernetesOptions,
     port: u16,
-    store: Ports,
-    admin: Account,
-    authority: Authority,
+    etcd_ports: EtcdPorts,
+    admin: ApiAccount,
+    authority: CertificateAuthority,
     /// The CA's certificate, PEM-encoded.
     authority_pem: String,
-    identity: Identity,
+    identity: TlsIdentity,
     /// Declared before `dir`, so that the processes are killed before the directory is deleted.
-    api: Mutex<Option<Process>>,
-    etcd: Mutex<Option<Process>>,
-    folder: TempDir,
+    api: Mutex<Option<ChildProcess>>,
+    etcd: Mutex<Option<ChildProcess>>,
+    dir: TempDir,
 }
 
 #[derive(Clone, Copy)]
-struct Ports {
+struct EtcdPorts {
     clients: u16,
     peers: u16,
 }
@@ -96,12 +96,12 @@ impl KubernetesServer {
         // Retry, because another process may bind one of the ports first.
         for _ in 0..5 {
             let server = Self::prepare(options.clone());
-            if server.launch_store() && server.launch_api() {
+            if server.launch_etcd() && server.launch_api() {
                 return server;
             }
 
-            let etcd = log_of(&server.etcd);
-            let api = log_of(&server.api);
+            let etcd = process_log(&server.etcd);
+            let api = process_log(&server.api);
             eprintln!("a server exited immediately, trying other ports: {etcd}\n{api}");
         }
 
@@ -124,24 +124,24 @@ impl KubernetesServer {
     }
 
     /// The server's certificate and key.
-    pub(super) fn identity(&self) -> &Identity {
+    pub(super) fn identity(&self) -> &TlsIdentity {
         &self.identity
     }
 
     /// A TLS configuration that trusts the server.
     pub(super) fn client_tls(&self) -> Arc<rustls::ClientConfig> {
-        self.authority.client(None)
+        self.authority.client_config(None)
     }
 
     /// An account with all permissions (group `system:masters`).
-    pub fn admin(&self) -> &Account {
+    pub fn admin(&self) -> &ApiAccount {
         &self.admin
     }
 
     /// Creates a client for the administrator. It must be created within a runtime, and stops
     /// working when that runtime shuts down.
     pub fn client(&self) -> Client {
-        self.client_of(&self.admin)
+        self.client_for(&self.admin)
     }
 
     /// Creates a client for an account, without automatic retries. It must be created within a
@@ -149,15 +149,15 @@ impl KubernetesServer {
     ///
     /// # Panics
     /// If called outside a runtime.
-    pub fn client_of(&self, account: &Account) -> Client {
-        Client::try_from(self.config_of(account)).expect("the configuration is valid")
+    pub fn client_for(&self, account: &ApiAccount) -> Client {
+        Client::try_from(self.config_for(account)).expect("the configuration is valid")
     }
 
     /// Builds the client configuration for an account.
     ///
     /// # Panics
     /// Never in practice, because the URL and the certificate are generated here.
-    pub fn config_of(&self, account: &Account) -> Config {
+    pub fn config_for(&self, account: &ApiAccount) -> Config {
         let authority =
             rustls::pki_types::pem::PemObject::from_pem_slice(self.authority_pem.as_bytes())
                 .map(|der: rustls::pki_types::CertificateDer<'_>| der.as_ref().to_vec())
@@ -181,7 +181,7 @@ impl KubernetesServer {
     ///
     /// # Panics
     /// If the file cannot be written.
-    pub fn kubeconfig(&self, account: &Account) -> PathBuf {
+    pub fn kubeconfig(&self, account: &ApiAccount) -> PathBuf {
         self.kubeconfig_at(account, &self.url())
     }
 
@@ -189,9 +189,9 @@ impl KubernetesServer {
     ///
     /// # Panics
     /// If the file cannot be written.
-    pub fn kubeconfig_at(&self, account: &Account, url: &str) -> PathBuf {
+    pub fn kubeconfig_at(&self, account: &ApiAccount, url: &str) -> PathBuf {
         let name = format!("{}-{:x}.kubeconfig", account.name(), rand::random::<u64>());
-        let path = self.folder.path().join(name);
+        let path = self.dir.path().join(name);
 
         let text = serde_json::json!({
             "apiVersion": "v1",
@@ -199,7 +199,7 @@ impl KubernetesServer {
             "current-context": "test",
             "clusters": [{"name": "test", "cluster": {
                 "server": url,
-                "certificate-authority": self.folder.path().join("authority.crt"),
+                "certificate-authority": self.dir.path().join("authority.crt"),
             }}],
             "users": [{"name": "test", "user": {"token": account.token()}}],
             "contexts": [{"name": "test", "context": {
@@ -213,34 +213,34 @@ impl KubernetesServer {
 
     /// Pauses the API server (SIGSTOP).
     pub fn pause(&self) {
-        with(&self.api, |process| process.signal(Signal::STOP));
+        with_process(&self.api, |process| process.signal(Signal::STOP));
     }
 
     /// Resumes the API server (SIGCONT).
     pub fn resume(&self) {
-        with(&self.api, |process| process.signal(Signal::CONT));
+        with_process(&self.api, |process| process.signal(Signal::CONT));
     }
 
     /// Pauses etcd. The API server still accepts requests, but cannot read or write objects.
-    pub fn pause_store(&self) {
-        with(&self.etcd, |process| process.signal(Signal::STOP));
+    pub fn pause_etcd(&self) {
+        with_process(&self.etcd, |process| process.signal(Signal::STOP));
     }
 
     /// Resumes etcd.
-    pub fn resume_store(&self) {
-        with(&self.etcd, |process| process.signal(Signal::CONT));
+    pub fn resume_etcd(&self) {
+        with_process(&self.etcd, |process| process.signal(Signal::CONT));
     }
 
     /// Kills the API server (SIGKILL) and waits for it to exit. Stored objects are kept.
     pub fn kill(&self) {
-        with(&self.api, Process::kill);
+        with_process(&self.api, ChildProcess::kill);
     }
 
     /// Restarts a killed API server on the same port, and waits until it is ready.
     ///
     /// # Panics
     /// If the server fails to start.
-    pub fn start_again(&self) {
+    pub fn restart(&self) {
         assert!(self.launch_api(), "kube-apiserver exited: {}", self.log());
     }
 
@@ -249,43 +249,46 @@ impl KubernetesServer {
     /// # Panics
     /// If a server fails to start.
     pub fn crash_and_restart(&self) {
-        with(&self.api, Process::kill);
-        with(&self.etcd, Process::kill);
+        with_process(&self.api, ChildProcess::kill);
+        with_process(&self.etcd, ChildProcess::kill);
 
-        assert!(self.launch_store(), "etcd exited: {}", log_of(&self.etcd));
-        self.start_again();
+        assert!(
+            self.launch_etcd(),
+            "etcd exited: {}",
+            process_log(&self.etcd)
+        );
+        self.restart();
     }
 
     /// The log of the API server.
     pub fn log(&self) -> String {
-        log_of(&self.api)
+        process_log(&self.api)
     }
 
     /// Chooses ports and writes the credentials, without starting any process.
     fn prepare(options: KubernetesOptions) -> Self {
-        let folder =
-            TempDir::with_prefix("pawl-kubernetes-").expect("the directory can be created");
+        let dir = TempDir::with_prefix("pawl-kubernetes-").expect("the directory can be created");
 
-        let authority = Authority::new("kubernetes");
+        let authority = CertificateAuthority::new("kubernetes");
         let names = ["localhost", "127.0.0.1", "kubernetes.default.svc"];
         let identity = authority.issue(&names, false);
-        identity.write(folder.path(), "server");
+        identity.write(dir.path(), "server");
 
-        let accounts = KeyPair::generate().expect("the key can be created");
-        let admin = Account::administrator();
+        let signing_key = KeyPair::generate().expect("the key can be created");
+        let admin = ApiAccount::administrator();
         for (name, text) in [
             ("authority.crt", authority.certificate()),
-            ("accounts.key", accounts.serialize_pem()),
-            ("accounts.pub", accounts.public_key_pem()),
-            ("tokens.csv", admin.line()),
+            ("accounts.key", signing_key.serialize_pem()),
+            ("accounts.pub", signing_key.public_key_pem()),
+            ("tokens.csv", admin.token_file_line()),
         ] {
-            std::fs::write(folder.path().join(name), text).expect("the directory is writable");
+            std::fs::write(dir.path().join(name), text).expect("the directory is writable");
         }
 
         Self {
             options,
             port: free_port(),
-            store: Ports {
+            etcd_ports: EtcdPorts {
                 clients: free_port(),
                 peers: free_port(),
             },
@@ -295,19 +298,19 @@ impl KubernetesServer {
             identity,
             api: Mutex::new(None),
             etcd: Mutex::new(None),
-            folder,
+            dir,
         }
     }
 
     /// Starts etcd and waits until it accepts connections. Returns `false` if it exits instead.
     ///
     /// The API server's readiness check covers whether etcd is actually ready.
-    fn launch_store(&self) -> bool {
-        let Ports { clients, peers } = self.store;
-        let clients = local(clients);
-        let peers = local(peers);
-        let data = self.folder.path().join("etcd").display().to_string();
-        let process = Process::start(
+    fn launch_etcd(&self) -> bool {
+        let EtcdPorts { clients, peers } = self.etcd_ports;
+        let clients = local_url(clients);
+        let peers = local_url(peers);
+        let data = self.dir.path().join("etcd").display().to_string();
+        let process = ChildProcess::start(
             ETCD,
             [
                 format!("--data-dir={data}"),
@@ -319,17 +322,17 @@ impl KubernetesServer {
             ],
             &[],
             None,
-            &self.folder.path().join("etcd.log"),
+            &self.dir.path().join("etcd.log"),
         );
 
         let start = Instant::now();
-        let address = (std::net::Ipv4Addr::LOCALHOST, self.store.clients);
+        let address = (std::net::Ipv4Addr::LOCALHOST, self.etcd_ports.clients);
         while std::net::TcpStream::connect(address).is_err() {
-            if process.has_ended() {
+            if process.has_exited() {
                 *lock(&self.etcd) = Some(process);
                 return false;
             }
-            assert!(start.elapsed() < PATIENCE, "etcd: {}", process.log());
+            assert!(start.elapsed() < STARTUP_TIMEOUT, "etcd: {}", process.log());
             thread::sleep(Duration::from_millis(10));
         }
 
@@ -339,25 +342,25 @@ impl KubernetesServer {
 
     /// Starts the API server and waits until it is ready. Returns `false` if it exits instead.
     fn launch_api(&self) -> bool {
-        let process = Process::start(
-            Program {
+        let process = ChildProcess::start(
+            ProgramSpec {
                 name: "kube-apiserver",
-                install: "make needs",
+                install_command: "make needs",
             },
             self.flags(),
             &self.options.environment,
             None,
-            &self.folder.path().join("api.log"),
+            &self.dir.path().join("api.log"),
         );
 
         let start = Instant::now();
         while !self.is_ready() {
-            if process.has_ended() {
+            if process.has_exited() {
                 *lock(&self.api) = Some(process);
                 return false;
             }
             assert!(
-                start.elapsed() < PATIENCE,
+                start.elapsed() < STARTUP_TIMEOUT,
                 "kube-apiserver is not ready: {}",
                 process.log()
             );
@@ -369,9 +372,9 @@ impl KubernetesServer {
     }
 
     fn flags(&self) -> Vec<String> {
-        let path = |name: &str| self.folder.path().join(name).display().to_string();
+        let path = |name: &str| self.dir.path().join(name).display().to_string();
         let mut flags = vec![
-            format!("--etcd-servers={}", local(self.store.clients)),
+            format!("--etcd-servers={}", local_url(self.etcd_ports.clients)),
             "--bind-address=127.0.0.1".to_owned(),
             format!("--secure-port={}", self.port),
             format!("--tls-cert-file={}", path("server.crt")),
@@ -399,40 +402,43 @@ impl KubernetesServer {
     /// Requests `/readyz`. Uses a separate thread and runtime, because the caller may already be
     /// inside a runtime.
     fn is_ready(&self) -> bool {
-        let config = self.config_of(&self.admin);
-        let ask = async move {
+        let config = self.config_for(&self.admin);
+        let probe = async move {
             let client = Client::try_from(config).expect("the configuration is valid");
             let request = http::Request::get("/readyz").body(Vec::new());
-            let answer = client.request_text(request.expect("a valid request"));
+            let response = client.request_text(request.expect("a valid request"));
             matches!(
-                tokio::time::timeout(Duration::from_secs(5), answer).await,
+                tokio::time::timeout(Duration::from_secs(5), response).await,
                 Ok(Ok(text)) if text == "ok"
             )
         };
 
-        let asking = thread::spawn(move || {
+        let probe_thread = thread::spawn(move || {
             tokio::runtime::Builder::new_current_thread()
                 .enable_all()
                 .build()
                 .expect("the runtime can be created")
-                .block_on(ask)
+                .block_on(probe)
         });
-        asking.join().unwrap_or(false)
+        probe_thread.join().unwrap_or(false)
     }
 }
 
-fn local(port: u16) -> String {
+fn local_url(port: u16) -> String {
     format!("http://127.0.0.1:{port}")
 }
 
-fn lock(process: &Mutex<Option<Process>>) -> MutexGuard<'_, Option<Process>> {
+fn lock(process: &Mutex<Option<ChildProcess>>) -> MutexGuard<'_, Option<ChildProcess>> {
     process.lock()
 }
 
-fn with(process: &Mutex<Option<Process>>, act: impl FnOnce(&Process)) {
-    act(lock(process).as_ref().expect("the server was started"));
+fn with_process(process: &Mutex<Option<ChildProcess>>, action: impl FnOnce(&ChildProcess)) {
+    action(lock(process).as_ref().expect("the server was started"));
 }
 
-fn log_of(process: &Mutex<Option<Process>>) -> String {
-    lock(process).as_ref().map(Process::log).unwrap_or_default()
+fn process_log(process: &Mutex<Option<ChildProcess>>) -> String {
+    lock(process)
+        .as_ref()
+        .map(ChildProcess::log)
+        .unwrap_or_default()
 }

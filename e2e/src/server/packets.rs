@@ -14,26 +14,26 @@ use std::process::Command;
 use rustix::process::getuid;
 
 /// The environment variable that marks the child process inside the network namespace.
-const OWN: &str = "PAWL_OWN_NETWORK";
+const IN_NAMESPACE_ENV: &str = "PAWL_OWN_NETWORK";
 
 /// Which of a connection's packets are dropped.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Way {
+pub enum PacketDirection {
     /// Packets to the server.
     Requests,
     /// Packets from the server.
-    Answers,
+    Responses,
     /// All packets.
     Both,
 }
 
 /// The capability to drop packets. Only tests in their own network namespace receive one.
 #[derive(Clone, Copy, Debug)]
-pub struct Packets(());
+pub struct PacketFilter(());
 
 /// A guard for the `iptables` rules that drop packets. Dropping it removes the rules.
 #[derive(Debug)]
-pub struct Loss(Vec<String>);
+pub struct PacketLoss(Vec<String>);
 
 /// Runs a test in its own network namespace.
 ///
@@ -45,8 +45,8 @@ pub struct Loss(Vec<String>);
 /// # Panics
 /// If the test fails, or `unshare`, `ip` or `iptables` (Debian's util-linux, iproute2 and iptables)
 /// is missing.
-pub fn in_own_network(name: &str, test: impl FnOnce(Option<Packets>)) {
-    if std::env::var_os(OWN).is_some() {
+pub fn in_network_namespace(name: &str, test: impl FnOnce(Option<PacketFilter>)) {
+    if std::env::var_os(IN_NAMESPACE_ENV).is_some() {
         // A Kubernetes API server only starts if there is a default route.
         for arguments in [
             "link set lo up",
@@ -58,7 +58,7 @@ pub fn in_own_network(name: &str, test: impl FnOnce(Option<Packets>)) {
         ] {
             run("ip", arguments);
         }
-        return test(Some(Packets(())));
+        return test(Some(PacketFilter(())));
     }
 
     if !getuid().is_root() {
@@ -71,12 +71,12 @@ pub fn in_own_network(name: &str, test: impl FnOnce(Option<Packets>)) {
         .split_once("::")
         .expect("the name starts with the crate");
     let program = std::env::current_exe().expect("the test binary has a path");
-    let listed = Command::new(&program)
+    let listing = Command::new(&program)
         .args([name, "--exact", "--list"])
         .output();
-    let listed = listed.expect("the test binary starts").stdout;
+    let listing = listing.expect("the test binary starts").stdout;
     assert!(
-        listed.starts_with(name.as_bytes()),
+        listing.starts_with(name.as_bytes()),
         "there is no test {name}"
     );
 
@@ -85,7 +85,7 @@ pub fn in_own_network(name: &str, test: impl FnOnce(Option<Packets>)) {
         .args(["--pdeathsig", "KILL", "--", "unshare", "--net", "--"])
         .arg(program)
         .args([name, "--exact", "--nocapture", "--include-ignored"])
-        .env(OWN, "1")
+        .env(IN_NAMESPACE_ENV, "1")
         .status()
         .unwrap_or_else(|error| panic!("setpriv of util-linux cannot be run: {error}"));
     assert!(
@@ -94,18 +94,22 @@ pub fn in_own_network(name: &str, test: impl FnOnce(Option<Packets>)) {
     );
 }
 
-impl Packets {
+impl PacketFilter {
     /// Drops the packets of connections to these loopback ports, until the guard is dropped.
     ///
     /// # Panics
     /// If `iptables` fails.
-    pub fn lose(self, ports: impl IntoIterator<Item = u16>, way: Way) -> Loss {
+    pub fn drop_packets(
+        self,
+        ports: impl IntoIterator<Item = u16>,
+        direction: PacketDirection,
+    ) -> PacketLoss {
         let mut rules = Vec::new();
         for port in ports {
-            if way != Way::Answers {
+            if direction != PacketDirection::Responses {
                 rules.push(format!("INPUT -p tcp --dport {port} -j DROP"));
             }
-            if way != Way::Requests {
+            if direction != PacketDirection::Requests {
                 rules.push(format!("INPUT -p tcp --sport {port} -j DROP"));
             }
         }
@@ -114,11 +118,11 @@ impl Packets {
             run("iptables", &format!("-w -A {rule}"));
         }
 
-        Loss(rules)
+        PacketLoss(rules)
     }
 }
 
-impl Drop for Loss {
+impl Drop for PacketLoss {
     fn drop(&mut self) {
         for rule in &self.0 {
             run("iptables", &format!("-w -D {rule}"));

@@ -11,18 +11,18 @@ use tempfile::TempDir;
 use tokio::time::Instant;
 
 use super::{
-    Process, Program, free_port,
-    postgres::{PostgresServer, path, server_user, temp_folder},
+    ChildProcess, ProgramSpec, free_port,
+    postgres::{PostgresServer, create_temp_dir, path_str, server_user},
 };
 
 /// How long the pooler may take to start.
-const PATIENCE: Duration = Duration::from_secs(10);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A running connection pooler. It is killed on drop.
 pub struct PgBouncer {
     port: u16,
-    _process: Process,
-    _folder: TempDir,
+    _process: ChildProcess,
+    _dir: TempDir,
 }
 
 impl PgBouncer {
@@ -33,40 +33,40 @@ impl PgBouncer {
     /// If the package is missing or the pooler fails to start.
     pub fn start(server: &PostgresServer, pool_mode: &str, pool_size: u32) -> Self {
         let port = free_port();
-        let folder = temp_folder();
+        let dir = create_temp_dir();
 
-        let settings = folder.path().join("pgbouncer.ini");
-        let text = format!(
+        let config_file = dir.path().join("pgbouncer.ini");
+        let config = format!(
             "[databases]\npostgres = host=127.0.0.1 port={} dbname=postgres user=postgres\n\
              [pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\n\
              auth_type = any\npool_mode = {pool_mode}\ndefault_pool_size = {pool_size}\n\
              max_client_conn = 200\nserver_login_retry = 1\n",
             server.port()
         );
-        fs::write(&settings, text).expect("the settings can be written");
+        fs::write(&config_file, config).expect("the settings can be written");
 
-        let process = Process::start(
-            Program {
+        let process = ChildProcess::start(
+            ProgramSpec {
                 name: "pgbouncer",
-                install: "apt-get install pgbouncer",
+                install_command: "apt-get install pgbouncer",
             },
-            [path(&settings)],
+            [path_str(&config_file)],
             &[],
             server_user().map(|_| "postgres"),
-            &folder.path().join("log"),
+            &dir.path().join("log"),
         );
 
         let start = Instant::now();
         while TcpStream::connect((Ipv4Addr::LOCALHOST, port)).is_err() {
-            let is_patient = start.elapsed() < PATIENCE && !process.has_ended();
-            assert!(is_patient, "pgbouncer does not listen: {}", process.log());
+            let is_starting = start.elapsed() < STARTUP_TIMEOUT && !process.has_exited();
+            assert!(is_starting, "pgbouncer does not listen: {}", process.log());
             thread::sleep(Duration::from_millis(20));
         }
 
         Self {
             port,
             _process: process,
-            _folder: folder,
+            _dir: dir,
         }
     }
 

@@ -15,15 +15,15 @@ use parking_lot::Mutex;
 /// # Panics
 /// If no port is free.
 pub fn free_port() -> u16 {
-    static GIVEN: Mutex<Option<HashSet<u16>>> = Mutex::new(None);
+    static ALLOCATED: Mutex<Option<HashSet<u16>>> = Mutex::new(None);
 
-    let mut given = GIVEN.lock();
-    let given = given.get_or_insert_default();
+    let mut allocated = ALLOCATED.lock();
+    let allocated = allocated.get_or_insert_default();
 
     for _ in 0..1000 {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("loopback can be bound");
         let port = listener.local_addr().expect("the listener is bound").port();
-        if given.insert(port) {
+        if allocated.insert(port) {
             return port;
         }
     }

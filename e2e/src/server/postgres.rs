@@ -29,21 +29,23 @@ use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use tokio::time::Instant;
 
-use super::{Process, Program, certs::Identity, free_port};
+use super::{ChildProcess, ProgramSpec, certs::TlsIdentity, free_port};
 
 mod faults;
 mod package;
 mod template;
 
-pub use package::home;
-use package::{as_server_user, children, client, missing, programs, run, server_program};
-pub(super) use package::{path, server_user, temp_folder};
+pub use package::install_dir;
+use package::{
+    as_server_user, bin_dir, child_pids, client_command, panic_missing, run, server_program,
+};
+pub(super) use package::{create_temp_dir, path_str, server_user};
 
 /// How long a server may take to start or stop.
-const PATIENCE: Duration = Duration::from_secs(30);
+const SERVER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The SQL clauses that select all client sessions except the current one.
-const SESSIONS: &str =
+const FROM_CLIENT_SESSIONS: &str =
     "FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()";
 
 /// Options for starting a server.
@@ -62,7 +64,7 @@ pub struct PostgresOptions {
     pub is_new_cluster: bool,
     /// Enables TLS. Holds the server's identity and the PEM-encoded CA certificate for verifying
     /// clients.
-    pub tls: Option<(Identity, String)>,
+    pub tls: Option<(TlsIdentity, String)>,
 }
 
 impl Default for PostgresOptions {
@@ -80,10 +82,10 @@ impl Default for PostgresOptions {
 
 /// A running Postgres server. It is shut down on drop.
 pub struct PostgresServer {
-    folder: TempDir,
+    dir: TempDir,
     options: PostgresOptions,
     port: u16,
-    process: Mutex<Option<Process>>,
+    process: Mutex<Option<ChildProcess>>,
 }
 
 impl PostgresServer {
@@ -92,8 +94,8 @@ impl PostgresServer {
     /// # Panics
     /// If the package is missing or the server fails to start.
     pub fn start(options: PostgresOptions) -> Self {
-        let folder = temp_folder();
-        let data = folder.path().join("data");
+        let dir = create_temp_dir();
+        let data = dir.path().join("data");
         if options.is_new_cluster {
             template::initdb(&data);
         } else {
@@ -102,7 +104,7 @@ impl PostgresServer {
 
         let server = Self {
             port: free_port(),
-            folder,
+            dir,
             options,
             process: Mutex::new(None),
         };
@@ -131,7 +133,7 @@ impl PostgresServer {
 
     /// Like [`Self::sql`], but returns the stderr of `psql` on failure.
     pub fn try_sql(&self, sql: &str) -> Result<Vec<String>, String> {
-        let output = client("psql")
+        let output = client_command("psql")
             .args(["-h", &self.options.address.to_string()])
             .args([
                 "-p",
@@ -144,7 +146,7 @@ impl PostgresServer {
             .args(["-AtqX", "-v", "ON_ERROR_STOP=1", "-c", sql])
             .env("PGCONNECT_TIMEOUT", "5")
             .output()
-            .unwrap_or_else(|error| missing("psql", &error));
+            .unwrap_or_else(|error| panic_missing("psql", &error));
         if !output.status.success() {
             return Err(String::from_utf8_lossy(&output.stderr).into_owned());
         }
@@ -155,7 +157,7 @@ impl PostgresServer {
 
     /// The server's log, including the output from before any restart.
     pub fn log(&self) -> String {
-        fs::read_to_string(self.folder.path().join("log")).unwrap_or_default()
+        fs::read_to_string(self.dir.path().join("log")).unwrap_or_default()
     }
 
     /// Pauses all of the server's processes (SIGSTOP).
@@ -176,7 +178,7 @@ impl PostgresServer {
 
     /// Stops the server without a checkpoint (SIGQUIT), so that its next start runs crash recovery.
     pub fn crash(&self) {
-        self.end(Signal::QUIT);
+        self.stop_with(Signal::QUIT);
     }
 
     /// Kills the process of one client session (SIGKILL), as the OOM killer would.
@@ -186,15 +188,15 @@ impl PostgresServer {
     ///
     /// # Panics
     /// If no client is connected, or the server does not recover.
-    pub fn crash_one_process(&self) {
-        let session = || {
-            let sessions = self.sql(&format!("SELECT pid {SESSIONS} LIMIT 1"));
+    pub fn kill_client_session(&self) {
+        let find_session = || {
+            let sessions = self.sql(&format!("SELECT pid {FROM_CLIENT_SESSIONS} LIMIT 1"));
             sessions.first().and_then(|process| process.parse().ok())
         };
 
         // Clients that an earlier fault disconnected may still be reconnecting.
         let found = (0..100).find_map(|_| {
-            session().or_else(|| {
+            find_session().or_else(|| {
                 std::thread::sleep(Duration::from_millis(100));
                 None
             })
@@ -204,15 +206,17 @@ impl PostgresServer {
             .expect("a client is connected");
 
         kill_process(process, Signal::KILL).expect("the process exists");
-        self.until_answered();
+        self.wait_until_ready();
     }
 
     /// Terminates all client sessions, as an administrator might.
     ///
     /// # Panics
     /// If the server cannot be reached.
-    pub fn end_sessions(&self) {
-        self.sql(&format!("SELECT pg_terminate_backend(pid) {SESSIONS}"));
+    pub fn terminate_sessions(&self) {
+        self.sql(&format!(
+            "SELECT pg_terminate_backend(pid) {FROM_CLIENT_SESSIONS}"
+        ));
     }
 
     /// Starts the server's process and waits until it accepts queries.
@@ -220,29 +224,32 @@ impl PostgresServer {
     /// # Panics
     /// If the server does not respond.
     pub fn launch(&self) {
-        let data = self.folder.path().join("data");
-        let process = Process::start(
-            Program {
+        let data = self.dir.path().join("data");
+        let process = ChildProcess::start(
+            ProgramSpec {
                 name: server_program(),
-                install: "apt-get install postgresql",
+                install_command: "apt-get install postgresql",
             },
-            ["-D", path(&data)],
+            ["-D", path_str(&data)],
             &[],
             server_user().map(|_| "postgres"),
-            &self.folder.path().join("log"),
+            &self.dir.path().join("log"),
         );
-        *self.lock() = Some(process);
+        *self.lock_process() = Some(process);
 
-        self.until_answered();
+        self.wait_until_ready();
     }
 
-    fn until_answered(&self) {
+    fn wait_until_ready(&self) {
         let start = Instant::now();
         while self.try_sql("SELECT").is_err() {
-            let is_over = self.lock().as_ref().is_none_or(Process::has_ended);
-            assert!(!is_over, "postgres did not start: {}", self.log());
+            let has_exited = self
+                .lock_process()
+                .as_ref()
+                .is_none_or(ChildProcess::has_exited);
+            assert!(!has_exited, "postgres did not start: {}", self.log());
             assert!(
-                start.elapsed() < PATIENCE,
+                start.elapsed() < SERVER_TIMEOUT,
                 "postgres does not respond: {}",
                 self.log()
             );
@@ -251,7 +258,7 @@ impl PostgresServer {
     }
 
     fn configure(&self) {
-        let data = self.folder.path().join("data");
+        let data = self.dir.path().join("data");
         let mut conf = format!(
             "listen_addresses = '{}'\nport = {}\nmax_connections = {}\n\
              superuser_reserved_connections = 2\nunix_socket_directories = ''\nfsync = off\n\
@@ -265,9 +272,9 @@ impl PostgresServer {
 
         if let Some(tls) = &self.options.tls {
             let (server, client_authority) = tls;
-            self.write("server.crt", &server.certificate);
-            self.write("server.key", &server.key);
-            self.write("clients.crt", client_authority);
+            self.write_file("server.crt", &server.certificate);
+            self.write_file("server.key", &server.key);
+            self.write_file("clients.crt", client_authority);
             conf.push_str(
                 "ssl = on\nssl_cert_file = 'server.crt'\nssl_key_file = 'server.key'\nssl_ca_file = 'clients.crt'\n",
             );
@@ -281,8 +288,8 @@ impl PostgresServer {
     ///
     /// # Panics
     /// If the file cannot be written.
-    pub fn write(&self, name: &str, text: &str) {
-        let file = self.folder.path().join("data").join(name);
+    pub fn write_file(&self, name: &str, text: &str) {
+        let file = self.dir.path().join("data").join(name);
         fs::write(&file, text).expect("the file can be written");
 
         fs::set_permissions(&file, fs::Permissions::from_mode(0o600))
@@ -294,13 +301,13 @@ impl PostgresServer {
 
     /// Sends a signal to all processes of the server, and returns their ids.
     fn signal_all(&self, signal: Signal) -> Vec<i32> {
-        let Some(main) = self.lock().as_ref().map(Process::id) else {
+        let Some(main) = self.lock_process().as_ref().map(ChildProcess::id) else {
             return Vec::new();
         };
 
         // Signal the main process first, so that it cannot fork new ones in the meantime.
         let mut processes = vec![main];
-        processes.extend(children(main));
+        processes.extend(child_pids(main));
 
         for process in processes.iter().copied().filter_map(Pid::from_raw) {
             // The process may already have exited.
@@ -311,19 +318,19 @@ impl PostgresServer {
     }
 
     /// Sends a signal to the main process, and waits for it to exit.
-    fn end(&self, signal: Signal) {
-        let Some(process) = self.lock().take() else {
+    fn stop_with(&self, signal: Signal) {
+        let Some(process) = self.lock_process().take() else {
             return;
         };
 
         process.signal(signal);
         let start = Instant::now();
-        while !process.has_ended() && start.elapsed() < PATIENCE {
+        while !process.has_exited() && start.elapsed() < SERVER_TIMEOUT {
             thread::sleep(Duration::from_millis(5));
         }
     }
 
-    fn lock(&self) -> parking_lot::MutexGuard<'_, Option<Process>> {
+    fn lock_process(&self) -> parking_lot::MutexGuard<'_, Option<ChildProcess>> {
         self.process.lock()
     }
 }
@@ -331,7 +338,7 @@ impl PostgresServer {
 impl Drop for PostgresServer {
     fn drop(&mut self) {
         self.resume();
-        self.end(Signal::QUIT);
+        self.stop_with(Signal::QUIT);
     }
 }
 
@@ -355,12 +362,12 @@ pub fn config(url: &str, mode: PostgresMode, scope: &Scope) -> PostgresConfig {
             })
         }),
         tls: None,
-        files: Arc::new(|| None),
+        files_version: Arc::new(|| None),
         clock: Clock::system(),
     }
 }
 
 /// The current instant on the boot clock.
-pub fn boot_clock() -> pawl_lock::Instant {
+pub fn boot_clock_now() -> pawl_lock::Instant {
     Clock::system().now()
 }

@@ -21,11 +21,11 @@ use crate::programs::find;
 
 /// A program that a test runs, with a hint on how to install it.
 #[derive(Clone, Copy, Debug)]
-pub struct Program {
+pub struct ProgramSpec {
     /// The program's path, or a name that [`find`] resolves.
     pub name: &'static str,
     /// The command to suggest if the program is missing.
-    pub install: &'static str,
+    pub install_command: &'static str,
 }
 
 /// A child process that is killed on drop.
@@ -33,16 +33,16 @@ pub struct Program {
 /// If the test process exits without dropping this value, the kernel kills the child
 /// (`PR_SET_PDEATHSIG`).
 #[derive(Debug)]
-pub struct Process {
+pub struct ChildProcess {
     child: Mutex<Child>,
     pid: Pid,
     log: PathBuf,
 }
 
 /// A command to spawn, and the channel that receives the result.
-type Order = (Command, Sender<io::Result<Child>>);
+type SpawnRequest = (Command, Sender<io::Result<Child>>);
 
-impl Process {
+impl ChildProcess {
     /// Starts a program and appends its stdout and stderr to `log`.
     ///
     /// If `user` is set, the program runs as that user. Some programs refuse to run as root.
@@ -50,20 +50,20 @@ impl Process {
     /// # Panics
     /// If the program cannot be started. If it is missing, the message says how to install it.
     pub fn start(
-        program: Program,
+        program: ProgramSpec,
         arguments: impl IntoIterator<Item = impl AsRef<OsStr>>,
         environment: &[(&str, OsString)],
         user: Option<&str>,
         log: &Path,
     ) -> Self {
         let path = find(program.name)
-            .unwrap_or_else(|| panic!("{} is missing: {}", program.name, program.install));
-        let output = File::options()
+            .unwrap_or_else(|| panic!("{} is missing: {}", program.name, program.install_command));
+        let stdout = File::options()
             .create(true)
             .append(true)
             .open(log)
             .expect("the log can be written");
-        let errors = output.try_clone().expect("a file can be opened twice");
+        let stderr = stdout.try_clone().expect("a file can be opened twice");
 
         let mut command = Command::new("setpriv");
         if let Some(user) = user {
@@ -75,8 +75,8 @@ impl Process {
             .args(arguments)
             .envs(environment.iter().map(|(name, value)| (name, value)))
             .stdin(Stdio::null())
-            .stdout(output)
-            .stderr(errors);
+            .stdout(stdout)
+            .stderr(stderr);
 
         let child = spawn(command)
             .unwrap_or_else(|error| panic!("{} failed to start: {error}", program.name));
@@ -137,7 +137,7 @@ impl Process {
     }
 
     /// Returns whether the process has exited.
-    pub fn has_ended(&self) -> bool {
+    pub fn has_exited(&self) -> bool {
         let mut child = self.child.lock();
         !matches!(child.try_wait(), Ok(None))
     }
@@ -148,7 +148,7 @@ impl Process {
     }
 }
 
-impl Drop for Process {
+impl Drop for ChildProcess {
     fn drop(&mut self) {
         self.kill();
     }
@@ -159,10 +159,10 @@ impl Drop for Process {
 /// The kernel sends the parent-death signal when the *thread* that spawned the child exits, and a
 /// test's thread exits when that test finishes.
 fn spawn(command: Command) -> io::Result<Child> {
-    static SPAWNER: OnceLock<Mutex<Sender<Order>>> = OnceLock::new();
+    static SPAWNER: OnceLock<Mutex<Sender<SpawnRequest>>> = OnceLock::new();
 
     let spawner = SPAWNER.get_or_init(|| {
-        let (sender, requests) = mpsc::channel::<Order>();
+        let (sender, requests) = mpsc::channel::<SpawnRequest>();
         thread::spawn(move || {
             for (mut command, reply) in requests {
                 let _ = reply.send(command.spawn());

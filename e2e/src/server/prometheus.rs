@@ -8,20 +8,20 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
-use super::{Process, Program, free_port};
-use crate::http::Connection;
+use super::{ChildProcess, ProgramSpec, free_port};
+use crate::http::HttpConnection;
 
-const PROGRAM: Program = Program {
+const PROGRAM: ProgramSpec = ProgramSpec {
     name: "prometheus",
-    install: "apt-get install prometheus",
+    install_command: "apt-get install prometheus",
 };
 
 /// How long the server may take to become ready.
-const PATIENCE: Duration = Duration::from_secs(30);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A scrape target and the labels of its series.
 #[derive(Debug, Clone)]
-pub struct Target {
+pub struct ScrapeTarget {
     /// The address that serves `/metrics`.
     pub address: SocketAddr,
     /// Labels, as service discovery would set them.
@@ -32,8 +32,8 @@ pub struct Target {
 #[derive(Debug)]
 pub struct PrometheusServer {
     address: SocketAddr,
-    process: Process,
-    _folder: TempDir,
+    process: ChildProcess,
+    _dir: TempDir,
 }
 
 impl PrometheusServer {
@@ -41,9 +41,8 @@ impl PrometheusServer {
     ///
     /// # Panics
     /// If the server fails to start.
-    pub async fn start(targets: &[Target]) -> Self {
-        let folder =
-            TempDir::with_prefix("pawl-prometheus-").expect("the directory can be created");
+    pub async fn start(targets: &[ScrapeTarget]) -> Self {
+        let dir = TempDir::with_prefix("pawl-prometheus-").expect("the directory can be created");
         let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
 
         let groups: Vec<Value> = targets
@@ -61,33 +60,30 @@ impl PrometheusServer {
             "global": {"scrape_interval": "500ms", "scrape_timeout": "500ms"},
             "scrape_configs": [{"job_name": "pawl", "static_configs": groups}],
         });
-        let file = folder.path().join("prometheus.yml");
+        let file = dir.path().join("prometheus.yml");
         std::fs::write(&file, config.to_string()).expect("the directory is writable");
 
-        let process = Process::start(
+        let process = ChildProcess::start(
             PROGRAM,
             [
                 format!("--config.file={}", file.display()),
-                format!(
-                    "--storage.tsdb.path={}",
-                    folder.path().join("data").display()
-                ),
+                format!("--storage.tsdb.path={}", dir.path().join("data").display()),
                 format!("--web.listen-address={address}"),
             ],
             &[],
             None,
-            &folder.path().join("log"),
+            &dir.path().join("log"),
         );
         let server = Self {
             address,
             process,
-            _folder: folder,
+            _dir: dir,
         };
 
         let start = Instant::now();
         while !server.is_ready().await {
             assert!(
-                !server.process.has_ended() && start.elapsed() < PATIENCE,
+                !server.process.has_exited() && start.elapsed() < STARTUP_TIMEOUT,
                 "prometheus is not ready: {}",
                 server.process.log()
             );
@@ -101,8 +97,8 @@ impl PrometheusServer {
         matches!(self.get("/-/ready").await, Ok((StatusCode::OK, _)))
     }
 
-    async fn get(&self, path: &str) -> Result<(StatusCode, Bytes), crate::http::Error> {
-        let mut connection = Connection::open(self.address).await?;
+    async fn get(&self, path: &str) -> Result<(StatusCode, Bytes), crate::http::HttpError> {
+        let mut connection = HttpConnection::open(self.address).await?;
         connection.send(Method::GET, path, Bytes::new()).await
     }
 
@@ -119,14 +115,14 @@ impl PrometheusServer {
             .get(&format!("/api/v1/query?query={expression}"))
             .await
             .expect("the server responds");
-        let answer: Value = serde_json::from_slice(&body).expect("the response is JSON");
+        let response: Value = serde_json::from_slice(&body).expect("the response is JSON");
 
-        match answer["status"].as_str() {
-            Some("success") => Ok(answer["data"]["result"]
+        match response["status"].as_str() {
+            Some("success") => Ok(response["data"]["result"]
                 .as_array()
                 .cloned()
                 .unwrap_or_default()),
-            _ => Err(answer["error"].to_string()),
+            _ => Err(response["error"].to_string()),
         }
     }
 }

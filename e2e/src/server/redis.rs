@@ -14,23 +14,23 @@ use tempfile::TempDir;
 use tokio::time::Instant;
 
 use super::{
-    Process, Program,
-    certs::{Authority, Identity},
+    ChildProcess, ProgramSpec,
+    certs::{CertificateAuthority, TlsIdentity},
     free_port,
 };
 
 /// The server binary: Debian's `redis-server`, unless `PAWL_REDIS_SERVER` names another one, such
 /// as a newer Redis or Valkey.
-pub(super) static PROGRAM: LazyLock<Program> = LazyLock::new(|| Program {
+pub(super) static PROGRAM: LazyLock<ProgramSpec> = LazyLock::new(|| ProgramSpec {
     name: match std::env::var("PAWL_REDIS_SERVER") {
         Ok(program) if !program.is_empty() => program.leak(),
         _ => "redis-server",
     },
-    install: "apt-get install redis-server",
+    install_command: "apt-get install redis-server",
 });
 
 /// How long a server may take to start responding.
-const PATIENCE: Duration = Duration::from_secs(20);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Options for starting a server.
 #[derive(Clone, Default)]
@@ -39,7 +39,7 @@ pub struct RedisOptions {
     pub appendonly: bool,
     /// Enables TLS on a second port. Holds the CA certificate for verifying clients (`None` if they
     /// need no certificate) and the server's identity.
-    pub tls: Option<(Option<String>, Identity)>,
+    pub tls: Option<(Option<String>, TlsIdentity)>,
     /// The port of the primary, if this server is a replica.
     pub replica_of: Option<u16>,
     /// Additional directives, such as `maxmemory 3mb`, or
@@ -54,8 +54,8 @@ pub struct RedisServer {
     options: Arc<RedisOptions>,
     port: u16,
     tls_port: u16,
-    folder: TempDir,
-    process: Mutex<Option<Process>>,
+    dir: TempDir,
+    process: Mutex<Option<ChildProcess>>,
 }
 
 impl RedisServer {
@@ -71,7 +71,7 @@ impl RedisServer {
             let server = Self {
                 port: free_port(),
                 tls_port: free_port(),
-                folder: TempDir::with_prefix("pawl-redis-").expect("the directory can be created"),
+                dir: TempDir::with_prefix("pawl-redis-").expect("the directory can be created"),
                 options: Arc::clone(&options),
                 process: Mutex::new(None),
             };
@@ -118,12 +118,12 @@ impl RedisServer {
 
     /// Pauses the server (SIGSTOP).
     pub fn pause(&self) {
-        self.with(|process| process.signal(Signal::STOP));
+        self.with_process(|process| process.signal(Signal::STOP));
     }
 
     /// Resumes the server (SIGCONT).
     pub fn resume(&self) {
-        self.with(|process| process.signal(Signal::CONT));
+        self.with_process(|process| process.signal(Signal::CONT));
     }
 
     /// Kills the server and waits for it to exit.
@@ -135,7 +135,7 @@ impl RedisServer {
     ///
     /// # Panics
     /// If the server fails to start.
-    pub fn start_again(&self) {
+    pub fn restart(&self) {
         assert!(
             self.launch(),
             "redis-server failed to restart: {}",
@@ -144,10 +144,10 @@ impl RedisServer {
     }
 
     /// Deletes the persisted data. Call this after [`RedisServer::kill`].
-    pub fn forget(&self) {
+    pub fn delete_data(&self) {
         // The directory does not exist if the server has no append-only file.
         drop(std::fs::remove_dir_all(
-            self.folder.path().join("appendonlydir"),
+            self.dir.path().join("appendonlydir"),
         ));
     }
 
@@ -155,17 +155,17 @@ impl RedisServer {
     ///
     /// # Panics
     /// If the server cannot be reached or returns an error.
-    pub fn run<T: FromRedisValue>(&self, words: &[&str]) -> T {
-        self.try_run(words)
-            .unwrap_or_else(|error| panic!("{words:?}: {error}"))
+    pub fn run<T: FromRedisValue>(&self, args: &[&str]) -> T {
+        self.try_run(args)
+            .unwrap_or_else(|error| panic!("{args:?}: {error}"))
     }
 
     /// Like [`RedisServer::run`], but returns errors instead of panicking.
     ///
     /// # Errors
     /// If the server cannot be reached or returns an error.
-    pub fn try_run<T: FromRedisValue>(&self, words: &[&str]) -> RedisResult<T> {
-        command(words).query(&mut self.admin()?)
+    pub fn try_run<T: FromRedisValue>(&self, args: &[&str]) -> RedisResult<T> {
+        command(args).query(&mut self.connect()?)
     }
 
     /// Closes all normal and pub/sub client connections. Replicas stay connected.
@@ -176,7 +176,7 @@ impl RedisServer {
 
     /// How often a command has been called since startup or `CONFIG RESETSTAT`, including failed
     /// calls.
-    pub fn calls(&self, name: &str) -> u64 {
+    pub fn call_count(&self, name: &str) -> u64 {
         let stats: String = self.run(&["INFO", "commandstats"]);
         let prefix = format!("cmdstat_{name}:calls=");
         stats
@@ -189,26 +189,26 @@ impl RedisServer {
     pub fn log(&self) -> String {
         self.process()
             .as_ref()
-            .map(Process::log)
+            .map(ChildProcess::log)
             .unwrap_or_default()
     }
 
-    fn with(&self, act: impl FnOnce(&Process)) {
-        act(self.process().as_ref().expect("the server is running"));
+    fn with_process(&self, action: impl FnOnce(&ChildProcess)) {
+        action(self.process().as_ref().expect("the server is running"));
     }
 
-    fn process(&self) -> MutexGuard<'_, Option<Process>> {
+    fn process(&self) -> MutexGuard<'_, Option<ChildProcess>> {
         self.process.lock()
     }
 
-    fn admin(&self) -> RedisResult<Connection> {
+    fn connect(&self) -> RedisResult<Connection> {
         redis::Client::open(self.url())?.get_connection_with_timeout(Duration::from_secs(5))
     }
 
     /// Starts the process and waits until it responds. Returns `false` if it exits instead.
     fn launch(&self) -> bool {
-        let folder = self.folder.path();
-        let config = folder.join("redis.conf");
+        let dir = self.dir.path();
+        let config = dir.join("redis.conf");
         // Keep an existing file. A Sentinel may have rewritten it, and the server must keep its
         // role across a restart.
         if !config.exists() {
@@ -217,25 +217,25 @@ impl RedisServer {
         }
 
         let environment = &self.options.environment;
-        let process = Process::start(*PROGRAM, [&config], environment, None, &folder.join("log"));
+        let process = ChildProcess::start(*PROGRAM, [&config], environment, None, &dir.join("log"));
 
         let start = Instant::now();
         loop {
-            if process.has_ended() {
+            if process.has_exited() {
                 return false;
             }
 
             // A server with a password rejects the command, but that also shows that it is up.
-            let answer = self
-                .admin()
-                .and_then(|mut admin| command(&["PING"]).query::<String>(&mut admin));
-            match answer {
+            let reply = self
+                .connect()
+                .and_then(|mut connection| command(&["PING"]).query::<String>(&mut connection));
+            match reply {
                 Ok(_) => break,
                 Err(error) if matches!(error.code(), Some("NOAUTH" | "NOPERM")) => break,
                 Err(_) => sleep(Duration::from_millis(5)),
             }
             assert!(
-                start.elapsed() < PATIENCE,
+                start.elapsed() < STARTUP_TIMEOUT,
                 "redis-server does not respond: {}",
                 process.log()
             );
@@ -249,7 +249,7 @@ impl RedisServer {
         let mut lines = vec![
             format!("port {}", self.port),
             "bind 127.0.0.1".to_owned(),
-            format!("dir {}", self.folder.path().display()),
+            format!("dir {}", self.dir.path().display()),
             "save \"\"".to_owned(),
             "enable-debug-command yes".to_owned(),
             "repl-diskless-sync-delay 0".to_owned(),
@@ -259,15 +259,14 @@ impl RedisServer {
             lines.extend(["appendonly yes", "appendfsync always"].map(str::to_owned));
         }
 
-        if let Some((clients, identity)) = &self.options.tls {
-            let folder = self.folder.path();
-            identity.write(folder, "server");
-            let path = |name: &str| folder.join(name).display().to_string();
-            let authority = clients
+        if let Some((client_ca, identity)) = &self.options.tls {
+            let dir = self.dir.path();
+            identity.write(dir, "server");
+            let path = |name: &str| dir.join(name).display().to_string();
+            let authority = client_ca
                 .clone()
-                .unwrap_or_else(|| Authority::new("nobody").certificate());
-            std::fs::write(folder.join("clients.crt"), authority)
-                .expect("the directory is writable");
+                .unwrap_or_else(|| CertificateAuthority::new("nobody").certificate());
+            std::fs::write(dir.join("clients.crt"), authority).expect("the directory is writable");
             lines.extend([
                 format!("tls-port {}", self.tls_port),
                 format!("tls-cert-file {}", path("server.crt")),
@@ -275,7 +274,7 @@ impl RedisServer {
                 format!("tls-ca-cert-file {}", path("clients.crt")),
                 format!(
                     "tls-auth-clients {}",
-                    if clients.is_some() { "yes" } else { "no" }
+                    if client_ca.is_some() { "yes" } else { "no" }
                 ),
             ]);
         }
@@ -289,10 +288,10 @@ impl RedisServer {
     }
 }
 
-fn command(words: &[&str]) -> redis::Cmd {
+fn command(args: &[&str]) -> redis::Cmd {
     let mut command = redis::Cmd::new();
-    for word in words {
-        command.arg(word);
+    for arg in args {
+        command.arg(arg);
     }
     command
 }

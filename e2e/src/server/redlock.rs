@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use super::redis::{RedisOptions, RedisServer};
 
 /// How long to wait for the servers' uptime to become long enough.
-const PATIENCE: Duration = Duration::from_secs(30);
+const UPTIME_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A set of Redis servers without replication between them.
 pub struct RedisNodes(Vec<RedisServer>);
@@ -26,7 +26,7 @@ impl RedisNodes {
                 .map(|_| RedisServer::start(RedisOptions::default()))
                 .collect(),
         );
-        nodes.wait_until_old();
+        nodes.wait_until_eligible();
         nodes
     }
 
@@ -42,20 +42,20 @@ impl RedisNodes {
             node.kill();
         }
         for node in &self.0 {
-            node.start_again();
+            node.restart();
         }
-        self.wait_until_old();
+        self.wait_until_eligible();
     }
 
     /// Waits until all servers report an uptime of more than two seconds.
     ///
     /// # Panics
     /// If that takes more than 30 seconds.
-    pub fn wait_until_old(&self) {
+    pub fn wait_until_eligible(&self) {
         let start = Instant::now();
         while !self.0.iter().all(|node| uptime(node) > 2) {
             assert!(
-                start.elapsed() < PATIENCE,
+                start.elapsed() < UPTIME_TIMEOUT,
                 "the servers' uptime does not increase"
             );
             sleep(Duration::from_millis(50));

@@ -7,24 +7,24 @@ use tokio::time::Instant;
 use super::redis::RedisServer;
 
 /// How long a failover, or the synchronization after it, may take on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(30);
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Two servers, one of which replicates the other.
 ///
 /// This type does not promote the replica itself. It relies on Sentinels, or on the other nodes of
 /// a Redis Cluster, to replace an unresponsive primary.
 #[derive(Clone, Copy)]
-pub struct Pair<'a>(pub [&'a RedisServer; 2]);
+pub struct ReplicationPair<'a>(pub [&'a RedisServer; 2]);
 
-impl<'a> Pair<'a> {
+impl<'a> ReplicationPair<'a> {
     /// Returns the current primary, waiting for one if necessary.
     ///
     /// # Panics
     /// If neither server becomes the primary in time.
     pub fn primary(self) -> &'a RedisServer {
         let mut found = None;
-        until("a server is the primary", || {
-            found = self.0.into_iter().find(|server| leads(server));
+        wait_until("a server is the primary", || {
+            found = self.0.into_iter().find(|server| is_primary(server));
             found.is_some()
         });
         found.unwrap_or(self.0[0])
@@ -35,11 +35,13 @@ impl<'a> Pair<'a> {
     ///
     /// # Panics
     /// If that takes too long.
-    pub fn settled(self) -> (&'a RedisServer, &'a RedisServer) {
+    pub fn wait_until_synced(self) -> (&'a RedisServer, &'a RedisServer) {
         let [a, b] = self.0;
         let mut found = None;
-        until("the replica has caught up", || {
-            found = [(a, b), (b, a)].into_iter().find(|(x, y)| follows(x, y));
+        wait_until("the replica has caught up", || {
+            found = [(a, b), (b, a)]
+                .into_iter()
+                .find(|(primary, replica)| is_caught_up(primary, replica));
             found.is_some()
         });
         found.unwrap_or((a, b))
@@ -50,13 +52,13 @@ impl<'a> Pair<'a> {
     /// # Panics
     /// If the primary is not replaced.
     pub fn crash_primary(self) {
-        let (primary, replica) = self.settled();
+        let (primary, replica) = self.wait_until_synced();
 
         primary.kill();
-        until_it_leads(replica);
+        wait_until_primary(replica);
 
-        primary.start_again();
-        self.settled();
+        primary.restart();
+        self.wait_until_synced();
     }
 
     /// Pauses the primary for at least `duration`, and until it has been replaced. When it resumes,
@@ -64,15 +66,15 @@ impl<'a> Pair<'a> {
     ///
     /// # Panics
     /// If the primary is not replaced.
-    pub fn pause_primary(self, time: Duration) {
-        let (primary, replica) = self.settled();
+    pub fn pause_primary(self, duration: Duration) {
+        let (primary, replica) = self.wait_until_synced();
 
         primary.pause();
-        sleep(time);
-        until_it_leads(replica);
+        sleep(duration);
+        wait_until_primary(replica);
 
         primary.resume();
-        self.settled();
+        self.wait_until_synced();
     }
 
     /// Fails over to a replica that was paused for `duration`, so that it misses the primary's
@@ -80,18 +82,18 @@ impl<'a> Pair<'a> {
     ///
     /// # Panics
     /// If the primary is not replaced.
-    pub fn lose_writes(self, time: Duration) {
-        let (primary, replica) = self.settled();
+    pub fn fail_over_losing_writes(self, duration: Duration) {
+        let (primary, replica) = self.wait_until_synced();
 
         replica.pause();
-        sleep(time);
+        sleep(duration);
 
         primary.kill();
         replica.resume();
-        until_it_leads(replica);
+        wait_until_primary(replica);
 
-        primary.start_again();
-        self.settled();
+        primary.restart();
+        self.wait_until_synced();
     }
 
     /// Kills both servers and restarts them with their data.
@@ -100,27 +102,27 @@ impl<'a> Pair<'a> {
     /// If a server fails to start.
     pub fn restart(self) {
         self.0.into_iter().for_each(RedisServer::kill);
-        self.0.into_iter().for_each(RedisServer::start_again);
+        self.0.into_iter().for_each(RedisServer::restart);
     }
 }
 
-fn replication(server: &RedisServer) -> String {
+fn replication_info(server: &RedisServer) -> String {
     server.try_run(&["INFO", "replication"]).unwrap_or_default()
 }
 
-fn leads(server: &RedisServer) -> bool {
-    replication(server).contains("role:master")
+fn is_primary(server: &RedisServer) -> bool {
+    replication_info(server).contains("role:master")
 }
 
 /// Waits until a replica has been promoted.
-pub(super) fn until_it_leads(replica: &RedisServer) {
-    until("the replica is the primary", || leads(replica));
+pub(super) fn wait_until_primary(replica: &RedisServer) {
+    wait_until("the replica is the primary", || is_primary(replica));
 }
 
 /// Returns whether `replica` has all the writes that `primary` had when this call began.
-fn follows(primary: &RedisServer, replica: &RedisServer) -> bool {
-    let primary_info = replication(primary);
-    let replica_info = replication(replica);
+fn is_caught_up(primary: &RedisServer, replica: &RedisServer) -> bool {
+    let primary_info = replication_info(primary);
+    let replica_info = replication_info(replica);
     let offset = |info: &str, name: &str| -> Option<u64> {
         let line = info.lines().find_map(|line| line.strip_prefix(name));
         line?.trim().parse().ok()
@@ -137,12 +139,12 @@ fn follows(primary: &RedisServer, replica: &RedisServer) -> bool {
 ///
 /// # Panics
 /// On timeout, with `description` in the message.
-pub(super) fn until(what: &str, mut is_so: impl FnMut() -> bool) {
+pub(super) fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
-    while !is_so() {
+    while !condition() {
         assert!(
-            start.elapsed() < PATIENCE,
-            "timed out after {PATIENCE:?} waiting until {what}"
+            start.elapsed() < FAILOVER_TIMEOUT,
+            "timed out after {FAILOVER_TIMEOUT:?} waiting until {description}"
         );
         sleep(Duration::from_millis(20));
     }

@@ -7,15 +7,15 @@ use tempfile::TempDir;
 use tokio::time::Instant;
 
 use super::{
-    Process,
-    certs::{Authority, Identity},
+    ChildProcess,
+    certs::{CertificateAuthority, TlsIdentity},
     free_port,
     redis::{PROGRAM, RedisOptions, RedisServer},
-    replication::{Pair, until, until_it_leads},
+    replication::{ReplicationPair, wait_until, wait_until_primary},
 };
 
 /// The name under which the Sentinels monitor the primary.
-pub const PRIMARY: &str = "main";
+pub const PRIMARY_NAME: &str = "main";
 
 /// Arguments for `SENTINEL DEBUG` that shorten the Sentinels' polling periods, in milliseconds.
 /// With the defaults, they take up to ten seconds to notice a change.
@@ -26,7 +26,7 @@ pub const PRIMARY: &str = "main";
 ///   read once a second during a failover.
 /// * The other Sentinels must learn of a promotion within four publish periods. Otherwise they
 ///   demote the new primary again.
-const PERIODS: [&str; 10] = [
+const DEBUG_PERIODS: [&str; 10] = [
     "info-period",
     "200",
     "publish-period",
@@ -51,21 +51,21 @@ pub struct SentinelOptions {
     /// Options for both Redis servers.
     pub servers: RedisOptions,
     /// If set, servers, Sentinels and clients use mutual TLS with certificates from this CA.
-    pub authority: Option<Arc<Authority>>,
+    pub authority: Option<Arc<CertificateAuthority>>,
 }
 
 /// Two Redis servers, of which one is the primary, and three Sentinels.
 pub struct SentinelSet {
     servers: [RedisServer; 2],
-    sentinels: Vec<Sentinel>,
+    sentinels: Vec<SentinelProcess>,
     password: String,
-    _folder: TempDir,
+    _dir: TempDir,
 }
 
-struct Sentinel {
+struct SentinelProcess {
     port: u16,
     tls_port: u16,
-    process: Process,
+    process: ChildProcess,
 }
 
 impl SentinelSet {
@@ -90,8 +90,11 @@ impl SentinelSet {
     /// If the processes fail to start or to discover each other.
     pub fn start_with(options: SentinelOptions) -> Self {
         let identity = options.authority.as_ref().map(|authority| {
-            let clients = Some(authority.certificate());
-            (clients, authority.issue(&["127.0.0.1", "localhost"], false))
+            let client_ca = Some(authority.certificate());
+            (
+                client_ca,
+                authority.issue(&["127.0.0.1", "localhost"], false),
+            )
         });
         let mut servers = options.servers.clone();
         if identity.is_some() {
@@ -100,55 +103,58 @@ impl SentinelSet {
         }
 
         let primary = RedisServer::start(servers.clone());
-        let watched = match identity {
+        let primary_port = match identity {
             Some(_) => primary.tls_port(),
             None => primary.port(),
         };
         let replica = RedisServer::start(RedisOptions {
-            replica_of: Some(watched),
+            replica_of: Some(primary_port),
             ..servers
         });
 
-        let folder = TempDir::with_prefix("pawl-sentinel-").expect("the directory can be created");
+        let dir = TempDir::with_prefix("pawl-sentinel-").expect("the directory can be created");
         let identity = identity.map(|(_, identity)| identity);
         let sentinels = (0..3).map(|index| {
-            Sentinel::start(&options, identity.as_ref(), watched, folder.path(), index)
+            SentinelProcess::start(&options, identity.as_ref(), primary_port, dir.path(), index)
         });
         let set = Self {
             sentinels: sentinels.collect(),
             servers: [primary, replica],
             password: options.password.unwrap_or_default().to_owned(),
-            _folder: folder,
+            _dir: dir,
         };
 
-        let debug: Vec<&str> = ["SENTINEL", "DEBUG"].into_iter().chain(PERIODS).collect();
+        let debug: Vec<&str> = ["SENTINEL", "DEBUG"]
+            .into_iter()
+            .chain(DEBUG_PERIODS)
+            .collect();
         for index in 0..3 {
-            until("a Sentinel responds", || {
-                set.ask::<String>(index, &debug).is_ok()
+            wait_until("a Sentinel responds", || {
+                set.query::<String>(index, &debug).is_ok()
             });
         }
 
-        until("the Sentinels know each other and the replica", || {
+        wait_until("the Sentinels know each other and the replica", || {
             (0..3).all(|index| {
-                set.known_to(index).is_ok_and(|known| {
-                    known["num-other-sentinels"] == "2"
-                        && known["num-slaves"] == "1"
-                        && known["flags"] == "master"
+                set.primary_state(index).is_ok_and(|state| {
+                    state["num-other-sentinels"] == "2"
+                        && state["num-slaves"] == "1"
+                        && state["flags"] == "master"
                 })
             })
         });
-        set.pair().settled();
+        set.pair().wait_until_synced();
 
         set
     }
 
     /// The state of the primary, as one Sentinel sees it.
-    fn known_to(&self, sentinel: usize) -> RedisResult<HashMap<String, String>> {
-        self.ask(sentinel, &["SENTINEL", "MASTER", PRIMARY])
+    fn primary_state(&self, sentinel: usize) -> RedisResult<HashMap<String, String>> {
+        self.query(sentinel, &["SENTINEL", "MASTER", PRIMARY_NAME])
     }
 
     /// The Sentinels' plaintext addresses, as `host:port`.
-    pub fn nodes(&self) -> Vec<String> {
+    pub fn addresses(&self) -> Vec<String> {
         let ports = self.ports().into_iter();
         ports.map(|port| format!("127.0.0.1:{port}")).collect()
     }
@@ -159,28 +165,28 @@ impl SentinelSet {
     }
 
     /// The Sentinels' TLS addresses, as `host:port`.
-    pub fn tls_nodes(&self) -> Vec<String> {
+    pub fn tls_addresses(&self) -> Vec<String> {
         let ports = self.sentinels.iter().map(|node| node.tls_port);
         ports.map(|port| format!("127.0.0.1:{port}")).collect()
     }
 
     /// Both servers, regardless of their current roles.
-    pub const fn pair(&self) -> Pair<'_> {
-        Pair([&self.servers[0], &self.servers[1]])
+    pub const fn pair(&self) -> ReplicationPair<'_> {
+        ReplicationPair([&self.servers[0], &self.servers[1]])
     }
 
     /// The server that started as the primary.
-    pub fn first(&self) -> &RedisServer {
+    pub fn initial_primary(&self) -> &RedisServer {
         &self.servers[0]
     }
 
     /// The server that started as the replica.
-    pub fn second(&self) -> &RedisServer {
+    pub fn initial_replica(&self) -> &RedisServer {
         &self.servers[1]
     }
 
     /// The process of the Sentinel at `index`.
-    pub fn sentinel(&self, index: usize) -> &Process {
+    pub fn sentinel(&self, index: usize) -> &ChildProcess {
         &self.sentinels[index].process
     }
 
@@ -190,14 +196,14 @@ impl SentinelSet {
     /// # Panics
     /// If the replica is not promoted in time.
     pub fn fail_over(&self) {
-        self.pair().settled();
-        self.order_failover();
-        self.second_leads();
+        self.pair().wait_until_synced();
+        self.request_failover();
+        self.wait_for_promotion();
     }
 
-    fn order_failover(&self) {
-        until("the Sentinels agree to a failover", || {
-            self.ask::<String>(0, &["SENTINEL", "FAILOVER", PRIMARY])
+    fn request_failover(&self) {
+        wait_until("the Sentinels agree to a failover", || {
+            self.query::<String>(0, &["SENTINEL", "FAILOVER", PRIMARY_NAME])
                 .is_ok()
         });
     }
@@ -207,9 +213,9 @@ impl SentinelSet {
     ///
     /// # Panics
     /// If the primary is not replaced.
-    pub fn isolate_primary(&self, time: Duration) {
+    pub fn isolate_primary(&self, duration: Duration) {
         let start = Instant::now();
-        self.isolate_primary_until(|| start.elapsed() >= time);
+        self.isolate_primary_until(|| start.elapsed() >= duration);
     }
 
     /// Like [`Self::isolate_primary`], but lasts until `is_over` returns `true`.
@@ -217,25 +223,25 @@ impl SentinelSet {
     /// # Panics
     /// If the primary is not replaced, or `is_over` does not return `true` in time.
     pub fn isolate_primary_until(&self, is_over: impl FnMut() -> bool) {
-        let (primary, replica) = self.pair().settled();
+        let (primary, replica) = self.pair().wait_until_synced();
         // Revokes (`-`) or grants (`+`) the commands that Sentinels use to demote a primary.
-        let change = |sign: &str| {
-            let rights =
-                ["replicaof", "slaveof", "client|kill"].map(|right| format!("{sign}{right}"));
-            let mut words = vec!["ACL", "SETUSER", "default"];
-            words.extend(rights.iter().map(String::as_str));
-            primary.try_run::<String>(&words)
+        let change_acl = |sign: &str| {
+            let rules =
+                ["replicaof", "slaveof", "client|kill"].map(|command| format!("{sign}{command}"));
+            let mut args = vec!["ACL", "SETUSER", "default"];
+            args.extend(rules.iter().map(String::as_str));
+            primary.try_run::<String>(&args)
         };
 
-        change("-").expect("the commands can be revoked");
-        self.order_failover();
-        until_it_leads(replica);
-        until("the isolation of the primary is over", is_over);
+        change_acl("-").expect("the commands can be revoked");
+        self.request_failover();
+        wait_until_primary(replica);
+        wait_until("the isolation of the primary is over", is_over);
 
         // The Sentinels may demote the server immediately, and close this connection before the
         // reply arrives.
-        drop(change("+"));
-        self.pair().settled();
+        drop(change_acl("+"));
+        self.pair().wait_until_synced();
     }
 
     /// Waits until two Sentinels report the initial replica as the primary. If the old primary is
@@ -243,18 +249,18 @@ impl SentinelSet {
     ///
     /// # Panics
     /// If the replica is not promoted in time.
-    pub fn second_leads(&self) {
-        let port = self.second().port().to_string();
-        until("the replica is the primary", || {
+    pub fn wait_for_promotion(&self) {
+        let port = self.initial_replica().port().to_string();
+        wait_until("the replica is the primary", || {
             (0..2).all(|index| {
-                self.known_to(index)
-                    .is_ok_and(|known| known["port"] == port)
+                self.primary_state(index)
+                    .is_ok_and(|state| state["port"] == port)
             })
         });
     }
 
     /// Runs a command on one Sentinel.
-    fn ask<T: FromRedisValue>(&self, sentinel: usize, words: &[&str]) -> RedisResult<T> {
+    fn query<T: FromRedisValue>(&self, sentinel: usize, args: &[&str]) -> RedisResult<T> {
         let port = self.sentinels[sentinel].port;
         let login = if self.password.is_empty() {
             String::new()
@@ -265,20 +271,20 @@ impl SentinelSet {
         let mut connection = client.get_connection_with_timeout(Duration::from_secs(5))?;
 
         let mut command = redis::Cmd::new();
-        for word in words {
-            command.arg(word);
+        for arg in args {
+            command.arg(arg);
         }
         command.query(&mut connection)
     }
 }
 
-impl Sentinel {
+impl SentinelProcess {
     /// Starts a Sentinel that monitors the primary on `primary_port`.
     fn start(
         options: &SentinelOptions,
-        identity: Option<&Identity>,
-        watched: u16,
-        folder: &Path,
+        identity: Option<&TlsIdentity>,
+        primary_port: u16,
+        dir: &Path,
         index: usize,
     ) -> Self {
         let port = free_port();
@@ -287,14 +293,14 @@ impl Sentinel {
         let mut lines = vec![
             format!("port {port}"),
             "bind 127.0.0.1".to_owned(),
-            format!("dir {}", folder.display()),
-            format!("sentinel monitor {PRIMARY} 127.0.0.1 {watched} 2"),
+            format!("dir {}", dir.display()),
+            format!("sentinel monitor {PRIMARY_NAME} 127.0.0.1 {primary_port} 2"),
             format!(
-                "sentinel down-after-milliseconds {PRIMARY} {}",
+                "sentinel down-after-milliseconds {PRIMARY_NAME} {}",
                 options.down_after.as_millis()
             ),
             // The next failover can start no earlier than twice this timeout after the last.
-            format!("sentinel failover-timeout {PRIMARY} 3000"),
+            format!("sentinel failover-timeout {PRIMARY_NAME} 3000"),
         ];
         if let Some(password) = options.password {
             lines.push(format!("requirepass {password}"));
@@ -302,34 +308,31 @@ impl Sentinel {
         }
         if let (Some(identity), Some(authority)) = (identity, &options.authority) {
             let name = format!("sentinel-{index}");
-            let clients = folder.join(format!("{name}-clients.crt"));
-            identity.write(folder, &name);
-            std::fs::write(&clients, authority.certificate()).expect("the directory is writable");
+            let client_ca = dir.join(format!("{name}-clients.crt"));
+            identity.write(dir, &name);
+            std::fs::write(&client_ca, authority.certificate()).expect("the directory is writable");
             lines.extend([
                 format!("tls-port {tls_port}"),
                 format!(
                     "tls-cert-file {}",
-                    folder.join(format!("{name}.crt")).display()
+                    dir.join(format!("{name}.crt")).display()
                 ),
-                format!(
-                    "tls-key-file {}",
-                    folder.join(format!("{name}.key")).display()
-                ),
-                format!("tls-ca-cert-file {}", clients.display()),
+                format!("tls-key-file {}", dir.join(format!("{name}.key")).display()),
+                format!("tls-ca-cert-file {}", client_ca.display()),
                 "tls-replication yes".to_owned(),
             ]);
         }
         lines.extend(options.directives.iter().cloned());
 
-        let config = folder.join(format!("sentinel-{index}.conf"));
+        let config = dir.join(format!("sentinel-{index}.conf"));
         std::fs::write(&config, lines.join("\n") + "\n").expect("the directory is writable");
 
-        let log = folder.join(format!("log-{index}"));
+        let log = dir.join(format!("log-{index}"));
         let arguments = [config.as_os_str(), "--sentinel".as_ref()];
         Self {
             port,
             tls_port,
-            process: Process::start(*PROGRAM, arguments, &[], None, &log),
+            process: ChildProcess::start(*PROGRAM, arguments, &[], None, &log),
         }
     }
 }

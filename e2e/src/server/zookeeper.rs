@@ -15,32 +15,32 @@ use rustix::process::Signal;
 use tempfile::TempDir;
 use tokio::time::Instant;
 
-use super::{Process, Program, certs::Identity, free_port};
+use super::{ChildProcess, ProgramSpec, certs::TlsIdentity, free_port};
 
 pub mod ensemble;
 
-const PROGRAM: Program = Program {
+const PROGRAM: ProgramSpec = ProgramSpec {
     name: "java",
-    install: "apt-get install zookeeper",
+    install_command: "apt-get install zookeeper",
 };
 
 /// Debian's server JAR. Its manifest lists the other JARs that it needs.
-const ARCHIVE: &str = "/usr/share/java/zookeeper.jar";
+const SERVER_JAR: &str = "/usr/share/java/zookeeper.jar";
 
 /// The environment variable that overrides the class path to test another server version, for
 /// example `/opt/zookeeper/lib/*`.
-const CLASS_PATH: &str = "PAWL_ZOOKEEPER_CLASS_PATH";
+const CLASS_PATH_ENV: &str = "PAWL_ZOOKEEPER_CLASS_PATH";
 
 /// How long a server may take to start serving clients.
-const PATIENCE: Duration = Duration::from_secs(50);
+const SERVER_TIMEOUT: Duration = Duration::from_secs(50);
 
 /// A ZooKeeper server on a free loopback port. It allows session timeouts from 2 to 20 ticks.
 pub struct ZookeeperServer {
     port: u16,
-    folder: TempDir,
+    dir: TempDir,
     /// The directory with the certificates, which the server reads for each connection.
     certificates: Option<TempDir>,
-    process: Mutex<Option<Process>>,
+    process: Mutex<Option<ChildProcess>>,
 }
 
 impl ZookeeperServer {
@@ -59,18 +59,18 @@ impl ZookeeperServer {
     ///
     /// # Panics
     /// If the server fails to start.
-    pub fn start_with_tls(tick: Duration, identity: &Identity, authority: &str) -> (Self, u16) {
-        let folder = TempDir::with_prefix("pawl-zookeeper-").expect("the directory can be created");
-        let file = |name: &str, text: &str| {
-            let path = folder.path().join(name);
+    pub fn start_with_tls(tick: Duration, identity: &TlsIdentity, authority: &str) -> (Self, u16) {
+        let dir = TempDir::with_prefix("pawl-zookeeper-").expect("the directory can be created");
+        let write_file = |name: &str, text: &str| {
+            let path = dir.path().join(name);
             std::fs::write(&path, text).expect("the directory is writable");
             path.display().to_string()
         };
-        let own = file(
+        let key_store = write_file(
             "own.pem",
             &format!("{}{}", identity.certificate, identity.key),
         );
-        let trusted = file("trusted.pem", authority);
+        let trust_store = write_file("trusted.pem", authority);
 
         let port = Cell::new(0);
         let mut server = Self::start_with(tick, || {
@@ -79,22 +79,22 @@ impl ZookeeperServer {
                 format!("secureClientPort={}", port.get()),
                 "secureClientPortAddress=127.0.0.1".to_owned(),
                 "serverCnxnFactory=org.apache.zookeeper.server.NettyServerCnxnFactory".to_owned(),
-                format!("ssl.keyStore.location={own}"),
-                format!("ssl.trustStore.location={trusted}"),
+                format!("ssl.keyStore.location={key_store}"),
+                format!("ssl.trustStore.location={trust_store}"),
             ]
         });
-        server.certificates = Some(folder);
+        server.certificates = Some(dir);
 
         (server, port.get())
     }
 
     /// Starts a standalone server with extra configuration lines. They are regenerated for each
     /// attempt, so that a retry can use new ports.
-    fn start_with(tick: Duration, lines: impl Fn() -> Vec<String>) -> Self {
+    fn start_with(tick: Duration, extra_lines: impl Fn() -> Vec<String>) -> Self {
         for _ in 0..5 {
-            let server = Self::new(tick, &lines());
+            let server = Self::new(tick, &extra_lines());
             server.launch();
-            if server.wait() {
+            if server.wait_until_serving() {
                 return server;
             }
 
@@ -108,32 +108,32 @@ impl ZookeeperServer {
     }
 
     /// Configures a server without starting it.
-    fn new(tick: Duration, more: &[String]) -> Self {
+    fn new(tick: Duration, extra_lines: &[String]) -> Self {
         assert!(
-            std::env::var_os(CLASS_PATH).is_some() || Path::new(ARCHIVE).exists(),
+            std::env::var_os(CLASS_PATH_ENV).is_some() || Path::new(SERVER_JAR).exists(),
             "ZooKeeper is not installed: {}",
-            PROGRAM.install
+            PROGRAM.install_command
         );
 
         let server = Self {
             port: free_port(),
-            folder: TempDir::with_prefix("pawl-zookeeper-").expect("the directory can be created"),
+            dir: TempDir::with_prefix("pawl-zookeeper-").expect("the directory can be created"),
             certificates: None,
             process: Mutex::new(None),
         };
 
-        let folder = server.folder.path().display();
+        let dir = server.dir.path().display();
         let lines = [
             format!("tickTime={}", tick.as_millis()),
-            format!("dataDir={folder}/data"),
+            format!("dataDir={dir}/data"),
             format!("clientPort={}", server.port),
             "clientPortAddress=127.0.0.1".to_owned(),
             "admin.enableServer=false".to_owned(),
             // All sidecars of a test connect from the same address, so lift the per-address limit.
             "maxClientCnxns=0".to_owned(),
         ];
-        let config = [&lines, more].concat().join("\n");
-        std::fs::write(server.folder.path().join("zoo.cfg"), config)
+        let config = [&lines, extra_lines].concat().join("\n");
+        std::fs::write(server.dir.path().join("zoo.cfg"), config)
             .expect("the configuration can be written");
 
         server
@@ -166,7 +166,11 @@ impl ZookeeperServer {
     pub fn crash_and_restart(&self) {
         self.kill();
         self.launch();
-        assert!(self.wait(), "ZooKeeper failed to restart: {}", self.log());
+        assert!(
+            self.wait_until_serving(),
+            "ZooKeeper failed to restart: {}",
+            self.log()
+        );
     }
 
     /// Backs up the server's data to `dir`, or restores it from there if `is_restore` is set. The
@@ -174,16 +178,16 @@ impl ZookeeperServer {
     ///
     /// # Panics
     /// If a file cannot be copied.
-    pub fn copy_data(&self, folder: &Path, is_restored: bool) {
-        let data = self.folder.path().join("data");
-        let (from, to) = if is_restored {
-            (folder, data.as_path())
+    pub fn copy_data(&self, dir: &Path, is_restore: bool) {
+        let data = self.dir.path().join("data");
+        let (from, to) = if is_restore {
+            (dir, data.as_path())
         } else {
-            (data.as_path(), folder)
+            (data.as_path(), dir)
         };
 
         let _ = std::fs::remove_dir_all(to);
-        copy(from, to).expect("the data can be copied");
+        copy_dir(from, to).expect("the data can be copied");
     }
 
     /// Runs a command such as `ls -R /pawl` in ZooKeeper's own client (the one behind `zkCli.sh`),
@@ -191,7 +195,7 @@ impl ZookeeperServer {
     ///
     /// # Panics
     /// If the client cannot be started.
-    pub fn run(&self, command: &[&str]) -> String {
+    pub fn run_cli(&self, command: &[&str]) -> String {
         let server = format!("127.0.0.1:{}", self.port);
         let output = Command::new(PROGRAM.name)
             .args(["-XX:TieredStopAtLevel=1", "-cp", &class_path()])
@@ -206,23 +210,23 @@ impl ZookeeperServer {
     ///
     /// # Panics
     /// If the server does not respond.
-    pub fn nodes(&self) -> usize {
-        self.count("Node count: ")
+    pub fn znode_count(&self) -> usize {
+        self.status_counter("Node count: ")
     }
 
     /// The number of requests that the server has received.
     ///
     /// # Panics
     /// If the server does not respond.
-    pub fn received(&self) -> usize {
-        self.count("Received: ")
+    pub fn request_count(&self) -> usize {
+        self.status_counter("Received: ")
     }
 
     /// The id of the last transaction (zxid), which increases with every write.
     ///
     /// # Panics
     /// If the server does not respond.
-    pub fn writes(&self) -> u64 {
+    pub fn last_zxid(&self) -> u64 {
         let status = self.status().expect("the server responds");
         let zxid = status
             .lines()
@@ -232,15 +236,15 @@ impl ZookeeperServer {
     }
 
     /// Parses the number that follows `label` in the server's status.
-    fn count(&self, name: &str) -> usize {
+    fn status_counter(&self, label: &str) -> usize {
         let status = self.status().expect("the server responds");
-        let count = status.lines().find_map(|line| line.strip_prefix(name));
+        let count = status.lines().find_map(|line| line.strip_prefix(label));
         count.and_then(|count| count.parse().ok()).expect(&status)
     }
 
     /// The server's log, including the output from before any restart.
     pub fn log(&self) -> String {
-        std::fs::read_to_string(self.folder.path().join("log")).unwrap_or_default()
+        std::fs::read_to_string(self.dir.path().join("log")).unwrap_or_default()
     }
 
     /// Starts the process without waiting for it.
@@ -260,27 +264,32 @@ impl ZookeeperServer {
             "org.apache.zookeeper.server.quorum.QuorumPeerMain",
         ]
         .map(str::to_owned);
-        let config = self.folder.path().join("zoo.cfg").display().to_string();
+        let config = self.dir.path().join("zoo.cfg").display().to_string();
 
-        let process = Process::start(
+        let process = ChildProcess::start(
             PROGRAM,
             arguments.into_iter().chain([config]),
             &[],
             None,
-            &self.folder.path().join("log"),
+            &self.dir.path().join("log"),
         );
         *self.process.lock() = Some(process);
     }
 
     /// Waits until the server serves clients. Returns `false` if it exits instead.
-    fn wait(&self) -> bool {
+    fn wait_until_serving(&self) -> bool {
         let start = Instant::now();
         while self.mode().is_none() {
-            if self.process.lock().as_ref().is_none_or(Process::has_ended) {
+            if self
+                .process
+                .lock()
+                .as_ref()
+                .is_none_or(ChildProcess::has_exited)
+            {
                 return false;
             }
             assert!(
-                start.elapsed() < PATIENCE,
+                start.elapsed() < SERVER_TIMEOUT,
                 "ZooKeeper does not respond: {}",
                 self.log()
             );
@@ -303,9 +312,9 @@ impl ZookeeperServer {
         stream.set_read_timeout(Some(Duration::from_secs(5)))?;
         stream.write_all(b"srvr")?;
 
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer)?;
-        Ok(answer)
+        let mut response = String::new();
+        stream.read_to_string(&mut response)?;
+        Ok(response)
     }
 
     fn signal(&self, signal: Signal) {
@@ -317,17 +326,17 @@ impl ZookeeperServer {
 
 fn class_path() -> String {
     // TLS needs a JAR that is missing from Debian's manifest.
-    let debian = || format!("{ARCHIVE}:/usr/share/java/netty-codec.jar");
-    std::env::var(CLASS_PATH).unwrap_or_else(|_| debian())
+    let debian = || format!("{SERVER_JAR}:/usr/share/java/netty-codec.jar");
+    std::env::var(CLASS_PATH_ENV).unwrap_or_else(|_| debian())
 }
 
-fn copy(from: &Path, to: &Path) -> std::io::Result<()> {
+fn copy_dir(from: &Path, to: &Path) -> std::io::Result<()> {
     std::fs::create_dir_all(to)?;
     for entry in std::fs::read_dir(from)? {
         let entry = entry?;
         let target = to.join(entry.file_name());
         if entry.file_type()?.is_dir() {
-            copy(&entry.path(), &target)?;
+            copy_dir(&entry.path(), &target)?;
         } else {
             std::fs::copy(entry.path(), target)?;
         }

@@ -4,27 +4,28 @@
 use std::thread;
 
 use pawl_e2e::{
-    chart::folder,
+    chart::chart_dir,
     cluster::images::{ETCD, POSTGRES, REDIS, ZOOKEEPER},
 };
 
 use super::{
-    kube::{Kube, PATIENCE},
+    kube::{KubeCluster, TIMEOUT_SECS},
     monitoring,
 };
 
 pub(super) const NAMESPACE: &str = "bank";
 
 /// The image tags. They look like numbers, so they must be passed to Helm as strings.
-const TAGS: &str = "postgres.image.tag=1,redis.image.tag=1,etcd.image.tag=1,zookeeper.image.tag=1";
+const IMAGE_TAGS: &str =
+    "postgres.image.tag=1,redis.image.tag=1,etcd.image.tag=1,zookeeper.image.tag=1";
 
 /// Returns the chart values for a bank under load, in the format of `helm --set`.
-fn values(mode: &str, replicas: u32) -> String {
-    let image = |name: &str| {
+fn chart_values(mode: &str, replicas: u32) -> String {
+    let repository_of = |name: &str| {
         let (repository, _) = name.rsplit_once(':').unwrap();
         repository.to_owned()
     };
-    let [postgres, redis, etcd, zookeeper] = [POSTGRES, REDIS, ETCD, ZOOKEEPER].map(image);
+    let [postgres, redis, etcd, zookeeper] = [POSTGRES, REDIS, ETCD, ZOOKEEPER].map(repository_of);
 
     // Without a lock, the rate must be high enough for deductions to overlap. With a lock, it must
     // not exceed the lock's throughput.
@@ -38,35 +39,35 @@ fn values(mode: &str, replicas: u32) -> String {
 }
 
 /// Installs the bank with its database and a load generator that sends deductions continuously.
-pub(super) fn install(kube: &Kube, mode: &str, replicas: u32) {
-    let chart = folder("pawl-demo");
-    kube.release(
+pub(super) fn install(kube: &KubeCluster, mode: &str, replicas: u32) {
+    let chart = chart_dir("pawl-demo");
+    kube.install_chart(
         "pawl-demo",
         &chart,
         NAMESPACE,
-        &values(mode, replicas),
-        TAGS,
+        &chart_values(mode, replicas),
+        IMAGE_TAGS,
     );
 }
 
 /// Uninstalls the bank and waits until its pods are gone. Otherwise the next installation could
 /// connect to the old database.
-pub(super) fn uninstall(kube: &Kube) {
+pub(super) fn uninstall(kube: &KubeCluster) {
     kube.helm(&["uninstall", "pawl-demo", "--namespace", NAMESPACE, "--wait"])
         .unwrap();
-    kube.until("the bank's pods are gone", PATIENCE, || {
+    kube.wait_until("the bank's pods are gone", TIMEOUT_SECS, || {
         let pods = kube.run(&["get", "pods", "-n", NAMESPACE, "-o", "name"]);
         pods.trim().is_empty().then_some(())
     });
 }
 
 /// Returns the value of one of the bank's metrics, summed over all its series.
-pub(super) fn metric(kube: &Kube, name: &str) -> Option<f64> {
+pub(super) fn metric(kube: &KubeCluster, name: &str) -> Option<f64> {
     metric_in(kube, NAMESPACE, name)
 }
 
-fn metric_in(kube: &Kube, namespace: &str, name: &str) -> Option<f64> {
-    let text = kube.proxy(namespace, "pawl-demo:http/metrics")?;
+fn metric_in(kube: &KubeCluster, namespace: &str, name: &str) -> Option<f64> {
+    let text = kube.proxy_get(namespace, "pawl-demo:http/metrics")?;
     let sum = text
         .lines()
         .filter(|line| line.starts_with(name))
@@ -75,30 +76,30 @@ fn metric_in(kube: &Kube, namespace: &str, name: &str) -> Option<f64> {
     Some(sum)
 }
 
-pub(super) fn money_is_lost_without_a_lock(kube: &Kube) {
+pub(super) fn money_is_lost_without_a_lock(kube: &KubeCluster) {
     monitoring::install(kube);
     install(kube, "none", 3);
 
-    let lost = kube.until("an update is lost", PATIENCE, || {
+    let lost = kube.wait_until("an update is lost", TIMEOUT_SECS, || {
         metric(kube, "bank_lost_updates_total").filter(|lost| *lost > 0.0)
     });
     println!("{lost} updates were lost without a lock");
 
-    monitoring::until(
+    monitoring::wait_for_value(
         kube,
         "max(bank_lost_updates_total{namespace=\"bank\"})",
         |lost| lost > 0.5,
     );
-    monitoring::until(
+    monitoring::wait_for_value(
         kube,
         "max(bank_balance{namespace=\"bank\"}) - max(bank_expected_balance{namespace=\"bank\"})",
-        |too_much| too_much > 0.5,
+        |excess| excess > 0.5,
     );
 
     uninstall(kube);
 }
 
-pub(super) fn nothing_is_lost_while_scaled_one_five_two(kube: &Kube) {
+pub(super) fn nothing_is_lost_while_scaling_up_and_down(kube: &KubeCluster) {
     monitoring::install(kube);
     install(kube, "sidecar", 1);
 
@@ -113,7 +114,7 @@ pub(super) fn nothing_is_lost_while_scaled_one_five_two(kube: &Kube) {
     .unwrap_or_else(|error| panic!("helm test: {error}"));
 
     let values = "serviceMonitor.enabled=true";
-    let found = monitoring::monitored(kube, "pawl-demo", values, "bank_balance");
+    let found = monitoring::scrape_monitors(kube, "pawl-demo", values, "bank_balance");
     assert_eq!(found, 1, "the monitor finds the bank's Service");
 
     // The bank reads this metric from the shared store, so it does not matter which replica
@@ -137,11 +138,11 @@ pub(super) fn nothing_is_lost_while_scaled_one_five_two(kube: &Kube) {
             "--timeout=120s",
         ]);
 
-        let before = kube.until("the bank responds", PATIENCE, expected);
-        kube.until("deductions continue", PATIENCE, || {
+        let before = kube.wait_until("the bank responds", TIMEOUT_SECS, expected);
+        kube.wait_until("deductions continue", TIMEOUT_SECS, || {
             expected().filter(|now| (now - before).abs() > 0.5)
         });
-        let lost = kube.until("the bank responds", PATIENCE, || {
+        let lost = kube.wait_until("the bank responds", TIMEOUT_SECS, || {
             metric(kube, "bank_lost_updates_total")
         });
         assert!(
@@ -149,28 +150,28 @@ pub(super) fn nothing_is_lost_while_scaled_one_five_two(kube: &Kube) {
             "{lost} updates were lost with {replicas} replicas"
         );
 
-        let there: f64 = replicas.parse().unwrap();
+        let replica_count: f64 = replicas.parse().unwrap();
         let sidecars = "sum(up{job=\"sidecars\",namespace=\"bank\"})";
-        monitoring::until(kube, sidecars, |found| (found - there).abs() < 0.5);
+        monitoring::wait_for_value(kube, sidecars, |found| (found - replica_count).abs() < 0.5);
     }
 
     let granted = "sum(rate(pawl_lock_acquires_total{namespace=\"bank\",result=\"granted\"}[15s]))";
-    let rate = monitoring::until(kube, granted, |rate| rate > 1.0);
+    let rate = monitoring::wait_for_value(kube, granted, |rate| rate > 1.0);
     let lost = "max(bank_lost_updates_total{namespace=\"bank\"})";
-    monitoring::until(kube, lost, |lost| lost.abs() < 0.5);
-    let balance = kube.until("the bank responds", PATIENCE, || {
+    monitoring::wait_for_value(kube, lost, |lost| lost.abs() < 0.5);
+    let balance = kube.wait_until("the bank responds", TIMEOUT_SECS, || {
         metric(kube, "bank_balance")
     });
     println!(
         "nothing lost while scaling to 1, 5 and 2 replicas, at {rate:.0} locks a second; the balance is {balance}"
     );
 
-    kube.until("no alert fires", PATIENCE, || {
-        monitoring::firing(kube, "namespace=\"bank\"")
+    kube.wait_until("no alert fires", TIMEOUT_SECS, || {
+        monitoring::firing_alerts(kube, "namespace=\"bank\"")
             .is_empty()
             .then_some(())
     });
-    kube.until("every pod is counted", PATIENCE, || {
+    kube.wait_until("every pod is counted", TIMEOUT_SECS, || {
         let policy = kube.get(&["lockpolicies", "-n", NAMESPACE]);
         let pods = &policy["items"][0]["status"]["pods"];
         (pods["bound"] == 2 && pods["current"] == 2).then_some(())
@@ -181,7 +182,7 @@ pub(super) fn nothing_is_lost_while_scaled_one_five_two(kube: &Kube) {
 
 /// Runs one bank for each backend in parallel, and checks that none loses money. The scaling test
 /// covers `postgres-advisory`.
-pub(super) fn nothing_is_lost_with_any_backend(kube: &Kube) {
+pub(super) fn nothing_is_lost_with_any_backend(kube: &KubeCluster) {
     let backends = [
         "postgres-row",
         "redis",
@@ -192,33 +193,33 @@ pub(super) fn nothing_is_lost_with_any_backend(kube: &Kube) {
     ];
     thread::scope(|scope| {
         for backend in backends {
-            scope.spawn(move || nothing_is_lost_with(kube, backend));
+            scope.spawn(move || assert_no_money_lost(kube, backend));
         }
     });
 }
 
-fn nothing_is_lost_with(kube: &Kube, backend: &str) {
+fn assert_no_money_lost(kube: &KubeCluster, backend: &str) {
     let namespace = &format!("bank-{backend}");
-    kube.namespace(namespace);
-    let chart = folder("pawl-demo");
-    let values = format!("{},policy.backend={backend}", values("sidecar", 2));
-    kube.release("pawl-demo", &chart, namespace, &values, TAGS);
+    kube.create_namespace(namespace);
+    let chart = chart_dir("pawl-demo");
+    let values = format!("{},policy.backend={backend}", chart_values("sidecar", 2));
+    kube.install_chart("pawl-demo", &chart, namespace, &values, IMAGE_TAGS);
 
     let metric = |name: &str| metric_in(kube, namespace, name);
     // Wait until the balance has fallen well below its peak. It rises first, when the load
     // generator opens its account. With Redlock the first deduction takes a while, because a node
     // may vote only after it has been up for longer than the longest ttl.
     let mut highest = 0.0_f64;
-    let now = kube.until("deductions succeed", PATIENCE, || {
-        let now = metric("bank_expected_balance")?;
-        highest = highest.max(now);
-        Some(now).filter(|now| *now < highest - 30.0)
+    let balance = kube.wait_until("deductions succeed", TIMEOUT_SECS, || {
+        let balance = metric("bank_expected_balance")?;
+        highest = highest.max(balance);
+        Some(balance).filter(|balance| *balance < highest - 30.0)
     });
 
-    let lost = kube.until("the bank responds", PATIENCE, || {
+    let lost = kube.wait_until("the bank responds", TIMEOUT_SECS, || {
         metric("bank_lost_updates_total")
     });
-    println!("{backend}: {} deductions, {lost} lost", highest - now);
+    println!("{backend}: {} deductions, {lost} lost", highest - balance);
     assert!(lost.abs() < 0.5, "{backend}: {lost} updates were lost");
 
     kube.run(&["delete", "namespace", namespace, "--wait=false"]);

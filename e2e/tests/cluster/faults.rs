@@ -7,33 +7,36 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::{
-    holders::may_use_leases,
-    injection::{pod, policy},
+    holders::allow_lease_access,
+    injection::{pod_manifest, policy_manifest},
     install,
-    kube::{Kube, PATIENCE},
-    locks::{acquire, granted, hold},
+    kube::{KubeCluster, TIMEOUT_SECS},
+    locks::{acquire, hold_with_stream, wait_for_grant},
     monitoring,
 };
 
 /// While the API server is paused, the owner of a lock that is stored there learns of the loss
 /// within the ttl. Locks on another backend are not affected.
-pub(super) fn the_api_server_is_gone_for_longer_than_a_lease(kube: &Kube) {
-    let Some(cluster) = kube.own() else {
+pub(super) fn a_lease_is_lost_in_time_while_the_api_server_is_gone(kube: &KubeCluster) {
+    let Some(cluster) = kube.own_layout() else {
         println!("skipped: the API server of an external cluster must not be paused");
         return;
     };
 
     let namespace = "gone";
-    kube.namespace(namespace);
-    may_use_leases(kube, namespace);
+    kube.create_namespace(namespace);
+    allow_lease_access(kube, namespace);
     let limits = "lease: {ttl: 10s, maxTtl: 20s}";
-    kube.apply(namespace, &policy("leases", "{kubernetes: {}}", limits));
-    kube.apply(namespace, &policy("local", "{memory: {}}", ""));
-    kube.apply(namespace, &pod("app", "'leases,local'", ""));
-    kube.ready(namespace, "app");
+    kube.apply(
+        namespace,
+        &policy_manifest("leases", "{kubernetes: {}}", limits),
+    );
+    kube.apply(namespace, &policy_manifest("local", "{memory: {}}", ""));
+    kube.apply(namespace, &pod_manifest("app", "'leases,local'", ""));
+    kube.wait_for_pod(namespace, "app");
 
-    let first = granted(kube, namespace, "app", "leases/probe", &json!({}));
-    hold(
+    let first = wait_for_grant(kube, namespace, "app", "leases/probe", &json!({}));
+    hold_with_stream(
         kube,
         namespace,
         "app",
@@ -42,42 +45,42 @@ pub(super) fn the_api_server_is_gone_for_longer_than_a_lease(kube: &Kube) {
     );
 
     // Keep acquiring locks from the memory backend in the background.
-    let others = r#"for n in {1..80}; do
+    let script = r#"for n in {1..80}; do
 code=$(curl -sS -m 3 -o /dev/null -w '%{http_code}' -X POST $PAWL_URL/v1/locks/local/key-$n)
 echo "$EPOCHREALTIME local $code"; sleep 0.4; done >/proc/1/fd/1 2>&1 </dev/null &"#;
-    kube.exec(namespace, "app", others).unwrap();
+    kube.exec(namespace, "app", script).unwrap();
 
     let server = component(&cluster, "kube-apiserver").unwrap();
     processes::signal(server, Signal::STOP);
     sleep(Duration::from_secs(20));
     processes::signal(server, Signal::CONT);
 
-    let log = kube.until("the API server responds", PATIENCE, || {
-        kube.ask(&["logs", "-n", namespace, "app", "-c", "app"], "")
+    let log = kube.wait_until("the API server responds", TIMEOUT_SECS, || {
+        kube.try_run(&["logs", "-n", namespace, "app", "-c", "app"], "")
             .ok()
     });
-    let times = |words: &str| -> Vec<f64> {
+    let times = |text: &str| -> Vec<f64> {
         log.lines()
-            .filter(|line| line.contains(words))
+            .filter(|line| line.contains(text))
             .map(|line| line.split_once(' ').unwrap().0.parse().unwrap())
             .collect()
     };
 
     let lost = times("leases/key event: lost");
     assert_eq!(lost.len(), 1, "{log}");
-    let good = [
+    let renewals = [
         times("leases/key event: granted"),
         times("leases/key event: renewed"),
     ]
     .concat();
-    let last_good = good.into_iter().fold(0.0, f64::max);
-    let after = lost[0] - last_good;
+    let last_renewal = renewals.into_iter().fold(0.0, f64::max);
+    let delay = lost[0] - last_renewal;
     // The deadline counts from before the request was sent, and is 1 % short of the ttl. The limit
     // also allows for the time that the pod takes to read the event.
     let limit = 10.5;
     assert!(
-        after < limit,
-        "the loss was reported {after:.1} s after the last renewal:\n{log}"
+        delay < limit,
+        "the loss was reported {delay:.1} s after the last renewal:\n{log}"
     );
     assert!(times("leases/key event: uncertain").len() == 1, "{log}");
 
@@ -89,11 +92,11 @@ echo "$EPOCHREALTIME local $code"; sleep 0.4; done >/proc/1/fd/1 2>&1 </dev/null
         .fold(0.0, f64::max);
     assert!(cycles.len() > 20 && slowest < 3.0, "{slowest} s:\n{log}");
     println!(
-        "the lease was lost {after:.1} s after its last renewal; the other backend served {} locks meanwhile, {slowest:.1} s apart at most",
+        "the lease was lost {delay:.1} s after its last renewal; the other backend served {} locks meanwhile, {slowest:.1} s apart at most",
         cycles.len()
     );
 
-    let next = granted(
+    let next = wait_for_grant(
         kube,
         namespace,
         "app",
@@ -107,7 +110,7 @@ echo "$EPOCHREALTIME local $code"; sleep 0.4; done >/proc/1/fd/1 2>&1 </dev/null
 
 /// Returns the holder identity in the leader's Lease, which starts with the name of the leader's
 /// pod.
-fn leader(kube: &Kube) -> String {
+fn leader_identity(kube: &KubeCluster) -> String {
     let lease = kube.get(&["lease", "-n", install::NAMESPACE, "pawl-operator"]);
     lease["spec"]["holderIdentity"]
         .as_str()
@@ -116,7 +119,7 @@ fn leader(kube: &Kube) -> String {
 }
 
 /// Finds the process id, on this machine, of the operator that runs in a pod.
-fn process_of(pod: &str) -> i32 {
+fn find_operator_pid(pod: &str) -> i32 {
     let name = format!("HOSTNAME={pod}");
     let processes = fs::read_dir("/proc").unwrap().flatten();
     let mut ids = processes.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
@@ -126,70 +129,70 @@ fn process_of(pod: &str) -> i32 {
         program.starts_with("pawl-operator")
             && environment
                 .split(|byte| *byte == 0)
-                .any(|word| word == name.as_bytes())
+                .any(|variable| variable == name.as_bytes())
     });
     found.unwrap_or_else(|| panic!("no process in {pod}"))
 }
 
 /// Another replica takes over when the leader is paused for longer than its Lease lasts. The former
 /// leader writes nothing when it resumes.
-pub(super) fn a_leader_that_stood_still_writes_nothing(kube: &Kube) {
-    if kube.own().is_none() {
+pub(super) fn a_paused_leader_writes_nothing_when_it_resumes(kube: &KubeCluster) {
+    if kube.own_layout().is_none() {
         println!("skipped: the processes of an external cluster must not be paused");
         return;
     }
 
     monitoring::install(kube);
     let namespace = "still";
-    kube.namespace(namespace);
-    kube.apply(namespace, &policy("local", "{memory: {}}", ""));
-    let told = |generation: u64| {
-        kube.until("the status is up to date", PATIENCE, || {
+    kube.create_namespace(namespace);
+    kube.apply(namespace, &policy_manifest("local", "{memory: {}}", ""));
+    let wait_for_generation = |generation: u64| {
+        kube.wait_until("the status is up to date", TIMEOUT_SECS, || {
             let policy = kube.get(&["lockpolicy", "-n", namespace, "local"]);
             (policy["status"]["observedGeneration"] == generation).then_some(policy)
         })
     };
-    told(1);
+    wait_for_generation(1);
 
     // Pause the leader, so that only its successor can update the status of the changed policy.
-    let first = leader(kube);
+    let first = leader_identity(kube);
     let pod = first.split(['_', '/']).next().unwrap();
-    let process = process_of(pod);
+    let process = find_operator_pid(pod);
     processes::signal(process, Signal::STOP);
     kube.apply(
         namespace,
-        &policy("local", "{memory: {}}", "lease: {ttl: 7s}"),
+        &policy_manifest("local", "{memory: {}}", "lease: {ttl: 7s}"),
     );
-    let policy = told(2);
-    let second = leader(kube);
+    let policy = wait_for_generation(2);
+    let second = leader_identity(kube);
     assert_ne!(first, second);
 
     // Resume the former leader, and give it time to write.
     processes::signal(process, Signal::CONT);
     sleep(Duration::from_secs(5));
-    assert_eq!(leader(kube), second);
-    let now = kube.get(&["lockpolicy", "-n", namespace, "local"]);
+    assert_eq!(leader_identity(kube), second);
+    let current = kube.get(&["lockpolicy", "-n", namespace, "local"]);
     assert_eq!(
-        now["metadata"]["resourceVersion"], policy["metadata"]["resourceVersion"],
-        "{now}"
+        current["metadata"]["resourceVersion"], policy["metadata"]["resourceVersion"],
+        "{current}"
     );
 
-    let one_leads = || {
-        monitoring::until(kube, "sum(pawl_operator_leader)", |leaders| {
+    let wait_for_one_leader = || {
+        monitoring::wait_for_value(kube, "sum(pawl_operator_leader)", |leaders| {
             (leaders - 1.0).abs() < 0.5
         })
     };
-    one_leads();
-    somebody_else_has_the_lease(kube);
-    one_leads();
+    wait_for_one_leader();
+    check_no_leader_alert(kube);
+    wait_for_one_leader();
 
     kube.run(&["delete", "namespace", namespace, "--wait=false"]);
 }
 
 /// Keeps renewing the Lease as a foreign holder, so that no operator leads, until the alert fires.
-fn somebody_else_has_the_lease(kube: &Kube) {
+fn check_no_leader_alert(kube: &KubeCluster) {
     let mut renewals = 0;
-    kube.until("the alert fires", PATIENCE, || {
+    kube.wait_until("the alert fires", TIMEOUT_SECS, || {
         renewals += 1;
         let patch = json!({"spec": {"holderIdentity": format!("stranger-{renewals}")}});
         kube.run(&[
@@ -203,12 +206,12 @@ fn somebody_else_has_the_lease(kube: &Kube) {
             &patch.to_string(),
         ]);
         let alert = "alertname=\"PawlOperatorLeaders\"";
-        (!monitoring::firing(kube, alert).is_empty()).then_some(())
+        (!monitoring::firing_alerts(kube, alert).is_empty()).then_some(())
     });
 }
 
 /// Corrupts the file that the sidecar reads, and checks that the last valid policy remains in use.
-fn a_broken_policy_is_not_taken(kube: &Kube, namespace: &str) {
+fn check_invalid_policy_is_ignored(kube: &KubeCluster, namespace: &str) {
     let name = "pawl-policy-local";
     let mut map = kube.get(&["configmap", "-n", namespace, name]);
     let data = map["data"].as_object_mut().unwrap();
@@ -228,7 +231,7 @@ fn a_broken_policy_is_not_taken(kube: &Kube, namespace: &str) {
         &patch,
     ]);
 
-    monitoring::fires(
+    monitoring::wait_for_alert(
         kube,
         &format!("alertname=\"PawlPolicyRefused\",namespace=\"{namespace}\""),
     );
@@ -238,13 +241,13 @@ fn a_broken_policy_is_not_taken(kube: &Kube, namespace: &str) {
 
 /// Running pods keep acquiring locks while the operator is down (invariant: Independent data path).
 /// New pods that need a sidecar are refused until it is back.
-pub(super) fn locks_go_on_without_the_operator(kube: &Kube) {
+pub(super) fn locks_go_on_without_the_operator(kube: &KubeCluster) {
     monitoring::install(kube);
     let namespace = "alone";
-    kube.namespace(namespace);
-    kube.apply(namespace, &policy("local", "{memory: {}}", ""));
-    kube.apply(namespace, &pod("app", "local", ""));
-    kube.ready(namespace, "app");
+    kube.create_namespace(namespace);
+    kube.apply(namespace, &policy_manifest("local", "{memory: {}}", ""));
+    kube.apply(namespace, &pod_manifest("app", "local", ""));
+    kube.wait_for_pod(namespace, "app");
 
     let scale = |replicas: &str| {
         let deployment = "deployment/pawl-operator";
@@ -258,32 +261,32 @@ pub(super) fn locks_go_on_without_the_operator(kube: &Kube) {
         ]);
     };
     scale("0");
-    kube.until("the operators are gone", PATIENCE, || {
+    kube.wait_until("the operators are gone", TIMEOUT_SECS, || {
         let pods = ["get", "pods", "-n", install::NAMESPACE, "-o", "name"];
         kube.run(&pods).trim().is_empty().then_some(())
     });
 
     let grant = acquire(kube, namespace, "app", "-/key", &json!({}));
     assert!(grant["fencingToken"].is_u64(), "{grant}");
-    monitoring::fires(kube, "alertname=\"PawlOperatorDown\"");
-    a_broken_policy_is_not_taken(kube, namespace);
+    monitoring::wait_for_alert(kube, "alertname=\"PawlOperatorDown\"");
+    check_invalid_policy_is_ignored(kube, namespace);
 
     // Without the webhook, only pods that need no sidecar can be created.
     let refusal = kube
-        .ask(
+        .try_run(
             &["apply", "-n", namespace, "-f", "-"],
-            &pod("late", "local", ""),
+            &pod_manifest("late", "local", ""),
         )
         .expect_err("a pod with the label is refused");
     assert!(refusal.contains("failed calling webhook"), "{refusal}");
     kube.apply(
         namespace,
-        &pod("plain", "local", "").replace("'true'", "'false'"),
+        &pod_manifest("plain", "local", "").replace("'true'", "'false'"),
     );
-    kube.ready(namespace, "plain");
+    kube.wait_for_pod(namespace, "plain");
 
     scale("2");
-    kube.until("the broken policy is restored", PATIENCE, || {
+    kube.wait_until("the broken policy is restored", TIMEOUT_SECS, || {
         let map = kube.get(&["configmap", "-n", namespace, "pawl-policy-local"]);
         (!map.to_string().contains("nonsense")).then_some(())
     });
@@ -295,14 +298,14 @@ pub(super) fn locks_go_on_without_the_operator(kube: &Kube) {
         "deployment/pawl-operator",
         "--timeout=120s",
     ]);
-    kube.until("pods are admitted again", PATIENCE, || {
-        kube.ask(
+    kube.wait_until("pods are admitted again", TIMEOUT_SECS, || {
+        kube.try_run(
             &["apply", "-n", namespace, "-f", "-"],
-            &pod("late", "local", ""),
+            &pod_manifest("late", "local", ""),
         )
         .ok()
     });
-    kube.ready(namespace, "late");
+    kube.wait_for_pod(namespace, "late");
 
     kube.run(&["delete", "namespace", namespace, "--wait=false"]);
 }

@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
-use pawl_e2e::stalls::Stalls;
+use pawl_e2e::stalls::StallMeter;
 use serde_json::{Value, json};
 
 use super::{
-    injection::{pod, pod_with, policy, policy_for},
-    kube::{Kube, PATIENCE, is_true},
-    locks::{acquire, granted, hold, signal},
+    injection::{pod_manifest, pod_with_script, policy_manifest, policy_with_purpose},
+    kube::{KubeCluster, TIMEOUT_SECS, has_condition},
+    locks::{acquire, hold_with_stream, send_signal, wait_for_grant},
 };
 
 /// Allows the pods of a namespace to store locks in the API server.
-pub(super) fn may_use_leases(kube: &Kube, namespace: &str) {
+pub(super) fn allow_lease_access(kube: &KubeCluster, namespace: &str) {
     kube.run(&[
         "create",
         "rolebinding",
@@ -25,37 +25,37 @@ pub(super) fn may_use_leases(kube: &Kube, namespace: &str) {
 }
 
 /// Starts the pods `one` and `two` with the given policies, and waits until they are ready.
-fn two_pods(kube: &Kube, namespace: &str, policies: &str) {
+fn start_two_pods(kube: &KubeCluster, namespace: &str, policies: &str) {
     for name in ["one", "two"] {
-        kube.apply(namespace, &pod(name, policies, ""));
+        kube.apply(namespace, &pod_manifest(name, policies, ""));
     }
     for name in ["one", "two"] {
-        kube.ready(namespace, name);
+        kube.wait_for_pod(namespace, name);
     }
 }
 
 /// Reads a followed log until its container exits. Returns each line with its Unix time in seconds.
-fn last_words(mut log: std::process::Child) -> Vec<(f64, String)> {
+fn read_log_to_end(mut log: std::process::Child) -> Vec<(f64, String)> {
     let mut text = String::new();
     std::io::Read::read_to_string(log.stdout.as_mut().unwrap(), &mut text).unwrap();
     log.wait().unwrap();
 
     let lines = text.lines().filter_map(|line| {
-        let (time, words) = line.split_once(' ')?;
+        let (time, message) = line.split_once(' ')?;
         let time: k8s_openapi::jiff::Timestamp = time.parse().ok()?;
-        Some((time.as_duration().as_secs_f64(), words.to_owned()))
+        Some((time.as_duration().as_secs_f64(), message.to_owned()))
     });
     lines.collect()
 }
 
-pub(super) fn an_evicted_holder_hands_over(kube: &Kube) {
-    hands_over(kube, "evict", |kube, namespace| {
+pub(super) fn an_evicted_holder_hands_over(kube: &KubeCluster) {
+    check_handover(kube, "evict", |kube, namespace| {
         let eviction = json!({
             "apiVersion": "policy/v1", "kind": "Eviction",
             "metadata": {"name": "one", "namespace": namespace},
         });
         let path = format!("/api/v1/namespaces/{namespace}/pods/one/eviction");
-        kube.ask(
+        kube.try_run(
             &["create", "--raw", &path, "-f", "-"],
             &eviction.to_string(),
         )
@@ -63,8 +63,8 @@ pub(super) fn an_evicted_holder_hands_over(kube: &Kube) {
     });
 }
 
-pub(super) fn a_deleted_holder_hands_over(kube: &Kube) {
-    hands_over(kube, "delete", |kube, namespace| {
+pub(super) fn a_deleted_holder_hands_over(kube: &KubeCluster) {
+    check_handover(kube, "delete", |kube, namespace| {
         kube.run(&["delete", "pod", "-n", namespace, "one", "--wait=false"]);
     });
 }
@@ -75,28 +75,32 @@ pub(super) fn a_deleted_holder_hands_over(kube: &Kube) {
 /// termination releases it. The locks are Kubernetes Leases with a ttl of a minute, so a quick
 /// grant to the successor proves that the lock was released. The policy's purpose is `Efficiency`,
 /// because with `Correctness` such a lease is left to expire.
-fn hands_over(kube: &Kube, namespace: &str, end: impl Fn(&Kube, &str)) {
-    kube.namespace(namespace);
-    may_use_leases(kube, namespace);
+fn check_handover(kube: &KubeCluster, namespace: &str, terminate: impl Fn(&KubeCluster, &str)) {
+    kube.create_namespace(namespace);
+    allow_lease_access(kube, namespace);
     kube.apply(
         namespace,
-        &policy_for(
+        &policy_with_purpose(
             "Efficiency",
             "leases",
             "{kubernetes: {}}",
             "lease: {ttl: 1m, maxTtl: 2m}",
         ),
     );
-    two_pods(kube, namespace, "leases");
+    start_two_pods(kube, namespace, "leases");
 
-    is_succeeded(kube, namespace, end);
+    assert_handover(kube, namespace, terminate);
     kube.run(&["delete", "namespace", namespace, "--wait=false"]);
 }
 
 /// Acquires a lock in pod `one`, queues pod `two` for it, and calls `terminate`. Checks that pod
 /// `two` gets the lock 3 to 4 s after the sidecar of pod `one` starts draining.
-pub(super) fn is_succeeded(kube: &Kube, namespace: &str, end: impl Fn(&Kube, &str)) {
-    let first = granted(
+pub(super) fn assert_handover(
+    kube: &KubeCluster,
+    namespace: &str,
+    terminate: impl Fn(&KubeCluster, &str),
+) {
+    let first = wait_for_grant(
         kube,
         namespace,
         "one",
@@ -106,43 +110,43 @@ pub(super) fn is_succeeded(kube: &Kube, namespace: &str, end: impl Fn(&Kube, &st
     let other = acquire(kube, namespace, "two", "-/the-key", &json!({}));
     assert_eq!(other["status"], 423, "{other}");
 
-    let log = kube.follow(namespace, "one", "pawl-sidecar");
-    queue(kube, namespace, "-/the-key");
-    let stalls = Stalls::from_now();
-    end(kube, namespace);
+    let log = kube.follow_log(namespace, "one", "pawl-sidecar");
+    queue_waiter(kube, namespace, "-/the-key");
+    let stalls = StallMeter::start();
+    terminate(kube, namespace);
 
-    let (at, second) = successor(kube, namespace, "-/the-key");
+    let (granted_at, second) = wait_for_successor(kube, namespace, "-/the-key");
     assert!(second > first, "{second} after {first}");
 
-    let words = last_words(log);
-    let (told, _) = words
+    let lines = read_log_to_end(log);
+    let (sigterm_at, _) = lines
         .iter()
         .find(|(_, line)| line.contains("draining"))
-        .unwrap_or_else(|| panic!("the sidecar never drained: {words:?}"));
-    let (gone, last) = words.last().unwrap();
+        .unwrap_or_else(|| panic!("the sidecar never drained: {lines:?}"));
+    let (exited_at, last_line) = lines.last().unwrap();
     println!(
-        "{:.3} s after SIGTERM the successor had the lock, and after {:.3} s the sidecar was gone: {last}",
-        at - told,
-        gone - told,
+        "{:.3} s after SIGTERM the successor had the lock, and after {:.3} s the sidecar was gone: {last_line}",
+        granted_at - sigterm_at,
+        exited_at - sigterm_at,
     );
 
     // The lower bound is just under 3 s, because the container runtime timestamps the sidecar's log
     // line a moment after SIGTERM.
-    let stalled = stalls.sum().as_secs_f64();
+    let stalled = stalls.total().as_secs_f64();
     let free_after = 2.9 - stalled..4.0 + stalled;
-    assert!(free_after.contains(&(at - told)), "{words:?}");
-    assert!(gone - told < free_after.end, "{words:?}");
+    assert!(free_after.contains(&(granted_at - sigterm_at)), "{lines:?}");
+    assert!(exited_at - sigterm_at < free_after.end, "{lines:?}");
 }
 
 /// Starts a streaming acquire in the background of pod `two`, and waits until it is queued.
-fn queue(kube: &Kube, namespace: &str, lock: &str) {
+fn queue_waiter(kube: &KubeCluster, namespace: &str, lock: &str) {
     let script = format!(
         r#"exec 3> >(exec >/proc/1/fd/1 2>&1; while read -r line; do echo "$EPOCHREALTIME {lock} $line"; done)
 curl -sS -N -X POST -H 'Accept: text/event-stream' -H 'Content-Type: application/json' -d '{{"wait": "1m"}}' $PAWL_URL/v1/locks/{lock} >&3 2>&1 </dev/null &"#
     );
     kube.exec(namespace, "two", &script).unwrap();
 
-    kube.until("the acquire is queued", PATIENCE, || {
+    kube.wait_until("the acquire is queued", TIMEOUT_SECS, || {
         let log = kube.log(namespace, "two");
         log.contains(&format!("{lock} event: queued")).then_some(())
     });
@@ -150,8 +154,8 @@ curl -sS -N -X POST -H 'Accept: text/event-stream' -H 'Content-Type: application
 
 /// Waits until pod `two` is granted the lock that it queued for. Returns the Unix time of the grant
 /// in seconds, and the fencing token.
-fn successor(kube: &Kube, namespace: &str, lock: &str) -> (f64, u64) {
-    kube.until("the successor has the lock", 60, || {
+fn wait_for_successor(kube: &KubeCluster, namespace: &str, lock: &str) -> (f64, u64) {
+    kube.wait_until("the successor has the lock", 60, || {
         let log = kube.log(namespace, "two");
         let mut lines = log.lines().filter_map(|line| {
             let (time, data) = line.split_once(&format!(" {lock} data: "))?;
@@ -168,31 +172,31 @@ fn successor(kube: &Kube, namespace: &str, lock: &str) -> (f64, u64) {
 /// second. The other keeps running after only its sidecar was terminated. No other pod gets their
 /// locks before the last expiry that their sidecars reported (invariant: Reported expiries are
 /// binding).
-pub(super) fn an_application_that_ignores_sigterm_keeps_its_key(kube: &Kube) {
+pub(super) fn an_application_that_ignores_sigterm_keeps_its_key(kube: &KubeCluster) {
     let namespace = "deaf";
-    kube.namespace(namespace);
-    may_use_leases(kube, namespace);
+    kube.create_namespace(namespace);
+    allow_lease_access(kube, namespace);
     for (purpose, name) in [("Correctness", "data"), ("Efficiency", "work")] {
         let limits = "lease: {ttl: 10s, maxTtl: 10s}";
-        let policy = policy_for(purpose, name, "{kubernetes: {}}", limits);
+        let policy = policy_with_purpose(purpose, name, "{kubernetes: {}}", limits);
         kube.apply(namespace, &policy);
     }
 
-    kube.apply(namespace, &pod("two", "'data,work'", ""));
-    kube.ready(namespace, "two");
+    kube.apply(namespace, &pod_manifest("two", "'data,work'", ""));
+    kube.wait_for_pod(namespace, "two");
 
     let pods = ["deleted", "signalled"];
     for name in pods {
-        kube.apply(namespace, &deaf_pod(name));
+        kube.apply(namespace, &sigterm_ignoring_pod(name));
     }
     let logs = pods.map(|name| {
-        kube.until("the pod holds both locks", PATIENCE, || {
+        kube.wait_until("the pod holds both locks", TIMEOUT_SECS, || {
             let pod = kube.get(&["pod", "-n", namespace, name]);
-            let log = is_true(&pod, "Ready").then(|| kube.log(namespace, name))?;
+            let log = has_condition(&pod, "Ready").then(|| kube.log(namespace, name))?;
             let is_held = |policy| log.lines().any(|line| line.starts_with(policy));
             (is_held("data") && is_held("work")).then_some(())
         });
-        kube.follow(namespace, name, "app")
+        kube.follow_log(namespace, name, "app")
     });
 
     // The keys to check, as pod index and policy. The first pod keeps both, because the kubelet
@@ -200,30 +204,34 @@ pub(super) fn an_application_that_ignores_sigterm_keeps_its_key(kube: &Kube) {
     let held = [(0, "data"), (0, "work"), (1, "data")];
     let lock = |(pod, policy): (usize, &str)| format!("{policy}/{}", pods[pod]);
     for key in held {
-        queue(kube, namespace, &lock(key));
+        queue_waiter(kube, namespace, &lock(key));
     }
 
     let delete = |name| {
-        let how = ["--grace-period=1", "--wait=false"];
-        kube.run(&[&["delete", "pod", "-n", namespace, name][..], &how].concat());
+        let flags = ["--grace-period=1", "--wait=false"];
+        kube.run(&[&["delete", "pod", "-n", namespace, name][..], &flags].concat());
     };
     delete(pods[0]);
     let script = r#"for process in /proc/[0-9]*; do
   if [ "$(<"$process/comm")" = pawl-sidecar ]; then kill -TERM "${process#/proc/}"; fi
 done"#;
     kube.exec(namespace, pods[1], script).unwrap();
-    let granted = held.map(|key| successor(kube, namespace, &lock(key)).0);
+    let grant_times = held.map(|key| wait_for_successor(kube, namespace, &lock(key)).0);
     delete(pods[1]);
 
-    let logs = logs.map(last_words);
-    for (key, at) in held.into_iter().zip(granted) {
-        let told = latest_expiry(&logs[key.0], key.1);
-        let late = at - told;
+    let logs = logs.map(read_log_to_end);
+    for (key, granted_at) in held.into_iter().zip(grant_times) {
+        let expiry = latest_expiry(&logs[key.0], key.1);
+        let margin = granted_at - expiry;
         println!(
-            "{}: free {late:.1} s after the last expiry that its owner received",
+            "{}: free {margin:.1} s after the last expiry that its owner received",
             lock(key)
         );
-        assert!(late >= 0.0, "{}: {at} is before {told}", lock(key));
+        assert!(
+            margin >= 0.0,
+            "{}: {granted_at} is before {expiry}",
+            lock(key)
+        );
     }
 
     kube.run(&["delete", "namespace", namespace, "--wait=false"]);
@@ -232,7 +240,7 @@ done"#;
 /// Returns the manifest of a pod whose application ignores SIGTERM. The application holds one key
 /// of each policy without a stream, and polls its leases. For each response it prints the policy,
 /// the Unix time before the request in seconds, and the remaining milliseconds.
-fn deaf_pod(name: &str) -> String {
+fn sigterm_ignoring_pod(name: &str) -> String {
     let script = r#"trap '' TERM
 for policy in data work; do
   until grant=$(curl -sSf -X POST "$PAWL_URL/v1/locks/$policy/$HOSTNAME"); do sleep 0.2; done
@@ -246,7 +254,7 @@ while :; do
   done
   sleep 0.2
 done"#;
-    let pod = pod_with(name, "'data,work'", "", script);
+    let pod = pod_with_script(name, "'data,work'", "", script);
 
     let mut pod: Value = serde_yaml::from_str(&pod).unwrap();
     // The application can signal the sidecar only if they share a user and a process namespace.
@@ -258,27 +266,32 @@ done"#;
 /// Returns the latest expiry of a policy's key that the application of a [`sigterm_ignoring_pod`]
 /// has logged, as Unix time in seconds.
 fn latest_expiry(log: &[(f64, String)], policy: &str) -> f64 {
-    let answers = log.iter().filter_map(|(_, line)| {
-        let (asked, left) = line.strip_prefix(policy)?.trim().split_once(' ')?;
-        Some(asked.parse::<f64>().ok()? + left.parse::<f64>().ok()? / 1_000.0)
+    let expiries = log.iter().filter_map(|(_, line)| {
+        let (sent_at, remaining_ms) = line.strip_prefix(policy)?.trim().split_once(' ')?;
+        Some(sent_at.parse::<f64>().ok()? + remaining_ms.parse::<f64>().ok()? / 1_000.0)
     });
-    answers.reduce(f64::max).expect("the sidecar has responded")
+    expiries
+        .reduce(f64::max)
+        .expect("the sidecar has responded")
 }
 
 /// The application is killed or hangs while its sidecar keeps running. The next pod gets the lock
 /// within the ttl after a kill, and within `maxHold` plus the ttl after a hang.
-pub(super) fn a_holder_that_dies_or_hangs_is_followed_by_another(kube: &Kube) {
+pub(super) fn a_holder_that_dies_or_hangs_loses_its_lock(kube: &KubeCluster) {
     let namespace = "dies";
-    kube.namespace(namespace);
-    may_use_leases(kube, namespace);
+    kube.create_namespace(namespace);
+    allow_lease_access(kube, namespace);
     let limits = "lease: {ttl: 10s, maxTtl: 20s, maxHold: 15s}";
-    kube.apply(namespace, &policy("leases", "{kubernetes: {}}", limits));
-    two_pods(kube, namespace, "leases");
+    kube.apply(
+        namespace,
+        &policy_manifest("leases", "{kubernetes: {}}", limits),
+    );
+    start_two_pods(kube, namespace, "leases");
 
     let wait = json!({"wait": "45s"});
-    let mut last = 0;
+    let mut last_token = 0;
     for (name, limit) in [("KILL", 10), ("STOP", 15 + 10)] {
-        let holder = hold(
+        let holder = hold_with_stream(
             kube,
             namespace,
             "one",
@@ -289,29 +302,29 @@ pub(super) fn a_holder_that_dies_or_hangs_is_followed_by_another(kube: &Kube) {
         assert_eq!(refused["status"], 423, "{refused}");
 
         let start = kube.now();
-        signal(kube, namespace, "one", name, holder);
+        send_signal(kube, namespace, "one", name, holder);
         let grant = acquire(kube, namespace, "two", "-/key", &wait);
-        let took = kube.now().saturating_since(start);
+        let elapsed = kube.now().saturating_since(start);
 
         let token = grant["fencingToken"].as_u64();
         let token = token.unwrap_or_else(|| panic!("after SIG{name}: {grant}"));
         println!(
             "after SIG{name} of the holder the next pod had the lock in {:.1} s",
-            took.as_secs_f64()
+            elapsed.as_secs_f64()
         );
         assert!(
-            took < Duration::from_secs(limit),
-            "after SIG{name}: {took:?}"
+            elapsed < Duration::from_secs(limit),
+            "after SIG{name}: {elapsed:?}"
         );
-        assert!(token > last, "{token} after {last}");
-        last = token;
+        assert!(token > last_token, "{token} after {last_token}");
+        last_token = token;
 
         let lease = grant["leaseId"].as_str().unwrap();
         let release = format!("curl -sS -X DELETE $PAWL_URL/v1/leases/{lease}?confirm=true");
         kube.exec(namespace, "two", &release).unwrap();
         if name == "STOP" {
-            signal(kube, namespace, "one", "CONT", holder);
-            kube.until("the holder sees its loss", PATIENCE, || {
+            send_signal(kube, namespace, "one", "CONT", holder);
+            kube.wait_until("the holder sees its loss", TIMEOUT_SECS, || {
                 let log = kube.log(namespace, "one");
                 log.contains("-/key event: lost").then_some(())
             });
@@ -320,27 +333,27 @@ pub(super) fn a_holder_that_dies_or_hangs_is_followed_by_another(kube: &Kube) {
         // Recreate the pod, so that the next round does not find this round's `granted` line in the
         // log.
         kube.run(&["delete", "pod", "-n", namespace, "one", "--grace-period=1"]);
-        kube.apply(namespace, &pod("one", "leases", ""));
-        kube.ready(namespace, "one");
+        kube.apply(namespace, &pod_manifest("one", "leases", ""));
+        kube.wait_for_pod(namespace, "one");
     }
 
     kube.run(&["delete", "namespace", namespace, "--wait=false"]);
 }
 
 /// The application crashes without releasing its lock, and is restarted in the same pod.
-pub(super) fn a_crashed_application_has_its_key_again_after_a_ttl(kube: &Kube) {
+pub(super) fn a_crashed_application_reacquires_its_key_after_a_ttl(kube: &KubeCluster) {
     let namespace = "crashes";
-    kube.namespace(namespace);
+    kube.create_namespace(namespace);
     kube.apply(
         namespace,
-        &policy("jobs", "{memory: {}}", "lease: {ttl: 5s}"),
+        &policy_manifest("jobs", "{memory: {}}", "lease: {ttl: 5s}"),
     );
-    let mut app: Value = serde_yaml::from_str(&pod("app", "jobs", "")).unwrap();
+    let mut app: Value = serde_yaml::from_str(&pod_manifest("app", "jobs", "")).unwrap();
     app["spec"]["restartPolicy"] = "Always".into();
     kube.apply(namespace, &app.to_string());
-    kube.ready(namespace, "app");
+    kube.wait_for_pod(namespace, "app");
 
-    granted(kube, namespace, "app", "-/job", &json!({}));
+    wait_for_grant(kube, namespace, "app", "-/job", &json!({}));
     // Wait for longer than the ttl plus one second, which is the resolution of the kubelet's
     // timestamps.
     std::thread::sleep(Duration::from_secs(6));
@@ -350,34 +363,35 @@ pub(super) fn a_crashed_application_has_its_key_again_after_a_ttl(kube: &Kube) {
     let start = kube.now();
     // The shell that sends the signal may be killed with its container.
     drop(kube.exec(namespace, "app", "kill -TERM 1"));
-    kube.until("the application restarts", PATIENCE, || {
+    kube.wait_until("the application restarts", TIMEOUT_SECS, || {
         let pod = kube.get(&["pod", "-n", namespace, "app"]);
         let status = &pod["status"]["containerStatuses"][0];
-        (status["restartCount"] == 1 && is_true(&pod, "Ready")).then_some(())
+        (status["restartCount"] == 1 && has_condition(&pod, "Ready")).then_some(())
     });
 
     let grant = acquire(kube, namespace, "app", "-/job", &json!({"wait": "50s"}));
     assert!(grant["fencingToken"].is_u64(), "{grant}");
-    let took = kube.now().saturating_since(start);
+    let elapsed = kube.now().saturating_since(start);
     println!(
         "{:.1} s after the crash the application had its key again",
-        took.as_secs_f64()
+        elapsed.as_secs_f64()
     );
-    assert!(took < Duration::from_secs(5 + 10), "{took:?}");
+    assert!(elapsed < Duration::from_secs(5 + 10), "{elapsed:?}");
 
     kube.run(&["delete", "namespace", namespace, "--wait=false"]);
 }
 
 /// A pod has two policies, one of which is edited and then deleted while its locks are held.
 /// Existing leases keep the settings that they were granted with.
-pub(super) fn running_leases_keep_their_terms(kube: &Kube) {
+pub(super) fn existing_leases_survive_policy_changes(kube: &KubeCluster) {
     let namespace = "terms";
-    kube.namespace(namespace);
-    let first = |ttl: &str| policy("first", "{memory: {}}", &format!("lease: {{ttl: {ttl}}}"));
+    kube.create_namespace(namespace);
+    let first =
+        |ttl: &str| policy_manifest("first", "{memory: {}}", &format!("lease: {{ttl: {ttl}}}"));
     kube.apply(namespace, &first("10s"));
-    kube.apply(namespace, &policy("second", "{memory: {}}", ""));
-    kube.apply(namespace, &pod("app", "'first,second'", ""));
-    kube.ready(namespace, "app");
+    kube.apply(namespace, &policy_manifest("second", "{memory: {}}", ""));
+    kube.apply(namespace, &pod_manifest("app", "'first,second'", ""));
+    kube.wait_for_pod(namespace, "app");
 
     // With two policies, a request must name one.
     let ambiguous = acquire(kube, namespace, "app", "-/key", &json!({}));
@@ -389,9 +403,9 @@ pub(super) fn running_leases_keep_their_terms(kube: &Kube) {
     // An edit applies only to new leases.
     let manual = json!({"renew": "manual"});
     let old = acquire(kube, namespace, "app", "first/edited", &manual);
-    granted(kube, namespace, "app", "second/key", &json!({}));
+    wait_for_grant(kube, namespace, "app", "second/key", &json!({}));
     kube.apply(namespace, &first("30s"));
-    kube.until("the change is live", PATIENCE, || {
+    kube.wait_until("the change is live", TIMEOUT_SECS, || {
         let new = acquire(kube, namespace, "app", "first/new", &manual);
         let lease = new["leaseId"].as_str().unwrap_or("none");
         let release = format!("curl -sS -X DELETE $PAWL_URL/v1/leases/{lease}");
@@ -399,19 +413,19 @@ pub(super) fn running_leases_keep_their_terms(kube: &Kube) {
         (new["ttlMs"] == 30_000).then_some(())
     });
 
-    let lease = |kube: &Kube, grant: &Value| {
+    let lease = |kube: &KubeCluster, grant: &Value| {
         let id = grant["leaseId"].as_str().unwrap();
-        super::locks::json(
+        super::locks::run_json(
             kube,
             namespace,
             "app",
             &format!("curl -sS $PAWL_URL/v1/leases/{id}"),
         )
     };
-    let now = lease(kube, &old);
+    let current = lease(kube, &old);
     assert!(
-        now["ttlMs"] == 10_000 || now["reason"] == "not_renewed",
-        "the lease no longer has the ttl that it was granted with: {now}"
+        current["ttlMs"] == 10_000 || current["reason"] == "not_renewed",
+        "the lease no longer has the ttl that it was granted with: {current}"
     );
 
     // Deleting the policy refuses new locks, but does not end existing leases.
@@ -424,13 +438,16 @@ pub(super) fn running_leases_keep_their_terms(kube: &Kube) {
     );
     assert_eq!(held["ttlMs"], 30_000, "{held}");
     kube.run(&["delete", "lockpolicy", "-n", namespace, "first"]);
-    kube.until("new locks are refused", PATIENCE, || {
+    kube.wait_until("new locks are refused", TIMEOUT_SECS, || {
         let refused = acquire(kube, namespace, "app", "first/other", &json!({}));
         refused["status"].as_u64().filter(|status| *status >= 400)
     });
-    let now = lease(kube, &held);
-    assert_eq!(now["state"], "held", "the lease outlives its policy: {now}");
-    granted(kube, namespace, "app", "second/other", &json!({}));
+    let current = lease(kube, &held);
+    assert_eq!(
+        current["state"], "held",
+        "the lease outlives its policy: {current}"
+    );
+    wait_for_grant(kube, namespace, "app", "second/other", &json!({}));
 
     kube.run(&["delete", "namespace", namespace, "--wait=false"]);
 }

@@ -4,23 +4,28 @@
 use pawl_e2e::cluster::images::TOOLS;
 use serde_json::{Value, json};
 
-use super::kube::{Kube, PATIENCE, is_true};
+use super::kube::{KubeCluster, TIMEOUT_SECS, has_condition};
 
 /// Returns the manifest of a LockPolicy. `backend` and `extra_spec` are each one line of YAML.
-pub(super) fn policy(name: &str, backend: &str, rest: &str) -> String {
+pub(super) fn policy_manifest(name: &str, backend: &str, extra_spec: &str) -> String {
     // `Correctness` requires a backend that cannot lose locks in a failover.
     let purpose = if backend.contains("kubernetes") {
         "Correctness"
     } else {
         "Efficiency"
     };
-    policy_for(purpose, name, backend, rest)
+    policy_with_purpose(purpose, name, backend, extra_spec)
 }
 
 /// Like [`policy_manifest`], but with an explicit purpose.
-pub(super) fn policy_for(purpose: &str, name: &str, backend: &str, rest: &str) -> String {
+pub(super) fn policy_with_purpose(
+    purpose: &str,
+    name: &str,
+    backend: &str,
+    extra_spec: &str,
+) -> String {
     format!(
-        "apiVersion: pawl.dev/v1alpha1\nkind: LockPolicy\nmetadata: {{name: {name}}}\nspec:\n  purpose: {purpose}\n  backend: {backend}\n  {rest}\n"
+        "apiVersion: pawl.dev/v1alpha1\nkind: LockPolicy\nmetadata: {{name: {name}}}\nspec:\n  purpose: {purpose}\n  backend: {backend}\n  {extra_spec}\n"
     )
 }
 
@@ -45,22 +50,22 @@ containers:
     indent(&text, indentation)
 }
 
-fn indent(text: &str, by: usize) -> String {
+fn indent(text: &str, width: usize) -> String {
     let lines = text
         .lines()
-        .map(|line| format!("{}{line}\n", " ".repeat(by)));
+        .map(|line| format!("{}{line}\n", " ".repeat(width)));
     lines.collect()
 }
 
 /// Returns the manifest of a pod that has the injection label and idles until it is terminated.
 /// `annotation` is an additional annotation as one line of YAML, or empty.
-pub(super) fn pod(name: &str, policy: &str, annotation: &str) -> String {
+pub(super) fn pod_manifest(name: &str, policy: &str, annotation: &str) -> String {
     let script = "trap 'exit 0' TERM; while :; do sleep 1 & wait; done";
-    pod_with(name, policy, annotation, script)
+    pod_with_script(name, policy, annotation, script)
 }
 
 /// Like [`pod_manifest`], but the application runs the given script.
-pub(super) fn pod_with(name: &str, policy: &str, annotation: &str, script: &str) -> String {
+pub(super) fn pod_with_script(name: &str, policy: &str, annotation: &str, script: &str) -> String {
     format!(
         "apiVersion: v1\nkind: Pod\nmetadata:\n  name: {name}\n  labels: {{pawl.dev/inject: 'true'}}\n  annotations:\n    pawl.dev/policies: {policy}\n    {annotation}\nspec:\n{}",
         pod_spec(script, 2)
@@ -69,27 +74,27 @@ pub(super) fn pod_with(name: &str, policy: &str, annotation: &str, script: &str)
 
 /// Returns the JSON manifest of a pod that runs a server, and of a Service with the same name. The
 /// fields of `container` and `spec` are merged into the container and the pod's spec.
-pub(super) fn server(
+pub(super) fn server_manifest(
     name: &str,
     image: &str,
     port: u16,
     container: &Value,
     spec: &Value,
 ) -> String {
-    let mut all = json!({
+    let mut merged = json!({
         "name": name, "image": image, "imagePullPolicy": "IfNotPresent",
         "ports": [{"name": "main", "containerPort": port}],
         "readinessProbe": {"tcpSocket": {"port": "main"}, "periodSeconds": 1},
         "securityContext": {"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}},
     });
-    merge(&mut all, container);
+    merge(&mut merged, container);
 
     let mut pod = json!({
         "enableServiceLinks": false, "terminationGracePeriodSeconds": 2,
         "securityContext": {
             "runAsNonRoot": true, "runAsUser": 999, "fsGroup": 999, "seccompProfile": {"type": "RuntimeDefault"},
         },
-        "containers": [all],
+        "containers": [merged],
     });
     merge(&mut pod, spec);
 
@@ -104,21 +109,21 @@ pub(super) fn server(
 }
 
 /// Copies the top-level fields of `fields` into `target`, replacing those that exist.
-fn merge(into: &mut Value, more: &Value) {
-    for (name, value) in more.as_object().into_iter().flatten() {
-        into[name] = value.clone();
+fn merge(target: &mut Value, fields: &Value) {
+    for (name, value) in fields.as_object().into_iter().flatten() {
+        target[name] = value.clone();
     }
 }
 
-pub(super) fn a_pod_without_the_label_gets_nothing(kube: &Kube) {
+pub(super) fn a_pod_without_the_label_gets_no_sidecar(kube: &KubeCluster) {
     let namespace = "plain";
-    kube.namespace(namespace);
+    kube.create_namespace(namespace);
 
     kube.apply(
         namespace,
-        &pod("plain", "none", "").replace("'true'", "'false'"),
+        &pod_manifest("plain", "none", "").replace("'true'", "'false'"),
     );
-    kube.ready(namespace, "plain");
+    kube.wait_for_pod(namespace, "plain");
 
     let pod = kube.get(&["pod", "-n", namespace, "plain"]);
     assert!(pod["spec"]["initContainers"].is_null(), "{pod}");
@@ -129,12 +134,12 @@ pub(super) fn a_pod_without_the_label_gets_nothing(kube: &Kube) {
 /// Covers the auth token, the Unix socket, the `pawl` binary, the confinement of secrets, and the
 /// order in which the containers start and stop. The script never retries, so the sidecar must be
 /// ready for its first request.
-pub(super) fn a_job_locks_with_its_first_request_and_completes(kube: &Kube) {
+pub(super) fn a_job_locks_with_its_first_request_and_completes(kube: &KubeCluster) {
     let namespace = "jobs";
-    kube.namespace(namespace);
+    kube.create_namespace(namespace);
     kube.apply(
         namespace,
-        &policy("once", "{memory: {}}", "sidecar: {auth: Token}"),
+        &policy_manifest("once", "{memory: {}}", "sidecar: {auth: Token}"),
     );
 
     // The second policy only makes the operator mount a Secret, so its Redis server need not exist.
@@ -143,7 +148,7 @@ pub(super) fn a_job_locks_with_its_first_request_and_completes(kube: &Kube) {
     });
     kube.apply(namespace, &secret.to_string());
     let backend = "{redis: {url: 'redis://redis:6379', credentialsSecretRef: {name: login}}}";
-    kube.apply(namespace, &policy("other", backend, ""));
+    kube.apply(namespace, &policy_manifest("other", backend, ""));
 
     let script = r#"set -euo pipefail
 url=$PAWL_URL/v1/locks/once
@@ -165,13 +170,13 @@ echo "the application ends""#;
         ),
     );
 
-    kube.until("the job completes", PATIENCE, || {
+    kube.wait_until("the job completes", TIMEOUT_SECS, || {
         let job = kube.get(&["job", "-n", namespace, "once"]);
-        if is_true(&job, "Failed") {
-            let said = kube.run(&["logs", "-n", namespace, "job/once", "-c", "app"]);
-            panic!("the job failed: {said}");
+        if has_condition(&job, "Failed") {
+            let log = kube.run(&["logs", "-n", namespace, "job/once", "-c", "app"]);
+            panic!("the job failed: {log}");
         }
-        is_true(&job, "Complete").then_some(())
+        has_condition(&job, "Complete").then_some(())
     });
 
     let pods = kube.get(&[
@@ -194,14 +199,14 @@ echo "the application ends""#;
         "{sidecar}"
     );
 
-    let code = |status: &Value| status["state"]["terminated"]["exitCode"].clone();
-    let app = code(&pod["status"]["containerStatuses"][0]);
-    let sidecar = code(&pod["status"]["initContainerStatuses"][0]);
+    let exit_code = |status: &Value| status["state"]["terminated"]["exitCode"].clone();
+    let app = exit_code(&pod["status"]["containerStatuses"][0]);
+    let sidecar = exit_code(&pod["status"]["initContainerStatuses"][0]);
     assert_eq!((app, sidecar), (0.into(), 0.into()), "{pod}");
 
     let name = pod["metadata"]["name"].as_str().unwrap();
-    let app = logged(kube, (namespace, name, "app"), "the application ends");
-    let sidecar = logged(kube, (namespace, name, "pawl-sidecar"), "draining");
+    let app = first_log_time(kube, (namespace, name, "app"), "the application ends");
+    let sidecar = first_log_time(kube, (namespace, name, "pawl-sidecar"), "draining");
     assert!(
         sidecar > app,
         "the sidecar started draining at {sidecar}, the application exited at {app}"
@@ -213,8 +218,12 @@ echo "the application ends""#;
 /// Returns the time at which a container first logged a line that contains `text`. `source` is the
 /// namespace, the pod and the container. The timestamps in a pod's status are too coarse, because
 /// their resolution is one second.
-fn logged(kube: &Kube, of: (&str, &str, &str), text: &str) -> k8s_openapi::jiff::Timestamp {
-    let (namespace, pod, container) = of;
+fn first_log_time(
+    kube: &KubeCluster,
+    source: (&str, &str, &str),
+    text: &str,
+) -> k8s_openapi::jiff::Timestamp {
+    let (namespace, pod, container) = source;
     let log = kube.run(&[
         "logs",
         "--timestamps",
@@ -229,11 +238,11 @@ fn logged(kube: &Kube, of: (&str, &str, &str), text: &str) -> k8s_openapi::jiff:
     line.split(' ').next().unwrap().parse().unwrap()
 }
 
-pub(super) fn a_bad_annotation_refuses_the_pod_with_the_reason(kube: &Kube) {
+pub(super) fn a_pod_with_a_bad_annotation_is_refused_with_the_reason(kube: &KubeCluster) {
     let namespace = "bad";
-    kube.namespace(namespace);
+    kube.create_namespace(namespace);
 
-    for (annotation, said) in [
+    for (annotation, expected) in [
         ("pawl.dev/port: '80'", "pawl.dev/port"),
         ("pawl.dev/polices: a", "pawl.dev/policies"),
         ("pawl.dev/socket: maybe", "pawl.dev/socket"),
@@ -241,13 +250,13 @@ pub(super) fn a_bad_annotation_refuses_the_pod_with_the_reason(kube: &Kube) {
         ("pawl.dev/resources: lots", "pawl.dev/resources"),
     ] {
         let refusal = kube
-            .ask(
+            .try_run(
                 &["apply", "-n", namespace, "-f", "-"],
-                &pod("bad", "a", annotation),
+                &pod_manifest("bad", "a", annotation),
             )
             .expect_err(annotation);
         assert!(
-            refusal.contains("denied the request") && refusal.contains(said),
+            refusal.contains("denied the request") && refusal.contains(expected),
             "{annotation}: {refusal}"
         );
     }

@@ -4,55 +4,59 @@
 use std::collections::BTreeSet;
 
 use pawl_e2e::{
-    chart::{read, root},
+    chart::{read_file, repo_root},
     cluster::images::{POSTGRES, TOOLS},
 };
 use serde_json::{Value, json};
 
 use super::{
-    injection::server,
-    kube::{Kube, PATIENCE, is_true},
-    secrets::secret,
+    injection::server_manifest,
+    kube::{KubeCluster, TIMEOUT_SECS, has_condition},
+    secrets::secret_manifest,
 };
 
 const NAMESPACE: &str = "pages";
 
 /// Defines the shell function `sql`.
-const SQL: &str = r#"set -eu
+const SQL_FUNCTION: &str = r#"set -eu
 sql() { /usr/lib/postgresql/*/bin/psql postgres://app:secret@db/app -XqtAc "$1"; }"#;
 
 /// The start of every command under test. It records the run, and then blocks until the test
 /// inserts its key into the table `gates`.
-const RUN: &str = r#"sql "INSERT INTO runs VALUES ('$PAWL_KEY', $PAWL_FENCING_TOKEN, '$HOSTNAME')"
+const RECORD_RUN: &str = r#"sql "INSERT INTO runs VALUES ('$PAWL_KEY', $PAWL_FENCING_TOKEN, '$HOSTNAME')"
 until [ "$(sql "SELECT count(*) FROM gates WHERE key = '$PAWL_KEY'")" = 1 ]; do sql 'SELECT pg_sleep(0.3)' >/dev/null; done"#;
 
 /// The examples of the three pages run concurrently, because most of the time goes into starting
 /// pods.
-pub(super) fn the_pages_migrate_once_run_a_cron_job_once_and_elect_one_leader(kube: &Kube) {
+pub(super) fn documented_migration_cron_job_and_leader_election_work(kube: &KubeCluster) {
     start_database(kube);
 
     // The migrator ignores SIGTERM, so the kubelet kills it. A second `CREATE INDEX` would fail.
     let index = "sql 'CREATE INDEX CONCURRENTLY by_id ON orders (id)'";
-    apply(kube, "migration", &format!("trap '' TERM\n{RUN}\n{index}"));
-    apply(kube, "cron", RUN);
-    apply(kube, "leader", RUN);
+    apply_page(
+        kube,
+        "migration",
+        &format!("trap '' TERM\n{RECORD_RUN}\n{index}"),
+    );
+    apply_page(kube, "cron", RECORD_RUN);
+    apply_page(kube, "leader", RECORD_RUN);
     let job = start_job_with_two_pods(kube);
 
-    kill_the_runner(kube, "migrate/v42", "app=shop", 4);
-    kill_the_runner(kube, "leader", "app=worker", 1);
+    kill_runner(kube, "migrate/v42", "app=shop", 4);
+    kill_runner(kube, "leader", "app=worker", 1);
 
     let key = format!("cron/{job}");
     let pods = format!("batch.kubernetes.io/job-name={job}");
-    await_run(kube, &key, 1, &pods, 1);
+    wait_for_run(kube, &key, 1, &pods, 1);
 
     // Let the cron job and the migration finish.
     sql(kube, &format!("INSERT INTO gates VALUES ('{key}')"));
     // The other four pods keep waiting while the index is built.
     sql(kube, "INSERT INTO gates VALUES ('migrate/v42')");
-    kube.until("the job is complete", PATIENCE, || {
-        is_true(&kube.get(&["job", "-n", NAMESPACE, job]), "Complete").then_some(())
+    kube.wait_until("the job is complete", TIMEOUT_SECS, || {
+        has_condition(&kube.get(&["job", "-n", NAMESPACE, job]), "Complete").then_some(())
     });
-    kube.until("five pods are ready", PATIENCE, || {
+    kube.wait_until("five pods are ready", TIMEOUT_SECS, || {
         let shop = kube.get(&["deployment", "-n", NAMESPACE, "shop"]);
         (shop["status"]["readyReplicas"] == 5).then_some(())
     });
@@ -67,45 +71,48 @@ pub(super) fn the_pages_migrate_once_run_a_cron_job_once_and_elect_one_leader(ku
     kube.run(&["delete", "namespace", NAMESPACE, "--wait=false"]);
 }
 
-fn start_database(kube: &Kube) {
-    kube.namespace(NAMESPACE);
+fn start_database(kube: &KubeCluster) {
+    kube.create_namespace(NAMESPACE);
     let login = [("username", "app"), ("password", "secret")];
-    kube.apply(NAMESPACE, &secret("db", &login));
+    kube.apply(NAMESPACE, &secret_manifest("db", &login));
 
     let container = json!({
         "env": [{"name": "POSTGRES_USER", "value": "app"}, {"name": "POSTGRES_PASSWORD", "value": "secret"}],
         "volumeMounts": [{"name": "data", "mountPath": "/var/lib/postgresql"}],
     });
     let spec = json!({"volumes": [{"name": "data", "emptyDir": {}}]});
-    kube.apply(NAMESPACE, &server("db", POSTGRES, 5432, &container, &spec));
+    kube.apply(
+        NAMESPACE,
+        &server_manifest("db", POSTGRES, 5432, &container, &spec),
+    );
 
     let tables = "CREATE TABLE runs (key text, token bigint, pod text); CREATE TABLE gates (key text); \
                   CREATE TABLE orders AS SELECT generate_series(1, 1000) AS id";
-    kube.until("the database responds", PATIENCE, || {
+    kube.wait_until("the database responds", TIMEOUT_SECS, || {
         try_sql(kube, tables).ok()
     });
 }
 
-fn try_sql(kube: &Kube, statement: &str) -> Result<String, String> {
-    let script = format!("{SQL}\nsql \"{statement}\"");
-    let words = ["exec", "-n", NAMESPACE, "db", "--", "bash", "-c", &script];
-    kube.ask(&words, "")
+fn try_sql(kube: &KubeCluster, statement: &str) -> Result<String, String> {
+    let script = format!("{SQL_FUNCTION}\nsql \"{statement}\"");
+    let args = ["exec", "-n", NAMESPACE, "db", "--", "bash", "-c", &script];
+    kube.try_run(&args, "")
 }
 
-fn sql(kube: &Kube, statement: &str) -> String {
+fn sql(kube: &KubeCluster, statement: &str) -> String {
     try_sql(kube, statement).unwrap_or_else(|error| panic!("{statement}: {error}"))
 }
 
 /// Applies the objects in the first YAML block of a documentation page, with `script` in place of
 /// the reader's program.
-fn apply(kube: &Kube, page: &str, script: &str) {
-    let text = read(&root().join(format!("docs/{page}.md")));
+fn apply_page(kube: &KubeCluster, page: &str, script: &str) {
+    let text = read_file(&repo_root().join(format!("docs/{page}.md")));
     let (_, block) = text.split_once("```yaml\n").unwrap();
     for document in block.split("```").next().unwrap().split("\n---\n") {
         let mut object: Value = serde_yaml::from_str(document).unwrap();
-        for place in ["/spec/template", "/spec/jobTemplate/spec/template"] {
-            if let Some(template) = object.pointer_mut(place) {
-                adapt(&mut template["spec"], script);
+        for pointer in ["/spec/template", "/spec/jobTemplate/spec/template"] {
+            if let Some(template) = object.pointer_mut(pointer) {
+                adapt_pod_spec(&mut template["spec"], script);
             }
         }
         kube.apply(NAMESPACE, &object.to_string());
@@ -115,7 +122,7 @@ fn apply(kube: &Kube, page: &str, script: &str) {
 /// Adapts a pod spec to the test: it gets the test images, a read-only root file system, and a
 /// different user than the sidecar. Containers that use `pawl run` run `script`, and the others
 /// sleep.
-fn adapt(pod: &mut Value, script: &str) {
+fn adapt_pod_spec(pod: &mut Value, script: &str) {
     pod["terminationGracePeriodSeconds"] = 1.into();
     for list in ["initContainers", "containers"] {
         let containers = pod.get_mut(list).and_then(Value::as_array_mut);
@@ -124,9 +131,9 @@ fn adapt(pod: &mut Value, script: &str) {
                 "runAsNonRoot": true, "runAsUser": 1000, "readOnlyRootFilesystem": true, "allowPrivilegeEscalation": false,
                 "capabilities": {"drop": ["ALL"]}, "seccompProfile": {"type": "RuntimeDefault"},
             });
-            if let Some(words) = container["command"].as_array_mut() {
-                words.truncate(words.iter().position(|word| word == "--").unwrap() + 1);
-                words.extend(["bash", "-c", &format!("{SQL}\n{script}")].map(Value::from));
+            if let Some(args) = container["command"].as_array_mut() {
+                args.truncate(args.iter().position(|arg| arg == "--").unwrap() + 1);
+                args.extend(["bash", "-c", &format!("{SQL_FUNCTION}\n{script}")].map(Value::from));
                 container["image"] = POSTGRES.into();
             } else {
                 container["command"] = json!(["sleep", "infinity"]);
@@ -138,7 +145,7 @@ fn adapt(pod: &mut Value, script: &str) {
 
 /// Creates a Job with two pods from the `CronJob`, named as the controller would name it. Returns
 /// the name.
-fn start_job_with_two_pods(kube: &Kube) -> &'static str {
+fn start_job_with_two_pods(kube: &KubeCluster) -> &'static str {
     let name = "report-29000000";
     let create =
         format!("create job {name} -n {NAMESPACE} --from=cronjob/report --dry-run=client -o json");
@@ -153,46 +160,58 @@ fn start_job_with_two_pods(kube: &Kube) -> &'static str {
 
 /// Deletes the pod that runs the command while `waiters` other pods wait, and waits until another
 /// pod runs it.
-fn kill_the_runner(kube: &Kube, key: &str, pods: &str, waiters: usize) {
-    let first = await_run(kube, key, 1, pods, waiters);
+fn kill_runner(kube: &KubeCluster, key: &str, selector: &str, waiters: usize) {
+    let first = wait_for_run(kube, key, 1, selector, waiters);
     kube.run(&["delete", "pod", "-n", NAMESPACE, &first]);
-    let second = await_run(kube, key, 2, pods, waiters);
+    let second = wait_for_run(kube, key, 2, selector, waiters);
     assert_ne!(first, second);
 }
 
 /// Waits until a key has had `run_count` runs and `waiters` other pods are waiting. Returns the pod
 /// of the last run.
-fn await_run(kube: &Kube, key: &str, number: usize, pods: &str, waiters: usize) -> String {
-    let runner = kube.until(&format!("run {number} of {key} begins"), PATIENCE, || {
-        runners(kube, key).into_iter().nth(number - 1)
-    });
-    kube.until(&format!("{waiters} of {pods} wait"), PATIENCE, || {
-        let mut waiting = pods_that_logged(kube, pods, "waiting at");
-        waiting.remove(&runner);
-        (waiting.len() == waiters).then_some(())
-    });
+fn wait_for_run(
+    kube: &KubeCluster,
+    key: &str,
+    run_count: usize,
+    selector: &str,
+    waiters: usize,
+) -> String {
+    let runner = kube.wait_until(
+        &format!("run {run_count} of {key} begins"),
+        TIMEOUT_SECS,
+        || runners(kube, key).into_iter().nth(run_count - 1),
+    );
+    kube.wait_until(
+        &format!("{waiters} of {selector} wait"),
+        TIMEOUT_SECS,
+        || {
+            let mut waiting = pods_that_logged(kube, selector, "waiting at");
+            waiting.remove(&runner);
+            (waiting.len() == waiters).then_some(())
+        },
+    );
 
-    assert_eq!(runners(kube, key).len(), number, "runs of {key}");
+    assert_eq!(runners(kube, key).len(), run_count, "runs of {key}");
     runner
 }
 
 /// Returns the pods that have run the command for a key, in the order of their fencing tokens.
-fn runners(kube: &Kube, key: &str) -> Vec<String> {
+fn runners(kube: &KubeCluster, key: &str) -> Vec<String> {
     let query = format!("SELECT pod FROM runs WHERE key = '{key}' ORDER BY token");
     sql(kube, &query).lines().map(str::to_owned).collect()
 }
 
 /// Returns the selected pods in which `pawl` has logged a line that contains `text`.
-fn pods_that_logged(kube: &Kube, pods: &str, text: &str) -> BTreeSet<String> {
-    let container = if pods == "app=shop" {
+fn pods_that_logged(kube: &KubeCluster, selector: &str, text: &str) -> BTreeSet<String> {
+    let container = if selector == "app=shop" {
         "--container=migrate"
     } else {
         "--all-containers"
     };
-    let command = format!("logs -n {NAMESPACE} -l {pods} {container} --prefix --tail=-1");
+    let command = format!("logs -n {NAMESPACE} -l {selector} {container} --prefix --tail=-1");
     // The command fails as long as one of the containers has not started.
     let logs = kube
-        .ask(&command.split(' ').collect::<Vec<_>>(), "")
+        .try_run(&command.split(' ').collect::<Vec<_>>(), "")
         .unwrap_or_default();
 
     // Each line starts with `[pod/NAME/CONTAINER]`.

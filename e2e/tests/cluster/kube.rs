@@ -10,8 +10,8 @@ use std::{
 
 use pawl_e2e::{
     chart::helm::Helm,
-    cluster::{Layout, images::Image},
-    programs::kubernetes,
+    cluster::{ClusterLayout, images::TestImage},
+    programs::kubernetes_dir,
 };
 use pawl_kit::clock::Clock;
 use serde_json::Value;
@@ -20,43 +20,43 @@ use super::lifecycle;
 
 /// The usual timeout for a condition in the cluster, in seconds. It is long enough for pods to
 /// start on a busy machine.
-pub(super) const PATIENCE: u64 = 120;
+pub(super) const TIMEOUT_SECS: u64 = 120;
 
 /// The timeout for one kubectl command, in seconds.
-const LONGEST: u64 = 150;
+const KUBECTL_TIMEOUT_SECS: u64 = 150;
 
 /// The cluster under test. If the tests started it, dropping this value stops it.
-pub(super) struct Kube {
+pub(super) struct KubeCluster {
     kubeconfig: PathBuf,
     /// `None` for an external cluster.
-    own: Option<Layout>,
+    own_layout: Option<ClusterLayout>,
     clock: Clock,
     helm: Helm,
 }
 
-impl Kube {
+impl KubeCluster {
     /// Starts a cluster with the given images. If `PAWL_CLUSTER_KUBECONFIG` is set, uses that
     /// cluster instead, which must already have the images.
-    pub(super) fn start(images: &[Image]) -> Self {
+    pub(super) fn start(images: &[TestImage]) -> Self {
         // `KUBECONFIG` is ignored, because a developer who runs the tests may have it set to an
         // unrelated cluster.
-        let given = std::env::var_os("PAWL_CLUSTER_KUBECONFIG").filter(|path| !path.is_empty());
-        let own = given.is_none().then(lifecycle::layout);
-        let kubeconfig = given.map_or_else(|| lifecycle::up(images), PathBuf::from);
+        let external = std::env::var_os("PAWL_CLUSTER_KUBECONFIG").filter(|path| !path.is_empty());
+        let own_layout = external.is_none().then(lifecycle::layout);
+        let kubeconfig = external.map_or_else(|| lifecycle::start_cluster(images), PathBuf::from);
 
-        Self::at(kubeconfig, own)
+        Self::new(kubeconfig, own_layout)
     }
 
     /// Starts a second cluster that uses only IPv6 addresses.
-    pub(super) fn of_ipv6() -> Self {
-        let layout = lifecycle::layout_of_ipv6();
-        Self::at(lifecycle::up_with_ipv6(&layout), Some(layout))
+    pub(super) fn start_ipv6() -> Self {
+        let layout = lifecycle::ipv6_layout();
+        Self::new(lifecycle::start_ipv6_cluster(&layout), Some(layout))
     }
 
-    fn at(kubeconfig: PathBuf, own: Option<Layout>) -> Self {
+    fn new(kubeconfig: PathBuf, own_layout: Option<ClusterLayout>) -> Self {
         Self {
             kubeconfig,
-            own,
+            own_layout,
             clock: Clock::system(),
             helm: Helm::new(),
         }
@@ -69,8 +69,8 @@ impl Kube {
 
     /// Runs kubectl with `input` on its stdin. Returns its stdout, or on failure its stderr
     /// followed by its stdout.
-    pub(super) fn ask(&self, words: &[&str], input: &str) -> Result<String, String> {
-        let mut child = self.kubectl(words).spawn().unwrap();
+    pub(super) fn try_run(&self, args: &[&str], input: &str) -> Result<String, String> {
+        let mut child = self.kubectl_command(args).spawn().unwrap();
         // The write fails if kubectl does not read its input, which is harmless.
         drop(child.stdin.take().unwrap().write_all(input.as_bytes()));
         let output = child.wait_with_output().unwrap();
@@ -83,16 +83,16 @@ impl Kube {
         }
     }
 
-    fn kubectl(&self, words: &[&str]) -> Command {
+    fn kubectl_command(&self, args: &[&str]) -> Command {
         // With `timeout`, a command that hangs fails the test with a message that shows its
         // arguments.
         let mut kubectl = Command::new("timeout");
         kubectl
-            .arg(LONGEST.to_string())
-            .arg(kubernetes().join("kubectl"))
+            .arg(KUBECTL_TIMEOUT_SECS.to_string())
+            .arg(kubernetes_dir().join("kubectl"))
             .arg("--kubeconfig")
             .arg(&self.kubeconfig)
-            .args(words)
+            .args(args)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
@@ -100,27 +100,27 @@ impl Kube {
     }
 
     /// Runs kubectl and returns its stdout. Panics if it fails.
-    pub(super) fn run(&self, words: &[&str]) -> String {
-        self.ask(words, "")
-            .unwrap_or_else(|error| panic!("kubectl {}: {error}", words.join(" ")))
+    pub(super) fn run(&self, args: &[&str]) -> String {
+        self.try_run(args, "")
+            .unwrap_or_else(|error| panic!("kubectl {}: {error}", args.join(" ")))
     }
 
     /// Returns an object or a list as JSON, or null if it does not exist.
-    pub(super) fn get(&self, words: &[&str]) -> Value {
-        let words = [&["get", "-o", "json", "--ignore-not-found"], words].concat();
-        serde_json::from_str(&self.run(&words)).unwrap_or(Value::Null)
+    pub(super) fn get(&self, args: &[&str]) -> Value {
+        let args = [&["get", "-o", "json", "--ignore-not-found"], args].concat();
+        serde_json::from_str(&self.run(&args)).unwrap_or(Value::Null)
     }
 
     /// Applies YAML or JSON documents with `kubectl apply`.
     pub(super) fn apply(&self, namespace: &str, documents: &str) {
-        self.ask(&["apply", "-n", namespace, "-f", "-"], documents)
+        self.try_run(&["apply", "-n", namespace, "-f", "-"], documents)
             .unwrap_or_else(|error| panic!("apply: {error}\n{documents}"));
     }
 
     /// Runs a script in a pod's `app` container. The call returns only when no process has the
     /// script's output open any more, so background processes must redirect theirs.
     pub(super) fn exec(&self, namespace: &str, pod: &str, script: &str) -> Result<String, String> {
-        self.ask(
+        self.try_run(
             &[
                 "exec",
                 "-n",
@@ -144,8 +144,8 @@ impl Kube {
 
     /// Follows a container's log until the container exits. Each line starts with the kubelet's
     /// timestamp.
-    pub(super) fn follow(&self, namespace: &str, pod: &str, container: &str) -> Child {
-        let words = [
+    pub(super) fn follow_log(&self, namespace: &str, pod: &str, container: &str) -> Child {
+        let args = [
             "logs",
             "-f",
             "--timestamps",
@@ -155,25 +155,25 @@ impl Kube {
             "-c",
             container,
         ];
-        self.kubectl(&words).spawn().unwrap()
+        self.kubectl_command(&args).spawn().unwrap()
     }
 
     /// Sends a `GET` request to a Service through the API server's proxy, and returns the response
     /// body. `target` has the form `SERVICE:PORT/path`.
-    pub(super) fn proxy(&self, namespace: &str, target: &str) -> Option<String> {
+    pub(super) fn proxy_get(&self, namespace: &str, target: &str) -> Option<String> {
         let (service, path) = target.split_once('/').unwrap();
         let path = format!("/api/v1/namespaces/{namespace}/services/{service}/proxy/{path}");
-        self.ask(&["get", "--raw", &path], "").ok()
+        self.try_run(&["get", "--raw", &path], "").ok()
     }
 
     /// Returns the layout of the cluster if the tests started it. Returns `None` for an external
     /// cluster, whose processes the tests must not stop.
-    pub(super) fn own(&self) -> Option<Layout> {
-        self.own.clone()
+    pub(super) fn own_layout(&self) -> Option<ClusterLayout> {
+        self.own_layout.clone()
     }
 
     /// Creates a namespace that enforces the Pod Security Standard `restricted`.
-    pub(super) fn namespace(&self, name: &str) {
+    pub(super) fn create_namespace(&self, name: &str) {
         self.apply(
             "default",
             &format!(
@@ -184,22 +184,22 @@ impl Kube {
 
     /// Calls `check` four times a second until it returns a value, and returns that value. Panics
     /// after the timeout.
-    pub(super) fn until<T>(
+    pub(super) fn wait_until<T>(
         &self,
-        what: &str,
+        description: &str,
         seconds: u64,
-        mut look: impl FnMut() -> Option<T>,
+        mut check: impl FnMut() -> Option<T>,
     ) -> T {
         let start = self.clock.now();
         loop {
-            if let Some(found) = look() {
+            if let Some(found) = check() {
                 return found;
             }
 
             let waited = self.clock.now().saturating_since(start);
             assert!(
                 waited < Duration::from_secs(seconds),
-                "timed out after {seconds} s waiting until {what}"
+                "timed out after {seconds} s waiting until {description}"
             );
             sleep(Duration::from_millis(250));
         }
@@ -211,28 +211,28 @@ impl Kube {
     }
 
     /// Waits until a pod is ready.
-    pub(super) fn ready(&self, namespace: &str, pod: &str) {
-        self.until(&format!("{pod} is ready"), PATIENCE, || {
-            is_true(&self.get(&["pod", "-n", namespace, pod]), "Ready").then_some(())
+    pub(super) fn wait_for_pod(&self, namespace: &str, pod: &str) {
+        self.wait_until(&format!("{pod} is ready"), TIMEOUT_SECS, || {
+            has_condition(&self.get(&["pod", "-n", namespace, pod]), "Ready").then_some(())
         });
     }
 
     /// Runs `helm` against this cluster.
-    pub(super) fn helm(&self, words: &[&str]) -> Result<String, String> {
+    pub(super) fn helm(&self, args: &[&str]) -> Result<String, String> {
         let kubeconfig = self.kubeconfig.display().to_string();
         self.helm
-            .run(words.iter().copied().chain(["--kubeconfig", &kubeconfig]))
+            .run(args.iter().copied().chain(["--kubeconfig", &kubeconfig]))
     }
 
     /// Runs `helm upgrade --install` for a chart and waits until the release is ready.
     /// `string_values` is passed with `--set-string`, for strings that look like numbers.
-    pub(super) fn release(
+    pub(super) fn install_chart(
         &self,
         name: &str,
         chart: &Path,
         namespace: &str,
         values: &str,
-        texts: &str,
+        string_values: &str,
     ) {
         let path = chart.display().to_string();
         self.helm(&[
@@ -249,14 +249,14 @@ impl Kube {
             "--set",
             values,
             "--set-string",
-            texts,
+            string_values,
         ])
         .unwrap_or_else(|error| panic!("helm upgrade --install {name}: {error}"));
     }
 
     /// Prints the state of the cluster after a failure.
-    pub(super) fn dump(&self) {
-        for words in [
+    pub(super) fn dump_state(&self) {
+        for args in [
             &[
                 "get",
                 "pods,lockpolicies,deployments,jobs",
@@ -274,12 +274,12 @@ impl Kube {
                 "--tail=30",
             ],
         ] {
-            let said = self.ask(words, "").unwrap_or_else(|error| error);
-            println!("--- kubectl {}\n{said}", words.join(" "));
+            let output = self.try_run(args, "").unwrap_or_else(|error| error);
+            println!("--- kubectl {}\n{output}", args.join(" "));
         }
 
         // kubectl cannot print logs across namespaces, so fetch them pod by pod.
-        let pods = self.ask(
+        let pods = self.try_run(
             &[
                 "get",
                 "pods",
@@ -295,7 +295,7 @@ impl Kube {
                 continue;
             };
 
-            let words = [
+            let args = [
                 "logs",
                 "-n",
                 namespace,
@@ -304,25 +304,25 @@ impl Kube {
                 "--tail=15",
                 "--prefix",
             ];
-            let said = self.ask(&words, "").unwrap_or_else(|error| error);
-            println!("--- logs of {namespace}/{}\n{said}", pod.trim());
+            let output = self.try_run(&args, "").unwrap_or_else(|error| error);
+            println!("--- logs of {namespace}/{}\n{output}", pod.trim());
         }
     }
 }
 
-impl Drop for Kube {
+impl Drop for KubeCluster {
     fn drop(&mut self) {
-        if let Some(layout) = &self.own {
-            lifecycle::down(layout);
+        if let Some(layout) = &self.own_layout {
+            lifecycle::stop_cluster(layout);
         }
     }
 }
 
 /// Returns whether an object has the given condition with the status `True`.
-pub(super) fn is_true(object: &Value, condition: &str) -> bool {
+pub(super) fn has_condition(object: &Value, condition: &str) -> bool {
     object["status"]["conditions"]
         .as_array()
         .into_iter()
         .flatten()
-        .any(|one| one["type"] == condition && one["status"] == "True")
+        .any(|entry| entry["type"] == condition && entry["status"] == "True")
 }

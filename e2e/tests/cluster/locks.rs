@@ -2,20 +2,32 @@
 
 use serde_json::Value;
 
-use super::kube::Kube;
+use super::kube::KubeCluster;
 
 /// Sends an acquire request and returns the sidecar's response. `lock` has the form `POLICY/KEY`.
-pub(super) fn acquire(kube: &Kube, namespace: &str, pod: &str, lock: &str, body: &Value) -> Value {
+pub(super) fn acquire(
+    kube: &KubeCluster,
+    namespace: &str,
+    pod: &str,
+    lock: &str,
+    body: &Value,
+) -> Value {
     let script = format!(
         "curl -sS -X POST -H 'Content-Type: application/json' -d '{body}' $PAWL_URL/v1/locks/{lock}"
     );
-    json(kube, namespace, pod, &script)
+    run_json(kube, namespace, pod, &script)
 }
 
 /// Retries an acquire request until it is granted, and returns the fencing token.
-pub(super) fn granted(kube: &Kube, namespace: &str, pod: &str, lock: &str, body: &Value) -> u64 {
+pub(super) fn wait_for_grant(
+    kube: &KubeCluster,
+    namespace: &str,
+    pod: &str,
+    lock: &str,
+    body: &Value,
+) -> u64 {
     let what = format!("{pod} holds {lock}");
-    kube.until(&what, super::kube::PATIENCE, || {
+    kube.wait_until(&what, super::kube::TIMEOUT_SECS, || {
         acquire(kube, namespace, pod, lock, body)["fencingToken"].as_u64()
     })
 }
@@ -23,39 +35,45 @@ pub(super) fn granted(kube: &Kube, namespace: &str, pod: &str, lock: &str, body:
 /// Holds a lock with an event stream in a background process, and waits for the grant. The events
 /// are written to the pod's log, each with its Unix time in seconds. Returns the process id of
 /// curl.
-pub(super) fn hold(kube: &Kube, namespace: &str, pod: &str, lock: &str, body: &Value) -> u32 {
+pub(super) fn hold_with_stream(
+    kube: &KubeCluster,
+    namespace: &str,
+    pod: &str,
+    lock: &str,
+    body: &Value,
+) -> u32 {
     let script = format!(
         r#"exec 3> >(exec >/proc/1/fd/1 2>&1; while read -r line; do echo "$EPOCHREALTIME {lock} $line"; done)
 curl -sS -N -X POST -H 'Accept: text/event-stream' -H 'Content-Type: application/json' -d '{body}' $PAWL_URL/v1/locks/{lock} >&3 2>&1 </dev/null &
 echo $!"#
     );
-    let said = run(kube, namespace, pod, &script);
-    let id = said.trim().parse();
-    let id = id.unwrap_or_else(|_| panic!("no process id: {said}"));
+    let output = run(kube, namespace, pod, &script);
+    let pid = output.trim().parse();
+    let pid = pid.unwrap_or_else(|_| panic!("no process id: {output}"));
 
-    kube.until(
+    kube.wait_until(
         &format!("{pod} holds {lock}"),
-        super::kube::PATIENCE,
+        super::kube::TIMEOUT_SECS,
         || {
             let line = format!("{lock} event: granted");
             kube.log(namespace, pod).contains(&line).then_some(())
         },
     );
-    id
+    pid
 }
 
 /// Sends a signal to a process in the pod's `app` container.
-pub(super) fn signal(kube: &Kube, namespace: &str, pod: &str, name: &str, process: u32) {
-    run(kube, namespace, pod, &format!("kill -{name} {process}"));
+pub(super) fn send_signal(kube: &KubeCluster, namespace: &str, pod: &str, name: &str, pid: u32) {
+    run(kube, namespace, pod, &format!("kill -{name} {pid}"));
 }
 
 /// Runs a script in the pod's `app` container and parses its output as JSON.
-pub(super) fn json(kube: &Kube, namespace: &str, pod: &str, script: &str) -> Value {
-    let answer = run(kube, namespace, pod, script);
-    serde_json::from_str(&answer).unwrap_or_else(|error| panic!("{error}: {answer}"))
+pub(super) fn run_json(kube: &KubeCluster, namespace: &str, pod: &str, script: &str) -> Value {
+    let output = run(kube, namespace, pod, script);
+    serde_json::from_str(&output).unwrap_or_else(|error| panic!("{error}: {output}"))
 }
 
-fn run(kube: &Kube, namespace: &str, pod: &str, script: &str) -> String {
+fn run(kube: &KubeCluster, namespace: &str, pod: &str, script: &str) -> String {
     kube.exec(namespace, pod, script)
         .unwrap_or_else(|error| panic!("in {pod}: {error}"))
 }

@@ -21,7 +21,7 @@ use std::{
     process::ExitCode,
 };
 
-use pawl_e2e::cluster::images::Image;
+use pawl_e2e::cluster::images::TestImage;
 use pawl_kit::clock::Clock;
 
 mod bank;
@@ -41,10 +41,10 @@ mod policies;
 mod secrets;
 mod upgrade;
 
-use kube::Kube;
+use kube::KubeCluster;
 
 /// A test's name and function.
-type Test = (&'static str, fn(&Kube));
+type NamedTest = (&'static str, fn(&KubeCluster));
 
 /// Pairs each test with its name.
 macro_rules! tests {
@@ -55,48 +55,48 @@ macro_rules! tests {
 
 /// All tests, in the order in which they run. They need the chart, which `main` installs first. The
 /// second to last test uninstalls it, and the last one starts its own cluster.
-const TESTS: &[Test] = tests![
-    install::one_replica_leads_however_many_there_are,
+const TESTS: &[NamedTest] = tests![
+    install::one_replica_leads_at_any_replica_count,
     install::helm_test_passes,
     monitoring::prometheus_finds_both_operators,
     policies::every_example_is_accepted,
-    policies::every_refused_policy_is_refused_with_its_message,
+    policies::every_invalid_policy_is_refused_with_its_message,
     policies::a_change_is_live_within_five_seconds,
-    injection::a_pod_without_the_label_gets_nothing,
+    injection::a_pod_without_the_label_gets_no_sidecar,
     injection::a_job_locks_with_its_first_request_and_completes,
-    injection::a_bad_annotation_refuses_the_pod_with_the_reason,
-    jobs::the_pages_migrate_once_run_a_cron_job_once_and_elect_one_leader,
+    injection::a_pod_with_a_bad_annotation_is_refused_with_the_reason,
+    jobs::documented_migration_cron_job_and_leader_election_work,
     bank::money_is_lost_without_a_lock,
-    bank::nothing_is_lost_while_scaled_one_five_two,
+    bank::nothing_is_lost_while_scaling_up_and_down,
     bank::nothing_is_lost_with_any_backend,
     holders::an_evicted_holder_hands_over,
     holders::a_deleted_holder_hands_over,
     holders::an_application_that_ignores_sigterm_keeps_its_key,
-    holders::a_holder_that_dies_or_hangs_is_followed_by_another,
-    holders::a_crashed_application_has_its_key_again_after_a_ttl,
-    holders::running_leases_keep_their_terms,
-    mesh::a_pod_of_a_mesh_locks_from_its_first_to_its_last_moment,
+    holders::a_holder_that_dies_or_hangs_loses_its_lock,
+    holders::a_crashed_application_reacquires_its_key_after_a_ttl,
+    holders::existing_leases_survive_policy_changes,
+    mesh::locks_work_in_a_mesh_from_pod_startup_to_shutdown,
     secrets::a_rotated_password_is_used_without_a_restart,
     secrets::a_bad_certificate_is_refused_and_a_new_authority_trusted_without_a_restart,
     monitoring::each_fault_fires_its_alert,
     faults::locks_go_on_without_the_operator,
-    faults::a_leader_that_stood_still_writes_nothing,
-    faults::the_api_server_is_gone_for_longer_than_a_lease,
+    faults::a_paused_leader_writes_nothing_when_it_resumes,
+    faults::a_lease_is_lost_in_time_while_the_api_server_is_gone,
     upgrade::the_chart_is_upgraded_under_load,
-    documents::the_path_of_the_readme_keeps_the_money,
-    documents::the_pages_install_upgrade_and_uninstall,
+    documents::the_readme_and_the_tutorials_work_as_written,
+    documents::documented_install_upgrade_and_uninstall_work,
     install::uninstall_leaves_nothing,
-    ipv6::a_cluster_of_ipv6_alone_locks,
+    ipv6::locks_work_in_an_ipv6_only_cluster,
 ];
 
 /// The images that the tests of `make test` need.
-const FEW: &[Image] = &[
-    Image::Sidecar,
-    Image::Operator,
-    Image::Demo,
-    Image::Tools,
-    Image::Postgres,
-    Image::Prometheus,
+const QUICK_TEST_IMAGES: &[TestImage] = &[
+    TestImage::Sidecar,
+    TestImage::Operator,
+    TestImage::Demo,
+    TestImage::Tools,
+    TestImage::Postgres,
+    TestImage::Prometheus,
 ];
 
 /// Returns whether a test runs only in `make test-all`, and not in `make test`.
@@ -108,7 +108,7 @@ fn is_slow(name: &str) -> bool {
 }
 
 /// Returns the tests that the command-line arguments select.
-fn chosen() -> Vec<&'static Test> {
+fn selected_tests() -> Vec<&'static NamedTest> {
     let mut filters = Vec::new();
     let mut skipped = Vec::new();
     let mut arguments = std::env::args().skip(1);
@@ -120,64 +120,70 @@ fn chosen() -> Vec<&'static Test> {
         }
     }
 
-    let has = |name: &str, parts: &[String]| parts.iter().any(|part| name.contains(part));
+    let matches_any = |name: &str, parts: &[String]| parts.iter().any(|part| name.contains(part));
     TESTS
         .iter()
-        .filter(|(name, _)| (filters.is_empty() || has(name, &filters)) && !has(name, &skipped))
+        .filter(|(name, _)| {
+            (filters.is_empty() || matches_any(name, &filters)) && !matches_any(name, &skipped)
+        })
         .collect()
 }
 
 fn main() -> ExitCode {
-    let chosen = chosen();
+    let selected = selected_tests();
     if std::env::args().any(|argument| argument == "--list") {
-        for (name, _) in &chosen {
+        for (name, _) in &selected {
             println!("{name}: test");
         }
         return ExitCode::SUCCESS;
     }
 
-    if chosen.is_empty() {
+    if selected.is_empty() {
         eprintln!("no test matches the arguments: --list prints all test names");
         return ExitCode::FAILURE;
     }
 
-    println!("running {} tests", chosen.len());
+    println!("running {} tests", selected.len());
     let clock = Clock::system();
-    let begun = clock.now();
+    let suite_start = clock.now();
     let mut failed = 0;
     // The cluster is stopped at the end of this block, before the check for leftovers.
     {
-        let needs_all = chosen.iter().any(|(name, _)| is_slow(name));
-        let kube = Kube::start(if needs_all { &Image::ALL } else { FEW });
+        let needs_all_images = selected.iter().any(|(name, _)| is_slow(name));
+        let kube = KubeCluster::start(if needs_all_images {
+            &TestImage::ALL
+        } else {
+            QUICK_TEST_IMAGES
+        });
         // Install the chart up front, so that any test can run on its own.
         install::install(&kube);
 
-        for (name, test) in &chosen {
+        for (name, test) in &selected {
             let start = clock.now();
-            let is_good = catch_unwind(AssertUnwindSafe(|| test(&kube))).is_ok();
+            let has_passed = catch_unwind(AssertUnwindSafe(|| test(&kube))).is_ok();
             let seconds = clock.now().saturating_since(start).as_secs_f64();
 
             println!(
                 "test {name} ... {} ({seconds:.1} s)",
-                if is_good { "ok" } else { "FAILED" }
+                if has_passed { "ok" } else { "FAILED" }
             );
-            if !is_good {
+            if !has_passed {
                 failed += 1;
-                kube.dump();
+                kube.dump_state();
             }
         }
     }
 
-    let (result, code) = if failed == 0 && lifecycle::nothing_is_left() {
+    let (result, code) = if failed == 0 && lifecycle::is_cleaned_up() {
         ("ok", ExitCode::SUCCESS)
     } else {
         ("FAILED", ExitCode::FAILURE)
     };
     println!(
         "test result: {result}. {} passed; {failed} failed; 0 ignored; 0 measured; {} filtered out; finished in {:.1}s",
-        chosen.len() - failed,
-        TESTS.len() - chosen.len(),
-        clock.now().saturating_since(begun).as_secs_f64()
+        selected.len() - failed,
+        TESTS.len() - selected.len(),
+        clock.now().saturating_since(suite_start).as_secs_f64()
     );
     code
 }

@@ -12,28 +12,28 @@ use serde_json::{Value, json};
 
 use super::{
     holders,
-    injection::{pod, policy, server},
-    kube::{Kube, PATIENCE},
+    injection::{pod_manifest, policy_manifest, server_manifest},
+    kube::{KubeCluster, TIMEOUT_SECS},
 };
 
 #[path = "mesh/injector.rs"]
 mod injector;
 
-use injector::{Injector, PROXY_PORT, PROXY_USER};
+use injector::{MeshInjector, PROXY_PORT, PROXY_USER};
 
-const INBOUND: &str = "traffic.sidecar.istio.io/excludeInboundPorts";
-const OUTBOUND: &str = "traffic.sidecar.istio.io/excludeOutboundPorts";
+const EXCLUDE_INBOUND_PORTS: &str = "traffic.sidecar.istio.io/excludeInboundPorts";
+const EXCLUDE_OUTBOUND_PORTS: &str = "traffic.sidecar.istio.io/excludeOutboundPorts";
 
 /// The sidecar connects through a proxy that is a native sidecar, and bypasses one that is an
 /// ordinary container. In both cases an init container can acquire a lock, the operator can read
 /// the sidecar's status, and the release at shutdown succeeds.
-pub(super) fn a_pod_of_a_mesh_locks_from_its_first_to_its_last_moment(kube: &Kube) {
-    let Some(cluster) = kube.own() else {
+pub(super) fn locks_work_in_a_mesh_from_pod_startup_to_shutdown(kube: &KubeCluster) {
+    let Some(cluster) = kube.own_layout() else {
         println!("skipped: the nodes of an external cluster must not be changed");
         return;
     };
 
-    let injector = Injector::start(cluster.network().unwrap().machine());
+    let injector = MeshInjector::start(cluster.network().unwrap().host_ip());
     kube.apply("default", &injector.configuration());
 
     for (namespace, is_native, order) in [
@@ -48,51 +48,58 @@ pub(super) fn a_pod_of_a_mesh_locks_from_its_first_to_its_last_moment(kube: &Kub
             &["istio-validation", "pawl-sidecar", "early"],
         ),
     ] {
-        kube.namespace(namespace);
+        kube.create_namespace(namespace);
         let container = json!({"args": ["--save", "", "--protected-mode", "no"]});
-        let redis = server("redis", REDIS, 6379, &container, &json!({}));
+        let redis = server_manifest("redis", REDIS, 6379, &container, &json!({}));
         kube.apply(namespace, &redis);
-        kube.ready(namespace, "redis");
+        kube.wait_for_pod(namespace, "redis");
         let backend = "{redis: {url: 'redis://redis:6379'}}";
         kube.apply(
             namespace,
-            &policy("locks", backend, "lease: {ttl: 1m, maxTtl: 2m}"),
+            &policy_manifest("locks", backend, "lease: {ttl: 1m, maxTtl: 2m}"),
         );
 
-        kube.apply(namespace, &pod("two", "locks", ""));
-        kube.apply(namespace, &of_mesh(is_native));
-        capture(kube, namespace, "one");
+        kube.apply(namespace, &pod_manifest("two", "locks", ""));
+        kube.apply(namespace, &mesh_pod_manifest(is_native));
+        intercept_traffic(kube, namespace, "one");
         for name in ["one", "two"] {
-            kube.ready(namespace, name);
+            kube.wait_for_pod(namespace, name);
         }
 
         let pod = kube.get(&["pod", "-n", namespace, "one"]);
         let init = pod["spec"]["initContainers"].as_array().unwrap();
-        let names: Vec<_> = init.iter().filter_map(|one| one["name"].as_str()).collect();
+        let names: Vec<_> = init
+            .iter()
+            .filter_map(|entry| entry["name"].as_str())
+            .collect();
         assert_eq!(names, order, "{namespace}");
-        kube.until("the status counts both pods", PATIENCE, || {
+        kube.wait_until("the status counts both pods", TIMEOUT_SECS, || {
             let policy = kube.get(&["lockpolicy", "-n", namespace, "locks"]);
             (policy["status"]["pods"]["current"] == 2).then_some(())
         });
 
-        holders::is_succeeded(kube, namespace, |kube, namespace| {
+        holders::assert_handover(kube, namespace, |kube, namespace| {
             kube.run(&["delete", "pod", "-n", namespace, "one", "--wait=false"]);
         });
         kube.run(&["delete", "namespace", namespace, "--wait=false"]);
     }
 
-    kube.run(&["delete", "mutatingwebhookconfiguration", injector::NAME]);
+    kube.run(&[
+        "delete",
+        "mutatingwebhookconfiguration",
+        injector::CONFIGURATION_NAME,
+    ]);
 }
 
 /// Returns the manifest of a pod in the mesh that acquires a lock in an init container.
-fn of_mesh(is_native: bool) -> String {
+fn mesh_pod_manifest(is_native: bool) -> String {
     let annotation = if is_native {
         ""
     } else {
         "pawl.dev/bypass-mesh: 'true'"
     };
-    let mut pod: Value = serde_yaml::from_str(&pod("one", "locks", annotation)).unwrap();
-    pod["metadata"]["labels"][injector::LABEL] = is_native.to_string().into();
+    let mut pod: Value = serde_yaml::from_str(&pod_manifest("one", "locks", annotation)).unwrap();
+    pod["metadata"]["labels"][injector::MESH_LABEL] = is_native.to_string().into();
 
     let mut early = pod["spec"]["containers"][0].clone();
     early["name"] = "early".into();
@@ -106,17 +113,17 @@ code=$(curl -sS -o /dev/null -w '%{http_code}' -X POST $PAWL_URL/v1/locks/locks/
 
 /// Installs the iptables rules that Istio's CNI plugin would install when it sets up the pod's
 /// network. The pod's annotations list the ports to exclude.
-fn capture(kube: &Kube, namespace: &str, name: &str) {
-    let network = kube.until("the pod has a process", PATIENCE, || {
+fn intercept_traffic(kube: &KubeCluster, namespace: &str, name: &str) {
+    let network = kube.wait_until("the pod has a process", TIMEOUT_SECS, || {
         let pod = kube.get(&["pod", "-n", namespace, name]);
-        network_of(pod["metadata"]["uid"].as_str()?)
+        open_network_namespace(pod["metadata"]["uid"].as_str()?)
     });
 
     let pod = kube.get(&["pod", "-n", namespace, name]);
     let excluded = |annotation: &str| pod["metadata"]["annotations"][annotation].as_str();
-    let inbound = excluded(INBOUND).unwrap();
-    let outbound = excluded(OUTBOUND);
-    let returned = |chain: &str, ports: &str| {
+    let inbound = excluded(EXCLUDE_INBOUND_PORTS).unwrap();
+    let outbound = excluded(EXCLUDE_OUTBOUND_PORTS);
+    let exclusion_rules = |chain: &str, ports: &str| {
         let ports = ports.split(',').filter(|port| !port.is_empty());
         let rules = ports.map(|port| format!("-A {chain} -p tcp --dport {port} -j RETURN\n"));
         rules.collect::<String>()
@@ -134,29 +141,29 @@ fn capture(kube: &Kube, namespace: &str, name: &str) {
 {}-A MESH_OUT -p tcp -j REDIRECT --to-ports {PROXY_PORT}
 COMMIT
 ",
-        returned("MESH_IN", inbound),
-        returned("MESH_OUT", outbound.unwrap_or_default()),
+        exclusion_rules("MESH_IN", inbound),
+        exclusion_rules("MESH_OUT", outbound.unwrap_or_default()),
     );
 
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(file.path(), &rules).unwrap();
-    let entered = Command::new("nsenter")
+    let output = Command::new("nsenter")
         .arg("--net=/proc/self/fd/0")
         .stdin(network)
         .args(["iptables-restore", "--noflush"])
         .arg(file.path())
         .output()
         .unwrap();
-    let said = String::from_utf8_lossy(&entered.stderr);
-    assert!(entered.status.success(), "{said}\n{rules}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{stderr}\n{rules}");
 }
 
 /// Opens the network namespace of a pod through its sandbox process. The pod's other processes,
 /// such as those of the container runtime, may exit at any moment.
-fn network_of(pod: &str) -> Option<fs::File> {
+fn open_network_namespace(pod_uid: &str) -> Option<fs::File> {
     fs::read_dir("/proc").ok()?.flatten().find_map(|process| {
         let read = |file: &str| fs::read_to_string(process.path().join(file)).ok();
-        let is_sandbox = read("cgroup")?.contains(pod) && read("comm")? == "sleep\n";
+        let is_sandbox = read("cgroup")?.contains(pod_uid) && read("comm")? == "sleep\n";
         is_sandbox.then(|| fs::File::open(process.path().join("ns/net")).ok())?
     })
 }

@@ -9,38 +9,38 @@
 use std::{thread, time::Duration};
 
 use pawl_e2e::{
-    chart::{folder, helm::Helm, read},
+    chart::{chart_dir, helm::Helm, read_file},
     cluster::images::{PROMETHEUS, REDIS},
-    server::certs::Authority,
+    server::certs::CertificateAuthority,
 };
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
 use super::{
     bank,
-    injection::{pod, policy, server},
+    injection::{pod_manifest, policy_manifest, server_manifest},
     install,
-    kube::{Kube, PATIENCE, is_true},
-    locks::{acquire, granted, hold, json},
-    secrets::secret,
+    kube::{KubeCluster, TIMEOUT_SECS, has_condition},
+    locks::{acquire, hold_with_stream, run_json, wait_for_grant},
+    secrets::secret_manifest,
 };
 
 const NAMESPACE: &str = "monitoring";
 
 /// The namespaces in which sidecars are discovered.
-const WATCHED: [&str; 5] = ["bank", "alerts", "tls", "alone", UNCUT];
+const WATCHED_NAMESPACES: [&str; 5] = ["bank", "alerts", "tls", "alone", REAL_TIME_NS];
 
 /// The factor by which the durations in the alert rules are shortened.
-const CUT: u32 = 20;
+const SPEEDUP: u32 = 20;
 
 /// The namespace with an unreachable backend, for the one alert rule that is tested with its
 /// original durations.
-const UNCUT: &str = "uncut";
+const REAL_TIME_NS: &str = "uncut";
 
 /// Returns the manifest of a headless Service, whose name resolves to the addresses of its pods.
 /// Prometheus finds the pods through DNS, because Debian's build lacks Kubernetes service
 /// discovery.
-fn addresses(name: &str, labels: &Value) -> String {
+fn headless_service(name: &str, labels: &Value) -> String {
     json!({
         "apiVersion": "v1", "kind": "Service", "metadata": {"name": name},
         "spec": {"clusterIP": "None", "publishNotReadyAddresses": true, "selector": labels},
@@ -50,7 +50,7 @@ fn addresses(name: &str, labels: &Value) -> String {
 
 /// Returns a scrape job for all pods behind a headless Service, as the chart's monitors would
 /// define it.
-fn job(name: &str, service: &str, namespace: &str, port: u16) -> Value {
+fn scrape_job(name: &str, service: &str, namespace: &str, port: u16) -> Value {
     json!({
         "job_name": format!("{name}/{namespace}"),
         "dns_sd_configs": [{
@@ -66,10 +66,10 @@ fn job(name: &str, service: &str, namespace: &str, port: u16) -> Value {
 }
 
 /// Returns the chart's alert rules, with each range and each `for` divided by [`SPEEDUP`].
-fn rules() -> Value {
-    let mut text = read(&folder("pawl").join("files/alerts.yaml"));
+fn shortened_rules() -> Value {
+    let mut text = read_file(&chart_dir("pawl").join("files/alerts.yaml"));
     for minutes in 1..=60 {
-        let seconds = minutes * 60 / CUT;
+        let seconds = minutes * 60 / SPEEDUP;
         text = text
             .replace(&format!("[{minutes}m]"), &format!("[{seconds}s]"))
             .replace(&format!("for: {minutes}m\n"), &format!("for: {seconds}s\n"));
@@ -79,9 +79,9 @@ fn rules() -> Value {
 
 /// Returns the chart's rule `PawlBackendDown` with its original durations. An additional label
 /// distinguishes its alert from that of the shortened rule.
-fn uncut_rule() -> Value {
+fn real_time_rule() -> Value {
     let rules: Value =
-        serde_yaml::from_str(&read(&folder("pawl").join("files/alerts.yaml"))).unwrap();
+        serde_yaml::from_str(&read_file(&chart_dir("pawl").join("files/alerts.yaml"))).unwrap();
     let mut rule = rules["groups"]
         .as_array()
         .unwrap()
@@ -97,31 +97,39 @@ fn uncut_rule() -> Value {
 }
 
 /// Installs Prometheus, unless it is already installed.
-pub(super) fn install(kube: &Kube) {
+pub(super) fn install(kube: &KubeCluster) {
     if !kube.get(&["pod", "-n", NAMESPACE, "prometheus"]).is_null() {
         return;
     }
 
-    kube.namespace(NAMESPACE);
+    kube.create_namespace(NAMESPACE);
     let operators =
         json!({"app.kubernetes.io/name": "pawl", "app.kubernetes.io/component": "operator"});
-    kube.apply(install::NAMESPACE, &addresses("operators", &operators));
-    for namespace in WATCHED {
-        kube.namespace(namespace);
+    kube.apply(
+        install::NAMESPACE,
+        &headless_service("operators", &operators),
+    );
+    for namespace in WATCHED_NAMESPACES {
+        kube.create_namespace(namespace);
         let sidecars = json!({"pawl.dev/inject": "true"});
-        kube.apply(namespace, &addresses("sidecars", &sidecars));
+        kube.apply(namespace, &headless_service("sidecars", &sidecars));
     }
     let banks = json!({"app.kubernetes.io/component": "bank"});
-    kube.apply(bank::NAMESPACE, &addresses("banks", &banks));
+    kube.apply(bank::NAMESPACE, &headless_service("banks", &banks));
 
     let mut jobs = vec![
-        job("operators", "operators", install::NAMESPACE, 4601),
-        job("banks", "banks", bank::NAMESPACE, 8080),
+        scrape_job("operators", "operators", install::NAMESPACE, 4601),
+        scrape_job("banks", "banks", bank::NAMESPACE, 8080),
     ];
-    jobs.extend(WATCHED.map(|namespace| job("sidecars", "sidecars", namespace, 4601)));
+    jobs.extend(
+        WATCHED_NAMESPACES.map(|namespace| scrape_job("sidecars", "sidecars", namespace, 4601)),
+    );
     // Pods with a manually added sidecar lack Pawl's label.
-    kube.apply(FAULTY, &addresses("own", &json!({"watched": "true"})));
-    jobs.push(job("own", "own", FAULTY, 4601));
+    kube.apply(
+        FAULTS_NS,
+        &headless_service("own", &json!({"watched": "true"})),
+    );
+    jobs.push(scrape_job("own", "own", FAULTS_NS, 4601));
 
     let config = json!({
         "global": {"scrape_interval": "1s", "scrape_timeout": "1s", "evaluation_interval": "1s"},
@@ -132,8 +140,8 @@ pub(super) fn install(kube: &Kube) {
         "apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "prometheus"},
         "data": {
             "prometheus.json": config.to_string(),
-            "alerts.json": rules().to_string(),
-            "uncut.json": uncut_rule().to_string(),
+            "alerts.json": shortened_rules().to_string(),
+            "uncut.json": real_time_rule().to_string(),
         },
     });
     kube.apply(NAMESPACE, &files.to_string());
@@ -155,83 +163,92 @@ pub(super) fn install(kube: &Kube) {
     });
     kube.apply(
         NAMESPACE,
-        &server("prometheus", PROMETHEUS, 9090, &container, &extra),
+        &server_manifest("prometheus", PROMETHEUS, 9090, &container, &extra),
     );
-    kube.ready(NAMESPACE, "prometheus");
+    kube.wait_for_pod(NAMESPACE, "prometheus");
 
     // Start the long-lasting fault for the rule with its original durations.
     let backend = "{redis: {url: 'redis://nowhere:6379/0'}}";
-    kube.apply(UNCUT, &policy("down", backend, ""));
-    kube.apply(UNCUT, &pod("app", "down", ""));
+    kube.apply(REAL_TIME_NS, &policy_manifest("down", backend, ""));
+    kube.apply(REAL_TIME_NS, &pod_manifest("app", "down", ""));
 }
 
 /// Returns the current result of a query: a list of series, each with its labels (`metric`) and its
 /// `value`.
-pub(super) fn query(kube: &Kube, expression: &str) -> Vec<Value> {
+pub(super) fn query(kube: &KubeCluster, expression: &str) -> Vec<Value> {
     let encoded = utf8_percent_encode(expression, NON_ALPHANUMERIC);
     let target = format!("prometheus:9090/api/v1/query?query={encoded}");
-    let answer = kube.proxy(NAMESPACE, &target).unwrap_or_default();
-    let answer: Value = serde_json::from_str(&answer).unwrap_or_default();
-    answer["data"]["result"]
+    let response = kube.proxy_get(NAMESPACE, &target).unwrap_or_default();
+    let response: Value = serde_json::from_str(&response).unwrap_or_default();
+    response["data"]["result"]
         .as_array()
         .cloned()
         .unwrap_or_default()
 }
 
 /// Returns the value of a query that has a single result.
-pub(super) fn number(kube: &Kube, expression: &str) -> Option<f64> {
+pub(super) fn query_value(kube: &KubeCluster, expression: &str) -> Option<f64> {
     let result = query(kube, expression);
     result.first()?["value"][1].as_str()?.parse().ok()
 }
 
 /// Waits until the value of a query meets a condition, and returns the value.
-pub(super) fn until(kube: &Kube, expression: &str, is_wanted: impl Fn(f64) -> bool) -> f64 {
-    kube.until(expression, PATIENCE, || {
-        number(kube, expression).filter(|value| is_wanted(*value))
+pub(super) fn wait_for_value(
+    kube: &KubeCluster,
+    expression: &str,
+    condition: impl Fn(f64) -> bool,
+) -> f64 {
+    kube.wait_until(expression, TIMEOUT_SECS, || {
+        query_value(kube, expression).filter(|value| condition(*value))
     })
 }
 
 /// Returns the firing alerts that match a label selector.
-pub(super) fn firing(kube: &Kube, selector: &str) -> Vec<Value> {
+pub(super) fn firing_alerts(kube: &KubeCluster, selector: &str) -> Vec<Value> {
     query(kube, &format!("ALERTS{{alertstate=\"firing\",{selector}}}"))
 }
 
 /// Returns a query for the number of matching alerts that fired in the last minute. The query has
 /// no result if there were none.
-fn fired(selector: &str) -> String {
+fn recent_alerts_query(selector: &str) -> String {
     format!("count(count_over_time(ALERTS{{alertstate=\"firing\",{selector}}}[1m]))")
 }
 
 /// Waits until an alert is firing or has fired in the last minute.
-pub(super) fn fires(kube: &Kube, selector: &str) {
-    until(kube, &fired(selector), |count| count > 0.0);
+pub(super) fn wait_for_alert(kube: &KubeCluster, selector: &str) {
+    wait_for_value(kube, &recent_alerts_query(selector), |count| count > 0.0);
     println!("alert fired: {selector}");
 }
 
-pub(super) fn prometheus_finds_both_operators(kube: &Kube) {
+pub(super) fn prometheus_finds_both_operators(kube: &KubeCluster) {
     install(kube);
-    until(kube, "sum(up{job=\"operators\"})", |up| up > 1.5);
-    until(kube, "sum(pawl_operator_leader)", |leaders| {
+    wait_for_value(kube, "sum(up{job=\"operators\"})", |up| up > 1.5);
+    wait_for_value(kube, "sum(pawl_operator_leader)", |leaders| {
         (leaders - 1.0).abs() < 0.5
     });
 
-    kube.ready(UNCUT, "app");
+    kube.wait_for_pod(REAL_TIME_NS, "app");
     let values = "metrics.serviceMonitor.enabled=true,metrics.podMonitor.enabled=true";
-    let found = monitored(kube, "pawl", values, "pawl_build_info");
+    let found = scrape_monitors(kube, "pawl", values, "pawl_build_info");
     assert!(
         found >= 2,
         "the monitors find {found} operators and sidecars"
     );
 
-    let silent = format!("namespace=\"{}\"", install::NAMESPACE);
-    kube.until("no alert fires", PATIENCE, || {
-        firing(kube, &silent).is_empty().then_some(())
+    let selector = format!("namespace=\"{}\"", install::NAMESPACE);
+    kube.wait_until("no alert fires", TIMEOUT_SECS, || {
+        firing_alerts(kube, &selector).is_empty().then_some(())
     });
 }
 
 /// Scrapes every endpoint that a chart's monitors select, and returns the number of endpoints. Each
 /// selected Service or pod must have the named port, and must serve `metric` on it.
-pub(super) fn monitored(kube: &Kube, chart: &str, values: &str, metric: &str) -> usize {
+pub(super) fn scrape_monitors(
+    kube: &KubeCluster,
+    chart: &str,
+    values: &str,
+    metric: &str,
+) -> usize {
     let objects = Helm::new().objects(chart, &["--set", values]);
     let mut found = 0;
     for monitor in objects {
@@ -250,8 +267,8 @@ pub(super) fn monitored(kube: &Kube, chart: &str, values: &str, metric: &str) ->
         let selector = labels.join(",");
         // Without a namespace selector, a monitor covers only its own namespace.
         let namespace = monitor["metadata"]["namespace"].as_str().unwrap();
-        let everywhere = monitor["spec"]["namespaceSelector"]["any"] == true;
-        let scope = if everywhere {
+        let is_cluster_wide = monitor["spec"]["namespaceSelector"]["any"] == true;
+        let scope = if is_cluster_wide {
             vec!["-A"]
         } else {
             vec!["-n", namespace]
@@ -261,7 +278,8 @@ pub(super) fn monitored(kube: &Kube, chart: &str, values: &str, metric: &str) ->
         let targets = targets["items"].as_array().unwrap();
         let running = targets.iter().filter(|target| {
             kind == "services"
-                || (is_true(target, "Ready") && target["metadata"]["deletionTimestamp"].is_null())
+                || (has_condition(target, "Ready")
+                    && target["metadata"]["deletionTimestamp"].is_null())
         });
 
         for target in running {
@@ -282,7 +300,7 @@ pub(super) fn monitored(kube: &Kube, chart: &str, values: &str, metric: &str) ->
 
 /// Requests `path` from a Service or a pod on the port with the given name, and returns the
 /// response body.
-fn scrape(kube: &Kube, kind: &str, target: &Value, port: &str, path: &str) -> String {
+fn scrape(kube: &KubeCluster, kind: &str, target: &Value, port: &str, path: &str) -> String {
     let spec = &target["spec"];
     let containers = ["initContainers", "containers"].map(|list| spec[list].as_array());
     let container_ports = containers
@@ -308,72 +326,75 @@ fn scrape(kube: &Kube, kind: &str, target: &Value, port: &str, path: &str) -> St
 }
 
 /// The namespace in which faults are injected.
-const FAULTY: &str = "alerts";
+const FAULTS_NS: &str = "alerts";
 
-fn alert(name: &str) -> String {
-    format!("namespace=\"{FAULTY}\",alertname=\"{name}\"")
+fn alert_selector(name: &str) -> String {
+    format!("namespace=\"{FAULTS_NS}\",alertname=\"{name}\"")
 }
 
-fn redis(kube: &Kube, name: &str) {
+fn start_redis(kube: &KubeCluster, name: &str) {
     let container = json!({"args": ["--save", "", "--protected-mode", "no"]});
-    let redis = server(name, REDIS, 6379, &container, &json!({}));
-    kube.apply(FAULTY, &redis);
-    kube.ready(FAULTY, name);
+    let redis = server_manifest(name, REDIS, 6379, &container, &json!({}));
+    kube.apply(FAULTS_NS, &redis);
+    kube.wait_for_pod(FAULTS_NS, name);
 }
 
 /// Injects each fault and waits for its alert. Faults of the operator are covered in the module
 /// `faults`, and bad certificates of a backend in `secrets`.
-pub(super) fn each_fault_fires_its_alert(kube: &Kube) {
+pub(super) fn each_fault_fires_its_alert(kube: &KubeCluster) {
     install(kube);
-    kube.namespace(FAULTY);
-    redis(kube, "redis");
+    kube.create_namespace(FAULTS_NS);
+    start_redis(kube, "redis");
     let backend = "{redis: {url: 'redis://redis:6379/0'}}";
-    kube.apply(FAULTY, &policy("jobs", backend, "lease: {ttl: 5s}"));
-    kube.apply(FAULTY, &pod("one", "jobs", ""));
-    kube.apply(FAULTY, &pod("two", "jobs", ""));
+    kube.apply(
+        FAULTS_NS,
+        &policy_manifest("jobs", backend, "lease: {ttl: 5s}"),
+    );
+    kube.apply(FAULTS_NS, &pod_manifest("one", "jobs", ""));
+    kube.apply(FAULTS_NS, &pod_manifest("two", "jobs", ""));
 
     // Prometheus does not count the first sample of a counter as an increase, so a scrape must
     // precede the faults.
     let sidecars = "sum(up{job=\"sidecars\",namespace=\"alerts\"})";
-    until(kube, sidecars, |up| up > 1.5);
+    wait_for_value(kube, sidecars, |up| up > 1.5);
 
     // These faults run in parallel, because most of the time is spent waiting for alerts. The
     // backend outage comes afterwards, because it deletes the Redis server that the others use.
     thread::scope(|scope| {
-        for cause in [
-            applications_that_fail,
-            a_pod_without_its_sidecar,
-            a_backend_that_is_slow,
-            a_sidecar_with_an_old_policy,
-            a_certificate_that_expires_soon,
+        for inject in [
+            inject_application_faults,
+            inject_missing_sidecar,
+            inject_slow_backend,
+            inject_stale_policy,
+            inject_expiring_certificate,
         ] {
-            scope.spawn(move || cause(kube));
+            scope.spawn(move || inject(kube));
         }
     });
-    a_backend_that_fails(kube);
+    inject_backend_outage(kube);
 
-    fires(
+    wait_for_alert(
         kube,
-        &format!("namespace=\"{UNCUT}\",times=\"uncut\",alertname=\"PawlBackendDown\""),
+        &format!("namespace=\"{REAL_TIME_NS}\",times=\"uncut\",alertname=\"PawlBackendDown\""),
     );
 
-    for namespace in [FAULTY, UNCUT] {
+    for namespace in [FAULTS_NS, REAL_TIME_NS] {
         kube.run(&["delete", "namespace", namespace, "--wait=false"]);
     }
 }
 
 /// Misuses locks in four ways: overrun leases, a stale fencing token, stuck waiters and too many
 /// held keys.
-fn applications_that_fail(kube: &Kube) {
+fn inject_application_faults(kube: &KubeCluster) {
     let manual = json!({"renew": "manual"});
     for name in ["one", "two"] {
-        kube.ready(FAULTY, name);
-        granted(kube, FAULTY, name, &format!("-/{name}"), &manual);
+        kube.wait_for_pod(FAULTS_NS, name);
+        wait_for_grant(kube, FAULTS_NS, name, &format!("-/{name}"), &manual);
     }
     // These leases are neither renewed nor released.
-    fires(kube, &alert("PawlLeasesOverrun"));
-    kube.until("the alert resolves", PATIENCE, || {
-        firing(kube, &alert("PawlLeasesOverrun"))
+    wait_for_alert(kube, &alert_selector("PawlLeasesOverrun"));
+    kube.wait_until("the alert resolves", TIMEOUT_SECS, || {
+        firing_alerts(kube, &alert_selector("PawlLeasesOverrun"))
             .is_empty()
             .then_some(())
     });
@@ -382,69 +403,79 @@ fn applications_that_fail(kube: &Kube) {
         let script = format!(
             "curl -sS -X POST -H 'Content-Type: application/json' -d '{{\"fencingToken\":{token}}}' $PAWL_URL/v1/fences/jobs/guarded"
         );
-        json(kube, FAULTY, "one", &script)
+        run_json(kube, FAULTS_NS, "one", &script)
     };
     assert_eq!(fence(42)["highest"], 42);
     assert_eq!(fence(41)["status"], 409);
-    fires(kube, &alert("PawlStaleWritesRefused"));
+    wait_for_alert(kube, &alert_selector("PawlStaleWritesRefused"));
 
-    hold(kube, FAULTY, "one", "-/key", &json!({"renew": "auto"}));
+    hold_with_stream(kube, FAULTS_NS, "one", "-/key", &json!({"renew": "auto"}));
     // Each background waiter starts before the previous one gives up, so that there is always a
     // waiter while pod `one` holds the lock.
     let waiters = "for late in 0 40 80; do (sleep $late; curl -sS -m 50 -o /dev/null -X POST -H 'Content-Type: application/json' \
                    -d '{\"wait\":\"1m\"}' $PAWL_URL/v1/locks/-/key) >/dev/null 2>&1 </dev/null & done";
-    kube.exec(FAULTY, "two", waiters).unwrap();
-    fires(kube, &alert("PawlWaitersStuck"));
+    kube.exec(FAULTS_NS, "two", waiters).unwrap();
+    wait_for_alert(kube, &alert_selector("PawlWaitersStuck"));
 
-    let one = "{memory: {}}";
-    kube.apply(FAULTY, &policy("narrow", one, "keys: {maxHeld: 1}"));
-    kube.apply(FAULTY, &pod("three", "narrow", ""));
-    kube.ready(FAULTY, "three");
-    hold(kube, FAULTY, "three", "-/key", &json!({"renew": "auto"}));
-    kube.until("PawlLimitReached", PATIENCE, || {
-        let refused = acquire(kube, FAULTY, "three", "-/other", &json!({}));
+    let backend = "{memory: {}}";
+    kube.apply(
+        FAULTS_NS,
+        &policy_manifest("narrow", backend, "keys: {maxHeld: 1}"),
+    );
+    kube.apply(FAULTS_NS, &pod_manifest("three", "narrow", ""));
+    kube.wait_for_pod(FAULTS_NS, "three");
+    hold_with_stream(kube, FAULTS_NS, "three", "-/key", &json!({"renew": "auto"}));
+    kube.wait_until("PawlLimitReached", TIMEOUT_SECS, || {
+        let refused = acquire(kube, FAULTS_NS, "three", "-/other", &json!({}));
         assert_eq!(refused["status"], 429, "{refused}");
-        number(kube, &fired(&alert("PawlLimitReached"))).filter(|count| *count > 0.0)
+        query_value(
+            kube,
+            &recent_alerts_query(&alert_selector("PawlLimitReached")),
+        )
+        .filter(|count| *count > 0.0)
     });
 }
 
 /// Adds the injection label to a pod after its creation, so the pod has no sidecar.
-fn a_pod_without_its_sidecar(kube: &Kube) {
-    let late = pod("late", "jobs", "").replace("'true'", "'false'");
-    kube.apply(FAULTY, &late);
+fn inject_missing_sidecar(kube: &KubeCluster) {
+    let late = pod_manifest("late", "jobs", "").replace("'true'", "'false'");
+    kube.apply(FAULTS_NS, &late);
     kube.run(&[
         "label",
         "pod",
         "-n",
-        FAULTY,
+        FAULTS_NS,
         "late",
         "--overwrite",
         "pawl.dev/inject=true",
     ]);
-    fires(kube, "alertname=\"PawlSidecarsMissing\"");
+    wait_for_alert(kube, "alertname=\"PawlSidecarsMissing\"");
 }
 
 /// Pauses Redis repeatedly for 1.8 s, so that calls are slow but succeed.
-fn a_backend_that_is_slow(kube: &Kube) {
-    redis(kube, "slow");
+fn inject_slow_backend(kube: &KubeCluster) {
+    start_redis(kube, "slow");
     let backend = "{redis: {url: 'redis://slow:6379/0'}}";
-    kube.apply(FAULTY, &policy("slow", backend, "lease: {ttl: 30s}"));
-    kube.apply(FAULTY, &pod("patient", "slow", ""));
-    kube.ready(FAULTY, "patient");
+    kube.apply(
+        FAULTS_NS,
+        &policy_manifest("slow", backend, "lease: {ttl: 30s}"),
+    );
+    kube.apply(FAULTS_NS, &pod_manifest("patient", "slow", ""));
+    kube.wait_for_pod(FAULTS_NS, "patient");
 
     let pauses = "exec 3<>/dev/tcp/slow/6379; for _ in $(seq 60); do printf 'CLIENT PAUSE 1800 ALL\\r\\n' >&3; sleep 2; done";
     // Only one or two calls fit between two pauses, so most calls are slow.
     let callers = "for n in $(seq 400); do curl -sS -m 5 -o /dev/null -X POST $PAWL_URL/v1/locks/slow/$n; sleep 0.1; done";
     let both =
         format!("({pauses}) >/dev/null 2>&1 </dev/null & ({callers}) >/dev/null 2>&1 </dev/null &");
-    kube.exec(FAULTY, "patient", &both).unwrap();
+    kube.exec(FAULTS_NS, "patient", &both).unwrap();
 
-    fires(kube, &alert("PawlBackendSlow"));
+    wait_for_alert(kube, &alert_selector("PawlBackendSlow"));
     kube.run(&[
         "delete",
         "pod",
         "-n",
-        FAULTY,
+        FAULTS_NS,
         "patient",
         "--grace-period=0",
         "--force",
@@ -453,14 +484,17 @@ fn a_backend_that_is_slow(kube: &Kube) {
 
 /// Adds a sidecar to a pod manually and mounts the policy file with `subPath`, which the kubelet
 /// never updates.
-fn a_sidecar_with_an_old_policy(kube: &Kube) {
-    let injected = kube.get(&["pod", "-n", FAULTY, "one"]);
+fn inject_stale_policy(kube: &KubeCluster) {
+    let injected = kube.get(&["pod", "-n", FAULTS_NS, "one"]);
     let image = injected["spec"]["initContainers"][0]["image"].as_str();
     let backend = "{redis: {url: 'redis://redis:6379/0'}}";
-    kube.apply(FAULTY, &policy("old", backend, "lease: {ttl: 5s}"));
+    kube.apply(
+        FAULTS_NS,
+        &policy_manifest("old", backend, "lease: {ttl: 5s}"),
+    );
 
-    let map = kube.until("the policy is rendered", PATIENCE, || {
-        let map = kube.get(&["configmap", "-n", FAULTY, "pawl-policy-old"]);
+    let map = kube.wait_until("the policy is rendered", TIMEOUT_SECS, || {
+        let map = kube.get(&["configmap", "-n", FAULTS_NS, "pawl-policy-old"]);
         map["data"].is_object().then_some(map)
     });
     let file = map["data"].as_object().unwrap().keys().next().unwrap();
@@ -471,29 +505,32 @@ fn a_sidecar_with_an_old_policy(kube: &Kube) {
     let volume = json!({
         "volumes": [{"name": "policy", "configMap": {"name": "pawl-policy-old"}}],
     });
-    let own = server("by-hand", image.unwrap(), 4601, &container, &volume);
-    let mut own: Value = serde_json::from_str(&own).unwrap();
-    own["items"][0]["metadata"]["labels"]["watched"] = "true".into();
-    kube.apply(FAULTY, &own.to_string());
-    kube.apply(FAULTY, &pod("in-sync", "old", ""));
-    kube.ready(FAULTY, "by-hand");
-    kube.ready(FAULTY, "in-sync");
+    let manual = server_manifest("by-hand", image.unwrap(), 4601, &container, &volume);
+    let mut manual: Value = serde_json::from_str(&manual).unwrap();
+    manual["items"][0]["metadata"]["labels"]["watched"] = "true".into();
+    kube.apply(FAULTS_NS, &manual.to_string());
+    kube.apply(FAULTS_NS, &pod_manifest("in-sync", "old", ""));
+    kube.wait_for_pod(FAULTS_NS, "by-hand");
+    kube.wait_for_pod(FAULTS_NS, "in-sync");
 
-    kube.apply(FAULTY, &policy("old", backend, "lease: {ttl: 6s}"));
-    fires(kube, &alert("PawlPolicyNotPropagated"));
-    kube.run(&["delete", "pod", "-n", FAULTY, "by-hand"]);
+    kube.apply(
+        FAULTS_NS,
+        &policy_manifest("old", backend, "lease: {ttl: 6s}"),
+    );
+    wait_for_alert(kube, &alert_selector("PawlPolicyNotPropagated"));
+    kube.run(&["delete", "pod", "-n", FAULTS_NS, "by-hand"]);
 }
 
 /// Gives the webhook a short-lived certificate from a Secret that nothing rotates.
-fn a_certificate_that_expires_soon(kube: &Kube) {
-    let authority = Authority::new("webhook");
+fn inject_expiring_certificate(kube: &KubeCluster) {
+    let authority = CertificateAuthority::new("webhook");
     let name = format!("pawl-webhook.{}.svc", install::NAMESPACE);
-    let identity = authority.issue_for(&[&name], Duration::from_mins(30));
+    let identity = authority.issue_with_lifetime(&[&name], Duration::from_mins(30));
     let data = [
         ("tls.crt", identity.certificate.as_str()),
         ("tls.key", identity.key.as_str()),
     ];
-    kube.apply(install::NAMESPACE, &secret("short", &data));
+    kube.apply(install::NAMESPACE, &secret_manifest("short", &data));
 
     let bundle = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(bundle.path(), authority.certificate()).unwrap();
@@ -501,7 +538,7 @@ fn a_certificate_that_expires_soon(kube: &Kube) {
         "webhook.certificates.secret.caBundle={}",
         bundle.path().display()
     );
-    let chart = folder("pawl").display().to_string();
+    let chart = chart_dir("pawl").display().to_string();
     let values = "operator.replicas=2,webhook.certificates.mode=secret,webhook.certificates.secret.name=short";
     let upgrade = ["upgrade", "pawl", &chart, "--namespace", install::NAMESPACE];
     let options = [
@@ -518,36 +555,43 @@ fn a_certificate_that_expires_soon(kube: &Kube) {
     kube.helm(&[&upgrade[..], &options[..]].concat())
         .unwrap_or_else(|error| panic!("helm upgrade: {error}"));
 
-    fires(kube, "alertname=\"PawlCertificateExpiring\"");
+    wait_for_alert(kube, "alertname=\"PawlCertificateExpiring\"");
 
     install::install(kube);
-    kube.until("the alert resolves", PATIENCE, || {
-        firing(kube, "alertname=\"PawlCertificateExpiring\"")
+    kube.wait_until("the alert resolves", TIMEOUT_SECS, || {
+        firing_alerts(kube, "alertname=\"PawlCertificateExpiring\"")
             .is_empty()
             .then_some(())
     });
 }
 
 /// Deletes the Redis server, and starts it again once the alerts have fired.
-fn a_backend_that_fails(kube: &Kube) {
+fn inject_backend_outage(kube: &KubeCluster) {
     kube.run(&[
         "delete",
         "pod",
         "-n",
-        FAULTY,
+        FAULTS_NS,
         "redis",
         "--grace-period=0",
         "--force",
     ]);
 
     for name in ["PawlLeasesLost", "PawlBackendFailing", "PawlBackendDown"] {
-        kube.until(name, PATIENCE, || {
-            acquire(kube, FAULTY, "two", "-/other", &json!({}));
-            number(kube, &fired(&alert(name))).filter(|count| *count > 0.0)
+        kube.wait_until(name, TIMEOUT_SECS, || {
+            acquire(kube, FAULTS_NS, "two", "-/other", &json!({}));
+            query_value(kube, &recent_alerts_query(&alert_selector(name)))
+                .filter(|count| *count > 0.0)
         });
         println!("alert fired: {name}");
     }
 
-    redis(kube, "redis");
-    granted(kube, FAULTY, "one", "-/after", &json!({"renew": "manual"}));
+    start_redis(kube, "redis");
+    wait_for_grant(
+        kube,
+        FAULTS_NS,
+        "one",
+        "-/after",
+        &json!({"renew": "manual"}),
+    );
 }

@@ -5,16 +5,16 @@ use std::{
     thread,
 };
 
-use pawl_e2e::chart::folder;
+use pawl_e2e::chart::chart_dir;
 
 use super::{
     bank, injection, install,
-    kube::{Kube, PATIENCE},
+    kube::{KubeCluster, TIMEOUT_SECS},
     monitoring,
 };
 
 /// Returns the UID of each of the bank's pods, with the restart count of its sidecar.
-fn pods(kube: &Kube) -> Vec<String> {
+fn pod_snapshot(kube: &KubeCluster) -> Vec<String> {
     let label = "app.kubernetes.io/component=bank";
     let list = kube.get(&["pods", "-n", bank::NAMESPACE, "-l", label]);
     let pods = list["items"].as_array().into_iter().flatten();
@@ -26,25 +26,25 @@ fn pods(kube: &Kube) -> Vec<String> {
     .collect()
 }
 
-pub(super) fn the_chart_is_upgraded_under_load(kube: &Kube) {
+pub(super) fn the_chart_is_upgraded_under_load(kube: &KubeCluster) {
     monitoring::install(kube);
     install::install(kube);
     bank::install(kube, "sidecar", 2);
 
-    kube.until("deductions succeed", PATIENCE, || {
+    kube.wait_until("deductions succeed", TIMEOUT_SECS, || {
         bank::metric(kube, "bank_deductions_total").filter(|count| *count > 20.0)
     });
-    let pods_before = pods(kube);
+    let pods_before = pod_snapshot(kube);
     let balance_before = bank::metric(kube, "bank_expected_balance").unwrap();
 
-    let is_over = AtomicBool::new(false);
-    let made = thread::scope(|scope| {
+    let is_done = AtomicBool::new(false);
+    let reviewed = thread::scope(|scope| {
         // Keep the webhook busy with dry runs of pod creations, none of which may fail.
         let reviews = scope.spawn(|| {
-            let mut made = 0;
-            while !is_over.load(Ordering::Relaxed) {
-                let pod = injection::pod("reviewed", "pawl-demo-postgres-advisory", "");
-                let words = [
+            let mut reviewed = 0;
+            while !is_done.load(Ordering::Relaxed) {
+                let pod = injection::pod_manifest("reviewed", "pawl-demo-postgres-advisory", "");
+                let args = [
                     "create",
                     "--dry-run=server",
                     "-n",
@@ -52,17 +52,17 @@ pub(super) fn the_chart_is_upgraded_under_load(kube: &Kube) {
                     "-f",
                     "-",
                 ];
-                kube.ask(&words, &pod)
-                    .unwrap_or_else(|error| panic!("after {made} pods: {error}"));
-                made += 1;
+                kube.try_run(&args, &pod)
+                    .unwrap_or_else(|error| panic!("after {reviewed} pods: {error}"));
+                reviewed += 1;
             }
-            made
+            reviewed
         });
 
         // These values change the webhook's configuration and replace the operator's pods.
         let values =
             "operator.replicas=2,webhook.timeoutSeconds=9,operator.podAnnotations.upgraded=yes";
-        kube.release("pawl", &folder("pawl"), install::NAMESPACE, values, "");
+        kube.install_chart("pawl", &chart_dir("pawl"), install::NAMESPACE, values, "");
         // A restart replaces all operator pods again, and with them their certificates.
         let deployment = "deployment/pawl-operator";
         kube.run(&["rollout", "restart", "-n", install::NAMESPACE, deployment]);
@@ -75,28 +75,28 @@ pub(super) fn the_chart_is_upgraded_under_load(kube: &Kube) {
             "--timeout=120s",
         ]);
 
-        is_over.store(true, Ordering::Relaxed);
+        is_done.store(true, Ordering::Relaxed);
         reviews.join().unwrap()
     });
-    println!("{made} pods were reviewed during the upgrade and a restart, all successfully");
-    assert!(made > 10, "{made}");
+    println!("{reviewed} pods were reviewed during the upgrade and a restart, all successfully");
+    assert!(reviewed > 10, "{reviewed}");
 
     assert_eq!(
-        pods(kube),
+        pod_snapshot(kube),
         pods_before,
         "the upgrade replaced or restarted pods"
     );
-    kube.until("deductions continue", PATIENCE, || {
+    kube.wait_until("deductions continue", TIMEOUT_SECS, || {
         bank::metric(kube, "bank_expected_balance").filter(|now| *now < balance_before - 0.5)
     });
-    let lost = kube.until("the bank responds", PATIENCE, || {
+    let lost = kube.wait_until("the bank responds", TIMEOUT_SECS, || {
         bank::metric(kube, "bank_lost_updates_total")
     });
     assert!(lost.abs() < 0.5, "{lost} updates were lost");
     let lost = "sum(pawl_leases_lost_total{namespace=\"bank\",reason!=\"draining\"}) or vector(0)";
-    monitoring::until(kube, lost, |lost| lost.abs() < 0.5);
+    monitoring::wait_for_value(kube, lost, |lost| lost.abs() < 0.5);
 
-    kube.until("the status is up to date", PATIENCE, || {
+    kube.wait_until("the status is up to date", TIMEOUT_SECS, || {
         let policies = kube.get(&["lockpolicies", "-n", bank::NAMESPACE]);
         let pods = &policies["items"][0]["status"]["pods"];
         (pods["current"] == 2 && pods["ready"] == 2).then_some(())

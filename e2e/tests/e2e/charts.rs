@@ -6,9 +6,9 @@
 
 mod alerts;
 mod definition;
+mod invalid_values;
 mod metadata;
 mod output;
-mod refused;
 mod release;
 mod server;
 mod values;

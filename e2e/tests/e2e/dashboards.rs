@@ -5,23 +5,23 @@ use std::time::Duration;
 
 use hyper::Method;
 use pawl_e2e::{
-    chart::{folder, read, root},
+    chart::{chart_dir, read_file, repo_root},
     server::{
-        prometheus::{PrometheusServer, Target},
+        prometheus::{PrometheusServer, ScrapeTarget},
         redis::{RedisOptions, RedisServer},
     },
-    sidecar::{POLICY, Sidecar},
+    sidecar::{POLICY_NAME, SidecarProcess},
 };
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 /// How long to wait until every query returns data.
-const PATIENCE: Duration = Duration::from_secs(60);
+const DATA_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the dashboard's queries as `(row title, panel title, expression)`, with Grafana's
 /// variables replaced.
-fn queries() -> Vec<(String, String, String)> {
-    let text = read(&folder("pawl").join("files/dashboard.json"));
+fn dashboard_queries() -> Vec<(String, String, String)> {
+    let text = read_file(&chart_dir("pawl").join("files/dashboard.json"));
     let dashboard: Value = serde_json::from_str(&text).expect("valid JSON");
 
     let mut row = String::new();
@@ -74,28 +74,28 @@ async fn each_query_of_the_dashboard_returns_data_after_some_locks() {
         "acquire": {"wait": "5s"},
     });
     let sidecars = [
-        Sidecar::start_as("a", &spec).await,
-        Sidecar::start_as("b", &spec).await,
+        SidecarProcess::start_with_identity("a", &spec).await,
+        SidecarProcess::start_with_identity("b", &spec).await,
     ];
 
-    let target = |sidecar: &Sidecar, pod| Target {
+    let target = |sidecar: &SidecarProcess, pod| ScrapeTarget {
         address: sidecar.admin,
         labels: vec![("namespace", "shop"), ("pod", pod)],
     };
     let prometheus =
         PrometheusServer::start(&[target(&sidecars[0], "a"), target(&sidecars[1], "b")]).await;
 
-    let mut pending: Vec<_> = queries()
+    let mut pending: Vec<_> = dashboard_queries()
         .into_iter()
         .filter(|(row, ..)| row != "Operator")
         .collect();
     let start = Instant::now();
     let mut rounds = 0;
     while !pending.is_empty() {
-        traffic(&sidecars, &redis, rounds).await;
+        generate_traffic(&sidecars, &redis, rounds).await;
         rounds += 1;
 
-        let mut left = Vec::new();
+        let mut still_pending = Vec::new();
         for (row, title, expression) in pending {
             let results = prometheus
                 .query(&expression)
@@ -103,20 +103,20 @@ async fn each_query_of_the_dashboard_returns_data_after_some_locks() {
                 .unwrap_or_else(|error| panic!("{row}, {title}: {expression}: {error}"));
             // A quantile without data is NaN, which the panel does not display.
             if !results.iter().any(|series| series["value"][1] != "NaN") {
-                left.push((row, title, expression));
+                still_pending.push((row, title, expression));
             }
         }
-        pending = left;
+        pending = still_pending;
 
         assert!(
-            start.elapsed() < PATIENCE,
+            start.elapsed() < DATA_TIMEOUT,
             "these queries return no data: {pending:#?}"
         );
         sleep(Duration::from_millis(200)).await;
     }
 
     // Check that some of the values are consistent with the traffic.
-    let number = async |expression: &str| {
+    let query_number = async |expression: &str| {
         let series = prometheus
             .query(expression)
             .await
@@ -127,12 +127,12 @@ async fn each_query_of_the_dashboard_returns_data_after_some_locks() {
             .unwrap_or(f64::NAN)
     };
 
-    let sidecars = number("count(pawl_build_info{component=\"sidecar\"})").await;
+    let sidecars = query_number("count(pawl_build_info{component=\"sidecar\"})").await;
     assert!((sidecars - 2.0).abs() < f64::EPSILON, "{sidecars}");
-    assert!(number("sum(pawl_lock_acquires_total{result=\"granted\"})").await >= 2.0);
-    assert!(number("sum(pawl_fence_rejections_total)").await >= 1.0);
-    assert!(number("sum(pawl_leases_lost_total)").await >= 1.0);
-    assert!(number("sum(pawl_backend_errors_total)").await >= 1.0);
+    assert!(query_number("sum(pawl_lock_acquires_total{result=\"granted\"})").await >= 2.0);
+    assert!(query_number("sum(pawl_fence_rejections_total)").await >= 1.0);
+    assert!(query_number("sum(pawl_leases_lost_total)").await >= 1.0);
+    assert!(query_number("sum(pawl_backend_errors_total)").await >= 1.0);
 }
 
 /// No operator runs here, unlike in the cluster tests. So this test only checks that the queries
@@ -140,13 +140,13 @@ async fn each_query_of_the_dashboard_returns_data_after_some_locks() {
 #[tokio::test]
 async fn each_query_about_the_operator_is_valid() {
     let prometheus = PrometheusServer::start(&[]).await;
-    let documented = read(&root().join("docs/metrics.md"));
+    let documented = read_file(&repo_root().join("docs/metrics.md"));
 
-    let mut asked = 0;
-    for (row, title, expression) in queries() {
+    let mut checked = 0;
+    for (row, title, expression) in dashboard_queries() {
         if row == "Operator" {
-            let understood = prometheus.query(&expression).await;
-            assert!(understood.is_ok(), "{title}: {expression}: {understood:?}");
+            let result = prometheus.query(&expression).await;
+            assert!(result.is_ok(), "{title}: {expression}: {result:?}");
 
             let (_, name) = expression
                 .split_once("pawl_operator_")
@@ -158,17 +158,17 @@ async fn each_query_about_the_operator_is_valid() {
                 documented.contains(&format!("`pawl_operator_{name}`")),
                 "{title}: {name}"
             );
-            asked += 1;
+            checked += 1;
         }
     }
 
-    assert!(asked >= 4, "only {asked} queries");
+    assert!(checked >= 4, "only {checked} queries");
 }
 
 /// Generates one round of traffic: locks are acquired, waited for, fenced and lost. In the first
 /// round, the server also stops responding for a while.
-async fn traffic(sidecars: &[Sidecar; 2], redis: &RedisServer, round: usize) {
-    let path = Sidecar::lock("account/42");
+async fn generate_traffic(sidecars: &[SidecarProcess; 2], redis: &RedisServer, round: usize) {
+    let path = SidecarProcess::lock_path("account/42");
     let mut a = sidecars[0]
         .connect()
         .await
@@ -178,21 +178,21 @@ async fn traffic(sidecars: &[Sidecar; 2], redis: &RedisServer, round: usize) {
         .await
         .expect("the sidecar is listening");
 
-    let give_back = async {
+    let hold_and_release = async {
         let first = a.acquire(&path, "").await;
         sleep(Duration::from_millis(100)).await;
         if let Ok(lease) = first {
             let _ = a.release(&lease.id).await;
         }
     };
-    let wait_for_it = async {
+    let wait_for_lock = async {
         sleep(Duration::from_millis(20)).await;
         b.acquire(&path, "").await
     };
-    let ((), second) = tokio::join!(give_back, wait_for_it);
+    let ((), second) = tokio::join!(hold_and_release, wait_for_lock);
 
     if let Ok(lease) = second {
-        let fence = format!("/v1/fences/{POLICY}/account/42");
+        let fence = format!("/v1/fences/{POLICY_NAME}/account/42");
         let newest = json!({"fencingToken": lease.token}).to_string();
         let stale = json!({"fencingToken": lease.token - 1}).to_string();
         let _ = b.release(&lease.id).await;
@@ -202,15 +202,17 @@ async fn traffic(sidecars: &[Sidecar; 2], redis: &RedisServer, round: usize) {
 
     // This lease is not renewed, so it is lost after its ttl.
     let manual = r#"{"renew":"manual","ttl":"200ms"}"#;
-    let _ = a.acquire(&Sidecar::lock("left/behind"), manual).await;
+    let _ = a
+        .acquire(&SidecarProcess::lock_path("left/behind"), manual)
+        .await;
 
     // The sidecar keeps renewing this lease.
-    let _ = b.acquire(&Sidecar::lock("kept"), "").await;
+    let _ = b.acquire(&SidecarProcess::lock_path("kept"), "").await;
 
     if round == 0 {
         redis.pause();
         let _ = a
-            .acquire(&Sidecar::lock("unanswered"), r#"{"wait":"0s"}"#)
+            .acquire(&SidecarProcess::lock_path("unanswered"), r#"{"wait":"0s"}"#)
             .await;
         redis.resume();
     }

@@ -3,7 +3,7 @@
 use std::{fmt::Write as _, process::Command};
 
 use expect_test::expect_file;
-use pawl_e2e::{chart::root, programs};
+use pawl_e2e::{chart::repo_root, programs};
 
 /// Returns the output of `--help` for a command such as `pawl run`.
 fn help(command: &str) -> String {
@@ -47,7 +47,7 @@ fn write_sections(page: &mut String, command: &str) {
     }
 }
 
-fn page(title: &str, commands: &[&str]) -> String {
+fn render_page(title: &str, commands: &[&str]) -> String {
     let mut page = format!(
         "<!-- Generated from the output of --help; `make bless` regenerates it. -->\n\
          # {title}\n\n\
@@ -61,14 +61,14 @@ fn page(title: &str, commands: &[&str]) -> String {
 
 #[test]
 fn golden_flags_for_users() {
-    let page = page("Flags", &["pawl-sidecar", "pawl"]);
-    expect_file![root().join("docs/flags.md")].assert_eq(&page);
+    let page = render_page("Flags", &["pawl-sidecar", "pawl"]);
+    expect_file![repo_root().join("docs/flags.md")].assert_eq(&page);
 }
 
 /// The operator's flags are on the developers' page, because users set them through the chart.
 #[test]
 fn golden_flags_for_developers() {
     let commands = ["pawl-operator", "pawl-operator check-webhook", "pawl-demo"];
-    let page = page("Flags of the operator and the demo", &commands);
-    expect_file![root().join("docs/development/flags.md")].assert_eq(&page);
+    let page = render_page("Flags of the operator and the demo", &commands);
+    expect_file![repo_root().join("docs/development/flags.md")].assert_eq(&page);
 }

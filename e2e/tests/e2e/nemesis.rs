@@ -10,12 +10,12 @@ use std::{
 };
 
 use pawl_e2e::{
-    history::judge::Violation,
+    history::checker::Violation,
     nemesis::{
         Nemesis,
-        plan::{Backend, Plan},
+        plan::{BackendSetup, RoundPlan},
     },
-    server::packets::{Packets, in_own_network},
+    server::packets::{PacketFilter, in_network_namespace},
 };
 use pawl_kit::clock::Clock;
 use tokio::{runtime, task::JoinSet};
@@ -23,10 +23,10 @@ use tokio::{runtime, task::JoinSet};
 mod clients;
 
 /// The seeds of rounds that have failed in the past. Each line has a backend and a seed.
-const KEPT: &str = include_str!("nemesis.seeds");
+const REGRESSION_SEEDS: &str = include_str!("nemesis.seeds");
 
 /// Parses an environment variable. Returns `None` if it is unset or empty.
-fn setting<T: std::str::FromStr>(name: &str) -> Option<T> {
+fn parse_env<T: std::str::FromStr>(name: &str) -> Option<T> {
     let value = std::env::var(name).ok().filter(|value| !value.is_empty())?;
     Some(
         value
@@ -36,49 +36,51 @@ fn setting<T: std::str::FromStr>(name: &str) -> Option<T> {
 }
 
 /// Returns the directory to which each round writes its history.
-fn folder() -> PathBuf {
+fn history_directory() -> PathBuf {
     Path::new(env!("CARGO_TARGET_TMPDIR")).join("nemesis")
 }
 
-fn kept(backend: Backend) -> impl Iterator<Item = u64> {
-    let lines = KEPT.lines().filter(|line| !line.starts_with('#'));
-    let of_backend = lines.filter_map(move |line| line.strip_prefix(backend.name()));
-    of_backend.map(|seed| seed.trim().parse().unwrap())
+fn regression_seeds(backend: BackendSetup) -> impl Iterator<Item = u64> {
+    let lines = REGRESSION_SEEDS
+        .lines()
+        .filter(|line| !line.starts_with('#'));
+    let seeds = lines.filter_map(move |line| line.strip_prefix(backend.name()));
+    seeds.map(|seed| seed.trim().parse().unwrap())
 }
 
 /// The seed of a regular test run. It is fixed, so that the same commit always faces the same
 /// faults. `make nemesis`, which also runs every night, picks random seeds.
-const FIRST: u64 = 1;
+const DEFAULT_SEED: u64 = 1;
 
 /// Runs the regression seeds and then new seeds: at least one, and more until
 /// `PAWL_NEMESIS_SECONDS` have passed. Returns the number of failed rounds.
-async fn run(backend: Backend, packets: Option<Packets>) -> u32 {
+async fn run_rounds(backend: BackendSetup, packets: Option<PacketFilter>) -> u32 {
     let clock = Clock::system();
     let start = clock.now();
-    let seconds = setting("PAWL_NEMESIS_SECONDS");
-    let time = Duration::from_secs(seconds.unwrap_or(0));
-    let first: u64 = match (setting("PAWL_NEMESIS_SEED"), seconds) {
+    let seconds = parse_env("PAWL_NEMESIS_SECONDS");
+    let duration = Duration::from_secs(seconds.unwrap_or(0));
+    let first_seed: u64 = match (parse_env("PAWL_NEMESIS_SEED"), seconds) {
         (Some(seed), _) => seed,
-        (None, None) => FIRST,
+        (None, None) => DEFAULT_SEED,
         (None, Some(_)) => rand::random::<u32>().into(),
     };
 
     let mut nemesis = Nemesis::start(backend, packets).await;
     let mut failed = 0;
-    let kept_until = kept(backend).count();
-    for (round, seed) in kept(backend).chain(first..).enumerate() {
+    let regression_rounds = regression_seeds(backend).count();
+    for (round, seed) in regression_seeds(backend).chain(first_seed..).enumerate() {
         let plans = [
-            Some(Plan::strict(backend, seed)),
-            Plan::lossy(backend, seed),
+            Some(RoundPlan::strict(backend, seed)),
+            RoundPlan::lossy(backend, seed),
         ];
         for plan in plans {
             let Some(plan) = plan else { continue };
-            let report = nemesis.play(plan, true, &folder()).await;
+            let report = nemesis.run_round(plan, true, &history_directory()).await;
             eprintln!("{backend}: {report}");
-            failed += u32::from(!report.violations.is_empty() || !report.has_teeth());
+            failed += u32::from(!report.violations.is_empty() || !report.is_meaningful());
         }
 
-        if round >= kept_until && clock.now().saturating_since(start) >= time {
+        if round >= regression_rounds && clock.now().saturating_since(start) >= duration {
             break;
         }
     }
@@ -91,8 +93,8 @@ async fn run(backend: Backend, packets: Option<Packets>) -> u32 {
 ///
 /// `test` must be the full name of the calling test, which is run again in its own network
 /// namespace.
-fn keep_their_promises(test: &str, backends: &[Backend]) {
-    in_own_network(test, |packets| {
+fn run_nemesis(test: &str, backends: &[BackendSetup]) {
+    in_network_namespace(test, |packets| {
         let runtime = runtime::Builder::new_multi_thread()
             .worker_threads(2)
             .enable_all()
@@ -101,7 +103,7 @@ fn keep_their_promises(test: &str, backends: &[Backend]) {
         runtime.unwrap().block_on(async {
             let mut runs = JoinSet::new();
             for &backend in backends {
-                runs.spawn(async move { (backend, run(backend, packets).await) });
+                runs.spawn(async move { (backend, run_rounds(backend, packets).await) });
             }
             let results = runs.join_all().await;
 
@@ -109,7 +111,7 @@ fn keep_their_promises(test: &str, backends: &[Backend]) {
             assert!(
                 failed.is_empty(),
                 "rounds that failed, by backend: {failed:?}; see above, and {}",
-                folder().display()
+                history_directory().display()
             );
         });
     });
@@ -117,12 +119,12 @@ fn keep_their_promises(test: &str, backends: &[Backend]) {
 
 #[test]
 fn redis_and_etcd_keep_their_guarantees_under_faults() {
-    keep_their_promises(
+    run_nemesis(
         concat!(
             module_path!(),
             "::redis_and_etcd_keep_their_guarantees_under_faults"
         ),
-        &[Backend::Redis, Backend::Etcd],
+        &[BackendSetup::Redis, BackendSetup::Etcd],
     );
 }
 
@@ -131,10 +133,10 @@ fn redis_and_etcd_keep_their_guarantees_under_faults() {
 #[test]
 #[ignore = "make nemesis runs it"]
 fn chosen_backends_keep_their_guarantees_under_faults() {
-    let only: Option<Backend> = setting("PAWL_NEMESIS_BACKEND");
-    let mut backends = Backend::ALL.to_vec();
+    let only: Option<BackendSetup> = parse_env("PAWL_NEMESIS_BACKEND");
+    let mut backends = BackendSetup::ALL.to_vec();
     backends.retain(|&backend| only.map_or(!backend.is_optional(), |only| only == backend));
-    keep_their_promises(
+    run_nemesis(
         concat!(
             module_path!(),
             "::chosen_backends_keep_their_guarantees_under_faults"
@@ -145,18 +147,18 @@ fn chosen_backends_keep_their_guarantees_under_faults() {
 
 #[test]
 fn other_backends_keep_their_guarantees_under_faults() {
-    keep_their_promises(
+    run_nemesis(
         concat!(
             module_path!(),
             "::other_backends_keep_their_guarantees_under_faults"
         ),
         &[
-            Backend::Redlock,
-            Backend::Advisory,
-            Backend::Row,
-            Backend::Pooled,
-            Backend::Zookeeper,
-            Backend::Bucket,
+            BackendSetup::Redlock,
+            BackendSetup::Advisory,
+            BackendSetup::Row,
+            BackendSetup::Pooled,
+            BackendSetup::Zookeeper,
+            BackendSetup::Bucket,
         ],
     );
 }
@@ -164,18 +166,20 @@ fn other_backends_keep_their_guarantees_under_faults() {
 /// Shows that the history checker can fail. If the resource does not compare fencing tokens, late
 /// holders overwrite newer values, and the checker must detect that.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_fencing_updates_are_lost_and_the_check_sees_it() {
-    let mut plan = Plan::strict(Backend::Redis, 1);
+async fn the_checker_detects_lost_updates_without_fencing() {
+    let mut plan = RoundPlan::strict(BackendSetup::Redis, 1);
     plan.faults.truncate(2);
 
-    let mut nemesis = Nemesis::start(Backend::Redis, None).await;
-    let report = nemesis.play(plan, false, &folder().join("unfenced")).await;
+    let mut nemesis = Nemesis::start(BackendSetup::Redis, None).await;
+    let report = nemesis
+        .run_round(plan, false, &history_directory().join("unfenced"))
+        .await;
 
-    let is_lost = |violation: &Violation| {
+    let is_lost_update = |violation: &Violation| {
         matches!(
             violation,
             Violation::LostUpdate { .. } | Violation::StaleWrite { .. }
         )
     };
-    assert!(report.violations.iter().any(is_lost), "{report}");
+    assert!(report.violations.iter().any(is_lost_update), "{report}");
 }

@@ -5,12 +5,12 @@
 //! tests update its mounted policies whenever the pod changes. The tests in `tests/cluster` use
 //! real pods.
 
+mod backend_moves;
 mod certificates;
+mod harness;
 mod injection;
-mod leaders;
-mod moves;
+mod leader_election;
 mod node;
 mod policies;
+mod resilience;
 mod scale;
-mod trouble;
-mod world;

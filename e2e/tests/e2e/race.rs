@@ -12,11 +12,11 @@ use std::{
 };
 
 use pawl_e2e::server::{
-    cluster::RedisClusterSet,
     etcd::EtcdServer,
     postgres::{PostgresOptions, PostgresServer},
     redis::{RedisOptions, RedisServer},
-    sentinel::{PRIMARY, SentinelSet},
+    redis_cluster::RedisClusterSet,
+    sentinel::{PRIMARY_NAME, SentinelSet},
     zookeeper::ZookeeperServer,
 };
 use pawl_kit::clock::Clock;
@@ -25,25 +25,31 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 /// The timeout for a race. It is generous, for busy machines.
-const PATIENCE: Duration = Duration::from_secs(240);
+const RACE_TIMEOUT: Duration = Duration::from_secs(240);
 
 /// A running `pawl-demo race` process, which is killed on drop.
-struct Race {
+struct RaceProcess {
     child: Child,
     /// The directory for the report, the logs and the captured output.
-    out: TempDir,
+    output_dir: TempDir,
 }
 
-impl Race {
+impl RaceProcess {
     fn start(backend: &str, arguments: &[&str]) -> Self {
-        let out = TempDir::with_prefix("pawl-race-").unwrap();
-        let demo = beside("pawl-demo");
-        let sidecar = beside("pawl-sidecar");
+        let output_dir = TempDir::with_prefix("pawl-race-").unwrap();
+        let demo = workspace_binary("pawl-demo");
+        let sidecar = workspace_binary("pawl-sidecar");
 
         let mut command = Command::new(&demo);
-        command.args(["race", "--backend", backend, "--out", path(out.path())]);
+        command.args([
+            "race",
+            "--backend",
+            backend,
+            "--out",
+            path_str(output_dir.path()),
+        ]);
         command
-            .args(["--sidecar-bin", path(&sidecar)])
+            .args(["--sidecar-bin", path_str(&sidecar)])
             .args(arguments);
         command.stdin(Stdio::null());
         for stream in [Command::stdout, Command::stderr] {
@@ -52,24 +58,24 @@ impl Race {
                 fs::File::options()
                     .create(true)
                     .append(true)
-                    .open(out.path().join("output"))
+                    .open(output_dir.path().join("output"))
                     .unwrap(),
             );
         }
 
         let child = command.spawn().unwrap();
-        Self { child, out }
+        Self { child, output_dir }
     }
 
     /// Returns what the process has written to stdout and stderr so far.
-    fn said(&self) -> String {
-        fs::read_to_string(self.out.path().join("output")).unwrap_or_default()
+    fn output(&self) -> String {
+        fs::read_to_string(self.output_dir.path().join("output")).unwrap_or_default()
     }
 
     /// Waits until the large round that uses the sidecars' locks is in progress. Some deductions
     /// are then complete, and at least six will still follow, one after another.
-    fn until_it_locks(&self) {
-        let log = self.out.path().join("logs/bank-sidecar-1.log");
+    fn wait_for_locked_round(&self) {
+        let log = self.output_dir.path().join("logs/bank-sidecar-1.log");
         wait_for("the round under locks", || {
             let log = fs::read_to_string(&log).unwrap_or_default();
             let bank = log
@@ -78,7 +84,7 @@ impl Race {
                 .and_then(|rest| rest.split('"').next());
 
             let overview = bank
-                .and_then(|bank| get(bank, "/api/overview"))
+                .and_then(|bank| get_json(bank, "/api/overview"))
                 .unwrap_or_default();
             let accounts = overview["accounts"]
                 .as_array()
@@ -91,12 +97,12 @@ impl Race {
     }
 
     /// Returns the process IDs of the sidecars that the race has started.
-    fn sidecars(&self) -> Vec<Pid> {
+    fn sidecar_pids(&self) -> Vec<Pid> {
         let parent = format!(" {} ", self.child.id());
         let pids = fs::read_dir("/proc").unwrap();
         let pids = pids.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse::<i32>().ok());
 
-        let ours = pids.filter(|pid| {
+        let children = pids.filter(|pid| {
             let read =
                 |name: &str| fs::read_to_string(format!("/proc/{pid}/{name}")).unwrap_or_default();
             // In `stat`, the command name is followed by a one-letter state and the parent's ID.
@@ -107,24 +113,24 @@ impl Race {
                     .get(2..)
                     .is_some_and(|rest| rest.starts_with(&parent))
         });
-        ours.filter_map(Pid::from_raw).collect()
+        children.filter_map(Pid::from_raw).collect()
     }
 
     /// Waits for the race to exit. Returns its exit code, its `race.json` and its output.
-    fn ended(mut self) -> (i32, Value, String) {
+    fn wait(mut self) -> (i32, Value, String) {
         wait_for("the race to exit", || {
             self.child.try_wait().unwrap().is_some()
         });
 
         let code = self.child.wait().unwrap().code().unwrap_or(-1);
-        let said = self.said();
-        let report = fs::read_to_string(self.out.path().join("race.json"));
-        let report = report.unwrap_or_else(|error| panic!("no race.json: {error}\n{said}"));
-        (code, serde_json::from_str(&report).unwrap(), said)
+        let output = self.output();
+        let report = fs::read_to_string(self.output_dir.path().join("race.json"));
+        let report = report.unwrap_or_else(|error| panic!("no race.json: {error}\n{output}"));
+        (code, serde_json::from_str(&report).unwrap(), output)
     }
 }
 
-impl Drop for Race {
+impl Drop for RaceProcess {
     fn drop(&mut self) {
         // Both calls fail only if the process has already exited. Its children exit with it.
         let _ = self.child.kill();
@@ -134,10 +140,10 @@ impl Drop for Race {
 
 fn wait_for(what: &str, mut condition: impl FnMut() -> bool) {
     let clock = Clock::system();
-    let asked = clock.now();
+    let start = clock.now();
     while !condition() {
         assert!(
-            clock.now().saturating_since(asked) < PATIENCE,
+            clock.now().saturating_since(start) < RACE_TIMEOUT,
             "timed out waiting for {what}"
         );
         thread::sleep(Duration::from_millis(10));
@@ -145,7 +151,7 @@ fn wait_for(what: &str, mut condition: impl FnMut() -> bool) {
 }
 
 /// Fetches JSON from the bank at the address `bank`. Returns `None` if the request fails.
-fn get(bank: &str, path: &str) -> Option<Value> {
+fn get_json(bank: &str, path: &str) -> Option<Value> {
     let mut socket = TcpStream::connect(bank).ok()?;
     write!(
         socket,
@@ -153,17 +159,17 @@ fn get(bank: &str, path: &str) -> Option<Value> {
     )
     .ok()?;
 
-    let mut answer = String::new();
-    socket.read_to_string(&mut answer).ok()?;
-    serde_json::from_str(answer.split_once("\r\n\r\n")?.1).ok()
+    let mut response = String::new();
+    socket.read_to_string(&mut response).ok()?;
+    serde_json::from_str(response.split_once("\r\n\r\n")?.1).ok()
 }
 
-fn path(path: &Path) -> &str {
+fn path_str(path: &Path) -> &str {
     path.to_str().unwrap()
 }
 
 /// Returns the path of a program that was built along with this test.
-fn beside(name: &str) -> PathBuf {
+fn workspace_binary(name: &str) -> PathBuf {
     let test = std::env::current_exe().unwrap();
     let binary = test.ancestors().nth(2).unwrap().join(name);
     assert!(
@@ -175,19 +181,19 @@ fn beside(name: &str) -> PathBuf {
 }
 
 /// Runs the race on `backend`, and asserts that it passes and reports the backend as `kind`.
-fn passes(backend: &str, kind: &str) {
-    let (code, report, said) = Race::start(backend, &[]).ended();
+fn assert_race_passes(backend: &str, kind: &str) {
+    let (code, report, output) = RaceProcess::start(backend, &[]).wait();
 
-    assert_eq!(code, 0, "{said}");
+    assert_eq!(code, 0, "{output}");
     assert_eq!(report["backend"], kind);
-    assert_eq!(report["failures"], Value::Array(vec![]), "{said}");
+    assert_eq!(report["failures"], Value::Array(vec![]), "{output}");
     let rounds = report["acts"]["race"].as_array().map(Vec::len);
     assert_eq!(rounds, Some(8), "{report}");
 }
 
 #[test]
 fn memory() {
-    passes("memory", "memory");
+    assert_race_passes("memory", "memory");
 }
 
 mod on_real_servers {
@@ -196,7 +202,7 @@ mod on_real_servers {
     #[test]
     fn redis() {
         let server = RedisServer::start(RedisOptions::default());
-        passes(&server.url(), "redis");
+        assert_race_passes(&server.url(), "redis");
     }
 
     #[test]
@@ -205,60 +211,60 @@ mod on_real_servers {
             .map(|_| RedisServer::start(RedisOptions::default()))
             .collect();
         let urls: Vec<String> = nodes.iter().map(RedisServer::url).collect();
-        passes(&format!("redlock:{}", urls.join(",")), "redlock");
+        assert_race_passes(&format!("redlock:{}", urls.join(",")), "redlock");
     }
 
     #[test]
     fn postgres_advisory() {
         let server = PostgresServer::start(PostgresOptions::default());
         let url = server.url().replace("//", "//postgres@");
-        passes(&url, "postgres");
+        assert_race_passes(&url, "postgres");
     }
 
     #[test]
     fn postgres_row() {
         let server = PostgresServer::start(PostgresOptions::default());
         let url = server.url().replace("//", "//postgres@") + "?mode=Row";
-        passes(&url, "postgres");
+        assert_race_passes(&url, "postgres");
     }
 
     #[test]
     fn etcd() {
         let server = EtcdServer::start();
         let url = format!("etcd://127.0.0.1:{}", server.port());
-        passes(&url, "etcd");
+        assert_race_passes(&url, "etcd");
     }
 
     #[test]
     fn zookeeper() {
         let server = ZookeeperServer::start(Duration::from_millis(500));
         let url = format!("zookeeper://127.0.0.1:{}", server.port());
-        passes(&url, "zookeeper");
+        assert_race_passes(&url, "zookeeper");
     }
 
     #[test]
     fn redis_behind_sentinels() {
         let set = SentinelSet::start(Duration::from_hours(1), None);
-        let backend = format!("sentinel:{PRIMARY}@{}", set.nodes().join(","));
-        passes(&backend, "redis");
+        let backend = format!("sentinel:{PRIMARY_NAME}@{}", set.addresses().join(","));
+        assert_race_passes(&backend, "redis");
     }
 
     #[test]
     fn redis_cluster() {
         let set = RedisClusterSet::start(Duration::from_hours(1));
-        let backend = format!("cluster:{}", set.nodes().join(","));
-        passes(&backend, "redis");
+        let backend = format!("cluster:{}", set.addresses().join(","));
+        assert_race_passes(&backend, "redis");
     }
 
     /// Injects a fault while deductions are running under locks. Asserts that no update is lost,
     /// and that every deduction that the balance covers is paid.
-    fn loses_nothing(backend: &str, fault: impl FnOnce(&Race)) {
-        let race = Race::start(backend, &["--think", "60ms"]);
-        race.until_it_locks();
+    fn assert_no_money_lost(backend: &str, fault: impl FnOnce(&RaceProcess)) {
+        let race = RaceProcess::start(backend, &["--think", "60ms"]);
+        race.wait_for_locked_round();
         fault(&race);
 
-        let (code, report, said) = race.ended();
-        assert_eq!(code, 0, "{said}");
+        let (code, report, output) = race.wait();
+        assert_eq!(code, 0, "{output}");
         let rows = report["acts"]["race"].as_array().unwrap().iter();
         let locked: Vec<&Value> = rows.filter(|row| row["mode"] == "sidecar").collect();
         assert_eq!(locked.len(), 2);
@@ -266,7 +272,7 @@ mod on_real_servers {
             assert_eq!(
                 (row["lostUpdates"].as_i64(), &row["expected"]),
                 (Some(0), &row["actual"]),
-                "{said}"
+                "{output}"
             );
         }
 
@@ -276,19 +282,19 @@ mod on_real_servers {
             .iter()
             .filter_map(|row| row["p99Ms"].as_f64())
             .fold(0.0, f64::max);
-        assert!(slowest > 3000.0, "the fault delayed no deduction: {said}");
+        assert!(slowest > 3000.0, "the fault delayed no deduction: {output}");
     }
 
     #[test]
     fn killed_sidecars_lose_nothing() {
         let server = RedisServer::start(RedisOptions::default());
-        loses_nothing(&server.url(), |race| {
+        assert_no_money_lost(&server.url(), |race| {
             // Kill all sidecars, so that the holder's is among them.
-            for pid in race.sidecars() {
+            for pid in race.sidecar_pids() {
                 kill_process(pid, Signal::KILL).unwrap();
             }
             wait_for("the sidecars to restart", || {
-                race.said().contains("starting it again")
+                race.output().contains("starting it again")
             });
         });
     }
@@ -296,8 +302,8 @@ mod on_real_servers {
     #[test]
     fn sidecars_that_are_paused_beyond_their_ttl_lose_nothing() {
         let server = RedisServer::start(RedisOptions::default());
-        loses_nothing(&server.url(), |race| {
-            let stopped = race.sidecars();
+        assert_no_money_lost(&server.url(), |race| {
+            let stopped = race.sidecar_pids();
             assert_eq!(stopped.len(), 10);
             for pid in &stopped {
                 kill_process(*pid, Signal::STOP).unwrap();
@@ -312,8 +318,8 @@ mod on_real_servers {
     /// The backends run concurrently, because a race of this length mostly waits.
     #[test]
     fn a_paused_backend_loses_nothing() {
-        let stopped = |backend: &str, pause: &dyn Fn(), resume: &dyn Fn()| {
-            loses_nothing(backend, |_| {
+        let race_with_pause = |backend: &str, pause: &dyn Fn(), resume: &dyn Fn()| {
+            assert_no_money_lost(backend, |_| {
                 pause();
                 thread::sleep(Duration::from_secs(12));
                 resume();
@@ -322,14 +328,14 @@ mod on_real_servers {
 
         let redis = || {
             let server = RedisServer::start(RedisOptions::default());
-            stopped(&server.url(), &|| server.pause(), &|| server.resume());
+            race_with_pause(&server.url(), &|| server.pause(), &|| server.resume());
         };
         let redlock = || {
             let nodes: Vec<_> = (0..3)
                 .map(|_| RedisServer::start(RedisOptions::default()))
                 .collect();
             let urls: Vec<String> = nodes.iter().map(RedisServer::url).collect();
-            stopped(
+            race_with_pause(
                 &format!("redlock:{}", urls.join(",")),
                 &|| nodes.iter().for_each(RedisServer::pause),
                 &|| nodes.iter().for_each(RedisServer::resume),
@@ -338,7 +344,7 @@ mod on_real_servers {
         let postgres = || {
             let server = PostgresServer::start(PostgresOptions::default());
             let url = server.url().replace("//", "//postgres@");
-            stopped(&url, &|| server.pause(), &|| server.resume());
+            race_with_pause(&url, &|| server.pause(), &|| server.resume());
         };
 
         thread::scope(|scope| {

@@ -2,10 +2,10 @@
 
 pub(crate) mod clients;
 pub(crate) mod program;
-pub(crate) mod stories;
+pub(crate) mod scenarios;
 
 use program::Language;
-use stories::{cron_singleton, fenced_write, leader_election, migration_lock};
+use scenarios::{cron_singleton, fenced_write, leader_election, migration_lock};
 
 /// Defines a module for each language, with one test for each recipe.
 macro_rules! in_each_language {

@@ -1,10 +1,10 @@
 //! Tests of sidecar processes against real servers, including failing ones. They check the
 //! responses that callers get over HTTP.
 
-mod caller;
+mod client;
 mod faults;
 mod pressure;
 mod readme;
 mod refusals;
+mod shared_keys;
 mod tls;
-mod together;

@@ -15,39 +15,46 @@ pub fn key(input: &[u8]) {
     let Ok(text) = std::str::from_utf8(input) else {
         return;
     };
-    let (first, rest) = text.split_once('\n').unwrap_or(("", text));
-    names(rest);
+    let (first_line, raw_key) = text.split_once('\n').unwrap_or(("", text));
+    check_other_names(raw_key);
 
-    let Ok(key) = route::key(rest) else {
-        let is_plain = !rest.contains('%') && rest.split('/').all(|part| !part.is_empty());
+    let Ok(key) = route::decode_key(raw_key) else {
+        let is_plain = !raw_key.contains('%') && raw_key.split('/').all(|part| !part.is_empty());
         assert!(
-            !is_plain || Key::try_new(rest).is_err(),
-            "a valid key without escapes was rejected: {rest:?}"
+            !is_plain || Key::try_new(raw_key).is_err(),
+            "a valid key without escapes was rejected: {raw_key:?}"
         );
         return;
     };
 
     let text = key.as_str();
-    assert!(text == rest || rest.contains('%'), "{rest:?} is {text:?}");
+    assert!(
+        text == raw_key || raw_key.contains('%'),
+        "{raw_key:?} is {text:?}"
+    );
     assert!((1..=Key::MAX_LEN).contains(&text.len()));
     assert!(!text.contains(char::is_control), "{text:?}");
     assert!(!text.split('/').any(|part| matches!(part, "." | "..")));
     assert_eq!(Key::try_new(text), Ok(key.clone()));
 
-    let spelt = text
-        .bytes()
-        .fold(String::new(), |spelt, byte| spelt + &format!("%{byte:02X}"));
-    assert_eq!(route::key(&spelt).as_ref(), Ok(&key));
+    let encoded = text.bytes().fold(String::new(), |encoded, byte| {
+        encoded + &format!("%{byte:02X}")
+    });
+    assert_eq!(route::decode_key(&encoded).as_ref(), Ok(&key));
 
-    if let Ok(pattern) = KeyPattern::try_new(first) {
-        assert_eq!(pattern.as_str(), first);
-        let expected = glob(first.as_bytes(), text.as_bytes());
-        assert_eq!(pattern.matches(text), expected, "{first:?} on {text:?}");
+    if let Ok(pattern) = KeyPattern::try_new(first_line) {
+        assert_eq!(pattern.as_str(), first_line);
+        let expected = reference_match(first_line.as_bytes(), text.as_bytes());
+        assert_eq!(
+            pattern.matches(text),
+            expected,
+            "{first_line:?} on {text:?}"
+        );
     }
 }
 
 /// Parses `text` as each of the other kinds of name, and checks those that accept it.
-fn names(text: &str) {
+fn check_other_names(text: &str) {
     if let Ok(name) = PolicyName::try_new(text) {
         assert_eq!(name.as_str(), text);
     }
@@ -68,7 +75,7 @@ fn names(text: &str) {
 /// The reference implementation of key patterns. It uses dynamic programming: after each byte of
 /// the pattern, `reached[n]` says whether the pattern so far matches the first `n` bytes of the
 /// key.
-fn glob(pattern: &[u8], key: &[u8]) -> bool {
+fn reference_match(pattern: &[u8], key: &[u8]) -> bool {
     let (pattern, has_tail) = match pattern.strip_suffix(b"**") {
         Some(head) => (head, true),
         None => (pattern, false),

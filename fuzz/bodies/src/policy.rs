@@ -3,7 +3,7 @@
 
 use pawl_crds::{LockPolicy, MAX_DOCUMENT_BYTES, parse};
 use pawl_operator::policy::{ObservedPolicy, render, validate::validate};
-use pawl_sidecar::{engine::Origin, policy::settings};
+use pawl_sidecar::{engine::PolicyOrigin, policy::settings};
 use serde_json::Value;
 
 /// Checks `input` as a policy document.
@@ -16,38 +16,38 @@ pub fn policy(input: &[u8]) {
     };
 
     match parse(text) {
-        Ok(policy) => accepted(&policy),
+        Ok(policy) => check_valid_policy(&policy),
         Err(error) => assert!(!error.to_string().is_empty()),
     }
 
     if let Ok(raw) = serde_json::from_str(text) {
-        watched(raw);
+        check_observed_policy(raw);
     } else if text.len() <= MAX_DOCUMENT_BYTES
         && let Ok(raw) = serde_yaml::from_str(text)
     {
-        watched(raw);
+        check_observed_policy(raw);
     }
 }
 
 /// Checks that a sidecar can serve a valid policy, and that the policy survives a round trip.
-fn accepted(policy: &LockPolicy) {
-    let settings = settings(policy, Origin::default()).expect("a valid policy can be served");
+fn check_valid_policy(policy: &LockPolicy) {
+    let settings = settings(policy, PolicyOrigin::default()).expect("a valid policy can be served");
     assert_eq!(
         Some(settings.name.as_str()),
         policy.metadata.name.as_deref()
     );
     assert!(settings.ttl <= settings.max_ttl && settings.wait <= settings.max_wait);
 
-    let written = serde_json::to_string(policy).unwrap();
+    let serialized = serde_json::to_string(policy).unwrap();
     // With its defaults written out, the policy may exceed the size limit.
-    if written.len() <= MAX_DOCUMENT_BYTES {
-        let again = parse(&written).expect("a serialized policy can be parsed");
-        assert_eq!(again.spec, policy.spec);
+    if serialized.len() <= MAX_DOCUMENT_BYTES {
+        let reparsed = parse(&serialized).expect("a serialized policy can be parsed");
+        assert_eq!(reparsed.spec, policy.spec);
     }
 }
 
 /// Passes an object through the operator's validation and rendering, and checks the result.
-fn watched(raw: Value) {
+fn check_observed_policy(raw: Value) {
     let Ok(observed) = serde_json::from_value::<ObservedPolicy>(raw) else {
         return;
     };
@@ -58,11 +58,11 @@ fn watched(raw: Value) {
 
     let map = render::config_map(&observed);
     assert_eq!(render::generation(&map), Some(observed.generation()));
-    assert!(render::is_current(&map, &map));
+    assert!(render::is_up_to_date(&map, &map));
 
     let document = map.data.unwrap().into_values().next().unwrap();
-    let read = parse(&document).expect("sidecars can read the rendered policy");
-    let known = pawl_crds::validate(&observed.document()).unwrap();
-    assert_eq!(read.spec, known.spec);
-    accepted(&read);
+    let rendered = parse(&document).expect("sidecars can read the rendered policy");
+    let original = pawl_crds::validate(&observed.document()).unwrap();
+    assert_eq!(rendered.spec, original.spec);
+    check_valid_policy(&rendered);
 }

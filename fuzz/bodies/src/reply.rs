@@ -2,7 +2,7 @@
 
 use pawl_backends::{
     redis::reply,
-    redlock::tally::{Tally, held},
+    redlock::votes::{VoteCounter, majority_holders},
 };
 use pawl_lock::{
     BackendToken, FencingToken,
@@ -12,7 +12,7 @@ use pawl_lock::{
 use redis::Value;
 
 /// Separates the replies of different nodes in the input.
-const END: &[u8] = b"\n--\n";
+const SEPARATOR: &[u8] = b"\n--\n";
 const NODES: usize = 3;
 
 /// Checks `input` as the replies of up to three nodes.
@@ -22,68 +22,74 @@ const NODES: usize = 3;
 /// applied.
 pub fn reply(input: &[u8]) {
     let quorum = Quorum::try_new(NODES).unwrap();
-    let mut tally = Tally::new(quorum);
-    let mut shown = Vec::new();
+    let mut votes = VoteCounter::new(quorum);
+    let mut reported_holders = Vec::new();
     let mut grants = 0;
 
-    for (node, bytes) in split(input).into_iter().enumerate() {
+    for (node, bytes) in split_replies(input).into_iter().enumerate() {
         let Ok(value) = redis::parse_redis_value(bytes) else {
             continue;
         };
-        alone(&value);
+        check_single_reply(&value);
 
-        let answer = reply::read(&value, reply::acquired);
-        grants += usize::from(matches!(answer, Ok(AcquireResponse::Granted(_))));
-        tally.note(node, answer);
+        let response = reply::decode(&value, reply::parse_acquire);
+        grants += usize::from(matches!(response, Ok(AcquireResponse::Granted(_))));
+        votes.record(node, response);
 
-        let inspected = reply::read(&value, reply::inspected);
-        shown.extend(inspected.into_iter().flat_map(|seen| seen.holders));
+        let inspected = reply::decode(&value, reply::parse_inspection);
+        reported_holders.extend(
+            inspected
+                .into_iter()
+                .flat_map(|inspection| inspection.holders),
+        );
     }
 
     // A node reports a holder once for each of its holds, and any node may lie. Even so, the merged
     // result must not have more holders than were reported.
-    assert!(held(quorum, shown.clone()).len() <= shown.len());
+    assert!(majority_holders(quorum, reported_holders.clone()).len() <= reported_holders.len());
 
-    let open = tally.open();
-    assert_eq!(tally.close(), open);
-    assert_eq!(tally.errors.len() + tally.answered(), NODES);
+    let outstanding = votes.pending_nodes();
+    assert_eq!(votes.time_out_pending(), outstanding);
+    assert_eq!(votes.errors.len() + votes.vote_count(), NODES);
 
-    match tally.verdict() {
+    match votes.result() {
         VoteResult::Undecided => panic!("the vote is undecided although no node is outstanding"),
         VoteResult::Granted(token) | VoteResult::Raise(token) => {
             assert!(quorum.is_majority(grants));
-            assert!(tally.granted.iter().any(|(_, given)| *given == token));
+            assert!(votes.granted.iter().any(|(_, proposed)| *proposed == token));
         }
-        VoteResult::Busy => assert!(quorum.is_majority(tally.answered())),
-        VoteResult::Unreachable => assert!(!quorum.is_majority(tally.answered())),
+        VoteResult::Busy => assert!(quorum.is_majority(votes.vote_count())),
+        VoteResult::Unreachable => assert!(!quorum.is_majority(votes.vote_count())),
     }
-    assert_eq!(tally.busy().ahead, None);
+    assert_eq!(votes.busy_info().ahead, None);
 }
 
-fn split(mut input: &[u8]) -> Vec<&[u8]> {
+fn split_replies(mut input: &[u8]) -> Vec<&[u8]> {
     let mut parts = Vec::new();
     while parts.len() + 1 < NODES
-        && let Some(at) = input.windows(END.len()).position(|bytes| bytes == END)
+        && let Some(at) = input
+            .windows(SEPARATOR.len())
+            .position(|bytes| bytes == SEPARATOR)
     {
         parts.push(&input[..at]);
-        input = &input[at + END.len()..];
+        input = &input[at + SEPARATOR.len()..];
     }
     parts.push(input);
     parts
 }
 
 /// Parses one reply as the response to each kind of call, and checks the results.
-fn alone(value: &Value) {
-    let says =
+fn check_single_reply(value: &Value) {
+    let starts_with =
         |word: &str| matches!(value, Value::BulkString(text) if text.starts_with(word.as_bytes()));
 
-    match reply::read(value, reply::acquired) {
+    match reply::decode(value, reply::parse_acquire) {
         Ok(AcquireResponse::Granted(granted)) => {
-            assert!(says("granted "));
+            assert!(starts_with("granted "));
             assert!((1..=BackendToken::MAX.get()).contains(&granted.token.get()));
         }
         Ok(AcquireResponse::Busy(busy)) => {
-            assert!(says("busy"));
+            assert!(starts_with("busy"));
             assert_ne!(busy.retry_in, Some(std::time::Duration::ZERO));
         }
         Err(error) => {
@@ -93,27 +99,30 @@ fn alone(value: &Value) {
     }
 
     for requests in [1, 3] {
-        if let Ok(renewed) = reply::read(value, |text| reply::renewed(text, requests)) {
+        if let Ok(renewed) = reply::decode(value, |text| reply::parse_renewals(text, requests)) {
             assert_eq!(renewed.len(), requests);
             let is_extended = matches!(renewed[0], Some(RenewResponse::Extended { .. }));
-            assert_eq!(is_extended, says("extended"));
+            assert_eq!(is_extended, starts_with("extended"));
         }
     }
 
     for has_next in [false, true] {
-        if let Ok(released) = reply::read(value, |text| reply::released(text, has_next)) {
+        if let Ok(released) = reply::decode(value, |text| reply::parse_release(text, has_next)) {
             assert_eq!(released.next.is_some(), has_next);
-            assert_eq!(released.was_owner, says("1"));
+            assert_eq!(released.was_owner, starts_with("1"));
         }
     }
 
     let is_settled = *value == Value::BulkString(b"settled".to_vec());
-    assert_eq!(reply::read(value, reply::abandoned).is_ok(), is_settled);
-    if let Ok(Some(raised)) = reply::read(value, reply::raised) {
+    assert_eq!(
+        reply::decode(value, reply::parse_abandon).is_ok(),
+        is_settled
+    );
+    if let Ok(Some(raised)) = reply::decode(value, reply::parse_raise) {
         assert!(raised.get() > 0);
     }
-    if let Ok(FenceResult::Stale { highest }) = reply::read(value, reply::fenced) {
+    if let Ok(FenceResult::Stale { highest }) = reply::decode(value, reply::parse_fence) {
         assert!(FencingToken::try_new(highest.get()).is_ok());
     }
-    let _ = reply::read(value, reply::probed);
+    let _ = reply::decode(value, reply::parse_probe);
 }

@@ -2,9 +2,9 @@
 
 use pawl_lock::Key;
 use pawl_sidecar::api::{
-    body::Body,
-    request::{Arrived, MAX_BODY, MAX_HEAD, MAX_TARGET, Request},
-    route::{self, Route, Verb},
+    body::RequestBody,
+    request::{MAX_BODY_BYTES, MAX_HEAD_BYTES, MAX_TARGET_BYTES, ParseStatus, Request},
+    route::{self, ApiVerb, Route},
 };
 
 const PORT: Option<u16> = Some(8080);
@@ -15,35 +15,35 @@ const PORT: Option<u16> = Some(8080);
 /// it does not matter how the request is split into reads. An accepted request is within all
 /// limits, and is also accepted on a Unix socket.
 pub fn request(input: &[u8]) {
-    let whole = Request::read(input, PORT);
+    let whole = Request::parse(input, PORT);
     for end in (0..input.len()).step_by(1 + input.len() / 256) {
-        match Request::read(&input[..end], PORT) {
-            Ok(Arrived::Expectation | Arrived::Partial) => {}
+        match Request::parse(&input[..end], PORT) {
+            Ok(ParseStatus::ExpectsContinue | ParseStatus::Partial) => {}
             Ok(early) => assert_eq!(whole, Ok(early), "after {end} bytes"),
             Err(_) => assert!(whole.is_err(), "after {end} bytes"),
         }
     }
 
-    let Ok(Arrived::Whole(request)) = &whole else {
+    let Ok(ParseStatus::Complete(request)) = &whole else {
         return;
     };
-    assert_eq!(Request::read(input, None), whole);
+    assert_eq!(Request::parse(input, None), whole);
 
-    let head = input[..request.length]
+    let head = input[..request.encoded_len]
         .windows(4)
         .position(|end| end == b"\r\n\r\n");
-    assert!(head.is_some_and(|head| head + 4 <= MAX_HEAD));
+    assert!(head.is_some_and(|head| head + 4 <= MAX_HEAD_BYTES));
 
-    taken(request);
-    fields(&request.body);
+    check_accepted_request(request);
+    check_body(&request.body);
 }
 
 /// Checks that an accepted request is within the size limits, and that none of its values contains
 /// a byte that could inject a line or a field elsewhere.
-fn taken(request: &Request<'_>) {
+fn check_accepted_request(request: &Request<'_>) {
     assert!(request.path.starts_with('/'));
-    assert!(request.path.len() + request.query.len() <= MAX_TARGET);
-    assert!(request.body.len() <= MAX_BODY);
+    assert!(request.path.len() + request.query.len() <= MAX_TARGET_BYTES);
+    assert!(request.body.len() <= MAX_BODY_BYTES);
     for text in [request.method, request.path, request.query] {
         assert!(text.bytes().all(|byte| byte.is_ascii_graphic()), "{text:?}");
     }
@@ -63,26 +63,26 @@ fn taken(request: &Request<'_>) {
     }
 
     if let Some(route) = Route::parse(request.method, request.path)
-        && let Ok(key) = route::key(route.key)
+        && let Ok(key) = route::decode_key(route.key)
     {
         assert_eq!(Key::try_new(key.as_str()), Ok(key));
     }
 }
 
 /// Checks that a body sets only the fields that its verb allows, and that error messages are short.
-fn fields(bytes: &[u8]) {
+fn check_body(bytes: &[u8]) {
     for verb in [
-        Verb::Acquire,
-        Verb::AcquireSeveral,
-        Verb::Renew,
-        Verb::Fence,
-        Verb::Release,
+        ApiVerb::Acquire,
+        ApiVerb::AcquireMultiple,
+        ApiVerb::Renew,
+        ApiVerb::Fence,
+        ApiVerb::Release,
     ] {
-        match Body::parse(Some(b"application/json"), bytes, verb) {
+        match RequestBody::parse(Some(b"application/json"), bytes, verb) {
             Ok(body) => {
-                assert!(body.keys.is_none() || verb == Verb::AcquireSeveral);
-                assert!(body.fencing_token.is_none() || verb == Verb::Fence);
-                assert!(body == Body::default() || verb != Verb::Release);
+                assert!(body.keys.is_none() || verb == ApiVerb::AcquireMultiple);
+                assert!(body.fencing_token.is_none() || verb == ApiVerb::Fence);
+                assert!(body == RequestBody::default() || verb != ApiVerb::Release);
             }
             Err(error) => assert!(error.to_string().len() < 1024, "{error}"),
         }

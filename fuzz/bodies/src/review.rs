@@ -9,14 +9,16 @@ use std::{
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use json_patch::{Patch, PatchOperation};
 use pawl_crds::LockPolicy;
-use pawl_operator::inject::{self, Config, Defaults, Outcome, Policies, PullPolicy, ReviewError};
+use pawl_operator::inject::{
+    self, PolicySource, PullPolicy, ReviewError, ReviewOutcome, SidecarDefaults, WebhookConfig,
+};
 use serde_json::{Value, json};
 
 const NAMESPACE: &str = "bank";
 
 struct FixedPolicies(Vec<Arc<LockPolicy>>);
 
-impl Policies for FixedPolicies {
+impl PolicySource for FixedPolicies {
     fn get(&self, namespace: &str, name: &str) -> Option<Arc<LockPolicy>> {
         let named = |policy: &&Arc<LockPolicy>| policy.metadata.name.as_deref() == Some(name);
         let found = (namespace == NAMESPACE).then(|| self.0.iter().find(named));
@@ -24,7 +26,7 @@ impl Policies for FixedPolicies {
     }
 }
 
-static CONFIG: LazyLock<Config> = LazyLock::new(|| {
+static CONFIG: LazyLock<WebhookConfig> = LazyLock::new(|| {
     let policy = |name: &str, spec: Value| {
         let document = json!({
             "apiVersion": "pawl.dev/v1alpha1",
@@ -35,7 +37,7 @@ static CONFIG: LazyLock<Config> = LazyLock::new(|| {
         Arc::new(pawl_crds::validate(&document).unwrap())
     };
 
-    Config {
+    WebhookConfig {
         image: "sidecar:1".to_owned(),
         pull_policy: PullPolicy::IfNotPresent,
         version: "1".to_owned(),
@@ -50,7 +52,7 @@ static CONFIG: LazyLock<Config> = LazyLock::new(|| {
             ),
             policy("leases", json!({"backend": {"kubernetes": {}}})),
         ])),
-        defaults: Defaults::default(),
+        defaults: SidecarDefaults::default(),
     }
 });
 
@@ -59,17 +61,17 @@ static CONFIG: LazyLock<Config> = LazyLock::new(|| {
 /// The response carries the request's uid, and a denial has a reason. A patch applies cleanly,
 /// removes nothing, and is complete, so that a second review changes nothing.
 pub fn review(input: &[u8]) {
-    judge(input);
+    check_review(input);
     let Ok(pod) = serde_json::from_slice::<Value>(input) else {
         return;
     };
 
     if pod["kind"] != "AdmissionReview" {
-        judge(review_of(&pod).to_string().as_bytes());
+        check_review(wrap_in_review(&pod).to_string().as_bytes());
     }
 }
 
-fn review_of(pod: &Value) -> Value {
+fn wrap_in_review(pod: &Value) -> Value {
     json!({
         "apiVersion": "admission.k8s.io/v1",
         "kind": "AdmissionReview",
@@ -84,55 +86,58 @@ fn review_of(pod: &Value) -> Value {
 }
 
 /// Runs the webhook on `body`. All policies are in memory, so one poll completes it.
-fn answer(body: &[u8]) -> Result<(Value, Outcome), ReviewError> {
+fn run_webhook(body: &[u8]) -> Result<(Value, ReviewOutcome), ReviewError> {
     let review = pin!(inject::review(&CONFIG, body));
     match review.poll(&mut Context::from_waker(Waker::noop())) {
-        Poll::Ready(answered) => answered,
+        Poll::Ready(result) => result,
         Poll::Pending => panic!("a review waits although all policies are in memory"),
     }
 }
 
-fn judge(body: &[u8]) {
-    let (answer, outcome) = match answer(body) {
-        Ok(answered) => answered,
+fn check_review(body: &[u8]) {
+    let (reply, outcome) = match run_webhook(body) {
+        Ok(result) => result,
         Err(error) => {
             assert!(!error.to_string().is_empty());
             return;
         }
     };
 
-    let asked: Value = serde_json::from_slice(body).unwrap();
-    let response = &answer["response"];
-    assert_eq!(response["uid"], asked["request"]["uid"]);
-    assert_eq!(response["allowed"], outcome != Outcome::Denied);
+    let review: Value = serde_json::from_slice(body).unwrap();
+    let response = &reply["response"];
+    assert_eq!(response["uid"], review["request"]["uid"]);
+    assert_eq!(response["allowed"], outcome != ReviewOutcome::Denied);
 
-    let why = response["status"]["message"].as_str();
+    let message = response["status"]["message"].as_str();
     assert_eq!(
-        why.is_some_and(|why| !why.is_empty()),
-        outcome == Outcome::Denied
+        message.is_some_and(|message| !message.is_empty()),
+        outcome == ReviewOutcome::Denied
     );
 
-    assert_eq!(response["patch"].is_string(), outcome == Outcome::Patched);
+    assert_eq!(
+        response["patch"].is_string(),
+        outcome == ReviewOutcome::Patched
+    );
     if let Some(patch) = response["patch"].as_str() {
-        patched(&asked, patch);
+        check_patch(&review, patch);
     }
 }
 
 /// Applies a base64-encoded JSON patch step by step, and checks that no step loses anything from
 /// the pod. Then checks that the patched pod needs no further change.
-fn patched(asked: &Value, patch: &str) {
+fn check_patch(review: &Value, patch: &str) {
     let patch: Patch = serde_json::from_slice(&STANDARD.decode(patch).unwrap()).unwrap();
-    let mut asked = asked.clone();
-    let pod = &mut asked["request"]["object"];
+    let mut review = review.clone();
+    let pod = &mut review["request"]["object"];
 
     for step in &patch.0 {
         let path = step.path().to_string();
-        let there = pod.pointer(&path).filter(|there| !there.is_null());
+        let existing = pod.pointer(&path).filter(|existing| !existing.is_null());
         match step {
             PatchOperation::Add(_) => {
-                let place = path.rsplit('/').next().unwrap_or_default();
-                let in_list = place == "-" || place.parse::<usize>().is_ok();
-                assert!(in_list || there.is_none(), "{path} already exists");
+                let last_segment = path.rsplit('/').next().unwrap_or_default();
+                let in_list = last_segment == "-" || last_segment.parse::<usize>().is_ok();
+                assert!(in_list || existing.is_none(), "{path} already exists");
             }
             PatchOperation::Replace(replace) => {
                 // A comma-separated list may be replaced only by one that keeps its entries.
@@ -141,9 +146,11 @@ fn patched(asked: &Value, patch: &str) {
                     let entries = text.split(',').map(|entry| entry.trim().to_owned());
                     entries.filter(|entry| !entry.is_empty()).collect()
                 };
-                let now = entries(Some(&replace.value));
+                let new_entries = entries(Some(&replace.value));
                 assert!(
-                    entries(there).iter().all(|entry| now.contains(entry)),
+                    entries(existing)
+                        .iter()
+                        .all(|entry| new_entries.contains(entry)),
                     "{step} removes an entry"
                 );
             }
@@ -156,10 +163,10 @@ fn patched(asked: &Value, patch: &str) {
         json_patch::patch(pod, std::slice::from_ref(step)).expect("the patch applies to this pod");
     }
 
-    let (again, outcome) = answer(asked.to_string().as_bytes()).unwrap();
+    let (second_reply, outcome) = run_webhook(review.to_string().as_bytes()).unwrap();
     assert_eq!(
         outcome,
-        Outcome::Unchanged,
-        "a second review changes the pod again: {again}"
+        ReviewOutcome::Unchanged,
+        "a second review changes the pod again: {second_reply}"
     );
 }

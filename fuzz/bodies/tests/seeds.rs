@@ -15,12 +15,11 @@ use proptest::{
 /// The number of mutated inputs for each target.
 const CASES: u32 = 3_000;
 
-fn seeds(target: &str) -> Vec<Vec<u8>> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR"))
+fn load_seeds(target: &str) -> Vec<Vec<u8>> {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("../seeds")
         .join(target);
-    let files =
-        fs::read_dir(&folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
+    let files = fs::read_dir(&dir).unwrap_or_else(|error| panic!("{}: {error}", dir.display()));
 
     let mut paths: Vec<_> = files.map(|file| file.unwrap().path()).collect();
     paths.sort();
@@ -29,7 +28,7 @@ fn seeds(target: &str) -> Vec<Vec<u8>> {
 
 /// One edit to an input. The first field of each variant is the position of the edit.
 #[derive(Clone, Debug)]
-enum Change {
+enum Mutation {
     /// Overwrites one byte.
     Set(Index, u8),
     Insert(Index, Vec<u8>),
@@ -37,12 +36,12 @@ enum Change {
     Remove(Index, usize),
     /// Repeats a range, given by its length and the number of extra copies.
     Repeat(Index, usize, usize),
-    Cut(Index),
+    Truncate(Index),
     /// Replaces the tail with that of another seed, given by its index and an offset into it.
     Splice(Index, Index, Index),
 }
 
-fn change() -> impl Strategy<Value = Change> {
+fn any_mutation() -> impl Strategy<Value = Mutation> {
     let words = prop::sample::select(vec![
         "\r\n",
         "\n",
@@ -80,51 +79,51 @@ fn change() -> impl Strategy<Value = Change> {
 
     let at = any::<Index>;
     prop_oneof![
-        (at(), any::<u8>()).prop_map(|(at, byte)| Change::Set(at, byte)),
-        (at(), piece).prop_map(|(at, piece)| Change::Insert(at, piece)),
-        (at(), 1_usize..16).prop_map(|(at, length)| Change::Remove(at, length)),
+        (at(), any::<u8>()).prop_map(|(at, byte)| Mutation::Set(at, byte)),
+        (at(), piece).prop_map(|(at, piece)| Mutation::Insert(at, piece)),
+        (at(), 1_usize..16).prop_map(|(at, length)| Mutation::Remove(at, length)),
         (at(), 1_usize..64, 1_usize..40)
-            .prop_map(|(at, length, times)| Change::Repeat(at, length, times)),
-        at().prop_map(Change::Cut),
-        (at(), at(), at()).prop_map(|(at, seed, from)| Change::Splice(at, seed, from)),
+            .prop_map(|(at, length, times)| Mutation::Repeat(at, length, times)),
+        at().prop_map(Mutation::Truncate),
+        (at(), at(), at()).prop_map(|(at, seed, from)| Mutation::Splice(at, seed, from)),
     ]
 }
 
-fn changed(mut input: Vec<u8>, change: &Change, seeds: &[Vec<u8>]) -> Vec<u8> {
-    let place = |at: &Index, input: &[u8]| at.index(input.len() + 1);
-    match change {
-        Change::Set(at, byte) => {
-            let at = place(at, &input);
-            if let Some(there) = input.get_mut(at) {
-                *there = *byte;
+fn apply_mutation(mut input: Vec<u8>, mutation: &Mutation, seeds: &[Vec<u8>]) -> Vec<u8> {
+    let position = |at: &Index, input: &[u8]| at.index(input.len() + 1);
+    match mutation {
+        Mutation::Set(at, byte) => {
+            let at = position(at, &input);
+            if let Some(existing) = input.get_mut(at) {
+                *existing = *byte;
             }
         }
-        Change::Insert(at, piece) => {
-            let at = place(at, &input);
+        Mutation::Insert(at, piece) => {
+            let at = position(at, &input);
             input.splice(at..at, piece.iter().copied());
         }
-        Change::Remove(at, length) => {
-            let at = place(at, &input);
+        Mutation::Remove(at, length) => {
+            let at = position(at, &input);
             input.drain(at..input.len().min(at + length));
         }
-        Change::Repeat(at, length, times) => {
-            let at = place(at, &input);
+        Mutation::Repeat(at, length, times) => {
+            let at = position(at, &input);
             let end = input.len().min(at + length);
             let piece = input[at..end].repeat(*times);
             input.splice(at..at, piece);
         }
-        Change::Cut(at) => input.truncate(place(at, &input)),
-        Change::Splice(at, seed, from) => {
+        Mutation::Truncate(at) => input.truncate(position(at, &input)),
+        Mutation::Splice(at, seed, from) => {
             let other = &seeds[seed.index(seeds.len())];
-            input.truncate(place(at, &input));
-            input.extend_from_slice(&other[place(from, other)..]);
+            input.truncate(position(at, &input));
+            input.extend_from_slice(&other[position(from, other)..]);
         }
     }
     input
 }
 
-fn run(target: &str, body: fn(&[u8])) {
-    let seeds = seeds(target);
+fn run_target(target: &str, body: fn(&[u8])) {
+    let seeds = load_seeds(target);
     assert!(seeds.len() >= 5, "{target} has seeds");
     for seed in &seeds {
         body(seed);
@@ -135,13 +134,14 @@ fn run(target: &str, body: fn(&[u8])) {
         failure_persistence: None,
         ..Config::default()
     };
-    let mutated =
-        (any::<Index>(), prop::collection::vec(change(), 1..6)).prop_map(|(seed, changes)| {
+    let mutated = (any::<Index>(), prop::collection::vec(any_mutation(), 1..6)).prop_map(
+        |(seed, mutations)| {
             let first = seeds[seed.index(seeds.len())].clone();
-            changes
-                .iter()
-                .fold(first, |input, change| changed(input, change, &seeds))
-        });
+            mutations.iter().fold(first, |input, mutation| {
+                apply_mutation(input, mutation, &seeds)
+            })
+        },
+    );
 
     let result = TestRunner::new(config).run(&mutated, |input| {
         body(&input);
@@ -154,25 +154,25 @@ fn run(target: &str, body: fn(&[u8])) {
 
 #[test]
 fn requests() {
-    run("request", request);
+    run_target("request", request);
 }
 
 #[test]
 fn keys_and_patterns() {
-    run("key", key);
+    run_target("key", key);
 }
 
 #[test]
 fn policies() {
-    run("policy", policy);
+    run_target("policy", policy);
 }
 
 #[test]
 fn reviews() {
-    run("review", review);
+    run_target("review", review);
 }
 
 #[test]
 fn replies() {
-    run("reply", reply);
+    run_target("reply", reply);
 }

@@ -12,14 +12,14 @@ use rustls::{
     sign::CertifiedKey,
 };
 
-use super::{AUTHORITY, SelfSignedConfig, serving::Pair};
+use super::{CA_NAME_PREFIX, SelfSignedConfig, resolver::ServingCertificate};
 
 /// Certificates are backdated by this much, because an API server's clock may be behind.
-const SKEW: Duration = Duration::from_hours(1);
+const MAX_CLOCK_SKEW: Duration = Duration::from_hours(1);
 
 /// Why a certificate could not be generated.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum MakeError {
+pub(super) enum GenerateError {
     /// The random source failed, or a name is invalid.
     #[error("the certificate cannot be created: {0}")]
     Certificate(#[from] rcgen::Error),
@@ -31,34 +31,38 @@ pub(super) enum MakeError {
 /// A CA and the single certificate that it has signed. The CA's private key is dropped after
 /// signing.
 #[derive(Clone, Debug)]
-pub(super) struct Authority {
+pub(super) struct CertificateAuthority {
     /// The CA's certificate.
     pub(super) certificate: CertificateDer<'static>,
     /// The serving certificate that the CA has signed.
-    pub(super) pair: Pair,
+    pub(super) leaf: ServingCertificate,
 }
 
-impl Authority {
+impl CertificateAuthority {
     /// Generates a CA and a serving certificate, both of which expire one configured lifetime after
     /// `now`.
-    pub(super) fn make(config: &SelfSignedConfig, now: WallTime) -> Result<Self, MakeError> {
+    pub(super) fn generate(
+        config: &SelfSignedConfig,
+        now: WallTime,
+    ) -> Result<Self, GenerateError> {
         let mut params = CertificateParams::new(Vec::new())?;
-        params
-            .distinguished_name
-            .push(DnType::CommonName, format!("{AUTHORITY}{}", config.pod));
+        params.distinguished_name.push(
+            DnType::CommonName,
+            format!("{CA_NAME_PREFIX}{}", config.pod),
+        );
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-        let not_after = between(&mut params, config, now);
+        let not_after = set_validity(&mut params, config, now);
         let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate()?)?;
 
-        let mut params = CertificateParams::new(names(config))?;
+        let mut params = CertificateParams::new(dns_names(config))?;
         params
             .distinguished_name
             .push(DnType::CommonName, config.service.clone());
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-        between(&mut params, config, now);
+        set_validity(&mut params, config, now);
         let key = KeyPair::generate()?;
         let certificate = params.signed_by(&key, &issuer)?;
 
@@ -68,7 +72,7 @@ impl Authority {
 
         Ok(Self {
             certificate: issuer.der().clone(),
-            pair: Pair {
+            leaf: ServingCertificate {
                 key: Arc::new(key),
                 not_after,
             },
@@ -77,7 +81,7 @@ impl Authority {
 }
 
 /// Returns the DNS names under which an API server may call the Service.
-fn names(config: &SelfSignedConfig) -> Vec<String> {
+fn dns_names(config: &SelfSignedConfig) -> Vec<String> {
     let SelfSignedConfig {
         service, namespace, ..
     } = config;
@@ -90,9 +94,9 @@ fn names(config: &SelfSignedConfig) -> Vec<String> {
 }
 
 /// Sets the validity period in `params`, and returns the expiry as a Unix timestamp in seconds.
-fn between(params: &mut CertificateParams, config: &SelfSignedConfig, now: WallTime) -> i64 {
-    let since = now.minus(SKEW).unix_seconds();
-    let until = now.plus(config.timing.lifetime).unix_seconds();
+fn set_validity(params: &mut CertificateParams, config: &SelfSignedConfig, now: WallTime) -> i64 {
+    let not_before = now.minus(MAX_CLOCK_SKEW).unix_seconds();
+    let not_after = now.plus(config.timing.lifetime).unix_seconds();
 
     // rcgen takes dates of the `time` crate, which is not a direct dependency. Adding a duration to
     // 1970-01-01 produces such a date without naming its type.
@@ -100,9 +104,9 @@ fn between(params: &mut CertificateParams, config: &SelfSignedConfig, now: WallT
         let seconds = Duration::from_secs(u64::try_from(seconds).unwrap_or_default());
         rcgen::date_time_ymd(1970, 1, 1) + seconds
     };
-    params.not_before = date(since);
-    params.not_after = date(until);
-    until
+    params.not_before = date(not_before);
+    params.not_after = date(not_after);
+    not_after
 }
 
 #[cfg(test)]

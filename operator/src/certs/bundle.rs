@@ -6,14 +6,14 @@ use std::collections::BTreeSet;
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-use super::AUTHORITY;
+use super::CA_NAME_PREFIX;
 
 /// The maximum number of certificates in a bundle. Each one adds a little work to every webhook
 /// call of the API server. If there are too many, the other replicas' CAs that expire first are
 /// removed.
 const MAX_CERTIFICATES: usize = 64;
 /// The maximum number of foreign certificates in a bundle, which leaves room for the replicas' CAs.
-const MAX_FOREIGN: usize = MAX_CERTIFICATES / 2;
+const MAX_FOREIGN_CERTIFICATES: usize = MAX_CERTIFICATES / 2;
 
 /// What [`merge`] needs to know in addition to the existing bundle.
 pub(super) struct MergeInput<'a> {
@@ -35,10 +35,10 @@ struct ReplicaAuthority {
 
 /// Returns whether a bundle contains CAs of other replicas. Only then do the operator's pods have
 /// to be listed.
-pub(super) fn names_other_replicas(bundle: &[u8], pod: &str) -> bool {
-    certificates(bundle)
+pub(super) fn contains_other_replicas(bundle: &[u8], pod: &str) -> bool {
+    parse_certificates(bundle)
         .iter()
-        .filter_map(replica_authority)
+        .filter_map(parse_replica_authority)
         .any(|authority| authority.pod != pod)
 }
 
@@ -47,7 +47,7 @@ pub(super) fn has_garbage(bundle: &[u8]) -> bool {
     let text = String::from_utf8_lossy(bundle);
     let blocks = text.matches("-----BEGIN").count();
     let is_empty = text.trim().is_empty();
-    blocks != certificates(bundle).len() || (blocks == 0 && !is_empty)
+    blocks != parse_certificates(bundle).len() || (blocks == 0 && !is_empty)
 }
 
 /// Returns the desired content of the bundle. The output is canonical, so that replicas do not keep
@@ -59,10 +59,10 @@ pub(super) fn has_garbage(bundle: &[u8]) -> bool {
 pub(super) fn merge(bundle: &[u8], input: &MergeInput<'_>) -> Vec<u8> {
     let mut foreign = Vec::new();
     let mut others = Vec::new();
-    for certificate in certificates(bundle) {
-        match replica_authority(&certificate) {
+    for certificate in parse_certificates(bundle) {
+        match parse_replica_authority(&certificate) {
             None if !foreign.contains(&certificate) => foreign.push(certificate),
-            Some(authority) if is_kept(&authority, input) => {
+            Some(authority) if should_keep(&authority, input) => {
                 others.push((authority.not_after, certificate));
             }
             None | Some(_) => {}
@@ -72,14 +72,14 @@ pub(super) fn merge(bundle: &[u8], input: &MergeInput<'_>) -> Vec<u8> {
     // Sort by expiry, so that the CAs that expire first are dropped if the bundle is full.
     others.sort_by(|(a, one), (b, other)| a.cmp(b).then_with(|| one.as_ref().cmp(other.as_ref())));
     others.dedup();
-    let room = MAX_CERTIFICATES.saturating_sub(input.own.len());
-    foreign.truncate(MAX_FOREIGN);
-    let too_many = others
+    let capacity = MAX_CERTIFICATES.saturating_sub(input.own.len());
+    foreign.truncate(MAX_FOREIGN_CERTIFICATES);
+    let excess = others
         .len()
-        .saturating_sub(room.saturating_sub(foreign.len()));
+        .saturating_sub(capacity.saturating_sub(foreign.len()));
 
     let mut own_and_others: Vec<_> = others
-        .drain(too_many..)
+        .drain(excess..)
         .map(|(_, certificate)| certificate)
         .chain(input.own.iter().cloned())
         .collect();
@@ -88,18 +88,21 @@ pub(super) fn merge(bundle: &[u8], input: &MergeInput<'_>) -> Vec<u8> {
     own_and_others.dedup();
 
     foreign.extend(own_and_others);
-    let texts: Vec<_> = foreign.iter().map(|certificate| pem(certificate)).collect();
-    texts.concat().into_bytes()
+    let blocks: Vec<_> = foreign
+        .iter()
+        .map(|certificate| encode_pem(certificate))
+        .collect();
+    blocks.concat().into_bytes()
 }
 
 /// Returns whether a bundle contains every certificate in `own`.
-pub(super) fn has(bundle: &[u8], own: &[CertificateDer<'static>]) -> bool {
-    let present = certificates(bundle);
+pub(super) fn contains_all(bundle: &[u8], own: &[CertificateDer<'static>]) -> bool {
+    let present = parse_certificates(bundle);
     own.iter().all(|certificate| present.contains(certificate))
 }
 
 /// Returns whether a CA is unexpired and belongs to another replica that may still be running.
-fn is_kept(authority: &ReplicaAuthority, input: &MergeInput<'_>) -> bool {
+fn should_keep(authority: &ReplicaAuthority, input: &MergeInput<'_>) -> bool {
     authority.pod != input.pod
         && authority.not_after > input.now
         && input.pods.is_none_or(|pods| pods.contains(&authority.pod))
@@ -107,7 +110,7 @@ fn is_kept(authority: &ReplicaAuthority, input: &MergeInput<'_>) -> bool {
 
 /// Parses the certificates of a bundle. Malformed ones are skipped, because API servers do not
 /// accept them either.
-fn certificates(bundle: &[u8]) -> Vec<CertificateDer<'static>> {
+fn parse_certificates(bundle: &[u8]) -> Vec<CertificateDer<'static>> {
     CertificateDer::pem_slice_iter(bundle)
         .filter_map(Result::ok)
         .filter(|certificate| X509Certificate::from_der(certificate).is_ok())
@@ -116,19 +119,19 @@ fn certificates(bundle: &[u8]) -> Vec<CertificateDer<'static>> {
 }
 
 /// Parses a replica's CA certificate. Returns `None` for a foreign certificate.
-fn replica_authority(certificate: &CertificateDer<'_>) -> Option<ReplicaAuthority> {
+fn parse_replica_authority(certificate: &CertificateDer<'_>) -> Option<ReplicaAuthority> {
     let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
     let mut names = parsed.subject().iter_common_name();
     let name = names.next()?.as_str().ok()?;
 
     Some(ReplicaAuthority {
-        pod: name.strip_prefix(AUTHORITY)?.to_owned(),
+        pod: name.strip_prefix(CA_NAME_PREFIX)?.to_owned(),
         not_after: parsed.validity().not_after.timestamp(),
     })
 }
 
 /// Encodes a certificate as PEM, in lines of 64 characters (RFC 7468).
-fn pem(certificate: &CertificateDer<'_>) -> String {
+fn encode_pem(certificate: &CertificateDer<'_>) -> String {
     use base64::{Engine as _, engine::general_purpose::STANDARD};
 
     let text = STANDARD.encode(certificate);

@@ -17,36 +17,36 @@ use rustls::{
 };
 use serde_json::{Value, json};
 
-use super::{AUTHORITY, SelfSignedConfig, Timing};
-use crate::fixtures::{FakeApi, in_step};
+use super::{CA_NAME_PREFIX, RotationTiming, SelfSignedConfig};
+use crate::fixtures::{FakeApi, advance_in_step};
 
-pub(super) const CONFIGURATION: &str =
+pub(super) const CONFIGURATION_PATH: &str =
     "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations/00-pawl-inject";
-pub(super) const STEP: Duration = Duration::from_millis(100);
+pub(super) const CLOCK_STEP: Duration = Duration::from_millis(100);
 
 /// A manual clock, a fake API server, and the settings of the replica whose pod is named `a`.
-pub(super) struct Scene {
+pub(super) struct CertsHarness {
     pub(super) clock: Clock,
-    pub(super) hand: ManualClockHandle,
+    pub(super) clock_handle: ManualClockHandle,
     pub(super) api: FakeApi,
     pub(super) config: SelfSignedConfig,
 }
 
-impl Scene {
-    pub(super) async fn pass(&self, seconds: u64) {
+impl CertsHarness {
+    pub(super) async fn sleep_secs(&self, seconds: u64) {
         tokio::time::sleep(Duration::from_secs(seconds)).await;
     }
 
     /// Generates a CA for the replica in `pod` that expires in `seconds`. A negative value gives an
     /// expired CA.
-    pub(super) fn authority_of(&self, pod: &str, seconds: i64) -> CertificateDer<'static> {
+    pub(super) fn replica_ca(&self, pod: &str, seconds: i64) -> CertificateDer<'static> {
         let now = self.clock.wall().unix_seconds();
-        certificate(&format!("{AUTHORITY}{pod}"), now + seconds)
+        ca_certificate(&format!("{CA_NAME_PREFIX}{pod}"), now + seconds)
     }
 
     /// Returns the certificates in the bundle of the webhook at this index.
     pub(super) fn bundle(&self, webhook: usize) -> Vec<CertificateDer<'static>> {
-        let configuration = self.api.get(CONFIGURATION).unwrap();
+        let configuration = self.api.get(CONFIGURATION_PATH).unwrap();
         let bundle = &configuration["webhooks"][webhook]["clientConfig"]["caBundle"];
         let bundle = STANDARD
             .decode(bundle.as_str().unwrap_or_default())
@@ -57,14 +57,16 @@ impl Scene {
 
     /// Overwrites the bundles of both webhooks, as another client would.
     pub(super) fn set_bundles(&self, certificates: &[&CertificateDer<'static>]) {
-        self.api
-            .put(CONFIGURATION, configuration([certificates, certificates]));
+        self.api.put(
+            CONFIGURATION_PATH,
+            webhook_configuration([certificates, certificates]),
+        );
     }
 }
 
 /// Generates a self-signed CA certificate with this common name and expiry (a Unix timestamp in
 /// seconds).
-pub(super) fn certificate(name: &str, not_after: i64) -> CertificateDer<'static> {
+pub(super) fn ca_certificate(name: &str, not_after: i64) -> CertificateDer<'static> {
     let mut params = CertificateParams::new(Vec::new()).unwrap();
     params.distinguished_name.push(DnType::CommonName, name);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -77,14 +79,17 @@ pub(super) fn certificate(name: &str, not_after: i64) -> CertificateDer<'static>
 
 /// Builds a MutatingWebhookConfiguration like the chart's, with two webhooks that have the given
 /// bundles.
-pub(super) fn configuration(bundles: [&[&CertificateDer<'static>]; 2]) -> Value {
+pub(super) fn webhook_configuration(bundles: [&[&CertificateDer<'static>]; 2]) -> Value {
     let webhook = |name: &str, bundle: &[&CertificateDer<'static>]| {
-        let texts: Vec<_> = bundle.iter().map(|certificate| pem(certificate)).collect();
+        let blocks: Vec<_> = bundle
+            .iter()
+            .map(|certificate| encode_pem(certificate))
+            .collect();
         json!({
             "name": name, "admissionReviewVersions": ["v1"], "sideEffects": "None",
             "clientConfig": {
                 "service": {"name": "pawl-webhook", "namespace": "pawl-system"},
-                "caBundle": STANDARD.encode(texts.concat()),
+                "caBundle": STANDARD.encode(blocks.concat()),
             },
         })
     };
@@ -93,7 +98,7 @@ pub(super) fn configuration(bundles: [&[&CertificateDer<'static>]; 2]) -> Value 
     json!({"webhooks": [webhook("pods.pawl.dev", first), webhook("more.pawl.dev", second)]})
 }
 
-fn pem(certificate: &CertificateDer<'_>) -> String {
+fn encode_pem(certificate: &CertificateDer<'_>) -> String {
     let text = STANDARD.encode(certificate);
     format!("-----BEGIN CERTIFICATE-----\n{text}\n-----END CERTIFICATE-----\n")
 }
@@ -105,32 +110,34 @@ fn config(client: Client) -> SelfSignedConfig {
         service: "pawl-webhook".to_owned(),
         namespace: "pawl-system".to_owned(),
         pod: "a".to_owned(),
-        timing: Timing {
+        timing: RotationTiming {
             lifetime: Duration::from_mins(30),
-            ..Timing::default()
+            ..RotationTiming::default()
         },
     }
 }
 
 /// Runs a scenario in paused time. Both bundles start out empty, and the pods `a` and `b` exist.
-pub(super) async fn run_scene<F: Future<Output = ()>>(scenario: impl FnOnce(Rc<Scene>) -> F) {
-    let (clock, hand) = Clock::manual();
-    let (api, client, serving) = FakeApi::new(clock.clone());
-    let scene = Rc::new(Scene {
+pub(super) async fn run_scenario<F: Future<Output = ()>>(
+    scenario: impl FnOnce(Rc<CertsHarness>) -> F,
+) {
+    let (clock, clock_handle) = Clock::manual();
+    let (api, client, api_server) = FakeApi::new(clock.clone());
+    let harness = Rc::new(CertsHarness {
         clock,
-        hand,
+        clock_handle,
         api,
         config: config(client),
     });
 
-    scene.set_bundles(&[]);
+    harness.set_bundles(&[]);
     for pod in ["a", "b"] {
-        add_pod(&scene.api, pod);
+        add_pod(&harness.api, pod);
     }
 
     tokio::select! {
-        _ = async { tokio::join!(serving, in_step(&scene.hand, STEP)) } => {}
-        () = scenario(Rc::clone(&scene)) => {}
+        _ = async { tokio::join!(api_server, advance_in_step(&harness.clock_handle, CLOCK_STEP)) } => {}
+        () = scenario(Rc::clone(&harness)) => {}
     }
 }
 
@@ -150,9 +157,9 @@ fn add_pod(api: &FakeApi, name: &str) {
 
 /// Returns whether an API server that trusts the CAs in `trusted` accepts the certificate
 /// `presented` at the given time.
-pub(super) fn accepts(
+pub(super) fn is_accepted(
     trusted: &[CertificateDer<'static>],
-    shown: &CertifiedKey,
+    presented: &CertifiedKey,
     at: WallTime,
 ) -> bool {
     let mut roots = RootCertStore::empty();
@@ -168,6 +175,6 @@ pub(super) fn accepts(
     let at = UnixTime::since_unix_epoch(at);
 
     verifier
-        .verify_server_cert(&shown.cert[0], &[], &name, &[], at)
+        .verify_server_cert(&presented.cert[0], &[], &name, &[], at)
         .is_ok()
 }

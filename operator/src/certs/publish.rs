@@ -18,7 +18,7 @@ use kube::{
         watcher::{self, watch_object},
     },
 };
-use pawl_kit::{admin::Concern, clock::Clock};
+use pawl_kit::{admin::HealthConcern, clock::Clock};
 use rand::RngExt as _;
 use rustls::pki_types::CertificateDer;
 use serde_json::json;
@@ -37,26 +37,26 @@ const MAX_BACKOFF: Duration = Duration::from_secs(30);
 
 /// Keeps the desired CAs in the webhook configuration, and reports when the watch has observed them
 /// there.
-pub(super) struct Publisher {
+pub(super) struct CaPublisher {
     config: SelfSignedConfig,
     clock: Clock,
-    wanted: watch::Receiver<Vec<CertificateDer<'static>>>,
-    seen: watch::Sender<Vec<CertificateDer<'static>>>,
+    desired: watch::Receiver<Vec<CertificateDer<'static>>>,
+    observed: watch::Sender<Vec<CertificateDer<'static>>>,
 }
 
 /// The handle through which the rotation controls a [`CaPublisher`].
-pub(super) struct Publication {
-    wanted: watch::Sender<Vec<CertificateDer<'static>>>,
-    seen: watch::Receiver<Vec<CertificateDer<'static>>>,
+pub(super) struct PublisherHandle {
+    desired: watch::Sender<Vec<CertificateDer<'static>>>,
+    observed: watch::Receiver<Vec<CertificateDer<'static>>>,
 }
 
-impl Publication {
+impl PublisherHandle {
     /// Publishes exactly these CAs for this replica, and waits until the watch shows them in the
     /// configuration. This is cancel safe.
     pub(super) async fn publish(&mut self, authorities: Vec<CertificateDer<'static>>) {
-        self.wanted.send_replace(authorities.clone());
+        self.desired.send_replace(authorities.clone());
 
-        let is_published = self.seen.wait_for(|seen| *seen == authorities);
+        let is_published = self.observed.wait_for(|observed| *observed == authorities);
         if is_published.await.map(drop).is_err() {
             // The publisher has stopped, so the CAs will never be published.
             std::future::pending::<()>().await;
@@ -64,23 +64,23 @@ impl Publication {
     }
 }
 
-impl Publisher {
-    pub(super) fn new(config: SelfSignedConfig, clock: Clock) -> (Self, Publication) {
-        let (wanted, wanted_receiver) = watch::channel(Vec::new());
-        let (seen_sender, seen) = watch::channel(Vec::new());
+impl CaPublisher {
+    pub(super) fn new(config: SelfSignedConfig, clock: Clock) -> (Self, PublisherHandle) {
+        let (desired, desired_receiver) = watch::channel(Vec::new());
+        let (observed_sender, observed) = watch::channel(Vec::new());
 
         let publisher = Self {
             config,
             clock,
-            wanted: wanted_receiver,
-            seen: seen_sender,
+            desired: desired_receiver,
+            observed: observed_sender,
         };
-        (publisher, Publication { wanted, seen })
+        (publisher, PublisherHandle { desired, observed })
     }
 
     /// Publishes the desired CAs, and restores them if someone else changes the configuration. Runs
     /// forever, and is cancel safe.
-    pub(super) async fn run(mut self, concern: &Concern) {
+    pub(super) async fn run(mut self, concern: &HealthConcern) {
         let api: Api<MutatingWebhookConfiguration> = Api::all(self.config.client.clone());
         let changes = watch_object(api.clone(), &self.config.configuration).default_backoff();
         let mut changes = pin!(changes);
@@ -89,17 +89,17 @@ impl Publisher {
         let mut current = loop {
             match changes.next().await {
                 Some(Ok(object)) => break object,
-                Some(Err(error)) => watch_failed(concern, &error),
+                Some(Err(error)) => report_watch_error(concern, &error),
                 None => return,
             }
         };
 
         loop {
-            let pause = match self.reconcile(&api, current.as_ref()).await {
+            let delay = match self.reconcile(&api, current.as_ref()).await {
                 Ok(()) => {
                     failures = 0;
                     concern.clear();
-                    self.config.timing.check
+                    self.config.timing.check_interval
                 }
                 // The watch will deliver the newer version, which triggers the next attempt.
                 Err(error) if error.is_conflict() => MAX_BACKOFF,
@@ -114,12 +114,12 @@ impl Publisher {
             tokio::select! {
                 Some(change) = changes.next() => match change {
                     Ok(object) => current = object,
-                    Err(error) => watch_failed(concern, &error),
+                    Err(error) => report_watch_error(concern, &error),
                 },
-                changed = self.wanted.changed() => if changed.is_err() {
+                changed = self.desired.changed() => if changed.is_err() {
                     return;
                 },
-                () = self.clock.sleep(pause) => {}
+                () = self.clock.sleep(delay) => {}
             }
         }
     }
@@ -131,21 +131,21 @@ impl Publisher {
         api: &Api<MutatingWebhookConfiguration>,
         current: Option<&MutatingWebhookConfiguration>,
     ) -> Result<(), PublishError> {
-        let wanted = self.wanted.borrow_and_update().clone();
+        let desired = self.desired.borrow_and_update().clone();
         let Some(current) = current else {
-            return Err(PublishError::Missing);
+            return Err(PublishError::MissingConfiguration);
         };
         let webhooks = current.webhooks.as_deref().unwrap_or_default();
         if webhooks.is_empty() {
-            return Err(PublishError::Missing);
+            return Err(PublishError::MissingConfiguration);
         }
 
-        let has_others = webhooks
+        let has_other_replicas = webhooks
             .iter()
-            .any(|webhook| bundle::names_other_replicas(ca_bundle(webhook), &self.config.pod));
-        let pods = if has_others {
+            .any(|webhook| bundle::contains_other_replicas(ca_bundle(webhook), &self.config.pod));
+        let pods = if has_other_replicas {
             // If the pods cannot be listed, no CA is removed on the grounds that its pod is gone.
-            self.pods()
+            self.list_pod_names()
                 .await
                 .inspect_err(|error| tracing::warn!(%error, "failed to list the operator's pods"))
                 .ok()
@@ -154,7 +154,7 @@ impl Publisher {
         };
 
         let input = MergeInput {
-            own: &wanted,
+            own: &desired,
             pod: &self.config.pod,
             pods: pods.as_ref(),
             now: self.clock.wall().unix_seconds(),
@@ -176,7 +176,7 @@ impl Publisher {
             .collect();
 
         if !changed.is_empty() {
-            self.write(api, current, &changed).await?;
+            self.patch_webhooks(api, current, &changed).await?;
             // The CAs count as published only once the watch shows the change. API servers also
             // learn of it through a watch, at about the same time.
             return Ok(());
@@ -184,11 +184,11 @@ impl Publisher {
 
         let is_published = webhooks
             .iter()
-            .all(|webhook| bundle::has(ca_bundle(webhook), &wanted));
+            .all(|webhook| bundle::contains_all(ca_bundle(webhook), &desired));
         if is_published {
-            self.seen.send_if_modified(|seen| {
-                let differs = *seen != wanted;
-                seen.clone_from(&wanted);
+            self.observed.send_if_modified(|observed| {
+                let differs = *observed != desired;
+                observed.clone_from(&desired);
                 differs
             });
         }
@@ -198,7 +198,7 @@ impl Publisher {
 
     /// Patches the given webhooks, which the API server merges by name. The patch includes the
     /// `resourceVersion`, so it fails with a conflict if the object has changed in the meantime.
-    async fn write(
+    async fn patch_webhooks(
         &self,
         api: &Api<MutatingWebhookConfiguration>,
         current: &MutatingWebhookConfiguration,
@@ -219,7 +219,7 @@ impl Publisher {
     }
 
     /// Lists the names of the pods in the operator's namespace.
-    async fn pods(&self) -> Result<BTreeSet<String>, CallError> {
+    async fn list_pod_names(&self) -> Result<BTreeSet<String>, CallError> {
         let pods: Api<Pod> = Api::namespaced(self.config.client.clone(), &self.config.namespace);
         let list = call(pods.list_metadata(&ListParams::default())).await?;
         Ok(list.items.iter().map(kube::ResourceExt::name_any).collect())
@@ -233,7 +233,7 @@ enum PublishError {
     #[error(
         "the MutatingWebhookConfiguration does not exist or has no webhook: install the chart, which creates it"
     )]
-    Missing,
+    MissingConfiguration,
     /// The API server refused the call, or did not respond.
     #[error("{0}")]
     Call(#[from] CallError),
@@ -245,7 +245,7 @@ impl PublishError {
     }
 }
 
-fn watch_failed(concern: &Concern, error: &watcher::Error) {
+fn report_watch_error(concern: &HealthConcern, error: &watcher::Error) {
     concern.raise(format!(
         "the webhook's configuration cannot be watched: {error}"
     ));

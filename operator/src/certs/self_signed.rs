@@ -3,37 +3,37 @@
 use std::time::Duration;
 
 use pawl_kit::{
-    admin::{Concern, Latch},
+    admin::{HealthConcern, ReadinessLatch},
     clock::{Clock, WallTime},
 };
 
 use super::{
-    SelfSignedConfig, Timing,
-    authority::Authority,
-    publish::{Publication, Publisher},
+    RotationTiming, SelfSignedConfig,
+    authority::CertificateAuthority,
+    publish::{CaPublisher, PublisherHandle},
     report_expiry,
-    serving::Serving,
+    resolver::CertificateResolver,
 };
 
 /// The delay before retrying to generate a certificate. Only a failing random source can make that
 /// necessary.
-const RETRY_PAUSE: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// Publishes, rotates and monitors the certificates forever.
 pub(super) async fn run(
     config: SelfSignedConfig,
     clock: Clock,
-    serving: &Serving,
-    latch: Latch,
-    publish_concern: &Concern,
-    expiry_concern: &Concern,
+    resolver: &CertificateResolver,
+    latch: ReadinessLatch,
+    publish_concern: &HealthConcern,
+    expiry_concern: &HealthConcern,
 ) {
-    let (publisher, publication) = Publisher::new(config.clone(), clock.clone());
+    let (publisher, handle) = CaPublisher::new(config.clone(), clock.clone());
 
     tokio::select! {
         () = publisher.run(publish_concern) => {}
-        () = monitor_expiry(&config.timing, &clock, serving, expiry_concern) => {}
-        () = rotate(&config, &clock, serving, latch, publication) => {}
+        () = monitor_expiry(&config.timing, &clock, resolver, expiry_concern) => {}
+        () = rotate(&config, &clock, resolver, latch, handle) => {}
     }
 }
 
@@ -42,49 +42,54 @@ pub(super) async fn run(
 async fn rotate(
     config: &SelfSignedConfig,
     clock: &Clock,
-    serving: &Serving,
-    latch: Latch,
-    mut publication: Publication,
+    resolver: &CertificateResolver,
+    latch: ReadinessLatch,
+    mut handle: PublisherHandle,
 ) {
     let timing = config.timing;
 
-    let mut current = make(config, clock).await;
-    publication.publish(vec![current.certificate.clone()]).await;
-    clock.sleep(timing.start).await;
-    serving.switch(&current.pair);
+    let mut current = generate_with_retry(config, clock).await;
+    handle.publish(vec![current.certificate.clone()]).await;
+    clock.sleep(timing.startup_delay).await;
+    resolver.switch_to(&current.leaf);
     latch.release();
     tracing::info!("published the webhook's CA; serving its certificate");
 
     loop {
-        wait_until_due(clock, &timing, current.pair.not_after).await;
+        wait_until_due(clock, &timing, current.leaf.not_after).await;
 
         let next = loop {
-            let next = make(config, clock).await;
+            let next = generate_with_retry(config, clock).await;
             let both = vec![current.certificate.clone(), next.certificate.clone()];
-            publication.publish(both).await;
-            clock.sleep(timing.settle).await;
+            handle.publish(both).await;
+            clock.sleep(timing.propagation_delay).await;
             // Publishing blocks while the API server is unavailable. After a long outage, the new
             // certificate may already be due for rotation itself.
-            if !is_due(clock.wall(), &timing, next.pair.not_after) {
+            if !is_due(clock.wall(), &timing, next.leaf.not_after) {
                 break next;
             }
         };
 
-        serving.switch(&next.pair);
+        resolver.switch_to(&next.leaf);
         tracing::info!("rotated the webhook's certificate");
 
         // A handshake that began before the switch may still be verified against the old CA.
-        clock.sleep(timing.settle).await;
+        clock.sleep(timing.propagation_delay).await;
         current = next;
-        publication.publish(vec![current.certificate.clone()]).await;
+        handle.publish(vec![current.certificate.clone()]).await;
     }
 }
 
 /// Reports a concern while the certificate is about to expire. Rotation starts a third of the
 /// lifetime before the expiry, so this means that it has been failing since then.
-async fn monitor_expiry(timing: &Timing, clock: &Clock, serving: &Serving, concern: &Concern) {
+async fn monitor_expiry(
+    timing: &RotationTiming,
+    clock: &Clock,
+    resolver: &CertificateResolver,
+    concern: &HealthConcern,
+) {
     loop {
-        if let Some(not_after) = serving.not_after() {
+        if let Some(not_after) = resolver.not_after() {
             report_expiry(not_after, clock.wall(), concern);
         }
         clock.sleep(timing.lifetime / 50).await;
@@ -92,27 +97,27 @@ async fn monitor_expiry(timing: &Timing, clock: &Clock, serving: &Serving, conce
 }
 
 /// Generates a CA and a serving certificate, retrying until that succeeds.
-async fn make(config: &SelfSignedConfig, clock: &Clock) -> Authority {
+async fn generate_with_retry(config: &SelfSignedConfig, clock: &Clock) -> CertificateAuthority {
     loop {
-        match Authority::make(config, clock.wall()) {
+        match CertificateAuthority::generate(config, clock.wall()) {
             Ok(authority) => return authority,
             Err(error) => tracing::error!(%error, "failed to generate a certificate, will retry"),
         }
-        clock.sleep(RETRY_PAUSE).await;
+        clock.sleep(RETRY_DELAY).await;
     }
 }
 
 /// Waits until the certificate is due for rotation. This polls the wall clock instead of sleeping
 /// once, because that clock can jump, and API servers check the expiry against their own wall
 /// clocks.
-async fn wait_until_due(clock: &Clock, timing: &Timing, not_after: i64) {
+async fn wait_until_due(clock: &Clock, timing: &RotationTiming, not_after: i64) {
     while !is_due(clock.wall(), timing, not_after) {
         clock.sleep(timing.lifetime / 50).await;
     }
 }
 
 /// Returns whether two thirds of the certificate's lifetime have passed.
-fn is_due(now: WallTime, timing: &Timing, not_after: i64) -> bool {
+fn is_due(now: WallTime, timing: &RotationTiming, not_after: i64) -> bool {
     now.plus(timing.lifetime / 3).unix_seconds() >= not_after
 }
 

@@ -1,7 +1,7 @@
 use super::*;
 
 #[test]
-fn a_near_expiry_is_reported_until_renewal() {
+fn an_imminent_expiry_is_reported_until_the_certificate_is_replaced() {
     let readiness = Readiness::new();
     let concern = readiness.concern("certificate");
     let now = Clock::manual().0.wall();

@@ -3,21 +3,21 @@
 #![allow(rustdoc::invalid_html_tags, reason = "the comments are the help texts")]
 
 use k8s_openapi::api::core::v1::EnvVar;
-use pawl_kit::config::{ConfigError, Setting};
+use pawl_kit::config::{ConfigError, SettingName};
 
-use crate::inject::{self, Annotations, Defaults, USUAL_RESOURCES};
+use crate::inject::{self, Annotations, DEFAULT_RESOURCES, SidecarDefaults};
 
-/// The unvalidated command-line form of [`Defaults`].
+/// The unvalidated command-line form of [`SidecarDefaults`].
 #[derive(clap::Args, Debug)]
 #[command(next_help_heading = "Injection")]
-pub struct DefaultArgs {
+pub struct InjectionDefaultArgs {
     /// Sidecar resources to use when neither the pod nor its policies specify any, as JSON in the
     /// format of a container's resources
     #[arg(
         long,
         env = "PAWL_SIDECAR_RESOURCES",
         value_name = "JSON",
-        default_value = USUAL_RESOURCES
+        default_value = DEFAULT_RESOURCES
     )]
     sidecar_resources: String,
 
@@ -68,16 +68,16 @@ pub struct DefaultArgs {
     mesh_ports: Vec<String>,
 }
 
-const RESOURCES: Setting = Setting::new("--sidecar-resources", "PAWL_SIDECAR_RESOURCES");
-const ENV: Setting = Setting::new("--sidecar-env", "PAWL_SIDECAR_ENV");
-const USER: Setting = Setting::new("--sidecar-user", "PAWL_SIDECAR_USER");
-const MESH_PORTS: Setting = Setting::new("--mesh-ports", "PAWL_MESH_PORTS");
+const RESOURCES: SettingName = SettingName::new("--sidecar-resources", "PAWL_SIDECAR_RESOURCES");
+const ENV: SettingName = SettingName::new("--sidecar-env", "PAWL_SIDECAR_ENV");
+const USER: SettingName = SettingName::new("--sidecar-user", "PAWL_SIDECAR_USER");
+const MESH_PORTS: SettingName = SettingName::new("--mesh-ports", "PAWL_MESH_PORTS");
 
-impl TryFrom<DefaultArgs> for Defaults {
+impl TryFrom<InjectionDefaultArgs> for SidecarDefaults {
     type Error = ConfigError;
 
-    fn try_from(args: DefaultArgs) -> Result<Self, ConfigError> {
-        let DefaultArgs {
+    fn try_from(args: InjectionDefaultArgs) -> Result<Self, ConfigError> {
+        let InjectionDefaultArgs {
             sidecar_resources,
             sidecar_env,
             sidecar_pull_secrets,
@@ -90,7 +90,7 @@ impl TryFrom<DefaultArgs> for Defaults {
             ConfigError::new(
                 RESOURCES,
                 problem,
-                format!("give JSON such as {USUAL_RESOURCES}"),
+                format!("give JSON such as {DEFAULT_RESOURCES}"),
             )
         })?;
         let env: Vec<EnvVar> = serde_json::from_str(&sidecar_env).map_err(|error| {
@@ -100,7 +100,7 @@ impl TryFrom<DefaultArgs> for Defaults {
 
         let mut ports = Self::default().mesh_ports;
         for text in &mesh_ports {
-            let (annotation, port_list) = list(text)?;
+            let (annotation, port_list) = parse_mesh_ports(text)?;
             ports.insert(annotation, port_list);
         }
 
@@ -108,7 +108,7 @@ impl TryFrom<DefaultArgs> for Defaults {
             resources,
             env,
             pull_secrets: sidecar_pull_secrets,
-            user: user(&sidecar_user)?,
+            user: parse_user(&sidecar_user)?,
             bypass_mesh,
             mesh_ports: ports,
         })
@@ -116,7 +116,7 @@ impl TryFrom<DefaultArgs> for Defaults {
 }
 
 /// Parses the value of `--sidecar-user`. Returns `None` for `platform`.
-fn user(text: &str) -> Result<Option<u32>, ConfigError> {
+fn parse_user(text: &str) -> Result<Option<u32>, ConfigError> {
     match (text, text.parse()) {
         ("platform", _) => Ok(None),
         // The sidecar runs with `runAsNonRoot`, so the kubelet would refuse to start it as user 0.
@@ -136,7 +136,7 @@ fn user(text: &str) -> Result<Option<u32>, ConfigError> {
 }
 
 /// Parses one `ANNOTATION=PORTS` value of `--mesh-ports` into the annotation's name and value.
-fn list(text: &str) -> Result<<Annotations as IntoIterator>::Item, ConfigError> {
+fn parse_mesh_ports(text: &str) -> Result<<Annotations as IntoIterator>::Item, ConfigError> {
     let invalid = |problem: &str| {
         let problem = format!("`{}` {problem}", text.escape_debug());
         let remedy =
@@ -145,7 +145,7 @@ fn list(text: &str) -> Result<<Annotations as IntoIterator>::Item, ConfigError> 
     };
 
     let (annotation, ports) = text.split_once('=').ok_or_else(|| invalid("has no ="))?;
-    if !inject::is_port_list(annotation) {
+    if !inject::is_port_list_annotation(annotation) {
         return Err(invalid(
             "names no annotation by which Istio or Linkerd exclude ports",
         ));

@@ -1,7 +1,7 @@
 use super::*;
 
 /// Parses `extra` together with the required arguments, any of which `extra` may override.
-fn read(extra: &[&str]) -> Result<Config, String> {
+fn parse_args(extra: &[&str]) -> Result<OperatorConfig, String> {
     let required = [
         "pawl-operator",
         "--namespace=pawl-system",
@@ -15,21 +15,22 @@ fn read(extra: &[&str]) -> Result<Config, String> {
     };
     let kept = required.iter().filter(|argument| !is_overridden(argument));
 
-    let args = Args::try_parse_from(kept.chain(extra)).map_err(|error| error.to_string())?;
-    Config::try_from(args).map_err(|error| error.to_string())
+    let args =
+        OperatorArgs::try_parse_from(kept.chain(extra)).map_err(|error| error.to_string())?;
+    OperatorConfig::try_from(args).map_err(|error| error.to_string())
 }
 
 #[test]
 fn defaults_apply() {
-    let config = read(&[]).unwrap();
+    let config = parse_args(&[]).unwrap();
 
     assert_eq!(config.release, "pawl");
     assert_eq!(config.webhook_configuration, "00-pawl-inject");
     assert!(config.watch_namespaces.is_empty());
     assert_eq!(config.webhook_listen.to_string(), "[::]:8443");
     assert_eq!(config.admin.to_string(), "[::]:4601");
-    assert_eq!(config.certs, CertsFrom::SelfSigned);
-    assert_eq!(config.defaults, Defaults::default());
+    assert_eq!(config.certs, CertificateMode::SelfSigned);
+    assert_eq!(config.defaults, SidecarDefaults::default());
     assert_eq!(config.sidecar_image_pull_policy, PullPolicy::IfNotPresent);
     assert_eq!(config.certs_lifetime, Duration::from_hours(24));
     assert_eq!(config.linger, Duration::from_secs(5));
@@ -37,8 +38,8 @@ fn defaults_apply() {
 }
 
 #[test]
-fn what_pods_get_can_be_set() {
-    let config = read(&[
+fn injection_defaults_can_be_overridden() {
+    let config = parse_args(&[
         "--sidecar-resources={}",
         "--sidecar-env=[{\"name\":\"PAWL_LOG_LEVEL\",\"value\":\"debug\"}]",
         "--sidecar-pull-secret=mirror",
@@ -48,7 +49,7 @@ fn what_pods_get_can_be_set() {
     ]);
     let defaults = config.unwrap().defaults;
 
-    assert_eq!(defaults.resources, pawl_crds::Resources::default());
+    assert_eq!(defaults.resources, pawl_crds::SidecarResources::default());
     assert_eq!(defaults.env[0].name, "PAWL_LOG_LEVEL");
     assert_eq!(defaults.pull_secrets, ["mirror"]);
     assert_eq!((defaults.user, defaults.bypass_mesh), (None, true));
@@ -57,8 +58,8 @@ fn what_pods_get_can_be_set() {
 }
 
 #[test]
-fn namespaces_can_repeat() {
-    let config = read(&["--watch-namespace=b", "--watch-namespace=a,b"]).unwrap();
+fn watched_namespaces_are_sorted_and_deduplicated() {
+    let config = parse_args(&["--watch-namespace=b", "--watch-namespace=a,b"]).unwrap();
     assert_eq!(config.watch_namespaces, ["a", "b"]);
 }
 
@@ -117,7 +118,7 @@ fn errors_name_the_setting_and_the_remedy() {
         ("--log-format=xml", "give text or json"),
         ("--log-level=info=loud", "give error, warn, info"),
     ] {
-        let error = read(&[argument]).unwrap_err();
+        let error = parse_args(&[argument]).unwrap_err();
         assert!(error.contains(expected), "{argument}: {error}");
     }
 }

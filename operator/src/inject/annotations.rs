@@ -3,27 +3,27 @@
 use std::collections::BTreeSet;
 
 use pawl_crds::{
-    Resources, is_policy_name,
+    SidecarResources, is_policy_name,
     names::{
-        DEFAULT_ADMIN_PORT, DEFAULT_PORT, MAX_POLICIES_PER_POD, MAX_POLICY_NAME,
+        DEFAULT_ADMIN_PORT, DEFAULT_PORT, MAX_POLICIES_PER_POD, MAX_POLICY_NAME_LENGTH,
         annotations::{
-            ADMIN_PORT, BYPASS_MESH, CLI, IMAGE, INJECTED, POLICIES, POLICY_SUM, PORT, RESOURCES,
-            SOCKET,
+            ADMIN_PORT, BYPASS_MESH, CLI, IMAGE, INJECTED, POLICIES, POLICY_CHECKSUM, PORT,
+            RESOURCES, SOCKET,
         },
     },
 };
 use serde_json::{Map, Value};
 
 use super::{
-    amounts,
-    pod::Pod,
-    refusal::{Refusal, shown},
+    pod::RawPod,
+    refusal::{PodRefusal, quote},
+    resources,
 };
 
 /// The prefix of Pawl's annotations.
 const PREFIX: &str = "pawl.dev/";
 /// The annotations that users may set. [`parse`] relies on their order.
-const KNOWN: [&str; 8] = [
+const USER_ANNOTATIONS: [&str; 8] = [
     POLICIES,
     PORT,
     ADMIN_PORT,
@@ -34,13 +34,13 @@ const KNOWN: [&str; 8] = [
     BYPASS_MESH,
 ];
 /// The annotations that the operator sets.
-const OURS: [&str; 2] = [INJECTED, POLICY_SUM];
+const OPERATOR_ANNOTATIONS: [&str; 2] = [INJECTED, POLICY_CHECKSUM];
 /// The maximum length of an image reference.
-const MAX_IMAGE: usize = 512;
+const MAX_IMAGE_BYTES: usize = 512;
 
 /// The sidecar settings that a pod's annotations specify.
 #[derive(Clone, PartialEq, Debug)]
-pub(super) struct Settings {
+pub(super) struct PodSettings {
     /// The names of the pod's policies, in the order given.
     pub(super) policies: Vec<String>,
     /// The port of the lock API.
@@ -50,7 +50,7 @@ pub(super) struct Settings {
     /// The sidecar's image, if the pod overrides the default.
     pub(super) image: Option<String>,
     /// The sidecar's resources, if the pod overrides those of its policies and the default.
-    pub(super) resources: Option<Resources>,
+    pub(super) resources: Option<SidecarResources>,
     /// Whether the API also listens on a Unix socket.
     pub(super) socket: bool,
     /// Whether the `pawl` binary is mounted into the application's containers.
@@ -62,16 +62,20 @@ pub(super) struct Settings {
 
 /// Parses the pod's annotations. An invalid annotation is reported in `refusals`, and its default
 /// is used instead.
-pub(super) fn read(pod: Pod<'_>, refusals: &mut Vec<Refusal>) -> Settings {
+pub(super) fn parse(pod: RawPod<'_>, refusals: &mut Vec<PodRefusal>) -> PodSettings {
     let empty = Map::new();
     let annotations = pod.annotations().unwrap_or(&empty);
-    refusals.extend(annotations.keys().filter_map(|name| unknown(name)));
+    refusals.extend(
+        annotations
+            .keys()
+            .filter_map(|name| refuse_if_unknown(name)),
+    );
 
     let mut get_string = |name| match annotations.get(name) {
         None | Some(Value::Null) => None,
         Some(Value::String(text)) => Some(text.trim()),
         Some(_) => {
-            refusals.push(Refusal::new(name, "is not a string", "put it in quotes"));
+            refusals.push(PodRefusal::new(name, "is not a string", "put it in quotes"));
             None
         }
     };
@@ -84,23 +88,32 @@ pub(super) fn read(pod: Pod<'_>, refusals: &mut Vec<Refusal>) -> Settings {
         socket,
         cli,
         bypass,
-    ] = KNOWN.map(&mut get_string);
+    ] = USER_ANNOTATIONS.map(&mut get_string);
 
-    let settings = Settings {
-        policies: valid(Some(names(policies)), refusals).unwrap_or_default(),
-        port: valid(port.map(|text| number(PORT, text)), refusals).unwrap_or(DEFAULT_PORT),
-        admin_port: valid(admin_port.map(|text| number(ADMIN_PORT, text)), refusals)
-            .unwrap_or(DEFAULT_ADMIN_PORT),
-        image: valid(image.map(reference), refusals),
-        resources: valid(resources.map(amounts::read), refusals),
-        socket: valid(socket.map(|text| yes_or_no(SOCKET, text)), refusals).unwrap_or(false),
-        cli: valid(cli.map(|text| yes_or_no(CLI, text)), refusals).unwrap_or(false),
-        bypass_mesh: valid(bypass.map(|text| yes_or_no(BYPASS_MESH, text)), refusals),
+    let settings = PodSettings {
+        policies: ok_or_record(Some(parse_policy_names(policies)), refusals).unwrap_or_default(),
+        port: ok_or_record(port.map(|text| parse_port(PORT, text)), refusals)
+            .unwrap_or(DEFAULT_PORT),
+        admin_port: ok_or_record(
+            admin_port.map(|text| parse_port(ADMIN_PORT, text)),
+            refusals,
+        )
+        .unwrap_or(DEFAULT_ADMIN_PORT),
+        image: ok_or_record(image.map(parse_image), refusals),
+        resources: ok_or_record(resources.map(resources::parse_annotation), refusals),
+        socket: ok_or_record(socket.map(|text| parse_bool(SOCKET, text)), refusals)
+            .unwrap_or(false),
+        cli: ok_or_record(cli.map(|text| parse_bool(CLI, text)), refusals).unwrap_or(false),
+        bypass_mesh: ok_or_record(bypass.map(|text| parse_bool(BYPASS_MESH, text)), refusals),
     };
 
     if settings.port == settings.admin_port {
         let problem = format!("{PORT} and {ADMIN_PORT} are both {}", settings.port);
-        refusals.push(Refusal::new(ADMIN_PORT, problem, "use two different ports"));
+        refusals.push(PodRefusal::new(
+            ADMIN_PORT,
+            problem,
+            "use two different ports",
+        ));
     }
 
     settings
@@ -108,53 +121,59 @@ pub(super) fn read(pod: Pod<'_>, refusals: &mut Vec<Refusal>) -> Settings {
 
 /// Returns the parsed value of an annotation. Returns `None` if the annotation is not set, or if it
 /// is invalid, in which case the error is added to `refusals`.
-fn valid<T>(parsed: Option<Result<T, Refusal>>, refusals: &mut Vec<Refusal>) -> Option<T> {
+fn ok_or_record<T>(
+    parsed: Option<Result<T, PodRefusal>>,
+    refusals: &mut Vec<PodRefusal>,
+) -> Option<T> {
     parsed?.map_err(|refusal| refusals.push(refusal)).ok()
 }
 
 /// Returns a refusal if the annotation has Pawl's prefix but is not one that Pawl knows.
-fn unknown(name: &str) -> Option<Refusal> {
-    if !name.starts_with(PREFIX) || KNOWN.contains(&name) || OURS.contains(&name) {
+fn refuse_if_unknown(name: &str) -> Option<PodRefusal> {
+    if !name.starts_with(PREFIX)
+        || USER_ANNOTATIONS.contains(&name)
+        || OPERATOR_ANNOTATIONS.contains(&name)
+    {
         return None;
     }
 
-    let remedy = format!("remove it, or use one of {}", KNOWN.join(", "));
-    Some(Refusal::new(shown(name), "unknown annotation", remedy))
+    let remedy = format!("remove it, or use one of {}", USER_ANNOTATIONS.join(", "));
+    Some(PodRefusal::new(quote(name), "unknown annotation", remedy))
 }
 
 /// Parses a comma-separated list of distinct policy names.
-fn names(text: Option<&str>) -> Result<Vec<String>, Refusal> {
-    let wrong = |problem: String| {
+fn parse_policy_names(text: Option<&str>) -> Result<Vec<String>, PodRefusal> {
+    let invalid = |problem: String| {
         let remedy = format!(
             "name 1 to {MAX_POLICIES_PER_POD} LockPolicies of the pod's namespace, separated by commas"
         );
-        Err(Refusal::new(POLICIES, problem, remedy))
+        Err(PodRefusal::new(POLICIES, problem, remedy))
     };
 
     let Some(text) = text else {
-        return wrong("is missing".to_owned());
+        return invalid("is missing".to_owned());
     };
     if text.is_empty() {
-        return wrong("names no policy".to_owned());
+        return invalid("names no policy".to_owned());
     }
     let names: Vec<&str> = text.split(',').map(str::trim).collect();
     if names.len() > MAX_POLICIES_PER_POD {
-        return wrong(format!("names {} policies", names.len()));
+        return invalid(format!("names {} policies", names.len()));
     }
 
     let mut seen = BTreeSet::new();
     for name in &names {
         if name.is_empty() {
-            return wrong("has an empty name".to_owned());
+            return invalid("has an empty name".to_owned());
         }
         if !is_policy_name(name) {
-            return wrong(format!(
-                "{} is not a policy name (1 to {MAX_POLICY_NAME} of a-z, 0-9 and -)",
-                shown(name)
+            return invalid(format!(
+                "{} is not a policy name (1 to {MAX_POLICY_NAME_LENGTH} of a-z, 0-9 and -)",
+                quote(name)
             ));
         }
         if !seen.insert(*name) {
-            return wrong(format!("names {} twice", shown(name)));
+            return invalid(format!("names {} twice", quote(name)));
         }
     }
 
@@ -162,25 +181,25 @@ fn names(text: Option<&str>) -> Result<Vec<String>, Refusal> {
 }
 
 /// Parses the value of the annotation `name` as an unprivileged port.
-fn number(name: &str, text: &str) -> Result<u16, Refusal> {
-    let digits = text.bytes().all(|byte| byte.is_ascii_digit());
+fn parse_port(name: &str, text: &str) -> Result<u16, PodRefusal> {
+    let is_all_digits = text.bytes().all(|byte| byte.is_ascii_digit());
     match text.parse::<u16>() {
-        Ok(port) if digits && port >= 1024 => Ok(port),
-        _ => Err(Refusal::new(
+        Ok(port) if is_all_digits && port >= 1024 => Ok(port),
+        _ => Err(PodRefusal::new(
             name,
-            format!("{} is not a usable port", shown(text)),
+            format!("{} is not a usable port", quote(text)),
             "use a number from 1024 to 65535",
         )),
     }
 }
 
-fn yes_or_no(name: &str, text: &str) -> Result<bool, Refusal> {
+fn parse_bool(name: &str, text: &str) -> Result<bool, PodRefusal> {
     match text {
         "true" => Ok(true),
         "false" => Ok(false),
-        _ => Err(Refusal::new(
+        _ => Err(PodRefusal::new(
             name,
-            format!("{} is neither true nor false", shown(text)),
+            format!("{} is neither true nor false", quote(text)),
             r#"use "true" or "false""#,
         )),
     }
@@ -190,19 +209,21 @@ fn yes_or_no(name: &str, text: &str) -> Result<bool, Refusal> {
 ///
 /// The API server accepts any string, and only the kubelet checks the grammar. This check catches
 /// the common mistakes earlier: an empty value, spaces, an unexpanded template, or a URL.
-pub fn is_image(text: &str) -> bool {
+pub fn is_image_reference(text: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-/:@[]".contains(&byte);
-    (1..=MAX_IMAGE).contains(&text.len()) && text.bytes().all(is_allowed) && !text.contains("//")
+    (1..=MAX_IMAGE_BYTES).contains(&text.len())
+        && text.bytes().all(is_allowed)
+        && !text.contains("//")
 }
 
-fn reference(text: &str) -> Result<String, Refusal> {
-    if is_image(text) {
+fn parse_image(text: &str) -> Result<String, PodRefusal> {
+    if is_image_reference(text) {
         return Ok(text.to_owned());
     }
 
-    Err(Refusal::new(
+    Err(PodRefusal::new(
         IMAGE,
-        format!("{} is not an image reference", shown(text)),
+        format!("{} is not an image reference", quote(text)),
         "use one such as registry.example.org/pawl-sidecar:1.0.0, or remove the annotation",
     ))
 }

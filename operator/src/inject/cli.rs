@@ -12,15 +12,15 @@ use serde_json::{Value, json};
 
 use super::{
     mesh,
-    pod::{Container, INIT_CONTAINERS, Pod},
-    refusal::{Refusal, shown},
+    pod::{INIT_CONTAINERS, RawContainer, RawPod},
+    refusal::{PodRefusal, quote},
     volumes::CLI,
 };
 
 /// The path to which the sidecar copies the binary, inside its own mount of the volume.
-pub(super) const COPY: &str = "/var/run/pawl/cli/pawl";
+pub(super) const COPY_PATH: &str = "/var/run/pawl/cli/pawl";
 /// The path of the binary in the application's containers.
-const PATH: &str = "/usr/local/bin/pawl";
+const MOUNT_PATH: &str = "/usr/local/bin/pawl";
 
 /// Builds the volume for the binary.
 ///
@@ -33,44 +33,49 @@ pub(super) fn volume() -> Value {
 
 /// Returns the mount to add to a container, or `None` if the container already has it or starts
 /// before the sidecar.
-pub(super) fn lacking_mount(pod: Pod<'_>, container: Container<'_>) -> Option<Value> {
-    let has = container.mounts().iter().any(|m| m["mountPath"] == PATH);
-    (!has && !starts_before_sidecar(pod, container))
-        .then(|| json!({"name": CLI.name, "mountPath": PATH, "subPath": "pawl", "readOnly": true}))
+pub(super) fn missing_mount(pod: RawPod<'_>, container: RawContainer<'_>) -> Option<Value> {
+    let has_mount = container
+        .mounts()
+        .iter()
+        .any(|m| m["mountPath"] == MOUNT_PATH);
+    (!has_mount && !starts_before_sidecar(pod, container)).then(
+        || json!({"name": CLI.name, "mountPath": MOUNT_PATH, "subPath": "pawl", "readOnly": true}),
+    )
 }
 
 /// Returns whether the mount is exactly the one that the webhook adds.
-pub(super) fn is_given(mount: &Value) -> bool {
+pub(super) fn is_injected_mount(mount: &Value) -> bool {
     mount["name"] == CLI.name
-        && mount["mountPath"] == PATH
+        && mount["mountPath"] == MOUNT_PATH
         && mount["subPath"] == "pawl"
         && mount["readOnly"] == true
 }
 
 /// Returns a refusal for each mount that would prevent the container or the sidecar from starting.
-pub(super) fn conflicts(pod: Pod<'_>, container: Container<'_>) -> Vec<Refusal> {
-    let at = format!("{}.volumeMounts", container.path());
-    let is_early = starts_before_sidecar(pod, container);
-    let gets_mount = !is_early && !mesh::is_of_mesh(container);
+pub(super) fn conflicts(pod: RawPod<'_>, container: RawContainer<'_>) -> Vec<PodRefusal> {
+    let location = format!("{}.volumeMounts", container.field_path());
+    let starts_early = starts_before_sidecar(pod, container);
+    let gets_mount = !starts_early && !mesh::belongs_to_mesh(container);
 
     let conflict = |mount: &Value| {
-        if is_given(mount) {
-            let problem = format!("mounts {PATH} before the sidecar has written it");
+        if is_injected_mount(mount) {
+            let problem = format!("mounts {MOUNT_PATH} before the sidecar has written it");
             let remedy = "remove the mount, or start the container after the sidecar";
-            return is_early.then(|| Refusal::new(&at, problem, remedy));
+            return starts_early.then(|| PodRefusal::new(&location, problem, remedy));
         }
 
         // The mount point cannot be created in a read-only volume, and would be left behind in a
         // writable one.
         let path = mount["mountPath"].as_str()?;
-        let overlaps = Path::new(PATH).starts_with(path) || Path::new(path).starts_with(PATH);
+        let overlaps =
+            Path::new(MOUNT_PATH).starts_with(path) || Path::new(path).starts_with(MOUNT_PATH);
         (gets_mount && overlaps).then(|| {
-            let problem = format!("{} overlaps {PATH}", shown(path));
+            let problem = format!("{} overlaps {MOUNT_PATH}", quote(path));
             let remedy = format!(
                 "use a different path, or remove {} and copy the program into your image",
                 annotations::CLI
             );
-            Refusal::new(&at, problem, remedy)
+            PodRefusal::new(&location, problem, remedy)
         })
     };
 
@@ -79,7 +84,7 @@ pub(super) fn conflicts(pod: Pod<'_>, container: Container<'_>) -> Vec<Refusal> 
 
 /// Returns whether the container starts before the sidecar. Only a later webhook can cause that,
 /// because the first review puts the sidecar before all of the application's containers.
-fn starts_before_sidecar(pod: Pod<'_>, container: Container<'_>) -> bool {
+fn starts_before_sidecar(pod: RawPod<'_>, container: RawContainer<'_>) -> bool {
     container.list == INIT_CONTAINERS
         && pod
             .sidecar()

@@ -2,28 +2,28 @@
 
 use k8s_openapi::api::core::v1::EnvVar;
 use pawl_crds::{
-    Resources,
+    SidecarResources,
     names::{SIDECAR_CONTAINER, env},
 };
 use serde_json::{Value, json};
 
 use super::{
-    Config,
-    annotations::Settings,
+    WebhookConfig,
+    annotations::PodSettings,
     cli,
     volumes::{self, API_ACCESS, CLI, POLICIES, SECRETS, SOCKET, SOCKET_FILE, TOKEN, TOKEN_FILE},
 };
 
 /// The sidecar's user and group id, which match those in its image.
-pub(super) const USER: u32 = 65_532;
+pub(super) const SIDECAR_USER_ID: u32 = 65_532;
 /// The absolute path of the sidecar's binary, whose image has neither a shell nor a search path.
-const PROGRAM: &str = "/pawl-sidecar";
+const SIDECAR_BINARY: &str = "/pawl-sidecar";
 
 /// The variable that makes the token and the socket accessible to every user in the pod. It is
 /// needed because the webhook does not know the application's user, and safe because the volumes
 /// are private to the pod.
-const SHARED_FILES: &str = "PAWL_SHARED_FILES";
-const LOG_FORMAT: &str = "PAWL_LOG_FORMAT";
+const SHARED_FILES_ENV: &str = "PAWL_SHARED_FILES";
+const LOG_FORMAT_ENV: &str = "PAWL_LOG_FORMAT";
 
 /// The optional volumes that a pod needs. The volume with the policies is always added.
 #[expect(
@@ -31,7 +31,7 @@ const LOG_FORMAT: &str = "PAWL_LOG_FORMAT";
     reason = "each is a separate volume, in any combination"
 )]
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) struct Needs {
+pub(super) struct RequiredVolumes {
     /// Whether a policy requires the bearer token.
     pub(super) token: bool,
     /// Whether the pod requests the Unix socket.
@@ -58,11 +58,11 @@ pub(super) struct Needs {
 /// certificate. Each probe starts a process, so the command waits up to 8 s for the sidecar. One
 /// probe is usually enough, and the pod proceeds as soon as the sidecar is ready. If the sidecar is
 /// not ready after a minute, the kubelet restarts it.
-pub(super) fn sidecar(
-    config: &Config,
-    settings: &Settings,
-    needs: Needs,
-    resources: &Resources,
+pub(super) fn build_sidecar(
+    config: &WebhookConfig,
+    settings: &PodSettings,
+    required: RequiredVolumes,
+    resources: &SidecarResources,
 ) -> Value {
     let image = settings.image.as_ref().unwrap_or(&config.image);
 
@@ -83,10 +83,10 @@ pub(super) fn sidecar(
         "image": image,
         "imagePullPolicy": config.pull_policy.as_str(),
         "restartPolicy": "Always",
-        "env": environment(&config.defaults.env, settings, needs),
+        "env": environment(&config.defaults.env, settings, required),
         "ports": [{"name": "pawl-admin", "containerPort": settings.admin_port, "protocol": "TCP"}],
         "startupProbe": {
-            "exec": {"command": [PROGRAM, "--probe"]},
+            "exec": {"command": [SIDECAR_BINARY, "--probe"]},
             "periodSeconds": 1,
             "timeoutSeconds": 10,
             "failureThreshold": 6,
@@ -94,14 +94,14 @@ pub(super) fn sidecar(
         "resources": resources,
         "securityContext": security,
         "terminationMessagePolicy": "FallbackToLogsOnError",
-        "volumeMounts": mounts(needs),
+        "volumeMounts": mounts(required),
     })
 }
 
 /// Builds the sidecar's environment. The variables in `extra` override those of the same name.
-fn environment(further: &[EnvVar], settings: &Settings, needs: Needs) -> Vec<Value> {
+fn environment(extra: &[EnvVar], settings: &PodSettings, required: RequiredVolumes) -> Vec<Value> {
     let variable = |name: &str, value: &str| json!({"name": name, "value": value});
-    let mut all = vec![
+    let mut variables = vec![
         variable(env::POLICIES, POLICIES.mount_path),
         variable(env::SECRETS, SECRETS.mount_path),
         variable(env::LISTEN, &format!("127.0.0.1:{}", settings.port)),
@@ -109,35 +109,35 @@ fn environment(further: &[EnvVar], settings: &Settings, needs: Needs) -> Vec<Val
         variable(env::ADMIN, &format!("[::]:{}", settings.admin_port)),
         json!({"name": "POD_NAME", "valueFrom": {"fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.name"}}}),
         variable(env::ON_TERM, "release"),
-        variable(LOG_FORMAT, "json"),
+        variable(LOG_FORMAT_ENV, "json"),
     ];
 
-    if needs.token {
-        all.push(variable(env::TOKEN_FILE, TOKEN_FILE));
+    if required.token {
+        variables.push(variable(env::TOKEN_FILE, TOKEN_FILE));
     }
-    if needs.socket {
-        all.push(variable(env::SOCKET, SOCKET_FILE));
+    if required.socket {
+        variables.push(variable(env::SOCKET, SOCKET_FILE));
     }
-    if needs.cli {
-        all.push(variable(env::COPY_CLI, cli::COPY));
+    if required.cli {
+        variables.push(variable(env::COPY_CLI, cli::COPY_PATH));
     }
-    if needs.token || needs.socket {
-        all.push(variable(SHARED_FILES, "true"));
+    if required.token || required.socket {
+        variables.push(variable(SHARED_FILES_ENV, "true"));
     }
 
-    all.retain(|builtin| !further.iter().any(|var| builtin["name"] == var.name));
-    all.extend(further.iter().map(|var| json!(var)));
-    all
+    variables.retain(|builtin| !extra.iter().any(|var| builtin["name"] == var.name));
+    variables.extend(extra.iter().map(|var| json!(var)));
+    variables
 }
 
-fn mounts(needs: Needs) -> Vec<Value> {
+fn mounts(required: RequiredVolumes) -> Vec<Value> {
     [
         (true, POLICIES.mount(true)),
-        (needs.secrets, SECRETS.mount(true)),
-        (needs.token, TOKEN.mount(false)),
-        (needs.socket, SOCKET.mount(false)),
-        (needs.cli, CLI.mount(false)),
-        (needs.api_access, API_ACCESS.mount(true)),
+        (required.secrets, SECRETS.mount(true)),
+        (required.token, TOKEN.mount(false)),
+        (required.socket, SOCKET.mount(false)),
+        (required.cli, CLI.mount(false)),
+        (required.api_access, API_ACCESS.mount(true)),
     ]
     .into_iter()
     .filter_map(|(needed, mount)| needed.then_some(mount))
@@ -145,16 +145,16 @@ fn mounts(needs: Needs) -> Vec<Value> {
 }
 
 /// The environment variables and read-only mounts that each of the application's containers gets.
-pub(super) struct Additions {
+pub(super) struct ApplicationAdditions {
     /// The name and value of each variable, in order.
     pub(super) variables: Vec<(&'static str, String)>,
     /// The volumes that hold the token and the socket, if those are enabled.
-    pub(super) volumes: Vec<volumes::Volume>,
+    pub(super) volumes: Vec<volumes::SidecarVolume>,
     /// Whether the containers also mount the `pawl` binary.
     pub(super) cli: bool,
 }
 
-impl Additions {
+impl ApplicationAdditions {
     /// Returns the base URL of the lock API.
     pub(super) fn url(&self) -> &str {
         let url = self.variables.iter().find(|(name, _)| *name == env::URL);
@@ -162,24 +162,26 @@ impl Additions {
     }
 
     /// Creates the additions for a sidecar that listens on `port` and has the given volumes.
-    pub(super) fn new(port: u16, needs: Needs) -> Self {
-        let mut given = Self {
+    pub(super) fn new(port: u16, required: RequiredVolumes) -> Self {
+        let mut additions = Self {
             variables: vec![(env::URL, format!("http://127.0.0.1:{port}"))],
             volumes: Vec::new(),
-            cli: needs.cli,
+            cli: required.cli,
         };
 
-        if needs.token {
-            given
+        if required.token {
+            additions
                 .variables
                 .push((env::TOKEN_FILE, TOKEN_FILE.to_owned()));
-            given.volumes.push(TOKEN);
+            additions.volumes.push(TOKEN);
         }
-        if needs.socket {
-            given.variables.push((env::SOCKET, SOCKET_FILE.to_owned()));
-            given.volumes.push(SOCKET);
+        if required.socket {
+            additions
+                .variables
+                .push((env::SOCKET, SOCKET_FILE.to_owned()));
+            additions.volumes.push(SOCKET);
         }
 
-        given
+        additions
     }
 }

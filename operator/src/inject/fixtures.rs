@@ -6,22 +6,25 @@ use futures::future::BoxFuture;
 use pawl_crds::LockPolicy;
 use serde_json::{Value, json};
 
-use super::{Annotations, Config, Defaults, Policies, PullPolicy};
+use super::{Annotations, PolicySource, PullPolicy, SidecarDefaults, WebhookConfig};
 
 /// The namespace of all policies in the tests.
 pub(super) const NAMESPACE: &str = "bank";
 
 /// A policy source that is backed by a map.
 #[derive(Default)]
-pub(super) struct KnownPolicies(BTreeMap<String, Arc<LockPolicy>>);
+pub(super) struct FixedPolicies(BTreeMap<String, Arc<LockPolicy>>);
 
-impl Policies for KnownPolicies {
+impl PolicySource for FixedPolicies {
     fn get(&self, namespace: &str, name: &str) -> Option<Arc<LockPolicy>> {
         let found = (namespace == NAMESPACE).then(|| self.0.get(name));
         found.flatten().cloned()
     }
 
-    fn annotations<'a>(&'a self, _namespace: &'a str) -> BoxFuture<'a, Option<Annotations>> {
+    fn namespace_annotations<'a>(
+        &'a self,
+        _namespace: &'a str,
+    ) -> BoxFuture<'a, Option<Annotations>> {
         Box::pin(std::future::ready(Some(Annotations::new())))
     }
 }
@@ -38,7 +41,7 @@ pub(super) fn policy(name: &str, backend: Value, sidecar: Value) -> Arc<LockPoli
 
 /// Returns a configuration with four policies: `jobs` (memory), `payments` (Redis with Secrets and
 /// a token), `leases` (Kubernetes) and `tree` (ZooKeeper with a Secret).
-pub(super) fn config() -> Config {
+pub(super) fn config() -> WebhookConfig {
     let secret = |name: &str| json!({"name": name});
     let redis = json!({"redis": {
         "sentinel": {"masterName": "m", "nodes": ["s:26379"], "credentialsSecretRef": secret("sentinel")},
@@ -63,19 +66,19 @@ pub(super) fn config() -> Config {
             json!({}),
         ),
     ];
-    let named = policies.map(|policy| (policy.metadata.name.clone().unwrap(), policy));
+    let by_name = policies.map(|policy| (policy.metadata.name.clone().unwrap(), policy));
 
-    Config {
+    WebhookConfig {
         image: "ghcr.io/pawl-dev/pawl-sidecar:1.2.3".to_owned(),
         pull_policy: PullPolicy::IfNotPresent,
         version: "1.2.3".to_owned(),
-        policies: Arc::new(KnownPolicies(named.into_iter().collect())),
-        defaults: Defaults::default(),
+        policies: Arc::new(FixedPolicies(by_name.into_iter().collect())),
+        defaults: SidecarDefaults::default(),
     }
 }
 
 /// Returns a pod with one container that requests the policy `jobs`.
-pub(super) fn minimal() -> Value {
+pub(super) fn minimal_pod() -> Value {
     json!({
         "apiVersion": "v1",
         "kind": "Pod",
@@ -89,7 +92,7 @@ pub(super) fn minimal() -> Value {
 }
 
 /// Returns the `AdmissionReview` that the API server sends when this pod is created.
-pub(super) fn review_of(pod: &Value) -> Value {
+pub(super) fn admission_review(pod: &Value) -> Value {
     json!({
         "apiVersion": "admission.k8s.io/v1",
         "kind": "AdmissionReview",

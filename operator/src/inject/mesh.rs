@@ -11,53 +11,53 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use pawl_crds::{BackendKind, Chosen, LockPolicy, RedisTopology};
+use pawl_crds::{BackendKind, LockPolicy, RedisTopology, SelectedBackend};
 use serde_json::Value;
 
-use super::pod::{Container, Pod};
+use super::pod::{RawContainer, RawPod};
 
 /// Containers that proxy the pod's traffic.
-const PROXIES: [&str; 2] = ["istio-proxy", "linkerd-proxy"];
+const PROXY_CONTAINERS: [&str; 2] = ["istio-proxy", "linkerd-proxy"];
 /// Containers that check whether the mesh's network plugin has installed its rules. The meshes
 /// place them before all others.
-const VALIDATORS: [&str; 2] = ["istio-validation", "linkerd-network-validator"];
+const VALIDATOR_CONTAINERS: [&str; 2] = ["istio-validation", "linkerd-network-validator"];
 /// Containers that install the rules if there is no network plugin.
-const INITIALIZERS: [&str; 2] = ["istio-init", "linkerd-init"];
+const INITIALIZER_CONTAINERS: [&str; 2] = ["istio-init", "linkerd-init"];
 
 /// The names of the annotations from which a mesh reads the ports to exclude. Each value is a
 /// comma-separated list.
-struct Mesh {
+struct MeshAnnotations {
     /// Lists the pod's ports on which incoming connections bypass the proxy.
     inbound: &'static str,
     /// Lists the remote ports to which outgoing connections bypass the proxy.
     outbound: &'static str,
     /// Whether pods inherit the annotations of their namespace.
-    is_inherited: bool,
+    inherits_from_namespace: bool,
 }
 
-const MESHES: [Mesh; 2] = [
-    Mesh {
+const MESHES: [MeshAnnotations; 2] = [
+    MeshAnnotations {
         inbound: "traffic.sidecar.istio.io/excludeInboundPorts",
         outbound: "traffic.sidecar.istio.io/excludeOutboundPorts",
-        is_inherited: false,
+        inherits_from_namespace: false,
     },
-    Mesh {
+    MeshAnnotations {
         inbound: "config.linkerd.io/skip-inbound-ports",
         outbound: "config.linkerd.io/skip-outbound-ports",
-        is_inherited: true,
+        inherits_from_namespace: true,
     },
 ];
 
 /// The default port of HTTPS. Excluding it from the mesh causes a warning, because pods use it for
 /// much more than their backend.
-pub(super) const HTTPS: u16 = 443;
+pub(super) const HTTPS_PORT: u16 = 443;
 
 /// The annotations of a Kubernetes object, keyed by name.
 pub type Annotations = BTreeMap<String, String>;
 
 /// Returns the ports that the meshes' Helm charts exclude by default. Linkerd excludes the
 /// replication ports of Galera.
-pub(super) fn usual_ports() -> Annotations {
+pub(super) fn default_excluded_ports() -> Annotations {
     let [_, linkerd] = &MESHES;
     let names = [linkerd.inbound, linkerd.outbound];
     names
@@ -66,14 +66,14 @@ pub(super) fn usual_ports() -> Annotations {
 }
 
 /// Returns whether a mesh reads a list of ports from the annotation with this name.
-pub fn is_port_list(name: &str) -> bool {
+pub fn is_port_list_annotation(name: &str) -> bool {
     MESHES
         .iter()
         .any(|mesh| [mesh.inbound, mesh.outbound].contains(&name))
 }
 
 /// The ports whose connections must bypass the mesh.
-pub(super) struct Exempt {
+pub(super) struct ExcludedPorts {
     /// The pod's own ports.
     pub(super) inbound: BTreeSet<u16>,
     /// The ports of other hosts.
@@ -86,23 +86,23 @@ pub(super) struct Exempt {
 /// `defaults` holds the lists that apply without an annotation, and `namespace` the annotations of
 /// the pod's namespace. If the latter are unknown, a list that the pod might inherit is left alone,
 /// because an annotation on the pod would replace it.
-pub(super) fn lists(
-    pod: Pod<'_>,
-    exempt: &Exempt,
+pub(super) fn port_list_updates(
+    pod: RawPod<'_>,
+    excluded: &ExcludedPorts,
     defaults: &Annotations,
     namespace: Option<&Annotations>,
 ) -> Vec<(&'static str, String)> {
-    let mut changed = Vec::new();
+    let mut updates = Vec::new();
     for mesh in &MESHES {
         for (name, ports) in [
-            (mesh.inbound, &exempt.inbound),
-            (mesh.outbound, &exempt.outbound),
+            (mesh.inbound, &excluded.inbound),
+            (mesh.outbound, &excluded.outbound),
         ] {
-            let own = pod
+            let on_pod = pod
                 .annotations()
                 .and_then(|all| all.get(name))
                 .and_then(Value::as_str);
-            let inherited = if mesh.is_inherited && own.is_none() {
+            let inherited = if mesh.inherits_from_namespace && on_pod.is_none() {
                 let Some(namespace) = namespace else {
                     continue;
                 };
@@ -111,21 +111,21 @@ pub(super) fn lists(
                 None
             };
 
-            let there = own.or(inherited.or_else(|| defaults.get(name)).map(String::as_str));
-            let list = extended(there.unwrap_or_default(), ports);
-            if !ports.is_empty() && own != Some(list.as_str()) {
-                changed.push((name, list));
+            let effective = on_pod.or(inherited.or_else(|| defaults.get(name)).map(String::as_str));
+            let list = extend_port_list(effective.unwrap_or_default(), ports);
+            if !ports.is_empty() && on_pod != Some(list.as_str()) {
+                updates.push((name, list));
             }
         }
     }
 
-    changed
+    updates
 }
 
 /// Appends the ports that a comma-separated list does not cover yet. An entry of the list is a
 /// port, a range such as `80-90`, or `*`.
-fn extended(list: &str, ports: &BTreeSet<u16>) -> String {
-    let has = |port: u16| {
+fn extend_port_list(list: &str, ports: &BTreeSet<u16>) -> String {
+    let is_covered = |port: u16| {
         list.split(',').map(str::trim).any(|entry| {
             let (first, last) = entry.split_once('-').unwrap_or((entry, entry));
             let range = first
@@ -137,15 +137,15 @@ fn extended(list: &str, ports: &BTreeSet<u16>) -> String {
         })
     };
 
-    let lacking = ports.iter().filter(|port| !has(**port));
-    let mut entries: Vec<String> = lacking.map(ToString::to_string).collect();
+    let missing = ports.iter().filter(|port| !is_covered(**port));
+    let mut entries: Vec<String> = missing.map(ToString::to_string).collect();
     if entries.is_empty() {
         return list.to_owned();
     }
 
-    let kept = list.trim().trim_end_matches(',');
-    if !kept.is_empty() {
-        entries.insert(0, kept.to_owned());
+    let existing = list.trim().trim_end_matches(',');
+    if !existing.is_empty() {
+        entries.insert(0, existing.to_owned());
     }
     entries.join(",")
 }
@@ -155,47 +155,47 @@ fn extended(list: &str, ports: &BTreeSet<u16>) -> String {
 /// Sentinels announce the Redis servers only at runtime, so those are assumed to use the default
 /// port. For a cluster, only the ports of the configured nodes are known.
 pub(super) fn backend_ports(policy: &LockPolicy) -> BTreeSet<u16> {
-    let Some(backend) = policy.spec.backend.chosen() else {
+    let Some(backend) = policy.spec.backend.selected() else {
         return BTreeSet::new();
     };
 
     let default = default_port(backend.kind());
-    let ports = |addresses: &[&str]| {
+    let parse_ports = |addresses: &[&str]| {
         addresses
             .iter()
-            .map(|address| port(address, default))
+            .map(|address| parse_port(address, default))
             .collect()
     };
 
     match backend {
-        Chosen::Redis(redis) => match redis.topology() {
-            Some(RedisTopology::Standalone(url)) => ports(&[url]),
+        SelectedBackend::Redis(redis) => match redis.topology() {
+            Some(RedisTopology::Standalone(url)) => parse_ports(&[url]),
             Some(RedisTopology::Sentinel(sentinel)) => {
-                let mut all: BTreeSet<u16> = ports(&texts(&sentinel.nodes));
+                let mut all: BTreeSet<u16> = parse_ports(&as_strs(&sentinel.nodes));
                 all.insert(default);
                 all
             }
-            Some(RedisTopology::Cluster(cluster)) => ports(&texts(&cluster.nodes)),
+            Some(RedisTopology::Cluster(cluster)) => parse_ports(&as_strs(&cluster.nodes)),
             None => BTreeSet::new(),
         },
-        Chosen::Redlock(redlock) => redlock
+        SelectedBackend::Redlock(redlock) => redlock
             .nodes
             .iter()
-            .map(|node| port(&node.url, default))
+            .map(|node| parse_port(&node.url, default))
             .collect(),
-        Chosen::Postgres(postgres) => ports(&[&postgres.url]),
-        Chosen::Etcd(etcd) => ports(&texts(&etcd.endpoints)),
-        Chosen::Zookeeper(zookeeper) => ports(&texts(&zookeeper.servers)),
-        Chosen::Bucket(bucket) => match bucket.endpoint.as_deref() {
-            Some(url) if url.starts_with("http://") => [port(url, 80)].into(),
-            url => ports(&[url.unwrap_or_default()]),
+        SelectedBackend::Postgres(postgres) => parse_ports(&[&postgres.url]),
+        SelectedBackend::Etcd(etcd) => parse_ports(&as_strs(&etcd.endpoints)),
+        SelectedBackend::Zookeeper(zookeeper) => parse_ports(&as_strs(&zookeeper.servers)),
+        SelectedBackend::Bucket(bucket) => match bucket.endpoint.as_deref() {
+            Some(url) if url.starts_with("http://") => [parse_port(url, 80)].into(),
+            url => parse_ports(&[url.unwrap_or_default()]),
         },
-        Chosen::Kubernetes(_) => [default].into(),
-        Chosen::Memory(_) => BTreeSet::new(),
+        SelectedBackend::Kubernetes(_) => [default].into(),
+        SelectedBackend::Memory(_) => BTreeSet::new(),
     }
 }
 
-fn texts(list: &[String]) -> Vec<&str> {
+fn as_strs(list: &[String]) -> Vec<&str> {
     list.iter().map(String::as_str).collect()
 }
 
@@ -206,12 +206,12 @@ const fn default_port(backend: BackendKind) -> u16 {
         BackendKind::Etcd => 2379,
         BackendKind::Zookeeper => 2181,
         // Pods reach the API server through the Service `kubernetes`.
-        BackendKind::Kubernetes | BackendKind::Bucket | BackendKind::Memory => HTTPS,
+        BackendKind::Kubernetes | BackendKind::Bucket | BackendKind::Memory => HTTPS_PORT,
     }
 }
 
 /// Extracts the port from `host:port` or `scheme://user@host:port/path`.
-fn port(address: &str, default: u16) -> u16 {
+fn parse_port(address: &str, default: u16) -> u16 {
     let authority = address.split_once("://").map_or(address, |(_, rest)| rest);
     let authority = authority.split('/').next().unwrap_or_default();
     let port = authority.rsplit_once(':').map(|(_, port)| port);
@@ -220,13 +220,17 @@ fn port(address: &str, default: u16) -> u16 {
 
 /// Returns whether the container belongs to a mesh. Such a container takes no locks, so it needs
 /// neither Pawl's variables nor the token.
-pub(super) fn is_of_mesh(container: Container<'_>) -> bool {
+pub(super) fn belongs_to_mesh(container: RawContainer<'_>) -> bool {
     is_mesh_container(container.name())
 }
 
 /// Returns whether this is the name of a container that Istio or Linkerd injects.
 pub fn is_mesh_container(name: &str) -> bool {
-    let known = [PROXIES, VALIDATORS, INITIALIZERS];
+    let known = [
+        PROXY_CONTAINERS,
+        VALIDATOR_CONTAINERS,
+        INITIALIZER_CONTAINERS,
+    ];
     known.iter().flatten().any(|known| *known == name)
 }
 
@@ -236,12 +240,12 @@ pub fn is_mesh_container(name: &str) -> bool {
 /// sidecars stop in reverse order and the final releases need the proxy. If there is no such proxy,
 /// or a container that may take locks precedes it, the sidecar goes before every container that may
 /// take locks.
-pub(super) fn place(pod: Pod<'_>) -> usize {
-    match proxy_behind(pod, 0) {
-        Some(proxy) if proxy.between.is_empty() => proxy.index + 1,
+pub(super) fn sidecar_index(pod: RawPod<'_>) -> usize {
+    match find_later_proxy(pod, 0) {
+        Some(proxy) if proxy.containers_between.is_empty() => proxy.index + 1,
         _ => pod
             .init_containers()
-            .take_while(|container| VALIDATORS.contains(&container.name()))
+            .take_while(|container| VALIDATOR_CONTAINERS.contains(&container.name()))
             .count(),
     }
 }
@@ -254,7 +258,7 @@ pub(super) struct LaterProxy {
     pub(super) index: usize,
     /// The names of the containers between the sidecar and the proxy that may take locks. If there
     /// are any, the sidecar cannot move after the proxy, because they depend on it.
-    pub(super) between: Vec<String>,
+    pub(super) containers_between: Vec<String>,
 }
 
 impl LaterProxy {
@@ -263,24 +267,28 @@ impl LaterProxy {
         format!(
             "spec.initContainers[{}]: this proxy starts after {} and ends before the sidecar, so leases that are held when the pod ends remain until they expire; configure the mesh to start its proxy first, or release before the end",
             self.index,
-            self.between.join(", ")
+            self.containers_between.join(", ")
         )
     }
 }
 
 /// Finds the last proxy that runs as a native sidecar, searching the init containers from index
 /// `from`.
-pub(super) fn proxy_behind(pod: Pod<'_>, from: usize) -> Option<LaterProxy> {
-    let later: Vec<Container<'_>> = pod.init_containers().skip(from).collect();
-    let is_proxy = |one: &Container<'_>| {
-        PROXIES.contains(&one.name()) && one.value["restartPolicy"] == "Always"
+pub(super) fn find_later_proxy(pod: RawPod<'_>, from: usize) -> Option<LaterProxy> {
+    let later: Vec<RawContainer<'_>> = pod.init_containers().skip(from).collect();
+    let is_native_proxy = |container: &RawContainer<'_>| {
+        PROXY_CONTAINERS.contains(&container.name()) && container.value["restartPolicy"] == "Always"
     };
-    let at = later.iter().rposition(is_proxy)?;
+    let offset = later.iter().rposition(is_native_proxy)?;
 
-    let between = later[..at].iter().filter(|one| !is_of_mesh(**one));
+    let between = later[..offset]
+        .iter()
+        .filter(|container| !belongs_to_mesh(**container));
     Some(LaterProxy {
-        index: from + at,
-        between: between.map(|one| one.name().to_owned()).collect(),
+        index: from + offset,
+        containers_between: between
+            .map(|container| container.name().to_owned())
+            .collect(),
     })
 }
 

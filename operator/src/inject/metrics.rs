@@ -3,11 +3,11 @@
 use prometheus::{IntCounterVec, Opts, Registry};
 
 /// The name of the counter of admission reviews, which has the label `result`.
-pub const METRIC: &str = "pawl_operator_admissions_total";
+pub const ADMISSIONS_METRIC: &str = "pawl_operator_admissions_total";
 
 /// The outcome of a review, as reported in the metric's `result` label.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Outcome {
+pub enum ReviewOutcome {
     /// The pod was changed.
     Patched,
     /// The pod needed no change.
@@ -21,7 +21,7 @@ pub enum Outcome {
     Invalid,
 }
 
-impl Outcome {
+impl ReviewOutcome {
     const ALL: [Self; 5] = [
         Self::Patched,
         Self::Unchanged,
@@ -44,22 +44,22 @@ impl Outcome {
 
 /// Counts reviews by their outcome.
 #[derive(Clone, Debug)]
-pub(super) struct Metrics(IntCounterVec);
+pub(super) struct WebhookMetrics(IntCounterVec);
 
-impl Metrics {
+impl WebhookMetrics {
     pub(super) fn register(registry: &Registry) -> prometheus::Result<Self> {
         let help = "Pods that were reviewed by the webhook.";
-        let counter = IntCounterVec::new(Opts::new(METRIC, help), &["result"])?;
+        let counter = IntCounterVec::new(Opts::new(ADMISSIONS_METRIC, help), &["result"])?;
 
         // Create every series up front, so that it is exported as 0 before the first review.
-        for outcome in Outcome::ALL {
+        for outcome in ReviewOutcome::ALL {
             counter.with_label_values(&[outcome.as_str()]);
         }
 
         pawl_kit::metrics::register(registry, counter).map(Self)
     }
 
-    pub(super) fn count(&self, outcome: Outcome) {
+    pub(super) fn record(&self, outcome: ReviewOutcome) {
         self.0.with_label_values(&[outcome.as_str()]).inc();
     }
 }

@@ -7,7 +7,7 @@ use json_patch::{
     AddOperation, MoveOperation, Patch, PatchOperation, ReplaceOperation, jsonptr::PointerBuf,
 };
 use pawl_crds::{
-    Auth, BackendKind, Chosen, LockPolicy,
+    AuthMode, BackendKind, LockPolicy, SelectedBackend,
     names::{
         annotations::{BYPASS_MESH, INJECTED, POLICIES},
         env,
@@ -16,20 +16,20 @@ use pawl_crds::{
 use serde_json::{Value, json};
 
 use super::{
-    Annotations, Config, amounts,
-    annotations::{self, Settings},
+    Annotations, WebhookConfig,
+    annotations::{self, PodSettings},
     cli, conflicts,
-    container::{self, Additions, Needs},
-    mesh::{self, Exempt},
+    container::{self, ApplicationAdditions, RequiredVolumes},
+    mesh::{self, ExcludedPorts},
     no_proxy,
-    pod::{Container, INIT_CONTAINERS, Pod},
-    refusal::{Refusal, shown},
-    volumes,
+    pod::{INIT_CONTAINERS, RawContainer, RawPod},
+    refusal::{PodRefusal, quote},
+    resources, volumes,
 };
 
 /// The patch and the warnings for a pod that is admitted.
 #[derive(Clone, PartialEq, Debug)]
-pub(super) struct Mutation {
+pub(super) struct PodMutation {
     /// Adds fields, extends lists, and possibly moves the sidecar. It is empty if the pod needs no
     /// change.
     pub(super) patch: Patch,
@@ -42,14 +42,14 @@ pub(super) struct Mutation {
 /// # Errors
 /// Returns every reason to refuse the pod. The list is never empty.
 pub(super) async fn mutate(
-    config: &Config,
+    config: &WebhookConfig,
     namespace: &str,
     pod: &Value,
-) -> Result<Mutation, Vec<Refusal>> {
-    let pod = Pod::try_new(pod).map_err(|refusal| vec![refusal])?;
+) -> Result<PodMutation, Vec<PodRefusal>> {
+    let pod = RawPod::try_new(pod).map_err(|refusal| vec![refusal])?;
 
     let mut refusals = Vec::new();
-    let settings = annotations::read(pod, &mut refusals);
+    let settings = annotations::parse(pod, &mut refusals);
     let sidecar = pod.sidecar();
     refusals.extend(conflicts::find(pod, &settings, sidecar.is_some()));
     if !refusals.is_empty() {
@@ -57,11 +57,12 @@ pub(super) async fn mutate(
     }
 
     if let Some(sidecar) = sidecar {
-        return Ok(complete(pod, sidecar, &settings));
+        return Ok(update_injected_pod(pod, sidecar, &settings));
     }
 
-    let policies = find(config, namespace, &settings.policies);
-    let (policies, inherited) = join(policies, config.policies.annotations(namespace)).await;
+    let policies = find_policies(config, namespace, &settings.policies);
+    let (policies, inherited) =
+        join(policies, config.policies.namespace_annotations(namespace)).await;
     Ok(inject(
         config,
         pod,
@@ -74,19 +75,22 @@ pub(super) async fn mutate(
 /// Injects the sidecar into a pod that has none yet. `inherited` holds the annotations of the pod's
 /// namespace, if they are known.
 fn inject(
-    config: &Config,
-    pod: Pod<'_>,
-    settings: &Settings,
+    config: &WebhookConfig,
+    pod: RawPod<'_>,
+    settings: &PodSettings,
     policies: &[Arc<LockPolicy>],
     inherited: Option<&Annotations>,
-) -> Mutation {
+) -> PodMutation {
     let mut builder = PatchBuilder::default();
-    let mut warnings = warnings(pod);
+    let mut warnings = shared_process_warnings(pod);
 
     let secrets = volumes::secrets(policies);
-    let backend = |policy: &Arc<LockPolicy>| policy.spec.backend.chosen().map(Chosen::kind);
-    let needs = Needs {
-        token: policies.iter().any(|p| p.spec.sidecar.auth == Auth::Token),
+    let backend =
+        |policy: &Arc<LockPolicy>| policy.spec.backend.selected().map(SelectedBackend::kind);
+    let required = RequiredVolumes {
+        token: policies
+            .iter()
+            .any(|p| p.spec.sidecar.auth == AuthMode::Token),
         socket: settings.socket,
         cli: settings.cli,
         secrets: secrets.is_some(),
@@ -94,26 +98,34 @@ fn inject(
             .iter()
             .any(|policy| backend(policy) == Some(BackendKind::Kubernetes)),
     };
-    warnings.extend(builder.for_application(pod, &Additions::new(settings.port, needs)));
+    warnings.extend(
+        builder
+            .patch_application_containers(pod, &ApplicationAdditions::new(settings.port, required)),
+    );
 
     let defaults = &config.defaults;
-    let resources = amounts::choose(settings.resources.as_ref(), policies, &defaults.resources);
-    let sidecar = container::sidecar(config, settings, needs, &resources);
-    warnings.extend(amounts::lost_guarantee(pod, &resources));
+    let resources = resources::choose(settings.resources.as_ref(), policies, &defaults.resources);
+    let sidecar = container::build_sidecar(config, settings, required, &resources);
+    warnings.extend(resources::qos_warning(pod, &resources));
 
-    let place = mesh::place(pod);
+    let sidecar_index = mesh::sidecar_index(pod);
     let existing = &pod.spec()[INIT_CONTAINERS];
-    builder.at(place, &["spec", INIT_CONTAINERS], existing, vec![sidecar]);
-    warnings.extend(mesh::proxy_behind(pod, place).map(|proxy| proxy.warning()));
+    builder.insert(
+        sidecar_index,
+        &["spec", INIT_CONTAINERS],
+        existing,
+        vec![sidecar],
+    );
+    warnings.extend(mesh::find_later_proxy(pod, sidecar_index).map(|proxy| proxy.warning()));
 
-    let exempt = exempt(settings, defaults.bypass_mesh, policies);
-    if exempt.outbound.contains(&mesh::HTTPS) {
+    let excluded = excluded_ports(settings, defaults.bypass_mesh, policies);
+    if excluded.outbound.contains(&mesh::HTTPS_PORT) {
         warnings.push(format!(
             "{BYPASS_MESH}: all connections of the pod to port {} bypass the mesh, because a backend uses it",
-            mesh::HTTPS
+            mesh::HTTPS_PORT
         ));
     }
-    for (name, list) in mesh::lists(pod, &exempt, &defaults.mesh_ports, inherited) {
+    for (name, list) in mesh::port_list_updates(pod, &excluded, &defaults.mesh_ports, inherited) {
         let existing = pod.annotations().and_then(|all| all.get(name));
         builder.set(&["metadata", "annotations", name], existing, list.into());
     }
@@ -121,65 +133,77 @@ fn inject(
     let volumes = [
         Some(volumes::policies(&settings.policies)),
         secrets,
-        needs.token.then(|| volumes::in_memory(volumes::TOKEN)),
-        needs.socket.then(|| volumes::in_memory(volumes::SOCKET)),
-        needs.cli.then(cli::volume),
-        needs.api_access.then(volumes::api_access),
+        required.token.then(|| volumes::in_memory(volumes::TOKEN)),
+        required.socket.then(|| volumes::in_memory(volumes::SOCKET)),
+        required.cli.then(cli::volume),
+        required.api_access.then(volumes::api_access),
     ];
     let volumes = volumes.into_iter().flatten().collect();
-    builder.last(&["spec", "volumes"], &pod.spec()["volumes"], volumes);
+    builder.append(&["spec", "volumes"], &pod.spec()["volumes"], volumes);
 
     let existing = &pod.spec()["imagePullSecrets"];
-    let lacking = pull_secrets(existing, &defaults.pull_secrets);
-    builder.last(&["spec", "imagePullSecrets"], existing, lacking);
+    let missing_secrets = missing_pull_secrets(existing, &defaults.pull_secrets);
+    builder.append(&["spec", "imagePullSecrets"], existing, missing_secrets);
 
     // The `annotations` object always exists, because the pod names its policies there.
     let version = config.version.as_str();
     builder.add(&["metadata", "annotations", INJECTED], version.into());
 
     let patch = Patch(builder.0);
-    Mutation { patch, warnings }
+    PodMutation { patch, warnings }
 }
 
 /// Updates a pod that already has its sidecar, to cover containers that other webhooks have added
 /// since.
-fn complete(pod: Pod<'_>, sidecar: Container<'_>, settings: &Settings) -> Mutation {
+fn update_injected_pod(
+    pod: RawPod<'_>,
+    sidecar: RawContainer<'_>,
+    settings: &PodSettings,
+) -> PodMutation {
     let mut builder = PatchBuilder::default();
-    let mut warnings = warnings(pod);
+    let mut warnings = shared_process_warnings(pod);
 
     // The additions follow the pod's existing volumes instead of the current policies, because
     // volumes cannot be added later.
-    warnings.extend(builder.for_application(pod, &as_made(pod, sidecar, settings)));
+    warnings.extend(
+        builder.patch_application_containers(pod, &existing_additions(pod, sidecar, settings)),
+    );
 
-    match mesh::proxy_behind(pod, sidecar.index + 1) {
-        Some(proxy) if proxy.between.is_empty() => builder.move_sidecar(sidecar, proxy.index),
+    match mesh::find_later_proxy(pod, sidecar.index + 1) {
+        Some(proxy) if proxy.containers_between.is_empty() => {
+            builder.move_sidecar(sidecar, proxy.index)
+        }
         Some(proxy) => warnings.push(proxy.warning()),
         None => {}
     }
 
     let patch = Patch(builder.0);
-    Mutation { patch, warnings }
+    PodMutation { patch, warnings }
 }
 
 /// Returns an `imagePullSecrets` entry for each of `names` that `existing` does not list yet.
-fn pull_secrets(existing: &Value, names: &[String]) -> Vec<Value> {
-    let is_there = |name: &&String| {
+fn missing_pull_secrets(existing: &Value, names: &[String]) -> Vec<Value> {
+    let is_listed = |name: &&String| {
         let mut existing = existing.as_array().into_iter().flatten();
         existing.any(|secret| secret["name"] == **name)
     };
-    let lacking = names.iter().filter(|name| !is_there(name));
-    lacking.map(|name| json!({"name": name})).collect()
+    let missing_secrets = names.iter().filter(|name| !is_listed(name));
+    missing_secrets.map(|name| json!({"name": name})).collect()
 }
 
 /// Returns the ports that must bypass the mesh. The admin port always does, because its clients,
 /// the operator and Prometheus, have no mesh certificate.
-fn exempt(settings: &Settings, default: bool, policies: &[Arc<LockPolicy>]) -> Exempt {
+fn excluded_ports(
+    settings: &PodSettings,
+    bypass_by_default: bool,
+    policies: &[Arc<LockPolicy>],
+) -> ExcludedPorts {
     let backends = policies
         .iter()
         .flat_map(|policy| mesh::backend_ports(policy));
-    let is_bypassed = settings.bypass_mesh.unwrap_or(default);
+    let is_bypassed = settings.bypass_mesh.unwrap_or(bypass_by_default);
 
-    Exempt {
+    ExcludedPorts {
         inbound: [settings.admin_port].into(),
         outbound: backends.filter(|_| is_bypassed).collect(),
     }
@@ -189,12 +213,12 @@ fn exempt(settings: &Settings, default: bool, policies: &[Arc<LockPolicy>]) -> E
 ///
 /// The pod cannot be admitted without a policy, because the volumes that the policy needs could not
 /// be mounted later. Controllers such as a ReplicaSet retry soon.
-async fn find(
-    config: &Config,
+async fn find_policies(
+    config: &WebhookConfig,
     namespace: &str,
     names: &[String],
-) -> Result<Vec<Arc<LockPolicy>>, Vec<Refusal>> {
-    let find = |name| config.policies.find(namespace, name);
+) -> Result<Vec<Arc<LockPolicy>>, Vec<PodRefusal>> {
+    let find = |name| config.policies.get_or_fetch(namespace, name);
     let found = join_all(names.iter().map(String::as_str).map(find)).await;
     if found.iter().all(Option::is_some) {
         return Ok(found.into_iter().flatten().collect());
@@ -202,32 +226,37 @@ async fn find(
 
     let missing = names.iter().zip(found).filter(|(_, found)| found.is_none());
     let refusals = missing.map(|(name, _)| {
-        let name = shown(name);
+        let name = quote(name);
         let problem = format!("there is no valid LockPolicy {name} in namespace {namespace}");
         let remedy = "create it first, because its volumes are mounted when the pod is created";
-        Refusal::new(POLICIES, problem, remedy)
+        PodRefusal::new(POLICIES, problem, remedy)
     });
     Err(refusals.collect())
 }
 
 /// Reconstructs the application's additions from a sidecar that was injected earlier.
-fn as_made(pod: Pod<'_>, sidecar: Container<'_>, settings: &Settings) -> Additions {
-    let has = |volume: volumes::Volume| pod.volumes().iter().any(|v| v["name"] == volume.name);
-    let needs = Needs {
-        token: sidecar.variable(env::TOKEN_FILE).is_some() && has(volumes::TOKEN),
-        socket: sidecar.variable(env::SOCKET).is_some() && has(volumes::SOCKET),
-        cli: sidecar.variable(env::COPY_CLI).is_some() && has(volumes::CLI),
-        ..Needs::default()
+fn existing_additions(
+    pod: RawPod<'_>,
+    sidecar: RawContainer<'_>,
+    settings: &PodSettings,
+) -> ApplicationAdditions {
+    let has_volume =
+        |volume: volumes::SidecarVolume| pod.volumes().iter().any(|v| v["name"] == volume.name);
+    let required = RequiredVolumes {
+        token: sidecar.env_value(env::TOKEN_FILE).is_some() && has_volume(volumes::TOKEN),
+        socket: sidecar.env_value(env::SOCKET).is_some() && has_volume(volumes::SOCKET),
+        cli: sidecar.env_value(env::COPY_CLI).is_some() && has_volume(volumes::CLI),
+        ..RequiredVolumes::default()
     };
 
-    let listen = sidecar.variable(env::LISTEN);
+    let listen = sidecar.env_value(env::LISTEN);
     let port = listen.and_then(|address| address.rsplit(':').next()?.parse().ok());
-    Additions::new(port.unwrap_or(settings.port), needs)
+    ApplicationAdditions::new(port.unwrap_or(settings.port), required)
 }
 
 /// Returns a warning for each setting that makes the sidecar's process visible to other containers
 /// or to the node.
-fn warnings(pod: Pod<'_>) -> Vec<String> {
+fn shared_process_warnings(pod: RawPod<'_>) -> Vec<String> {
     ["shareProcessNamespace", "hostPID"]
         .into_iter()
         .filter(|field| pod.spec()[*field] == true)
@@ -260,7 +289,7 @@ impl PatchBuilder {
     }
 
     /// Moves the sidecar directly after the later init container that is currently at `index`.
-    fn move_sidecar(&mut self, sidecar: Container<'_>, index: usize) {
+    fn move_sidecar(&mut self, sidecar: RawContainer<'_>, index: usize) {
         let pointer =
             |index: usize| PointerBuf::from_tokens(["spec", INIT_CONTAINERS, &index.to_string()]);
         let from = pointer(sidecar.index);
@@ -271,12 +300,12 @@ impl PatchBuilder {
     }
 
     /// Inserts `items` at `index`, preserving their order. Creates the list if it does not exist.
-    fn at(&mut self, index: usize, list: &[&str], existing: &Value, items: Vec<Value>) {
+    fn insert(&mut self, index: usize, list: &[&str], existing: &Value, items: Vec<Value>) {
         if existing.is_array() {
             let index = index.to_string();
-            let at = [list, &[index.as_str()]].concat();
+            let path = [list, &[index.as_str()]].concat();
             for item in items.into_iter().rev() {
-                self.add(&at, item);
+                self.add(&path, item);
             }
         } else if !items.is_empty() {
             self.add(list, Value::Array(items));
@@ -284,11 +313,11 @@ impl PatchBuilder {
     }
 
     /// Appends `items` to a list. Creates the list if it does not exist.
-    fn last(&mut self, list: &[&str], existing: &Value, items: Vec<Value>) {
+    fn append(&mut self, list: &[&str], existing: &Value, items: Vec<Value>) {
         if existing.is_array() {
-            let at = [list, &["-"]].concat();
+            let path = [list, &["-"]].concat();
             for item in items {
-                self.add(&at, item);
+                self.add(&path, item);
             }
         } else if !items.is_empty() {
             self.add(list, Value::Array(items));
@@ -299,10 +328,14 @@ impl PatchBuilder {
     ///
     /// This must be called before the sidecar is inserted, because that shifts the indexes of the
     /// init containers.
-    fn for_application(&mut self, pod: Pod<'_>, additions: &Additions) -> Vec<String> {
+    fn patch_application_containers(
+        &mut self,
+        pod: RawPod<'_>,
+        additions: &ApplicationAdditions,
+    ) -> Vec<String> {
         let mut warnings = Vec::new();
-        let is_application = |container: &Container<'_>| {
-            !container.is_named_as_ours() && !mesh::is_of_mesh(*container)
+        let is_application = |container: &RawContainer<'_>| {
+            !container.has_sidecar_name() && !mesh::belongs_to_mesh(*container)
         };
 
         for container in pod.containers().filter(is_application) {
@@ -310,7 +343,7 @@ impl PatchBuilder {
             let path = |field| ["spec", container.list, &index, field];
 
             // The proxy update refers to variables by index, so it comes before any insertion.
-            let update = no_proxy::change(container, additions.url());
+            let update = no_proxy::plan_update(container, additions.url());
             warnings.extend(update.warning);
             for (position, list) in update.extended {
                 let existing = container.env()[position].get("value");
@@ -318,7 +351,7 @@ impl PatchBuilder {
                 let value_path = [&path("env")[..], &[position.as_str(), "value"]].concat();
                 self.set(&value_path, existing, list.into());
             }
-            self.last(&path("env"), &container.value["env"], update.added);
+            self.append(&path("env"), &container.value["env"], update.added);
 
             // Pawl's variables go first, so that the user's own can refer to them, as in
             // `$(PAWL_URL)`.
@@ -328,7 +361,7 @@ impl PatchBuilder {
                 .iter()
                 .filter(|(name, _)| !has_variable(name));
             let variables = missing.map(|(name, value)| json!({"name": name, "value": value}));
-            self.at(
+            self.insert(
                 0,
                 &path("env"),
                 &container.value["env"],
@@ -341,10 +374,10 @@ impl PatchBuilder {
                 .volumes
                 .iter()
                 .filter(|volume| !has_mount(volume.mount_path));
-            let cli_mount = cli::lacking_mount(pod, container).filter(|_| additions.cli);
+            let cli_mount = cli::missing_mount(pod, container).filter(|_| additions.cli);
             let mounts = missing.map(|volume| volume.mount(true)).chain(cli_mount);
             let existing = &container.value["volumeMounts"];
-            self.last(&path("volumeMounts"), existing, mounts.collect());
+            self.append(&path("volumeMounts"), existing, mounts.collect());
         }
 
         warnings

@@ -7,16 +7,16 @@
 use pawl_crds::names::env;
 use serde_json::{Value, json};
 
-use super::pod::Container;
+use super::pod::RawContainer;
 
 /// Both spellings of the variable are set, because clients differ in which one they read.
-const SPELLINGS: [&str; 2] = ["NO_PROXY", "no_proxy"];
+const NO_PROXY_VARIABLES: [&str; 2] = ["NO_PROXY", "no_proxy"];
 /// The variables that configure a proxy, in lower case.
-const PROXIES: [&str; 3] = ["http_proxy", "https_proxy", "all_proxy"];
+const PROXY_VARIABLES: [&str; 3] = ["http_proxy", "https_proxy", "all_proxy"];
 
 /// The changes that make a container's requests to the lock API bypass its proxy.
 #[derive(Clone, PartialEq, Debug, Default)]
-pub(super) struct Change {
+pub(super) struct NoProxyUpdate {
     /// The index and the new value of each existing variable that has to be extended.
     pub(super) extended: Vec<(usize, String)>,
     /// The variables to add. They go after the existing ones, because their values may refer to
@@ -27,7 +27,7 @@ pub(super) struct Change {
 }
 
 /// A `NO_PROXY` or `no_proxy` variable of a container.
-struct List<'a> {
+struct NoProxyList<'a> {
     index: usize,
     name: &'a str,
     /// `None` if the value comes from a ConfigMap, a Secret or a field.
@@ -44,54 +44,54 @@ struct List<'a> {
 /// The webhook cannot see the variables that `envFrom` imports. Warning about every import would
 /// drown out the useful warnings, so it warns only if the container sets a proxy variable itself,
 /// or if the name of the imported object contains `proxy`.
-pub(super) fn change(container: Container<'_>, url: &str) -> Change {
-    let host = host(container.variable(env::URL).unwrap_or(url));
-    let lists = lists(container);
-    let imports = container.imports();
-    let names_proxy = !lists.is_empty() || container.env().iter().any(is_proxy);
-    let lacking: Vec<&str> = SPELLINGS
+pub(super) fn plan_update(container: RawContainer<'_>, url: &str) -> NoProxyUpdate {
+    let host = url_host(container.env_value(env::URL).unwrap_or(url));
+    let lists = no_proxy_lists(container);
+    let imports = container.env_from_sources();
+    let has_proxy_settings = !lists.is_empty() || container.env().iter().any(is_proxy_variable);
+    let missing: Vec<&str> = NO_PROXY_VARIABLES
         .into_iter()
         .filter(|name| !lists.iter().any(|list| list.name == *name))
         .collect();
 
     // Explicit variables take precedence over imported ones, so imports only matter if one of the
     // two spellings is missing.
-    let is_imported = !lacking.is_empty()
-        && (names_proxy && !imports.is_empty()
+    let may_be_imported = !missing.is_empty()
+        && (has_proxy_settings && !imports.is_empty()
             || imports
                 .iter()
                 .any(|name| name.to_ascii_lowercase().contains("proxy")));
-    if is_imported || lists.iter().any(|list| list.value.is_none()) {
-        let at = container.path();
-        return Change {
+    if may_be_imported || lists.iter().any(|list| list.value.is_none()) {
+        let location = container.field_path();
+        return NoProxyUpdate {
             warning: Some(format!(
-                "{at}: its proxy settings come from other objects; add {host} to NO_PROXY and no_proxy there, or requests for locks go to the proxy"
+                "{location}: its proxy settings come from other objects; add {host} to NO_PROXY and no_proxy there, or requests for locks go to the proxy"
             )),
-            ..Change::default()
+            ..NoProxyUpdate::default()
         };
     }
-    if !names_proxy {
-        return Change::default();
+    if !has_proxy_settings {
+        return NoProxyUpdate::default();
     }
 
     let mut union: Vec<&str> = Vec::new();
-    let named = lists.iter().filter_map(|list| list.value);
-    for entry in named.flat_map(entries).chain(entries(host)) {
+    let values = lists.iter().filter_map(|list| list.value);
+    for entry in values.flat_map(split_entries).chain(split_entries(host)) {
         if !union.contains(&entry) {
             union.push(entry);
         }
     }
     let value = union.join(",");
 
-    let is_full = |list: &List<'_>| {
-        let there: Vec<&str> = list.value.into_iter().flat_map(entries).collect();
-        union.iter().all(|entry| there.contains(entry))
+    let is_complete = |list: &NoProxyList<'_>| {
+        let present: Vec<&str> = list.value.into_iter().flat_map(split_entries).collect();
+        union.iter().all(|entry| present.contains(entry))
     };
-    let short = lists.iter().filter(|list| !is_full(list));
+    let incomplete = lists.iter().filter(|list| !is_complete(list));
 
-    Change {
-        extended: short.map(|list| (list.index, value.clone())).collect(),
-        added: lacking
+    NoProxyUpdate {
+        extended: incomplete.map(|list| (list.index, value.clone())).collect(),
+        added: missing
             .iter()
             .map(|name| json!({"name": name, "value": value}))
             .collect(),
@@ -99,18 +99,18 @@ pub(super) fn change(container: Container<'_>, url: &str) -> Change {
     }
 }
 
-fn is_proxy(variable: &Value) -> bool {
+fn is_proxy_variable(variable: &Value) -> bool {
     let name = variable["name"].as_str().unwrap_or_default();
-    PROXIES.contains(&name.to_ascii_lowercase().as_str())
+    PROXY_VARIABLES.contains(&name.to_ascii_lowercase().as_str())
 }
 
-fn lists(container: Container<'_>) -> Vec<List<'_>> {
+fn no_proxy_lists(container: RawContainer<'_>) -> Vec<NoProxyList<'_>> {
     let variables = container.env().iter().enumerate();
     variables
         .filter_map(|(index, variable)| {
             let name = variable["name"].as_str()?;
             let is_literal = variable["valueFrom"].is_null();
-            SPELLINGS.contains(&name).then(|| List {
+            NO_PROXY_VARIABLES.contains(&name).then(|| NoProxyList {
                 index,
                 name,
                 value: is_literal.then(|| variable["value"].as_str().unwrap_or_default()),
@@ -119,14 +119,14 @@ fn lists(container: Container<'_>) -> Vec<List<'_>> {
         .collect()
 }
 
-fn entries(list: &str) -> impl Iterator<Item = &str> {
+fn split_entries(list: &str) -> impl Iterator<Item = &str> {
     list.split(',')
         .map(str::trim)
         .filter(|entry| !entry.is_empty())
 }
 
 /// Returns the host of a URL, without the brackets around an IPv6 address.
-fn host(url: &str) -> &str {
+fn url_host(url: &str) -> &str {
     let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
     let authority = rest.split('/').next().unwrap_or_default();
 

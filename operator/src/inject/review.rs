@@ -11,15 +11,15 @@ use pawl_kit::problem::Problem;
 use serde_json::{Value, json};
 
 use super::{
-    Config,
-    metrics::Outcome,
-    mutate::{Mutation, mutate},
-    pod::Pod,
+    WebhookConfig,
+    metrics::ReviewOutcome,
+    mutate::{PodMutation, mutate},
+    pod::RawPod,
     refusal,
 };
 
 /// The maximum length of a request's uid. The API server's uids have 36 bytes.
-const MAX_UID: usize = 256;
+const MAX_UID_BYTES: usize = 256;
 
 /// Why a request body is not a valid admission review. The API server never sends such requests.
 #[derive(Debug, thiserror::Error)]
@@ -49,7 +49,7 @@ impl ReviewError {
         }
     }
 
-    pub(super) fn problem(&self) -> Problem {
+    pub(super) fn to_problem(&self) -> Problem {
         let title = "Not an admission review";
         Problem::new(StatusCode::BAD_REQUEST, "invalid_review", title)
             .with_detail(self.to_string())
@@ -62,7 +62,10 @@ impl ReviewError {
 ///
 /// # Errors
 /// Returns a [`ReviewError`] if the body is not a valid admission review.
-pub async fn review(config: &Config, body: &[u8]) -> Result<(Value, Outcome), ReviewError> {
+pub async fn review(
+    config: &WebhookConfig,
+    body: &[u8],
+) -> Result<(Value, ReviewOutcome), ReviewError> {
     let review: Value = serde_json::from_slice(body).map_err(ReviewError::Json)?;
     if review["kind"] != META_KIND || review["apiVersion"] != META_API_VERSION_V1 {
         return Err(ReviewError::Kind);
@@ -74,14 +77,14 @@ pub async fn review(config: &Config, body: &[u8]) -> Result<(Value, Outcome), Re
     }
 
     let uid = request["uid"].as_str().unwrap_or_default();
-    if uid.is_empty() || uid.len() > MAX_UID {
+    if uid.is_empty() || uid.len() > MAX_UID_BYTES {
         return Err(ReviewError::NoUid);
     }
 
     let mut response = json!({"uid": uid, "allowed": true});
     let outcome = match decide(config, request).await {
-        Verdict::Skip => Outcome::Skipped,
-        Verdict::Deny(message) => {
+        AdmissionDecision::Skip => ReviewOutcome::Skipped,
+        AdmissionDecision::Deny(message) => {
             response["allowed"] = false.into();
             response["status"] = json!({
                 "status": "Failure",
@@ -89,29 +92,29 @@ pub async fn review(config: &Config, body: &[u8]) -> Result<(Value, Outcome), Re
                 "code": StatusCode::UNPROCESSABLE_ENTITY.as_u16(),
                 "message": message,
             });
-            Outcome::Denied
+            ReviewOutcome::Denied
         }
-        Verdict::Allow(mutation) => allow(&mut response, mutation),
+        AdmissionDecision::Allow(mutation) => add_mutation(&mut response, mutation),
     };
     log_review(request, outcome, &response["status"]["message"]);
 
-    let answer = json!({
+    let reply = json!({
         "apiVersion": META_API_VERSION_V1,
         "kind": META_KIND,
         "response": response,
     });
-    Ok((answer, outcome))
+    Ok((reply, outcome))
 }
 
 /// What the webhook does with a well-formed admission request.
-enum Verdict {
-    Allow(Mutation),
+enum AdmissionDecision {
+    Allow(PodMutation),
     Skip,
     Deny(String),
 }
 
-async fn decide(config: &Config, request: &Value) -> Verdict {
-    let deny = |message: &str| Verdict::Deny(message.to_owned());
+async fn decide(config: &WebhookConfig, request: &Value) -> AdmissionDecision {
+    let deny = |message: &str| AdmissionDecision::Deny(message.to_owned());
 
     let kind = &request["kind"];
     let group = kind["group"].as_str().unwrap_or_default();
@@ -119,14 +122,14 @@ async fn decide(config: &Config, request: &Value) -> Verdict {
         return deny("this webhook reviews only pods (v1): check its rules");
     }
 
-    let part = request["subResource"].as_str().unwrap_or_default();
-    if !part.is_empty() {
+    let subresource = request["subResource"].as_str().unwrap_or_default();
+    if !subresource.is_empty() {
         return deny("this webhook does not review subresources of pods: check its rules");
     }
 
     match request["operation"].as_str() {
         Some("CREATE") => {}
-        Some("UPDATE" | "DELETE") => return Verdict::Skip,
+        Some("UPDATE" | "DELETE") => return AdmissionDecision::Skip,
         _ => return deny("this webhook reviews only the creation of pods: check its rules"),
     }
 
@@ -134,8 +137,8 @@ async fn decide(config: &Config, request: &Value) -> Verdict {
     if !pod.is_object() {
         return deny("the request contains no pod");
     }
-    if !Pod::is_labelled(pod) {
-        return Verdict::Skip;
+    if !RawPod::has_inject_label(pod) {
+        return AdmissionDecision::Skip;
     }
 
     // If a controller creates the pod, the namespace is set only in the request.
@@ -146,28 +149,28 @@ async fn decide(config: &Config, request: &Value) -> Verdict {
     };
 
     match mutate(config, namespace, pod).await {
-        Ok(mutation) => Verdict::Allow(mutation),
-        Err(refusals) => Verdict::Deny(refusal::joined(&refusals)),
+        Ok(mutation) => AdmissionDecision::Allow(mutation),
+        Err(refusals) => AdmissionDecision::Deny(refusal::format_refusals(&refusals)),
     }
 }
 
 /// Adds the mutation's warnings and patch to the response.
-fn allow(response: &mut Value, mutation: Mutation) -> Outcome {
-    let Mutation { patch, warnings } = mutation;
+fn add_mutation(response: &mut Value, mutation: PodMutation) -> ReviewOutcome {
+    let PodMutation { patch, warnings } = mutation;
     if !warnings.is_empty() {
         response["warnings"] = warnings.into();
     }
 
     if patch.0.is_empty() {
-        return Outcome::Unchanged;
+        return ReviewOutcome::Unchanged;
     }
 
     response["patchType"] = "JSONPatch".into();
     response["patch"] = STANDARD.encode(json!(patch).to_string()).into();
-    Outcome::Patched
+    ReviewOutcome::Patched
 }
 
-fn log_review(request: &Value, outcome: Outcome, reason: &Value) {
+fn log_review(request: &Value, outcome: ReviewOutcome, reason: &Value) {
     let meta = &request["object"]["metadata"];
     let name = [&meta["name"], &meta["generateName"]]
         .into_iter()
@@ -178,12 +181,12 @@ fn log_review(request: &Value, outcome: Outcome, reason: &Value) {
     let result = outcome.as_str();
 
     match outcome {
-        Outcome::Denied => {
+        ReviewOutcome::Denied => {
             let reason = reason.as_str().unwrap_or_default();
             tracing::info!(namespace, pod = name, result, reason, "pod reviewed");
         }
-        Outcome::Patched => tracing::info!(namespace, pod = name, result, "pod reviewed"),
-        Outcome::Unchanged | Outcome::Skipped | Outcome::Invalid => {
+        ReviewOutcome::Patched => tracing::info!(namespace, pod = name, result, "pod reviewed"),
+        ReviewOutcome::Unchanged | ReviewOutcome::Skipped | ReviewOutcome::Invalid => {
             tracing::debug!(namespace, pod = name, result, "pod reviewed");
         }
     }

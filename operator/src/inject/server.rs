@@ -24,14 +24,14 @@ use tokio::{net::TcpListener, time::timeout};
 use tokio_rustls::TlsAcceptor;
 
 use super::{
-    Config, PATH,
-    metrics::{Metrics, Outcome},
+    WEBHOOK_PATH, WebhookConfig,
+    metrics::{ReviewOutcome, WebhookMetrics},
     review::review,
 };
 
 mod connections;
 
-use connections::Connections;
+use connections::ConnectionSet;
 
 /// The maximum number of open connections. Each API server uses only a few.
 pub const MAX_CONNECTIONS: usize = 256;
@@ -41,11 +41,11 @@ pub const MAX_BODY_BYTES: usize = 3 * 1024 * 1024;
 /// The maximum number of concurrent requests on one HTTP/2 connection.
 const MAX_STREAMS: u32 = 128;
 /// How long a client may take to complete a handshake, send a body, or acknowledge a ping.
-const TIMEOUT: Duration = Duration::from_secs(5);
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long pending reviews may take to finish once their connection is being closed.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay after a failed accept, which usually means that the system is out of resources.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Builds the webhook's TLS configuration: TLS 1.2 and 1.3 with ring, no client certificates, and
 /// HTTP/2 preferred over HTTP/1.1. The server's certificate comes from `resolver`.
@@ -61,22 +61,22 @@ pub fn server_config(resolver: Arc<dyn ResolvesServerCert>) -> Arc<ServerConfig>
 
 /// The HTTPS server that handles admission reviews.
 #[derive(Debug)]
-pub struct Webhook {
-    config: Config,
-    metrics: Metrics,
-    most: usize,
+pub struct WebhookServer {
+    config: WebhookConfig,
+    metrics: WebhookMetrics,
+    max_connections: usize,
 }
 
-impl Webhook {
+impl WebhookServer {
     /// Creates the server and registers its metrics.
     ///
     /// # Errors
     /// Fails if `registry` already has a metric of the same name.
-    pub fn new(config: Config, registry: &Registry) -> prometheus::Result<Self> {
+    pub fn new(config: WebhookConfig, registry: &Registry) -> prometheus::Result<Self> {
         Ok(Self {
             config,
-            metrics: Metrics::register(registry)?,
-            most: MAX_CONNECTIONS,
+            metrics: WebhookMetrics::register(registry)?,
+            max_connections: MAX_CONNECTIONS,
         })
     }
 
@@ -90,7 +90,7 @@ impl Webhook {
         tls: Arc<ServerConfig>,
         shutdown: impl Future<Output = ()>,
     ) {
-        let mut connections = Connections::default();
+        let mut connections = ConnectionSet::default();
         let tls = TlsAcceptor::from(tls);
         let webhook = Arc::new(self);
         let mut shutdown = pin!(shutdown);
@@ -107,23 +107,23 @@ impl Webhook {
                     // If this fails, responses may wait for delayed TCP acknowledgements, but still
                     // arrive.
                     let _ = stream.set_nodelay(true);
-                    connections.make_room(webhook.most).await;
+                    connections.ensure_capacity(webhook.max_connections).await;
                     connections.serve(tls.accept(stream), Arc::clone(&webhook));
                 }
                 Err(error) => {
                     tracing::warn!(%error, "failed to accept a webhook connection");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 }
             }
         }
 
         drop(listener);
-        connections.close().await;
+        connections.close_all().await;
     }
 
     /// Handles one HTTP request. Errors are turned into problem responses.
-    async fn answer(&self, request: Request<Incoming>) -> Response<Full<Bytes>> {
-        if request.uri().path() != PATH {
+    async fn handle_request(&self, request: Request<Incoming>) -> Response<Full<Bytes>> {
+        if request.uri().path() != WEBHOOK_PATH {
             return Problem::new(StatusCode::NOT_FOUND, "not_found", "Not found").to_response();
         }
         if request.method() != Method::POST {
@@ -135,13 +135,13 @@ impl Webhook {
             return response;
         }
 
-        let answered = async {
-            let reviewed = review(&self.config, &read(request).await?).await;
-            reviewed.map_err(|error| error.problem())
+        let read_and_review = async {
+            let result = review(&self.config, &read_body(request).await?).await;
+            result.map_err(|error| error.to_problem())
         };
-        let (response, outcome) = match answered.await {
-            Ok((answer, outcome)) => {
-                let mut response = Response::new(Full::from(answer.to_string()));
+        let (response, outcome) = match read_and_review.await {
+            Ok((reply, outcome)) => {
+                let mut response = Response::new(Full::from(reply.to_string()));
                 let json = HeaderValue::from_static("application/json");
                 response.headers_mut().insert(CONTENT_TYPE, json);
                 (response, outcome)
@@ -151,17 +151,17 @@ impl Webhook {
                     ?problem,
                     "rejected a request that is not an admission review"
                 );
-                (problem.to_response(), Outcome::Invalid)
+                (problem.to_response(), ReviewOutcome::Invalid)
             }
         };
 
-        self.metrics.count(outcome);
+        self.metrics.record(outcome);
         response
     }
 }
 
 /// Reads the request body, enforcing its media type, its maximum size and [`READ_TIMEOUT`].
-async fn read(request: Request<Incoming>) -> Result<Bytes, Problem> {
+async fn read_body(request: Request<Incoming>) -> Result<Bytes, Problem> {
     let media_type = request
         .headers()
         .get(CONTENT_TYPE)
@@ -182,7 +182,7 @@ async fn read(request: Request<Incoming>) -> Result<Bytes, Problem> {
     }
 
     let body = Limited::new(request.into_body(), MAX_BODY_BYTES).collect();
-    match timeout(TIMEOUT, body).await {
+    match timeout(READ_TIMEOUT, body).await {
         Ok(Ok(body)) => Ok(body.to_bytes()),
         Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large()),
         Ok(Err(_)) => {

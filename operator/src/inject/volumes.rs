@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use pawl_crds::{
-    Chosen, LockPolicy, SecretRef, Tls,
+    LockPolicy, SecretRef, SelectedBackend, TlsSpec,
     names::{
         RESTARTED_FILE, annotations,
         secret_files::{
@@ -15,37 +15,38 @@ use pawl_crds::{
 use serde_json::{Value, json};
 
 /// Holds the rendered policies.
-pub(super) const POLICIES: Volume = Volume {
+pub(super) const POLICIES: SidecarVolume = SidecarVolume {
     name: "pawl-policies",
     mount_path: "/etc/pawl/policies",
 };
 /// Holds the Secrets that the policies refer to. Only the sidecar mounts it.
-pub(super) const SECRETS: Volume = Volume {
+pub(super) const SECRETS: SidecarVolume = SidecarVolume {
     name: "pawl-secrets",
     mount_path: "/etc/pawl/secrets",
 };
 /// Holds the bearer token, in memory.
-pub(super) const TOKEN: Volume = Volume {
+pub(super) const TOKEN: SidecarVolume = SidecarVolume {
     name: "pawl-token",
     mount_path: "/var/run/pawl/token",
 };
 /// Holds the Unix socket.
-pub(super) const SOCKET: Volume = Volume {
+pub(super) const SOCKET: SidecarVolume = SidecarVolume {
     name: "pawl-socket",
     mount_path: "/var/run/pawl/socket",
 };
 /// Holds the `pawl` binary.
-pub(super) const CLI: Volume = Volume {
+pub(super) const CLI: SidecarVolume = SidecarVolume {
     name: "pawl-cli",
     mount_path: "/var/run/pawl/cli",
 };
 /// Holds the token of the pod's service account. Only the sidecar mounts it.
-pub(super) const API_ACCESS: Volume = Volume {
+pub(super) const API_ACCESS: SidecarVolume = SidecarVolume {
     name: "pawl-api-access",
     mount_path: "/var/run/secrets/kubernetes.io/serviceaccount",
 };
 /// Every volume that the webhook may add to a pod.
-pub(super) const ALL: [Volume; 6] = [POLICIES, SECRETS, TOKEN, SOCKET, CLI, API_ACCESS];
+pub(super) const ALL_VOLUMES: [SidecarVolume; 6] =
+    [POLICIES, SECRETS, TOKEN, SOCKET, CLI, API_ACCESS];
 
 /// The path of the bearer token, inside [`TOKEN`].
 pub(super) const TOKEN_FILE: &str = "/var/run/pawl/token/token";
@@ -56,16 +57,16 @@ pub(super) const SOCKET_FILE: &str = "/var/run/pawl/socket/pawl.sock";
 ///
 /// The automounted token uses the same value. For exactly this value, API servers extend the
 /// token's validity, and only warn about clients that are slow to reload it.
-const API_TOKEN_SECONDS: u32 = 3607;
+const API_TOKEN_LIFETIME_SECONDS: u32 = 3607;
 
 /// A volume that the webhook adds to pods.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Volume {
+pub(super) struct SidecarVolume {
     pub(super) name: &'static str,
     pub(super) mount_path: &'static str,
 }
 
-impl Volume {
+impl SidecarVolume {
     /// Builds an entry for a container's `volumeMounts`. `readOnly` is omitted unless it is true.
     pub(super) fn mount(self, read_only: bool) -> Value {
         let mut mount = json!({"name": self.name, "mountPath": self.mount_path});
@@ -97,14 +98,14 @@ pub(super) fn policies(names: &[String]) -> Value {
 pub(super) fn secrets(policies: &[Arc<LockPolicy>]) -> Option<Value> {
     let sources: Vec<Value> = policies
         .iter()
-        .flat_map(|policy| of_policy(policy))
+        .flat_map(|policy| secret_sources(policy))
         .collect();
     (!sources.is_empty()).then(|| json!({"name": SECRETS.name, "projected": {"sources": sources}}))
 }
 
 /// Returns a projected source for each Secret of the policy. The files go into a directory that is
 /// named after the policy.
-fn of_policy(policy: &LockPolicy) -> Vec<Value> {
+fn secret_sources(policy: &LockPolicy) -> Vec<Value> {
     let name = policy.metadata.name.as_deref().unwrap_or_default();
     let source = |secret: &SecretRef, files: &[(&str, &str)]| {
         let items: Vec<Value> = files
@@ -114,28 +115,28 @@ fn of_policy(policy: &LockPolicy) -> Vec<Value> {
         json!({"secret": {"name": secret.name, "optional": true, "items": items}})
     };
 
-    let login = [(USERNAME, USERNAME), (PASSWORD, PASSWORD)];
-    let (credentials, tls) = named(policy);
-    let sentinel = match policy.spec.backend.chosen() {
-        Some(Chosen::Redis(redis)) => redis
+    let credential_files = [(USERNAME, USERNAME), (PASSWORD, PASSWORD)];
+    let (credentials, tls) = credentials_and_tls(policy);
+    let sentinel = match policy.spec.backend.selected() {
+        Some(SelectedBackend::Redis(redis)) => redis
             .sentinel
             .as_ref()
             .and_then(|sentinel| sentinel.credentials_secret_ref.as_ref()),
         _ => None,
     };
-    let authorities = tls.and_then(|tls| tls.ca_secret_ref.as_ref());
-    let client = tls.and_then(|tls| tls.client_cert_secret_ref.as_ref());
+    let ca = tls.and_then(|tls| tls.ca_secret_ref.as_ref());
+    let client_cert = tls.and_then(|tls| tls.client_cert_secret_ref.as_ref());
 
     [
-        credentials.map(|secret| source(secret, &login)),
+        credentials.map(|secret| source(secret, &credential_files)),
         sentinel.map(|secret| {
             source(
                 secret,
                 &[(USERNAME, SENTINEL_USERNAME), (PASSWORD, SENTINEL_PASSWORD)],
             )
         }),
-        authorities.map(|secret| source(secret, &[(CA_CERTIFICATE, CA_CERTIFICATE)])),
-        client.map(|secret| {
+        ca.map(|secret| source(secret, &[(CA_CERTIFICATE, CA_CERTIFICATE)])),
+        client_cert.map(|secret| {
             source(
                 secret,
                 &[
@@ -150,20 +151,20 @@ fn of_policy(policy: &LockPolicy) -> Vec<Value> {
     .collect()
 }
 
-fn named(policy: &LockPolicy) -> (Option<&SecretRef>, Option<&Tls>) {
-    match policy.spec.backend.chosen() {
-        Some(Chosen::Redis(b)) => (b.credentials_secret_ref.as_ref(), b.tls.as_ref()),
-        Some(Chosen::Redlock(b)) => (b.credentials_secret_ref.as_ref(), b.tls.as_ref()),
-        Some(Chosen::Postgres(b)) => (b.credentials_secret_ref.as_ref(), b.tls.as_ref()),
-        Some(Chosen::Etcd(b)) => (b.credentials_secret_ref.as_ref(), b.tls.as_ref()),
-        Some(Chosen::Zookeeper(b)) => (b.credentials_secret_ref.as_ref(), b.tls.as_ref()),
-        Some(Chosen::Bucket(b)) => (b.credentials_secret_ref.as_ref(), b.tls.as_ref()),
-        Some(Chosen::Kubernetes(_) | Chosen::Memory(_)) | None => (None, None),
+fn credentials_and_tls(policy: &LockPolicy) -> (Option<&SecretRef>, Option<&TlsSpec>) {
+    match policy.spec.backend.selected() {
+        Some(SelectedBackend::Redis(b)) => (b.credentials_secret_ref.as_ref(), b.tls.as_ref()),
+        Some(SelectedBackend::Redlock(b)) => (b.credentials_secret_ref.as_ref(), b.tls.as_ref()),
+        Some(SelectedBackend::Postgres(b)) => (b.credentials_secret_ref.as_ref(), b.tls.as_ref()),
+        Some(SelectedBackend::Etcd(b)) => (b.credentials_secret_ref.as_ref(), b.tls.as_ref()),
+        Some(SelectedBackend::Zookeeper(b)) => (b.credentials_secret_ref.as_ref(), b.tls.as_ref()),
+        Some(SelectedBackend::Bucket(b)) => (b.credentials_secret_ref.as_ref(), b.tls.as_ref()),
+        Some(SelectedBackend::Kubernetes(_) | SelectedBackend::Memory(_)) | None => (None, None),
     }
 }
 
 /// Builds a small memory-backed volume, whose content is never written to disk.
-pub(super) fn in_memory(volume: Volume) -> Value {
+pub(super) fn in_memory(volume: SidecarVolume) -> Value {
     json!({"name": volume.name, "emptyDir": {"medium": "Memory", "sizeLimit": "64Ki"}})
 }
 
@@ -171,7 +172,7 @@ pub(super) fn in_memory(volume: Volume) -> Value {
 /// use only.
 pub(super) fn api_access() -> Value {
     json!({"name": API_ACCESS.name, "projected": {"sources": [
-        {"serviceAccountToken": {"path": "token", "expirationSeconds": API_TOKEN_SECONDS}},
+        {"serviceAccountToken": {"path": "token", "expirationSeconds": API_TOKEN_LIFETIME_SECONDS}},
         {"configMap": {"name": "kube-root-ca.crt", "items": [{"key": "ca.crt", "path": "ca.crt"}]}},
         {"downwardAPI": {"items": [{"path": "namespace", "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.namespace"}}]}},
     ]}})

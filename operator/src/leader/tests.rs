@@ -12,147 +12,150 @@ use serde_json::{Value, json};
 use super::*;
 use crate::{
     api::CALL_TIMEOUT,
-    fixtures::{Behavior, Call, FakeApi, in_step},
+    fixtures::{ApiBehavior, FakeApi, RecordedCall, advance_in_step},
 };
 
-const LEASE: &str = "/apis/coordination.k8s.io/v1/namespaces/pawl-system/leases/pawl-operator";
+const LEASE_PATH: &str = "/apis/coordination.k8s.io/v1/namespaces/pawl-system/leases/pawl-operator";
 /// The granularity with which the manual clock advances.
-const STEP: Duration = Duration::from_millis(10);
+const CLOCK_STEP: Duration = Duration::from_millis(10);
 
 /// One replica, its environment, and the state that the tests observe.
-struct Scene {
+struct ElectionHarness {
     api: FakeApi,
     clock: Clock,
-    hand: ManualClockHandle,
+    clock_handle: ManualClockHandle,
     drain: Drain,
     identity: String,
     gauge: IntGauge,
-    works: Cell<bool>,
+    is_working: Cell<bool>,
     /// The holder of the Lease at each point where the leader's work was dropped.
-    ends: RefCell<Vec<Value>>,
+    holders_at_step_down: RefCell<Vec<Value>>,
     /// Whether [`LeaderElection::run`] has returned.
-    has_ended: Cell<bool>,
+    has_returned: Cell<bool>,
 }
 
-impl Scene {
-    async fn pass(&self, seconds: f64) {
+impl ElectionHarness {
+    async fn sleep_secs(&self, seconds: f64) {
         tokio::time::sleep(Duration::from_secs_f64(seconds)).await;
     }
 
     /// Returns whether the replica is the leader. Asserts that the gauge is set exactly while the
     /// work is running.
-    fn leads(&self) -> bool {
-        assert_eq!(self.gauge.get() == 1, self.works.get());
-        self.works.get()
+    fn is_leader(&self) -> bool {
+        assert_eq!(self.gauge.get() == 1, self.is_working.get());
+        self.is_working.get()
     }
 
     fn holder(&self) -> Value {
-        let lease = self.api.get(LEASE).unwrap_or_default();
+        let lease = self.api.get(LEASE_PATH).unwrap_or_default();
         lease["spec"]["holderIdentity"].clone()
     }
 
     fn spec(&self) -> Value {
-        self.api.get(LEASE).unwrap()["spec"].clone()
+        self.api.get(LEASE_PATH).unwrap()["spec"].clone()
     }
 
     /// Waits until the replica steps down, and returns the time that has elapsed since `since`.
-    async fn end(&self, since: Instant) -> Duration {
-        while self.leads() {
-            tokio::time::sleep(STEP).await;
+    async fn wait_for_step_down(&self, since: Instant) -> Duration {
+        while self.is_leader() {
+            tokio::time::sleep(CLOCK_STEP).await;
         }
         self.clock.now().saturating_since(since)
     }
 }
 
 /// Stands in for the leader's work, and records in the harness when it is dropped.
-struct Working(Rc<Scene>);
+struct WorkGuard(Rc<ElectionHarness>);
 
-impl Working {
-    async fn begin(harness: Rc<Scene>) {
-        harness.works.set(true);
+impl WorkGuard {
+    async fn run(harness: Rc<ElectionHarness>) {
+        harness.is_working.set(true);
         let _guard = Self(harness);
         std::future::pending::<()>().await;
     }
 }
 
-impl Drop for Working {
+impl Drop for WorkGuard {
     fn drop(&mut self) {
-        self.0.works.set(false);
-        self.0.ends.borrow_mut().push(self.0.holder());
+        self.0.is_working.set(false);
+        self.0
+            .holders_at_step_down
+            .borrow_mut()
+            .push(self.0.holder());
     }
 }
 
 /// Runs `scenario` while one replica takes part in the election. `lease` is the Lease that exists
 /// at the start, if any.
-async fn run_scene<F: Future<Output = ()>>(
+async fn with_harness<F: Future<Output = ()>>(
     lease: Option<Value>,
-    scenario: impl FnOnce(Rc<Scene>) -> F,
+    scenario: impl FnOnce(Rc<ElectionHarness>) -> F,
 ) {
-    let (clock, hand) = Clock::manual();
+    let (clock, clock_handle) = Clock::manual();
     let (api, client, server) = FakeApi::new(clock.clone());
     if let Some(lease) = lease {
-        api.put(LEASE, lease);
+        api.put(LEASE_PATH, lease);
     }
 
     let gauge = IntGauge::new("leader", "leader").unwrap();
-    let election = Election {
+    let election = LeaderElection {
         leases: Api::namespaced(client, "pawl-system"),
         name: "pawl-operator".to_owned(),
-        identity: identity("pawl-operator-a"),
+        identity: generate_identity("pawl-operator-a"),
         clock: clock.clone(),
-        gauge: gauge.clone(),
+        leader_gauge: gauge.clone(),
     };
-    let harness = Rc::new(Scene {
+    let harness = Rc::new(ElectionHarness {
         api,
         clock,
-        hand,
+        clock_handle,
         drain: Drain::new(),
         identity: election.identity.clone(),
         gauge,
-        works: Cell::default(),
-        ends: RefCell::default(),
-        has_ended: Cell::default(),
+        is_working: Cell::default(),
+        holders_at_step_down: RefCell::default(),
+        has_returned: Cell::default(),
     });
 
     let signal = harness.drain.signal();
     let run = async {
         election
-            .run(signal, || Working::begin(Rc::clone(&harness)))
+            .run(signal, || WorkGuard::run(Rc::clone(&harness)))
             .await;
-        harness.has_ended.set(true);
+        harness.has_returned.set(true);
         std::future::pending::<()>().await;
     };
     tokio::select! {
         () = run => {}
-        _ = async { tokio::join!(server, in_step(&harness.hand, STEP)) } => {}
+        _ = async { tokio::join!(server, advance_in_step(&harness.clock_handle, CLOCK_STEP)) } => {}
         () = scenario(Rc::clone(&harness)) => {}
     }
 }
 
 /// Returns a Lease that is held by another replica, whose clock is years behind.
-fn held_by(holder: &str) -> Value {
+fn lease_held_by(holder: &str) -> Value {
     json!({"spec": {
         "holderIdentity": holder, "leaseDurationSeconds": 15, "leaseTransitions": 3,
         "acquireTime": "2020-01-01T00:00:00.000000Z", "renewTime": "2020-01-01T00:00:00.000000Z",
     }})
 }
 
-fn only(calls: Vec<Call>) -> Call {
+fn single_call(calls: Vec<RecordedCall>) -> RecordedCall {
     assert_eq!(calls.len(), 1, "{calls:#?}");
     calls.into_iter().next().unwrap()
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_missing_lease_is_created() {
-    run_scene(None, |harness| async move {
-        harness.pass(0.5).await;
-        assert!(harness.leads());
+    with_harness(None, |harness| async move {
+        harness.sleep_secs(0.5).await;
+        assert!(harness.is_leader());
 
-        let creation = only(harness.api.writes());
+        let creation = single_call(harness.api.take_writes());
         assert_eq!((creation.method, creation.code), (Method::POST, 200));
         assert_eq!(
             Some(creation.path.as_str()),
-            LEASE.strip_suffix("/pawl-operator")
+            LEASE_PATH.strip_suffix("/pawl-operator")
         );
 
         let now = "2026-01-01T00:00:00.000000Z";
@@ -169,8 +172,8 @@ async fn a_missing_lease_is_created() {
 
 #[test]
 fn a_restarted_process_has_a_new_identity() {
-    assert!(identity("pawl-operator-a").starts_with("pawl-operator-a_"));
-    assert_ne!(identity("a"), identity("a"));
+    assert!(generate_identity("pawl-operator-a").starts_with("pawl-operator-a_"));
+    assert_ne!(generate_identity("a"), generate_identity("a"));
 }
 
 #[test]
@@ -185,15 +188,15 @@ fn a_leader_stops_before_a_follower_can_take_over() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_holder_expires_by_the_followers_clock_alone() {
-    run_scene(Some(held_by("other")), |harness| async move {
-        harness.pass(14.9).await;
-        assert!(!harness.leads());
-        assert_eq!(harness.api.writes().len(), 0);
+async fn a_follower_measures_expiry_on_its_own_clock() {
+    with_harness(Some(lease_held_by("other")), |harness| async move {
+        harness.sleep_secs(14.9).await;
+        assert!(!harness.is_leader());
+        assert_eq!(harness.api.take_writes().len(), 0);
 
-        harness.pass(2.2).await;
-        assert!(harness.leads());
-        let takeover = only(harness.api.writes());
+        harness.sleep_secs(2.2).await;
+        assert!(harness.is_leader());
+        let takeover = single_call(harness.api.take_writes());
         assert_eq!((takeover.method, takeover.code), (Method::PUT, 200));
         assert_eq!(takeover.body["metadata"]["resourceVersion"], "1");
 
@@ -213,10 +216,10 @@ async fn a_holder_expires_by_the_followers_clock_alone() {
 #[tokio::test(start_paused = true)]
 async fn missing_fields_are_filled_when_the_lease_is_acquired() {
     let incomplete = json!({"spec": {"leaseDurationSeconds": 3600, "leaseTransitions": 7}});
-    run_scene(Some(incomplete), |harness| async move {
-        harness.pass(0.5).await;
+    with_harness(Some(incomplete), |harness| async move {
+        harness.sleep_secs(0.5).await;
 
-        assert!(harness.leads());
+        assert!(harness.is_leader());
         let spec = harness.spec();
         assert_eq!(
             (&spec["leaseTransitions"], &spec["leaseDurationSeconds"]),
@@ -228,86 +231,90 @@ async fn missing_fields_are_filled_when_the_lease_is_acquired() {
 
 #[tokio::test(start_paused = true)]
 async fn a_holder_that_renews_keeps_the_lease() {
-    run_scene(Some(held_by("other")), |harness| async move {
+    with_harness(Some(lease_held_by("other")), |harness| async move {
         for minute in 0..12 {
-            harness.pass(5.0).await;
+            harness.sleep_secs(5.0).await;
             let renew_time = format!("2020-01-01T00:{minute:02}:05.000000Z");
             let patch = json!({"spec": {"renewTime": renew_time}});
-            harness.api.patch(LEASE, &patch);
+            harness.api.patch(LEASE_PATH, &patch);
         }
 
-        assert!(!harness.leads());
-        let calls = harness.api.calls();
+        assert!(!harness.is_leader());
+        let calls = harness.api.take_calls();
         assert!(calls.iter().all(|call| call.method == Method::GET));
         assert!((30..=61).contains(&calls.len()), "{} reads", calls.len());
 
         // Once the Lease is released, the follower takes over on its next attempt.
         harness
             .api
-            .patch(LEASE, &json!({"spec": {"holderIdentity": ""}}));
-        harness.pass(2.1).await;
-        assert!(harness.leads());
+            .patch(LEASE_PATH, &json!({"spec": {"holderIdentity": ""}}));
+        harness.sleep_secs(2.1).await;
+        assert!(harness.is_leader());
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_replica_that_loses_the_race_follows() {
-    run_scene(None, |harness| async move {
+async fn a_replica_that_loses_the_race_stays_a_follower() {
+    with_harness(None, |harness| async move {
         // Another replica wins the race to create the Lease.
-        harness.api.race_next_write(LEASE, held_by("first"));
-        harness.pass(0.5).await;
-        assert!(!harness.leads());
-        assert_eq!(only(harness.api.writes()).code, 409);
+        harness
+            .api
+            .race_next_write(LEASE_PATH, lease_held_by("first"));
+        harness.sleep_secs(0.5).await;
+        assert!(!harness.is_leader());
+        assert_eq!(single_call(harness.api.take_writes()).code, 409);
 
         // Another replica also wins the race to take over the expired Lease.
-        harness.api.race_next_write(LEASE, held_by("second"));
-        harness.pass(18.0).await;
-        assert!(!harness.leads());
-        assert_eq!(only(harness.api.writes()).code, 409);
+        harness
+            .api
+            .race_next_write(LEASE_PATH, lease_held_by("second"));
+        harness.sleep_secs(18.0).await;
+        assert!(!harness.is_leader());
+        assert_eq!(single_call(harness.api.take_writes()).code, 409);
         assert_eq!(harness.holder(), "second");
 
         // The new holder gets a full lease duration before this replica takes over.
-        harness.pass(12.0).await;
-        assert!(!harness.leads());
-        assert_eq!(harness.api.writes().len(), 0);
+        harness.sleep_secs(12.0).await;
+        assert!(!harness.is_leader());
+        assert_eq!(harness.api.take_writes().len(), 0);
 
-        harness.pass(8.0).await;
-        assert!(harness.leads());
+        harness.sleep_secs(8.0).await;
+        assert!(harness.is_leader());
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_follower_retries_after_errors() {
-    run_scene(None, |harness| async move {
-        for fault in [Behavior::Refuses(500), Behavior::Silent] {
-            harness.api.behave(fault);
-            harness.pass(10.0).await;
-            assert!(!harness.leads());
+    with_harness(None, |harness| async move {
+        for fault in [ApiBehavior::Rejects(500), ApiBehavior::Unresponsive] {
+            harness.api.set_behavior(fault);
+            harness.sleep_secs(10.0).await;
+            assert!(!harness.is_leader());
         }
 
-        harness.api.behave(Behavior::Normal);
-        harness.pass(5.1).await;
-        assert!(harness.leads());
+        harness.api.set_behavior(ApiBehavior::Normal);
+        harness.sleep_secs(5.1).await;
+        assert!(harness.is_leader());
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_leader_renews_every_five_seconds() {
-    run_scene(None, |harness| async move {
-        harness.pass(61.0).await;
-        assert!(harness.leads());
+    with_harness(None, |harness| async move {
+        harness.sleep_secs(61.0).await;
+        assert!(harness.is_leader());
 
-        let writes = harness.api.writes();
+        let writes = harness.api.take_writes();
         assert_eq!(writes.len(), 13);
         assert!(writes.iter().all(|call| call.code == 200));
 
         for pair in writes.windows(2) {
             let interval = pair[1].at.saturating_since(pair[0].at);
             assert!(
-                interval.abs_diff(RENEW_INTERVAL) <= 2 * STEP,
+                interval.abs_diff(RENEW_INTERVAL) <= 2 * CLOCK_STEP,
                 "{interval:?}"
             );
 
@@ -321,33 +328,36 @@ async fn a_leader_renews_every_five_seconds() {
             }
         }
 
-        assert!(harness.ends.borrow().is_empty());
+        assert!(harness.holders_at_step_down.borrow().is_empty());
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_cannot_renew_steps_down_in_time() {
-    run_scene(None, |harness| async move {
-        harness.pass(7.0).await;
-        let sent_at = harness.api.writes().last().unwrap().at;
-        harness.api.behave(Behavior::Refuses(500));
-        let elapsed = harness.end(sent_at).await;
-        assert!(elapsed.abs_diff(RENEW_DEADLINE) <= 2 * STEP, "{elapsed:?}");
+    with_harness(None, |harness| async move {
+        harness.sleep_secs(7.0).await;
+        let sent_at = harness.api.take_writes().last().unwrap().at;
+        harness.api.set_behavior(ApiBehavior::Rejects(500));
+        let elapsed = harness.wait_for_step_down(sent_at).await;
+        assert!(
+            elapsed.abs_diff(RENEW_DEADLINE) <= 2 * CLOCK_STEP,
+            "{elapsed:?}"
+        );
 
-        harness.pass(0.03).await;
-        assert!(!harness.leads());
-        let attempts = harness.api.calls();
+        harness.sleep_secs(0.03).await;
+        assert!(!harness.is_leader());
+        let attempts = harness.api.take_calls();
         assert!((5..=10).contains(&attempts.len()), "{attempts:#?}");
 
         // The Lease still names this replica, so it becomes the leader again as soon as it can
         // write.
-        harness.pass(10.0).await;
-        assert!(!harness.leads());
+        harness.sleep_secs(10.0).await;
+        assert!(!harness.is_leader());
 
-        harness.api.behave(Behavior::Normal);
-        harness.pass(2.1).await;
-        assert!(harness.leads());
+        harness.api.set_behavior(ApiBehavior::Normal);
+        harness.sleep_secs(2.1).await;
+        assert!(harness.is_leader());
         assert_eq!(harness.spec()["leaseTransitions"], 0);
     })
     .await;
@@ -355,17 +365,17 @@ async fn a_leader_that_cannot_renew_steps_down_in_time() {
 
 #[tokio::test(start_paused = true)]
 async fn a_failed_renewal_is_retried_in_time() {
-    run_scene(None, |harness| async move {
-        harness.pass(9.0).await;
-        harness.api.behave(Behavior::Refuses(500));
-        harness.pass(2.0).await;
-        harness.api.behave(Behavior::Normal);
+    with_harness(None, |harness| async move {
+        harness.sleep_secs(9.0).await;
+        harness.api.set_behavior(ApiBehavior::Rejects(500));
+        harness.sleep_secs(2.0).await;
+        harness.api.set_behavior(ApiBehavior::Normal);
 
-        harness.api.calls();
-        harness.pass(30.0).await;
-        assert!(harness.leads() && harness.ends.borrow().is_empty());
+        harness.api.take_calls();
+        harness.sleep_secs(30.0).await;
+        assert!(harness.is_leader() && harness.holders_at_step_down.borrow().is_empty());
 
-        let renewals = harness.api.writes().len();
+        let renewals = harness.api.take_writes().len();
         assert!((5..=8).contains(&renewals), "{renewals} renewals");
     })
     .await;
@@ -374,70 +384,79 @@ async fn a_failed_renewal_is_retried_in_time() {
 #[tokio::test(start_paused = true)]
 async fn leadership_counts_from_before_the_write_was_sent() {
     let latency = Duration::from_millis(2_800);
-    run_scene(None, |harness| async move {
-        harness.api.behave(Behavior::Slow(latency));
-        harness.pass(6.0).await;
-        assert!(harness.leads());
-        let created_at = only(harness.api.writes()).at;
+    with_harness(None, |harness| async move {
+        harness.api.set_behavior(ApiBehavior::Slow(latency));
+        harness.sleep_secs(6.0).await;
+        assert!(harness.is_leader());
+        let created_at = single_call(harness.api.take_writes()).at;
 
-        harness.api.behave(Behavior::Refuses(500));
+        harness.api.set_behavior(ApiBehavior::Rejects(500));
         // The server applies the write halfway through the call.
-        let elapsed = harness.end(created_at).await + latency / 2;
-        assert!(elapsed.abs_diff(RENEW_DEADLINE) <= 2 * STEP, "{elapsed:?}");
+        let elapsed = harness.wait_for_step_down(created_at).await + latency / 2;
+        assert!(
+            elapsed.abs_diff(RENEW_DEADLINE) <= 2 * CLOCK_STEP,
+            "{elapsed:?}"
+        );
 
         // The same applies to a renewal.
-        harness.api.behave(Behavior::Normal);
-        harness.pass(2.1).await;
-        harness.api.behave(Behavior::Slow(latency));
-        harness.api.calls();
-        harness.pass(11.0).await;
-        assert!(harness.leads());
-        let renewed_at = only(harness.api.writes()).at;
+        harness.api.set_behavior(ApiBehavior::Normal);
+        harness.sleep_secs(2.1).await;
+        harness.api.set_behavior(ApiBehavior::Slow(latency));
+        harness.api.take_calls();
+        harness.sleep_secs(11.0).await;
+        assert!(harness.is_leader());
+        let renewed_at = single_call(harness.api.take_writes()).at;
 
-        harness.api.behave(Behavior::Refuses(500));
-        let elapsed = harness.end(renewed_at).await + latency / 2;
-        assert!(elapsed.abs_diff(RENEW_DEADLINE) <= 2 * STEP, "{elapsed:?}");
+        harness.api.set_behavior(ApiBehavior::Rejects(500));
+        let elapsed = harness.wait_for_step_down(renewed_at).await + latency / 2;
+        assert!(
+            elapsed.abs_diff(RENEW_DEADLINE) <= 2 * CLOCK_STEP,
+            "{elapsed:?}"
+        );
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_without_answers_steps_down_in_time() {
-    run_scene(None, |harness| async move {
-        harness.pass(9.0).await;
-        let sent_at = harness.api.writes().last().unwrap().at;
+async fn a_leader_that_gets_no_responses_steps_down_in_time() {
+    with_harness(None, |harness| async move {
+        harness.sleep_secs(9.0).await;
+        let sent_at = harness.api.take_writes().last().unwrap().at;
 
-        harness.api.behave(Behavior::Silent);
-        let elapsed = harness.end(sent_at).await;
-        assert!(elapsed.abs_diff(RENEW_DEADLINE) <= 2 * STEP, "{elapsed:?}");
+        harness.api.set_behavior(ApiBehavior::Unresponsive);
+        let elapsed = harness.wait_for_step_down(sent_at).await;
+        assert!(
+            elapsed.abs_diff(RENEW_DEADLINE) <= 2 * CLOCK_STEP,
+            "{elapsed:?}"
+        );
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lost_answer_does_not_end_the_leadership() {
-    run_scene(None, |harness| async move {
-        harness.pass(9.0).await;
-        harness.api.behave(Behavior::Lossy);
-        harness.pass(2.0).await;
-        harness.api.behave(Behavior::Normal);
+async fn a_lost_response_does_not_cost_the_leadership() {
+    with_harness(None, |harness| async move {
+        harness.sleep_secs(9.0).await;
+        harness.api.set_behavior(ApiBehavior::DropsResponses);
+        harness.sleep_secs(2.0).await;
+        harness.api.set_behavior(ApiBehavior::Normal);
 
-        harness.pass(20.0).await;
-        assert!(harness.leads() && harness.ends.borrow().is_empty());
+        harness.sleep_secs(20.0).await;
+        assert!(harness.is_leader() && harness.holders_at_step_down.borrow().is_empty());
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_edit_of_labels_does_not_end_the_leadership() {
-    run_scene(None, |harness| async move {
-        harness.pass(6.0).await;
+async fn editing_the_labels_does_not_cost_the_leadership() {
+    with_harness(None, |harness| async move {
+        harness.sleep_secs(6.0).await;
         let label = json!({"metadata": {"labels": {"team": "a"}}});
-        harness.api.patch(LEASE, &label);
+        harness.api.patch(LEASE_PATH, &label);
 
-        harness.pass(20.0).await;
-        assert!(harness.leads() && harness.ends.borrow().is_empty());
-        let lease = harness.api.get(LEASE).unwrap();
+        harness.sleep_secs(20.0).await;
+        assert!(harness.is_leader() && harness.holders_at_step_down.borrow().is_empty());
+        let lease = harness.api.get(LEASE_PATH).unwrap();
         assert_eq!(lease["metadata"]["labels"]["team"], "a");
     })
     .await;
@@ -445,17 +464,17 @@ async fn an_edit_of_labels_does_not_end_the_leadership() {
 
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_was_deposed_leaves_the_lease_to_its_successor() {
-    run_scene(None, |harness| async move {
-        harness.pass(6.0).await;
-        harness.api.put(LEASE, held_by("other"));
-        harness.api.calls();
+    with_harness(None, |harness| async move {
+        harness.sleep_secs(6.0).await;
+        harness.api.put(LEASE_PATH, lease_held_by("other"));
+        harness.api.take_calls();
 
-        harness.pass(4.1).await;
-        assert!(!harness.leads());
-        assert_eq!(*harness.ends.borrow(), [json!("other")]);
+        harness.sleep_secs(4.1).await;
+        assert!(!harness.is_leader());
+        assert_eq!(*harness.holders_at_step_down.borrow(), [json!("other")]);
 
-        harness.pass(10.0).await;
-        assert_eq!(harness.api.writes().len(), 0);
+        harness.sleep_secs(10.0).await;
+        assert_eq!(harness.api.take_writes().len(), 0);
         assert_eq!(harness.holder(), "other");
     })
     .await;
@@ -463,46 +482,49 @@ async fn a_leader_that_was_deposed_leaves_the_lease_to_its_successor() {
 
 #[tokio::test(start_paused = true)]
 async fn a_deleted_lease_is_recreated() {
-    run_scene(None, |harness| async move {
-        harness.pass(6.0).await;
-        harness.api.delete(LEASE);
+    with_harness(None, |harness| async move {
+        harness.sleep_secs(6.0).await;
+        harness.api.delete(LEASE_PATH);
 
-        harness.pass(4.1).await;
-        assert!(harness.leads());
+        harness.sleep_secs(4.1).await;
+        assert!(harness.is_leader());
         assert_eq!(harness.holder(), json!(harness.identity));
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn after_a_suspend_a_leader_does_not_write() {
-    run_scene(None, |harness| async move {
-        harness.pass(6.0).await;
-        harness.api.calls();
+async fn a_leader_steps_down_without_writing_after_a_suspend() {
+    with_harness(None, |harness| async move {
+        harness.sleep_secs(6.0).await;
+        harness.api.take_calls();
 
         // Simulate a suspend: the clock jumps ahead, but tokio's timers do not.
-        harness.hand.advance(Duration::from_secs(20));
+        harness.clock_handle.advance(Duration::from_secs(20));
 
-        harness.pass(0.05).await;
-        assert_eq!(harness.ends.borrow().len(), 1);
-        assert_eq!(harness.api.calls()[0].method, Method::GET);
+        harness.sleep_secs(0.05).await;
+        assert_eq!(harness.holders_at_step_down.borrow().len(), 1);
+        assert_eq!(harness.api.take_calls()[0].method, Method::GET);
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn on_drain_the_work_ends_before_the_lease_is_released() {
-    run_scene(None, |harness| async move {
-        harness.pass(6.0).await;
+async fn a_drain_stops_the_work_before_releasing_the_lease() {
+    with_harness(None, |harness| async move {
+        harness.sleep_secs(6.0).await;
         let before = harness.spec();
-        harness.api.calls();
+        harness.api.take_calls();
 
         harness.drain.start();
-        harness.pass(0.05).await;
+        harness.sleep_secs(0.05).await;
 
-        assert!(harness.has_ended.get() && !harness.leads());
-        assert_eq!(*harness.ends.borrow(), [json!(harness.identity)]);
-        assert_eq!(only(harness.api.writes()).code, 200);
+        assert!(harness.has_returned.get() && !harness.is_leader());
+        assert_eq!(
+            *harness.holders_at_step_down.borrow(),
+            [json!(harness.identity)]
+        );
+        assert_eq!(single_call(harness.api.take_writes()).code, 200);
         let after = harness.spec();
         assert_eq!(after["holderIdentity"], "");
         assert_eq!(after["leaseTransitions"], before["leaseTransitions"]);
@@ -512,15 +534,15 @@ async fn on_drain_the_work_ends_before_the_lease_is_released() {
 
 #[tokio::test(start_paused = true)]
 async fn a_follower_that_drains_writes_nothing() {
-    run_scene(Some(held_by("other")), |harness| async move {
-        harness.pass(6.0).await;
+    with_harness(Some(lease_held_by("other")), |harness| async move {
+        harness.sleep_secs(6.0).await;
 
         harness.drain.start();
-        harness.pass(0.05).await;
-        assert!(harness.has_ended.get());
+        harness.sleep_secs(0.05).await;
+        assert!(harness.has_returned.get());
 
-        harness.pass(30.0).await;
-        assert_eq!(harness.api.writes().len(), 0);
+        harness.sleep_secs(30.0).await;
+        assert_eq!(harness.api.take_writes().len(), 0);
     })
     .await;
 }

@@ -29,7 +29,7 @@ use super::{ObservedPolicy, pod};
 use crate::api::{CallError, call, patch_params, post_params};
 
 /// Writes ConfigMaps, statuses, pod annotations and events to the API server.
-pub(super) struct Writer {
+pub(super) struct ApiWriter {
     client: Client,
     recorder: Recorder,
 }
@@ -37,7 +37,7 @@ pub(super) struct Writer {
 /// The policy that a write is based on. The write is made only if the API server still has the same
 /// policy.
 #[derive(Clone, Copy)]
-pub(super) struct Basis<'a> {
+pub(super) struct ExpectedPolicy<'a> {
     pub(super) namespace: &'a str,
     pub(super) name: &'a str,
     /// The cached policy, or `None` if the policy was deleted.
@@ -70,12 +70,12 @@ impl ApplyError {
     pub(super) fn is_stale(&self) -> bool {
         match self {
             Self::Outdated => true,
-            Self::Call { source, .. } => source.is_conflict() || source.is_missing(),
+            Self::Call { source, .. } => source.is_conflict() || source.is_not_found(),
         }
     }
 }
 
-impl Writer {
+impl ApiWriter {
     /// Creates a writer. `instance` is the name of this replica, which appears in events.
     pub(super) fn new(client: Client, instance: &str) -> Self {
         let reporter = Reporter {
@@ -87,20 +87,20 @@ impl Writer {
     }
 
     /// Reads a ConfigMap directly from the API server, bypassing the cache.
-    pub(super) async fn read(
+    pub(super) async fn read_config_map(
         &self,
         namespace: &str,
         name: &str,
     ) -> Result<Option<ConfigMap>, ApplyError> {
         let api = Api::namespaced(self.client.clone(), namespace);
-        attempt("reading the ConfigMap", api.get_opt(name)).await
+        call_api("reading the ConfigMap", api.get_opt(name)).await
     }
 
     /// Updates the ConfigMap `stored` to match `desired`, or creates it if `stored` is `None`.
     /// Labels and annotations that others have added are preserved.
-    pub(super) async fn put(
+    pub(super) async fn write_config_map(
         &self,
-        expected: Basis<'_>,
+        expected: ExpectedPolicy<'_>,
         stored: Option<&ConfigMap>,
         desired: &ConfigMap,
     ) -> Result<(), ApplyError> {
@@ -112,26 +112,26 @@ impl Writer {
         let data = empty.data.take();
         let mut map = match stored {
             Some(stored) => stored.clone(),
-            None => attempt("creating the ConfigMap", api.create(&params, &empty)).await?,
+            None => call_api("creating the ConfigMap", api.create(&params, &empty)).await?,
         };
 
-        self.confirm(expected).await?;
+        self.verify_policy(expected).await?;
 
         map.data = data;
         map.labels_mut().append(empty.labels_mut());
         map.metadata.owner_references = empty.metadata.owner_references;
         let name = map.name_any();
-        attempt("updating the ConfigMap", api.replace(&name, &params, &map)).await?;
+        call_api("updating the ConfigMap", api.replace(&name, &params, &map)).await?;
         Ok(())
     }
 
     /// Deletes the ConfigMap `stored`, unless it has changed since it was read.
-    pub(super) async fn remove(
+    pub(super) async fn delete_config_map(
         &self,
-        expected: Basis<'_>,
+        expected: ExpectedPolicy<'_>,
         stored: &ConfigMap,
     ) -> Result<(), ApplyError> {
-        self.confirm(expected).await?;
+        self.verify_policy(expected).await?;
 
         let api: Api<ConfigMap> = Api::namespaced(self.client.clone(), expected.namespace);
         let params = DeleteParams::default().preconditions(Preconditions {
@@ -139,15 +139,15 @@ impl Writer {
             uid: stored.uid(),
         });
         let name = stored.name_any();
-        attempt("deleting the ConfigMap", api.delete(&name, &params)).await?;
+        call_api("deleting the ConfigMap", api.delete(&name, &params)).await?;
         Ok(())
     }
 
     /// Checks that the policy on the API server still has the expected uid and generation, or is
     /// still absent.
-    async fn confirm(&self, expected: Basis<'_>) -> Result<(), ApplyError> {
+    async fn verify_policy(&self, expected: ExpectedPolicy<'_>) -> Result<(), ApplyError> {
         let api = Api::namespaced(self.client.clone(), expected.namespace);
-        let stored = attempt("reading the policy", api.get_opt(expected.name)).await?;
+        let stored = call_api("reading the policy", api.get_opt(expected.name)).await?;
 
         let version = |policy: &ObservedPolicy| (policy.uid(), policy.generation());
         let is_same = stored.as_ref().map(version) == expected.cached.map(version);
@@ -155,7 +155,7 @@ impl Writer {
     }
 
     /// Writes the status of a policy, unless the policy has changed since it was read.
-    pub(super) async fn status(
+    pub(super) async fn write_status(
         &self,
         policy: &ObservedPolicy,
         status: &LockPolicyStatus,
@@ -170,7 +170,7 @@ impl Writer {
 
         let params = patch_params().force();
         let request = api.patch_status(policy.name(), &params, &patch);
-        attempt("writing the status", request).await?;
+        call_api("writing the status", request).await?;
         Ok(())
     }
 
@@ -178,12 +178,12 @@ impl Writer {
     /// refresh the pod's mounts immediately.
     ///
     /// Failures are only logged, because the pod's next sync retries the write.
-    pub(super) async fn annotate(&self, pod: &Pod, annotation: &str, value: &str) {
+    pub(super) async fn annotate_pod(&self, pod: &Pod, annotation: &str, value: &str) {
         if pod::annotation(pod, annotation) == Some(value) {
             return;
         }
 
-        let (namespace, name) = pod::name(pod);
+        let (namespace, name) = pod::namespace_and_name(pod);
         let api: Api<Pod> = Api::namespaced(self.client.clone(), namespace);
         let patch = Patch::Merge(json!({"metadata": {
             "resourceVersion": pod.metadata.resource_version,
@@ -191,7 +191,7 @@ impl Writer {
         }}));
 
         let params = patch_params();
-        if let Err(error) = attempt("patching the pod", api.patch(name, &params, &patch)).await
+        if let Err(error) = call_api("patching the pod", api.patch(name, &params, &patch)).await
             && !error.is_stale()
         {
             tracing::warn!(namespace, pod = name, annotation, %error, "failed to annotate a pod");
@@ -199,7 +199,7 @@ impl Writer {
     }
 
     /// Publishes Kubernetes events about a policy. Failures are only logged.
-    pub(super) async fn events(&self, policy: &ObservedPolicy, events: Vec<Event>) {
+    pub(super) async fn publish_events(&self, policy: &ObservedPolicy, events: Vec<Event>) {
         let reference = policy.object_ref(&());
         for event in events {
             if let Err(error) = call(self.recorder.publish(&event, &reference)).await {
@@ -210,7 +210,7 @@ impl Writer {
 }
 
 /// Runs one API call. `action` describes the call in the error message.
-async fn attempt<T>(
+async fn call_api<T>(
     action: &'static str,
     request: impl Future<Output = kube::Result<T>>,
 ) -> Result<T, ApplyError> {

@@ -11,23 +11,23 @@ use kube::runtime::{
 use parking_lot::Mutex;
 use pawl_kit::clock::Clock;
 
-use super::{ObservedPolicy, apply::Writer, fetch::Fetch, sidecars::Sidecars};
-use crate::metrics::Metrics;
+use super::{ObservedPolicy, apply::ApiWriter, fetch::StatusClient, sidecars::SidecarTracker};
+use crate::metrics::LeaderMetrics;
 
 /// The watch caches, clients and other state that all reconciles share. A new context is created
 /// each time this replica becomes the leader.
-pub(super) struct Context {
+pub(super) struct ReconcileContext {
     pub(super) policies: Store<ObservedPolicy>,
     pub(super) config_maps: Store<ConfigMap>,
     pub(super) pods: Store<Pod>,
-    pub(super) sidecars: Mutex<Sidecars>,
+    pub(super) sidecars: Mutex<SidecarTracker>,
     /// The retry backoff of each policy whose last reconcile failed.
     pub(super) backoffs: Mutex<HashMap<ObjectRef<ObservedPolicy>, DefaultBackoff>>,
-    pub(super) fetch: Fetch,
-    pub(super) writer: Writer,
+    pub(super) status_client: StatusClient,
+    pub(super) writer: ApiWriter,
     pub(super) clock: Clock,
-    pub(super) metrics: Metrics,
+    pub(super) metrics: LeaderMetrics,
     /// A pod is sent here when its sidecar reports something new, so that its policies are
     /// reconciled.
-    pub(super) reported: mpsc::Sender<Vec<Arc<Pod>>>,
+    pub(super) report_tx: mpsc::Sender<Vec<Arc<Pod>>>,
 }

@@ -21,35 +21,35 @@ use pawl_kit::{admin::Readiness, clock::Clock};
 
 use super::{
     ObservedPolicy,
-    apply::Writer,
-    context::Context,
-    fetch::Fetch,
+    apply::ApiWriter,
+    context::ReconcileContext,
+    fetch::StatusClient,
     pod,
-    reconcile::{reconcile, retry},
+    reconcile::{error_policy, reconcile},
     render,
-    sidecars::Sidecars,
+    sidecars::SidecarTracker,
     sweep::sweep,
     sync::sync_pod,
 };
 use crate::{
-    api::scoped,
-    metrics::Metrics,
+    api::scoped_api,
+    metrics::LeaderMetrics,
     watch::{is_deleted, watch},
 };
 
 /// The maximum number of policies that are reconciled concurrently.
-const MAX_POLICIES: u16 = 16;
+const MAX_CONCURRENT_RECONCILES: u16 = 16;
 /// The maximum number of sidecars that are polled concurrently. It is high because each poll of an
 /// unresponsive sidecar takes a full timeout.
-const MAX_PODS: u16 = 256;
+const MAX_CONCURRENT_SYNCS: u16 = 256;
 /// The capacity of the channels between the controllers.
-const BACKLOG: usize = 1024;
+const CHANNEL_CAPACITY: usize = 1024;
 /// How long changes are batched, so that a policy is not reconciled once for each of its pods. The
 /// delay also gives the kubelet time to see a new ConfigMap before the pod is annotated.
 const BATCH_PERIOD: Duration = Duration::from_millis(100);
 
 /// Reconciles policies and syncs pods while this replica is the leader.
-pub struct Controller {
+pub struct PolicyController {
     /// The client for all watches and writes.
     pub client: Client,
     /// The name of this replica, which appears in events.
@@ -57,26 +57,30 @@ pub struct Controller {
     /// The clock for measuring handover waits and for the timestamps in statuses.
     pub clock: Clock,
     /// The metrics that the controllers update.
-    pub metrics: Metrics,
+    pub metrics: LeaderMetrics,
     /// Failing watches are reported here as concerns.
     pub readiness: Readiness,
 }
 
-impl Controller {
+impl PolicyController {
     /// Watches and reconciles `namespace`, or all namespaces if it is `None`, until the future is
     /// dropped.
-    pub async fn lead(&self, namespace: Option<&str>) {
+    pub async fn run(&self, namespace: Option<&str>) {
         let client = &self.client;
         let readiness = &self.readiness;
-        let map_selector = render::selector();
-        let pod_selector = pod::selector();
+        let map_selector = render::label_selector();
+        let pod_selector = pod::label_selector();
 
         let (policies, mut policy_changes) =
-            watch(scoped(client, namespace), "", |_| {}, readiness);
-        let (maps, mut map_changes) =
-            watch(scoped(client, namespace), &map_selector, |_| {}, readiness);
+            watch(scoped_api(client, namespace), "", |_| {}, readiness);
+        let (maps, mut map_changes) = watch(
+            scoped_api(client, namespace),
+            &map_selector,
+            |_| {},
+            readiness,
+        );
         let (pods, mut pod_changes) = watch(
-            scoped(client, namespace),
+            scoped_api(client, namespace),
             &pod_selector,
             pod::trim,
             readiness,
@@ -90,16 +94,17 @@ impl Controller {
             pod_changes.next()
         );
 
-        let (report_tx, report_rx) = mpsc::channel(BACKLOG);
-        let (sync_tx, sync_rx) = mpsc::channel(BACKLOG);
-        let context = Arc::new(self.context(policies.clone(), maps, pods.clone(), report_tx));
+        let (report_tx, report_rx) = mpsc::channel(CHANNEL_CAPACITY);
+        let (sync_tx, sync_rx) = mpsc::channel(CHANNEL_CAPACITY);
+        let context =
+            Arc::new(self.create_context(policies.clone(), maps, pods.clone(), report_tx));
 
         // When a ConfigMap changes, sync the pods that mount it.
         let shared = Arc::clone(&context);
         let sender = sync_tx.clone();
         let map_changes = map_changes.then(move |maps| {
-            let pods = maps.iter().flat_map(|map| shared.pods_that_mount(map));
-            forward(sender.clone(), pods.collect(), maps)
+            let pods = maps.iter().flat_map(|map| shared.pods_mounting(map));
+            queue_sync(sender.clone(), pods.collect(), maps)
         });
 
         // When a pod changes, record the change and sync the pod.
@@ -110,28 +115,29 @@ impl Controller {
             let mut sidecars = shared.sidecars.lock();
             let now = shared.clock.now();
             for pod in &pods {
-                sidecars.note(pod, is_deleted(&shared.pods, pod), now);
+                sidecars.record_pod_change(pod, is_deleted(&shared.pods, pod), now);
             }
-            forward(sync_tx.clone(), pods.clone(), pods)
+            queue_sync(sync_tx.clone(), pods.clone(), pods)
         });
 
         let reconciles =
             runtime::Controller::for_shared_stream(policy_changes.flat_map(stream::iter), policies)
-                .owns_shared_stream(batched(map_changes))
-                .watches_shared_stream(batched(stream::select(pod_changes, report_rx)), |pod| {
-                    policies_of(&pod)
-                })
+                .owns_shared_stream(batch_changes(map_changes))
+                .watches_shared_stream(
+                    batch_changes(stream::select(pod_changes, report_rx)),
+                    |pod| referenced_policies(&pod),
+                )
                 .reconcile_all_on(stream::once(ready(())))
-                .with_config(Config::default().concurrency(MAX_POLICIES))
+                .with_config(Config::default().concurrency(MAX_CONCURRENT_RECONCILES))
                 .run(
                     reconcile,
-                    |policy, error, context| retry(&policy, error, &context),
+                    |policy, error, context| error_policy(&policy, error, &context),
                     Arc::clone(&context),
                 );
 
-        let syncs = runtime::Controller::for_shared_stream(batched(sync_rx), pods)
+        let syncs = runtime::Controller::for_shared_stream(batch_changes(sync_rx), pods)
             .reconcile_all_on(stream::once(ready(())))
-            .with_config(Config::default().concurrency(MAX_PODS))
+            .with_config(Config::default().concurrency(MAX_CONCURRENT_SYNCS))
             .run(
                 sync_pod,
                 |_, error, _| match *error {},
@@ -148,31 +154,31 @@ impl Controller {
         }
     }
 
-    fn context(
+    fn create_context(
         &self,
         policies: Store<ObservedPolicy>,
         config_maps: Store<ConfigMap>,
         pods: Store<Pod>,
-        reported: mpsc::Sender<Vec<Arc<Pod>>>,
-    ) -> Context {
-        let sidecars = Sidecars::new(pods.state().iter().map(Arc::as_ref), self.clock.now());
-        Context {
+        report_tx: mpsc::Sender<Vec<Arc<Pod>>>,
+    ) -> ReconcileContext {
+        let sidecars = SidecarTracker::new(pods.state().iter().map(Arc::as_ref), self.clock.now());
+        ReconcileContext {
             policies,
             config_maps,
             pods,
             sidecars: Mutex::new(sidecars),
             backoffs: Mutex::default(),
-            fetch: Fetch::new(),
-            writer: Writer::new(self.client.clone(), &self.instance),
+            status_client: StatusClient::new(),
+            writer: ApiWriter::new(self.client.clone(), &self.instance),
             clock: self.clock.clone(),
             metrics: self.metrics.clone(),
-            reported,
+            report_tx,
         }
     }
 }
 
 /// Queues `pods` for a sync, and then returns `changes`, which are the changes that triggered it.
-async fn forward<T>(
+async fn queue_sync<T>(
     mut sync_tx: mpsc::Sender<Vec<Arc<Pod>>>,
     pods: Vec<Arc<Pod>>,
     changes: T,
@@ -186,7 +192,7 @@ async fn forward<T>(
 ///
 /// The `debounce` option of kube's controller is not used, because its timer restarts with every
 /// change. A policy whose pods change continuously would never be reconciled.
-fn batched<T>(changes: impl Stream<Item = Vec<T>>) -> impl Stream<Item = T> {
+fn batch_changes<T>(changes: impl Stream<Item = Vec<T>>) -> impl Stream<Item = T> {
     let batches = stream::unfold(Box::pin(changes.fuse()), |mut changes| async {
         let mut batch = changes.next().await?;
         let period = tokio::time::sleep(BATCH_PERIOD);
@@ -197,9 +203,9 @@ fn batched<T>(changes: impl Stream<Item = Vec<T>>) -> impl Stream<Item = T> {
 }
 
 /// Returns references to the policies that `pod` uses.
-fn policies_of(pod: &Pod) -> Vec<ObjectRef<ObservedPolicy>> {
-    let (namespace, _) = pod::name(pod);
-    pod::policies(pod)
+fn referenced_policies(pod: &Pod) -> Vec<ObjectRef<ObservedPolicy>> {
+    let (namespace, _) = pod::namespace_and_name(pod);
+    pod::policy_names(pod)
         .into_iter()
         .map(|policy| ObjectRef::new(policy).within(namespace))
         .collect()

@@ -9,63 +9,67 @@ use pawl_crds::LockPolicy;
 
 use super::{
     ObservedPolicy,
-    apply::{ApplyError, Basis},
-    context::Context,
-    handover::{Handover, Holders, decide},
-    record::{self, Record},
+    apply::{ApplyError, ExpectedPolicy},
+    context::ReconcileContext,
+    handover::{HandoverDecision, PossibleHolders, decide},
+    record::{self, LocationRecord},
     render,
-    status::Delivery,
+    status::DeliveryOutcome,
 };
 
 /// A policy's two ConfigMaps: its location record, followed by the ConfigMap that sidecars mount.
 ///
 /// They are written in this order, so that the record exists before any sidecar can read the
 /// policy, even if this process exits between the two writes.
-type Maps = [Option<Arc<ConfigMap>>; 2];
+type PolicyConfigMaps = [Option<Arc<ConfigMap>>; 2];
 
 /// Brings the ConfigMaps of a valid policy up to date, and returns whether the policy was
 /// delivered.
 pub(super) async fn deliver(
     policy: &ObservedPolicy,
     parsed: &LockPolicy,
-    context: &Context,
-) -> Result<Delivery, ApplyError> {
+    context: &ReconcileContext,
+) -> Result<DeliveryOutcome, ApplyError> {
     let namespace = policy.namespace();
     let name = policy.name();
-    let holders = context.holders(namespace, name);
-    let names = [record::name(name), render::name(name)];
+    let holders = context.possible_holders(namespace, name);
+    let names = [record::config_map_name(name), render::config_map_name(name)];
 
     // Plan against the cache first, which needs no API calls if nothing has to change.
     let mut stored = names
         .each_ref()
         .map(|name| context.config_map(namespace, name));
     let (delivery, desired) = plan(policy, parsed, &stored, holders.clone());
-    if stored.iter().zip(&desired).all(is_current) {
+    if stored.iter().zip(&desired).all(is_up_to_date) {
         return Ok(delivery);
     }
 
     // Read the ConfigMaps from the API server and plan again. The cache may be missing a record
     // that was just written, and it never contains ConfigMaps that the operator did not create.
     for (stored, name) in stored.iter_mut().zip(&names) {
-        *stored = context.writer.read(namespace, name).await?.map(Arc::new);
+        *stored = context
+            .writer
+            .read_config_map(namespace, name)
+            .await?
+            .map(Arc::new);
     }
     let (delivery, desired) = plan(policy, parsed, &stored, holders);
 
-    let expected = Basis {
+    let expected = ExpectedPolicy {
         namespace,
         name,
         cached: Some(policy),
     };
     for pair in stored.iter().zip(&desired) {
         match pair {
-            _ if is_current(pair) => {}
+            _ if is_up_to_date(pair) => {}
             (stored, Some(desired)) => {
                 context
                     .writer
-                    .put(expected, stored.as_deref(), desired)
+                    .write_config_map(expected, stored.as_deref(), desired)
                     .await?;
             }
-            (Some(stored), None) => context.writer.remove(expected, stored).await?,
+            (Some(stored), None) => context.writer.delete_config_map(expected, stored).await?,
             (None, None) => {}
         }
     }
@@ -78,24 +82,26 @@ pub(super) async fn deliver(
 fn plan(
     policy: &ObservedPolicy,
     parsed: &LockPolicy,
-    stored: &Maps,
-    mut holders: Holders,
-) -> (Delivery, Maps) {
-    if let Some(foreign) = stored.iter().flatten().find(|map| !render::is_ours(map)) {
+    stored: &PolicyConfigMaps,
+    mut holders: PossibleHolders,
+) -> (DeliveryOutcome, PolicyConfigMaps) {
+    if let Some(foreign) = stored.iter().flatten().find(|map| !render::is_managed(map)) {
         let config_map = foreign.name_any();
-        return (Delivery::Foreign { config_map }, stored.clone());
+        return (DeliveryOutcome::NameConflict { config_map }, stored.clone());
     }
 
     let [recorded, rendered] = stored;
     // A new pod can read the ConfigMap for as long as it exists, so the wait for a handover starts
     // only once the ConfigMap has been deleted.
     if rendered.is_some() {
-        holders.quiet = Duration::ZERO;
+        holders.since_last_exit = Duration::ZERO;
     }
 
     let uid = policy.metadata.uid.as_deref().unwrap_or_default();
-    let record = recorded.as_deref().and_then(Record::read);
-    let mounted = rendered.as_deref().and_then(Record::of_rendered);
+    let record = recorded
+        .as_deref()
+        .and_then(LocationRecord::from_config_map);
+    let mounted = rendered.as_deref().and_then(LocationRecord::from_rendered);
     // Prefer a record that belongs to a different policy (another uid). Otherwise, prefer the
     // stored record to the one derived from the mounted ConfigMap.
     let earlier = record
@@ -103,28 +109,31 @@ fn plan(
         .chain(&mounted)
         .min_by_key(|earlier| earlier.uid == uid);
 
-    let to_map = |record: &Record| Arc::new(record.config_map(policy.namespace(), policy.name()));
-    match decide(uid, &parsed.spec.place(), earlier, &holders) {
-        Handover::Forbidden(reason) => (Delivery::Withheld(reason), stored.clone()),
-        Handover::Wait(wait) if earlier == record.as_ref() => {
-            (Delivery::HeldBack(wait), [recorded.clone(), None])
+    let to_map =
+        |record: &LocationRecord| Arc::new(record.to_config_map(policy.namespace(), policy.name()));
+    match decide(uid, &parsed.spec.storage_location(), earlier, &holders) {
+        HandoverDecision::Forbidden(reason) => (DeliveryOutcome::Invalid(reason), stored.clone()),
+        HandoverDecision::Wait(wait) if earlier == record.as_ref() => {
+            (DeliveryOutcome::HeldBack(wait), [recorded.clone(), None])
         }
         // The mounted ConfigMap is the only trace of the earlier policy, so write a record before
         // deleting it.
-        Handover::Wait(wait) => (Delivery::HeldBack(wait), [earlier.map(to_map), None]),
-        Handover::Allowed => {
-            let record = Record::of(policy, parsed, record.as_ref());
+        HandoverDecision::Wait(wait) => {
+            (DeliveryOutcome::HeldBack(wait), [earlier.map(to_map), None])
+        }
+        HandoverDecision::Allowed => {
+            let record = LocationRecord::for_policy(policy, parsed, record.as_ref());
             let rendered = Arc::new(render::config_map(policy));
             let maps = [record.as_ref().map(to_map), Some(rendered)];
-            (Delivery::Rendered, maps)
+            (DeliveryOutcome::Rendered, maps)
         }
     }
 }
 
 /// Returns whether a `(stored, desired)` pair of ConfigMaps needs no write.
-fn is_current(pair: (&Option<Arc<ConfigMap>>, &Option<Arc<ConfigMap>>)) -> bool {
+fn is_up_to_date(pair: (&Option<Arc<ConfigMap>>, &Option<Arc<ConfigMap>>)) -> bool {
     match pair {
-        (Some(stored), Some(desired)) => render::is_current(stored, desired),
+        (Some(stored), Some(desired)) => render::is_up_to_date(stored, desired),
         (stored, desired) => stored.is_none() && desired.is_none(),
     }
 }

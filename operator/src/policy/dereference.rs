@@ -8,8 +8,8 @@ use kube::{ResourceExt as _, runtime::reflector::ObjectRef};
 
 use super::{
     ObservedPolicy,
-    context::Context,
-    handover::Holders,
+    context::ReconcileContext,
+    handover::PossibleHolders,
     pod::{self, PodState},
     render,
     report::PolicyReport,
@@ -26,7 +26,7 @@ pub struct BoundPod {
     pub report: Option<PolicyReport>,
 }
 
-impl Context {
+impl ReconcileContext {
     /// Returns a ConfigMap from the cache, which contains only those that the operator created.
     pub(super) fn config_map(&self, namespace: &str, name: &str) -> Option<Arc<ConfigMap>> {
         self.config_maps
@@ -34,18 +34,20 @@ impl Context {
     }
 
     /// Returns the pods that reference a policy, sorted by name.
-    pub(super) fn pods_of(&self, namespace: &str, policy: &str) -> Vec<Arc<Pod>> {
-        let is_bound =
-            |pod: &Pod| pod::name(pod).0 == namespace && pod::policies(pod).contains(policy);
+    pub(super) fn pods_referencing(&self, namespace: &str, policy: &str) -> Vec<Arc<Pod>> {
+        let is_bound = |pod: &Pod| {
+            pod::namespace_and_name(pod).0 == namespace && pod::policy_names(pod).contains(policy)
+        };
         let mut pods = self.pods.state_filter(is_bound);
         pods.sort_by(|a, b| a.metadata.name.cmp(&b.metadata.name));
         pods
     }
 
     /// Returns the pods that mount `map`.
-    pub(super) fn pods_that_mount(&self, map: &ConfigMap) -> Vec<Arc<Pod>> {
+    pub(super) fn pods_mounting(&self, map: &ConfigMap) -> Vec<Arc<Pod>> {
         let namespace = map.metadata.namespace.as_deref().unwrap_or_default();
-        render::policy_of(map).map_or_else(Vec::new, |policy| self.pods_of(namespace, policy))
+        render::policy_name(map)
+            .map_or_else(Vec::new, |policy| self.pods_referencing(namespace, policy))
     }
 
     /// Returns the pods that count towards a policy's status, and whether reports are still
@@ -56,14 +58,14 @@ impl Context {
         let mut pods = Vec::new();
         let mut lacks_reports = false;
 
-        for pod in self.pods_of(policy.namespace(), policy.name()) {
+        for pod in self.pods_referencing(policy.namespace(), policy.name()) {
             let state = pod::state(&pod);
-            if let Some(sidecar) = sidecars.get(&pod).filter(|_| state != PodState::Ended) {
+            if let Some(sidecar) = sidecars.get(&pod).filter(|_| state != PodState::Terminated) {
                 lacks_reports |= sidecar.is_inherited;
                 pods.push(BoundPod {
                     name: pod.name_any(),
                     state,
-                    report: sidecar.report_on(policy.name()).cloned(),
+                    report: sidecar.policy_report(policy.name()).cloned(),
                 });
             }
         }
@@ -72,18 +74,18 @@ impl Context {
     }
 
     /// Returns the pods that may hold leases under a policy.
-    pub(super) fn holders(&self, namespace: &str, policy: &str) -> Holders {
-        let pods = self.pods_of(namespace, policy);
+    pub(super) fn possible_holders(&self, namespace: &str, policy: &str) -> PossibleHolders {
+        let pods = self.pods_referencing(namespace, policy);
         let sidecars = self.sidecars.lock();
-        let mut holders = Holders {
-            quiet: sidecars.quiet(namespace, policy, self.clock.now()),
-            ..Holders::default()
+        let mut holders = PossibleHolders {
+            since_last_exit: sidecars.time_since_last_exit(namespace, policy, self.clock.now()),
+            ..PossibleHolders::default()
         };
 
-        for pod in pods.iter().filter(|pod| pod::may_lock(pod)) {
+        for pod in pods.iter().filter(|pod| pod::may_hold_leases(pod)) {
             match sidecars.get(pod) {
-                Some(sidecar) if sidecar.report_on(policy).is_some() => {
-                    holders.using.push(pod.name_any());
+                Some(sidecar) if sidecar.policy_report(policy).is_some() => {
+                    holders.using_policy.push(pod.name_any());
                 }
                 Some(sidecar) if sidecar.is_in_sync() => {}
                 // A sidecar that is behind may have read the policy since it was last polled, so it

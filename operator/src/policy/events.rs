@@ -10,12 +10,12 @@ use pawl_crds::{
 /// The maximum length of an event's note that the API server accepts.
 const MAX_NOTE_BYTES: usize = 1024;
 /// Reasons that produce no event, because they occur in every rollout.
-const TRANSIENT: [&str; 3] = [reasons::UNKNOWN, reasons::PENDING, reasons::NO_PODS];
+const TRANSIENT_REASONS: [&str; 3] = [reasons::UNKNOWN, reasons::PENDING, reasons::NO_PODS];
 
 /// Returns the events for a status change: one for each condition that is new, has changed its
 /// status, or is still false for a different reason. `Ready` produces no event, because it is
 /// derived from the other conditions.
-pub(super) fn of(before: &LockPolicyStatus, after: &LockPolicyStatus) -> Vec<Event> {
+pub(super) fn for_status_change(before: &LockPolicyStatus, after: &LockPolicyStatus) -> Vec<Event> {
     let needs_event = |condition: &&Condition| {
         let previous = before
             .conditions
@@ -25,18 +25,20 @@ pub(super) fn of(before: &LockPolicyStatus, after: &LockPolicyStatus) -> Vec<Eve
             previous.status != condition.status
                 || (condition.status == "False" && previous.reason != condition.reason)
         });
-        is_new && condition.type_ != READY && !TRANSIENT.contains(&condition.reason.as_str())
+        is_new
+            && condition.type_ != READY
+            && !TRANSIENT_REASONS.contains(&condition.reason.as_str())
     };
 
     after
         .conditions
         .iter()
         .filter(needs_event)
-        .map(event)
+        .map(condition_event)
         .collect()
 }
 
-fn event(condition: &Condition) -> Event {
+fn condition_event(condition: &Condition) -> Event {
     let mut note = format!("{} is {}", condition.type_, condition.status);
     if !condition.message.is_empty() {
         note = format!("{note}: {}", condition.message);

@@ -10,18 +10,18 @@ use hyper_util::{
     rt::TokioExecutor,
 };
 
-use super::report::{self, Report, ReportError};
+use super::report::{self, ReportError, SidecarReport};
 
 /// The timeout of a whole request, including connecting and reading the body.
-const TIMEOUT: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum size of a response body. This is ample, because a sidecar serves at most 16
 /// policies.
-const MAX_ANSWER_BYTES: usize = 256 * 1024;
+const MAX_RESPONSE_BYTES: usize = 256 * 1024;
 
 /// An HTTP client for the sidecars' `/status` endpoint. It keeps no idle connections, because the
 /// admin server closes them. Cheap to clone.
 #[derive(Clone, Debug)]
-pub(super) struct Fetch(Client<HttpConnector, Empty<Bytes>>);
+pub(super) struct StatusClient(Client<HttpConnector, Empty<Bytes>>);
 
 /// The reason why a sidecar's status could not be fetched.
 #[derive(Debug, thiserror::Error)]
@@ -32,32 +32,32 @@ pub(super) enum FetchError {
     Status(http::StatusCode),
     #[error("the answer is incomplete or too long: {0}")]
     Body(#[source] Box<dyn std::error::Error + Send + Sync>),
-    #[error("does not answer within {} s", TIMEOUT.as_secs())]
+    #[error("does not answer within {} s", REQUEST_TIMEOUT.as_secs())]
     Timeout,
     #[error(transparent)]
     Report(#[from] ReportError),
 }
 
-impl Fetch {
+impl StatusClient {
     pub(super) fn new() -> Self {
         let mut builder = Client::builder(TokioExecutor::new());
         Self(builder.pool_max_idle_per_host(0).build_http())
     }
 
     /// Fetches the report of the pod `name`, whose sidecar listens on `address`. Cancel safe.
-    pub(super) async fn report(
+    pub(super) async fn fetch_report(
         &self,
         address: SocketAddr,
         namespace: &str,
         name: &str,
-    ) -> Result<Report, FetchError> {
-        let body = tokio::time::timeout(TIMEOUT, self.status(address))
+    ) -> Result<SidecarReport, FetchError> {
+        let body = tokio::time::timeout(REQUEST_TIMEOUT, self.get_status(address))
             .await
             .map_err(|_| FetchError::Timeout)??;
         Ok(report::parse(&body, namespace, name)?)
     }
 
-    async fn status(&self, address: SocketAddr) -> Result<Bytes, FetchError> {
+    async fn get_status(&self, address: SocketAddr) -> Result<Bytes, FetchError> {
         let request = Request::get(format!("http://{address}/status"))
             .header(header::CONNECTION, "close")
             .body(Empty::new())
@@ -72,7 +72,7 @@ impl Fetch {
             return Err(FetchError::Status(response.status()));
         }
 
-        let body = Limited::new(response.into_body(), MAX_ANSWER_BYTES);
+        let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES);
         let body = body.collect().await.map_err(FetchError::Body)?;
         Ok(body.to_bytes())
     }

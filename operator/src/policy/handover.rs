@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use pawl_crds::{ApiDuration, Purpose, StorageLocation};
 
-use super::record::Record;
+use super::record::LocationRecord;
 
 /// Whether and when a policy may be delivered to sidecars.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Handover {
+pub enum HandoverDecision {
     /// The policy may be delivered now.
     Allowed,
     /// The policy must wait until the earlier policy is no longer in use.
-    Wait(Wait),
+    Wait(HandoverWait),
     /// This version must never be delivered, because the edit would move the keys of a
     /// `Correctness` policy. The string lists the violations. The API server rejects such edits
     /// itself, unless an older version of the CRD is installed.
@@ -23,39 +23,39 @@ pub enum Handover {
 
 /// What a held-back policy is waiting for.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Wait {
+pub struct HandoverWait {
     /// The names of the pods that still use the earlier policy or do not respond.
     pub pods: Vec<String>,
     /// The time remaining until the leases of terminated pods have expired.
-    pub left: Duration,
+    pub remaining: Duration,
     /// The maximum ttl of the earlier policy, which is how long a lease can outlive its pod.
     pub max_ttl: ApiDuration,
 }
 
 /// The pods that may hold leases under any policy with a given name.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Holders {
+pub struct PossibleHolders {
     /// The pods whose sidecar reports a policy with that name.
-    pub using: Vec<String>,
+    pub using_policy: Vec<String>,
     /// The pods whose sidecar does not respond, or is behind and may have read the policy since its
     /// last report.
     pub unresponsive: Vec<String>,
     /// The time since the last possible holder terminated. It never exceeds the time since this
     /// leader first listed the pods.
-    pub quiet: Duration,
+    pub since_last_exit: Duration,
 }
 
-impl Holders {
+impl PossibleHolders {
     /// Returns what has to be waited for until no lease of the earlier policy can exist, or `None`
     /// if that is already the case.
-    pub fn wait(&self, max_ttl: ApiDuration) -> Option<Wait> {
-        let mut pods = [self.using.as_slice(), &self.unresponsive].concat();
+    pub fn required_wait(&self, max_ttl: ApiDuration) -> Option<HandoverWait> {
+        let mut pods = [self.using_policy.as_slice(), &self.unresponsive].concat();
         pods.sort();
 
-        let left = max_ttl.as_std().saturating_sub(self.quiet);
-        (!pods.is_empty() || !left.is_zero()).then_some(Wait {
+        let remaining = max_ttl.as_std().saturating_sub(self.since_last_exit);
+        (!pods.is_empty() || !remaining.is_zero()).then_some(HandoverWait {
             pods,
-            left,
+            remaining,
             max_ttl,
         })
     }
@@ -66,29 +66,29 @@ impl Holders {
 pub fn decide(
     uid: &str,
     location: &StorageLocation,
-    earlier: Option<&Record>,
-    holders: &Holders,
-) -> Handover {
+    earlier: Option<&LocationRecord>,
+    holders: &PossibleHolders,
+) -> HandoverDecision {
     let Some(earlier) = earlier else {
         // `Efficiency` policies leave no record, but sidecars that still use one report it.
-        return if location.purpose == Purpose::Correctness && !holders.using.is_empty() {
-            Handover::Wait(Wait {
-                pods: holders.using.clone(),
-                left: Duration::ZERO,
+        return if location.purpose == Purpose::Correctness && !holders.using_policy.is_empty() {
+            HandoverDecision::Wait(HandoverWait {
+                pods: holders.using_policy.clone(),
+                remaining: Duration::ZERO,
                 max_ttl: ApiDuration::default(),
             })
         } else {
-            Handover::Allowed
+            HandoverDecision::Allowed
         };
     };
 
     // This is `None` if the earlier location is unreadable.
     let violations = earlier
-        .place
+        .location
         .as_ref()
-        .map(|earlier| earlier.forbids(location));
+        .map(|earlier| earlier.change_violations(location));
     if violations.as_ref().is_some_and(Vec::is_empty) {
-        return Handover::Allowed;
+        return HandoverDecision::Allowed;
     }
 
     // The policy was edited rather than recreated, so waiting would not help.
@@ -96,15 +96,15 @@ pub fn decide(
         let messages = violations.iter().flatten().map(ToString::to_string);
         let message = messages.collect::<Vec<_>>().join("; ");
         return if message.is_empty() {
-            Handover::Allowed
+            HandoverDecision::Allowed
         } else {
-            Handover::Forbidden(message)
+            HandoverDecision::Forbidden(message)
         };
     }
 
-    match holders.wait(earlier.max_ttl) {
-        Some(wait) => Handover::Wait(wait),
-        None => Handover::Allowed,
+    match holders.required_wait(earlier.max_ttl) {
+        Some(wait) => HandoverDecision::Wait(wait),
+        None => HandoverDecision::Allowed,
     }
 }
 

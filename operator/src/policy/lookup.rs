@@ -18,45 +18,45 @@ use crate::inject::{self, Annotations};
 
 /// The timeout of a read from the API server. It must fit well within the five seconds that a whole
 /// admission review may take.
-const TIMEOUT: Duration = Duration::from_millis(1500);
+const READ_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// How long a namespace's annotations are cached, so that they are not read again for every pod.
-const MAX_AGE: Duration = Duration::from_mins(1);
+const NAMESPACE_CACHE_TTL: Duration = Duration::from_mins(1);
 
 /// Looks up policies in the watch caches, and falls back to the API server for those that a watch
 /// has not delivered yet.
-pub struct Lookup {
+pub struct ClusterLookup {
     client: Client,
-    watched: Vec<Store<ObservedPolicy>>,
+    policy_caches: Vec<Store<ObservedPolicy>>,
     clock: Clock,
     /// The cached annotations of each namespace, with the time at which they were read.
-    namespaces: Mutex<HashMap<String, (Instant, Annotations)>>,
+    namespace_cache: Mutex<HashMap<String, (Instant, Annotations)>>,
 }
 
-impl Lookup {
+impl ClusterLookup {
     /// Creates a lookup that searches `policy_caches`, which has one cache for each watched
     /// namespace.
-    pub fn new(client: Client, watched: Vec<Store<ObservedPolicy>>, clock: Clock) -> Self {
+    pub fn new(client: Client, policy_caches: Vec<Store<ObservedPolicy>>, clock: Clock) -> Self {
         Self {
             client,
-            watched,
+            policy_caches,
             clock,
-            namespaces: Mutex::default(),
+            namespace_cache: Mutex::default(),
         }
     }
 }
 
-impl inject::Policies for Lookup {
+impl inject::PolicySource for ClusterLookup {
     fn get(&self, namespace: &str, name: &str) -> Option<Arc<LockPolicy>> {
         let reference = ObjectRef::<ObservedPolicy>::new(name).within(namespace);
         let policy = self
-            .watched
+            .policy_caches
             .iter()
             .find_map(|store| store.get(&reference))?;
         parse_policy(&policy).ok()
     }
 
-    fn find<'a>(
+    fn get_or_fetch<'a>(
         &'a self,
         namespace: &'a str,
         name: &'a str,
@@ -67,24 +67,29 @@ impl inject::Policies for Lookup {
             }
 
             let api: Api<ObservedPolicy> = Api::namespaced(self.client.clone(), namespace);
-            let policy = read(api.get_opt(name)).await.inspect_err(|error| {
-                tracing::warn!(namespace, policy = name, error, "failed to read a policy");
-            });
+            let policy = read_with_timeout(api.get_opt(name))
+                .await
+                .inspect_err(|error| {
+                    tracing::warn!(namespace, policy = name, error, "failed to read a policy");
+                });
             parse_policy(&policy.ok()??).ok()
         })
     }
 
-    fn annotations<'a>(&'a self, namespace: &'a str) -> BoxFuture<'a, Option<Annotations>> {
+    fn namespace_annotations<'a>(
+        &'a self,
+        namespace: &'a str,
+    ) -> BoxFuture<'a, Option<Annotations>> {
         Box::pin(async move {
             let now = self.clock.now();
-            let is_fresh = |read_at: &Instant| now.saturating_since(*read_at) < MAX_AGE;
-            let cached = self.namespaces.lock().get(namespace).cloned();
+            let is_fresh = |read_at: &Instant| now.saturating_since(*read_at) < NAMESPACE_CACHE_TTL;
+            let cached = self.namespace_cache.lock().get(namespace).cloned();
             if let Some((_, annotations)) = cached.filter(|(read_at, _)| is_fresh(read_at)) {
                 return Some(annotations);
             }
 
             let api: Api<Namespace> = Api::all(self.client.clone());
-            let result = read(api.get_metadata(namespace))
+            let result = read_with_timeout(api.get_metadata(namespace))
                 .await
                 .inspect_err(|error| {
                     tracing::warn!(
@@ -95,7 +100,7 @@ impl inject::Policies for Lookup {
                 });
             let annotations = result.ok()?.metadata.annotations.unwrap_or_default();
 
-            let mut namespaces = self.namespaces.lock();
+            let mut namespaces = self.namespace_cache.lock();
             namespaces.retain(|_, (read_at, _)| is_fresh(read_at));
             namespaces.insert(namespace.to_owned(), (now, annotations.clone()));
             Some(annotations)
@@ -103,8 +108,8 @@ impl inject::Policies for Lookup {
     }
 }
 
-async fn read<T>(request: impl Future<Output = kube::Result<T>>) -> Result<T, String> {
-    match tokio::time::timeout(TIMEOUT, request).await {
+async fn read_with_timeout<T>(request: impl Future<Output = kube::Result<T>>) -> Result<T, String> {
+    match tokio::time::timeout(READ_TIMEOUT, request).await {
         Ok(result) => result.map_err(|error| error.to_string()),
         Err(_) => Err("the API server did not answer in time".to_owned()),
     }
@@ -115,27 +120,30 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::{fixtures::FakeApi, inject::Policies as _};
+    use crate::{fixtures::FakeApi, inject::PolicySource as _};
 
     #[tokio::test]
-    async fn the_annotations_of_a_namespace_are_kept_for_a_minute() {
+    async fn namespace_annotations_are_cached_for_a_minute() {
         let (clock, clock_handle) = Clock::manual();
         let (api, client, server) = FakeApi::new(clock.clone());
         let annotated = json!({"metadata": {"annotations": {"a": "b"}}});
         api.put("/api/v1/namespaces/shop", annotated);
-        let lookup = Lookup::new(client, Vec::new(), clock);
+        let lookup = ClusterLookup::new(client, Vec::new(), clock);
 
         let reviews = async {
             for (seconds, expected_reads) in [(0, 1), (59, 0), (1, 1)] {
                 clock_handle.advance(Duration::from_secs(seconds));
-                assert_eq!(lookup.annotations("shop").await.unwrap()["a"], "b");
                 assert_eq!(
-                    api.calls().len(),
+                    lookup.namespace_annotations("shop").await.unwrap()["a"],
+                    "b"
+                );
+                assert_eq!(
+                    api.take_calls().len(),
                     expected_reads,
                     "after another {seconds} s"
                 );
             }
-            assert_eq!(lookup.annotations("bank").await, None);
+            assert_eq!(lookup.namespace_annotations("bank").await, None);
         };
 
         tokio::select! {

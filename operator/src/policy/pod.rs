@@ -17,7 +17,7 @@ use pawl_crds::names::{
 use crate::inject::is_mesh_container;
 
 /// The termination grace period of a pod that does not set one.
-const USUAL_GRACE_PERIOD: Duration = Duration::from_secs(30);
+const DEFAULT_GRACE_PERIOD: Duration = Duration::from_secs(30);
 /// How long a kubelet may take to notice a deletion and to kill the containers once their grace
 /// period has elapsed.
 const KUBELET_DELAY: Duration = Duration::from_secs(10);
@@ -33,17 +33,17 @@ pub enum PodState {
     Running(SocketAddr),
     /// The pod's containers have terminated, or the pod is being deleted. It no longer counts
     /// towards the status of its policies.
-    Ended,
+    Terminated,
 }
 
 /// Returns the label selector for the pods that opt in to injection.
-pub fn selector() -> String {
+pub fn label_selector() -> String {
     format!("{}=true", labels::INJECT)
 }
 
 /// Returns the names of the policies that a pod references, up to [`MAX_POLICIES_PER_POD`]. The
 /// webhook rejects longer lists, but it does not see every pod.
-pub fn policies(pod: &Pod) -> BTreeSet<&str> {
+pub fn policy_names(pod: &Pod) -> BTreeSet<&str> {
     let names = annotation(pod, annotations::POLICIES).unwrap_or_default();
     names
         .split(',')
@@ -55,8 +55,8 @@ pub fn policies(pod: &Pod) -> BTreeSet<&str> {
 
 /// Derives a pod's state from its deletion timestamp, phase, containers and IP address.
 pub fn state(pod: &Pod) -> PodState {
-    if pod.metadata.deletion_timestamp.is_some() || has_ended(pod) {
-        return PodState::Ended;
+    if pod.metadata.deletion_timestamp.is_some() || has_terminated(pod) {
+        return PodState::Terminated;
     }
     if !has_sidecar(pod) {
         return PodState::NoSidecar;
@@ -72,16 +72,16 @@ pub fn state(pod: &Pod) -> PodState {
 
 /// Returns whether the pod's sidecar may hold leases. This is the case from when the pod has a node
 /// or an IP address until all of its containers have terminated, even while it is being deleted.
-pub fn may_lock(pod: &Pod) -> bool {
+pub fn may_hold_leases(pod: &Pod) -> bool {
     let spec = pod.spec.as_ref();
     let status = pod.status.as_ref();
     let has_node = spec.is_some_and(|spec| spec.node_name.is_some());
     let has_address = status.is_some_and(|status| status.pod_ip.is_some());
-    (has_node || has_address) && has_sidecar(pod) && !has_ended(pod)
+    (has_node || has_address) && has_sidecar(pod) && !has_terminated(pod)
 }
 
 /// Returns whether all containers have terminated and will not be restarted.
-pub fn has_ended(pod: &Pod) -> bool {
+pub fn has_terminated(pod: &Pod) -> bool {
     let status = pod.status.as_ref();
     let phase = status.and_then(|status| status.phase.as_deref());
     matches!(phase, Some("Succeeded" | "Failed"))
@@ -92,8 +92,8 @@ pub fn has_ended(pod: &Pod) -> bool {
 /// This is the start time of the oldest running container that may use the sidecar. If none is
 /// running, it is the time at which the last one exited. Returns `None` unless at least one of
 /// these containers has been restarted or is waiting for a restart.
-pub fn restarted(pod: &Pod) -> Option<String> {
-    let containers: Vec<_> = callers(pod.status.as_ref()?).collect();
+pub fn restart_time(pod: &Pod) -> Option<String> {
+    let containers: Vec<_> = application_containers(pod.status.as_ref()?).collect();
     if !containers.iter().any(|container| was_restarted(container)) {
         return None;
     }
@@ -107,7 +107,7 @@ pub fn restarted(pod: &Pod) -> Option<String> {
     let current_exits = states().filter_map(|state| state.terminated.as_ref());
     let previous_exits = containers
         .iter()
-        .filter_map(|container| last_end(container));
+        .filter_map(|container| last_termination(container));
     let exit_times = current_exits
         .chain(previous_exits)
         .filter_map(|exit| exit.finished_at.as_ref());
@@ -118,7 +118,7 @@ pub fn restarted(pod: &Pod) -> Option<String> {
 
 /// Returns the statuses of the containers that may use the sidecar, which are all except the
 /// sidecar itself and those of service meshes.
-fn callers(status: &PodStatus) -> impl Iterator<Item = &ContainerStatus> {
+fn application_containers(status: &PodStatus) -> impl Iterator<Item = &ContainerStatus> {
     let lists = [
         &status.init_container_statuses,
         &status.container_statuses,
@@ -130,11 +130,11 @@ fn callers(status: &PodStatus) -> impl Iterator<Item = &ContainerStatus> {
 }
 
 fn was_restarted(container: &ContainerStatus) -> bool {
-    last_end(container).is_some()
+    last_termination(container).is_some()
 }
 
 /// Returns how the container's previous run terminated, if there was one.
-fn last_end(container: &ContainerStatus) -> Option<&ContainerStateTerminated> {
+fn last_termination(container: &ContainerStatus) -> Option<&ContainerStateTerminated> {
     container.last_state.as_ref()?.terminated.as_ref()
 }
 
@@ -143,8 +143,8 @@ fn last_end(container: &ContainerStatus) -> Option<&ContainerStateTerminated> {
 /// Normally the pod object is removed only after its containers have terminated.
 /// `kubectl delete --force` removes it earlier, and the kubelet then still gives the containers
 /// their grace period.
-pub fn linger(pod: &Pod) -> Duration {
-    if has_ended(pod) {
+pub fn max_runtime_after_deletion(pod: &Pod) -> Duration {
+    if has_terminated(pod) {
         return Duration::ZERO;
     }
 
@@ -153,12 +153,12 @@ pub fn linger(pod: &Pod) -> Duration {
         .as_ref()
         .and_then(|spec| spec.termination_grace_period_seconds)
         .and_then(|seconds| u64::try_from(seconds).ok());
-    let grace_period = seconds.map_or(USUAL_GRACE_PERIOD, Duration::from_secs);
+    let grace_period = seconds.map_or(DEFAULT_GRACE_PERIOD, Duration::from_secs);
     grace_period.saturating_add(KUBELET_DELAY)
 }
 
 /// Returns the pod's namespace and name, which are never empty for a pod from the API server.
-pub fn name(pod: &Pod) -> (&str, &str) {
+pub fn namespace_and_name(pod: &Pod) -> (&str, &str) {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     (namespace, pod.metadata.name.as_deref().unwrap_or_default())
 }
@@ -173,7 +173,7 @@ pub fn trim(pod: &mut Pod) {
     let needed_annotations = [
         annotations::POLICIES,
         annotations::ADMIN_PORT,
-        annotations::POLICY_SUM,
+        annotations::POLICY_CHECKSUM,
         annotations::RESTARTED,
     ];
     pod.metadata.labels = None;
@@ -201,8 +201,8 @@ pub fn trim(pod: &mut Pod) {
 
     pod.status = pod.status.take().map(|status| {
         // `restart_time` needs the container statuses, but only after a restart.
-        let is_restarted = callers(&status).any(was_restarted);
-        let containers = is_restarted.then(|| callers(&status).cloned().collect());
+        let is_restarted = application_containers(&status).any(was_restarted);
+        let containers = is_restarted.then(|| application_containers(&status).cloned().collect());
         PodStatus {
             container_statuses: containers,
             phase: status.phase,

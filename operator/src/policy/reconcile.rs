@@ -3,48 +3,52 @@
 use std::{sync::Arc, time::Duration};
 
 use kube::runtime::{controller::Action, reflector::ObjectRef};
-use pawl_crds::Chosen;
+use pawl_crds::SelectedBackend;
 use rand::RngExt as _;
 
 use super::{
     ObservedPolicy,
     apply::ApplyError,
-    context::Context,
+    context::ReconcileContext,
     deliver::deliver,
     events,
-    status::{self, Delivery},
+    status::{self, DeliveryOutcome},
     validate::validate,
 };
 
 /// How often a policy is reconciled when nothing has changed. Jitter shortens each interval by up
 /// to 10%.
-const RESYNC: Duration = Duration::from_mins(10);
+const RESYNC_INTERVAL: Duration = Duration::from_mins(10);
 
 /// Reconciles a policy, and returns when to requeue it.
 pub(super) async fn reconcile(
     policy: Arc<ObservedPolicy>,
-    context: Arc<Context>,
+    context: Arc<ReconcileContext>,
 ) -> Result<Action, ApplyError> {
     let start = context.clock.now();
-    let result = update(&policy, &context).await;
+    let result = update_objects(&policy, &context).await;
     let elapsed = context.clock.now().saturating_since(start);
     let label = result.as_ref().map_or_else(ApplyError::category, |_| "ok");
-    context.metrics.reconciled(label, elapsed);
+    context.metrics.record_reconcile(label, elapsed);
 
-    let requeue_after = result?.unwrap_or(RESYNC);
+    let requeue_after = result?.unwrap_or(RESYNC_INTERVAL);
     let reference = ObjectRef::from_obj(&*policy);
     context.backoffs.lock().remove(&reference);
 
-    let resync = RESYNC.mul_f64(rand::rng().random_range(0.9..=1.0));
+    let resync = RESYNC_INTERVAL.mul_f64(rand::rng().random_range(0.9..=1.0));
     Ok(Action::requeue(requeue_after.min(resync)))
 }
 
 /// Returns when to retry a failed reconcile. After a conflict, the watch delivers the newer version
 /// and triggers a reconcile, so the retry is only a fallback.
-pub(super) fn retry(policy: &ObservedPolicy, error: &ApplyError, context: &Context) -> Action {
+pub(super) fn error_policy(
+    policy: &ObservedPolicy,
+    error: &ApplyError,
+    context: &ReconcileContext,
+) -> Action {
     let mut backoffs = context.backoffs.lock();
     let backoff = backoffs.entry(ObjectRef::from_obj(policy)).or_default();
-    let delay = backoff.next().unwrap_or(RESYNC);
+    let delay = backoff.next().unwrap_or(RESYNC_INTERVAL);
 
     if !error.is_stale() {
         tracing::warn!(
@@ -57,9 +61,9 @@ pub(super) fn retry(policy: &ObservedPolicy, error: &ApplyError, context: &Conte
 
 /// Writes the ConfigMaps and the status. Returns the remaining wait if the policy is held back only
 /// until old leases have expired.
-async fn update(
+async fn update_objects(
     policy: &ObservedPolicy,
-    context: &Context,
+    context: &ReconcileContext,
 ) -> Result<Option<Duration>, ApplyError> {
     if policy.metadata.deletion_timestamp.is_some() {
         return Ok(None);
@@ -67,10 +71,10 @@ async fn update(
 
     let (backend, delivery) = match validate(policy) {
         Ok(parsed) => (
-            parsed.spec.backend.chosen().map(Chosen::kind),
+            parsed.spec.backend.selected().map(SelectedBackend::kind),
             deliver(policy, &parsed, context).await?,
         ),
-        Err(reason) => (None, Delivery::Withheld(reason)),
+        Err(reason) => (None, DeliveryOutcome::Invalid(reason)),
     };
 
     let (pods, lacks_reports) = context.bound_pods(policy);
@@ -81,14 +85,14 @@ async fn update(
     // wrote for this generation.
     let keeps_status = lacks_reports && before.observed_generation == after.observed_generation;
 
-    if !keeps_status && !status::is_same(&before, &after) {
-        context.writer.status(policy, &after).await?;
-        let events = events::of(&before, &after);
-        context.writer.events(policy, events).await;
+    if !keeps_status && !status::is_equivalent(&before, &after) {
+        context.writer.write_status(policy, &after).await?;
+        let events = events::for_status_change(&before, &after);
+        context.writer.publish_events(policy, events).await;
     }
 
     Ok(match delivery {
-        Delivery::HeldBack(wait) if wait.pods.is_empty() => Some(wait.left),
+        DeliveryOutcome::HeldBack(wait) if wait.pods.is_empty() => Some(wait.remaining),
         _ => None,
     })
 }

@@ -16,38 +16,38 @@ use super::{ObservedPolicy, render};
 
 /// The suffix of a record's name. Policy names cannot contain a dot, so a record never collides
 /// with the ConfigMap of another policy.
-const SUFFIX: &str = ".place";
+const NAME_SUFFIX: &str = ".place";
 
 /// Describes the last policy with a given name that was delivered to sidecars.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Record {
+pub struct LocationRecord {
     /// The policy's uid, which changes when a policy is recreated with the same name.
     pub uid: String,
     /// Where the policy stores its keys, or `None` if a newer operator wrote a format that this one
     /// cannot read.
-    pub place: Option<StorageLocation>,
+    pub location: Option<StorageLocation>,
     /// The maximum ttl that a lease of the policy can have.
     pub max_ttl: ApiDuration,
 }
 
 /// Returns the name of the ConfigMap that stores a policy's record.
-pub fn name(policy: &str) -> String {
-    format!("{}{SUFFIX}", render::name(policy))
+pub fn config_map_name(policy: &str) -> String {
+    format!("{}{NAME_SUFFIX}", render::config_map_name(policy))
 }
 
 /// Returns the name of the policy that `map` is the record of, or `None` if `map` is not a record.
-pub fn policy_of(map: &ConfigMap) -> Option<&str> {
+pub fn policy_name(map: &ConfigMap) -> Option<&str> {
     let policy = map.metadata.labels.as_ref()?.get(labels::POLICY)?;
-    (map.metadata.name.as_deref() == Some(name(policy).as_str())).then_some(policy)
+    (map.metadata.name.as_deref() == Some(config_map_name(policy).as_str())).then_some(policy)
 }
 
-impl Record {
+impl LocationRecord {
     /// Builds the record for a policy that is being delivered. Returns `None` unless its purpose is
     /// `Correctness`.
     ///
     /// `previous` is the existing record. If it belongs to the same policy and has a longer maximum
     /// ttl, that ttl is kept, because existing leases may still use it.
-    pub fn of(
+    pub fn for_policy(
         observed: &ObservedPolicy,
         policy: &LockPolicy,
         previous: Option<&Self>,
@@ -59,7 +59,7 @@ impl Record {
 
         (policy.spec.purpose == Purpose::Correctness).then(|| Self {
             uid,
-            place: Some(policy.spec.place()),
+            location: Some(policy.spec.storage_location()),
             max_ttl: policy
                 .spec
                 .lease
@@ -70,36 +70,36 @@ impl Record {
 
     /// Derives a record from the ConfigMap that sidecars mount. This covers the policies that have
     /// no stored record, because their purpose was `Efficiency` or an older operator rendered them.
-    pub fn of_rendered(map: &ConfigMap) -> Option<Self> {
+    pub fn from_rendered(map: &ConfigMap) -> Option<Self> {
         let policy = pawl_crds::parse(map.data.as_ref()?.values().next()?).ok()?;
         Some(Self {
-            uid: render::owner(map)?.to_owned(),
-            place: Some(policy.spec.place()),
+            uid: render::owner_uid(map)?.to_owned(),
+            location: Some(policy.spec.storage_location()),
             max_ttl: policy.spec.lease.max_ttl,
         })
     }
 
     /// Parses a stored record. Returns `None` if the uid or the maximum ttl is missing or
     /// malformed.
-    pub fn read(map: &ConfigMap) -> Option<Self> {
+    pub fn from_config_map(map: &ConfigMap) -> Option<Self> {
         let field = |name: &str| map.data.as_ref()?.get(name).map(String::as_str);
         Some(Self {
             uid: field("uid")?.to_owned(),
-            place: field("place").and_then(|json| serde_json::from_str(json).ok()),
+            location: field("place").and_then(|json| serde_json::from_str(json).ok()),
             max_ttl: field("maxTtl")?.parse().ok()?,
         })
     }
 
     /// Returns the ConfigMap that stores this record.
-    pub fn config_map(&self, namespace: &str, policy: &str) -> ConfigMap {
-        let location = serde_json::to_string(&self.place)
+    pub fn to_config_map(&self, namespace: &str, policy: &str) -> ConfigMap {
+        let location = serde_json::to_string(&self.location)
             .expect("a storage location always serializes to JSON");
         let data = [
             ("uid".to_owned(), self.uid.clone()),
             ("place".to_owned(), location),
             ("maxTtl".to_owned(), self.max_ttl.to_string()),
         ];
-        render::labelled(name(policy), namespace, policy, data.into())
+        render::labeled_config_map(config_map_name(policy), namespace, policy, data.into())
     }
 }
 

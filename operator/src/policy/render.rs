@@ -11,25 +11,25 @@ use super::ObservedPolicy;
 
 /// Returns the name of a policy's ConfigMap. It has at most 75 characters, because a policy's name
 /// has at most 63.
-pub fn name(policy: &str) -> String {
+pub fn config_map_name(policy: &str) -> String {
     format!("pawl-policy-{policy}")
 }
 
 /// Returns the label selector for the ConfigMaps that the operator manages.
-pub fn selector() -> String {
+pub fn label_selector() -> String {
     format!("{}={FIELD_MANAGER}", labels::MANAGED_BY)
 }
 
 /// Returns whether `map` is labeled as managed by the operator.
-pub fn is_ours(map: &ConfigMap) -> bool {
+pub fn is_managed(map: &ConfigMap) -> bool {
     map.labels().get(labels::MANAGED_BY).map(String::as_str) == Some(FIELD_MANAGER)
 }
 
 /// Returns the name of the policy that `map` was rendered from, or `None` if it is not a ConfigMap
 /// that the operator rendered.
-pub fn policy_of(map: &ConfigMap) -> Option<&str> {
+pub fn policy_name(map: &ConfigMap) -> Option<&str> {
     let policy = map.labels().get(labels::POLICY)?;
-    (is_ours(map) && map.name_any() == name(policy)).then_some(policy)
+    (is_managed(map) && map.name_any() == config_map_name(policy)).then_some(policy)
 }
 
 /// Renders the ConfigMap for a policy. It contains a single file, `<policy>.yaml`.
@@ -37,8 +37,8 @@ pub fn config_map(policy: &ObservedPolicy) -> ConfigMap {
     let document = serde_yaml::to_string(&policy.document())
         .expect("JSON with string keys always serializes to YAML");
     let data = [(format!("{}.yaml", policy.name()), document)];
-    let mut map = labelled(
-        name(policy.name()),
+    let mut map = labeled_config_map(
+        config_map_name(policy.name()),
         policy.namespace(),
         policy.name(),
         data.into(),
@@ -51,7 +51,7 @@ pub fn config_map(policy: &ObservedPolicy) -> ConfigMap {
 }
 
 /// Builds a ConfigMap with the labels that identify the operator and `policy`.
-pub fn labelled(
+pub fn labeled_config_map(
     name: String,
     namespace: &str,
     policy: &str,
@@ -77,7 +77,7 @@ pub fn labelled(
 
 /// Returns whether `existing` has the data, owners and labels of `desired`. Additional labels are
 /// ignored.
-pub fn is_current(existing: &ConfigMap, desired: &ConfigMap) -> bool {
+pub fn is_up_to_date(existing: &ConfigMap, desired: &ConfigMap) -> bool {
     let has_label = |(name, value)| existing.labels().get(name) == Some(value);
     existing.data == desired.data
         && existing.owner_references() == desired.owner_references()
@@ -85,7 +85,7 @@ pub fn is_current(existing: &ConfigMap, desired: &ConfigMap) -> bool {
 }
 
 /// Returns the uid of the policy that owns `map`.
-pub fn owner(map: &ConfigMap) -> Option<&str> {
+pub fn owner_uid(map: &ConfigMap) -> Option<&str> {
     let owners = map.metadata.owner_references.as_deref()?;
     owners.first().map(|owner| owner.uid.as_str())
 }
@@ -100,7 +100,9 @@ pub fn generation(map: &ConfigMap) -> Option<i64> {
 /// Returns a checksum of the ConfigMaps of a pod's policies, as 16 hexadecimal digits. Policies
 /// without a ConfigMap are included, so the checksum changes when a ConfigMap is created or
 /// deleted.
-pub fn sum<'a>(rendered: impl IntoIterator<Item = (&'a str, Option<&'a ConfigMap>)>) -> String {
+pub fn checksum<'a>(
+    rendered: impl IntoIterator<Item = (&'a str, Option<&'a ConfigMap>)>,
+) -> String {
     let mut hasher = Sha256::new();
     let mut add = |text: &str| {
         hasher.update(text.len().to_be_bytes());

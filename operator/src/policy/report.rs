@@ -20,7 +20,7 @@ const MAX_REASON_BYTES: usize = 64;
 
 /// What one sidecar reports about the policies in its pod's namespace.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Report {
+pub struct SidecarReport {
     /// The report on each policy, keyed by policy name.
     pub policies: BTreeMap<String, PolicyReport>,
 }
@@ -29,16 +29,16 @@ pub struct Report {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PolicyReport {
     /// The newest generation that the sidecar has read.
-    pub read: Option<i64>,
+    pub read_generation: Option<i64>,
     /// The generation that the sidecar is serving. It differs from the one that was read if the
     /// sidecar has not applied that one.
-    pub served: Option<i64>,
+    pub served_generation: Option<i64>,
     /// Whether the sidecar is serving the policy, and if not, why.
     pub state: ServingState,
     /// Whether the sidecar accepted the newest generation.
-    pub accepted: Verdict,
+    pub accepted: ConditionState,
     /// Whether the sidecar can acquire locks on the policy's backend.
-    pub backend: Verdict,
+    pub backend_ready: ConditionState,
 }
 
 /// The state of a policy in a sidecar.
@@ -59,7 +59,7 @@ pub enum ServingState {
 
 /// The status, reason and message of a Kubernetes condition.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Verdict {
+pub struct ConditionState {
     /// Whether the condition is true, or `None` if its status is `Unknown`.
     pub is_true: Option<bool>,
     /// The machine-readable reason, such as `Unreachable`.
@@ -73,35 +73,35 @@ pub struct Verdict {
 pub enum ReportError {
     /// The response does not have the format of a sidecar's status.
     #[error("the answer is not a sidecar's status: {0}")]
-    Unreadable(#[from] serde_json::Error),
+    Malformed(#[from] serde_json::Error),
     /// The response came from a different pod, which has taken over the IP address.
     #[error("the address belongs to another pod")]
-    Foreign,
+    WrongPod,
 }
 
 /// The fields of the `/status` response that the operator reads.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Document {
+struct StatusDocument {
     identity: String,
-    policies: Vec<Row>,
+    policies: Vec<PolicyEntry>,
 }
 
 /// One element of `policies` in the `/status` response.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Row {
+struct PolicyEntry {
     name: String,
     namespace: String,
     generation: Option<i64>,
     observed_generation: Option<i64>,
     state: ServingState,
     #[serde(default)]
-    conditions: Vec<Condition>,
+    conditions: Vec<ReportedCondition>,
 }
 
 #[derive(Deserialize)]
-struct Condition {
+struct ReportedCondition {
     r#type: String,
     status: String,
     #[serde(default)]
@@ -115,10 +115,10 @@ struct Condition {
 ///
 /// # Errors
 /// Returns a [`ReportError`] if the response is malformed or comes from a different pod.
-pub fn parse(body: &[u8], namespace: &str, name: &str) -> Result<Report, ReportError> {
-    let document: Document = serde_json::from_slice(body)?;
+pub fn parse(body: &[u8], namespace: &str, name: &str) -> Result<SidecarReport, ReportError> {
+    let document: StatusDocument = serde_json::from_slice(body)?;
     if document.identity != name {
-        return Err(ReportError::Foreign);
+        return Err(ReportError::WrongPod);
     }
 
     let policies = document
@@ -127,32 +127,35 @@ pub fn parse(body: &[u8], namespace: &str, name: &str) -> Result<Report, ReportE
         .filter(|entry| entry.namespace == namespace)
         .take(MAX_POLICIES_PER_POD)
         .map(|entry| (entry.name.clone(), entry.into()));
-    Ok(Report {
+    Ok(SidecarReport {
         policies: policies.collect(),
     })
 }
 
-impl From<Row> for PolicyReport {
-    fn from(entry: Row) -> Self {
+impl From<PolicyEntry> for PolicyReport {
+    fn from(entry: PolicyEntry) -> Self {
         let condition_state = |r#type: &str| {
             let found = entry
                 .conditions
                 .iter()
                 .find(|condition| condition.r#type == r#type);
-            found.map_or_else(|| Verdict::new(None, reasons::UNKNOWN, ""), Verdict::of)
+            found.map_or_else(
+                || ConditionState::new(None, reasons::UNKNOWN, ""),
+                ConditionState::from_reported,
+            )
         };
 
         Self {
             accepted: condition_state(ACCEPTED),
-            backend: condition_state(BACKEND_READY),
-            read: entry.generation,
-            served: entry.observed_generation,
+            backend_ready: condition_state(BACKEND_READY),
+            read_generation: entry.generation,
+            served_generation: entry.observed_generation,
             state: entry.state,
         }
     }
 }
 
-impl Verdict {
+impl ConditionState {
     pub(super) fn new(is_true: Option<bool>, reason: &str, message: impl Into<String>) -> Self {
         Self {
             is_true,
@@ -162,7 +165,7 @@ impl Verdict {
     }
 
     /// Converts a condition from a sidecar, sanitizing its reason and message.
-    fn of(condition: &Condition) -> Self {
+    fn from_reported(condition: &ReportedCondition) -> Self {
         let is_true = match condition.status.as_str() {
             "True" => Some(true),
             "False" => Some(false),
@@ -170,15 +173,15 @@ impl Verdict {
         };
         Self::new(
             is_true,
-            word(&condition.reason),
-            sentence(&condition.message),
+            sanitize_reason(&condition.reason),
+            sanitize_message(&condition.message),
         )
     }
 }
 
 /// Returns `text` if it is a short alphanumeric word that the API server accepts as a condition's
 /// reason, and `Unknown` otherwise.
-fn word(text: &str) -> &str {
+fn sanitize_reason(text: &str) -> &str {
     let is_valid = text.len() <= MAX_REASON_BYTES
         && text.starts_with(|first: char| first.is_ascii_alphabetic())
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric());
@@ -186,7 +189,7 @@ fn word(text: &str) -> &str {
 }
 
 /// Removes control characters, and truncates the message to [`MAX_MESSAGE_CHARS`].
-fn sentence(text: &str) -> String {
+fn sanitize_message(text: &str) -> String {
     let printable = text.chars().filter(|character| !character.is_control());
     printable.take(MAX_MESSAGE_CHARS).collect()
 }

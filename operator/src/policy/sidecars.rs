@@ -8,7 +8,7 @@ use pawl_lock::Instant;
 
 use super::{
     pod::{self, PodState},
-    report::{PolicyReport, Report},
+    report::{PolicyReport, SidecarReport},
 };
 
 /// The upper limit of `lease.maxTtl`. Every lease expires after this long without a renewal.
@@ -16,23 +16,23 @@ const MAX_TTL: Duration = Duration::from_hours(1);
 
 /// Tracks the sidecars of all pods whose containers have not terminated.
 #[derive(Debug)]
-pub(super) struct Sidecars {
-    by_uid: HashMap<String, Sidecar>,
+pub(super) struct SidecarTracker {
+    by_uid: HashMap<String, SidecarState>,
     /// For each (namespace, policy), the time by which the last pod that may have held a lease has
     /// stopped running. It is in the future while a deleted pod is still in its grace period.
-    ended: HashMap<(String, String), Instant>,
+    last_exits: HashMap<(String, String), Instant>,
     /// When this leader first listed the pods. It knows nothing about pods that terminated earlier.
-    listed: Instant,
+    listed_at: Instant,
 }
 
 /// What the operator has learned from polling one sidecar.
 #[derive(Debug, Default)]
-pub(super) struct Sidecar {
+pub(super) struct SidecarState {
     /// The latest report. It is discarded only after two consecutive failed polls, because a
     /// briefly overloaded node must not change the conditions of its pods' policies.
-    report: Option<Report>,
+    report: Option<SidecarReport>,
     /// The number of polls that have failed since the last successful one.
-    misses: u8,
+    failed_polls: u8,
     /// When the sidecar stopped responding or fell behind the newest policies. `None` while it is
     /// in sync or has not been polled.
     pub(super) out_of_sync_since: Option<Instant>,
@@ -41,80 +41,89 @@ pub(super) struct Sidecar {
     pub(super) is_inherited: bool,
 }
 
-impl Sidecars {
+impl SidecarTracker {
     /// Creates a tracker from the initial list of pods.
-    pub(super) fn new<'a>(pods: impl Iterator<Item = &'a Pod>, listed: Instant) -> Self {
-        let initial_state = |pod: &Pod| Sidecar {
+    pub(super) fn new<'a>(pods: impl Iterator<Item = &'a Pod>, listed_at: Instant) -> Self {
+        let initial_state = |pod: &Pod| SidecarState {
             is_inherited: matches!(pod::state(pod), PodState::Running(_)),
-            ..Sidecar::default()
+            ..SidecarState::default()
         };
         let by_uid = pods
-            .filter(|pod| !pod::has_ended(pod))
+            .filter(|pod| !pod::has_terminated(pod))
             .map(|pod| (pod::uid(pod).to_owned(), initial_state(pod)))
             .collect();
 
         Self {
             by_uid,
-            ended: HashMap::new(),
-            listed,
+            last_exits: HashMap::new(),
+            listed_at,
         }
     }
 
-    pub(super) fn get(&self, pod: &Pod) -> Option<&Sidecar> {
+    pub(super) fn get(&self, pod: &Pod) -> Option<&SidecarState> {
         self.by_uid.get(pod::uid(pod))
     }
 
-    pub(super) fn get_mut(&mut self, pod: &Pod) -> Option<&mut Sidecar> {
+    pub(super) fn get_mut(&mut self, pod: &Pod) -> Option<&mut SidecarState> {
         self.by_uid.get_mut(pod::uid(pod))
     }
 
     /// Records that a pod was created, changed or deleted.
-    pub(super) fn note(&mut self, pod: &Pod, is_deleted: bool, now: Instant) {
-        if is_deleted || pod::has_ended(pod) {
-            return self.note_end(pod, now);
+    pub(super) fn record_pod_change(&mut self, pod: &Pod, is_deleted: bool, now: Instant) {
+        if is_deleted || pod::has_terminated(pod) {
+            return self.record_termination(pod, now);
         }
 
         let sidecar = self.by_uid.entry(pod::uid(pod).to_owned()).or_default();
         // A pod loses its IP address when its sandbox is recreated, which also restarts the
         // sidecar.
         if pod::state(pod) == PodState::Starting {
-            *sidecar = Sidecar::default();
+            *sidecar = SidecarState::default();
         }
     }
 
     /// Records that a pod has terminated or was deleted. Its leases may still exist on the backend,
     /// so it counts as a possible holder for each of its policies, unless its last poll succeeded
     /// and did not list that policy.
-    fn note_end(&mut self, pod: &Pod, now: Instant) {
+    fn record_termination(&mut self, pod: &Pod, now: Instant) {
         let sidecar = self.by_uid.remove(pod::uid(pod)).unwrap_or_default();
-        let may_hold = |policy: &&str| match (&sidecar.report, sidecar.misses) {
+        let may_hold = |policy: &&str| match (&sidecar.report, sidecar.failed_polls) {
             // The sidecar was never polled, so it counts unless the pod never got far enough to run
             // it.
-            (None, 0) => pod::may_lock(pod),
+            (None, 0) => pod::may_hold_leases(pod),
             (Some(report), 0) => report.policies.contains_key(*policy),
             _ => true,
         };
 
-        self.ended
+        self.last_exits
             .retain(|_, at| now.saturating_since(*at) < MAX_TTL);
 
-        for policy in pod::policies(pod).into_iter().filter(may_hold) {
-            let key = (pod::name(pod).0.to_owned(), policy.to_owned());
-            let exit_time = self.ended.entry(key).or_insert(now);
-            *exit_time = now.saturating_add(pod::linger(pod)).max(*exit_time);
+        for policy in pod::policy_names(pod).into_iter().filter(may_hold) {
+            let key = (pod::namespace_and_name(pod).0.to_owned(), policy.to_owned());
+            let exit_time = self.last_exits.entry(key).or_insert(now);
+            *exit_time = now
+                .saturating_add(pod::max_runtime_after_deletion(pod))
+                .max(*exit_time);
         }
     }
 
     /// Returns the time since the last pod that may have held a lease of the policy terminated. The
     /// result never exceeds the time since the pods were first listed.
-    pub(super) fn quiet(&self, namespace: &str, policy: &str, now: Instant) -> Duration {
-        let last_exit = self.ended.get(&(namespace.to_owned(), policy.to_owned()));
-        now.saturating_since(last_exit.copied().unwrap_or(self.listed))
+    pub(super) fn time_since_last_exit(
+        &self,
+        namespace: &str,
+        policy: &str,
+        now: Instant,
+    ) -> Duration {
+        let last_exit = self
+            .last_exits
+            .get(&(namespace.to_owned(), policy.to_owned()));
+        now.saturating_since(last_exit.copied().unwrap_or(self.listed_at))
     }
 }
 
-impl Sidecar {
-    pub(super) fn report_on(&self, policy: &str) -> Option<&PolicyReport> {
+impl SidecarState {
+    pub(super) fn policy_report(&self, policy: &str) -> Option<&PolicyReport> {
         self.report.as_ref()?.policies.get(policy)
     }
 
@@ -125,18 +134,23 @@ impl Sidecar {
 
     /// Records the result of a poll, where `report` is `None` if the poll failed. Returns whether
     /// the pod's policies need to be reconciled.
-    pub(super) fn note(&mut self, report: Option<Report>, is_in_sync: bool, now: Instant) -> bool {
+    pub(super) fn record_poll(
+        &mut self,
+        report: Option<SidecarReport>,
+        is_in_sync: bool,
+        now: Instant,
+    ) -> bool {
         // A policy that is waiting for this pod can proceed once the pod is in sync, even if the
         // report is unchanged.
         let has_caught_up = is_in_sync && !self.is_in_sync();
         self.out_of_sync_since = (!is_in_sync).then(|| self.out_of_sync_since.unwrap_or(now));
 
-        self.misses = match report {
+        self.failed_polls = match report {
             Some(_) => 0,
-            None => self.misses.saturating_add(1),
+            None => self.failed_polls.saturating_add(1),
         };
         // Tolerate a single failed poll by keeping the previous report.
-        if self.misses == 1 {
+        if self.failed_polls == 1 {
             return false;
         }
 

@@ -15,26 +15,26 @@ use pawl_kit::clock::WallTime;
 use super::{
     ObservedPolicy,
     dereference::BoundPod,
-    handover::Wait,
+    handover::HandoverWait,
     pod::PodState,
-    report::{PolicyReport, ServingState, Verdict},
+    report::{ConditionState, PolicyReport, ServingState},
 };
 
 /// The maximum number of pods that a message lists by name.
-const MAX_NAMES: usize = 3;
+const MAX_LISTED_PODS: usize = 3;
 
 /// Whether a policy was delivered to sidecars, and if not, why.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Delivery {
+pub enum DeliveryOutcome {
     /// The policy's ConfigMap is up to date.
     Rendered,
     /// The policy is invalid for the given reason, so its ConfigMap was not updated.
-    Withheld(String),
+    Invalid(String),
     /// An earlier policy with the same name may still be in use on another server.
-    HeldBack(Wait),
+    HeldBack(HandoverWait),
     /// A ConfigMap with a name that the policy needs already exists, and the operator did not
     /// create it.
-    Foreign {
+    NameConflict {
         /// The name of the conflicting ConfigMap.
         config_map: String,
     },
@@ -45,7 +45,7 @@ pub enum Delivery {
 pub fn build(
     policy: &ObservedPolicy,
     kind: Option<BackendKind>,
-    delivery: &Delivery,
+    delivery: &DeliveryOutcome,
     pods: &[BoundPod],
     now: WallTime,
 ) -> LockPolicyStatus {
@@ -53,11 +53,11 @@ pub fn build(
     let before = policy.status();
 
     let mut states = vec![
-        (ACCEPTED, accepted(delivery, pods, generation)),
-        (BACKEND_READY, backend_ready(pods)),
-        (PROPAGATED, propagated(policy, delivery, pods)),
+        (ACCEPTED, accepted_condition(delivery, pods, generation)),
+        (BACKEND_READY, backend_ready_condition(pods)),
+        (PROPAGATED, propagated_condition(policy, delivery, pods)),
     ];
-    states.push((READY, ready(&states)));
+    states.push((READY, ready_condition(&states)));
 
     LockPolicyStatus {
         observed_generation: Some(generation),
@@ -66,16 +66,16 @@ pub fn build(
             .or_else(|| before.backend.clone()),
         conditions: states
             .into_iter()
-            .map(|(r#type, state)| condition(r#type, state, &before, generation, now))
+            .map(|(r#type, state)| build_condition(r#type, state, &before, generation, now))
             .collect(),
-        pods: Some(counts(pods, generation)),
+        pods: Some(count_pods(pods, generation)),
     }
 }
 
 /// Returns whether two statuses are equal apart from their messages, which may contain a port or a
 /// time that changes with every attempt. The message of `HeldBack` is compared too, because it
 /// lists pods that a user may have to delete.
-pub fn is_same(a: &LockPolicyStatus, b: &LockPolicyStatus) -> bool {
+pub fn is_equivalent(a: &LockPolicyStatus, b: &LockPolicyStatus) -> bool {
     let significant_parts = |status: &LockPolicyStatus| -> Vec<_> {
         let summarize = |condition: &Condition| {
             let is_held_back = condition.reason == reasons::HELD_BACK;
@@ -96,64 +96,73 @@ pub fn is_same(a: &LockPolicyStatus, b: &LockPolicyStatus) -> bool {
         && significant_parts(a) == significant_parts(b)
 }
 
-fn accepted(delivery: &Delivery, pods: &[BoundPod], generation: i64) -> Verdict {
-    if let Delivery::Withheld(reason) = delivery {
-        return Verdict::new(Some(false), reasons::INVALID, reason);
+fn accepted_condition(
+    delivery: &DeliveryOutcome,
+    pods: &[BoundPod],
+    generation: i64,
+) -> ConditionState {
+    if let DeliveryOutcome::Invalid(reason) = delivery {
+        return ConditionState::new(Some(false), reasons::INVALID, reason);
     }
 
-    if let Delivery::Foreign { config_map } = delivery {
+    if let DeliveryOutcome::NameConflict { config_map } = delivery {
         let message = format!(
             "the ConfigMap {config_map} was not made by the operator, which does not overwrite it: rename or delete it"
         );
-        return Verdict::new(Some(false), reasons::CONFLICT, message);
+        return ConditionState::new(Some(false), reasons::CONFLICT, message);
     }
 
     // A sidecar that lacks the policy's Secrets can never accept this version, so this makes
     // `Accepted` false in addition to `Propagated`.
     let lacks_secret = |report: &&PolicyReport| {
-        report.read == Some(generation) && report.accepted.reason == reasons::SECRET_MISSING
+        report.read_generation == Some(generation)
+            && report.accepted.reason == reasons::SECRET_MISSING
     };
-    majority(pods, |report| &report.accepted, lacks_secret)
-        .unwrap_or_else(|| Verdict::new(Some(true), reasons::VALID, ""))
+    most_common_failure(pods, |report| &report.accepted, lacks_secret)
+        .unwrap_or_else(|| ConditionState::new(Some(true), reasons::VALID, ""))
 }
 
-fn backend_ready(pods: &[BoundPod]) -> Verdict {
-    let reports: Vec<_> = reports(pods).collect();
+fn backend_ready_condition(pods: &[BoundPod]) -> ConditionState {
+    let reports: Vec<_> = active_reports(pods).collect();
     if reports.is_empty() {
         let message = if pods.is_empty() {
             "no pod names this policy, so no sidecar has tried the backend"
         } else {
             "no sidecar has reported yet"
         };
-        return Verdict::new(None, reasons::UNKNOWN, message);
+        return ConditionState::new(None, reasons::UNKNOWN, message);
     }
 
-    if let Some(state) = majority(pods, |report| &report.backend, |_| true) {
+    if let Some(state) = most_common_failure(pods, |report| &report.backend_ready, |_| true) {
         return state;
     }
 
     if reports
         .iter()
-        .any(|(_, report)| report.backend.is_true.is_none())
+        .any(|(_, report)| report.backend_ready.is_true.is_none())
     {
-        return Verdict::new(
+        return ConditionState::new(
             None,
             reasons::UNKNOWN,
             "a sidecar has not tried the backend yet",
         );
     }
 
-    Verdict::new(
+    ConditionState::new(
         Some(true),
         reasons::CONNECTED,
         "all sidecars that report can use the backend",
     )
 }
 
-fn propagated(policy: &ObservedPolicy, delivery: &Delivery, pods: &[BoundPod]) -> Verdict {
+fn propagated_condition(
+    policy: &ObservedPolicy,
+    delivery: &DeliveryOutcome,
+    pods: &[BoundPod],
+) -> ConditionState {
     let generation = policy.generation();
-    if let Delivery::HeldBack(wait) = delivery {
-        return Verdict::new(Some(false), reasons::HELD_BACK, held_back(wait));
+    if let DeliveryOutcome::HeldBack(wait) = delivery {
+        return ConditionState::new(Some(false), reasons::HELD_BACK, held_back_message(wait));
     }
 
     let pod_names_where = |predicate: &dyn Fn(&BoundPod) -> bool| -> Vec<&str> {
@@ -162,25 +171,28 @@ fn propagated(policy: &ObservedPolicy, delivery: &Delivery, pods: &[BoundPod]) -
     };
 
     if pods.is_empty() {
-        return Verdict::new(Some(true), reasons::NO_PODS, "no pod names this policy");
+        return ConditionState::new(Some(true), reasons::NO_PODS, "no pod names this policy");
     }
 
     let missing = pod_names_where(&|pod| pod.state == PodState::NoSidecar);
     if !missing.is_empty() {
         let message = format!(
             "pods without a sidecar: {}. They were created while the webhook did not see them: delete them, so that new ones get a sidecar",
-            shown(&missing)
+            format_names(&missing)
         );
-        return Verdict::new(Some(false), reasons::SIDECAR_MISSING, message);
+        return ConditionState::new(Some(false), reasons::SIDECAR_MISSING, message);
     }
 
-    let rejected = majority(
+    let rejected = most_common_failure(
         pods,
         |report| &report.accepted,
-        |report| report.read == Some(generation) && report.served != Some(generation),
+        |report| {
+            report.read_generation == Some(generation)
+                && report.served_generation != Some(generation)
+        },
     );
-    if let Some(Verdict { message, .. }) = rejected {
-        return Verdict::new(Some(false), reasons::REJECTED, message);
+    if let Some(ConditionState { message, .. }) = rejected {
+        return ConditionState::new(Some(false), reasons::REJECTED, message);
     }
 
     let switching = pod_names_where(&|pod| {
@@ -190,7 +202,7 @@ fn propagated(policy: &ObservedPolicy, delivery: &Delivery, pods: &[BoundPod]) -
     if !switching.is_empty() {
         let mut message = format!(
             "waiting for leases on the previous backend: {}",
-            shown(&switching)
+            format_names(&switching)
         );
         // A `Correctness` policy cannot change its server, so its keys never have two holders.
         if policy.spec["purpose"] != "Correctness" {
@@ -198,12 +210,12 @@ fn propagated(policy: &ObservedPolicy, delivery: &Delivery, pods: &[BoundPod]) -
                 "; until all sidecars have switched, a key can have two holders, one at each server",
             );
         }
-        return Verdict::new(Some(false), reasons::DRAINING, message);
+        return ConditionState::new(Some(false), reasons::DRAINING, message);
     }
 
-    let behind = pod_names_where(&|pod| !is_current(pod, generation));
+    let behind = pod_names_where(&|pod| !serves_generation(pod, generation));
     if behind.is_empty() {
-        return Verdict::new(
+        return ConditionState::new(
             Some(true),
             reasons::UP_TO_DATE,
             "all bound pods serve this version",
@@ -211,16 +223,18 @@ fn propagated(policy: &ObservedPolicy, delivery: &Delivery, pods: &[BoundPod]) -
     }
 
     let message = match delivery {
-        Delivery::Rendered => format!("not served yet by: {}", shown(&behind)),
-        Delivery::Withheld(_) | Delivery::Foreign { .. } | Delivery::HeldBack(_) => {
+        DeliveryOutcome::Rendered => format!("not served yet by: {}", format_names(&behind)),
+        DeliveryOutcome::Invalid(_)
+        | DeliveryOutcome::NameConflict { .. }
+        | DeliveryOutcome::HeldBack(_) => {
             "this version is not delivered, and sidecars keep the last good one: see Accepted"
                 .to_owned()
         }
     };
-    Verdict::new(Some(false), reasons::PENDING, message)
+    ConditionState::new(Some(false), reasons::PENDING, message)
 }
 
-fn held_back(wait: &Wait) -> String {
+fn held_back_message(wait: &HandoverWait) -> String {
     let pods: Vec<_> = wait.pods.iter().map(String::as_str).collect();
     let mut message = "an earlier policy of this name kept its keys at another server, and a key must not have two holders. ".to_owned();
 
@@ -233,7 +247,7 @@ fn held_back(wait: &Wait) -> String {
     } else {
         let details = format!(
             "Waiting for pods that still use the earlier policy or do not answer: {}. Delete pods that will never answer",
-            shown(&pods)
+            format_names(&pods)
         );
         message.push_str(&details);
     }
@@ -243,31 +257,32 @@ fn held_back(wait: &Wait) -> String {
 
 /// Derives `Ready` from the other conditions. It is false if any of them is false, and otherwise
 /// unknown if any of them is unknown.
-fn ready(parts: &[(&str, Verdict)]) -> Verdict {
+fn ready_condition(parts: &[(&str, ConditionState)]) -> ConditionState {
     let first_with =
         |is_true: Option<bool>| parts.iter().find(|(_, state)| state.is_true == is_true);
-    let summary =
-        |(r#type, state): &(&str, Verdict)| format!("{type}: {}: {}", state.reason, state.message);
+    let summary = |(r#type, state): &(&str, ConditionState)| {
+        format!("{type}: {}: {}", state.reason, state.message)
+    };
 
     match (first_with(Some(false)), first_with(None)) {
-        (Some(part), _) => Verdict::new(Some(false), reasons::NOT_READY, summary(part)),
-        (None, Some(part)) => Verdict::new(None, reasons::UNKNOWN, summary(part)),
-        (None, None) => Verdict::new(Some(true), reasons::READY, ""),
+        (Some(part), _) => ConditionState::new(Some(false), reasons::NOT_READY, summary(part)),
+        (None, Some(part)) => ConditionState::new(None, reasons::UNKNOWN, summary(part)),
+        (None, None) => ConditionState::new(Some(true), reasons::READY, ""),
     }
 }
 
-fn counts(pods: &[BoundPod], generation: i64) -> PodCounts {
+fn count_pods(pods: &[BoundPod], generation: i64) -> PodCounts {
     let count = |predicate: &dyn Fn(&BoundPod) -> bool| {
         u32::try_from(pods.iter().filter(|pod| predicate(pod)).count()).unwrap_or(u32::MAX)
     };
 
     PodCounts {
         bound: count(&|_| true),
-        current: count(&|pod| is_current(pod, generation)),
+        current: count(&|pod| serves_generation(pod, generation)),
         ready: count(&|pod| {
             let report = pod.report.as_ref();
             report.is_some_and(|report| {
-                report.backend.is_true == Some(true)
+                report.backend_ready.is_true == Some(true)
                     && matches!(report.state, ServingState::Serving | ServingState::Other)
             })
         }),
@@ -275,17 +290,17 @@ fn counts(pods: &[BoundPod], generation: i64) -> PodCounts {
 }
 
 /// Returns whether the pod's sidecar has read `generation` and is serving it.
-fn is_current(pod: &BoundPod, generation: i64) -> bool {
+fn serves_generation(pod: &BoundPod, generation: i64) -> bool {
     let report = pod.report.as_ref();
     report.is_some_and(|report| {
-        report.served == Some(generation)
-            && report.read == Some(generation)
+        report.served_generation == Some(generation)
+            && report.read_generation == Some(generation)
             && matches!(report.state, ServingState::Serving | ServingState::Other)
     })
 }
 
 /// Returns each pod's name and report, skipping sidecars that report the policy as removed.
-fn reports(pods: &[BoundPod]) -> impl Iterator<Item = (&str, &PolicyReport)> {
+fn active_reports(pods: &[BoundPod]) -> impl Iterator<Item = (&str, &PolicyReport)> {
     pods.iter().filter_map(|pod| {
         let report = pod.report.as_ref()?;
         (report.state != ServingState::Removed).then_some((pod.name.as_str(), report))
@@ -298,13 +313,13 @@ fn reports(pods: &[BoundPod]) -> impl Iterator<Item = (&str, &PolicyReport)> {
 /// `select_condition` picks the condition from a report, and only the reports that pass `filter`
 /// are considered. The resulting message lists the affected pods and quotes the message of the
 /// first one.
-fn majority<'a>(
+fn most_common_failure<'a>(
     pods: &'a [BoundPod],
-    select_condition: impl Fn(&'a PolicyReport) -> &'a Verdict,
+    select_condition: impl Fn(&'a PolicyReport) -> &'a ConditionState,
     filter: impl Fn(&&PolicyReport) -> bool,
-) -> Option<Verdict> {
+) -> Option<ConditionState> {
     let mut failures_by_reason: BTreeMap<&str, Vec<(&str, &str)>> = BTreeMap::new();
-    for (pod, report) in reports(pods).filter(|(_, report)| filter(report)) {
+    for (pod, report) in active_reports(pods).filter(|(_, report)| filter(report)) {
         let state = select_condition(report);
         if state.is_true == Some(false) {
             let failure = (pod, state.message.as_str());
@@ -323,22 +338,22 @@ fn majority<'a>(
 
     let names: Vec<_> = failures.iter().map(|(pod, _)| *pod).collect();
     let (_, message) = failures.first()?;
-    let message = format!("{}: {message}", shown(&names));
-    Some(Verdict::new(Some(false), reason, message))
+    let message = format!("{}: {message}", format_names(&names));
+    Some(ConditionState::new(Some(false), reason, message))
 }
 
 /// Formats a list of pod names for a message, such as `a, b, c and 2 more`.
-fn shown(names: &[&str]) -> String {
-    let first = names.get(..MAX_NAMES).unwrap_or(names).join(", ");
-    match names.len().saturating_sub(MAX_NAMES) {
+fn format_names(names: &[&str]) -> String {
+    let first = names.get(..MAX_LISTED_PODS).unwrap_or(names).join(", ");
+    match names.len().saturating_sub(MAX_LISTED_PODS) {
         0 => first,
         more => format!("{first} and {more} more"),
     }
 }
 
-fn condition(
+fn build_condition(
     r#type: &str,
-    state: Verdict,
+    state: ConditionState,
     before: &LockPolicyStatus,
     generation: i64,
     now: WallTime,

@@ -15,21 +15,21 @@ use pawl_crds::names::annotations;
 use rand::RngExt as _;
 
 use super::{
-    context::Context,
+    context::ReconcileContext,
     pod::{self, PodState},
     render,
-    report::{Report, ServingState},
+    report::{ServingState, SidecarReport},
 };
 
 /// How often a sidecar that is in sync is polled. Jitter shortens each interval by up to 10%.
-const IN_SYNC_INTERVAL: Duration = Duration::from_secs(10);
+const IN_SYNC_POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// The maximum interval between polls of an unresponsive sidecar.
-const UNRESPONSIVE_INTERVAL: Duration = Duration::from_mins(1);
+const MAX_UNRESPONSIVE_POLL_INTERVAL: Duration = Duration::from_mins(1);
 /// The minimum interval between polls of a sidecar that is out of sync.
-const MIN_INTERVAL: Duration = Duration::from_millis(250);
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A pod that has been unresponsive for this long is touched once, because it may be missing its
 /// policies. Until then, it may still be starting.
-const START_TIMEOUT: Duration = Duration::from_secs(5);
+const STARTUP_GRACE_PERIOD: Duration = Duration::from_secs(5);
 /// A pod is touched again each time it has been behind for one of these durations.
 const TOUCH_AGAIN_AFTER: [Duration; 3] = [
     Duration::from_secs(2),
@@ -50,24 +50,37 @@ enum SyncState {
 
 /// Polls the pod's sidecar once, touches the pod if necessary, and returns when to poll again.
 /// Errors are only logged, because the next poll retries.
-pub(super) async fn sync_pod(pod: Arc<Pod>, context: Arc<Context>) -> Result<Action, Infallible> {
+pub(super) async fn sync_pod(
+    pod: Arc<Pod>,
+    context: Arc<ReconcileContext>,
+) -> Result<Action, Infallible> {
     let PodState::Running(address) = pod::state(&pod) else {
         return Ok(Action::await_change());
     };
 
     let writer = &context.writer;
-    if let Some(since) = pod::restarted(&pod) {
-        writer.annotate(&pod, annotations::RESTARTED, &since).await;
+    if let Some(since) = pod::restart_time(&pod) {
+        writer
+            .annotate_pod(&pod, annotations::RESTARTED, &since)
+            .await;
     }
 
-    let (namespace, name) = pod::name(&pod);
-    let report = context.fetch.report(address, namespace, name).await;
+    let (namespace, name) = pod::namespace_and_name(&pod);
+    let report = context
+        .status_client
+        .fetch_report(address, namespace, name)
+        .await;
     let report = report.inspect_err(|error| {
         tracing::debug!(namespace, pod = name, %error, "failed to fetch a sidecar's status");
     });
 
-    let with_config_map = |policy| (policy, context.config_map(namespace, &render::name(policy)));
-    let rendered: Vec<_> = pod::policies(&pod)
+    let with_config_map = |policy| {
+        (
+            policy,
+            context.config_map(namespace, &render::config_map_name(policy)),
+        )
+    };
+    let rendered: Vec<_> = pod::policy_names(&pod)
         .into_iter()
         .map(with_config_map)
         .collect();
@@ -76,37 +89,44 @@ pub(super) async fn sync_pod(pod: Arc<Pod>, context: Arc<Context>) -> Result<Act
     let now = context.clock.now();
     let (needs_reconcile, out_of_sync_since) = match context.sidecars.lock().get_mut(&pod) {
         Some(sidecar) => (
-            sidecar.note(report.ok(), sync_state == SyncState::InSync, now),
+            sidecar.record_poll(report.ok(), sync_state == SyncState::InSync, now),
             sidecar.out_of_sync_since,
         ),
         None => return Ok(Action::await_change()),
     };
     if needs_reconcile {
         // Sending fails only after both controllers have been dropped.
-        let _ = context.reported.clone().send(vec![Arc::clone(&pod)]).await;
+        let _ = context.report_tx.clone().send(vec![Arc::clone(&pod)]).await;
     }
 
     let Some(out_of_sync_for) = out_of_sync_since.map(|since| now.saturating_since(since)) else {
         let jitter = rand::rng().random_range(0.9..=1.0);
-        return Ok(Action::requeue(IN_SYNC_INTERVAL.mul_f64(jitter)));
+        return Ok(Action::requeue(IN_SYNC_POLL_INTERVAL.mul_f64(jitter)));
     };
 
     let maps = rendered.iter().map(|(name, map)| (*name, map.as_deref()));
-    if let Some(touch) = next_touch(&pod, sync_state, out_of_sync_for, &render::sum(maps)) {
-        writer.annotate(&pod, annotations::POLICY_SUM, &touch).await;
+    if let Some(touch) =
+        next_touch_value(&pod, sync_state, out_of_sync_for, &render::checksum(maps))
+    {
+        writer
+            .annotate_pod(&pod, annotations::POLICY_CHECKSUM, &touch)
+            .await;
     }
 
     // Poll less often the longer the sidecar has been out of sync.
     let max_interval = match sync_state {
-        SyncState::Unresponsive => UNRESPONSIVE_INTERVAL,
-        SyncState::Behind | SyncState::InSync => IN_SYNC_INTERVAL,
+        SyncState::Unresponsive => MAX_UNRESPONSIVE_POLL_INTERVAL,
+        SyncState::Behind | SyncState::InSync => IN_SYNC_POLL_INTERVAL,
     };
-    let interval = (out_of_sync_for / 2).clamp(MIN_INTERVAL, max_interval);
+    let interval = (out_of_sync_for / 2).clamp(MIN_POLL_INTERVAL, max_interval);
     Ok(Action::requeue(interval))
 }
 
 /// Compares a sidecar's report with the rendered ConfigMap of each of the pod's policies.
-fn sync_state(rendered: &[(&str, Option<Arc<ConfigMap>>)], report: Option<&Report>) -> SyncState {
+fn sync_state(
+    rendered: &[(&str, Option<Arc<ConfigMap>>)],
+    report: Option<&SidecarReport>,
+) -> SyncState {
     let Some(report) = report else {
         return SyncState::Unresponsive;
     };
@@ -117,7 +137,8 @@ fn sync_state(rendered: &[(&str, Option<Arc<ConfigMap>>)], report: Option<&Repor
             // Compare generations for equality, because they restart at 1 when a policy is
             // recreated.
             (Some(generation), Some(reported)) => {
-                reported.read != Some(generation) || reported.state == ServingState::Removed
+                reported.read_generation != Some(generation)
+                    || reported.state == ServingState::Removed
             }
             (Some(_), None) => true,
             (None, Some(reported)) => reported.state != ServingState::Removed,
@@ -135,7 +156,7 @@ fn sync_state(rendered: &[(&str, Option<Arc<ConfigMap>>)], report: Option<&Repor
 /// Returns the next value of the `pawl.dev/policy-sum` annotation, or `None` if no touch is due.
 ///
 /// The value is `<checksum>` for the first touch, and `<checksum>.<n>` for the nth repeat.
-fn next_touch(
+fn next_touch_value(
     pod: &Pod,
     sync_state: SyncState,
     out_of_sync_for: Duration,
@@ -146,11 +167,11 @@ fn next_touch(
             .iter()
             .filter(|after| out_of_sync_for >= **after)
             .count(),
-        SyncState::Unresponsive if out_of_sync_for >= START_TIMEOUT => 0,
+        SyncState::Unresponsive if out_of_sync_for >= STARTUP_GRACE_PERIOD => 0,
         SyncState::Unresponsive | SyncState::InSync => return None,
     };
 
-    let current = pod::annotation(pod, annotations::POLICY_SUM).unwrap_or_default();
+    let current = pod::annotation(pod, annotations::POLICY_CHECKSUM).unwrap_or_default();
     let (current_checksum, repeats) = current.split_once('.').unwrap_or((current, "0"));
     if current_checksum == checksum
         && repeats

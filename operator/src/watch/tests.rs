@@ -4,8 +4,8 @@ use serde_json::json;
 use super::*;
 
 #[test]
-fn a_new_list_reports_what_was_deleted_or_replaced_meanwhile() {
-    let mut watch = Watch::<Pod> {
+fn a_relist_reports_objects_that_were_deleted_or_replaced() {
+    let mut watch = CachingWatch::<Pod> {
         events: stream::empty().boxed(),
         writer: Writer::default(),
         concern: Readiness::new().concern("watch/pods"),
@@ -15,17 +15,17 @@ fn a_new_list_reports_what_was_deleted_or_replaced_meanwhile() {
     // Replays a complete list of (name, uid) pairs, and returns the reported changes as (uid,
     // is_deleted) pairs.
     let mut list = |pods: &[(&str, &str)]| {
-        assert!(watch.store(Event::Init).is_none());
+        assert!(watch.apply_event(Event::Init).is_none());
         for (name, uid) in pods {
             let pod = json!({"metadata": {"name": name, "uid": uid}});
             let listed = Event::InitApply(serde_json::from_value(pod).unwrap());
             assert!(
-                watch.store(listed).is_none(),
+                watch.apply_event(listed).is_none(),
                 "the object is not in the cache yet"
             );
         }
 
-        let changed = watch.store(Event::InitDone).unwrap().into_iter();
+        let changed = watch.apply_event(Event::InitDone).unwrap().into_iter();
         let summarize = |pod: Arc<Pod>| (pod.metadata.uid.clone(), is_deleted(&store, &pod));
         let mut changed: Vec<_> = changed.map(summarize).collect();
         changed.sort();

@@ -6,108 +6,124 @@ use std::rc::Rc;
 use pawl_lock::{Instant, Key};
 
 use super::{
-    Api,
-    body::{Body, BodyError},
-    delivery::{self, Delivery},
+    ApiState,
+    body::{BodyError, RequestBody},
+    delivery::{self, GrantDelivery},
     error::ApiError,
-    idempotency::RequestKey,
+    idempotency::IdempotencyKey,
     request::Request,
     response::Response,
-    step::Step,
-    stream::Stream,
+    step::NextStep,
+    stream::EventStream,
     view,
 };
 use crate::{
-    engine::{Keys, LeaseInfo, Policy},
+    engine::{AcquireKeys, LeaseInfo, Policy},
     transport::Socket,
 };
 
 /// The properties of a request that affect how its grant is rendered. A replayed grant uses those
 /// of the retry, not those of the original request.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Caller {
+pub(super) struct GrantContext {
     /// When the request was fully received. `waitedMs` is measured from this instant.
-    asked: Instant,
+    received_at: Instant,
     /// Whether the keys came from the body rather than from the path.
-    is_several: bool,
+    is_multi_key: bool,
 }
 
-impl Caller {
+impl GrantContext {
     /// Renders a grant as JSON, with the time that remains at this moment.
-    pub(super) fn grant(self, api: &Api, lease: &LeaseInfo) -> Vec<u8> {
-        view::grant(lease, self.is_several, self.asked, api.engine.clock().now())
+    pub(super) fn render_grant(self, api: &ApiState, lease: &LeaseInfo) -> Vec<u8> {
+        view::render_grant(
+            lease,
+            self.is_multi_key,
+            self.received_at,
+            api.engine.clock().now(),
+        )
     }
 
     /// Builds the response that delivers a grant.
-    pub(super) fn respond(self, api: &Api, lease: &LeaseInfo, delivery: Rc<Delivery>) -> Response {
+    pub(super) fn grant_response(
+        self,
+        api: &ApiState,
+        lease: &LeaseInfo,
+        delivery: Rc<GrantDelivery>,
+    ) -> Response {
         Response {
             delivery: Some(delivery),
-            ..Response::json(self.grant(api, lease))
+            ..Response::json(self.render_grant(api, lease))
         }
     }
 }
 
 /// Starts acquiring `key`, or the keys in the body if the path has no key.
-pub(super) fn begin(
-    api: &Rc<Api>,
+pub(super) fn start(
+    api: &Rc<ApiState>,
     policy: Rc<Policy>,
     key: Option<Key>,
-    body: Body,
+    body: RequestBody,
     request: &Request<'_>,
     socket: &Socket,
-) -> Result<Step, ApiError> {
-    let caller = Caller {
-        asked: api.engine.clock().now(),
-        is_several: key.is_none(),
+) -> Result<NextStep, ApiError> {
+    let context = GrantContext {
+        received_at: api.engine.clock().now(),
+        is_multi_key: key.is_none(),
     };
-    let keys = key.map(Keys::One).or(body.keys.map(Keys::Several));
+    let keys = key
+        .map(AcquireKeys::One)
+        .or(body.keys.map(AcquireKeys::Multiple));
     let keys = keys.ok_or_else(|| BodyError::missing("keys"))?;
     let process = body
         .is_bound
-        .then(|| api.processes.watch(socket))
+        .then(|| api.process_watcher.watch(socket))
         .transpose()?;
 
     let mut options = body.options;
-    options.attached = request.headers.accept.is_some_and(wants_stream);
-    if !options.attached {
-        body.stream.refuse()?;
+    options.is_attached = request.headers.accept.is_some_and(accepts_event_stream);
+    if !options.is_attached {
+        body.stream_options.ensure_unset()?;
     }
 
-    match (options.attached, RequestKey::of(request)?) {
+    match (options.is_attached, IdempotencyKey::from_request(request)?) {
         (false, None) => {
-            let waiter = api.engine.begin(&policy, keys, options)?;
-            Ok(Step::Acquire(waiter, caller, process))
+            let waiter = api.engine.begin_acquire(&policy, keys, options)?;
+            Ok(NextStep::Acquire(waiter, context, process))
         }
         // There is no need to watch the process: its exit closes the connection, which releases the
         // lease.
         (true, None) => {
-            let waiter = api.engine.begin(&policy, keys, options)?;
-            Ok(Step::Stream(Box::new(Stream::Hold(
+            let waiter = api.engine.begin_acquire(&policy, keys, options)?;
+            Ok(NextStep::Stream(Box::new(EventStream::Hold(
                 waiter,
-                caller,
-                body.stream,
+                context,
+                body.stream_options,
             ))))
         }
         (false, Some(idempotency_key)) => {
             let engine = api.engine.clone();
-            let work = |ticket| async move {
+            let work = |cache_entry| async move {
                 let id = engine.acquire(&policy, keys, options).await?.lease_id;
-                Ok((id, Some(Delivery::new(&engine, id, process, Some(ticket)))))
+                Ok((
+                    id,
+                    Some(GrantDelivery::new(&engine, id, process, Some(cache_entry))),
+                ))
             };
 
-            delivery::once(
+            delivery::run_idempotent(
                 api,
                 &idempotency_key,
                 work,
-                Step::Cancellable,
+                NextStep::Cancellable,
                 move |api, id, delivery| {
-                    let lease = api.engine.lease(&id)?;
-                    let delivery = delivery.unwrap_or_else(|| Delivery::again(&api.engine, id));
-                    Ok(caller.respond(api, &lease, delivery))
+                    let lease = api.engine.get_lease(&id)?;
+                    let delivery =
+                        delivery.unwrap_or_else(|| GrantDelivery::for_replay(&api.engine, id));
+                    Ok(context.grant_response(api, &lease, delivery))
                 },
             )
         }
-        (true, Some(_)) => Err(ApiError::Parameter(
+        (true, Some(_)) => Err(ApiError::InvalidParameter(
             "an event stream has no Idempotency-Key: the lease lives as long as its connection",
         )),
     }
@@ -115,15 +131,15 @@ pub(super) fn begin(
 
 /// Returns whether the `Accept` header requests the lease as an event stream. A weight of zero
 /// means "not acceptable" (RFC 9110, 12.4.2).
-fn wants_stream(accept: &[u8]) -> bool {
-    let is_zero = |parameter: &[u8]| match parameter {
+fn accepts_event_stream(accept: &[u8]) -> bool {
+    let is_zero_weight = |parameter: &[u8]| match parameter {
         [b'q' | b'Q', b'=', b'0', rest @ ..] => rest.iter().all(|byte| matches!(byte, b'0' | b'.')),
         _ => false,
     };
 
     accept.split(|byte| *byte == b',').any(|range| {
         let mut parts = range.split(|byte| *byte == b';').map(<[u8]>::trim_ascii);
-        let kind = parts.next().unwrap_or_default();
-        kind.eq_ignore_ascii_case(b"text/event-stream") && !parts.any(is_zero)
+        let media_type = parts.next().unwrap_or_default();
+        media_type.eq_ignore_ascii_case(b"text/event-stream") && !parts.any(is_zero_weight)
     })
 }

@@ -3,17 +3,17 @@
 
 use std::rc::Rc;
 
-use super::{Api, error::ApiError};
+use super::{ApiState, error::ApiError};
 use crate::engine::{EngineError, LeaseId, Policy};
 
-impl Api {
+impl ApiState {
     /// Looks up a policy by name, and checks the bearer token if the policy requires it.
-    pub(super) fn policy(
+    pub(super) fn authorize_policy(
         &self,
         name: &str,
         authorization: Option<&[u8]>,
     ) -> Result<Rc<Policy>, ApiError> {
-        let policy = self.engine.policy(name)?;
+        let policy = self.engine.find_policy(name)?;
         if policy.requires_token() {
             self.check_token(authorization)?;
         }
@@ -22,7 +22,7 @@ impl Api {
 
     /// Parses a lease id, and checks the bearer token if the lease's policy requires it. An unknown
     /// id needs no token, because there is nothing to protect.
-    pub(super) fn lease(
+    pub(super) fn authorize_lease(
         &self,
         id: &str,
         authorization: Option<&[u8]>,
@@ -33,12 +33,12 @@ impl Api {
         }
 
         // A caller that knows the id must have read the grant.
-        self.engine.named(&id);
+        self.engine.record_acknowledgement(&id);
         Ok(id)
     }
 
     fn check_token(&self, authorization: Option<&[u8]>) -> Result<(), ApiError> {
-        let token = self.token.as_ref().ok_or(ApiError::NoToken)?;
+        let token = self.token.as_ref().ok_or(ApiError::TokenNotConfigured)?;
         let header = authorization.map(|bytes| str::from_utf8(bytes).unwrap_or_default());
 
         let problem = match header.map(|header| header.split_once(' ')) {

@@ -11,19 +11,19 @@ use pawl_lock::{
 use serde::de::{Deserializer, MapAccess, Visitor};
 use serde_json::Value;
 
-use super::route::Verb;
+use super::route::ApiVerb;
 use crate::engine::AcquireOptions;
 
 /// The parsed body of a request. It has the fields of all verbs, but only those of the request's
 /// verb can be set.
 #[derive(PartialEq, Eq, Debug, Default)]
-pub struct Body {
+pub struct RequestBody {
     /// `ttl`, `wait`, `owner`, `mode`, `renew`, `maxHold`, `minHold` and `keep`.
     pub options: AcquireOptions,
     /// `bind`: whether the lease is released when the caller's process exits.
     pub is_bound: bool,
     /// `notice` and `events`.
-    pub stream: StreamOptions,
+    pub stream_options: StreamOptions,
     /// `keys`: the keys of a multi-key acquire.
     pub keys: Option<Vec<Key>>,
     /// `fencingToken`: the token that a fence request presents.
@@ -42,7 +42,7 @@ pub struct StreamOptions {
 impl StreamOptions {
     /// Fails if any option is set. Used for requests without a stream, where the options would have
     /// no effect.
-    pub(super) fn refuse(self) -> Result<(), BodyError> {
+    pub(super) fn ensure_unset(self) -> Result<(), BodyError> {
         let field = match self {
             Self {
                 notice: Some(_), ..
@@ -52,7 +52,7 @@ impl StreamOptions {
         };
 
         let problem = "needs the header Accept: text/event-stream";
-        Err(BodyError::Invalid(field, problem.to_owned()))
+        Err(BodyError::InvalidField(field, problem.to_owned()))
     }
 }
 
@@ -63,7 +63,7 @@ pub enum BodyError {
     #[error(
         "the body's Content-Type is not application/json; with curl, add -H 'Content-Type: application/json'"
     )]
-    MediaType,
+    UnsupportedMediaType,
     /// The body is not valid JSON.
     #[error("{0}")]
     NotJson(String),
@@ -72,20 +72,20 @@ pub enum BodyError {
     NotAnObject,
     /// The body has a field, but the verb accepts none.
     #[error("this call takes no body")]
-    Unexpected,
+    UnexpectedBody,
     /// The body has a field that the verb does not accept.
     #[error("{0:?} is not known; known are {known}", known = .1.fields().join(", "))]
-    Unknown(String, Verb),
+    UnknownField(String, ApiVerb),
     /// A field appears twice.
     #[error("{0:?} is given twice")]
-    Duplicate(&'static str),
+    DuplicateField(&'static str),
     /// A field is missing or has an invalid value. Holds the field's name and a phrase that follows
     /// it in the message, such as "is missing".
     #[error("{0} {1}; write for example {example}", example = example(.0))]
-    Invalid(&'static str, String),
+    InvalidField(&'static str, String),
 }
 
-impl Body {
+impl RequestBody {
     /// Parses the body of a request for `verb`.
     ///
     /// An empty body is equivalent to `{}`, and a `null` field counts as absent. Many clients send
@@ -93,47 +93,58 @@ impl Body {
     ///
     /// # Errors
     /// Returns a [`BodyError`] for the first problem found.
-    pub fn parse(content_type: Option<&[u8]>, bytes: &[u8], verb: Verb) -> Result<Self, BodyError> {
+    pub fn parse(
+        content_type: Option<&[u8]>,
+        bytes: &[u8],
+        verb: ApiVerb,
+    ) -> Result<Self, BodyError> {
         let mut body = Self::default();
         if bytes.is_empty() {
             return Ok(body);
         } else if !content_type.is_some_and(is_json) {
-            return Err(BodyError::MediaType);
+            return Err(BodyError::UnsupportedMediaType);
         }
 
-        let members = members(bytes)?;
-        for (at, (name, value)) in members.iter().enumerate() {
+        let members = parse_members(bytes)?;
+        for (index, (name, value)) in members.iter().enumerate() {
             let field = match verb.fields().iter().find(|field| *field == name) {
                 Some(field) => *field,
-                None if verb.fields().is_empty() => return Err(BodyError::Unexpected),
-                None => return Err(BodyError::Unknown(name.chars().take(64).collect(), verb)),
+                None if verb.fields().is_empty() => return Err(BodyError::UnexpectedBody),
+                None => {
+                    return Err(BodyError::UnknownField(
+                        name.chars().take(64).collect(),
+                        verb,
+                    ));
+                }
             };
 
-            if members[..at].iter().any(|(earlier, _)| earlier == name) {
-                return Err(BodyError::Duplicate(field));
+            if members[..index].iter().any(|(earlier, _)| earlier == name) {
+                return Err(BodyError::DuplicateField(field));
             }
 
             if !value.is_null() {
-                body.set(field, value)
-                    .map_err(|problem| BodyError::Invalid(field, problem))?;
+                body.set_field(field, value)
+                    .map_err(|problem| BodyError::InvalidField(field, problem))?;
             }
         }
         Ok(body)
     }
 
-    /// Parses and stores one field. The error is the phrase for [`BodyError::Invalid`].
-    fn set(&mut self, field: &str, value: &Value) -> Result<(), String> {
+    /// Parses and stores one field. The error is the phrase for [`BodyError::InvalidField`].
+    fn set_field(&mut self, field: &str, value: &Value) -> Result<(), String> {
         let options = &mut self.options;
         match field {
-            "ttl" => options.ttl = Some(duration(value)?),
+            "ttl" => options.ttl = Some(parse_duration(value)?),
             "wait" if value == "unlimited" => options.wait = Some(Duration::MAX),
-            "wait" => options.wait = Some(duration(value)?),
-            "maxHold" => options.max_hold = Some(duration(value)?),
-            "minHold" => options.min_hold = Some(duration(value)?),
-            "keep" => options.keep = Some(duration(value)?),
-            "owner" => options.owner = Some(Owner::try_new(text(value)?).map_err(refused)?),
+            "wait" => options.wait = Some(parse_duration(value)?),
+            "maxHold" => options.max_hold = Some(parse_duration(value)?),
+            "minHold" => options.min_hold = Some(parse_duration(value)?),
+            "keep" => options.keep = Some(parse_duration(value)?),
+            "owner" => {
+                options.owner = Some(Owner::try_new(parse_string(value)?).map_err(invalid_value)?)
+            }
             "mode" => {
-                options.mode = word(
+                options.mode = parse_choice(
                     value,
                     &[
                         ("exclusive", LockMode::Exclusive),
@@ -142,16 +153,19 @@ impl Body {
                 )?;
             }
             "renew" => {
-                options.renew = Some(word(
+                options.renew = Some(parse_choice(
                     value,
                     &[("auto", RenewMode::Auto), ("manual", RenewMode::Manual)],
                 )?);
             }
-            "bind" => self.is_bound = word(value, &[("process", true)])?,
-            "notice" => self.stream.notice = Some(duration(value)?),
-            "events" => self.stream.is_quiet = word(value, &[("all", false), ("last", true)])?,
-            "keys" => self.keys = Some(keys(value)?),
-            "fencingToken" => self.fencing_token = Some(token(value)?),
+            "bind" => self.is_bound = parse_choice(value, &[("process", true)])?,
+            "notice" => self.stream_options.notice = Some(parse_duration(value)?),
+            "events" => {
+                self.stream_options.is_quiet =
+                    parse_choice(value, &[("all", false), ("last", true)])?
+            }
+            "keys" => self.keys = Some(parse_keys(value)?),
+            "fencingToken" => self.fencing_token = Some(parse_token(value)?),
             _ => unreachable!("every field of every verb is handled above"),
         }
         Ok(())
@@ -160,7 +174,7 @@ impl Body {
 
 impl BodyError {
     pub(super) fn missing(field: &'static str) -> Self {
-        Self::Invalid(field, "is missing".to_owned())
+        Self::InvalidField(field, "is missing".to_owned())
     }
 }
 
@@ -198,10 +212,10 @@ fn is_json(content_type: &[u8]) -> bool {
 
 /// Parses a JSON object into its members, in their original order. Parsing into a [`Value`] would
 /// hide duplicate names.
-fn members(bytes: &[u8]) -> Result<Vec<(String, Value)>, BodyError> {
-    struct Members;
+fn parse_members(bytes: &[u8]) -> Result<Vec<(String, Value)>, BodyError> {
+    struct MembersVisitor;
 
-    impl<'de> Visitor<'de> for Members {
+    impl<'de> Visitor<'de> for MembersVisitor {
         type Value = Vec<(String, Value)>;
 
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -215,7 +229,7 @@ fn members(bytes: &[u8]) -> Result<Vec<(String, Value)>, BodyError> {
 
     let mut json = serde_json::Deserializer::from_slice(bytes);
     let members = json
-        .deserialize_map(Members)
+        .deserialize_map(MembersVisitor)
         .and_then(|members| json.end().map(|()| members));
 
     // Parse again to tell invalid JSON from valid JSON that is not an object.
@@ -225,29 +239,31 @@ fn members(bytes: &[u8]) -> Result<Vec<(String, Value)>, BodyError> {
     })
 }
 
-fn text(value: &Value) -> Result<&str, String> {
-    value.as_str().ok_or_else(|| mistyped(value, "a text"))
+fn parse_string(value: &Value) -> Result<&str, String> {
+    value.as_str().ok_or_else(|| type_mismatch(value, "a text"))
 }
 
-fn duration(value: &Value) -> Result<Duration, String> {
-    let duration: ApiDuration = text(value)?.parse().map_err(refused)?;
+fn parse_duration(value: &Value) -> Result<Duration, String> {
+    let duration: ApiDuration = parse_string(value)?.parse().map_err(invalid_value)?;
     Ok(duration.as_std())
 }
 
 /// Parses a string that must be one of `choices`, and returns the value paired with it.
-fn word<T: Copy>(value: &Value, words: &[(&str, T)]) -> Result<T, String> {
-    let text = text(value)?;
-    let found = words.iter().find(|(word, _)| *word == text);
+fn parse_choice<T: Copy>(value: &Value, choices: &[(&str, T)]) -> Result<T, String> {
+    let text = parse_string(value)?;
+    let found = choices.iter().find(|(name, _)| *name == text);
     found.map(|(_, meaning)| *meaning).ok_or_else(|| {
-        let words: Vec<&str> = words.iter().map(|(word, _)| *word).collect();
-        format!("is none of {}", words.join(", "))
+        let choices: Vec<&str> = choices.iter().map(|(name, _)| *name).collect();
+        format!("is none of {}", choices.join(", "))
     })
 }
 
-fn keys(value: &Value) -> Result<Vec<Key>, String> {
-    let list = value.as_array().ok_or_else(|| mistyped(value, "a list"))?;
+fn parse_keys(value: &Value) -> Result<Vec<Key>, String> {
+    let list = value
+        .as_array()
+        .ok_or_else(|| type_mismatch(value, "a list"))?;
     list.iter()
-        .map(|key| Key::try_new(text(key)?).map_err(refused))
+        .map(|key| Key::try_new(parse_string(key)?).map_err(invalid_value))
         .collect()
 }
 
@@ -258,8 +274,10 @@ fn keys(value: &Value) -> Result<Vec<Key>, String> {
     clippy::cast_sign_loss,
     reason = "every token is exact as a double, and the cast saturates to invalid tokens"
 )]
-fn token(value: &Value) -> Result<FencingToken, String> {
-    let number = value.as_f64().ok_or_else(|| mistyped(value, "a number"))?;
+fn parse_token(value: &Value) -> Result<FencingToken, String> {
+    let number = value
+        .as_f64()
+        .ok_or_else(|| type_mismatch(value, "a number"))?;
     let token = FencingToken::try_new(number as u64).ok();
     token.filter(|_| number.fract() == 0.0).ok_or_else(|| {
         let min = FencingToken::MIN.get();
@@ -268,11 +286,11 @@ fn token(value: &Value) -> Result<FencingToken, String> {
     })
 }
 
-fn refused(why: impl fmt::Display) -> String {
-    format!("is refused: {why}")
+fn invalid_value(error: impl fmt::Display) -> String {
+    format!("is refused: {error}")
 }
 
-fn mistyped(value: &Value, expected: &str) -> String {
+fn type_mismatch(value: &Value, expected: &str) -> String {
     let found = match value {
         Value::Null => "null",
         Value::Bool(_) => "a boolean",

@@ -6,28 +6,28 @@ use pawl_kit::clock::Clock;
 
 /// Caches the formatted date, so that it is formatted at most once per second.
 #[derive(Debug)]
-pub(super) struct Date {
+pub(super) struct DateCache {
     clock: Clock,
     /// The Unix time in seconds and its formatted form.
-    made: RefCell<(i64, String)>,
+    cached: RefCell<(i64, String)>,
 }
 
-impl Date {
+impl DateCache {
     pub(super) const fn new(clock: Clock) -> Self {
         Self {
             clock,
-            made: RefCell::new((i64::MIN, String::new())),
+            cached: RefCell::new((i64::MIN, String::new())),
         }
     }
 
     /// Calls `f` with the current date in the format of RFC 9110, 5.6.7.
-    pub(super) fn with<T>(&self, with: impl FnOnce(&str) -> T) -> T {
+    pub(super) fn with_current<T>(&self, f: impl FnOnce(&str) -> T) -> T {
         let wall = self.clock.wall();
-        let mut made = self.made.borrow_mut();
-        if made.0 != wall.unix_seconds() {
-            *made = (wall.unix_seconds(), wall.to_http_date());
+        let mut cached = self.cached.borrow_mut();
+        if cached.0 != wall.unix_seconds() {
+            *cached = (wall.unix_seconds(), wall.to_http_date());
         }
 
-        with(&made.1)
+        f(&cached.1)
     }
 }

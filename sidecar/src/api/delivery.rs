@@ -3,18 +3,18 @@
 use std::{cell::Cell, rc::Rc};
 
 use super::{
-    Api,
+    ApiState,
     error::ApiError,
-    idempotency::{self, Begun, Done, RequestKey},
-    process::Ended,
-    step::{Step, Verdict, Work},
+    idempotency::{self, IdempotencyKey, RequestState, WorkResult},
+    process::ProcessExit,
+    step::{HandlerResult, NextStep, ResponseFuture},
 };
-use crate::engine::{Connected, Engine, LeaseId};
+use crate::engine::{ConnectionGuard, Engine, LeaseId};
 
 /// The cached result of an idempotent request is the id of the lease that it acquired, renewed or
 /// released.
-pub(super) type Replays = idempotency::Replays<LeaseId, Delivery>;
-type Ticket = idempotency::Ticket<LeaseId, Delivery>;
+pub(super) type IdempotencyCache = idempotency::IdempotencyCache<LeaseId, GrantDelivery>;
+type EntryHandle = idempotency::EntryHandle<LeaseId, GrantDelivery>;
 
 /// A guard for a granted lease whose response has not been written yet.
 ///
@@ -22,58 +22,58 @@ type Ticket = idempotency::Ticket<LeaseId, Delivery>;
 /// has disconnected never holds a lock (invariant: Cancellation). All concurrent requests that
 /// respond with the same lease share one guard.
 #[derive(Debug)]
-pub(super) struct Delivery {
+pub(super) struct GrantDelivery {
     engine: Engine,
     lease: LeaseId,
     /// The entry that caches this grant for retries. It is removed if the grant is never delivered.
-    ticket: Option<Ticket>,
-    is_done: Cell<bool>,
+    cache_entry: Option<EntryHandle>,
+    is_delivered: Cell<bool>,
 }
 
-impl Delivery {
+impl GrantDelivery {
     /// Creates the guard for a new grant. If `process` is given, the lease is released when that
     /// process exits.
     pub(super) fn new(
         engine: &Engine,
         lease: LeaseId,
-        process: Option<Ended>,
-        ticket: Option<Ticket>,
+        process: Option<ProcessExit>,
+        cache_entry: Option<EntryHandle>,
     ) -> Rc<Self> {
-        if let Some(ended) = process {
+        if let Some(exit) = process {
             // An error means that the lease has already ended.
-            let _ = engine.release_when(&lease, ended);
+            let _ = engine.release_when(&lease, exit);
         }
 
         Rc::new(Self {
             engine: engine.clone(),
             lease,
-            ticket,
-            is_done: Cell::new(false),
+            cache_entry,
+            is_delivered: Cell::new(false),
         })
     }
 
     /// Creates the guard for a grant that an earlier request has already delivered. Dropping it
     /// does not release the lease.
-    pub(super) fn again(engine: &Engine, lease: LeaseId) -> Rc<Self> {
+    pub(super) fn for_replay(engine: &Engine, lease: LeaseId) -> Rc<Self> {
         let delivery = Self::new(engine, lease, None, None);
-        delivery.is_done.set(true);
+        delivery.is_delivered.set(true);
         delivery
     }
 
     /// Records that the response was written to `connection`, and returns the lease id.
-    pub(super) fn done(&self, connection: &Connected) -> LeaseId {
-        self.is_done.set(true);
-        self.engine.delivered(&self.lease, connection);
+    pub(super) fn mark_delivered(&self, connection: &ConnectionGuard) -> LeaseId {
+        self.is_delivered.set(true);
+        self.engine.record_delivery(&self.lease, connection);
         self.lease
     }
 }
 
-impl Drop for Delivery {
+impl Drop for GrantDelivery {
     fn drop(&mut self) {
-        if !self.is_done.get() {
-            self.engine.give_up(&self.lease);
-            if let Some(ticket) = &self.ticket {
-                ticket.forget();
+        if !self.is_delivered.get() {
+            self.engine.release_now(&self.lease);
+            if let Some(entry) = &self.cache_entry {
+                entry.forget();
             }
         }
     }
@@ -83,18 +83,20 @@ impl Drop for Delivery {
 ///
 /// `into_step` determines how this caller waits for the work. `respond` builds a separate response
 /// for each caller, so that it shows the lease's current state (invariant: Local deadlines).
-pub(super) fn once<W: Future<Output = Done<LeaseId, Delivery>> + 'static>(
-    api: &Rc<Api>,
-    key: &RequestKey<'_>,
-    work: impl FnOnce(Ticket) -> W,
-    wait: fn(Work) -> Step,
-    respond: impl FnOnce(&Api, LeaseId, Option<Rc<Delivery>>) -> Verdict + 'static,
-) -> Result<Step, ApiError> {
-    match api.replays.begin(key, work)? {
-        Begun::Done(lease, delivery) => respond(api, lease, delivery).map(Step::Done),
-        Begun::Work(work) => {
+pub(super) fn run_idempotent<W: Future<Output = WorkResult<LeaseId, GrantDelivery>> + 'static>(
+    api: &Rc<ApiState>,
+    key: &IdempotencyKey<'_>,
+    work: impl FnOnce(EntryHandle) -> W,
+    into_step: fn(ResponseFuture) -> NextStep,
+    respond: impl FnOnce(&ApiState, LeaseId, Option<Rc<GrantDelivery>>) -> HandlerResult + 'static,
+) -> Result<NextStep, ApiError> {
+    match api.idempotency_cache.start_or_join(key, work)? {
+        RequestState::Completed(lease, delivery) => {
+            respond(api, lease, delivery).map(NextStep::Respond)
+        }
+        RequestState::InFlight(work) => {
             let api = Rc::clone(api);
-            Ok(wait(Box::pin(async move {
+            Ok(into_step(Box::pin(async move {
                 let (lease, delivery) = work.await?;
                 respond(&api, lease, delivery)
             })))

@@ -25,22 +25,22 @@ use super::{error::ApiError, request::Request};
 
 /// The maximum number of cached results. In-flight requests do not count, because the connection
 /// limit bounds them.
-const MAX_OUTCOMES: usize = 10_000;
+const MAX_RESULTS: usize = 10_000;
 /// How long a result stays cached.
 const MAX_AGE: Duration = Duration::from_mins(10);
 /// The maximum length of an idempotency key, in bytes.
-const MAX_KEY: usize = 128;
+const MAX_KEY_LEN: usize = 128;
 
 /// A request's `Idempotency-Key`, with a hash of its method, path, query and body.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct RequestKey<'a> {
+pub(super) struct IdempotencyKey<'a> {
     key: &'a str,
     fingerprint: [u8; 32],
 }
 
-impl<'a> RequestKey<'a> {
+impl<'a> IdempotencyKey<'a> {
     /// Returns the request's idempotency key, or `None` if it has no such header.
-    pub(super) fn of(request: &Request<'a>) -> Result<Option<Self>, ApiError> {
+    pub(super) fn from_request(request: &Request<'a>) -> Result<Option<Self>, ApiError> {
         let Some(key) = request.headers.idempotency_key else {
             return Ok(None);
         };
@@ -60,10 +60,10 @@ impl<'a> RequestKey<'a> {
     fn try_new(key: &'a [u8], fingerprint: [u8; 32]) -> Result<Self, ApiError> {
         let is_printable = key.iter().all(|byte| matches!(byte, b' '..=b'~'));
         match str::from_utf8(key) {
-            Ok(key) if is_printable && (1..=MAX_KEY).contains(&key.len()) => {
+            Ok(key) if is_printable && (1..=MAX_KEY_LEN).contains(&key.len()) => {
                 Ok(Self { key, fingerprint })
             }
-            _ => Err(ApiError::Parameter(
+            _ => Err(ApiError::InvalidParameter(
                 "the Idempotency-Key is not 1 to 128 printable ASCII characters",
             )),
         }
@@ -72,69 +72,69 @@ impl<'a> RequestKey<'a> {
 
 /// The result that each caller of a request receives: a value `T`, and an optional guard `G`. The
 /// cache holds only a weak reference to the guard, so the callers alone keep it alive.
-pub(super) type Done<T, G> = Result<(T, Option<Rc<G>>), ApiError>;
-type Work<T, G> = LocalBoxFuture<'static, Done<T, G>>;
+pub(super) type WorkResult<T, G> = Result<(T, Option<Rc<G>>), ApiError>;
+type WorkFuture<T, G> = LocalBoxFuture<'static, WorkResult<T, G>>;
 
 /// The state of a request after [`IdempotencyCache::start_or_join`].
 #[derive(Debug)]
-pub(super) enum Begun<T, G> {
+pub(super) enum RequestState<T, G> {
     /// The work has just been started, or an earlier request is still running it.
-    Work(Shared<Work<T, G>>),
+    InFlight(Shared<WorkFuture<T, G>>),
     /// An earlier request has completed the work. The guard is present as long as an earlier caller
     /// still holds it.
-    Done(T, Option<Rc<G>>),
+    Completed(T, Option<Rc<G>>),
 }
 
 /// The in-flight requests and the cached results, by idempotency key.
 #[derive(Debug)]
-pub(super) struct Replays<T, G> {
+pub(super) struct IdempotencyCache<T, G> {
     clock: Clock,
-    table: RefCell<Table<T, G>>,
+    table: RefCell<EntryTable<T, G>>,
 }
 
 #[derive(Debug)]
-struct Table<T, G> {
-    entries: HashMap<Rc<str>, Entry<T, G>>,
+struct EntryTable<T, G> {
+    entries: HashMap<Rc<str>, CacheEntry<T, G>>,
     /// The keys of the cached results, ordered by completion time and entry id.
-    done: BTreeMap<(Instant, u64), Rc<str>>,
-    next: u64,
+    completed: BTreeMap<(Instant, u64), Rc<str>>,
+    next_id: u64,
 }
 
 #[derive(Debug)]
-struct Entry<T, G> {
+struct CacheEntry<T, G> {
     /// Distinguishes this entry from earlier and later entries with the same key.
-    number: u64,
+    id: u64,
     fingerprint: [u8; 32],
-    phase: Phase<T, G>,
+    state: EntryState<T, G>,
 }
 
 #[derive(Debug)]
-enum Phase<T, G> {
-    UnderWay(WeakShared<Work<T, G>>),
+enum EntryState<T, G> {
+    InFlight(WeakShared<WorkFuture<T, G>>),
     /// Holds the completion time, the value and the guard.
-    Done(Instant, T, Weak<G>),
+    Completed(Instant, T, Weak<G>),
 }
 
 /// A reference to one cache entry. It has no effect on a later entry that reuses the key.
 #[derive(Debug)]
-pub(super) struct Ticket<T, G> {
-    replays: Weak<Replays<T, G>>,
+pub(super) struct EntryHandle<T, G> {
+    cache: Weak<IdempotencyCache<T, G>>,
     key: Rc<str>,
-    number: u64,
+    id: u64,
 }
 
 /// Removes the entry of an in-flight request when all of its callers have dropped the work.
-struct UnderWay<T, G>(Option<Ticket<T, G>>);
+struct ForgetOnDrop<T, G>(Option<EntryHandle<T, G>>);
 
-impl<T: Clone + 'static, G: 'static> Replays<T, G> {
+impl<T: Clone + 'static, G: 'static> IdempotencyCache<T, G> {
     /// Creates an empty cache.
     pub(super) fn new(clock: Clock) -> Rc<Self> {
         Rc::new(Self {
             clock,
-            table: RefCell::new(Table {
+            table: RefCell::new(EntryTable {
                 entries: HashMap::new(),
-                done: BTreeMap::new(),
-                next: 0,
+                completed: BTreeMap::new(),
+                next_id: 0,
             }),
         })
     }
@@ -144,128 +144,129 @@ impl<T: Clone + 'static, G: 'static> Replays<T, G> {
     ///
     /// # Errors
     /// Returns [`ApiError::IdempotencyMismatch`] if the key belongs to a different request.
-    pub(super) fn begin<W>(
+    pub(super) fn start_or_join<W>(
         self: &Rc<Self>,
-        request: &RequestKey<'_>,
-        start: impl FnOnce(Ticket<T, G>) -> W,
-    ) -> Result<Begun<T, G>, ApiError>
+        request: &IdempotencyKey<'_>,
+        start: impl FnOnce(EntryHandle<T, G>) -> W,
+    ) -> Result<RequestState<T, G>, ApiError>
     where
-        W: Future<Output = Done<T, G>> + 'static,
+        W: Future<Output = WorkResult<T, G>> + 'static,
     {
         let now = self.clock.now();
         let mut table = self.table.borrow_mut();
-        table.expire(now);
+        table.evict(now);
 
         if let Some(entry) = table.entries.get(request.key) {
-            let begun = match &entry.phase {
-                Phase::UnderWay(work) => work.upgrade().map(Begun::Work),
-                Phase::Done(_, outcome, guard) => {
-                    Some(Begun::Done(outcome.clone(), guard.upgrade()))
+            let existing = match &entry.state {
+                EntryState::InFlight(work) => work.upgrade().map(RequestState::InFlight),
+                EntryState::Completed(_, value, guard) => {
+                    Some(RequestState::Completed(value.clone(), guard.upgrade()))
                 }
             };
-            match begun {
+            match existing {
                 Some(_) if entry.fingerprint != request.fingerprint => {
-                    return Err(ApiError::Mismatch);
+                    return Err(ApiError::IdempotencyMismatch);
                 }
-                Some(begun) => return Ok(begun),
+                Some(existing) => return Ok(existing),
                 None => {}
             }
         }
 
         let key: Rc<str> = request.key.into();
-        let number = table.next;
-        table.next += 1;
-        let ticket = || Ticket {
-            replays: Rc::downgrade(self),
+        let id = table.next_id;
+        table.next_id += 1;
+        let handle = || EntryHandle {
+            cache: Rc::downgrade(self),
             key: Rc::clone(&key),
-            number,
+            id,
         };
 
-        let work = start(ticket());
-        let mut under_way = UnderWay(Some(ticket()));
+        let work = start(handle());
+        let mut forget_on_drop = ForgetOnDrop(Some(handle()));
         let work = async move {
-            let done = work.await;
-            if let Some(ticket) = under_way.0.take() {
-                ticket.finish(&done);
+            let result = work.await;
+            if let Some(handle) = forget_on_drop.0.take() {
+                handle.complete(&result);
             }
-            done
+            result
         };
 
         // The cache keeps only a weak reference, so the work is dropped with its last caller.
         let work = work.boxed_local().shared();
         if let Some(weak) = work.downgrade() {
-            let entry = Entry {
-                number,
+            let entry = CacheEntry {
+                id,
                 fingerprint: request.fingerprint,
-                phase: Phase::UnderWay(weak),
+                state: EntryState::InFlight(weak),
             };
             table.entries.insert(key, entry);
         }
-        Ok(Begun::Work(work))
+        Ok(RequestState::InFlight(work))
     }
 }
 
-impl<T, G> Table<T, G> {
+impl<T, G> EntryTable<T, G> {
     /// Evicts expired results, and the oldest ones while the cache is over capacity.
-    fn expire(&mut self, now: Instant) {
-        while let Some(((at, _), _)) = self.done.first_key_value() {
-            if self.done.len() <= MAX_OUTCOMES && now.saturating_since(*at) <= MAX_AGE {
+    fn evict(&mut self, now: Instant) {
+        while let Some(((completed_at, _), _)) = self.completed.first_key_value() {
+            if self.completed.len() <= MAX_RESULTS && now.saturating_since(*completed_at) <= MAX_AGE
+            {
                 break;
             }
-            if let Some((_, key)) = self.done.pop_first() {
+            if let Some((_, key)) = self.completed.pop_first() {
                 self.entries.remove(&key);
             }
         }
     }
 }
 
-impl<T: Clone, G> Ticket<T, G> {
+impl<T: Clone, G> EntryHandle<T, G> {
     /// Caches a successful result, or removes the entry if the request failed.
-    fn finish(&self, done: &Done<T, G>) {
-        let Ok((outcome, guard)) = done else {
+    fn complete(&self, result: &WorkResult<T, G>) {
+        let Ok((value, guard)) = result else {
             return self.forget();
         };
-        let Some(replays) = self.replays.upgrade() else {
+        let Some(cache) = self.cache.upgrade() else {
             return;
         };
 
-        let now = replays.clock.now();
-        let mut table = replays.table.borrow_mut();
+        let now = cache.clock.now();
+        let mut table = cache.table.borrow_mut();
         if let Some(entry) = table.entries.get_mut(&self.key)
-            && entry.number == self.number
+            && entry.id == self.id
         {
             let guard = guard.as_ref().map(Rc::downgrade).unwrap_or_default();
-            entry.phase = Phase::Done(now, outcome.clone(), guard);
-            table.done.insert((now, self.number), Rc::clone(&self.key));
-            table.expire(now);
+            entry.state = EntryState::Completed(now, value.clone(), guard);
+            table.completed.insert((now, self.id), Rc::clone(&self.key));
+            table.evict(now);
         }
     }
 }
 
-impl<T, G> Ticket<T, G> {
+impl<T, G> EntryHandle<T, G> {
     /// Removes the entry, so that a retry runs the request again.
     pub(super) fn forget(&self) {
-        let Some(replays) = self.replays.upgrade() else {
+        let Some(cache) = self.cache.upgrade() else {
             return;
         };
 
-        let mut table = replays.table.borrow_mut();
+        let mut table = cache.table.borrow_mut();
         let entry = table.entries.get(&self.key);
-        if entry.is_some_and(|entry| entry.number == self.number)
-            && let Some(Entry {
-                phase: Phase::Done(at, ..),
+        if entry.is_some_and(|entry| entry.id == self.id)
+            && let Some(CacheEntry {
+                state: EntryState::Completed(completed_at, ..),
                 ..
             }) = table.entries.remove(&self.key)
         {
-            table.done.remove(&(at, self.number));
+            table.completed.remove(&(completed_at, self.id));
         }
     }
 }
 
-impl<T, G> Drop for UnderWay<T, G> {
+impl<T, G> Drop for ForgetOnDrop<T, G> {
     fn drop(&mut self) {
-        if let Some(ticket) = &self.0 {
-            ticket.forget();
+        if let Some(handle) = &self.0 {
+            handle.forget();
         }
     }
 }

@@ -3,20 +3,20 @@
 use std::{rc::Rc, time::Duration};
 
 use super::{
-    Api, delivery,
+    ApiState, delivery,
     error::ApiError,
-    idempotency::RequestKey,
+    idempotency::IdempotencyKey,
     response::Response,
-    step::{Step, Verdict},
-    stream::Stream,
+    step::{HandlerResult, NextStep},
+    stream::EventStream,
     view,
 };
 use crate::engine::{EngineError, LeaseId};
 
 /// `GET`: returns the state of a lease and its remaining time.
-pub(super) fn show(api: &Api, id: &LeaseId) -> Verdict {
-    let lease = api.engine.lease(id)?;
-    Ok(Response::json(view::lease(
+pub(super) fn get(api: &ApiState, id: &LeaseId) -> HandlerResult {
+    let lease = api.engine.get_lease(id)?;
+    Ok(Response::json(view::render_lease(
         &lease,
         api.engine.clock().now(),
     )))
@@ -24,78 +24,87 @@ pub(super) fn show(api: &Api, id: &LeaseId) -> Verdict {
 
 /// `POST …/renew`: extends a lease, optionally with a new ttl.
 pub(super) fn renew(
-    api: &Rc<Api>,
+    api: &Rc<ApiState>,
     id: LeaseId,
     ttl: Option<Duration>,
-    once: Option<RequestKey<'_>>,
-) -> Result<Step, ApiError> {
+    idempotency_key: Option<IdempotencyKey<'_>>,
+) -> Result<NextStep, ApiError> {
     let engine = api.engine.clone();
-    let Some(once) = once else {
-        return Ok(Step::Run(Box::pin(async move {
+    let Some(idempotency_key) = idempotency_key else {
+        return Ok(NextStep::Uncancellable(Box::pin(async move {
             let lease = engine.renew(&id, ttl).await?;
-            Ok(Response::json(view::lease(&lease, engine.clock().now())))
+            Ok(Response::json(view::render_lease(
+                &lease,
+                engine.clock().now(),
+            )))
         })));
     };
 
     let work = |_| async move { Ok((engine.renew(&id, ttl).await?.lease_id, None)) };
-    delivery::once(api, &once, work, Step::Run, |api, id, _| show(api, &id))
+    delivery::run_idempotent(
+        api,
+        &idempotency_key,
+        work,
+        NextStep::Uncancellable,
+        |api, id, _| get(api, &id),
+    )
 }
 
 /// The query parameters of a release.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct How {
+pub(super) struct ReleaseQuery {
     /// Whether to wait for the backend to confirm the release.
     confirm: Option<bool>,
     /// Whether to mark a `once` run as done.
     done: Option<bool>,
 }
 
-impl How {
+impl ReleaseQuery {
     /// Parses a query string. Returns `None` if a parameter is unknown, repeated or not a boolean.
     pub(super) fn parse(query: &str) -> Option<Self> {
-        let mut how = Self::default();
+        let mut parsed = Self::default();
         for parameter in query.split('&') {
             let (field, value) = match parameter.split_once('=')? {
-                ("confirm", value) => (&mut how.confirm, value),
-                ("done", value) => (&mut how.done, value),
+                ("confirm", value) => (&mut parsed.confirm, value),
+                ("done", value) => (&mut parsed.done, value),
                 _ => return None,
             };
             if field.replace(value.parse().ok()?).is_some() {
                 return None;
             }
         }
-        Some(how)
+        Some(parsed)
     }
 }
 
 /// `DELETE`: releases a lease. With `done=true` it first writes the run's mark, which also confirms
 /// that the lease was held until now.
 pub(super) fn release(
-    api: &Rc<Api>,
-    once: Option<RequestKey<'_>>,
+    api: &Rc<ApiState>,
+    idempotency_key: Option<IdempotencyKey<'_>>,
     id: LeaseId,
-    how: How,
-) -> Result<Step, ApiError> {
-    let confirm = how.confirm == Some(true);
-    let is_done = how.done == Some(true);
+    query: ReleaseQuery,
+) -> Result<NextStep, ApiError> {
+    let confirm = query.confirm == Some(true);
+    let is_done = query.done == Some(true);
 
     // A plain release often has nothing to wait for, and can then respond immediately.
-    if once.is_none() && !is_done {
-        let Some(sent) = api.engine.end(&id, confirm)? else {
-            return Ok(Step::Done(Response::no_content()));
+    if idempotency_key.is_none() && !is_done {
+        let Some(pending) = api.engine.begin_release(&id, confirm)? else {
+            return Ok(NextStep::Respond(Response::no_content()));
         };
-        return Ok(no_content_after(sent));
+        return Ok(no_content_after(pending));
     }
 
     let engine = api.engine.clone();
     let release = async move {
         if is_done {
-            engine.finish(&id).await
+            engine.mark_done(&id).await
         } else {
             engine.release(&id, confirm).await
         }
     };
-    let Some(once) = once else {
+    let Some(idempotency_key) = idempotency_key else {
         return Ok(no_content_after(release));
     };
 
@@ -103,21 +112,29 @@ pub(super) fn release(
         release.await?;
         Ok((id, None))
     };
-    delivery::once(api, &once, work, Step::Run, |_, _, _| {
-        Ok(Response::no_content())
-    })
+    delivery::run_idempotent(
+        api,
+        &idempotency_key,
+        work,
+        NextStep::Uncancellable,
+        |_, _, _| Ok(Response::no_content()),
+    )
 }
 
-fn no_content_after(work: impl Future<Output = Result<(), EngineError>> + 'static) -> Step {
-    Step::Run(Box::pin(async move {
+fn no_content_after(work: impl Future<Output = Result<(), EngineError>> + 'static) -> NextStep {
+    NextStep::Uncancellable(Box::pin(async move {
         work.await?;
         Ok(Response::no_content())
     }))
 }
 
 /// `GET …/events`: streams the events of a lease.
-pub(super) fn events(api: &Api, id: &LeaseId) -> Result<Step, ApiError> {
+pub(super) fn watch(api: &ApiState, id: &LeaseId) -> Result<NextStep, ApiError> {
     let engine = &api.engine;
-    let stream = Stream::Watch(engine.subscribe(id)?, engine.lease(id)?, engine.attach(id)?);
-    Ok(Step::Stream(Box::new(stream)))
+    let stream = EventStream::Watch(
+        engine.subscribe(id)?,
+        engine.get_lease(id)?,
+        engine.attach_stream(id)?,
+    );
+    Ok(NextStep::Stream(Box::new(stream)))
 }

@@ -12,26 +12,26 @@ use crate::transport::Socket;
 
 /// The maximum number of leases that can be bound to a process at a time. Each needs a file
 /// descriptor, so a low file limit reduces this number.
-const MAX_BOUND: usize = 4_096;
+const MAX_BOUND_LEASES: usize = 4_096;
 
 /// A future that completes when the watched process exits.
-pub(super) type Ended = LocalBoxFuture<'static, ()>;
+pub(super) type ProcessExit = LocalBoxFuture<'static, ()>;
 
 /// Watches client processes, and limits the number of watches.
 #[derive(Debug)]
-pub(super) struct Processes {
-    pub(super) max: usize,
+pub(super) struct ProcessWatcher {
+    pub(super) max_watches: usize,
     /// Each active watch holds a clone, so the strong count is the number of watches plus one.
-    watched: Rc<()>,
+    watch_count: Rc<()>,
 }
 
-impl Processes {
+impl ProcessWatcher {
     /// Creates a watcher that allows [`MAX_BOUND_LEASES`] watches or an eighth of `file_limit`,
     /// whichever is less.
-    pub(super) fn new(files: usize) -> Self {
+    pub(super) fn new(file_limit: usize) -> Self {
         Self {
-            max: MAX_BOUND.min(files / 8),
-            watched: Rc::default(),
+            max_watches: MAX_BOUND_LEASES.min(file_limit / 8),
+            watch_count: Rc::default(),
         }
     }
 
@@ -39,37 +39,37 @@ impl Processes {
     ///
     /// The process is identified by a pidfd, which works across PID namespaces and never refers to
     /// a later process that reuses the PID.
-    pub(super) fn watch(&self, socket: &Socket) -> Result<Ended, ApiError> {
+    pub(super) fn watch(&self, socket: &Socket) -> Result<ProcessExit, ApiError> {
         let Socket::Right(socket) = socket else {
-            return Err(ApiError::Bind(
+            return Err(ApiError::CannotBind(
                 "is for requests on the Unix socket: a TCP connection does not show its process",
             ));
         };
-        if Rc::strong_count(&self.watched) > self.max {
-            return Err(ApiError::Limit("bound_leases", self.max));
+        if Rc::strong_count(&self.watch_count) > self.max_watches {
+            return Err(ApiError::LimitReached("bound_leases", self.max_watches));
         }
 
-        let file =
-            pawl_peer::process(socket).map_err(|error| match Errno::from_io_error(&error) {
+        let pidfd =
+            pawl_peer::peer_pidfd(socket).map_err(|error| match Errno::from_io_error(&error) {
                 Some(Errno::NOPROTOOPT) => {
-                    ApiError::Bind("needs Linux 6.5 or newer (SO_PEERPIDFD)")
+                    ApiError::CannotBind("needs Linux 6.5 or newer (SO_PEERPIDFD)")
                 }
-                _ => ApiError::Bind("found no living process at the other end"),
+                _ => ApiError::CannotBind("found no living process at the other end"),
             })?;
         #[expect(
             deprecated,
             reason = "unsound for types that may close their file; an OwnedFd keeps it open"
         )]
-        let file = AsyncFd::with_interest(file, Interest::READABLE)
-            .map_err(|_| ApiError::Bind("cannot watch the process"))?;
+        let pidfd = AsyncFd::with_interest(pidfd, Interest::READABLE)
+            .map_err(|_| ApiError::CannotBind("cannot watch the process"))?;
 
-        let watched = Rc::clone(&self.watched);
-        let ended = async move {
+        let count_guard = Rc::clone(&self.watch_count);
+        let exit = async move {
             // An error here would release the lease early, but the event loop reports none for an
             // open file.
-            let _ = file.readable().await;
-            drop(watched);
+            let _ = pidfd.readable().await;
+            drop(count_guard);
         };
-        Ok(ended.boxed_local())
+        Ok(exit.boxed_local())
     }
 }

@@ -14,22 +14,22 @@ use std::{borrow::Cow, mem::MaybeUninit, net::Ipv4Addr};
 
 use httparse::Status;
 
-pub use reject::Reject;
+pub use error::RequestError;
 
 mod chunked;
-mod reject;
+mod error;
 #[cfg(test)]
 mod tests;
 
 /// The maximum size of a request head, from the request line to the empty line.
-pub const MAX_HEAD: usize = 16 * 1024;
+pub const MAX_HEAD_BYTES: usize = 16 * 1024;
 /// The maximum size of a request target (the path and the query).
-pub const MAX_TARGET: usize = 8 * 1024;
+pub const MAX_TARGET_BYTES: usize = 8 * 1024;
 /// The maximum number of header fields.
 const MAX_HEADERS: usize = 64;
 /// The maximum size of a body, excluding chunk framing. It fits 64 keys of the maximum length, with
 /// room for escapes.
-pub const MAX_BODY: usize = 32 * 1024;
+pub const MAX_BODY_BYTES: usize = 32 * 1024;
 
 /// A complete and valid request, which borrows from the connection's buffer.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -41,19 +41,19 @@ pub struct Request<'a> {
     /// The part after the `?`, or an empty string if there is none.
     pub query: &'a str,
     /// The header fields that the API reads.
-    pub headers: Headers<'a>,
+    pub headers: RequestHeaders<'a>,
     /// The body, with any chunk framing removed.
     pub body: Cow<'a, [u8]>,
     /// How the response to this request must be written.
-    pub form: Form,
+    pub response_format: ResponseFormat,
     /// The number of bytes that the request occupies on the connection.
-    pub length: usize,
+    pub encoded_len: usize,
 }
 
 /// How a response must be written. The default applies when there is no valid request to respond
 /// to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Form {
+pub struct ResponseFormat {
     /// Whether the method is HEAD, in which case the response has no body.
     pub is_head: bool,
     /// Whether the request uses HTTP/1.0, in which case an event stream is not chunked. The recipes
@@ -66,7 +66,7 @@ pub struct Form {
 /// The header fields that the API reads. Most of them may appear only once. For `Accept` and
 /// `tracestate` the first occurrence wins, and a repeated `traceparent` is ignored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Headers<'a> {
+pub struct RequestHeaders<'a> {
     /// `Content-Type`, which must be JSON if the request has a body.
     pub content_type: Option<&'a [u8]>,
     /// `Accept`, with which an acquire requests an event stream.
@@ -82,17 +82,17 @@ pub struct Headers<'a> {
     host: Option<&'a [u8]>,
     content_length: Option<&'a [u8]>,
     transfer_encoding: Option<&'a [u8]>,
-    says_close: bool,
+    wants_close: bool,
     expects_continue: bool,
 }
 
 /// How much of a request has arrived.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Arrived<'a> {
+pub enum ParseStatus<'a> {
     /// The whole request has arrived.
-    Whole(Request<'a>),
+    Complete(Request<'a>),
     /// The head has arrived, and the caller is waiting for `100 Continue` before it sends the body.
-    Expectation,
+    ExpectsContinue,
     /// More bytes are needed.
     Partial,
 }
@@ -106,111 +106,116 @@ impl<'a> Request<'a> {
     /// # Errors
     /// Returns a [`RequestError`] for the first problem found, even if the request is still
     /// incomplete.
-    pub fn read(bytes: &'a [u8], port: Option<u16>) -> Result<Arrived<'a>, Reject> {
+    pub fn parse(bytes: &'a [u8], port: Option<u16>) -> Result<ParseStatus<'a>, RequestError> {
         // httparse would skip any number of empty lines.
         if matches!(bytes, [b'\r' | b'\n', ..]) {
-            return Err(Reject::NotHttp);
+            return Err(RequestError::NotHttp);
         }
 
         let mut fields = [const { MaybeUninit::uninit() }; MAX_HEADERS];
         let mut head = httparse::Request::new(&mut []);
         let parsed = head
-            .parse_with_uninit_headers(&bytes[..bytes.len().min(MAX_HEAD)], &mut fields)
-            .map_err(|error| Reject::of_head(error, bytes))?;
+            .parse_with_uninit_headers(&bytes[..bytes.len().min(MAX_HEAD_BYTES)], &mut fields)
+            .map_err(|error| RequestError::from_httparse(error, bytes))?;
 
         // While the target is incomplete, everything after the method counts towards its limit.
-        let unended = head
+        let partial_target_len = head
             .method
             .map_or(0, |method| bytes.len() - method.len() - 1);
-        if head.path.map_or(unended, str::len) > MAX_TARGET {
-            return Err(Reject::TargetTooLong);
+        if head.path.map_or(partial_target_len, str::len) > MAX_TARGET_BYTES {
+            return Err(RequestError::TargetTooLong);
         }
 
-        let (Status::Complete(end), Some(method), Some(target)) = (parsed, head.method, head.path)
+        let (Status::Complete(head_len), Some(method), Some(target)) =
+            (parsed, head.method, head.path)
         else {
-            let has_room = bytes.len() < MAX_HEAD;
+            let has_room = bytes.len() < MAX_HEAD_BYTES;
             return has_room
-                .then_some(Arrived::Partial)
-                .ok_or(Reject::HeadTooLong);
+                .then_some(ParseStatus::Partial)
+                .ok_or(RequestError::HeadTooLong);
         };
 
         // The head has one line for each header, plus the request line and the empty line.
-        check_line_ends(&bytes[..end], head.headers.len() + 2)?;
+        check_line_ends(&bytes[..head_len], head.headers.len() + 2)?;
         let (path, query) = split_target(target)?;
-        let mut headers = Headers::default();
+        let mut headers = RequestHeaders::default();
         for field in head.headers.iter() {
-            headers.take(field.name, field.value)?;
+            headers.insert(field.name, field.value)?;
         }
         check_host(headers.host, port)?;
 
         let is_http10 = head.version == Some(0);
-        let Some((body, length)) = headers.body(&bytes[end..], is_http10)? else {
+        let Some((body, body_len)) = headers.parse_body(&bytes[head_len..], is_http10)? else {
             return Ok(
-                if headers.expects_continue && !is_http10 && bytes.len() == end {
-                    Arrived::Expectation
+                if headers.expects_continue && !is_http10 && bytes.len() == head_len {
+                    ParseStatus::ExpectsContinue
                 } else {
-                    Arrived::Partial
+                    ParseStatus::Partial
                 },
             );
         };
 
-        Ok(Arrived::Whole(Self {
+        Ok(ParseStatus::Complete(Self {
             method,
             path,
             query,
             headers,
             body,
-            form: Form {
+            response_format: ResponseFormat {
                 is_head: method == "HEAD",
                 is_http10,
-                keep_alive: !headers.says_close && !is_http10,
+                keep_alive: !headers.wants_close && !is_http10,
             },
-            length: end + length,
+            encoded_len: head_len + body_len,
         }))
     }
 }
 
 /// A body and the number of bytes that it occupies on the connection, or `None` if it is
 /// incomplete.
-type Framed<'a> = Option<(Cow<'a, [u8]>, usize)>;
+type FramedBody<'a> = Option<(Cow<'a, [u8]>, usize)>;
 
-impl<'a> Headers<'a> {
+impl<'a> RequestHeaders<'a> {
     /// Validates one header field, and stores it if the API reads it.
-    fn take(&mut self, name: &str, value: &'a [u8]) -> Result<(), Reject> {
-        let is = |known: &str| name.eq_ignore_ascii_case(known);
-        let once = |field: &mut Option<&'a [u8]>, name| match field.replace(value) {
+    fn insert(&mut self, name: &str, value: &'a [u8]) -> Result<(), RequestError> {
+        let name_is = |known: &str| name.eq_ignore_ascii_case(known);
+        let set_once = |field: &mut Option<&'a [u8]>, name| match field.replace(value) {
             None => Ok(()),
-            Some(_) => Err(Reject::Twice(name)),
+            Some(_) => Err(RequestError::DuplicateHeader(name)),
         };
 
         // Match on the length first, which cheaply skips the many headers that the API ignores.
         match name.len() {
-            4 if is("host") => once(&mut self.host, "Host")?,
-            6 if is("accept") => self.accept = self.accept.or(Some(value)),
-            6 if is("expect") && value.eq_ignore_ascii_case(b"100-continue") => {
+            4 if name_is("host") => set_once(&mut self.host, "Host")?,
+            6 if name_is("accept") => self.accept = self.accept.or(Some(value)),
+            6 if name_is("expect") && value.eq_ignore_ascii_case(b"100-continue") => {
                 self.expects_continue = true;
             }
-            6 if is("expect") => return Err(Reject::Expectation),
-            6 if is("origin") => return Err(Reject::Browser("Origin")),
-            10 if is("connection") => {
+            6 if name_is("expect") => return Err(RequestError::UnsupportedExpectation),
+            6 if name_is("origin") => return Err(RequestError::Browser("Origin")),
+            10 if name_is("connection") => {
                 let is_close = |option: &[u8]| option.trim_ascii().eq_ignore_ascii_case(b"close");
-                self.says_close |= value.split(|byte| *byte == b',').any(is_close);
+                self.wants_close |= value.split(|byte| *byte == b',').any(is_close);
             }
-            10 if is("tracestate") => self.tracestate = self.tracestate.or(Some(value)),
+            10 if name_is("tracestate") => self.tracestate = self.tracestate.or(Some(value)),
             // A repeated `traceparent` is treated as absent (Trace Context, 3.2.1).
-            11 if is("traceparent") => {
+            11 if name_is("traceparent") => {
                 self.traceparent = Some(self.traceparent.map_or(value, |_| b""));
             }
-            12 if is("content-type") => once(&mut self.content_type, "Content-Type")?,
-            13 if is("authorization") => once(&mut self.authorization, "Authorization")?,
-            14 if is("content-length") => once(&mut self.content_length, "Content-Length")?,
-            14 if is("sec-fetch-site") => return Err(Reject::Browser("Sec-Fetch-Site")),
-            15 if is("idempotency-key") => once(&mut self.idempotency_key, "Idempotency-Key")?,
-            16 if is("content-encoding") && !value.eq_ignore_ascii_case(b"identity") => {
-                return Err(Reject::ContentEncoding);
+            12 if name_is("content-type") => set_once(&mut self.content_type, "Content-Type")?,
+            13 if name_is("authorization") => set_once(&mut self.authorization, "Authorization")?,
+            14 if name_is("content-length") => {
+                set_once(&mut self.content_length, "Content-Length")?
             }
-            17 if is("transfer-encoding") => {
-                once(&mut self.transfer_encoding, "Transfer-Encoding")?;
+            14 if name_is("sec-fetch-site") => return Err(RequestError::Browser("Sec-Fetch-Site")),
+            15 if name_is("idempotency-key") => {
+                set_once(&mut self.idempotency_key, "Idempotency-Key")?
+            }
+            16 if name_is("content-encoding") && !value.eq_ignore_ascii_case(b"identity") => {
+                return Err(RequestError::ContentEncoding);
+            }
+            17 if name_is("transfer-encoding") => {
+                set_once(&mut self.transfer_encoding, "Transfer-Encoding")?;
             }
             _ => {}
         }
@@ -218,7 +223,7 @@ impl<'a> Headers<'a> {
     }
 
     /// Parses the body at the start of `rest`, using the framing that the headers specify.
-    fn body(&self, rest: &'a [u8], is_http10: bool) -> Result<Framed<'a>, Reject> {
+    fn parse_body(&self, rest: &'a [u8], is_http10: bool) -> Result<FramedBody<'a>, RequestError> {
         let problem = match (self.content_length, self.transfer_encoding) {
             (None, None) => return Ok(Some((Cow::Borrowed(&[]), 0))),
             (Some(digits), None) if !digits.is_empty() && digits.iter().all(u8::is_ascii_digit) => {
@@ -227,34 +232,34 @@ impl<'a> Headers<'a> {
                     .unwrap_or_default()
                     .parse()
                     .ok()
-                    .filter(|length| *length <= MAX_BODY)
-                    .ok_or(Reject::BodyTooLarge)?;
+                    .filter(|length| *length <= MAX_BODY_BYTES)
+                    .ok_or(RequestError::BodyTooLarge)?;
                 return Ok(rest.get(..length).map(|body| (body.into(), length)));
             }
             (Some(_), None) => "Content-Length is not a number",
             (Some(_), Some(_)) => "Content-Length and Transfer-Encoding exclude each other",
             (None, Some(_)) if is_http10 => "HTTP/1.0 has no Transfer-Encoding",
             (None, Some(coding)) if coding.eq_ignore_ascii_case(b"chunked") => {
-                return chunked::read(rest);
+                return chunked::parse(rest);
             }
             (None, Some(_)) => "only the transfer coding \"chunked\" is known",
         };
-        Err(Reject::Malformed(problem))
+        Err(RequestError::Malformed(problem))
     }
 }
 
 /// Checks that all `lines` lines that httparse has parsed end with CR LF. httparse accepts a bare
 /// LF but no stray CR, so it is enough to count the CRs.
 #[expect(clippy::naive_bytecount, reason = "a head is short")]
-fn check_line_ends(bytes: &[u8], lines: usize) -> Result<(), Reject> {
+fn check_line_ends(bytes: &[u8], lines: usize) -> Result<(), RequestError> {
     if bytes.iter().filter(|byte| **byte == b'\r').count() == lines {
         return Ok(());
     }
-    Err(Reject::Malformed("a line ends with LF alone"))
+    Err(RequestError::Malformed("a line ends with LF alone"))
 }
 
 /// Splits a request target into its path and its query.
-fn split_target(target: &str) -> Result<(&str, &str), Reject> {
+fn split_target(target: &str) -> Result<(&str, &str), RequestError> {
     let problem = if !target.starts_with('/') {
         "the request target is not a path; write /v1/…, and call the sidecar without a proxy"
     } else if !target.is_ascii() || target.contains('#') {
@@ -262,28 +267,28 @@ fn split_target(target: &str) -> Result<(&str, &str), Reject> {
     } else {
         return Ok(target.split_once('?').unwrap_or((target, "")));
     };
-    Err(Reject::Malformed(problem))
+    Err(RequestError::Malformed(problem))
 }
 
 /// Checks that `Host` is `localhost`, `[::1]` or an IPv4 loopback address, with either the
 /// listener's port or no port. This defeats DNS rebinding, because the browser would send the
 /// attacker's host name.
-fn check_host(host: Option<&[u8]>, port: Option<u16>) -> Result<(), Reject> {
+fn check_host(host: Option<&[u8]>, port: Option<u16>) -> Result<(), RequestError> {
     let is_allowed = |byte: &u8| byte.is_ascii_alphanumeric() || b".:-_[]".contains(byte);
     let host = host
         .filter(|host| !host.is_empty() && host.iter().all(is_allowed))
         .and_then(|host| str::from_utf8(host).ok())
-        .ok_or(Reject::Malformed("Host is missing or malformed"))?;
+        .ok_or(RequestError::Malformed("Host is missing or malformed"))?;
 
-    let (name, named_port) = match host.rsplit_once(':') {
+    let (name, host_port) = match host.rsplit_once(':') {
         Some((name, digits)) if !digits.ends_with(']') => (name, digits.parse().ok()),
         _ => (host, port),
     };
     let is_loopback = name.eq_ignore_ascii_case("localhost")
         || matches!(name, "127.0.0.1" | "[::1]")
         || name.parse().is_ok_and(|name: Ipv4Addr| name.is_loopback());
-    if port.is_none() || (is_loopback && named_port == port) {
+    if port.is_none() || (is_loopback && host_port == port) {
         return Ok(());
     }
-    Err(Reject::ForeignHost)
+    Err(RequestError::ForeignHost)
 }

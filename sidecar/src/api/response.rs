@@ -4,7 +4,7 @@ use std::{borrow::Cow, io::Write, rc::Rc};
 
 use http::StatusCode;
 
-use super::{delivery::Delivery, request::Form};
+use super::{delivery::GrantDelivery, request::ResponseFormat};
 
 /// A complete, non-streaming response.
 #[derive(Debug)]
@@ -14,7 +14,7 @@ pub(super) struct Response {
     pub(super) headers: Cow<'static, str>,
     pub(super) body: Vec<u8>,
     /// The grant that this response delivers, if any.
-    pub(super) delivery: Option<Rc<Delivery>>,
+    pub(super) delivery: Option<Rc<GrantDelivery>>,
 }
 
 impl Response {
@@ -39,28 +39,28 @@ impl Response {
     }
 
     /// Appends the serialized response to `out`. `date` is the value of the Date header.
-    pub(super) fn write(&self, out: &mut Vec<u8>, form: Form, date: &str) {
-        begin(out, self.status, date);
+    pub(super) fn write(&self, out: &mut Vec<u8>, format: ResponseFormat, date: &str) {
+        write_common_head(out, self.status, date);
         out.extend_from_slice(self.headers.as_bytes());
         if self.status != StatusCode::NO_CONTENT {
             append(out, format_args!("content-length: {}\r\n", self.body.len()));
         }
-        if !form.keep_alive {
+        if !format.keep_alive {
             out.extend_from_slice(b"connection: close\r\n");
         }
         out.extend_from_slice(b"\r\n");
 
-        if !form.is_head {
+        if !format.is_head {
             out.extend_from_slice(&self.body);
         }
     }
 }
 
 /// Appends the response head of an event stream. The connection closes when the stream ends.
-pub(super) fn write_stream_head(out: &mut Vec<u8>, form: Form, date: &str) {
-    begin(out, StatusCode::OK, date);
+pub(super) fn write_stream_head(out: &mut Vec<u8>, format: ResponseFormat, date: &str) {
+    write_common_head(out, StatusCode::OK, date);
     out.extend_from_slice(b"content-type: text/event-stream\r\nconnection: close\r\n");
-    if !form.is_http10 {
+    if !format.is_http10 {
         out.extend_from_slice(b"transfer-encoding: chunked\r\n");
     }
     out.extend_from_slice(b"\r\n");
@@ -68,17 +68,17 @@ pub(super) fn write_stream_head(out: &mut Vec<u8>, form: Form, date: &str) {
 
 /// Appends a chunk of an event stream. An empty chunk ends the stream. HTTP/1.0 has no chunked
 /// coding, so there the data is written without framing.
-pub(super) fn write_piece(out: &mut Vec<u8>, form: Form, piece: &str) {
-    if form.is_http10 {
-        out.extend_from_slice(piece.as_bytes());
+pub(super) fn write_chunk(out: &mut Vec<u8>, format: ResponseFormat, chunk: &str) {
+    if format.is_http10 {
+        out.extend_from_slice(chunk.as_bytes());
     } else {
-        append(out, format_args!("{:x}\r\n{piece}\r\n", piece.len()));
+        append(out, format_args!("{:x}\r\n{chunk}\r\n", chunk.len()));
     }
 }
 
 /// Appends the status line and the common headers. Responses must not be cached, because they are
 /// out of date almost immediately.
-fn begin(out: &mut Vec<u8>, status: StatusCode, date: &str) {
+fn write_common_head(out: &mut Vec<u8>, status: StatusCode, date: &str) {
     let reason = status.canonical_reason().unwrap_or_default();
     let common = "\r\ncache-control: no-store\r\ndate: ";
     for text in [
@@ -102,42 +102,42 @@ fn append(out: &mut Vec<u8>, text: std::fmt::Arguments<'_>) {
 mod tests {
     use super::*;
 
-    fn written(response: &Response, keep_alive: bool) -> String {
-        let form = Form {
+    fn serialize(response: &Response, keep_alive: bool) -> String {
+        let format = ResponseFormat {
             keep_alive,
-            ..Form::default()
+            ..ResponseFormat::default()
         };
         let mut out = Vec::new();
-        response.write(&mut out, form, "DATE");
+        response.write(&mut out, format, "DATE");
         String::from_utf8(out).unwrap()
     }
 
     #[test]
-    fn an_answer_says_its_length_unless_it_can_have_none() {
+    fn content_length_is_sent_except_for_204() {
         assert_eq!(
-            written(&Response::json(b"{}".to_vec()), true),
+            serialize(&Response::json(b"{}".to_vec()), true),
             "HTTP/1.1 200 OK\r\ncache-control: no-store\r\ndate: DATE\r\ncontent-type: application/json\r\n\
              content-length: 2\r\n\r\n{}"
         );
         assert_eq!(
-            written(&Response::no_content(), false),
+            serialize(&Response::no_content(), false),
             "HTTP/1.1 204 No Content\r\ncache-control: no-store\r\ndate: DATE\r\nconnection: close\r\n\r\n"
         );
     }
 
     #[test]
-    fn pieces_are_chunks_where_they_are_understood() {
+    fn streams_are_chunked_except_for_http_10() {
         for (is_http10, expected) in [
             (false, "11\r\n0123456789abcdef!\r\n0\r\n\r\n"),
             (true, "0123456789abcdef!"),
         ] {
-            let form = Form {
+            let format = ResponseFormat {
                 is_http10,
-                ..Form::default()
+                ..ResponseFormat::default()
             };
             let mut out = Vec::new();
-            write_piece(&mut out, form, "0123456789abcdef!");
-            write_piece(&mut out, form, "");
+            write_chunk(&mut out, format, "0123456789abcdef!");
+            write_chunk(&mut out, format, "");
 
             assert_eq!(out, expected.as_bytes());
         }

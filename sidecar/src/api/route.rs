@@ -3,18 +3,18 @@
 use pawl_lock::{
     Key,
     name::{
-        InvalidName,
-        percent::{PercentError, decode},
+        InvalidNameError,
+        percent::{PercentDecodeError, decode},
     },
 };
 
 /// An operation of the API, selected by a request's method and path.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Verb {
+pub enum ApiVerb {
     /// Acquire the key in the path.
     Acquire,
     /// Acquire all the keys in the body.
-    AcquireSeveral,
+    AcquireMultiple,
     /// Acquire the key in the path, unless its run has already been marked as done.
     Once,
     /// Get the holders of a key.
@@ -24,13 +24,13 @@ pub enum Verb {
     /// Compare a fencing token with the highest one seen so far.
     Fence,
     /// Get the state of a lease.
-    Show,
+    GetLease,
     /// Renew a lease.
     Renew,
     /// Release a lease.
     Release,
     /// Stream the events of a lease.
-    Events,
+    WatchLease,
 }
 
 /// A request path that matched one of the API's patterns, split into its parts.
@@ -45,9 +45,9 @@ pub struct Route<'a> {
     pub key: &'a str,
     /// The verb that the request's method selects, or `None` if the path does not allow that
     /// method.
-    pub verb: Option<Verb>,
+    pub verb: Option<ApiVerb>,
     /// All methods that the path allows, each with its verb.
-    verbs: &'static [(&'static str, Verb)],
+    verbs: &'static [(&'static str, ApiVerb)],
 }
 
 /// Why the key in a path is invalid.
@@ -55,33 +55,35 @@ pub struct Route<'a> {
 pub enum PathKeyError {
     /// The percent-encoding is invalid.
     #[error("{0}")]
-    Percent(#[from] PercentError),
+    PercentEncoding(#[from] PercentDecodeError),
     /// The key has a slash that clients or proxies may remove: two in a row, or one at either end.
     #[error(
         "a slash that follows another, or begins or ends the key, is lost on some ways; write such slashes as %2F, or send the key in \"keys\" of a JSON body"
     )]
-    Slash,
+    EmptySegment,
     /// The decoded string is not a valid key.
     #[error("{0}")]
-    Name(#[from] InvalidName),
+    InvalidName(#[from] InvalidNameError),
 }
 
-impl Verb {
+impl ApiVerb {
     /// Returns the fields that this verb accepts in the request body.
     pub fn fields(self) -> &'static [&'static str] {
         // The first field is only for multi-key acquires, and the last one only for `once`.
-        const ACQUIRE: &[&str] = &[
+        const ACQUIRE_FIELDS: &[&str] = &[
             "keys", "ttl", "wait", "owner", "mode", "renew", "maxHold", "minHold", "bind",
             "notice", "events", "keep",
         ];
 
         match self {
-            Self::AcquireSeveral => &ACQUIRE[..ACQUIRE.len() - 1],
-            Self::Acquire => &ACQUIRE[1..ACQUIRE.len() - 1],
-            Self::Once => &ACQUIRE[1..],
+            Self::AcquireMultiple => &ACQUIRE_FIELDS[..ACQUIRE_FIELDS.len() - 1],
+            Self::Acquire => &ACQUIRE_FIELDS[1..ACQUIRE_FIELDS.len() - 1],
+            Self::Once => &ACQUIRE_FIELDS[1..],
             Self::Renew => &["ttl"],
             Self::Fence => &["fencingToken"],
-            Self::Inspect | Self::Overview | Self::Show | Self::Release | Self::Events => &[],
+            Self::Inspect | Self::Overview | Self::GetLease | Self::Release | Self::WatchLease => {
+                &[]
+            }
         }
     }
 }
@@ -89,8 +91,9 @@ impl Verb {
 impl<'a> Route<'a> {
     /// Matches a path against the API's patterns. Returns `None` if the path is unknown.
     pub fn parse(method: &str, path: &'a str) -> Option<Self> {
-        use Verb::{
-            Acquire, AcquireSeveral, Events, Fence, Inspect, Once, Overview, Release, Renew, Show,
+        use ApiVerb::{
+            Acquire, AcquireMultiple, Fence, GetLease, Inspect, Once, Overview, Release, Renew,
+            WatchLease,
         };
 
         let mut segments = path.strip_prefix("/v1/")?.splitn(3, '/');
@@ -101,7 +104,7 @@ impl<'a> Route<'a> {
         let (pattern, verbs): (_, &[_]) = match (kind, rest) {
             ("locks", None) => (
                 "/v1/locks/{policy}",
-                &[("GET", Overview), ("POST", AcquireSeveral)],
+                &[("GET", Overview), ("POST", AcquireMultiple)],
             ),
             ("locks", Some(_)) => (
                 "/v1/locks/{policy}/{key}",
@@ -111,10 +114,10 @@ impl<'a> Route<'a> {
             ("fences", Some(_)) => ("/v1/fences/{policy}/{key}", &[("POST", Fence)]),
             ("leases", None) => (
                 "/v1/leases/{leaseId}",
-                &[("GET", Show), ("DELETE", Release)],
+                &[("GET", GetLease), ("DELETE", Release)],
             ),
             ("leases", Some("renew")) => ("/v1/leases/{leaseId}/renew", &[("POST", Renew)]),
-            ("leases", Some("events")) => ("/v1/leases/{leaseId}/events", &[("GET", Events)]),
+            ("leases", Some("events")) => ("/v1/leases/{leaseId}/events", &[("GET", WatchLease)]),
             _ => return None,
         };
 
@@ -130,7 +133,7 @@ impl<'a> Route<'a> {
     }
 
     /// Returns the route's methods, formatted for the `Allow` header.
-    pub fn allow(self) -> String {
+    pub fn allowed_methods(self) -> String {
         let methods: Vec<&str> = self.verbs.iter().map(|(method, _)| *method).collect();
         methods.join(", ")
     }
@@ -142,10 +145,11 @@ impl<'a> Route<'a> {
 /// # Errors
 /// Returns a [`PathKeyError`] if `path` has an empty segment, cannot be decoded, or does not decode
 /// to a valid key.
-pub fn key(path: &str) -> Result<Key, PathKeyError> {
-    let is_whole = path.is_empty() || path.split('/').all(|segment| !segment.is_empty());
-    if !is_whole {
-        return Err(PathKeyError::Slash);
+pub fn decode_key(path: &str) -> Result<Key, PathKeyError> {
+    let has_no_empty_segment =
+        path.is_empty() || path.split('/').all(|segment| !segment.is_empty());
+    if !has_no_empty_segment {
+        return Err(PathKeyError::EmptySegment);
     }
 
     Ok(Key::try_new(&decode(path)?)?)
@@ -156,16 +160,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_leads_to_one_route_or_none() {
+    fn a_path_matches_at_most_one_route() {
         for (method, path, verb, name, key) in [
-            ("GET", "/v1/locks/p", Verb::Overview, "p", ""),
-            ("GET", "/v1/locks/", Verb::Overview, "", ""),
-            ("POST", "/v1/locks/p/a/b", Verb::Acquire, "p", "a/b"),
-            ("POST", "/v1/locks/p/", Verb::Acquire, "p", ""),
-            ("DELETE", "/v1/leases/7", Verb::Release, "7", ""),
-            ("POST", "/v1/leases/7/renew", Verb::Renew, "7", "renew"),
-            ("GET", "/v1/leases/7/events", Verb::Events, "7", "events"),
-            ("POST", "/v1/fences/p/renew", Verb::Fence, "p", "renew"),
+            ("GET", "/v1/locks/p", ApiVerb::Overview, "p", ""),
+            ("GET", "/v1/locks/", ApiVerb::Overview, "", ""),
+            ("POST", "/v1/locks/p/a/b", ApiVerb::Acquire, "p", "a/b"),
+            ("POST", "/v1/locks/p/", ApiVerb::Acquire, "p", ""),
+            ("DELETE", "/v1/leases/7", ApiVerb::Release, "7", ""),
+            ("POST", "/v1/leases/7/renew", ApiVerb::Renew, "7", "renew"),
+            (
+                "GET",
+                "/v1/leases/7/events",
+                ApiVerb::WatchLease,
+                "7",
+                "events",
+            ),
+            ("POST", "/v1/fences/p/renew", ApiVerb::Fence, "p", "renew"),
         ] {
             let route = Route::parse(method, path).unwrap();
             let found = (route.verb, route.name, route.key);
@@ -197,21 +207,31 @@ mod tests {
             ("https:%2F%2Fexample.com%2F", Ok("https://example.com/")),
             ("a+b,c;d=e~$f!(g)'*", Ok("a+b,c;d=e~$f!(g)'*")),
             ("%c3%a4%20%7B%7d%7c", Ok("\u{e4} {}|")),
-            ("%", Err(PathKeyError::Percent(PercentError::Digits))),
-            ("%ff", Err(PathKeyError::Percent(PercentError::Utf8))),
-            ("a//b", Err(PathKeyError::Slash)),
-            ("a/", Err(PathKeyError::Slash)),
-            ("/a", Err(PathKeyError::Slash)),
-            ("/", Err(PathKeyError::Slash)),
+            (
+                "%",
+                Err(PathKeyError::PercentEncoding(
+                    PercentDecodeError::InvalidEscape,
+                )),
+            ),
+            (
+                "%ff",
+                Err(PathKeyError::PercentEncoding(
+                    PercentDecodeError::InvalidUtf8,
+                )),
+            ),
+            ("a//b", Err(PathKeyError::EmptySegment)),
+            ("a/", Err(PathKeyError::EmptySegment)),
+            ("/a", Err(PathKeyError::EmptySegment)),
+            ("/", Err(PathKeyError::EmptySegment)),
         ] {
             assert_eq!(
-                key(path).as_ref().map(Key::as_str),
+                decode_key(path).as_ref().map(Key::as_str),
                 expected.as_ref().map(|key| &**key),
                 "{path}"
             );
         }
 
-        for wrong in [
+        for invalid in [
             "",
             ".",
             "..",
@@ -226,13 +246,13 @@ mod tests {
             "%c2%85",
         ] {
             assert!(
-                matches!(key(wrong), Err(PathKeyError::Name(_))),
-                "{wrong}: {:?}",
-                key(wrong)
+                matches!(decode_key(invalid), Err(PathKeyError::InvalidName(_))),
+                "{invalid}: {:?}",
+                decode_key(invalid)
             );
         }
 
-        assert!(key(&"x".repeat(253)).is_ok());
-        assert!(key(&"x".repeat(254)).is_err());
+        assert!(decode_key(&"x".repeat(253)).is_ok());
+        assert!(decode_key(&"x".repeat(254)).is_err());
     }
 }

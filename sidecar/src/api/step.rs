@@ -2,27 +2,30 @@
 
 use futures::future::LocalBoxFuture;
 
-use super::{acquire::Caller, error::ApiError, process::Ended, response::Response, stream::Stream};
+use super::{
+    acquire::GrantContext, error::ApiError, process::ProcessExit, response::Response,
+    stream::EventStream,
+};
 use crate::engine::WaiterHandle;
 
 /// The result of a verb's handler.
-pub(super) type Verdict = Result<Response, ApiError>;
+pub(super) type HandlerResult = Result<Response, ApiError>;
 
 /// A future that produces a response.
-pub(super) type Work = LocalBoxFuture<'static, Verdict>;
+pub(super) type ResponseFuture = LocalBoxFuture<'static, HandlerResult>;
 
 /// What a connection must do next to complete a request. It does not borrow from the request, so a
 /// waiting caller does not tie up a buffer.
-pub(super) enum Step {
+pub(super) enum NextStep {
     /// Send this response immediately.
-    Done(Response),
+    Respond(Response),
     /// Wait for a lease and, if a process is given, bind the lease to it. Cancelled if the caller
     /// disconnects.
-    Acquire(WaiterHandle, Caller, Option<Ended>),
+    Acquire(WaiterHandle, GrantContext, Option<ProcessExit>),
     /// Await a future that is cancelled if the caller disconnects.
-    Cancellable(Work),
+    Cancellable(ResponseFuture),
     /// Await a future that runs to completion even if the caller disconnects.
-    Run(Work),
+    Uncancellable(ResponseFuture),
     /// Respond with an event stream.
-    Stream(Box<Stream>),
+    Stream(Box<EventStream>),
 }

@@ -9,11 +9,11 @@ use super::request::Request;
 /// The trace of a request. It is empty and does not allocate unless the caller sent a `traceparent`
 /// or spans are being recorded.
 #[derive(Debug, Default)]
-pub(super) struct Trace(Option<Box<RequestTrace>>);
+pub(super) struct OptionalTrace(Option<Box<RequestTrace>>);
 
-impl Trace {
+impl OptionalTrace {
     /// Starts the span of a request. `pattern` is the path pattern of its route.
-    pub(super) fn begin(request: &Request<'_>, pattern: &'static str) -> Self {
+    pub(super) fn start(request: &Request<'_>, pattern: &'static str) -> Self {
         let parent = request.headers.traceparent;
         let state = request.headers.tracestate;
 
@@ -46,9 +46,9 @@ impl Trace {
         self.0.as_ref()?.trace_id()
     }
 
-    pub(super) fn answered(&self, status: StatusCode) {
+    pub(super) fn record_status(&self, status: StatusCode) {
         if let Some(trace) = &self.0 {
-            trace.answered(status);
+            trace.record_status(status);
         }
     }
 }

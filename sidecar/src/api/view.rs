@@ -10,36 +10,41 @@ use super::error::loss_detail;
 use crate::engine::{HolderInfo, KeyGrant, KeyInfo, LeaseInfo, PolicyView};
 
 /// Renders a granted lease as of `now`, for a request that was received at `received_at`.
-pub(super) fn grant(lease: &LeaseInfo, is_several: bool, asked: Instant, now: Instant) -> Vec<u8> {
-    object(|json| {
-        json.put("leaseId", lease.lease_id.to_text());
+pub(super) fn render_grant(
+    lease: &LeaseInfo,
+    is_multi_key: bool,
+    received_at: Instant,
+    now: Instant,
+) -> Vec<u8> {
+    write_object(|json| {
+        json.put("leaseId", lease.lease_id.to_hex());
         json.put("policy", lease.policy.as_str());
-        if !is_several {
+        if !is_multi_key {
             put_key(json, &lease.grants[0]);
         }
         json.put("mode", lease.mode.as_str());
         json.put("ttlMs", lease.ttl.as_millis());
         put_expiry(json, lease.deadline.remaining(now), lease.valid_until);
-        json.put("waitedMs", millis(now.saturating_since(asked)));
-        if is_several {
+        json.put("waitedMs", millis(now.saturating_since(received_at)));
+        if is_multi_key {
             json.put_list("grants", &lease.grants, put_key);
         }
     })
 }
 
 /// Renders the state of a lease as of `now`.
-pub(super) fn lease(lease: &LeaseInfo, now: Instant) -> Vec<u8> {
+pub(super) fn render_lease(lease: &LeaseInfo, now: Instant) -> Vec<u8> {
     let renew = match lease.renew {
         RenewMode::Auto => "auto",
         RenewMode::Manual => "manual",
     };
 
-    object(|json| {
+    write_object(|json| {
         json.put("policy", lease.policy.as_str());
         if let [only] = &lease.grants[..] {
             put_key(json, only);
         }
-        json.put("state", state(lease.is_uncertain));
+        json.put("state", lease_state(lease.is_uncertain));
         json.put("owner", lease.owner.as_str());
         json.put("mode", lease.mode.as_str());
         json.put("renew", renew);
@@ -54,8 +59,8 @@ pub(super) fn lease(lease: &LeaseInfo, now: Instant) -> Vec<u8> {
 }
 
 /// Renders the state of a key. The fields of the first holder are repeated at the top level.
-pub(super) fn key(policy: &PolicyName, key: &Key, info: &KeyInfo, now: WallTime) -> Vec<u8> {
-    let put_holder = |json: &mut Object, holder: &HolderInfo| {
+pub(super) fn render_key(policy: &PolicyName, key: &Key, info: &KeyInfo, now: WallTime) -> Vec<u8> {
+    let put_holder = |json: &mut JsonWriter, holder: &HolderInfo| {
         json.put("owner", holder.owner.as_str());
         json.put("mode", holder.mode.as_str());
         json.put_some("fencingToken", holder.token.map(FencingToken::get));
@@ -64,7 +69,7 @@ pub(super) fn key(policy: &PolicyName, key: &Key, info: &KeyInfo, now: WallTime)
         json.put_some("expiresInMs", holder.expires_in.map(millis));
     };
 
-    object(|json| {
+    write_object(|json| {
         json.put("policy", policy.as_str());
         json.put("key", key.as_str());
         json.put("held", !info.holders.is_empty());
@@ -79,15 +84,15 @@ pub(super) fn key(policy: &PolicyName, key: &Key, info: &KeyInfo, now: WallTime)
 }
 
 /// Renders this sidecar's leases, holds and waiters for one policy.
-pub(super) fn overview(view: &PolicyView) -> Vec<u8> {
-    object(|json| {
+pub(super) fn render_overview(view: &PolicyView) -> Vec<u8> {
+    write_object(|json| {
         json.put("policy", view.name.as_str());
         json.put("backend", view.backend);
         json.put_list("leases", &view.leases, |json, lease| {
             json.put("key", lease.key.as_str());
             json.put("owner", lease.owner.as_str());
             json.put("mode", lease.mode.as_str());
-            json.put("state", state(lease.is_uncertain));
+            json.put("state", lease_state(lease.is_uncertain));
             json.put("fencingToken", lease.token.get());
             json.put("heldForMs", millis(lease.held_for));
             json.put("expiresInMs", millis(lease.expires_in));
@@ -105,8 +110,8 @@ pub(super) fn overview(view: &PolicyView) -> Vec<u8> {
 }
 
 /// Renders the response to a fence request whose token was accepted.
-pub(super) fn fenced(policy: &PolicyName, key: &Key, token: FencingToken) -> Vec<u8> {
-    object(|json| {
+pub(super) fn render_fence(policy: &PolicyName, key: &Key, token: FencingToken) -> Vec<u8> {
+    write_object(|json| {
         json.put("policy", policy.as_str());
         json.put("key", key.as_str());
         json.put("fencingToken", token.get());
@@ -115,18 +120,18 @@ pub(super) fn fenced(policy: &PolicyName, key: &Key, token: FencingToken) -> Vec
 }
 
 /// Renders the data of a `queued` event. The position starts at 1.
-pub(super) fn queued(ahead: u32) -> Vec<u8> {
-    object(|json| json.put("position", u64::from(ahead) + 1))
+pub(super) fn render_queued(ahead: u32) -> Vec<u8> {
+    write_object(|json| json.put("position", u64::from(ahead) + 1))
 }
 
 /// Renders the data of a `renewed` or `uncertain` event.
-pub(super) fn expiry(left: Duration, valid_until: WallTime) -> Vec<u8> {
-    object(|json| put_expiry(json, left, valid_until))
+pub(super) fn render_expiry(remaining: Duration, valid_until: WallTime) -> Vec<u8> {
+    write_object(|json| put_expiry(json, remaining, valid_until))
 }
 
 /// Renders the data of a `lost` event.
-pub(super) fn loss(reason: LossReason) -> Vec<u8> {
-    object(|json| {
+pub(super) fn render_loss(reason: LossReason) -> Vec<u8> {
+    write_object(|json| {
         json.put("reason", reason.as_str());
         json.put("detail", loss_detail(reason));
     })
@@ -137,33 +142,33 @@ pub(super) fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-const fn state(is_uncertain: bool) -> &'static str {
+const fn lease_state(is_uncertain: bool) -> &'static str {
     if is_uncertain { "uncertain" } else { "held" }
 }
 
-fn put_key(json: &mut Object, grant: &KeyGrant) {
+fn put_key(json: &mut JsonWriter, grant: &KeyGrant) {
     json.put("key", grant.key.as_str());
     json.put("fencingToken", grant.token.get());
 }
 
-fn put_expiry(json: &mut Object, left: Duration, valid_until: WallTime) {
-    json.put("expiresInMs", millis(left));
+fn put_expiry(json: &mut JsonWriter, remaining: Duration, valid_until: WallTime) {
+    json.put("expiresInMs", millis(remaining));
     json.put("validUntil", valid_until);
 }
 
 /// Writes JSON with object members in call order. Member names are not escaped.
-struct Object(Vec<u8>);
+struct JsonWriter(Vec<u8>);
 
 /// Returns a JSON object whose members are written by `fill`.
-fn object(fill: impl FnOnce(&mut Object)) -> Vec<u8> {
-    let mut json = Object(Vec::with_capacity(320));
+fn write_object(fill: impl FnOnce(&mut JsonWriter)) -> Vec<u8> {
+    let mut json = JsonWriter(Vec::with_capacity(320));
     json.nest(*b"{}", fill);
     json.0
 }
 
-impl Object {
+impl JsonWriter {
     fn put(&mut self, name: &'static str, value: impl Serialize) {
-        self.name(name);
+        self.write_name(name);
         serde_json::to_writer(&mut self.0, &value)
             .expect("serializing a plain value to a Vec cannot fail");
     }
@@ -176,10 +181,10 @@ impl Object {
 
     /// Writes an array member that contains one object for each item.
     fn put_list<T>(&mut self, name: &'static str, items: &[T], fill: impl Fn(&mut Self, &T)) {
-        self.name(name);
+        self.write_name(name);
         self.nest(*b"[]", |json| {
             for item in items {
-                json.separate();
+                json.write_separator();
                 json.nest(*b"{}", |json| fill(json, item));
             }
         });
@@ -192,15 +197,15 @@ impl Object {
         self.0.push(close);
     }
 
-    fn name(&mut self, name: &str) {
-        self.separate();
+    fn write_name(&mut self, name: &str) {
+        self.write_separator();
         self.0.push(b'"');
         self.0.extend_from_slice(name.as_bytes());
         self.0.extend_from_slice(b"\":");
     }
 
     /// Writes a comma, unless this is the first element of its object or array.
-    fn separate(&mut self) {
+    fn write_separator(&mut self) {
         if !matches!(self.0.last(), Some(b'{' | b'[')) {
             self.0.push(b',');
         }

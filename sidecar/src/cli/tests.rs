@@ -2,27 +2,27 @@ use clap::CommandFactory;
 
 use super::*;
 
-fn parse(args: &[&str]) -> Result<Config, String> {
+fn parse(args: &[&str]) -> Result<SidecarConfig, String> {
     let args = std::iter::once(PROGRAM).chain(args.iter().copied());
     let args = Args::try_parse_from(args).map_err(|error| error.to_string())?;
-    Config::try_from(args).map_err(|error| error.to_string())
+    SidecarConfig::try_from(args).map_err(|error| error.to_string())
 }
 
 #[test]
-fn only_the_directory_of_policies_must_be_given() {
+fn only_the_policy_directory_is_required() {
     let config = parse(&["--policies", "/p"]).unwrap();
     assert_eq!(config.policies, PathBuf::from("/p"));
     assert_eq!(config.listen.to_string(), "127.0.0.1:4600");
     assert_eq!(config.admin.to_string(), "0.0.0.0:4601");
     assert_eq!(config.drain_timeout, Duration::ZERO);
-    assert_eq!(config.limits, Limits::default());
+    assert_eq!(config.limits, EngineLimits::default());
 
     let error = parse(&[]).unwrap_err();
     assert!(error.contains("--policies <DIR>"), "{error}");
 }
 
 #[test]
-fn an_invalid_setting_is_named_with_its_remedy() {
+fn errors_name_the_invalid_setting() {
     for (args, expected) in [
         (
             ["--listen", "0.0.0.0:4600"],
@@ -59,7 +59,7 @@ fn an_invalid_setting_is_named_with_its_remedy() {
 }
 
 #[test]
-fn every_flag_is_an_environment_variable_and_explains_itself() {
+fn every_flag_has_an_environment_variable_and_help_text() {
     let command = Args::command();
     for argument in command.get_arguments() {
         let name = argument.get_id().as_str();
@@ -74,20 +74,20 @@ fn every_flag_is_an_environment_variable_and_explains_itself() {
 }
 
 #[test]
-fn a_check_needs_no_other_flag_and_connects_only_when_asked() {
+fn check_needs_no_other_flag_and_connects_only_on_request() {
     let config = parse(&["--check", "/c"]).unwrap();
     assert_eq!(config.policies, PathBuf::from("/c"));
-    assert_eq!(config.check, Some(Reach::Files));
+    assert_eq!(config.check, Some(CheckScope::Files));
 
     let config = parse(&["--check", "/c", "--connect", "--policies", "/p"]).unwrap();
     assert_eq!(config.policies, PathBuf::from("/c"));
-    assert_eq!(config.check, Some(Reach::Backends));
+    assert_eq!(config.check, Some(CheckScope::Backends));
 
     assert!(parse(&["--policies", "/p", "--connect"]).is_err());
 }
 
 #[test]
-fn help_has_sections_and_examples_that_work() {
+fn help_has_all_sections_and_a_valid_example() {
     let help = Args::command().render_long_help().to_string();
     for part in [
         "Policies:",
@@ -117,10 +117,10 @@ fn help_has_sections_and_examples_that_work() {
 }
 
 #[test]
-fn files_are_for_the_group_unless_they_are_shared() {
+fn file_access_defaults_to_the_group() {
     let config = parse(&["--policies", "/p"]).unwrap();
-    assert_eq!(config.audience, Audience::Group);
+    assert_eq!(config.file_access, FileAccess::Group);
 
     let config = parse(&["--policies", "/p", "--shared-files"]).unwrap();
-    assert_eq!(config.audience, Audience::Everyone);
+    assert_eq!(config.file_access, FileAccess::Everyone);
 }

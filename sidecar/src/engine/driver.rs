@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 
 use super::{
     Engine, EngineError, OnTerm, ShutdownOptions,
-    state::{EngineState, Stage, policy_backend::PolicyBackend, timers::Due},
+    state::{EngineLifecycle, EngineState, policy_backend::PolicyBackend, timers::TimerKind},
 };
 
 mod executor;
@@ -31,12 +31,12 @@ mod supervisor;
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The only runtime timer that the driver uses. It fires at or before the earliest deadline.
-type Sleep = LocalBoxFuture<'static, ()>;
+type SleepFuture = LocalBoxFuture<'static, ()>;
 
 /// The error returned when one of the engine's tasks panics.
 #[derive(Debug, thiserror::Error)]
 #[error("a task of the engine failed: {0}")]
-pub struct EngineFailure(#[from] tokio::task::JoinError);
+pub struct EngineTaskError(#[from] tokio::task::JoinError);
 
 impl Engine {
     /// Runs the engine until it has drained. It must be polled in a
@@ -53,30 +53,30 @@ impl Engine {
     pub async fn run(
         &self,
         drain: DrainSignal,
-        ending: ShutdownOptions,
-    ) -> Result<(), EngineFailure> {
-        let mut keepers = JoinSet::new();
+        options: ShutdownOptions,
+    ) -> Result<(), EngineTaskError> {
+        let mut supervisors = JoinSet::new();
         let mut sleep = pending().boxed_local();
 
         let result = {
             let mut drain = pin!(drain.draining());
             poll_fn(|cx| {
-                self.inner.bell.engine.register(cx.waker());
+                self.inner.wakeups.driver.register(cx.waker());
                 if !self.state().is_draining() && drain.as_mut().poll(cx).is_ready() {
-                    self.drain(ending);
+                    self.begin_drain(options);
                 }
-                self.turn(cx, &mut keepers, &mut sleep)
+                self.poll_event_loop(cx, &mut supervisors, &mut sleep)
             })
             .await
         };
 
-        keepers.shutdown().await;
+        supervisors.shutdown().await;
         result
     }
 
     /// Begins the drain: fails all waiters, releases the holds without leases, and sets the
     /// shutdown timers.
-    fn drain(&self, ShutdownOptions { grace, on_term }: ShutdownOptions) {
+    fn begin_drain(&self, ShutdownOptions { grace, on_term }: ShutdownOptions) {
         let now = self.clock().now();
         let mut state = self.state();
         tracing::info!(
@@ -87,68 +87,70 @@ impl Engine {
             "draining the locks"
         );
 
-        state.stage = Stage::Draining(on_term);
-        state.fail_all(None, &EngineError::Draining);
-        state.drain_unused(None, LossReason::Draining);
+        state.lifecycle = EngineLifecycle::Draining(on_term);
+        state.fail_waiters(None, &EngineError::Draining);
+        state.drain_unused_slots(None, LossReason::Draining);
 
-        let end = now.saturating_add(grace);
-        state.timers.set(end, Due::Drain);
-        let stop = end.saturating_add(RELEASE_TIMEOUT);
-        state.timers.set(stop, Due::Stop);
+        let grace_end = now.saturating_add(grace);
+        state.timers.set(grace_end, TimerKind::GraceExpired);
+        let release_deadline = grace_end.saturating_add(RELEASE_TIMEOUT);
+        state
+            .timers
+            .set(release_deadline, TimerKind::ReleaseTimeout);
 
         state.settle(now);
-        self.inner.is_stale.set(true);
+        self.inner.is_status_stale.set(true);
     }
 
     /// Runs one iteration of the event loop. Returns `Ready` once the engine has drained or a
     /// supervisor has panicked.
-    fn turn(
+    fn poll_event_loop(
         &self,
         cx: &mut Context<'_>,
-        keepers: &mut JoinSet<()>,
-        sleep: &mut Sleep,
-    ) -> Poll<Result<(), EngineFailure>> {
+        supervisors: &mut JoinSet<()>,
+        sleep: &mut SleepFuture,
+    ) -> Poll<Result<(), EngineTaskError>> {
         let mut state = self.state();
-        if self.inner.bell.rang() {
-            state.read_mail();
+        if self.inner.wakeups.take_has_events() {
+            state.dispatch_backend_events();
         }
 
         let now = self.clock().now();
         state.settle(now);
-        state.release_bound(cx, now);
+        state.release_leases_of_exited_owners(cx, now);
         let now = state.poll_calls(now);
-        state.tick(now);
+        state.fire_timers(now);
         state.settle(now);
-        state.set_alarm(cx, now, sleep);
+        state.schedule_wakeup(cx, now, sleep);
 
-        if state.close_emptied(&self.inner.metrics) {
-            self.inner.is_stale.set(true);
+        if state.close_emptied_backends(&self.inner.metrics) {
+            self.inner.is_status_stale.set(true);
         }
-        for service in std::mem::take(&mut state.opened) {
-            keepers.spawn_local(supervisor::keep(self.clone(), service));
+        for backend in std::mem::take(&mut state.new_backends) {
+            supervisors.spawn_local(supervisor::supervise(self.clone(), backend));
         }
-        self.report(&state);
+        self.refresh_status(&state);
 
-        let is_over = match state.stage {
-            Stage::Serving => false,
-            Stage::Draining(_) => state.slots.is_empty(),
-            Stage::Stopped => true,
+        let is_finished = match state.lifecycle {
+            EngineLifecycle::Serving => false,
+            EngineLifecycle::Draining(_) => state.slots.is_empty(),
+            EngineLifecycle::Stopped => true,
         };
-        let left = state.slots.len();
+        let remaining_slots = state.slots.len();
         drop(state);
 
-        while let Poll::Ready(Some(ended)) = keepers.poll_join_next(cx) {
-            if let Err(error) = ended {
+        while let Poll::Ready(Some(result)) = supervisors.poll_join_next(cx) {
+            if let Err(error) = result {
                 return Poll::Ready(Err(error.into()));
             }
         }
 
-        if !is_over {
+        if !is_finished {
             return Poll::Pending;
         }
-        if left > 0 {
+        if remaining_slots > 0 {
             tracing::warn!(
-                keys = left,
+                keys = remaining_slots,
                 "the backends did not confirm every release; the remaining keys expire with their ttl"
             );
         }
@@ -158,45 +160,45 @@ impl Engine {
 
 impl EngineState {
     /// Schedules a wake-up of the driver no later than the earliest timer or call timeout.
-    fn set_alarm(&mut self, cx: &mut Context<'_>, now: Instant, sleep: &mut Sleep) {
-        let timeout = self.calls.first().map(|(end, _)| end);
-        let next = self.timers.next().into_iter().chain(timeout).min();
+    fn schedule_wakeup(&mut self, cx: &mut Context<'_>, now: Instant, sleep: &mut SleepFuture) {
+        let timeout = self.calls.earliest_timeout().map(|(deadline, _)| deadline);
+        let next = self.timers.next_due().into_iter().chain(timeout).min();
 
         // Keep the current sleep unless it has elapsed or would end too late.
-        let alarm = &mut self.timers.alarm;
-        alarm.take_if(|alarm| *alarm <= now);
+        let wakeup_at = &mut self.timers.wakeup_at;
+        wakeup_at.take_if(|wakeup_at| *wakeup_at <= now);
         if let Some(next) = next
-            && alarm.is_none_or(|alarm| next < alarm)
+            && wakeup_at.is_none_or(|wakeup_at| next < wakeup_at)
         {
             let clock = self.clock.clone();
             *sleep = Box::pin(async move { clock.sleep_until(next).await });
-            *alarm = Some(next);
+            *wakeup_at = Some(next);
         }
 
-        if alarm.is_some() && sleep.poll_unpin(cx).is_ready() {
-            *alarm = None;
+        if wakeup_at.is_some() && sleep.poll_unpin(cx).is_ready() {
+            *wakeup_at = None;
             cx.waker().wake_by_ref();
         }
     }
 
     /// Takes the events from the mailbox of every backend and queues them for their slots.
-    fn read_mail(&mut self) {
-        let services: Vec<_> = self
+    fn dispatch_backend_events(&mut self) {
+        let backends: Vec<_> = self
             .policies
             .values()
-            .filter_map(|policy| policy.service())
+            .filter_map(|policy| policy.backend())
             .collect();
 
-        for service in services {
-            for event in service.mailbox.take() {
-                self.pass_on(&service, event);
+        for backend in backends {
+            for event in backend.mailbox.take() {
+                self.route_backend_event(&backend, event);
             }
         }
     }
 
     /// Queues a backend event for the slot of its key, or for all slots of the backend if it has no
     /// key.
-    fn pass_on(&mut self, service: &PolicyBackend, event: BackendEvent) {
+    fn route_backend_event(&mut self, backend: &PolicyBackend, event: BackendEvent) {
         let (key, event) = match event {
             BackendEvent::Wanted { key, wanted } => (key, SlotEvent::Wanted(wanted)),
             BackendEvent::MayBeFree { key } => (key, SlotEvent::MayBeFree),
@@ -213,35 +215,35 @@ impl EngineState {
                     granted,
                 },
             ),
-            BackendEvent::Resync => return self.slots.push_all(service, || SlotEvent::Reconnected),
+            BackendEvent::Resync => return self.slots.push_all(backend, || SlotEvent::Reconnected),
             BackendEvent::SessionLost { session } => {
                 return self
                     .slots
-                    .push_all(service, || SlotEvent::SessionLost { session });
+                    .push_all(backend, || SlotEvent::SessionLost { session });
             }
         };
 
-        if let Some(slot) = service.slots.borrow().get(&key) {
+        if let Some(slot) = backend.slots.borrow().get(&key) {
             self.slots.push(*slot, event);
         }
     }
 
     /// Shuts down every slot, which ends the leases that are still active after the grace period. A
     /// hold is released only if [`OnTerm::Release`] allows it.
-    pub(crate) fn end_leases(&mut self) {
-        let is_releasing = self.stage == Stage::Draining(OnTerm::Release);
-        let alive = self.slots_of_living_owners();
+    pub(crate) fn shut_down_slots(&mut self) {
+        let is_releasing = self.lifecycle == EngineLifecycle::Draining(OnTerm::Release);
+        let live_owner_slots = self.slots_with_live_owners();
 
         for id in self.slots.ids() {
             let is_efficiency = self.slots.get(id).is_some_and(|entry| {
-                entry.service.settings.borrow().purpose == Purpose::Efficiency
+                entry.backend.settings.borrow().purpose == Purpose::Efficiency
             });
-            let farewell = if is_releasing && is_efficiency && !alive.contains(&id) {
+            let mode = if is_releasing && is_efficiency && !live_owner_slots.contains(&id) {
                 ShutdownMode::Release
             } else {
                 ShutdownMode::Expire
             };
-            self.slots.push(id, SlotEvent::Shutdown(farewell));
+            self.slots.push(id, SlotEvent::Shutdown(mode));
         }
     }
 }

@@ -49,7 +49,7 @@ pub enum EngineError {
         /// The name of the field in the HTTP API.
         field: &'static str,
         /// Why the value was rejected.
-        problem: FieldProblem,
+        problem: FieldError,
     },
     /// The policy does not allow this key.
     #[error("the policy {policy} does not allow the key {key}; it allows {}", allowed.join(", "))]
@@ -88,12 +88,12 @@ pub enum EngineError {
     #[error("done=true needs a lease from /v1/once; release this one without it")]
     NotOnce,
     /// A limit of the policy or of the sidecar has been reached.
-    #[error("{}: at most {most}", limit.as_str())]
-    Limit {
+    #[error("{}: at most {max}", limit.as_str())]
+    LimitReached {
         /// Which limit was reached.
-        limit: Limit,
+        limit: LimitKind,
         /// The value of the limit.
-        most: usize,
+        max: usize,
         /// How long the caller should wait before it retries.
         retry_after: Duration,
     },
@@ -153,7 +153,7 @@ pub enum EngineError {
 
 /// The reason why the value of a request field is invalid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum FieldProblem {
+pub enum FieldError {
     /// The duration is shorter than allowed.
     #[error("is shorter than {}ms", min.as_millis())]
     TooShort {
@@ -185,7 +185,7 @@ pub enum FieldProblem {
 
 /// Identifies the limit that a request ran into.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub enum Limit {
+pub enum LimitKind {
     /// The policy's `keys.maxHeld`, which counts the keys that this sidecar holds or waits for.
     MaxHeld,
     /// The policy's `keys.maxWaiters`.
@@ -202,7 +202,7 @@ pub enum Limit {
     Renewals,
 }
 
-impl Limit {
+impl LimitKind {
     /// Returns the name of the limit in responses and metrics.
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -219,25 +219,25 @@ impl Limit {
 
 /// The retry delay suggested to a caller that reached a limit, or lost a key while acquiring
 /// others.
-pub(super) const RETRY: Duration = Duration::from_secs(1);
+pub(super) const DEFAULT_RETRY_AFTER: Duration = Duration::from_secs(1);
 
 impl EngineError {
-    pub(super) const fn at_limit(limit: Limit, most: usize) -> Self {
-        Self::Limit {
+    pub(super) const fn limit_reached(limit: LimitKind, max: usize) -> Self {
+        Self::LimitReached {
             limit,
-            most,
-            retry_after: RETRY,
+            max,
+            retry_after: DEFAULT_RETRY_AFTER,
         }
     }
 
     /// Returns the value of the metric label `result` for an acquire that failed with this error.
-    pub fn category(&self) -> &'static str {
+    pub fn result_label(&self) -> &'static str {
         match self {
             Self::UnknownPolicy { .. } | Self::AmbiguousPolicy { .. } => "unknown_policy",
             Self::PolicyRefused { .. } => "refused",
             Self::Held { .. } => "held",
             Self::Done { .. } => "done",
-            Self::Limit { .. } => "limit",
+            Self::LimitReached { .. } => "limit",
             Self::Backend { .. } | Self::LostWhileAcquiring { .. } => "backend",
             Self::PolicyDraining { .. } | Self::Draining => "draining",
             _ => "invalid",

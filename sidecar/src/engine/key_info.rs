@@ -41,7 +41,7 @@ impl From<Holder> for HolderInfo {
         Self {
             owner: holder.owner,
             mode: holder.mode,
-            token: holder.token.and_then(|token| token.lease(0)),
+            token: holder.token.and_then(|token| token.fencing_token(0)),
             held_for: holder.held_for,
             expires_in: holder.expires_in,
         }
@@ -57,11 +57,11 @@ pub struct PolicyView {
     /// The backend's name, such as `redis`.
     pub backend: &'static str,
     /// The active leases. A multi-key lease has one entry for each key.
-    pub leases: Vec<LeaseRow>,
+    pub leases: Vec<LeaseSummary>,
     /// The total number of lease entries, including those that are not listed.
     pub lease_count: u64,
     /// The keys that this sidecar holds or waits for.
-    pub keys: Vec<KeyRow>,
+    pub keys: Vec<KeySummary>,
     /// The total number of keys, including those that are not listed.
     pub key_count: u64,
     /// The number of waiting callers.
@@ -70,7 +70,7 @@ pub struct PolicyView {
 
 /// One key of an active lease, as listed in a [`PolicyView`].
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct LeaseRow {
+pub struct LeaseSummary {
     /// The leased key.
     pub key: Key,
     /// The display name of the lease's owner.
@@ -89,7 +89,7 @@ pub struct LeaseRow {
 
 /// A key that this sidecar holds or waits for.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct KeyRow {
+pub struct KeySummary {
     /// The key that the other fields describe.
     pub key: Key,
     /// Whether this sidecar holds the key at the backend, with or without leases.

@@ -14,7 +14,7 @@ pub struct LeaseId([u8; 16]);
 
 impl LeaseId {
     /// The length of an id in hexadecimal digits.
-    pub const TEXT_LEN: usize = 32;
+    pub const HEX_LEN: usize = 32;
 
     /// Generates an id with the thread-local cryptographic random number generator.
     pub fn random() -> Self {
@@ -26,30 +26,30 @@ impl LeaseId {
     /// Parses the output of [`LeaseId::to_hex`]. Returns `None` unless the input is exactly 32
     /// lowercase hexadecimal digits.
     pub fn parse(text: &str) -> Option<Self> {
-        let text: &[u8; Self::TEXT_LEN] = text.as_bytes().try_into().ok()?;
+        let text: &[u8; Self::HEX_LEN] = text.as_bytes().try_into().ok()?;
 
         let mut bytes = [0; 16];
         for (byte, pair) in bytes.iter_mut().zip(text.chunks_exact(2)) {
-            *byte = digit(pair[0])? << 4 | digit(pair[1])?;
+            *byte = parse_hex_digit(pair[0])? << 4 | parse_hex_digit(pair[1])?;
         }
         Some(Self(bytes))
     }
 
     /// Returns the full id as 32 lowercase hexadecimal digits. The result is secret, and must be
     /// sent only to the lease's owner.
-    pub fn to_text(self) -> String {
-        const DIGITS: &[u8; 16] = b"0123456789abcdef";
+    pub fn to_hex(self) -> String {
+        const HEX_DIGITS: &[u8; 16] = b"0123456789abcdef";
 
-        let mut text = String::with_capacity(Self::TEXT_LEN);
+        let mut text = String::with_capacity(Self::HEX_LEN);
         for byte in self.0 {
-            text.push(char::from(DIGITS[usize::from(byte >> 4)]));
-            text.push(char::from(DIGITS[usize::from(byte & 15)]));
+            text.push(char::from(HEX_DIGITS[usize::from(byte >> 4)]));
+            text.push(char::from(HEX_DIGITS[usize::from(byte & 15)]));
         }
         text
     }
 }
 
-fn digit(byte: u8) -> Option<u8> {
+fn parse_hex_digit(byte: u8) -> Option<u8> {
     match byte {
         b'0'..=b'9' => Some(byte - b'0'),
         b'a'..=b'f' => Some(byte - b'a' + 10),
@@ -68,20 +68,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_text_is_read_back_and_anything_else_is_not() {
+    fn hex_round_trips_and_other_strings_are_rejected() {
         let id = LeaseId::random();
-        let text = id.to_text();
+        let text = id.to_hex();
 
         assert_eq!(LeaseId::parse(&text), Some(id));
         assert_ne!(LeaseId::random(), id);
 
-        for wrong in [
+        for invalid in [
             "",
             &text[1..],
             &format!("{text}0"),
             &text.to_uppercase().replace(char::is_numeric, "A"),
         ] {
-            assert_eq!(LeaseId::parse(wrong), None, "{wrong}");
+            assert_eq!(LeaseId::parse(invalid), None, "{invalid}");
         }
         assert_eq!(
             LeaseId::parse("éééééééééééééééé"),
@@ -93,6 +93,6 @@ mod tests {
     #[test]
     fn debug_shows_four_digits_at_most() {
         let id = LeaseId::random();
-        assert_eq!(format!("{id:?}"), format!("{}…", &id.to_text()[..4]));
+        assert_eq!(format!("{id:?}"), format!("{}…", &id.to_hex()[..4]));
     }
 }

@@ -7,7 +7,7 @@ use pawl_lock::{
     lease::{LockMode, RenewMode},
 };
 
-use super::{EngineError, FieldProblem, state::policy_backend::PolicyBackend};
+use super::{EngineError, FieldError, state::policy_backend::PolicyBackend};
 
 /// The maximum number of keys in one acquire.
 pub const MAX_KEYS: usize = 64;
@@ -41,12 +41,12 @@ pub struct AcquireOptions {
     /// Whether the caller keeps a stream open after the grant, which proves that the owner is
     /// alive. Such a lease has no idle limit, so the stream must call
     /// [`super::Engine::release_now`] when it closes.
-    pub attached: bool,
+    pub is_attached: bool,
 }
 
 /// The durations of an acquire, after the policy's defaults and limits have been applied.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Times {
+pub(crate) struct AcquireDurations {
     pub(super) ttl: Ttl,
     pub(super) wait: Duration,
     pub(super) max_hold: Duration,
@@ -55,29 +55,37 @@ pub(crate) struct Times {
 
 impl AcquireOptions {
     /// Validates the durations against the policy, and fills in the policy's defaults.
-    pub(super) fn times(&self, service: &PolicyBackend) -> Result<Times, EngineError> {
-        let settings = service.settings.borrow();
+    pub(super) fn resolve_durations(
+        &self,
+        backend: &PolicyBackend,
+    ) -> Result<AcquireDurations, EngineError> {
+        let settings = backend.settings.borrow();
         let ttl = self
             .ttl
-            .map_or(Ok(settings.ttl), |ttl| check_ttl(ttl, service))?;
+            .map_or(Ok(settings.ttl), |ttl| check_ttl(ttl, backend))?;
 
         let wait = self.wait.unwrap_or(settings.wait);
         // A streaming acquire may wait longer: its open connection bounds the wait, and a retry
         // would lose its position in the queue.
-        if !self.attached {
-            within("wait", wait, Duration::ZERO, settings.max_wait)?;
+        if !self.is_attached {
+            check_range("wait", wait, Duration::ZERO, settings.max_wait)?;
         }
 
         let max_hold = match self.max_hold {
-            Some(cap) => within("maxHold", cap, Ttl::MIN.as_duration(), settings.max_hold)?,
+            Some(requested) => check_range(
+                "maxHold",
+                requested,
+                Ttl::MIN.as_duration(),
+                settings.max_hold,
+            )?,
             None => settings.max_hold,
         };
 
         let min_hold = match (self.mode, self.min_hold) {
             (LockMode::Exclusive, None) => settings.min_hold,
-            (LockMode::Exclusive, Some(time)) => within(
+            (LockMode::Exclusive, Some(requested)) => check_range(
                 "minHold",
-                time,
+                requested,
                 Duration::ZERO,
                 settings.max_ttl.as_duration(),
             )?,
@@ -85,7 +93,7 @@ impl AcquireOptions {
             (LockMode::Shared, _) => return Err(EngineError::NotExclusive),
         };
 
-        Ok(Times {
+        Ok(AcquireDurations {
             ttl: ttl.max(Ttl::nearest(min_hold)),
             wait,
             max_hold,
@@ -96,48 +104,48 @@ impl AcquireOptions {
 
 /// The keys of an acquire. Either all of them are granted or none.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Keys {
+pub enum AcquireKeys {
     /// A single key, stored without allocating a list.
     One(Key),
     /// Between one and [`MAX_KEYS`] distinct keys. They are acquired in bytewise order, so that two
     /// callers that list them in opposite orders cannot deadlock.
-    Several(Vec<Key>),
+    Multiple(Vec<Key>),
 }
 
-impl From<Key> for Keys {
+impl From<Key> for AcquireKeys {
     fn from(key: Key) -> Self {
         Self::One(key)
     }
 }
 
-impl From<Vec<Key>> for Keys {
+impl From<Vec<Key>> for AcquireKeys {
     fn from(keys: Vec<Key>) -> Self {
-        Self::Several(keys)
+        Self::Multiple(keys)
     }
 }
 
 /// Validates a requested ttl against the policy's maximum and the backend's minimum. The policy's
 /// default ttl is allowed even if it is below that minimum.
-pub(super) fn check_ttl(ttl: Duration, service: &PolicyBackend) -> Result<Ttl, EngineError> {
-    let settings = service.settings.borrow();
-    let floor = service.backend.profile.min_ttl.max(Ttl::MIN);
-    let least = floor.min(settings.ttl).as_duration();
+pub(super) fn check_ttl(ttl: Duration, backend: &PolicyBackend) -> Result<Ttl, EngineError> {
+    let settings = backend.settings.borrow();
+    let backend_min = backend.opened.profile.min_ttl.max(Ttl::MIN);
+    let min_ttl = backend_min.min(settings.ttl).as_duration();
 
-    let ttl = within("ttl", ttl, least, settings.max_ttl.as_duration())?;
+    let ttl = check_range("ttl", ttl, min_ttl, settings.max_ttl.as_duration())?;
     Ok(Ttl::nearest(ttl))
 }
 
 /// Returns `value` if it is within `min..=max`, and otherwise an error that names `field`.
-pub(super) fn within(
+pub(super) fn check_range(
     field: &'static str,
     value: Duration,
     min: Duration,
     max: Duration,
 ) -> Result<Duration, EngineError> {
     let problem = if value > max {
-        FieldProblem::TooLong { max }
+        FieldError::TooLong { max }
     } else if value < min {
-        FieldProblem::TooShort { min }
+        FieldError::TooShort { min }
     } else {
         return Ok(value);
     };
@@ -145,10 +153,10 @@ pub(super) fn within(
     Err(EngineError::Invalid { field, problem })
 }
 
-impl Keys {
+impl AcquireKeys {
     /// Validates and sorts the keys. Returns the first key to acquire, and the remaining keys in
     /// reverse order, so that `pop` yields the next one.
-    pub(super) fn in_reverse(self) -> Result<(Key, Vec<Key>), EngineError> {
+    pub(super) fn into_first_and_remaining(self) -> Result<(Key, Vec<Key>), EngineError> {
         let invalid = |problem| EngineError::Invalid {
             field: "keys",
             problem,
@@ -156,20 +164,20 @@ impl Keys {
 
         let mut keys = match self {
             Self::One(key) => return Ok((key, Vec::new())),
-            Self::Several(keys) => keys,
+            Self::Multiple(keys) => keys,
         };
         if keys.len() > MAX_KEYS {
-            return Err(invalid(FieldProblem::TooMany { max: MAX_KEYS }));
+            return Err(invalid(FieldError::TooMany { max: MAX_KEYS }));
         }
 
         keys.sort_unstable_by(|a, b| b.cmp(a));
         if keys.windows(2).any(|pair| pair[0] == pair[1]) {
-            return Err(invalid(FieldProblem::Duplicate));
+            return Err(invalid(FieldError::Duplicate));
         }
 
         match keys.pop() {
             Some(first) => Ok((first, keys)),
-            None => Err(invalid(FieldProblem::Empty)),
+            None => Err(invalid(FieldError::Empty)),
         }
     }
 }

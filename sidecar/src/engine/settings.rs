@@ -17,7 +17,7 @@ pub struct PolicySettings {
     /// The Kubernetes namespace of the policy.
     pub namespace: Namespace,
     /// The configuration that all slots of the policy share.
-    pub terms: Arc<SlotConfig>,
+    pub slot_config: Arc<SlotConfig>,
     /// The policy's purpose. A sidecar that shuts down may release active leases only if this is
     /// `Efficiency`.
     pub purpose: pawl_crds::Purpose,
@@ -49,7 +49,7 @@ pub struct PolicySettings {
     /// policy to a new backend.
     pub backend: BackendConfig,
     /// The file that the settings were read from, as reported by `/status`.
-    pub origin: Origin,
+    pub origin: PolicyOrigin,
 }
 
 /// Everything that is needed to open the backend of a policy.
@@ -60,7 +60,7 @@ pub struct BackendConfig {
     /// The namespace of the policy.
     pub namespace: Namespace,
     /// The `backend` section of the policy's spec.
-    pub spec: pawl_crds::Backend,
+    pub spec: pawl_crds::BackendSpec,
     /// The scope that separates this policy's keys from those of other policies.
     pub scope: Scope,
     /// The policy's `lease.ttl`. Some backends derive their own timeouts from it.
@@ -73,7 +73,7 @@ pub struct BackendConfig {
 impl BackendConfig {
     /// Returns whether a backend that was opened with `self` can also serve `other`. The ttls are
     /// ignored, because they can be changed on an open backend with [`Backend::set_ttls`].
-    pub(super) fn serves(&self, other: &Self) -> bool {
+    pub(super) fn can_serve(&self, other: &Self) -> bool {
         let Self {
             policy,
             namespace,
@@ -92,7 +92,7 @@ impl BackendConfig {
 
 /// The file and the version of the document that a policy was read from.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Origin {
+pub struct PolicyOrigin {
     /// The file's name.
     pub file: String,
     /// `metadata.generation`, if the document has it.
@@ -105,8 +105,12 @@ pub struct Origin {
 
 impl PolicySettings {
     /// Checks that the policy allows a key.
-    pub(super) fn admit(&self, key: &Key) -> Result<(), EngineError> {
-        if self.allow.iter().any(|allow| allow.matches(key.as_str())) {
+    pub(super) fn check_key_allowed(&self, key: &Key) -> Result<(), EngineError> {
+        if self
+            .allow
+            .iter()
+            .any(|pattern| pattern.matches(key.as_str()))
+        {
             return Ok(());
         }
 
@@ -120,7 +124,7 @@ impl PolicySettings {
 
 /// Opens backends. The engine gets all of its backends through this trait, so tests can substitute
 /// their own.
-pub trait Opener: fmt::Debug {
+pub trait BackendOpener: fmt::Debug {
     /// Opens a backend without waiting for its server. This succeeds even while the server is down,
     /// in which case later calls fail.
     ///

@@ -7,7 +7,7 @@ use std::time::Duration;
 /// SIGTERM does not prove that the application has exited. When a pod's grace period runs out, the
 /// kubelet signals the sidecar while the application may still be running, and kills both 2 s
 /// later. This delay is longer than those 2 s, so the sidecar of such a pod releases nothing.
-const RELEASE_AFTER: Duration = Duration::from_secs(3);
+const MIN_GRACE_BEFORE_RELEASE: Duration = Duration::from_secs(3);
 
 /// Controls how the engine shuts down. The default is [`OnTerm::Lapse`] without a grace period.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -23,7 +23,7 @@ impl ShutdownOptions {
     pub fn new(grace: Duration, on_term: OnTerm) -> Self {
         let grace = match on_term {
             OnTerm::Lapse => grace,
-            OnTerm::Release => grace.max(RELEASE_AFTER),
+            OnTerm::Release => grace.max(MIN_GRACE_BEFORE_RELEASE),
         };
         Self { grace, on_term }
     }

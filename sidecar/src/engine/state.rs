@@ -12,11 +12,11 @@ use pawl_kit::clock::Clock;
 use pawl_lock::{Owner, PolicyName, slot::SlotAction};
 
 use super::{
-    EngineError, LeaseId, Limits,
+    EngineError, EngineLimits, LeaseId,
     shutdown::OnTerm,
     state::{
-        calls::Calls, lease_table::Leases, mailbox::Wakeups, policy::Policy,
-        policy_backend::PolicyBackend, slots::Slots, timers::Timers, waiters::Waiters,
+        calls::CallTable, lease_table::LeaseTable, mailbox::Wakeups, policy::Policy,
+        policy_backend::PolicyBackend, slots::SlotTable, timers::TimerQueue, waiters::WaiterTable,
     },
 };
 
@@ -39,29 +39,29 @@ pub(crate) struct EngineState {
     pub(crate) clock: Clock,
     /// The default owner of a lease.
     pub(crate) identity: Owner,
-    pub(crate) limits: Limits,
+    pub(crate) limits: EngineLimits,
     pub(crate) policies: BTreeMap<PolicyName, Rc<Policy>>,
-    pub(crate) waiters: Waiters,
-    pub(crate) leases: Leases,
-    pub(crate) slots: Slots,
-    pub(crate) timers: Timers,
-    pub(crate) calls: Calls,
+    pub(crate) waiters: WaiterTable,
+    pub(crate) leases: LeaseTable,
+    pub(crate) slots: SlotTable,
+    pub(crate) timers: TimerQueue,
+    pub(crate) calls: CallTable,
     /// One future for each lease that is bound to a process. It resolves to the lease's id when the
     /// process exits, or to `None` if the lease ends first.
-    pub(crate) bound: FuturesUnordered<LocalBoxFuture<'static, Option<LeaseId>>>,
+    pub(crate) process_watches: FuturesUnordered<LocalBoxFuture<'static, Option<LeaseId>>>,
     /// Backends that were just opened. The driver starts a supervisor for each.
-    pub(crate) opened: Vec<Rc<PolicyBackend>>,
-    pub(crate) stage: Stage,
+    pub(crate) new_backends: Vec<Rc<PolicyBackend>>,
+    pub(crate) lifecycle: EngineLifecycle,
     /// A buffer for the actions that slots return. It is reused so that handling an event does not
     /// allocate.
     pub(crate) actions: Vec<SlotAction>,
     /// Wakes the driver.
-    pub(crate) bell: Arc<Wakeups>,
+    pub(crate) wakeups: Arc<Wakeups>,
 }
 
 /// The engine's progress from normal operation to shutdown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Stage {
+pub(crate) enum EngineLifecycle {
     /// The engine accepts new acquires.
     Serving,
     /// New acquires are refused, and the engine waits for the remaining leases to end.
@@ -71,43 +71,51 @@ pub(crate) enum Stage {
 }
 
 impl EngineState {
-    pub(crate) fn new(clock: Clock, identity: Owner, limits: Limits, bell: Arc<Wakeups>) -> Self {
+    pub(crate) fn new(
+        clock: Clock,
+        identity: Owner,
+        limits: EngineLimits,
+        wakeups: Arc<Wakeups>,
+    ) -> Self {
         Self {
             clock,
             identity,
             limits,
             policies: BTreeMap::new(),
-            waiters: Waiters::default(),
-            leases: Leases::default(),
-            slots: Slots::new(limits.keys, Arc::clone(&bell)),
-            timers: Timers::new(Arc::clone(&bell)),
-            calls: Calls::new(Arc::clone(&bell)),
-            bound: FuturesUnordered::new(),
-            opened: Vec::new(),
-            stage: Stage::Serving,
+            waiters: WaiterTable::default(),
+            leases: LeaseTable::default(),
+            slots: SlotTable::new(limits.keys, Arc::clone(&wakeups)),
+            timers: TimerQueue::new(Arc::clone(&wakeups)),
+            calls: CallTable::new(Arc::clone(&wakeups)),
+            process_watches: FuturesUnordered::new(),
+            new_backends: Vec::new(),
+            lifecycle: EngineLifecycle::Serving,
             actions: Vec::new(),
-            bell,
+            wakeups,
         }
     }
 
     pub(crate) fn is_draining(&self) -> bool {
-        self.stage != Stage::Serving
+        self.lifecycle != EngineLifecycle::Serving
     }
 
     /// Returns the backend that currently grants leases under `policy`, or the reason why none
     /// does.
-    pub(crate) fn serving(&self, policy: &Policy) -> Result<Rc<PolicyBackend>, EngineError> {
+    pub(crate) fn serving_backend(
+        &self,
+        policy: &Policy,
+    ) -> Result<Rc<PolicyBackend>, EngineError> {
         if self.is_draining() {
             return Err(EngineError::Draining);
         }
-        policy.serving()
+        policy.serving_backend()
     }
 
     /// Returns the error for an acquire on a draining backend. It tells the caller whether the
     /// whole sidecar or only the policy is draining.
-    pub(crate) fn draining(&self, service: &PolicyBackend) -> EngineError {
-        match self.policies.get(&service.settings.borrow().name) {
-            Some(policy) if !self.is_draining() => policy.draining(),
+    pub(crate) fn draining_error(&self, backend: &PolicyBackend) -> EngineError {
+        match self.policies.get(&backend.settings.borrow().name) {
+            Some(policy) if !self.is_draining() => policy.draining_error(),
             _ => EngineError::Draining,
         }
     }

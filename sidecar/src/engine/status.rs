@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, rc::Rc, sync::Arc};
 
 use arc_swap::ArcSwap;
 use pawl_crds::conditions::{ACCEPTED, BACKEND_READY, reasons};
-use pawl_kit::admin::{Concern, Readiness, StatusSource};
+use pawl_kit::admin::{HealthConcern, Readiness, StatusSource};
 use pawl_lock::{Owner, PolicyName, backend::SafetyClass};
 use prometheus::IntGauge;
 use serde::Serialize;
@@ -13,13 +13,13 @@ use serde_json::Value;
 
 use super::{
     EngineError, OpenError, Policy,
-    state::{health::Health, policy::Phase},
+    state::{health::BackendHealth, policy::PolicyPhase},
 };
 
 /// Holds the latest status report, which the admin server can read from any thread. It is cheap to
 /// clone.
 #[derive(Clone, Debug)]
-pub struct StatusBoard(Arc<ArcSwap<Report>>);
+pub struct StatusBoard(Arc<ArcSwap<StatusReport>>);
 
 /// Describes a policy file that was refused.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
@@ -34,7 +34,7 @@ pub struct PolicyFileError {
     pub generation: Option<i64>,
     /// The name of the policy that the file was meant to define, if known.
     #[serde(skip)]
-    pub intended: Option<PolicyName>,
+    pub intended_policy: Option<PolicyName>,
     /// The policy whose last valid version is still being served, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub policy: Option<String>,
@@ -48,18 +48,18 @@ pub struct PolicyFileError {
 /// The body of `/status`.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Report {
+struct StatusReport {
     identity: String,
     version: &'static str,
     is_draining: bool,
-    policies: Vec<Row>,
+    policies: Vec<PolicyReport>,
     faults: Vec<PolicyFileError>,
 }
 
 /// The status of one policy.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Row {
+struct PolicyReport {
     name: String,
     namespace: String,
     file: String,
@@ -72,16 +72,16 @@ struct Row {
     state: &'static str,
     backend: &'static str,
     class: Option<&'static str>,
-    conditions: [Condition; 2],
-    findings: Vec<Found>,
+    conditions: [StatusCondition; 2],
+    findings: Vec<FindingReport>,
     /// The number of keys that applications hold.
-    held: Count,
-    waiters: Count,
+    held: LiveGauge,
+    waiters: LiveGauge,
 }
 
 /// A status condition in the style of Kubernetes.
 #[derive(Debug, Serialize)]
-struct Condition {
+struct StatusCondition {
     r#type: &'static str,
     status: &'static str,
     reason: &'static str,
@@ -91,7 +91,7 @@ struct Condition {
 /// A finding of the backend's last health check.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Found {
+struct FindingReport {
     reason: &'static str,
     is_fatal: bool,
     message: String,
@@ -100,9 +100,9 @@ struct Found {
 /// A gauge that is read during serialization, so its value is always current. `None` serializes as
 /// zero.
 #[derive(Debug)]
-struct Count(Option<IntGauge>);
+struct LiveGauge(Option<IntGauge>);
 
-impl Serialize for Count {
+impl Serialize for LiveGauge {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_i64(self.0.as_ref().map_or(0, IntGauge::get))
     }
@@ -117,22 +117,22 @@ impl StatusSource for StatusBoard {
 
 /// Publishes status reports to the board, and problems with policies to `/readyz`.
 #[derive(Debug)]
-pub(super) struct Reporter {
+pub(super) struct StatusReporter {
     identity: String,
     board: StatusBoard,
     readiness: Readiness,
     /// The entry of each policy in `/readyz`.
-    concerns: BTreeMap<PolicyName, Concern>,
-    faults: Vec<PolicyFileError>,
+    concerns: BTreeMap<PolicyName, HealthConcern>,
+    file_errors: Vec<PolicyFileError>,
     /// The reason why no policy can be read, if that is the case.
-    unreadable: Option<String>,
+    unreadable_reason: Option<String>,
     /// The entry in `/readyz` that reports that reason.
-    unreadable_concern: Concern,
+    unreadable_concern: HealthConcern,
 }
 
-impl Reporter {
+impl StatusReporter {
     pub(super) fn new(identity: &Owner, readiness: Readiness) -> Self {
-        let empty = Report {
+        let empty = StatusReport {
             identity: identity.to_string(),
             version: env!("CARGO_PKG_VERSION"),
             is_draining: false,
@@ -143,11 +143,11 @@ impl Reporter {
         Self {
             identity: identity.to_string(),
             board: StatusBoard(Arc::new(ArcSwap::from_pointee(empty))),
-            unreadable: None,
+            unreadable_reason: None,
             unreadable_concern: readiness.concern("policies"),
             readiness,
             concerns: BTreeMap::new(),
-            faults: Vec::new(),
+            file_errors: Vec::new(),
         }
     }
 
@@ -155,34 +155,35 @@ impl Reporter {
         self.board.clone()
     }
 
-    pub(super) fn set_faults(&mut self, faults: Vec<PolicyFileError>) {
-        self.faults = faults;
+    pub(super) fn set_file_errors(&mut self, errors: Vec<PolicyFileError>) {
+        self.file_errors = errors;
     }
 
-    pub(super) fn set_unreadable(&mut self, why: Option<String>) {
-        match &why {
-            Some(why) => self.unreadable_concern.raise(why),
+    pub(super) fn set_unreadable_reason(&mut self, reason: Option<String>) {
+        match &reason {
+            Some(reason) => self.unreadable_concern.raise(reason),
             None => self.unreadable_concern.clear(),
         }
-        self.unreadable = why;
+        self.unreadable_reason = reason;
     }
 
     /// Returns the policy that the refused files were meant to define, if there is exactly one.
-    pub(super) fn only_refused(&self) -> Option<&PolicyName> {
+    pub(super) fn only_refused_policy(&self) -> Option<&PolicyName> {
         let mut names = self
-            .faults
+            .file_errors
             .iter()
-            .filter_map(|fault| fault.intended.as_ref());
+            .filter_map(|error| error.intended_policy.as_ref());
         names.next().filter(|only| names.all(|name| name == *only))
     }
 
     /// Returns the error for a policy that is missing because its file was refused or because no
     /// file can be read. Returns `None` if neither applies.
-    pub(super) fn refusal(&self, policy: &PolicyName) -> Option<EngineError> {
-        let is_meant = |fault: &&PolicyFileError| fault.intended.as_ref() == Some(policy);
-        let (reason, message) = match self.faults.iter().find(is_meant) {
-            Some(fault) => (fault.reason, format!("{}: {}", fault.file, fault.message)),
-            None => (reasons::INVALID, self.unreadable.clone()?),
+    pub(super) fn refusal_error(&self, policy: &PolicyName) -> Option<EngineError> {
+        let is_for_policy =
+            |error: &&PolicyFileError| error.intended_policy.as_ref() == Some(policy);
+        let (reason, message) = match self.file_errors.iter().find(is_for_policy) {
+            Some(error) => (error.reason, format!("{}: {}", error.file, error.message)),
+            None => (reasons::INVALID, self.unreadable_reason.clone()?),
         };
 
         Some(EngineError::PolicyRefused {
@@ -193,7 +194,7 @@ impl Reporter {
     }
 
     /// Publishes the current state of the policies to the board and to `/readyz`.
-    pub(super) fn report<'a>(
+    pub(super) fn publish<'a>(
         &mut self,
         policies: impl Iterator<Item = &'a Rc<Policy>>,
         is_draining: bool,
@@ -202,122 +203,128 @@ impl Reporter {
             self.readiness.drain();
         }
 
-        let mut rows = Vec::new();
+        let mut reports = Vec::new();
         let mut concerns = BTreeMap::new();
         for policy in policies {
-            let row = self.row(policy);
+            let report = self.policy_report(policy);
             let concern = self.concerns.remove(policy.name()).unwrap_or_else(|| {
                 let name = format!("policy/{}", policy.name());
                 self.readiness.concern(name)
             });
 
-            match row.trouble() {
-                Some(trouble) => concern.raise(trouble),
+            match report.first_problem() {
+                Some(problem) => concern.raise(problem),
                 None => concern.clear(),
             }
 
             concerns.insert(policy.name().clone(), concern);
-            rows.push(row);
+            reports.push(report);
         }
 
         // Dropping the old map clears the concerns of policies that no longer exist.
         self.concerns = concerns;
 
-        self.board.0.store(Arc::new(Report {
+        self.board.0.store(Arc::new(StatusReport {
             identity: self.identity.clone(),
             version: env!("CARGO_PKG_VERSION"),
             is_draining,
-            policies: rows,
-            faults: self.faults.clone(),
+            policies: reports,
+            faults: self.file_errors.clone(),
         }));
     }
 
-    fn row(&self, policy: &Policy) -> Row {
+    fn policy_report(&self, policy: &Policy) -> PolicyReport {
         let state = policy.state().borrow();
         let origin = &state.settings.origin;
-        let service = state.phase.service();
+        let backend = state.phase.backend();
 
-        let gauge = |which: fn(&crate::metrics::PolicyMetrics) -> &IntGauge| {
-            Count(service.map(|service| which(&service.metrics).clone()))
+        let gauge = |select: fn(&crate::metrics::PolicyMetrics) -> &IntGauge| {
+            LiveGauge(backend.map(|backend| select(&backend.metrics).clone()))
         };
 
-        let fault = self
-            .faults
+        let file_error = self
+            .file_errors
             .iter()
-            .find(|fault| fault.policy.as_deref() == Some(policy.name().as_str()));
-        let health =
-            service.map_or_else(Health::default, |service| service.health.borrow().clone());
+            .find(|file_error| file_error.policy.as_deref() == Some(policy.name().as_str()));
+        let health = backend.map_or_else(BackendHealth::default, |backend| {
+            backend.health.borrow().clone()
+        });
 
-        let found = |finding: &pawl_lock::backend::Finding| Found {
+        let to_report = |finding: &pawl_lock::backend::Finding| FindingReport {
             reason: finding.reason,
             is_fatal: finding.is_fatal,
             message: finding.message.clone(),
         };
 
-        Row {
+        PolicyReport {
             name: policy.name().to_string(),
             namespace: state.settings.namespace.to_string(),
             file: origin.file.clone(),
             hash: origin.hash.clone(),
-            generation: fault
-                .and_then(|fault| fault.generation)
+            generation: file_error
+                .and_then(|file_error| file_error.generation)
                 .or(origin.generation),
             observed_generation: origin.generation,
             resource_version: origin.resource_version.clone(),
-            state: word(&state.phase),
-            backend: policy.backend(),
-            class: policy.class().map(SafetyClass::as_str),
+            state: phase_name(&state.phase),
+            backend: policy.backend_name(),
+            class: policy.safety_class().map(SafetyClass::as_str),
             conditions: [
-                accepted(&state.phase, fault),
-                backend_ready(&state.phase, &health),
+                accepted_condition(&state.phase, file_error),
+                backend_ready_condition(&state.phase, &health),
             ],
-            findings: health.findings().iter().map(found).collect(),
+            findings: health.findings().iter().map(to_report).collect(),
             held: gauge(|metrics| &metrics.held),
             waiters: gauge(|metrics| &metrics.waiters),
         }
     }
 }
 
-impl Row {
+impl PolicyReport {
     /// Describes the first condition that is not `True`, if there is one.
-    fn trouble(&self) -> Option<String> {
-        let is_unmet = |condition: &&Condition| condition.status != "True";
+    fn first_problem(&self) -> Option<String> {
+        let is_unmet = |condition: &&StatusCondition| condition.status != "True";
         let unmet = self.conditions.iter().find(is_unmet)?;
         Some(format!("{}: {}", unmet.reason, unmet.message))
     }
 }
 
-const fn word(phase: &Phase) -> &'static str {
+const fn phase_name(phase: &PolicyPhase) -> &'static str {
     match phase {
-        Phase::Serving(_) => "Serving",
-        Phase::Refused(_) => "Refused",
-        Phase::Switching { .. } => "Switching",
-        Phase::Removed(_) => "Removed",
+        PolicyPhase::Serving(_) => "Serving",
+        PolicyPhase::Refused(_) => "Refused",
+        PolicyPhase::Switching { .. } => "Switching",
+        PolicyPhase::Removed(_) => "Removed",
     }
 }
 
-fn accepted(phase: &Phase, fault: Option<&PolicyFileError>) -> Condition {
-    let (status, reason, message) = match (phase, fault) {
-        (Phase::Refused(OpenError { reason, message }), _) => ("False", *reason, message.clone()),
-        (_, Some(fault)) => (
+fn accepted_condition(
+    phase: &PolicyPhase,
+    file_error: Option<&PolicyFileError>,
+) -> StatusCondition {
+    let (status, reason, message) = match (phase, file_error) {
+        (PolicyPhase::Refused(OpenError { reason, message }), _) => {
+            ("False", *reason, message.clone())
+        }
+        (_, Some(file_error)) => (
             "False",
-            fault.reason,
-            format!("served as it was before: {}", fault.message),
+            file_error.reason,
+            format!("served as it was before: {}", file_error.message),
         ),
-        (Phase::Serving(_), None) => ("True", reasons::VALID, String::new()),
-        (Phase::Switching { .. }, None) => (
+        (PolicyPhase::Serving(_), None) => ("True", reasons::VALID, String::new()),
+        (PolicyPhase::Switching { .. }, None) => (
             "True",
             reasons::DRAINING,
             "the backend changed: waiting for the leases on the old one".to_owned(),
         ),
-        (Phase::Removed(_), None) => (
+        (PolicyPhase::Removed(_), None) => (
             "True",
             reasons::DRAINING,
             "the policy was removed: waiting for its leases".to_owned(),
         ),
     };
 
-    Condition {
+    StatusCondition {
         r#type: ACCEPTED,
         status,
         reason,
@@ -325,10 +332,10 @@ fn accepted(phase: &Phase, fault: Option<&PolicyFileError>) -> Condition {
     }
 }
 
-fn backend_ready(phase: &Phase, health: &Health) -> Condition {
+fn backend_ready_condition(phase: &PolicyPhase, health: &BackendHealth) -> StatusCondition {
     let (status, reason, message) = match phase {
-        Phase::Refused(OpenError { reason, message }) => ("False", *reason, message.clone()),
-        Phase::Serving(_) | Phase::Switching { .. } | Phase::Removed(_) => (
+        PolicyPhase::Refused(OpenError { reason, message }) => ("False", *reason, message.clone()),
+        PolicyPhase::Serving(_) | PolicyPhase::Switching { .. } | PolicyPhase::Removed(_) => (
             match health.is_ready() {
                 Some(true) => "True",
                 Some(false) => "False",
@@ -339,7 +346,7 @@ fn backend_ready(phase: &Phase, health: &Health) -> Condition {
         ),
     };
 
-    Condition {
+    StatusCondition {
         r#type: BACKEND_READY,
         status,
         reason,

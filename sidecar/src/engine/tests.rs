@@ -1,14 +1,14 @@
 //! Tests of the engine. They use the memory backend with scripted faults, and a manual clock that
 //! moves only when a test advances it.
 
-mod bench;
+mod cancellation;
 mod drain;
 mod edits;
 mod faults;
+mod harness;
 mod leases;
-mod leaving;
 mod limits;
+mod multi_key;
+mod multi_sidecar;
 mod once;
 mod policies;
-mod several;
-mod two;

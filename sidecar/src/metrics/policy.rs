@@ -8,7 +8,7 @@ use super::{Histogram, IntCounter, IntGauge, Metrics};
 
 /// The kind of a backend call, which is the value of the `operation` label.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Operation {
+pub enum BackendOperation {
     /// Tries to acquire a hold.
     Acquire,
     /// Extends a hold.
@@ -27,7 +27,7 @@ pub enum Operation {
     Check,
 }
 
-impl Operation {
+impl BackendOperation {
     /// All operations, ordered so that `operation as usize` is an operation's index.
     pub const ALL: [Self; 8] = [
         Self::Acquire,
@@ -79,8 +79,8 @@ pub struct PolicyMetrics {
     acquires_granted: IntCounter,
     acquire_seconds: Histogram,
     hold_seconds: Histogram,
-    request_seconds: [Histogram; Operation::ALL.len()],
-    extended: IntCounter,
+    request_seconds: [Histogram; BackendOperation::ALL.len()],
+    renewals_extended: IntCounter,
     fence_rejections: IntCounter,
     /// Once set, no series is looked up by its labels, because that would create it again.
     is_closed: Cell<bool>,
@@ -117,12 +117,12 @@ impl PolicyMetrics {
                 .with_label_values(&[policy, backend, "granted"]),
             acquire_seconds: metrics.acquire_seconds.with_label_values(&labels),
             hold_seconds: metrics.hold_seconds.with_label_values(&labels),
-            request_seconds: Operation::ALL.map(|operation| {
+            request_seconds: BackendOperation::ALL.map(|operation| {
                 metrics
                     .request_seconds
                     .with_label_values(&[policy, backend, operation.as_str()])
             }),
-            extended: metrics
+            renewals_extended: metrics
                 .renewals
                 .with_label_values(&[policy, backend, "extended"]),
             fence_rejections: metrics.fence_rejections.with_label_values(&labels),
@@ -136,13 +136,13 @@ impl PolicyMetrics {
     }
 
     /// Counts a grant, and records how long its caller waited.
-    pub fn granted(&self, waited: Duration) {
+    pub fn record_grant(&self, waited: Duration) {
         self.acquires_granted.inc();
         self.acquire_seconds.observe(waited.as_secs_f64());
     }
 
     /// Counts an acquire that finished without a grant.
-    pub fn refused(&self, result: &'static str) {
+    pub fn record_refusal(&self, result: &'static str) {
         if self.is_closed.get() {
             return;
         }
@@ -154,7 +154,7 @@ impl PolicyMetrics {
     }
 
     /// Records how long a lease was held and, if it was lost, counts the loss.
-    pub fn ended(&self, held_for: Duration, lost: Option<LossReason>) {
+    pub fn record_lease_end(&self, held_for: Duration, lost: Option<LossReason>) {
         self.hold_seconds.observe(held_for.as_secs_f64());
         if let Some(reason) = lost
             && !self.is_closed.get()
@@ -167,8 +167,13 @@ impl PolicyMetrics {
     }
 
     /// Records the duration of a backend call and, if it failed, counts the error.
-    pub fn called(&self, operation: Operation, took: Duration, error: Option<ErrorCategory>) {
-        self.request_seconds[operation as usize].observe(took.as_secs_f64());
+    pub fn record_backend_call(
+        &self,
+        operation: BackendOperation,
+        elapsed: Duration,
+        error: Option<ErrorCategory>,
+    ) {
+        self.request_seconds[operation as usize].observe(elapsed.as_secs_f64());
         if let Some(category) = error
             && !self.is_closed.get()
         {
@@ -183,9 +188,9 @@ impl PolicyMetrics {
     }
 
     /// Counts a renewal of a hold by its result.
-    pub fn renewed(&self, result: &'static str) {
+    pub fn record_renewal(&self, result: &'static str) {
         if result == "extended" {
-            self.extended.inc();
+            self.renewals_extended.inc();
         } else if !self.is_closed.get() {
             self.metrics
                 .renewals
@@ -195,7 +200,7 @@ impl PolicyMetrics {
     }
 
     /// Counts a fence request that presented a stale token.
-    pub fn fenced(&self) {
+    pub fn record_stale_token(&self) {
         self.fence_rejections.inc();
     }
 
@@ -205,7 +210,7 @@ impl PolicyMetrics {
 
         let metrics = &self.metrics;
         let policy = [self.policy.as_str(), self.backend];
-        let with = |last: &'static str| [self.policy.as_str(), self.backend, last];
+        let labels_with = |last: &'static str| [self.policy.as_str(), self.backend, last];
 
         // Removal fails only if the series does not exist.
         for vec in [&metrics.acquire_seconds, &metrics.hold_seconds] {
@@ -217,20 +222,22 @@ impl PolicyMetrics {
         let _ = metrics.fence_rejections.remove_label_values(&policy);
 
         for result in ACQUIRE_RESULTS {
-            let _ = metrics.acquires.remove_label_values(&with(result));
+            let _ = metrics.acquires.remove_label_values(&labels_with(result));
         }
         for result in RENEW_RESULTS {
-            let _ = metrics.renewals.remove_label_values(&with(result));
+            let _ = metrics.renewals.remove_label_values(&labels_with(result));
         }
         for reason in LossReason::ALL {
-            let _ = metrics.lost.remove_label_values(&with(reason.as_str()));
+            let _ = metrics
+                .lost
+                .remove_label_values(&labels_with(reason.as_str()));
         }
 
-        for operation in Operation::ALL {
+        for operation in BackendOperation::ALL {
             let operation = operation.as_str();
             let _ = metrics
                 .request_seconds
-                .remove_label_values(&with(operation));
+                .remove_label_values(&labels_with(operation));
             for category in ErrorCategory::ALL {
                 let labels = [policy[0], policy[1], operation, category.as_str()];
                 let _ = metrics.errors.remove_label_values(&labels);

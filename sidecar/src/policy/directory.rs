@@ -8,20 +8,20 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use pawl_crds::{MAX_DOCUMENT_BYTES, ParseError, StorageLocation, names::RESTARTED_FILE};
+use pawl_crds::{MAX_DOCUMENT_BYTES, PolicyParseError, StorageLocation, names::RESTARTED_FILE};
 use pawl_kit::clock::WallTime;
 use pawl_lock::PolicyName;
 use sha2::{Digest, Sha256};
 
-use super::settings::{Unusable, settings};
-use crate::engine::{Origin, PolicySettings};
+use super::settings::{SettingsError, settings};
+use crate::engine::{PolicyOrigin, PolicySettings};
 
 /// The maximum number of files to read. It is far more than any pod needs.
 const MAX_FILES: usize = 1000;
 
 /// A directory that contains policy files.
 #[derive(Clone, Debug)]
-pub struct Directory(PathBuf);
+pub struct PolicyDirectory(PathBuf);
 
 /// The result of reading one file in the policy directory.
 #[derive(Debug)]
@@ -30,31 +30,31 @@ pub struct PolicyFile {
     /// be read.
     pub hash: String,
     /// The policy, or the reason why the file has none.
-    pub policy: Result<Loaded, Refused>,
+    pub policy: Result<LoadedPolicy, InvalidFile>,
 }
 
 /// A file that does not contain a valid policy.
 #[derive(Debug)]
-pub struct Refused {
+pub struct InvalidFile {
     /// What is wrong with the file.
-    pub error: FileError,
+    pub error: LoadError,
     /// The policy that the file was meant to define: its `metadata.name`, or the file stem if that
     /// cannot be read.
-    pub intended: Option<PolicyName>,
+    pub intended_policy: Option<PolicyName>,
 }
 
 /// A valid policy that was loaded from a file.
 #[derive(Clone, Debug)]
-pub struct Loaded {
+pub struct LoadedPolicy {
     /// The policy, converted for the engine.
     pub settings: PolicySettings,
     /// The server and the scope in which the policy's keys are stored.
-    pub place: StorageLocation,
+    pub location: StorageLocation,
 }
 
 /// Why a file could not be loaded as a policy.
 #[derive(Debug, thiserror::Error)]
-pub enum FileError {
+pub enum LoadError {
     /// The file could not be read.
     #[error("it cannot be read: {0}")]
     Read(#[from] io::Error),
@@ -66,25 +66,25 @@ pub enum FileError {
     Encoding,
     /// The file does not contain a valid policy.
     #[error("{0}")]
-    Parse(#[from] ParseError),
+    Parse(#[from] PolicyParseError),
     /// The policy passed validation, but cannot be converted to the engine's settings.
     #[error("{0}")]
-    Unusable(#[from] Unusable),
+    Settings(#[from] SettingsError),
 }
 
-impl FileError {
+impl LoadError {
     /// Returns a short identifier for the kind of error, such as `unreadable`.
     pub const fn category(&self) -> &'static str {
         match self {
             Self::Read(_) | Self::NotRegular => "unreadable",
             Self::Encoding => "encoding",
             Self::Parse(error) => error.category(),
-            Self::Unusable(_) => "unusable",
+            Self::Settings(_) => "unusable",
         }
     }
 }
 
-impl Directory {
+impl PolicyDirectory {
     /// Refers to the directory at `path`, which need not exist yet.
     pub fn new(path: impl Into<PathBuf>) -> Self {
         Self(path.into())
@@ -97,8 +97,8 @@ impl Directory {
 
     /// Returns the start time of the application's oldest process, as recorded in the file
     /// [`RESTARTED_FILE`]. Returns `None` if that file is missing or invalid.
-    pub fn restarted(&self) -> Option<WallTime> {
-        let bytes = bytes(&self.0.join(RESTARTED_FILE)).ok()?;
+    pub fn restarted_at(&self) -> Option<WallTime> {
+        let bytes = read_bytes(&self.0.join(RESTARTED_FILE)).ok()?;
         std::str::from_utf8(&bytes).ok()?.trim().parse().ok()
     }
 
@@ -120,8 +120,8 @@ impl Directory {
             let path = self.0.join(&name);
             // `is_dir` follows symlinks. That matters because every file of a mounted ConfigMap is
             // a symlink.
-            if is_policy(&name) && !path.is_dir() {
-                let file = read(&name, &path);
+            if is_policy_file(&name) && !path.is_dir() {
+                let file = read_policy_file(&name, &path);
                 files.insert(name, file);
             }
             if files.len() == MAX_FILES {
@@ -132,72 +132,74 @@ impl Directory {
     }
 }
 
-fn is_policy(name: &str) -> bool {
+fn is_policy_file(name: &str) -> bool {
     let extension = Path::new(name).extension().and_then(|text| text.to_str());
     !name.starts_with('.') && matches!(extension, Some("yaml" | "yml" | "json"))
 }
 
-fn read(name: &str, path: &Path) -> PolicyFile {
-    let bytes = match bytes(path) {
+fn read_policy_file(name: &str, path: &Path) -> PolicyFile {
+    let bytes = match read_bytes(path) {
         Ok(bytes) => bytes,
         Err(error) => {
             return PolicyFile {
                 hash: String::new(),
-                policy: Err(Refused {
+                policy: Err(InvalidFile {
                     error,
-                    intended: intended(name, &[]),
+                    intended_policy: intended_policy(name, &[]),
                 }),
             };
         }
     };
 
-    let hash = hexadecimal(&Sha256::digest(&bytes));
-    let policy = policy(name, &hash, &bytes).map_err(|error| Refused {
+    let hash = to_hex(&Sha256::digest(&bytes));
+    let policy = parse_policy(name, &hash, &bytes).map_err(|error| InvalidFile {
         error,
-        intended: intended(name, &bytes),
+        intended_policy: intended_policy(name, &bytes),
     });
     PolicyFile { hash, policy }
 }
 
 /// Guesses which policy an invalid file was meant to define.
-fn intended(file: &str, bytes: &[u8]) -> Option<PolicyName> {
-    let written = std::str::from_utf8(bytes).ok().and_then(pawl_crds::name_of);
+fn intended_policy(file: &str, bytes: &[u8]) -> Option<PolicyName> {
+    let declared = std::str::from_utf8(bytes)
+        .ok()
+        .and_then(pawl_crds::parse_name);
     let stem = Path::new(file).file_stem().and_then(|stem| stem.to_str());
-    let name = written.as_deref().or(stem)?;
+    let name = declared.as_deref().or(stem)?;
     PolicyName::try_new(name).ok()
 }
 
 /// Reads a regular file, up to one byte more than the maximum policy size so that an oversized file
 /// can be detected.
-fn bytes(path: &Path) -> Result<Vec<u8>, FileError> {
+fn read_bytes(path: &Path) -> Result<Vec<u8>, LoadError> {
     // Check the file type first, because opening a pipe blocks until it has a writer.
     if !path.metadata()?.is_file() {
-        return Err(FileError::NotRegular);
+        return Err(LoadError::NotRegular);
     }
 
     let mut bytes = Vec::new();
-    let most = MAX_DOCUMENT_BYTES as u64 + 1;
-    File::open(path)?.take(most).read_to_end(&mut bytes)?;
+    let limit = MAX_DOCUMENT_BYTES as u64 + 1;
+    File::open(path)?.take(limit).read_to_end(&mut bytes)?;
     Ok(bytes)
 }
 
-fn policy(name: &str, hash: &str, bytes: &[u8]) -> Result<Loaded, FileError> {
-    let text = std::str::from_utf8(bytes).map_err(|_| FileError::Encoding)?;
+fn parse_policy(name: &str, hash: &str, bytes: &[u8]) -> Result<LoadedPolicy, LoadError> {
+    let text = std::str::from_utf8(bytes).map_err(|_| LoadError::Encoding)?;
     let policy = pawl_crds::parse(text)?;
 
-    let origin = Origin {
+    let origin = PolicyOrigin {
         file: name.to_owned(),
         generation: policy.metadata.generation,
         resource_version: policy.metadata.resource_version.clone(),
         hash: hash.to_owned(),
     };
-    Ok(Loaded {
+    Ok(LoadedPolicy {
         settings: settings(&policy, origin)?,
-        place: policy.spec.place(),
+        location: policy.spec.storage_location(),
     })
 }
 
-fn hexadecimal(bytes: &[u8]) -> String {
+fn to_hex(bytes: &[u8]) -> String {
     bytes.iter().fold(String::new(), |mut text, byte| {
         // Writing to a String cannot fail.
         let _ = write!(text, "{byte:02x}");
@@ -212,7 +214,7 @@ mod tests {
     const POLICY: &str = r#"{"apiVersion":"pawl.dev/v1alpha1","kind":"LockPolicy","metadata":{"name":"p","generation":3,"resourceVersion":"17"},"spec":{"backend":{"memory":{}}}}"#;
 
     #[test]
-    fn hidden_files_directories_and_other_endings_are_left_out() {
+    fn hidden_files_directories_and_other_extensions_are_ignored() {
         let dir = tempfile::tempdir().unwrap();
         for name in ["a.json", "b.yaml", ".hidden.yaml", "note.txt", "c.yaml~"] {
             std::fs::write(dir.path().join(name), POLICY).unwrap();
@@ -221,7 +223,7 @@ mod tests {
         std::fs::create_dir(dir.path().join("dir.yaml")).unwrap();
         std::os::unix::fs::symlink("..2026_01", dir.path().join("..data")).unwrap();
 
-        let files = Directory::new(dir.path()).read().unwrap();
+        let files = PolicyDirectory::new(dir.path()).read().unwrap();
         assert_eq!(files.keys().collect::<Vec<_>>(), ["a.json", "b.yaml"]);
         let origin = &files["a.json"].policy.as_ref().unwrap().settings.origin;
         assert_eq!(origin.generation, Some(3));
@@ -230,11 +232,11 @@ mod tests {
     }
 
     #[test]
-    fn each_fault_is_reported_for_its_file_alone() {
+    fn an_invalid_file_does_not_affect_the_others() {
         let dir = tempfile::tempdir().unwrap();
         let long = vec![b' '; MAX_DOCUMENT_BYTES + 1];
         let deep = [b'['; 1_000];
-        let faults: [(&str, &[u8], &str); 6] = [
+        let cases: [(&str, &[u8], &str); 6] = [
             ("empty.yaml", b"", "empty"),
             ("bytes.yaml", b"\xff\xfe", "encoding"),
             ("syntax.yaml", b"a: [", "syntax"),
@@ -243,7 +245,7 @@ mod tests {
             ("deep.yaml", &deep, "too_deep"),
         ];
 
-        for (name, text, _) in faults {
+        for (name, text, _) in cases {
             std::fs::write(dir.path().join(name), text).unwrap();
         }
         std::os::unix::fs::symlink("nowhere", dir.path().join("gone.yaml")).unwrap();
@@ -251,18 +253,25 @@ mod tests {
         std::os::unix::fs::symlink("/dev/zero", dir.path().join("zero.yaml")).unwrap();
         std::fs::write(dir.path().join("good.yaml"), POLICY).unwrap();
 
-        let files = Directory::new(dir.path()).read().unwrap();
-        for (name, _, category) in faults {
-            let Refused { error, intended } = files[name].policy.as_ref().unwrap_err();
+        let files = PolicyDirectory::new(dir.path()).read().unwrap();
+        for (name, _, category) in cases {
+            let InvalidFile {
+                error,
+                intended_policy,
+            } = files[name].policy.as_ref().unwrap_err();
             assert_eq!(error.category(), category, "{name}: {error}");
             let stem = name.strip_suffix(".yaml");
-            assert_eq!(intended.as_ref().map(PolicyName::as_str), stem, "{name}");
+            assert_eq!(
+                intended_policy.as_ref().map(PolicyName::as_str),
+                stem,
+                "{name}"
+            );
         }
 
         let gone = files["gone.yaml"].policy.as_ref().unwrap_err();
         assert_eq!(gone.error.category(), "unreadable");
         let zero = files["zero.yaml"].policy.as_ref().unwrap_err();
-        assert!(matches!(zero.error, FileError::NotRegular));
+        assert!(matches!(zero.error, LoadError::NotRegular));
         assert!(files["good.yaml"].policy.is_ok());
     }
 }

@@ -5,88 +5,88 @@
 
 use std::{collections::BTreeMap, io, sync::Arc, thread, time::Duration};
 
-use pawl_kit::{clock::WallTime, watch::Watch};
+use pawl_kit::{clock::WallTime, watch::DirectoryWatch};
 use tokio::{
     runtime::Builder,
     sync::{Notify, mpsc},
     time::{Instant, sleep, timeout_at},
 };
 
-use super::directory::{Directory, PolicyFile};
+use super::directory::{PolicyDirectory, PolicyFile};
 
 /// How often the thread signals that it is alive while nothing changes.
-const BEAT: Duration = Duration::from_secs(3);
+const LIVENESS_INTERVAL: Duration = Duration::from_secs(3);
 /// If the thread sends nothing for this long, the directory is reported as unreadable.
-const PATIENCE: Duration = Duration::from_secs(10);
+const LIVENESS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The contents of the policy directory at one point in time.
-pub(super) struct Reading {
+pub(super) struct DirectorySnapshot {
     /// The policy files, or an error if the directory could not be listed or the read timed out.
     pub(super) files: io::Result<BTreeMap<String, PolicyFile>>,
     /// See [`PolicyDirectory::restarted_at`].
-    pub(super) restarted: Option<WallTime>,
+    pub(super) restarted_at: Option<WallTime>,
     /// Whether [`DirectoryReader::request_read`] triggered this read.
-    pub(super) is_asked: bool,
+    pub(super) is_requested: bool,
 }
 
 /// A handle to the reader thread. Dropping it stops the thread, unless the thread hangs.
 #[derive(Debug)]
-pub(super) struct Reader {
+pub(super) struct DirectoryReader {
     /// A message of `None` only signals that the thread is alive.
-    readings: mpsc::Receiver<Option<Reading>>,
-    asked: Arc<Notify>,
+    snapshots: mpsc::Receiver<Option<DirectorySnapshot>>,
+    read_requests: Arc<Notify>,
     /// The thread is considered hung if it has sent nothing by this instant.
-    until: Instant,
-    is_silent: bool,
+    deadline: Instant,
+    is_hung: bool,
 }
 
-impl Reader {
+impl DirectoryReader {
     /// Starts the thread, which reads the directory immediately and then after each change.
     ///
     /// # Errors
     /// Fails if the thread or its runtime cannot be created.
-    pub(super) fn start(directory: Directory) -> io::Result<Self> {
-        let (sender, readings) = mpsc::channel(1);
-        let asked = Arc::<Notify>::default();
-        let notified = Arc::clone(&asked);
+    pub(super) fn start(directory: PolicyDirectory) -> io::Result<Self> {
+        let (sender, snapshots) = mpsc::channel(1);
+        let read_requests = Arc::<Notify>::default();
+        let thread_requests = Arc::clone(&read_requests);
 
         let runtime = Builder::new_current_thread().enable_time().build()?;
         thread::Builder::new()
             .name("policies".to_owned())
-            .spawn(move || runtime.block_on(run(&directory, &sender, &notified)))?;
+            .spawn(move || runtime.block_on(read_loop(&directory, &sender, &thread_requests)))?;
 
         Ok(Self {
-            readings,
-            asked,
-            until: Instant::now() + PATIENCE,
-            is_silent: false,
+            snapshots,
+            read_requests,
+            deadline: Instant::now() + LIVENESS_TIMEOUT,
+            is_hung: false,
         })
     }
 
     /// Tells the thread to read the directory again.
-    pub(super) fn ask(&self) {
-        self.asked.notify_one();
+    pub(super) fn request_read(&self) {
+        self.read_requests.notify_one();
     }
 
     /// Waits for the next snapshot. Cancel safe.
-    pub(super) async fn next(&mut self) -> Reading {
+    pub(super) async fn next(&mut self) -> DirectorySnapshot {
         loop {
-            let message = timeout_at(self.until, self.readings.recv()).await;
-            self.until = Instant::now() + PATIENCE;
-            let was_silent = std::mem::replace(&mut self.is_silent, message.is_err());
+            let message = timeout_at(self.deadline, self.snapshots.recv()).await;
+            self.deadline = Instant::now() + LIVENESS_TIMEOUT;
+            let was_hung = std::mem::replace(&mut self.is_hung, message.is_err());
 
             match message {
-                Ok(Some(Some(reading))) => return reading,
+                Ok(Some(Some(snapshot))) => return snapshot,
                 // The thread has recovered. Read again, to clear the timeout that was reported.
-                Ok(Some(None)) if was_silent => self.ask(),
+                Ok(Some(None)) if was_hung => self.request_read(),
                 Ok(Some(None)) => {}
                 // The channel is closed only if the thread panicked.
                 Ok(None) | Err(_) => {
                     let problem = "its file system does not answer";
-                    return Reading {
+                    return DirectorySnapshot {
                         files: Err(io::Error::new(io::ErrorKind::TimedOut, problem)),
-                        restarted: None,
-                        is_asked: false,
+                        restarted_at: None,
+                        is_requested: false,
                     };
                 }
             }
@@ -96,28 +96,32 @@ impl Reader {
 
 /// The thread's main loop. Sends a snapshot after each change or request, until the
 /// [`DirectoryReader`] is dropped.
-async fn run(directory: &Directory, readings: &mpsc::Sender<Option<Reading>>, asked: &Notify) {
+async fn read_loop(
+    directory: &PolicyDirectory,
+    snapshots: &mpsc::Sender<Option<DirectorySnapshot>>,
+    read_requests: &Notify,
+) {
     // Start watching before the first read, so that no change is missed.
-    let mut watch = Watch::new(directory.path());
-    let mut is_asked = false;
+    let mut watch = DirectoryWatch::new(directory.path());
+    let mut is_requested = false;
 
     loop {
-        let mut message = Some(Reading {
+        let mut message = Some(DirectorySnapshot {
             files: directory.read(),
-            restarted: directory.restarted(),
-            is_asked,
+            restarted_at: directory.restarted_at(),
+            is_requested,
         });
 
         // Send the snapshot, then only liveness signals until there is a reason to read again.
-        is_asked = loop {
-            if readings.send(message.take()).await.is_err() {
+        is_requested = loop {
+            if snapshots.send(message.take()).await.is_err() {
                 return;
             }
             tokio::select! {
                 () = watch.changed() => break false,
-                () = asked.notified() => break true,
-                () = readings.closed() => return,
-                () = sleep(BEAT) => {}
+                () = read_requests.notified() => break true,
+                () = snapshots.closed() => return,
+                () = sleep(LIVENESS_INTERVAL) => {}
             }
         };
     }

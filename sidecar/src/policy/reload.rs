@@ -3,39 +3,39 @@
 use std::{collections::BTreeMap, io, time::Duration};
 
 use pawl_crds::conditions::reasons;
-use pawl_kit::drain::Hangups;
+use pawl_kit::drain::HangupListener;
 use pawl_lock::PolicyName;
 
 use super::{
-    directory::{Directory, Loaded, PolicyFile, Refused},
-    reader::Reader,
+    directory::{InvalidFile, LoadedPolicy, PolicyDirectory, PolicyFile},
+    reader::DirectoryReader,
 };
 use crate::{
-    engine::{Applied, Engine, PolicyFileError, PolicySettings},
+    engine::{ApplyResult, Engine, PolicyFileError, PolicySettings},
     metrics::Metrics,
 };
-use restarts::Restarts;
-use served::Served;
+use restarts::RestartTracker;
+use served::ServedPolicies;
 
 mod restarts;
 mod served;
 
 /// How often to retry a policy that is waiting for the leases of its predecessor to end.
-const RECHECK: Duration = Duration::from_secs(1);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Applies the files in the policy directory to the engine, at startup and after each change.
 #[derive(Debug)]
-pub struct Reloader {
-    directory: Directory,
+pub struct PolicyReloader {
+    directory: PolicyDirectory,
     engine: Engine,
     metrics: Metrics,
     files: BTreeMap<String, CachedFile>,
-    served: Served,
-    restarts: Restarts,
+    served: ServedPolicies,
+    restarts: RestartTracker,
     /// The errors that were last reported, so that each error is logged only once.
-    faults: Vec<PolicyFileError>,
+    reported_errors: Vec<PolicyFileError>,
     /// Whether the last attempt to list the directory succeeded.
-    was_listed: bool,
+    was_readable: bool,
 }
 
 /// The state of a file when it was last read.
@@ -43,23 +43,23 @@ pub struct Reloader {
 struct CachedFile {
     hash: String,
     /// The most recent valid policy in this file.
-    last_good: Option<Loaded>,
-    fault: Option<PolicyFileError>,
+    last_good: Option<LoadedPolicy>,
+    error: Option<PolicyFileError>,
 }
 
-impl Reloader {
+impl PolicyReloader {
     /// Creates a reloader. It reads nothing until it is run or [`PolicyReloader::reload`] is
     /// called.
-    pub fn new(directory: Directory, engine: Engine, metrics: Metrics) -> Self {
+    pub fn new(directory: PolicyDirectory, engine: Engine, metrics: Metrics) -> Self {
         Self {
             directory,
-            restarts: Restarts::new(engine.clock()),
+            restarts: RestartTracker::new(engine.clock()),
             engine,
             metrics,
             files: BTreeMap::new(),
-            served: Served::default(),
-            faults: Vec::new(),
-            was_listed: true,
+            served: ServedPolicies::default(),
+            reported_errors: Vec::new(),
+            was_readable: true,
         }
     }
 
@@ -70,32 +70,32 @@ impl Reloader {
     ///
     /// # Errors
     /// Fails if the reader thread cannot be started.
-    pub async fn run<T>(mut self, mut hangups: Hangups, loading: T) -> io::Result<()> {
-        let mut reader = Reader::start(self.directory.clone())?;
-        let reading = reader.next().await;
-        self.apply(reading.files);
-        self.restarts.note(&self.engine, reading.restarted);
+    pub async fn run<T>(mut self, mut hangups: HangupListener, loading: T) -> io::Result<()> {
+        let mut reader = DirectoryReader::start(self.directory.clone())?;
+        let snapshot = reader.next().await;
+        self.apply(snapshot.files);
+        self.restarts.observe(&self.engine, snapshot.restarted_at);
         drop(loading);
 
         loop {
             let recheck = async {
                 if self.served.is_waiting() {
-                    tokio::time::sleep(RECHECK).await;
+                    tokio::time::sleep(RECHECK_INTERVAL).await;
                 } else {
                     std::future::pending::<()>().await;
                 }
             };
 
             tokio::select! {
-                reading = reader.next() => {
-                    self.apply(reading.files);
-                    self.restarts.note(&self.engine, reading.restarted);
-                    if reading.is_asked {
+                snapshot = reader.next() => {
+                    self.apply(snapshot.files);
+                    self.restarts.observe(&self.engine, snapshot.restarted_at);
+                    if snapshot.is_requested {
                         tracing::info!(signal = "SIGHUP", "the policies were read again");
                     }
                 }
-                () = recheck => self.serve(Vec::new()),
-                () = hangups.next() => reader.ask(),
+                () = recheck => self.sync_engine(Vec::new()),
+                () = hangups.next() => reader.request_read(),
             }
         }
     }
@@ -107,73 +107,77 @@ impl Reloader {
 
     /// Applies the result of reading the directory. If it could not be listed, the current policies
     /// stay in use.
-    fn apply(&mut self, read: io::Result<BTreeMap<String, PolicyFile>>) {
-        let read = match read {
-            Ok(read) => read,
+    fn apply(&mut self, files: io::Result<BTreeMap<String, PolicyFile>>) {
+        let files = match files {
+            Ok(files) => files,
             Err(error) => {
                 let directory = self.directory.path().display();
-                if std::mem::replace(&mut self.was_listed, false) {
-                    self.metrics.reloaded("error");
+                if std::mem::replace(&mut self.was_readable, false) {
+                    self.metrics.record_reload("error");
                     tracing::error!(%directory, %error, "the directory of policies cannot be read; policies stay as they are");
                 }
-                let why = format!(
+                let message = format!(
                     "the directory of policies, {directory}, cannot be read: {error}; create it, or correct --policies"
                 );
-                self.engine.set_unreadable(Some(why));
+                self.engine.set_unreadable_reason(Some(message));
                 return;
             }
         };
 
-        self.was_listed = true;
-        self.engine.set_unreadable(None);
-        let changed = self.take(read);
-        self.serve(changed);
+        self.was_readable = true;
+        self.engine.set_unreadable_reason(None);
+        let changed = self.update_cache(files);
+        self.sync_engine(changed);
     }
 
     /// Passes the policies in the cached files to the engine, and reports the result. `changed`
     /// lists the files that are new or modified.
-    fn serve(&mut self, mut changed: Vec<String>) {
-        let (mut chosen, mut faults) = self.choose();
-        self.served.forget_ended(|name| self.engine.knows(name));
-        faults.extend(self.served.keep_places(&mut chosen, &mut changed));
+    fn sync_engine(&mut self, mut changed: Vec<String>) {
+        let (mut selected, mut errors) = self.select_policies();
+        self.served
+            .forget_drained(|name| self.engine.has_policy(name));
+        errors.extend(self.served.block_moves(&mut selected, &mut changed));
 
-        let settings = chosen.values().map(|policy| policy.settings.clone());
-        let applied = self.engine.apply(settings.collect());
-        self.served.note(chosen, &applied);
+        let settings = selected.values().map(|policy| policy.settings.clone());
+        let applied = self.engine.apply_policies(settings.collect());
+        self.served.record_applied(selected, &applied);
 
-        for (name, file) in self.applied_faults(applied) {
-            faults.insert(name, file);
+        for (name, error) in self.apply_errors(applied) {
+            errors.insert(name, error);
         }
-        self.report(&changed, faults);
+        self.report(&changed, errors);
     }
 
     /// Updates the file cache, and returns the names of the files that are new or modified.
-    fn take(&mut self, read: BTreeMap<String, PolicyFile>) -> Vec<String> {
-        self.files.retain(|name, _| read.contains_key(name));
+    fn update_cache(&mut self, files: BTreeMap<String, PolicyFile>) -> Vec<String> {
+        self.files.retain(|name, _| files.contains_key(name));
         let mut changed = Vec::new();
 
-        for (name, PolicyFile { hash, policy }) in read {
-            let before = self.files.remove(&name);
-            let is_same = before
+        for (name, PolicyFile { hash, policy }) in files {
+            let previous = self.files.remove(&name);
+            let is_unchanged = previous
                 .as_ref()
-                .is_some_and(|known| known.hash == hash && !hash.is_empty());
-            if !is_same {
+                .is_some_and(|cached| cached.hash == hash && !hash.is_empty());
+            if !is_unchanged {
                 changed.push(name.clone());
             }
 
-            let last_good = before.and_then(|known| known.last_good);
-            let known = match policy {
+            let last_good = previous.and_then(|cached| cached.last_good);
+            let cached = match policy {
                 Ok(policy) => CachedFile {
                     hash,
                     last_good: Some(policy),
-                    fault: None,
+                    error: None,
                 },
-                Err(Refused { error, intended }) => CachedFile {
-                    fault: Some(PolicyFileError {
+                Err(InvalidFile {
+                    error,
+                    intended_policy,
+                }) => CachedFile {
+                    error: Some(PolicyFileError {
                         file: name.clone(),
                         hash: hash.clone(),
                         generation: None,
-                        intended,
+                        intended_policy,
                         policy: last_good
                             .as_ref()
                             .map(|good| good.settings.name.to_string()),
@@ -184,62 +188,65 @@ impl Reloader {
                     last_good,
                 },
             };
-            self.files.insert(name, known);
+            self.files.insert(name, cached);
         }
         changed
     }
 
     /// Selects the policies to serve, and collects the errors by file name. If several files define
     /// a policy with the same name, the file that sorts first wins.
-    fn choose(
+    fn select_policies(
         &self,
     ) -> (
-        BTreeMap<PolicyName, Loaded>,
+        BTreeMap<PolicyName, LoadedPolicy>,
         BTreeMap<String, PolicyFileError>,
     ) {
-        let mut chosen = BTreeMap::<PolicyName, Loaded>::new();
-        let mut faults = BTreeMap::new();
-        for (file, known) in &self.files {
-            if let Some(fault) = &known.fault {
-                faults.insert(file.clone(), fault.clone());
+        let mut selected = BTreeMap::<PolicyName, LoadedPolicy>::new();
+        let mut errors = BTreeMap::new();
+        for (file, cached) in &self.files {
+            if let Some(error) = &cached.error {
+                errors.insert(file.clone(), error.clone());
             }
 
-            let Some(policy) = &known.last_good else {
+            let Some(policy) = &cached.last_good else {
                 continue;
             };
 
             let settings = &policy.settings;
-            match chosen.get(&settings.name) {
+            match selected.get(&settings.name) {
                 None => {
-                    chosen.insert(settings.name.clone(), policy.clone());
+                    selected.insert(settings.name.clone(), policy.clone());
                 }
                 Some(first) => {
-                    faults.insert(file.clone(), duplicate(settings, &first.settings));
+                    errors.insert(
+                        file.clone(),
+                        duplicate_name_error(settings, &first.settings),
+                    );
                 }
             }
         }
-        (chosen, faults)
+        (selected, errors)
     }
 
     /// Returns an error, with its file name, for each policy that the engine did not accept.
-    fn applied_faults(
+    fn apply_errors(
         &self,
-        applied: BTreeMap<PolicyName, Applied>,
+        applied: BTreeMap<PolicyName, ApplyResult>,
     ) -> Vec<(String, PolicyFileError)> {
-        let fault = |(name, applied): (PolicyName, Applied)| {
+        let to_file_error = |(name, applied): (PolicyName, ApplyResult)| {
             let (error, policy) = match applied {
-                Applied::Serving | Applied::Switching => return None,
-                Applied::Refused(error) => (error, None),
-                Applied::Kept(error) => (error, Some(name.to_string())),
+                ApplyResult::Serving | ApplyResult::Switching => return None,
+                ApplyResult::Refused(error) => (error, None),
+                ApplyResult::KeptPrevious(error) => (error, Some(name.to_string())),
             };
 
-            let (file, known) = self.files.iter().find(|(_, known)| {
-                known
+            let (file, cached) = self.files.iter().find(|(_, cached)| {
+                cached
                     .last_good
                     .as_ref()
                     .is_some_and(|good| good.settings.name == name)
             })?;
-            let generation = known
+            let generation = cached
                 .last_good
                 .as_ref()
                 .and_then(|good| good.settings.origin.generation);
@@ -248,43 +255,46 @@ impl Reloader {
                 file.clone(),
                 PolicyFileError {
                     file: file.clone(),
-                    hash: known.hash.clone(),
+                    hash: cached.hash.clone(),
                     generation,
-                    intended: Some(name),
+                    intended_policy: Some(name),
                     policy,
                     reason: error.reason,
                     message: error.message,
                 },
             ))
         };
-        applied.into_iter().filter_map(fault).collect()
+        applied.into_iter().filter_map(to_file_error).collect()
     }
 
     /// Counts and logs each changed file, logs new errors, and publishes all errors in `/status`.
-    fn report(&mut self, changed: &[String], faults: BTreeMap<String, PolicyFileError>) {
+    fn report(&mut self, changed: &[String], errors: BTreeMap<String, PolicyFileError>) {
         for name in changed {
-            self.metrics.reloaded(if faults.contains_key(name) {
+            self.metrics.record_reload(if errors.contains_key(name) {
                 "error"
             } else {
                 "ok"
             });
-            if !faults.contains_key(name)
-                && let Some(Loaded { settings, .. }) = self
+            if !errors.contains_key(name)
+                && let Some(LoadedPolicy { settings, .. }) = self
                     .files
                     .get(name)
-                    .and_then(|known| known.last_good.as_ref())
+                    .and_then(|cached| cached.last_good.as_ref())
             {
                 let generation = settings.origin.generation;
                 tracing::info!(file = name, policy = %settings.name, generation, "policy loaded");
             }
         }
 
-        let faults: Vec<PolicyFileError> = faults.into_values().collect();
-        for fault in faults.iter().filter(|fault| !self.faults.contains(fault)) {
-            let file = &fault.file;
-            let reason = fault.reason;
-            let message = &fault.message;
-            if let Some(policy) = &fault.policy {
+        let errors: Vec<PolicyFileError> = errors.into_values().collect();
+        for error in errors
+            .iter()
+            .filter(|error| !self.reported_errors.contains(error))
+        {
+            let file = &error.file;
+            let reason = error.reason;
+            let message = &error.message;
+            if let Some(policy) = &error.policy {
                 tracing::error!(
                     file,
                     policy,
@@ -296,18 +306,18 @@ impl Reloader {
             }
         }
 
-        self.faults.clone_from(&faults);
-        self.engine.set_faults(faults);
+        self.reported_errors.clone_from(&errors);
+        self.engine.set_file_errors(errors);
     }
 }
 
 /// Builds the error for a policy whose name is already used by `first`.
-fn duplicate(settings: &PolicySettings, first: &PolicySettings) -> PolicyFileError {
+fn duplicate_name_error(settings: &PolicySettings, first: &PolicySettings) -> PolicyFileError {
     PolicyFileError {
         file: settings.origin.file.clone(),
         hash: settings.origin.hash.clone(),
         generation: settings.origin.generation,
-        intended: Some(settings.name.clone()),
+        intended_policy: Some(settings.name.clone()),
         policy: None,
         reason: reasons::CONFLICT,
         message: format!(

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use pawl_backends::Scope;
-use pawl_crds::{Auth, KeyPattern, LockPolicy, names::DEFAULT_NAMESPACE};
+use pawl_crds::{AuthMode, KeyPattern, LockPolicy, names::DEFAULT_NAMESPACE};
 use pawl_lock::{
     Namespace, PolicyName, Ttl,
     lease::{QueueOrder, RenewMode},
@@ -11,7 +11,7 @@ use pawl_lock::{
     slot::{Backoff, SlotConfig},
 };
 
-use crate::engine::{BackendConfig, Origin, PolicySettings};
+use crate::engine::{BackendConfig, PolicyOrigin, PolicySettings};
 
 /// The lower bound on the timeout of a backend call, for policies with a very short ttl.
 const MIN_CALL_TIMEOUT: Duration = Duration::from_millis(30);
@@ -22,7 +22,7 @@ const MAX_CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Why a policy that passed schema validation still cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[error("{field}: {message}")]
-pub struct Unusable {
+pub struct SettingsError {
     field: &'static str,
     message: String,
 }
@@ -31,19 +31,22 @@ pub struct Unusable {
 ///
 /// # Errors
 /// Returns a [`SettingsError`] for values that the schema should have rejected.
-pub fn settings(policy: &LockPolicy, origin: Origin) -> Result<PolicySettings, Unusable> {
-    let unusable = |field| {
-        move |error: &dyn std::error::Error| Unusable {
+pub fn settings(
+    policy: &LockPolicy,
+    origin: PolicyOrigin,
+) -> Result<PolicySettings, SettingsError> {
+    let field_error = |field| {
+        move |error: &dyn std::error::Error| SettingsError {
             field,
             message: error.to_string(),
         }
     };
 
     let name = policy.metadata.name.as_deref().unwrap_or_default();
-    let name = PolicyName::try_new(name).map_err(|error| unusable("metadata.name")(&error))?;
+    let name = PolicyName::try_new(name).map_err(|error| field_error("metadata.name")(&error))?;
     let namespace = policy.metadata.namespace.as_deref();
     let namespace = Namespace::try_new(namespace.unwrap_or(DEFAULT_NAMESPACE))
-        .map_err(|error| unusable("metadata.namespace")(&error))?;
+        .map_err(|error| field_error("metadata.namespace")(&error))?;
 
     let pawl_crds::LockPolicySpec {
         purpose,
@@ -55,28 +58,28 @@ pub fn settings(policy: &LockPolicy, origin: Origin) -> Result<PolicySettings, U
     } = &policy.spec;
 
     let ttl = |field, ttl: pawl_crds::ApiDuration| {
-        Ttl::try_new(ttl.into()).map_err(|error| unusable(field)(&error))
+        Ttl::try_new(ttl.into()).map_err(|error| field_error(field)(&error))
     };
     let pattern = |text: &String| {
-        KeyPattern::try_new(text).map_err(|error| unusable("spec.keys.allow")(&error))
+        KeyPattern::try_new(text).map_err(|error| field_error("spec.keys.allow")(&error))
     };
 
     let scope = if keys.prefix.is_empty() {
-        Scope::of(&namespace, &name)
+        Scope::for_policy(&namespace, &name)
     } else {
-        Scope::with_prefix(&keys.prefix).map_err(|error| unusable("spec.keys.prefix")(&error))?
+        Scope::with_prefix(&keys.prefix).map_err(|error| field_error("spec.keys.prefix")(&error))?
     };
     let lease_ttl = ttl("spec.lease.ttl", lease.ttl)?;
     let max_ttl = ttl("spec.lease.maxTtl", lease.max_ttl)?;
 
     Ok(PolicySettings {
-        terms: Arc::new(terms(lease, acquire, backend)),
+        slot_config: Arc::new(slot_config(lease, acquire, backend)),
         purpose: *purpose,
         ttl: lease_ttl,
         max_ttl,
         renew: match lease.renew {
-            pawl_crds::Renew::Auto => RenewMode::Auto,
-            pawl_crds::Renew::Manual => RenewMode::Manual,
+            pawl_crds::RenewMode::Auto => RenewMode::Auto,
+            pawl_crds::RenewMode::Manual => RenewMode::Manual,
         },
         max_hold: lease.max_hold.map_or(Duration::MAX, Into::into),
         min_hold: lease.min_hold.map_or(Duration::ZERO, Into::into),
@@ -86,7 +89,7 @@ pub fn settings(policy: &LockPolicy, origin: Origin) -> Result<PolicySettings, U
         max_held: keys.max_held,
         max_waiters: keys.max_waiters,
         max_marks: keys.max_marks,
-        requires_token: sidecar.auth == Auth::Token,
+        requires_token: sidecar.auth == AuthMode::Token,
         backend: BackendConfig {
             spec: backend.clone(),
             policy: name.clone(),
@@ -101,27 +104,27 @@ pub fn settings(policy: &LockPolicy, origin: Origin) -> Result<PolicySettings, U
     })
 }
 
-fn terms(
-    lease: &pawl_crds::Lease,
-    acquire: &pawl_crds::Acquire,
-    backend: &pawl_crds::Backend,
+fn slot_config(
+    lease: &pawl_crds::LeaseSpec,
+    acquire: &pawl_crds::AcquireSpec,
+    backend: &pawl_crds::BackendSpec,
 ) -> SlotConfig {
     SlotConfig {
         order: match acquire.order {
-            pawl_crds::Order::Fifo => QueueOrder::Fifo,
-            pawl_crds::Order::Any => QueueOrder::Any,
+            pawl_crds::QueueOrder::Fifo => QueueOrder::Fifo,
+            pawl_crds::QueueOrder::Any => QueueOrder::Any,
         },
         lock_delay: lease.lock_delay.into(),
         retain: lease.retain.into(),
-        idle: lease.idle.map(Into::into),
+        idle_limit: lease.idle.map(Into::into),
         retry: Backoff {
             initial: acquire.retry.initial.into(),
             max: acquire.retry.max.into(),
             factor: acquire.retry.factor,
-            is_jittered: acquire.retry.jitter == pawl_crds::Jitter::Full,
+            is_jittered: acquire.retry.jitter == pawl_crds::RetryJitter::Full,
         },
         poll_interval: backend
-            .chosen()
+            .selected()
             .map_or(BackendProfile::MEMORY, |chosen| chosen.kind().profile())
             .poll_interval,
         // A third of the ttl leaves time for two more renewal attempts before the lease expires.
@@ -133,31 +136,31 @@ fn terms(
 mod tests {
     use super::*;
 
-    fn parsed(spec: &str) -> PolicySettings {
+    fn parse_settings(spec: &str) -> PolicySettings {
         let text = format!(
             "apiVersion: pawl.dev/v1alpha1\nkind: LockPolicy\nmetadata: {{name: p, namespace: team}}\nspec: {spec}"
         );
         let policy = pawl_crds::parse(&text).unwrap();
-        settings(&policy, Origin::default()).unwrap()
+        settings(&policy, PolicyOrigin::default()).unwrap()
     }
 
     #[test]
-    fn defaults_are_those_of_the_schema() {
-        let settings = parsed("{backend: {memory: {}}}");
+    fn defaults_match_the_schema() {
+        let settings = parse_settings("{backend: {memory: {}}}");
         assert_eq!(settings.ttl.as_millis(), 10_000);
         assert_eq!(settings.max_hold, Duration::MAX);
         assert_eq!(settings.wait, Duration::ZERO);
-        assert_eq!(settings.terms.retain, Duration::from_secs(1));
-        assert_eq!(settings.terms.order, QueueOrder::Fifo);
-        assert_eq!(settings.terms.idle, None);
-        assert_eq!(settings.terms.call_timeout, Duration::from_secs(2));
+        assert_eq!(settings.slot_config.retain, Duration::from_secs(1));
+        assert_eq!(settings.slot_config.order, QueueOrder::Fifo);
+        assert_eq!(settings.slot_config.idle_limit, None);
+        assert_eq!(settings.slot_config.call_timeout, Duration::from_secs(2));
         assert_eq!(settings.backend.scope.as_str(), "team/p");
         assert!(!settings.requires_token);
     }
 
     #[test]
-    fn every_field_has_its_place() {
-        let settings = parsed(
+    fn every_field_is_converted() {
+        let settings = parse_settings(
             "{backend: {memory: {}}, lease: {ttl: 300ms, maxTtl: 2s, renew: Manual, maxHold: 3s, lockDelay: 4s, \
              retain: 5s, idle: 1s}, acquire: {wait: 6s, maxWait: 7s, order: Any, retry: {initial: 8ms, max: 9ms, \
              factor: 3, jitter: None}}, keys: {prefix: shared, allow: [\"a/*\"], maxHeld: 11, maxWaiters: 12}, sidecar: {auth: Token}}",
@@ -174,12 +177,12 @@ mod tests {
         assert!(settings.requires_token);
         assert_eq!(settings.backend.scope.as_str(), "=shared");
         assert_eq!(
-            *settings.terms,
+            *settings.slot_config,
             SlotConfig {
                 order: QueueOrder::Any,
                 lock_delay: seconds(4),
                 retain: seconds(5),
-                idle: Some(seconds(1)),
+                idle_limit: Some(seconds(1)),
                 retry: Backoff {
                     initial: Duration::from_millis(8),
                     max: Duration::from_millis(9),

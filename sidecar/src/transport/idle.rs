@@ -11,85 +11,85 @@ use pawl_kit::clock::Clock;
 use pawl_lock::Instant;
 
 /// How long a connection may wait for its next request.
-const MAX_IDLE: Duration = Duration::from_secs(75);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
 
 /// The set of idle connections. When it is over capacity, the connection that has been idle the
 /// longest is evicted.
 #[derive(Debug)]
-pub(crate) struct IdleSet {
+pub(crate) struct IdleConnections {
     clock: Clock,
-    max: usize,
-    next: Cell<u64>,
+    capacity: usize,
+    next_id: Cell<u64>,
     /// Ids are increasing, so the first entry has been idle the longest.
-    waiting: RefCell<BTreeMap<u64, Sleeper>>,
+    entries: RefCell<BTreeMap<u64, IdleEntry>>,
     is_closed: Cell<bool>,
 }
 
 #[derive(Debug)]
-struct Sleeper {
+struct IdleEntry {
     since: Instant,
     waker: Waker,
 }
 
 /// Keeps a connection in the idle set until the guard is dropped or the connection is evicted.
 #[derive(Debug)]
-pub(crate) struct Idle<'a> {
-    set: &'a IdleSet,
-    number: u64,
+pub(crate) struct IdleGuard<'a> {
+    set: &'a IdleConnections,
+    id: u64,
 }
 
-impl IdleSet {
+impl IdleConnections {
     /// Creates a set with a capacity of `max` connections, or of one if `max` is zero.
     pub(crate) fn new(clock: Clock, max: usize) -> Self {
         Self {
             clock,
-            max: max.max(1),
-            next: Cell::new(0),
-            waiting: RefCell::default(),
+            capacity: max.max(1),
+            next_id: Cell::new(0),
+            entries: RefCell::default(),
             is_closed: Cell::new(false),
         }
     }
 
     /// Registers a connection that has become idle.
-    pub(crate) fn enter(&self) -> Idle<'_> {
-        let number = self.next.get();
-        self.next.set(number + 1);
+    pub(crate) fn register(&self) -> IdleGuard<'_> {
+        let id = self.next_id.get();
+        self.next_id.set(id + 1);
 
         if !self.is_closed.get() {
             let since = self.clock.now();
             let waker = Waker::noop().clone();
-            self.waiting
+            self.entries
                 .borrow_mut()
-                .insert(number, Sleeper { since, waker });
-            if self.waiting.borrow().len() > self.max {
-                self.end_longest();
+                .insert(id, IdleEntry { since, waker });
+            if self.entries.borrow().len() > self.capacity {
+                self.evict_oldest();
             }
         }
 
-        Idle { set: self, number }
+        IdleGuard { set: self, id }
     }
 
     /// Evicts the connection that has been idle the longest. Returns `false` if the set is empty.
-    pub(crate) fn end_longest(&self) -> bool {
-        let Some((_, longest)) = self.waiting.borrow_mut().pop_first() else {
+    pub(crate) fn evict_oldest(&self) -> bool {
+        let Some((_, oldest)) = self.entries.borrow_mut().pop_first() else {
             return false;
         };
-        longest.waker.wake();
+        oldest.waker.wake();
         true
     }
 
     /// Evicts all connections that have been idle for [`IDLE_TIMEOUT`] or longer.
-    pub(crate) fn end_overdue(&self) {
+    pub(crate) fn evict_expired(&self) {
         let now = self.clock.now();
-        let is_overdue = |waiting: &Sleeper| now.saturating_since(waiting.since) >= MAX_IDLE;
+        let is_expired = |entry: &IdleEntry| now.saturating_since(entry.since) >= IDLE_TIMEOUT;
         while self
-            .waiting
+            .entries
             .borrow()
             .values()
             .next()
-            .is_some_and(is_overdue)
+            .is_some_and(is_expired)
         {
-            self.end_longest();
+            self.evict_oldest();
         }
     }
 
@@ -102,16 +102,16 @@ impl IdleSet {
     /// Evicts all idle connections. Connections that become idle later are evicted immediately.
     pub(crate) fn close(&self) {
         self.is_closed.set(true);
-        while self.end_longest() {}
+        while self.evict_oldest() {}
     }
 }
 
-impl Idle<'_> {
+impl IdleGuard<'_> {
     /// Returns `Ready` once the connection has been evicted and must close.
-    pub(crate) fn poll_ended(&self, cx: &mut Context<'_>) -> Poll<()> {
-        match self.set.waiting.borrow_mut().get_mut(&self.number) {
-            Some(waiting) => {
-                waiting.waker.clone_from(cx.waker());
+    pub(crate) fn poll_evicted(&self, cx: &mut Context<'_>) -> Poll<()> {
+        match self.set.entries.borrow_mut().get_mut(&self.id) {
+            Some(entry) => {
+                entry.waker.clone_from(cx.waker());
                 Poll::Pending
             }
             None => Poll::Ready(()),
@@ -119,9 +119,9 @@ impl Idle<'_> {
     }
 }
 
-impl Drop for Idle<'_> {
+impl Drop for IdleGuard<'_> {
     fn drop(&mut self) {
-        self.set.waiting.borrow_mut().remove(&self.number);
+        self.set.entries.borrow_mut().remove(&self.id);
     }
 }
 
@@ -131,39 +131,39 @@ mod tests {
 
     use super::*;
 
-    fn is_ended(idle: &Idle<'_>) -> bool {
-        idle.poll_ended(&mut Context::from_waker(noop_waker_ref()))
+    fn is_evicted(idle: &IdleGuard<'_>) -> bool {
+        idle.poll_evicted(&mut Context::from_waker(noop_waker_ref()))
             .is_ready()
     }
 
     #[test]
-    fn one_connection_too_many_ends_the_longest_wait() {
-        let set = IdleSet::new(Clock::system(), 2);
-        let first = set.enter();
-        let second = set.enter();
-        assert!(!is_ended(&first) && !is_ended(&second));
+    fn exceeding_the_capacity_evicts_the_oldest_connection() {
+        let set = IdleConnections::new(Clock::system(), 2);
+        let first = set.register();
+        let second = set.register();
+        assert!(!is_evicted(&first) && !is_evicted(&second));
 
-        let third = set.enter();
-        assert!(is_ended(&first) && !is_ended(&second) && !is_ended(&third));
+        let third = set.register();
+        assert!(is_evicted(&first) && !is_evicted(&second) && !is_evicted(&third));
 
         drop(second);
-        let fourth = set.enter();
-        assert!(!is_ended(&third) && !is_ended(&fourth));
+        let fourth = set.register();
+        assert!(!is_evicted(&third) && !is_evicted(&fourth));
     }
 
     #[test]
-    fn waits_are_bounded() {
-        let (clock, hand) = Clock::manual();
-        let set = IdleSet::new(clock, 9);
-        let first = set.enter();
-        hand.advance(MAX_IDLE / 2);
-        let second = set.enter();
+    fn connections_are_evicted_on_timeout_and_on_close() {
+        let (clock, time) = Clock::manual();
+        let set = IdleConnections::new(clock, 9);
+        let first = set.register();
+        time.advance(IDLE_TIMEOUT / 2);
+        let second = set.register();
 
-        hand.advance(MAX_IDLE / 2);
-        set.end_overdue();
-        assert!(is_ended(&first) && !is_ended(&second));
+        time.advance(IDLE_TIMEOUT / 2);
+        set.evict_expired();
+        assert!(is_evicted(&first) && !is_evicted(&second));
 
         set.close();
-        assert!(is_ended(&second) && is_ended(&set.enter()));
+        assert!(is_evicted(&second) && is_evicted(&set.register()));
     }
 }

@@ -11,23 +11,23 @@ use std::{
 use tokio::net::{TcpListener, TcpSocket, UnixListener};
 
 use super::Socket;
-use crate::audience::Audience;
+use crate::file_access::FileAccess;
 
 /// How many connections the kernel queues until they are accepted.
 const BACKLOG: u32 = 1024;
 /// How many ephemeral ports to try in order to find one that is free on both IPv4 and IPv6.
-const PORT_TRIES: usize = 16;
+const MAX_PORT_ATTEMPTS: usize = 16;
 
 /// The address of a listener.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Address {
+pub enum ListenAddress {
     /// An IP address and a TCP port.
     Tcp(SocketAddr),
     /// The path of a Unix socket.
     Unix(PathBuf),
 }
 
-impl fmt::Display for Address {
+impl fmt::Display for ListenAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Tcp(address) => write!(f, "http://{address}"),
@@ -40,7 +40,7 @@ impl fmt::Display for Address {
 #[derive(Debug, thiserror::Error)]
 #[error("{address} cannot be bound: {source}")]
 pub struct BindError {
-    address: Address,
+    address: ListenAddress,
     source: io::Error,
 }
 
@@ -69,36 +69,36 @@ pub(crate) struct SocketFile {
 ///
 /// # Errors
 /// Returns a [`BindError`] if `address` cannot be bound, or if the port is in use on `[::1]`.
-pub(crate) fn tcp(address: SocketAddr) -> Result<Vec<Listener>, BindError> {
-    let failed = |address| {
+pub(crate) fn listen_tcp(address: SocketAddr) -> Result<Vec<Listener>, BindError> {
+    let bind_error = |address| {
         move |source| BindError {
-            address: Address::Tcp(address),
+            address: ListenAddress::Tcp(address),
             source,
         }
     };
 
     if address.ip() != IpAddr::V4(Ipv4Addr::LOCALHOST) {
-        return Ok(vec![bind(address).map_err(failed(address))?]);
+        return Ok(vec![bind_tcp(address).map_err(bind_error(address))?]);
     }
 
-    let mut tries = 1;
+    let mut attempts = 1;
     loop {
-        let first = bind(address).map_err(failed(address))?;
-        let port = first.port().unwrap_or_default();
-        let second = SocketAddr::new(Ipv6Addr::LOCALHOST.into(), port);
-        match bind(second) {
-            Ok(second) => return Ok(vec![first, second]),
+        let v4 = bind_tcp(address).map_err(bind_error(address))?;
+        let port = v4.port().unwrap_or_default();
+        let v6 = SocketAddr::new(Ipv6Addr::LOCALHOST.into(), port);
+        match bind_tcp(v6) {
+            Ok(v6) => return Ok(vec![v4, v6]),
             Err(error) if error.kind() != io::ErrorKind::AddrInUse => {
                 tracing::info!(%error, "the API listens on 127.0.0.1 only: this machine has no IPv6");
-                return Ok(vec![first]);
+                return Ok(vec![v4]);
             }
-            Err(_) if address.port() == 0 && tries < PORT_TRIES => tries += 1,
-            Err(error) => return Err(failed(second)(error)),
+            Err(_) if address.port() == 0 && attempts < MAX_PORT_ATTEMPTS => attempts += 1,
+            Err(error) => return Err(bind_error(v6)(error)),
         }
     }
 }
 
-fn bind(address: SocketAddr) -> io::Result<Listener> {
+fn bind_tcp(address: SocketAddr) -> io::Result<Listener> {
     let socket = if address.is_ipv4() {
         TcpSocket::new_v4()?
     } else {
@@ -120,16 +120,16 @@ fn bind(address: SocketAddr) -> io::Result<Listener> {
 ///
 /// # Errors
 /// Returns a [`BindError`] if the path is in use, is not a socket, or cannot be created.
-pub(crate) fn unix(path: &Path, audience: Audience) -> Result<Listener, BindError> {
-    bind_unix(path, audience).map_err(|source| BindError {
-        address: Address::Unix(path.to_owned()),
+pub(crate) fn listen_unix(path: &Path, access: FileAccess) -> Result<Listener, BindError> {
+    bind_unix(path, access).map_err(|source| BindError {
+        address: ListenAddress::Unix(path.to_owned()),
         source,
     })
 }
 
-fn bind_unix(path: &Path, audience: Audience) -> io::Result<Listener> {
+fn bind_unix(path: &Path, access: FileAccess) -> io::Result<Listener> {
     match fs::symlink_metadata(path) {
-        Ok(found) if !found.file_type().is_socket() => {
+        Ok(existing) if !existing.file_type().is_socket() => {
             let problem = "the path exists and is not a socket";
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, problem));
         }
@@ -144,23 +144,23 @@ fn bind_unix(path: &Path, audience: Audience) -> io::Result<Listener> {
 
     // Bind to a temporary path and rename it, so that the socket never appears at `path` with the
     // wrong permissions.
-    let beside = path.with_added_extension(std::process::id().to_string());
-    let _ = fs::remove_file(&beside);
-    let listener = UnixListener::bind(&beside)?;
-    let mode = fs::Permissions::from_mode(audience.socket_mode());
-    let placed = fs::set_permissions(&beside, mode)
-        .and_then(|()| fs::rename(&beside, path))
+    let temp_path = path.with_added_extension(std::process::id().to_string());
+    let _ = fs::remove_file(&temp_path);
+    let listener = UnixListener::bind(&temp_path)?;
+    let mode = fs::Permissions::from_mode(access.socket_mode());
+    let metadata = fs::set_permissions(&temp_path, mode)
+        .and_then(|()| fs::rename(&temp_path, path))
         .and_then(|()| fs::symlink_metadata(path));
 
-    match placed {
-        Ok(placed) => {
+    match metadata {
+        Ok(metadata) => {
             let path = path.to_owned();
-            let inode = placed.ino();
+            let inode = metadata.ino();
             let file = SocketFile { path, inode };
             Ok(Listener::Unix { listener, file })
         }
         Err(error) => {
-            let _ = fs::remove_file(&beside);
+            let _ = fs::remove_file(&temp_path);
             Err(error)
         }
     }
@@ -178,10 +178,10 @@ impl Drop for SocketFile {
 
 impl Listener {
     /// Returns the address that the listener is bound to.
-    pub(crate) fn address(&self) -> Address {
+    pub(crate) fn address(&self) -> ListenAddress {
         match self {
-            Self::Tcp { address, .. } => Address::Tcp(*address),
-            Self::Unix { file, .. } => Address::Unix(file.path.clone()),
+            Self::Tcp { address, .. } => ListenAddress::Tcp(*address),
+            Self::Unix { file, .. } => ListenAddress::Unix(file.path.clone()),
         }
     }
 

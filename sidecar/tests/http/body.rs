@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use crate::{
-    raw::{Answer, Raw, request},
-    sidecar::{POLICY, Sidecar},
+    raw::{HttpResponse, RawConnection, format_request},
+    sidecar::{DEFAULT_POLICY, TestSidecar},
 };
 
 const PATH: &str = "/v1/locks/p/k";
 
 /// Sends an acquire with a raw body. `content_type` is a complete header line, or empty for none.
-fn send(sidecar: &Sidecar, content_type: &str, body: &[u8]) -> Answer {
+fn send_body(sidecar: &TestSidecar, content_type: &str, body: &[u8]) -> HttpResponse {
     let length = body.len();
     let head = format!(
         "POST {PATH} HTTP/1.1\r\nHost: localhost\r\n{content_type}Content-Length: {length}\r\n\r\n"
@@ -18,18 +18,18 @@ fn send(sidecar: &Sidecar, content_type: &str, body: &[u8]) -> Answer {
     sidecar
         .connect()
         .send([head.as_bytes(), body].concat())
-        .answer()
+        .read_response()
 }
 
 /// Sends a JSON body that must be rejected, and returns the status and the problem code.
-fn json(sidecar: &Sidecar, body: impl AsRef<[u8]>) -> (u16, String) {
-    let answer = send(sidecar, "Content-Type: application/json\r\n", body.as_ref());
-    (answer.status, answer.code())
+fn send_invalid_json(sidecar: &TestSidecar, body: impl AsRef<[u8]>) -> (u16, String) {
+    let response = send_body(sidecar, "Content-Type: application/json\r\n", body.as_ref());
+    (response.status, response.problem_code())
 }
 
 #[test]
-fn a_body_of_no_or_another_type_is_415() {
-    let sidecar = Sidecar::start();
+fn missing_or_unsupported_content_type_is_415() {
+    let sidecar = TestSidecar::start();
     for line in [
         "",
         "Content-Type: text/plain\r\n",
@@ -38,9 +38,9 @@ fn a_body_of_no_or_another_type_is_415() {
         "Content-Type: application/json; charset=latin1\r\n",
         "Content-Type: application/json\r\nContent-Encoding: gzip\r\n",
     ] {
-        let answer = send(&sidecar, line, b"{}");
+        let response = send_body(&sidecar, line, b"{}");
         assert_eq!(
-            (answer.status, &*answer.code()),
+            (response.status, &*response.problem_code()),
             (415, "unsupported_media_type"),
             "{line}"
         );
@@ -51,7 +51,7 @@ fn a_body_of_no_or_another_type_is_415() {
         "Content-Type: Application/JSON; charset=UTF-8\r\n",
     ] {
         assert!(
-            matches!(send(&sidecar, line, b"{}").status, 200 | 423),
+            matches!(send_body(&sidecar, line, b"{}").status, 200 | 423),
             "{line}"
         );
     }
@@ -64,7 +64,7 @@ fn a_body_of_no_or_another_type_is_415() {
 
 #[test]
 fn invalid_json_is_400() {
-    let sidecar = Sidecar::start();
+    let sidecar = TestSidecar::start();
     for body in [
         &b"{"[..],
         b"{\"ttl\":\"1s\"",
@@ -80,7 +80,7 @@ fn invalid_json_is_400() {
         b" ",
     ] {
         assert_eq!(
-            json(&sidecar, body),
+            send_invalid_json(&sidecar, body),
             (400, "invalid_json".into()),
             "{body:?}"
         );
@@ -88,8 +88,8 @@ fn invalid_json_is_400() {
 }
 
 #[test]
-fn a_body_that_ends_early_is_400() {
-    let sidecar = Sidecar::start();
+fn truncated_body_is_400() {
+    let sidecar = TestSidecar::start();
     for body in [
         "Content-Length: 9\r\n\r\n{\"a\"",
         "Transfer-Encoding: chunked\r\n\r\n5\r\n{}",
@@ -97,28 +97,37 @@ fn a_body_that_ends_early_is_400() {
         let head = format!(
             "POST {PATH} HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n{body}"
         );
-        let mut raw = sidecar.connect();
-        let answer = raw.send(head).shut().answer();
-        assert_eq!((answer.status, &*answer.code()), (400, "malformed_request"));
-        raw.ends();
+        let mut connection = sidecar.connect();
+        let response = connection.send(head).shutdown_write().read_response();
+        assert_eq!(
+            (response.status, &*response.problem_code()),
+            (400, "malformed_request")
+        );
+        connection.assert_closed();
     }
 }
 
 #[test]
-fn lists_and_deep_nesting_are_4xx() {
-    let sidecar = Sidecar::start();
-    assert_eq!(json(&sidecar, "[]"), (422, "invalid_field".into()));
-    assert_eq!(json(&sidecar, "null"), (422, "invalid_field".into()));
+fn non_object_and_deeply_nested_bodies_are_4xx() {
+    let sidecar = TestSidecar::start();
+    assert_eq!(
+        send_invalid_json(&sidecar, "[]"),
+        (422, "invalid_field".into())
+    );
+    assert_eq!(
+        send_invalid_json(&sidecar, "null"),
+        (422, "invalid_field".into())
+    );
 
     let nested = "[".repeat(2_000) + &"]".repeat(2_000);
-    assert!(matches!(json(&sidecar, nested).0, 400 | 422));
+    assert!(matches!(send_invalid_json(&sidecar, nested).0, 400 | 422));
     let nested = "{\"ttl\":".repeat(500) + "1" + &"}".repeat(500);
-    assert!(matches!(json(&sidecar, nested).0, 400 | 422));
+    assert!(matches!(send_invalid_json(&sidecar, nested).0, 400 | 422));
 }
 
 #[test]
-fn a_ttl_that_is_refused_is_422_with_field_bound_and_example() {
-    let sidecar = Sidecar::start();
+fn invalid_ttl_is_422_with_the_field_the_limit_and_an_example() {
+    let sidecar = TestSidecar::start();
     for (ttl, hint) in [
         ("\"-1s\"", "digits before each unit"),
         ("\"0s\"", "shorter than 100ms"),
@@ -130,14 +139,14 @@ fn a_ttl_that_is_refused_is_422_with_field_bound_and_example() {
         ("10", "is a number and not a text"),
         ("[\"1s\"]", "is a list and not a text"),
     ] {
-        let answer = sidecar.call("POST", PATH, &format!("{{\"ttl\":{ttl}}}"));
+        let response = sidecar.call("POST", PATH, &format!("{{\"ttl\":{ttl}}}"));
         assert_eq!(
-            (answer.status, &*answer.code()),
+            (response.status, &*response.problem_code()),
             (422, "invalid_field"),
             "{ttl}"
         );
 
-        let body = answer.json();
+        let body = response.json();
         assert_eq!(body["field"], "ttl");
         let detail = body["detail"].as_str().unwrap();
         assert!(
@@ -149,10 +158,13 @@ fn a_ttl_that_is_refused_is_422_with_field_bound_and_example() {
 
 #[test]
 fn a_wait_above_the_policys_maximum_is_422() {
-    let sidecar = Sidecar::start();
-    let answer = sidecar.call("POST", PATH, "{\"wait\":\"61s\"}");
-    assert_eq!((answer.status, &*answer.code()), (422, "invalid_field"));
-    let body = answer.json();
+    let sidecar = TestSidecar::start();
+    let response = sidecar.call("POST", PATH, "{\"wait\":\"61s\"}");
+    assert_eq!(
+        (response.status, &*response.problem_code()),
+        (422, "invalid_field")
+    );
+    let body = response.json();
     assert_eq!(body["field"], "wait");
     assert!(
         body["detail"]
@@ -163,15 +175,15 @@ fn a_wait_above_the_policys_maximum_is_422() {
     );
 
     // The policy limits `maxHold` in the same way.
-    let policy = POLICY.replace("maxTtl: 5m", "maxTtl: 5m, maxHold: 10m");
-    let sidecar = Sidecar::with(&[("p", &policy)], |_| ());
-    let answer = sidecar.call("POST", PATH, "{\"maxHold\":\"24h\"}");
-    assert_eq!(answer.json()["field"], "maxHold", "{answer:?}");
+    let policy = DEFAULT_POLICY.replace("maxTtl: 5m", "maxTtl: 5m, maxHold: 10m");
+    let sidecar = TestSidecar::start_with(&[("p", &policy)], |_| ());
+    let response = sidecar.call("POST", PATH, "{\"maxHold\":\"24h\"}");
+    assert_eq!(response.json()["field"], "maxHold", "{response:?}");
 }
 
 #[test]
-fn other_fields_are_checked_too() {
-    let sidecar = Sidecar::start();
+fn invalid_owner_mode_and_renew_are_422() {
+    let sidecar = TestSidecar::start();
     for (body, field) in [
         ("{\"owner\":\"\"}", "owner"),
         ("{\"owner\":\"a\\nb\"}", "owner"),
@@ -180,13 +192,13 @@ fn other_fields_are_checked_too() {
         ("{\"mode\":\"EXCLUSIVE\"}", "mode"),
         ("{\"renew\":true}", "renew"),
     ] {
-        let answer = sidecar.call("POST", PATH, body);
+        let response = sidecar.call("POST", PATH, body);
         assert_eq!(
-            (answer.status, &*answer.code()),
+            (response.status, &*response.problem_code()),
             (422, "invalid_field"),
             "{body}"
         );
-        assert_eq!(answer.json()["field"], field);
+        assert_eq!(response.json()["field"], field);
     }
 
     let long = format!("{{\"owner\":\"{}\"}}", "x".repeat(129));
@@ -195,7 +207,7 @@ fn other_fields_are_checked_too() {
 
 #[test]
 fn unknown_and_duplicate_fields_are_422() {
-    let sidecar = Sidecar::start();
+    let sidecar = TestSidecar::start();
     for (body, code, field) in [
         ("{\"tll\":\"1s\"}", "unknown_field", "tll"),
         ("{\"TTL\":\"1s\"}", "unknown_field", "TTL"),
@@ -208,105 +220,115 @@ fn unknown_and_duplicate_fields_are_422() {
             "ttl",
         ),
     ] {
-        let answer = sidecar.call("POST", PATH, body);
-        assert_eq!((answer.status, &*answer.code()), (422, code), "{body}");
-        assert_eq!(answer.json()["field"], field);
+        let response = sidecar.call("POST", PATH, body);
+        assert_eq!(
+            (response.status, &*response.problem_code()),
+            (422, code),
+            "{body}"
+        );
+        assert_eq!(response.json()["field"], field);
     }
 }
 
 #[test]
 fn a_body_over_32_kib_is_413_before_it_is_read() {
-    let sidecar = Sidecar::start();
-    let mut raw = sidecar.connect();
+    let sidecar = TestSidecar::start();
+    let mut connection = sidecar.connect();
     let head = format!(
         "POST {PATH} HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: 32769\r\n\r\n"
     );
-    let answer = raw.send(head).answer();
-    assert_eq!((answer.status, &*answer.code()), (413, "body_too_large"));
-    assert_eq!(answer.header("connection"), Some("close"));
-    raw.shut().ends();
+    let response = connection.send(head).read_response();
+    assert_eq!(
+        (response.status, &*response.problem_code()),
+        (413, "body_too_large")
+    );
+    assert_eq!(response.header("connection"), Some("close"));
+    connection.shutdown_write().assert_closed();
 
     // The limit is exact.
-    let most = format!("{{\"owner\":\"a\"{}}}", " ".repeat(32768 - 13));
-    assert_eq!(sidecar.call("POST", PATH, &most).status, 200);
-    let answer = sidecar.call("POST", PATH, &(most + " "));
-    assert_eq!(answer.status, 413);
+    let largest = format!("{{\"owner\":\"a\"{}}}", " ".repeat(32768 - 13));
+    assert_eq!(sidecar.call("POST", PATH, &largest).status, 200);
+    let response = sidecar.call("POST", PATH, &(largest + " "));
+    assert_eq!(response.status, 413);
 }
 
 /// The request has the maximum number of keys. Each has the maximum length, and about half of its
 /// bytes are written as JSON escapes.
 #[test]
-fn a_call_for_the_most_and_longest_keys_fits() {
-    let sidecar = Sidecar::start();
-    let name = PATH.rsplit_once('/').unwrap().0;
+fn largest_multi_key_request_fits_the_body_limit() {
+    let sidecar = TestSidecar::start();
+    let path = PATH.rsplit_once('/').unwrap().0;
     let keys: Vec<String> = (0..64)
         .map(|n| format!("{n:02}{}", "\\u00e9".repeat(60) + &"k".repeat(131)))
         .collect();
     let body = format!("{{\"keys\":[\"{}\"]}}", keys.join("\",\""));
 
     assert!(body.len() > 31_000, "{}", body.len());
-    let answer = sidecar.call("POST", name, &body);
-    assert_eq!(answer.status, 200, "{}", answer.body);
+    let response = sidecar.call("POST", path, &body);
+    assert_eq!(response.status, 200, "{}", response.body);
 }
 
 #[test]
-fn a_chunked_body_without_end_is_413_and_closed() {
-    let sidecar = Sidecar::start();
-    let mut raw = sidecar.connect();
-    raw.send(format!("POST {PATH} HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nTransfer-Encoding: chunked\r\n\r\n"));
+fn endless_chunked_body_is_413_and_closes_the_connection() {
+    let sidecar = TestSidecar::start();
+    let mut connection = sidecar.connect();
+    connection.send(format!("POST {PATH} HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nTransfer-Encoding: chunked\r\n\r\n"));
     let chunk = format!("40\r\n{}\r\n", " ".repeat(64));
 
     let mut sent = 0;
-    while raw.try_send(&chunk) {
+    while connection.try_send(&chunk) {
         sent += chunk.len();
         assert!(sent < 64 << 20, "the sidecar never stops reading");
         if sent == 600 * chunk.len() {
-            let answer = raw.answer();
-            assert_eq!((answer.status, &*answer.code()), (413, "body_too_large"));
+            let response = connection.read_response();
+            assert_eq!(
+                (response.status, &*response.problem_code()),
+                (413, "body_too_large")
+            );
         }
     }
 }
 
 #[test]
-fn a_chunked_body_is_read_and_the_next_request_too() {
-    let sidecar = Sidecar::start();
-    let mut raw = sidecar.connect();
+fn chunked_body_can_be_followed_by_another_request() {
+    let sidecar = TestSidecar::start();
+    let mut connection = sidecar.connect();
     let head = format!(
         "POST {PATH} HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nTransfer-Encoding: chunked\r\n\r\n"
     );
     let body = "9\r\n{\"owner\":\r\n4\r\n\"me\"\r\n1\r\n}\r\n0\r\n\r\n";
 
-    raw.send(head + body + &request("GET", PATH, "", ""));
-    assert_eq!(raw.answer().status, 200);
-    assert_eq!(raw.answer().json()["owner"], "me");
+    connection.send(head + body + &format_request("GET", PATH, "", ""));
+    assert_eq!(connection.read_response().status, 200);
+    assert_eq!(connection.read_response().json()["owner"], "me");
 
     // Send the same body again, one byte at a time.
     let head = "POST /v1/locks/p/other HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nTransfer-Encoding: chunked\r\n\r\n";
     for byte in (head.to_owned() + body).bytes() {
-        raw.send([byte]);
+        connection.send([byte]);
     }
-    assert_eq!(raw.answer().status, 200);
+    assert_eq!(connection.read_response().status, 200);
     assert_eq!(
-        raw.call("GET", "/v1/locks/p/other", "").json()["owner"],
+        connection.call("GET", "/v1/locks/p/other", "").json()["owner"],
         "me"
     );
 }
 
 #[test]
-fn a_body_of_a_byte_a_second_is_408() {
-    let sidecar = Sidecar::start();
+fn slowly_sent_body_is_408() {
+    let sidecar = TestSidecar::start();
     for framing in [
         "Content-Length: 100\r\n\r\n",
         "Transfer-Encoding: chunked\r\n\r\n5\r\n",
     ] {
-        let mut raw = sidecar.connect();
-        raw.send(format!(
+        let mut connection = sidecar.connect();
+        connection.send(format!(
             "POST {PATH} HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n{framing}"
         ));
 
         let mut sent = 0;
-        while sent < 8 && raw.is_silent(Duration::from_secs(1)) {
-            raw.try_send(" ");
+        while sent < 8 && connection.is_silent_for(Duration::from_secs(1)) {
+            connection.try_send(" ");
             sent += 1;
         }
         assert!((4..8).contains(&sent), "closed after {sent} s");
@@ -314,54 +336,60 @@ fn a_body_of_a_byte_a_second_is_408() {
 
     // `is_silent_for` has consumed the first byte of the responses above, so check the response on
     // a new connection.
-    let mut raw = sidecar.connect();
-    raw.send(format!(
+    let mut connection = sidecar.connect();
+    connection.send(format!(
         "POST {PATH} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 5\r\n\r\n"
     ));
-    let answer = raw.answer();
-    assert_eq!((answer.status, &*answer.code()), (408, "request_timeout"));
-    raw.shut().ends();
+    let response = connection.read_response();
+    assert_eq!(
+        (response.status, &*response.problem_code()),
+        (408, "request_timeout")
+    );
+    connection.shutdown_write().assert_closed();
 }
 
 #[test]
-fn a_caller_that_expects_100_gets_it() {
-    let sidecar = Sidecar::start();
-    let mut raw = sidecar.connect();
-    raw.send(format!("POST {PATH} HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: 2\r\nExpect: 100-continue\r\n\r\n"));
-    assert_eq!(raw.until(b"\r\n\r\n"), "HTTP/1.1 100 Continue\r\n\r\n");
-    assert_eq!(raw.send("{}").answer().status, 200);
+fn expect_100_continue_is_supported() {
+    let sidecar = TestSidecar::start();
+    let mut connection = sidecar.connect();
+    connection.send(format!("POST {PATH} HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: 2\r\nExpect: 100-continue\r\n\r\n"));
+    assert_eq!(
+        connection.read_until(b"\r\n\r\n"),
+        "HTTP/1.1 100 Continue\r\n\r\n"
+    );
+    assert_eq!(connection.send("{}").read_response().status, 200);
 
     let too_large = format!(
         "POST {PATH} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 50000\r\nExpect: 100-continue\r\n\r\n"
     );
     assert_eq!(
-        sidecar.connect().send(too_large).answer().status,
+        sidecar.connect().send(too_large).read_response().status,
         413,
         "no `100 Continue` for a body that would be rejected"
     );
 
     let unknown = format!("POST {PATH} HTTP/1.1\r\nHost: localhost\r\nExpect: tea\r\n\r\n");
-    let answer = sidecar.connect().send(unknown).answer();
+    let response = sidecar.connect().send(unknown).read_response();
     assert_eq!(
-        (answer.status, &*answer.code()),
+        (response.status, &*response.problem_code()),
         (417, "expectation_failed")
     );
 }
 
 #[test]
-fn calls_that_take_no_body_refuse_all_but_an_empty_object() {
-    let sidecar = Sidecar::start();
+fn calls_without_a_body_accept_only_an_empty_object() {
+    let sidecar = TestSidecar::start();
     for (method, path, status) in [
         ("GET", PATH, 200),
         ("GET", "/v1/locks/p", 200),
         ("DELETE", "/v1/leases/x", 404),
         ("GET", "/v1/leases/x", 404),
     ] {
-        let call = |body| Raw::connect(sidecar.address).call(method, path, body);
+        let call = |body| RawConnection::connect(sidecar.address).call(method, path, body);
         assert_eq!(call("{}").status, status, "{method} {path}");
-        let answer = call("{\"ttl\":\"1s\"}");
+        let response = call("{\"ttl\":\"1s\"}");
         assert_eq!(
-            (answer.status, &*answer.code()),
+            (response.status, &*response.problem_code()),
             (400, "malformed_request"),
             "{method} {path}"
         );
@@ -369,10 +397,10 @@ fn calls_that_take_no_body_refuse_all_but_an_empty_object() {
 }
 
 #[test]
-fn null_stands_for_an_absent_field() {
-    let sidecar = Sidecar::start();
-    let nothing = "{\"ttl\":null,\"wait\":null,\"owner\":null,\"mode\":null,\"renew\":null,\"maxHold\":null,\"bind\":null}";
-    let grant = sidecar.acquire("p/null", nothing);
+fn null_is_treated_as_an_absent_field() {
+    let sidecar = TestSidecar::start();
+    let all_null = "{\"ttl\":null,\"wait\":null,\"owner\":null,\"mode\":null,\"renew\":null,\"maxHold\":null,\"bind\":null}";
+    let grant = sidecar.acquire("p/null", all_null);
     assert_eq!(
         (&grant["ttlMs"], &grant["mode"]),
         (&10_000.into(), &"exclusive".into())
@@ -387,23 +415,23 @@ fn null_stands_for_an_absent_field() {
         ("/v1/locks/p", "{\"keys\":[null]}", "keys"),
         ("/v1/fences/p/k", "{\"fencingToken\":null}", "fencingToken"),
     ] {
-        let answer = sidecar.call("POST", path, body);
+        let response = sidecar.call("POST", path, body);
         assert_eq!(
-            (answer.status, &answer.json()["field"]),
+            (response.status, &response.json()["field"]),
             (422, &field.into())
         );
     }
 }
 
 #[test]
-fn extensions_trailers_and_the_identity_encoding_change_nothing() {
-    let sidecar = Sidecar::start();
+fn chunk_extensions_trailers_and_identity_encoding_are_ignored() {
+    let sidecar = TestSidecar::start();
     let head = "POST /v1/locks/p/chunks HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Encoding: identity\r\nTransfer-Encoding: chunked\r\nTrailer: X-Sum\r\n\r\n";
     let body = "e;name=\"v\"\r\n{\"owner\":\"me\"}\r\n0\r\nX-Sum: 1\r\n\r\n";
 
-    let mut raw = sidecar.connect();
-    raw.send(head.to_owned() + body);
-    assert_eq!(raw.answer().status, 200);
-    let key = raw.call("GET", "/v1/locks/p/chunks", "").json();
+    let mut connection = sidecar.connect();
+    connection.send(head.to_owned() + body);
+    assert_eq!(connection.read_response().status, 200);
+    let key = connection.call("GET", "/v1/locks/p/chunks", "").json();
     assert_eq!(key["owner"], "me");
 }

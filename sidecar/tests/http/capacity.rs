@@ -4,17 +4,17 @@
 use std::{net::TcpStream, time::Duration};
 
 use crate::{
-    raw::{Raw, request},
-    sidecar::{POLICY, Sidecar},
+    raw::{RawConnection, format_request},
+    sidecar::{DEFAULT_POLICY, TestSidecar},
 };
 
 /// Returns the sidecar's resident memory in bytes.
-fn resident(sidecar: &Sidecar) -> usize {
+fn resident_bytes(sidecar: &TestSidecar) -> usize {
     let pages = std::fs::read_to_string(format!("/proc/{}/statm", sidecar.process.id())).unwrap();
     pages.split(' ').nth(1).unwrap().parse::<usize>().unwrap() * 4096
 }
 
-fn open_files(sidecar: &Sidecar) -> usize {
+fn open_file_count(sidecar: &TestSidecar) -> usize {
     std::fs::read_dir(format!("/proc/{}/fd", sidecar.process.id()))
         .unwrap()
         .count()
@@ -22,7 +22,7 @@ fn open_files(sidecar: &Sidecar) -> usize {
 
 /// Raises this process's limit of open files, because each connection that a test opens needs a
 /// file descriptor.
-fn allow_files(count: u64) {
+fn raise_file_limit(count: u64) {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
     let maximum = getrlimit(Resource::Nofile).maximum;
@@ -42,17 +42,17 @@ fn allow_files(count: u64) {
 }
 
 #[test]
-fn of_5000_idle_connections_the_newest_stay_and_others_are_served() {
-    allow_files(8_192);
-    let sidecar = Sidecar::start();
-    let mut active = sidecar.connect();
+fn oldest_idle_connections_are_closed_to_make_room() {
+    raise_file_limit(8_192);
+    let sidecar = TestSidecar::start();
+    let mut first = sidecar.connect();
     let idle: Vec<TcpStream> = (0..5_000)
         .map(|_| TcpStream::connect(sidecar.address).unwrap())
         .collect();
 
     assert_eq!(sidecar.call("GET", "/v1/locks/p", "").status, 200);
     sidecar.eventually("idle connections are closed", |sidecar| {
-        open_files(sidecar) < 1_200
+        open_file_count(sidecar) < 1_200
     });
 
     let closed = idle.iter().take(3_000).filter(|socket| {
@@ -70,7 +70,7 @@ fn of_5000_idle_connections_the_newest_stay_and_others_are_served() {
     let newest = idle.last().unwrap();
     std::io::Write::write_all(
         &mut &*newest,
-        request("GET", "/v1/locks/p", "", "").as_bytes(),
+        format_request("GET", "/v1/locks/p", "", "").as_bytes(),
     )
     .unwrap();
     newest
@@ -79,47 +79,54 @@ fn of_5000_idle_connections_the_newest_stay_and_others_are_served() {
     assert!(std::io::Read::read(&mut &*newest, &mut [0; 9]).unwrap() > 0);
 
     // The first connection was the oldest of all, so it has been closed too.
-    active.ends();
+    first.assert_closed();
 }
 
 #[test]
-fn a_connection_that_works_is_not_closed_for_idle_ones() {
-    let sidecar = Sidecar::with(&[("p", POLICY)], |_| ());
+fn waiting_connection_is_not_closed_to_make_room() {
+    let sidecar = TestSidecar::start_with(&[("p", DEFAULT_POLICY)], |_| ());
     sidecar.acquire("p/k", "");
     let mut waiting = sidecar.connect();
-    waiting.send(request("POST", "/v1/locks/p/k", "", "{\"wait\":\"1m\"}"));
-    sidecar.eventually("the caller is queued", |sidecar| sidecar.waiters("p") == 1);
+    waiting.send(format_request(
+        "POST",
+        "/v1/locks/p/k",
+        "",
+        "{\"wait\":\"1m\"}",
+    ));
+    sidecar.eventually("the caller is queued", |sidecar| {
+        sidecar.waiter_count("p") == 1
+    });
 
     let idle: Vec<TcpStream> = (0..1_500)
         .map(|_| TcpStream::connect(sidecar.address).unwrap())
         .collect();
     sidecar.eventually("idle connections are closed", |sidecar| {
-        open_files(sidecar) < 1_200
+        open_file_count(sidecar) < 1_200
     });
 
-    assert_eq!(sidecar.waiters("p"), 1);
+    assert_eq!(sidecar.waiter_count("p"), 1);
     drop(idle);
 }
 
 /// With a limit of 64 file descriptors, the sidecar must refuse the excess connections without
 /// panicking or busy-looping.
 #[test]
-fn with_few_files_the_rest_is_refused_and_it_goes_on() {
-    let sidecar = Sidecar::with(&[("p", POLICY)], |command| {
-        let inner = command.get_program().to_owned();
+fn connections_beyond_the_file_limit_are_refused_until_there_is_room() {
+    let sidecar = TestSidecar::start_with(&[("p", DEFAULT_POLICY)], |command| {
+        let program = command.get_program().to_owned();
         let args: Vec<_> = command.get_args().map(ToOwned::to_owned).collect();
         *command = std::process::Command::new("prlimit");
-        command.arg("--nofile=64:64").arg(inner).args(args);
+        command.arg("--nofile=64:64").arg(program).args(args);
     });
     sidecar.acquire("p/k", "");
-    let wait = request("POST", "/v1/locks/p/k", "", "{\"wait\":\"1m\"}");
+    let wait = format_request("POST", "/v1/locks/p/k", "", "{\"wait\":\"1m\"}");
 
-    let mut waiting: Vec<Raw> = Vec::new();
+    let mut waiting: Vec<RawConnection> = Vec::new();
     let mut refused = 0;
     for _ in 0..100 {
-        let mut raw = sidecar.connect();
-        if raw.try_send(&wait) && raw.is_silent(Duration::from_millis(30)) {
-            waiting.push(raw);
+        let mut connection = sidecar.connect();
+        if connection.try_send(&wait) && connection.is_silent_for(Duration::from_millis(30)) {
+            waiting.push(connection);
         } else {
             refused += 1;
         }
@@ -130,21 +137,24 @@ fn with_few_files_the_rest_is_refused_and_it_goes_on() {
         waiting.len()
     );
 
-    let answer = sidecar.connect().answer();
-    assert_eq!((answer.status, &*answer.code()), (429, "limit_reached"));
-    assert_eq!(answer.json()["reason"], "connections");
+    let response = sidecar.connect().read_response();
+    assert_eq!(
+        (response.status, &*response.problem_code()),
+        (429, "limit_reached")
+    );
+    assert_eq!(response.json()["reason"], "connections");
 
     waiting.clear();
     sidecar.eventually("connections are accepted again", |sidecar| {
-        let mut raw = sidecar.connect();
-        raw.try_send(request("GET", "/v1/locks/p", "", ""))
-            && raw
-                .answer_or_end()
-                .is_some_and(|answer| answer.status == 200)
+        let mut connection = sidecar.connect();
+        connection.try_send(format_request("GET", "/v1/locks/p", "", ""))
+            && connection
+                .try_read_response()
+                .is_some_and(|response| response.status == 200)
     });
 
     // The sum of `utime` and `stime`, in clock ticks.
-    let cpu = || {
+    let cpu_ticks = || {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", sidecar.process.id())).unwrap();
         let fields: Vec<u64> = stat
             .rsplit(')')
@@ -158,42 +168,50 @@ fn with_few_files_the_rest_is_refused_and_it_goes_on() {
         fields[0] + fields[1]
     };
 
-    let before = cpu();
+    let before = cpu_ticks();
     std::thread::sleep(Duration::from_secs(1));
-    assert!(cpu() - before < 50, "the sidecar is in a busy loop");
+    assert!(cpu_ticks() - before < 50, "the sidecar is in a busy loop");
 }
 
 #[test]
-fn waiters_beyond_the_policys_bound_are_429() {
-    let policy = POLICY.replace("keys: {", "keys: {maxWaiters: 2, ");
-    let narrow = POLICY.replace("keys: {", "keys: {maxHeld: 2, ");
-    let sidecar = Sidecar::with(&[("p", &policy), ("narrow", &narrow)], |_| ());
+fn exceeding_max_waiters_or_max_held_is_429() {
+    let policy = DEFAULT_POLICY.replace("keys: {", "keys: {maxWaiters: 2, ");
+    let narrow = DEFAULT_POLICY.replace("keys: {", "keys: {maxHeld: 2, ");
+    let sidecar = TestSidecar::start_with(&[("p", &policy), ("narrow", &narrow)], |_| ());
 
     sidecar.acquire("p/k", "");
     let mut waiting = [sidecar.connect(), sidecar.connect()];
-    for raw in &mut waiting {
-        raw.send(request("POST", "/v1/locks/p/k", "", "{\"wait\":\"1m\"}"));
+    for connection in &mut waiting {
+        connection.send(format_request(
+            "POST",
+            "/v1/locks/p/k",
+            "",
+            "{\"wait\":\"1m\"}",
+        ));
     }
     sidecar.eventually("both callers are queued", |sidecar| {
-        sidecar.waiters("p") == 2
+        sidecar.waiter_count("p") == 2
     });
 
-    let answer = sidecar.call("POST", "/v1/locks/p/k", "{\"wait\":\"1m\"}");
-    assert_eq!((answer.status, &*answer.code()), (429, "limit_reached"));
+    let response = sidecar.call("POST", "/v1/locks/p/k", "{\"wait\":\"1m\"}");
+    assert_eq!(
+        (response.status, &*response.problem_code()),
+        (429, "limit_reached")
+    );
     assert_eq!(
         (
-            answer.json()["reason"].as_str(),
-            answer.json()["limit"].as_u64()
+            response.json()["reason"].as_str(),
+            response.json()["limit"].as_u64()
         ),
         (Some("max_waiters"), Some(2))
     );
-    assert!(answer.header("retry-after").is_some());
+    assert!(response.header("retry-after").is_some());
 
     sidecar.acquire("narrow/a", "");
     sidecar.acquire("narrow/b", "");
-    let answer = sidecar.call("POST", "/v1/locks/narrow/c", "");
+    let response = sidecar.call("POST", "/v1/locks/narrow/c", "");
     assert_eq!(
-        (answer.status, answer.json()["reason"].as_str()),
+        (response.status, response.json()["reason"].as_str()),
         (429, Some("max_held"))
     );
 }
@@ -201,78 +219,82 @@ fn waiters_beyond_the_policys_bound_are_429() {
 /// The target is at most 12 KB for each of 10,000 waiters. This test measures it with 1,000.
 #[test]
 fn a_waiter_costs_less_than_12_kb() {
-    allow_files(8_192);
-    let sidecar = Sidecar::start();
+    raise_file_limit(8_192);
+    let sidecar = TestSidecar::start();
     sidecar.acquire("p/k", "{\"ttl\":\"5m\"}");
-    let wait = request(
+    let wait = format_request(
         "POST",
         "/v1/locks/p/k",
         "User-Agent: test\r\nAccept: */*\r\n",
         "{\"wait\":\"1m\"}",
     );
 
-    let before = resident(&sidecar);
-    let waiting: Vec<Raw> = (0..1_000)
+    let before = resident_bytes(&sidecar);
+    let waiting: Vec<RawConnection> = (0..1_000)
         .map(|_| {
-            let mut raw = sidecar.connect();
-            raw.send(&wait);
-            raw
+            let mut connection = sidecar.connect();
+            connection.send(&wait);
+            connection
         })
         .collect();
     sidecar.eventually("all callers are queued", |sidecar| {
-        sidecar.waiters("p") == 1_000
+        sidecar.waiter_count("p") == 1_000
     });
 
-    let each = resident(&sidecar).saturating_sub(before) / 1_000;
-    assert!(each < 12 * 1024, "{each} B");
+    let bytes_per_waiter = resident_bytes(&sidecar).saturating_sub(before) / 1_000;
+    assert!(bytes_per_waiter < 12 * 1024, "{bytes_per_waiter} B");
 
     drop(waiting);
-    sidecar.eventually("the queue is empty", |sidecar| sidecar.waiters("p") == 0);
+    sidecar.eventually("the queue is empty", |sidecar| {
+        sidecar.waiter_count("p") == 0
+    });
 }
 
 /// After 100,000 distinct keys, neither memory usage nor the number of metric series may have kept
 /// growing.
 #[test]
 fn many_distinct_keys_leave_nothing_behind() {
-    let sidecar = Sidecar::start();
-    let series = || {
-        Raw::connect(sidecar.admin)
+    let sidecar = TestSidecar::start();
+    let count_series = || {
+        RawConnection::connect(sidecar.admin)
             .call("GET", "/metrics", "")
             .body
             .lines()
             .count()
     };
-    let cycle = |from: u32| {
-        let mut raw = sidecar.connect();
-        for n in (from..from + 50_000).step_by(500) {
+    let cycle = |first_key: u32| {
+        let mut connection = sidecar.connect();
+        for n in (first_key..first_key + 50_000).step_by(500) {
             let acquires: String = (n..n + 500)
-                .map(|n| request("POST", &format!("/v1/locks/p/key/{n}"), "", ""))
+                .map(|n| format_request("POST", &format!("/v1/locks/p/key/{n}"), "", ""))
                 .collect();
-            raw.send(acquires);
+            connection.send(acquires);
 
             let releases: String = (0..500)
                 .map(|_| {
                     format!(
                         "/v1/leases/{}",
-                        raw.answer().json()["leaseId"].as_str().unwrap()
+                        connection.read_response().json()["leaseId"]
+                            .as_str()
+                            .unwrap()
                     )
                 })
-                .map(|path| request("DELETE", &path, "", ""))
+                .map(|path| format_request("DELETE", &path, "", ""))
                 .collect();
-            raw.send(releases);
+            connection.send(releases);
             for _ in 0..500 {
-                assert_eq!(raw.answer().status, 204);
+                assert_eq!(connection.read_response().status, 204);
             }
         }
     };
 
     // The first cycle warms up the allocator and the metrics.
     cycle(0);
-    let memory = resident(&sidecar);
-    let lines = series();
+    let memory = resident_bytes(&sidecar);
+    let lines = count_series();
 
     cycle(50_000);
-    let grown = resident(&sidecar).saturating_sub(memory);
-    assert!(grown < 16 << 20, "memory grew by {grown} B");
-    assert_eq!(series(), lines);
+    let growth = resident_bytes(&sidecar).saturating_sub(memory);
+    assert!(growth < 16 << 20, "memory grew by {growth} B");
+    assert_eq!(count_series(), lines);
 }

@@ -5,15 +5,15 @@ use std::{path::Path, process::Command};
 use serde_json::Value;
 
 use crate::{
-    golden::settle,
-    sidecar::{POLICY, Sidecar},
+    golden::normalize_json,
+    sidecar::{DEFAULT_POLICY, TestSidecar},
 };
 
 /// Printed after each command, to separate the outputs.
-const MARK: &str = "=== next ===";
+const SEPARATOR: &str = "=== next ===";
 
 /// Returns the commands in the document's `console` blocks, each with its expected output.
-fn examples(text: &str) -> Vec<(&str, String)> {
+fn parse_examples(text: &str) -> Vec<(&str, String)> {
     let mut examples = Vec::new();
     let blocks = text
         .split("```console\n")
@@ -24,9 +24,9 @@ fn examples(text: &str) -> Vec<(&str, String)> {
         if let Some(command) = line.strip_prefix("$ ") {
             examples.push((command, String::new()));
         } else {
-            let (_, said): &mut (&str, String) = examples.last_mut().unwrap();
-            *said += line;
-            *said += "\n";
+            let (_, output): &mut (&str, String) = examples.last_mut().unwrap();
+            *output += line;
+            *output += "\n";
         }
     }
 
@@ -34,31 +34,31 @@ fn examples(text: &str) -> Vec<(&str, String)> {
 }
 
 /// Replaces the parts of a command's output that differ between runs.
-fn settled(said: &str) -> String {
+fn normalize_output(output: &str) -> String {
     let line = |line: &str| {
-        let (before, json) = line
+        let (prefix, json) = line
             .strip_prefix("data: ")
             .map_or(("", line), |json| ("data: ", json));
         match serde_json::from_str::<Value>(json) {
             Ok(mut json) => {
-                settle(&mut json);
-                format!("{before}{json}\n")
+                normalize_json(&mut json);
+                format!("{prefix}{json}\n")
             }
             Err(_) => format!("{line}\n"),
         }
     };
 
-    said.trim().lines().map(line).collect()
+    output.trim().lines().map(line).collect()
 }
 
 #[test]
-fn every_example_of_the_reference_is_true() {
-    let sidecar = Sidecar::with(&[("payments", POLICY)], |command| {
+fn examples_in_the_api_reference_match_the_real_output() {
+    let sidecar = TestSidecar::start_with(&[("payments", DEFAULT_POLICY)], |command| {
         command.args(["--identity", "orders-7"]);
     });
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/api.md");
     let text = std::fs::read_to_string(path).unwrap();
-    let examples = examples(&text);
+    let examples = parse_examples(&text);
     assert!(examples.len() > 15);
 
     // The commands run in a single shell, because later ones use the variables of earlier ones.
@@ -66,7 +66,7 @@ fn every_example_of_the_reference_is_true() {
     for (command, _) in &examples {
         script += command;
         script += "\necho '";
-        script += MARK;
+        script += SEPARATOR;
         script += "'\n";
     }
     let script = script.replace(
@@ -74,12 +74,16 @@ fn every_example_of_the_reference_is_true() {
         &format!("localhost:{}", sidecar.address.port()),
     );
 
-    let ran = Command::new("bash").arg("-c").arg(script).output().unwrap();
-    let said = String::from_utf8(ran.stdout).unwrap();
-    let said: Vec<&str> = said.split(&format!("{MARK}\n")).collect();
+    let result = Command::new("bash").arg("-c").arg(script).output().unwrap();
+    let actual = String::from_utf8(result.stdout).unwrap();
+    let actual: Vec<&str> = actual.split(&format!("{SEPARATOR}\n")).collect();
 
-    for ((command, expected), said) in examples.iter().zip(&said) {
-        assert_eq!(settled(said), settled(expected), "{command}");
+    for ((command, expected), actual) in examples.iter().zip(&actual) {
+        assert_eq!(
+            normalize_output(actual),
+            normalize_output(expected),
+            "{command}"
+        );
     }
-    assert_eq!(said.len(), examples.len() + 1);
+    assert_eq!(actual.len(), examples.len() + 1);
 }

@@ -6,12 +6,12 @@ use std::path::PathBuf;
 use serde_json::Value;
 
 use crate::{
-    raw::{Answer, request},
-    sidecar::{POLICY, Sidecar},
+    raw::{HttpResponse, format_request},
+    sidecar::{DEFAULT_POLICY, TestSidecar},
 };
 
 /// Replaces the times, tokens and ids in a JSON value, because they differ between runs.
-pub(crate) fn settle(value: &mut Value) {
+pub(crate) fn normalize_json(value: &mut Value) {
     match value {
         Value::Object(fields) => {
             for (name, value) in fields.iter_mut() {
@@ -20,31 +20,31 @@ pub(crate) fn settle(value: &mut Value) {
                     "fencingToken" | "highest" if value.as_u64() > Some(1_000) => *value = 1.into(),
                     "validUntil" | "since" | "grantedAt" => *value = "TIME".into(),
                     name if name.ends_with("Ms") && name != "ttlMs" => *value = 1.into(),
-                    _ => settle(value),
+                    _ => normalize_json(value),
                 }
             }
         }
-        Value::Array(items) => items.iter_mut().for_each(settle),
+        Value::Array(items) => items.iter_mut().for_each(normalize_json),
         _ => {}
     }
 }
 
 /// Formats a response as one section of the golden file.
-fn shown(name: &str, answer: &Answer) -> String {
-    let mut text = format!("## {name}\n{}\n", answer.status);
+fn format_response(name: &str, response: &HttpResponse) -> String {
+    let mut text = format!("## {name}\n{}\n", response.status);
 
     for header in ["content-type", "allow", "www-authenticate", "connection"] {
-        if let Some(value) = answer.header(header) {
+        if let Some(value) = response.header(header) {
             text.extend([header, ": ", value, "\n"]);
         }
     }
-    if answer.header("retry-after").is_some() {
+    if response.header("retry-after").is_some() {
         text += "retry-after: N\n";
     }
 
-    if !answer.body.is_empty() {
-        let mut body = answer.json();
-        settle(&mut body);
+    if !response.body.is_empty() {
+        let mut body = response.json();
+        normalize_json(&mut body);
         text += &serde_json::to_string_pretty(&body).unwrap();
         text += "\n";
     }
@@ -53,13 +53,17 @@ fn shown(name: &str, answer: &Answer) -> String {
 }
 
 #[test]
-fn answers_match_the_golden_file() {
-    let guarded = format!("{POLICY}sidecar: {{auth: Token}}\n");
-    let narrow = POLICY
+fn responses_match_the_golden_file() {
+    let guarded = format!("{DEFAULT_POLICY}sidecar: {{auth: Token}}\n");
+    let narrow = DEFAULT_POLICY
         .replace("'**'", "'a/*'")
         .replace("keys: {", "keys: {maxHeld: 1, ");
-    let sidecar = Sidecar::with(
-        &[("p", POLICY), ("guarded", &guarded), ("narrow", &narrow)],
+    let sidecar = TestSidecar::start_with(
+        &[
+            ("p", DEFAULT_POLICY),
+            ("guarded", &guarded),
+            ("narrow", &narrow),
+        ],
         |command| {
             let path = std::path::PathBuf::from(command.get_args().nth(1).unwrap())
                 .with_file_name("token");
@@ -68,19 +72,22 @@ fn answers_match_the_golden_file() {
     );
 
     let mut text = String::new();
-    let mut record = |name: &str, answer: Answer| {
-        text += &shown(name, &answer);
-        answer
+    let mut record = |name: &str, response: HttpResponse| {
+        text += &format_response(name, &response);
+        response
     };
     record_lease_lifecycle(&sidecar, &mut record);
     record_api_errors(&sidecar, &mut record);
     record_protocol_errors(&sidecar, &mut record);
 
-    compare("answers.md", &text);
+    assert_golden("answers.md", &text);
 }
 
 /// Records the responses of the successful calls, and of the conflicts that they cause.
-fn record_lease_lifecycle(sidecar: &Sidecar, record: &mut impl FnMut(&str, Answer) -> Answer) {
+fn record_lease_lifecycle(
+    sidecar: &TestSidecar,
+    record: &mut impl FnMut(&str, HttpResponse) -> HttpResponse,
+) {
     let grant = record(
         "acquire",
         sidecar.call("POST", "/v1/locks/p/k", "{\"owner\":\"me\"}"),
@@ -123,13 +130,13 @@ fn record_lease_lifecycle(sidecar: &Sidecar, record: &mut impl FnMut(&str, Answe
         "idempotent",
         sidecar
             .connect()
-            .call_with("POST", "/v1/locks/p/i", "Idempotency-Key: i\r\n", ""),
+            .call_with_headers("POST", "/v1/locks/p/i", "Idempotency-Key: i\r\n", ""),
     );
     record(
         "idempotency_mismatch",
         sidecar
             .connect()
-            .call_with("POST", "/v1/locks/p/j", "Idempotency-Key: i\r\n", ""),
+            .call_with_headers("POST", "/v1/locks/p/j", "Idempotency-Key: i\r\n", ""),
     );
 
     record("release", sidecar.call("DELETE", &several, ""));
@@ -144,7 +151,10 @@ fn record_lease_lifecycle(sidecar: &Sidecar, record: &mut impl FnMut(&str, Answe
 }
 
 /// Records the errors for well-formed HTTP requests that the API rejects.
-fn record_api_errors(sidecar: &Sidecar, record: &mut impl FnMut(&str, Answer) -> Answer) {
+fn record_api_errors(
+    sidecar: &TestSidecar,
+    record: &mut impl FnMut(&str, HttpResponse) -> HttpResponse,
+) {
     record("unknown_lease", sidecar.call("GET", "/v1/leases/x", ""));
     record("unknown_policy", sidecar.call("GET", "/v1/locks/x", ""));
     record("ambiguous_policy", sidecar.call("GET", "/v1/locks/-", ""));
@@ -188,46 +198,52 @@ fn record_api_errors(sidecar: &Sidecar, record: &mut impl FnMut(&str, Answer) ->
 }
 
 /// Records the errors for requests that are rejected because of their HTTP syntax, headers or size.
-fn record_protocol_errors(sidecar: &Sidecar, record: &mut impl FnMut(&str, Answer) -> Answer) {
-    let raw = |bytes: &str| sidecar.connect().send(bytes).answer();
+fn record_protocol_errors(
+    sidecar: &TestSidecar,
+    record: &mut impl FnMut(&str, HttpResponse) -> HttpResponse,
+) {
+    let send_raw = |bytes: &str| sidecar.connect().send(bytes).read_response();
 
     record(
         "unsupported_media_type",
-        raw("POST /v1/locks/p/x HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2\r\n\r\n{}"),
+        send_raw("POST /v1/locks/p/x HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2\r\n\r\n{}"),
     );
     record(
         "malformed_request",
-        raw("GET / HTTP/1.1\r\nHost : localhost\r\n\r\n"),
+        send_raw("GET / HTTP/1.1\r\nHost : localhost\r\n\r\n"),
     );
     record(
         "browser_refused",
-        raw(&request("GET", "/", "Origin: x\r\n", "")),
+        send_raw(&format_request("GET", "/", "Origin: x\r\n", "")),
     );
     record(
         "misdirected_request",
-        raw("GET / HTTP/1.1\r\nHost: example.com\r\n\r\n"),
+        send_raw("GET / HTTP/1.1\r\nHost: example.com\r\n\r\n"),
     );
     record(
         "body_too_large",
-        raw("GET / HTTP/1.1\r\nHost: localhost\r\nContent-Length: 50000\r\n\r\n"),
+        send_raw("GET / HTTP/1.1\r\nHost: localhost\r\nContent-Length: 50000\r\n\r\n"),
     );
-    record("uri_too_long", raw(&format!("GET /{}", "x".repeat(9_000))));
+    record(
+        "uri_too_long",
+        send_raw(&format!("GET /{}", "x".repeat(9_000))),
+    );
     record(
         "headers_too_large",
-        raw(&request("GET", "/", &"A: b\r\n".repeat(70), "")),
+        send_raw(&format_request("GET", "/", &"A: b\r\n".repeat(70), "")),
     );
     record(
         "expectation_failed",
-        raw(&request("GET", "/", "Expect: x\r\n", "")),
+        send_raw(&format_request("GET", "/", "Expect: x\r\n", "")),
     );
     record(
         "http_version_not_supported",
-        raw("GET / HTTP/2.0\r\nHost: localhost\r\n\r\n"),
+        send_raw("GET / HTTP/2.0\r\nHost: localhost\r\n\r\n"),
     );
 }
 
 /// Asserts that `text` matches the file `name` in `tests/golden`.
-pub(crate) fn compare(name: &str, text: &str) {
-    let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
-    expect_test::expect_file![folder.join(name)].assert_eq(text);
+pub(crate) fn assert_golden(name: &str, text: &str) {
+    let directory = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
+    expect_test::expect_file![directory.join(name)].assert_eq(text);
 }

@@ -1,19 +1,23 @@
 //! Keys in request paths: the allowed characters, lengths and encodings.
 
 use crate::{
-    raw::request,
-    sidecar::{POLICY, Sidecar},
+    raw::format_request,
+    sidecar::{DEFAULT_POLICY, TestSidecar},
 };
 
 #[test]
-fn a_key_with_slashes_is_one_key_however_it_is_written() {
-    let sidecar = Sidecar::start();
+fn different_encodings_name_the_same_key() {
+    let sidecar = TestSidecar::start();
     let grant = sidecar.acquire("p/account/42", "");
     assert_eq!(grant["key"], "account/42");
 
     for path in ["account%2F42", "account%2f42", "%61ccount/42"] {
-        let answer = sidecar.call("POST", &format!("/v1/locks/p/{path}"), "");
-        assert_eq!((answer.status, &*answer.code()), (423, "held"), "{path}");
+        let response = sidecar.call("POST", &format!("/v1/locks/p/{path}"), "");
+        assert_eq!(
+            (response.status, &*response.problem_code()),
+            (423, "held"),
+            "{path}"
+        );
         assert_eq!(
             sidecar
                 .call("GET", &format!("/v1/locks/p/{path}"), "")
@@ -24,9 +28,9 @@ fn a_key_with_slashes_is_one_key_however_it_is_written() {
 }
 
 #[test]
-fn an_invalid_key_is_400() {
-    let sidecar = Sidecar::start();
-    let long = "x".repeat(254);
+fn invalid_key_is_400() {
+    let sidecar = TestSidecar::start();
+    let too_long = "x".repeat(254);
 
     for key in [
         "",
@@ -51,7 +55,7 @@ fn an_invalid_key_is_400() {
         "%f",
         "%ff",
         "%c3%28",
-        &long,
+        &too_long,
     ] {
         for (method, path) in [
             ("POST", "/v1/locks/p/"),
@@ -64,9 +68,9 @@ fn an_invalid_key_is_400() {
                 ""
             };
 
-            let answer = sidecar.call(method, &format!("{path}{key}"), body);
+            let response = sidecar.call(method, &format!("{path}{key}"), body);
             assert_eq!(
-                (answer.status, &*answer.code()),
+                (response.status, &*response.problem_code()),
                 (400, "invalid_key"),
                 "{method} {path}{key}"
             );
@@ -85,8 +89,8 @@ fn an_invalid_key_is_400() {
 /// Each key stays held while the next ones are acquired, so an acquire would fail if two paths
 /// named the same key.
 #[test]
-fn any_other_text_is_a_key_of_its_own() {
-    let sidecar = Sidecar::start();
+fn distinct_strings_are_distinct_keys() {
+    let sidecar = TestSidecar::start();
 
     for (path, key) in [
         ("ann+x@example.com", "ann+x@example.com"),
@@ -113,19 +117,25 @@ fn any_other_text_is_a_key_of_its_own() {
 
         // In a JSON body, the same key needs no percent-encoding.
         let body = serde_json::json!({ "keys": [key] }).to_string();
-        let answer = sidecar.call("POST", "/v1/locks/p", &body);
-        assert_eq!((answer.status, &answer.json()["key"]), (423, &key.into()));
+        let response = sidecar.call("POST", "/v1/locks/p", &body);
+        assert_eq!(
+            (response.status, &response.json()["key"]),
+            (423, &key.into())
+        );
     }
 }
 
 #[test]
-fn a_slash_that_may_be_lost_is_refused_with_the_remedy() {
-    let sidecar = Sidecar::start();
+fn double_slash_is_rejected_with_a_hint() {
+    let sidecar = TestSidecar::start();
 
-    let answer = sidecar.call("POST", "/v1/locks/p/https://example.com", "");
-    assert_eq!((answer.status, &*answer.code()), (400, "invalid_key"));
+    let response = sidecar.call("POST", "/v1/locks/p/https://example.com", "");
+    assert_eq!(
+        (response.status, &*response.problem_code()),
+        (400, "invalid_key")
+    );
 
-    let detail = answer.json()["detail"].as_str().unwrap().to_owned();
+    let detail = response.json()["detail"].as_str().unwrap().to_owned();
     assert!(
         detail.contains("%2F") && detail.contains("JSON body"),
         "{detail}"
@@ -133,26 +143,34 @@ fn a_slash_that_may_be_lost_is_refused_with_the_remedy() {
 }
 
 #[test]
-fn an_owner_may_have_any_letters() {
-    let sidecar = Sidecar::start();
+fn owner_may_contain_unicode_but_no_control_characters() {
+    let sidecar = TestSidecar::start();
     sidecar.acquire("p/k", "{\"owner\":\"J\u{f6}rg \u{1f512}\"}");
     let holder = sidecar.call("POST", "/v1/locks/p/k", "").json();
     assert_eq!(holder["holder"]["owner"], "J\u{f6}rg \u{1f512}");
 
-    let answer = sidecar.call("POST", "/v1/locks/p/x", "{\"owner\":\"a\\nb\"}");
-    assert_eq!((answer.status, &*answer.code()), (422, "invalid_field"));
+    let response = sidecar.call("POST", "/v1/locks/p/x", "{\"owner\":\"a\\nb\"}");
+    assert_eq!(
+        (response.status, &*response.problem_code()),
+        (422, "invalid_field")
+    );
 }
 
 #[test]
 fn raw_control_bytes_in_a_path_are_400() {
-    let sidecar = Sidecar::start();
+    let sidecar = TestSidecar::start();
     for key in ["a\0b", "a\x01", "a\x7f", "a\tb", "a b", "\u{e4}"] {
-        let answer = sidecar
+        let response = sidecar
             .connect()
-            .send(request("POST", &format!("/v1/locks/p/{key}"), "", ""))
-            .answer();
+            .send(format_request(
+                "POST",
+                &format!("/v1/locks/p/{key}"),
+                "",
+                "",
+            ))
+            .read_response();
         assert_eq!(
-            (answer.status, &*answer.code()),
+            (response.status, &*response.problem_code()),
             (400, "malformed_request"),
             "{key:?}"
         );
@@ -160,38 +178,50 @@ fn raw_control_bytes_in_a_path_are_400() {
 }
 
 #[test]
-fn a_target_over_8_kib_is_414() {
-    let sidecar = Sidecar::start();
-    let answer = sidecar.call("GET", &format!("/{}", "x".repeat(8 * 1024)), "");
-    assert_eq!((answer.status, &*answer.code()), (414, "uri_too_long"));
+fn request_target_over_8_kib_is_414() {
+    let sidecar = TestSidecar::start();
+    let response = sidecar.call("GET", &format!("/{}", "x".repeat(8 * 1024)), "");
+    assert_eq!(
+        (response.status, &*response.problem_code()),
+        (414, "uri_too_long")
+    );
 
     // The limit also applies before the request line is complete.
-    let without_end = format!("GET /{}", "x".repeat(9 * 1024));
-    let answer = sidecar.connect().send(without_end).answer();
-    assert_eq!((answer.status, &*answer.code()), (414, "uri_too_long"));
+    let unterminated = format!("GET /{}", "x".repeat(9 * 1024));
+    let response = sidecar.connect().send(unterminated).read_response();
+    assert_eq!(
+        (response.status, &*response.problem_code()),
+        (414, "uri_too_long")
+    );
 
     // A target of exactly 8 KiB is accepted.
-    let answer = sidecar.call("GET", &format!("/{}", "x".repeat(8 * 1024 - 1)), "");
-    assert_eq!((answer.status, &*answer.code()), (404, "unknown_path"));
+    let response = sidecar.call("GET", &format!("/{}", "x".repeat(8 * 1024 - 1)), "");
+    assert_eq!(
+        (response.status, &*response.problem_code()),
+        (404, "unknown_path")
+    );
 }
 
 #[test]
 fn a_key_that_the_policy_does_not_allow_is_403() {
-    let policy = POLICY.replace("'**'", "'account/*'");
-    let sidecar = Sidecar::with(&[("p", &policy)], |_| ());
+    let policy = DEFAULT_POLICY.replace("'**'", "'account/*'");
+    let sidecar = TestSidecar::start_with(&[("p", &policy)], |_| ());
 
     assert_eq!(
         sidecar.call("POST", "/v1/locks/p/account/1", "").status,
         200
     );
 
-    let answer = sidecar.call("POST", "/v1/locks/p/order/1", "");
-    assert_eq!((answer.status, &*answer.code()), (403, "key_not_allowed"));
+    let response = sidecar.call("POST", "/v1/locks/p/order/1", "");
+    assert_eq!(
+        (response.status, &*response.problem_code()),
+        (403, "key_not_allowed")
+    );
     assert!(
-        answer.json()["detail"]
+        response.json()["detail"]
             .as_str()
             .unwrap()
             .contains("account/*"),
-        "{answer:?}"
+        "{response:?}"
     );
 }

@@ -5,6 +5,7 @@
 
 #![allow(clippy::unwrap_used, clippy::panic, reason = "test code")]
 
+mod auth;
 mod body;
 mod capacity;
 mod examples;
@@ -13,7 +14,7 @@ mod idempotency;
 mod key;
 mod metrics;
 mod openapi;
-mod owner;
+mod owner_death;
 mod ownership;
 mod policy;
 mod process;
@@ -21,5 +22,4 @@ mod protocol;
 mod raw;
 mod sidecar;
 mod stream;
-mod token;
 mod verbs;

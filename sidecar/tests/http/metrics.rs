@@ -7,13 +7,13 @@ use std::{
 };
 
 use crate::{
-    golden::compare,
-    raw::Raw,
-    sidecar::{POLICY, Sidecar},
+    golden::assert_golden,
+    raw::RawConnection,
+    sidecar::{DEFAULT_POLICY, TestSidecar},
 };
 
 /// A policy whose server is unreachable. Some metrics appear only after the first backend error.
-const AWAY: &str = "\
+const UNREACHABLE_POLICY: &str = "\
 apiVersion: pawl.dev/v1alpha1
 kind: LockPolicy
 metadata: {name: away}
@@ -22,7 +22,7 @@ spec: {backend: {redis: {url: 'redis://127.0.0.1:1'}}}
 
 /// Reduces the output of `/metrics` to one line per metric, with its name, its type, and the labels
 /// of all its series.
-fn outline(text: &str) -> String {
+fn summarize_metrics(text: &str) -> String {
     let types: BTreeMap<&str, &str> = text
         .lines()
         .filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' '))
@@ -36,37 +36,41 @@ fn outline(text: &str) -> String {
             .iter()
             .filter_map(|suffix| name.strip_suffix(suffix))
             .find(|name| types.contains_key(name));
-        let found = labels.entry(family.unwrap_or(name)).or_default();
+        let family_labels = labels.entry(family.unwrap_or(name)).or_default();
 
         if let Some((_, rest)) = line.split_once('{') {
             let pairs = rest.split_once('}').unwrap().0.split("\",");
-            found.extend(pairs.map(|pair| pair.split('=').next().unwrap()));
-            found.remove("le");
+            family_labels.extend(pairs.map(|pair| pair.split('=').next().unwrap()));
+            family_labels.remove("le");
         }
     }
 
-    let mut outline = String::new();
+    let mut summary = String::new();
     for (name, kind) in types {
         let labels: Vec<_> = labels[name].iter().copied().collect();
-        writeln!(outline, "{name} {kind} {}", labels.join(",")).unwrap();
+        writeln!(summary, "{name} {kind} {}", labels.join(",")).unwrap();
     }
-    outline.replace(" \n", "\n")
+    summary.replace(" \n", "\n")
 }
 
 #[test]
 fn golden_metrics() {
-    let sidecar = Sidecar::with(&[("p", POLICY)], |command| {
+    let sidecar = TestSidecar::start_with(&[("p", DEFAULT_POLICY)], |command| {
         let policies = command.get_args().nth(1).unwrap();
-        std::fs::write(std::path::Path::new(policies).join("away.yaml"), AWAY).unwrap();
+        std::fs::write(
+            std::path::Path::new(policies).join("away.yaml"),
+            UNREACHABLE_POLICY,
+        )
+        .unwrap();
     });
-    let text = || {
-        let mut admin = Raw::connect(sidecar.admin);
+    let scrape = || {
+        let mut admin = RawConnection::connect(sidecar.admin);
         admin.call("GET", "/metrics", "").body
     };
 
     sidecar.eventually("a backend call has failed", |_| {
-        text().contains("pawl_backend_errors_total{")
+        scrape().contains("pawl_backend_errors_total{")
     });
 
-    compare("metrics.txt", &outline(&text()));
+    assert_golden("metrics.txt", &summarize_metrics(&scrape()));
 }

@@ -10,25 +10,25 @@ use std::{
 use pawl_sidecar::api::Code;
 use serde_json::Value;
 
-use crate::sidecar::Sidecar;
+use crate::sidecar::TestSidecar;
 
 /// The pinned version of Schemathesis, which generates requests from an OpenAPI document.
-const SCHEMATHESIS: &str = "4.32.5";
+const SCHEMATHESIS_VERSION: &str = "4.32.5";
 /// The time limit of a Schemathesis run, in seconds.
-const BUDGET: &str = "90";
+const MAX_RUN_SECONDS: &str = "90";
 
-fn root() -> PathBuf {
+fn workspace_root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
-fn spec() -> Value {
-    let text = fs::read_to_string(root().join("docs/openapi.yaml")).unwrap();
+fn load_spec() -> Value {
+    let text = fs::read_to_string(workspace_root().join("docs/openapi.yaml")).unwrap();
     serde_yaml::from_str(&text).unwrap()
 }
 
 #[test]
-fn every_code_is_in_the_specification_and_nothing_else() {
-    let spec = spec();
+fn specification_lists_exactly_the_problem_codes() {
+    let spec = load_spec();
     let listed = spec["components"]["schemas"]["Code"]["enum"]
         .as_array()
         .unwrap();
@@ -47,9 +47,9 @@ fn every_code_is_in_the_specification_and_nothing_else() {
 }
 
 #[test]
-fn every_code_is_explained_with_its_status_and_nothing_else() {
-    let text = fs::read_to_string(root().join("docs/errors.md")).unwrap();
-    let explained: BTreeMap<&str, u16> = text
+fn error_page_lists_exactly_the_problem_codes_with_their_statuses() {
+    let text = fs::read_to_string(workspace_root().join("docs/errors.md")).unwrap();
+    let documented: BTreeMap<&str, u16> = text
         .lines()
         .filter_map(|line| line.strip_prefix("- **")?.split_once("`: "))
         .map(|(head, _)| head.split_once("** `").unwrap())
@@ -60,13 +60,13 @@ fn every_code_is_explained_with_its_status_and_nothing_else() {
         .map(|code| (code.as_str(), code.status().as_u16()))
         .collect();
 
-    assert_eq!(explained, known);
+    assert_eq!(documented, known);
 }
 
 #[test]
 fn the_specification_has_the_paths_and_methods_of_the_server() {
-    let sidecar = Sidecar::start();
-    for (path, item) in spec()["paths"].as_object().unwrap() {
+    let sidecar = TestSidecar::start();
+    for (path, item) in load_spec()["paths"].as_object().unwrap() {
         let methods = item
             .as_object()
             .unwrap()
@@ -80,9 +80,9 @@ fn the_specification_has_the_paths_and_methods_of_the_server() {
             .replace("{key}", "a/b")
             .replace("{leaseId}", "x");
 
-        let answer = sidecar.call("OPTIONS", &path, "");
-        assert_eq!(answer.status, 405, "{path}");
-        let served = answer
+        let response = sidecar.call("OPTIONS", &path, "");
+        assert_eq!(response.status, 405, "{path}");
+        let served = response
             .header("allow")
             .unwrap()
             .split(", ")
@@ -93,8 +93,8 @@ fn the_specification_has_the_paths_and_methods_of_the_server() {
 }
 
 #[test]
-fn every_operation_says_how_it_fails() {
-    for (path, item) in spec()["paths"].as_object().unwrap() {
+fn every_operation_documents_its_error_responses() {
+    for (path, item) in load_spec()["paths"].as_object().unwrap() {
         for (method, operation) in item.as_object().unwrap() {
             if method == "parameters" {
                 continue;
@@ -113,16 +113,23 @@ fn every_operation_says_how_it_fails() {
 #[test]
 fn schemathesis_finds_nothing() {
     let policy = "backend: {memory: {}}\nacquire: {maxWait: 50ms}\nlease: {ttl: 1s, maxTtl: 2s, maxHold: 2s}\n";
-    let sidecar = Sidecar::with(&[("p", policy)], |_| ());
-    let root = root();
+    let sidecar = TestSidecar::start_with(&[("p", policy)], |_| ());
+    let root = workspace_root();
 
-    let ran = Command::new(installed())
+    let output = Command::new(install_schemathesis())
         .arg("--config-file")
         .arg(root.join("sidecar/tests/http/schemathesis.toml"))
         .arg("run")
         .arg(root.join("docs/openapi.yaml"))
         .args(["--url", &format!("http://{}", sidecar.address)])
-        .args(["--seed", "1", "--max-examples", "15", "--max-time", BUDGET])
+        .args([
+            "--seed",
+            "1",
+            "--max-examples",
+            "15",
+            "--max-time",
+            MAX_RUN_SECONDS,
+        ])
         .args([
             "--request-timeout",
             "10",
@@ -133,19 +140,19 @@ fn schemathesis_finds_nothing() {
         .env("PYTHONPATH", root.join("sidecar/tests/http"))
         .env("PYTHONDONTWRITEBYTECODE", "1")
         .env("SCHEMATHESIS_HOOKS", "schemathesis_hooks")
-        .current_dir(sidecar.folder.path())
+        .current_dir(sidecar.temp_dir.path())
         .output()
         .unwrap();
 
-    let said = String::from_utf8_lossy(&ran.stdout);
+    let stdout = String::from_utf8_lossy(&output.stdout);
     assert!(
-        ran.status.success(),
-        "{said}\n{}",
-        String::from_utf8_lossy(&ran.stderr)
+        output.status.success(),
+        "{stdout}\n{}",
+        String::from_utf8_lossy(&output.stderr)
     );
     assert!(
-        said.contains("Tested: 10"),
-        "every operation must be tested: {said}"
+        stdout.contains("Tested: 10"),
+        "every operation must be tested: {stdout}"
     );
     assert_eq!(
         sidecar.call("GET", "/v1/locks/p", "").status,
@@ -156,26 +163,26 @@ fn schemathesis_finds_nothing() {
 
 /// Installs Schemathesis into a virtual environment under `target/` if necessary, and returns the
 /// path of its executable.
-fn installed() -> PathBuf {
-    let folder = root()
+fn install_schemathesis() -> PathBuf {
+    let venv = workspace_root()
         .join("target")
-        .join(format!("schemathesis-{SCHEMATHESIS}"));
-    let program = folder.join("bin/st");
+        .join(format!("schemathesis-{SCHEMATHESIS_VERSION}"));
+    let program = venv.join("bin/st");
 
     if !program.exists() {
-        run(Command::new("python3").args(["-m", "venv"]).arg(&folder));
-        let package = format!("schemathesis=={SCHEMATHESIS}");
-        run(Command::new(folder.join("bin/pip")).args(["install", "--quiet", &package]));
+        run_install_step(Command::new("python3").args(["-m", "venv"]).arg(&venv));
+        let package = format!("schemathesis=={SCHEMATHESIS_VERSION}");
+        run_install_step(Command::new(venv.join("bin/pip")).args(["install", "--quiet", &package]));
     }
 
     program
 }
 
-fn run(command: &mut Command) {
-    let said = command.output();
-    let is_done = said.as_ref().is_ok_and(|said| said.status.success());
+fn run_install_step(command: &mut Command) {
+    let output = command.output();
+    let is_success = output.as_ref().is_ok_and(|output| output.status.success());
     assert!(
-        is_done,
-        "{command:?}: {said:?}; this needs `apt-get install python3-venv` and access to PyPI"
+        is_success,
+        "{command:?}: {output:?}; this needs `apt-get install python3-venv` and access to PyPI"
     );
 }

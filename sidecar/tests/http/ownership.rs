@@ -3,11 +3,11 @@
 
 use serde_json::json;
 
-use crate::sidecar::{POLICY, Sidecar};
+use crate::sidecar::{DEFAULT_POLICY, TestSidecar};
 
 #[test]
 fn a_forged_lease_id_is_404() {
-    let sidecar = Sidecar::start();
+    let sidecar = TestSidecar::start();
     let grant = sidecar.acquire("p/k", "");
     let id = grant["leaseId"].as_str().unwrap();
     let flipped = if id.starts_with('0') { "1" } else { "0" }.to_owned() + &id[1..];
@@ -30,9 +30,9 @@ fn a_forged_lease_id_is_404() {
             ("POST", "/renew"),
             ("GET", "/events"),
         ] {
-            let answer = sidecar.call(method, &format!("/v1/leases/{forged}{path}"), "");
+            let response = sidecar.call(method, &format!("/v1/leases/{forged}{path}"), "");
             assert_eq!(
-                (answer.status, &*answer.code()),
+                (response.status, &*response.problem_code()),
                 (404, "unknown_lease"),
                 "{method} {forged}{path}"
             );
@@ -47,17 +47,20 @@ fn a_forged_lease_id_is_404() {
 
 #[test]
 fn a_lease_of_another_sidecar_is_404() {
-    let first = Sidecar::start();
-    let second = Sidecar::start();
+    let first = TestSidecar::start();
+    let second = TestSidecar::start();
     let grant = first.acquire("p/k", "");
     let path = format!("/v1/leases/{}", grant["leaseId"].as_str().unwrap());
 
-    assert_eq!(second.call("DELETE", &path, "").code(), "unknown_lease");
+    assert_eq!(
+        second.call("DELETE", &path, "").problem_code(),
+        "unknown_lease"
+    );
 }
 
 #[test]
-fn no_list_shows_a_lease_id() {
-    let sidecar = Sidecar::start();
+fn lease_id_is_not_revealed_to_other_callers() {
+    let sidecar = TestSidecar::start();
     let grant = sidecar.acquire("p/k", "");
     let id = grant["leaseId"].as_str().unwrap();
 
@@ -72,44 +75,47 @@ fn no_list_shows_a_lease_id() {
 
 #[test]
 fn a_second_release_is_410_with_its_reason() {
-    let sidecar = Sidecar::start();
+    let sidecar = TestSidecar::start();
     let grant = sidecar.acquire("p/k", "");
     let path = format!("/v1/leases/{}", grant["leaseId"].as_str().unwrap());
 
-    let answer = sidecar.call("DELETE", &path, "");
-    assert_eq!((answer.status, &*answer.body), (204, ""));
-    assert_eq!(answer.header("content-length"), None);
+    let response = sidecar.call("DELETE", &path, "");
+    assert_eq!((response.status, &*response.body), (204, ""));
+    assert_eq!(response.header("content-length"), None);
 
-    for (method, tail) in [("DELETE", ""), ("GET", ""), ("POST", "/renew")] {
-        let answer = sidecar.call(method, &format!("{path}{tail}"), "");
-        assert_eq!((answer.status, &*answer.code()), (410, "lease_released"));
-        assert_eq!(answer.json()["reason"], "released");
+    for (method, suffix) in [("DELETE", ""), ("GET", ""), ("POST", "/renew")] {
+        let response = sidecar.call(method, &format!("{path}{suffix}"), "");
+        assert_eq!(
+            (response.status, &*response.problem_code()),
+            (410, "lease_released")
+        );
+        assert_eq!(response.json()["reason"], "released");
     }
 }
 
 #[test]
 fn a_lease_that_was_lost_stays_lost() {
-    let sidecar = Sidecar::start();
+    let sidecar = TestSidecar::start();
     let grant = sidecar.acquire("p/k", "{\"ttl\":\"200ms\",\"renew\":\"manual\"}");
     let path = format!("/v1/leases/{}", grant["leaseId"].as_str().unwrap());
     sidecar.eventually("the lease is lost", |sidecar| {
         sidecar.call("GET", &path, "").status == 410
     });
 
-    for (method, tail) in [
+    for (method, suffix) in [
         ("POST", "/renew"),
         ("GET", ""),
         ("DELETE", ""),
         ("POST", "/renew"),
         ("GET", "/events"),
     ] {
-        let answer = sidecar.call(method, &format!("{path}{tail}"), "");
+        let response = sidecar.call(method, &format!("{path}{suffix}"), "");
         assert_eq!(
-            (answer.status, &*answer.code()),
+            (response.status, &*response.problem_code()),
             (410, "lease_lost"),
-            "{method} {tail}"
+            "{method} {suffix}"
         );
-        assert_eq!(answer.json()["reason"], "not_renewed");
+        assert_eq!(response.json()["reason"], "not_renewed");
     }
 
     assert_eq!(
@@ -119,8 +125,8 @@ fn a_lease_that_was_lost_stays_lost() {
 }
 
 #[test]
-fn a_renewed_lease_reaches_further_and_keeps_its_token() {
-    let sidecar = Sidecar::start();
+fn renewal_extends_the_lease_and_keeps_its_token() {
+    let sidecar = TestSidecar::start();
     let grant = sidecar.acquire("p/k", "{\"ttl\":\"2s\",\"renew\":\"manual\"}");
     let path = format!("/v1/leases/{}", grant["leaseId"].as_str().unwrap());
 
@@ -137,18 +143,18 @@ fn a_renewed_lease_reaches_further_and_keeps_its_token() {
         "{renewed}"
     );
 
-    let answer = sidecar.call("POST", &format!("{path}/renew"), "{\"ttl\":\"6m\"}");
+    let response = sidecar.call("POST", &format!("{path}/renew"), "{\"ttl\":\"6m\"}");
     assert_eq!(
-        (answer.status, &answer.json()["field"]),
+        (response.status, &response.json()["field"]),
         (422, &json!("ttl"))
     );
-    let answer = sidecar.call("POST", &format!("{path}/renew"), "{\"wait\":\"1s\"}");
-    assert_eq!(answer.code(), "unknown_field");
+    let response = sidecar.call("POST", &format!("{path}/renew"), "{\"wait\":\"1s\"}");
+    assert_eq!(response.problem_code(), "unknown_field");
 }
 
 #[test]
-fn tokens_at_the_fence_are_the_newest_or_refused() {
-    let sidecar = Sidecar::start();
+fn fence_rejects_stale_and_invalid_tokens() {
+    let sidecar = TestSidecar::start();
     let fence = |token: &str| {
         sidecar.call(
             "POST",
@@ -157,9 +163,9 @@ fn tokens_at_the_fence_are_the_newest_or_refused() {
         )
     };
 
-    let taken = fence("100");
+    let accepted = fence("100");
     assert_eq!(
-        (taken.status, taken.json()),
+        (accepted.status, accepted.json()),
         (
             200,
             json!({"policy": "p", "key": "k", "fencingToken": 100, "highest": 100})
@@ -172,10 +178,10 @@ fn tokens_at_the_fence_are_the_newest_or_refused() {
     );
 
     let stale = fence("99");
-    assert_eq!((stale.status, &*stale.code()), (409, "stale_token"));
+    assert_eq!((stale.status, &*stale.problem_code()), (409, "stale_token"));
     assert_eq!(stale.json()["highest"], 100);
 
-    for wrong in [
+    for invalid in [
         "-1",
         "0",
         "1.5",
@@ -187,13 +193,17 @@ fn tokens_at_the_fence_are_the_newest_or_refused() {
         "[]",
         "18446744073709551616",
     ] {
-        let answer = fence(wrong);
-        let expected = if wrong == "1e400" {
+        let response = fence(invalid);
+        let expected = if invalid == "1e400" {
             (400, "invalid_json")
         } else {
             (422, "invalid_field")
         };
-        assert_eq!((answer.status, &*answer.code()), expected, "{wrong}");
+        assert_eq!(
+            (response.status, &*response.problem_code()),
+            expected,
+            "{invalid}"
+        );
     }
 
     for (body, code) in [
@@ -202,14 +212,21 @@ fn tokens_at_the_fence_are_the_newest_or_refused() {
         ("{\"token\":1}", "unknown_field"),
         ("{\"fencingToken\":1,\"fencingToken\":2}", "duplicate_field"),
     ] {
-        let answer = sidecar.call("POST", "/v1/fences/p/k", body);
-        assert_eq!((answer.status, &*answer.code()), (422, code), "{body}");
+        let response = sidecar.call("POST", "/v1/fences/p/k", body);
+        assert_eq!(
+            (response.status, &*response.problem_code()),
+            (422, code),
+            "{body}"
+        );
     }
 
     // This token was never granted. If it were accepted, the fence would reject the tokens of all
     // later grants.
-    let never = fence("9007199254740991");
-    assert_eq!((never.status, &*never.code()), (422, "invalid_field"));
+    let never_granted = fence("9007199254740991");
+    assert_eq!(
+        (never_granted.status, &*never_granted.problem_code()),
+        (422, "invalid_field")
+    );
     assert_eq!(fence("101").status, 200);
 
     let grant = sidecar.acquire("p/other", "")["fencingToken"]
@@ -224,31 +241,36 @@ fn tokens_at_the_fence_are_the_newest_or_refused() {
 }
 
 #[test]
-fn an_acquire_while_it_drains_is_503() {
-    let sidecar = Sidecar::with(&[("p", POLICY)], |command| {
+fn acquire_during_a_drain_is_503() {
+    let sidecar = TestSidecar::start_with(&[("p", DEFAULT_POLICY)], |command| {
         command.args(["--drain-timeout", "30s"]);
     });
     let grant = sidecar.acquire("p/k", "");
     let mut waiting = sidecar.connect();
-    waiting.send(crate::raw::request(
+    waiting.send(crate::raw::format_request(
         "POST",
         "/v1/locks/p/k",
         "",
         "{\"wait\":\"30s\"}",
     ));
-    sidecar.eventually("the caller is queued", |sidecar| sidecar.waiters("p") == 1);
+    sidecar.eventually("the caller is queued", |sidecar| {
+        sidecar.waiter_count("p") == 1
+    });
 
     sidecar.signal("TERM");
-    let answer = waiting.answer();
+    let response = waiting.read_response();
     assert_eq!(
-        (answer.status, &*answer.code()),
+        (response.status, &*response.problem_code()),
         (503, "draining"),
         "a caller that was already waiting"
     );
 
-    let answer = sidecar.call("POST", "/v1/locks/p/other", "");
-    assert_eq!((answer.status, &*answer.code()), (503, "draining"));
-    assert_eq!(answer.header("retry-after"), Some("1"));
+    let response = sidecar.call("POST", "/v1/locks/p/other", "");
+    assert_eq!(
+        (response.status, &*response.problem_code()),
+        (503, "draining")
+    );
+    assert_eq!(response.header("retry-after"), Some("1"));
 
     let path = format!("/v1/leases/{}", grant["leaseId"].as_str().unwrap());
     assert_eq!(

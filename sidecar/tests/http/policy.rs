@@ -3,19 +3,19 @@
 
 use std::{fs, path::PathBuf};
 
-use crate::sidecar::Sidecar;
+use crate::sidecar::TestSidecar;
 
-const WRONG: &str = "apiVersion: pawl.dev/v1alpha1\nkind: LockPolicy\nmetadata: {name: wrong}\nspec: {backend: {memory: {}}, lease: {ttl: 1d}}\n";
+const INVALID_POLICY: &str = "apiVersion: pawl.dev/v1alpha1\nkind: LockPolicy\nmetadata: {name: wrong}\nspec: {backend: {memory: {}}, lease: {ttl: 1d}}\n";
 
-fn policies(sidecar: &Sidecar) -> PathBuf {
-    sidecar.folder.path().join("policies")
+fn policy_dir(sidecar: &TestSidecar) -> PathBuf {
+    sidecar.temp_dir.path().join("policies")
 }
 
 #[test]
-fn a_policy_whose_file_is_refused_is_503_with_the_reason() {
-    let sidecar = Sidecar::with(&[], |_| ());
-    let directory = policies(&sidecar);
-    fs::write(directory.join("w.yaml"), WRONG).unwrap();
+fn invalid_policy_is_503_with_the_reason() {
+    let sidecar = TestSidecar::start_with(&[], |_| ());
+    let directory = policy_dir(&sidecar);
+    fs::write(directory.join("w.yaml"), INVALID_POLICY).unwrap();
     fs::write(directory.join("syntax.yaml"), "[").unwrap();
     sidecar.eventually("both files are rejected", |sidecar| {
         let status = |path| sidecar.call("GET", path, "").status;
@@ -30,10 +30,13 @@ fn a_policy_whose_file_is_refused_is_503_with_the_reason() {
             ("POST", format!("/v1/locks/{policy}/k")),
             ("GET", format!("/v1/locks/{policy}")),
         ] {
-            let answer = sidecar.call(method, &path, "");
-            assert_eq!((answer.status, &*answer.code()), (503, "policy_not_ready"));
-            assert!(answer.header("retry-after").is_some());
-            let body = answer.json();
+            let response = sidecar.call(method, &path, "");
+            assert_eq!(
+                (response.status, &*response.problem_code()),
+                (503, "policy_not_ready")
+            );
+            assert!(response.header("retry-after").is_some());
+            let body = response.json();
             assert_eq!(body["reason"], "Invalid");
             let detail = body["detail"].as_str().unwrap();
             assert!(detail.contains(expected), "{detail}");
@@ -51,17 +54,17 @@ fn a_policy_whose_file_is_refused_is_503_with_the_reason() {
 }
 
 #[test]
-fn while_the_directory_cannot_be_read_no_policy_is_unknown() {
-    let sidecar = Sidecar::with(&[], |_| ());
+fn unreadable_policy_directory_is_503_instead_of_404() {
+    let sidecar = TestSidecar::start_with(&[], |_| ());
     assert_eq!(sidecar.call("GET", "/v1/locks/p", "").status, 404);
 
-    fs::remove_dir(policies(&sidecar)).unwrap();
+    fs::remove_dir(policy_dir(&sidecar)).unwrap();
     sidecar.eventually("the missing directory is noticed", |sidecar| {
         sidecar.call("GET", "/v1/locks/p", "").status == 503
     });
 
-    let answer = sidecar.call("POST", "/v1/locks/p/k", "");
-    assert_eq!(answer.code(), "policy_not_ready");
-    let detail = answer.json()["detail"].as_str().unwrap().to_owned();
+    let response = sidecar.call("POST", "/v1/locks/p/k", "");
+    assert_eq!(response.problem_code(), "policy_not_ready");
+    let detail = response.json()["detail"].as_str().unwrap().to_owned();
     assert!(detail.contains("cannot be read: No such file"), "{detail}");
 }

@@ -10,19 +10,19 @@ use std::{
 };
 
 /// How long a test waits for a log line.
-const LONG: Duration = Duration::from_secs(30);
+const LOG_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A running sidecar, which is killed when this value is dropped.
 ///
 /// Unlike the harness in `sidecar.rs`, it waits only for the admin server, so tests can start it
 /// with broken policies.
-struct Sidecar {
+struct SidecarProcess {
     child: Child,
     log: mpsc::Receiver<String>,
     admin: SocketAddr,
 }
 
-impl Drop for Sidecar {
+impl Drop for SidecarProcess {
     fn drop(&mut self) {
         // This fails only if the process has already exited.
         let _ = self.child.kill();
@@ -32,7 +32,7 @@ impl Drop for Sidecar {
 
 /// Returns a command that starts a sidecar on free ports. It is configured through environment
 /// variables, so that a test's flags take precedence.
-fn command(policies: &Path) -> Command {
+fn sidecar_command(policies: &Path) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_pawl-sidecar"));
     command.env_clear();
     command.env("PAWL_POLICIES", policies);
@@ -41,12 +41,12 @@ fn command(policies: &Path) -> Command {
     command
 }
 
-impl Sidecar {
+impl SidecarProcess {
     fn start(mut command: Command) -> Self {
         let mut child = command.stderr(Stdio::piped()).spawn().unwrap();
-        let log = lines(child.stderr.take().unwrap());
+        let log = spawn_line_reader(child.stderr.take().unwrap());
 
-        let admin = find(&log, "admin server listening");
+        let admin = wait_for_log(&log, "admin server listening");
         let admin = admin
             .split("address=")
             .nth(1)
@@ -63,11 +63,11 @@ impl Sidecar {
         let mut stream = TcpStream::connect(self.admin).unwrap();
         write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
 
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).unwrap();
+        let mut response = String::new();
+        stream.read_to_string(&mut response).unwrap();
 
-        let status = answer.split(' ').nth(1).unwrap().parse().unwrap();
-        let body = answer.split_once("\r\n\r\n").unwrap().1.to_owned();
+        let status = response.split(' ').nth(1).unwrap().parse().unwrap();
+        let body = response.split_once("\r\n\r\n").unwrap().1.to_owned();
         (status, body)
     }
 
@@ -84,7 +84,7 @@ impl Sidecar {
 }
 
 /// Reads `log` on a background thread, and forwards its lines to the returned channel.
-fn lines(log: ChildStderr) -> mpsc::Receiver<String> {
+fn spawn_line_reader(log: ChildStderr) -> mpsc::Receiver<String> {
     let (sender, receiver) = mpsc::channel();
     std::thread::spawn(move || {
         for line in BufReader::new(log).lines().map_while(Result::ok) {
@@ -97,10 +97,10 @@ fn lines(log: ChildStderr) -> mpsc::Receiver<String> {
 }
 
 /// Waits for a log line that contains `text`, and returns it. Earlier lines are discarded.
-fn find(log: &mpsc::Receiver<String>, text: &str) -> String {
+fn wait_for_log(log: &mpsc::Receiver<String>, text: &str) -> String {
     loop {
         let line = log
-            .recv_timeout(LONG)
+            .recv_timeout(LOG_TIMEOUT)
             .unwrap_or_else(|_| panic!("{text} was not logged"));
         if line.contains(text) {
             return line;
@@ -109,7 +109,7 @@ fn find(log: &mpsc::Receiver<String>, text: &str) -> String {
 }
 
 /// Creates a temporary directory with the given `(file name, content)` pairs.
-fn directory(policies: &[(&str, &str)]) -> tempfile::TempDir {
+fn policy_dir(policies: &[(&str, &str)]) -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     for (name, text) in policies {
         std::fs::write(dir.path().join(name), text).unwrap();
@@ -117,24 +117,24 @@ fn directory(policies: &[(&str, &str)]) -> tempfile::TempDir {
     dir
 }
 
-const MEMORY: &str = "apiVersion: pawl.dev/v1alpha1\nkind: LockPolicy\nmetadata: {name: p}\nspec: {backend: {memory: {}}}\n";
+const MEMORY_POLICY: &str = "apiVersion: pawl.dev/v1alpha1\nkind: LockPolicy\nmetadata: {name: p}\nspec: {backend: {memory: {}}}\n";
 
 #[test]
-fn sigterm_ends_it_cleanly() {
-    let dir = directory(&[("p.yaml", MEMORY)]);
-    let mut sidecar = Sidecar::start(command(dir.path()));
-    find(&sidecar.log, "policy loaded");
+fn sigterm_causes_a_clean_exit() {
+    let dir = policy_dir(&[("p.yaml", MEMORY_POLICY)]);
+    let mut sidecar = SidecarProcess::start(sidecar_command(dir.path()));
+    wait_for_log(&sidecar.log, "policy loaded");
     assert_eq!(sidecar.get("/livez").0, 200);
 
     sidecar.signal("TERM");
     assert_eq!(sidecar.child.wait().unwrap().code(), Some(0));
-    find(&sidecar.log, "draining the locks");
+    wait_for_log(&sidecar.log, "draining the locks");
 }
 
 #[test]
-fn it_never_serves_if_the_program_pawl_cannot_be_copied() {
-    let dir = directory(&[("p.yaml", MEMORY)]);
-    let mut command = command(dir.path());
+fn startup_fails_if_the_cli_cannot_be_copied() {
+    let dir = policy_dir(&[("p.yaml", MEMORY_POLICY)]);
+    let mut command = sidecar_command(dir.path());
     command.env("PAWL_COPY_CLI", dir.path().join("missing/pawl"));
 
     let output = command.output().unwrap();
@@ -148,12 +148,12 @@ fn it_never_serves_if_the_program_pawl_cannot_be_copied() {
 }
 
 #[test]
-fn bad_policies_and_dead_backends_do_not_keep_it_from_starting() {
-    let redis = MEMORY.replace("memory: {}", "redis: {url: \"redis://127.0.0.1:1\"}");
-    let dir = directory(&[("bad.yaml", "spec: ["), ("p.yaml", &redis)]);
-    let sidecar = Sidecar::start(command(dir.path()));
-    find(&sidecar.log, "the file is not served");
-    find(&sidecar.log, "the backend grants no locks");
+fn invalid_policies_and_unreachable_backends_do_not_prevent_startup() {
+    let redis = MEMORY_POLICY.replace("memory: {}", "redis: {url: \"redis://127.0.0.1:1\"}");
+    let dir = policy_dir(&[("bad.yaml", "spec: ["), ("p.yaml", &redis)]);
+    let sidecar = SidecarProcess::start(sidecar_command(dir.path()));
+    wait_for_log(&sidecar.log, "the file is not served");
+    wait_for_log(&sidecar.log, "the backend grants no locks");
 
     let (status, body) = sidecar.get("/readyz");
     assert_eq!(status, 200, "{body}");
@@ -167,15 +167,15 @@ fn bad_policies_and_dead_backends_do_not_keep_it_from_starting() {
     assert!(body.contains(r#""file":"bad.yaml""#), "{body}");
 
     let (_, metrics) = sidecar.get("/metrics");
-    let failed = r#"pawl_backend_errors_total{backend="redis",operation="check",policy="p",reason="connection"}"#;
-    assert!(metrics.contains(failed), "{metrics}");
+    let error_metric = r#"pawl_backend_errors_total{backend="redis",operation="check",policy="p",reason="connection"}"#;
+    assert!(metrics.contains(error_metric), "{metrics}");
 }
 
 #[test]
 fn a_missing_directory_is_not_an_error() {
     let dir = tempfile::tempdir().unwrap();
-    let sidecar = Sidecar::start(command(&dir.path().join("later")));
-    find(&sidecar.log, "cannot be read");
+    let sidecar = SidecarProcess::start(sidecar_command(&dir.path().join("later")));
+    wait_for_log(&sidecar.log, "cannot be read");
 
     let (status, body) = sidecar.get("/readyz");
     assert_eq!(status, 200, "{body}");
@@ -190,8 +190,8 @@ fn a_missing_directory_is_not_an_error() {
 
     let path = dir.path().join("later");
     std::fs::create_dir(&path).unwrap();
-    std::fs::write(path.join("p.yaml"), MEMORY).unwrap();
-    find(&sidecar.log, "policy loaded");
+    std::fs::write(path.join("p.yaml"), MEMORY_POLICY).unwrap();
+    wait_for_log(&sidecar.log, "policy loaded");
     let (_, body) = sidecar.get("/readyz");
     assert!(!body.contains("cannot be read"), "{body}");
 }
@@ -199,22 +199,22 @@ fn a_missing_directory_is_not_an_error() {
 /// The policy is a symlink into a directory that is not watched, so only `SIGHUP` makes the sidecar
 /// read the change.
 #[test]
-fn a_hangup_reads_the_policies_again_and_no_other_signal_ends_it() {
-    let dir = directory(&[]);
-    let elsewhere = directory(&[("p.yaml", MEMORY)]);
+fn sighup_reloads_the_policies_and_user_signals_are_ignored() {
+    let dir = policy_dir(&[]);
+    let elsewhere = policy_dir(&[("p.yaml", MEMORY_POLICY)]);
     let file = elsewhere.path().join("p.yaml");
     std::os::unix::fs::symlink(&file, dir.path().join("p.yaml")).unwrap();
-    let mut sidecar = Sidecar::start(command(dir.path()));
-    find(&sidecar.log, "policy loaded");
+    let mut sidecar = SidecarProcess::start(sidecar_command(dir.path()));
+    wait_for_log(&sidecar.log, "policy loaded");
 
     for signal in ["USR1", "USR2"] {
         sidecar.signal(signal);
     }
 
-    std::fs::write(&file, format!("{MEMORY}# changed\n")).unwrap();
+    std::fs::write(&file, format!("{MEMORY_POLICY}# changed\n")).unwrap();
     sidecar.signal("HUP");
-    find(&sidecar.log, "policy loaded");
-    find(&sidecar.log, "the policies were read again");
+    wait_for_log(&sidecar.log, "policy loaded");
+    wait_for_log(&sidecar.log, "the policies were read again");
 
     assert_eq!(sidecar.get("/livez").0, 200);
     sidecar.signal("TERM");
@@ -223,7 +223,7 @@ fn a_hangup_reads_the_policies_again_and_no_other_signal_ends_it() {
 
 /// A Python script that takes a Linux file lease (`F_SETLEASE`). Opening the file then blocks, as
 /// it would on a file system that hangs.
-const LEASE: &str = "\
+const HOLD_FILE_LEASE_SCRIPT: &str = "\
 import fcntl, signal, sys
 signal.signal(signal.SIGIO, signal.SIG_IGN)
 file = open(sys.argv[1], 'r+')
@@ -233,8 +233,11 @@ sys.stdin.read()
 ";
 
 #[test]
-fn files_that_block_or_never_end_stop_no_locks() {
-    let dir = directory(&[("p.yaml", MEMORY), ("deep.yaml", &"[".repeat(60_000))]);
+fn fifos_and_deeply_nested_files_do_not_block_other_policies() {
+    let dir = policy_dir(&[
+        ("p.yaml", MEMORY_POLICY),
+        ("deep.yaml", &"[".repeat(60_000)),
+    ]);
     let fifo = dir.path().join("fifo.yaml");
     assert!(
         Command::new("mkfifo")
@@ -244,51 +247,51 @@ fn files_that_block_or_never_end_stop_no_locks() {
             .success()
     );
 
-    let sidecar = Sidecar::start(command(dir.path()));
-    find(&sidecar.log, "policy loaded");
+    let sidecar = SidecarProcess::start(sidecar_command(dir.path()));
+    wait_for_log(&sidecar.log, "policy loaded");
     let (_, body) = sidecar.get("/status");
     assert!(body.contains("nested too deeply"), "{body}");
     assert!(body.contains("not a regular file"), "{body}");
 }
 
 #[test]
-fn a_file_system_that_hangs_delays_neither_locks_nor_the_end() {
+fn hanging_file_system_delays_neither_readiness_nor_shutdown() {
     // File leases need a local file system, which `/dev/shm` always is.
     let dir = tempfile::tempdir_in("/dev/shm").unwrap();
     let file = dir.path().join("p.yaml");
-    std::fs::write(&file, MEMORY).unwrap();
-    let mut sidecar = Sidecar::start(command(dir.path()));
-    find(&sidecar.log, "policy loaded");
+    std::fs::write(&file, MEMORY_POLICY).unwrap();
+    let mut sidecar = SidecarProcess::start(sidecar_command(dir.path()));
+    wait_for_log(&sidecar.log, "policy loaded");
 
     let mut holder = Command::new("python3")
-        .args(["-c", LEASE])
+        .args(["-c", HOLD_FILE_LEASE_SCRIPT])
         .arg(&file)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()
         .expect("this test needs python3: apt-get install python3");
-    let mut said = String::new();
+    let mut line = String::new();
     let out = holder.stdout.take().unwrap();
-    BufReader::new(out).read_line(&mut said).unwrap();
-    assert_eq!(said, "held\n");
+    BufReader::new(out).read_line(&mut line).unwrap();
+    assert_eq!(line, "held\n");
 
     sidecar.signal("HUP");
-    find(&sidecar.log, "policies stay as they are");
+    wait_for_log(&sidecar.log, "policies stay as they are");
     assert_eq!(sidecar.get("/readyz").0, 200);
 
     let clock = pawl_kit::clock::Clock::system();
     let start = clock.now();
     sidecar.signal("TERM");
     assert_eq!(sidecar.child.wait().unwrap().code(), Some(0));
-    let took = clock.now().saturating_since(start);
-    assert!(took < Duration::from_secs(3), "{took:?}");
+    let elapsed = clock.now().saturating_since(start);
+    assert!(elapsed < Duration::from_secs(3), "{elapsed:?}");
 
     holder.kill().unwrap();
     holder.wait().unwrap();
 }
 
 /// Runs `pawl-sidecar --check`, and returns its exit code and its standard output.
-fn check(dir: &Path, args: &[&str]) -> (Option<i32>, String) {
+fn run_check(dir: &Path, args: &[&str]) -> (Option<i32>, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_pawl-sidecar"));
     let output = command
         .env_clear()
@@ -306,20 +309,20 @@ fn check(dir: &Path, args: &[&str]) -> (Option<i32>, String) {
 }
 
 #[test]
-fn a_check_has_a_line_for_each_file_and_an_exit_code() {
-    let redis = MEMORY.replace(
+fn check_prints_one_line_per_file_and_sets_the_exit_code() {
+    let redis = MEMORY_POLICY.replace(
         "memory: {}",
         "redis: {url: \"redis://127.0.0.1:1\", credentialsSecretRef: {name: r}}",
     );
     let redis = redis.replace("name: p", "name: r");
-    let dir = directory(&[("p.yaml", MEMORY), ("r.yaml", &redis)]);
+    let dir = policy_dir(&[("p.yaml", MEMORY_POLICY), ("r.yaml", &redis)]);
     let valid = "p.yaml: the policy p is valid; its backend is memory\nr.yaml: the policy r is valid; its backend is redis\n";
-    assert_eq!(check(dir.path(), &[]), (Some(0), valid.to_owned()));
+    assert_eq!(run_check(dir.path(), &[]), (Some(0), valid.to_owned()));
 
     // With `--connect`, an unreachable backend fails the check.
     let redis = redis.replace(", credentialsSecretRef: {name: r}", "");
     std::fs::write(dir.path().join("r.yaml"), redis).unwrap();
-    let (code, text) = check(dir.path(), &["--connect"]);
+    let (code, text) = run_check(dir.path(), &["--connect"]);
     assert_eq!(code, Some(1), "{text}");
     assert!(
         text.contains("memory, which grants locks (Connected)"),
@@ -330,40 +333,40 @@ fn a_check_has_a_line_for_each_file_and_an_exit_code() {
         "{text}"
     );
     std::fs::remove_file(dir.path().join("r.yaml")).unwrap();
-    assert_eq!(check(dir.path(), &["--connect"]).0, Some(0));
+    assert_eq!(run_check(dir.path(), &["--connect"]).0, Some(0));
 
     // An invalid policy and a duplicate name both fail the check.
     let nodes =
         "redlock: {nodes: [{url: \"redis://a:1\"}, {url: \"redis://b\"}, {url: \"redis://c:1\"}]}";
-    let wrong = MEMORY.replace("memory: {}", nodes);
-    std::fs::write(dir.path().join("l.yaml"), wrong).unwrap();
-    std::fs::write(dir.path().join("q.yaml"), MEMORY).unwrap();
-    let (code, text) = check(dir.path(), &[]);
+    let invalid = MEMORY_POLICY.replace("memory: {}", nodes);
+    std::fs::write(dir.path().join("l.yaml"), invalid).unwrap();
+    std::fs::write(dir.path().join("q.yaml"), MEMORY_POLICY).unwrap();
+    let (code, text) = run_check(dir.path(), &[]);
     assert_eq!(code, Some(1), "{text}");
     assert!(text.starts_with("l.yaml: refused (Invalid): "), "{text}");
-    let place = "; spec.backend.redlock.nodes[1].url: must be redis://";
-    assert!(text.contains(place), "{text}");
+    let field_error = "; spec.backend.redlock.nodes[1].url: must be redis://";
+    assert!(text.contains(field_error), "{text}");
     assert!(text.contains("\nq.yaml: refused (Conflict): "), "{text}");
 
     // So do an empty directory and a missing one.
-    assert_eq!(check(directory(&[]).path(), &[]).0, Some(1));
-    assert_eq!(check(&dir.path().join("nowhere"), &[]).0, Some(1));
+    assert_eq!(run_check(policy_dir(&[]).path(), &[]).0, Some(1));
+    assert_eq!(run_check(&dir.path().join("nowhere"), &[]).0, Some(1));
 }
 
 /// The host name is too long for a DNS query, so the lookup fails without needing a name server.
 #[test]
-fn a_host_name_that_is_not_found_is_reported_as_such() {
+fn check_reports_a_failed_dns_lookup() {
     let host = "x".repeat(64);
-    let redis = MEMORY.replace(
+    let redis = MEMORY_POLICY.replace(
         "memory: {}",
         &format!("redis: {{url: \"redis://{host}:1\"}}"),
     );
     let servers = format!("zookeeper: {{servers: [\"{host}:1\"]}}");
-    let zookeeper = MEMORY.replace("memory: {}", &servers);
+    let zookeeper = MEMORY_POLICY.replace("memory: {}", &servers);
     let zookeeper = zookeeper.replace("name: p", "name: z");
-    let dir = directory(&[("p.yaml", &redis), ("z.yaml", &zookeeper)]);
+    let dir = policy_dir(&[("p.yaml", &redis), ("z.yaml", &zookeeper)]);
 
-    let (_, text) = check(dir.path(), &["--connect"]);
+    let (_, text) = run_check(dir.path(), &["--connect"]);
     assert_eq!(
         text.matches("failed to lookup address").count(),
         2,
@@ -372,15 +375,18 @@ fn a_host_name_that_is_not_found_is_reported_as_such() {
 }
 
 #[test]
-fn an_invalid_setting_ends_it_with_64_before_any_address_is_bound() {
-    let dir = directory(&[]);
+fn invalid_setting_exits_with_64_before_binding_any_address() {
+    let dir = policy_dir(&[]);
     for (flag, value) in [
         ("--listen", "0.0.0.0:4600"),
         ("--admin", "nowhere"),
         ("--drain-timeout", "soon"),
         ("--log-format", "xml"),
     ] {
-        let output = command(dir.path()).args([flag, value]).output().unwrap();
+        let output = sidecar_command(dir.path())
+            .args([flag, value])
+            .output()
+            .unwrap();
         assert_eq!(output.status.code(), Some(64), "{flag}");
         let text = String::from_utf8(output.stderr).unwrap();
         assert!(
@@ -396,7 +402,7 @@ fn an_invalid_setting_ends_it_with_64_before_any_address_is_bound() {
         .unwrap();
     assert_eq!(output.status.code(), Some(64));
 
-    let help = command(dir.path()).arg("--help").output().unwrap();
+    let help = sidecar_command(dir.path()).arg("--help").output().unwrap();
     assert_eq!(help.status.code(), Some(0));
     assert!(
         String::from_utf8(help.stdout)
@@ -408,8 +414,8 @@ fn an_invalid_setting_ends_it_with_64_before_any_address_is_bound() {
 /// Templates often render a missing value as `NAME=`.
 #[test]
 fn an_empty_variable_counts_as_unset() {
-    let dir = directory(&[("p.yaml", MEMORY)]);
-    let mut command = command(dir.path());
+    let dir = policy_dir(&[("p.yaml", MEMORY_POLICY)]);
+    let mut command = sidecar_command(dir.path());
     for name in [
         "PAWL_TOKEN_FILE",
         "PAWL_SOCKET",
@@ -424,17 +430,17 @@ fn an_empty_variable_counts_as_unset() {
         command.env(name, "");
     }
 
-    let sidecar = Sidecar::start(command);
-    find(&sidecar.log, "policy loaded");
+    let sidecar = SidecarProcess::start(command);
+    wait_for_log(&sidecar.log, "policy loaded");
     assert_eq!(sidecar.get("/readyz").0, 200);
 }
 
 /// A misspelled level would otherwise be parsed as a filter for a module of that name, which would
 /// hide all logs.
 #[test]
-fn a_misspelt_log_level_is_refused_and_no_filter_hides_the_fatal_error() {
-    let dir = directory(&[]);
-    let output = command(dir.path())
+fn misspelled_log_level_is_rejected_and_fatal_errors_are_always_logged() {
+    let dir = policy_dir(&[]);
+    let output = sidecar_command(dir.path())
         .args(["--log-level", "inof"])
         .output()
         .unwrap();
@@ -442,21 +448,24 @@ fn a_misspelt_log_level_is_refused_and_no_filter_hides_the_fatal_error() {
     assert_eq!(output.status.code(), Some(64), "{text}");
     assert!(text.contains("`inof` is not a level"), "{text}");
 
-    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let admin = taken.local_addr().unwrap().to_string();
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let admin = listener.local_addr().unwrap().to_string();
     let arguments = ["--log-level", "off", "--admin", &admin];
-    let output = command(dir.path()).args(arguments).output().unwrap();
+    let output = sidecar_command(dir.path())
+        .args(arguments)
+        .output()
+        .unwrap();
     let text = String::from_utf8(output.stderr).unwrap();
     assert!(text.contains("cannot be bound"), "{text}");
 }
 
 #[test]
-fn an_address_in_use_ends_it_with_1() {
-    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let dir = directory(&[]);
-    let admin = taken.local_addr().unwrap().to_string();
+fn address_in_use_exits_with_1() {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let dir = policy_dir(&[]);
+    let admin = listener.local_addr().unwrap().to_string();
 
-    let output = command(dir.path())
+    let output = sidecar_command(dir.path())
         .args(["--admin", &admin])
         .output()
         .unwrap();
@@ -467,18 +476,18 @@ fn an_address_in_use_ends_it_with_1() {
 }
 
 #[test]
-fn the_token_is_there_when_it_listens() {
-    let dir = directory(&[("p.yaml", MEMORY)]);
+fn token_file_is_written_before_the_sidecar_listens() {
+    let dir = policy_dir(&[("p.yaml", MEMORY_POLICY)]);
     let token = dir.path().join("token");
-    let mut command = command(dir.path());
+    let mut command = sidecar_command(dir.path());
     command.arg("--token-file").arg(&token);
 
-    let _sidecar = Sidecar::start(command);
+    let _sidecar = SidecarProcess::start(command);
     assert_eq!(std::fs::read_to_string(token).unwrap().len(), 64);
 }
 
 /// Starts `pawl-sidecar --probe` against the given admin address.
-fn probe(admin: &str) -> Child {
+fn spawn_probe(admin: &str) -> Child {
     Command::new(env!("CARGO_BIN_EXE_pawl-sidecar"))
         .arg("--probe")
         .env_clear()
@@ -489,23 +498,24 @@ fn probe(admin: &str) -> Child {
 }
 
 #[test]
-fn the_probe_waits_for_the_sidecar_and_says_why_it_is_not_ready() {
-    let dir = directory(&[("p.yaml", MEMORY)]);
+fn probe_waits_for_the_sidecar_and_explains_why_it_is_not_ready() {
+    let dir = policy_dir(&[("p.yaml", MEMORY_POLICY)]);
     // The address is unspecified, as it is in a pod, so the probe has to choose the loopback
     // address itself.
-    let free = std::net::TcpListener::bind("127.0.0.1:0").and_then(|there| there.local_addr());
+    let free =
+        std::net::TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr());
     let admin = format!("[::]:{}", free.unwrap().port());
 
     // A probe that starts before the sidecar waits for it.
-    let early = probe(&admin);
-    let mut command = command(dir.path());
+    let early = spawn_probe(&admin);
+    let mut command = sidecar_command(dir.path());
     command.env("PAWL_ADMIN", &admin);
-    let sidecar = Sidecar::start(command);
+    let sidecar = SidecarProcess::start(command);
     let early = early.wait_with_output().unwrap();
     assert_eq!(early.status.code(), Some(0), "{early:?}");
 
     drop(sidecar);
-    let late = probe(&admin).wait_with_output().unwrap();
+    let late = spawn_probe(&admin).wait_with_output().unwrap();
     assert_eq!(late.status.code(), Some(1));
     let text = String::from_utf8(late.stderr).unwrap();
     assert!(
@@ -513,26 +523,29 @@ fn the_probe_waits_for_the_sidecar_and_says_why_it_is_not_ready() {
         "{text}"
     );
 
-    let wrong = probe("nowhere").wait_with_output().unwrap();
-    assert_eq!(wrong.status.code(), Some(64));
+    let invalid = spawn_probe("nowhere").wait_with_output().unwrap();
+    assert_eq!(invalid.status.code(), Some(64));
 }
 
 /// Nothing reads the log pipe, and the invalid files produce enough lines to fill it. The event
 /// loop then blocks on its next log line, until the watchdog terminates the process.
 #[test]
-fn a_blocked_sidecar_ends_itself() {
-    let dir = directory(&[]);
+fn blocked_event_loop_exits_with_70() {
+    let dir = policy_dir(&[]);
     for n in 0..900 {
         std::fs::write(dir.path().join(format!("{n}.yaml")), "spec: [").unwrap();
     }
 
-    let mut child = command(dir.path()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut child = sidecar_command(dir.path())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
     let mut waited = Duration::ZERO;
-    let ended = loop {
-        if let Some(ended) = child.try_wait().unwrap() {
-            break ended;
+    let status = loop {
+        if let Some(status) = child.try_wait().unwrap() {
+            break status;
         }
-        if waited > 3 * LONG {
+        if waited > 3 * LOG_TIMEOUT {
             child.kill().unwrap();
             child.wait().unwrap();
             panic!("the sidecar is still running");
@@ -541,5 +554,5 @@ fn a_blocked_sidecar_ends_itself() {
         waited += Duration::from_millis(100);
     };
 
-    assert_eq!(ended.code(), Some(70));
+    assert_eq!(status.code(), Some(70));
 }

@@ -3,31 +3,31 @@
 use std::time::Duration;
 
 use crate::{
-    raw::{Answer, Raw, request},
-    sidecar::Sidecar,
+    raw::{HttpResponse, RawConnection, format_request},
+    sidecar::TestSidecar,
 };
 
 /// Sends a request that must be rejected, and returns the status and the problem code. Asserts that
 /// the sidecar then closes the connection.
-fn send(sidecar: &Sidecar, bytes: &str) -> (u16, String) {
-    let mut raw = sidecar.connect();
-    let answer = raw.send(bytes).answer();
-    let code = answer.code();
+fn send_rejected(sidecar: &TestSidecar, bytes: &str) -> (u16, String) {
+    let mut connection = sidecar.connect();
+    let response = connection.send(bytes).read_response();
+    let code = response.problem_code();
 
-    assert_eq!(answer.header("connection"), Some("close"), "{bytes:?}");
-    raw.shut().ends();
+    assert_eq!(response.header("connection"), Some("close"), "{bytes:?}");
+    connection.shutdown_write().assert_closed();
 
-    (answer.status, code)
+    (response.status, code)
 }
 
 /// Returns a valid `GET` request with these additional header lines.
-fn with(lines: &str) -> String {
-    format!("GET /v1/locks/p HTTP/1.1\r\nHost: localhost\r\n{lines}\r\n")
+fn request_with_headers(headers: &str) -> String {
+    format!("GET /v1/locks/p HTTP/1.1\r\nHost: localhost\r\n{headers}\r\n")
 }
 
 #[test]
 fn a_wrong_method_is_405_with_allow() {
-    let sidecar = Sidecar::start();
+    let sidecar = TestSidecar::start();
     for (path, allowed) in [
         ("/v1/locks/p", "GET, POST"),
         ("/v1/locks/p/k", "GET, POST"),
@@ -43,27 +43,30 @@ fn a_wrong_method_is_405_with_allow() {
                 continue;
             }
 
-            let answer = sidecar.call(method, path, "");
+            let response = sidecar.call(method, path, "");
             assert_eq!(
-                (answer.status, &*answer.code()),
+                (response.status, &*response.problem_code()),
                 (405, "method_not_allowed"),
                 "{method} {path}"
             );
-            assert_eq!(answer.header("allow"), Some(allowed));
+            assert_eq!(response.header("allow"), Some(allowed));
         }
 
-        let mut raw = sidecar.connect();
-        let head = raw.send(request("HEAD", path, "", "")).head().unwrap();
+        let mut connection = sidecar.connect();
+        let head = connection
+            .send(format_request("HEAD", path, "", ""))
+            .read_head()
+            .unwrap();
         assert_eq!((head.status, head.header("allow")), (405, Some(allowed)));
 
         // A response to `HEAD` has no body, so the next response must follow immediately.
-        assert_eq!(raw.call("GET", "/v1/locks/p", "").status, 200);
+        assert_eq!(connection.call("GET", "/v1/locks/p", "").status, 200);
     }
 }
 
 #[test]
 fn an_unknown_path_is_404() {
-    let sidecar = Sidecar::start();
+    let sidecar = TestSidecar::start();
     for path in [
         "/",
         "/v1",
@@ -78,17 +81,20 @@ fn an_unknown_path_is_404() {
         "/metrics",
         "/livez",
     ] {
-        let answer = sidecar.call("GET", path, "");
+        let response = sidecar.call("GET", path, "");
         assert_eq!(
-            (answer.status, &*answer.code()),
+            (response.status, &*response.problem_code()),
             (404, "unknown_path"),
             "{path}"
         );
     }
 
-    let answer = sidecar.call("POST", "/v1/locks/nope/k", "");
-    assert_eq!((answer.status, &*answer.code()), (404, "unknown_policy"));
-    assert_eq!(answer.json()["policies"], serde_json::json!(["p"]));
+    let response = sidecar.call("POST", "/v1/locks/nope/k", "");
+    assert_eq!(
+        (response.status, &*response.problem_code()),
+        (404, "unknown_policy")
+    );
+    assert_eq!(response.json()["policies"], serde_json::json!(["p"]));
 
     for policy in ["", "%70", "P", "../p", "p%2F"] {
         assert_eq!(
@@ -102,17 +108,17 @@ fn an_unknown_path_is_404() {
 }
 
 #[test]
-fn query_parameters_are_known_or_refused() {
-    let sidecar = Sidecar::start();
+fn unknown_query_parameters_are_400() {
+    let sidecar = TestSidecar::start();
     for (method, path) in [
         ("GET", "/v1/locks/p?x=1"),
         ("POST", "/v1/locks/p/k?ttl=1s"),
         ("DELETE", "/v1/leases/x?confirm=yes"),
         ("DELETE", "/v1/leases/x?confirm=true&x=1"),
     ] {
-        let answer = sidecar.call(method, path, "");
+        let response = sidecar.call(method, path, "");
         assert_eq!(
-            (answer.status, &*answer.code()),
+            (response.status, &*response.problem_code()),
             (400, "invalid_parameter"),
             "{path}"
         );
@@ -122,12 +128,12 @@ fn query_parameters_are_known_or_refused() {
 }
 
 #[test]
-fn no_foreign_or_double_host_is_answered() {
-    let sidecar = Sidecar::start();
-    let host = |lines: &str| {
-        send(
+fn missing_duplicate_and_foreign_hosts_are_rejected() {
+    let sidecar = TestSidecar::start();
+    let host = |headers: &str| {
+        send_rejected(
             &sidecar,
-            &format!("GET /v1/locks/p HTTP/1.1\r\n{lines}\r\n"),
+            &format!("GET /v1/locks/p HTTP/1.1\r\n{headers}\r\n"),
         )
     };
 
@@ -150,20 +156,24 @@ fn no_foreign_or_double_host_is_answered() {
         );
     }
 
-    for ours in [
+    for allowed_host in [
         "localhost".to_owned(),
         format!("localhost:{port}"),
         format!("127.0.0.1:{port}"),
         format!("[::1]:{port}"),
     ] {
-        let bytes = format!("GET /v1/locks/p HTTP/1.1\r\nHost: {ours}\r\n\r\n");
-        assert_eq!(sidecar.connect().send(bytes).answer().status, 200, "{ours}");
+        let bytes = format!("GET /v1/locks/p HTTP/1.1\r\nHost: {allowed_host}\r\n\r\n");
+        assert_eq!(
+            sidecar.connect().send(bytes).read_response().status,
+            200,
+            "{allowed_host}"
+        );
     }
 }
 
 #[test]
-fn a_target_that_is_no_path_is_400() {
-    let sidecar = Sidecar::start();
+fn request_target_that_is_not_a_path_is_400() {
+    let sidecar = TestSidecar::start();
     for target in [
         "http://localhost/v1/locks/p",
         "https://localhost/v1/locks/p",
@@ -173,7 +183,7 @@ fn a_target_that_is_no_path_is_400() {
     ] {
         let bytes = format!("GET {target} HTTP/1.1\r\nHost: localhost\r\n\r\n");
         assert_eq!(
-            send(&sidecar, &bytes),
+            send_rejected(&sidecar, &bytes),
             (400, "malformed_request".into()),
             "{target}"
         );
@@ -182,7 +192,7 @@ fn a_target_that_is_no_path_is_400() {
 
 #[test]
 fn browsers_are_refused() {
-    let sidecar = Sidecar::start();
+    let sidecar = TestSidecar::start();
     for line in [
         "Origin: http://localhost\r\n",
         "Origin: null\r\n",
@@ -190,7 +200,7 @@ fn browsers_are_refused() {
         "ORIGIN:\r\n",
     ] {
         assert_eq!(
-            send(&sidecar, &with(line)),
+            send_rejected(&sidecar, &request_with_headers(line)),
             (403, "browser_refused".into()),
             "{line}"
         );
@@ -198,9 +208,9 @@ fn browsers_are_refused() {
 }
 
 #[test]
-fn two_lengths_or_a_length_beside_a_coding_are_400() {
-    let sidecar = Sidecar::start();
-    for lines in [
+fn ambiguous_body_framing_is_400() {
+    let sidecar = TestSidecar::start();
+    for headers in [
         "Content-Length: 2\r\nContent-Length: 2\r\n",
         "Content-Length: 2\r\nContent-Length: 3\r\n",
         "Content-Length: 2, 2\r\n",
@@ -214,48 +224,51 @@ fn two_lengths_or_a_length_beside_a_coding_are_400() {
         "Content-Length: 1e1\r\n",
     ] {
         assert_eq!(
-            send(&sidecar, &with(lines)),
+            send_rejected(&sidecar, &request_with_headers(headers)),
             (400, "malformed_request".into()),
-            "{lines:?}"
+            "{headers:?}"
         );
     }
 }
 
 #[test]
 fn too_many_or_too_long_headers_are_431() {
-    let sidecar = Sidecar::start();
-    let refused = (431, "headers_too_large".to_owned());
-    assert_eq!(send(&sidecar, &with(&"A: b\r\n".repeat(64))), refused);
+    let sidecar = TestSidecar::start();
+    let rejected = (431, "headers_too_large".to_owned());
     assert_eq!(
-        send(
+        send_rejected(&sidecar, &request_with_headers(&"A: b\r\n".repeat(64))),
+        rejected
+    );
+    assert_eq!(
+        send_rejected(
             &sidecar,
-            &with(&format!("A: {}\r\n", "x".repeat(16 * 1024)))
+            &request_with_headers(&format!("A: {}\r\n", "x".repeat(16 * 1024)))
         ),
-        refused
+        rejected
     );
 
     // Together with `Host`, these are exactly the 64 headers that are allowed.
     assert_eq!(
         sidecar
             .connect()
-            .send(with(&"A: b\r\n".repeat(63)))
-            .answer()
+            .send(request_with_headers(&"A: b\r\n".repeat(63)))
+            .read_response()
             .status,
         200
     );
 
     // The size limit also applies before the header is complete.
-    let without_end = format!(
+    let unterminated = format!(
         "GET / HTTP/1.1\r\nHost: localhost\r\nA: {}",
         "x".repeat(17 * 1024)
     );
-    assert_eq!(send(&sidecar, &without_end), refused);
+    assert_eq!(send_rejected(&sidecar, &unterminated), rejected);
 }
 
 #[test]
 fn malformed_lines_are_400() {
-    let sidecar = Sidecar::start();
-    for lines in [
+    let sidecar = TestSidecar::start();
+    for headers in [
         "A: b\0c\r\n",
         "A: b\r\n c\r\n",
         "A: b\r\n\tc\r\n",
@@ -269,9 +282,9 @@ fn malformed_lines_are_400() {
         "A(b): c\r\n",
     ] {
         assert_eq!(
-            send(&sidecar, &with(lines)),
+            send_rejected(&sidecar, &request_with_headers(headers)),
             (400, "malformed_request".into()),
-            "{lines:?}"
+            "{headers:?}"
         );
     }
     for bytes in [
@@ -280,7 +293,7 @@ fn malformed_lines_are_400() {
         "G\u{e4}T / HTTP/1.1\r\nHost: localhost\r\n\r\n",
     ] {
         assert_eq!(
-            send(&sidecar, bytes),
+            send_rejected(&sidecar, bytes),
             (400, "malformed_request".into()),
             "{bytes:?}"
         );
@@ -288,8 +301,8 @@ fn malformed_lines_are_400() {
 }
 
 #[test]
-fn other_protocols_are_closed() {
-    let sidecar = Sidecar::start();
+fn other_protocols_are_rejected() {
+    let sidecar = TestSidecar::start();
     for bytes in [
         &b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03"[..],
         b"GET /v1/locks/p\r\n",
@@ -297,117 +310,125 @@ fn other_protocols_are_closed() {
         b"\0\0\0\0",
         b"SSH-2.0-x\r\n",
     ] {
-        sidecar.connect().send(bytes).ends();
+        sidecar.connect().send(bytes).assert_closed();
     }
 
     for version in ["HTTP/2.0", "HTTP/1.2", "HTTP/3"] {
         let bytes = format!("GET /v1/locks/p {version}\r\nHost: localhost\r\n\r\n");
         assert_eq!(
-            send(&sidecar, &bytes),
+            send_rejected(&sidecar, &bytes),
             (505, "http_version_not_supported".into())
         );
     }
 }
 
 #[test]
-fn http_1_0_is_answered_and_closed() {
-    let sidecar = Sidecar::start();
-    let mut raw = sidecar.connect();
-    raw.send("GET /v1/locks/p HTTP/1.0\r\nHost: localhost\r\nConnection: keep-alive\r\n\r\n");
+fn http_1_0_connection_is_closed_after_the_response() {
+    let sidecar = TestSidecar::start();
+    let mut connection = sidecar.connect();
+    connection
+        .send("GET /v1/locks/p HTTP/1.0\r\nHost: localhost\r\nConnection: keep-alive\r\n\r\n");
 
-    let answer = raw.answer();
+    let response = connection.read_response();
     assert_eq!(
-        (answer.status, answer.header("connection")),
+        (response.status, response.header("connection")),
         (200, Some("close"))
     );
-    raw.ends();
+    connection.assert_closed();
 }
 
 #[test]
-fn half_a_head_is_closed_after_5_s() {
-    let sidecar = Sidecar::start();
-    let mut raw = sidecar.connect();
-    raw.send("GET /v1/locks/p HTTP/1.1\r\nHost: loc");
+fn incomplete_headers_time_out_after_5_seconds() {
+    let sidecar = TestSidecar::start();
+    let mut connection = sidecar.connect();
+    connection.send("GET /v1/locks/p HTTP/1.1\r\nHost: loc");
 
     let clock = pawl_kit::clock::Clock::system();
     let start = clock.now();
-    let answer = raw.answer();
-    assert_eq!((answer.status, &*answer.code()), (408, "request_timeout"));
-
-    let took = clock.now().saturating_since(start);
-    assert!(
-        (Duration::from_secs(4)..Duration::from_secs(15)).contains(&took),
-        "{took:?}"
+    let response = connection.read_response();
+    assert_eq!(
+        (response.status, &*response.problem_code()),
+        (408, "request_timeout")
     );
-    raw.shut().ends();
+
+    let elapsed = clock.now().saturating_since(start);
+    assert!(
+        (Duration::from_secs(4)..Duration::from_secs(15)).contains(&elapsed),
+        "{elapsed:?}"
+    );
+    connection.shutdown_write().assert_closed();
 
     // The timeout does not apply to a connection that has not sent anything.
-    assert!(sidecar.connect().is_silent(Duration::from_secs(6)));
+    assert!(sidecar.connect().is_silent_for(Duration::from_secs(6)));
 }
 
 #[test]
 fn a_thousand_pipelined_requests_are_answered_in_order() {
-    let sidecar = Sidecar::start();
-    let mut raw = sidecar.connect();
+    let sidecar = TestSidecar::start();
+    let mut connection = sidecar.connect();
     let requests: String = (0..1_000)
-        .map(|n| request("POST", &format!("/v1/locks/p/k{n}"), "", ""))
+        .map(|n| format_request("POST", &format!("/v1/locks/p/k{n}"), "", ""))
         .collect();
     let address = sidecar.address;
 
-    let reader = std::thread::scope(|scope| {
+    let responses = std::thread::scope(|scope| {
         scope.spawn(|| {
-            let mut writer = Raw::connect(address);
+            let mut writer = RawConnection::connect(address);
             // A second connection sends the same requests, in pieces that ignore request
             // boundaries.
             for piece in requests.as_bytes().chunks(37) {
                 writer.send(piece);
             }
             for _ in 0..1_000 {
-                assert!(matches!(writer.answer().status, 200 | 423));
+                assert!(matches!(writer.read_response().status, 200 | 423));
             }
         });
-        raw.send(&requests);
-        (0..1_000).map(|_| raw.answer()).collect::<Vec<Answer>>()
+        connection.send(&requests);
+        (0..1_000)
+            .map(|_| connection.read_response())
+            .collect::<Vec<HttpResponse>>()
     });
 
-    for (n, answer) in reader.iter().enumerate() {
-        let body = answer.json();
-        assert_eq!(body["key"], format!("k{n}"), "{answer:?}");
+    for (n, response) in responses.iter().enumerate() {
+        let body = response.json();
+        assert_eq!(body["key"], format!("k{n}"), "{response:?}");
     }
 }
 
 #[test]
-fn answers_before_a_refused_request_are_sent() {
-    let sidecar = Sidecar::start();
-    let mut raw = sidecar.connect();
-    raw.send(
-        request("POST", "/v1/locks/p/a", "", "")
-            + &request("GET", "/v1/locks/p/a", "", "")
+fn requests_before_a_malformed_one_still_get_responses() {
+    let sidecar = TestSidecar::start();
+    let mut connection = sidecar.connect();
+    connection.send(
+        format_request("POST", "/v1/locks/p/a", "", "")
+            + &format_request("GET", "/v1/locks/p/a", "", "")
             + "GET / HTTP/1.1\nHost: x\n\n"
-            + &request("GET", "/v1/locks/p", "", ""),
+            + &format_request("GET", "/v1/locks/p", "", ""),
     );
 
-    assert_eq!(raw.answer().status, 200);
-    assert_eq!(raw.answer().json()["held"], true);
-    assert_eq!(raw.answer().status, 400);
-    raw.shut().ends();
+    assert_eq!(connection.read_response().status, 200);
+    assert_eq!(connection.read_response().json()["held"], true);
+    assert_eq!(connection.read_response().status, 400);
+    connection.shutdown_write().assert_closed();
 }
 
 #[test]
-fn a_request_that_waits_is_not_passed_by_those_behind_it() {
-    let sidecar = Sidecar::start();
+fn pipelined_request_does_not_overtake_a_waiting_one() {
+    let sidecar = TestSidecar::start();
     let lease = sidecar.acquire("p/k", "")["leaseId"]
         .as_str()
         .unwrap()
         .to_owned();
-    let mut raw = sidecar.connect();
-    raw.send(
-        request("POST", "/v1/locks/p/k", "", "{\"wait\":\"30s\"}")
-            + &request("GET", "/v1/locks/p/other", "", ""),
+    let mut connection = sidecar.connect();
+    connection.send(
+        format_request("POST", "/v1/locks/p/k", "", "{\"wait\":\"30s\"}")
+            + &format_request("GET", "/v1/locks/p/other", "", ""),
     );
 
-    sidecar.eventually("the caller is queued", |sidecar| sidecar.waiters("p") == 1);
-    assert!(raw.is_silent(Duration::from_millis(200)));
+    sidecar.eventually("the caller is queued", |sidecar| {
+        sidecar.waiter_count("p") == 1
+    });
+    assert!(connection.is_silent_for(Duration::from_millis(200)));
 
     assert_eq!(
         sidecar
@@ -415,59 +436,63 @@ fn a_request_that_waits_is_not_passed_by_those_behind_it() {
             .status,
         204
     );
-    assert_eq!(raw.answer().json()["key"], "k");
-    assert_eq!(raw.answer().json()["held"], false);
+    assert_eq!(connection.read_response().json()["key"], "k");
+    assert_eq!(connection.read_response().json()["held"], false);
 }
 
 #[test]
 fn an_empty_line_before_a_request_is_ignored() {
-    let sidecar = Sidecar::start();
-    let mut raw = sidecar.connect();
-    raw.send("\r\n").send(
-        request("GET", "/v1/locks/p", "", "") + "\r\n" + &request("GET", "/v1/locks/p", "", ""),
+    let sidecar = TestSidecar::start();
+    let mut connection = sidecar.connect();
+    connection.send("\r\n").send(
+        format_request("GET", "/v1/locks/p", "", "")
+            + "\r\n"
+            + &format_request("GET", "/v1/locks/p", "", ""),
     );
-    assert_eq!(raw.answer().status, 200);
-    assert_eq!(raw.answer().status, 200);
+    assert_eq!(connection.read_response().status, 200);
+    assert_eq!(connection.read_response().status, 200);
 
     // The empty line may be split across two packets.
-    raw.send("\r");
-    assert!(raw.is_silent(Duration::from_millis(50)));
-    raw.send("\n");
-    assert!(raw.is_silent(Duration::from_millis(50)));
-    raw.send(request("GET", "/v1/locks/p", "", ""));
-    assert_eq!(raw.answer().status, 200);
+    connection.send("\r");
+    assert!(connection.is_silent_for(Duration::from_millis(50)));
+    connection.send("\n");
+    assert!(connection.is_silent_for(Duration::from_millis(50)));
+    connection.send(format_request("GET", "/v1/locks/p", "", ""));
+    assert_eq!(connection.read_response().status, 200);
 
     // A second empty line closes the connection.
-    raw.send("\r\n\r\n").ends();
+    connection.send("\r\n\r\n").assert_closed();
 }
 
 #[test]
-fn answers_are_not_cached_and_dated() {
-    let sidecar = Sidecar::start();
-    let answer = sidecar.call("GET", "/v1/locks/p", "");
-    assert_eq!(answer.header("cache-control"), Some("no-store"));
-    let date = answer.header("date").unwrap();
+fn responses_have_a_date_and_forbid_caching() {
+    let sidecar = TestSidecar::start();
+    let response = sidecar.call("GET", "/v1/locks/p", "");
+    assert_eq!(response.header("cache-control"), Some("no-store"));
+    let date = response.header("date").unwrap();
     assert!(date.ends_with(" GMT") && date.len() == 29, "{date}");
-    assert_eq!(answer.header("server"), None);
+    assert_eq!(response.header("server"), None);
 }
 
 #[test]
-fn a_trace_is_named_in_problems() {
-    let sidecar = Sidecar::start();
+fn problems_include_the_trace_id() {
+    let sidecar = TestSidecar::start();
     let id = "4bf92f3577b34da6a3ce929d0e0e4736";
     let parent = format!("traceparent: 00-{id}-00f067aa0ba902b7-01\r\n");
-    let answer = sidecar
+    let response = sidecar
         .connect()
-        .call_with("GET", "/v1/locks/nope", &parent, "");
-    assert_eq!(answer.json()["traceId"], id);
+        .call_with_headers("GET", "/v1/locks/nope", &parent, "");
+    assert_eq!(response.json()["traceId"], id);
 
     // Two `traceparent` headers are ignored.
-    let twice =
-        sidecar
-            .connect()
-            .call_with("GET", "/v1/locks/nope", &(parent.clone() + &parent), "");
-    assert!(twice.json().get("traceId").is_none(), "{twice:?}");
+    let duplicated = sidecar.connect().call_with_headers(
+        "GET",
+        "/v1/locks/nope",
+        &(parent.clone() + &parent),
+        "",
+    );
+    assert!(duplicated.json().get("traceId").is_none(), "{duplicated:?}");
 
-    let answer = sidecar.call("GET", "/v1/locks/nope", "");
-    assert!(answer.json().get("traceId").is_none());
+    let response = sidecar.call("GET", "/v1/locks/nope", "");
+    assert!(response.json().get("traceId").is_none());
 }

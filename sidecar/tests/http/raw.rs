@@ -11,55 +11,55 @@ use std::{
 
 use serde_json::Value;
 
-use crate::sidecar::LONG;
+use crate::sidecar::TEST_TIMEOUT;
 
 /// The operations that the client needs from both TCP and Unix sockets.
-trait Stream: Read + Write + Send {
-    fn limit(&self, limit: Duration);
-    fn shut(&self);
+trait ClientSocket: Read + Write + Send {
+    fn set_timeout(&self, timeout: Duration);
+    fn shutdown_write(&self);
 }
 
-impl Stream for TcpStream {
-    fn limit(&self, limit: Duration) {
-        self.set_read_timeout(Some(limit)).unwrap();
+impl ClientSocket for TcpStream {
+    fn set_timeout(&self, timeout: Duration) {
+        self.set_read_timeout(Some(timeout)).unwrap();
     }
 
-    fn shut(&self) {
+    fn shutdown_write(&self) {
         self.shutdown(Shutdown::Write).unwrap();
     }
 }
 
-impl Stream for UnixStream {
-    fn limit(&self, limit: Duration) {
-        self.set_read_timeout(Some(limit)).unwrap();
+impl ClientSocket for UnixStream {
+    fn set_timeout(&self, timeout: Duration) {
+        self.set_read_timeout(Some(timeout)).unwrap();
     }
 
-    fn shut(&self) {
+    fn shutdown_write(&self) {
         self.shutdown(Shutdown::Write).unwrap();
     }
 }
 
 /// A client connection. Its methods panic on unexpected I/O errors and timeouts.
-pub(crate) struct Raw {
-    stream: Box<dyn Stream>,
+pub(crate) struct RawConnection {
+    stream: Box<dyn ClientSocket>,
     /// The bytes that have been received but not consumed yet.
-    read: Vec<u8>,
+    buffer: Vec<u8>,
 }
 
 /// A parsed response.
 #[derive(Clone, PartialEq, Debug)]
-pub(crate) struct Answer {
+pub(crate) struct HttpResponse {
     pub(crate) status: u16,
     pub(crate) headers: Vec<(String, String)>,
     pub(crate) body: String,
 }
 
-impl Answer {
+impl HttpResponse {
     /// Returns the value of the first header with this name, ignoring case.
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
         self.headers
             .iter()
-            .find(|(known, _)| known.eq_ignore_ascii_case(name))
+            .find(|(header, _)| header.eq_ignore_ascii_case(name))
             .map(|(_, value)| &**value)
     }
 
@@ -69,7 +69,7 @@ impl Answer {
     }
 
     /// Asserts that the response is a well-formed problem document, and returns its `code`.
-    pub(crate) fn code(&self) -> String {
+    pub(crate) fn problem_code(&self) -> String {
         assert_eq!(
             self.header("content-type"),
             Some("application/problem+json"),
@@ -89,22 +89,22 @@ impl Answer {
     }
 }
 
-impl Raw {
+impl RawConnection {
     pub(crate) fn connect(address: SocketAddr) -> Self {
         let stream = TcpStream::connect(address).unwrap();
         stream.set_nodelay(true).unwrap();
-        Self::over(Box::new(stream))
+        Self::from_socket(Box::new(stream))
     }
 
     pub(crate) fn connect_unix(path: &Path) -> Self {
-        Self::over(Box::new(UnixStream::connect(path).unwrap()))
+        Self::from_socket(Box::new(UnixStream::connect(path).unwrap()))
     }
 
-    fn over(stream: Box<dyn Stream>) -> Self {
-        stream.limit(LONG);
+    fn from_socket(stream: Box<dyn ClientSocket>) -> Self {
+        stream.set_timeout(TEST_TIMEOUT);
         Self {
             stream,
-            read: Vec::new(),
+            buffer: Vec::new(),
         }
     }
 
@@ -120,75 +120,77 @@ impl Raw {
     }
 
     /// Closes the sending half of the connection.
-    pub(crate) fn shut(&mut self) -> &mut Self {
-        self.stream.shut();
+    pub(crate) fn shutdown_write(&mut self) -> &mut Self {
+        self.stream.shutdown_write();
         self
     }
 
     /// Sends a well-formed request, and reads the response. `body` is JSON, or empty for none.
-    pub(crate) fn call(&mut self, method: &str, path: &str, body: &str) -> Answer {
-        self.send(request(method, path, "", body)).answer()
+    pub(crate) fn call(&mut self, method: &str, path: &str, body: &str) -> HttpResponse {
+        self.send(format_request(method, path, "", body))
+            .read_response()
     }
 
     /// Like [`Self::call`], with additional header lines. Each line must end in CRLF.
-    pub(crate) fn call_with(
+    pub(crate) fn call_with_headers(
         &mut self,
         method: &str,
         path: &str,
-        lines: &str,
+        headers: &str,
         body: &str,
-    ) -> Answer {
-        self.send(request(method, path, lines, body)).answer()
+    ) -> HttpResponse {
+        self.send(format_request(method, path, headers, body))
+            .read_response()
     }
 
     /// Reads the next response.
-    pub(crate) fn answer(&mut self) -> Answer {
-        self.answer_or_end().unwrap_or_else(|| {
+    pub(crate) fn read_response(&mut self) -> HttpResponse {
+        self.try_read_response().unwrap_or_else(|| {
             panic!(
                 "closed without a response; received {:?}",
-                String::from_utf8_lossy(&self.read)
+                String::from_utf8_lossy(&self.buffer)
             )
         })
     }
 
     /// Reads the next response, or returns `None` if the connection closes before its first byte.
-    pub(crate) fn answer_or_end(&mut self) -> Option<Answer> {
-        let mut answer = self.head()?;
-        let length = answer
+    pub(crate) fn try_read_response(&mut self) -> Option<HttpResponse> {
+        let mut response = self.read_head()?;
+        let length = response
             .header("content-length")
             .map_or(0, |length| length.parse().unwrap());
 
-        while self.read.len() < length {
-            assert!(self.more(), "closed in the middle of a body");
+        while self.buffer.len() < length {
+            assert!(self.fill_buffer(), "closed in the middle of a body");
         }
 
-        answer.body = String::from_utf8(self.read.drain(..length).collect()).unwrap();
-        Some(answer)
+        response.body = String::from_utf8(self.buffer.drain(..length).collect()).unwrap();
+        Some(response)
     }
 
     /// Reads only the status line and headers of the next response. Returns `None` if the
     /// connection closes before its first byte.
-    pub(crate) fn head(&mut self) -> Option<Answer> {
+    pub(crate) fn read_head(&mut self) -> Option<HttpResponse> {
         let end = loop {
-            if let Some(end) = find(&self.read, b"\r\n\r\n") {
+            if let Some(end) = find(&self.buffer, b"\r\n\r\n") {
                 break end;
             }
-            if !self.more() {
+            if !self.fill_buffer() {
                 assert!(
-                    self.read.is_empty(),
+                    self.buffer.is_empty(),
                     "closed in the middle of the headers: {:?}",
-                    self.read
+                    self.buffer
                 );
                 return None;
             }
         };
 
-        let head = String::from_utf8(self.read.drain(..end + 4).collect()).unwrap();
+        let head = String::from_utf8(self.buffer.drain(..end + 4).collect()).unwrap();
         let mut lines = head.trim_end().split("\r\n");
         let status = lines.next().unwrap().strip_prefix("HTTP/1.1 ").unwrap();
         let headers = lines.map(|line| line.split_once(": ").unwrap());
 
-        Some(Answer {
+        Some(HttpResponse {
             status: status.split(' ').next().unwrap().parse().unwrap(),
             headers: headers
                 .map(|(name, value)| (name.into(), value.into()))
@@ -198,52 +200,55 @@ impl Raw {
     }
 
     /// Reads up to and including `delimiter`.
-    pub(crate) fn until(&mut self, end: &[u8]) -> String {
+    pub(crate) fn read_until(&mut self, delimiter: &[u8]) -> String {
         loop {
-            if let Some(at) = find(&self.read, end) {
-                return String::from_utf8(self.read.drain(..at + end.len()).collect()).unwrap();
+            if let Some(position) = find(&self.buffer, delimiter) {
+                return String::from_utf8(
+                    self.buffer.drain(..position + delimiter.len()).collect(),
+                )
+                .unwrap();
             }
             assert!(
-                self.more(),
-                "closed before {end:?}: {:?}",
-                String::from_utf8_lossy(&self.read)
+                self.fill_buffer(),
+                "closed before {delimiter:?}: {:?}",
+                String::from_utf8_lossy(&self.buffer)
             );
         }
     }
 
     /// Waits for the server to close the connection, and asserts that no unread bytes remain.
-    pub(crate) fn ends(&mut self) {
-        let more = self.more();
+    pub(crate) fn assert_closed(&mut self) {
+        let has_more = self.fill_buffer();
         assert!(
-            !more && self.read.is_empty(),
+            !has_more && self.buffer.is_empty(),
             "{:?}",
-            String::from_utf8_lossy(&self.read)
+            String::from_utf8_lossy(&self.buffer)
         );
     }
 
     /// Waits for `duration`, and returns whether the connection stayed open without receiving
     /// anything. If data does arrive, its first byte is discarded.
-    pub(crate) fn is_silent(&mut self, time: Duration) -> bool {
-        self.stream.limit(time);
-        let read = uninterrupted(|| self.stream.read(&mut [0]));
-        self.stream.limit(LONG);
+    pub(crate) fn is_silent_for(&mut self, duration: Duration) -> bool {
+        self.stream.set_timeout(duration);
+        let read = retry_on_eintr(|| self.stream.read(&mut [0]));
+        self.stream.set_timeout(TEST_TIMEOUT);
 
         read.is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock)
     }
 
     /// Reads more bytes into the buffer. Returns `false` if the connection was closed or reset.
-    fn more(&mut self) -> bool {
-        let mut buffer = [0; 4096];
-        match uninterrupted(|| self.stream.read(&mut buffer)) {
+    fn fill_buffer(&mut self) -> bool {
+        let mut chunk = [0; 4096];
+        match retry_on_eintr(|| self.stream.read(&mut chunk)) {
             Ok(0) => false,
             Ok(count) => {
-                self.read.extend_from_slice(&buffer[..count]);
+                self.buffer.extend_from_slice(&chunk[..count]);
                 true
             }
             Err(error) if error.kind() == std::io::ErrorKind::ConnectionReset => false,
             Err(error) => panic!(
                 "{error}; received {:?}",
-                String::from_utf8_lossy(&self.read)
+                String::from_utf8_lossy(&self.buffer)
             ),
         }
     }
@@ -253,7 +258,7 @@ impl Raw {
 ///
 /// The child processes of other tests cause `SIGCHLD`, and Linux does not restart a read on a
 /// socket that has a timeout.
-pub(crate) fn uninterrupted(
+pub(crate) fn retry_on_eintr(
     mut read: impl FnMut() -> std::io::Result<usize>,
 ) -> std::io::Result<usize> {
     loop {
@@ -266,8 +271,8 @@ pub(crate) fn uninterrupted(
 
 /// Formats a well-formed request. Each line of `headers` must end in CRLF. `body` is JSON, or empty
 /// for none.
-pub(crate) fn request(method: &str, path: &str, lines: &str, body: &str) -> String {
-    let body_lines = if body.is_empty() {
+pub(crate) fn format_request(method: &str, path: &str, headers: &str, body: &str) -> String {
+    let body_headers = if body.is_empty() {
         String::new()
     } else {
         format!(
@@ -276,11 +281,11 @@ pub(crate) fn request(method: &str, path: &str, lines: &str, body: &str) -> Stri
         )
     };
 
-    format!("{method} {path} HTTP/1.1\r\nHost: localhost\r\n{lines}{body_lines}\r\n{body}")
+    format!("{method} {path} HTTP/1.1\r\nHost: localhost\r\n{headers}{body_headers}\r\n{body}")
 }
 
-fn find(bytes: &[u8], wanted: &[u8]) -> Option<usize> {
-    bytes
-        .windows(wanted.len())
-        .position(|window| window == wanted)
+fn find(haystack: &[u8], needle: &[u8]) -> Option<usize> {
+    haystack
+        .windows(needle.len())
+        .position(|window| window == needle)
 }

@@ -11,14 +11,14 @@ use std::{
 
 use serde_json::Value;
 
-use crate::raw::{Answer, Raw};
+use crate::raw::{HttpResponse, RawConnection};
 
 /// The timeout for anything that a test waits for. It is generous, so that tests pass on a busy
 /// machine.
-pub(crate) const LONG: Duration = Duration::from_secs(30);
+pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The `spec` of the policy that most tests use.
-pub(crate) const POLICY: &str = "\
+pub(crate) const DEFAULT_POLICY: &str = "\
 backend: {memory: {}}
 acquire: {maxWait: 1m}
 lease: {ttl: 10s, maxTtl: 5m}
@@ -26,7 +26,7 @@ keys: {allow: ['**']}
 ";
 
 /// A running sidecar, which is killed when this value is dropped.
-pub(crate) struct Sidecar {
+pub(crate) struct TestSidecar {
     pub(crate) process: Child,
     /// The address of the lock API.
     pub(crate) address: SocketAddr,
@@ -34,10 +34,10 @@ pub(crate) struct Sidecar {
     pub(crate) admin: SocketAddr,
     log: mpsc::Receiver<String>,
     /// Contains the `policies` directory, and any socket or token file.
-    pub(crate) folder: tempfile::TempDir,
+    pub(crate) temp_dir: tempfile::TempDir,
 }
 
-impl Drop for Sidecar {
+impl Drop for TestSidecar {
     fn drop(&mut self) {
         // This fails only if the process has already exited.
         let _ = self.process.kill();
@@ -45,10 +45,10 @@ impl Drop for Sidecar {
     }
 }
 
-impl Sidecar {
+impl TestSidecar {
     /// Starts a sidecar with one policy, `p`, whose spec is [`DEFAULT_POLICY`].
     pub(crate) fn start() -> Self {
-        Self::with(&[("p", POLICY)], |_| ())
+        Self::start_with(&[("p", DEFAULT_POLICY)], |_| ())
     }
 
     /// Starts a sidecar with the given `(name, spec)` policies, and waits until their backends are
@@ -56,9 +56,12 @@ impl Sidecar {
     ///
     /// `configure` may modify the command before it is spawned. The command's second argument is
     /// the path of the policy directory.
-    pub(crate) fn with(policies: &[(&str, &str)], change: impl FnOnce(&mut Command)) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let directory = folder.path().join("policies");
+    pub(crate) fn start_with(
+        policies: &[(&str, &str)],
+        configure: impl FnOnce(&mut Command),
+    ) -> Self {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let directory = temp_dir.path().join("policies");
         std::fs::create_dir(&directory).unwrap();
         for (name, spec) in policies {
             let spec = spec.replace('\n', "\n  ");
@@ -73,36 +76,36 @@ impl Sidecar {
         command.arg("--policies").arg(&directory);
         command.args(["--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0"]);
         command.env("PAWL_IDENTITY", "tester");
-        change(&mut command);
+        configure(&mut command);
 
         let mut process = command.stderr(Stdio::piped()).spawn().unwrap();
-        let log = lines(process.stderr.take().unwrap());
+        let log = spawn_line_reader(process.stderr.take().unwrap());
         let mut sidecar = Self {
             process,
             address: SocketAddr::from(([0; 4], 0)),
             admin: SocketAddr::from(([0; 4], 0)),
             log,
-            folder,
+            temp_dir,
         };
 
         // The sidecar chooses its own ports, and reports them in its log.
-        let api = sidecar.logged("lock API listening address=http://127");
-        sidecar.address = address(api.split("http://").nth(1));
-        let admin = sidecar.logged("admin server listening");
-        sidecar.admin = address(admin.split("address=").nth(1));
+        let api_line = sidecar.wait_for_log("lock API listening address=http://127");
+        sidecar.address = parse_address(api_line.split("http://").nth(1));
+        let admin_line = sidecar.wait_for_log("admin server listening");
+        sidecar.admin = parse_address(admin_line.split("address=").nth(1));
         for _ in policies {
-            sidecar.logged("the backend is ready");
+            sidecar.wait_for_log("the backend is ready");
         }
 
         sidecar
     }
 
     /// Waits for a log line that contains `text`, and returns it. Earlier lines are discarded.
-    pub(crate) fn logged(&self, text: &str) -> String {
+    pub(crate) fn wait_for_log(&self, text: &str) -> String {
         loop {
             let line = self
                 .log
-                .recv_timeout(LONG)
+                .recv_timeout(TEST_TIMEOUT)
                 .unwrap_or_else(|_| panic!("{text} was not logged"));
             if line.contains(text) {
                 return line;
@@ -111,37 +114,40 @@ impl Sidecar {
     }
 
     /// Opens a new connection to the lock API.
-    pub(crate) fn connect(&self) -> Raw {
-        Raw::connect(self.address)
+    pub(crate) fn connect(&self) -> RawConnection {
+        RawConnection::connect(self.address)
     }
 
     /// Sends one request on a new connection, and returns the response.
-    pub(crate) fn call(&self, method: &str, path: &str, body: &str) -> Answer {
+    pub(crate) fn call(&self, method: &str, path: &str, body: &str) -> HttpResponse {
         self.connect().call(method, path, body)
     }
 
     /// Acquires a lease and returns the grant. `path` is relative to `/v1/locks/`. Panics if the
     /// acquire fails.
     pub(crate) fn acquire(&self, path: &str, body: &str) -> Value {
-        let answer = self.call("POST", &format!("/v1/locks/{path}"), body);
-        assert_eq!(answer.status, 200, "{answer:?}");
-        answer.json()
+        let response = self.call("POST", &format!("/v1/locks/{path}"), body);
+        assert_eq!(response.status, 200, "{response:?}");
+        response.json()
     }
 
     /// Returns the number of callers that are waiting for any key of the policy.
-    pub(crate) fn waiters(&self, policy: &str) -> u64 {
+    pub(crate) fn waiter_count(&self, policy: &str) -> u64 {
         let list = self.call("GET", &format!("/v1/locks/{policy}"), "").json();
         list["waiters"].as_u64().unwrap()
     }
 
     /// Polls `condition` until it is true. Panics after [`TEST_TIMEOUT`].
-    pub(crate) fn eventually(&self, what: &str, condition: impl Fn(&Self) -> bool) {
+    pub(crate) fn eventually(&self, description: &str, condition: impl Fn(&Self) -> bool) {
         let clock = pawl_kit::clock::Clock::system();
         let start = clock.now();
 
         while !condition(self) {
             let waited = clock.now().saturating_since(start);
-            assert!(waited < LONG, "timed out after {waited:?}: {what}");
+            assert!(
+                waited < TEST_TIMEOUT,
+                "timed out after {waited:?}: {description}"
+            );
             std::thread::sleep(Duration::from_millis(10));
         }
     }
@@ -149,22 +155,22 @@ impl Sidecar {
     /// Sends the process a signal, given by a name such as `TERM`.
     pub(crate) fn signal(&self, name: &str) {
         let pid = self.process.id().to_string();
-        let sent = Command::new("kill").args(["-s", name, &pid]).status();
-        assert!(sent.unwrap().success());
+        let status = Command::new("kill").args(["-s", name, &pid]).status();
+        assert!(status.unwrap().success());
     }
 
     /// Returns the path of the Unix socket, for tests that pass it to `--socket`.
-    pub(crate) fn socket(&self) -> PathBuf {
-        self.folder.path().join("pawl.sock")
+    pub(crate) fn socket_path(&self) -> PathBuf {
+        self.temp_dir.path().join("pawl.sock")
     }
 }
 
-fn address(text: Option<&str>) -> SocketAddr {
+fn parse_address(text: Option<&str>) -> SocketAddr {
     text.unwrap().trim().parse().unwrap()
 }
 
 /// Reads `log` on a background thread, and forwards its lines to the returned channel.
-fn lines(log: impl std::io::Read + Send + 'static) -> mpsc::Receiver<String> {
+fn spawn_line_reader(log: impl std::io::Read + Send + 'static) -> mpsc::Receiver<String> {
     let (sender, receiver) = mpsc::channel();
     std::thread::spawn(move || {
         for line in BufReader::new(log).lines().map_while(Result::ok) {

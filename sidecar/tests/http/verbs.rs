@@ -5,15 +5,15 @@ use std::time::Duration;
 use serde_json::json;
 
 use crate::{
-    raw::{Raw, request},
-    sidecar::{POLICY, Sidecar},
+    raw::{RawConnection, format_request},
+    sidecar::{DEFAULT_POLICY, TestSidecar},
 };
 
-const WAIT: &str = "{\"wait\":\"1m\"}";
+const WAIT_BODY: &str = "{\"wait\":\"1m\"}";
 
 #[test]
-fn a_grant_has_the_lease_and_its_terms() {
-    let sidecar = Sidecar::start();
+fn grant_describes_the_lease() {
+    let sidecar = TestSidecar::start();
 
     let grant = sidecar.acquire("p/a/b", "{\"ttl\":\"3s\",\"wait\":\"0s\",\"owner\":\"me\",\"mode\":\"exclusive\",\"renew\":\"manual\",\"maxHold\":\"1m\"}");
 
@@ -43,8 +43,8 @@ fn a_grant_has_the_lease_and_its_terms() {
     assert_eq!(grant["ttlMs"], json!(3_000));
 
     // The deadline is the ttl minus 1 % and 2 ms.
-    let left = grant["expiresInMs"].as_u64().unwrap();
-    assert!((1..=2_968).contains(&left), "{left}");
+    let expires_in_ms = grant["expiresInMs"].as_u64().unwrap();
+    assert!((1..=2_968).contains(&expires_in_ms), "{expires_in_ms}");
     let token = grant["fencingToken"].as_u64().unwrap();
     assert!((1..1 << 53).contains(&token));
     assert_eq!(grant["leaseId"].as_str().unwrap().len(), 32);
@@ -65,46 +65,49 @@ fn a_grant_has_the_lease_and_its_terms() {
 
 #[test]
 fn a_held_key_is_423_with_its_holder() {
-    let sidecar = Sidecar::start();
+    let sidecar = TestSidecar::start();
     let token = sidecar.acquire("p/k", "{\"owner\":\"me\"}")["fencingToken"].clone();
 
     for body in ["", "{\"wait\":\"100ms\"}"] {
-        let answer = sidecar.call("POST", "/v1/locks/p/k", body);
-        assert_eq!((answer.status, &*answer.code()), (423, "held"));
+        let response = sidecar.call("POST", "/v1/locks/p/k", body);
+        assert_eq!((response.status, &*response.problem_code()), (423, "held"));
 
-        let problem = answer.json();
+        let problem = response.json();
         assert_eq!(problem["holder"]["owner"], "me");
         assert_eq!(problem["holder"]["mode"], "exclusive");
         assert_eq!(problem["key"], "k");
         assert_eq!(
             problem["holder"]["fencingToken"]
                 .as_u64()
-                .map(|shown| shown / 1024),
+                .map(|holder_token| holder_token / 1024),
             token.as_u64().map(|token| token / 1024)
         );
 
-        let seconds: u64 = answer.header("retry-after").unwrap().parse().unwrap();
+        let seconds: u64 = response.header("retry-after").unwrap().parse().unwrap();
         let millis = problem["retryAfterMs"].as_u64().unwrap();
         assert_eq!(seconds, millis.div_ceil(1_000), "{problem}");
     }
 }
 
 #[test]
-fn the_only_policy_is_also_called_dash() {
-    let one = Sidecar::start();
+fn dash_refers_to_the_only_policy() {
+    let one = TestSidecar::start();
     assert_eq!(one.acquire("-/k", "")["policy"], "p");
     assert_eq!(one.call("GET", "/v1/locks/-", "").json()["policy"], "p");
 
-    let two = Sidecar::with(&[("p", POLICY), ("q", POLICY)], |_| ());
-    let answer = two.call("POST", "/v1/locks/-/k", "");
-    assert_eq!((answer.status, &*answer.code()), (404, "ambiguous_policy"));
-    assert_eq!(answer.json()["policies"], json!(["p", "q"]));
+    let two = TestSidecar::start_with(&[("p", DEFAULT_POLICY), ("q", DEFAULT_POLICY)], |_| ());
+    let response = two.call("POST", "/v1/locks/-/k", "");
+    assert_eq!(
+        (response.status, &*response.problem_code()),
+        (404, "ambiguous_policy")
+    );
+    assert_eq!(response.json()["policies"], json!(["p", "q"]));
     assert_eq!(two.acquire("q/k", "")["policy"], "q");
 }
 
 #[test]
-fn shared_leases_live_beside_each_other() {
-    let sidecar = Sidecar::start();
+fn shared_leases_coexist() {
+    let sidecar = TestSidecar::start();
     let shared = "{\"mode\":\"shared\"}";
     let first = sidecar.acquire("p/k", shared);
     let second = sidecar.acquire("p/k", shared);
@@ -127,8 +130,8 @@ fn shared_leases_live_beside_each_other() {
 }
 
 #[test]
-fn several_keys_are_taken_all_or_none() {
-    let sidecar = Sidecar::start();
+fn multi_key_acquire_is_all_or_nothing() {
+    let sidecar = TestSidecar::start();
     let grant = sidecar.acquire("p", "{\"keys\":[\"b\",\"a\",\"c/d\"]}");
     let keys: Vec<&str> = grant["grants"]
         .as_array()
@@ -142,8 +145,11 @@ fn several_keys_are_taken_all_or_none() {
     );
 
     // `b` is held, so the request must not keep `x` either.
-    let answer = sidecar.call("POST", "/v1/locks/p", "{\"keys\":[\"x\",\"b\"]}");
-    assert_eq!((answer.status, &answer.json()["key"]), (423, &json!("b")));
+    let response = sidecar.call("POST", "/v1/locks/p", "{\"keys\":[\"x\",\"b\"]}");
+    assert_eq!(
+        (response.status, &response.json()["key"]),
+        (423, &json!("b"))
+    );
     sidecar.eventually("x is free", |sidecar| {
         sidecar.call("GET", "/v1/locks/p/x", "").json()["held"] == false
     });
@@ -180,9 +186,9 @@ fn several_keys_are_taken_all_or_none() {
         ("\"a\"", 422),
         (&*format!("[{}]", many.join(",")), 422),
     ] {
-        let answer = sidecar.call("POST", "/v1/locks/p", &format!("{{\"keys\":{keys}}}"));
+        let response = sidecar.call("POST", "/v1/locks/p", &format!("{{\"keys\":{keys}}}"));
         assert_eq!(
-            (answer.status, &answer.json()["field"]),
+            (response.status, &response.json()["field"]),
             (status, &json!("keys")),
             "{keys}"
         );
@@ -195,11 +201,13 @@ fn several_keys_are_taken_all_or_none() {
 
 #[test]
 fn the_list_shows_leases_holds_and_waiters() {
-    let sidecar = Sidecar::start();
+    let sidecar = TestSidecar::start();
     sidecar.acquire("p/k", "{\"owner\":\"me\"}");
     let mut waiting = sidecar.connect();
-    waiting.send(request("POST", "/v1/locks/p/k", "", WAIT));
-    sidecar.eventually("the caller is queued", |sidecar| sidecar.waiters("p") == 1);
+    waiting.send(format_request("POST", "/v1/locks/p/k", "", WAIT_BODY));
+    sidecar.eventually("the caller is queued", |sidecar| {
+        sidecar.waiter_count("p") == 1
+    });
 
     let list = sidecar.call("GET", "/v1/locks/p", "").json();
 
@@ -220,11 +228,13 @@ fn the_list_shows_leases_holds_and_waiters() {
 
 #[test]
 fn a_waiter_is_served_when_the_key_is_released() {
-    let sidecar = Sidecar::start();
+    let sidecar = TestSidecar::start();
     let first = sidecar.acquire("p/k", "");
     let mut waiting = sidecar.connect();
-    waiting.send(request("POST", "/v1/locks/p/k", "", WAIT));
-    sidecar.eventually("the caller is queued", |sidecar| sidecar.waiters("p") == 1);
+    waiting.send(format_request("POST", "/v1/locks/p/k", "", WAIT_BODY));
+    sidecar.eventually("the caller is queued", |sidecar| {
+        sidecar.waiter_count("p") == 1
+    });
 
     assert_eq!(
         sidecar
@@ -237,7 +247,7 @@ fn a_waiter_is_served_when_the_key_is_released() {
         204
     );
 
-    let second = waiting.answer().json();
+    let second = waiting.read_response().json();
     assert!(second["fencingToken"].as_u64() > first["fencingToken"].as_u64());
     assert!(second["waitedMs"].as_u64().is_some());
 }
@@ -245,90 +255,103 @@ fn a_waiter_is_served_when_the_key_is_released() {
 /// A waiter that disconnects leaves the queue, and the next one is served (invariant:
 /// Cancellation).
 #[test]
-fn a_waiter_that_closed_is_forgotten_within_a_second() {
-    let sidecar = Sidecar::start();
+fn disconnected_waiter_is_removed_within_a_second() {
+    let sidecar = TestSidecar::start();
     let first = sidecar.acquire("p/k", "");
-    let mut left = sidecar.connect();
-    left.send(request("POST", "/v1/locks/p/k", "", WAIT));
-    let mut stays = sidecar.connect();
-    sidecar.eventually("the caller is queued", |sidecar| sidecar.waiters("p") == 1);
-    stays.send(request("POST", "/v1/locks/p/k", "", WAIT));
+    let mut leaving = sidecar.connect();
+    leaving.send(format_request("POST", "/v1/locks/p/k", "", WAIT_BODY));
+    let mut staying = sidecar.connect();
+    sidecar.eventually("the caller is queued", |sidecar| {
+        sidecar.waiter_count("p") == 1
+    });
+    staying.send(format_request("POST", "/v1/locks/p/k", "", WAIT_BODY));
     sidecar.eventually("both callers are queued", |sidecar| {
-        sidecar.waiters("p") == 2
+        sidecar.waiter_count("p") == 2
     });
 
     let clock = pawl_kit::clock::Clock::system();
     let start = clock.now();
-    drop(left);
-    sidecar.eventually("one waiter is removed", |sidecar| sidecar.waiters("p") == 1);
-    let took = clock.now().saturating_since(start);
-    assert!(took < Duration::from_secs(1), "{took:?}");
+    drop(leaving);
+    sidecar.eventually("one waiter is removed", |sidecar| {
+        sidecar.waiter_count("p") == 1
+    });
+    let elapsed = clock.now().saturating_since(start);
+    assert!(elapsed < Duration::from_secs(1), "{elapsed:?}");
 
     sidecar.call(
         "DELETE",
         &format!("/v1/leases/{}", first["leaseId"].as_str().unwrap()),
         "",
     );
-    assert_eq!(stays.answer().status, 200);
+    assert_eq!(staying.read_response().status, 200);
 }
 
 /// The disconnect must be detected even if many pipelined requests are still unread in the socket
 /// (invariant: Cancellation).
 #[test]
-fn a_waiter_that_closed_behind_much_that_it_sent_is_forgotten() {
-    let sidecar = Sidecar::start();
+fn disconnect_is_detected_behind_pipelined_requests() {
+    let sidecar = TestSidecar::start();
     sidecar.acquire("p/k", "");
-    let mut left = sidecar.connect();
-    left.send(request("POST", "/v1/locks/p/k", "", WAIT));
-    sidecar.eventually("the caller is queued", |sidecar| sidecar.waiters("p") == 1);
+    let mut leaving = sidecar.connect();
+    leaving.send(format_request("POST", "/v1/locks/p/k", "", WAIT_BODY));
+    sidecar.eventually("the caller is queued", |sidecar| {
+        sidecar.waiter_count("p") == 1
+    });
 
-    left.send(request("GET", "/v1/locks/p", "", "").repeat(1_000));
-    assert_eq!(sidecar.waiters("p"), 1);
+    leaving.send(format_request("GET", "/v1/locks/p", "", "").repeat(1_000));
+    assert_eq!(sidecar.waiter_count("p"), 1);
 
-    drop(left);
-    sidecar.eventually("the queue is empty", |sidecar| sidecar.waiters("p") == 0);
+    drop(leaving);
+    sidecar.eventually("the queue is empty", |sidecar| {
+        sidecar.waiter_count("p") == 0
+    });
 }
 
 /// A caller that has closed its sending half still gets a response, unless it would have to wait
 /// for the key.
 #[test]
-fn a_half_closed_caller_is_answered_but_does_not_wait() {
-    let sidecar = Sidecar::start();
-    let mut raw = sidecar.connect();
-    let answer = raw
-        .send(request("POST", "/v1/locks/p/k", "", WAIT))
-        .shut()
-        .answer();
-    assert_eq!(answer.status, 200);
-    raw.ends();
+fn half_closed_caller_gets_a_response_but_cannot_wait() {
+    let sidecar = TestSidecar::start();
+    let mut connection = sidecar.connect();
+    let response = connection
+        .send(format_request("POST", "/v1/locks/p/k", "", WAIT_BODY))
+        .shutdown_write()
+        .read_response();
+    assert_eq!(response.status, 200);
+    connection.assert_closed();
 
     // The key is now held, so this request is dropped.
-    let mut raw = sidecar.connect();
-    raw.send(request("POST", "/v1/locks/p/k", "", WAIT))
-        .shut()
-        .ends();
-    sidecar.eventually("the queue is empty", |sidecar| sidecar.waiters("p") == 0);
+    let mut connection = sidecar.connect();
+    connection
+        .send(format_request("POST", "/v1/locks/p/k", "", WAIT_BODY))
+        .shutdown_write()
+        .assert_closed();
+    sidecar.eventually("the queue is empty", |sidecar| {
+        sidecar.waiter_count("p") == 0
+    });
 }
 
 /// A grant that races with the caller's disconnect must not keep the key (invariant: Cancellation).
 /// The test repeats the race, because the event loop may see the two events in either order.
 #[test]
-fn a_grant_that_raced_a_leaving_caller_is_given_up() {
-    let sidecar = Sidecar::start();
+fn grant_that_races_with_a_disconnect_is_released() {
+    let sidecar = TestSidecar::start();
     for _ in 0..20 {
         let first = sidecar.acquire("p/k", "{\"wait\":\"5s\"}");
         let path = format!("/v1/leases/{}", first["leaseId"].as_str().unwrap());
-        let mut releases = sidecar.connect();
-        let mut left = sidecar.connect();
-        left.send(request("POST", "/v1/locks/p/k", "", WAIT));
-        sidecar.eventually("the caller is queued", |sidecar| sidecar.waiters("p") == 1);
+        let mut releaser = sidecar.connect();
+        let mut leaving = sidecar.connect();
+        leaving.send(format_request("POST", "/v1/locks/p/k", "", WAIT_BODY));
+        sidecar.eventually("the caller is queued", |sidecar| {
+            sidecar.waiter_count("p") == 1
+        });
 
         // Suspend the sidecar, so that it sees the release and the disconnect at the same time.
         sidecar.signal("STOP");
-        releases.send(request("DELETE", &path, "", ""));
-        drop(left);
+        releaser.send(format_request("DELETE", &path, "", ""));
+        drop(leaving);
         sidecar.signal("CONT");
-        assert_eq!(releases.answer().status, 204);
+        assert_eq!(releaser.read_response().status, 204);
 
         let next = sidecar.acquire("p/k", "{\"wait\":\"1s\"}");
         let path = format!("/v1/leases/{}", next["leaseId"].as_str().unwrap());
@@ -337,34 +360,40 @@ fn a_grant_that_raced_a_leaving_caller_is_given_up() {
 }
 
 #[test]
-fn the_unix_socket_serves_the_same_whatever_host_is_named() {
-    let sidecar = Sidecar::with(&[("p", POLICY)], |command| {
+fn unix_socket_serves_the_api_for_any_valid_host() {
+    let sidecar = TestSidecar::start_with(&[("p", DEFAULT_POLICY)], |command| {
         let path = std::path::PathBuf::from(command.get_args().nth(1).unwrap())
             .with_file_name("pawl.sock");
         command.arg("--socket").arg(path);
     });
 
-    let mut raw = Raw::connect_unix(&sidecar.socket());
+    let mut connection = RawConnection::connect_unix(&sidecar.socket_path());
     assert_eq!(
-        raw.send("POST /v1/locks/p/k HTTP/1.1\r\nHost: pawl.internal\r\n\r\n")
-            .answer()
+        connection
+            .send("POST /v1/locks/p/k HTTP/1.1\r\nHost: pawl.internal\r\n\r\n")
+            .read_response()
             .status,
         200
     );
     assert_eq!(
-        raw.send("GET /v1/locks/p/k HTTP/1.1\r\nHost: a b\r\n\r\n")
-            .answer()
+        connection
+            .send("GET /v1/locks/p/k HTTP/1.1\r\nHost: a b\r\n\r\n")
+            .read_response()
             .status,
         400
     );
 
-    let mut waiting = Raw::connect_unix(&sidecar.socket());
-    waiting.send(request("POST", "/v1/locks/p/k", "", WAIT));
-    sidecar.eventually("the caller is queued", |sidecar| sidecar.waiters("p") == 1);
+    let mut waiting = RawConnection::connect_unix(&sidecar.socket_path());
+    waiting.send(format_request("POST", "/v1/locks/p/k", "", WAIT_BODY));
+    sidecar.eventually("the caller is queued", |sidecar| {
+        sidecar.waiter_count("p") == 1
+    });
     drop(waiting);
-    sidecar.eventually("the queue is empty", |sidecar| sidecar.waiters("p") == 0);
+    sidecar.eventually("the queue is empty", |sidecar| {
+        sidecar.waiter_count("p") == 0
+    });
 
-    let path = sidecar.socket();
+    let path = sidecar.socket_path();
     sidecar.signal("TERM");
     let mut sidecar = sidecar;
     assert_eq!(sidecar.process.wait().unwrap().code(), Some(0));
@@ -372,9 +401,9 @@ fn the_unix_socket_serves_the_same_whatever_host_is_named() {
 }
 
 #[test]
-fn ipv6_has_the_same_port_and_status_tells_where() {
-    let sidecar = Sidecar::start();
-    let status = Raw::connect(sidecar.admin)
+fn ipv6_uses_the_same_port_and_status_lists_both_addresses() {
+    let sidecar = TestSidecar::start();
+    let status = RawConnection::connect(sidecar.admin)
         .call("GET", "/status", "")
         .json();
 
@@ -384,6 +413,11 @@ fn ipv6_has_the_same_port_and_status_tells_where() {
     if std::net::TcpListener::bind("[::1]:0").is_ok() {
         assert_eq!(status["addresses"][1], format!("http://[::1]:{port}"));
         let v6 = format!("[::1]:{port}").parse().unwrap();
-        assert_eq!(Raw::connect(v6).call("GET", "/v1/locks/p", "").status, 200);
+        assert_eq!(
+            RawConnection::connect(v6)
+                .call("GET", "/v1/locks/p", "")
+                .status,
+            200
+        );
     }
 }

@@ -6,174 +6,193 @@ use pawl_lock::{
     record::{Claim, RecordUpdate, RecordVersion},
 };
 
-use super::{Cached, Lock, Moment, OwnClaim, RecordName, Role, Snapshot};
+use super::{
+    CacheState, CachedLock, ClaimRole, DecisionContext, OwnClaim, RecordName, RecordSnapshot,
+};
 
 /// The maximum number of cached records in which this process has no claim.
-const MAX_IDLE: usize = 2_000;
+const MAX_IDLE_RECORDS: usize = 2_000;
 
-impl Cached {
+impl CacheState {
     pub(super) fn version(&self, name: &RecordName) -> Option<RecordVersion> {
         let RecordName::Lock(key) = name else {
             return None;
         };
-        let known = self.locks.get(key)?.latest.as_ref()?;
-        Some(known.version.clone())
+        let snapshot = self.locks.get(key)?.latest.as_ref()?;
+        Some(snapshot.version.clone())
     }
 
     /// Makes room for a new key. If there are too many records without a claim of this process,
     /// evicts the older half of them.
     pub(super) fn make_room(&mut self, key: &Key) {
-        if self.locks.len() < self.in_use + MAX_IDLE || self.locks.contains_key(key) {
+        if self.locks.len() < self.in_use_count + MAX_IDLE_RECORDS || self.locks.contains_key(key) {
             return;
         }
 
-        let idle = self.locks.values().filter(|lock| lock.own.is_empty());
-        let mut shown: Vec<Instant> = idle.map(|lock| lock.shown).collect();
-        self.in_use = self.locks.len() - shown.len();
-        if shown.len() <= MAX_IDLE / 2 {
+        let idle = self
+            .locks
+            .values()
+            .filter(|lock| lock.own_claims.is_empty());
+        let mut idle_times: Vec<Instant> = idle.map(|lock| lock.received_at).collect();
+        self.in_use_count = self.locks.len() - idle_times.len();
+        if idle_times.len() <= MAX_IDLE_RECORDS / 2 {
             return;
         }
 
-        shown.sort_unstable();
-        let middle = shown[shown.len() / 2];
+        idle_times.sort_unstable();
+        let median = idle_times[idle_times.len() / 2];
         self.locks
-            .retain(|_, lock| !lock.own.is_empty() || lock.shown > middle);
+            .retain(|_, lock| !lock.own_claims.is_empty() || lock.received_at > median);
     }
 
     /// Applies a change that a watch reported, and returns the resulting events.
-    pub(super) fn changed(
+    pub(super) fn apply_change(
         &mut self,
         key: &Key,
-        known: Option<Snapshot>,
-        moment: Moment,
+        snapshot: Option<RecordSnapshot>,
+        context: DecisionContext,
     ) -> Vec<BackendEvent> {
         let Self {
             locks,
             heartbeats,
-            sessions,
+            last_session,
             ..
         } = self;
         let Some(lock) = locks.get_mut(key) else {
             return Vec::new();
         };
 
-        let record = known.as_ref().map(|known| known.record.clone());
-        if !lock.saw(known, moment.now, moment.now) {
+        let record = snapshot.as_ref().map(|snapshot| snapshot.record.clone());
+        if !lock.observe(snapshot, context.now, context.now) {
             return Vec::new();
         }
 
         let record = record.unwrap_or_default();
         let revision = record.revision;
-        let draft = RecordUpdate::new(record, moment.view(&lock.seen, heartbeats), 0);
+        let update = RecordUpdate::new(
+            record,
+            context.to_update_context(&lock.observations, heartbeats),
+            0,
+        );
 
         let mut events = Vec::new();
         let mut wanted = None;
-        for own in &mut lock.own {
-            let claim = draft.record.claim(own.id);
-            match &own.part {
-                Role::Place(request) => {
+        for own in &mut lock.own_claims {
+            let claim = update.record.claim(own.id);
+            match &own.role {
+                ClaimRole::Queued(request) => {
                     // A late event may show a handover that had already expired when the last
                     // response arrived, so only accept newer revisions.
                     let is_new = |claim: &Claim| own.revision > 0 && claim.revision > own.revision;
-                    let given = claim.filter(|claim| claim.is_held() && is_new(claim));
-                    let token = given.and_then(|claim| BackendToken::try_new(claim.token).ok());
-                    if let (Some(claim), Some(token)) = (given, token) {
+                    let handed_over = claim.filter(|claim| claim.is_held() && is_new(claim));
+                    let token =
+                        handed_over.and_then(|claim| BackendToken::try_new(claim.token).ok());
+                    if let (Some(claim), Some(token)) = (handed_over, token) {
                         // Track the claim as a hold from now on, so that waiters and a loss are
                         // reported for it.
-                        *sessions += 1;
+                        *last_session += 1;
                         let granted = HoldGrant {
                             token,
                             previous: None,
-                            session: *sessions,
+                            session: *last_session,
                             valid_for: Some(claim.lifetime()),
-                            wanted: draft.wanted(claim.mode).map(|(_, wanted)| wanted),
+                            wanted: update
+                                .oldest_blocked_waiter(claim.mode)
+                                .map(|(_, wanted)| wanted),
                         };
                         events.push(BackendEvent::Granted {
                             key: key.clone(),
                             hold: own.id,
-                            sequence: request.queue_entry.map_or(0, |place| place.sequence),
+                            sequence: request.queue_entry.map_or(0, |entry| entry.sequence),
                             granted,
                         });
-                        own.part = Role::Hold {
+                        own.role = ClaimRole::Held {
                             mode: claim.mode,
-                            session: *sessions,
+                            session: *last_session,
                         };
-                    } else if draft.can_acquire(request) {
+                    } else if update.can_acquire(request) {
                         events.push(BackendEvent::MayBeFree { key: key.clone() });
                     }
                 }
-                Role::Hold { session, .. } if claim.is_none() => {
+                ClaimRole::Held { session, .. } if claim.is_none() => {
                     // The hold is lost if this record is newer than its last confirmation, or was
                     // deleted (revision 0).
                     if own.revision < revision || revision == 0 {
                         events.push(BackendEvent::SessionLost { session: *session });
                     }
                 }
-                Role::Hold { mode, .. } => wanted = draft.wanted(*mode),
-                Role::Released => {}
+                ClaimRole::Held { mode, .. } => wanted = update.oldest_blocked_waiter(*mode),
+                ClaimRole::Released => {}
             }
         }
 
         // Report each remote waiter only once.
         let waiter = wanted.map(|(waiter, _)| waiter);
-        if let Some((_, wanted)) = wanted.filter(|_| lock.notified != waiter) {
+        if let Some((_, wanted)) = wanted.filter(|_| lock.reported_waiter != waiter) {
             let key = key.clone();
             events.push(BackendEvent::Wanted { key, wanted });
         }
-        lock.notified = waiter;
+        lock.reported_waiter = waiter;
         events
     }
 }
 
-impl Lock {
+impl CachedLock {
     /// Caches a record that has been unchanged since `unchanged_since`. Returns false, and changes
     /// nothing, if a newer revision is already cached.
-    pub(super) fn saw(&mut self, known: Option<Snapshot>, at: Instant, now: Instant) -> bool {
+    pub(super) fn observe(
+        &mut self,
+        snapshot: Option<RecordSnapshot>,
+        unchanged_since: Instant,
+        now: Instant,
+    ) -> bool {
         let latest = self.latest.as_ref().map(|latest| latest.record.revision);
-        if known
+        if snapshot
             .as_ref()
-            .is_some_and(|known| latest > Some(known.record.revision))
+            .is_some_and(|snapshot| latest > Some(snapshot.record.revision))
         {
             return false;
         }
 
-        let claims = known.iter().flat_map(|known| known.record.parts());
-        self.seen.observe(claims, at);
-        self.latest = known;
-        self.shown = now;
+        let claims = snapshot
+            .iter()
+            .flat_map(|snapshot| snapshot.record.claim_revisions());
+        self.observations.observe(claims, unchanged_since);
+        self.latest = snapshot;
+        self.received_at = now;
         true
     }
 
-    pub(super) fn own(&mut self, id: HoldId) -> Option<&mut OwnClaim> {
-        self.own.iter_mut().find(|own| own.id == id)
+    pub(super) fn own_claim_mut(&mut self, id: HoldId) -> Option<&mut OwnClaim> {
+        self.own_claims.iter_mut().find(|own| own.id == id)
     }
 
-    pub(super) fn take(&mut self, id: HoldId) -> Option<OwnClaim> {
-        let index = self.own.iter().position(|own| own.id == id)?;
-        Some(self.own.swap_remove(index))
+    pub(super) fn take_own_claim(&mut self, id: HoldId) -> Option<OwnClaim> {
+        let index = self.own_claims.iter().position(|own| own.id == id)?;
+        Some(self.own_claims.swap_remove(index))
     }
 }
 
 impl OwnClaim {
-    pub(super) fn place(request: &AcquireRequest, revision: u64, now: Instant) -> Self {
+    pub(super) fn queued(request: &AcquireRequest, revision: u64, now: Instant) -> Self {
         let ttl = request.ttl.as_duration();
-        let keep = request
+        let entry_ttl = request
             .queue_entry
-            .map(|place| place.ttl)
+            .map(|entry| entry.ttl)
             .unwrap_or_default();
 
         Self {
             id: request.hold,
-            part: Role::Place(Box::new(request.clone())),
+            role: ClaimRole::Queued(Box::new(request.clone())),
             revision,
-            until: now.saturating_add(keep + ttl),
+            overdue_at: now.saturating_add(entry_ttl + ttl),
             may_have_heartbeat: false,
             lock_delay: request.lock_delay,
             ttl,
         }
     }
 
-    pub(super) const fn is_place(&self) -> bool {
-        matches!(self.part, Role::Place(_))
+    pub(super) const fn is_queued(&self) -> bool {
+        matches!(self.role, ClaimRole::Queued(_))
     }
 }

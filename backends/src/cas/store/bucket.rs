@@ -23,10 +23,10 @@ use tokio::sync::OnceCell;
 use super::{ConditionalWrite, RecordName, RecordPage, Store, StoredRecord, WriteResult};
 use crate::{
     Login, Scope, ValueSource,
-    cas::{CasBackend, floor::KnownFloor, store::Watcher},
-    connection::backoff::FilesVersion,
+    cas::{CasBackend, floor::CachedFloor, store::StoreWatcher},
+    connection::backoff::FingerprintSource,
 };
-use client::Client;
+use client::BucketClient;
 
 mod client;
 mod probe;
@@ -34,9 +34,9 @@ mod transport;
 
 /// The interval between two writes of queue entries to one record. Google Cloud Storage allows only
 /// one write per second to each object.
-pub(crate) const PACE: Duration = Duration::from_millis(2_500);
+pub(crate) const QUEUE_WRITE_INTERVAL: Duration = Duration::from_millis(2_500);
 /// The maximum number of objects in one page of a listing.
-const PAGE: usize = 1_000;
+const PAGE_SIZE: usize = 1_000;
 
 /// The configuration of a [`Bucket`] backend.
 #[derive(Clone)]
@@ -54,7 +54,7 @@ pub struct BucketConfig {
     pub tls: ValueSource<Arc<rustls::ClientConfig>>,
     /// Returns the version of the policy's secret files. When it changes, the credentials are read
     /// again.
-    pub files: FilesVersion,
+    pub files: FingerprintSource,
     /// The scope that separates the keys of this policy from those of others.
     pub scope: Scope,
     /// The minimum time for which the record of an unused key is kept.
@@ -68,12 +68,12 @@ pub type Bucket = CasBackend<BucketStore>;
 
 /// Stores the records of one scope as objects in a bucket.
 pub struct BucketStore {
-    client: Client,
+    client: BucketClient,
     /// The path under which all objects of the scope are stored.
-    folder: Path,
-    floor: KnownFloor,
+    scope_path: Path,
+    floor: CachedFloor,
     /// Set once a probe has shown that the server rejects writes whose precondition fails.
-    is_safe: OnceCell<()>,
+    writes_verified: OnceCell<()>,
     /// The result of the probe for conditional deletes.
     can_delete: OnceCell<bool>,
 }
@@ -88,10 +88,10 @@ impl Bucket {
         let scope = config.scope.as_str().replace('/', ",");
 
         let store = BucketStore {
-            folder: Path::from(format!("{prefix}/{scope}")),
-            client: Client::new(config),
-            floor: KnownFloor::new(clock.clone()),
-            is_safe: OnceCell::new(),
+            scope_path: Path::from(format!("{prefix}/{scope}")),
+            client: BucketClient::new(config),
+            floor: CachedFloor::new(clock.clone()),
+            writes_verified: OnceCell::new(),
             can_delete: OnceCell::new(),
         };
         Self::new(store, clock)
@@ -99,68 +99,68 @@ impl Bucket {
 }
 
 impl BucketStore {
-    fn path(&self, name: &RecordName) -> Path {
-        self.folder
+    fn object_path(&self, name: &RecordName) -> Path {
+        self.scope_path
             .clone()
-            .join(name.short(&self.client.config.scope))
+            .join(name.short_name(&self.client.config.scope))
     }
 
-    async fn get(&self, path: &Path) -> Result<Option<StoredRecord>, BackendError> {
-        let result = self.client.objects()?.get(path).await;
-        let Some(object) = self.unless_changed(result)? else {
+    async fn get_object(&self, path: &Path) -> Result<Option<StoredRecord>, BackendError> {
+        let result = self.client.object_store()?.get(path).await;
+        let Some(object) = self.none_on_conflict(result)? else {
             return Ok(None);
         };
 
-        let version = version(object.meta.e_tag.clone(), object.meta.version.clone());
-        let value = self.unless_changed(object.bytes().await)?;
+        let version = record_version(object.meta.e_tag.clone(), object.meta.version.clone());
+        let value = self.none_on_conflict(object.bytes().await)?;
         Ok(value.map(|value| StoredRecord::new(value.into(), version)))
     }
 
     /// Writes an object if it has the `expected` version or, for `None`, does not exist. Returns
     /// the new version, or `None` if the precondition failed.
-    async fn put(
+    async fn put_object(
         &self,
         path: &Path,
         value: Vec<u8>,
         expected: Option<&RecordVersion>,
     ) -> Result<Option<RecordVersion>, BackendError> {
         let mode = expected
-            .map(condition)
+            .map(precondition)
             .map_or(PutMode::Create, PutMode::Update);
 
         let result = self
             .client
-            .objects()?
+            .object_store()?
             .put_opts(path, value.into(), mode.into())
             .await;
         Ok(self
-            .unless_changed(result)?
-            .map(|object| version(object.e_tag, object.version)))
+            .none_on_conflict(result)?
+            .map(|object| record_version(object.e_tag, object.version)))
     }
 
     /// Deletes an object if it has the `expected` version or, for `None`, unconditionally. Returns
     /// whether the object was deleted.
-    async fn remove(
+    async fn delete_object(
         &self,
         path: &Path,
         expected: Option<&RecordVersion>,
     ) -> Result<bool, BackendError> {
-        let store = self.client.objects()?;
-        let result = transport::DELETE_IF
-            .scope(expected.map(condition), store.delete(path))
+        let store = self.client.object_store()?;
+        let result = transport::DELETE_PRECONDITION
+            .scope(expected.map(precondition), store.delete(path))
             .await;
-        Ok(self.unless_changed(result)?.is_some())
+        Ok(self.none_on_conflict(result)?.is_some())
     }
 
     /// Converts the result of a request. Returns `None` if the object does not exist or a
     /// precondition failed.
-    fn unless_changed<T>(&self, result: Result<T, Error>) -> Result<Option<T>, BackendError> {
+    fn none_on_conflict<T>(&self, result: Result<T, Error>) -> Result<Option<T>, BackendError> {
         match result {
             Ok(value) => Ok(Some(value)),
             Err(
                 Error::NotFound { .. } | Error::Precondition { .. } | Error::AlreadyExists { .. },
             ) => Ok(None),
-            Err(error) => Err(self.client.failed(&error)),
+            Err(error) => Err(self.client.convert_error(&error)),
         }
     }
 }
@@ -170,13 +170,13 @@ impl Store for BucketStore {
     const READS_FIRST: bool = true;
     const MAX_CALLS: usize = 32;
 
-    fn pace(&self) -> Duration {
-        PACE
+    fn queue_write_interval(&self) -> Duration {
+        QUEUE_WRITE_INTERVAL
     }
 
-    fn removal(&self, name: &RecordName) -> String {
-        let (scheme, bucket) = self.client.bucket();
-        let path = self.path(name);
+    fn removal_command(&self, name: &RecordName) -> String {
+        let (scheme, bucket) = self.client.scheme_and_bucket();
+        let path = self.object_path(name);
 
         match scheme {
             "gs" => format!("gcloud storage rm gs://{bucket}/{path}"),
@@ -186,16 +186,16 @@ impl Store for BucketStore {
     }
 
     async fn read(&self, name: &RecordName) -> Result<Option<StoredRecord>, BackendError> {
-        self.get(&self.path(name)).await
+        self.get_object(&self.object_path(name)).await
     }
 
     async fn write(&self, write: ConditionalWrite<'_>) -> Result<WriteResult, BackendError> {
-        self.must_be_safe().await?;
+        self.ensure_conditional_writes().await?;
 
         let new_version = self
-            .put(&self.path(write.name), write.value, write.version)
+            .put_object(&self.object_path(write.name), write.value, write.version)
             .await?;
-        Ok(new_version.map_or(WriteResult::Changed, WriteResult::Done))
+        Ok(new_version.map_or(WriteResult::Conflict, WriteResult::Applied))
     }
 
     async fn floor(&self) -> Result<u64, BackendError> {
@@ -206,10 +206,10 @@ impl Store for BucketStore {
         self.client.server_clock.unix_millis()
     }
 
-    async fn watch(&self, watcher: &impl Watcher) {
+    async fn watch(&self, watcher: &impl StoreWatcher) {
         // A bucket has no notifications, so watch commands are ignored.
         loop {
-            watcher.next_watch().await;
+            watcher.next_command().await;
         }
     }
 
@@ -220,22 +220,22 @@ impl Store for BucketStore {
             return Ok(page);
         }
 
-        let store = self.client.objects()?;
+        let store = self.client.object_store()?;
         let listing = match from {
-            Some(from) => store.list_with_offset(Some(&self.folder), &from.into()),
-            None => store.list(Some(&self.folder)),
+            Some(from) => store.list_with_offset(Some(&self.scope_path), &from.into()),
+            None => store.list(Some(&self.scope_path)),
         };
         let paths = listing
-            .take(PAGE)
+            .take(PAGE_SIZE)
             .map_ok(|object| object.location)
             .try_collect()
             .await;
-        let paths: Vec<Path> = self.unless_changed(paths)?.unwrap_or_default();
+        let paths: Vec<Path> = self.none_on_conflict(paths)?.unwrap_or_default();
 
         for path in &paths {
             page.records
-                .extend(self.get(path).await?.and_then(|stored| {
-                    let name = RecordName::of_short(
+                .extend(self.get_object(path).await?.and_then(|stored| {
+                    let name = RecordName::from_short_name(
                         &self.client.config.scope,
                         path.filename()?,
                         &stored.value,
@@ -244,7 +244,7 @@ impl Store for BucketStore {
                 }));
         }
 
-        page.next = paths.get(PAGE - 1).map(Path::to_string);
+        page.next_cursor = paths.get(PAGE_SIZE - 1).map(Path::to_string);
         Ok(page)
     }
 
@@ -255,7 +255,8 @@ impl Store for BucketStore {
     ) -> Result<(), BackendError> {
         if self.floor.raise(self, floor).await? {
             for (name, version) in records {
-                self.remove(&self.path(&name), Some(&version)).await?;
+                self.delete_object(&self.object_path(&name), Some(&version))
+                    .await?;
             }
         }
         Ok(())
@@ -266,16 +267,16 @@ impl Store for BucketStore {
     }
 
     async fn check(&self) -> Result<Vec<Finding>, BackendError> {
-        self.client.reload();
-        self.floor.read(self).await?;
-        let mut findings = self.findings().await?;
+        self.client.reload_if_changed();
+        self.floor.refresh(self).await?;
+        let mut findings = self.check_preconditions().await?;
         findings.extend(self.client.server_clock.finding());
         Ok(findings)
     }
 }
 
 /// Packs an object's ETag and generation into a record version, one per line.
-fn version(e_tag: Option<String>, generation: Option<String>) -> RecordVersion {
+fn record_version(e_tag: Option<String>, generation: Option<String>) -> RecordVersion {
     RecordVersion(
         [e_tag, generation]
             .map(Option::unwrap_or_default)
@@ -285,7 +286,7 @@ fn version(e_tag: Option<String>, generation: Option<String>) -> RecordVersion {
 }
 
 /// Unpacks a record version into the precondition of a write or a deletion.
-fn condition(version: &RecordVersion) -> UpdateVersion {
+fn precondition(version: &RecordVersion) -> UpdateVersion {
     let mut parts = version.0.lines().map(str::to_owned);
     UpdateVersion {
         e_tag: parts.next(),

@@ -31,44 +31,46 @@ use tokio::time::timeout;
 
 use super::{ConditionalWrite, RecordName, RecordPage, Store, StoredRecord, WriteResult};
 pub use crate::Login;
-use crate::cas::{CasBackend, server_clock::ServerClock, store::Watcher, unreadable};
-use base::Base;
-pub use config::EtcdConfig;
-use connection::{Cluster, Connections, Link};
-use dial::Endpoint;
-use proto::{
-    Compare, CompareResult, CompareTarget, DeleteRequest, Header, KeyValue, LeaseGrantRequest,
-    LeaseResponse, Op, OpResponse, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest,
-    TxnResponse,
+use crate::cas::{
+    CasBackend, server_clock::ServerClock, store::StoreWatcher, unreadable_record_error,
 };
-use reads::Reads;
-use session::Session;
-use trust::Trust;
+pub use config::EtcdConfig;
+use connection::{EtcdConnectionManager, EtcdDialer, OpenEtcdConnection};
+use dial::EtcdEndpoint;
+use proto::{
+    Compare, CompareResult, CompareTarget, DeleteRangeRequest, KeyValue, LeaseGrantRequest,
+    LeaseGrantResponse, Op, OpResponse, PutRequest, RangeRequest, RangeResponse, RequestOp,
+    ResponseHeader, TxnRequest, TxnResponse,
+};
+use read_batcher::ReadBatcher;
+use restore::RestoreDetector;
+use scope_state::ScopeState;
+use session::EtcdSession;
 
-mod base;
 mod check;
 mod config;
 mod connection;
 mod dial;
 mod errors;
-mod name;
+mod keys;
 mod proto;
-mod reads;
+mod read_batcher;
+mod restore;
+mod scope_state;
 mod session;
-mod trust;
 mod watch;
 
 /// The maximum number of attempts to initialize the scope's state on a new connection. An attempt
 /// fails if another sidecar writes the base key at the same time.
-const MAX_TRIES: u32 = 40;
+const MAX_INIT_ATTEMPTS: u32 = 40;
 /// The maximum number of records in one page of a listing.
-const PAGE: i64 = 500;
+const PAGE_SIZE: i64 = 500;
 /// The maximum number of records that one transaction deletes. By default, etcd accepts 128
 /// operations per transaction.
-const BATCH: usize = 100;
+const DELETE_BATCH_SIZE: usize = 100;
 
-const TXN: &str = "/etcdserverpb.KV/Txn";
-const RANGE: &str = "/etcdserverpb.KV/Range";
+const TXN_METHOD: &str = "/etcdserverpb.KV/Txn";
+const RANGE_METHOD: &str = "/etcdserverpb.KV/Range";
 
 /// A backend that stores its locks in one etcd cluster.
 pub type Etcd = CasBackend<EtcdStore>;
@@ -76,15 +78,15 @@ pub type Etcd = CasBackend<EtcdStore>;
 /// Stores the records of one scope in an etcd cluster.
 pub struct EtcdStore {
     config: EtcdConfig,
-    connections: Connections,
-    reads: Reads,
-    trust: Trust,
+    connections: EtcdConnectionManager,
+    read_batcher: ReadBatcher,
+    restore_detector: RestoreDetector,
     /// The policy's maximum ttl, in milliseconds.
-    max_ttl: AtomicU32,
+    max_ttl_ms: AtomicU32,
     /// The scope's state as it was last read.
-    base: Mutex<Base>,
+    scope_state: Mutex<ScopeState>,
     /// The connection on which the current session was initialized, and that session's number.
-    greeted: tokio::sync::Mutex<(Weak<Link>, u64)>,
+    current_session: tokio::sync::Mutex<(Weak<OpenEtcdConnection>, u64)>,
 }
 
 impl Etcd {
@@ -93,23 +95,23 @@ impl Etcd {
     /// # Errors
     /// Returns the first endpoint that is not an `http://` or `https://` URL.
     pub fn open(config: EtcdConfig) -> Result<Self, String> {
-        let endpoints = Endpoint::parse_all(&config.endpoints)?;
+        let endpoints = EtcdEndpoint::parse_all(&config.endpoints)?;
         let clock = config.clock.clone();
 
         let store = EtcdStore {
-            connections: Connections::to(
-                Cluster {
+            connections: EtcdConnectionManager::with_dialer(
+                EtcdDialer {
                     config: config.clone(),
                     endpoints,
                     server_clock: ServerClock::new(clock.clone()),
                 },
                 Arc::default(),
             ),
-            reads: Reads::new(),
-            trust: Trust::default(),
-            max_ttl: AtomicU32::new(config.max_ttl.as_millis()),
-            base: Mutex::new(Base::new(&config.scope)),
-            greeted: tokio::sync::Mutex::default(),
+            read_batcher: ReadBatcher::new(),
+            restore_detector: RestoreDetector::default(),
+            max_ttl_ms: AtomicU32::new(config.max_ttl.as_millis()),
+            scope_state: Mutex::new(ScopeState::new(&config.scope)),
+            current_session: tokio::sync::Mutex::default(),
             config,
         };
 
@@ -123,26 +125,32 @@ impl EtcdStore {
     /// A new connection is not used until the scope's state has been read on it, because the
     /// cluster may have been restored in the meantime. If a member fails to serve that read, its
     /// connection is discarded and the next member is tried.
-    async fn session(&self) -> Result<Session, BackendError> {
+    async fn session(&self) -> Result<EtcdSession, BackendError> {
         let mut last_failure = None;
         for _ in 0..=self.config.endpoints.len() {
             let connection = self.connections.connection().await?;
-            let (session_connection, session_number) = &mut *self.greeted.lock().await;
+            let (session_connection, session_number) = &mut *self.current_session.lock().await;
             if std::ptr::eq(session_connection.as_ptr(), Arc::as_ptr(&connection))
-                && !self.trust.has_news()
+                && !self.restore_detector.has_unpublished_restore()
             {
-                return Ok(Session::new(connection, *session_number));
+                return Ok(EtcdSession::new(connection, *session_number));
             }
             if !connection.is_in_use() {
                 continue;
             }
 
-            let result = timeout(self.connections.step(), self.greet(&connection)).await;
-            let error = match result.unwrap_or_else(|_| Err(errors::silent(&connection.name()))) {
+            let result = timeout(
+                self.connections.step_timeout(),
+                self.init_scope(&connection),
+            )
+            .await;
+            let error = match result
+                .unwrap_or_else(|_| Err(errors::connect_timeout(&connection.address())))
+            {
                 Ok(()) => {
                     *session_connection = Arc::downgrade(&connection);
                     *session_number += 1;
-                    return Ok(Session::new(connection, *session_number));
+                    return Ok(EtcdSession::new(connection, *session_number));
                 }
                 Err(error) => error,
             };
@@ -159,41 +167,47 @@ impl EtcdStore {
         }
 
         let Some((connection, error)) = last_failure else {
-            return Err(errors::silent("all endpoints"));
+            return Err(errors::connect_timeout("all endpoints"));
         };
-        self.connections.failed(&connection, &error);
+        self.connections.discard_and_back_off(&connection, &error);
         Err(error)
     }
 
     /// Reads the scope's state, which also proves that the member has a leader and that the user
     /// has access. Writes the base key if it is missing, and starts a recovery pause if the cluster
     /// was restored.
-    async fn greet(&self, connection: &Arc<Link>) -> Result<(), BackendError> {
-        for _ in 0..MAX_TRIES {
-            let min_revision = self.trust.revision();
-            let (header, state) = self.read_base(connection).await?;
+    async fn init_scope(&self, connection: &Arc<OpenEtcdConnection>) -> Result<(), BackendError> {
+        for _ in 0..MAX_INIT_ATTEMPTS {
+            let min_revision = self.restore_detector.highest_revision();
+            let (header, state) = self.read_scope_state(connection).await?;
             // A restore that this check detects is remembered, and is published below.
-            let _ = self.trusted(Some(header), min_revision);
-            if state.is_of_another(header.cluster_id) {
-                let until = self.config.clock.now().saturating_add(self.longest_ttl());
-                self.trust.close(until);
+            let _ = self.check_header(Some(header), min_revision);
+            if state.belongs_to_other_cluster(header.cluster_id) {
+                let until = self.config.clock.now().saturating_add(self.max_ttl());
+                self.restore_detector.record_restore(until);
             }
 
-            let is_restored = self.trust.has_news();
-            if state.is_of(header.cluster_id) && !is_restored {
+            let is_restored = self.restore_detector.has_unpublished_restore();
+            if state.belongs_to(header.cluster_id) && !is_restored {
                 return Ok(());
             }
 
-            self.refuse_old_keys(connection).await?;
-            let mut writes = vec![state.put(header.cluster_id, 0)];
+            self.reject_legacy_keys(connection).await?;
+            let mut writes = vec![state.put_base_key(header.cluster_id, 0)];
             if is_restored {
-                let ttl = self.longest_ttl();
-                writes.push(state.put_quiet(ttl, self.lease(connection, ttl).await?));
+                let ttl = self.max_ttl();
+                writes.push(state.put_pause_marker(ttl, self.grant_lease(connection, ttl).await?));
             }
-            let compare = vec![at(state.key(), state.revision)];
+            let compare = vec![key_at_revision(state.base_key(), state.revision)];
             let request = transaction(compare, writes, Vec::new());
-            match self.connections.call_on(connection, TXN, request).await {
-                Ok(TxnResponse { succeeded, .. }) if succeeded => self.trust.is_told(),
+            match self
+                .connections
+                .call_unary(connection, TXN_METHOD, request)
+                .await
+            {
+                Ok(TxnResponse { succeeded, .. }) if succeeded => {
+                    self.restore_detector.mark_published()
+                }
                 Ok(_) => {}
                 // Reads and the health check still work while etcd is out of space.
                 Err(error) if error.category() == ErrorCategory::Full => return Ok(()),
@@ -211,13 +225,19 @@ impl EtcdStore {
 
     /// Fails if the scope has locks in the legacy key format, because lock records would not
     /// exclude their holders.
-    async fn refuse_old_keys(&self, connection: &Link) -> Result<(), BackendError> {
+    async fn reject_legacy_keys(
+        &self,
+        connection: &OpenEtcdConnection,
+    ) -> Result<(), BackendError> {
         let prefix = format!("pawl/{}|", self.config.scope);
         let request = RangeRequest {
             limit: 1,
-            ..RangeRequest::of(name::range(prefix.clone()))
+            ..RangeRequest::new(keys::prefix_range(prefix.clone()))
         };
-        let response: RangeResponse = self.connections.call_on(connection, RANGE, request).await?;
+        let response: RangeResponse = self
+            .connections
+            .call_unary(connection, RANGE_METHOD, request)
+            .await?;
         if response.kvs.is_empty() {
             return Ok(());
         }
@@ -231,80 +251,98 @@ impl EtcdStore {
 
     /// Creates an etcd lease that lasts at least `ttl` from when the server receives the request,
     /// and returns its id.
-    async fn lease(&self, connection: &Arc<Link>, ttl: Duration) -> Result<i64, BackendError> {
+    async fn grant_lease(
+        &self,
+        connection: &Arc<OpenEtcdConnection>,
+        ttl: Duration,
+    ) -> Result<i64, BackendError> {
         let request = LeaseGrantRequest {
             ttl: i64::try_from(ttl.as_secs() + 1).unwrap_or(i64::MAX),
         };
         let method = "/etcdserverpb.Lease/LeaseGrant";
-        let response: LeaseResponse = self
+        let response: LeaseGrantResponse = self
             .connections
-            .call_on(connection, method, request)
+            .call_unary(connection, method, request)
             .await?;
         Ok(response.id)
     }
 
     /// Reads the scope's state from the cluster, and updates the cached copy.
-    async fn read_base(&self, connection: &Arc<Link>) -> Result<(Header, Base), BackendError> {
-        let request = self.base.lock().read();
-        let response: RangeResponse = self.connections.call_on(connection, RANGE, request).await?;
+    async fn read_scope_state(
+        &self,
+        connection: &Arc<OpenEtcdConnection>,
+    ) -> Result<(ResponseHeader, ScopeState), BackendError> {
+        let request = self.scope_state.lock().read_request();
+        let response: RangeResponse = self
+            .connections
+            .call_unary(connection, RANGE_METHOD, request)
+            .await?;
         Ok((
             response.header.unwrap_or_default(),
-            self.note_base(response.kvs)?,
+            self.update_scope_state(response.kvs)?,
         ))
     }
 
     /// Replaces the cached state of the scope with the one in `kvs`, and returns it.
-    fn note_base(&self, kvs: Vec<KeyValue>) -> Result<Base, BackendError> {
-        let mut state = self.base.lock();
+    fn update_scope_state(&self, kvs: Vec<KeyValue>) -> Result<ScopeState, BackendError> {
+        let mut state = self.scope_state.lock();
         *state = state
-            .of(kvs)
-            .map_err(|error| unreadable(self, &RecordName::Floor, &error.into()))?;
+            .parse_response(kvs)
+            .map_err(|error| unreadable_record_error(self, &RecordName::Floor, &error.into()))?;
         Ok(state.clone())
     }
 
-    fn longest_ttl(&self) -> Duration {
-        Duration::from_millis(self.max_ttl.load(Ordering::Relaxed).into())
+    fn max_ttl(&self) -> Duration {
+        Duration::from_millis(self.max_ttl_ms.load(Ordering::Relaxed).into())
     }
 
     /// Checks a response's header for signs of a restore, and returns its revision. See
     /// [`RestoreDetector::check_response`].
-    fn trusted(&self, header: Option<Header>, min_revision: i64) -> Result<i64, BackendError> {
+    fn check_header(
+        &self,
+        header: Option<ResponseHeader>,
+        min_revision: i64,
+    ) -> Result<i64, BackendError> {
         let now = self.config.clock.now();
-        self.trust
-            .check(header, min_revision, now, self.longest_ttl())
+        self.restore_detector
+            .check_response(header, min_revision, now, self.max_ttl())
     }
 
     /// Runs a transaction, and returns the cluster's revision after it along with the response.
-    async fn transact(
+    async fn run_transaction(
         &self,
-        connection: &Arc<Link>,
+        connection: &Arc<OpenEtcdConnection>,
         request: TxnRequest,
     ) -> Result<(i64, TxnResponse), BackendError> {
-        let min_revision = self.trust.revision();
-        let response: TxnResponse = self.connections.call_on(connection, TXN, request).await?;
-        Ok((self.trusted(response.header, min_revision)?, response))
+        let min_revision = self.restore_detector.highest_revision();
+        let response: TxnResponse = self
+            .connections
+            .call_unary(connection, TXN_METHOD, request)
+            .await?;
+        Ok((self.check_header(response.header, min_revision)?, response))
     }
 
     /// Performs a linearizable read of a range.
-    async fn range(
+    async fn read_range(
         &self,
-        connection: &Arc<Link>,
+        connection: &Arc<OpenEtcdConnection>,
         request: RangeRequest,
     ) -> Result<RangeResponse, BackendError> {
-        let min_revision = self.trust.revision();
+        let min_revision = self.restore_detector.highest_revision();
         let (header, response) = self
-            .reads
+            .read_batcher
             .read(&self.connections, connection, request)
             .await?;
-        self.trusted(header, min_revision)?;
+        self.check_header(header, min_revision)?;
         Ok(response)
     }
 
     /// Fails during a recovery pause, because holders that the restore forgot may still be active.
-    fn may_grant(&self, state: &Base) -> Result<(), BackendError> {
-        self.trust.may_grant(self.config.clock.now())?;
-        if state.is_quiet() {
-            return Err(trust::restored(self.longest_ttl()));
+    fn ensure_may_grant(&self, state: &ScopeState) -> Result<(), BackendError> {
+        self.restore_detector
+            .ensure_may_grant(self.config.clock.now())?;
+        if state.is_paused() {
+            return Err(restore::recovery_pause_error(self.max_ttl()));
         }
         Ok(())
     }
@@ -313,42 +351,42 @@ impl EtcdStore {
 impl Store for EtcdStore {
     const PROFILE: BackendProfile = BackendProfile::ETCD;
 
-    fn note_ttl(&self, ttl: Duration) {
-        self.connections.note(ttl);
+    fn record_ttl(&self, ttl: Duration) {
+        self.connections.record_ttl(ttl);
     }
 
-    fn removal(&self, name: &RecordName) -> String {
-        let key = name::stored(&self.config.scope, name);
+    fn removal_command(&self, name: &RecordName) -> String {
+        let key = keys::record_key(&self.config.scope, name);
         let key = String::from_utf8_lossy(&key).replace('\'', r"'\''");
         format!("etcdctl del '{key}'")
     }
 
     async fn read(&self, name: &RecordName) -> Result<Option<StoredRecord>, BackendError> {
         let session = self.session().await?;
-        let key = name::stored(&self.config.scope, name);
+        let key = keys::record_key(&self.config.scope, name);
 
         let result = self
-            .range(&session.link, RangeRequest::of((key, Vec::new())))
+            .read_range(&session.connection, RangeRequest::new((key, Vec::new())))
             .await;
         let response = result.map_err(|error| error.with_outcome(CallOutcome::NotApplied))?;
 
-        Ok(response.kvs.into_iter().next().map(|kv| session.stored(kv)))
+        Ok(response.kvs.into_iter().next().map(|kv| session.record(kv)))
     }
 
     async fn write(&self, write: ConditionalWrite<'_>) -> Result<WriteResult, BackendError> {
         let session = self.session().await?;
-        let mut state = self.base.lock().clone();
+        let mut state = self.scope_state.lock().clone();
 
         if write.is_grant {
-            if state.is_quiet() {
+            if state.is_paused() {
                 // The recovery pause may have ended since the state was cached.
-                (_, state) = self.read_base(&session.link).await?;
+                (_, state) = self.read_scope_state(&session.connection).await?;
             }
-            self.may_grant(&state)?;
+            self.ensure_may_grant(&state)?;
         }
 
         if state.floor() != write.floor {
-            return Ok(WriteResult::Changed);
+            return Ok(WriteResult::Conflict);
         }
 
         // A key that does not exist has revision 0.
@@ -356,18 +394,18 @@ impl Store for EtcdStore {
             .version
             .map_or(Some(0), |version| session.revision(version));
         let Some(expected_revision) = expected_revision else {
-            return Ok(WriteResult::Changed);
+            return Ok(WriteResult::Conflict);
         };
 
-        let key = name::stored(&self.config.scope, write.name);
+        let key = keys::record_key(&self.config.scope, write.name);
         let mut compare = vec![
-            at(key.clone(), expected_revision),
-            at(state.key(), state.revision),
+            key_at_revision(key.clone(), expected_revision),
+            key_at_revision(state.base_key(), state.revision),
         ];
         if write.is_grant {
             // No marker of a recovery pause may exist.
-            let (key, range_end) = state.quiet_range();
-            compare.push(written_at(key, range_end, 0));
+            let (key, range_end) = state.pause_marker_range();
+            compare.push(range_at_revision(key, range_end, 0));
         }
 
         let put = Op::Put(PutRequest {
@@ -375,59 +413,65 @@ impl Store for EtcdStore {
             value: write.value,
             lease: 0,
         });
-        let read_record = RangeRequest::of((key.clone(), Vec::new()));
-        let on_conflict = vec![Op::Range(read_record), Op::Range(state.read())];
+        let read_record = RangeRequest::new((key.clone(), Vec::new()));
+        let on_conflict = vec![Op::Range(read_record), Op::Range(state.read_request())];
         let request = transaction(compare, vec![put], on_conflict);
 
-        let (revision, mut response) = self.transact(&session.link, request).await?;
+        let (revision, mut response) = self.run_transaction(&session.connection, request).await?;
         if response.succeeded {
-            return Ok(WriteResult::Done(session.version(revision)));
+            return Ok(WriteResult::Applied(session.version(revision)));
         }
 
         // A comparison failed. The last response has the scope's state, and the one before it has
         // the record.
-        if let Some(kvs) = read_by(response.responses.pop()) {
-            self.note_base(kvs)?;
+        if let Some(kvs) = range_result(response.responses.pop()) {
+            self.update_scope_state(kvs)?;
         }
-        Ok(match read_by(response.responses.pop()) {
-            Some(kvs) => WriteResult::Found(kvs.into_iter().next().map(|kv| session.stored(kv))),
-            None => WriteResult::Changed,
+        Ok(match range_result(response.responses.pop()) {
+            Some(kvs) => {
+                WriteResult::ConflictWith(kvs.into_iter().next().map(|kv| session.record(kv)))
+            }
+            None => WriteResult::Conflict,
         })
     }
 
     async fn floor(&self) -> Result<u64, BackendError> {
         self.session().await?;
-        Ok(self.base.lock().floor())
+        Ok(self.scope_state.lock().floor())
     }
 
     fn wall_clock_ms(&self) -> i64 {
-        self.connections.dial().server_clock.unix_millis()
+        self.connections.dialer().server_clock.unix_millis()
     }
 
-    async fn watch(&self, watcher: &impl Watcher) {
-        self.keep_watching(watcher).await;
+    async fn watch(&self, watcher: &impl StoreWatcher) {
+        self.watch_loop(watcher).await;
     }
 
     async fn list(&self, from: Option<String>) -> Result<RecordPage, BackendError> {
-        let after = from.and_then(|from| name::parse(&self.config.scope, from.as_bytes()));
+        let after =
+            from.and_then(|from| keys::parse_record_key(&self.config.scope, from.as_bytes()));
         let session = self.session().await?;
 
         // A page comes from the first range that still has records.
-        for range in name::ranges_after(&self.config.scope, after.as_ref()) {
+        for range in keys::ranges_after(&self.config.scope, after.as_ref()) {
             let request = RangeRequest {
-                limit: PAGE,
-                ..RangeRequest::of(range)
+                limit: PAGE_SIZE,
+                ..RangeRequest::new(range)
             };
-            let response = self.range(&session.link, request).await?;
+            let response = self.read_range(&session.connection, request).await?;
 
             let records = response.kvs.into_iter().filter_map(|kv| {
-                let name = name::parse(&self.config.scope, &kv.key)?;
-                Some((name, session.stored(kv)))
+                let name = keys::parse_record_key(&self.config.scope, &kv.key)?;
+                Some((name, session.record(kv)))
             });
             let records: Vec<_> = records.collect();
             if let Some((last, _)) = records.last() {
-                let next = String::from_utf8(name::stored(&self.config.scope, last)).ok();
-                return Ok(RecordPage { records, next });
+                let next = String::from_utf8(keys::record_key(&self.config.scope, last)).ok();
+                return Ok(RecordPage {
+                    records,
+                    next_cursor: next,
+                });
             }
         }
 
@@ -440,30 +484,37 @@ impl Store for EtcdStore {
         floor: u64,
     ) -> Result<(), BackendError> {
         let session = self.session().await?;
-        let (header, state) = self.read_base(&session.link).await?;
+        let (header, state) = self.read_scope_state(&session.connection).await?;
 
         if floor > state.floor() {
-            let compare = vec![at(state.key(), state.revision)];
+            let compare = vec![key_at_revision(state.base_key(), state.revision)];
             let raise_floor = transaction(
                 compare,
-                vec![state.put(header.cluster_id, floor)],
+                vec![state.put_base_key(header.cluster_id, floor)],
                 Vec::new(),
             );
-            if !self.transact(&session.link, raise_floor).await?.1.succeeded {
+            if !self
+                .run_transaction(&session.connection, raise_floor)
+                .await?
+                .1
+                .succeeded
+            {
                 // Another sidecar changed the base key first, so the floor was not raised.
                 return Ok(());
             }
         }
 
-        for batch in records.chunks(BATCH) {
+        for batch in records.chunks(DELETE_BATCH_SIZE) {
             let keys = batch.iter().filter_map(|(name, version)| {
-                let key = name::stored(&self.config.scope, name);
+                let key = keys::record_key(&self.config.scope, name);
                 Some((key, session.revision(version)?))
             });
-            let compare = keys.clone().map(|(key, revision)| at(key, revision));
-            let deletions = keys.map(|(key, _)| deletion(key));
+            let compare = keys
+                .clone()
+                .map(|(key, revision)| key_at_revision(key, revision));
+            let deletions = keys.map(|(key, _)| delete_op(key));
             let delete = transaction(compare.collect(), deletions.collect(), Vec::new());
-            self.transact(&session.link, delete).await?;
+            self.run_transaction(&session.connection, delete).await?;
         }
         Ok(())
     }
@@ -473,7 +524,7 @@ impl Store for EtcdStore {
     }
 
     async fn check(&self) -> Result<Vec<Finding>, BackendError> {
-        self.findings().await
+        self.check_cluster().await
     }
 
     fn disconnect(&self) {
@@ -481,7 +532,8 @@ impl Store for EtcdStore {
     }
 
     fn set_ttls(&self, _: Ttl, max_ttl: Ttl) {
-        self.max_ttl.store(max_ttl.as_millis(), Ordering::Relaxed);
+        self.max_ttl_ms
+            .store(max_ttl.as_millis(), Ordering::Relaxed);
     }
 }
 
@@ -500,21 +552,21 @@ fn transaction(compare: Vec<Compare>, on_success: Vec<Op>, on_failure: Vec<Op>) 
     }
 }
 
-fn deletion(key: Vec<u8>) -> Op {
+fn delete_op(key: Vec<u8>) -> Op {
     let range_end = Vec::new();
-    Op::Delete(DeleteRequest { key, range_end })
+    Op::Delete(DeleteRangeRequest { key, range_end })
 }
 
 /// Builds the condition that `key` was last written at `revision`. Revision 0 means that the key
 /// does not exist.
-fn at(key: Vec<u8>, revision: i64) -> Compare {
-    written_at(key, Vec::new(), revision)
+fn key_at_revision(key: Vec<u8>, revision: i64) -> Compare {
+    range_at_revision(key, Vec::new(), revision)
 }
 
 /// Builds the condition that every key in a range was last written at `revision`.
-fn written_at(key: Vec<u8>, range_end: Vec<u8>, revision: i64) -> Compare {
+fn range_at_revision(key: Vec<u8>, range_end: Vec<u8>, revision: i64) -> Compare {
     Compare {
-        relation: CompareResult::Equal as i32,
+        result: CompareResult::Equal as i32,
         target: CompareTarget::Mod as i32,
         key,
         operand: Some(proto::Operand::ModRevision(revision)),
@@ -524,7 +576,7 @@ fn written_at(key: Vec<u8>, range_end: Vec<u8>, revision: i64) -> Compare {
 
 /// Returns the key-value pairs that an operation of a transaction read, or `None` if it was not a
 /// read.
-fn read_by(op: Option<proto::ResponseOp>) -> Option<Vec<KeyValue>> {
+fn range_result(op: Option<proto::ResponseOp>) -> Option<Vec<KeyValue>> {
     match op?.response? {
         OpResponse::Range(range) => Some(range.kvs),
         OpResponse::Put(_) | OpResponse::Delete(_) => None,

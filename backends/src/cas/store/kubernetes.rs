@@ -19,20 +19,20 @@ use serde_json::{Value, json};
 
 use super::{ConditionalWrite, RecordName, RecordPage, Store, StoredRecord, WriteResult};
 use crate::{
-    cas::{CasBackend, floor::KnownFloor, server_clock::ServerClock, store::Watcher},
+    cas::{CasBackend, floor::CachedFloor, server_clock::ServerClock, store::StoreWatcher},
     connection::manager::ConnectionManager,
 };
-pub use budget::Budget;
+pub use budget::RequestBudget;
 pub use config::{ApiAccess, KubernetesConfig};
-use errors::Operation;
-use lease::Leases;
+use errors::ApiOperation;
+use lease::LeaseMapper;
 
 mod budget;
 mod check;
+mod client;
 mod config;
 mod errors;
 mod lease;
-mod server;
 mod watch;
 
 /// A backend that stores its locks in the Leases of one namespace.
@@ -41,11 +41,11 @@ pub type Kubernetes = CasBackend<KubernetesStore>;
 /// Stores the records of one scope as Leases in a namespace.
 pub struct KubernetesStore {
     config: KubernetesConfig,
-    leases: Leases,
-    link: ConnectionManager<ApiAccess>,
-    floor: KnownFloor,
+    lease_mapper: LeaseMapper,
+    connections: ConnectionManager<ApiAccess>,
+    floor: CachedFloor,
     server_clock: ServerClock,
-    rights: check::Rights,
+    permission_cache: check::PermissionCache,
 }
 
 impl Kubernetes {
@@ -53,11 +53,11 @@ impl Kubernetes {
     pub fn open(config: KubernetesConfig) -> Self {
         let clock = config.clock.clone();
         let store = KubernetesStore {
-            leases: Leases::new(config.scope.clone(), &config.policy),
-            link: ConnectionManager::to(config.access.clone(), Arc::default()),
-            floor: KnownFloor::new(clock.clone()),
+            lease_mapper: LeaseMapper::new(config.scope.clone(), &config.policy),
+            connections: ConnectionManager::with_dialer(config.access.clone(), Arc::default()),
+            floor: CachedFloor::new(clock.clone()),
             server_clock: ServerClock::new(clock.clone()),
-            rights: check::Rights::default(),
+            permission_cache: check::PermissionCache::default(),
             config,
         };
         Self::new(store, clock)
@@ -66,8 +66,8 @@ impl Kubernetes {
 
 impl KubernetesStore {
     /// Returns the path of a record's Lease, relative to the namespace's Lease collection.
-    fn path(&self, name: &RecordName) -> String {
-        format!("/{}", self.leases.name(name))
+    fn lease_path(&self, name: &RecordName) -> String {
+        format!("/{}", self.lease_mapper.lease_name(name))
     }
 }
 
@@ -79,29 +79,31 @@ impl Store for KubernetesStore {
         self.config.budget.admit(&self.config.clock).await
     }
 
-    fn removal(&self, name: &RecordName) -> String {
+    fn removal_command(&self, name: &RecordName) -> String {
         format!(
             "kubectl delete lease -n {} {}",
             self.config.namespace,
-            self.leases.name(name)
+            self.lease_mapper.lease_name(name)
         )
     }
 
     async fn read(&self, name: &RecordName) -> Result<Option<StoredRecord>, BackendError> {
-        let lease = self.send(Operation::Get, &self.path(name), None).await?;
-        Ok(lease.map(lease::stored))
+        let lease = self
+            .send(ApiOperation::Get, &self.lease_path(name), None)
+            .await?;
+        Ok(lease.map(lease::extract_record))
     }
 
     async fn write(&self, write: ConditionalWrite<'_>) -> Result<WriteResult, BackendError> {
         let (operation, path) = match write.version {
-            None => (Operation::Create, String::new()),
-            Some(_) => (Operation::Update, self.path(write.name)),
+            None => (ApiOperation::Create, String::new()),
+            Some(_) => (ApiOperation::Update, self.lease_path(write.name)),
         };
-        let object = self.leases.object(&write, self.wall_clock_ms());
+        let object = self.lease_mapper.build_lease(&write, self.wall_clock_ms());
 
         let written = self.send(operation, &path, Some(object)).await?;
-        Ok(written.map_or(WriteResult::Changed, |lease| {
-            WriteResult::Done(lease::stored(lease).version)
+        Ok(written.map_or(WriteResult::Conflict, |lease| {
+            WriteResult::Applied(lease::extract_record(lease).version)
         }))
     }
 
@@ -113,13 +115,13 @@ impl Store for KubernetesStore {
         self.server_clock.unix_millis()
     }
 
-    async fn watch(&self, watcher: &impl Watcher) {
-        self.keep_watching(watcher).await;
+    async fn watch(&self, watcher: &impl StoreWatcher) {
+        self.watch_loop(watcher).await;
     }
 
     async fn list(&self, from: Option<String>) -> Result<RecordPage, BackendError> {
         self.admit().await?;
-        Ok(self.page(&self.leases.selector(), from).await?.0)
+        Ok(self.list_page(&self.lease_mapper.selector(), from).await?.0)
     }
 
     async fn delete(
@@ -131,7 +133,7 @@ impl Store for KubernetesStore {
             for (name, version) in records {
                 self.admit().await?;
                 let options = json!({"preconditions": lease::preconditions(&version)});
-                self.send::<Value>(Operation::Delete, &self.path(&name), Some(options))
+                self.send::<Value>(ApiOperation::Delete, &self.lease_path(&name), Some(options))
                     .await?;
             }
         }
@@ -143,11 +145,11 @@ impl Store for KubernetesStore {
     }
 
     fn disconnect(&self) {
-        self.link.disconnect();
+        self.connections.disconnect();
     }
 
     async fn check(&self) -> Result<Vec<Finding>, BackendError> {
-        let mut findings = self.findings().await?;
+        let mut findings = self.check_access().await?;
         findings.extend(self.server_clock.finding());
         Ok(findings)
     }

@@ -28,53 +28,53 @@ use tokio::sync::broadcast::{self, error::RecvError};
 use super::{ConditionalWrite, RecordName, RecordPage, Store, StoredRecord, WriteResult};
 use crate::{
     Scope,
-    cas::{CasBackend, store::Watcher},
+    cas::{CasBackend, store::StoreWatcher},
 };
 
 /// The maximum number of fenced keys in one scope.
 const MAX_FENCES: usize = 100_000;
 /// How many change notifications are buffered for a backend that lags behind.
-const BACKLOG: usize = 1_000;
+const CHANGE_BUFFER_SIZE: usize = 1_000;
 /// The number of records per page of a listing.
-const PAGE: usize = 1_000;
+const PAGE_SIZE: usize = 1_000;
 
 /// The state that all `memory` backends of a process share.
 pub struct MemoryStore {
     clock: Clock,
-    scopes: Mutex<HashMap<Scope, Arc<Records>>>,
+    scopes: Mutex<HashMap<Scope, Arc<SharedRecords>>>,
 }
 
 /// A backend for one scope of a [`MemoryStore`].
-pub type Memory = CasBackend<Local>;
+pub type Memory = CasBackend<ScopedMemoryStore>;
 
 /// The [`Store`] for one scope of a [`MemoryStore`].
-pub struct Local {
+pub struct ScopedMemoryStore {
     clock: Clock,
     /// The wall clock at `created_at`, in milliseconds since 1970.
     created_wall_ms: i64,
     created_at: Instant,
-    records: Arc<Records>,
+    records: Arc<SharedRecords>,
 }
 
 /// The records of one scope, which all its backends share.
-struct Records {
-    state: Mutex<Contents>,
+struct SharedRecords {
+    state: Mutex<ScopeState>,
     changes: broadcast::Sender<RecordName>,
 }
 
 #[derive(Default)]
-struct Contents {
-    records: BTreeMap<RecordName, Record>,
-    versions: u64,
-    fences: usize,
+struct ScopeState {
+    records: BTreeMap<RecordName, MemoryRecord>,
+    last_version: u64,
+    fence_count: usize,
     /// The highest token of all deleted records.
     floor: u64,
 }
 
-struct Record {
+struct MemoryRecord {
     value: Vec<u8>,
     version: u64,
-    written: Instant,
+    written_at: Instant,
 }
 
 impl MemoryStore {
@@ -92,16 +92,16 @@ impl MemoryStore {
     }
 
     /// Returns the raw records of one scope as a [`Store`], without the lock algorithm on top.
-    pub fn scoped(&self, scope: &Scope) -> Local {
+    pub fn scoped(&self, scope: &Scope) -> ScopedMemoryStore {
         let mut scopes = self.scopes.lock();
         let records = scopes.entry(scope.clone()).or_insert_with(|| {
-            Arc::new(Records {
+            Arc::new(SharedRecords {
                 state: Mutex::default(),
-                changes: broadcast::channel(BACKLOG).0,
+                changes: broadcast::channel(CHANGE_BUFFER_SIZE).0,
             })
         });
 
-        Local {
+        ScopedMemoryStore {
             clock: self.clock.clone(),
             created_wall_ms: self.clock.wall().unix_millis(),
             created_at: self.clock.now(),
@@ -110,31 +110,31 @@ impl MemoryStore {
     }
 }
 
-impl Contents {
+impl ScopeState {
     fn get(&self, name: &RecordName, now: Instant) -> Option<StoredRecord> {
         let record = self.records.get(name)?;
         Some(StoredRecord {
             value: record.value.clone(),
             version: RecordVersion(record.version.to_string().into()),
-            age: now.saturating_since(record.written),
+            age: now.saturating_since(record.written_at),
         })
     }
 
     fn remove(&mut self, name: &RecordName) {
         self.records.remove(name);
-        self.fences -= usize::from(matches!(name, RecordName::Fence(_)));
+        self.fence_count -= usize::from(matches!(name, RecordName::Fence(_)));
     }
 }
 
-impl Store for Local {
+impl Store for ScopedMemoryStore {
     const PROFILE: BackendProfile = BackendProfile::MEMORY;
     const IS_LOCAL: bool = true;
 
-    fn pace(&self) -> Duration {
+    fn queue_write_interval(&self) -> Duration {
         Duration::ZERO
     }
 
-    fn removal(&self, _: &RecordName) -> String {
+    fn removal_command(&self, _: &RecordName) -> String {
         "restart the sidecar".to_owned()
     }
 
@@ -142,19 +142,19 @@ impl Store for Local {
         Ok(self.records.state.lock().get(name, self.clock.now()))
     }
 
-    async fn write(&self, put: ConditionalWrite<'_>) -> Result<WriteResult, BackendError> {
+    async fn write(&self, write: ConditionalWrite<'_>) -> Result<WriteResult, BackendError> {
         let now = self.clock.now();
         let mut state = self.records.state.lock();
 
-        let current = state.get(put.name, now);
+        let current = state.get(write.name, now);
         // The floor matters only to a write that creates the record.
-        let has_floor = put.version.is_some() || put.floor == state.floor;
-        if current.as_ref().map(|stored| &stored.version) != put.version || !has_floor {
-            return Ok(WriteResult::Found(current));
+        let is_floor_current = write.version.is_some() || write.floor == state.floor;
+        if current.as_ref().map(|stored| &stored.version) != write.version || !is_floor_current {
+            return Ok(WriteResult::ConflictWith(current));
         }
 
-        let is_new_fence = current.is_none() && matches!(put.name, RecordName::Fence(_));
-        if is_new_fence && state.fences == MAX_FENCES {
+        let is_new_fence = current.is_none() && matches!(write.name, RecordName::Fence(_));
+        if is_new_fence && state.fence_count == MAX_FENCES {
             let message = "the memory backend cannot fence any more keys";
             return Err(BackendError::new(
                 ErrorCategory::Full,
@@ -163,30 +163,32 @@ impl Store for Local {
             ));
         }
 
-        state.fences += usize::from(is_new_fence);
-        state.versions += 1;
-        let version = state.versions;
+        state.fence_count += usize::from(is_new_fence);
+        state.last_version += 1;
+        let version = state.last_version;
 
         // Delete the record of a free, unmarked key right away instead of storing it.
-        let free = put.lock.filter(|lock| lock.claims.is_empty());
-        if let Some(unused) = free.filter(|lock| !lock.is_marked(self.wall_clock_ms())) {
+        let free = write.lock.filter(|lock| lock.claims.is_empty());
+        if let Some(unused) = free.filter(|lock| !lock.has_mark(self.wall_clock_ms())) {
             state.floor = state.floor.max(unused.token);
-            state.remove(put.name);
+            state.remove(write.name);
         } else {
-            let record = Record {
-                value: put.value,
+            let record = MemoryRecord {
+                value: write.value,
                 version,
-                written: now,
+                written_at: now,
             };
-            state.records.insert(put.name.clone(), record);
+            state.records.insert(write.name.clone(), record);
         }
         drop(state);
 
         // Skip the notification if there is only one receiver, which is this backend itself.
         if self.records.changes.receiver_count() > 1 {
-            let _ = self.records.changes.send(put.name.clone());
+            let _ = self.records.changes.send(write.name.clone());
         }
-        Ok(WriteResult::Done(RecordVersion(version.to_string().into())))
+        Ok(WriteResult::Applied(RecordVersion(
+            version.to_string().into(),
+        )))
     }
 
     async fn floor(&self) -> Result<u64, BackendError> {
@@ -203,31 +205,32 @@ impl Store for Local {
             .saturating_add(i64::try_from(elapsed_ms).unwrap_or(i64::MAX))
     }
 
-    async fn watch(&self, watcher: &impl Watcher) {
+    async fn watch(&self, watcher: &impl StoreWatcher) {
         let mut changes = self.records.changes.subscribe();
         loop {
             match changes.recv().await {
                 Ok(name) => {
                     let stored = self.records.state.lock().get(&name, self.clock.now());
-                    watcher.changed(&name, stored, self.wall_clock_ms());
+                    watcher.on_change(&name, stored, self.wall_clock_ms());
                 }
-                Err(RecvError::Lagged(_)) => watcher.forget(),
+                Err(RecvError::Lagged(_)) => watcher.on_watches_lost(),
                 // The sender lives as long as this store.
                 Err(RecvError::Closed) => return,
             }
         }
     }
 
-    async fn list(&self, from: Option<String>) -> Result<RecordPage, BackendError> {
+    async fn list(&self, cursor: Option<String>) -> Result<RecordPage, BackendError> {
         let now = self.clock.now();
         let state = self.records.state.lock();
 
-        let first = from.and_then(|from| from.parse().ok()).unwrap_or(0);
-        let names = state.records.keys().skip(first).take(PAGE);
+        let offset = cursor.and_then(|cursor| cursor.parse().ok()).unwrap_or(0);
+        let names = state.records.keys().skip(offset).take(PAGE_SIZE);
         let records = names.filter_map(|name| Some((name.clone(), state.get(name, now)?)));
         Ok(RecordPage {
             records: records.collect(),
-            next: (first + PAGE < state.records.len()).then(|| (first + PAGE).to_string()),
+            next_cursor: (offset + PAGE_SIZE < state.records.len())
+                .then(|| (offset + PAGE_SIZE).to_string()),
         })
     }
 

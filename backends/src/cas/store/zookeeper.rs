@@ -25,18 +25,18 @@ use crate::{
     cas::{
         CasBackend,
         server_clock::ServerClock,
-        store::{WatchCommand, Watcher},
+        store::{StoreWatcher, WatchCommand},
         watches,
     },
     connection::{
-        backoff::FilesVersion,
+        backoff::FingerprintSource,
         manager::{ConnectionManager, OpenConnection},
     },
 };
 use connection::Replies;
-use errors::Code;
-use session::{Ensemble, Root, SHARDS, Session};
-use wire::{Op, Reply};
+use errors::ErrorCode;
+use session::{SHARD_COUNT, ScopeNode, ZookeeperDialer, ZookeeperSession};
+use wire::{Op, OpReply};
 
 mod check;
 mod connection;
@@ -46,7 +46,7 @@ mod session;
 mod wire;
 
 /// The maximum number of records that background work reads or deletes at once.
-const BATCH: usize = 100;
+const BATCH_SIZE: usize = 100;
 
 /// The configuration of a [`Zookeeper`] backend.
 #[derive(Clone)]
@@ -61,7 +61,7 @@ pub struct ZookeeperConfig {
     pub tls: Option<ValueSource<Arc<rustls::ClientConfig>>>,
     /// Returns the version of the policy's secret files. While the server rejects the credentials
     /// or a certificate, a new version triggers an immediate reconnect.
-    pub files: FilesVersion,
+    pub files: FingerprintSource,
     /// The scope that separates the keys of this policy from those of others.
     pub scope: Scope,
     /// The minimum time for which the record of an unused key is kept.
@@ -75,7 +75,7 @@ pub type Zookeeper = CasBackend<ZookeeperStore>;
 
 /// Stores the records of one scope in a ZooKeeper ensemble.
 pub struct ZookeeperStore {
-    link: ConnectionManager<Ensemble>,
+    connections: ConnectionManager<ZookeeperDialer>,
     /// The records that are watched on the current connection, by path.
     watched: Mutex<HashMap<String, RecordName>>,
 }
@@ -98,13 +98,13 @@ impl Zookeeper {
         let scope_path = format!("{}/{scope}", config.chroot);
         let clock = config.clock.clone();
 
-        let dialer = Ensemble {
+        let dialer = ZookeeperDialer {
             config,
-            root: scope_path,
+            scope_path,
             server_clock: ServerClock::new(clock.clone()),
         };
         let store = ZookeeperStore {
-            link: ConnectionManager::to(dialer, Arc::default()),
+            connections: ConnectionManager::with_dialer(dialer, Arc::default()),
             watched: Mutex::default(),
         };
         Self::new(store, clock)
@@ -112,19 +112,17 @@ impl Zookeeper {
 }
 
 impl ZookeeperStore {
-    fn root(&self) -> String {
-        self.link.dial().root.clone()
+    fn scope_path(&self) -> String {
+        self.connections.dialer().scope_path.clone()
     }
 
     /// Returns the path of a record's node. The shard is the last character of the record's short
     /// name if that is a hex digit, and `0` otherwise.
-    fn path(&self, name: &RecordName) -> String {
-        let Ensemble {
-            config,
-            root: scope_path,
-            ..
-        } = self.link.dial();
-        let short_name = name.short(&config.scope);
+    fn record_path(&self, name: &RecordName) -> String {
+        let ZookeeperDialer {
+            config, scope_path, ..
+        } = self.connections.dialer();
+        let short_name = name.short_name(&config.scope);
         let shard = short_name.chars().last().filter(char::is_ascii_hexdigit);
         format!("{scope_path}/{}/{short_name}", shard.unwrap_or('0'))
     }
@@ -132,70 +130,70 @@ impl ZookeeperStore {
     /// Sends `ops` and waits for their replies. Fails if the connection breaks or stops responding.
     async fn call(
         &self,
-        session: &OpenConnection<Session>,
+        session: &OpenConnection<ZookeeperSession>,
         ops: Vec<Op>,
     ) -> Result<Replies, BackendError> {
         let result = self
-            .link
-            .answered(session, session.connection.call(ops))
+            .connections
+            .wait_for_response(session, session.connection.call(ops))
             .await;
-        result.unwrap_or_else(|| Err(errors::broken(&session.connection.server)))
+        result.unwrap_or_else(|| Err(errors::connection_lost(&session.connection.server)))
     }
 
     /// Reads a record, preceded in the same call by `first_op` on its path.
     async fn read_after(
         &self,
-        session: &OpenConnection<Session>,
+        session: &OpenConnection<ZookeeperSession>,
         first_op: fn(String) -> Op,
         name: &RecordName,
     ) -> Result<Option<StoredRecord>, BackendError> {
-        let scope_node = session.root();
-        let path = self.path(name);
+        let scope_node = session.scope_node();
+        let path = self.record_path(name);
 
         let ops = vec![first_op(path.clone()), Op::GetData(path.clone())];
-        session.stored(scope_node, &path, self.call(session, ops).await?.pop())
+        session.record_from_reply(scope_node, &path, self.call(session, ops).await?.pop())
     }
 
     /// Updates the session's copy of the scope's node from `reply`, and discards the connection if
     /// that fails.
-    fn note_root(
+    fn update_scope_node(
         &self,
-        session: &OpenConnection<Session>,
-        reply: Option<Result<Reply, Code>>,
-    ) -> Result<Root, BackendError> {
+        session: &OpenConnection<ZookeeperSession>,
+        reply: Option<Result<OpReply, ErrorCode>>,
+    ) -> Result<ScopeNode, BackendError> {
         // A new connection recreates a missing node, and logs in with the current password.
         session
-            .note_root(&self.root(), reply)
+            .update_scope_node(&self.scope_path(), reply)
             .inspect_err(|_| session.discard())
     }
 
     /// Reports changes to `watcher` until the connection closes. A ZooKeeper watch fires only once,
     /// so each read sets it again.
-    async fn watch_once(
+    async fn watch_session(
         &self,
-        watcher: &impl Watcher,
+        watcher: &impl StoreWatcher,
         failures: &mut u32,
     ) -> Result<(), BackendError> {
-        let session = &*self.link.connection().await?;
+        let session = &*self.connections.connection().await?;
         let mut changes = session.connection.changes.lock().await;
-        watcher.forget();
+        watcher.on_watches_lost();
 
         let watched = &self.watched;
         let mut reads = FuturesUnordered::new();
         let read = |name: RecordName| async move {
             let stored = self.read_after(session, Op::Watch, &name).await?;
-            watcher.changed(&name, stored, self.wall_clock_ms());
+            watcher.on_change(&name, stored, self.wall_clock_ms());
             Ok::<_, BackendError>(())
         };
 
         loop {
             tokio::select! {
-                command = watcher.next_watch(), if reads.len() < BATCH => match command {
-                    WatchCommand::Begin(name, _) => {
-                        watched.lock().insert(self.path(&name), name.clone());
+                command = watcher.next_command(), if reads.len() < BATCH_SIZE => match command {
+                    WatchCommand::Start(name, _) => {
+                        watched.lock().insert(self.record_path(&name), name.clone());
                         reads.push(read(name));
                     }
-                    WatchCommand::End(name) => drop(watched.lock().remove(&self.path(&name))),
+                    WatchCommand::Stop(name) => drop(watched.lock().remove(&self.record_path(&name))),
                 },
                 path = changes.recv() => match path {
                     Some(path) => reads.extend(watched.lock().get(&path).cloned().map(read)),
@@ -217,29 +215,29 @@ impl Store for ZookeeperStore {
     // flight.
     const MAX_CALLS: usize = 512;
 
-    fn note_ttl(&self, ttl: Duration) {
-        self.link.note(ttl);
+    fn record_ttl(&self, ttl: Duration) {
+        self.connections.record_ttl(ttl);
     }
 
     // A server sends a change notification before its response to any later write, such as a
     // heartbeat write.
-    fn misses_no_change(&self, name: &RecordName) -> bool {
-        self.watched.lock().contains_key(&self.path(name))
+    fn has_reliable_watch(&self, name: &RecordName) -> bool {
+        self.watched.lock().contains_key(&self.record_path(name))
     }
 
-    fn removal(&self, name: &RecordName) -> String {
-        format!("zkCli.sh delete {}", self.path(name))
+    fn removal_command(&self, name: &RecordName) -> String {
+        format!("zkCli.sh delete {}", self.record_path(name))
     }
 
     async fn read(&self, name: &RecordName) -> Result<Option<StoredRecord>, BackendError> {
-        let session = self.link.connection().await?;
+        let session = self.connections.connection().await?;
         self.read_after(&session, Op::Sync, name).await
     }
 
     async fn write(&self, write: ConditionalWrite<'_>) -> Result<WriteResult, BackendError> {
-        let session = self.link.connection().await?;
-        let scope_node = session.root();
-        let path = self.path(write.name);
+        let session = self.connections.connection().await?;
+        let scope_node = session.scope_node();
+        let path = self.record_path(write.name);
         let data = write.value;
 
         let node_version = write
@@ -258,19 +256,19 @@ impl Store for ZookeeperStore {
                 Op::Create {
                     path: path.clone(),
                     data,
-                    is_common: false,
+                    is_shared: false,
                 },
                 0,
             ),
             // The version is no longer valid, or the floor has risen.
-            _ => return Ok(WriteResult::Changed),
+            _ => return Ok(WriteResult::Conflict),
         };
 
         let check = Op::Check {
-            path: self.root(),
+            path: self.scope_path(),
             version: scope_node.version,
         };
-        let reads = || vec![Op::GetData(self.root()), Op::GetData(path.clone())];
+        let reads = || vec![Op::GetData(self.scope_path()), Op::GetData(path.clone())];
         let mut ops = vec![Op::Multi(vec![check, write_op])];
         if write.version.is_none() {
             // The record may exist although this process does not know of it, so read it in the
@@ -280,11 +278,15 @@ impl Store for ZookeeperStore {
 
         let mut replies = self.call(&session, ops).await?;
         match replies.remove(0) {
-            Ok(_) => return Ok(WriteResult::Done(session.version(scope_node, next_version))),
+            Ok(_) => {
+                return Ok(WriteResult::Applied(
+                    session.record_version(scope_node, next_version),
+                ));
+            }
             // The shard's node was deleted. A new connection recreates it.
-            Err(Code::NO_NODE) if write.version.is_none() => session.discard(),
+            Err(ErrorCode::NO_NODE) if write.version.is_none() => session.discard(),
             Err(code) if code.is_conflict() => {}
-            Err(code) => return Err(code.failure(&session.connection.server, &path)),
+            Err(code) => return Err(code.into_backend_error(&session.connection.server, &path)),
         }
 
         // The write conflicted, so return the record as it is now.
@@ -292,59 +294,68 @@ impl Store for ZookeeperStore {
             replies = self.call(&session, reads()).await?;
         }
         let record = replies.pop();
-        let scope_node = self.note_root(&session, replies.pop())?;
-        Ok(WriteResult::Found(
-            session.stored(scope_node, &path, record)?,
+        let scope_node = self.update_scope_node(&session, replies.pop())?;
+        Ok(WriteResult::ConflictWith(
+            session.record_from_reply(scope_node, &path, record)?,
         ))
     }
 
     async fn floor(&self) -> Result<u64, BackendError> {
-        Ok(self.link.connection().await?.root().floor)
+        Ok(self.connections.connection().await?.scope_node().floor)
     }
 
     fn wall_clock_ms(&self) -> i64 {
-        self.link.dial().server_clock.unix_millis()
+        self.connections.dialer().server_clock.unix_millis()
     }
 
-    async fn watch(&self, watcher: &impl Watcher) {
+    async fn watch(&self, watcher: &impl StoreWatcher) {
         let mut failures = 0;
         loop {
-            let result = self.watch_once(watcher, &mut failures).await;
+            let result = self.watch_session(watcher, &mut failures).await;
             self.watched.lock().clear();
-            watches::pause(&mut failures, result).await;
+            watches::wait_before_restart(&mut failures, result).await;
         }
     }
 
     async fn list(&self, from: Option<String>) -> Result<RecordPage, BackendError> {
-        let session = self.link.connection().await?;
+        let session = self.connections.connection().await?;
         // Each shard is one page.
         let shard: u32 = from.and_then(|from| from.parse().ok()).unwrap_or(0);
-        let shard_path = format!("{}/{shard:x}", self.root());
+        let shard_path = format!("{}/{shard:x}", self.scope_path());
 
-        let ops = vec![Op::Children(shard_path.clone()), Op::GetData(self.root())];
+        let ops = vec![
+            Op::GetChildren(shard_path.clone()),
+            Op::GetData(self.scope_path()),
+        ];
         let mut replies = self.call(&session, ops).await?;
-        let scope_node = self.note_root(&session, replies.pop())?;
+        let scope_node = self.update_scope_node(&session, replies.pop())?;
 
         let mut records = Vec::new();
-        if let Some(Ok(Reply::Children(children))) = replies.pop() {
-            for batch in children.chunks(BATCH) {
+        if let Some(Ok(OpReply::Children(children))) = replies.pop() {
+            for batch in children.chunks(BATCH_SIZE) {
                 let reads = batch
                     .iter()
                     .map(|child| Op::GetData(format!("{shard_path}/{child}")));
                 let replies = self.call(&session, reads.collect()).await?;
                 records.extend(batch.iter().zip(replies).filter_map(|(child, reply)| {
                     let stored = session
-                        .stored(scope_node, &shard_path, Some(reply))
+                        .record_from_reply(scope_node, &shard_path, Some(reply))
                         .ok()??;
-                    let name =
-                        RecordName::of_short(&self.link.dial().config.scope, child, &stored.value)?;
+                    let name = RecordName::from_short_name(
+                        &self.connections.dialer().config.scope,
+                        child,
+                        &stored.value,
+                    )?;
                     Some((name, stored))
                 }));
             }
         }
 
-        let next = (shard + 1 < SHARDS).then(|| (shard + 1).to_string());
-        Ok(RecordPage { records, next })
+        let next = (shard + 1 < SHARD_COUNT).then(|| (shard + 1).to_string());
+        Ok(RecordPage {
+            records,
+            next_cursor: next,
+        })
     }
 
     async fn delete(
@@ -352,21 +363,21 @@ impl Store for ZookeeperStore {
         records: Vec<(RecordName, RecordVersion)>,
         floor: u64,
     ) -> Result<(), BackendError> {
-        let session = self.link.connection().await?;
-        let scope_node = session.root();
+        let session = self.connections.connection().await?;
+        let scope_node = session.scope_node();
 
         // Each successful batch increments the version of the scope's node. The records' versions
         // stay valid as long as nothing else changes that node.
         let mut scope_version = scope_node.version;
-        for batch in records.chunks(BATCH) {
-            let data = FloorRecord::at(floor.max(scope_node.floor)).encode();
+        for batch in records.chunks(BATCH_SIZE) {
+            let data = FloorRecord::new(floor.max(scope_node.floor)).encode();
             let mut ops = vec![Op::SetData {
-                path: self.root(),
+                path: self.scope_path(),
                 data,
                 version: scope_version,
             }];
             ops.extend(batch.iter().filter_map(|(name, version)| {
-                let path = self.path(name);
+                let path = self.record_path(name);
                 let version = session.node_version(scope_node, version)?;
                 Some(Op::Delete { path, version })
             }));
@@ -378,15 +389,15 @@ impl Store for ZookeeperStore {
     }
 
     fn unused_after(&self) -> Duration {
-        self.link.dial().config.unused_after
+        self.connections.dialer().config.unused_after
     }
 
     fn disconnect(&self) {
-        self.link.disconnect();
+        self.connections.disconnect();
         self.watched.lock().clear();
     }
 
     async fn check(&self) -> Result<Vec<Finding>, BackendError> {
-        check::findings(self).await
+        check::check_ensemble(self).await
     }
 }

@@ -20,35 +20,35 @@ use tokio::{
     time::{Instant, sleep_until, timeout},
 };
 
-use super::world::{Process, Wire, World, random};
+use super::world::{SimulatedProcess, SimulatedStore, World, random};
 use crate::cas::CasBackend;
 
 /// A message from a caller to a slot.
-pub(super) enum Message {
+pub(super) enum SlotMessage {
     Event(SlotEvent),
     Acquire(NewWaiter, oneshot::Sender<Option<LeaseGrant>>),
     /// Queries the deadline of a lease. The reply is `None` if the lease is lost.
-    Look(LeaseRef, oneshot::Sender<Option<pawl_lock::Instant>>),
+    GetDeadline(LeaseRef, oneshot::Sender<Option<pawl_lock::Instant>>),
 }
 
-pub(super) struct Sidecar {
-    pub(super) process: Arc<Process>,
-    pub(super) backend: Arc<CasBackend<Wire>>,
-    slots: Slots,
+pub(super) struct SimulatedSidecar {
+    pub(super) process: Arc<SimulatedProcess>,
+    pub(super) backend: Arc<CasBackend<SimulatedStore>>,
+    slots: SlotSenders,
     _tasks: JoinSet<()>,
 }
 
-type Slots = Arc<Mutex<BTreeMap<Key, mpsc::UnboundedSender<Message>>>>;
+type SlotSenders = Arc<Mutex<BTreeMap<Key, mpsc::UnboundedSender<SlotMessage>>>>;
 
 /// Forwards the backend's events to the slots.
-struct Hints(Slots);
+struct EventForwarder(SlotSenders);
 
-impl EventHandler for Hints {
+impl EventHandler for EventForwarder {
     fn notify(&self, event: BackendEvent) {
         let slots = self.0.lock();
         let send = |key: &Key, event: SlotEvent| {
             if let Some(slot) = slots.get(key) {
-                let _ = slot.send(Message::Event(event));
+                let _ = slot.send(SlotMessage::Event(event));
             }
         };
 
@@ -80,25 +80,25 @@ impl EventHandler for Hints {
     }
 }
 
-impl Sidecar {
+impl SimulatedSidecar {
     pub(super) fn start(
         world: &Arc<World>,
-        process: Arc<Process>,
+        process: Arc<SimulatedProcess>,
         keys: &[Key],
-        terms: &SlotConfig,
+        config: &SlotConfig,
     ) -> Self {
-        let wire = Wire {
+        let store = SimulatedStore {
             world: Arc::clone(world),
             process: Arc::clone(&process),
         };
-        let mut backend = CasBackend::new(wire, process.clock());
+        let mut backend = CasBackend::new(store, process.clock());
         backend.cache.random = random;
         let backend = Arc::new(backend);
 
-        let slots = Slots::default();
+        let slots = SlotSenders::default();
         let mut tasks = JoinSet::new();
-        let hints = Arc::new(Hints(Arc::clone(&slots)));
-        tasks.spawn(Arc::clone(&backend).run(hints));
+        let forwarder = Arc::new(EventForwarder(Arc::clone(&slots)));
+        tasks.spawn(Arc::clone(&backend).run(forwarder));
 
         let id = random();
         for (number, key) in (1..).zip(keys) {
@@ -106,11 +106,11 @@ impl Sidecar {
             slots.lock().insert(key.clone(), slot);
             let slot = Slot::new(
                 key.clone(),
-                Arc::new(terms.clone()),
+                Arc::new(config.clone()),
                 HoldIdGenerator::new(id, number),
             );
             let backend = Arc::clone(&backend) as Arc<dyn Backend>;
-            tasks.spawn(serve(slot, Arc::clone(&process), backend, messages));
+            tasks.spawn(drive_slot(slot, Arc::clone(&process), backend, messages));
         }
 
         Self {
@@ -121,7 +121,7 @@ impl Sidecar {
         }
     }
 
-    pub(super) fn tell(&self, key: &Key, message: Message) {
+    pub(super) fn send(&self, key: &Key, message: SlotMessage) {
         if let Some(slot) = self.slots.lock().get(key) {
             let _ = slot.send(message);
         }
@@ -129,18 +129,18 @@ impl Sidecar {
 }
 
 /// Drives one slot: feeds it messages, responses and timer ticks, and executes its actions.
-async fn serve(
+async fn drive_slot(
     mut slot: Slot,
-    process: Arc<Process>,
+    process: Arc<SimulatedProcess>,
     backend: Arc<dyn Backend>,
-    mut messages: mpsc::UnboundedReceiver<Message>,
+    mut messages: mpsc::UnboundedReceiver<SlotMessage>,
 ) {
     let mut calls: FuturesUnordered<BoxFuture<'static, (CallId, CallResponse)>> =
         FuturesUnordered::new();
     let mut waiters: BTreeMap<WaiterId, oneshot::Sender<Option<LeaseGrant>>> = BTreeMap::new();
 
     loop {
-        let wake = slot.next_wake().map(|wake| process.truth(wake));
+        let wake = slot.next_wake().map(|wake| process.to_true_time(wake));
         let tick = async {
             match wake {
                 Some(wake) => {
@@ -150,18 +150,18 @@ async fn serve(
             }
         };
 
-        let mut look = None;
+        let mut deadline_query = None;
         let event = tokio::select! {
             biased;
             message = messages.recv() => match message {
                 None => return,
-                Some(Message::Event(event)) => event,
-                Some(Message::Acquire(acquire, answer)) => {
-                    waiters.insert(acquire.waiter, answer);
+                Some(SlotMessage::Event(event)) => event,
+                Some(SlotMessage::Acquire(acquire, reply)) => {
+                    waiters.insert(acquire.waiter, reply);
                     SlotEvent::Acquire(acquire)
                 }
-                Some(Message::Look(lease, answer)) => {
-                    look = Some((lease, answer));
+                Some(SlotMessage::GetDeadline(lease, reply)) => {
+                    deadline_query = Some((lease, reply));
                     SlotEvent::Touch(lease)
                 }
             },
@@ -169,18 +169,18 @@ async fn serve(
             () = tick => SlotEvent::Tick,
         };
 
-        process.thaw().await;
+        process.wait_until_running().await;
         let mut actions = Vec::new();
         slot.handle(process.now(), event, &mut actions);
 
-        if let Some((lease, answer)) = look {
+        if let Some((lease, reply)) = deadline_query {
             let view = slot.lease(process.now(), lease);
             let is_held = |state| matches!(state, LeaseState::Held | LeaseState::Uncertain);
             let view = view.filter(|view| is_held(view.state));
             if let Some(view) = &view {
                 slot.record_reported_expiry(lease, view.deadline);
             }
-            let _ = answer.send(view.map(|view| view.deadline.instant()));
+            let _ = reply.send(view.map(|view| view.deadline.instant()));
         }
 
         while let Some(action) = actions.pop() {
@@ -188,8 +188,8 @@ async fn serve(
                 SlotAction::Call { id, call, timeout } => {
                     let (backend, process) = (Arc::clone(&backend), Arc::clone(&process));
                     calls.push(Box::pin(async move {
-                        let response = make(&*backend, call, timeout).await;
-                        process.thaw().await;
+                        let response = execute_call(&*backend, call, timeout).await;
+                        process.wait_until_running().await;
                         (id, response)
                     }));
                 }
@@ -216,27 +216,27 @@ async fn serve(
 }
 
 /// Executes a backend call with a timeout.
-async fn make(backend: &dyn Backend, call: BackendCall, limit: Duration) -> CallResponse {
-    async fn within<T>(
+async fn execute_call(backend: &dyn Backend, call: BackendCall, limit: Duration) -> CallResponse {
+    async fn with_timeout<T>(
         limit: Duration,
         call: impl Future<Output = Result<T, BackendError>>,
     ) -> Result<T, BackendError> {
-        let late = |_| Err(BackendError::timeout());
-        timeout(limit, call).await.unwrap_or_else(late)
+        let timed_out = |_| Err(BackendError::timeout());
+        timeout(limit, call).await.unwrap_or_else(timed_out)
     }
 
     match call {
         BackendCall::Acquire(request) => {
-            CallResponse::Acquire(within(limit, backend.acquire(&request)).await)
+            CallResponse::Acquire(with_timeout(limit, backend.acquire(&request)).await)
         }
         BackendCall::Renew(request) => {
-            CallResponse::Renew(within(limit, backend.renew(&request)).await)
+            CallResponse::Renew(with_timeout(limit, backend.renew(&request)).await)
         }
         BackendCall::Release(request) => {
-            CallResponse::Release(within(limit, backend.release(&request)).await)
+            CallResponse::Release(with_timeout(limit, backend.release(&request)).await)
         }
         BackendCall::Abandon(request) => {
-            CallResponse::Abandon(within(limit, backend.abandon(&request)).await)
+            CallResponse::Abandon(with_timeout(limit, backend.abandon(&request)).await)
         }
     }
 }

@@ -22,25 +22,25 @@ use tokio::{
 };
 
 use crate::cas::store::{RecordName, StoredRecord, WriteResult};
-pub(super) use wire::Wire;
+pub(super) use store::SimulatedStore;
 
-mod wire;
+mod store;
 
 /// The maximum delay of a message, in milliseconds.
-const LATEST: u64 = 2_500;
+const MAX_DELAY_MS: u64 = 2_500;
 /// The suffix of a lock record that a newer version of the sidecar has written: an unknown field.
-const NEWER: &[u8] = br#","newer":true}"#;
+const NEWER_VERSION_SUFFIX: &[u8] = br#","newer":true}"#;
 
 /// How the store assigns versions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Versions {
+pub(super) enum VersionScheme {
     /// One counter for all records, as in etcd.
     Global,
     /// One counter per record. It restarts after a deletion, so each write also compares the total
     /// number of deletions.
-    Own,
+    PerRecord,
     /// A hash of the content, like the `ETag`s of S3.
-    Content,
+    ContentHash,
 }
 
 /// A safeguard that is deliberately removed, to show that the checks detect its absence.
@@ -54,7 +54,7 @@ pub(super) enum Flaw {
     /// A deletion does not raise the token floor.
     ForgetsFloor,
     /// A claim counts as unchanged from before it was first seen.
-    CountsFromBefore,
+    OverestimatesAge,
     /// A record is deleted although it was written since the sweep read it.
     DeletesAnyVersion,
     /// A heartbeat is stopped before its ttl has passed.
@@ -71,7 +71,7 @@ impl Flaw {
         (Self::TrustsWallClocks, 1),
         (Self::WritesAnyVersion, 1),
         (Self::ForgetsFloor, 1),
-        (Self::CountsFromBefore, 18),
+        (Self::OverestimatesAge, 18),
         (Self::DeletesAnyVersion, 19),
         (Self::StopsEarly, 18),
         (Self::StopsAnyVersion, 7),
@@ -84,7 +84,7 @@ thread_local! {
 }
 
 /// Reseeds this thread's random number generator.
-pub(super) fn seed(seed: u64) {
+pub(super) fn reseed(seed: u64) {
     RNG.with(|rng| *rng.borrow_mut() = StdRng::seed_from_u64(seed));
 }
 
@@ -109,23 +109,23 @@ pub(super) const fn millis(millis: u64) -> Duration {
 /// The store and the network of one simulation.
 pub(super) struct World {
     start: Instant,
-    versions: Versions,
+    version_scheme: VersionScheme,
     pub(super) flaw: Flaw,
     /// Whether messages are currently being lost, delayed or duplicated.
     pub(super) is_faulty: AtomicBool,
     /// Whether half of all messages are slow.
     is_slow: bool,
-    pub(super) pace: Mutex<Duration>,
+    pub(super) queue_write_interval: Mutex<Duration>,
     /// Whether a write has dropped the field that a newer version added.
     pub(super) has_lost_field: AtomicBool,
-    state: Mutex<State>,
+    state: Mutex<StoreState>,
     changes: broadcast::Sender<RecordName>,
     /// The messages in flight. They arrive even if their sender has given up.
     messages: Mutex<JoinSet<()>>,
 }
 
 #[derive(Default)]
-struct State {
+struct StoreState {
     writes: u64,
     /// The total size of all writes, including rejected ones.
     bytes: usize,
@@ -136,31 +136,31 @@ struct State {
 }
 
 /// A simulated process, with its own clocks and faults.
-pub(super) struct Process {
+pub(super) struct SimulatedProcess {
     pub(super) number: usize,
     start: Instant,
     /// Its boot clock at `start`, in nanoseconds.
-    base: u64,
+    boot_offset_ns: u64,
     /// The speed of its boot clock, where 100,000 is true time. Any two processes differ by at most
     /// 1 %.
-    rate: u64,
+    clock_rate: u64,
     /// How far its wall clock is ahead of the true time, in milliseconds.
-    skew: Mutex<i64>,
+    skew_ms: Mutex<i64>,
     frozen_until: Mutex<Instant>,
     pub(super) is_dead: AtomicBool,
     /// Until this instant, none of its messages arrive.
-    cut_until: Mutex<Instant>,
+    partitioned_until: Mutex<Instant>,
 }
 
 impl World {
-    pub(super) fn new(versions: Versions, flaw: Flaw, is_slow: bool) -> Arc<Self> {
+    pub(super) fn new(version_scheme: VersionScheme, flaw: Flaw, is_slow: bool) -> Arc<Self> {
         Arc::new(Self {
             start: Instant::now(),
-            versions,
+            version_scheme,
             flaw,
             is_faulty: AtomicBool::new(false),
             is_slow,
-            pace: Mutex::default(),
+            queue_write_interval: Mutex::default(),
             has_lost_field: AtomicBool::new(false),
             state: Mutex::default(),
             changes: broadcast::channel(100_000).0,
@@ -171,8 +171,8 @@ impl World {
     fn get(&self, name: &RecordName) -> Option<StoredRecord> {
         let state = self.state.lock();
         let (value, version) = state.records.get(name)?.clone();
-        let version = match self.versions {
-            Versions::Own => {
+        let version = match self.version_scheme {
+            VersionScheme::PerRecord => {
                 format!("{}/{version}", state.deletions)
             }
             _ => version.to_string(),
@@ -193,13 +193,13 @@ impl World {
 
     /// Takes a backup, and restores it after a delay. As on the real servers, a version is never
     /// reused for different content.
-    pub(super) async fn restore(&self, after: Duration) {
+    pub(super) async fn restore(&self, delay: Duration) {
         let backup = {
             let state = self.state.lock();
             (state.records.clone(), state.floor)
         };
 
-        sleep(after).await;
+        sleep(delay).await;
         let mut state = self.state.lock();
         let (records, floor) = backup;
         state.records = records;
@@ -217,7 +217,7 @@ impl World {
     }
 
     /// Returns the record of a key as a string, for failure messages.
-    pub(super) fn show(&self, key: &Key) -> String {
+    pub(super) fn describe_record(&self, key: &Key) -> String {
         let stored = self.get(&RecordName::Lock(key.clone()));
         stored.map_or_else(String::new, |stored| {
             String::from_utf8_lossy(&stored.value).into_owned()
@@ -234,7 +234,7 @@ impl World {
         floor: u64,
     ) -> WriteResult {
         let current = self.get(name);
-        let is_any = match self.flaw {
+        let ignores_version = match self.flaw {
             Flaw::WritesAnyVersion => matches!(name, RecordName::Lock(_)),
             Flaw::DeletesAnyVersion => value.is_none(),
             Flaw::StopsAnyVersion => value.as_ref().is_some_and(|value| {
@@ -242,37 +242,38 @@ impl World {
             }),
             _ => false,
         };
-        let is_same = current.as_ref().map(|stored| &stored.version) == version;
+        let is_same_version = current.as_ref().map(|stored| &stored.version) == version;
 
         let mut state = self.state.lock();
         state.bytes += value.as_ref().map_or(0, Vec::len);
-        if !(is_same || is_any) || state.floor != floor {
+        if !(is_same_version || ignores_version) || state.floor != floor {
             return if chance(50) {
-                WriteResult::Found(current)
+                WriteResult::ConflictWith(current)
             } else {
-                WriteResult::Changed
+                WriteResult::Conflict
             };
         }
 
         if let (Some(old), Some(new), Flaw::None | Flaw::DropsFields) =
             (&current, &value, self.flaw)
         {
-            let is_lost = old.value.ends_with(NEWER) && !new.ends_with(NEWER);
+            let is_lost =
+                old.value.ends_with(NEWER_VERSION_SUFFIX) && !new.ends_with(NEWER_VERSION_SUFFIX);
             self.has_lost_field.fetch_or(is_lost, Ordering::Relaxed);
         }
 
         state.writes += 1;
         state.deletions += u64::from(value.is_none());
-        let own = || {
+        let next_record_version = || {
             let version = current.as_ref().map(|stored| &stored.version.0);
             let number =
                 version.and_then(|version| version.rsplit('/').next()?.parse::<u64>().ok());
             number.map_or(0, |number| number + 1)
         };
-        let number = match self.versions {
-            Versions::Global => state.writes,
-            Versions::Own => own(),
-            Versions::Content => {
+        let number = match self.version_scheme {
+            VersionScheme::Global => state.writes,
+            VersionScheme::PerRecord => next_record_version(),
+            VersionScheme::ContentHash => {
                 let mut hasher = DefaultHasher::new();
                 value.hash(&mut hasher);
                 hasher.finish()
@@ -288,7 +289,7 @@ impl World {
         let _ = self.changes.send(name.clone());
         let written = self.get(name);
         let deleted = || RecordVersion("".into());
-        WriteResult::Done(written.map_or_else(deleted, |stored| stored.version))
+        WriteResult::Applied(written.map_or_else(deleted, |stored| stored.version))
     }
 
     fn is_faulty(&self) -> bool {
@@ -311,34 +312,35 @@ impl World {
         match between(0, 99) {
             0..80 => quick,
             80..95 => millis(between(5, 300)),
-            _ => millis(between(300, LATEST)),
+            _ => millis(between(300, MAX_DELAY_MS)),
         }
     }
 }
 
-impl Process {
+impl SimulatedProcess {
     pub(super) fn new(world: &World, number: usize) -> Arc<Self> {
         Arc::new(Self {
             number,
             start: world.start,
-            base: between(1, 1_000_000) * 1_000_000_000,
-            rate: between(99_500, 100_500),
-            skew: Mutex::default(),
+            boot_offset_ns: between(1, 1_000_000) * 1_000_000_000,
+            clock_rate: between(99_500, 100_500),
+            skew_ms: Mutex::default(),
             frozen_until: Mutex::new(Instant::now()),
             is_dead: AtomicBool::new(false),
-            cut_until: Mutex::new(Instant::now()),
+            partitioned_until: Mutex::new(Instant::now()),
         })
     }
 
     pub(super) fn now(&self) -> BootInstant {
-        let passed = u64::try_from(self.start.elapsed().as_nanos()).unwrap();
-        BootInstant::from_nanos(self.base + passed / 100_000 * self.rate)
+        let elapsed_ns = u64::try_from(self.start.elapsed().as_nanos()).unwrap();
+        BootInstant::from_nanos(self.boot_offset_ns + elapsed_ns / 100_000 * self.clock_rate)
     }
 
     /// Converts an instant on this process's boot clock to true time.
-    pub(super) fn truth(&self, at: BootInstant) -> Instant {
-        let passed = at.as_nanos().saturating_sub(self.base) / self.rate * 100_000;
-        self.start + Duration::from_nanos(passed)
+    pub(super) fn to_true_time(&self, at: BootInstant) -> Instant {
+        let elapsed_ns =
+            at.as_nanos().saturating_sub(self.boot_offset_ns) / self.clock_rate * 100_000;
+        self.start + Duration::from_nanos(elapsed_ns)
     }
 
     pub(super) fn clock(self: &Arc<Self>) -> Clock {
@@ -348,24 +350,24 @@ impl Process {
 
     /// Sets the process's wall clock `skew_ms` ahead of the true time.
     pub(super) fn set_wall_clock(&self, skew_ms: i64) {
-        *self.skew.lock() = skew_ms;
+        *self.skew_ms.lock() = skew_ms;
     }
 
-    pub(super) fn freeze(&self, time: Duration) {
+    pub(super) fn freeze(&self, duration: Duration) {
         let mut until = self.frozen_until.lock();
-        *until = (*until).max(Instant::now() + time);
+        *until = (*until).max(Instant::now() + duration);
     }
 
-    pub(super) fn cut_off(&self, time: Duration) {
-        *self.cut_until.lock() = Instant::now() + time;
+    pub(super) fn partition(&self, duration: Duration) {
+        *self.partitioned_until.lock() = Instant::now() + duration;
     }
 
-    fn is_cut(&self) -> bool {
-        *self.cut_until.lock() > Instant::now()
+    fn is_partitioned(&self) -> bool {
+        *self.partitioned_until.lock() > Instant::now()
     }
 
     /// Waits while the process is frozen. Never returns if it is dead.
-    pub(super) async fn thaw(&self) {
+    pub(super) async fn wait_until_running(&self) {
         loop {
             if self.is_dead.load(Ordering::Relaxed) {
                 std::future::pending::<()>().await;

@@ -19,60 +19,64 @@ use crate::connection::{backoff, response_timeout, response_timeout::ResponseTim
 /// connection.
 pub struct OpenConnection<C> {
     connection: Arc<C>,
-    made: Instant,
+    opened_at: Instant,
     /// Cancelled when the connection closes or is known to be unusable.
-    ended: CancellationToken,
+    closed: CancellationToken,
     /// Cancelled when new calls must stop using the connection, because it has closed or gone
     /// silent.
     pub(super) discarded: CancellationToken,
     /// Cancelled when calls have gone without a response for too long.
     pub(super) silent: CancellationToken,
-    calls: Mutex<Unanswered>,
+    pending: Mutex<PendingCalls>,
 }
 
 #[derive(Default)]
-struct Unanswered {
+struct PendingCalls {
     /// The number of calls that are waiting for a response.
-    awaited: u32,
+    count: u32,
     /// Since when a response has been outstanding. Cancelling a call does not reset it, so silence
     /// is detected even if every caller gives up early.
-    since: Option<Instant>,
+    waiting_since: Option<Instant>,
 }
 
 /// Counts a call as pending until it is dropped.
-struct Awaited<'a>(&'a Mutex<Unanswered>);
+struct PendingCallGuard<'a>(&'a Mutex<PendingCalls>);
 
 impl<C> OpenConnection<C> {
     /// Wraps a connection that cancels `closed` when it closes.
-    pub(crate) fn new(connection: C, ended: CancellationToken) -> Self {
-        Self::of(Arc::new(connection), Instant::now(), ended)
+    pub(crate) fn new(connection: C, closed: CancellationToken) -> Self {
+        Self::from_parts(Arc::new(connection), Instant::now(), closed)
     }
 
-    fn of(connection: Arc<C>, made: Instant, ended: CancellationToken) -> Self {
+    fn from_parts(connection: Arc<C>, opened_at: Instant, closed: CancellationToken) -> Self {
         Self {
             connection,
-            made,
-            discarded: ended.child_token(),
-            ended,
+            opened_at,
+            discarded: closed.child_token(),
+            closed,
             silent: CancellationToken::new(),
-            calls: Mutex::default(),
+            pending: Mutex::default(),
         }
     }
 
     /// Returns a fresh handle to the same connection, to put it back into use after it proved to be
     /// merely slow.
-    pub(super) fn again(&self) -> Self {
-        Self::of(Arc::clone(&self.connection), self.made, self.ended.clone())
+    pub(super) fn revive(&self) -> Self {
+        Self::from_parts(
+            Arc::clone(&self.connection),
+            self.opened_at,
+            self.closed.clone(),
+        )
     }
 
     /// Returns whether the connection was discarded only because it went silent.
     pub(super) fn is_slow(&self) -> bool {
-        self.silent.is_cancelled() && !self.ended.is_cancelled()
+        self.silent.is_cancelled() && !self.closed.is_cancelled()
     }
 
     /// Returns the time since the connection was opened.
     pub(crate) fn age(&self) -> Duration {
-        self.made.elapsed()
+        self.opened_at.elapsed()
     }
 
     /// Returns whether new calls may use the connection.
@@ -82,13 +86,13 @@ impl<C> OpenConnection<C> {
 
     /// Stops new calls from using the connection. Calls in flight continue.
     pub(crate) fn discard(&self) {
-        self.ended.cancel();
+        self.closed.cancel();
     }
 
     /// Returns a guard that discards the connection when it is dropped, unless it is disarmed
     /// first.
     pub(crate) fn discard_on_drop(&self) -> DropGuard {
-        self.ended.clone().drop_guard()
+        self.closed.clone().drop_guard()
     }
 
     /// Waits until the connection is discarded. Cancel safe.
@@ -98,25 +102,25 @@ impl<C> OpenConnection<C> {
 
     /// Waits for the response to a call, and tracks how long it is outstanding. A single task
     /// monitors all calls, so no call needs a timer of its own.
-    pub(crate) async fn awaits<T>(&self, answer: impl Future<Output = T>) -> T {
-        let awaited = Awaited::new(&self.calls);
-        let answer = answer.await;
-        drop(awaited);
-        self.heard();
-        answer
+    pub(crate) async fn track_response<T>(&self, response: impl Future<Output = T>) -> T {
+        let guard = PendingCallGuard::new(&self.pending);
+        let response = response.await;
+        drop(guard);
+        self.record_activity();
+        response
     }
 
     /// Records that data has arrived, so the connection is not silent.
-    pub(crate) fn heard(&self) {
-        let mut calls = self.calls.lock();
-        calls.since = (calls.awaited > 0).then(Instant::now);
+    pub(crate) fn record_activity(&self) {
+        let mut pending = self.pending.lock();
+        pending.waiting_since = (pending.count > 0).then(Instant::now);
     }
 
     /// Returns the delay before the next connection, so that a server that closes every connection
     /// immediately is not flooded with new ones.
-    pub(super) fn pause(&self) -> Duration {
-        if self.age() < backoff::LAST && !self.silent.is_cancelled() {
-            backoff::after_short_life()
+    pub(super) fn reconnect_delay(&self) -> Duration {
+        if self.age() < backoff::MAX_DELAY && !self.silent.is_cancelled() {
+            backoff::delay_after_short_connection()
         } else {
             Duration::ZERO
         }
@@ -124,39 +128,39 @@ impl<C> OpenConnection<C> {
 
     /// Returns how long pending calls have waited without anything arriving, or zero if there are
     /// none.
-    fn silence(&self) -> Duration {
-        let calls = self.calls.lock();
-        let since = calls.since.filter(|_| calls.awaited > 0);
+    fn silent_for(&self) -> Duration {
+        let pending = self.pending.lock();
+        let since = pending.waiting_since.filter(|_| pending.count > 0);
         since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     /// Discards the connection when it goes silent. Returns after that, or once the connection has
     /// been dropped.
-    pub(super) async fn watch(open: Weak<Self>, patience: &ResponseTimeout) {
-        let mut pause = response_timeout::SHORTEST;
+    pub(super) async fn monitor_silence(connection: Weak<Self>, timeout: &ResponseTimeout) {
+        let mut next_check_in = response_timeout::MIN_TIMEOUT;
         loop {
-            sleep(pause).await;
-            let Some(open) = open.upgrade() else {
+            sleep(next_check_in).await;
+            let Some(connection) = connection.upgrade() else {
                 return;
             };
 
-            let limit = patience.get(Instant::now());
+            let limit = timeout.current(Instant::now());
             // On a busy machine the response may have arrived without being read yet, so let the
             // reading tasks run first.
             for _ in 0..4 {
-                if open.silence() >= limit {
+                if connection.silent_for() >= limit {
                     yield_now().await;
                 }
             }
-            if open.silence() >= limit {
-                patience.ran_out(Instant::now());
-                open.silent.cancel();
-                return open.discarded.cancel();
+            if connection.silent_for() >= limit {
+                timeout.record_silence(Instant::now());
+                connection.silent.cancel();
+                return connection.discarded.cancel();
             }
 
-            pause = limit
-                .saturating_sub(open.silence())
-                .min(response_timeout::SHORTEST);
+            next_check_in = limit
+                .saturating_sub(connection.silent_for())
+                .min(response_timeout::MIN_TIMEOUT);
         }
     }
 }
@@ -169,17 +173,17 @@ impl<C> Deref for OpenConnection<C> {
     }
 }
 
-impl<'a> Awaited<'a> {
-    fn new(calls: &'a Mutex<Unanswered>) -> Self {
-        let mut unanswered = calls.lock();
-        unanswered.awaited += 1;
-        unanswered.since.get_or_insert_with(Instant::now);
+impl<'a> PendingCallGuard<'a> {
+    fn new(calls: &'a Mutex<PendingCalls>) -> Self {
+        let mut pending = calls.lock();
+        pending.count += 1;
+        pending.waiting_since.get_or_insert_with(Instant::now);
         Self(calls)
     }
 }
 
-impl Drop for Awaited<'_> {
+impl Drop for PendingCallGuard<'_> {
     fn drop(&mut self) {
-        self.0.lock().awaited -= 1;
+        self.0.lock().count -= 1;
     }
 }

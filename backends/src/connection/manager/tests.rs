@@ -6,15 +6,15 @@ use super::*;
 
 /// A fake cluster with two members. Each connection is just the sequence number of its dial.
 #[derive(Default)]
-struct Cluster {
+struct FakeCluster {
     dials: AtomicU32,
     is_down: AtomicBool,
 }
 
-impl Dialer for Cluster {
+impl Dialer for FakeCluster {
     type Connection = u32;
 
-    fn members(&self) -> usize {
+    fn member_count(&self) -> usize {
         2
     }
 
@@ -32,8 +32,8 @@ impl Dialer for Cluster {
     }
 }
 
-fn link() -> ConnectionManager<Cluster> {
-    ConnectionManager::to(Cluster::default(), Arc::default())
+fn new_manager() -> ConnectionManager<FakeCluster> {
+    ConnectionManager::with_dialer(FakeCluster::default(), Arc::default())
 }
 
 fn error(category: ErrorCategory, outcome: CallOutcome) -> BackendError {
@@ -41,10 +41,10 @@ fn error(category: ErrorCategory, outcome: CallOutcome) -> BackendError {
 }
 
 #[tokio::test(start_paused = true)]
-async fn callers_share_an_attempt_that_outlives_them() {
-    let manager = link();
-    let impatient = timeout(Duration::from_millis(1), manager.connection());
-    assert!(impatient.await.is_err());
+async fn callers_share_a_connection_attempt_that_outlives_them() {
+    let manager = new_manager();
+    let cancelled = timeout(Duration::from_millis(1), manager.connection());
+    assert!(cancelled.await.is_err());
 
     let (one, other) = tokio::join!(manager.connection(), manager.connection());
     assert_eq!((**one.unwrap(), **other.unwrap()), (0, 0));
@@ -55,9 +55,9 @@ async fn callers_share_an_attempt_that_outlives_them() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_that_is_down_gets_few_attempts() {
-    let manager = link();
-    manager.dial().is_down.store(true, Ordering::Relaxed);
+async fn connection_attempts_back_off_while_the_server_is_down() {
+    let manager = new_manager();
+    manager.dialer().is_down.store(true, Ordering::Relaxed);
 
     let start = Instant::now();
     while start.elapsed() < Duration::from_mins(1) {
@@ -66,24 +66,28 @@ async fn a_server_that_is_down_gets_few_attempts() {
         sleep(Duration::from_millis(1)).await;
     }
 
-    let dials = manager.dial().dials.load(Ordering::Relaxed);
+    let dials = manager.dialer().dials.load(Ordering::Relaxed);
     assert!((120..400).contains(&dials), "{dials}");
 
-    manager.dial().is_down.store(false, Ordering::Relaxed);
-    assert!(timeout(backoff::LAST * 2, manager.opened()).await.is_ok());
+    manager.dialer().is_down.store(false, Ordering::Relaxed);
+    assert!(
+        timeout(backoff::MAX_DELAY * 2, manager.wait_until_connected())
+            .await
+            .is_ok()
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_call_on_a_silent_connection_is_repeated_in_a_sixth_of_the_ttl() {
-    let manager = link();
-    manager.note(Duration::from_secs(3));
+    let manager = new_manager();
+    manager.record_ttl(Duration::from_secs(3));
     let start = Instant::now();
 
-    let call = manager.call(|open| async move {
-        if **open == 0 {
-            open.awaits(pending::<()>()).await;
+    let call = manager.call(|connection| async move {
+        if **connection == 0 {
+            connection.track_response(pending::<()>()).await;
         }
-        Ok(**open)
+        Ok(**connection)
     });
     let result = call.await.unwrap();
 
@@ -93,53 +97,60 @@ async fn a_call_on_a_silent_connection_is_repeated_in_a_sixth_of_the_ttl() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn silence_is_found_also_if_each_call_gives_up_early() {
-    let manager = link();
-    let open = manager.connection().await.unwrap();
+async fn silence_is_detected_even_if_every_call_gives_up_early() {
+    let manager = new_manager();
+    let connection = manager.connection().await.unwrap();
 
     for _ in 0..20 {
-        let call = open.awaits(pending::<()>());
+        let call = connection.track_response(pending::<()>());
         assert!(timeout(Duration::from_millis(100), call).await.is_err());
     }
 
-    assert!(!open.is_in_use());
+    assert!(!connection.is_in_use());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_connection_is_used_again_while_no_other_can_be_made() {
-    let manager = link();
-    let open = manager.connection().await.unwrap();
-    manager.dial().is_down.store(true, Ordering::Relaxed);
+async fn a_slow_connection_is_reused_while_no_other_can_be_opened() {
+    let manager = new_manager();
+    let connection = manager.connection().await.unwrap();
+    manager.dialer().is_down.store(true, Ordering::Relaxed);
 
-    open.awaits(sleep(Duration::from_secs(2))).await;
-    assert!(!open.is_in_use());
+    connection
+        .track_response(sleep(Duration::from_secs(2)))
+        .await;
+    assert!(!connection.is_in_use());
 
     assert_eq!(**manager.connection().await.unwrap(), 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_connection_without_calls_is_not_silent() {
-    let manager = link();
-    let open = manager.connection().await.unwrap();
+    let manager = new_manager();
+    let connection = manager.connection().await.unwrap();
 
-    open.awaits(sleep(Duration::from_millis(900))).await;
+    connection
+        .track_response(sleep(Duration::from_millis(900)))
+        .await;
     sleep(Duration::from_mins(1)).await;
 
-    assert!(open.is_in_use());
+    assert!(connection.is_in_use());
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_outcome_is_unknown_if_that_of_either_call_is() {
+async fn a_repeated_call_has_an_unknown_outcome_if_either_copy_has() {
     use CallOutcome::{NotApplied, Unknown};
     for (outcomes, expected) in [
         ([NotApplied, Unknown], Unknown),
         ([Unknown, NotApplied], Unknown),
         ([NotApplied, NotApplied], NotApplied),
     ] {
-        let manager = link();
-        let call = manager.call(|open| async move {
-            open.discard();
-            Err::<(), _>(error(ErrorCategory::Unavailable, outcomes[**open as usize]))
+        let manager = new_manager();
+        let call = manager.call(|connection| async move {
+            connection.discard();
+            Err::<(), _>(error(
+                ErrorCategory::Unavailable,
+                outcomes[**connection as usize],
+            ))
         });
 
         assert_eq!(call.await.err().unwrap().outcome(), expected);

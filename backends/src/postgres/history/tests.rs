@@ -1,14 +1,14 @@
 use super::*;
 
-const PRIMARY: Member = Member {
-    system: 7,
+const PRIMARY: ClusterMember = ClusterMember {
+    system_id: 7,
     timeline: 1,
     started_us: 100,
     is_writable: true,
 };
 
-fn standby(timeline: i64) -> Member {
-    Member {
+fn standby(timeline: i64) -> ClusterMember {
+    ClusterMember {
         timeline,
         started_us: 200,
         is_writable: false,
@@ -17,8 +17,8 @@ fn standby(timeline: i64) -> Member {
 }
 
 /// Returns a writable server that is distinct from [`PRIMARY`].
-fn promoted(timeline: i64) -> Member {
-    Member {
+fn promoted(timeline: i64) -> ClusterMember {
+    ClusterMember {
         is_writable: true,
         ..standby(timeline)
     }
@@ -34,13 +34,13 @@ fn the_writable_server_on_the_newest_timeline_is_the_primary() {
         // A former primary that was restarted.
         (vec![PRIMARY, promoted(2)], Ok(1)),
         (vec![promoted(2), PRIMARY], Ok(0)),
-        (vec![PRIMARY, promoted(1)], Err(Refusal::TwoPrimaries)),
-        (vec![standby(1)], Err(Refusal::NoPrimary)),
-        (vec![], Err(Refusal::NoPrimary)),
+        (vec![PRIMARY, promoted(1)], Err(ClusterError::TwoPrimaries)),
+        (vec![standby(1)], Err(ClusterError::NoPrimary)),
+        (vec![], Err(ClusterError::NoPrimary)),
         // The standby follows a primary that is not in the URL, or is unreachable.
         (
             vec![PRIMARY, standby(2)],
-            Err(Refusal::Replaced {
+            Err(ClusterError::PrimaryReplaced {
                 timeline: 1,
                 newest: 2,
             }),
@@ -51,21 +51,24 @@ fn the_writable_server_on_the_newest_timeline_is_the_primary() {
 }
 
 #[test]
-fn a_server_of_another_cluster_is_refused() {
-    let foreign = Member {
-        system: 8,
+fn a_server_from_a_different_cluster_is_refused() {
+    let foreign = ClusterMember {
+        system_id: 8,
         ..promoted(9)
     };
     let mut seen = None;
 
     assert_eq!(
         find_primary(&mut seen, &[PRIMARY, foreign]),
-        Err(Refusal::Mixed)
+        Err(ClusterError::MixedClusters)
     );
     assert_eq!(find_primary(&mut seen, &[PRIMARY]), Ok(0));
 
     // It is refused even while the servers of the known cluster are unreachable.
-    assert_eq!(find_primary(&mut seen, &[foreign]), Err(Refusal::Mixed));
+    assert_eq!(
+        find_primary(&mut seen, &[foreign]),
+        Err(ClusterError::MixedClusters)
+    );
 }
 
 #[test]
@@ -73,7 +76,7 @@ fn a_former_primary_is_refused_while_the_new_one_is_down() {
     let mut seen = None;
     assert_eq!(find_primary(&mut seen, &[PRIMARY, promoted(2)]), Ok(1));
 
-    let replaced = Refusal::Replaced {
+    let replaced = ClusterError::PrimaryReplaced {
         timeline: 1,
         newest: 2,
     };

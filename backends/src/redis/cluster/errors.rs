@@ -10,27 +10,27 @@ use pawl_lock::{
 use redis::RedisError;
 
 /// A node's response to a call for a hash slot that it cannot serve.
-pub(super) enum Redirect {
+pub(super) enum ClusterRedirect {
     /// The node with this address now serves the slot.
     Moved(String),
     /// The slot is being migrated to another node.
-    Moving,
+    Migrating,
 }
 
 /// Returns the redirect that caused an error, if any.
-pub(super) fn redirect(error: &BackendError) -> Option<Redirect> {
+pub(super) fn parse_redirect(error: &BackendError) -> Option<ClusterRedirect> {
     let error = error.source()?.downcast_ref::<RedisError>()?;
     match error.code()? {
         "MOVED" => error
             .redirect_node()
-            .map(|(address, _)| Redirect::Moved(address.to_owned())),
-        "ASK" | "TRYAGAIN" => Some(Redirect::Moving),
+            .map(|(address, _)| ClusterRedirect::Moved(address.to_owned())),
+        "ASK" | "TRYAGAIN" => Some(ClusterRedirect::Migrating),
         _ => None,
     }
 }
 
 /// Turns an error of `CLUSTER SLOTS` into a configuration error if its cause is known.
-pub(super) fn refused(error: BackendError, address: &str) -> BackendError {
+pub(super) fn explain_slots_error(error: BackendError, address: &str) -> BackendError {
     let source = error
         .source()
         .and_then(|source| source.downcast_ref::<RedisError>());

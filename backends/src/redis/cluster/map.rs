@@ -4,37 +4,37 @@ use std::collections::HashMap;
 
 use redis::Value;
 
-use crate::redis::slot::SLOTS;
+use crate::redis::hash_slot::SLOT_COUNT;
 
 /// Inclusive ranges of hash slots, each with the address of the primary that serves it.
-pub(super) type Ranges = Vec<((u16, u16), String)>;
+pub(super) type SlotRanges = Vec<((u16, u16), String)>;
 
 /// Maps each hash slot to the node that serves it.
-pub(super) struct Map<T> {
+pub(super) struct HashSlotMap<T> {
     /// For each slot, the index of its owner in `indexed_nodes`, if known.
     owners: Vec<Option<u16>>,
     /// A node that has lost all its slots stays here until the map is replaced.
-    numbered: Vec<T>,
+    indexed_nodes: Vec<T>,
     nodes: HashMap<String, T>,
 }
 
-impl<T> Default for Map<T> {
+impl<T> Default for HashSlotMap<T> {
     fn default() -> Self {
         Self {
             owners: Vec::new(),
-            numbered: Vec::new(),
+            indexed_nodes: Vec::new(),
             nodes: HashMap::new(),
         }
     }
 }
 
-impl<T: Clone> Map<T> {
-    /// Builds a map from a `CLUSTER SLOTS` response. `nodes` should contain every address in
+impl<T: Clone> HashSlotMap<T> {
+    /// Builds a map from a `CLUSTER SLOT_COUNT` response. `nodes` should contain every address in
     /// `ranges`.
-    pub(super) fn new(ranges: &Ranges, nodes: HashMap<String, T>) -> Self {
+    pub(super) fn new(ranges: &SlotRanges, nodes: HashMap<String, T>) -> Self {
         let mut map = Self {
-            owners: vec![None; SLOTS.into()],
-            numbered: Vec::new(),
+            owners: vec![None; SLOT_COUNT.into()],
+            indexed_nodes: Vec::new(),
             nodes,
         };
 
@@ -43,10 +43,10 @@ impl<T: Clone> Map<T> {
                 continue;
             };
 
-            let number = u16::try_from(map.numbered.len()).ok();
-            map.numbered.push(node.clone());
+            let index = u16::try_from(map.indexed_nodes.len()).ok();
+            map.indexed_nodes.push(node.clone());
             for slot in *from..=*to {
-                map.owners[usize::from(slot)] = number;
+                map.owners[usize::from(slot)] = index;
             }
         }
 
@@ -60,37 +60,37 @@ impl<T: Clone> Map<T> {
 
     /// Returns the node that serves a slot, if it is known.
     pub(super) fn owner(&self, slot: u16) -> Option<T> {
-        let number = (*self.owners.get(usize::from(slot))?)?;
-        self.numbered.get(usize::from(number)).cloned()
+        let index = (*self.owners.get(usize::from(slot))?)?;
+        self.indexed_nodes.get(usize::from(index)).cloned()
     }
 
     /// Assigns one slot to another node.
     pub(super) fn assign(&mut self, slot: u16, address: &str, node: T) {
         if self.owners.is_empty() {
-            self.owners = vec![None; SLOTS.into()];
+            self.owners = vec![None; SLOT_COUNT.into()];
         }
 
-        let number = u16::try_from(self.numbered.len()).ok();
+        let index = u16::try_from(self.indexed_nodes.len()).ok();
         // If the index overflows, the slot has no owner, and the next call refreshes the whole map.
-        self.owners[usize::from(slot)] = number;
-        self.numbered.push(node.clone());
+        self.owners[usize::from(slot)] = index;
+        self.indexed_nodes.push(node.clone());
         self.nodes.insert(address.to_owned(), node);
     }
 }
 
-/// Parses the response to `CLUSTER SLOTS`. A node that does not know its own address reports no
-/// host, so the host of `queried_address` is used instead.
-pub(super) fn read(answer: &Value, asked: &str) -> Option<Ranges> {
-    let Value::Array(ranges) = answer else {
+/// Parses the response to `CLUSTER SLOT_COUNT`. A node that does not know its own address reports
+/// no host, so the host of `queried_address` is used instead.
+pub(super) fn parse_slot_ranges(response: &Value, queried_address: &str) -> Option<SlotRanges> {
+    let Value::Array(ranges) = response else {
         return None;
     };
     ranges
         .iter()
-        .map(|range| read_range(range, asked))
+        .map(|range| parse_slot_range(range, queried_address))
         .collect()
 }
 
-fn read_range(range: &Value, asked: &str) -> Option<((u16, u16), String)> {
+fn parse_slot_range(range: &Value, queried_address: &str) -> Option<((u16, u16), String)> {
     let Value::Array(range) = range else {
         return None;
     };
@@ -109,38 +109,38 @@ fn read_range(range: &Value, asked: &str) -> Option<((u16, u16), String)> {
         _ => return None,
     };
     let host = match host {
-        "" | "?" => asked.rsplit_once(':')?.0.to_owned(),
+        "" | "?" => queried_address.rsplit_once(':')?.0.to_owned(),
         host if host.contains(':') => format!("[{host}]"),
         host => host.to_owned(),
     };
 
-    (from <= to && to < SLOTS).then(|| ((from, to), format!("{host}:{port}")))
+    (from <= to && to < SLOT_COUNT).then(|| ((from, to), format!("{host}:{port}")))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn text(text: &str) -> Value {
+    fn bulk_string(text: &str) -> Value {
         Value::BulkString(text.as_bytes().to_vec())
     }
 
     fn range(from: i64, to: i64, host: Value, port: i64) -> Value {
-        let primary = Value::Array(vec![host, Value::Int(port), text("id")]);
+        let primary = Value::Array(vec![host, Value::Int(port), bulk_string("id")]);
         Value::Array(vec![Value::Int(from), Value::Int(to), primary])
     }
 
     #[test]
-    fn the_map_is_read_and_changed() {
-        let answer = Value::Array(vec![
-            range(0, 99, text("10.0.0.1"), 6379),
-            range(100, 16383, text("::1"), 6380),
+    fn map_is_parsed_and_a_slot_is_reassigned() {
+        let response = Value::Array(vec![
+            range(0, 99, bulk_string("10.0.0.1"), 6379),
+            range(100, 16383, bulk_string("::1"), 6380),
         ]);
-        let ranges = read(&answer, "seed:1").unwrap();
+        let ranges = parse_slot_ranges(&response, "seed:1").unwrap();
         let nodes = ranges
             .iter()
             .map(|(_, address)| (address.clone(), address.clone()));
-        let mut map = Map::new(&ranges, nodes.collect());
+        let mut map = HashSlotMap::new(&ranges, nodes.collect());
 
         assert_eq!(map.owner(99).unwrap(), "10.0.0.1:6379");
         assert_eq!(map.owner(100).unwrap(), "[::1]:6380");
@@ -150,17 +150,20 @@ mod tests {
         assert_eq!(map.owner(98).unwrap(), "10.0.0.1:6379");
         assert_eq!(map.nodes().len(), 3);
 
-        assert_eq!(Map::<String>::default().owner(5), None);
+        assert_eq!(HashSlotMap::<String>::default().owner(5), None);
     }
 
     #[test]
-    fn a_node_without_an_address_is_the_one_that_was_asked() {
-        for unknown in [text(""), text("?"), Value::Nil] {
-            let answer = Value::Array(vec![range(0, 16383, unknown, 7000)]);
-            assert_eq!(read(&answer, "seed:1").unwrap()[0].1, "seed:7000");
+    fn missing_host_defaults_to_the_queried_node() {
+        for unknown in [bulk_string(""), bulk_string("?"), Value::Nil] {
+            let response = Value::Array(vec![range(0, 16383, unknown, 7000)]);
+            assert_eq!(
+                parse_slot_ranges(&response, "seed:1").unwrap()[0].1,
+                "seed:7000"
+            );
         }
 
-        let beyond = Value::Array(vec![range(0, 16384, text("a"), 1)]);
-        assert_eq!(read(&beyond, "seed:1"), None);
+        let out_of_range = Value::Array(vec![range(0, 16384, bulk_string("a"), 1)]);
+        assert_eq!(parse_slot_ranges(&out_of_range, "seed:1"), None);
     }
 }

@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
-use pawl_kit::tls::tls_reason_in;
+use pawl_kit::tls::find_tls_reason;
 use pawl_lock::backend::{CallOutcome, ErrorCategory};
 use redis::{
     AsyncConnectionConfig, Cmd, ErrorKind, ProtocolVersion, PushInfo, PushKind,
@@ -21,17 +21,18 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Address, Endpoint, Kind, Notice, ServerInfo, Socket, Subscription, TlsSource,
-    live::{is_forbidden, read_info},
+    ChannelSubscription, RedisEndpoint, RedisSocket, ServerAddress, ServerInfo, ServerKind,
+    SubscriptionEvent, TlsSource,
+    established::{is_forbidden, parse_info},
 };
 use crate::{
     batcher::Batcher,
-    redis::errors::{COMMANDS, Failure, unknown_command},
+    redis::errors::{REQUIRED_COMMANDS, RedisBackendError, unknown_command},
 };
 
 /// How long data may stay unacknowledged before TCP closes the connection. This bounds how late an
 /// abandoned call can arrive.
-const UNACKNOWLEDGED_AFTER: Duration = Duration::from_secs(10);
+const TCP_USER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a connection must be idle before TCP sends the first keepalive probe.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(10);
 /// The time between two keepalive probes.
@@ -39,97 +40,99 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(3);
 /// How many keepalive probes may go unanswered before TCP closes the connection.
 const KEEPALIVE_PROBES: u32 = 3;
 /// How many commands can be queued for the socket before callers have to wait.
-const QUEUE: usize = 256;
+const COMMAND_QUEUE_SIZE: usize = 256;
 /// How long a port may take to reveal whether it speaks TLS.
-const LISTEN: Duration = Duration::from_millis(500);
+const TLS_DETECTION_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Connects with RESP3, and falls back to RESP2 if the server does not support it. A RESP2
 /// connection cannot receive the subscription's messages.
 ///
 /// `endpoint` must be the server itself, not a primary to be looked up at Sentinels. `closed` is
 /// cancelled when the connection closes.
-pub(super) async fn reach(
-    endpoint: &Endpoint,
-    subscription: Option<&Subscription>,
-    left: &CancellationToken,
-) -> Result<Socket, Failure> {
-    match connect_by(endpoint, subscription, ProtocolVersion::RESP3, left).await {
-        Err(Refused::Resp3) => connect_by(endpoint, None, ProtocolVersion::RESP2, left)
-            .await
-            .map(|mut connection| {
-                connection.can_hear = subscription.is_none();
-                connection
-            }),
+pub(super) async fn connect(
+    endpoint: &RedisEndpoint,
+    subscription: Option<&ChannelSubscription>,
+    closed: &CancellationToken,
+) -> Result<RedisSocket, RedisBackendError> {
+    match connect_with_protocol(endpoint, subscription, ProtocolVersion::RESP3, closed).await {
+        Err(DialError::Resp3Unsupported) => {
+            connect_with_protocol(endpoint, None, ProtocolVersion::RESP2, closed)
+                .await
+                .map(|mut connection| {
+                    connection.receives_hints = subscription.is_none();
+                    connection
+                })
+        }
         connected => connected,
     }
-    .map_err(|refused| match refused {
-        Refused::Failure(failure) => failure,
-        Refused::Resp3 => Failure::no_command("HELLO"),
+    .map_err(|error| match error {
+        DialError::Failed(failure) => failure,
+        DialError::Resp3Unsupported => RedisBackendError::missing_command("HELLO"),
     })
 }
 
 /// The reason why dialing with one protocol version failed.
-enum Refused {
-    Failure(Failure),
+enum DialError {
+    Failed(RedisBackendError),
     /// The server does not support `HELLO` or RESP3. Either it is a proxy, or an administrator has
     /// renamed the command.
-    Resp3,
+    Resp3Unsupported,
 }
 
-impl From<Failure> for Refused {
-    fn from(failure: Failure) -> Self {
-        Self::Failure(failure)
+impl From<RedisBackendError> for DialError {
+    fn from(failure: RedisBackendError) -> Self {
+        Self::Failed(failure)
     }
 }
 
-async fn connect_by(
-    endpoint: &Endpoint,
-    subscription: Option<&Subscription>,
+async fn connect_with_protocol(
+    endpoint: &RedisEndpoint,
+    subscription: Option<&ChannelSubscription>,
     protocol: ProtocolVersion,
-    left: &CancellationToken,
-) -> Result<Socket, Refused> {
-    let unreachable = |error| unreachable(endpoint, &error);
+    closed: &CancellationToken,
+) -> Result<RedisSocket, DialError> {
+    let to_dial_error = |error| unreachable_error(endpoint, &error);
     let address = match &endpoint.address {
-        Address::Tcp { host, port } => (host.as_str(), *port),
-        Address::Unix(path) => {
-            let stream = UnixStream::connect(path).await.map_err(unreachable)?;
-            return greet(endpoint, subscription, protocol, left, stream).await;
+        ServerAddress::Tcp { host, port } => (host.as_str(), *port),
+        ServerAddress::Unix(path) => {
+            let stream = UnixStream::connect(path).await.map_err(to_dial_error)?;
+            return redis_handshake(endpoint, subscription, protocol, closed, stream).await;
         }
-        Address::Primary(_) => {
-            return Err(unreachable(std::io::ErrorKind::AddrNotAvailable.into()).into());
+        ServerAddress::SentinelPrimary(_) => {
+            return Err(to_dial_error(std::io::ErrorKind::AddrNotAvailable.into()).into());
         }
     };
 
-    let stream = TcpStream::connect(address).await.map_err(unreachable)?;
-    set_options(&stream).map_err(|error| unreachable(error.into()))?;
+    let stream = TcpStream::connect(address).await.map_err(to_dial_error)?;
+    set_tcp_options(&stream).map_err(|error| to_dial_error(error.into()))?;
 
     if let Some(tls) = &endpoint.tls {
-        let stream = encrypt(endpoint, tls, address, stream).await?;
-        return greet(endpoint, subscription, protocol, left, stream).await;
+        let stream = tls_handshake(endpoint, tls, address, stream).await?;
+        return redis_handshake(endpoint, subscription, protocol, closed, stream).await;
     }
 
     // If the plain-text handshake fails, check whether the server expects TLS, for a clearer error.
-    match greet(endpoint, subscription, protocol, left, stream).await {
-        Err(Refused::Failure(failure))
+    match redis_handshake(endpoint, subscription, protocol, closed, stream).await {
+        Err(DialError::Failed(failure))
             if matches!(
                 failure.category,
                 ErrorCategory::Connection | ErrorCategory::Protocol
             ) && speaks_tls(address).await =>
         {
-            Err(Failure::tls(&endpoint.name(), "tls_expected").into())
+            Err(RedisBackendError::tls(&endpoint.name(), "tls_expected").into())
         }
-        greeted => greeted,
+        result => result,
     }
 }
 
-fn unreachable(endpoint: &Endpoint, error: &std::io::Error) -> Failure {
+fn unreachable_error(endpoint: &RedisEndpoint, error: &std::io::Error) -> RedisBackendError {
     let name = endpoint.name();
     // The error kind has the clearer message, but a failed DNS lookup has no specific kind.
     let reason = match error.raw_os_error() {
         Some(_) => error.kind().to_string(),
         None => error.to_string(),
     };
-    Failure::new(
+    RedisBackendError::new(
         ErrorCategory::Connection,
         CallOutcome::NotApplied,
         format!("the Redis server {name} cannot be reached: {reason}"),
@@ -137,49 +140,54 @@ fn unreachable(endpoint: &Endpoint, error: &std::io::Error) -> Failure {
 }
 
 /// Performs the TLS handshake, and diagnoses the cause if it fails.
-async fn encrypt(
-    endpoint: &Endpoint,
+async fn tls_handshake(
+    endpoint: &RedisEndpoint,
     tls: &TlsSource,
     address: (&str, u16),
     stream: TcpStream,
-) -> Result<TlsStream<TcpStream>, Failure> {
+) -> Result<TlsStream<TcpStream>, RedisBackendError> {
     let name = rustls::pki_types::ServerName::try_from(address.0.to_owned())
-        .map_err(|_| Failure::tls(&endpoint.name(), "name_mismatch"))?;
+        .map_err(|_| RedisBackendError::tls(&endpoint.name(), "name_mismatch"))?;
 
     let handshake = async {
         let stream = TlsConnector::from(tls.get()?).connect(name, stream).await;
-        Ok::<_, Failure>(match stream {
-            Ok(stream) => knock(stream).await,
+        Ok::<_, RedisBackendError>(match stream {
+            Ok(stream) => check_client_cert_accepted(stream).await,
             Err(error) => Err(error),
         })
     };
 
     // A plain-text server may wait for a line break that the handshake never sends. Time out early
     // enough to diagnose that.
-    let shaken = timeout(endpoint.connect_timeout * 2 / 3, handshake).await;
-    let error = match shaken {
-        Ok(shaken) => match shaken? {
+    let result = timeout(endpoint.connect_timeout * 2 / 3, handshake).await;
+    let error = match result {
+        Ok(result) => match result? {
             Ok(stream) => return Ok(stream),
             Err(error) => error,
         },
         Err(_) => std::io::ErrorKind::TimedOut.into(),
     };
 
-    Err(match tls_reason_in(&error) {
-        Some(reason) => Failure::tls(&endpoint.name(), reason),
-        None if speaks_plainly(address).await => Failure::tls(&endpoint.name(), "not_tls"),
-        None => unreachable(endpoint, &error),
+    Err(match find_tls_reason(&error) {
+        Some(reason) => RedisBackendError::tls(&endpoint.name(), reason),
+        None if speaks_plain_text(address).await => {
+            RedisBackendError::tls(&endpoint.name(), "not_tls")
+        }
+        None => unreachable_error(endpoint, &error),
     })
 }
 
 /// Returns whether a port responds in plain text, to improve an error message. Sends no secrets.
-async fn speaks_plainly(address: (&str, u16)) -> bool {
-    let ask = async {
+async fn speaks_plain_text(address: (&str, u16)) -> bool {
+    let ping = async {
         let mut stream = TcpStream::connect(address).await?;
         stream.write_all(b"PING\r\n").await?;
         stream.read_u8().await
     };
-    matches!(timeout(LISTEN, ask).await, Ok(Ok(b'+' | b'-')))
+    matches!(
+        timeout(TLS_DETECTION_TIMEOUT, ping).await,
+        Ok(Ok(b'+' | b'-'))
+    )
 }
 
 /// Returns whether a port responds to a TLS handshake, to improve an error message. Trusts no
@@ -197,15 +205,15 @@ async fn speaks_tls(address: (&str, u16)) -> bool {
         return false;
     };
 
-    let ask = async {
+    let handshake = async {
         let stream = TcpStream::connect(address).await?;
         let connector = TlsConnector::from(Arc::new(config));
         connector.connect(name, stream).await.map(drop)
     };
 
-    match timeout(LISTEN, ask).await {
+    match timeout(TLS_DETECTION_TIMEOUT, handshake).await {
         Ok(Ok(())) => true,
-        Ok(Err(error)) => tls_reason_in(&error).is_some_and(|reason| reason != "not_tls"),
+        Ok(Err(error)) => find_tls_reason(&error).is_some_and(|reason| reason != "not_tls"),
         Err(_) => false,
     }
 }
@@ -215,7 +223,9 @@ async fn speaks_tls(address: (&str, u16)) -> bool {
 /// With TLS 1.3, a server rejects a certificate only after the handshake, by sending an alert and
 /// closing the connection. The driver would fail on a write before it read the alert, so this
 /// function reads it.
-async fn knock<S: AsyncRead + AsyncWrite + Unpin>(mut stream: S) -> std::io::Result<S> {
+async fn check_client_cert_accepted<S: AsyncRead + AsyncWrite + Unpin>(
+    mut stream: S,
+) -> std::io::Result<S> {
     let written = async {
         stream.write_all(b"PING\r\n").await?;
         stream.flush().await
@@ -227,14 +237,14 @@ async fn knock<S: AsyncRead + AsyncWrite + Unpin>(mut stream: S) -> std::io::Res
         match stream.read_u8().await {
             Ok(b'\n') => return Ok(stream),
             Ok(_) => {}
-            Err(error) if tls_reason_in(&error).is_some() => return Err(error),
+            Err(error) if find_tls_reason(&error).is_some() => return Err(error),
             Err(error) => return Err(written.err().unwrap_or(error)),
         }
     }
 }
 
-fn set_options(stream: &TcpStream) -> rustix::io::Result<()> {
-    let millis = u32::try_from(UNACKNOWLEDGED_AFTER.as_millis()).unwrap_or(u32::MAX);
+fn set_tcp_options(stream: &TcpStream) -> rustix::io::Result<()> {
+    let millis = u32::try_from(TCP_USER_TIMEOUT.as_millis()).unwrap_or(u32::MAX);
 
     sockopt::set_tcp_nodelay(stream, true)?;
     sockopt::set_socket_keepalive(stream, true)?;
@@ -245,50 +255,54 @@ fn set_options(stream: &TcpStream) -> rustix::io::Result<()> {
 }
 
 /// Logs in, reads the server's properties, and subscribes.
-async fn greet<S>(
-    endpoint: &Endpoint,
-    subscription: Option<&Subscription>,
+async fn redis_handshake<S>(
+    endpoint: &RedisEndpoint,
+    subscription: Option<&ChannelSubscription>,
     protocol: ProtocolVersion,
-    left: &CancellationToken,
+    closed: &CancellationToken,
     stream: S,
-) -> Result<Socket, Refused>
+) -> Result<RedisSocket, DialError>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let server_name = endpoint.name();
-    let failed = |error: RedisError| Refused::from(Failure::of_connect(&server_name, &error));
+    let to_dial_error =
+        |error: RedisError| DialError::from(RedisBackendError::from_connect(&server_name, &error));
 
     let mut config = AsyncConnectionConfig::new()
         .set_connection_timeout(None)
         .set_response_timeout(None)
-        .set_pipeline_buffer_size(QUEUE);
+        .set_pipeline_buffer_size(COMMAND_QUEUE_SIZE);
     if let Some(subscription) = subscription {
         let notify = Arc::clone(&subscription.notify);
         config = config.set_push_sender(move |push: PushInfo| {
             if let (PushKind::Message, [_, Value::BulkString(message)]) = (&push.kind, &*push.data)
             {
-                notify(Notice::Message(message));
+                notify(SubscriptionEvent::Message(message));
             }
             Ok::<(), redis::aio::SendError>(())
         });
     }
 
-    let (mut commands, driver) =
-        MultiplexedConnection::new_with_config(&identity(endpoint, protocol)?, stream, config)
-            .await
-            .map_err(|error| {
-                if protocol == ProtocolVersion::RESP3 && is_resp3_unknown(&error) {
-                    Refused::Resp3
-                } else {
-                    failed(error)
-                }
-            })?;
+    let (mut commands, driver) = MultiplexedConnection::new_with_config(
+        &login_settings(endpoint, protocol)?,
+        stream,
+        config,
+    )
+    .await
+    .map_err(|error| {
+        if protocol == ProtocolVersion::RESP3 && is_resp3_unsupported(&error) {
+            DialError::Resp3Unsupported
+        } else {
+            to_dial_error(error)
+        }
+    })?;
 
-    let mut running = JoinSet::new();
-    let left = left.clone();
-    running.spawn(async move {
+    let mut driver_task = JoinSet::new();
+    let closed = closed.clone();
+    driver_task.spawn(async move {
         driver.await;
-        left.cancel();
+        closed.cancel();
     });
 
     // The client name helps administrators read `CLIENT LIST`. It is optional, because the ACL may
@@ -296,116 +310,127 @@ where
     let set_name_connection = commands.clone();
     let mut set_name = Cmd::new();
     set_name.arg("CLIENT").arg("SETNAME").arg("pawl");
-    let learned = async {
+    let server_info = async {
         match endpoint.kind {
-            Kind::Standalone | Kind::ClusterNode => learn(&commands).await,
-            Kind::Sentinel => Ok((ServerInfo::default(), None)),
+            ServerKind::Standalone | ServerKind::ClusterNode => fetch_server_info(&commands).await,
+            ServerKind::Sentinel => Ok((ServerInfo::default(), None)),
         }
     };
-    let (set_name_result, server) = futures::join!(send(set_name_connection, &set_name), learned);
+    let (set_name_result, server) =
+        futures::join!(send(set_name_connection, &set_name), server_info);
     if let Err(error) = set_name_result
         && !is_forbidden(&error)
     {
-        return Err(failed(error));
+        return Err(to_dial_error(error));
     }
 
-    let (server, missing) = server.map_err(failed)?;
-    if let Some(failure) = unusable(endpoint, &server, missing) {
+    let (server, missing) = server.map_err(to_dial_error)?;
+    if let Some(failure) = incompatibility_error(endpoint, &server, missing) {
         return Err(failure.into());
     }
 
-    let can_hear = match subscription {
+    let receives_hints = match subscription {
         None => true,
         Some(subscription) => match commands.subscribe(&subscription.channel).await {
             Ok(()) => true,
             Err(error) if is_forbidden(&error) => false,
-            Err(error) => return Err(failed(error)),
+            Err(error) => return Err(to_dial_error(error)),
         },
     };
 
-    Ok(Socket {
+    Ok(RedisSocket {
         commands,
         server_name,
-        first_uptime: server.uptime,
-        server: ArcSwap::from_pointee(server),
-        can_hear,
-        waits: Batcher::in_turns(usize::MAX),
-        _driver: running,
+        initial_uptime: server.uptime,
+        server_info: ArcSwap::from_pointee(server),
+        receives_hints,
+        wait_batcher: Batcher::serial(usize::MAX),
+        _driver: driver_task,
     })
 }
 
 /// Returns an error if the server is of an unexpected kind, is too old, or lacks a required
 /// command.
-fn unusable(endpoint: &Endpoint, server: &ServerInfo, missing: Option<&str>) -> Option<Failure> {
+fn incompatibility_error(
+    endpoint: &RedisEndpoint,
+    server: &ServerInfo,
+    missing: Option<&str>,
+) -> Option<RedisBackendError> {
     let name = endpoint.name();
     match (endpoint.kind, server.kind) {
-        (_, Kind::Sentinel) => return Some(Failure::is_sentinel(&name)),
-        (Kind::Standalone, Kind::ClusterNode) => return Some(Failure::is_cluster_node(&name)),
+        (_, ServerKind::Sentinel) => return Some(RedisBackendError::unexpected_sentinel(&name)),
+        (ServerKind::Standalone, ServerKind::ClusterNode) => {
+            return Some(RedisBackendError::unexpected_cluster_node(&name));
+        }
         _ => {}
     }
 
     // The version is (0, 0) if the server does not report it.
     if server.version < (7, 0) && server.version != (0, 0) {
-        return Some(Failure::too_old(&name));
+        return Some(RedisBackendError::unsupported_version(&name));
     }
-    missing.map(Failure::no_command)
+    missing.map(RedisBackendError::missing_command)
 }
 
 /// Returns whether an error means that RESP3 is unsupported. Servers and proxies report this in
 /// different ways.
-fn is_resp3_unknown(error: &RedisError) -> bool {
+fn is_resp3_unsupported(error: &RedisError) -> bool {
     error.kind() == ErrorKind::RESP3NotSupported
         || error.code() == Some("NOPROTO")
         || unknown_command(error) == Some("HELLO")
 }
 
 /// Builds the driver's login settings: the protocol version, the database and the credentials.
-fn identity(
-    endpoint: &Endpoint,
+fn login_settings(
+    endpoint: &RedisEndpoint,
     protocol: ProtocolVersion,
-) -> Result<RedisConnectionInfo, Failure> {
-    let mut identity = RedisConnectionInfo::default()
+) -> Result<RedisConnectionInfo, RedisBackendError> {
+    let mut settings = RedisConnectionInfo::default()
         .set_protocol(protocol)
         .set_db(endpoint.database)
         .set_skip_set_lib_name();
 
     let credentials = endpoint.credentials.get()?;
     if let Some(password) = credentials.password {
-        identity = identity
+        settings = settings
             .set_username(credentials.username.as_deref().unwrap_or("default"))
             .set_password(password.expose());
     }
-    Ok(identity)
+    Ok(settings)
 }
 
 /// Returns the server's properties, and the first required command that it lacks, if any.
 /// Properties that the ACL hides keep their default values.
-async fn learn(
+async fn fetch_server_info(
     commands: &MultiplexedConnection,
 ) -> Result<(ServerInfo, Option<&'static str>), RedisError> {
     let mut info = Cmd::new();
     info.arg("INFO");
-    let mut known = Cmd::new();
-    known.arg("COMMAND").arg("INFO").arg(&COMMANDS[..]);
-    let (info, known) = futures::join!(
+    let mut command_info = Cmd::new();
+    command_info
+        .arg("COMMAND")
+        .arg("INFO")
+        .arg(&REQUIRED_COMMANDS[..]);
+    let (info, command_info) = futures::join!(
         send(commands.clone(), &info),
-        send(commands.clone(), &known)
+        send(commands.clone(), &command_info)
     );
 
     let server = match info {
-        Ok(info) => read_info(&info),
+        Ok(info) => parse_info(&info),
         Err(error) if is_forbidden(&error) => ServerInfo::default(),
         Err(error) => return Err(error),
     };
 
-    let is_served = |value: &Value| matches!(value, Value::Array(command) if !command.is_empty());
-    let Ok(Value::Array(known)) = known else {
+    let is_supported =
+        |value: &Value| matches!(value, Value::Array(command) if !command.is_empty());
+    let Ok(Value::Array(command_info)) = command_info else {
         return Ok((server, None));
     };
-    let missing = COMMANDS
+    let missing = REQUIRED_COMMANDS
         .iter()
-        .zip(&known)
-        .find_map(|(command, served)| (!is_served(served)).then_some(*command));
+        .zip(&command_info)
+        .find_map(|(command, description)| (!is_supported(description)).then_some(*command));
     Ok((server, missing))
 }
 

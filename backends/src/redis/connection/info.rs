@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::Kind;
+use super::ServerKind;
 
 /// The server properties that `INFO` reports.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -11,7 +11,7 @@ pub struct ServerInfo {
     /// own version in another field.
     pub version: (u32, u32),
     /// The eviction policy (`maxmemory-policy`), or `None` if the server does not report it.
-    pub eviction: Option<String>,
+    pub eviction_policy: Option<String>,
     /// Whether the server is a replica, and so accepts no writes.
     pub is_replica: bool,
     /// The number of connected replicas, or `None` if the server does not report it.
@@ -22,7 +22,7 @@ pub struct ServerInfo {
     /// How long the server has been running, in whole seconds. Zero if it does not report that.
     pub uptime: Duration,
     /// The kind of server, or [`ServerKind::Standalone`] if it does not report one.
-    pub kind: Kind,
+    pub kind: ServerKind,
     /// Whether the server is still loading its data.
     pub is_loading: bool,
 }
@@ -37,10 +37,10 @@ impl ServerInfo {
             };
 
             match name {
-                "redis_version" => server.version = version(value),
-                "maxmemory_policy" => server.eviction = Some(value.to_owned()),
+                "redis_version" => server.version = parse_version(value),
+                "maxmemory_policy" => server.eviction_policy = Some(value.to_owned()),
                 "role" => server.is_replica = value == "slave",
-                "redis_mode" | "server_mode" => server.kind = kind(value),
+                "redis_mode" | "server_mode" => server.kind = parse_kind(value),
                 "connected_slaves" => server.replicas = value.parse().ok(),
                 // This line is only present if `min-replicas-to-write` is not 0.
                 "min_slaves_good_slaves" => server.needs_replicas = true,
@@ -56,15 +56,15 @@ impl ServerInfo {
     }
 }
 
-fn kind(mode: &str) -> Kind {
+fn parse_kind(mode: &str) -> ServerKind {
     match mode {
-        "cluster" => Kind::ClusterNode,
-        "sentinel" => Kind::Sentinel,
-        _ => Kind::Standalone,
+        "cluster" => ServerKind::ClusterNode,
+        "sentinel" => ServerKind::Sentinel,
+        _ => ServerKind::Standalone,
     }
 }
 
-fn version(text: &str) -> (u32, u32) {
+fn parse_version(text: &str) -> (u32, u32) {
     let mut parts = text.split('.').map(|part| part.parse().unwrap_or(0));
     (parts.next().unwrap_or(0), parts.next().unwrap_or(0))
 }
@@ -78,12 +78,12 @@ mod tests {
                         # Persistence\r\nloading:0\r\n";
 
     #[test]
-    fn info_is_read() {
+    fn info_response_is_parsed() {
         let server = ServerInfo {
             version: (7, 0),
-            eviction: Some("noeviction".to_owned()),
+            eviction_policy: Some("noeviction".to_owned()),
             is_replica: false,
-            kind: Kind::Standalone,
+            kind: ServerKind::Standalone,
             replicas: Some(2),
             needs_replicas: false,
             uptime: Duration::from_secs(77),
@@ -98,9 +98,9 @@ mod tests {
         assert!(ServerInfo::parse("role:slave").is_replica);
 
         for (mode, kind) in [
-            ("standalone", Kind::Standalone),
-            ("cluster", Kind::ClusterNode),
-            ("sentinel", Kind::Sentinel),
+            ("standalone", ServerKind::Standalone),
+            ("cluster", ServerKind::ClusterNode),
+            ("sentinel", ServerKind::Sentinel),
         ] {
             assert_eq!(ServerInfo::parse(&format!("redis_mode:{mode}")).kind, kind);
         }

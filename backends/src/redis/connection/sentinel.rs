@@ -31,57 +31,58 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Address, CredentialsSource, Endpoint, Kind, Socket, Subscription, TlsSource, dial::reach,
+    ChannelSubscription, CredentialsSource, RedisEndpoint, RedisSocket, ServerAddress, ServerKind,
+    TlsSource, dial::connect,
 };
-use crate::redis::errors::Failure;
+use crate::redis::errors::RedisBackendError;
 
 /// How long to wait for the other Sentinels after the first successful response.
-const GRACE: Duration = Duration::from_millis(200);
+const GRACE_PERIOD: Duration = Duration::from_millis(200);
 /// How long one Sentinel may take to respond. Also the average pause before resubscribing.
-const PATIENCE: Duration = Duration::from_secs(1);
+const SENTINEL_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often the subscribed Sentinel is pinged.
-const PROBE_EVERY: Duration = Duration::from_secs(5);
+const PING_INTERVAL: Duration = Duration::from_secs(5);
 /// The channel on which a Sentinel announces a failover.
-const ANNOUNCEMENTS: &str = "+switch-master";
+const FAILOVER_CHANNEL: &str = "+switch-master";
 
 /// A client for the Sentinels that monitor one primary.
-pub struct Sentinels {
+pub struct SentinelClient {
     /// The primary's name in the Sentinels' configuration.
     name: String,
-    nodes: Vec<Endpoint>,
+    nodes: Vec<RedisEndpoint>,
     /// The configuration epoch of the last accepted response.
-    newest: AtomicU64,
+    last_epoch: AtomicU64,
 }
 
 /// The primary that one Sentinel reports.
 #[derive(Clone, Debug)]
-struct Primary {
-    address: Address,
+struct PrimaryReport {
+    address: ServerAddress,
     epoch: u64,
 }
 
-impl Sentinels {
+impl SentinelClient {
     /// Creates a client for the Sentinels at `nodes`, which know the primary as `name`.
     pub fn new(
         name: String,
-        nodes: Vec<Address>,
+        nodes: Vec<ServerAddress>,
         tls: Option<&TlsSource>,
         credentials: &CredentialsSource,
         connect_timeout: Duration,
     ) -> Self {
-        let nodes = nodes.into_iter().map(|address| Endpoint {
+        let nodes = nodes.into_iter().map(|address| RedisEndpoint {
             address,
             database: 0,
             tls: tls.cloned(),
             credentials: credentials.clone(),
             connect_timeout,
-            kind: Kind::Sentinel,
+            kind: ServerKind::Sentinel,
         });
 
         Self {
             name,
             nodes: nodes.collect(),
-            newest: AtomicU64::new(0),
+            last_epoch: AtomicU64::new(0),
         }
     }
 
@@ -95,51 +96,51 @@ impl Sentinels {
     /// # Errors
     /// Fails if no Sentinel responds, if none knows the primary's name, or if those that respond
     /// have missed a failover that was already seen.
-    pub(super) async fn primary(&self) -> Result<Address, Failure> {
-        let mut asking: FuturesUnordered<_> =
-            self.nodes.iter().map(|node| self.ask(node)).collect();
-        let mut until = Instant::now() + PATIENCE + GRACE;
-        let mut found = Vec::new();
-        let mut failure = None;
+    pub(super) async fn find_primary(&self) -> Result<ServerAddress, RedisBackendError> {
+        let mut queries: FuturesUnordered<_> =
+            self.nodes.iter().map(|node| self.query(node)).collect();
+        let mut give_up_at = Instant::now() + SENTINEL_TIMEOUT + GRACE_PERIOD;
+        let mut reports = Vec::new();
+        let mut best_error = None;
 
-        while let Ok(Some(answer)) = timeout_at(until, asking.next()).await {
-            match answer {
+        while let Ok(Some(result)) = timeout_at(give_up_at, queries.next()).await {
+            match result {
                 Ok(primary) => {
-                    found.push(primary);
-                    until = until.min(Instant::now() + GRACE);
+                    reports.push(primary);
+                    give_up_at = give_up_at.min(Instant::now() + GRACE_PERIOD);
                 }
                 // An error from a Sentinel that responded is more useful than a connection error.
-                Err(other) => {
-                    let is_better = failure.as_ref().is_none_or(|known: &Failure| {
+                Err(error) => {
+                    let is_better = best_error.as_ref().is_none_or(|known: &RedisBackendError| {
                         known.category == ErrorCategory::Connection
-                            && other.category != ErrorCategory::Connection
+                            && error.category != ErrorCategory::Connection
                     });
                     if is_better {
-                        failure = Some(other);
+                        best_error = Some(error);
                     }
                 }
             }
 
-            if found.len() > self.nodes.len() / 2 {
+            if reports.len() > self.nodes.len() / 2 {
                 break;
             }
         }
 
-        let newest = self.newest.load(Ordering::Relaxed);
-        let Some(primary) = choose(&found, self.nodes.len(), newest) else {
-            return Err(match failure {
-                Some(failure) if found.is_empty() => failure,
-                _ if found.is_empty() => self.failure("no Sentinel answers"),
-                _ => self.failure("the Sentinels that answer are behind the last failover"),
+        let last_epoch = self.last_epoch.load(Ordering::Relaxed);
+        let Some(primary) = choose_primary(&reports, self.nodes.len(), last_epoch) else {
+            return Err(match best_error {
+                Some(best_error) if reports.is_empty() => best_error,
+                _ if reports.is_empty() => self.lookup_error("no Sentinel answers"),
+                _ => self.lookup_error("the Sentinels that answer are behind the last failover"),
             });
         };
 
-        self.newest.store(primary.epoch, Ordering::Relaxed);
+        self.last_epoch.store(primary.epoch, Ordering::Relaxed);
         Ok(primary.address.clone())
     }
 
-    fn failure(&self, problem: &str) -> Failure {
-        Failure::new(
+    fn lookup_error(&self, problem: &str) -> RedisBackendError {
+        RedisBackendError::new(
             ErrorCategory::Connection,
             CallOutcome::NotApplied,
             format!("the primary {} cannot be found: {problem}", self.name),
@@ -147,24 +148,26 @@ impl Sentinels {
     }
 
     /// Queries one Sentinel, over a temporary connection.
-    async fn ask(&self, node: &Endpoint) -> Result<Primary, Failure> {
-        let asked = async {
-            let connection = reach(node, None, &CancellationToken::new()).await?;
+    async fn query(&self, node: &RedisEndpoint) -> Result<PrimaryReport, RedisBackendError> {
+        let request = async {
+            let connection = connect(node, None, &CancellationToken::new()).await?;
             let mut command = Cmd::new();
             command.arg("SENTINEL").arg("MASTER").arg(&self.name);
-            let answer = connection.exchange(&command).await;
-            answer.map_err(|error| self.refused(node, &error))
+            let response = connection.round_trip(&command).await;
+            response.map_err(|error| self.classify_error(node, &error))
         };
-        let answer = timeout(PATIENCE, asked).await.unwrap_or_else(|_| {
-            Err(Failure::new(
-                ErrorCategory::Connection,
-                CallOutcome::NotApplied,
-                format!("the Sentinel {} does not answer", node.name()),
-            ))
-        })?;
+        let response = timeout(SENTINEL_TIMEOUT, request)
+            .await
+            .unwrap_or_else(|_| {
+                Err(RedisBackendError::new(
+                    ErrorCategory::Connection,
+                    CallOutcome::NotApplied,
+                    format!("the Sentinel {} does not answer", node.name()),
+                ))
+            })?;
 
-        read(&answer).ok_or_else(|| {
-            Failure::new(
+        parse_primary(&response).ok_or_else(|| {
+            RedisBackendError::new(
                 ErrorCategory::Protocol,
                 CallOutcome::NotApplied,
                 format!(
@@ -176,32 +179,32 @@ impl Sentinels {
     }
 
     /// Classifies a Sentinel's error response to `SENTINEL MASTER`.
-    fn refused(&self, node: &Endpoint, error: &RedisError) -> Failure {
-        let says = |part| error.detail().is_some_and(|detail| detail.contains(part));
-        let config = |problem: String| {
-            Failure::new(ErrorCategory::Config, CallOutcome::NotApplied, problem)
+    fn classify_error(&self, node: &RedisEndpoint, error: &RedisError) -> RedisBackendError {
+        let detail_contains = |part| error.detail().is_some_and(|detail| detail.contains(part));
+        let config_error = |problem: String| {
+            RedisBackendError::new(ErrorCategory::Config, CallOutcome::NotApplied, problem)
                 .with_reason(reasons::UNREACHABLE)
         };
 
-        if says("No such master") {
-            config(format!(
+        if detail_contains("No such master") {
+            config_error(format!(
                 "the Sentinel {} does not know a primary called {}: compare masterName with `SENTINEL MASTERS`",
                 node.name(),
                 self.name
             ))
-        } else if says("unknown command") {
-            config(format!(
+        } else if detail_contains("unknown command") {
+            config_error(format!(
                 "the server {} is not a Sentinel: sentinel.nodes takes Sentinels, usually at port 26379",
                 node.name()
             ))
         } else if error.code() == Some("NOPERM") {
-            config(format!(
+            config_error(format!(
                 "the Sentinel {} denies its user `SENTINEL MASTER`: grant it +sentinel|master",
                 node.name()
             ))
             .with_reason(reasons::AUTH_FAILED)
         } else {
-            Failure::of_connect(&node.name(), error)
+            RedisBackendError::from_connect(&node.name(), error)
         }
     }
 
@@ -209,40 +212,46 @@ impl Sentinels {
     /// Sentinel when the connection fails.
     pub(super) async fn subscribe(&self, announced: &Arc<Notify>) {
         let notify = Arc::clone(announced);
-        let subscription = Subscription {
-            channel: ANNOUNCEMENTS.to_owned(),
+        let subscription = ChannelSubscription {
+            channel: FAILOVER_CHANNEL.to_owned(),
             notify: Arc::new(move |_| notify.notify_one()),
         };
 
         let first = rand::rng().random_range(0..self.nodes.len().max(1));
         for node in self.nodes.iter().cycle().skip(first) {
-            let ended = CancellationToken::new();
-            let reached = timeout(PATIENCE, reach(node, Some(&subscription), &ended));
-            if let Ok(Ok(connection)) = reached.await {
+            let closed = CancellationToken::new();
+            let dial = timeout(
+                SENTINEL_TIMEOUT,
+                connect(node, Some(&subscription), &closed),
+            );
+            if let Ok(Ok(connection)) = dial.await {
                 // A failover may have been announced while there was no subscription.
                 announced.notify_one();
-                stays(&connection, &ended).await;
+                wait_until_broken(&connection, &closed).await;
             }
 
-            let pause = PATIENCE.mul_f64(rand::rng().random_range(0.5..1.5));
+            let pause = SENTINEL_TIMEOUT.mul_f64(rand::rng().random_range(0.5..1.5));
             sleep(pause).await;
         }
     }
 }
 
-impl fmt::Debug for Sentinels {
+impl fmt::Debug for SentinelClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Sentinels").field(&self.name).finish()
     }
 }
 
 /// Waits until a connection closes or stops responding to pings.
-async fn stays(connection: &Socket, ended: &CancellationToken) {
+async fn wait_until_broken(connection: &RedisSocket, closed: &CancellationToken) {
     let mut ping = Cmd::new();
     ping.arg("PING");
 
-    while timeout(PROBE_EVERY, ended.cancelled()).await.is_err() {
-        if timeout(PATIENCE, connection.exchange(&ping)).await.is_err() {
+    while timeout(PING_INTERVAL, closed.cancelled()).await.is_err() {
+        if timeout(SENTINEL_TIMEOUT, connection.round_trip(&ping))
+            .await
+            .is_err()
+        {
             return;
         }
     }
@@ -250,19 +259,23 @@ async fn stays(connection: &Socket, ended: &CancellationToken) {
 
 /// Picks the report with the newest epoch. If that is older than `last_epoch`, it is accepted only
 /// if a majority of the `sentinel_count` Sentinels has reported.
-fn choose(found: &[Primary], nodes: usize, newest: u64) -> Option<&Primary> {
-    let best = found.iter().max_by_key(|primary| primary.epoch)?;
-    let is_majority = found.len() > nodes / 2;
-    (best.epoch >= newest || is_majority).then_some(best)
+fn choose_primary(
+    reports: &[PrimaryReport],
+    sentinel_count: usize,
+    last_epoch: u64,
+) -> Option<&PrimaryReport> {
+    let best = reports.iter().max_by_key(|primary| primary.epoch)?;
+    let is_majority = reports.len() > sentinel_count / 2;
+    (best.epoch >= last_epoch || is_majority).then_some(best)
 }
 
 /// Parses the response to `SENTINEL MASTER`, which is either a map or a flat list of names and
 /// values.
-fn read(answer: &Value) -> Option<Primary> {
+fn parse_primary(response: &Value) -> Option<PrimaryReport> {
     let fields: std::collections::HashMap<String, String> =
-        redis::from_redis_value_ref(answer).ok()?;
-    Some(Primary {
-        address: Address::Tcp {
+        redis::from_redis_value_ref(response).ok()?;
+    Some(PrimaryReport {
+        address: ServerAddress::Tcp {
             host: fields.get("ip")?.clone(),
             port: fields.get("port")?.parse().ok()?,
         },
@@ -274,41 +287,45 @@ fn read(answer: &Value) -> Option<Primary> {
 mod tests {
     use super::*;
 
-    fn chosen(found: &[Primary], nodes: usize, newest: u64) -> Option<String> {
-        choose(found, nodes, newest).map(|primary| primary.address.name())
+    fn chosen_address(
+        reports: &[PrimaryReport],
+        sentinel_count: usize,
+        last_epoch: u64,
+    ) -> Option<String> {
+        choose_primary(reports, sentinel_count, last_epoch).map(|primary| primary.address.name())
     }
 
-    fn primary(host: &str, epoch: u64) -> Primary {
+    fn primary(host: &str, epoch: u64) -> PrimaryReport {
         let host = host.to_owned();
-        Primary {
-            address: Address::Tcp { host, port: 6379 },
+        PrimaryReport {
+            address: ServerAddress::Tcp { host, port: 6379 },
             epoch,
         }
     }
 
     #[test]
-    fn the_newest_configuration_counts() {
-        let found = [primary("old", 3), primary("new", 4), primary("old", 3)];
-        assert_eq!(chosen(&found, 3, 0).unwrap(), "new:6379");
-        assert_eq!(chosen(&[], 3, 0), None);
+    fn newest_epoch_wins() {
+        let reports = [primary("old", 3), primary("new", 4), primary("old", 3)];
+        assert_eq!(chosen_address(&reports, 3, 0).unwrap(), "new:6379");
+        assert_eq!(chosen_address(&[], 3, 0), None);
     }
 
     #[test]
-    fn a_sentinel_behind_a_failover_that_was_seen_does_not_lead_back() {
+    fn minority_with_an_outdated_epoch_is_ignored() {
         let behind = [primary("old", 3)];
-        assert_eq!(chosen(&behind, 3, 4), None);
-        assert_eq!(chosen(&behind, 3, 3).unwrap(), "old:6379");
+        assert_eq!(chosen_address(&behind, 3, 4), None);
+        assert_eq!(chosen_address(&behind, 3, 3).unwrap(), "old:6379");
     }
 
     #[test]
-    fn most_sentinels_are_believed_after_a_reset() {
+    fn majority_with_an_older_epoch_is_accepted_after_a_reset() {
         let reset = [primary("new", 0), primary("new", 0)];
-        assert_eq!(chosen(&reset, 3, 7).unwrap(), "new:6379");
-        assert_eq!(chosen(&reset[..1], 1, 7).unwrap(), "new:6379");
+        assert_eq!(chosen_address(&reset, 3, 7).unwrap(), "new:6379");
+        assert_eq!(chosen_address(&reset[..1], 1, 7).unwrap(), "new:6379");
     }
 
     #[test]
-    fn answers_are_read_as_map_and_as_list() {
+    fn response_is_parsed_as_a_map_or_a_list() {
         let text = |text: &str| Value::BulkString(text.as_bytes().to_vec());
         let pairs = [
             ("name", "m"),
@@ -321,11 +338,11 @@ mod tests {
             .iter()
             .flat_map(|(name, value)| [text(name), text(value)]);
 
-        for answer in [map, Value::Array(list.collect())] {
-            let primary = read(&answer).unwrap();
+        for response in [map, Value::Array(list.collect())] {
+            let primary = parse_primary(&response).unwrap();
             assert_eq!((&*primary.address.name(), primary.epoch), ("[::1]:6380", 2));
         }
 
-        assert!(read(&Value::Array(vec![text("ip"), text("host")])).is_none());
+        assert!(parse_primary(&Value::Array(vec![text("ip"), text("host")])).is_none());
     }
 }

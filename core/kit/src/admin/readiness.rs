@@ -12,15 +12,15 @@ use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 
 /// The maximum number of concerns that a report lists.
-const MAX_SHOWN: usize = 100;
+const MAX_REPORTED_CONCERNS: usize = 100;
 
 /// The daemon's readiness. The daemon is ready when no latch is held and the drain has not begun.
 /// Clones share their state.
 #[derive(Clone, Debug, Default)]
-pub struct Readiness(Arc<Mutex<Latches>>);
+pub struct Readiness(Arc<Mutex<ReadinessState>>);
 
 #[derive(Debug, Default)]
-struct Latches {
+struct ReadinessState {
     next_id: u64,
     /// The names of the latches that are held, by id.
     latches: BTreeMap<u64, &'static str>,
@@ -32,7 +32,7 @@ struct Latches {
 /// Keeps the daemon unready until it is dropped.
 #[derive(Debug)]
 #[must_use = "a latch that is dropped at once holds nothing"]
-pub struct Latch {
+pub struct ReadinessLatch {
     id: u64,
     readiness: Readiness,
 }
@@ -40,7 +40,7 @@ pub struct Latch {
 /// Reports a component's problem in `/readyz` without making the daemon unready. Dropping it
 /// removes the problem from the report.
 #[derive(Debug)]
-pub struct Concern {
+pub struct HealthConcern {
     id: u64,
     name: String,
     readiness: Readiness,
@@ -49,18 +49,18 @@ pub struct Concern {
 /// The body of `/readyz`.
 #[derive(Debug, Serialize, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Report {
+pub(super) struct ReadinessReport {
     pub(super) ready: bool,
     draining: bool,
     waiting_for: Vec<&'static str>,
-    concerns: Vec<Shown>,
+    concerns: Vec<ReportedConcern>,
     /// How many concerns were left out because of [`MAX_REPORTED_CONCERNS`].
     #[serde(skip_serializing_if = "Option::is_none")]
     omitted: Option<usize>,
 }
 
 #[derive(Debug, Serialize, PartialEq, Eq)]
-struct Shown {
+struct ReportedConcern {
     name: String,
     reason: String,
 }
@@ -73,12 +73,12 @@ impl Readiness {
 
     /// Makes the daemon unready until the returned latch is dropped. The report lists `name` under
     /// `waitingFor`.
-    pub fn latch(&self, name: &'static str) -> Latch {
+    pub fn latch(&self, name: &'static str) -> ReadinessLatch {
         let mut state = self.state();
-        let id = state.id();
+        let id = state.allocate_id();
         state.latches.insert(id, name);
 
-        Latch {
+        ReadinessLatch {
             id,
             readiness: self.clone(),
         }
@@ -86,9 +86,9 @@ impl Readiness {
 
     /// Registers a component called `name`. It appears in the report only while it has raised a
     /// problem.
-    pub fn concern(&self, name: impl Into<String>) -> Concern {
-        let id = self.state().id();
-        Concern {
+    pub fn concern(&self, name: impl Into<String>) -> HealthConcern {
+        let id = self.state().allocate_id();
+        HealthConcern {
             id,
             name: name.into(),
             readiness: self.clone(),
@@ -105,33 +105,38 @@ impl Readiness {
         self.state().is_ready()
     }
 
-    pub(super) fn report(&self) -> Report {
+    pub(super) fn report(&self) -> ReadinessReport {
         let state = self.state();
-        let shown = |(name, reason): &(String, String)| Shown {
+        let to_reported = |(name, reason): &(String, String)| ReportedConcern {
             name: name.clone(),
             reason: reason.clone(),
         };
 
-        Report {
+        ReadinessReport {
             ready: state.is_ready(),
             draining: state.draining,
             waiting_for: state.latches.values().copied().collect(),
-            concerns: state.concerns.values().take(MAX_SHOWN).map(shown).collect(),
+            concerns: state
+                .concerns
+                .values()
+                .take(MAX_REPORTED_CONCERNS)
+                .map(to_reported)
+                .collect(),
             omitted: state
                 .concerns
                 .len()
-                .checked_sub(MAX_SHOWN)
+                .checked_sub(MAX_REPORTED_CONCERNS)
                 .filter(|omitted| *omitted > 0),
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, Latches> {
+    fn state(&self) -> MutexGuard<'_, ReadinessState> {
         self.0.lock()
     }
 }
 
-impl Latches {
-    fn id(&mut self) -> u64 {
+impl ReadinessState {
+    fn allocate_id(&mut self) -> u64 {
         self.next_id += 1;
         self.next_id
     }
@@ -141,20 +146,20 @@ impl Latches {
     }
 }
 
-impl Latch {
+impl ReadinessLatch {
     /// Releases the latch. This is the same as dropping it, but states the intent.
     pub fn release(self) {
         drop(self);
     }
 }
 
-impl Drop for Latch {
+impl Drop for ReadinessLatch {
     fn drop(&mut self) {
         self.readiness.state().latches.remove(&self.id);
     }
 }
 
-impl Concern {
+impl HealthConcern {
     /// Reports a problem, replacing any earlier one. Anyone who can reach the admin server sees
     /// `reason`, so it must not contain secrets.
     pub fn raise(&self, reason: impl Into<String>) {
@@ -168,7 +173,7 @@ impl Concern {
     }
 }
 
-impl Drop for Concern {
+impl Drop for HealthConcern {
     fn drop(&mut self) {
         self.clear();
     }
@@ -178,7 +183,7 @@ impl Drop for Concern {
 mod tests {
     use super::*;
 
-    fn shown(readiness: &Readiness) -> String {
+    fn report_json(readiness: &Readiness) -> String {
         serde_json::to_string(&readiness.report()).unwrap()
     }
 
@@ -189,7 +194,7 @@ mod tests {
         let listener = readiness.clone().latch("listener");
         assert!(!readiness.is_ready());
         assert_eq!(
-            shown(&readiness),
+            report_json(&readiness),
             r#"{"ready":false,"draining":false,"waitingFor":["policies","listener"],"concerns":[]}"#
         );
 
@@ -208,7 +213,7 @@ mod tests {
         backend.raise("no connection");
         backend.raise("connection refused");
         assert_eq!(
-            shown(&readiness),
+            report_json(&readiness),
             concat!(
                 r#"{"ready":true,"draining":false,"waitingFor":[],"#,
                 r#""concerns":[{"name":"policy/payments","reason":"connection refused"}]}"#
@@ -217,17 +222,17 @@ mod tests {
 
         backend.clear();
         let clean = r#"{"ready":true,"draining":false,"waitingFor":[],"concerns":[]}"#;
-        assert_eq!(shown(&readiness), clean);
+        assert_eq!(report_json(&readiness), clean);
 
         backend.raise("again");
         drop(backend);
-        assert_eq!(shown(&readiness), clean);
+        assert_eq!(report_json(&readiness), clean);
     }
 
     #[test]
     fn a_drain_is_permanent_and_reports_stay_small() {
         let readiness = Readiness::new();
-        let concerns: Vec<_> = (0..MAX_SHOWN + 3)
+        let concerns: Vec<_> = (0..MAX_REPORTED_CONCERNS + 3)
             .map(|n| readiness.concern(format!("{n}")))
             .collect();
 
@@ -239,7 +244,7 @@ mod tests {
         let report = readiness.report();
         assert_eq!(
             (report.ready, report.concerns.len(), report.omitted),
-            (false, MAX_SHOWN, Some(3))
+            (false, MAX_REPORTED_CONCERNS, Some(3))
         );
     }
 }

@@ -8,14 +8,14 @@ use super::*;
 use crate::metrics::{BuildInfo, registry};
 
 /// A running admin server and the handles that control it.
-struct Running {
+struct TestServer {
     address: SocketAddr,
     readiness: Readiness,
     stop: oneshot::Sender<()>,
-    server: JoinSet<()>,
+    tasks: JoinSet<()>,
 }
 
-fn start() -> Running {
+fn start_server() -> TestServer {
     let readiness = Readiness::new();
     let registry = registry(BuildInfo {
         component: "test",
@@ -23,7 +23,7 @@ fn start() -> Running {
         revision: "0",
     })
     .unwrap();
-    let admin = Admin::new(readiness.clone(), registry, || json!({"policies": 2}));
+    let admin = AdminState::new(readiness.clone(), registry, || json!({"policies": 2}));
 
     let server = AdminServer::bind("127.0.0.1:0".parse().unwrap(), admin).unwrap();
     let address = server.local_addr();
@@ -33,47 +33,47 @@ fn start() -> Running {
     let mut tasks = JoinSet::new();
     tasks.spawn(server.run(async { drop(stopped.await) }));
 
-    Running {
+    TestServer {
         address,
         readiness,
         stop,
-        server: tasks,
+        tasks,
     }
 }
 
-impl Running {
+impl TestServer {
     /// Sends `request` verbatim on a new connection, and returns the whole response.
-    async fn raw(&self, request: &str) -> String {
+    async fn send_raw(&self, request: &str) -> String {
         let mut stream = TcpStream::connect(self.address).await.unwrap();
         stream.write_all(request.as_bytes()).await.unwrap();
 
-        let mut answer = Vec::new();
+        let mut response = Vec::new();
         // A server that closes with unread input resets the connection. Ignore that error and keep
         // the bytes that arrived before it.
-        let _ = stream.read_to_end(&mut answer).await;
-        String::from_utf8(answer).unwrap()
+        let _ = stream.read_to_end(&mut response).await;
+        String::from_utf8(response).unwrap()
     }
 
-    async fn ask(&self, method: &str, path: &str) -> String {
-        self.raw(&format!("{method} {path} HTTP/1.1\r\nHost: x\r\n\r\n"))
+    async fn request(&self, method: &str, path: &str) -> String {
+        self.send_raw(&format!("{method} {path} HTTP/1.1\r\nHost: x\r\n\r\n"))
             .await
     }
 }
 
-fn body(answer: &str) -> &str {
-    answer.split_once("\r\n\r\n").unwrap().1
+fn body(response: &str) -> &str {
+    response.split_once("\r\n\r\n").unwrap().1
 }
 
 #[tokio::test]
-async fn the_four_paths_answer() {
-    let running = start();
-    let live = running.ask("GET", "/livez").await;
+async fn all_four_endpoints_respond() {
+    let server = start_server();
+    let live = server.request("GET", "/livez").await;
     assert!(
         live.starts_with("HTTP/1.1 200 OK\r\n") && body(&live) == "ok\n",
         "{live}"
     );
 
-    let metrics = running.ask("GET", "/metrics").await;
+    let metrics = server.request("GET", "/metrics").await;
     assert!(
         metrics.contains("content-type: text/plain; version=0.0.4"),
         "{metrics}"
@@ -83,14 +83,14 @@ async fn the_four_paths_answer() {
         "{metrics}"
     );
 
-    let status = running.ask("GET", "/status?verbose=1").await;
+    let status = server.request("GET", "/status?verbose=1").await;
     assert!(
         status.contains("content-type: application/json\r\n"),
         "{status}"
     );
     assert_eq!(body(&status), r#"{"policies":2}"#);
 
-    let head = running.ask("HEAD", "/livez").await;
+    let head = server.request("HEAD", "/livez").await;
     assert!(
         head.contains("content-length: 3\r\n") && body(&head).is_empty(),
         "{head}"
@@ -99,12 +99,12 @@ async fn the_four_paths_answer() {
 
 #[tokio::test]
 async fn readiness_follows_its_latches() {
-    let running = start();
-    let latch = running.readiness.latch("policies");
-    let concern = running.readiness.concern("policy/payments");
+    let server = start_server();
+    let latch = server.readiness.latch("policies");
+    let concern = server.readiness.concern("policy/payments");
     concern.raise("no connection");
 
-    let unready = running.ask("GET", "/readyz").await;
+    let unready = server.request("GET", "/readyz").await;
     assert!(unready.starts_with("HTTP/1.1 503 "), "{unready}");
     assert!(
         body(&unready).contains(r#""waitingFor":["policies"]"#),
@@ -112,33 +112,33 @@ async fn readiness_follows_its_latches() {
     );
 
     latch.release();
-    let ready = running.ask("GET", "/readyz").await;
+    let ready = server.request("GET", "/readyz").await;
     assert!(ready.starts_with("HTTP/1.1 200 "), "{ready}");
     assert!(
         body(&ready).contains("no connection"),
         "ready with a reason: {ready}"
     );
 
-    running.readiness.drain();
+    server.readiness.drain();
     assert!(
-        running
-            .ask("GET", "/readyz")
+        server
+            .request("GET", "/readyz")
             .await
             .starts_with("HTTP/1.1 503 ")
     );
     assert!(
-        running
-            .ask("GET", "/livez")
+        server
+            .request("GET", "/livez")
             .await
             .starts_with("HTTP/1.1 200 ")
     );
 }
 
 #[tokio::test]
-async fn everything_else_is_refused() {
-    let running = start();
+async fn unsupported_and_malformed_requests_are_rejected() {
+    let server = start_server();
     for method in ["POST", "PUT", "DELETE", "PATCH", "OPTIONS"] {
-        let refused = running.ask(method, "/status").await;
+        let refused = server.request(method, "/status").await;
         assert!(refused.starts_with("HTTP/1.1 405 "), "{refused}");
         assert!(
             refused.contains("allow: GET, HEAD\r\n")
@@ -148,30 +148,32 @@ async fn everything_else_is_refused() {
     }
 
     for path in ["/", "/v1/locks/p/k", "/livez/", "/LIVEZ", "//livez"] {
-        let unknown = running.ask("GET", path).await;
+        let unknown = server.request("GET", path).await;
         assert!(
             unknown.starts_with("HTTP/1.1 404 ") && unknown.contains(r#""code":"not_found""#),
             "{unknown}"
         );
     }
 
-    let many = "x: y\r\n".repeat(MAX_HEADERS + 1);
-    let refused = running
-        .raw(&format!("GET /livez HTTP/1.1\r\nHost: x\r\n{many}\r\n"))
+    let many_headers = "x: y\r\n".repeat(MAX_HEADERS + 1);
+    let refused = server
+        .send_raw(&format!(
+            "GET /livez HTTP/1.1\r\nHost: x\r\n{many_headers}\r\n"
+        ))
         .await;
     assert!(refused.starts_with("HTTP/1.1 431 "), "{refused}");
 
-    let large = "y".repeat(MAX_HEAD_BYTES);
-    let refused = running
-        .raw(&format!(
-            "GET /livez HTTP/1.1\r\nHost: x\r\nX: {large}\r\n\r\n"
+    let large_value = "y".repeat(MAX_HEAD_BYTES);
+    let refused = server
+        .send_raw(&format!(
+            "GET /livez HTTP/1.1\r\nHost: x\r\nX: {large_value}\r\n\r\n"
         ))
         .await;
     assert!(refused.starts_with("HTTP/1.1 431 "), "{refused}");
 
     assert!(
-        running
-            .raw("\u{16}\u{3}\u{1} tls hello\r\n\r\n")
+        server
+            .send_raw("\u{16}\u{3}\u{1} tls hello\r\n\r\n")
             .await
             .starts_with("HTTP/1.1 400 ")
     );
@@ -179,20 +181,27 @@ async fn everything_else_is_refused() {
 
 #[tokio::test]
 async fn each_connection_serves_one_request() {
-    let running = start();
-    let twice = "GET /livez HTTP/1.1\r\nHost: x\r\n\r\n".repeat(2);
-    assert_eq!(running.raw(&twice).await.matches("HTTP/1.1 ").count(), 1);
+    let server = start_server();
+    let two_requests = "GET /livez HTTP/1.1\r\nHost: x\r\n\r\n".repeat(2);
+    assert_eq!(
+        server
+            .send_raw(&two_requests)
+            .await
+            .matches("HTTP/1.1 ")
+            .count(),
+        1
+    );
 }
 
 #[tokio::test]
 async fn idle_connections_cannot_block_a_probe() {
-    let running = start();
+    let server = start_server();
     let mut idle = Vec::new();
     for _ in 0..MAX_CONNECTIONS * 3 {
-        idle.push(TcpStream::connect(running.address).await.unwrap());
+        idle.push(TcpStream::connect(server.address).await.unwrap());
     }
 
-    let live = tokio::time::timeout(Duration::from_secs(4), running.ask("GET", "/livez")).await;
+    let live = tokio::time::timeout(Duration::from_secs(4), server.request("GET", "/livez")).await;
     assert!(
         live.expect("the probe is served before the idle connections time out")
             .starts_with("HTTP/1.1 200 ")
@@ -212,28 +221,28 @@ async fn idle_connections_cannot_block_a_probe() {
 
 #[tokio::test]
 async fn a_slow_request_head_times_out() {
-    let running = start();
-    let mut stream = TcpStream::connect(running.address).await.unwrap();
+    let server = start_server();
+    let mut stream = TcpStream::connect(server.address).await.unwrap();
     stream.write_all(b"GET /livez HT").await.unwrap();
 
-    let mut answer = Vec::new();
-    let closed = tokio::time::timeout(HEAD_TIMEOUT * 2, stream.read_to_end(&mut answer)).await;
+    let mut response = Vec::new();
+    let closed = tokio::time::timeout(HEAD_TIMEOUT * 2, stream.read_to_end(&mut response)).await;
     assert!(closed.is_ok(), "the server closes the connection");
 }
 
 #[tokio::test]
-async fn it_shuts_down_with_connections_open() {
-    let Running {
+async fn the_server_shuts_down_with_connections_open() {
+    let TestServer {
         address,
         stop,
-        mut server,
+        tasks: mut server,
         ..
-    } = start();
+    } = start_server();
     let idle = TcpStream::connect(address).await.unwrap();
 
     stop.send(()).unwrap();
-    let ended = tokio::time::timeout(SHUTDOWN_GRACE * 10, server.join_next()).await;
-    ended.expect("the server stops in time").unwrap().unwrap();
+    let joined = tokio::time::timeout(SHUTDOWN_GRACE * 10, server.join_next()).await;
+    joined.expect("the server stops in time").unwrap().unwrap();
 
     assert!(
         TcpStream::connect(address).await.is_err(),

@@ -11,24 +11,24 @@ use super::Drain;
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// A type that a task may return: `()`, [`Infallible`] or a `Result`.
-pub trait Ending: Send + 'static {
+pub trait TaskOutput: Send + 'static {
     /// Converts the output to a result, in which an error means that the task failed.
     fn into_result(self) -> Result<(), BoxError>;
 }
 
-impl Ending for () {
+impl TaskOutput for () {
     fn into_result(self) -> Result<(), BoxError> {
         Ok(())
     }
 }
 
-impl Ending for Infallible {
+impl TaskOutput for Infallible {
     fn into_result(self) -> Result<(), BoxError> {
         match self {}
     }
 }
 
-impl<E: Into<BoxError> + Send + 'static> Ending for Result<(), E> {
+impl<E: Into<BoxError> + Send + 'static> TaskOutput for Result<(), E> {
     fn into_result(self) -> Result<(), BoxError> {
         self.map_err(Into::into)
     }
@@ -36,10 +36,10 @@ impl<E: Into<BoxError> + Send + 'static> Ending for Result<(), E> {
 
 /// The reason why [`TaskSet::run`] did not finish with a clean drain.
 #[derive(Debug, thiserror::Error)]
-pub enum Failure {
+pub enum TaskError {
     /// An essential task exited before the drain began.
     #[error("the essential task `{name}` ended")]
-    Ended {
+    Exited {
         /// The task's name.
         name: &'static str,
     },
@@ -73,11 +73,11 @@ pub enum Failure {
     },
 }
 
-impl Failure {
+impl TaskError {
     /// Returns the kind of error as a single word, for logs.
     pub const fn category(&self) -> &'static str {
         match self {
-            Self::Ended { .. } => "ended",
+            Self::Exited { .. } => "ended",
             Self::Failed { .. } => "failed",
             Self::Panicked { .. } => "panicked",
             Self::Stuck { .. } => "stuck",
@@ -89,28 +89,28 @@ impl Failure {
 /// A set of named tasks that [`TaskSet::run`] supervises and waits for. Dropping the set aborts
 /// them.
 #[derive(Debug, Default)]
-pub struct Tasks {
+pub struct TaskSet {
     set: JoinSet<Result<(), BoxError>>,
-    running: HashMap<Id, Task>,
+    running: HashMap<Id, TaskInfo>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Task {
+struct TaskInfo {
     name: &'static str,
-    kind: Kind,
+    kind: TaskKind,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Kind {
+enum TaskKind {
     /// Must not exit before the drain begins.
     Essential,
     /// May exit at any time. The drain waits for it.
     Background,
     /// May exit at any time. The drain does not wait for it.
-    Onlooker,
+    Auxiliary,
 }
 
-impl Tasks {
+impl TaskSet {
     /// Creates an empty set.
     pub fn new() -> Self {
         Self::default()
@@ -118,51 +118,51 @@ impl Tasks {
 
     /// Spawns a task that the process cannot work without. If the task exits before the drain
     /// begins, the process shuts down. Must be called inside a tokio runtime.
-    pub fn essential<F>(&mut self, name: &'static str, work: F)
+    pub fn spawn_essential<F>(&mut self, name: &'static str, future: F)
     where
-        F: Future<Output: Ending> + Send + 'static,
+        F: Future<Output: TaskOutput> + Send + 'static,
     {
-        self.spawn(name, Kind::Essential, work);
+        self.spawn(name, TaskKind::Essential, future);
     }
 
     /// Like [`TaskSet::spawn_essential`], but for a task that is not `Send`. Must be called inside
     /// a [`tokio::task::LocalSet`].
-    pub fn essential_local<F>(&mut self, name: &'static str, work: F)
+    pub fn spawn_essential_local<F>(&mut self, name: &'static str, future: F)
     where
-        F: Future<Output: Ending> + 'static,
+        F: Future<Output: TaskOutput> + 'static,
     {
         let task = self
             .set
-            .spawn_local(async move { work.await.into_result() });
-        let kind = Kind::Essential;
-        self.running.insert(task.id(), Task { name, kind });
+            .spawn_local(async move { future.await.into_result() });
+        let kind = TaskKind::Essential;
+        self.running.insert(task.id(), TaskInfo { name, kind });
     }
 
     /// Spawns a task that may exit at any time. If it returns an error or panics, the process shuts
     /// down, so the task must handle recoverable errors itself.
-    pub fn background<F>(&mut self, name: &'static str, work: F)
+    pub fn spawn_background<F>(&mut self, name: &'static str, future: F)
     where
-        F: Future<Output: Ending> + Send + 'static,
+        F: Future<Output: TaskOutput> + Send + 'static,
     {
-        self.spawn(name, Kind::Background, work);
+        self.spawn(name, TaskKind::Background, future);
     }
 
     /// Spawns a task that has no work to finish at shutdown. The drain does not wait for it, and
     /// aborts it at the end. An example is [`super::ShutdownSignals::run`], which waits for a
     /// second signal that usually never comes.
-    pub fn onlooker<F>(&mut self, name: &'static str, work: F)
+    pub fn spawn_auxiliary<F>(&mut self, name: &'static str, future: F)
     where
-        F: Future<Output: Ending> + Send + 'static,
+        F: Future<Output: TaskOutput> + Send + 'static,
     {
-        self.spawn(name, Kind::Onlooker, work);
+        self.spawn(name, TaskKind::Auxiliary, future);
     }
 
-    fn spawn<F>(&mut self, name: &'static str, kind: Kind, work: F)
+    fn spawn<F>(&mut self, name: &'static str, kind: TaskKind, future: F)
     where
-        F: Future<Output: Ending> + Send + 'static,
+        F: Future<Output: TaskOutput> + Send + 'static,
     {
-        let task = self.set.spawn(async move { work.await.into_result() });
-        self.running.insert(task.id(), Task { name, kind });
+        let task = self.set.spawn(async move { future.await.into_result() });
+        self.running.insert(task.id(), TaskInfo { name, kind });
     }
 
     /// Runs until the drain begins or a task fails, and then drains: it waits up to `grace` for the
@@ -170,40 +170,40 @@ impl Tasks {
     ///
     /// # Errors
     /// Returns the first error, whether it occurred before or during the drain.
-    pub async fn run(mut self, drain: &Drain, grace: Duration) -> Result<(), Failure> {
+    pub async fn run(mut self, drain: &Drain, grace: Duration) -> Result<(), TaskError> {
         let signal = drain.signal();
-        let first = tokio::select! {
+        let first_failure = tokio::select! {
             // Poll the signal first. A task that exits because of the drain may be ready in the
             // same poll, and must not be mistaken for a failure.
             biased;
             () = signal.draining() => None,
-            failure = self.failure() => Some(failure),
+            failure = self.wait_for_failure() => Some(failure),
         };
 
-        if let Some(failure) = &first {
+        if let Some(failure) = &first_failure {
             tracing::error!(category = failure.category(), error = %failure, "a task exited unexpectedly; draining");
         }
         drain.start();
 
-        let left = tokio::select! {
+        let drain_failure = tokio::select! {
             biased;
-            failure = self.drained() => failure,
-            () = signal.forced() => Some(Failure::Forced { names: self.names() }),
-            () = tokio::time::sleep(grace) => Some(Failure::Stuck { names: self.names(), grace }),
+            failure = self.wait_for_tasks() => failure,
+            () = signal.forced() => Some(TaskError::Forced { names: self.running_names() }),
+            () = tokio::time::sleep(grace) => Some(TaskError::Stuck { names: self.running_names(), grace }),
         };
 
         self.set.abort_all();
         while self.set.join_next().await.is_some() {}
 
-        first.or(left).map_or(Ok(()), Err)
+        first_failure.or(drain_failure).map_or(Ok(()), Err)
     }
 
     /// Waits until a task fails, and never completes if none does. Cancel safe.
-    async fn failure(&mut self) -> Failure {
+    async fn wait_for_failure(&mut self) -> TaskError {
         loop {
             match self.set.join_next_with_id().await {
-                Some(ended) => {
-                    if let Some(failure) = self.failure_of(ended, true) {
+                Some(joined) => {
+                    if let Some(failure) = self.handle_exit(joined, true) {
                         return failure;
                     }
                 }
@@ -214,15 +214,15 @@ impl Tasks {
 
     /// Waits until only auxiliary tasks are left, and returns the first error of any task that
     /// exits in the meantime. Not cancel safe: an error that it has already seen is lost.
-    async fn drained(&mut self) -> Option<Failure> {
+    async fn wait_for_tasks(&mut self) -> Option<TaskError> {
         let mut first = None;
         while self
             .running
             .values()
-            .any(|task| task.kind != Kind::Onlooker)
-            && let Some(ended) = self.set.join_next_with_id().await
+            .any(|task| task.kind != TaskKind::Auxiliary)
+            && let Some(joined) = self.set.join_next_with_id().await
         {
-            let failure = self.failure_of(ended, false);
+            let failure = self.handle_exit(joined, false);
             if let Some(failure) = &failure {
                 tracing::warn!(category = failure.category(), error = %failure, "a task failed while draining");
             }
@@ -234,25 +234,24 @@ impl Tasks {
 
     /// Removes a task that has exited from `running`, and returns the error that its exit amounts
     /// to, if any.
-    fn failure_of(
+    fn handle_exit(
         &mut self,
-        ended: Result<(Id, Result<(), BoxError>), JoinError>,
-        is_running: bool,
-    ) -> Option<Failure> {
-        let id = ended.as_ref().map_or_else(JoinError::id, |(id, _)| *id);
-        let Task { name, kind } = self.running.remove(&id)?;
+        joined: Result<(Id, Result<(), BoxError>), JoinError>,
+        is_before_drain: bool,
+    ) -> Option<TaskError> {
+        let id = joined.as_ref().map_or_else(JoinError::id, |(id, _)| *id);
+        let TaskInfo { name, kind } = self.running.remove(&id)?;
 
-        match ended {
-            Ok((_, Ok(()))) => {
-                (kind == Kind::Essential && is_running).then_some(Failure::Ended { name })
-            }
-            Ok((_, Err(source))) => Some(Failure::Failed { name, source }),
-            Err(error) if error.is_panic() => Some(Failure::Panicked { name }),
+        match joined {
+            Ok((_, Ok(()))) => (kind == TaskKind::Essential && is_before_drain)
+                .then_some(TaskError::Exited { name }),
+            Ok((_, Err(source))) => Some(TaskError::Failed { name, source }),
+            Err(error) if error.is_panic() => Some(TaskError::Panicked { name }),
             Err(_) => None,
         }
     }
 
-    fn names(&self) -> Vec<&'static str> {
+    fn running_names(&self) -> Vec<&'static str> {
         let mut names: Vec<_> = self.running.values().map(|task| task.name).collect();
         names.sort_unstable();
         names

@@ -4,11 +4,15 @@ use tokio::sync::oneshot::error::TryRecvError;
 
 use super::*;
 
-const LONG: Duration = Duration::from_mins(1);
+const LONG_GRACE: Duration = Duration::from_mins(1);
 
 /// Runs the tasks to completion. Panics if that takes too long, so that the test does not hang.
-async fn run(tasks: Tasks, drain: &Drain, grace: Duration) -> Result<(), Failure> {
-    tokio::time::timeout(LONG / 2, tasks.run(drain, grace))
+async fn run_to_completion(
+    tasks: TaskSet,
+    drain: &Drain,
+    grace: Duration,
+) -> Result<(), TaskError> {
+    tokio::time::timeout(LONG_GRACE / 2, tasks.run(drain, grace))
         .await
         .expect("the tasks finish within half a minute")
 }
@@ -24,30 +28,30 @@ async fn every_clone_of_a_signal_is_notified_even_a_later_one() {
     drain.start();
     early.await;
     signal.clone().await;
-    assert_eq!(drain.signal().phase(), Phase::Draining);
+    assert_eq!(drain.signal().phase(), DrainPhase::Draining);
 
     drain.force();
     drain.start();
     signal.forced().await;
-    assert_eq!(signal.phase(), Phase::Forced);
+    assert_eq!(signal.phase(), DrainPhase::Forced);
 }
 
 #[tokio::test]
 async fn a_drain_that_was_dropped_counts_as_begun_but_not_as_forced() {
     let signal = Drain::new().signal();
     signal.draining().await;
-    assert_eq!(signal.phase(), Phase::Draining);
+    assert_eq!(signal.phase(), DrainPhase::Draining);
     let forced = tokio::time::timeout(Duration::from_millis(20), signal.forced()).await;
     assert!(forced.is_err());
 }
 
 #[tokio::test]
-async fn a_clean_drain_is_no_failure() {
+async fn a_clean_drain_returns_ok() {
     let drain = Drain::new();
-    let mut tasks = Tasks::new();
-    tasks.background("once", async {});
-    tasks.essential("api", drain.signal().into_future());
-    tasks.essential("stop", {
+    let mut tasks = TaskSet::new();
+    tasks.spawn_background("once", async {});
+    tasks.spawn_essential("api", drain.signal().into_future());
+    tasks.spawn_essential("stop", {
         let drain = drain.clone();
         async move {
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -56,24 +60,26 @@ async fn a_clean_drain_is_no_failure() {
         }
     });
 
-    run(tasks, &drain, LONG).await.unwrap();
+    run_to_completion(tasks, &drain, LONG_GRACE).await.unwrap();
 }
 
 #[tokio::test]
-async fn an_essential_task_that_ends_drains_the_others_and_fails() {
+async fn an_essential_task_that_exits_drains_the_others_and_fails() {
     let drain = Drain::new();
     let signal = drain.signal();
-    let mut tasks = Tasks::new();
+    let mut tasks = TaskSet::new();
     let (drained, mut was_drained) = tokio::sync::oneshot::channel();
-    tasks.essential("api", async move {
+    tasks.spawn_essential("api", async move {
         signal.await;
         let _ = drained.send(());
     });
-    tasks.essential("renewer", async {});
+    tasks.spawn_essential("renewer", async {});
 
-    let failure = run(tasks, &drain, LONG).await.unwrap_err();
+    let failure = run_to_completion(tasks, &drain, LONG_GRACE)
+        .await
+        .unwrap_err();
     assert!(
-        matches!(failure, Failure::Ended { name: "renewer" }),
+        matches!(failure, TaskError::Exited { name: "renewer" }),
         "{failure}"
     );
     was_drained
@@ -84,42 +90,46 @@ async fn an_essential_task_that_ends_drains_the_others_and_fails() {
 #[tokio::test]
 async fn errors_and_panics_are_reported_with_the_name_of_the_task() {
     let drain = Drain::new();
-    let mut tasks = Tasks::new();
-    tasks.background("reload", async { Err::<(), _>("no such file") });
-    let failure = run(tasks, &drain, LONG).await.unwrap_err();
+    let mut tasks = TaskSet::new();
+    tasks.spawn_background("reload", async { Err::<(), _>("no such file") });
+    let failure = run_to_completion(tasks, &drain, LONG_GRACE)
+        .await
+        .unwrap_err();
     assert_eq!(
         failure.to_string(),
         "the task `reload` failed: no such file"
     );
 
     let drain = Drain::new();
-    let mut tasks = Tasks::new();
-    tasks.background("broken", async { assert!(drain_is_red(), "on purpose") });
-    let failure = run(tasks, &drain, LONG).await.unwrap_err();
+    let mut tasks = TaskSet::new();
+    tasks.spawn_background("broken", async { assert!(always_false(), "on purpose") });
+    let failure = run_to_completion(tasks, &drain, LONG_GRACE)
+        .await
+        .unwrap_err();
     assert!(
-        matches!(failure, Failure::Panicked { name: "broken" }),
+        matches!(failure, TaskError::Panicked { name: "broken" }),
         "{failure}"
     );
 }
 
 /// Makes an assertion fail at run time, so that a task panics.
-const fn drain_is_red() -> bool {
+const fn always_false() -> bool {
     false
 }
 
 #[tokio::test]
-async fn tasks_that_do_not_end_in_time_are_aborted_and_named() {
+async fn tasks_that_exceed_the_grace_period_are_aborted_and_named() {
     let drain = Drain::new();
     drain.start();
-    let mut tasks = Tasks::new();
+    let mut tasks = TaskSet::new();
     let (held, mut dropped) = tokio::sync::oneshot::channel::<()>();
-    tasks.essential("stuck", async move {
+    tasks.spawn_essential("stuck", async move {
         std::future::pending::<()>().await;
         drop(held);
     });
-    tasks.essential("quick", async {});
+    tasks.spawn_essential("quick", async {});
 
-    let failure = run(tasks, &drain, Duration::from_millis(30))
+    let failure = run_to_completion(tasks, &drain, Duration::from_millis(30))
         .await
         .unwrap_err();
     assert_eq!(
@@ -152,48 +162,50 @@ fn the_second_signal_does_not_wait() {
 #[ignore = "the test above runs it in a child process"]
 async fn two_signals() {
     let drain = Drain::new();
-    let signals = Signals::install().unwrap();
-    let mut tasks = Tasks::new();
-    tasks.onlooker("signals", signals.run(drain.clone()));
-    tasks.essential("stuck", std::future::pending::<()>());
-    let seen = drain.signal();
-    tasks.background("sender", async move {
-        raise("TERM");
-        seen.clone().await;
-        assert_eq!(seen.phase(), Phase::Draining);
-        raise("INT");
+    let signals = ShutdownSignals::install().unwrap();
+    let mut tasks = TaskSet::new();
+    tasks.spawn_auxiliary("signals", signals.run(drain.clone()));
+    tasks.spawn_essential("stuck", std::future::pending::<()>());
+    let drain_signal = drain.signal();
+    tasks.spawn_background("sender", async move {
+        send_signal("TERM");
+        drain_signal.clone().await;
+        assert_eq!(drain_signal.phase(), DrainPhase::Draining);
+        send_signal("INT");
     });
 
-    let failure = run(tasks, &drain, LONG).await.unwrap_err();
+    let failure = run_to_completion(tasks, &drain, LONG_GRACE)
+        .await
+        .unwrap_err();
     assert!(
-        matches!(&failure, Failure::Forced { names } if names.contains(&"stuck")),
+        matches!(&failure, TaskError::Forced { names } if names.contains(&"stuck")),
         "{failure}"
     );
 }
 
 #[tokio::test]
-async fn one_signal_is_enough_for_a_clean_end() {
+async fn the_drain_does_not_wait_for_auxiliary_tasks() {
     let drain = Drain::new();
     let stop = drain.signal();
-    let mut tasks = Tasks::new();
-    tasks.onlooker("signals", std::future::pending::<()>());
+    let mut tasks = TaskSet::new();
+    tasks.spawn_auxiliary("signals", std::future::pending::<()>());
 
     let local = tokio::task::LocalSet::new();
-    let ended = local.run_until(async {
+    let result = local.run_until(async {
         let not_send = std::rc::Rc::new(());
-        tasks.essential_local("work", async move {
+        tasks.spawn_essential_local("work", async move {
             stop.await;
             drop(not_send);
         });
         drain.start();
-        tokio::time::timeout(LONG, tasks.run(&drain, LONG)).await
+        tokio::time::timeout(LONG_GRACE, tasks.run(&drain, LONG_GRACE)).await
     });
 
-    assert!(ended.await.unwrap().is_ok());
+    assert!(result.await.unwrap().is_ok());
 }
 
 /// Sends a signal to this process. [`ShutdownSignals`] must already be installed.
-fn raise(name: &str) {
+fn send_signal(name: &str) {
     let pid = std::process::id().to_string();
     let sent = std::process::Command::new("kill")
         .args(["-s", name, &pid])

@@ -9,14 +9,14 @@ use rustix::param::{clock_ticks_per_second, page_size};
 use rustix::process::{Resource, getrlimit};
 
 /// Reads the value of one gauge. Returns `None` if the system does not expose it.
-type Reading = fn(&Stat) -> Option<u64>;
+type GaugeReader = fn(&ProcessStat) -> Option<u64>;
 
 /// The name, help text and reader of each gauge.
-const GAUGES: [(&str, &str, Reading); 6] = [
+const GAUGES: [(&str, &str, GaugeReader); 6] = [
     (
         "process_open_fds",
         "Number of open file descriptors.",
-        open_files,
+        count_open_fds,
     ),
     (
         "process_max_fds",
@@ -49,11 +49,11 @@ const GAUGES: [(&str, &str, Reading); 6] = [
 #[derive(Clone, Debug)]
 pub(super) struct ProcessCollector {
     cpu: Counter,
-    gauges: Vec<(Gauge, Reading)>,
+    gauges: Vec<(Gauge, GaugeReader)>,
 }
 
 /// The fields of `/proc/self/stat` that the metrics use (see `proc_pid_stat(5)`).
-struct Stat {
+struct ProcessStat {
     cpu_ticks: u64,
     threads: u64,
     start_ticks: u64,
@@ -61,7 +61,7 @@ struct Stat {
     resident_pages: u64,
 }
 
-impl Stat {
+impl ProcessStat {
     fn parse(text: &str) -> Option<Self> {
         // The fields start after the program's name, which is in parentheses and may itself contain
         // spaces and parentheses.
@@ -80,18 +80,18 @@ impl Stat {
 }
 
 /// Counts the open file descriptors, except the one that is opened to list them.
-fn open_files(_: &Stat) -> Option<u64> {
+fn count_open_fds(_: &ProcessStat) -> Option<u64> {
     (fs::read_dir("/proc/self/fd").ok()?.count() as u64).checked_sub(1)
 }
 
 /// Returns the start time of the process in Unix seconds.
-fn start_time(stat: &Stat) -> Option<u64> {
-    let machine = fs::read_to_string("/proc/stat").ok()?;
-    let boot = machine
+fn start_time(stat: &ProcessStat) -> Option<u64> {
+    let system_stat = fs::read_to_string("/proc/stat").ok()?;
+    let boot_time = system_stat
         .lines()
         .find_map(|line| line.strip_prefix("btime "))?;
 
-    Some(boot.trim().parse::<u64>().ok()? + stat.start_ticks / clock_ticks_per_second())
+    Some(boot_time.trim().parse::<u64>().ok()? + stat.start_ticks / clock_ticks_per_second())
 }
 
 impl ProcessCollector {
@@ -114,7 +114,7 @@ impl Collector for ProcessCollector {
     #[expect(clippy::cast_precision_loss, reason = "far below 2^53")]
     fn collect(&self) -> Vec<MetricFamily> {
         let text = fs::read_to_string("/proc/self/stat").unwrap_or_default();
-        if let Some(stat) = Stat::parse(&text) {
+        if let Some(stat) = ProcessStat::parse(&text) {
             let cpu = stat.cpu_ticks as f64 / clock_ticks_per_second() as f64;
             self.cpu.inc_by((cpu - self.cpu.get()).max(0.0));
             for (gauge, read) in &self.gauges {
@@ -136,13 +136,13 @@ mod tests {
         let fields: Vec<String> = (3..=52)
             .map(|n| if n == 3 { "S".into() } else { n.to_string() })
             .collect();
-        let stat = Stat::parse(&format!("7 (a) b (c)) {}", fields.join(" "))).unwrap();
+        let stat = ProcessStat::parse(&format!("7 (a) b (c)) {}", fields.join(" "))).unwrap();
 
         assert_eq!(
             (stat.cpu_ticks, stat.threads, stat.start_ticks),
             (14 + 15, 20, 22)
         );
         assert_eq!((stat.virtual_bytes, stat.resident_pages), (23, 24));
-        assert!(Stat::parse("7 (cut) S 1 2").is_none());
+        assert!(ProcessStat::parse("7 (cut) S 1 2").is_none());
     }
 }

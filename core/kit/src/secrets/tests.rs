@@ -3,7 +3,7 @@ use std::os::unix::fs::symlink;
 use super::*;
 
 /// Creates a secrets directory in which the policy `payments` has these files.
-fn dir_with(files: &[(&str, &[u8])]) -> (tempfile::TempDir, SecretDir) {
+fn secret_dir_with(files: &[(&str, &[u8])]) -> (tempfile::TempDir, SecretDir) {
     let dir = tempfile::tempdir().unwrap();
     fs::create_dir(dir.path().join("payments")).unwrap();
     for (name, content) in files {
@@ -15,8 +15,8 @@ fn dir_with(files: &[(&str, &[u8])]) -> (tempfile::TempDir, SecretDir) {
 }
 
 #[test]
-fn files_are_read_without_their_last_newline() {
-    let (_dir, secrets) = dir_with(&[
+fn one_trailing_newline_is_stripped() {
+    let (_dir, secrets) = secret_dir_with(&[
         ("username", b"app\n"),
         ("password", b" pa ss \n\n"),
         ("tls.key", b"key\r\n"),
@@ -32,7 +32,7 @@ fn files_are_read_without_their_last_newline() {
 
 #[test]
 fn a_missing_file_is_named_when_it_is_required() {
-    let (dir, secrets) = dir_with(&[("username", b"\n")]);
+    let (dir, secrets) = secret_dir_with(&[("username", b"\n")]);
     let path = dir.path().display().to_string();
 
     let loaded = secrets.load("payments").unwrap();
@@ -57,7 +57,7 @@ fn a_missing_file_is_named_when_it_is_required() {
 #[test]
 fn an_unreadable_file_is_reported_with_path_and_cause() {
     let full = vec![b'x'; MAX_SECRET_BYTES];
-    let (dir, secrets) = dir_with(&[("password", &full)]);
+    let (dir, secrets) = secret_dir_with(&[("password", &full)]);
     assert!(secrets.load("payments").is_ok(), "at the limit");
 
     let password = dir.path().join("payments/password");
@@ -93,8 +93,8 @@ fn an_unreadable_file_is_reported_with_path_and_cause() {
 }
 
 #[test]
-fn a_name_cannot_leave_the_directory() {
-    let (_dir, secrets) = dir_with(&[]);
+fn a_policy_name_cannot_escape_the_directory() {
+    let (_dir, secrets) = secret_dir_with(&[]);
     for name in ["", ".", "..", "../payments", "a/b", "/etc"] {
         assert!(
             matches!(secrets.load(name), Err(SecretError::InvalidName { .. })),
@@ -104,20 +104,20 @@ fn a_name_cannot_leave_the_directory() {
 }
 
 #[test]
-fn no_part_of_a_secret_is_shown() {
-    let (_dir, secrets) = dir_with(&[("password", b"hunter2")]);
+fn debug_output_contains_no_part_of_a_secret() {
+    let (_dir, secrets) = secret_dir_with(&[("password", b"hunter2")]);
     let secrets = secrets.load("payments").unwrap();
 
-    let shown = format!("{secrets:?} {:?}", secrets.fingerprint());
+    let debug_output = format!("{secrets:?} {:?}", secrets.fingerprint());
     assert!(
-        !shown.contains("hunter2") && shown.contains("Secret(..)"),
-        "{shown}"
+        !debug_output.contains("hunter2") && debug_output.contains("Secret(..)"),
+        "{debug_output}"
     );
 }
 
 #[test]
 fn the_fingerprint_changes_with_any_file_and_only_then() {
-    let (dir, secrets) = dir_with(&[("username", b"ab"), ("password", b"c")]);
+    let (dir, secrets) = secret_dir_with(&[("username", b"ab"), ("password", b"c")]);
     let before = secrets.load("payments").unwrap().fingerprint();
     assert_eq!(secrets.load("payments").unwrap().fingerprint(), before);
 
@@ -142,7 +142,7 @@ fn the_fingerprint_changes_with_any_file_and_only_then() {
 /// Updates the files the way the kubelet does: creates a new directory, swaps the symlink, and
 /// deletes the old directory.
 fn kubelet_write(mount: &Path, version: usize) {
-    let old = fs::read_link(mount.join(KUBELET_DATA)).ok();
+    let old = fs::read_link(mount.join(KUBELET_DATA_LINK)).ok();
     let new = format!("..{version}");
     fs::create_dir(mount.join(&new)).unwrap();
     for file in SecretFile::ALL {
@@ -150,7 +150,7 @@ fn kubelet_write(mount: &Path, version: usize) {
     }
 
     symlink(&new, mount.join("..data_tmp")).unwrap();
-    fs::rename(mount.join("..data_tmp"), mount.join(KUBELET_DATA)).unwrap();
+    fs::rename(mount.join("..data_tmp"), mount.join(KUBELET_DATA_LINK)).unwrap();
     if let Some(old) = old {
         fs::remove_dir_all(mount.join(old)).unwrap();
     }
@@ -164,7 +164,7 @@ fn files_of_two_versions_are_never_mixed() {
     kubelet_write(&mount, 0);
     for file in SecretFile::ALL {
         symlink(
-            Path::new(KUBELET_DATA).join(file.name()),
+            Path::new(KUBELET_DATA_LINK).join(file.name()),
             mount.join(file.name()),
         )
         .unwrap();

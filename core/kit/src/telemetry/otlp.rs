@@ -8,10 +8,10 @@ use opentelemetry_otlp::{SpanExporter, WithHttpConfig};
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::trace::SdkTracerProvider;
 
-use super::Options;
-use super::transport::Transport;
+use super::TelemetryOptions;
+use super::transport::OtlpTransport;
 
-const TIMEOUT: Duration = Duration::from_secs(10);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 const SERVICE_NAME: Key = Key::from_static_str("service.name");
 const SERVICE_VERSION: Key = Key::from_static_str("service.version");
 
@@ -20,14 +20,14 @@ const SERVICE_VERSION: Key = Key::from_static_str("service.version");
 /// Spans are exported if `OTEL_EXPORTER_OTLP_ENDPOINT` or `OTEL_EXPORTER_OTLP_TRACES_ENDPOINT` is
 /// set, unless `OTEL_SDK_DISABLED` is `true` or `OTEL_TRACES_EXPORTER` is `none`. Headers,
 /// timeouts, sampler, resource, batch sizes and certificates come from the standard variables too.
-pub(super) fn start(options: &Options) -> Result<Option<SdkTracerProvider>, String> {
-    if !is_asked_for(&variable)? {
+pub(super) fn start(options: &TelemetryOptions) -> Result<Option<SdkTracerProvider>, String> {
+    if !is_export_enabled(&env_var)? {
         return Ok(None);
     }
 
     let exporter = SpanExporter::builder()
         .with_http()
-        .with_http_client(transport(&variable))
+        .with_http_client(build_transport(&env_var))
         .build()
         .map_err(|error| error.to_string())?;
 
@@ -35,13 +35,13 @@ pub(super) fn start(options: &Options) -> Result<Option<SdkTracerProvider>, Stri
     // `parentbased_always_on`.
     let provider = SdkTracerProvider::builder()
         .with_batch_exporter(exporter)
-        .with_resource(resource(options));
+        .with_resource(build_resource(options));
     Ok(Some(provider.build()))
 }
 
 /// Reads an environment variable. An empty value is treated as unset, as the specification
 /// requires.
-fn variable(name: &str) -> Option<String> {
+fn env_var(name: &str) -> Option<String> {
     std::env::var(name)
         .ok()
         .filter(|value| !value.trim().is_empty())
@@ -49,17 +49,17 @@ fn variable(name: &str) -> Option<String> {
 
 /// Reads the exporter setting `name`. The variable for traces takes precedence over the one for all
 /// signals.
-fn for_traces(read: &impl Fn(&str) -> Option<String>, name: &str) -> Option<String> {
+fn exporter_setting(read: &impl Fn(&str) -> Option<String>, name: &str) -> Option<String> {
     read(&format!("OTEL_EXPORTER_OTLP_TRACES_{name}"))
         .or_else(|| read(&format!("OTEL_EXPORTER_OTLP_{name}")))
 }
 
 /// Returns whether the environment enables the export, or an error message if it selects an
 /// unsupported exporter or protocol.
-fn is_asked_for(read: &impl Fn(&str) -> Option<String>) -> Result<bool, String> {
+fn is_export_enabled(read: &impl Fn(&str) -> Option<String>) -> Result<bool, String> {
     let disabled =
         read("OTEL_SDK_DISABLED").is_some_and(|value| value.eq_ignore_ascii_case("true"));
-    if disabled || for_traces(read, "ENDPOINT").is_none() {
+    if disabled || exporter_setting(read, "ENDPOINT").is_none() {
         return Ok(false);
     }
 
@@ -73,7 +73,7 @@ fn is_asked_for(read: &impl Fn(&str) -> Option<String>) -> Result<bool, String> 
         }
     }
 
-    match for_traces(read, "PROTOCOL").as_deref() {
+    match exporter_setting(read, "PROTOCOL").as_deref() {
         None | Some("http/protobuf") => Ok(true),
         Some(other) => Err(format!(
             "OTEL_EXPORTER_OTLP_PROTOCOL is `{other}`; give http/protobuf, the collector's port 4318"
@@ -81,30 +81,30 @@ fn is_asked_for(read: &impl Fn(&str) -> Option<String>) -> Result<bool, String> 
     }
 }
 
-fn transport(read: &impl Fn(&str) -> Option<String>) -> Transport {
-    let file = |name| for_traces(read, name).map(Into::into);
-    let millis = for_traces(read, "TIMEOUT").and_then(|millis| millis.trim().parse().ok());
-    Transport {
-        timeout: millis.map_or(TIMEOUT, Duration::from_millis),
+fn build_transport(read: &impl Fn(&str) -> Option<String>) -> OtlpTransport {
+    let file = |name| exporter_setting(read, name).map(Into::into);
+    let millis = exporter_setting(read, "TIMEOUT").and_then(|millis| millis.trim().parse().ok());
+    OtlpTransport {
+        timeout: millis.map_or(DEFAULT_TIMEOUT, Duration::from_millis),
         authorities: file("CERTIFICATE"),
-        pair: file("CLIENT_CERTIFICATE").zip(file("CLIENT_KEY")),
-        ..Transport::default()
+        client_cert_and_key: file("CLIENT_CERTIFICATE").zip(file("CLIENT_KEY")),
+        ..OtlpTransport::default()
     }
 }
 
 /// Builds the resource that describes this process. Values from the environment take precedence
 /// over the program's own name and version.
-fn resource(options: &Options) -> Resource {
-    let given = Resource::builder().build();
+fn build_resource(options: &TelemetryOptions) -> Resource {
+    let from_env = Resource::builder().build();
     let mut builder = Resource::builder();
 
-    let unnamed = given
+    let unnamed = from_env
         .get(&SERVICE_NAME)
         .is_none_or(|name| name.as_str().starts_with("unknown_service"));
     if unnamed {
         builder = builder.with_service_name(options.service);
     }
-    if given.get(&SERVICE_VERSION).is_none() {
+    if from_env.get(&SERVICE_VERSION).is_none() {
         builder = builder.with_attribute(KeyValue::new(SERVICE_VERSION, options.version));
     }
 
@@ -115,9 +115,9 @@ fn resource(options: &Options) -> Resource {
 mod tests {
     use super::*;
 
-    fn read<'a>(set: &'a [(&'a str, &'a str)]) -> impl Fn(&str) -> Option<String> + 'a {
+    fn fake_env<'a>(vars: &'a [(&'a str, &'a str)]) -> impl Fn(&str) -> Option<String> + 'a {
         move |name| {
-            set.iter()
+            vars.iter()
                 .find(|(known, _)| *known == name)
                 .map(|(_, value)| (*value).to_owned())
         }
@@ -127,42 +127,42 @@ mod tests {
 
     #[test]
     fn spans_are_exported_only_if_an_endpoint_is_set() {
-        let asked = |set: &[(&str, &str)]| is_asked_for(&read(set)).unwrap();
+        let is_enabled = |vars: &[(&str, &str)]| is_export_enabled(&fake_env(vars)).unwrap();
 
-        assert!(!asked(&[]));
-        assert!(!asked(&[
+        assert!(!is_enabled(&[]));
+        assert!(!is_enabled(&[
             ("OTEL_SERVICE_NAME", "x"),
             ("OTEL_TRACES_EXPORTER", "otlp")
         ]));
-        assert!(asked(&[ENDPOINT]));
-        assert!(asked(&[(
+        assert!(is_enabled(&[ENDPOINT]));
+        assert!(is_enabled(&[(
             "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT",
             "http://c/v1/traces"
         )]));
-        assert!(!asked(&[ENDPOINT, ("OTEL_SDK_DISABLED", "True")]));
-        assert!(asked(&[ENDPOINT, ("OTEL_SDK_DISABLED", "no")]));
-        assert!(!asked(&[ENDPOINT, ("OTEL_TRACES_EXPORTER", "none")]));
+        assert!(!is_enabled(&[ENDPOINT, ("OTEL_SDK_DISABLED", "True")]));
+        assert!(is_enabled(&[ENDPOINT, ("OTEL_SDK_DISABLED", "no")]));
+        assert!(!is_enabled(&[ENDPOINT, ("OTEL_TRACES_EXPORTER", "none")]));
     }
 
     #[test]
     fn unsupported_settings_are_refused() {
-        let refused = |set: &[(&str, &str)]| is_asked_for(&read(set)).unwrap_err();
-        let text = refused(&[ENDPOINT, ("OTEL_EXPORTER_OTLP_PROTOCOL", "grpc")]);
+        let error_for = |vars: &[(&str, &str)]| is_export_enabled(&fake_env(vars)).unwrap_err();
+        let text = error_for(&[ENDPOINT, ("OTEL_EXPORTER_OTLP_PROTOCOL", "grpc")]);
         assert!(text.contains("`grpc`; give http/protobuf"), "{text}");
-        assert!(refused(&[ENDPOINT, ("OTEL_TRACES_EXPORTER", "jaeger")]).contains("`jaeger`"));
+        assert!(error_for(&[ENDPOINT, ("OTEL_TRACES_EXPORTER", "jaeger")]).contains("`jaeger`"));
 
         let both = [
             ENDPOINT,
             ("OTEL_EXPORTER_OTLP_PROTOCOL", "grpc"),
             ("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL", "http/protobuf"),
         ];
-        assert!(is_asked_for(&read(&both)).unwrap());
+        assert!(is_export_enabled(&fake_env(&both)).unwrap());
     }
 
     #[test]
     fn settings_for_traces_take_precedence_over_general_ones() {
-        let timeout = |set: &[(&str, &str)]| transport(&read(set)).timeout;
-        assert_eq!(timeout(&[]), TIMEOUT);
+        let timeout = |vars: &[(&str, &str)]| build_transport(&fake_env(vars)).timeout;
+        assert_eq!(timeout(&[]), DEFAULT_TIMEOUT);
         assert_eq!(
             timeout(&[("OTEL_EXPORTER_OTLP_TIMEOUT", "50")]),
             Duration::from_millis(50)
@@ -173,7 +173,7 @@ mod tests {
         ];
         assert_eq!(timeout(&both), Duration::from_millis(7));
 
-        let files = transport(&read(&[("OTEL_EXPORTER_OTLP_CERTIFICATE", "/ca.pem")]));
+        let files = build_transport(&fake_env(&[("OTEL_EXPORTER_OTLP_CERTIFICATE", "/ca.pem")]));
         assert_eq!(
             files.authorities.as_deref(),
             Some(std::path::Path::new("/ca.pem"))

@@ -16,7 +16,7 @@ const TRACESTATE: HeaderName = HeaderName::from_static("tracestate");
 
 /// The maximum length of a trace header, in bytes. Longer ones are ignored, because each queued
 /// span keeps its `tracestate`. The W3C recommendation requires support for 512.
-const MAX_HEADER: usize = 1024;
+const MAX_HEADER_BYTES: usize = 1024;
 
 /// The trace context that a request arrived with, and its span in this process.
 ///
@@ -49,7 +49,9 @@ impl RequestTrace {
         if !trace.span.is_disabled() {
             // Setting the parent fails if spans are only logged and not exported. They need no
             // parent in that case.
-            let _ = trace.span.set_parent(trace.caller(headers.get(TRACESTATE)));
+            let _ = trace
+                .span
+                .set_parent(trace.caller_context(headers.get(TRACESTATE)));
             trace.span.record("trace_id", trace.trace_id().map(display));
         }
 
@@ -65,14 +67,14 @@ impl RequestTrace {
     /// Returns the trace id, for `traceId` in problems. It is the caller's id if the request has
     /// one, and otherwise the id of a new trace if spans are exported.
     pub fn trace_id(&self) -> Option<TraceId> {
-        let ids = [self.span.context(), self.caller(None)]
+        let ids = [self.span.context(), self.caller_context(None)]
             .map(|context| context.span().span_context().trace_id());
         ids.into_iter().find(|id| *id != TraceId::INVALID)
     }
 
     /// Records the response's status. A 5xx status marks the span as failed. The span ends when its
     /// last clone is dropped.
-    pub fn answered(&self, status: http::StatusCode) {
+    pub fn record_status(&self, status: http::StatusCode) {
         if self.span.is_disabled() {
             return;
         }
@@ -85,26 +87,30 @@ impl RequestTrace {
     }
 
     /// Extracts the caller's context, which is empty if `traceparent` is missing or invalid.
-    fn caller(&self, state: Option<&HeaderValue>) -> Context {
+    fn caller_context(&self, state: Option<&HeaderValue>) -> Context {
         let parent = self.traceparent.as_ref();
-        TraceContextPropagator::new().extract_with_context(&Context::new(), &Sent { parent, state })
+        TraceContextPropagator::new()
+            .extract_with_context(&Context::new(), &TraceHeaders { parent, state })
     }
 }
 
 /// The `traceparent` and `tracestate` headers, in the form that the propagator reads.
-struct Sent<'a> {
+struct TraceHeaders<'a> {
     parent: Option<&'a HeaderValue>,
     state: Option<&'a HeaderValue>,
 }
 
-impl Extractor for Sent<'_> {
+impl Extractor for TraceHeaders<'_> {
     fn get(&self, name: &str) -> Option<&str> {
         let value = if TRACEPARENT == name {
             self.parent
         } else {
             self.state
         }?;
-        value.to_str().ok().filter(|text| text.len() <= MAX_HEADER)
+        value
+            .to_str()
+            .ok()
+            .filter(|text| text.len() <= MAX_HEADER_BYTES)
     }
 
     fn keys(&self) -> Vec<&str> {

@@ -26,18 +26,18 @@ use tracing::Instrument;
 
 use super::*;
 
-const PARENT: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
-const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
+const TRACEPARENT: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
+const TRACE_ID: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
 
-fn headers() -> HeaderMap {
+fn trace_headers() -> HeaderMap {
     let mut headers = HeaderMap::new();
-    headers.insert("traceparent", PARENT.parse().unwrap());
+    headers.insert("traceparent", TRACEPARENT.parse().unwrap());
     headers.insert("tracestate", "vendor=1".parse().unwrap());
     headers
 }
 
-fn options(format: LogFormat, filter: &str) -> Options {
-    Options {
+fn options(format: LogFormat, filter: &str) -> TelemetryOptions {
+    TelemetryOptions {
         service: "pawl-test",
         version: "1.2.3",
         format,
@@ -46,9 +46,9 @@ fn options(format: LogFormat, filter: &str) -> Options {
 }
 
 #[derive(Clone, Default)]
-struct Lines(Arc<Mutex<Vec<u8>>>);
+struct LogBuffer(Arc<Mutex<Vec<u8>>>);
 
-impl Write for Lines {
+impl Write for LogBuffer {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
         self.0.lock().extend_from_slice(bytes);
         Ok(bytes.len())
@@ -61,11 +61,11 @@ impl Write for Lines {
 
 /// Runs `work` with its own subscriber, and returns the lines that it logged. Tests run without an
 /// OTLP endpoint.
-fn logged(format: LogFormat, filter: &str, work: impl FnOnce()) -> String {
-    let lines = Lines::default();
+fn capture_logs(format: LogFormat, filter: &str, work: impl FnOnce()) -> String {
+    let lines = LogBuffer::default();
     let writer = lines.clone();
     let (subscriber, telemetry) =
-        build(&options(format, filter), move || writer.clone(), false).unwrap();
+        build_subscriber(&options(format, filter), move || writer.clone(), false).unwrap();
     assert!(telemetry.0.is_none());
 
     tracing::subscriber::with_default(subscriber, work);
@@ -75,7 +75,7 @@ fn logged(format: LogFormat, filter: &str, work: impl FnOnce()) -> String {
 
 #[test]
 fn a_json_line_is_one_object_with_its_fields() {
-    let line = logged(LogFormat::Json, "info", || {
+    let line = capture_logs(LogFormat::Json, "info", || {
         tracing::info!(policy = "payments", "reloaded \"it\"");
         tracing::debug!("not this");
     });
@@ -94,47 +94,48 @@ fn a_json_line_is_one_object_with_its_fields() {
 
 #[test]
 fn a_level_without_a_target_applies_to_pawl_only() {
-    let all = || {
+    let log_all = || {
         tracing::trace!(target: "pawl_sidecar::api", "ours");
         tracing::debug!(target: "pawl::request", "ours too");
         tracing::debug!(target: "hyper::proto", "with header values");
         tracing::info!(target: "hyper", "fine");
     };
 
-    let lines = logged(LogFormat::Text, "trace", all);
+    let lines = capture_logs(LogFormat::Text, "trace", log_all);
     assert!(
         lines.contains("ours\n") && lines.contains("ours too") && lines.contains("fine"),
         "{lines}"
     );
     assert!(!lines.contains("with header values"), "{lines}");
 
-    let lines = logged(LogFormat::Text, "warn,hyper=debug", all);
+    let lines = capture_logs(LogFormat::Text, "warn,hyper=debug", log_all);
     assert!(
         lines.contains("with header values") && !lines.contains("ours"),
         "{lines}"
     );
 
-    let lines = logged(LogFormat::Text, "debug,pawl=warn", all);
+    let lines = capture_logs(LogFormat::Text, "debug,pawl=warn", log_all);
     assert!(!lines.contains("ours") && lines.contains("fine"), "{lines}");
 }
 
 #[test]
 fn an_invalid_filter_is_refused() {
-    for wrong in ["pawl=loud", "inof", "info,debg", "", "info,"] {
-        assert!(wrong.parse::<LogFilter>().is_err(), "{wrong}");
+    for invalid in ["pawl=loud", "inof", "info,debg", "", "info,"] {
+        assert!(invalid.parse::<LogFilter>().is_err(), "{invalid}");
     }
-    for right in ["INFO", "off", "info, pawl=debug", "hyper=trace"] {
-        assert!(right.parse::<LogFilter>().is_ok(), "{right}");
+    for valid in ["INFO", "off", "info, pawl=debug", "hyper=trace"] {
+        assert!(valid.parse::<LogFilter>().is_ok(), "{valid}");
     }
 }
 
 #[test]
 fn without_a_subscriber_a_request_has_no_span_but_keeps_its_trace_id() {
-    let lines = logged(LogFormat::Text, "info", || {
-        let request = RequestTrace::begin(&headers(), &Method::POST, "/v1/locks/{policy}/{key}");
+    let lines = capture_logs(LogFormat::Text, "info", || {
+        let request =
+            RequestTrace::begin(&trace_headers(), &Method::POST, "/v1/locks/{policy}/{key}");
         assert!(request.span().is_disabled());
-        assert_eq!(request.trace_id().unwrap().to_string(), TRACE);
-        request.answered(StatusCode::OK);
+        assert_eq!(request.trace_id().unwrap().to_string(), TRACE_ID);
+        request.record_status(StatusCode::OK);
 
         let none = RequestTrace::begin(&HeaderMap::new(), &Method::GET, "/");
         assert!(none.trace_id().is_none());
@@ -142,8 +143,8 @@ fn without_a_subscriber_a_request_has_no_span_but_keeps_its_trace_id() {
         for invalid in [
             "",
             "00-00-00-01",
-            &PARENT.to_uppercase(),
-            &format!("{PARENT}-more"),
+            &TRACEPARENT.to_uppercase(),
+            &format!("{TRACEPARENT}-more"),
         ] {
             let headers =
                 HeaderMap::from_iter([("traceparent".parse().unwrap(), invalid.parse().unwrap())]);
@@ -158,14 +159,15 @@ fn without_a_subscriber_a_request_has_no_span_but_keeps_its_trace_id() {
 }
 
 #[test]
-fn a_line_within_a_request_carries_its_trace_id_when_asked_for() {
-    let line = logged(LogFormat::Json, "debug", || {
-        let request = RequestTrace::begin(&headers(), &Method::POST, "/v1/locks/{policy}/{key}");
+fn a_line_within_a_request_carries_its_trace_id_at_debug_level() {
+    let line = capture_logs(LogFormat::Json, "debug", || {
+        let request =
+            RequestTrace::begin(&trace_headers(), &Method::POST, "/v1/locks/{policy}/{key}");
         request.span().in_scope(|| tracing::info!("granted"));
     });
 
     let value: serde_json::Value = serde_json::from_str(line.trim()).unwrap();
-    assert_eq!(value["span"]["trace_id"], TRACE, "{line}");
+    assert_eq!(value["span"]["trace_id"], TRACE_ID, "{line}");
 }
 
 /// The child process of the tests below. It traces and logs one request, and shuts down cleanly.
@@ -181,7 +183,7 @@ fn child() {
         let headers = if std::env::var_os("PAWL_TEST_ROOT").is_some() {
             HeaderMap::new()
         } else {
-            headers()
+            trace_headers()
         };
 
         let request = RequestTrace::begin(&headers, &Method::POST, "/v1/locks/{policy}/{key}");
@@ -191,7 +193,7 @@ fn child() {
         }
         .instrument(request.span().clone())
         .await;
-        request.answered(StatusCode::SERVICE_UNAVAILABLE);
+        request.record_status(StatusCode::SERVICE_UNAVAILABLE);
         drop(request);
 
         let threads = std::fs::read_dir("/proc/self/task").unwrap().count();
@@ -209,7 +211,7 @@ struct Collector {
 }
 
 impl Collector {
-    async fn start(answer: StatusCode) -> Self {
+    async fn start(status: StatusCode) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoint = format!("http://{}", listener.local_addr().unwrap());
         let (sender, received) = mpsc::unbounded_channel();
@@ -227,7 +229,7 @@ impl Collector {
                         let _ =
                             sender.send((parts, ExportTraceServiceRequest::decode(body).unwrap()));
                         let mut response = Response::new(Full::new(Bytes::new()));
-                        *response.status_mut() = answer;
+                        *response.status_mut() = status;
                         Ok::<_, Infallible>(response)
                     }
                 });
@@ -292,7 +294,7 @@ fn only_span(request: &ExportTraceServiceRequest) -> Exported {
     spans[0].clone()
 }
 
-fn resource(request: &ExportTraceServiceRequest, key: &str) -> Option<String> {
+fn resource_attribute(request: &ExportTraceServiceRequest, key: &str) -> Option<String> {
     let attributes = &request.resource_spans[0].resource.as_ref()?.attributes;
     let value = attributes
         .iter()
@@ -331,23 +333,23 @@ async fn a_collector_gets_the_span_under_the_callers_trace() {
     assert_eq!(parts.headers["content-type"], "application/x-protobuf");
     assert_eq!(parts.headers["x-tenant"], "blue");
     assert!(
-        resource(&request, "service.name")
+        resource_attribute(&request, "service.name")
             .unwrap()
             .contains("pawl-test")
     );
     assert!(
-        resource(&request, "service.version")
+        resource_attribute(&request, "service.version")
             .unwrap()
             .contains("1.2.3")
     );
     assert!(
-        resource(&request, "deployment.environment.name")
+        resource_attribute(&request, "deployment.environment.name")
             .unwrap()
             .contains("test")
     );
 
     let span = only_span(&request);
-    assert_eq!(hex(&span.trace_id), TRACE);
+    assert_eq!(hex(&span.trace_id), TRACE_ID);
     assert_eq!(hex(&span.parent_span_id), "00f067aa0ba902b7");
     assert_eq!(span.trace_state, "vendor=1");
     assert_eq!(
@@ -371,7 +373,7 @@ async fn a_collector_gets_the_span_under_the_callers_trace() {
         .find(|line| line["message"] == "granted")
         .unwrap();
     assert_eq!(
-        granted["span"]["trace_id"], TRACE,
+        granted["span"]["trace_id"], TRACE_ID,
         "the line carries the trace id: {granted}"
     );
 
@@ -383,7 +385,7 @@ async fn a_collector_gets_the_span_under_the_callers_trace() {
 }
 
 #[tokio::test]
-async fn the_environment_names_service_endpoint_and_sampler() {
+async fn the_environment_sets_service_endpoint_and_sampler() {
     let mut collector = Collector::start(StatusCode::OK).await;
     let endpoint = format!("{}/custom", collector.endpoint);
     let traces = ("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", endpoint.as_str());
@@ -396,7 +398,11 @@ async fn the_environment_names_service_endpoint_and_sampler() {
 
     let (parts, request) = collector.next().await;
     assert_eq!(parts.uri.path(), "/custom");
-    assert!(resource(&request, "service.name").unwrap().contains("mine"));
+    assert!(
+        resource_attribute(&request, "service.name")
+            .unwrap()
+            .contains("mine")
+    );
     let span = only_span(&request);
     assert!(
         span.parent_span_id.is_empty() && span.trace_id.iter().any(|byte| *byte != 0),
@@ -414,7 +420,7 @@ async fn the_environment_names_service_endpoint_and_sampler() {
     let (_, request) = collector.next().await;
     assert_eq!(
         hex(&only_span(&request).trace_id),
-        TRACE,
+        TRACE_ID,
         "the caller's sampling decision takes precedence"
     );
 }
@@ -422,12 +428,16 @@ async fn the_environment_names_service_endpoint_and_sampler() {
 #[tokio::test]
 async fn a_failing_collector_is_logged_once_and_has_no_other_effect() {
     // The listener is dropped immediately, so connections to its address are refused.
-    let gone = TcpListener::bind("127.0.0.1:0")
+    let closed_address = TcpListener::bind("127.0.0.1:0")
         .await
         .unwrap()
         .local_addr()
         .unwrap();
-    let (_, lines) = run_child(&[("OTEL_EXPORTER_OTLP_ENDPOINT", &format!("http://{gone}"))]).await;
+    let (_, lines) = run_child(&[(
+        "OTEL_EXPORTER_OTLP_ENDPOINT",
+        &format!("http://{closed_address}"),
+    )])
+    .await;
 
     let logged: Vec<_> = lines
         .iter()
@@ -455,7 +465,7 @@ async fn a_failing_collector_is_logged_once_and_has_no_other_effect() {
 }
 
 #[tokio::test]
-async fn a_silent_collector_delays_the_end_by_five_seconds_at_most() {
+async fn a_silent_collector_delays_shutdown_by_five_seconds_at_most() {
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let endpoint = format!("http://{}", silent.local_addr().unwrap());
     // With this timeout, waiting for the export would take longer than `run_child` allows.

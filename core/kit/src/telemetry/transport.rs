@@ -21,25 +21,25 @@ use parking_lot::Mutex;
 use rustls::ClientConfig;
 
 /// The maximum size of a collector's response body, in bytes.
-const MAX_ANSWER: usize = 64 * 1024;
+const MAX_RESPONSE_BYTES: usize = 64 * 1024;
 
 /// The exporter's HTTP client. Its paths come from `OTEL_EXPORTER_OTLP_CERTIFICATE` and the related
 /// variables.
 #[derive(Debug, Default)]
-pub(super) struct Transport {
+pub(super) struct OtlpTransport {
     pub(super) timeout: Duration,
     pub(super) authorities: Option<PathBuf>,
     /// The paths of the client's certificate and private key.
-    pub(super) pair: Option<(PathBuf, PathBuf)>,
+    pub(super) client_cert_and_key: Option<(PathBuf, PathBuf)>,
     /// Built on the first `https` request, because loading the system's certificate authorities
     /// takes time and memory.
     pub(super) tls: OnceLock<Arc<ClientConfig>>,
     /// The cause of the last failure, so that a collector that stays unreachable is logged only
     /// once.
-    pub(super) failure: Mutex<Option<String>>,
+    pub(super) last_failure: Mutex<Option<String>>,
 }
 
-impl Transport {
+impl OtlpTransport {
     async fn send(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
         let client = Client::builder(TokioExecutor::new());
         let request = request.map(Full::new);
@@ -54,13 +54,16 @@ impl Transport {
         };
 
         let (parts, body) = response.into_parts();
-        let body = Limited::new(body, MAX_ANSWER).collect().await?;
+        let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await?;
         Ok(Response::from_parts(parts, body.to_bytes()))
     }
 
-    async fn send_in_time(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
-        let answer = tokio::time::timeout(self.timeout, self.send(request)).await;
-        answer.map_err(|_| format!("no answer within {:?}", self.timeout))?
+    async fn send_with_timeout(
+        &self,
+        request: Request<Bytes>,
+    ) -> Result<Response<Bytes>, HttpError> {
+        let result = tokio::time::timeout(self.timeout, self.send(request)).await;
+        result.map_err(|_| format!("no answer within {:?}", self.timeout))?
     }
 
     fn tls(&self) -> Result<Arc<ClientConfig>, HttpError> {
@@ -68,34 +71,36 @@ impl Transport {
             return Ok(Arc::clone(config));
         }
 
-        let config =
-            crate::tls::config_from_files(self.authorities.as_deref(), self.pair.as_ref())?;
+        let config = crate::tls::config_from_files(
+            self.authorities.as_deref(),
+            self.client_cert_and_key.as_ref(),
+        )?;
         Ok(Arc::clone(self.tls.get_or_init(|| config)))
     }
 }
 
 #[async_trait]
-impl HttpClient for Transport {
+impl HttpClient for OtlpTransport {
     async fn send_bytes(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
-        let answer = runtime.block_on(self.send_in_time(request));
+        let result = runtime.block_on(self.send_with_timeout(request));
 
         // Log only when the outcome differs from that of the previous export.
-        let failure = match &answer {
+        let failure = match &result {
             Ok(response) if response.status().is_success() => None,
             Ok(response) => Some(format!("the collector answered {}", response.status())),
             Err(error) => Some(root_cause(error.as_ref())),
         };
-        if std::mem::replace(&mut *self.failure.lock(), failure.clone()) != failure {
+        if std::mem::replace(&mut *self.last_failure.lock(), failure.clone()) != failure {
             match failure {
                 Some(cause) => tracing::warn!(%cause, "spans cannot be exported"),
                 None => tracing::info!("spans are exported again"),
             }
         }
 
-        answer
+        result
     }
 }
 
@@ -115,13 +120,13 @@ mod tests {
 
     use super::*;
 
-    const SOON: Duration = Duration::from_secs(10);
+    const TEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-    fn trusting(authorities: &std::path::Path) -> Transport {
-        Transport {
-            timeout: SOON,
+    fn transport_trusting(authorities: &std::path::Path) -> OtlpTransport {
+        OtlpTransport {
+            timeout: TEST_TIMEOUT,
             authorities: Some(authorities.to_owned()),
-            ..Transport::default()
+            ..OtlpTransport::default()
         }
     }
 
@@ -133,14 +138,14 @@ mod tests {
 
     /// Starts a TLS server that responds to one request. Returns its port, a file with its
     /// certificate, and the task that yields the request it received.
-    async fn secure_server() -> (u16, tempfile::NamedTempFile, JoinSet<String>) {
-        let made = rcgen::generate_simple_self_signed(vec!["localhost".to_owned()]).unwrap();
+    async fn start_tls_server() -> (u16, tempfile::NamedTempFile, JoinSet<String>) {
+        let generated = rcgen::generate_simple_self_signed(vec!["localhost".to_owned()]).unwrap();
         let authorities = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(authorities.path(), made.cert.pem()).unwrap();
+        std::fs::write(authorities.path(), generated.cert.pem()).unwrap();
 
-        let key =
-            PrivateKeyDer::from_pem_slice(made.signing_key.serialize_pem().as_bytes()).unwrap();
-        let chain = vec![CertificateDer::from_pem_slice(made.cert.pem().as_bytes()).unwrap()];
+        let key = PrivateKeyDer::from_pem_slice(generated.signing_key.serialize_pem().as_bytes())
+            .unwrap();
+        let chain = vec![CertificateDer::from_pem_slice(generated.cert.pem().as_bytes()).unwrap()];
         let config = rustls::ServerConfig::builder_with_provider(crate::tls::provider())
             .with_safe_default_protocol_versions()
             .unwrap()
@@ -158,11 +163,11 @@ mod tests {
                 return String::new();
             };
 
-            let mut read = Vec::new();
-            while !read.ends_with(b"spans") {
+            let mut received = Vec::new();
+            while !received.ends_with(b"spans") {
                 let mut byte = [0];
                 stream.read_exact(&mut byte).await.unwrap();
-                read.push(byte[0]);
+                received.push(byte[0]);
             }
 
             stream
@@ -170,7 +175,7 @@ mod tests {
                 .await
                 .unwrap();
             stream.shutdown().await.unwrap();
-            String::from_utf8(read).unwrap()
+            String::from_utf8(received).unwrap()
         });
 
         (port, authorities, serving)
@@ -178,37 +183,40 @@ mod tests {
 
     #[tokio::test]
     async fn https_is_verified_against_the_given_authorities() {
-        let (port, authorities, mut serving) = secure_server().await;
-        let transport = trusting(authorities.path());
+        let (port, authorities, mut serving) = start_tls_server().await;
+        let transport = transport_trusting(authorities.path());
         let uri = format!("https://user:word@localhost:{port}/v1/traces");
 
-        let answer = transport.send(request(&uri)).await.unwrap();
-        assert_eq!(answer.body(), "ok");
+        let response = transport.send(request(&uri)).await.unwrap();
+        assert_eq!(response.body(), "ok");
 
-        let read = serving.join_next().await.unwrap().unwrap();
-        assert!(read.starts_with("POST /v1/traces HTTP/1.1\r\n"), "{read}");
+        let received = serving.join_next().await.unwrap().unwrap();
         assert!(
-            read.contains(&format!("host: localhost:{port}\r\n")) && !read.contains("word"),
-            "{read}"
+            received.starts_with("POST /v1/traces HTTP/1.1\r\n"),
+            "{received}"
+        );
+        assert!(
+            received.contains(&format!("host: localhost:{port}\r\n")) && !received.contains("word"),
+            "{received}"
         );
     }
 
     #[tokio::test]
     async fn https_to_an_untrusted_server_is_refused() {
-        let (port, _theirs, _serving) = secure_server().await;
-        let (_, ours, _) = secure_server().await;
-        let transport = trusting(ours.path());
+        let (port, _theirs, _serving) = start_tls_server().await;
+        let (_, ours, _) = start_tls_server().await;
+        let transport = transport_trusting(ours.path());
         let error = transport
             .send(request(&format!("https://localhost:{port}/")))
             .await
             .unwrap_err();
         assert_eq!(
-            crate::tls::tls_reason_in(error.as_ref()),
+            crate::tls::find_tls_reason(error.as_ref()),
             Some("unknown_ca"),
             "{error}"
         );
 
-        let transport = trusting("/nowhere/ca.pem".as_ref());
+        let transport = transport_trusting("/nowhere/ca.pem".as_ref());
         let sent = transport.send(request(&format!("https://localhost:{port}/")));
         assert_eq!(
             sent.await.unwrap_err().to_string(),
@@ -217,18 +225,21 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_silent_or_endless_answer_of_a_collector_is_bounded() {
+    async fn a_missing_or_endless_response_is_cut_off() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let uri = format!("http://{}/", listener.local_addr().unwrap());
-        let mut transport = Transport {
+        let mut transport = OtlpTransport {
             timeout: Duration::from_millis(50),
-            ..Transport::default()
+            ..OtlpTransport::default()
         };
-        let error = transport.send_in_time(request(&uri)).await.unwrap_err();
+        let error = transport
+            .send_with_timeout(request(&uri))
+            .await
+            .unwrap_err();
         assert_eq!(error.to_string(), "no answer within 50ms");
         drop(listener.accept().await.unwrap());
 
-        transport.timeout = SOON;
+        transport.timeout = TEST_TIMEOUT;
         let flood = async {
             let (mut stream, _) = listener.accept().await.unwrap();
             // The client rejects a response that arrives before it has sent its request.
@@ -238,11 +249,12 @@ mod tests {
         };
 
         let request = request(&uri);
-        let (answer, ()) =
-            tokio::time::timeout(SOON, async { tokio::join!(transport.send(request), flood) })
-                .await
-                .unwrap();
-        let error = answer.unwrap_err().to_string();
+        let (result, ()) = tokio::time::timeout(TEST_TIMEOUT, async {
+            tokio::join!(transport.send(request), flood)
+        })
+        .await
+        .unwrap();
+        let error = result.unwrap_err().to_string();
         assert!(error.contains("length limit"), "{error}");
     }
 }

@@ -120,20 +120,20 @@ const fn alert_reason(alert: AlertDescription) -> &'static str {
 ///
 /// It also looks inside `io::Error` and `Arc`, which drivers use as wrappers. At most 16 causes are
 /// followed.
-pub fn tls_reason_in(error: &(dyn StdError + 'static)) -> Option<&'static str> {
+pub fn find_tls_reason(error: &(dyn StdError + 'static)) -> Option<&'static str> {
     let mut next = Some(error);
     for _ in 0..MAX_CAUSES {
         let error = next?;
         if let Some(tls) = error.downcast_ref::<Error>() {
             return Some(tls_error_reason(tls));
         }
-        next = wrapped(error).or_else(|| error.source());
+        next = inner_error(error).or_else(|| error.source());
     }
     None
 }
 
 /// Returns the error inside an `io::Error` or an `Arc`. Their `source` methods skip that error.
-fn wrapped<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a (dyn StdError + 'static)> {
+fn inner_error<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a (dyn StdError + 'static)> {
     if let Some(error) = error.downcast_ref::<io::Error>() {
         return Some(error.get_ref()?);
     }

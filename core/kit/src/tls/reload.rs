@@ -16,7 +16,7 @@ pub struct ReloadingTls {
     tls: ClientTls,
     secrets: SecretDir,
     policy: String,
-    good: ArcSwapOption<TlsMaterial>,
+    last_good: ArcSwapOption<TlsMaterial>,
 }
 
 impl ReloadingTls {
@@ -26,7 +26,7 @@ impl ReloadingTls {
             tls,
             secrets,
             policy: policy.into(),
-            good: ArcSwapOption::empty(),
+            last_good: ArcSwapOption::empty(),
         }
     }
 
@@ -36,14 +36,14 @@ impl ReloadingTls {
     /// # Errors
     /// Fails if there has never been a good configuration and the files are still unusable.
     pub fn current(&self) -> Result<Arc<TlsMaterial>, TlsError> {
-        if let Some(good) = self.good.load_full() {
-            return Ok(good);
+        if let Some(last_good) = self.last_good.load_full() {
+            return Ok(last_good);
         }
 
         let secrets = self.secrets.load(&self.policy)?;
-        let made = Arc::new(TlsMaterial::build(&self.tls, &secrets)?);
-        self.good.store(Some(Arc::clone(&made)));
-        Ok(made)
+        let material = Arc::new(TlsMaterial::build(&self.tls, &secrets)?);
+        self.last_good.store(Some(Arc::clone(&material)));
+        Ok(material)
     }
 
     /// Rereads the files, and returns whether the configuration changed. Call it when the directory
@@ -53,13 +53,14 @@ impl ReloadingTls {
     /// Fails if the files are unusable. [`ReloadingTls::current`] then keeps returning the old
     /// configuration.
     pub fn refresh(&self) -> Result<bool, TlsError> {
-        let used = self.good.load_full();
+        let current = self.last_good.load_full();
         let secrets = self.secrets.load(&self.policy)?;
-        if used.is_some_and(|used| used.fingerprint() == fingerprint(&self.tls, &secrets)) {
+        if current.is_some_and(|current| current.fingerprint() == fingerprint(&self.tls, &secrets))
+        {
             return Ok(false);
         }
 
-        self.good
+        self.last_good
             .store(Some(Arc::new(TlsMaterial::build(&self.tls, &secrets)?)));
         Ok(true)
     }

@@ -20,15 +20,15 @@ use super::tls_error_reason;
 ///   `openssl req -x509` generates, and rustls rejects any CA certificate in that role. Like libpq
 ///   and `redis-cli`, this verifier accepts it if the policy trusts exactly that certificate.
 #[derive(Debug)]
-pub(super) struct Verifier {
+pub(super) struct PolicyVerifier {
     pub(super) inner: Arc<WebPkiServerVerifier>,
     /// The name to verify instead of the one that the driver passes.
-    pub(super) name: Option<ServerName<'static>>,
+    pub(super) name_override: Option<ServerName<'static>>,
     /// The certificates that the policy trusts.
     pub(super) trusted: Vec<CertificateDer<'static>>,
 }
 
-impl ServerCertVerifier for Verifier {
+impl ServerCertVerifier for PolicyVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -37,7 +37,7 @@ impl ServerCertVerifier for Verifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let name = self.name.as_ref().unwrap_or(server_name);
+        let name = self.name_override.as_ref().unwrap_or(server_name);
         let verified =
             self.inner
                 .verify_server_cert(end_entity, intermediates, name, ocsp_response, now);

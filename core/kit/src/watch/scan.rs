@@ -13,26 +13,26 @@ const MAX_ENTRIES: usize = 4096;
 /// A file's device, inode, size, mtime and ctime, or `None` if they cannot be read. Every change to
 /// a file alters at least one of them, unless it happens within the same tick of the kernel's
 /// clock.
-type Metadata = Option<(u64, u64, u64, (i64, i64), (i64, i64))>;
+type FileStamp = Option<(u64, u64, u64, (i64, i64), (i64, i64))>;
 
 /// Returns a fingerprint that changes when the directory, its files, its immediate subdirectories
 /// or their files change. Symlinks are followed.
 pub(super) fn fingerprint(dir: &Path) -> Fingerprint {
-    let mut found = vec![(dir.to_owned(), metadata(dir))];
-    for entry in entries(dir) {
-        let inner = if entry.is_dir() {
-            entries(&entry)
+    let mut stamps = vec![(dir.to_owned(), file_stamp(dir))];
+    for entry in sorted_entries(dir) {
+        let children = if entry.is_dir() {
+            sorted_entries(&entry)
         } else {
             Vec::new()
         };
-        found.push((entry.clone(), metadata(&entry)));
-        found.extend(inner.into_iter().map(|path| {
-            let metadata = metadata(&path);
-            (path, metadata)
+        stamps.push((entry.clone(), file_stamp(&entry)));
+        stamps.extend(children.into_iter().map(|path| {
+            let stamp = file_stamp(&path);
+            (path, stamp)
         }));
     }
 
-    Fingerprint::of(&found)
+    Fingerprint::from_content(&stamps)
 }
 
 /// Returns the directories to watch: `dir`, its immediate subdirectories, and its parent, where the
@@ -40,24 +40,24 @@ pub(super) fn fingerprint(dir: &Path) -> Fingerprint {
 ///
 /// Hidden subdirectories are skipped, because the kubelet never changes a directory such as
 /// `..2026_01_01_00_00_00.123` after creating it.
-pub(super) fn directories(dir: &Path) -> BTreeSet<PathBuf> {
-    let visible = |path: &PathBuf| {
+pub(super) fn directories_to_watch(dir: &Path) -> BTreeSet<PathBuf> {
+    let is_visible_dir = |path: &PathBuf| {
         path.file_name()
             .is_some_and(|name| !name.as_encoded_bytes().starts_with(b"."))
             && path.is_dir()
     };
-    let around = [dir.parent().map(Path::to_owned), Some(dir.to_owned())];
+    let parent_and_dir = [dir.parent().map(Path::to_owned), Some(dir.to_owned())];
 
-    around
+    parent_and_dir
         .into_iter()
         .flatten()
         .filter(|path| path.is_dir())
-        .chain(entries(dir).into_iter().filter(visible))
+        .chain(sorted_entries(dir).into_iter().filter(is_visible_dir))
         .collect()
 }
 
 /// Returns the sorted entries of a directory, or an empty list if it cannot be read.
-fn entries(dir: &Path) -> Vec<PathBuf> {
+fn sorted_entries(dir: &Path) -> Vec<PathBuf> {
     let Ok(entries) = fs::read_dir(dir) else {
         return Vec::new();
     };
@@ -71,7 +71,7 @@ fn entries(dir: &Path) -> Vec<PathBuf> {
     paths
 }
 
-fn metadata(path: &Path) -> Metadata {
+fn file_stamp(path: &Path) -> FileStamp {
     let data = fs::metadata(path).ok()?;
     let mtime = (data.mtime(), data.mtime_nsec());
     let ctime = (data.ctime(), data.ctime_nsec());

@@ -10,33 +10,40 @@ use super::*;
 
 /// Long enough for a busy machine, but far shorter than the poll interval of [`INOTIFY_TIMING`], so
 /// that a test of inotify cannot pass by polling.
-const SOON: Duration = Duration::from_secs(10);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
-const BY_HINT: Timing = Timing {
-    quiet: Duration::from_millis(50),
-    at_most: Duration::from_secs(1),
-    poll: Duration::from_hours(1),
-    poll_without_hints: Duration::from_hours(1),
+const INOTIFY_TIMING: WatchTiming = WatchTiming {
+    debounce: Duration::from_millis(50),
+    max_delay: Duration::from_secs(1),
+    poll_interval: Duration::from_hours(1),
+    fallback_poll_interval: Duration::from_hours(1),
 };
 
-const BY_POLLING: Timing = Timing {
-    poll_without_hints: Duration::from_millis(20),
-    ..BY_HINT
+const POLLING_TIMING: WatchTiming = WatchTiming {
+    fallback_poll_interval: Duration::from_millis(20),
+    ..INOTIFY_TIMING
 };
 
 /// A watched directory, standing in for `/etc/pawl/policies`, inside a temporary directory.
-struct Scene {
+struct WatchFixture {
     root: TempDir,
-    watch: Watch,
+    watch: DirectoryWatch,
 }
 
-impl Scene {
+impl WatchFixture {
     fn new(prepare: impl FnOnce(&Path), hints: bool) -> Self {
         let root = tempfile::tempdir().unwrap();
         let dir = root.path().join("policies");
         prepare(&dir);
 
-        let mut watch = Watch::with_timing(&dir, if hints { BY_HINT } else { BY_POLLING });
+        let mut watch = DirectoryWatch::with_timing(
+            &dir,
+            if hints {
+                INOTIFY_TIMING
+            } else {
+                POLLING_TIMING
+            },
+        );
         assert!(watch.watcher.is_some());
         if !hints {
             watch.watcher = None;
@@ -51,36 +58,36 @@ impl Scene {
     }
 
     async fn is_reported(&mut self) -> bool {
-        tokio::time::timeout(SOON, self.watch.changed())
+        tokio::time::timeout(REPORT_TIMEOUT, self.watch.changed())
             .await
             .is_ok()
     }
 
-    async fn is_reported_within(&mut self, time: Duration) -> bool {
-        tokio::time::timeout(time, self.watch.changed())
+    async fn is_reported_within(&mut self, timeout: Duration) -> bool {
+        tokio::time::timeout(timeout, self.watch.changed())
             .await
             .is_ok()
     }
 }
 
 /// Asserts that `change` is reported, both with and without inotify.
-async fn is_seen(what: &str, prepare: impl Fn(&Path), change: impl Fn(&Path)) {
+async fn assert_detected(what: &str, prepare: impl Fn(&Path), change: impl Fn(&Path)) {
     for hints in [true, false] {
-        let mut scene = Scene::new(&prepare, hints);
+        let mut fixture = WatchFixture::new(&prepare, hints);
         assert!(
-            !scene.is_reported_within(Duration::from_millis(100)).await,
+            !fixture.is_reported_within(Duration::from_millis(100)).await,
             "{what}: reported before it happened"
         );
 
-        change(&scene.dir());
+        change(&fixture.dir());
         assert!(
-            scene.is_reported().await,
+            fixture.is_reported().await,
             "{what}: not reported, hints {hints}"
         );
     }
 }
 
-fn plain(dir: &Path) {
+fn create_plain_dir(dir: &Path) {
     fs::create_dir(dir).unwrap();
     fs::write(dir.join("a.yaml"), "one").unwrap();
 }
@@ -104,14 +111,14 @@ fn kubelet_write(dir: &Path, stamp: &str, content: &str) {
     }
 }
 
-fn mounted(dir: &Path) {
+fn create_kubelet_mount(dir: &Path) {
     fs::create_dir(dir).unwrap();
     kubelet_write(dir, "00.1", "one");
 }
 
 #[tokio::test]
-async fn the_kubelets_swap_is_seen() {
-    is_seen("swap", mounted, |dir| {
+async fn the_kubelets_swap_is_detected() {
+    assert_detected("swap", create_kubelet_mount, |dir| {
         kubelet_write(dir, "01.2", "two");
         assert_eq!(fs::read_to_string(dir.join("a.yaml")).unwrap(), "two");
     })
@@ -119,20 +126,20 @@ async fn the_kubelets_swap_is_seen() {
 }
 
 #[tokio::test]
-async fn the_kubelets_swap_of_one_policys_secrets_is_seen() {
+async fn the_kubelets_swap_of_one_policys_secrets_is_detected() {
     let prepare = |dir: &Path| {
         fs::create_dir(dir).unwrap();
-        mounted(&dir.join("payments"));
+        create_kubelet_mount(&dir.join("payments"));
     };
-    is_seen("secret swap", prepare, |dir| {
+    assert_detected("secret swap", prepare, |dir| {
         kubelet_write(&dir.join("payments"), "01.2", "two");
     })
     .await;
 }
 
 #[tokio::test]
-async fn an_atomic_rename_is_seen() {
-    is_seen("rename", plain, |dir| {
+async fn an_atomic_rename_is_detected() {
+    assert_detected("rename", create_plain_dir, |dir| {
         let outside = dir.with_file_name("new");
         fs::write(&outside, "two").unwrap();
         fs::rename(outside, dir.join("a.yaml")).unwrap();
@@ -141,24 +148,24 @@ async fn an_atomic_rename_is_seen() {
 }
 
 #[tokio::test]
-async fn an_edit_in_place_is_seen() {
-    is_seen("edit", plain, |dir| {
+async fn an_edit_in_place_is_detected() {
+    assert_detected("edit", create_plain_dir, |dir| {
         fs::write(dir.join("a.yaml"), "two").unwrap();
     })
     .await;
 }
 
 #[tokio::test]
-async fn files_that_come_and_go_are_seen() {
-    is_seen("new file", plain, |dir| {
+async fn created_and_deleted_files_are_detected() {
+    assert_detected("new file", create_plain_dir, |dir| {
         fs::write(dir.join("b.yaml"), "two").unwrap();
     })
     .await;
-    is_seen("file gone", plain, |dir| {
+    assert_detected("file gone", create_plain_dir, |dir| {
         fs::remove_file(dir.join("a.yaml")).unwrap();
     })
     .await;
-    is_seen("file in a new directory", plain, |dir| {
+    assert_detected("file in a new directory", create_plain_dir, |dir| {
         fs::create_dir(dir.join("orders")).unwrap();
         fs::write(dir.join("orders/password"), "x").unwrap();
     })
@@ -166,45 +173,45 @@ async fn files_that_come_and_go_are_seen() {
 }
 
 #[tokio::test]
-async fn a_directory_that_is_created_later_is_seen() {
-    is_seen("late directory", |_| {}, plain).await;
+async fn a_directory_that_is_created_later_is_detected() {
+    assert_detected("late directory", |_| {}, create_plain_dir).await;
 }
 
 #[tokio::test]
 async fn a_directory_that_is_deleted_and_created_again_stays_watched() {
     for hints in [true, false] {
-        let mut scene = Scene::new(plain, hints);
+        let mut fixture = WatchFixture::new(create_plain_dir, hints);
         for round in 0..3 {
-            fs::remove_dir_all(scene.dir()).unwrap();
+            fs::remove_dir_all(fixture.dir()).unwrap();
             assert!(
-                scene.is_reported().await,
+                fixture.is_reported().await,
                 "removed, round {round}, hints {hints}"
             );
 
-            plain(&scene.dir());
+            create_plain_dir(&fixture.dir());
             assert!(
-                scene.is_reported().await,
+                fixture.is_reported().await,
                 "recreated, round {round}, hints {hints}"
             );
 
-            fs::write(scene.dir().join("a.yaml"), "two").unwrap();
+            fs::write(fixture.dir().join("a.yaml"), "two").unwrap();
             assert!(
-                scene.is_reported().await,
+                fixture.is_reported().await,
                 "edited, round {round}, hints {hints}"
             );
 
             // Delete and recreate the directory within one debounce period. It may get the same
             // inode number.
-            fs::remove_dir_all(scene.dir()).unwrap();
-            plain(&scene.dir());
+            fs::remove_dir_all(fixture.dir()).unwrap();
+            create_plain_dir(&fixture.dir());
             assert!(
-                scene.is_reported().await,
+                fixture.is_reported().await,
                 "replaced, round {round}, hints {hints}"
             );
 
-            fs::write(scene.dir().join("a.yaml"), "three").unwrap();
+            fs::write(fixture.dir().join("a.yaml"), "three").unwrap();
             assert!(
-                scene.is_reported().await,
+                fixture.is_reported().await,
                 "edited after that, round {round}, hints {hints}"
             );
         }
@@ -212,13 +219,13 @@ async fn a_directory_that_is_deleted_and_created_again_stays_watched() {
 }
 
 #[tokio::test]
-async fn a_directory_behind_a_link_is_seen_when_the_link_is_swapped() {
+async fn swapping_a_symlink_to_the_directory_is_detected() {
     let prepare = |dir: &Path| {
-        plain(&dir.with_file_name("one"));
-        plain(&dir.with_file_name("two"));
+        create_plain_dir(&dir.with_file_name("one"));
+        create_plain_dir(&dir.with_file_name("two"));
         symlink("one", dir).unwrap();
     };
-    is_seen("link", prepare, |dir| {
+    assert_detected("link", prepare, |dir| {
         symlink("two", dir.with_file_name("tmp")).unwrap();
         fs::rename(dir.with_file_name("tmp"), dir).unwrap();
     })
@@ -227,43 +234,43 @@ async fn a_directory_behind_a_link_is_seen_when_the_link_is_swapped() {
 
 #[tokio::test]
 async fn a_later_subdirectory_is_watched_too() {
-    let mut scene = Scene::new(plain, true);
-    fs::create_dir(scene.dir().join("orders")).unwrap();
-    assert!(scene.is_reported().await);
+    let mut fixture = WatchFixture::new(create_plain_dir, true);
+    fs::create_dir(fixture.dir().join("orders")).unwrap();
+    assert!(fixture.is_reported().await);
 
-    fs::write(scene.dir().join("orders/password"), "x").unwrap();
+    fs::write(fixture.dir().join("orders/password"), "x").unwrap();
     assert!(
-        scene.is_reported().await,
+        fixture.is_reported().await,
         "a file in the new subdirectory is reported"
     );
 }
 
 #[tokio::test]
 async fn reading_and_changes_beside_the_directory_are_ignored() {
-    let mut scene = Scene::new(plain, true);
-    fs::read(scene.dir().join("a.yaml")).unwrap();
-    fs::write(scene.root.path().join("neighbour"), "x").unwrap();
-    assert!(!scene.is_reported_within(Duration::from_millis(200)).await);
+    let mut fixture = WatchFixture::new(create_plain_dir, true);
+    fs::read(fixture.dir().join("a.yaml")).unwrap();
+    fs::write(fixture.root.path().join("neighbour"), "x").unwrap();
+    assert!(!fixture.is_reported_within(Duration::from_millis(200)).await);
 }
 
 #[tokio::test]
-async fn a_burst_is_reported_once_and_an_endless_one_in_time() {
-    let mut scene = Scene::new(plain, true);
+async fn a_burst_is_reported_once_and_within_the_maximum_delay() {
+    let mut fixture = WatchFixture::new(create_plain_dir, true);
     // The debounce must be longer than any gap between the writes below on a busy machine.
-    scene.watch.timing.quiet = Duration::from_millis(400);
+    fixture.watch.timing.debounce = Duration::from_millis(400);
 
     for n in 0..20 {
-        fs::write(scene.dir().join(format!("{n}.yaml")), "x").unwrap();
+        fs::write(fixture.dir().join(format!("{n}.yaml")), "x").unwrap();
     }
-    assert!(scene.is_reported().await);
+    assert!(fixture.is_reported().await);
     assert!(
-        !scene.is_reported_within(Duration::from_millis(800)).await,
+        !fixture.is_reported_within(Duration::from_millis(800)).await,
         "reported once"
     );
 
     // Changes that never stop are reported after the maximum delay.
-    let file = scene.dir().join("a.yaml");
-    let busy = async {
+    let file = fixture.dir().join("a.yaml");
+    let keep_writing = async {
         loop {
             fs::write(&file, "x").unwrap();
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -271,24 +278,24 @@ async fn a_burst_is_reported_once_and_an_endless_one_in_time() {
     };
     let start = Instant::now();
     tokio::select! {
-        is_reported = scene.is_reported() => assert!(is_reported, "not reported while changes continue"),
-        () = busy => {}
+        is_reported = fixture.is_reported() => assert!(is_reported, "not reported while changes continue"),
+        () = keep_writing => {}
     }
-    let taken = start.elapsed();
+    let elapsed = start.elapsed();
     assert!(
-        taken >= BY_HINT.at_most && taken < BY_HINT.at_most * 4,
-        "{taken:?}"
+        elapsed >= INOTIFY_TIMING.max_delay && elapsed < INOTIFY_TIMING.max_delay * 4,
+        "{elapsed:?}"
     );
 }
 
 #[tokio::test]
-async fn a_change_that_a_dropped_call_has_seen_is_reported_by_the_next() {
-    let mut scene = Scene::new(plain, true);
-    fs::write(scene.dir().join("a.yaml"), "two").unwrap();
+async fn a_cancelled_call_does_not_lose_a_change() {
+    let mut fixture = WatchFixture::new(create_plain_dir, true);
+    fs::write(fixture.dir().join("a.yaml"), "two").unwrap();
     for _ in 0..20 {
         // The timeout is shorter than the debounce, so the call that receives the hint is dropped
         // before it can report the change.
-        if scene.is_reported_within(Duration::from_millis(20)).await {
+        if fixture.is_reported_within(Duration::from_millis(20)).await {
             return;
         }
     }

@@ -4,13 +4,13 @@ use std::{borrow::Cow, fmt::Write as _};
 
 /// The reason why a string cannot be percent-decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum PercentError {
+pub enum PercentDecodeError {
     /// A `%` is not followed by two hexadecimal digits.
     #[error("a % is not followed by two hexadecimal digits")]
-    Digits,
+    InvalidEscape,
     /// The decoded bytes are not UTF-8.
     #[error("its bytes are not UTF-8")]
-    Utf8,
+    InvalidUtf8,
 }
 
 /// Encodes `%` and every byte that is not printable ASCII, and leaves all other bytes unchanged.
@@ -37,7 +37,7 @@ pub fn encode(text: &str) -> Cow<'_, str> {
 ///
 /// # Errors
 /// Fails if an escape sequence is invalid, or if the decoded bytes are not UTF-8.
-pub fn decode(text: &str) -> Result<Cow<'_, str>, PercentError> {
+pub fn decode(text: &str) -> Result<Cow<'_, str>, PercentDecodeError> {
     let mut parts = text.split('%');
     let mut decoded = match parts.next() {
         Some(first) if first.len() < text.len() => first.as_bytes().to_vec(),
@@ -49,8 +49,12 @@ pub fn decode(text: &str) -> Result<Cow<'_, str>, PercentError> {
         let (digits, rest) = part
             .as_bytes()
             .split_first_chunk::<2>()
-            .ok_or(PercentError::Digits)?;
-        let digit = |digit: u8| char::from(digit).to_digit(16).ok_or(PercentError::Digits);
+            .ok_or(PercentDecodeError::InvalidEscape)?;
+        let digit = |digit: u8| {
+            char::from(digit)
+                .to_digit(16)
+                .ok_or(PercentDecodeError::InvalidEscape)
+        };
         let byte = digit(digits[0])? << 4 | digit(digits[1])?;
         decoded.push(u8::try_from(byte).unwrap_or_default());
         decoded.extend_from_slice(rest);
@@ -58,7 +62,7 @@ pub fn decode(text: &str) -> Result<Cow<'_, str>, PercentError> {
 
     String::from_utf8(decoded)
         .map(Cow::Owned)
-        .map_err(|_| PercentError::Utf8)
+        .map_err(|_| PercentDecodeError::InvalidUtf8)
 }
 
 #[cfg(test)]
@@ -80,14 +84,14 @@ mod tests {
             assert_eq!(decode(&encoded).as_deref(), Ok(text));
         }
 
-        for (wrong, error) in [
-            ("%", PercentError::Digits),
-            ("a%2", PercentError::Digits),
-            ("a%zz", PercentError::Digits),
-            ("a%+1", PercentError::Digits),
-            ("%ff", PercentError::Utf8),
+        for (invalid, error) in [
+            ("%", PercentDecodeError::InvalidEscape),
+            ("a%2", PercentDecodeError::InvalidEscape),
+            ("a%zz", PercentDecodeError::InvalidEscape),
+            ("a%+1", PercentDecodeError::InvalidEscape),
+            ("%ff", PercentDecodeError::InvalidUtf8),
         ] {
-            assert_eq!(decode(wrong), Err(error), "{wrong}");
+            assert_eq!(decode(invalid), Err(error), "{invalid}");
         }
     }
 }

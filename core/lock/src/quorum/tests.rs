@@ -10,24 +10,24 @@ fn token(number: u64) -> BackendToken {
     BackendToken::try_new(number).unwrap()
 }
 
-fn verdict(nodes: usize, votes: &[Vote]) -> VoteResult {
+fn result_of(nodes: usize, votes: &[Vote]) -> VoteResult {
     let mut ballot = Ballot::new(quorum(nodes));
     for vote in votes {
-        ballot.count(*vote);
+        ballot.add_vote(*vote);
     }
     ballot.result()
 }
 
 #[test]
-fn only_odd_numbers_from_three_to_fifteen_decide() {
-    let good: Vec<usize> = (0..40).filter(|n| Quorum::try_new(*n).is_ok()).collect();
-    assert_eq!(good, [3, 5, 7, 9, 11, 13, 15]);
+fn node_count_must_be_odd_and_from_three_to_fifteen() {
+    let valid: Vec<usize> = (0..40).filter(|n| Quorum::try_new(*n).is_ok()).collect();
+    assert_eq!(valid, [3, 5, 7, 9, 11, 13, 15]);
     assert_eq!([3, 5, 15].map(|n| quorum(n).majority()), [2, 3, 8]);
     assert!(Quorum::try_new(usize::MAX).is_err());
 }
 
 #[test]
-fn a_verdict_is_final_as_early_as_possible() {
+fn result_is_decided_as_early_as_possible() {
     use Vote::{Granted, Refused, Silent};
     let low = Granted(token(7));
     let high = Granted(token(9));
@@ -52,32 +52,33 @@ fn a_verdict_is_final_as_early_as_possible() {
         (&[Silent, Silent, Silent], VoteResult::Unreachable),
         (&[low, Silent, Silent, Silent], VoteResult::Unreachable),
     ] {
-        assert_eq!(verdict(5, votes), expected, "{votes:?}");
+        assert_eq!(result_of(5, votes), expected, "{votes:?}");
     }
 }
 
 #[test]
-fn a_proposal_from_a_wrong_clock_is_limited() {
+fn proposal_from_a_wrong_clock_is_clamped() {
     let minute = 60_000;
-    for (proposed, taken) in [
+    for (proposed, expected) in [
         (1_000_000, 1_000_000),
         (1_000_000 + minute, 1_000_000 + minute),
         (u64::MAX, 1_000_000 + minute),
         (0, 1_000_000 - minute),
     ] {
-        assert_eq!(clamp_proposal(proposed, 1_000_000), taken);
+        assert_eq!(clamp_proposal(proposed, 1_000_000), expected);
     }
 }
 
 #[test]
 fn the_retry_hint_waits_for_enough_nodes_to_be_free() {
-    let seconds = |of: &[u64]| {
-        of.iter()
+    let seconds = |values: &[u64]| {
+        values
+            .iter()
             .map(|n| Duration::from_secs(*n))
             .collect::<Vec<_>>()
     };
     let mut ballot = Ballot::new(quorum(5));
-    ballot.count(Vote::Granted(token(1)));
+    ballot.add_vote(Vote::Granted(token(1)));
 
     assert_eq!(
         ballot.retry_in(seconds(&[9, 2, 5])),
@@ -105,7 +106,7 @@ fn a_grant_is_not_valid_at_its_deadline() {
     assert!(!is_still_valid(start, after(988), ttl));
 }
 
-fn a_vote() -> impl Strategy<Value = Vote> {
+fn any_vote() -> impl Strategy<Value = Vote> {
     prop_oneof![
         (1..4_u64).prop_map(|n| Vote::Granted(token(n))),
         Just(Vote::Refused),
@@ -119,19 +120,19 @@ proptest! {
     /// Later votes never change a decided result, and the result is decided once all nodes have
     /// voted.
     #[test]
-    fn verdicts_are_final(nodes in select(vec![3, 5, 7, 15]), votes in vec(a_vote(), 15)) {
+    fn decided_results_are_final(nodes in select(vec![3, 5, 7, 15]), votes in vec(any_vote(), 15)) {
         let mut ballot = Ballot::new(quorum(nodes));
         let mut last = VoteResult::Undecided;
         for vote in &votes[..nodes] {
-            ballot.count(*vote);
-            let now = ballot.result();
+            ballot.add_vote(*vote);
+            let result = ballot.result();
             match last {
                 VoteResult::Undecided => {}
                 // Later votes can only turn a disagreement into an agreement.
-                VoteResult::Raise(_) => prop_assert!(matches!(now, VoteResult::Raise(_) | VoteResult::Granted(_))),
-                _ => prop_assert_eq!(now, last),
+                VoteResult::Raise(_) => prop_assert!(matches!(result, VoteResult::Raise(_) | VoteResult::Granted(_))),
+                _ => prop_assert_eq!(result, last),
             }
-            last = now;
+            last = result;
         }
 
         prop_assert_ne!(last, VoteResult::Undecided);
@@ -140,43 +141,43 @@ proptest! {
     /// Attempts reach the nodes in any order and with any proposals. The tokens that majorities
     /// agree on are unique, and a later attempt gets a larger number than all of them.
     #[test]
-    fn tokens_are_unique_and_climb(
+    fn tokens_are_unique_and_increase(
         attempts in vec((1..40_u64, vec(0..3_usize, 5), vec(any::<bool>(), 20)), 2..6),
     ) {
         let quorum = quorum(5);
         let mut last = [0_u64; 5];
         let mut decided: Vec<u64> = Vec::new();
         // All attempts hold the key at once in shared mode, which is the worst case for uniqueness.
-        let mut own: Vec<[Option<u64>; 5]> = vec![[None; 5]; attempts.len()];
+        let mut assigned: Vec<[Option<u64>; 5]> = vec![[None; 5]; attempts.len()];
 
         for round in 0..3 {
-            for (index, (proposed, when, _)) in attempts.iter().enumerate() {
+            for (index, (proposed, arrival_round, _)) in attempts.iter().enumerate() {
                 for node in 0..5 {
-                    if when[node] == round {
+                    if arrival_round[node] == round {
                         last[node] = assign(last[node], *proposed);
-                        own[index][node] = Some(last[node]);
+                        assigned[index][node] = Some(last[node]);
                     }
                 }
             }
         }
 
         // Each attempt raises its numbers until a majority agrees. Some requests are lost.
-        for (index, (_, _, answers)) in attempts.iter().enumerate() {
+        for (index, (_, _, is_delivered)) in attempts.iter().enumerate() {
             let before = decided.clone();
             for step in 0..4 {
                 let numbers: Vec<BackendToken> =
-                    own[index].iter().flatten().map(|number| token(*number)).collect();
-                if let Some(agreed) = quorum.agreed(&numbers) {
+                    assigned[index].iter().flatten().map(|number| token(*number)).collect();
+                if let Some(agreed) = quorum.agreed_token(&numbers) {
                     prop_assert!(!before.contains(&agreed.get()), "{agreed} twice");
                     decided.push(agreed.get());
                     break;
                 }
                 let Some(largest) = numbers.iter().max() else { break };
                 for node in 0..5 {
-                    if let (Some(number), true) = (own[index][node], answers[step * 5 + node]) {
+                    if let (Some(number), true) = (assigned[index][node], is_delivered[step * 5 + node]) {
                         let raised = raise(last[node], number, largest.get());
                         last[node] = last[node].max(raised);
-                        own[index][node] = Some(raised);
+                        assigned[index][node] = Some(raised);
                     }
                 }
             }

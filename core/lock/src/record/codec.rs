@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, de::DeserializeOwned};
 
-use super::{FORMAT, MAX_BYTES, RecordParseError};
+use super::{FORMAT_VERSION, MAX_RECORD_BYTES, RecordParseError};
 
 /// The one field that is read before the format version is known.
 #[derive(Deserialize)]
@@ -14,15 +14,15 @@ struct Format {
 
 /// Parses a stored value, after checking its size and format version.
 pub(super) fn parse<T: DeserializeOwned>(value: &[u8]) -> Result<T, RecordParseError> {
-    if value.len() > MAX_BYTES {
-        return Err(RecordParseError::Large(value.len()));
+    if value.len() > MAX_RECORD_BYTES {
+        return Err(RecordParseError::TooLarge(value.len()));
     }
 
     let Format { format } = serde_json::from_slice(value)?;
-    if format == FORMAT {
+    if format == FORMAT_VERSION {
         Ok(serde_json::from_slice(value)?)
     } else {
-        Err(RecordParseError::Format(format))
+        Err(RecordParseError::UnsupportedFormat(format))
     }
 }
 
@@ -39,17 +39,19 @@ pub(super) mod text {
 
     pub(crate) fn serialize<T: Display, S: Serializer>(
         value: &T,
-        to: S,
+        serializer: S,
     ) -> Result<S::Ok, S::Error> {
-        to.collect_str(value)
+        serializer.collect_str(value)
     }
 
-    pub(crate) fn deserialize<'de, T, D>(from: D) -> Result<T, D::Error>
+    pub(crate) fn deserialize<'de, T, D>(deserializer: D) -> Result<T, D::Error>
     where
         T: FromStr<Err: Display>,
         D: Deserializer<'de>,
     {
-        String::deserialize(from)?.parse().map_err(D::Error::custom)
+        String::deserialize(deserializer)?
+            .parse()
+            .map_err(D::Error::custom)
     }
 }
 
@@ -60,12 +62,17 @@ pub(super) mod shared {
     use crate::lease::LockMode;
 
     #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde's signature")]
-    pub(crate) fn serialize<S: Serializer>(mode: &LockMode, to: S) -> Result<S::Ok, S::Error> {
-        (*mode == LockMode::Shared).serialize(to)
+    pub(crate) fn serialize<S: Serializer>(
+        mode: &LockMode,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        (*mode == LockMode::Shared).serialize(serializer)
     }
 
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<LockMode, D::Error> {
-        Ok(if bool::deserialize(from)? {
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<LockMode, D::Error> {
+        Ok(if bool::deserialize(deserializer)? {
             LockMode::Shared
         } else {
             LockMode::Exclusive
@@ -79,11 +86,16 @@ pub(super) mod millis {
 
     use super::{Deserialize as _, Duration};
 
-    pub(crate) fn serialize<S: Serializer>(time: &Duration, to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_u64(u64::try_from(time.as_millis()).unwrap_or(u64::MAX))
+    pub(crate) fn serialize<S: Serializer>(
+        duration: &Duration,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        serializer.serialize_u64(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
     }
 
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
-        u64::deserialize(from).map(Duration::from_millis)
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Duration, D::Error> {
+        u64::deserialize(deserializer).map(Duration::from_millis)
     }
 }

@@ -18,14 +18,14 @@ use std::{collections::HashMap, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use super::{FORMAT, RecordCodec, RecordVersion, codec};
+use super::{FORMAT_VERSION, RecordCodec, RecordVersion, codec};
 use crate::Instant;
 
 /// The id of a heartbeat: a random number below 2^53 that is never reused.
 pub type HeartbeatId = u64;
 
 /// How long a heartbeat stays in the [`HeartbeatTable`] after its last use.
-const MEMORY: Duration = Duration::from_hours(2);
+const EVICT_AFTER: Duration = Duration::from_hours(2);
 
 /// A claim's reference to the heartbeat of its process.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -60,7 +60,7 @@ pub struct HeartbeatWrite {
     /// The id of the heartbeat, which names the record.
     pub id: HeartbeatId,
     /// The new contents of the record.
-    pub beat: HeartbeatRecord,
+    pub record: HeartbeatRecord,
     /// The version that the store must still have, or `None` if the record must not exist.
     pub version: Option<RecordVersion>,
 }
@@ -91,7 +91,7 @@ pub enum HeartbeatState {
         /// How long each beat extended holds.
         ttl: Duration,
         /// When this process first saw that it was stopped.
-        at: Instant,
+        seen_at: Instant,
     },
 }
 
@@ -99,18 +99,18 @@ pub enum HeartbeatState {
 /// processes.
 #[derive(Default, Debug)]
 pub struct HeartbeatTable {
-    others: HashMap<HeartbeatId, Other>,
+    remote: HashMap<HeartbeatId, RemoteHeartbeat>,
     own: Vec<OwnHeartbeat>,
 }
 
 /// The last known record of another process's heartbeat.
 #[derive(Debug)]
-struct Other {
-    beat: HeartbeatRecord,
+struct RemoteHeartbeat {
+    record: HeartbeatRecord,
     version: RecordVersion,
     /// When this process first saw the record with these contents.
-    since: Instant,
-    looked: Instant,
+    first_seen_at: Instant,
+    last_read_at: Instant,
 }
 
 /// The state of one of this process's heartbeats.
@@ -121,14 +121,14 @@ struct OwnHeartbeat {
     /// The number of the last beat that was sent.
     sent: u64,
     /// The number of the last beat that the store acknowledged.
-    answered: u64,
+    acknowledged: u64,
     /// The record's version in the store, or `None` before the first response.
     version: Option<RecordVersion>,
     /// When the last acknowledged beat was sent.
-    since: Option<Instant>,
+    last_beat_at: Option<Instant>,
     /// When this process gave the heartbeat up. A retired heartbeat never beats again, because
     /// holds that were lost with it must stay lost.
-    retired: Option<Instant>,
+    retired_at: Option<Instant>,
 }
 
 impl RecordCodec for HeartbeatRecord {}
@@ -137,108 +137,129 @@ impl HeartbeatTable {
     /// Returns the last known state of a heartbeat.
     pub fn state(&self, id: HeartbeatId) -> HeartbeatState {
         if let Some(own) = self.own.iter().find(|own| own.id == id) {
-            return own
-                .until()
-                .map_or(HeartbeatState::Unknown, |until| HeartbeatState::Own {
-                    until,
-                });
+            return own.valid_until().map_or(HeartbeatState::Unknown, |until| {
+                HeartbeatState::Own { until }
+            });
         }
 
-        match self.others.get(&id) {
+        match self.remote.get(&id) {
             None => HeartbeatState::Unknown,
-            Some(Other { beat, since, .. }) if beat.is_stopped => HeartbeatState::Stopped {
-                beats: beat.beats,
-                ttl: beat.ttl,
-                at: *since,
+            Some(RemoteHeartbeat {
+                record,
+                first_seen_at,
+                ..
+            }) if record.is_stopped => HeartbeatState::Stopped {
+                beats: record.beats,
+                ttl: record.ttl,
+                seen_at: *first_seen_at,
             },
-            Some(Other { beat, since, .. }) => HeartbeatState::Beating {
-                since: *since,
-                ttl: beat.ttl,
+            Some(RemoteHeartbeat {
+                record,
+                first_seen_at,
+                ..
+            }) => HeartbeatState::Beating {
+                since: *first_seen_at,
+                ttl: record.ttl,
             },
         }
     }
 
     /// Returns the time of another process's last beat, in milliseconds since the Unix epoch.
     /// Returns `None` if the heartbeat is unknown, stopped or a placeholder.
-    pub(super) fn beat_ms(&self, id: HeartbeatId) -> Option<i64> {
-        let beat = &self.others.get(&id)?.beat;
-        (!beat.is_stopped && beat.beats > 0).then_some(beat.written_ms)
+    pub(super) fn last_beat_ms(&self, id: HeartbeatId) -> Option<i64> {
+        let record = &self.remote.get(&id)?.record;
+        (!record.is_stopped && record.beats > 0).then_some(record.written_ms)
     }
 
     /// Returns whether another process's heartbeat should be read from the store: it is unknown, or
     /// it is not stopped and was last read more than a third of its ttl ago.
-    pub fn is_old(&self, id: HeartbeatId, now: Instant) -> bool {
+    pub fn needs_read(&self, id: HeartbeatId, now: Instant) -> bool {
         let is_own = self.own.iter().any(|own| own.id == id);
         !is_own
-            && self.others.get(&id).is_none_or(|known| {
-                !known.beat.is_stopped && now.saturating_since(known.looked) > known.beat.ttl / 3
+            && self.remote.get(&id).is_none_or(|known| {
+                !known.record.is_stopped
+                    && now.saturating_since(known.last_read_at) > known.record.ttl / 3
             })
     }
 
     /// Stores the record of another process's heartbeat, which was read at `now` and is known to
     /// have had these contents at `seen_at`. Also evicts the entries that have not been read for a
     /// long time.
-    pub fn saw(
+    pub fn observe(
         &mut self,
         id: HeartbeatId,
-        beat: HeartbeatRecord,
+        record: HeartbeatRecord,
         version: RecordVersion,
-        at: Instant,
+        seen_at: Instant,
         now: Instant,
     ) {
-        let same = self.others.get(&id).filter(|known| known.beat == beat);
-        let since = same.map_or(at, |known| known.since);
+        let unchanged = self.remote.get(&id).filter(|known| known.record == record);
+        let first_seen_at = unchanged.map_or(seen_at, |known| known.first_seen_at);
 
-        self.others
-            .retain(|_, known| now.saturating_since(known.looked) < MEMORY);
+        self.remote
+            .retain(|_, known| now.saturating_since(known.last_read_at) < EVICT_AFTER);
 
-        let known = Other {
-            beat,
+        let known = RemoteHeartbeat {
+            record,
             version,
-            since,
-            looked: now,
+            first_seen_at,
+            last_read_at: now,
         };
-        self.others.insert(id, known);
+        self.remote.insert(id, known);
     }
 
     /// Returns the write that stops another process's heartbeat, or `None` if it has never been
     /// read.
-    pub fn stop(&self, id: HeartbeatId, wall: i64, random: u64) -> Option<HeartbeatWrite> {
-        let known = self.others.get(&id)?;
-        let beat = HeartbeatRecord {
+    pub fn prepare_stop(
+        &self,
+        id: HeartbeatId,
+        wall_ms: i64,
+        random: u64,
+    ) -> Option<HeartbeatWrite> {
+        let known = self.remote.get(&id)?;
+        let record = HeartbeatRecord {
             is_stopped: true,
-            written_ms: wall,
+            written_ms: wall_ms,
             salt: random,
-            ..known.beat
+            ..known.record
         };
         let version = Some(known.version.clone());
-        Some(HeartbeatWrite { id, beat, version })
+        Some(HeartbeatWrite {
+            id,
+            record,
+            version,
+        })
     }
 
     /// Returns the write that replaces a missing heartbeat for holds with this ttl. The write
     /// succeeds only if the record is really missing, which a read from a lagging replica cannot
     /// prove.
-    pub fn placeholder(id: HeartbeatId, ttl: Duration, wall: i64, random: u64) -> HeartbeatWrite {
-        let beat = HeartbeatRecord {
-            format: FORMAT,
+    pub fn placeholder(
+        id: HeartbeatId,
+        ttl: Duration,
+        wall_ms: i64,
+        random: u64,
+    ) -> HeartbeatWrite {
+        let record = HeartbeatRecord {
+            format: FORMAT_VERSION,
             beats: 0,
             ttl,
             is_stopped: false,
-            written_ms: wall,
+            written_ms: wall_ms,
             salt: random,
         };
         HeartbeatWrite {
             id,
-            beat,
+            record,
             version: None,
         }
     }
 
     /// Returns the reference to attach to a hold with this ttl, or `None` if this process has no
     /// heartbeat for that ttl that is beating at `now`.
-    pub(super) fn anchor(&self, ttl: Duration, now: Instant) -> Option<HeartbeatRef> {
-        let own = self.own.iter().find(|own| own.is_of(ttl))?;
-        own.is_beating(now).then(|| own.anchor())
+    pub(super) fn reference_for(&self, ttl: Duration, now: Instant) -> Option<HeartbeatRef> {
+        let own = self.own.iter().find(|own| own.serves_ttl(ttl))?;
+        own.is_beating(now).then(|| own.reference())
     }
 
     /// Returns the updated reference for a claim that is being rewritten with this ttl, or `None`
@@ -246,18 +267,25 @@ impl HeartbeatTable {
     ///
     /// A heartbeat that is merely late keeps its claims. Otherwise a delayed write could detach a
     /// claim while renewals rely on the heartbeat.
-    pub fn again(&self, anchor: HeartbeatRef, ttl: Duration) -> Option<HeartbeatRef> {
-        let own = self.own.iter().find(|own| own.id == anchor.id)?;
-        own.is_of(ttl).then(|| own.anchor())
+    pub fn refresh_reference(
+        &self,
+        reference: HeartbeatRef,
+        ttl: Duration,
+    ) -> Option<HeartbeatRef> {
+        let own = self.own.iter().find(|own| own.id == reference.id)?;
+        own.serves_ttl(ttl).then(|| own.reference())
     }
 
     /// Returns when the last acknowledged beat for holds with this ttl was sent.
     pub fn last_beat(&self, ttl: Duration) -> Option<Instant> {
-        self.own.iter().find(|own| own.is_of(ttl))?.since
+        self.own
+            .iter()
+            .find(|own| own.serves_ttl(ttl))?
+            .last_beat_at
     }
 
     /// Returns the id and ttl of each of this process's heartbeats that extends holds at `now`.
-    pub fn beating(&self, now: Instant) -> Vec<(HeartbeatId, Duration)> {
+    pub fn active_heartbeats(&self, now: Instant) -> Vec<(HeartbeatId, Duration)> {
         self.own
             .iter()
             .filter(|own| own.is_beating(now))
@@ -271,36 +299,36 @@ impl HeartbeatTable {
     /// If the last beat has already expired, this retires the heartbeat and returns `None`. Its
     /// holds may have been lost, and must be renewed individually. The next call then creates a new
     /// heartbeat.
-    pub fn beat(
+    pub fn prepare_beat(
         &mut self,
         ttl: Duration,
         now: Instant,
-        wall: i64,
+        wall_ms: i64,
         random: u64,
     ) -> Option<HeartbeatWrite> {
-        let is_known = |own: &OwnHeartbeat| own.is_of(ttl);
-        let index = self.own.iter().position(is_known).unwrap_or_else(|| {
+        let serves_ttl = |own: &OwnHeartbeat| own.serves_ttl(ttl);
+        let index = self.own.iter().position(serves_ttl).unwrap_or_else(|| {
             // Evict old heartbeats, because callers choose their own ttls and may never use one
             // again.
             self.own.retain(|own| {
-                own.retired
-                    .or(own.since)
-                    .is_none_or(|at| now.saturating_since(at) < MEMORY)
+                own.retired_at
+                    .or(own.last_beat_at)
+                    .is_none_or(|at| now.saturating_since(at) < EVICT_AFTER)
             });
             self.own.push(OwnHeartbeat {
                 id: random >> 11,
                 ttl,
                 sent: 0,
-                answered: 0,
+                acknowledged: 0,
                 version: None,
-                since: None,
-                retired: None,
+                last_beat_at: None,
+                retired_at: None,
             });
             self.own.len() - 1
         });
 
         let own = &mut self.own[index];
-        if own.until().is_some_and(|until| until <= now) {
+        if own.valid_until().is_some_and(|until| until <= now) {
             self.retire(index, now);
             return None;
         }
@@ -308,27 +336,32 @@ impl HeartbeatTable {
         // Count the beat before it is sent, because it may reach the store before a claim that is
         // written now.
         own.sent += 1;
-        let beat = HeartbeatRecord {
-            format: FORMAT,
+        let record = HeartbeatRecord {
+            format: FORMAT_VERSION,
             beats: own.sent,
             ttl,
             is_stopped: false,
-            written_ms: wall,
+            written_ms: wall_ms,
             salt: random,
         };
         Some(HeartbeatWrite {
             id: own.id,
-            beat,
+            record,
             version: own.version.clone(),
         })
     }
 
     /// Records that the store acknowledged a beat that was sent at `sent_at`.
-    pub fn beaten(&mut self, write: &HeartbeatWrite, version: RecordVersion, sent: Instant) {
+    pub fn record_beat(
+        &mut self,
+        write: &HeartbeatWrite,
+        version: RecordVersion,
+        sent_at: Instant,
+    ) {
         if let Some(own) = self.own.iter_mut().find(|own| own.id == write.id) {
-            own.answered = write.beat.beats;
+            own.acknowledged = write.record.beats;
             own.version = Some(version);
-            own.since = Some(sent);
+            own.last_beat_at = Some(sent_at);
         }
     }
 
@@ -338,7 +371,7 @@ impl HeartbeatTable {
     /// It can if the conflict was caused by an earlier beat whose response was lost. Otherwise the
     /// record was stopped or deleted, or the store has lost an acknowledged beat, and the heartbeat
     /// is retired.
-    pub fn was_refused(
+    pub fn handle_conflict(
         &mut self,
         write: &HeartbeatWrite,
         found: Option<(HeartbeatRecord, RecordVersion)>,
@@ -349,7 +382,8 @@ impl HeartbeatTable {
         };
 
         let own = &mut self.own[index];
-        let alive = found.filter(|(beat, _)| !beat.is_stopped && beat.beats >= own.answered);
+        let alive =
+            found.filter(|(record, _)| !record.is_stopped && record.beats >= own.acknowledged);
         if let Some((_, version)) = alive {
             own.version = Some(version);
             return true;
@@ -360,21 +394,22 @@ impl HeartbeatTable {
     }
 
     fn retire(&mut self, index: usize, now: Instant) {
-        self.own[index].retired = Some(now);
+        self.own[index].retired_at = Some(now);
     }
 }
 
 impl OwnHeartbeat {
     /// Returns the instant until which the last acknowledged beat extends holds.
-    fn until(&self) -> Option<Instant> {
-        self.since.map(|since| since.saturating_add(self.ttl))
+    fn valid_until(&self) -> Option<Instant> {
+        self.last_beat_at
+            .map(|sent_at| sent_at.saturating_add(self.ttl))
     }
 
     fn is_beating(&self, now: Instant) -> bool {
-        self.retired.is_none() && self.until() > Some(now)
+        self.retired_at.is_none() && self.valid_until() > Some(now)
     }
 
-    const fn anchor(&self) -> HeartbeatRef {
+    const fn reference(&self) -> HeartbeatRef {
         HeartbeatRef {
             id: self.id,
             beats: self.sent,
@@ -382,7 +417,7 @@ impl OwnHeartbeat {
     }
 
     /// Returns whether this is the current heartbeat for holds with this ttl.
-    fn is_of(&self, ttl: Duration) -> bool {
-        self.ttl == ttl && self.retired.is_none()
+    fn serves_ttl(&self, ttl: Duration) -> bool {
+        self.ttl == ttl && self.retired_at.is_none()
     }
 }

@@ -13,7 +13,7 @@ use crate::backend::AcquireRequest;
 /// lock delay.
 pub(super) fn is_overdue(
     record: &LockRecord,
-    view: UpdateContext<'_>,
+    context: UpdateContext<'_>,
     request: &AcquireRequest,
 ) -> bool {
     let conflicts =
@@ -23,16 +23,16 @@ pub(super) fn is_overdue(
         // A hold that was released within its `minHold` is inactive by design. It must not count as
         // overdue before that time ends, or a try-lock would wait for it.
         if let Some(until_ms) = claim.rests_until_ms {
-            return until_ms <= view.wall;
+            return until_ms <= context.wall_ms;
         }
 
-        let beat_ms = claim
+        let last_beat_ms = claim
             .heartbeat
-            .and_then(|anchor| view.heartbeats.beat_ms(anchor.id));
-        let silent_ms = view
-            .wall
-            .saturating_sub(claim.since_ms.max(beat_ms.unwrap_or(0)));
-        let silent = Duration::from_millis(u64::try_from(silent_ms).unwrap_or(0));
-        silent > claim.lifetime().saturating_add(request.lock_delay)
+            .and_then(|reference| context.heartbeats.last_beat_ms(reference.id));
+        let inactive_ms = context
+            .wall_ms
+            .saturating_sub(claim.since_ms.max(last_beat_ms.unwrap_or(0)));
+        let inactive_for = Duration::from_millis(u64::try_from(inactive_ms).unwrap_or(0));
+        inactive_for > claim.lifetime().saturating_add(request.lock_delay)
     })
 }

@@ -22,7 +22,7 @@ use crate::{
 const MAX_LOCK_DELAY: Duration = Duration::from_mins(10);
 
 /// How much two wall-clock estimates of the same instant may differ.
-const CLOCK_ERROR: i64 = 50;
+const CLOCK_TOLERANCE_MS: i64 = 50;
 
 /// The inputs of a decision other than the record and the request.
 #[derive(Clone, Copy)]
@@ -30,9 +30,9 @@ pub struct UpdateContext<'a> {
     /// The current instant on the boot clock.
     pub now: Instant,
     /// The server's wall clock, in milliseconds since the Unix epoch.
-    pub wall: i64,
+    pub wall_ms: i64,
     /// Since when this process has seen each claim unchanged.
-    pub seen: &'a Observations<HoldId, u64>,
+    pub observations: &'a Observations<HoldId, u64>,
     /// The heartbeats that this process knows about.
     pub heartbeats: &'a HeartbeatTable,
     /// The highest token of all deleted records.
@@ -40,7 +40,7 @@ pub struct UpdateContext<'a> {
     /// The target interval between writes of queue entries to one record, regardless of the number
     /// of waiters. An entry is rewritten after half of its ttl, so entries get longer ttls as the
     /// queue grows.
-    pub pace: Duration,
+    pub queue_write_interval: Duration,
 }
 
 /// A heartbeat that the backend must read or stop before a decision is valid.
@@ -59,33 +59,33 @@ pub struct HeartbeatQuery {
 pub struct RecordUpdate<'a> {
     /// The record with the changes applied.
     pub record: LockRecord,
-    view: UpdateContext<'a>,
+    context: UpdateContext<'a>,
     /// Whether the record has changed and must be written.
     pub is_changed: bool,
     /// Whether the update grants a hold.
     pub is_grant: bool,
     /// The ids of this process's claims that the update writes.
-    pub written: Vec<HoldId>,
-    needs: RefCell<Vec<HeartbeatQuery>>,
+    pub written_claims: Vec<HoldId>,
+    queries: RefCell<Vec<HeartbeatQuery>>,
 }
 
 /// When a claim expires, unless it is written or extended again.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Life {
+enum ClaimExpiry {
     /// The claim is valid until this instant.
-    Until(Instant),
+    ValidUntil(Instant),
     /// The claim's time ran out at this instant. However, its heartbeat could still beat, so it
     /// must be stopped before the key can be taken over.
-    Unstopped(Instant),
+    NeedsHeartbeatStop(Instant),
     /// The claim expired at this instant.
-    Over(Instant),
+    Expired(Instant),
 }
 
 impl UpdateContext<'_> {
     /// Returns the wall clock as a token. It is capped at about the year 2100, so that a wrong
     /// clock cannot exhaust the tokens.
     fn clock_token(self) -> u64 {
-        let clock = u64::try_from(self.wall).unwrap_or(0);
+        let clock = u64::try_from(self.wall_ms).unwrap_or(0);
         clock.min(BackendToken::MAX.get() / 2)
     }
 }
@@ -93,28 +93,28 @@ impl UpdateContext<'_> {
 impl<'a> RecordUpdate<'a> {
     /// Starts an update of `record`, and assigns the next revision. `random` makes that revision
     /// unique.
-    pub fn new(record: LockRecord, view: UpdateContext<'a>, random: u64) -> Self {
+    pub fn new(record: LockRecord, context: UpdateContext<'a>, random: u64) -> Self {
         let mut record = record;
-        let before = match record.revision >> 20 {
-            0 => view.clock_token().max(view.floor),
-            number => number,
+        let write_count = match record.revision >> 20 {
+            0 => context.clock_token().max(context.floor),
+            count => count,
         };
-        record.revision = (before + 1) << 20 | random & 0xf_ffff;
+        record.revision = (write_count + 1) << 20 | random & 0xf_ffff;
 
         Self {
             record,
-            view,
+            context,
             is_changed: false,
             is_grant: false,
-            written: Vec::new(),
-            needs: RefCell::default(),
+            written_claims: Vec::new(),
+            queries: RefCell::default(),
         }
     }
 
     /// Takes the heartbeat queries that the decision depends on. If there are any, the backend must
     /// perform them and then repeat the decision.
     pub fn take_queries(&self) -> Vec<HeartbeatQuery> {
-        self.needs.take()
+        self.queries.take()
     }
 
     /// Applies [`crate::Backend::acquire`] to the record.
@@ -123,67 +123,70 @@ impl<'a> RecordUpdate<'a> {
     /// Fails if the key's tokens are exhausted.
     pub fn acquire(&mut self, request: &AcquireRequest) -> Result<AcquireResponse, CapacityError> {
         // The attempt may already have the hold, from an earlier request or a handover.
-        if let Some(index) = self.held(request.hold) {
+        if let Some(index) = self.find_hold(request.hold) {
             let claim = &mut self.record.claims[index];
-            claim.extend(request.ttl);
+            claim.raise_ttl(request.ttl);
             claim.owner = request.owner.clone();
-            self.write(index);
-            return self.granted(index, None);
+            self.mark_written(index);
+            return self.grant_response(index, None);
         }
 
-        if let Some(until) = self.obstacle(request) {
-            self.take_place(request);
+        if let Some(until) = self.request_blocked_until(request) {
+            self.update_queue_entry(request);
             self.skip_dead_waiter(request.lock_delay)?;
-            return Ok(AcquireResponse::Busy(self.busy(request, until)));
+            return Ok(AcquireResponse::Busy(self.busy_info(request, until)));
         }
 
-        self.remove(|claim| claim.id == request.hold);
-        self.tidy(Duration::ZERO);
+        self.remove_claims(|claim| claim.id == request.hold);
+        self.prune_expired(Duration::ZERO);
 
         let previous = BackendToken::try_new(self.record.token).ok();
         self.record.token = self.next_token()?;
-        let mut claim = Claim::new(request, self.view.wall);
+        let mut claim = Claim::new(request, self.context.wall_ms);
         claim.token = self.record.token;
         // Holds are listed before queue entries.
         self.record.claims.insert(0, claim);
-        self.write(0);
+        self.mark_written(0);
 
-        self.granted(0, previous)
+        self.grant_response(0, previous)
     }
 
     /// Builds the response for the hold at `index`, and marks the update as a grant.
-    fn granted(
+    fn grant_response(
         &mut self,
         index: usize,
         previous: Option<BackendToken>,
     ) -> Result<AcquireResponse, CapacityError> {
         let claim = &self.record.claims[index];
         let granted = HoldGrant {
-            token: BackendToken::try_new(claim.token).map_err(|_| CapacityError::Tokens)?,
+            token: BackendToken::try_new(claim.token)
+                .map_err(|_| CapacityError::TokensExhausted)?,
             previous,
             session: 0,
             valid_for: None,
-            wanted: self.wanted(claim.mode).map(|(_, wanted)| wanted),
+            wanted: self
+                .oldest_blocked_waiter(claim.mode)
+                .map(|(_, wanted)| wanted),
         };
         self.is_grant = true;
         Ok(AcquireResponse::Granted(granted))
     }
 
     /// Builds the response for an attempt that is blocked until `until`.
-    fn busy(&self, request: &AcquireRequest, until: Instant) -> BusyInfo {
+    fn busy_info(&self, request: &AcquireRequest, until: Instant) -> BusyInfo {
         let mut holders = self.record.claims.iter().filter(|claim| claim.is_held());
-        let holder = holders.find(|claim| self.is_alive(claim));
+        let holder = holders.find(|claim| self.is_valid(claim));
         BusyInfo {
-            holder: holder.map(|claim| self.shown(claim)),
-            ahead: u32::try_from(self.ahead(request).count()).ok(),
-            retry_in: Some(until.saturating_since(self.view.now)),
-            is_overdue: super::overdue::is_overdue(&self.record, self.view, request),
+            holder: holder.map(|claim| self.holder_info(claim)),
+            ahead: u32::try_from(self.entries_ahead(request).count()).ok(),
+            retry_in: Some(until.saturating_since(self.context.now)),
+            is_overdue: super::overdue::is_overdue(&self.record, self.context, request),
         }
     }
 
     /// Returns until when the attempt is blocked, or `None` if it can be granted now. Conflicting
     /// holds are checked first, then lock delays, and then older queue entries.
-    fn obstacle(&self, request: &AcquireRequest) -> Option<Instant> {
+    fn request_blocked_until(&self, request: &AcquireRequest) -> Option<Instant> {
         let conflicts = |claim: &&Claim| !request.mode.is_compatible(claim.mode);
         let holders = self
             .record
@@ -201,11 +204,11 @@ impl<'a> RecordUpdate<'a> {
         let lock_delay_end = || {
             holders
                 .filter(|claim| claim.rests_until_ms.is_none())
-                .filter_map(|claim| match self.life(claim) {
-                    Life::Over(end) => Some(end.saturating_add(request.lock_delay)),
-                    Life::Until(_) | Life::Unstopped(_) => None,
+                .filter_map(|claim| match self.expiry(claim) {
+                    ClaimExpiry::Expired(end) => Some(end.saturating_add(request.lock_delay)),
+                    ClaimExpiry::ValidUntil(_) | ClaimExpiry::NeedsHeartbeatStop(_) => None,
                 })
-                .filter(|end| *end > self.view.now)
+                .filter(|end| *end > self.context.now)
                 .max()
         };
 
@@ -213,7 +216,7 @@ impl<'a> RecordUpdate<'a> {
         // starve an exclusive waiter.
         let is_ordered = request.order == QueueOrder::Fifo || request.mode == LockMode::Shared;
         let queue_end = || {
-            let mut ahead = self.ahead(request).filter(|_| is_ordered);
+            let mut ahead = self.entries_ahead(request).filter(|_| is_ordered);
             self.blocks_until(ahead.find(conflicts)?)
         };
 
@@ -222,67 +225,71 @@ impl<'a> RecordUpdate<'a> {
 
     /// Returns the unexpired queue entries ahead of the attempt, oldest first. An attempt that does
     /// not queue is behind all of them.
-    fn ahead(&self, request: &AcquireRequest) -> impl Iterator<Item = &Claim> {
-        let own = self.arrival(request).map(|since| (since, request.hold));
-        let places = self.record.claims.iter().filter(|claim| !claim.is_held());
-        places.filter(move |place| {
-            own.is_none_or(|own| (place.since_ms, place.id) < own) && self.is_alive(place)
+    fn entries_ahead(&self, request: &AcquireRequest) -> impl Iterator<Item = &Claim> {
+        let position = self.arrival_ms(request).map(|since| (since, request.hold));
+        let entries = self.record.claims.iter().filter(|claim| !claim.is_held());
+        entries.filter(move |entry| {
+            position.is_none_or(|position| (entry.since_ms, entry.id) < position)
+                && self.is_valid(entry)
         })
     }
 
     /// Returns the wall time at which the attempt's caller arrived, or `None` if the attempt does
     /// not queue. An existing queue entry can be backdated further, but never moved to a later
     /// time.
-    fn arrival(&self, request: &AcquireRequest) -> Option<i64> {
+    fn arrival_ms(&self, request: &AcquireRequest) -> Option<i64> {
         let age = i64::try_from(request.queue_entry?.age.as_millis()).unwrap_or(i64::MAX);
-        let asked = self.view.wall.saturating_sub(age);
-        let place = self
+        let requested_ms = self.context.wall_ms.saturating_sub(age);
+        let entry = self
             .record
             .claim(request.hold)
             .filter(|claim| !claim.is_held());
-        Some(place.map_or(asked, |place| place.since_ms.min(asked)))
+        Some(entry.map_or(requested_ms, |entry| entry.since_ms.min(requested_ms)))
     }
 
     /// Creates or refreshes the attempt's queue entry, or removes it if the attempt does not queue.
     /// An entry that was written recently is left unchanged, which saves a write.
-    fn take_place(&mut self, request: &AcquireRequest) {
-        let Some(since_ms) = self.arrival(request) else {
-            self.remove(|claim| claim.id == request.hold && !claim.is_held());
+    fn update_queue_entry(&mut self, request: &AcquireRequest) {
+        let Some(since_ms) = self.arrival_ms(request) else {
+            self.remove_claims(|claim| claim.id == request.hold && !claim.is_held());
             return;
         };
 
         // The longer the queue, the longer each entry lasts, which limits the rate of writes.
-        let mut place = Claim::new(request, since_ms);
-        let places = self.record.claims.iter().filter(|claim| !claim.is_held());
-        let others = u32::try_from(places.clone().count()).unwrap_or(u32::MAX);
-        place.keep = place.keep.max(self.view.pace * 2 * others);
+        let mut entry = Claim::new(request, since_ms);
+        let entries = self.record.claims.iter().filter(|claim| !claim.is_held());
+        let queue_len = u32::try_from(entries.clone().count()).unwrap_or(u32::MAX);
+        entry.queue_entry_ttl = entry
+            .queue_entry_ttl
+            .max(self.context.queue_write_interval * 2 * queue_len);
 
-        let mut places = places.filter(|other| other.id == place.id && other.mode == place.mode);
+        let mut entries = entries.filter(|other| other.id == entry.id && other.mode == entry.mode);
         let is_fresh = |old: &Claim| {
-            let left = self.left(old);
+            let remaining = self.remaining(old);
             // The age is measured on the boot clock, whose rate may differ from the wall clock's by
             // 1 %.
-            let error = CLOCK_ERROR + (self.view.wall - since_ms) / 100;
+            let tolerance_ms = CLOCK_TOLERANCE_MS + (self.context.wall_ms - since_ms) / 100;
             // The next request arrives after a third of the ttl, so an entry with half of its ttl
             // left survives until then.
-            left > old.keep.min(place.keep) / 2 && old.since_ms <= since_ms + error
+            remaining > old.queue_entry_ttl.min(entry.queue_entry_ttl) / 2
+                && old.since_ms <= since_ms + tolerance_ms
         };
-        if places.next().is_some_and(is_fresh) {
+        if entries.next().is_some_and(is_fresh) {
             return;
         }
 
-        self.remove(|claim| claim.id == request.hold);
+        self.remove_claims(|claim| claim.id == request.hold);
         // Drop expired queue entries. Otherwise the entries of dead sidecars would fill the record
         // of a key that is held for a long time.
         let mut claims = std::mem::take(&mut self.record.claims);
-        claims.retain(|claim| claim.is_held() || self.is_alive(claim));
+        claims.retain(|claim| claim.is_held() || self.is_valid(claim));
         self.record.claims = claims;
 
-        let order = (place.since_ms, place.id);
-        let is_before = |other: &Claim| other.is_held() || (other.since_ms, other.id) < order;
+        let position = (entry.since_ms, entry.id);
+        let is_before = |other: &Claim| other.is_held() || (other.since_ms, other.id) < position;
         let index = self.record.claims.partition_point(is_before);
-        self.record.claims.insert(index, place);
-        self.write(index);
+        self.record.claims.insert(index, entry);
+        self.mark_written(index);
     }
 
     /// Applies [`crate::Backend::renew`] to the record. This also attaches the hold to this
@@ -291,7 +298,7 @@ impl<'a> RecordUpdate<'a> {
     /// # Errors
     /// Fails if a new token is needed and the key's tokens are exhausted.
     pub fn renew(&mut self, request: &RenewRequest) -> Result<RenewResponse, CapacityError> {
-        let Some(index) = self.held(request.hold) else {
+        let Some(index) = self.find_hold(request.hold) else {
             return Ok(RenewResponse::NotOwner);
         };
 
@@ -308,18 +315,23 @@ impl<'a> RecordUpdate<'a> {
         let new_token = request.needs_new_token.then_some(self.record.token);
 
         let claim = &mut self.record.claims[index];
-        claim.extend(request.ttl);
+        claim.raise_ttl(request.ttl);
         claim.token = new_token.unwrap_or(claim.token);
         claim.owner = request.owner.clone();
-        self.write(index);
+        self.mark_written(index);
 
         let claim = &mut self.record.claims[index];
         if claim.heartbeat.is_none() {
-            claim.heartbeat = self.view.heartbeats.anchor(claim.ttl, self.view.now);
+            claim.heartbeat = self
+                .context
+                .heartbeats
+                .reference_for(claim.ttl, self.context.now);
         }
 
         Ok(RenewResponse::Extended {
-            wanted: self.wanted(request.mode).map(|(_, wanted)| wanted),
+            wanted: self
+                .oldest_blocked_waiter(request.mode)
+                .map(|(_, wanted)| wanted),
             token: new_token.and_then(|token| BackendToken::try_new(token).ok()),
             valid_for: None,
         })
@@ -328,7 +340,7 @@ impl<'a> RecordUpdate<'a> {
     /// Removes a hold, and returns whether it was still held. An expired hold stays in the record,
     /// so that others can see that it was lost.
     pub fn release(&mut self, id: HoldId) -> bool {
-        let held = self.held(id);
+        let held = self.find_hold(id);
         if let Some(index) = held {
             self.record.claims.remove(index);
             self.is_changed = true;
@@ -338,15 +350,15 @@ impl<'a> RecordUpdate<'a> {
 
     /// Releases a hold, but keeps the key closed for `remaining`. Returns whether it was still
     /// held.
-    pub fn release_with_min_hold(&mut self, id: HoldId, rest: Duration) -> bool {
-        let Some(index) = self.held(id) else {
+    pub fn release_with_min_hold(&mut self, id: HoldId, remaining: Duration) -> bool {
+        let Some(index) = self.find_hold(id) else {
             return false;
         };
 
-        let until = self.after(rest);
+        let until_ms = self.wall_ms_after(remaining);
         let claim = &mut self.record.claims[index];
-        claim.rests_until_ms = Some(until);
-        claim.ttl = rest;
+        claim.rests_until_ms = Some(until_ms);
+        claim.ttl = remaining;
         claim.revision = self.record.revision;
         claim.heartbeat = None;
         claim.is_given = false;
@@ -358,22 +370,22 @@ impl<'a> RecordUpdate<'a> {
 
     /// Applies [`crate::Backend::mark`] to the record.
     pub fn mark(&mut self, new: Option<NewMark>) -> Option<Mark> {
-        if let Some(new) = new.filter(|new| self.held(new.hold).is_some()) {
+        if let Some(new) = new.filter(|new| self.find_hold(new.hold).is_some()) {
             self.record.done = Some(StoredMark {
                 token: new.token.get(),
-                since_ms: self.view.wall,
-                until_ms: self.after(new.keep),
+                since_ms: self.context.wall_ms,
+                until_ms: self.wall_ms_after(new.keep),
             });
             self.is_changed = true;
         }
 
-        let done = self
+        let mark = self
             .record
             .done
-            .filter(|_| self.record.is_marked(self.view.wall))?;
+            .filter(|_| self.record.has_mark(self.context.wall_ms))?;
         Some(Mark {
-            token: FencingToken::try_new(done.token).ok()?,
-            age: self.age(done.since_ms),
+            token: FencingToken::try_new(mark.token).ok()?,
+            age: self.age(mark.since_ms),
         })
     }
 
@@ -392,7 +404,7 @@ impl<'a> RecordUpdate<'a> {
             return Ok(());
         }
 
-        let first = claims.iter().position(|claim| self.is_alive(claim));
+        let first = claims.iter().position(|claim| self.is_valid(claim));
         let Some(first) = first.filter(|first| claims[*first].mode == LockMode::Exclusive) else {
             return Ok(());
         };
@@ -402,7 +414,7 @@ impl<'a> RecordUpdate<'a> {
         // The new holder counts its ttl from its last request, which was processed before this
         // write.
         claim.token = token;
-        claim.since_ms = self.view.wall;
+        claim.since_ms = self.context.wall_ms;
         claim.revision = self.record.revision;
         claim.is_given = true;
         self.record.claims.insert(0, claim);
@@ -419,7 +431,7 @@ impl<'a> RecordUpdate<'a> {
     fn skip_dead_waiter(&mut self, lock_delay: Duration) -> Result<(), CapacityError> {
         let first = self.record.claims.first();
         if first.is_some_and(|claim| claim.is_given && self.has_expired(claim, lock_delay)) {
-            self.tidy(lock_delay);
+            self.prune_expired(lock_delay);
             self.hand_over()?;
         }
         Ok(())
@@ -427,13 +439,13 @@ impl<'a> RecordUpdate<'a> {
 
     /// Returns whether a claim expired at least `ago` before now.
     fn has_expired(&self, claim: &Claim, ago: Duration) -> bool {
-        matches!(self.life(claim), Life::Over(end) if end.saturating_add(ago) <= self.view.now)
+        matches!(self.expiry(claim), ClaimExpiry::Expired(end) if end.saturating_add(ago) <= self.context.now)
     }
 
     /// Removes the attempt's claim, if it has one. The record is written in any case, so that the
     /// attempt's writes that are still in flight fail their version check.
     pub fn abandon(&mut self, id: HoldId) {
-        self.remove(|claim| claim.id == id);
+        self.remove_claims(|claim| claim.id == id);
         self.is_changed = true;
     }
 
@@ -443,11 +455,11 @@ impl<'a> RecordUpdate<'a> {
         for claim in &self.record.claims {
             self.blocks_until(claim);
         }
-        self.tidy(MAX_LOCK_DELAY);
+        self.prune_expired(MAX_LOCK_DELAY);
     }
 
     /// Removes the claims that expired at least `ago` before now.
-    fn tidy(&mut self, ago: Duration) {
+    fn prune_expired(&mut self, ago: Duration) {
         let mut claims = std::mem::take(&mut self.record.claims);
         let before = claims.len();
         claims.retain(|claim| !self.has_expired(claim, ago));
@@ -461,181 +473,194 @@ impl<'a> RecordUpdate<'a> {
             .record
             .claims
             .iter()
-            .filter(|claim| self.is_alive(claim))
+            .filter(|claim| self.is_valid(claim))
             .partition(|claim| claim.is_held());
         KeyInspection {
-            holders: holders.into_iter().map(|claim| self.shown(claim)).collect(),
+            holders: holders
+                .into_iter()
+                .map(|claim| self.holder_info(claim))
+                .collect(),
             waiters: u32::try_from(waiters.len()).unwrap_or(u32::MAX),
         }
     }
 
     /// Returns the oldest waiter that a hold in this mode blocks.
-    pub fn wanted(&self, mode: LockMode) -> Option<(HoldId, RemoteWaiter)> {
-        let places = self.record.claims.iter().filter(|claim| !claim.is_held());
-        let mut blocked = places.filter(|place| !place.mode.is_compatible(mode));
-        let place = blocked.find(|place| self.is_alive(place))?;
+    pub fn oldest_blocked_waiter(&self, mode: LockMode) -> Option<(HoldId, RemoteWaiter)> {
+        let entries = self.record.claims.iter().filter(|claim| !claim.is_held());
+        let mut blocked = entries.filter(|entry| !entry.mode.is_compatible(mode));
+        let entry = blocked.find(|entry| self.is_valid(entry))?;
         let wanted = RemoteWaiter {
-            mode: place.mode,
-            age: self.age(place.since_ms),
+            mode: entry.mode,
+            age: self.age(entry.since_ms),
         };
-        Some((place.id, wanted))
+        Some((entry.id, wanted))
     }
 
     /// Returns whether the request would be granted now.
     pub fn can_acquire(&self, request: &AcquireRequest) -> bool {
-        self.obstacle(request).is_none()
+        self.request_blocked_until(request).is_none()
     }
 
-    fn shown(&self, claim: &Claim) -> Holder {
+    fn holder_info(&self, claim: &Claim) -> Holder {
         Holder {
             owner: claim.owner.clone(),
             mode: claim.mode,
             token: BackendToken::try_new(claim.token).ok(),
             held_for: Some(self.age(claim.since_ms)),
-            expires_in: Some(self.left(claim)),
+            expires_in: Some(self.remaining(claim)),
             may_be_idle: claim.may_idle,
         }
     }
 
-    fn remove(&mut self, is_it: impl Fn(&Claim) -> bool) {
+    fn remove_claims(&mut self, should_remove: impl Fn(&Claim) -> bool) {
         let before = self.record.claims.len();
-        self.record.claims.retain(|claim| !is_it(claim));
+        self.record.claims.retain(|claim| !should_remove(claim));
         self.is_changed |= self.record.claims.len() < before;
     }
 
     /// Records that this process is writing its claim at `index`, which restarts the claim's
     /// lifetime.
-    fn write(&mut self, index: usize) {
+    fn mark_written(&mut self, index: usize) {
         let claim = &mut self.record.claims[index];
         claim.revision = self.record.revision;
         claim.is_given = false;
         // Update the beat count: only a beat that is sent after this write can prove that the claim
         // has expired.
-        claim.heartbeat = claim
-            .heartbeat
-            .and_then(|anchor| self.view.heartbeats.again(anchor, claim.ttl));
+        claim.heartbeat = claim.heartbeat.and_then(|reference| {
+            self.context
+                .heartbeats
+                .refresh_reference(reference, claim.ttl)
+        });
 
-        self.written.push(claim.id);
+        self.written_claims.push(claim.id);
         self.is_changed = true;
     }
 
     /// Returns the index of the attempt's hold, unless it has expired or was released.
-    fn held(&self, id: HoldId) -> Option<usize> {
+    fn find_hold(&self, id: HoldId) -> Option<usize> {
         let is_held = |claim: &Claim| claim.is_held() && claim.rests_until_ms.is_none();
-        let is_it = |claim: &Claim| claim.id == id && is_held(claim) && self.is_alive(claim);
-        self.record.claims.iter().position(is_it)
+        let is_match = |claim: &Claim| claim.id == id && is_held(claim) && self.is_valid(claim);
+        self.record.claims.iter().position(is_match)
     }
 
     /// Returns a token that is larger than the last one, regardless of the clock. It is also at
     /// least the wall clock, so that tokens keep increasing after the server was restored from a
     /// backup.
     fn next_token(&self) -> Result<u64, CapacityError> {
-        let last = self.record.token.max(self.view.floor);
-        let next = (last + 1).max(self.view.clock_token());
+        let last = self.record.token.max(self.context.floor);
+        let next = (last + 1).max(self.context.clock_token());
         if next > BackendToken::MAX.get() {
-            return Err(CapacityError::Tokens);
+            return Err(CapacityError::TokensExhausted);
         }
         Ok(next)
     }
 
     fn age(&self, since_ms: i64) -> Duration {
-        let age = self.view.wall.saturating_sub(since_ms);
+        let age = self.context.wall_ms.saturating_sub(since_ms);
         Duration::from_millis(u64::try_from(age).unwrap_or(0))
     }
 
     /// Returns the wall time that is `duration` from now.
-    fn after(&self, time: Duration) -> i64 {
-        let millis = i64::try_from(time.as_millis()).unwrap_or(i64::MAX);
-        self.view.wall.saturating_add(millis)
+    fn wall_ms_after(&self, duration: Duration) -> i64 {
+        let millis = i64::try_from(duration.as_millis()).unwrap_or(i64::MAX);
+        self.context.wall_ms.saturating_add(millis)
     }
 
-    fn left(&self, claim: &Claim) -> Duration {
-        match self.life(claim) {
-            Life::Until(end) => end.saturating_since(self.view.now),
-            Life::Unstopped(_) | Life::Over(_) => Duration::ZERO,
+    fn remaining(&self, claim: &Claim) -> Duration {
+        match self.expiry(claim) {
+            ClaimExpiry::ValidUntil(end) => end.saturating_since(self.context.now),
+            ClaimExpiry::NeedsHeartbeatStop(_) | ClaimExpiry::Expired(_) => Duration::ZERO,
         }
     }
 
-    fn is_alive(&self, claim: &Claim) -> bool {
-        matches!(self.life(claim), Life::Until(_))
+    fn is_valid(&self, claim: &Claim) -> bool {
+        matches!(self.expiry(claim), ClaimExpiry::ValidUntil(_))
     }
 
     /// Returns until when a conflicting claim blocks others, or `None` if it has expired. If only
     /// its unstopped heartbeat keeps it from expiring, this queues a query to stop that heartbeat.
     fn blocks_until(&self, claim: &Claim) -> Option<Instant> {
-        match self.life(claim) {
-            Life::Until(end) => Some(end),
-            Life::Unstopped(end) => {
-                self.need(claim, true);
+        match self.expiry(claim) {
+            ClaimExpiry::ValidUntil(end) => Some(end),
+            ClaimExpiry::NeedsHeartbeatStop(end) => {
+                self.add_query(claim, true);
                 Some(end)
             }
-            Life::Over(_) => None,
+            ClaimExpiry::Expired(_) => None,
         }
     }
 
     /// Determines when a claim expires. This queues a query to read its heartbeat if that is
     /// unknown or outdated.
-    fn life(&self, claim: &Claim) -> Life {
+    fn expiry(&self, claim: &Claim) -> ClaimExpiry {
         let UpdateContext {
             now, heartbeats, ..
-        } = self.view;
-        let seen = self.view.seen.unchanged_since(&claim.id, &claim.revision);
-        let seen = seen.unwrap_or(now);
-        let own = seen.saturating_add(claim.lifetime());
-        let by = |end| {
+        } = self.context;
+        let unchanged_since = self
+            .context
+            .observations
+            .unchanged_since(&claim.id, &claim.revision);
+        let unchanged_since = unchanged_since.unwrap_or(now);
+        let claim_end = unchanged_since.saturating_add(claim.lifetime());
+        let classify = |end| {
             if end > now {
-                Life::Until(end)
+                ClaimExpiry::ValidUntil(end)
             } else {
-                Life::Over(end)
+                ClaimExpiry::Expired(end)
             }
         };
 
         // A released hold lasts until its `minHold` ends. Convert that wall time, which may be in
         // the past, to the boot clock.
         if let Some(until) = claim.rests_until_ms {
-            let left = u64::try_from(until.saturating_sub(self.view.wall)).unwrap_or(0);
-            let end = now.saturating_add(Duration::from_millis(left));
-            return by(own.min(end.saturating_sub(self.age(until))));
+            let remaining_ms =
+                u64::try_from(until.saturating_sub(self.context.wall_ms)).unwrap_or(0);
+            let end = now.saturating_add(Duration::from_millis(remaining_ms));
+            return classify(claim_end.min(end.saturating_sub(self.age(until))));
         }
 
-        let Some(anchor) = claim.heartbeat else {
-            return by(own);
+        let Some(reference) = claim.heartbeat else {
+            return classify(claim_end);
         };
-        if heartbeats.is_old(anchor.id, now) {
-            self.need(claim, false);
+        if heartbeats.needs_read(reference.id, now) {
+            self.add_query(claim, false);
         }
 
-        match heartbeats.state(anchor.id) {
-            HeartbeatState::Unknown => Life::Until(own.max(now.saturating_add(claim.lifetime()))),
+        match heartbeats.state(reference.id) {
+            HeartbeatState::Unknown => {
+                ClaimExpiry::ValidUntil(claim_end.max(now.saturating_add(claim.lifetime())))
+            }
             // The last beat was sent after the claim was written. That beat has expired, so the
             // claim has expired too.
-            HeartbeatState::Stopped { beats, ttl, at }
-                if beats > anchor.beats && ttl >= claim.lifetime() =>
-            {
-                Life::Over(at)
+            HeartbeatState::Stopped {
+                beats,
+                ttl,
+                seen_at,
+            } if beats > reference.beats && ttl >= claim.lifetime() => {
+                ClaimExpiry::Expired(seen_at)
             }
-            HeartbeatState::Stopped { .. } => by(own),
-            HeartbeatState::Own { until } => by(own.max(until)),
+            HeartbeatState::Stopped { .. } => classify(claim_end),
+            HeartbeatState::Own { until } => classify(claim_end.max(until)),
             HeartbeatState::Beating { since, ttl } => {
-                match by(own.max(since.saturating_add(ttl))) {
-                    Life::Over(end) => Life::Unstopped(end),
-                    life => life,
+                match classify(claim_end.max(since.saturating_add(ttl))) {
+                    ClaimExpiry::Expired(end) => ClaimExpiry::NeedsHeartbeatStop(end),
+                    expiry => expiry,
                 }
             }
         }
     }
 
     /// Queues a query to read or stop the heartbeat of a claim.
-    fn need(&self, claim: &Claim, must_stop: bool) {
-        let Some(anchor) = claim.heartbeat else {
+    fn add_query(&self, claim: &Claim, must_stop: bool) {
+        let Some(reference) = claim.heartbeat else {
             return;
         };
 
-        let mut needs = self.needs.borrow_mut();
-        match needs.iter_mut().find(|need| need.id == anchor.id) {
-            Some(need) => need.must_stop |= must_stop,
-            None => needs.push(HeartbeatQuery {
-                id: anchor.id,
+        let mut queries = self.queries.borrow_mut();
+        match queries.iter_mut().find(|query| query.id == reference.id) {
+            Some(query) => query.must_stop |= must_stop,
+            None => queries.push(HeartbeatQuery {
+                id: reference.id,
                 ttl: claim.ttl,
                 must_stop,
             }),

@@ -9,17 +9,17 @@ use std::sync::Arc;
 use super::{
     Slot,
     action::{ReleaseConfirmation, SlotAction},
-    phase::Phase,
+    phase::SlotPhase,
 };
 use crate::{BackendError, LossReason};
 
 /// The progress of confirming one released lease.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Progress {
+pub(super) enum ConfirmationProgress {
     /// No renewal has started since the lease was released.
-    Asked,
+    Requested,
     /// A renewal has started since the release, but none has succeeded yet.
-    Sent,
+    RenewalSent,
     /// The backend still had the hold. If the hold is now being released, the result is reported
     /// once that call has finished.
     Confirmed,
@@ -31,15 +31,19 @@ impl Slot {
     pub(super) fn is_confirming(&self) -> bool {
         self.draining.is_none()
             && self
-                .confirms
+                .confirmations
                 .iter()
-                .any(|(_, progress)| *progress != Progress::Confirmed)
+                .any(|(_, progress)| *progress != ConfirmationProgress::Confirmed)
     }
 
     /// Moves all confirmations that are in the state `from` to the state `to`.
-    pub(super) fn advance_confirms(&mut self, from: Progress, to: Progress) {
+    pub(super) fn advance_confirmations(
+        &mut self,
+        from: ConfirmationProgress,
+        to: ConfirmationProgress,
+    ) {
         for (_, progress) in self
-            .confirms
+            .confirmations
             .iter_mut()
             .filter(|(_, progress)| *progress == from)
         {
@@ -49,35 +53,36 @@ impl Slot {
 
     /// Reports and removes the confirmations whose result is final. If the hold ended before it was
     /// confirmed, the lease is reported as lost with `reason`.
-    pub(super) fn answer_confirms(&mut self, reason: LossReason, actions: &mut Vec<SlotAction>) {
-        self.confirms.retain(|&(lease, progress)| {
-            let answer = match (progress, &self.phase) {
-                (Progress::Confirmed, Phase::Releasing { .. })
-                | (Progress::Asked | Progress::Sent, Phase::Holding(_)) => return true,
-                (Progress::Confirmed, _) => ReleaseConfirmation::Released,
+    pub(super) fn finish_confirmations(
+        &mut self,
+        reason: LossReason,
+        actions: &mut Vec<SlotAction>,
+    ) {
+        self.confirmations.retain(|&(lease, progress)| {
+            let result = match (progress, &self.phase) {
+                (ConfirmationProgress::Confirmed, SlotPhase::Releasing { .. })
+                | (
+                    ConfirmationProgress::Requested | ConfirmationProgress::RenewalSent,
+                    SlotPhase::Holding(_),
+                ) => return true,
+                (ConfirmationProgress::Confirmed, _) => ReleaseConfirmation::Released,
                 _ => ReleaseConfirmation::Lost(reason),
             };
 
-            actions.push(SlotAction::Confirmed {
-                lease,
-                result: answer,
-            });
+            actions.push(SlotAction::Confirmed { lease, result });
             false
         });
     }
 
     /// Reports [`ReleaseConfirmation::Unknown`] for all pending confirmations, which stay pending.
-    pub(super) fn confirms_unanswered(
+    pub(super) fn report_confirmations_unknown(
         &self,
         error: &Arc<BackendError>,
         actions: &mut Vec<SlotAction>,
     ) {
-        for &(lease, _) in &self.confirms {
-            let answer = ReleaseConfirmation::Unknown(Arc::clone(error));
-            actions.push(SlotAction::Confirmed {
-                lease,
-                result: answer,
-            });
+        for &(lease, _) in &self.confirmations {
+            let result = ReleaseConfirmation::Unknown(Arc::clone(error));
+            actions.push(SlotAction::Confirmed { lease, result });
         }
     }
 }

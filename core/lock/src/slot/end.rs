@@ -6,10 +6,10 @@ use std::{sync::Arc, time::Duration};
 use super::{
     Slot,
     action::{AcquireRefusal, LeaseChange, RenewRefusal, SlotAction},
-    confirm::Progress,
+    confirm::ConfirmationProgress,
     event::{RenewId, ShutdownMode},
-    leases::Lease,
-    phase::{Hold, Phase},
+    leases::ActiveLease,
+    phase::{Hold, SlotPhase},
 };
 use crate::{
     backend::Holder,
@@ -20,72 +20,72 @@ use crate::{
 impl Slot {
     /// Ends the leases and the hold that have expired by `now`. This runs before every event.
     pub(super) fn expire(&mut self, now: Instant, actions: &mut Vec<SlotAction>) {
-        let Phase::Holding(hold) = &self.phase else {
+        let SlotPhase::Holding(hold) = &self.phase else {
             return;
         };
 
         // A lease keeps its own loss reason only if it ended by the hold's deadline. The others are
         // lost with the hold.
-        let end = hold.deadline;
-        while let Some((lease, reason)) = self.leases.pop_ended(now.min(end.instant())) {
+        let hold_deadline = hold.deadline;
+        while let Some((lease, reason)) = self.leases.pop_ended(now.min(hold_deadline.instant())) {
             self.end_lease(now, &lease, reason, actions);
         }
-        if end.has_passed(now) {
-            self.hold_expired(now, actions);
+        if hold_deadline.has_passed(now) {
+            self.on_hold_expired(now, actions);
         }
     }
 
     /// Gives up a hold whose deadline has passed, and reports its leases as lost.
-    fn hold_expired(&mut self, now: Instant, actions: &mut Vec<SlotAction>) {
-        let Phase::Holding(hold) = &self.phase else {
+    fn on_hold_expired(&mut self, now: Instant, actions: &mut Vec<SlotAction>) {
+        let SlotPhase::Holding(hold) = &self.phase else {
             return;
         };
 
         let delay = self
             .leases
             .iter()
-            .map(Lease::lock_delay)
+            .map(ActiveLease::lock_delay)
             .max()
             .unwrap_or_default();
-        let quiet = self.quiet_until.max(Some(now.saturating_add(delay)));
+        let delay_end = self.lock_delay_until.max(Some(now.saturating_add(delay)));
 
-        if let Some(quiet) = quiet.filter(|quiet| now < *quiet) {
+        if let Some(delay_end) = delay_end.filter(|delay_end| now < *delay_end) {
             // Let the hold expire at the backend, which applies the lock delay after an expiry but
             // not after a release. However, an unanswered call may have extended the hold, which
             // would block this sidecar's own waiters. In that case, abandon it after the delay.
-            self.phase = if self.call.is_some()
-                || hold.doubted.is_some()
+            self.phase = if self.call_in_flight.is_some()
+                || hold.unconfirmed_since.is_some()
                 || hold.unanswered_renewals > 0
                 || hold.attempt.has_unanswered_acquire
             {
-                hold.attempt.clone().abandoned_at(quiet, None)
+                hold.attempt.clone().abandon_at(delay_end, None)
             } else {
-                Phase::Free { retry_at: None }
+                SlotPhase::Free { retry_at: None }
             };
-        } else if self.call.is_some() || self.queue.is_empty() {
+        } else if self.call_in_flight.is_some() || self.queue.is_empty() {
             // Abandon the hold, because a renewal in flight may still extend it.
-            self.phase = hold.attempt.clone().abandoned(now, None);
+            self.phase = hold.attempt.clone().abandon(now, None);
         } else {
             // The local waiters have no queue entry at the backend yet. A release creates one
             // before other sidecars are notified.
             self.release_hold(now, actions);
         }
 
-        self.lose_all(LossReason::Expired, actions);
+        self.lose_all_leases(LossReason::Expired, actions);
     }
 
     /// Reports all leases as lost because their hold is gone, and resets the state that belonged to
     /// the hold.
-    pub(super) fn lose_all(&mut self, reason: LossReason, actions: &mut Vec<SlotAction>) {
+    pub(super) fn lose_all_leases(&mut self, reason: LossReason, actions: &mut Vec<SlotAction>) {
         while let Some(lease) = self.leases.pop() {
             self.report_lost(lease.id, reason, actions);
         }
-        self.answer_confirms(reason, actions);
+        self.finish_confirmations(reason, actions);
 
         // With the hold gone, it is up to the backend to enforce the lock delay.
-        self.quiet_until = None;
+        self.lock_delay_until = None;
         self.reserved_until = Instant::default();
-        self.remote = None;
+        self.remote_waiter = None;
     }
 
     /// Ends a lease that its owner has not released. The hold is kept for as long as the owner may
@@ -93,21 +93,21 @@ impl Slot {
     pub(super) fn end_lease(
         &mut self,
         now: Instant,
-        lease: &Lease,
+        lease: &ActiveLease,
         reason: LossReason,
         actions: &mut Vec<SlotAction>,
     ) {
-        self.left(now);
+        self.mark_idle_if_empty(now);
 
         // Do not retain the hold, so that the key becomes free right after the lock delay.
-        self.used_at = None;
-        if let Phase::Holding(hold) = &mut self.phase {
+        self.last_used_at = None;
+        if let SlotPhase::Holding(hold) = &mut self.phase {
             hold.is_retained = false;
         }
 
-        let until = lease.stands_until(now).max(now);
+        let until = lease.reserved_until(now).max(now);
         self.reserved_until = self.reserved_until.max(until);
-        self.keep_quiet(until, lease.lock_delay());
+        self.extend_lock_delay(until, lease.lock_delay());
 
         self.report_lost(lease.id, reason, actions);
     }
@@ -122,19 +122,19 @@ impl Slot {
     }
 
     /// Records that the hold became idle at `now`, if no leases remain.
-    fn left(&mut self, now: Instant) {
+    fn mark_idle_if_empty(&mut self, now: Instant) {
         if self.leases.is_empty()
-            && let Phase::Holding(hold) = &mut self.phase
+            && let SlotPhase::Holding(hold) = &mut self.phase
         {
             hold.idle_since = now;
-            self.used_at = Some(now);
+            self.last_used_at = Some(now);
         }
     }
 
     /// Makes the lock delay last until at least `start + delay`.
-    fn keep_quiet(&mut self, now: Instant, delay: Duration) {
+    fn extend_lock_delay(&mut self, start: Instant, delay: Duration) {
         if !delay.is_zero() {
-            self.quiet_until = self.quiet_until.max(Some(now.saturating_add(delay)));
+            self.lock_delay_until = self.lock_delay_until.max(Some(start.saturating_add(delay)));
         }
     }
 
@@ -150,10 +150,11 @@ impl Slot {
             return;
         }
 
-        self.left(now);
+        self.mark_idle_if_empty(now);
         self.refuse_renewals(lease, &RenewRefusal::Unknown, actions);
         if confirm {
-            self.confirms.push((lease, Progress::Asked));
+            self.confirmations
+                .push((lease, ConfirmationProgress::Requested));
         }
     }
 
@@ -172,7 +173,7 @@ impl Slot {
 
     /// Marks the hold as unconfirmed if it belongs to the lost session. The hold remains at the
     /// backend, but only a renewal can show whether this sidecar still owns it.
-    pub(super) fn session_lost(
+    pub(super) fn on_session_lost(
         &mut self,
         now: Instant,
         session: u64,
@@ -182,17 +183,17 @@ impl Slot {
         // increase, so the highest one is enough.
         self.lost_session = self.lost_session.max(Some(session));
 
-        if let Phase::Holding(hold) = &mut self.phase
+        if let SlotPhase::Holding(hold) = &mut self.phase
             && hold.session == session
         {
-            hold.doubt(now);
-            self.make_uncertain(actions);
+            hold.mark_unconfirmed(now);
+            self.mark_uncertain(actions);
         }
     }
 
     /// Reports all leases as uncertain, unless they already are.
-    pub(super) fn make_uncertain(&mut self, actions: &mut Vec<SlotAction>) {
-        let Phase::Holding(hold) = &mut self.phase else {
+    pub(super) fn mark_uncertain(&mut self, actions: &mut Vec<SlotAction>) {
+        let SlotPhase::Holding(hold) = &mut self.phase else {
             return;
         };
 
@@ -213,7 +214,7 @@ impl Slot {
         reason: LossReason,
         actions: &mut Vec<SlotAction>,
     ) {
-        self.refuse_all(reason, actions);
+        self.start_draining(reason, actions);
         while let Some(lease) = self.leases.pop() {
             self.end_lease(now, &lease, reason, actions);
         }
@@ -223,39 +224,41 @@ impl Slot {
     pub(super) fn shut_down(
         &mut self,
         now: Instant,
-        farewell: ShutdownMode,
+        mode: ShutdownMode,
         actions: &mut Vec<SlotAction>,
     ) {
         let reason = LossReason::Draining;
-        let is_delayed = self.quiet_until.is_some_and(|quiet| now < quiet)
+        let has_lock_delay = self
+            .lock_delay_until
+            .is_some_and(|delay_end| now < delay_end)
             || self
                 .leases
                 .iter()
                 .any(|lease| !lease.lock_delay().is_zero());
-        if farewell == ShutdownMode::Release && !is_delayed {
+        if mode == ShutdownMode::Release && !has_lock_delay {
             // Clearing the reservation makes the next step release the hold.
-            self.refuse_all(reason, actions);
-            self.lose_all(reason, actions);
+            self.start_draining(reason, actions);
+            self.lose_all_leases(reason, actions);
             return;
         }
 
-        let is_believed = is_delayed
+        let must_stay_locked = has_lock_delay
             || now < self.reserved_until
-            || self.leases.iter().any(|lease| !lease.ends_promptly());
-        if is_believed && matches!(self.phase, Phase::Holding(_)) {
+            || self.leases.iter().any(|lease| !lease.can_stop_promptly());
+        if must_stay_locked && matches!(self.phase, SlotPhase::Holding(_)) {
             // Forget the hold without releasing it, so that it expires at the backend.
-            self.refuse_all(reason, actions);
-            self.phase = Phase::Free { retry_at: None };
-            self.confirms_unanswered(&Arc::new(crate::BackendError::timeout()), actions);
-            self.confirms.clear();
-            self.lose_all(reason, actions);
+            self.start_draining(reason, actions);
+            self.phase = SlotPhase::Free { retry_at: None };
+            self.report_confirmations_unknown(&Arc::new(crate::BackendError::timeout()), actions);
+            self.confirmations.clear();
+            self.lose_all_leases(reason, actions);
         } else {
             self.drain(now, reason, actions);
         }
     }
 
     /// Puts the slot into the draining state, and refuses all queued waiters.
-    fn refuse_all(&mut self, reason: LossReason, actions: &mut Vec<SlotAction>) {
+    fn start_draining(&mut self, reason: LossReason, actions: &mut Vec<SlotAction>) {
         self.draining = Some(reason);
         while let Some(waiter) = self.queue.pop() {
             actions.push(SlotAction::Refuse {
@@ -275,8 +278,9 @@ impl Slot {
         ttl: Option<Ttl>,
         actions: &mut Vec<SlotAction>,
     ) {
-        let terms = Arc::clone(&self.terms);
-        let (Some(found), Phase::Holding(hold)) = (self.leases.get_mut(lease), &self.phase) else {
+        let config = Arc::clone(&self.config);
+        let (Some(active), SlotPhase::Holding(hold)) = (self.leases.get_mut(lease), &self.phase)
+        else {
             actions.push(SlotAction::RenewFinished {
                 id,
                 result: Err(RenewRefusal::Unknown),
@@ -284,10 +288,10 @@ impl Slot {
             return;
         };
 
-        found.renew(now, ttl, terms);
-        if is_covered(now, hold, found.ttl) {
-            let deadline = found.deadline(now, hold.deadline);
-            found.promise(deadline.instant());
+        active.renew(now, ttl, config);
+        if can_renew_locally(now, hold, active.ttl) {
+            let deadline = active.deadline(now, hold.deadline);
+            active.record_reported_expiry(deadline.instant());
             actions.push(SlotAction::LeaseChanged {
                 lease,
                 change: LeaseChange::Renewed { deadline },
@@ -297,36 +301,36 @@ impl Slot {
                 result: Ok(deadline),
             });
         } else {
-            self.renewals.push((id, lease, now));
+            self.pending_renewals.push((id, lease, now));
         }
     }
 
     /// Completes the pending lease renewals that are covered by a successful renewal of the hold,
     /// which started at `started_at`.
-    pub(super) fn answer_renewals(
+    pub(super) fn finish_renewals(
         &mut self,
         now: Instant,
         hold: &Hold,
-        called: Instant,
+        started_at: Instant,
         actions: &mut Vec<SlotAction>,
     ) {
         let leases = &mut self.leases;
-        self.renewals.retain(|(id, lease, asked)| {
-            let Some(found) = leases.get_mut(*lease) else {
+        self.pending_renewals.retain(|(id, lease, requested_at)| {
+            let Some(active) = leases.get_mut(*lease) else {
                 return false;
             };
 
-            let is_answered = (*asked <= called && hold.attempt.ttl >= found.ttl)
-                || is_covered(now, hold, found.ttl);
-            if is_answered {
-                let deadline = found.deadline(now, hold.deadline);
-                found.promise(deadline.instant());
+            let is_finished = (*requested_at <= started_at && hold.attempt.ttl >= active.ttl)
+                || can_renew_locally(now, hold, active.ttl);
+            if is_finished {
+                let deadline = active.deadline(now, hold.deadline);
+                active.record_reported_expiry(deadline.instant());
                 actions.push(SlotAction::RenewFinished {
                     id: *id,
                     result: Ok(deadline),
                 });
             }
-            !is_answered
+            !is_finished
         });
     }
 
@@ -337,14 +341,14 @@ impl Slot {
         refusal: &RenewRefusal,
         actions: &mut Vec<SlotAction>,
     ) {
-        self.renewals.retain(|(id, of, _)| {
-            if *of == lease {
+        self.pending_renewals.retain(|(id, renewed, _)| {
+            if *renewed == lease {
                 actions.push(SlotAction::RenewFinished {
                     id: *id,
                     result: Err(refusal.clone()),
                 });
             }
-            *of != lease
+            *renewed != lease
         });
     }
 
@@ -353,62 +357,70 @@ impl Slot {
     /// After a permanent error, all waiters are refused. Otherwise only those are refused that had
     /// already timed out when the call started, because the response may be outdated for the
     /// others. This includes try-locks whose grace period was over.
-    pub(super) fn refuse_answered(
+    pub(super) fn refuse_after_response(
         &mut self,
         now: Instant,
-        called: Instant,
+        started_at: Instant,
         actions: &mut Vec<SlotAction>,
     ) {
         if std::mem::take(&mut self.is_permanent_error) {
             while let Some(waiter) = self.queue.pop() {
-                let refusal = self.refusal(now);
+                let refusal = self.build_refusal(now);
                 actions.push(SlotAction::Refuse {
                     waiter: waiter.id,
                     refusal,
                 });
             }
-        } else if matches!(self.phase, Phase::Free { .. } | Phase::Waiting { .. })
-            && self.has_answer()
+        } else if matches!(
+            self.phase,
+            SlotPhase::Free { .. } | SlotPhase::Waiting { .. }
+        ) && self.has_refusal_reason()
         {
-            self.refuse_timed_out(called, actions);
+            self.refuse_timed_out(started_at, actions);
         }
     }
 
     /// Returns whether there is an error or a busy response that can explain a refusal.
-    fn has_answer(&self) -> bool {
+    fn has_refusal_reason(&self) -> bool {
         self.last_error.is_some() || self.last_busy.is_some()
     }
 
     /// Returns the grace period that applies to try-locks now. It is zero while this sidecar has
     /// the hold or is giving it up, because checking the backend again would not help.
-    pub(super) fn look(&self) -> Duration {
+    pub(super) fn current_grace(&self) -> Duration {
         match self.phase {
-            Phase::Free { .. } | Phase::Asking(_) | Phase::Waiting { .. } => self.look,
+            SlotPhase::Free { .. } | SlotPhase::Acquiring(_) | SlotPhase::Waiting { .. } => {
+                self.try_lock_grace
+            }
             _ => Duration::ZERO,
         }
     }
 
     /// Refuses the waiters that had timed out by `cutoff`, including try-locks whose grace period
     /// was over. Returns whether any were refused.
-    pub(super) fn refuse_timed_out(&mut self, end: Instant, actions: &mut Vec<SlotAction>) -> bool {
-        let before = self.queue.len();
-        let look = self.look();
+    pub(super) fn refuse_timed_out(
+        &mut self,
+        cutoff: Instant,
+        actions: &mut Vec<SlotAction>,
+    ) -> bool {
+        let len_before = self.queue.len();
+        let grace = self.current_grace();
 
-        while let Some(waiter) = self.queue.pop_timed_out(end, look) {
-            let refusal = self.refusal(self.latest);
+        while let Some(waiter) = self.queue.pop_timed_out(cutoff, grace) {
+            let refusal = self.build_refusal(self.latest_instant);
             actions.push(SlotAction::Refuse {
                 waiter: waiter.id,
                 refusal,
             });
         }
 
-        self.queue.len() < before
+        self.queue.len() < len_before
     }
 
     /// Builds the refusal for a waiter from the local hold, or else from the backend's last
     /// response.
-    fn refusal(&self, now: Instant) -> AcquireRefusal {
-        if let Phase::Holding(hold) = &self.phase {
+    fn build_refusal(&self, now: Instant) -> AcquireRefusal {
+        if let SlotPhase::Holding(hold) = &self.phase {
             let holder = self.local_holder(now, hold);
             let retry_in = holder.as_ref().and_then(|holder| holder.expires_in);
             return AcquireRefusal::Held {
@@ -420,12 +432,12 @@ impl Slot {
 
         // After a failed release, no call is sent until `minHold` ends. The last error is therefore
         // outdated, and the key is known to be closed.
-        if let Phase::Abandoning { attempt, .. } = &self.phase
-            && now < attempt.rests_until
+        if let SlotPhase::Abandoning { attempt, .. } = &self.phase
+            && now < attempt.min_hold_until
         {
             return AcquireRefusal::Held {
                 holder: None,
-                retry_in: Some(attempt.rests_until.saturating_since(now)),
+                retry_in: Some(attempt.min_hold_until.saturating_since(now)),
                 is_overdue: false,
             };
         }
@@ -460,7 +472,7 @@ impl Slot {
             owner: lease.owner.clone(),
             mode: lease.mode,
             token: Some(hold.token),
-            held_for: Some(now.saturating_since(lease.granted)),
+            held_for: Some(now.saturating_since(lease.granted_at)),
             expires_in: Some(lease.deadline(now, hold.deadline).remaining(now)),
             may_be_idle: false,
         })
@@ -468,10 +480,10 @@ impl Slot {
 
     /// Stops abandoning an attempt whose effects must have expired by now, even though the backend
     /// never confirmed that.
-    pub(super) fn end_abandoning(&mut self, now: Instant) {
-        let phase = std::mem::replace(&mut self.phase, Phase::Free { retry_at: None });
-        if let Phase::Abandoning { then, .. } = phase {
-            self.phase = Self::go_on(now, then);
+    pub(super) fn stop_abandoning(&mut self, now: Instant) {
+        let phase = std::mem::replace(&mut self.phase, SlotPhase::Free { retry_at: None });
+        if let SlotPhase::Abandoning { next, .. } = phase {
+            self.phase = Self::resume_or_free(now, next);
         }
     }
 }
@@ -479,8 +491,8 @@ impl Slot {
 /// Returns whether a lease can be renewed for `ttl` without a backend call. The hold must be
 /// confirmed, its ttl must be at least as long, and at least two thirds of [`Hold::max_validity`]
 /// must remain.
-fn is_covered(now: Instant, hold: &Hold, ttl: Ttl) -> bool {
-    hold.doubted.is_none()
+fn can_renew_locally(now: Instant, hold: &Hold, ttl: Ttl) -> bool {
+    hold.unconfirmed_since.is_none()
         && hold.ttl >= ttl
-        && hold.deadline.remaining(now) >= hold.reach(ttl) / 3 * 2
+        && hold.deadline.remaining(now) >= hold.max_validity(ttl) / 3 * 2
 }

@@ -36,7 +36,7 @@ pub struct SlotConfig {
     pub retain: Duration,
     /// How long an automatically renewed lease may go without activity from its owner before it
     /// ends. `None` means 10 minutes for a lease without `maxHold`, and no limit otherwise.
-    pub idle: Option<Duration>,
+    pub idle_limit: Option<Duration>,
     /// The backoff between failed attempts.
     pub retry: Backoff,
     /// How often a waiting attempt repeats its acquire if no [`SlotEvent::MayBeFree`] arrives.

@@ -8,7 +8,7 @@ use crate::name::HoldId;
 
 /// The backoff between abandon calls. It is short enough that the next caller waits less than a
 /// second once the backend has recovered.
-pub(super) const ABANDON: Backoff = Backoff {
+pub(super) const ABANDON_BACKOFF: Backoff = Backoff {
     initial: Duration::from_millis(50),
     max: Duration::from_millis(400),
     factor: 2,
@@ -21,7 +21,7 @@ pub(super) const ABANDON: Backoff = Backoff {
 pub(super) struct Jitter(u64);
 
 impl Jitter {
-    pub(super) const fn seeded_by(id: HoldId) -> Self {
+    pub(super) const fn from_hold_id(id: HoldId) -> Self {
         #[expect(
             clippy::cast_possible_truncation,
             reason = "both halves go into the seed"
@@ -30,7 +30,7 @@ impl Jitter {
         Self(seed)
     }
 
-    fn draw(&mut self) -> u64 {
+    fn next_u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -41,7 +41,7 @@ impl Jitter {
     /// Returns the delay after `failures` consecutive failures, counted from 1. Without jitter this
     /// is the exponentially growing bound. With jitter it is 1 ms plus a random time below that
     /// bound.
-    pub(super) fn delay(&mut self, backoff: Backoff, failures: u32) -> Duration {
+    pub(super) fn backoff_delay(&mut self, backoff: Backoff, failures: u32) -> Duration {
         let growth = backoff
             .factor
             .max(1)
@@ -54,16 +54,16 @@ impl Jitter {
         if !backoff.is_jittered {
             return Duration::from_micros(micros);
         }
-        Duration::from_micros(1_000 + self.draw() % micros)
+        Duration::from_micros(1_000 + self.next_u64() % micros)
     }
 
     /// Returns `interval` shortened at random by up to a quarter, so that sidecars do not all poll
     /// at the same time.
-    pub(super) fn spread(&mut self, poll: Duration) -> Duration {
-        let quarter = u64::try_from(poll.as_micros() / 4)
+    pub(super) fn poll_delay(&mut self, interval: Duration) -> Duration {
+        let quarter = u64::try_from(interval.as_micros() / 4)
             .unwrap_or(u64::MAX)
             .max(1);
-        poll.saturating_sub(Duration::from_micros(self.draw() % quarter))
+        interval.saturating_sub(Duration::from_micros(self.next_u64() % quarter))
     }
 }
 
@@ -79,49 +79,51 @@ mod tests {
     };
 
     #[test]
-    fn delays_stay_within_the_growing_bound_and_use_it() {
-        let mut jitter = Jitter::seeded_by(HoldId::from_bits(7));
+    fn jittered_delays_cover_the_range_up_to_the_bound() {
+        let mut jitter = Jitter::from_hold_id(HoldId::from_bits(7));
         for failures in 1..40 {
             let bound = (BACKOFF.initial * 2_u32.saturating_pow(failures - 1).min(1 << 10))
                 .min(BACKOFF.max);
-            let drawn: Vec<_> = (0..200).map(|_| jitter.delay(BACKOFF, failures)).collect();
+            let delays: Vec<_> = (0..200)
+                .map(|_| jitter.backoff_delay(BACKOFF, failures))
+                .collect();
 
             assert!(
-                drawn
+                delays
                     .iter()
                     .all(|delay| *delay <= bound + Duration::from_millis(1))
             );
             assert!(
-                drawn.iter().any(|delay| *delay < bound / 4),
+                delays.iter().any(|delay| *delay < bound / 4),
                 "some delays are well below the bound"
             );
             assert!(
-                drawn.iter().any(|delay| *delay > bound / 2),
+                delays.iter().any(|delay| *delay > bound / 2),
                 "some delays are close to the bound"
             );
         }
     }
 
     #[test]
-    fn without_jitter_a_delay_is_its_bound() {
-        let mut jitter = Jitter::seeded_by(HoldId::from_bits(8));
+    fn delays_without_jitter_equal_the_bound() {
+        let mut jitter = Jitter::from_hold_id(HoldId::from_bits(8));
         let backoff = Backoff {
             is_jittered: false,
             ..BACKOFF
         };
 
         let delays =
-            [1, 2, 3, 6, 7, 40].map(|failures| jitter.delay(backoff, failures).as_millis());
+            [1, 2, 3, 6, 7, 40].map(|failures| jitter.backoff_delay(backoff, failures).as_millis());
         assert_eq!(delays, [50, 100, 200, 1_600, 2_000, 2_000]);
     }
 
     #[test]
-    fn polls_are_spread_but_never_late() {
-        let mut jitter = Jitter::seeded_by(HoldId::from_bits(9));
-        let poll = Duration::from_secs(1);
+    fn poll_delays_never_exceed_the_interval() {
+        let mut jitter = Jitter::from_hold_id(HoldId::from_bits(9));
+        let interval = Duration::from_secs(1);
         for _ in 0..1_000 {
-            let spread = jitter.spread(poll);
-            assert!(spread <= poll && spread >= poll * 3 / 4);
+            let delay = jitter.poll_delay(interval);
+            assert!(delay <= interval && delay >= interval * 3 / 4);
         }
     }
 }

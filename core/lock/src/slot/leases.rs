@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use super::{event::SlotConfig, queue::Waiter};
+use super::{event::SlotConfig, queue::LocalWaiter};
 use crate::{
     lease::{LeaseRef, LockMode, LossReason, RenewMode},
     name::Owner,
@@ -12,52 +12,52 @@ use crate::{
 
 /// How long the key stays closed after a stream has reported a lease as lost, so that the owner can
 /// react. An owner may request a longer notice.
-const NOTICE: Duration = Duration::from_millis(100);
+const DEFAULT_NOTICE: Duration = Duration::from_millis(100);
 
 /// The idle limit of a lease that has no `maxHold`, if the policy sets no idle limit either.
-const DEFAULT_IDLE: Duration = Duration::from_mins(10);
+const DEFAULT_IDLE_LIMIT: Duration = Duration::from_mins(10);
 
 /// A lease that has been granted and has not ended yet.
 #[derive(Clone, Debug)]
-pub(super) struct Lease {
+pub(super) struct ActiveLease {
     pub(super) id: LeaseRef,
     pub(super) token: FencingToken,
     pub(super) mode: LockMode,
     pub(super) ttl: Ttl,
     pub(super) owner: Owner,
-    pub(super) granted: Instant,
+    pub(super) granted_at: Instant,
     /// The maximum lifetime, or [`Duration::MAX`] for no limit.
     max_hold: Duration,
     /// The deadline set by the grant or the owner's last renewal, or `None` if the sidecar renews
     /// the lease.
-    own: Option<Deadline>,
+    manual_deadline: Option<Deadline>,
     /// When the lease ends because its owner has probably died, or `None` if nothing suggests that.
-    lapse: Option<Deadline>,
+    orphan_deadline: Option<Deadline>,
     /// Whether the owner has a stream open.
     is_attached: bool,
     /// How long the owner needs to stop working after a stream has reported the loss.
     notice: Duration,
     /// Whether the driver watches the owner's process, which is then known to be running.
-    pub(super) is_bound: bool,
+    pub(super) is_process_watched: bool,
     /// When the owner last showed that it is alive.
-    last_sign: Instant,
+    last_activity: Instant,
     /// The latest expiry that was reported to the owner (rule: Reported expiries).
-    promised_until: Instant,
+    reported_expiry: Instant,
     /// The configuration at the time of the grant or of the owner's last renewal.
-    terms: Arc<SlotConfig>,
+    config: Arc<SlotConfig>,
 }
 
-impl Lease {
+impl ActiveLease {
     pub(super) fn new(
         now: Instant,
         id: LeaseRef,
         token: FencingToken,
-        waiter: Waiter,
+        waiter: LocalWaiter,
         config: Arc<SlotConfig>,
     ) -> Self {
-        let Waiter {
+        let LocalWaiter {
             id: _,
-            arrived: _,
+            arrived_at: _,
             wait_until: _,
             max_hold,
             owner,
@@ -65,7 +65,7 @@ impl Lease {
             mode,
             renew,
             is_attached,
-            is_try: _,
+            is_try_lock: _,
         } = waiter;
 
         Self {
@@ -74,31 +74,31 @@ impl Lease {
             mode,
             ttl,
             owner,
-            granted: now,
+            granted_at: now,
             max_hold,
-            own: (renew == RenewMode::Manual).then(|| Deadline::after(now, ttl)),
-            lapse: None,
+            manual_deadline: (renew == RenewMode::Manual).then(|| Deadline::after(now, ttl)),
+            orphan_deadline: None,
             is_attached,
-            notice: NOTICE,
-            is_bound: false,
-            last_sign: now,
-            promised_until: now,
-            terms: config,
+            notice: DEFAULT_NOTICE,
+            is_process_watched: false,
+            last_activity: now,
+            reported_expiry: now,
+            config,
         }
     }
 
     /// Returns when and why the lease will end, assuming that the hold lasts that long.
-    fn own_end(&self) -> (Instant, LossReason) {
-        let mut end = self.granted.saturating_add(self.max_hold);
+    fn end_with_reason(&self) -> (Instant, LossReason) {
+        let mut end = self.granted_at.saturating_add(self.max_hold);
         let mut reason = LossReason::MaxHold;
 
-        if let Some(deadline) = self.own.or(self.lapse)
+        if let Some(deadline) = self.manual_deadline.or(self.orphan_deadline)
             && deadline.instant() < end
         {
             end = deadline.instant();
             reason = LossReason::NotRenewed;
         }
-        if let Some(idle_end) = self.idle_end()
+        if let Some(idle_end) = self.idle_limit_at()
             && idle_end < end
         {
             end = idle_end;
@@ -109,24 +109,24 @@ impl Lease {
     }
 
     /// Returns when the lease reaches its idle limit, or `None` if no idle limit applies.
-    fn idle_end(&self) -> Option<Instant> {
-        if self.own.is_some() || self.is_attached || self.is_bound {
+    fn idle_limit_at(&self) -> Option<Instant> {
+        if self.manual_deadline.is_some() || self.is_attached || self.is_process_watched {
             return None;
         }
 
-        let default = (self.max_hold == Duration::MAX).then_some(DEFAULT_IDLE);
-        let limit = self.terms.idle.or(default)?;
+        let default = (self.max_hold == Duration::MAX).then_some(DEFAULT_IDLE_LIMIT);
+        let limit = self.config.idle_limit.or(default)?;
         // An expiry that was reported while a stream was open remains binding after it closes.
         Some(
-            self.last_sign
+            self.last_activity
                 .saturating_add(limit)
-                .max(self.promised_until),
+                .max(self.reported_expiry),
         )
     }
 
     /// Returns when the lease will end, assuming that the hold lasts that long.
-    pub(super) fn end(&self) -> Instant {
-        self.own_end().0
+    pub(super) fn ends_at(&self) -> Instant {
+        self.end_with_reason().0
     }
 
     /// Returns the instant until which the owner may rely on the lease, as known at `now`.
@@ -134,27 +134,27 @@ impl Lease {
     /// An automatically renewed lease is valid for at most one ttl ahead, even if the hold lasts
     /// longer. The result is never later than the hold's deadline, and otherwise never earlier than
     /// the reported expiry.
-    pub(super) fn deadline(&self, now: Instant, hold: Deadline) -> Deadline {
-        let mut end = self.end();
-        if self.own.is_none() {
+    pub(super) fn deadline(&self, now: Instant, hold_deadline: Deadline) -> Deadline {
+        let mut end = self.ends_at();
+        if self.manual_deadline.is_none() {
             end = end.min(Deadline::after(now, self.ttl).instant());
         }
-        Deadline::at(end.max(self.promised_until).min(hold.instant()))
+        Deadline::at(end.max(self.reported_expiry).min(hold_deadline.instant()))
     }
 
     /// Records that `until` was reported to the owner as the lease's expiry.
-    pub(super) fn promise(&mut self, until: Instant) {
-        self.promised_until = self.promised_until.max(until);
+    pub(super) fn record_reported_expiry(&mut self, until: Instant) {
+        self.reported_expiry = self.reported_expiry.max(until);
     }
 
     /// Returns how long the key must stay reserved if the sidecar ends this lease at `now`. An
     /// owner with an open stream is notified, and needs only its notice. Any other owner relies on
     /// the reported expiry.
-    pub(super) fn stands_until(&self, now: Instant) -> Instant {
+    pub(super) fn reserved_until(&self, now: Instant) -> Instant {
         if self.is_attached {
-            self.promised_until.min(now.saturating_add(self.notice))
+            self.reported_expiry.min(now.saturating_add(self.notice))
         } else {
-            self.promised_until
+            self.reported_expiry
         }
     }
 
@@ -164,82 +164,83 @@ impl Lease {
 
     /// Returns whether the owner can be notified on a stream and needs only the default notice,
     /// which is short enough to wait for during a shutdown.
-    pub(super) fn ends_promptly(&self) -> bool {
-        self.is_attached && self.notice == NOTICE
+    pub(super) fn can_stop_promptly(&self) -> bool {
+        self.is_attached && self.notice == DEFAULT_NOTICE
     }
 
     /// Returns the reason why the lease has ended by `now`, or `None` if it has not.
     pub(super) fn end_reason(&self, now: Instant) -> Option<LossReason> {
-        let (end, reason) = self.own_end();
+        let (end, reason) = self.end_with_reason();
         (now >= end).then_some(reason)
     }
 
     /// Records that the owner is alive, which restarts the idle limit and cancels the orphan
     /// deadline.
-    pub(super) fn sign_of_life(&mut self, now: Instant) {
-        self.last_sign = now;
-        self.lapse = None;
+    pub(super) fn record_activity(&mut self, now: Instant) {
+        self.last_activity = now;
+        self.orphan_deadline = None;
     }
 
     pub(super) fn attach(&mut self, now: Instant, is_attached: bool) {
         self.is_attached = is_attached;
-        self.sign_of_life(now);
+        self.record_activity(now);
     }
 
     /// Records that the owner has probably died, no later than `since`. The lease then ends one ttl
     /// from now, but not before its reported expiry. Any activity after `since` shows that the
     /// owner is alive, and cancels this.
-    pub(super) fn orphaned(&mut self, now: Instant, since: Instant) {
-        let is_renewed_for_it = self.own.is_none() && !self.is_attached && !self.is_bound;
-        if is_renewed_for_it && self.lapse.is_none() && self.last_sign <= since {
-            let promised = Deadline::at(self.promised_until);
-            self.lapse = Some(promised.max(Deadline::after(now, self.ttl)));
+    pub(super) fn mark_orphaned(&mut self, now: Instant, since: Instant) {
+        let can_be_orphaned =
+            self.manual_deadline.is_none() && !self.is_attached && !self.is_process_watched;
+        if can_be_orphaned && self.orphan_deadline.is_none() && self.last_activity <= since {
+            let reported = Deadline::at(self.reported_expiry);
+            self.orphan_deadline = Some(reported.max(Deadline::after(now, self.ttl)));
         }
     }
 
     /// Applies a renewal by the owner, and switches the lease to the current configuration.
     pub(super) fn renew(&mut self, now: Instant, ttl: Option<Ttl>, config: Arc<SlotConfig>) {
         self.ttl = ttl.unwrap_or(self.ttl);
-        self.terms = config;
-        self.sign_of_life(now);
+        self.config = config;
+        self.record_activity(now);
 
-        if let Some(own) = &mut self.own {
+        if let Some(deadline) = &mut self.manual_deadline {
             // A shorter ttl does not shorten the lease, because the owner may miss this response
             // and keep relying on the previous one.
-            *own = (*own).max(Deadline::after(now, self.ttl));
+            *deadline = (*deadline).max(Deadline::after(now, self.ttl));
         }
     }
 
     /// Returns how long the key stays closed if this lease ends without a release.
     pub(super) fn lock_delay(&self) -> Duration {
-        self.terms.lock_delay
+        self.config.lock_delay
     }
 }
 
 /// The leases of one hold. There can be more than one only in shared mode.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Leases(Vec<Lease>);
+pub(super) struct ActiveLeases(Vec<ActiveLease>);
 
-impl Leases {
-    pub(super) fn push(&mut self, lease: Lease) {
+impl ActiveLeases {
+    pub(super) fn push(&mut self, lease: ActiveLease) {
         self.0.push(lease);
     }
 
-    pub(super) fn get(&self, id: LeaseRef) -> Option<&Lease> {
+    pub(super) fn get(&self, id: LeaseRef) -> Option<&ActiveLease> {
         self.0.iter().find(|lease| lease.id == id)
     }
 
-    pub(super) fn get_mut(&mut self, id: LeaseRef) -> Option<&mut Lease> {
+    pub(super) fn get_mut(&mut self, id: LeaseRef) -> Option<&mut ActiveLease> {
         self.0.iter_mut().find(|lease| lease.id == id)
     }
 
-    pub(super) fn remove(&mut self, id: LeaseRef) -> Option<Lease> {
+    pub(super) fn remove(&mut self, id: LeaseRef) -> Option<ActiveLease> {
         let index = self.0.iter().position(|lease| lease.id == id)?;
         Some(self.0.swap_remove(index))
     }
 
     /// Removes and returns one lease that has ended by `now`, with the reason.
-    pub(super) fn pop_ended(&mut self, now: Instant) -> Option<(Lease, LossReason)> {
+    pub(super) fn pop_ended(&mut self, now: Instant) -> Option<(ActiveLease, LossReason)> {
         let (index, reason) = self
             .0
             .iter()
@@ -248,22 +249,22 @@ impl Leases {
         Some((self.0.swap_remove(index), reason))
     }
 
-    pub(super) fn pop(&mut self) -> Option<Lease> {
+    pub(super) fn pop(&mut self) -> Option<ActiveLease> {
         self.0.pop()
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Lease> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &ActiveLease> {
         self.0.iter()
     }
 
     /// Returns when the first lease will end, assuming that the hold lasts that long.
     pub(super) fn next_end(&self) -> Option<Instant> {
-        self.0.iter().map(Lease::end).min()
+        self.0.iter().map(ActiveLease::ends_at).min()
     }
 
     /// Returns when the last lease will end, assuming that the hold lasts that long.
     pub(super) fn last_end(&self) -> Option<Instant> {
-        self.0.iter().map(Lease::end).max()
+        self.0.iter().map(ActiveLease::ends_at).max()
     }
 
     pub(super) fn longest_ttl(&self) -> Option<Ttl> {

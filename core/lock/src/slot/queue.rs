@@ -15,9 +15,9 @@ use crate::{
 /// A caller that is waiting for a lease. There may be tens of thousands, so a test keeps this
 /// struct small.
 #[derive(Clone, Debug)]
-pub(super) struct Waiter {
+pub(super) struct LocalWaiter {
     pub(super) id: WaiterId,
-    pub(super) arrived: Instant,
+    pub(super) arrived_at: Instant,
     pub(super) wait_until: Instant,
     pub(super) max_hold: Duration,
     pub(super) owner: Owner,
@@ -26,11 +26,11 @@ pub(super) struct Waiter {
     pub(super) renew: RenewMode,
     pub(super) is_attached: bool,
     /// Whether the caller had no time to wait when it arrived.
-    pub(super) is_try: bool,
+    pub(super) is_try_lock: bool,
 }
 
-impl Waiter {
-    pub(super) fn new(now: Instant, acquire: NewWaiter) -> Self {
+impl LocalWaiter {
+    pub(super) fn new(now: Instant, request: NewWaiter) -> Self {
         let NewWaiter {
             waiter,
             mode,
@@ -41,11 +41,11 @@ impl Waiter {
             is_attached,
             owner,
             may_retain: _,
-        } = acquire;
+        } = request;
 
         Self {
             id: waiter,
-            arrived: now,
+            arrived_at: now,
             wait_until,
             max_hold,
             owner,
@@ -53,7 +53,7 @@ impl Waiter {
             mode,
             renew,
             is_attached,
-            is_try: wait_until <= now,
+            is_try_lock: wait_until <= now,
         }
     }
 
@@ -65,88 +65,88 @@ impl Waiter {
 
 /// The waiters in order of arrival, with indexes to find the next one that times out.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Queue {
+pub(super) struct WaiterQueue {
     /// Sorted by id, because ids increase with arrival. Removing a waiter shifts its neighbors, so
     /// the waiters are boxed: shifting 10,000 pointers takes less than a microsecond.
-    waiters: VecDeque<Box<Waiter>>,
+    waiters: VecDeque<Box<LocalWaiter>>,
     /// The waiters that are not try-locks, ordered by the time at which they time out.
-    ends: BTreeSet<(Instant, WaiterId)>,
+    timeouts: BTreeSet<(Instant, WaiterId)>,
     /// The try-locks, ordered by arrival.
-    tries: BTreeSet<(Instant, WaiterId)>,
+    try_locks: BTreeSet<(Instant, WaiterId)>,
 }
 
-impl Queue {
-    pub(super) fn push(&mut self, waiter: Waiter) {
+impl WaiterQueue {
+    pub(super) fn push(&mut self, waiter: LocalWaiter) {
         debug_assert!(
             self.waiters.back().is_none_or(|last| last.id < waiter.id),
             "waiter ids must increase"
         );
 
-        if waiter.is_try {
-            self.tries.insert((waiter.arrived, waiter.id));
+        if waiter.is_try_lock {
+            self.try_locks.insert((waiter.arrived_at, waiter.id));
         } else {
-            self.ends.insert((waiter.wait_until, waiter.id));
+            self.timeouts.insert((waiter.wait_until, waiter.id));
         }
         self.waiters.push_back(Box::new(waiter));
     }
 
-    fn forget(&mut self, waiter: &Waiter) {
-        if waiter.is_try {
-            self.tries.remove(&(waiter.arrived, waiter.id));
+    fn remove_from_index(&mut self, waiter: &LocalWaiter) {
+        if waiter.is_try_lock {
+            self.try_locks.remove(&(waiter.arrived_at, waiter.id));
         } else {
-            self.ends.remove(&(waiter.wait_until, waiter.id));
+            self.timeouts.remove(&(waiter.wait_until, waiter.id));
         }
     }
 
-    pub(super) fn front(&self) -> Option<&Waiter> {
+    pub(super) fn front(&self) -> Option<&LocalWaiter> {
         self.waiters.front().map(|waiter| &**waiter)
     }
 
     /// Returns the first waiter that has time left to wait. The scan is short, because the waiters
     /// before it are refused as soon as the backend responds.
-    pub(super) fn first_that_can_wait(&self, now: Instant) -> Option<&Waiter> {
+    pub(super) fn first_that_can_wait(&self, now: Instant) -> Option<&LocalWaiter> {
         let mut waiters = self.waiters.iter().map(|waiter| &**waiter);
         waiters.find(|waiter| waiter.can_wait(now))
     }
 
-    pub(super) fn pop(&mut self) -> Option<Waiter> {
+    pub(super) fn pop(&mut self) -> Option<LocalWaiter> {
         let waiter = self.waiters.pop_front()?;
-        self.forget(&waiter);
+        self.remove_from_index(&waiter);
         Some(*waiter)
     }
 
-    pub(super) fn remove(&mut self, id: WaiterId) -> Option<Waiter> {
+    pub(super) fn remove(&mut self, id: WaiterId) -> Option<LocalWaiter> {
         let waiter = self.waiters.remove(self.position(id)?)?;
-        self.forget(&waiter);
+        self.remove_from_index(&waiter);
         Some(*waiter)
     }
 
     /// Removes and returns a try-lock whose grace period is over at `now`, or else a waiter that
     /// has timed out.
-    pub(super) fn pop_timed_out(&mut self, now: Instant, look: Duration) -> Option<Waiter> {
-        let tried = self.next_look(look).filter(|end| *end <= now);
-        let (_, id) = match tried {
-            Some(_) => *self.tries.first()?,
-            None => *self.ends.first().filter(|(end, _)| *end <= now)?,
+    pub(super) fn pop_timed_out(&mut self, now: Instant, grace: Duration) -> Option<LocalWaiter> {
+        let grace_end = self.next_grace_end(grace).filter(|end| *end <= now);
+        let (_, id) = match grace_end {
+            Some(_) => *self.try_locks.first()?,
+            None => *self.timeouts.first().filter(|(end, _)| *end <= now)?,
         };
         self.remove(id)
     }
 
     /// Returns when the next waiter times out. Try-locks time out `grace` after their arrival.
-    pub(super) fn next_end(&self, look: Duration) -> Option<Instant> {
-        let ends = self.ends.first().map(|(end, _)| *end);
-        ends.into_iter().chain(self.next_look(look)).min()
+    pub(super) fn next_timeout(&self, grace: Duration) -> Option<Instant> {
+        let timeout = self.timeouts.first().map(|(end, _)| *end);
+        timeout.into_iter().chain(self.next_grace_end(grace)).min()
     }
 
     /// Returns when the grace period of the oldest try-lock ends.
-    pub(super) fn next_look(&self, look: Duration) -> Option<Instant> {
-        let (arrived, _) = self.tries.first()?;
-        Some(arrived.saturating_add(look))
+    pub(super) fn next_grace_end(&self, grace: Duration) -> Option<Instant> {
+        let (arrived_at, _) = self.try_locks.first()?;
+        Some(arrived_at.saturating_add(grace))
     }
 
     /// Returns when the newest waiter arrived.
     pub(super) fn last_arrival(&self) -> Option<Instant> {
-        self.waiters.back().map(|waiter| waiter.arrived)
+        self.waiters.back().map(|waiter| waiter.arrived_at)
     }
 
     /// Returns the number of waiters ahead of this one, or `None` if it is not in the queue.
@@ -170,15 +170,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_waiter_is_a_small_record() {
+    fn waiter_uses_at_most_128_bytes() {
         // A waiter may use at most 128 bytes in addition to its connection. Its entry in `timeouts`
         // counts twice, because the nodes of a B-tree may be half empty.
-        let place = size_of::<Box<Waiter>>() + 2 * size_of::<(Instant, WaiterId)>();
-        assert!(size_of::<Waiter>() + place <= 128);
+        let overhead = size_of::<Box<LocalWaiter>>() + 2 * size_of::<(Instant, WaiterId)>();
+        assert!(size_of::<LocalWaiter>() + overhead <= 128);
     }
 
-    fn waiter(id: u64, end: u64) -> Waiter {
-        let acquire = NewWaiter {
+    fn waiter(id: u64, end: u64) -> LocalWaiter {
+        let request = NewWaiter {
             waiter: WaiterId(id),
             mode: LockMode::Exclusive,
             ttl: Ttl::MIN,
@@ -189,19 +189,19 @@ mod tests {
             owner: Owner::try_new("me").unwrap(),
             may_retain: true,
         };
-        Waiter::new(Instant::from_nanos(0), acquire)
+        LocalWaiter::new(Instant::from_nanos(0), request)
     }
 
     #[test]
     fn keeps_the_order_of_arrival_and_finds_waiters_that_timed_out() {
-        let mut queue = Queue::default();
+        let mut queue = WaiterQueue::default();
         for (id, end) in [(1, 50), (2, 10), (5, 30)] {
             queue.push(waiter(id, end));
         }
 
         assert_eq!(queue.position(WaiterId(5)), Some(2));
         assert_eq!(
-            queue.next_end(Duration::ZERO),
+            queue.next_timeout(Duration::ZERO),
             Some(Instant::from_nanos(10))
         );
 
@@ -225,7 +225,7 @@ mod tests {
             Some(WaiterId(5))
         );
 
-        assert!(queue.is_empty() && queue.next_end(Duration::ZERO).is_none());
+        assert!(queue.is_empty() && queue.next_timeout(Duration::ZERO).is_none());
         assert_eq!(queue.len(), 0);
     }
 }

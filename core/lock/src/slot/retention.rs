@@ -7,11 +7,11 @@
 
 /// Retention is disabled once the holds wanted by other sidecars outnumber the reused ones by this
 /// many.
-const LIMIT: u8 = 16;
+const LOSS_THRESHOLD: u8 = 16;
 
 /// While retention is disabled, one in this many acquires may still retain its hold, so that a
 /// change in the workload is detected.
-const SAMPLE: u8 = 16;
+const SAMPLE_INTERVAL: u8 = 16;
 
 /// Tracks how often retained holds are reused and how often another sidecar wants them. The driver
 /// feeds it from [`super::SlotAction::RetentionEnded`].
@@ -19,22 +19,25 @@ const SAMPLE: u8 = 16;
 pub struct RetentionStats {
     /// The number of holds wanted by other sidecars minus the number reused. It is capped at twice
     /// [`LOSS_THRESHOLD`], so that retention resumes soon after the workload changes.
-    losses: u8,
+    net_losses: u8,
     /// The number of acquires, modulo [`SAMPLE_INTERVAL`].
     acquires: u8,
 }
 
 impl RetentionStats {
     /// Records whether a retained hold was reused locally or wanted by another sidecar.
-    pub fn count(&mut self, is_reused: bool) {
+    pub fn record(&mut self, is_reused: bool) {
         let change = if is_reused { -1 } else { 1 };
-        self.losses = self.losses.saturating_add_signed(change).min(2 * LIMIT);
+        self.net_losses = self
+            .net_losses
+            .saturating_add_signed(change)
+            .min(2 * LOSS_THRESHOLD);
     }
 
     /// Counts an acquire, and returns the value for its
     /// [`may_retain`](super::NewWaiter::may_retain).
-    pub fn admits(&mut self) -> bool {
-        self.acquires = (self.acquires + 1) % SAMPLE;
-        self.losses < LIMIT || self.acquires == 0
+    pub fn should_retain(&mut self) -> bool {
+        self.acquires = (self.acquires + 1) % SAMPLE_INTERVAL;
+        self.net_losses < LOSS_THRESHOLD || self.acquires == 0
     }
 }

@@ -5,10 +5,10 @@ use std::{sync::Arc, time::Duration};
 use super::{
     Slot,
     action::{BackendCall, SlotAction},
-    confirm::Progress,
-    leases::Lease,
-    phase::{Hold, Phase, Remote},
-    queue::Waiter,
+    confirm::ConfirmationProgress,
+    leases::ActiveLease,
+    phase::{Hold, RemoteWaiterState, SlotPhase},
+    queue::LocalWaiter,
 };
 use crate::{
     backend::{HoldGrant, ReleaseRequest, RenewRequest},
@@ -21,7 +21,7 @@ use crate::{
 /// The end of retention is rounded up to a multiple of this. Holds that become idle at about the
 /// same time are then released together, in one write to the server and one iteration of the event
 /// loop.
-const RETAIN_GRAIN: Duration = Duration::from_millis(8);
+const RETENTION_GRANULARITY: Duration = Duration::from_millis(8);
 
 /// Whether the current hold can serve a waiter.
 pub(super) enum Admission {
@@ -32,13 +32,22 @@ pub(super) enum Admission {
     /// The hold must be renewed first.
     NeedsRenewal,
     /// This hold cannot serve the waiter. It must be released, and the key acquired again.
-    Elsewhere,
+    NeedsReacquire,
 }
 
 impl Slot {
     /// Decides whether `hold` can serve `waiter` at `now`.
-    pub(super) fn admit(&self, now: Instant, hold: &Hold, waiter: &Waiter) -> Admission {
-        if self.draining.is_some() || self.quiet_until.is_some_and(|quiet| now < quiet) {
+    pub(super) fn check_admission(
+        &self,
+        now: Instant,
+        hold: &Hold,
+        waiter: &LocalWaiter,
+    ) -> Admission {
+        if self.draining.is_some()
+            || self
+                .lock_delay_until
+                .is_some_and(|delay_end| now < delay_end)
+        {
             return Admission::Blocked;
         }
 
@@ -51,11 +60,11 @@ impl Slot {
 
         // The hold cannot serve the waiter if the modes differ, if a remote waiter goes first, or
         // if it has run out of tokens.
-        let must_change = hold.attempt.mode != waiter.mode || self.must_yield(hold, waiter);
-        let token = hold.next_token().filter(|_| !must_change);
+        let needs_new_hold = hold.attempt.mode != waiter.mode || self.must_yield(hold, waiter);
+        let token = hold.next_token().filter(|_| !needs_new_hold);
         let Some(token) = token else {
             return if is_free {
-                Admission::Elsewhere
+                Admission::NeedsReacquire
             } else {
                 Admission::Blocked
             };
@@ -64,20 +73,20 @@ impl Slot {
             return Admission::Blocked;
         }
 
-        if hold.doubted.is_some() {
+        if hold.unconfirmed_since.is_some() {
             // The server may have lost the hold, so it must be acquired again or confirmed first.
             return if is_free {
-                Admission::Elsewhere
+                Admission::NeedsReacquire
             } else {
                 Admission::NeedsRenewal
             };
         }
-        if hold.is_token_old(waiter.arrived) {
+        if hold.needs_new_token(waiter.arrived_at) {
             return Admission::NeedsRenewal;
         }
         if !hold.is_fresh_for(now, waiter.ttl) {
-            return if is_free && hold.is_ending(now) {
-                Admission::Elsewhere
+            return if is_free && hold.is_about_to_expire(now) {
+                Admission::NeedsReacquire
             } else {
                 Admission::NeedsRenewal
             };
@@ -93,23 +102,30 @@ impl Slot {
     /// least one ttl from the start of that request, so the slot can use it without another call.
     /// If the slot has sent a later request, or little time remains, the notification counts only
     /// as a hint, and another acquire fetches the hold.
-    pub(super) fn granted(&mut self, now: Instant, id: HoldId, request: u32, granted: HoldGrant) {
+    pub(super) fn on_handover(
+        &mut self,
+        now: Instant,
+        id: HoldId,
+        sequence: u32,
+        granted: HoldGrant,
+    ) {
         let attempt = match &self.phase {
-            Phase::Asking(attempt) | Phase::Waiting { attempt, .. } => attempt,
-            Phase::Releasing { next, .. } | Phase::Abandoning { then: next, .. } => match next {
+            SlotPhase::Acquiring(attempt) | SlotPhase::Waiting { attempt, .. } => attempt,
+            SlotPhase::Releasing { next, .. } | SlotPhase::Abandoning { next, .. } => match next {
                 Some(attempt) => attempt,
                 None => return,
             },
-            Phase::Free { .. } | Phase::Holding(_) => return,
+            SlotPhase::Free { .. } | SlotPhase::Holding(_) => return,
         };
         if attempt.id != id {
             // The event is a duplicate, or its attempt is being abandoned.
             return;
         }
 
-        self.turn = true;
-        let is_waiting = matches!(self.phase, Phase::Waiting { .. }) && self.call.is_none();
-        if !is_waiting || attempt.request != request || attempt.has_unanswered_acquire {
+        self.may_be_free = true;
+        let is_waiting =
+            matches!(self.phase, SlotPhase::Waiting { .. }) && self.call_in_flight.is_none();
+        if !is_waiting || attempt.sequence != sequence || attempt.has_unanswered_acquire {
             return;
         }
         let hold = Hold::new(now, attempt.clone(), granted);
@@ -119,65 +135,68 @@ impl Slot {
 
         // The backend granted the key to this attempt first, so the remote waiter cannot be older
         // than the local one.
-        self.remote = granted.wanted.map(|wanted| {
-            let remote = Remote::new(now, wanted.mode, wanted.age);
-            let since = remote.since.max(attempt.arrived);
-            Remote { since, ..remote }
+        self.remote_waiter = granted.wanted.map(|wanted| {
+            let remote = RemoteWaiterState::new(now, wanted.mode, wanted.age);
+            let arrived_at = remote.arrived_at.max(attempt.arrived_at);
+            RemoteWaiterState {
+                arrived_at,
+                ..remote
+            }
         });
 
-        self.turn = false;
+        self.may_be_free = false;
         self.last_busy = None;
         self.last_error = None;
-        self.failures = 0;
-        self.phase = Phase::Holding(hold);
+        self.acquire_failures = 0;
+        self.phase = SlotPhase::Holding(hold);
     }
 
     /// Returns whether a remote waiter must get the key before this local waiter.
-    fn must_yield(&self, hold: &Hold, waiter: &Waiter) -> bool {
-        self.remote_in_the_way(hold)
-            .is_some_and(|since| match self.terms.order {
-                QueueOrder::Fifo => since < waiter.arrived,
-                QueueOrder::Any => hold.passes >= MAX_LOCAL_PASSES,
+    fn must_yield(&self, hold: &Hold, waiter: &LocalWaiter) -> bool {
+        self.blocked_remote_since(hold)
+            .is_some_and(|since| match self.config.order {
+                QueueOrder::Fifo => since < waiter.arrived_at,
+                QueueOrder::Any => hold.local_passes >= MAX_LOCAL_PASSES,
             })
     }
 
     /// Returns when the remote waiter arrived, if there is one whose mode conflicts with the hold.
-    pub(super) fn remote_in_the_way(&self, hold: &Hold) -> Option<Instant> {
+    pub(super) fn blocked_remote_since(&self, hold: &Hold) -> Option<Instant> {
         let remote = self
-            .remote
+            .remote_waiter
             .filter(|remote| !remote.mode.is_compatible(hold.attempt.mode))?;
-        Some(remote.since)
+        Some(remote.arrived_at)
     }
 
     /// Grants the waiter a lease from the hold.
     pub(super) fn grant(
         &mut self,
         now: Instant,
-        waiter: Waiter,
+        waiter: LocalWaiter,
         token: FencingToken,
         actions: &mut Vec<SlotAction>,
     ) {
-        let is_passed = self.remote.is_some();
-        let is_again = self.remembers_use(now);
-        let Phase::Holding(hold) = &mut self.phase else {
+        let overtakes_remote = self.remote_waiter.is_some();
+        let is_reuse = self.was_used_recently(now);
+        let SlotPhase::Holding(hold) = &mut self.phase else {
             return;
         };
 
-        hold.served += 1;
+        hold.leases_served += 1;
         self.last_token = Some(hold.token);
-        hold.is_retained = is_again && hold.attempt.may_idle;
-        hold.passes = if is_passed {
-            hold.passes.saturating_add(1)
+        hold.is_retained = is_reuse && hold.attempt.may_idle;
+        hold.local_passes = if overtakes_remote {
+            hold.local_passes.saturating_add(1)
         } else {
             0
         };
         hold.attempt.owner = waiter.owner.clone();
 
-        self.leases_made += 1;
-        let lease = LeaseRef(self.leases_made);
+        self.lease_count += 1;
+        let lease = LeaseRef(self.lease_count);
         let id = waiter.id;
-        let waited = now.saturating_since(waiter.arrived);
-        let mut lease = Lease::new(now, lease, token, waiter, Arc::clone(&self.terms));
+        let waited = now.saturating_since(waiter.arrived_at);
+        let mut lease = ActiveLease::new(now, lease, token, waiter, Arc::clone(&self.config));
         let grant = LeaseGrant {
             lease: lease.id,
             token,
@@ -187,7 +206,7 @@ impl Slot {
             waited,
         };
 
-        lease.promise(grant.deadline.instant());
+        lease.record_reported_expiry(grant.deadline.instant());
         self.leases.push(lease);
         actions.push(SlotAction::Grant { waiter: id, grant });
     }
@@ -195,11 +214,14 @@ impl Slot {
     /// Takes one step while the slot has a hold: grants a lease, releases the hold, or renews it.
     /// Returns whether another step may be possible.
     pub(super) fn serve(&mut self, now: Instant, actions: &mut Vec<SlotAction>) -> bool {
-        let Phase::Holding(hold) = &self.phase else {
+        let SlotPhase::Holding(hold) = &self.phase else {
             return false;
         };
 
-        let admission = self.queue.front().map(|front| self.admit(now, hold, front));
+        let admission = self
+            .queue
+            .front()
+            .map(|front| self.check_admission(now, hold, front));
         match admission {
             Some(Admission::Granted(token)) => {
                 if let Some(waiter) = self.queue.pop() {
@@ -207,14 +229,14 @@ impl Slot {
                 }
                 return true;
             }
-            Some(Admission::Elsewhere) if self.call.is_none() => {
+            Some(Admission::NeedsReacquire) if self.call_in_flight.is_none() => {
                 self.release_hold(now, actions);
                 return true;
             }
             _ => {}
         }
 
-        if self.call.is_some() {
+        if self.call_in_flight.is_some() {
             return false;
         }
         if self.leases.is_empty() && !self.is_confirming() && self.is_release_due(now, hold) {
@@ -222,12 +244,12 @@ impl Slot {
             return true;
         }
 
-        let is_wanted = matches!(admission, Some(Admission::NeedsRenewal))
-            || !self.renewals.is_empty()
+        let is_requested = matches!(admission, Some(Admission::NeedsRenewal))
+            || !self.pending_renewals.is_empty()
             || self.is_confirming();
-        let is_due = self.renew_due().is_some_and(|due| due <= now);
+        let is_due = self.renewal_due_at().is_some_and(|due| due <= now);
         // After a failed renewal, even a requested one waits for the backoff.
-        if is_due || (is_wanted && hold.renew_failures == 0) {
+        if is_due || (is_requested && hold.renew_failures == 0) {
             self.renew_hold(now, actions);
         }
         false
@@ -235,7 +257,11 @@ impl Slot {
 
     /// Returns whether a hold without leases should be released now.
     fn is_release_due(&self, now: Instant, hold: &Hold) -> bool {
-        if now < self.reserved_until || self.quiet_until.is_some_and(|quiet| now < quiet) {
+        if now < self.reserved_until
+            || self
+                .lock_delay_until
+                .is_some_and(|delay_end| now < delay_end)
+        {
             return false;
         }
         if self.draining.is_some() {
@@ -245,16 +271,16 @@ impl Slot {
             return false;
         }
 
-        hold.served == 0
+        hold.leases_served == 0
             || !hold.is_retained
-            || !self.confirms.is_empty()
-            || self.remote_in_the_way(hold).is_some()
+            || !self.confirmations.is_empty()
+            || self.blocked_remote_since(hold).is_some()
             || now >= self.retained_until(hold)
     }
 
     /// Emits [`SlotAction::RetentionEnded`] if the hold is currently retained without a lease.
-    pub(super) fn report_kept(&self, is_reused: bool, actions: &mut Vec<SlotAction>) {
-        if matches!(&self.phase, Phase::Holding(hold) if hold.is_retained && self.leases.is_empty())
+    pub(super) fn report_retention_ended(&self, is_reused: bool, actions: &mut Vec<SlotAction>) {
+        if matches!(&self.phase, SlotPhase::Holding(hold) if hold.is_retained && self.leases.is_empty())
         {
             actions.push(SlotAction::RetentionEnded { is_reused });
         }
@@ -262,80 +288,84 @@ impl Slot {
 
     /// Returns whether this sidecar used the key within the last `retain`, and no other sidecar is
     /// known to have held or wanted it since.
-    pub(super) fn remembers_use(&self, now: Instant) -> bool {
-        self.use_forgotten_at().is_some_and(|end| now < end)
+    pub(super) fn was_used_recently(&self, now: Instant) -> bool {
+        self.recent_use_ends_at().is_some_and(|end| now < end)
     }
 
     /// Returns when the last use of the key stops counting as recent.
-    pub(super) fn use_forgotten_at(&self) -> Option<Instant> {
-        let used = self.used_at.filter(|_| self.draining.is_none())?;
-        Some(used.saturating_add(self.terms.retain))
+    pub(super) fn recent_use_ends_at(&self) -> Option<Instant> {
+        let used_at = self.last_used_at.filter(|_| self.draining.is_none())?;
+        Some(used_at.saturating_add(self.config.retain))
     }
 
     /// Returns when the retention of an idle hold ends: `retain` after it became idle, rounded up
     /// to [`RETENTION_GRANULARITY`] unless `retain` is short.
     pub(super) fn retained_until(&self, hold: &Hold) -> Instant {
-        let until = hold.idle_since.saturating_add(self.terms.retain);
-        if self.terms.retain < 10 * RETAIN_GRAIN {
+        let until = hold.idle_since.saturating_add(self.config.retain);
+        if self.config.retain < 10 * RETENTION_GRANULARITY {
             return until;
         }
-        until.round_up(RETAIN_GRAIN)
+        until.round_up(RETENTION_GRANULARITY)
     }
 
     /// Returns when the hold is no longer needed: at the end of its last lease or of its retention,
     /// but not before the end of the lock delay.
-    fn useful_until(&self, hold: &Hold) -> Instant {
-        let leases = self
+    fn needed_until(&self, hold: &Hold) -> Instant {
+        let end = self
             .leases
             .last_end()
             .unwrap_or_else(|| self.retained_until(hold));
-        leases.max(self.quiet_until.unwrap_or_default())
+        end.max(self.lock_delay_until.unwrap_or_default())
     }
 
     /// Returns when the next renewal is due, or `None` if the hold needs none or a call is in
     /// flight.
-    pub(super) fn renew_due(&self) -> Option<Instant> {
-        let Phase::Holding(hold) = &self.phase else {
+    pub(super) fn renewal_due_at(&self) -> Option<Instant> {
+        let SlotPhase::Holding(hold) = &self.phase else {
             return None;
         };
 
-        let is_wanted =
-            !self.renewals.is_empty() || (self.leases.is_empty() && !self.queue.is_empty());
+        let is_requested =
+            !self.pending_renewals.is_empty() || (self.leases.is_empty() && !self.queue.is_empty());
         // A renewal also verifies that the hold still exists, so it is sent even if all leases end
         // before the hold's deadline.
-        let is_useful = is_wanted
+        let is_needed = is_requested
             || !self.leases.is_empty()
-            || !self.confirms.is_empty()
-            || self.useful_until(hold) > hold.deadline.instant();
+            || !self.confirmations.is_empty()
+            || self.needed_until(hold) > hold.deadline.instant();
 
         // An uncertain hold must be confirmed, even if it already lasts long enough.
-        (self.call.is_none() && (is_useful || hold.is_uncertain)).then_some(hold.renew_at)
+        (self.call_in_flight.is_none() && (is_needed || hold.is_uncertain)).then_some(hold.renew_at)
     }
 
     /// Starts a renewal. It raises the ttl to cover all leases and the first waiter, and requests a
     /// new token if that waiter needs one.
     fn renew_hold(&mut self, now: Instant, actions: &mut Vec<SlotAction>) {
-        self.advance_confirms(Progress::Asked, Progress::Sent);
+        self.advance_confirmations(
+            ConfirmationProgress::Requested,
+            ConfirmationProgress::RenewalSent,
+        );
         let is_confirming = self.is_confirming();
-        let Phase::Holding(hold) = &mut self.phase else {
+        let SlotPhase::Holding(hold) = &mut self.phase else {
             return;
         };
 
         let front = self.queue.front();
-        let is_token_wanted = front.is_some_and(|front| {
-            front.mode == hold.attempt.mode && hold.is_token_old(front.arrived)
+        let needs_new_token = front.is_some_and(|front| {
+            front.mode == hold.attempt.mode && hold.needs_new_token(front.arrived_at)
         });
-        let wanted = self.leases.longest_ttl().max(front.map(|front| front.ttl));
-        hold.is_token_awaited = is_token_wanted;
+        let needed_ttl = self.leases.longest_ttl().max(front.map(|front| front.ttl));
+        hold.is_awaiting_token = needs_new_token;
 
         let attempt = &mut hold.attempt;
-        attempt.ttl = attempt.ttl.max(wanted.unwrap_or(attempt.ttl));
-        attempt.called = now;
+        attempt.ttl = attempt.ttl.max(needed_ttl.unwrap_or(attempt.ttl));
+        attempt.last_call_at = now;
         let ttl = attempt.ttl;
 
         // The call's timeout must leave time for a retry, even if the server keeps the hold for
         // less than the ttl.
-        let patience = Ttl::try_new(hold.kept).map_or(ttl, |kept| kept.min(ttl));
+        let effective_ttl =
+            Ttl::try_new(hold.server_ttl).map_or(ttl, |server_ttl| server_ttl.min(ttl));
         let request = RenewRequest {
             key: self.key.clone(),
             hold: attempt.id,
@@ -343,10 +373,10 @@ impl Slot {
             token: hold.token,
             ttl,
             owner: attempt.owner.clone(),
-            needs_new_token: is_token_wanted,
+            needs_new_token,
             is_confirming,
         };
-        self.start(now, BackendCall::Renew(request), patience, actions);
+        self.start_call(now, BackendCall::Renew(request), effective_ttl, actions);
     }
 
     /// Releases the hold. If a local waiter is queued, the same call acquires the key for it.
@@ -355,24 +385,26 @@ impl Slot {
     /// and lock the key without an owner. The hold is then abandoned instead, which prevents late
     /// calls from taking effect.
     pub(super) fn release_hold(&mut self, now: Instant, actions: &mut Vec<SlotAction>) {
-        if let Phase::Holding(hold) = &self.phase
+        if let SlotPhase::Holding(hold) = &self.phase
             && hold.attempt.has_unanswered_acquire
         {
-            self.phase = hold.attempt.clone().abandoned(now, None);
-            self.remote = None;
+            self.phase = hold.attempt.clone().abandon(now, None);
+            self.remote_waiter = None;
             return;
         }
 
-        let Phase::Holding(hold) = &self.phase else {
+        let SlotPhase::Holding(hold) = &self.phase else {
             return;
         };
-        let is_yielding = self.remote_in_the_way(hold).is_some();
-        let rest = hold.attempt.rests_until.saturating_since(now);
+        let is_yielding = self.blocked_remote_since(hold).is_some();
+        let remaining_min_hold = hold.attempt.min_hold_until.saturating_since(now);
         // Skip the next acquire if the key stays closed for the rest of a `minHold`.
-        let next = rest.is_zero().then(|| self.next_attempt(now, is_yielding));
+        let next = remaining_min_hold
+            .is_zero()
+            .then(|| self.new_attempt(now, is_yielding));
         let next = next.flatten();
 
-        let Phase::Holding(hold) = &mut self.phase else {
+        let SlotPhase::Holding(hold) = &mut self.phase else {
             return;
         };
         let request = ReleaseRequest {
@@ -381,28 +413,28 @@ impl Slot {
             mode: hold.attempt.mode,
             token: hold.token,
             next: next.as_ref().map(|(_, request)| request.clone()),
-            remaining_min_hold: rest,
+            remaining_min_hold,
         };
 
         let ttl = hold.attempt.ttl;
         let hold = hold.attempt.clone();
-        self.phase = Phase::Releasing {
+        self.phase = SlotPhase::Releasing {
             hold,
             next: next.map(|(attempt, _)| attempt),
         };
-        self.remote = None;
-        self.start(now, BackendCall::Release(request), ttl, actions);
+        self.remote_waiter = None;
+        self.start_call(now, BackendCall::Release(request), ttl, actions);
     }
 
     /// Returns the delay after a failed renewal. It is short enough to allow several retries before
     /// the deadline.
-    pub(super) fn renew_backoff(&mut self, kept: Duration, failures: u32) -> Duration {
+    pub(super) fn renew_backoff(&mut self, server_ttl: Duration, failures: u32) -> Duration {
         let backoff = super::event::Backoff {
-            initial: kept / 20,
-            max: kept / 6,
+            initial: server_ttl / 20,
+            max: server_ttl / 6,
             factor: 2,
             is_jittered: true,
         };
-        self.jitter.delay(backoff, failures)
+        self.jitter.backoff_delay(backoff, failures)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Slot, SlotView, event::WaiterId, leases::Lease, phase::Phase};
+use super::{Slot, SlotView, event::WaiterId, leases::ActiveLease, phase::SlotPhase};
 use crate::{
     lease::{LeaseRef, LeaseState, LeaseView, LossReason},
     name::HoldId,
@@ -14,19 +14,19 @@ impl Slot {
     /// Returns the state of a lease at `now`, or `None` if the slot does not have it. The slot
     /// forgets a lease when it ends; the driver remembers ended leases.
     pub fn lease(&self, now: Instant, lease: LeaseRef) -> Option<LeaseView> {
-        let now = self.latest.max(now);
-        let Phase::Holding(hold) = &self.phase else {
+        let now = self.latest_instant.max(now);
+        let SlotPhase::Holding(hold) = &self.phase else {
             return None;
         };
         let lease = self.leases.get(lease)?;
-        Some(view(now, lease, hold.deadline, hold.is_uncertain))
+        Some(lease_view(now, lease, hold.deadline, hold.is_uncertain))
     }
 
     /// Records that a deadline from [`Slot::lease`] was reported to the lease's owner, in a
     /// response or on a stream. The slot records the deadlines of grants and renewals by itself.
     pub fn record_reported_expiry(&mut self, lease: LeaseRef, until: Deadline) {
         if let Some(lease) = self.leases.get_mut(lease) {
-            lease.promise(until.instant());
+            lease.record_reported_expiry(until.instant());
         }
     }
 
@@ -35,16 +35,16 @@ impl Slot {
     /// grant.
     pub fn attach(&mut self, now: Instant, lease: LeaseRef, is_attached: bool) {
         if let Some(lease) = self.leases.get_mut(lease) {
-            lease.attach(self.latest.max(now), is_attached);
+            lease.attach(self.latest_instant.max(now), is_attached);
         }
     }
 
     /// Records that the driver watches the process that owns a lease. From now on, neither the idle
     /// limit nor a reset connection ends the lease. The driver must release it when the process
     /// exits.
-    pub fn bind(&mut self, lease: LeaseRef) {
+    pub fn bind_to_process(&mut self, lease: LeaseRef) {
         if let Some(lease) = self.leases.get_mut(lease) {
-            lease.is_bound = true;
+            lease.is_process_watched = true;
         }
     }
 
@@ -64,23 +64,23 @@ impl Slot {
     /// afterwards, because the hold may need an immediate renewal.
     pub fn seal(&mut self, lease: LeaseRef, min_hold: Duration) -> Option<HoldId> {
         let lease = self.leases.get(lease)?;
-        let Phase::Holding(hold) = &mut self.phase else {
+        let SlotPhase::Holding(hold) = &mut self.phase else {
             return None;
         };
 
-        hold.served = LEASES_PER_HOLD;
+        hold.leases_served = LEASES_PER_HOLD;
         hold.is_retained = false;
 
         if !min_hold.is_zero() {
             // The hold's ttl counts from its last backend call. If the hold has served earlier
             // leases, that call may be too old for the ttl to cover `min_hold`, so renew now.
-            if hold.token.lease(0) != Some(lease.token) {
-                hold.renew_at = lease.granted;
+            if hold.token.fencing_token(0) != Some(lease.token) {
+                hold.renew_at = lease.granted_at;
             }
 
             // Add a margin, because servers count in whole milliseconds.
-            let until = lease.granted.saturating_add(min_hold);
-            hold.attempt.rests_until = until.saturating_add(Deadline::GRANULARITY);
+            let until = lease.granted_at.saturating_add(min_hold);
+            hold.attempt.min_hold_until = until.saturating_add(Deadline::GRANULARITY);
         }
 
         Some(hold.attempt.id)
@@ -88,14 +88,21 @@ impl Slot {
 
     /// Returns a snapshot of the slot at `now`.
     pub fn view(&self, now: Instant) -> SlotView {
-        let now = self.latest.max(now);
+        let now = self.latest_instant.max(now);
         let (leases, is_held) = match &self.phase {
-            Phase::Holding(hold) => {
-                let leases = self
-                    .leases
-                    .iter()
-                    .map(|lease| (lease.id, view(now, lease, hold.deadline, hold.is_uncertain)));
-                (leases.collect(), !hold.deadline.has_passed(now))
+            SlotPhase::Holding(hold_deadline) => {
+                let leases = self.leases.iter().map(|lease| {
+                    (
+                        lease.id,
+                        lease_view(
+                            now,
+                            lease,
+                            hold_deadline.deadline,
+                            hold_deadline.is_uncertain,
+                        ),
+                    )
+                });
+                (leases.collect(), !hold_deadline.deadline.has_passed(now))
             }
             _ => (Vec::new(), false),
         };
@@ -113,12 +120,12 @@ impl Slot {
     ///
     /// Returns `None` if it is not waiting, or if it is first in the queue and its first acquire is
     /// still in flight, since the key may turn out to be free.
-    pub fn ahead(&self, waiter: WaiterId) -> Option<u32> {
+    pub fn waiters_ahead(&self, waiter: WaiterId) -> Option<u32> {
         let local = u32::try_from(self.queue.position(waiter)?).unwrap_or(u32::MAX);
         let remote = match &self.phase {
-            Phase::Waiting { ahead, .. } => ahead.unwrap_or(0),
-            Phase::Asking(attempt)
-            | Phase::Releasing {
+            SlotPhase::Waiting { ahead, .. } => ahead.unwrap_or(0),
+            SlotPhase::Acquiring(attempt)
+            | SlotPhase::Releasing {
                 next: Some(attempt),
                 ..
             } if local == 0 && attempt.failures == 0 => return None,
@@ -130,10 +137,15 @@ impl Slot {
 
 /// Builds the view of a lease at `now`. The state is always computed from the clock, because a
 /// stored flag would be stale after the process was paused.
-fn view(now: Instant, lease: &Lease, hold: Deadline, is_uncertain: bool) -> LeaseView {
+fn lease_view(
+    now: Instant,
+    lease: &ActiveLease,
+    hold_deadline: Deadline,
+    is_uncertain: bool,
+) -> LeaseView {
     let state = match lease.end_reason(now) {
         Some(reason) => LeaseState::Lost(reason),
-        None if hold.has_passed(now) => LeaseState::Lost(LossReason::Expired),
+        None if hold_deadline.has_passed(now) => LeaseState::Lost(LossReason::Expired),
         None if is_uncertain => LeaseState::Uncertain,
         None => LeaseState::Held,
     };
@@ -143,7 +155,7 @@ fn view(now: Instant, lease: &Lease, hold: Deadline, is_uncertain: bool) -> Leas
         token: lease.token,
         mode: lease.mode,
         ttl: lease.ttl,
-        deadline: lease.deadline(now, hold),
-        granted: lease.granted,
+        deadline: lease.deadline(now, hold_deadline),
+        granted_at: lease.granted_at,
     }
 }

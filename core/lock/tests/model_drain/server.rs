@@ -12,12 +12,12 @@ use pawl_lock::{
     slot::{BackendCall, CallId, CallResponse},
 };
 
-use crate::{Flaw, TTL};
+use crate::{ModelFlaw, TTL};
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub(crate) struct Server {
+pub(crate) struct ModelServer {
     /// The owner of the current hold, and the tick at which it expires.
-    pub(crate) held: Option<(Who, u8)>,
+    pub(crate) held: Option<(HoldOwner, u8)>,
     pub(crate) token: u64,
     /// The holds that have been released or abandoned.
     pub(crate) ended: Vec<HoldId>,
@@ -26,22 +26,22 @@ pub(crate) struct Server {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub(crate) enum Who {
+pub(crate) enum HoldOwner {
     Slot(HoldId),
     Other,
 }
 
 /// A backend call of the slot, reduced to what the model needs.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub(crate) struct Sent {
-    pub(crate) call: u64,
-    pub(crate) at: u8,
-    pub(crate) verb: Verb,
+pub(crate) struct ModelRequest {
+    pub(crate) call_id: u64,
+    pub(crate) sent_at: u8,
+    pub(crate) kind: RequestKind,
     pub(crate) hold: HoldId,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub(crate) enum Verb {
+pub(crate) enum RequestKind {
     Acquire,
     Renew,
     /// Includes the attempt for the next caller, if there is one.
@@ -51,76 +51,76 @@ pub(crate) enum Verb {
 
 /// The result of an acquire: the hold's token, or `None` if the key is busy.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub(crate) struct Got(pub(crate) Option<u64>);
+pub(crate) struct AcquireResult(pub(crate) Option<u64>);
 
 /// A response of the server. Unlike [`CallResponse`], it can be hashed and compared.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub(crate) enum Reply {
-    Acquired(Got),
+pub(crate) enum ModelResponse {
+    Acquired(AcquireResult),
     Renewed(bool),
-    Released { next: Option<Got> },
+    Released { next: Option<AcquireResult> },
     Settled,
 }
 
-impl Sent {
-    pub(crate) fn new(CallId(call): CallId, at: u8, call_made: &BackendCall) -> Self {
-        let (verb, hold) = match call_made {
-            BackendCall::Acquire(request) => (Verb::Acquire, request.hold),
-            BackendCall::Renew(request) => (Verb::Renew, request.hold),
+impl ModelRequest {
+    pub(crate) fn new(CallId(call_id): CallId, sent_at: u8, backend_call: &BackendCall) -> Self {
+        let (kind, hold) = match backend_call {
+            BackendCall::Acquire(request) => (RequestKind::Acquire, request.hold),
+            BackendCall::Renew(request) => (RequestKind::Renew, request.hold),
             BackendCall::Release(request) => {
                 let next = request.next.as_ref().map(|next| next.hold);
-                (Verb::Release(next), request.hold)
+                (RequestKind::Release(next), request.hold)
             }
-            BackendCall::Abandon(request) => (Verb::Abandon, request.hold),
+            BackendCall::Abandon(request) => (RequestKind::Abandon, request.hold),
         };
 
         Self {
-            call,
-            at,
-            verb,
+            call_id,
+            sent_at,
+            kind,
             hold,
         }
     }
 
     /// Returns the hold that this request may create or extend.
-    pub(crate) fn asks_for(self) -> Option<HoldId> {
-        match self.verb {
-            Verb::Acquire | Verb::Renew => Some(self.hold),
-            Verb::Release(next) => next,
-            Verb::Abandon => None,
+    pub(crate) fn requested_hold(self) -> Option<HoldId> {
+        match self.kind {
+            RequestKind::Acquire | RequestKind::Renew => Some(self.hold),
+            RequestKind::Release(next) => next,
+            RequestKind::Abandon => None,
         }
     }
 
     /// Returns the response that the slot receives when this call times out.
-    pub(crate) fn timeout_answer(self, flaw: Flaw) -> CallResponse {
+    pub(crate) fn timeout_response(self, flaw: ModelFlaw) -> CallResponse {
         let error = BackendError::timeout;
-        match self.verb {
-            Verb::Acquire if flaw == Flaw::TimeoutIsRefusal => {
+        match self.kind {
+            RequestKind::Acquire if flaw == ModelFlaw::TimeoutIsRefusal => {
                 CallResponse::Acquire(Err(BackendError::new(
                     ErrorCategory::Connection,
                     CallOutcome::NotApplied,
                     "refused",
                 )))
             }
-            Verb::Renew if flaw == Flaw::TimeoutIsSuccess => {
+            RequestKind::Renew if flaw == ModelFlaw::TimeoutIsSuccess => {
                 CallResponse::Renew(Ok(RenewResponse::Extended {
                     wanted: None,
                     token: None,
                     valid_for: None,
                 }))
             }
-            Verb::Acquire => CallResponse::Acquire(Err(error())),
-            Verb::Renew => CallResponse::Renew(Err(error())),
-            Verb::Release(_) => CallResponse::Release(Err(error())),
-            Verb::Abandon => CallResponse::Abandon(Err(error())),
+            RequestKind::Acquire => CallResponse::Acquire(Err(error())),
+            RequestKind::Renew => CallResponse::Renew(Err(error())),
+            RequestKind::Release(_) => CallResponse::Release(Err(error())),
+            RequestKind::Abandon => CallResponse::Abandon(Err(error())),
         }
     }
 }
 
-impl Reply {
-    pub(crate) fn answer(self) -> CallResponse {
+impl ModelResponse {
+    pub(crate) fn into_call_response(self) -> CallResponse {
         match self {
-            Self::Acquired(token) => CallResponse::Acquire(Ok(acquired(token))),
+            Self::Acquired(token) => CallResponse::Acquire(Ok(acquire_response(token))),
             Self::Renewed(true) => CallResponse::Renew(Ok(RenewResponse::Extended {
                 wanted: None,
                 token: None,
@@ -129,14 +129,14 @@ impl Reply {
             Self::Renewed(false) => CallResponse::Renew(Ok(RenewResponse::NotOwner)),
             Self::Released { next } => CallResponse::Release(Ok(ReleaseResponse {
                 was_owner: true,
-                next: next.map(acquired),
+                next: next.map(acquire_response),
             })),
             Self::Settled => CallResponse::Abandon(Ok(AbandonResponse::Settled)),
         }
     }
 }
 
-pub(crate) fn acquired(Got(token): Got) -> AcquireResponse {
+pub(crate) fn acquire_response(AcquireResult(token): AcquireResult) -> AcquireResponse {
     match token {
         Some(token) => AcquireResponse::Granted(HoldGrant {
             token: BackendToken::try_new(token).unwrap(),
@@ -149,22 +149,22 @@ pub(crate) fn acquired(Got(token): Got) -> AcquireResponse {
     }
 }
 
-impl Server {
-    pub(crate) fn acquire(&mut self, now: u8, hold: HoldId) -> Got {
+impl ModelServer {
+    pub(crate) fn acquire(&mut self, now: u8, hold: HoldId) -> AcquireResult {
         match self.held {
             // A retry gets the same token, because no other token has been assigned since.
-            Some((Who::Slot(held), _)) if held == hold => {}
+            Some((HoldOwner::Slot(held), _)) if held == hold => {}
             None if !self.abandoned.contains(&hold) => self.token += 1,
-            _ => return Got(None),
+            _ => return AcquireResult(None),
         }
 
-        self.held = Some((Who::Slot(hold), now + TTL));
-        Got(Some(self.token))
+        self.held = Some((HoldOwner::Slot(hold), now + TTL));
+        AcquireResult(Some(self.token))
     }
 
     /// Removes the hold if it is the current one, and records that it has ended.
-    pub(crate) fn let_go(&mut self, hold: HoldId) {
-        if self.is_of(hold) {
+    pub(crate) fn remove_hold(&mut self, hold: HoldId) {
+        if self.is_held_by(hold) {
             self.held = None;
         }
         if !self.ended.contains(&hold) {
@@ -172,47 +172,53 @@ impl Server {
         }
     }
 
-    pub(crate) fn is_of(&self, hold: HoldId) -> bool {
-        self.held.is_some_and(|(who, _)| who == Who::Slot(hold))
+    pub(crate) fn is_held_by(&self, hold: HoldId) -> bool {
+        self.held
+            .is_some_and(|(owner, _)| owner == HoldOwner::Slot(hold))
     }
 
     /// Returns the current hold if it belongs to the slot.
-    pub(crate) fn ours(&self) -> Option<HoldId> {
+    pub(crate) fn slot_hold(&self) -> Option<HoldId> {
         match self.held? {
-            (Who::Slot(hold), _) => Some(hold),
-            (Who::Other, _) => None,
+            (HoldOwner::Slot(hold), _) => Some(hold),
+            (HoldOwner::Other, _) => None,
         }
     }
 
-    pub(crate) fn apply(&mut self, flaw: Flaw, now: u8, request: Sent) -> Reply {
+    pub(crate) fn apply(
+        &mut self,
+        flaw: ModelFlaw,
+        now: u8,
+        request: ModelRequest,
+    ) -> ModelResponse {
         let hold = request.hold;
-        match request.verb {
-            Verb::Acquire => Reply::Acquired(self.acquire(now, hold)),
-            Verb::Renew => {
+        match request.kind {
+            RequestKind::Acquire => ModelResponse::Acquired(self.acquire(now, hold)),
+            RequestKind::Renew => {
                 let is_extended = match flaw {
-                    Flaw::RenewsAnyone => self.held.is_some(),
-                    Flaw::RenewsEndedHolds => self.held.is_none() || self.is_of(hold),
-                    _ => self.is_of(hold),
+                    ModelFlaw::RenewsAnyone => self.held.is_some(),
+                    ModelFlaw::RenewsEndedHolds => self.held.is_none() || self.is_held_by(hold),
+                    _ => self.is_held_by(hold),
                 };
                 if is_extended {
-                    self.held = Some((Who::Slot(hold), now + TTL));
+                    self.held = Some((HoldOwner::Slot(hold), now + TTL));
                 }
-                Reply::Renewed(is_extended)
+                ModelResponse::Renewed(is_extended)
             }
-            Verb::Release(next) => {
-                self.let_go(hold);
-                if flaw == Flaw::ReleasesAnyone {
+            RequestKind::Release(next) => {
+                self.remove_hold(hold);
+                if flaw == ModelFlaw::ReleasesAnyone {
                     self.held = None;
                 }
                 let next = next.map(|next| self.acquire(now, next));
-                Reply::Released { next }
+                ModelResponse::Released { next }
             }
-            Verb::Abandon => {
-                self.let_go(hold);
-                if flaw != Flaw::ForgetsAbandonments && !self.abandoned.contains(&hold) {
+            RequestKind::Abandon => {
+                self.remove_hold(hold);
+                if flaw != ModelFlaw::ForgetsAbandonments && !self.abandoned.contains(&hold) {
                     self.abandoned.push(hold);
                 }
-                Reply::Settled
+                ModelResponse::Settled
             }
         }
     }

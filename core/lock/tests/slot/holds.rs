@@ -10,24 +10,24 @@ use pawl_lock::{
     slot::{BackendCall, CallId, CallResponse, SlotAction, SlotEvent},
 };
 
-use crate::story::{Story, granted, wanted};
+use crate::harness::{SlotHarness, grant_response, remote_waiter};
 
 #[test]
-fn a_retained_hold_serves_again_without_the_backend_and_tokens_climb() {
-    let (mut story, lease) = Story::held_again(7);
-    story.release(lease).after(10);
+fn retained_hold_grants_increasing_tokens_without_backend_calls() {
+    let (mut harness, lease) = SlotHarness::with_retainable_hold(7);
+    harness.release(lease).advance_ms(10);
 
     for n in 1..20 {
-        story.acquire(LockMode::Exclusive, 0, RenewMode::Auto);
-        story.no_call();
-        let grant = story.grant();
+        harness.acquire(LockMode::Exclusive, 0, RenewMode::Auto);
+        harness.assert_no_call();
+        let grant = harness.take_grant();
         assert_eq!(grant.token.get(), 7 * 1024 + n);
-        story.release(grant.lease).after(10);
+        harness.release(grant.lease).advance_ms(10);
     }
 
-    story.after(1_000).on(SlotEvent::Tick);
+    harness.advance_ms(1_000).handle(SlotEvent::Tick);
     assert!(
-        matches!(story.call().1, BackendCall::Release(_)),
+        matches!(harness.take_call().1, BackendCall::Release(_)),
         "the hold is released when its retention ends"
     );
 }
@@ -37,44 +37,46 @@ fn holds_whose_retention_ends_at_about_the_same_time_are_released_together() {
     // The holds become idle between 1.001 s and 1.007 s, and are retained for 1 s. All of them are
     // released at 2.008 s, which is the next multiple of 8 ms.
     for idle_since in 1..8 {
-        let (mut story, lease) = Story::held_again(7);
-        story.after(idle_since).release(lease);
+        let (mut harness, lease) = SlotHarness::with_retainable_hold(7);
+        harness.advance_ms(idle_since).release(lease);
 
-        story
-            .after(1_008 - idle_since - 1)
-            .on(SlotEvent::Tick)
-            .no_call();
+        harness
+            .advance_ms(1_008 - idle_since - 1)
+            .handle(SlotEvent::Tick)
+            .assert_no_call();
 
-        story.after(1).on(SlotEvent::Tick);
+        harness.advance_ms(1).handle(SlotEvent::Tick);
         assert!(
-            matches!(story.call().1, BackendCall::Release(_)),
+            matches!(harness.take_call().1, BackendCall::Release(_)),
             "{idle_since}"
         );
     }
 }
 
 #[test]
-fn a_retained_hold_is_released_at_once_when_another_sidecar_wants_it() {
-    let (mut story, lease) = Story::held_again(7);
-    story.release(lease).no_call();
+fn retained_hold_is_released_immediately_when_another_sidecar_wants_it() {
+    let (mut harness, lease) = SlotHarness::with_retainable_hold(7);
+    harness.release(lease).assert_no_call();
 
-    story.on(SlotEvent::Wanted(wanted(5)));
-    assert!(matches!(story.call().1, BackendCall::Release(request) if request.next.is_none()));
+    harness.handle(SlotEvent::Wanted(remote_waiter(5)));
+    assert!(
+        matches!(harness.take_call().1, BackendCall::Release(request) if request.next.is_none())
+    );
 }
 
 #[test]
-fn a_hold_without_tokens_left_is_acquired_again() {
-    let (mut story, mut lease) = Story::held_again(7);
+fn key_is_reacquired_when_the_hold_runs_out_of_tokens() {
+    let (mut harness, mut lease) = SlotHarness::with_retainable_hold(7);
     for _ in 1..1024 {
-        story.release(lease);
-        story.acquire(LockMode::Exclusive, 0, RenewMode::Auto);
-        lease = story.grant().lease;
+        harness.release(lease);
+        harness.acquire(LockMode::Exclusive, 0, RenewMode::Auto);
+        lease = harness.take_grant().lease;
     }
 
-    story.release(lease);
-    story.acquire(LockMode::Exclusive, 0, RenewMode::Auto);
-    let (call, what) = story.call();
-    assert!(matches!(what, BackendCall::Release(request) if request.next.is_some()));
+    harness.release(lease);
+    harness.acquire(LockMode::Exclusive, 0, RenewMode::Auto);
+    let (call_id, backend_call) = harness.take_call();
+    assert!(matches!(backend_call, BackendCall::Release(request) if request.next.is_some()));
 
     let token = BackendToken::try_new(9).unwrap();
     let next = Some(AcquireResponse::Granted(HoldGrant {
@@ -84,24 +86,24 @@ fn a_hold_without_tokens_left_is_acquired_again() {
         wanted: None,
         valid_for: None,
     }));
-    story.answer(
-        call,
+    harness.respond(
+        call_id,
         CallResponse::Release(Ok(ReleaseResponse {
             was_owner: true,
             next,
         })),
     );
-    assert_eq!(story.grant().token.get(), 9 * 1024);
+    assert_eq!(harness.take_grant().token.get(), 9 * 1024);
 }
 
 #[test]
-fn a_grant_of_a_session_that_has_ended_is_acquired_again_before_use() {
-    let mut story = Story::new(QueueOrder::Fifo);
-    story.acquire(LockMode::Exclusive, 5_000, RenewMode::Auto);
-    let (call, _) = story.call();
+fn hold_granted_in_a_lost_session_is_reacquired_before_use() {
+    let mut harness = SlotHarness::new(QueueOrder::Fifo);
+    harness.acquire(LockMode::Exclusive, 5_000, RenewMode::Auto);
+    let (call_id, _) = harness.take_call();
 
     // The session ends while the acquire is in flight.
-    story.on(SlotEvent::SessionLost { session: 4 });
+    harness.handle(SlotEvent::SessionLost { session: 4 });
     let granted = HoldGrant {
         token: BackendToken::MIN,
         previous: None,
@@ -109,97 +111,105 @@ fn a_grant_of_a_session_that_has_ended_is_acquired_again_before_use() {
         wanted: None,
         valid_for: None,
     };
-    story.answer(
-        call,
+    harness.respond(
+        call_id,
         CallResponse::Acquire(Ok(AcquireResponse::Granted(granted))),
     );
 
     let is_grant = |action: &SlotAction| matches!(action, SlotAction::Grant { .. });
-    assert!(!story.actions.iter().any(is_grant), "{:?}", story.actions);
-    assert!(matches!(story.call().1, BackendCall::Release(request) if request.next.is_some()));
+    assert!(
+        !harness.actions.iter().any(is_grant),
+        "{:?}",
+        harness.actions
+    );
+    assert!(
+        matches!(harness.take_call().1, BackendCall::Release(request) if request.next.is_some())
+    );
 }
 
 #[test]
-fn a_hold_that_the_server_may_have_lost_is_acquired_again_before_use() {
-    let (mut story, lease) = Story::held_again(7);
-    story.release(lease);
+fn idle_hold_is_reacquired_before_use_after_a_reconnect() {
+    let (mut harness, lease) = SlotHarness::with_retainable_hold(7);
+    harness.release(lease);
 
-    story.on(SlotEvent::Reconnected).no_call();
-    story.acquire(LockMode::Exclusive, 0, RenewMode::Auto);
+    harness.handle(SlotEvent::Reconnected).assert_no_call();
+    harness.acquire(LockMode::Exclusive, 0, RenewMode::Auto);
 
     assert!(
-        !story
+        !harness
             .actions
             .iter()
             .any(|action| matches!(action, SlotAction::Grant { .. }))
     );
-    assert!(matches!(story.call().1, BackendCall::Release(request) if request.next.is_some()));
+    assert!(
+        matches!(harness.take_call().1, BackendCall::Release(request) if request.next.is_some())
+    );
 }
 
 #[test]
-fn a_key_that_is_used_once_or_wanted_elsewhere_is_released_at_once() {
-    let (mut story, lease) = Story::held(7);
-    story.release(lease);
+fn hold_is_not_retained_if_the_key_was_used_once_or_wanted_elsewhere() {
+    let (mut harness, lease) = SlotHarness::with_lease(7);
+    harness.release(lease);
     assert!(
-        matches!(story.call().1, BackendCall::Release(_)),
+        matches!(harness.take_call().1, BackendCall::Release(_)),
         "a key that was used only once is not retained"
     );
 
-    let (mut story, lease) = Story::held(7);
-    story.release(lease);
-    let (call, _) = story.call();
+    let (mut harness, lease) = SlotHarness::with_lease(7);
+    harness.release(lease);
+    let (call_id, _) = harness.take_call();
     let released = ReleaseResponse {
         was_owner: true,
         next: None,
     };
-    story.answer(call, CallResponse::Release(Ok(released)));
-    assert!(!story.slot.is_idle(), "the slot remembers the recent use");
+    harness.respond(call_id, CallResponse::Release(Ok(released)));
+    assert!(!harness.slot.is_idle(), "the slot remembers the recent use");
 
-    story.on(SlotEvent::Wanted(wanted(0)));
+    harness.handle(SlotEvent::Wanted(remote_waiter(0)));
     assert!(
-        story.slot.is_idle(),
+        harness.slot.is_idle(),
         "a remote waiter makes the slot forget the use"
     );
 
-    story.acquire(LockMode::Exclusive, 0, RenewMode::Auto);
-    let (call, _) = story.call();
-    story.answer(call, granted(8, None));
-    let lease = story.grant().lease;
-    story.release(lease);
+    harness.acquire(LockMode::Exclusive, 0, RenewMode::Auto);
+    let (call_id, _) = harness.take_call();
+    harness.respond(call_id, grant_response(8, None));
+    let lease = harness.take_grant().lease;
+    harness.release(lease);
     assert!(
-        matches!(story.call().1, BackendCall::Release(_)),
+        matches!(harness.take_call().1, BackendCall::Release(_)),
         "a key that another sidecar wanted is not retained"
     );
 }
 
 /// Creates a slot that has just released a hold with the token 7, and is acquiring the key again.
 /// Also returns the id of that call.
-fn asking_again() -> (Story, CallId) {
-    let (mut story, lease) = Story::held(7);
-    let (call, _) = story.release(lease).call();
+fn reacquiring_slot() -> (SlotHarness, CallId) {
+    let (mut harness, lease) = SlotHarness::with_lease(7);
+    let (call_id, _) = harness.release(lease).take_call();
     let released = ReleaseResponse {
         was_owner: true,
         next: None,
     };
-    story.answer(call, CallResponse::Release(Ok(released)));
+    harness.respond(call_id, CallResponse::Release(Ok(released)));
 
-    story.acquire(LockMode::Exclusive, 5_000, RenewMode::Auto);
-    let (call, _) = story.call();
-    (story, call)
+    harness.acquire(LockMode::Exclusive, 5_000, RenewMode::Auto);
+    let (call_id, _) = harness.take_call();
+    (harness, call_id)
 }
 
 /// Releases the pending grant's lease, and returns whether the slot retains the hold.
-fn is_retained(story: &mut Story) -> bool {
-    let lease = story.grant().lease;
+fn is_retained(harness: &mut SlotHarness) -> bool {
+    let lease = harness.take_grant().lease;
     let is_call = |action: &SlotAction| matches!(action, SlotAction::Call { .. });
-    !story.release(lease).actions.iter().any(is_call)
+    !harness.release(lease).actions.iter().any(is_call)
 }
 
 #[test]
-fn a_key_that_another_sidecar_held_in_between_is_not_retained() {
+fn hold_is_not_retained_if_another_sidecar_held_the_key_in_between() {
     // A previous token of 0 stands for none. 7 is this slot's own last token.
-    for (previous, is_expected) in [(0, true), (7, true), (8, false)] {
-        let (mut story, call) = asking_again();
+    for (previous, should_retain) in [(0, true), (7, true), (8, false)] {
+        let (mut harness, call_id) = reacquiring_slot();
         let granted = HoldGrant {
             token: BackendToken::try_new(9).unwrap(),
             previous: BackendToken::try_new(previous).ok(),
@@ -207,14 +217,14 @@ fn a_key_that_another_sidecar_held_in_between_is_not_retained() {
             valid_for: None,
             wanted: None,
         };
-        story.answer(
-            call,
+        harness.respond(
+            call_id,
             CallResponse::Acquire(Ok(AcquireResponse::Granted(granted))),
         );
 
         assert_eq!(
-            is_retained(&mut story),
-            is_expected,
+            is_retained(&mut harness),
+            should_retain,
             "previous token {previous}"
         );
     }
@@ -222,53 +232,61 @@ fn a_key_that_another_sidecar_held_in_between_is_not_retained() {
 
 /// The slot decides this without the previous token, which a handover does not include.
 #[test]
-fn a_key_that_was_busy_is_not_retained() {
-    let (mut story, call) = asking_again();
-    story.answer(
-        call,
+fn hold_is_not_retained_if_the_key_was_busy() {
+    let (mut harness, call_id) = reacquiring_slot();
+    harness.respond(
+        call_id,
         CallResponse::Acquire(Ok(AcquireResponse::Busy(BusyInfo::default()))),
     );
 
-    let (call, what) = story.on(SlotEvent::MayBeFree).call();
-    assert!(matches!(what, BackendCall::Acquire(request) if !request.may_idle));
+    let (call_id, backend_call) = harness.handle(SlotEvent::MayBeFree).take_call();
+    assert!(matches!(backend_call, BackendCall::Acquire(request) if !request.may_idle));
 
-    story.answer(call, granted(9, None));
-    assert!(!is_retained(&mut story));
+    harness.respond(call_id, grant_response(9, None));
+    assert!(!is_retained(&mut harness));
 }
 
 #[test]
-fn a_lease_that_expired_is_not_retained() {
-    let (mut story, lease) = Story::held_again(7);
-    story
+fn hold_is_not_retained_after_its_lease_expired() {
+    let (mut harness, lease) = SlotHarness::with_retainable_hold(7);
+    harness
         .release(lease)
         .acquire(LockMode::Exclusive, 0, RenewMode::Manual);
-    story.grant();
+    harness.take_grant();
 
-    let (call, _) = story.after(9_000).on(SlotEvent::Tick).call();
+    let (call_id, _) = harness
+        .advance_ms(9_000)
+        .handle(SlotEvent::Tick)
+        .take_call();
     let renewed = RenewResponse::Extended {
         wanted: None,
         token: None,
         valid_for: None,
     };
-    story.answer(call, CallResponse::Renew(Ok(renewed)));
+    harness.respond(call_id, CallResponse::Renew(Ok(renewed)));
 
-    story.after(898).on(SlotEvent::Tick);
+    harness.advance_ms(898).handle(SlotEvent::Tick);
     assert!(matches!(
-        story.call().1,
+        harness.take_call().1,
         BackendCall::Release(_) | BackendCall::Abandon(_)
     ));
 }
 
 #[test]
-fn a_shared_lease_that_is_requested_later_gets_a_new_token() {
-    let mut story = Story::new(QueueOrder::Fifo);
-    story.acquire(LockMode::Shared, 0, RenewMode::Auto);
-    let (call, _) = story.call();
-    story.after(1).answer(call, granted(7, None)).grant();
+fn later_shared_lease_gets_a_new_backend_token() {
+    let mut harness = SlotHarness::new(QueueOrder::Fifo);
+    harness.acquire(LockMode::Shared, 0, RenewMode::Auto);
+    let (call_id, _) = harness.take_call();
+    harness
+        .advance_ms(1)
+        .respond(call_id, grant_response(7, None))
+        .take_grant();
 
-    story.after(1).acquire(LockMode::Shared, 0, RenewMode::Auto);
-    let (call, what) = story.call();
-    assert!(matches!(what, BackendCall::Renew(request) if request.needs_new_token));
+    harness
+        .advance_ms(1)
+        .acquire(LockMode::Shared, 0, RenewMode::Auto);
+    let (call_id, backend_call) = harness.take_call();
+    assert!(matches!(backend_call, BackendCall::Renew(request) if request.needs_new_token));
 
     let token = Some(BackendToken::try_new(9).unwrap());
     let renewed = RenewResponse::Extended {
@@ -276,18 +294,18 @@ fn a_shared_lease_that_is_requested_later_gets_a_new_token() {
         token,
         valid_for: None,
     };
-    story
-        .after(1)
-        .answer(call, CallResponse::Renew(Ok(renewed)));
-    assert_eq!(story.grant().token.get(), 9 * 1024);
+    harness
+        .advance_ms(1)
+        .respond(call_id, CallResponse::Renew(Ok(renewed)));
+    assert_eq!(harness.take_grant().token.get(), 9 * 1024);
 }
 
 #[test]
-fn a_hold_is_believed_no_longer_than_the_server_keeps_it() {
-    let mut story = Story::new(QueueOrder::Fifo);
-    story.acquire(LockMode::Exclusive, 0, RenewMode::Auto);
-    let (call, _) = story.call();
-    let asked = story.now;
+fn deadline_respects_the_validity_that_the_server_reports() {
+    let mut harness = SlotHarness::new(QueueOrder::Fifo);
+    harness.acquire(LockMode::Exclusive, 0, RenewMode::Auto);
+    let (call_id, _) = harness.take_call();
+    let started_at = harness.now;
 
     let granted = HoldGrant {
         token: BackendToken::MIN,
@@ -296,39 +314,48 @@ fn a_hold_is_believed_no_longer_than_the_server_keeps_it() {
         valid_for: Some(Duration::from_secs(6)),
         wanted: None,
     };
-    story.answer(
-        call,
+    harness.respond(
+        call_id,
         CallResponse::Acquire(Ok(AcquireResponse::Granted(granted))),
     );
-    let lease = story.grant().lease;
+    let lease = harness.take_grant().lease;
 
-    let deadline = |story: &Story| story.slot.lease(story.now, lease).unwrap().deadline;
+    let deadline = |harness: &SlotHarness| harness.slot.lease(harness.now, lease).unwrap().deadline;
     let after = |start: Instant, millis| start.saturating_add(Duration::from_millis(millis));
-    assert_eq!(deadline(&story).instant(), after(asked, 6_000 - 60 - 2));
+    assert_eq!(
+        deadline(&harness).instant(),
+        after(started_at, 6_000 - 60 - 2)
+    );
 
     // The hold is renewed within a third of that time. A renewal may again be valid for less than
     // the ttl, but the slot never relies on more than the ttl.
-    for (kept, believed) in [(8, 8_000 - 80 - 2), (60, 10_000 - 100 - 2)] {
-        let (call, what) = story.after(3_400).on(SlotEvent::Tick).call();
-        assert!(matches!(what, BackendCall::Renew(_)), "{what:?}");
-        let asked = story.now;
+    for (valid_for_secs, expected_ms) in [(8, 8_000 - 80 - 2), (60, 10_000 - 100 - 2)] {
+        let (call_id, backend_call) = harness
+            .advance_ms(3_400)
+            .handle(SlotEvent::Tick)
+            .take_call();
+        assert!(
+            matches!(backend_call, BackendCall::Renew(_)),
+            "{backend_call:?}"
+        );
+        let started_at = harness.now;
 
         let extended = RenewResponse::Extended {
             wanted: None,
             token: None,
-            valid_for: Some(Duration::from_secs(kept)),
+            valid_for: Some(Duration::from_secs(valid_for_secs)),
         };
-        story.answer(call, CallResponse::Renew(Ok(extended)));
-        assert_eq!(deadline(&story).instant(), after(asked, believed));
+        harness.respond(call_id, CallResponse::Renew(Ok(extended)));
+        assert_eq!(deadline(&harness).instant(), after(started_at, expected_ms));
     }
 }
 
 /// The server keeps the hold for only a tenth of the ttl, no matter how often it is renewed.
 #[test]
-fn a_hold_that_is_kept_for_less_than_the_ttl_serves_leases_without_a_renewal_each() {
-    let mut story = Story::new(QueueOrder::Fifo);
-    story.acquire(LockMode::Exclusive, 0, RenewMode::Auto);
-    let (call, _) = story.call();
+fn short_lived_hold_retries_a_renewal_in_time_without_renewing_in_a_loop() {
+    let mut harness = SlotHarness::new(QueueOrder::Fifo);
+    harness.acquire(LockMode::Exclusive, 0, RenewMode::Auto);
+    let (call_id, _) = harness.take_call();
     let valid_for = Some(Duration::from_secs(1));
     let granted = HoldGrant {
         token: BackendToken::MIN,
@@ -337,31 +364,37 @@ fn a_hold_that_is_kept_for_less_than_the_ttl_serves_leases_without_a_renewal_eac
         valid_for,
         wanted: None,
     };
-    story.answer(
-        call,
+    harness.respond(
+        call_id,
         CallResponse::Acquire(Ok(AcquireResponse::Granted(granted))),
     );
-    story.grant();
+    harness.take_grant();
 
-    let (call, what) = story.after(400).on(SlotEvent::Tick).call();
-    assert!(matches!(what, BackendCall::Renew(_)), "{what:?}");
+    let (call_id, backend_call) = harness.advance_ms(400).handle(SlotEvent::Tick).take_call();
+    assert!(
+        matches!(backend_call, BackendCall::Renew(_)),
+        "{backend_call:?}"
+    );
     let error = BackendError::timeout();
-    story
-        .after(50)
-        .answer(call, CallResponse::Renew(Err(error)));
+    harness
+        .advance_ms(50)
+        .respond(call_id, CallResponse::Renew(Err(error)));
 
     // The retry must be sent before the hold expires.
-    let (call, what) = story.after(200).on(SlotEvent::Tick).call();
-    assert!(matches!(what, BackendCall::Renew(_)), "{what:?}");
+    let (call_id, backend_call) = harness.advance_ms(200).handle(SlotEvent::Tick).take_call();
+    assert!(
+        matches!(backend_call, BackendCall::Renew(_)),
+        "{backend_call:?}"
+    );
     let extended = RenewResponse::Extended {
         wanted: None,
         token: None,
         valid_for,
     };
-    story.answer(call, CallResponse::Renew(Ok(extended)));
+    harness.respond(call_id, CallResponse::Renew(Ok(extended)));
 
     assert!(
-        !story
+        !harness
             .actions
             .iter()
             .any(|action| matches!(action, SlotAction::Call { .. }))

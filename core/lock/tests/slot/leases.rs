@@ -9,40 +9,42 @@ use pawl_lock::{
     slot::{BackendCall, CallResponse, LeaseChange, RenewId, SlotAction, SlotConfig, SlotEvent},
 };
 
-use crate::story::{Story, granted, terms, wanted};
+use crate::harness::{SlotHarness, grant_response, remote_waiter, slot_config};
 
 #[test]
-fn the_deadline_counts_from_before_the_call() {
-    let mut story = Story::new(QueueOrder::Fifo);
-    story.acquire(LockMode::Exclusive, 0, RenewMode::Manual);
-    let (call, _) = story.call();
-    let asked = story.now;
+fn deadline_counts_from_the_start_of_the_call() {
+    let mut harness = SlotHarness::new(QueueOrder::Fifo);
+    harness.acquire(LockMode::Exclusive, 0, RenewMode::Manual);
+    let (call_id, _) = harness.take_call();
+    let started_at = harness.now;
 
-    story.after(1_500).answer(call, granted(7, None));
+    harness
+        .advance_ms(1_500)
+        .respond(call_id, grant_response(7, None));
 
-    let grant = story.grant();
+    let grant = harness.take_grant();
     assert_eq!(
-        grant.deadline.instant().saturating_since(asked),
+        grant.deadline.instant().saturating_since(started_at),
         Duration::from_millis(9_898)
     );
 }
 
 #[test]
-fn a_pause_beyond_the_deadline_is_answered_with_lost_whatever_comes_first() {
+fn suspension_past_the_deadline_reports_lost_before_any_other_action() {
     for event in [
         SlotEvent::Tick,
         SlotEvent::Touch(LeaseRef(1)),
         SlotEvent::MayBeFree,
-        SlotEvent::Wanted(wanted(0)),
+        SlotEvent::Wanted(remote_waiter(0)),
     ] {
-        let (mut story, lease) = Story::held(7);
+        let (mut harness, lease) = SlotHarness::with_lease(7);
         assert_eq!(
-            story.slot.lease(story.now, lease).unwrap().state,
+            harness.slot.lease(harness.now, lease).unwrap().state,
             LeaseState::Held
         );
 
-        story.after(9_898);
-        let state = story.slot.lease(story.now, lease).unwrap().state;
+        harness.advance_ms(9_898);
+        let state = harness.slot.lease(harness.now, lease).unwrap().state;
         assert_eq!(
             state,
             LeaseState::Lost(LossReason::Expired),
@@ -50,8 +52,8 @@ fn a_pause_beyond_the_deadline_is_answered_with_lost_whatever_comes_first() {
         );
 
         // Whatever the event is, the loss is reported first (rule: Expiry first).
-        story.on(event);
-        let first = &story.actions[0];
+        harness.handle(event);
+        let first = &harness.actions[0];
         assert!(
             matches!(
                 first,
@@ -62,81 +64,90 @@ fn a_pause_beyond_the_deadline_is_answered_with_lost_whatever_comes_first() {
             ),
             "{first:?}"
         );
-        assert_eq!(story.slot.lease(story.now, lease), None);
+        assert_eq!(harness.slot.lease(harness.now, lease), None);
     }
 }
 
 #[test]
-fn a_renewal_that_says_not_owner_loses_the_lease() {
-    let (mut story, lease) = Story::held(7);
+fn lease_is_lost_when_a_renewal_returns_not_owner() {
+    let (mut harness, lease) = SlotHarness::with_lease(7);
 
-    let (call, _) = story.after(3_400).on(SlotEvent::Tick).call();
-    story.answer(call, CallResponse::Renew(Ok(RenewResponse::NotOwner)));
+    let (call_id, _) = harness
+        .advance_ms(3_400)
+        .handle(SlotEvent::Tick)
+        .take_call();
+    harness.respond(call_id, CallResponse::Renew(Ok(RenewResponse::NotOwner)));
 
-    assert!(story.actions.iter().any(|action| matches!(
+    assert!(harness.actions.iter().any(|action| matches!(
         action,
         SlotAction::LeaseChanged { change: LeaseChange::Lost(LossReason::NotOwner), lease: lost } if *lost == lease
     )));
-    assert!(story.slot.is_idle());
+    assert!(harness.slot.is_idle());
 }
 
 #[test]
-fn a_silent_backend_makes_a_lease_uncertain_and_an_answer_makes_it_held() {
-    let (mut story, lease) = Story::held(7);
+fn lease_is_uncertain_after_a_renewal_timeout_until_a_renewal_succeeds() {
+    let (mut harness, lease) = SlotHarness::with_lease(7);
 
-    let (call, _) = story.after(3_400).on(SlotEvent::Tick).call();
-    story
-        .after(2_000)
-        .answer(call, CallResponse::Renew(Err(BackendError::timeout())));
+    let (call_id, _) = harness
+        .advance_ms(3_400)
+        .handle(SlotEvent::Tick)
+        .take_call();
+    harness
+        .advance_ms(2_000)
+        .respond(call_id, CallResponse::Renew(Err(BackendError::timeout())));
     assert_eq!(
-        story.slot.lease(story.now, lease).unwrap().state,
+        harness.slot.lease(harness.now, lease).unwrap().state,
         LeaseState::Uncertain
     );
 
-    let (call, _) = story.after(1_700).on(SlotEvent::Tick).call();
-    let asked = story.now;
-    story.answer(
-        call,
+    let (call_id, _) = harness
+        .advance_ms(1_700)
+        .handle(SlotEvent::Tick)
+        .take_call();
+    let started_at = harness.now;
+    harness.respond(
+        call_id,
         CallResponse::Renew(Ok(RenewResponse::Extended {
             wanted: None,
             token: None,
             valid_for: None,
         })),
     );
-    let view = story.slot.lease(story.now, lease).unwrap();
+    let view = harness.slot.lease(harness.now, lease).unwrap();
     assert_eq!(view.state, LeaseState::Held);
-    assert!(view.deadline.instant() <= asked.saturating_add(Duration::from_millis(9_898)));
+    assert!(view.deadline.instant() <= started_at.saturating_add(Duration::from_millis(9_898)));
 }
 
 #[test]
-fn a_manually_renewed_lease_ends_with_its_own_ttl() {
-    let mut story = Story::new(QueueOrder::Fifo);
-    story.acquire(LockMode::Exclusive, 0, RenewMode::Manual);
-    let (call, _) = story.call();
-    story.answer(call, granted(7, None));
-    let lease = story.grant().lease;
+fn manually_renewed_lease_expires_after_its_own_ttl() {
+    let mut harness = SlotHarness::new(QueueOrder::Fifo);
+    harness.acquire(LockMode::Exclusive, 0, RenewMode::Manual);
+    let (call_id, _) = harness.take_call();
+    harness.respond(call_id, grant_response(7, None));
+    let lease = harness.take_grant().lease;
 
-    story.after(9_897);
+    harness.advance_ms(9_897);
     assert_eq!(
-        story.slot.lease(story.now, lease).unwrap().state,
+        harness.slot.lease(harness.now, lease).unwrap().state,
         LeaseState::Held
     );
 
-    story.after(1).on(SlotEvent::Tick);
+    harness.advance_ms(1).handle(SlotEvent::Tick);
     let is_lost = |action: &SlotAction| {
         let change = LeaseChange::Lost(LossReason::NotRenewed);
         matches!(action, SlotAction::LeaseChanged { change: found, .. } if *found == change)
     };
-    assert!(story.actions.iter().any(is_lost), "{:?}", story.actions);
+    assert!(harness.actions.iter().any(is_lost), "{:?}", harness.actions);
 }
 
 /// Advances the clock by `millis` in steps of 100 ms, and extends the hold whenever the slot renews
 /// it.
-fn renewed_for(story: &mut Story, millis: u64) {
+fn advance_with_renewals(harness: &mut SlotHarness, millis: u64) {
     for _ in 0..millis / 100 {
-        story.after(100).on(SlotEvent::Tick);
+        harness.advance_ms(100).handle(SlotEvent::Tick);
 
-        let calls: Vec<_> = story
+        let calls: Vec<_> = harness
             .actions
             .extract_if(.., |action| matches!(action, SlotAction::Call { .. }))
             .collect();
@@ -152,37 +163,37 @@ fn renewed_for(story: &mut Story, millis: u64) {
                     token: None,
                     valid_for: None,
                 };
-                story.answer(id, CallResponse::Renew(Ok(extended)));
+                harness.respond(id, CallResponse::Renew(Ok(extended)));
             }
         }
     }
 }
 
 #[test]
-fn a_lease_whose_connection_was_reset_lives_to_its_ttl_unless_its_owner_gives_a_sign() {
+fn orphaned_lease_expires_after_one_ttl_unless_it_is_used() {
     for is_alive in [false, true] {
-        let (mut story, lease) = Story::held(7);
-        renewed_for(&mut story, 20_000);
+        let (mut harness, lease) = SlotHarness::with_lease(7);
+        advance_with_renewals(&mut harness, 20_000);
 
-        let since = story.now;
-        story.on(SlotEvent::Orphaned { lease, since });
-        renewed_for(&mut story, 9_700);
-        let view = story.slot.lease(story.now, lease).unwrap();
+        let since = harness.now;
+        harness.handle(SlotEvent::Orphaned { lease, since });
+        advance_with_renewals(&mut harness, 9_700);
+        let view = harness.slot.lease(harness.now, lease).unwrap();
         assert_eq!(
             view.state,
             LeaseState::Held,
             "the lease lasts until its reported expiry"
         );
-        assert!(view.deadline.remaining(story.now) <= Duration::from_millis(198));
+        assert!(view.deadline.remaining(harness.now) <= Duration::from_millis(198));
 
         if is_alive {
-            story.on(SlotEvent::Touch(lease));
+            harness.handle(SlotEvent::Touch(lease));
         }
-        renewed_for(&mut story, 30_000);
+        advance_with_renewals(&mut harness, 30_000);
 
-        assert_eq!(story.slot.lease(story.now, lease).is_some(), is_alive);
+        assert_eq!(harness.slot.lease(harness.now, lease).is_some(), is_alive);
         let reason = LossReason::NotRenewed;
-        let is_lost = story.actions.iter().any(|action| {
+        let is_lost = harness.actions.iter().any(|action| {
             matches!(action, SlotAction::LeaseChanged { change, .. } if *change == LeaseChange::Lost(reason))
         });
         assert_eq!(is_lost, !is_alive);
@@ -190,45 +201,45 @@ fn a_lease_whose_connection_was_reset_lives_to_its_ttl_unless_its_owner_gives_a_
 }
 
 #[test]
-fn a_lease_that_was_used_since_its_owner_can_have_died_goes_on() {
-    let (mut story, lease) = Story::held(7);
-    let granted = story.now;
-    renewed_for(&mut story, 5_000);
-    story.on(SlotEvent::Touch(lease));
-    let touched = story.now;
+fn lease_is_not_orphaned_if_it_was_used_after_the_suspected_death() {
+    let (mut harness, lease) = SlotHarness::with_lease(7);
+    let granted_at = harness.now;
+    advance_with_renewals(&mut harness, 5_000);
+    harness.handle(SlotEvent::Touch(lease));
+    let touched_at = harness.now;
 
     // The lease was used after `since`, so its owner is still alive.
-    story.on(SlotEvent::Orphaned {
+    harness.handle(SlotEvent::Orphaned {
         lease,
-        since: granted,
+        since: granted_at,
     });
-    renewed_for(&mut story, 30_000);
-    assert!(story.slot.lease(story.now, lease).is_some());
+    advance_with_renewals(&mut harness, 30_000);
+    assert!(harness.slot.lease(harness.now, lease).is_some());
 
     // This time, `since` is after the last use.
-    let since = touched.saturating_add(Duration::from_secs(1));
-    story.on(SlotEvent::Orphaned { lease, since });
-    renewed_for(&mut story, 9_000);
+    let since = touched_at.saturating_add(Duration::from_secs(1));
+    harness.handle(SlotEvent::Orphaned { lease, since });
+    advance_with_renewals(&mut harness, 9_000);
 
     // Repeating the event does not extend the lease.
-    story.on(SlotEvent::Orphaned { lease, since });
-    renewed_for(&mut story, 1_500);
-    assert!(story.slot.lease(story.now, lease).is_none());
+    harness.handle(SlotEvent::Orphaned { lease, since });
+    advance_with_renewals(&mut harness, 1_500);
+    assert!(harness.slot.lease(harness.now, lease).is_none());
 }
 
 #[test]
-fn max_hold_ends_a_lease_that_is_renewed_for_ever() {
-    let (mut story, lease) = Story::held(7);
+fn max_hold_ends_a_lease_despite_renewals() {
+    let (mut harness, lease) = SlotHarness::with_lease(7);
 
     for _ in 0..400 {
-        story.after(3_000).on(SlotEvent::Tick);
+        harness.advance_ms(3_000).handle(SlotEvent::Tick);
         if let Some(SlotAction::Call {
             id,
             call: BackendCall::Renew(_),
             ..
-        }) = story.actions.pop()
+        }) = harness.actions.pop()
         {
-            story.answer(
+            harness.respond(
                 id,
                 CallResponse::Renew(Ok(RenewResponse::Extended {
                     wanted: None,
@@ -238,9 +249,9 @@ fn max_hold_ends_a_lease_that_is_renewed_for_ever() {
             );
         }
 
-        if story.slot.lease(story.now, lease).is_none() {
+        if harness.slot.lease(harness.now, lease).is_none() {
             // The clock starts at 1 s, `maxHold` is 600 s, and a step takes 3 s.
-            assert!(story.now <= Instant::from_nanos(604_000_000_000));
+            assert!(harness.now <= Instant::from_nanos(604_000_000_000));
             return;
         }
     }
@@ -249,8 +260,8 @@ fn max_hold_ends_a_lease_that_is_renewed_for_ever() {
 }
 
 #[test]
-fn a_lease_of_a_lost_session_is_uncertain_until_a_renewal_confirms_it() {
-    for (answer, expected) in [
+fn lease_of_a_lost_session_is_uncertain_until_a_renewal_confirms_it() {
+    for (response, expected) in [
         (
             RenewResponse::Extended {
                 wanted: None,
@@ -261,9 +272,9 @@ fn a_lease_of_a_lost_session_is_uncertain_until_a_renewal_confirms_it() {
         ),
         (RenewResponse::NotOwner, Some(LossReason::SessionLost)),
     ] {
-        let mut story = Story::new(QueueOrder::Fifo);
-        story.acquire(LockMode::Exclusive, 0, RenewMode::Auto);
-        let (call, _) = story.call();
+        let mut harness = SlotHarness::new(QueueOrder::Fifo);
+        harness.acquire(LockMode::Exclusive, 0, RenewMode::Auto);
+        let (call_id, _) = harness.take_call();
         let granted = HoldGrant {
             token: BackendToken::MIN,
             previous: None,
@@ -271,24 +282,33 @@ fn a_lease_of_a_lost_session_is_uncertain_until_a_renewal_confirms_it() {
             wanted: None,
             valid_for: None,
         };
-        story.answer(
-            call,
+        harness.respond(
+            call_id,
             CallResponse::Acquire(Ok(AcquireResponse::Granted(granted))),
         );
-        let lease = story.grant().lease;
+        let lease = harness.take_grant().lease;
 
         // The loss of another session does not affect the hold.
-        story.on(SlotEvent::SessionLost { session: 3 }).no_call();
+        harness
+            .handle(SlotEvent::SessionLost { session: 3 })
+            .assert_no_call();
 
-        story.after(10).on(SlotEvent::SessionLost { session: 4 });
-        let state = story.slot.lease(story.now, lease).unwrap().state;
+        harness
+            .advance_ms(10)
+            .handle(SlotEvent::SessionLost { session: 4 });
+        let state = harness.slot.lease(harness.now, lease).unwrap().state;
         assert_eq!(state, LeaseState::Uncertain);
 
-        let (call, what) = story.call();
-        assert!(matches!(what, BackendCall::Renew(_)), "{what:?}");
-        story.after(2).answer(call, CallResponse::Renew(Ok(answer)));
+        let (call_id, backend_call) = harness.take_call();
+        assert!(
+            matches!(backend_call, BackendCall::Renew(_)),
+            "{backend_call:?}"
+        );
+        harness
+            .advance_ms(2)
+            .respond(call_id, CallResponse::Renew(Ok(response)));
 
-        let lost = story.actions.iter().find_map(|action| match action {
+        let lost = harness.actions.iter().find_map(|action| match action {
             SlotAction::LeaseChanged {
                 change: LeaseChange::Lost(reason),
                 ..
@@ -296,7 +316,7 @@ fn a_lease_of_a_lost_session_is_uncertain_until_a_renewal_confirms_it() {
             _ => None,
         });
         assert_eq!(lost, expected);
-        let view = story.slot.lease(story.now, lease);
+        let view = harness.slot.lease(harness.now, lease);
         assert_eq!(
             view.is_some_and(|view| view.state == LeaseState::Held),
             expected.is_none()
@@ -305,54 +325,59 @@ fn a_lease_of_a_lost_session_is_uncertain_until_a_renewal_confirms_it() {
 }
 
 #[test]
-fn no_renewal_and_no_stream_end_moves_the_promised_expiry_back() {
+fn reported_expiry_survives_a_shorter_renewal_and_a_closed_stream() {
     // A renewal requests a shorter ttl.
-    let mut story = Story::new(QueueOrder::Fifo);
-    story.acquire(LockMode::Exclusive, 0, RenewMode::Manual);
-    let (call, _) = story.call();
-    story.answer(call, granted(7, None));
-    let grant = story.grant();
+    let mut harness = SlotHarness::new(QueueOrder::Fifo);
+    harness.acquire(LockMode::Exclusive, 0, RenewMode::Manual);
+    let (call_id, _) = harness.take_call();
+    harness.respond(call_id, grant_response(7, None));
+    let grant = harness.take_grant();
 
     let ttl = Some(Ttl::try_new(Duration::from_secs(1)).unwrap());
     let id = RenewId(1);
     let lease = grant.lease;
-    story.after(100).on(SlotEvent::Renew { lease, id, ttl });
-    let renewed = story.actions.iter().find_map(|action| match action {
+    harness
+        .advance_ms(100)
+        .handle(SlotEvent::Renew { lease, id, ttl });
+    let renewed = harness.actions.iter().find_map(|action| match action {
         SlotAction::RenewFinished { result, .. } => Some(*result.as_ref().unwrap()),
         _ => None,
     });
     assert!(renewed.unwrap() >= grant.deadline);
 
-    story.after(5_000).on(SlotEvent::Tick);
-    let state = story.slot.lease(story.now, lease).map(|view| view.state);
+    harness.advance_ms(5_000).handle(SlotEvent::Tick);
+    let state = harness
+        .slot
+        .lease(harness.now, lease)
+        .map(|view| view.state);
     assert_eq!(state, Some(LeaseState::Held));
 
     // A stream closes, so that the shorter idle limit starts to apply.
-    let idle = SlotConfig {
-        idle: Some(Duration::from_secs(2)),
-        ..terms(Duration::ZERO)
+    let config = SlotConfig {
+        idle_limit: Some(Duration::from_secs(2)),
+        ..slot_config(Duration::ZERO)
     };
-    let mut story = Story::new(QueueOrder::Fifo);
-    story.on(SlotEvent::Reconfigure(Arc::new(idle)));
-    story.acquire(LockMode::Exclusive, 0, RenewMode::Auto);
-    let (call, _) = story.call();
-    story.answer(call, granted(7, None));
-    let lease = story.grant().lease;
+    let mut harness = SlotHarness::new(QueueOrder::Fifo);
+    harness.handle(SlotEvent::Reconfigure(Arc::new(config)));
+    harness.acquire(LockMode::Exclusive, 0, RenewMode::Auto);
+    let (call_id, _) = harness.take_call();
+    harness.respond(call_id, grant_response(7, None));
+    let lease = harness.take_grant().lease;
 
-    story.on(SlotEvent::Attach {
+    harness.handle(SlotEvent::Attach {
         lease,
         is_attached: true,
     });
-    let promised = story.slot.lease(story.now, lease).unwrap().deadline;
-    story.slot.record_reported_expiry(lease, promised);
+    let reported_expiry = harness.slot.lease(harness.now, lease).unwrap().deadline;
+    harness.slot.record_reported_expiry(lease, reported_expiry);
 
-    story.after(100).on(SlotEvent::Attach {
+    harness.advance_ms(100).handle(SlotEvent::Attach {
         lease,
         is_attached: false,
     });
-    story.after(5_000);
+    harness.advance_ms(5_000);
     assert_eq!(
-        story.slot.lease(story.now, lease).unwrap().state,
+        harness.slot.lease(harness.now, lease).unwrap().state,
         LeaseState::Held
     );
 }
@@ -360,15 +385,18 @@ fn no_renewal_and_no_stream_end_moves_the_promised_expiry_back() {
 /// Without these renewals, the owner would learn that the backend has lost the key only when one of
 /// its own renewals needs a backend call.
 #[test]
-fn the_hold_of_a_manually_renewed_lease_is_confirmed_each_third_of_the_ttl() {
-    let mut story = Story::new(QueueOrder::Fifo);
-    story.acquire(LockMode::Exclusive, 0, RenewMode::Manual);
-    let (call, _) = story.call();
-    story.answer(call, granted(7, None));
-    let lease = story.grant().lease;
+fn hold_of_a_manually_renewed_lease_is_renewed_every_third_of_the_ttl() {
+    let mut harness = SlotHarness::new(QueueOrder::Fifo);
+    harness.acquire(LockMode::Exclusive, 0, RenewMode::Manual);
+    let (call_id, _) = harness.take_call();
+    harness.respond(call_id, grant_response(7, None));
+    let lease = harness.take_grant().lease;
 
-    let (call, _) = story.after(3_400).on(SlotEvent::Tick).call();
-    story.answer(call, CallResponse::Renew(Ok(RenewResponse::NotOwner)));
+    let (call_id, _) = harness
+        .advance_ms(3_400)
+        .handle(SlotEvent::Tick)
+        .take_call();
+    harness.respond(call_id, CallResponse::Renew(Ok(RenewResponse::NotOwner)));
 
-    assert_eq!(story.slot.lease(story.now, lease), None);
+    assert_eq!(harness.slot.lease(harness.now, lease), None);
 }

@@ -10,150 +10,154 @@ use pawl_lock::{
     slot::{BackendCall, CallResponse, SlotAction, SlotEvent},
 };
 
-use crate::story::{Story, granted, wanted};
+use crate::harness::{SlotHarness, grant_response, remote_waiter};
 
 #[test]
 fn local_waiters_of_a_lost_hold_are_queued_before_other_sidecars_are_notified() {
-    let mut story = Story::new(QueueOrder::Fifo);
-    story.acquire(LockMode::Exclusive, 0, RenewMode::Manual);
-    let (call, _) = story.call();
-    story.answer(call, granted(7, None));
-    story.grant();
-    story
-        .after(1_000)
+    let mut harness = SlotHarness::new(QueueOrder::Fifo);
+    harness.acquire(LockMode::Exclusive, 0, RenewMode::Manual);
+    let (call_id, _) = harness.take_call();
+    harness.respond(call_id, grant_response(7, None));
+    harness.take_grant();
+    harness
+        .advance_ms(1_000)
         .acquire(LockMode::Exclusive, 60_000, RenewMode::Auto);
 
     // The hold expires. The release includes a queue entry, backdated to the waiter's arrival.
-    story.after(8_898).on(SlotEvent::Tick);
+    harness.advance_ms(8_898).handle(SlotEvent::Tick);
 
-    let BackendCall::Release(release) = story.call().1 else {
+    let BackendCall::Release(release) = harness.take_call().1 else {
         panic!("expected a release call")
     };
-    let place = release
+    let entry = release
         .next
         .and_then(|next| next.queue_entry)
         .expect("a queue entry");
-    assert_eq!(place.age, Duration::from_millis(8_898));
+    assert_eq!(entry.age, Duration::from_millis(8_898));
 }
 
 #[test]
-fn a_hold_that_is_about_to_expire_is_released_with_the_next_attempt_and_not_renewed() {
-    let mut story = Story::new(QueueOrder::Fifo);
-    story.acquire(LockMode::Exclusive, 0, RenewMode::Manual);
-    let (call, _) = story.call();
-    story.answer(call, granted(7, None));
-    let lease = story.grant().lease;
-    story
-        .after(1_000)
+fn hold_about_to_expire_is_reacquired_instead_of_renewed() {
+    let mut harness = SlotHarness::new(QueueOrder::Fifo);
+    harness.acquire(LockMode::Exclusive, 0, RenewMode::Manual);
+    let (call_id, _) = harness.take_call();
+    harness.respond(call_id, grant_response(7, None));
+    let lease = harness.take_grant().lease;
+    harness
+        .advance_ms(1_000)
         .acquire(LockMode::Exclusive, 60_000, RenewMode::Auto);
 
     // The hold expires in 98 ms. The response to a renewal could arrive after that deadline, and
     // the waiter would still have no queue entry.
-    story.after(8_800).release(lease);
+    harness.advance_ms(8_800).release(lease);
 
-    let BackendCall::Release(release) = story.call().1 else {
+    let BackendCall::Release(release) = harness.take_call().1 else {
         panic!("expected a release call")
     };
-    let place = release
+    let entry = release
         .next
         .and_then(|next| next.queue_entry)
         .expect("a queue entry");
-    assert_eq!(place.age, Duration::from_millis(8_800));
+    assert_eq!(entry.age, Duration::from_millis(8_800));
 }
 
 #[test]
-fn the_call_for_a_waiter_that_times_out_queues_the_one_behind_it() {
-    let (mut story, lease) = Story::held(7);
-    story.acquire(LockMode::Exclusive, 500, RenewMode::Auto);
-    story.on(SlotEvent::Wanted(wanted(0)));
-    story
-        .after(100)
+fn queue_entry_is_dated_to_the_first_waiter_that_has_not_timed_out() {
+    let (mut harness, lease) = SlotHarness::with_lease(7);
+    harness.acquire(LockMode::Exclusive, 500, RenewMode::Auto);
+    harness.handle(SlotEvent::Wanted(remote_waiter(0)));
+    harness
+        .advance_ms(100)
         .acquire(LockMode::Exclusive, 60_000, RenewMode::Auto);
 
     // The first waiter times out at the same instant at which the hold is released for the remote
     // waiter.
-    story.on(SlotEvent::Wanted(wanted(200)));
-    story.after(400).release(lease);
+    harness.handle(SlotEvent::Wanted(remote_waiter(200)));
+    harness.advance_ms(400).release(lease);
 
-    let BackendCall::Release(release) = story.call().1 else {
+    let BackendCall::Release(release) = harness.take_call().1 else {
         panic!("expected a release call")
     };
-    let place = release
+    let entry = release
         .next
         .and_then(|next| next.queue_entry)
         .expect("a queue entry");
     assert_eq!(
-        place.age,
+        entry.age,
         Duration::from_millis(400),
         "the entry must have the age of the second waiter"
     );
 }
 
 #[test]
-fn a_waiter_that_left_gets_nothing_and_the_hold_is_released_at_once() {
-    let mut story = Story::new(QueueOrder::Fifo);
-    let waiter = story.acquire(LockMode::Exclusive, 5_000, RenewMode::Auto);
-    let (call, _) = story.call();
+fn cancelled_waiter_gets_no_lease_and_the_hold_is_released_immediately() {
+    let mut harness = SlotHarness::new(QueueOrder::Fifo);
+    let waiter = harness.acquire(LockMode::Exclusive, 5_000, RenewMode::Auto);
+    let (call_id, _) = harness.take_call();
 
-    story.on(SlotEvent::Cancel(waiter)).no_call();
-    story.after(3).answer(call, granted(7, None));
+    harness.handle(SlotEvent::Cancel(waiter)).assert_no_call();
+    harness
+        .advance_ms(3)
+        .respond(call_id, grant_response(7, None));
 
     assert!(
-        !story
+        !harness
             .actions
             .iter()
             .any(|action| matches!(action, SlotAction::Grant { .. }))
     );
     assert!(
-        matches!(story.call().1, BackendCall::Release(_)),
+        matches!(harness.take_call().1, BackendCall::Release(_)),
         "a hold that no local caller used must not be retained"
     );
 }
 
 #[test]
-fn a_waiter_that_left_the_queue_gives_up_its_place() {
-    let mut story = Story::new(QueueOrder::Fifo);
-    let waiter = story.acquire(LockMode::Exclusive, 5_000, RenewMode::Auto);
-    let (call, _) = story.call();
-    story.answer(
-        call,
+fn cancelled_waiter_gives_up_its_queue_entry() {
+    let mut harness = SlotHarness::new(QueueOrder::Fifo);
+    let waiter = harness.acquire(LockMode::Exclusive, 5_000, RenewMode::Auto);
+    let (call_id, _) = harness.take_call();
+    harness.respond(
+        call_id,
         CallResponse::Acquire(Ok(AcquireResponse::Busy(BusyInfo::default()))),
     );
 
-    story.on(SlotEvent::Cancel(waiter));
-    assert!(matches!(story.call().1, BackendCall::Abandon(_)));
+    harness.handle(SlotEvent::Cancel(waiter));
+    assert!(matches!(harness.take_call().1, BackendCall::Abandon(_)));
 }
 
 #[test]
-fn local_waiters_may_pass_a_remote_one_sixteen_times_under_any() {
-    let mut story = Story::new(QueueOrder::Any);
-    story.acquire(LockMode::Exclusive, 0, RenewMode::Auto);
-    let (call, _) = story.call();
-    story.answer(call, granted(7, None));
-    let mut lease = story.grant().lease;
+fn any_order_lets_local_waiters_overtake_a_remote_one_sixteen_times() {
+    let mut harness = SlotHarness::new(QueueOrder::Any);
+    harness.acquire(LockMode::Exclusive, 0, RenewMode::Auto);
+    let (call_id, _) = harness.take_call();
+    harness.respond(call_id, grant_response(7, None));
+    let mut lease = harness.take_grant().lease;
 
-    story.after(1).on(SlotEvent::Wanted(wanted(0)));
+    harness
+        .advance_ms(1)
+        .handle(SlotEvent::Wanted(remote_waiter(0)));
     for _ in 0..100 {
-        story.acquire(LockMode::Exclusive, 60_000, RenewMode::Auto);
+        harness.acquire(LockMode::Exclusive, 60_000, RenewMode::Auto);
     }
 
     // Count the leases that the hold serves before the slot releases it.
-    let mut passed = 0;
+    let mut overtakes = 0;
     loop {
-        story.release(lease);
-        if story
+        harness.release(lease);
+        if harness
             .actions
             .iter()
             .any(|action| matches!(action, SlotAction::Call { .. }))
         {
             break;
         }
-        lease = story.grant().lease;
-        passed += 1;
+        lease = harness.take_grant().lease;
+        overtakes += 1;
     }
-    assert_eq!(passed, 16);
+    assert_eq!(overtakes, 16);
 
-    let (_, BackendCall::Release(request)) = story.call() else {
+    let (_, BackendCall::Release(request)) = harness.take_call() else {
         panic!("expected a release call")
     };
     let order = request.next.map(|next| next.order);
@@ -165,48 +169,52 @@ fn local_waiters_may_pass_a_remote_one_sixteen_times_under_any() {
 }
 
 #[test]
-fn under_fifo_an_older_remote_waiter_goes_first_and_a_younger_one_does_not() {
-    let (mut story, lease) = Story::held(7);
-    story.after(100);
-    story.acquire(LockMode::Exclusive, 60_000, RenewMode::Auto);
+fn fifo_order_yields_only_to_an_older_remote_waiter() {
+    let (mut harness, lease) = SlotHarness::with_lease(7);
+    harness.advance_ms(100);
+    harness.acquire(LockMode::Exclusive, 60_000, RenewMode::Auto);
 
     // The remote waiter arrived 50 ms after the local one, which is therefore served.
-    story
-        .after(100)
-        .on(SlotEvent::Wanted(wanted(50)))
+    harness
+        .advance_ms(100)
+        .handle(SlotEvent::Wanted(remote_waiter(50)))
         .release(lease);
-    let lease = story.grant().lease;
+    let lease = harness.take_grant().lease;
 
     // This remote waiter is older than the next local one, so the hold is released for it.
-    story.acquire(LockMode::Exclusive, 60_000, RenewMode::Auto);
-    story.on(SlotEvent::Wanted(wanted(300))).release(lease);
-    let (_, BackendCall::Release(request)) = story.call() else {
+    harness.acquire(LockMode::Exclusive, 60_000, RenewMode::Auto);
+    harness
+        .handle(SlotEvent::Wanted(remote_waiter(300)))
+        .release(lease);
+    let (_, BackendCall::Release(request)) = harness.take_call() else {
         panic!("expected a release call")
     };
-    let place = request.next.and_then(|next| next.queue_entry).unwrap();
+    let entry = request.next.and_then(|next| next.queue_entry).unwrap();
     assert_eq!(
-        place.age,
+        entry.age,
         Duration::ZERO,
         "the entry is dated to its own waiter's arrival"
     );
 }
 
 #[test]
-fn a_slow_grant_lets_no_later_local_waiter_overtake_a_remote_one() {
-    let mut story = Story::new(QueueOrder::Fifo);
-    story.acquire(LockMode::Exclusive, 60_000, RenewMode::Auto);
-    let (call, _) = story.call();
-    story
-        .after(20)
+fn slow_response_does_not_let_a_later_local_waiter_overtake_a_remote_one() {
+    let mut harness = SlotHarness::new(QueueOrder::Fifo);
+    harness.acquire(LockMode::Exclusive, 60_000, RenewMode::Auto);
+    let (call_id, _) = harness.take_call();
+    harness
+        .advance_ms(20)
         .acquire(LockMode::Exclusive, 60_000, RenewMode::Auto);
 
     // The backend granted the key 5 ms after the call started, when the remote waiter was 1 ms old.
     // The response arrives 95 ms later.
-    story.after(80).answer(call, granted(7, Some(wanted(1))));
-    let lease = story.grant().lease;
-    story.release(lease);
+    harness
+        .advance_ms(80)
+        .respond(call_id, grant_response(7, Some(remote_waiter(1))));
+    let lease = harness.take_grant().lease;
+    harness.release(lease);
 
-    let BackendCall::Release(release) = story.call().1 else {
+    let BackendCall::Release(release) = harness.take_call().1 else {
         panic!("expected a release call")
     };
     let next = release
@@ -220,87 +228,99 @@ fn a_slow_grant_lets_no_later_local_waiter_overtake_a_remote_one() {
 
 /// Creates a slot whose only waiter has a queue entry. Also returns the request that created the
 /// entry.
-fn queued() -> (Story, AcquireRequest) {
-    let mut story = Story::new(QueueOrder::Fifo);
-    story.acquire(LockMode::Exclusive, 60_000, RenewMode::Auto);
-    let (call, BackendCall::Acquire(request)) = story.call() else {
+fn queued_waiter() -> (SlotHarness, AcquireRequest) {
+    let mut harness = SlotHarness::new(QueueOrder::Fifo);
+    harness.acquire(LockMode::Exclusive, 60_000, RenewMode::Auto);
+    let (call_id, BackendCall::Acquire(request)) = harness.take_call() else {
         panic!("expected an acquire call")
     };
 
-    story
-        .after(1)
-        .answer(
-            call,
+    harness
+        .advance_ms(1)
+        .respond(
+            call_id,
             CallResponse::Acquire(Ok(AcquireResponse::Busy(BusyInfo::default()))),
         )
-        .no_call();
+        .assert_no_call();
 
-    (story, request)
+    (harness, request)
 }
 
 /// Returns the event for a handover to the attempt `hold`. `sequence` is the number of the
 /// attempt's last request that the backend had processed.
-fn granted_to(hold: HoldId, request: u32) -> SlotEvent {
-    let CallResponse::Acquire(Ok(AcquireResponse::Granted(granted))) = granted(7, None) else {
+fn handover_event(hold: HoldId, sequence: u32) -> SlotEvent {
+    let CallResponse::Acquire(Ok(AcquireResponse::Granted(granted))) = grant_response(7, None)
+    else {
         panic!("expected a grant")
     };
     SlotEvent::Granted {
         hold,
-        sequence: request,
+        sequence,
         granted,
     }
 }
 
 #[test]
-fn a_key_that_is_granted_to_the_place_needs_no_call() {
-    let (mut story, asked) = queued();
-    let called = story.now.saturating_sub(Duration::from_millis(1));
+fn handover_grants_a_lease_without_a_backend_call() {
+    let (mut harness, first_request) = queued_waiter();
+    let started_at = harness.now.saturating_sub(Duration::from_millis(1));
 
-    story.after(100).on(granted_to(asked.hold, 0)).no_call();
+    harness
+        .advance_ms(100)
+        .handle(handover_event(first_request.hold, 0))
+        .assert_no_call();
 
-    let grant = story.grant();
+    let grant = harness.take_grant();
     assert_eq!(grant.token.get(), 7 * 1024);
     // The deadline counts from the start of the request that created the queue entry, not from the
     // handover.
     assert_eq!(
         grant.deadline.instant(),
-        Deadline::within(called, asked.ttl, None).instant()
+        Deadline::for_hold(started_at, first_request.ttl, None).instant()
     );
 }
 
 #[test]
-fn a_grant_that_a_later_request_may_have_overtaken_is_read_back() {
+fn stale_handover_is_confirmed_by_another_acquire() {
     // The handover refers to an earlier request than the one in flight, so that hold may already
     // have ended.
-    let (mut story, asked) = queued();
-    story.after(1_000).on(SlotEvent::MayBeFree);
-    let (call, BackendCall::Acquire(again)) = story.call() else {
+    let (mut harness, first_request) = queued_waiter();
+    harness.advance_ms(1_000).handle(SlotEvent::MayBeFree);
+    let (call_id, BackendCall::Acquire(retry)) = harness.take_call() else {
         panic!("expected an acquire call")
     };
-    assert_eq!(again.queue_entry.map(|place| place.sequence), Some(1));
-    story.on(granted_to(asked.hold, 0)).no_call();
-    story.answer(
-        call,
+    assert_eq!(retry.queue_entry.map(|entry| entry.sequence), Some(1));
+    harness
+        .handle(handover_event(first_request.hold, 0))
+        .assert_no_call();
+    harness.respond(
+        call_id,
         CallResponse::Acquire(Ok(AcquireResponse::Busy(BusyInfo::default()))),
     );
 
-    let (call, _) = story.call();
-    story.answer(
-        call,
+    let (call_id, _) = harness.take_call();
+    harness.respond(
+        call_id,
         CallResponse::Acquire(Ok(AcquireResponse::Busy(BusyInfo::default()))),
     );
 
     // The same applies if the slot is between two requests.
-    story.on(granted_to(asked.hold, 1));
-    assert!(matches!(story.call().1, BackendCall::Acquire(request) if request.hold == asked.hold));
+    harness.handle(handover_event(first_request.hold, 1));
+    assert!(
+        matches!(harness.take_call().1, BackendCall::Acquire(request) if request.hold == first_request.hold)
+    );
 
     // More than half of the ttl has passed since the request, so the slot acquires again before it
     // grants a lease.
-    let (mut story, asked) = queued();
-    story.after(5_500).on(granted_to(asked.hold, 0));
-    assert!(matches!(story.call().1, BackendCall::Acquire(request) if request.hold == asked.hold));
+    let (mut harness, first_request) = queued_waiter();
+    harness
+        .advance_ms(5_500)
+        .handle(handover_event(first_request.hold, 0));
     assert!(
-        !story
+        matches!(harness.take_call().1, BackendCall::Acquire(request) if request.hold == first_request.hold)
+    );
+    assert!(
+        !harness
             .actions
             .iter()
             .any(|action| matches!(action, SlotAction::Grant { .. })),
@@ -309,30 +329,30 @@ fn a_grant_that_a_later_request_may_have_overtaken_is_read_back() {
 }
 
 #[test]
-fn a_waiter_does_not_inherit_the_place_of_one_that_left() {
-    let mut story = Story::new(QueueOrder::Fifo);
-    let first = story.acquire(LockMode::Exclusive, 60_000, RenewMode::Auto);
-    let (call, BackendCall::Acquire(old)) = story.call() else {
+fn waiter_does_not_inherit_the_queue_entry_of_a_cancelled_one() {
+    let mut harness = SlotHarness::new(QueueOrder::Fifo);
+    let first = harness.acquire(LockMode::Exclusive, 60_000, RenewMode::Auto);
+    let (call_id, BackendCall::Acquire(old)) = harness.take_call() else {
         panic!("expected an acquire call")
     };
-    story.answer(
-        call,
+    harness.respond(
+        call_id,
         CallResponse::Acquire(Ok(AcquireResponse::Busy(BusyInfo::default()))),
     );
-    story
-        .after(200)
+    harness
+        .advance_ms(200)
         .acquire(LockMode::Exclusive, 60_000, RenewMode::Auto);
 
-    story.after(100).on(SlotEvent::Cancel(first));
-    let (call, BackendCall::Abandon(_)) = story.call() else {
+    harness.advance_ms(100).handle(SlotEvent::Cancel(first));
+    let (call_id, BackendCall::Abandon(_)) = harness.take_call() else {
         panic!("expected the old queue entry to be abandoned")
     };
-    story.answer(
-        call,
+    harness.respond(
+        call_id,
         CallResponse::Abandon(Ok(pawl_lock::backend::AbandonResponse::Settled)),
     );
 
-    let (_, BackendCall::Acquire(new)) = story.call() else {
+    let (_, BackendCall::Acquire(new)) = harness.take_call() else {
         panic!("expected an acquire call")
     };
     assert_ne!(new.hold, old.hold);

@@ -10,22 +10,23 @@ use pawl_lock::{
 };
 
 use crate::{
-    plan::Fate,
-    run::{Happening, LATENCY, Notices, World, sidecar_of},
-    server::Notice,
+    plan::CallFault,
+    server::Notification,
+    simulation::{LATENCY, NotificationDelivery, World, WorldEvent, sidecar_index},
 };
 
 impl World {
     /// Applies a request that has reached the server, and schedules the delivery of its response
     /// and of any notifications.
-    pub(crate) fn serve(
+    pub(crate) fn serve_request(
         &mut self,
         sidecar: usize,
         call: CallId,
-        what: &BackendCall,
-        fate: Option<Fate>,
+        backend_call: &BackendCall,
+        fault: Option<CallFault>,
     ) {
-        if let (Some(Fate::RequestLate(ms)), BackendCall::Acquire(request)) = (fate, what)
+        if let (Some(CallFault::RequestLate(ms)), BackendCall::Acquire(request)) =
+            (fault, backend_call)
             && Duration::from_millis(ms) >= request.ttl.as_duration()
         {
             // Real backends reject an acquire that arrives after its ttl has passed, because the
@@ -33,14 +34,16 @@ impl World {
             return;
         }
 
-        let mut notices = Vec::new();
-        let answer = self.server.apply(self.now, what, &mut notices);
+        let mut notifications = Vec::new();
+        let response = self
+            .server
+            .apply(self.now, backend_call, &mut notifications);
 
-        for notice in notices {
-            let (hold, event) = match notice {
-                Notice::Wanted(hold, wanted) => (hold, SlotEvent::Wanted(wanted)),
-                Notice::Turn(hold) => (hold, SlotEvent::MayBeFree),
-                Notice::Granted(hold, request, granted) => {
+        for notification in notifications {
+            let (hold, event) = match notification {
+                Notification::Wanted(hold, wanted) => (hold, SlotEvent::Wanted(wanted)),
+                Notification::MayBeFree(hold) => (hold, SlotEvent::MayBeFree),
+                Notification::Granted(hold, request, granted) => {
                     let event = SlotEvent::Granted {
                         hold,
                         sequence: request,
@@ -50,120 +53,120 @@ impl World {
                 }
             };
 
-            let sidecar = sidecar_of(hold);
-            let delay = match self.sidecars[sidecar].notices {
-                Notices::Prompt => LATENCY,
-                Notices::Late(delay) => delay,
-                Notices::Lost => continue,
+            let sidecar = sidecar_index(hold);
+            let delay = match self.sidecars[sidecar].delivery {
+                NotificationDelivery::Prompt => LATENCY,
+                NotificationDelivery::Late(delay) => delay,
+                NotificationDelivery::Lost => continue,
             };
-            self.at(delay, Happening::Notified { sidecar, event });
+            self.schedule(delay, WorldEvent::NotificationArrives { sidecar, event });
         }
 
-        let delay = match fate {
-            Some(Fate::AnswerLost) => return,
-            Some(Fate::AnswerLate(ms)) => Duration::from_millis(ms),
+        let delay = match fault {
+            Some(CallFault::ResponseLost) => return,
+            Some(CallFault::ResponseLate(ms)) => Duration::from_millis(ms),
             _ => LATENCY,
         };
-        self.at(
+        self.schedule(
             delay,
-            Happening::Answered {
+            WorldEvent::ResponseArrives {
                 sidecar,
                 call,
-                answer,
+                response,
             },
         );
     }
 
     /// Executes an action that a sidecar's slot has returned, and checks that it is allowed.
-    pub(crate) fn carry_out(&mut self, number: usize, action: SlotAction) {
+    pub(crate) fn execute_action(&mut self, index: usize, action: SlotAction) {
         match action {
             SlotAction::Call { id, call, timeout } => {
-                let sidecar = &mut self.sidecars[number];
+                let sidecar = &mut self.sidecars[index];
                 assert!(
                     sidecar.calls.is_empty(),
                     "at most one call may be in flight"
                 );
                 sidecar.calls.insert(id, call.clone());
-                let fate = sidecar.fate.take();
-                self.at(
+                let fault = sidecar.next_fault.take();
+                self.schedule(
                     timeout,
-                    Happening::Timeout {
-                        sidecar: number,
+                    WorldEvent::Timeout {
+                        sidecar: index,
                         call: id,
                     },
                 );
 
-                let after = match fate {
-                    Some(Fate::RequestLost) => return,
-                    Some(Fate::Refused(category)) => {
-                        self.sidecars[number].unknown_hold_since = None;
-                        let answer = refused(&call, category);
-                        self.at(
+                let delay = match fault {
+                    Some(CallFault::RequestLost) => return,
+                    Some(CallFault::Rejected(category)) => {
+                        self.sidecars[index].unknown_hold_since = None;
+                        let response = rejected_response(&call, category);
+                        self.schedule(
                             LATENCY,
-                            Happening::Answered {
-                                sidecar: number,
+                            WorldEvent::ResponseArrives {
+                                sidecar: index,
                                 call: id,
-                                answer,
+                                response,
                             },
                         );
                         return;
                     }
-                    Some(Fate::RequestLate(ms)) => Duration::from_millis(ms),
+                    Some(CallFault::RequestLate(ms)) => Duration::from_millis(ms),
                     _ => LATENCY,
                 };
-                self.at(
-                    after,
-                    Happening::Arrive {
-                        sidecar: number,
+                self.schedule(
+                    delay,
+                    WorldEvent::RequestArrives {
+                        sidecar: index,
                         call: id,
-                        what: call,
-                        fate,
+                        request: call,
+                        fault,
                     },
                 );
             }
-            SlotAction::Grant { waiter, grant } => self.granted(number, waiter, &grant),
+            SlotAction::Grant { waiter, grant } => self.on_grant(index, waiter, &grant),
             SlotAction::Refuse { waiter, refusal } => {
-                self.refusals += 1;
-                self.sidecars[number].left_at = self.now;
-                let waiting = self.waiters.remove(&waiter);
+                self.refusal_count += 1;
+                self.sidecars[index].waiter_left_at = self.now;
+                let caller = self.waiters.remove(&waiter);
 
-                self.refused(waiting.as_ref(), &refusal);
+                self.check_refusal(caller.as_ref(), &refusal);
 
                 // Its queue entry remains until an abandon call, sent now, reaches the server.
-                self.used = self.used.max(self.now.saturating_add(LATENCY));
+                self.last_used_at = self.last_used_at.max(self.now.saturating_add(LATENCY));
 
-                let is_known = waiting.is_some() || self.left.remove(&waiter);
+                let is_known = caller.is_some() || self.racing_cancellations.remove(&waiter);
                 assert!(is_known, "each waiter must get exactly one response");
             }
             SlotAction::RenewFinished { id, result } => {
-                let lease = self.sidecars[number].renewals.remove(&id);
+                let lease = self.sidecars[index].renewals.remove(&id);
                 let lease = lease.expect("each renewal must get exactly one response");
                 if let Ok(deadline) = result {
                     assert!(
                         !deadline.has_passed(self.now),
                         "a renewed deadline must be in the future"
                     );
-                    self.promise(number, lease, deadline);
+                    self.record_reported_expiry(index, lease, deadline);
                 }
             }
             SlotAction::LeaseChanged { lease, change } => match change {
                 LeaseChange::Lost(_) => {
-                    self.losses += 1;
+                    self.loss_count += 1;
                     assert!(
-                        self.lost.insert((number, lease)),
+                        self.lost_leases.insert((index, lease)),
                         "a lease must be lost at most once"
                     );
-                    self.leases.remove(&(number, lease));
-                    self.lost(number, lease);
+                    self.leases.remove(&(index, lease));
+                    self.on_lease_lost(index, lease);
                 }
                 LeaseChange::Renewed { .. } | LeaseChange::Uncertain => {
                     if let LeaseChange::Renewed { deadline } = change
-                        && let Some(promise) = self.promises.get_mut(&(number, lease))
+                        && let Some(expiry) = self.reported_expiries.get_mut(&(index, lease))
                     {
-                        promise.reach = promise.reach.max(deadline.instant());
+                        expiry.max_deadline = expiry.max_deadline.max(deadline.instant());
                     }
                     assert!(
-                        !self.lost.contains(&(number, lease)),
+                        !self.lost_leases.contains(&(index, lease)),
                         "a lost lease must not change again"
                     );
                 }
@@ -174,13 +177,13 @@ impl World {
 }
 
 /// Returns the response of a server that has rejected the call without applying it.
-fn refused(call: &BackendCall, category: ErrorCategory) -> CallResponse {
+fn rejected_response(call: &BackendCall, category: ErrorCategory) -> CallResponse {
     let error = BackendError::new(category, CallOutcome::NotApplied, "the server is loading");
-    failed(call, error)
+    error_response(call, error)
 }
 
 /// Wraps `error` in the response variant that matches the call.
-pub(crate) fn failed(call: &BackendCall, error: BackendError) -> CallResponse {
+pub(crate) fn error_response(call: &BackendCall, error: BackendError) -> CallResponse {
     match call {
         BackendCall::Acquire(_) => CallResponse::Acquire(Err(error)),
         BackendCall::Renew(_) => CallResponse::Renew(Err(error)),

@@ -11,8 +11,8 @@ use pawl_lock::{
 };
 
 use crate::{
-    run::{Happening, LATENCY, Notices, Waiting, World},
     server::owner,
+    simulation::{LATENCY, NotificationDelivery, WaitingCaller, World, WorldEvent},
 };
 
 /// One step of a plan.
@@ -20,7 +20,7 @@ use crate::{
 /// `sidecar` is the index of a sidecar. `pick` selects one of the waiters or leases that exist when
 /// the step runs, modulo their number. If there is none, the step does nothing.
 #[derive(Clone, Debug)]
-pub(crate) enum Do {
+pub(crate) enum PlanStep {
     Acquire {
         sidecar: usize,
         shared: bool,
@@ -45,19 +45,19 @@ pub(crate) enum Do {
         pick: usize,
     },
     /// Suspends the sidecar's process for `ms` milliseconds.
-    Pause {
+    Suspend {
         sidecar: usize,
         ms: u64,
     },
     /// Injects a fault into the sidecar's next backend call.
-    Fate {
+    InjectFault {
         sidecar: usize,
-        fate: Fate,
+        fault: CallFault,
     },
     /// Changes how the server's notifications reach the sidecar from now on.
-    Notices {
+    SetDelivery {
         sidecar: usize,
-        notices: Notices,
+        delivery: NotificationDelivery,
     },
     Drain {
         sidecar: usize,
@@ -65,7 +65,7 @@ pub(crate) enum Do {
     Shutdown {
         sidecar: usize,
         /// Selects [`ShutdownMode::Expire`] instead of [`ShutdownMode::Release`].
-        is_lapsing: bool,
+        lets_holds_expire: bool,
     },
     /// The lease's owner opens or closes a stream.
     Attach {
@@ -73,7 +73,7 @@ pub(crate) enum Do {
         is_attached: bool,
     },
     /// The owner reads the state of its lease, which reports the current expiry to it.
-    Look {
+    Inspect {
         pick: usize,
     },
     Reconnect {
@@ -83,20 +83,20 @@ pub(crate) enum Do {
 
 /// A fault that affects one backend call. Delays are in milliseconds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Fate {
+pub(crate) enum CallFault {
     RequestLost,
-    AnswerLost,
+    ResponseLost,
     RequestLate(u64),
-    AnswerLate(u64),
+    ResponseLate(u64),
     /// The server rejects the call with an error of this category.
-    Refused(ErrorCategory),
+    Rejected(ErrorCategory),
 }
 
 impl World {
     /// Executes one step of the plan.
-    pub(crate) fn act(&mut self, what: Do) {
-        match what {
-            Do::Acquire {
+    pub(crate) fn execute_step(&mut self, step: PlanStep) {
+        match step {
+            PlanStep::Acquire {
                 sidecar,
                 shared,
                 ttl_ms,
@@ -104,8 +104,8 @@ impl World {
                 manual,
                 max_hold_ms,
             } => {
-                self.made += 1;
-                let waiter = WaiterId(self.made);
+                self.last_id += 1;
+                let waiter = WaiterId(self.last_id);
                 let mode = if shared {
                     LockMode::Shared
                 } else {
@@ -127,63 +127,63 @@ impl World {
                     may_retain: true,
                 };
 
-                let waiting = Waiting {
+                let caller = WaitingCaller {
                     sidecar,
-                    since: self.now,
+                    arrived_at: self.now,
                     mode,
                     can_wait: wait_ms > 0,
-                    until: self.now.saturating_add(Duration::from_millis(wait_ms)),
+                    wait_until: self.now.saturating_add(Duration::from_millis(wait_ms)),
                 };
-                self.waiters.insert(waiter, waiting);
+                self.waiters.insert(waiter, caller);
 
-                self.give(sidecar, SlotEvent::Acquire(acquire));
+                self.send_event(sidecar, SlotEvent::Acquire(acquire));
             }
-            Do::Cancel { pick } => {
-                if let Some(id) = picked(self.waiters.keys(), pick) {
+            PlanStep::Cancel { pick } => {
+                if let Some(id) = pick_item(self.waiters.keys(), pick) {
                     let sidecar = self
                         .waiters
                         .remove(&id)
                         .expect("the picked waiter exists")
                         .sidecar;
-                    self.sidecars[sidecar].left_at = self.now;
+                    self.sidecars[sidecar].waiter_left_at = self.now;
 
                     // Its queue entry may remain until the call in flight has finished and an
                     // abandon call has reached the server.
-                    self.used = self.used.max(self.now.saturating_add(LATENCY * 3));
+                    self.last_used_at = self.last_used_at.max(self.now.saturating_add(LATENCY * 3));
 
                     // A grant can race with the disconnect only while the sidecar is suspended,
                     // because it has not processed the cancellation yet.
                     if self.is_suspended(sidecar) {
-                        self.left.insert(id);
+                        self.racing_cancellations.insert(id);
                     } else {
-                        self.gone.insert(id);
+                        self.cancelled.insert(id);
                     }
 
-                    self.give(sidecar, SlotEvent::Cancel(id));
+                    self.send_event(sidecar, SlotEvent::Cancel(id));
                 }
             }
-            Do::Release { pick, confirm } => {
-                if let Some((sidecar, lease)) = picked(self.leases.keys(), pick) {
+            PlanStep::Release { pick, confirm } => {
+                if let Some((sidecar, lease)) = pick_item(self.leases.keys(), pick) {
                     self.leases.remove(&(sidecar, lease));
-                    self.promises.remove(&(sidecar, lease));
-                    self.give(sidecar, SlotEvent::Release { lease, confirm });
+                    self.reported_expiries.remove(&(sidecar, lease));
+                    self.send_event(sidecar, SlotEvent::Release { lease, confirm });
                 }
             }
-            Do::Renew { pick, ttl_ms } => {
-                if let Some((sidecar, lease)) = picked(self.leases.keys(), pick) {
-                    self.made += 1;
-                    let id = RenewId(self.made);
+            PlanStep::Renew { pick, ttl_ms } => {
+                if let Some((sidecar, lease)) = pick_item(self.leases.keys(), pick) {
+                    self.last_id += 1;
+                    let id = RenewId(self.last_id);
                     let ttl = ttl_ms.map(|ms| {
                         Ttl::try_new(Duration::from_millis(ms)).expect("the ttl is in range")
                     });
 
                     self.sidecars[sidecar].renewals.insert(id, lease);
-                    self.give(sidecar, SlotEvent::Renew { lease, id, ttl });
+                    self.send_event(sidecar, SlotEvent::Renew { lease, id, ttl });
                 }
             }
-            Do::Revoke { pick } => {
-                if let Some((sidecar, lease)) = picked(self.leases.keys(), pick) {
-                    self.give(
+            PlanStep::Revoke { pick } => {
+                if let Some((sidecar, lease)) = pick_item(self.leases.keys(), pick) {
+                    self.send_event(
                         sidecar,
                         SlotEvent::Revoke {
                             lease,
@@ -192,73 +192,77 @@ impl World {
                     );
                 }
             }
-            Do::Pause { sidecar, ms } => {
+            PlanStep::Suspend { sidecar, ms } => {
                 let until = self.now.saturating_add(Duration::from_millis(ms));
-                let paused = &mut self.sidecars[sidecar].paused_until;
-                *paused = (*paused).max(until);
-                self.at(Duration::from_millis(ms), Happening::Resume { sidecar });
+                let suspended_until = &mut self.sidecars[sidecar].suspended_until;
+                *suspended_until = (*suspended_until).max(until);
+                self.schedule(Duration::from_millis(ms), WorldEvent::Resume { sidecar });
             }
-            Do::Fate { sidecar, fate } => self.sidecars[sidecar].fate = Some(fate),
-            Do::Notices { sidecar, notices } => self.sidecars[sidecar].notices = notices,
-            Do::Drain { sidecar } => {
-                self.give(sidecar, SlotEvent::Drain(LossReason::PolicyRemoved));
+            PlanStep::InjectFault { sidecar, fault } => {
+                self.sidecars[sidecar].next_fault = Some(fault)
             }
-            Do::Shutdown {
+            PlanStep::SetDelivery { sidecar, delivery } => {
+                self.sidecars[sidecar].delivery = delivery
+            }
+            PlanStep::Drain { sidecar } => {
+                self.send_event(sidecar, SlotEvent::Drain(LossReason::PolicyRemoved));
+            }
+            PlanStep::Shutdown {
                 sidecar,
-                is_lapsing,
+                lets_holds_expire,
             } => {
-                let farewell = if is_lapsing {
+                let shutdown_mode = if lets_holds_expire {
                     ShutdownMode::Expire
                 } else {
                     ShutdownMode::Release
                 };
 
-                self.give(sidecar, SlotEvent::Shutdown(farewell));
+                self.send_event(sidecar, SlotEvent::Shutdown(shutdown_mode));
             }
-            Do::Attach { pick, is_attached } => {
-                if let Some((sidecar, lease)) = picked(self.leases.keys(), pick)
+            PlanStep::Attach { pick, is_attached } => {
+                if let Some((sidecar, lease)) = pick_item(self.leases.keys(), pick)
                     && !self.is_suspended(sidecar)
                 {
-                    if let Some(promise) = self.promises.get_mut(&(sidecar, lease)) {
-                        promise.is_attached = is_attached;
+                    if let Some(expiry) = self.reported_expiries.get_mut(&(sidecar, lease)) {
+                        expiry.is_attached = is_attached;
                     }
-                    self.give(sidecar, SlotEvent::Attach { lease, is_attached });
+                    self.send_event(sidecar, SlotEvent::Attach { lease, is_attached });
                 }
             }
-            Do::Look { pick } => {
-                if let Some((sidecar, lease)) = picked(self.leases.keys(), pick)
+            PlanStep::Inspect { pick } => {
+                if let Some((sidecar, lease)) = pick_item(self.leases.keys(), pick)
                     && !self.is_suspended(sidecar)
                 {
-                    self.give(sidecar, SlotEvent::Touch(lease));
+                    self.send_event(sidecar, SlotEvent::Touch(lease));
 
                     let slot = &mut self.sidecars[sidecar].slot;
                     if let Some(view) = slot.lease(self.now, lease) {
                         slot.record_reported_expiry(lease, view.deadline);
-                        self.promise(sidecar, lease, view.deadline);
+                        self.record_reported_expiry(sidecar, lease, view.deadline);
                     }
                 }
             }
-            Do::Reconnect { sidecar } => self.give(sidecar, SlotEvent::Reconnected),
+            PlanStep::Reconnect { sidecar } => self.send_event(sidecar, SlotEvent::Reconnected),
         }
     }
 }
 
 /// Returns the item at index `pick`, modulo the number of items.
-fn picked<'a, T: Copy + 'a>(
-    mut from: impl ExactSizeIterator<Item = &'a T>,
+fn pick_item<'a, T: Copy + 'a>(
+    mut items: impl ExactSizeIterator<Item = &'a T>,
     pick: usize,
 ) -> Option<T> {
-    let count = from.len();
+    let count = items.len();
     if count == 0 {
         None
     } else {
-        from.nth(pick % count).copied()
+        items.nth(pick % count).copied()
     }
 }
 
 /// Returns a configuration with short timeouts and backoffs, so that faults play out within
 /// seconds.
-pub(crate) fn terms(
+pub(crate) fn slot_config(
     order: QueueOrder,
     lock_delay_ms: u64,
     retain_ms: u64,
@@ -268,7 +272,7 @@ pub(crate) fn terms(
         order,
         lock_delay: Duration::from_millis(lock_delay_ms),
         retain: Duration::from_millis(retain_ms),
-        idle: None,
+        idle_limit: None,
         retry: Backoff {
             initial: Duration::from_millis(20),
             max: Duration::from_millis(500),

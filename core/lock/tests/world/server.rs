@@ -18,89 +18,90 @@ use pawl_lock::{
 
 /// The server's state for its single key.
 #[derive(Debug, Default)]
-pub(crate) struct Server {
-    holds: BTreeMap<HoldId, Hold>,
-    places: BTreeMap<HoldId, Place>,
+pub(crate) struct ReferenceLock {
+    holds: BTreeMap<HoldId, StoredHold>,
+    queue: BTreeMap<HoldId, StoredQueueEntry>,
     /// The attempts that have been abandoned. A late acquire of such an attempt has no effect.
     abandoned: BTreeSet<HoldId>,
     /// The end of the lock delay, before which nothing is granted.
-    quiet_until: Instant,
+    lock_delay_until: Instant,
     last_token: u64,
     /// Whether a free key is handed over to the first queue entry. Otherwise the key is only
     /// reserved for that entry, whose sidecar must repeat its acquire.
-    pub(crate) grants_to_places: bool,
+    pub(crate) supports_handover: bool,
 }
 
 #[derive(Debug)]
-struct Hold {
+struct StoredHold {
     mode: LockMode,
     token: u64,
-    until: Instant,
+    expires_at: Instant,
     lock_delay: Duration,
     may_idle: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Place {
+struct StoredQueueEntry {
     /// When the waiter arrived. The queue is ordered by this instant.
-    since: Instant,
-    until: Instant,
+    arrived_at: Instant,
+    expires_at: Instant,
     mode: LockMode,
     /// The ttl of the hold that a handover to this entry creates.
     ttl: Duration,
     lock_delay: Duration,
     /// The sequence number of the last request that wrote this entry.
-    request: u32,
+    sequence: u32,
     may_idle: bool,
 }
 
 /// A notification from the server to a sidecar.
 #[derive(Debug)]
-pub(crate) enum Notice {
+pub(crate) enum Notification {
     /// Tells a holder that another sidecar is waiting.
     Wanted(HoldId, RemoteWaiter),
     /// Tells a waiter that the key may be free for it.
-    Turn(HoldId),
+    MayBeFree(HoldId),
     /// Tells a waiter that the key was handed over to its queue entry. The number is the entry's
     /// last sequence number.
     Granted(HoldId, u32, HoldGrant),
 }
 
-impl Server {
+impl ReferenceLock {
     /// Removes the holds and queue entries that have expired by `now`. An expired hold starts its
     /// lock delay.
     pub(crate) fn expire(&mut self, now: Instant) {
-        let quiet = &mut self.quiet_until;
+        let lock_delay_until = &mut self.lock_delay_until;
         self.holds.retain(|_, hold| {
-            let is_alive = now < hold.until;
-            if !is_alive && !hold.lock_delay.is_zero() {
-                *quiet = (*quiet).max(hold.until.saturating_add(hold.lock_delay));
+            let is_valid = now < hold.expires_at;
+            if !is_valid && !hold.lock_delay.is_zero() {
+                *lock_delay_until =
+                    (*lock_delay_until).max(hold.expires_at.saturating_add(hold.lock_delay));
             }
-            is_alive
+            is_valid
         });
 
-        self.places.retain(|_, place| now < place.until);
+        self.queue.retain(|_, entry| now < entry.expires_at);
     }
 
     /// Returns whether there are neither holds nor queue entries.
     pub(crate) fn is_empty(&self) -> bool {
-        self.holds.is_empty() && self.places.is_empty()
+        self.holds.is_empty() && self.queue.is_empty()
     }
 
     /// Returns the ids of the holds that are valid at `now`.
     pub(crate) fn holders(&self, now: Instant) -> impl Iterator<Item = HoldId> {
         self.holds
             .iter()
-            .filter(move |(_, hold)| now < hold.until)
+            .filter(move |(_, hold)| now < hold.expires_at)
             .map(|(id, _)| *id)
     }
 
     /// Returns when the last lock delay would end if all holds were left to expire.
-    pub(crate) fn quiet_by(&self) -> Instant {
+    pub(crate) fn latest_lock_delay_end(&self) -> Instant {
         self.holds
             .values()
-            .map(|hold| hold.until.saturating_add(hold.lock_delay))
-            .fold(self.quiet_until, Instant::max)
+            .map(|hold| hold.expires_at.saturating_add(hold.lock_delay))
+            .fold(self.lock_delay_until, Instant::max)
     }
 
     /// Executes a backend call, and appends the resulting notifications to `notifications`.
@@ -108,23 +109,23 @@ impl Server {
         &mut self,
         now: Instant,
         call: &BackendCall,
-        notices: &mut Vec<Notice>,
+        notifications: &mut Vec<Notification>,
     ) -> CallResponse {
         self.expire(now);
 
         match call {
             BackendCall::Acquire(request) => {
-                CallResponse::Acquire(Ok(self.acquire(now, request, notices)))
+                CallResponse::Acquire(Ok(self.acquire(now, request, notifications)))
             }
             BackendCall::Renew(request) => CallResponse::Renew(Ok(self.renew(now, request))),
             BackendCall::Release(request) => {
-                CallResponse::Release(Ok(self.release(now, request, notices)))
+                CallResponse::Release(Ok(self.release(now, request, notifications)))
             }
             BackendCall::Abandon(request) => {
                 self.abandoned.insert(request.hold);
                 self.holds.remove(&request.hold);
-                self.places.remove(&request.hold);
-                self.notify_head(now, notices);
+                self.queue.remove(&request.hold);
+                self.notify_head(now, notifications);
                 CallResponse::Abandon(Ok(AbandonResponse::Settled))
             }
         }
@@ -134,7 +135,7 @@ impl Server {
         &mut self,
         now: Instant,
         request: &AcquireRequest,
-        notices: &mut Vec<Notice>,
+        notifications: &mut Vec<Notification>,
     ) -> AcquireResponse {
         let AcquireRequest {
             key: _,
@@ -142,18 +143,18 @@ impl Server {
             mode,
             ttl,
             order,
-            queue_entry: place,
+            queue_entry: entry,
             lock_delay,
             owner: _,
             may_idle,
         } = request;
-        let until = now.saturating_add(ttl.as_duration());
+        let expires_at = now.saturating_add(ttl.as_duration());
 
         // A repeated acquire extends the hold that the attempt already has.
         if let Some(held) = self.holds.get_mut(hold) {
-            held.until = held.until.max(until);
+            held.expires_at = held.expires_at.max(expires_at);
             let token = held.token;
-            return self.granted(now, *hold, *mode, token);
+            return self.grant_response(now, *hold, *mode, token);
         }
         if self.abandoned.contains(hold) {
             return AcquireResponse::Busy(BusyInfo::default());
@@ -161,76 +162,77 @@ impl Server {
 
         // Grant the key unless a conflicting hold, an older queue entry or the lock delay prevents
         // it.
-        let since = place.map(|place| now.saturating_sub(place.age));
+        let arrived_at = entry.map(|entry| now.saturating_sub(entry.age));
         let is_held = self
             .holds
             .values()
             .any(|other| !other.mode.is_compatible(*mode));
         let is_behind = (*order == QueueOrder::Fifo || *mode == LockMode::Shared)
-            && self.places.iter().any(|(id, other)| {
+            && self.queue.iter().any(|(id, other)| {
                 id != hold
-                    && since.is_none_or(|since| (other.since, id) < (since, hold))
-                    && !(other.mode.is_compatible(*mode) && is_head_shared(&self.places, other))
+                    && arrived_at
+                        .is_none_or(|arrived_at| (other.arrived_at, id) < (arrived_at, hold))
+                    && !(other.mode.is_compatible(*mode) && is_head_shared(&self.queue, other))
             });
 
-        if !is_held && !is_behind && now >= self.quiet_until {
-            self.places.remove(hold);
+        if !is_held && !is_behind && now >= self.lock_delay_until {
+            self.queue.remove(hold);
             self.last_token += 1;
             let token = self.last_token;
             self.holds.insert(
                 *hold,
-                Hold {
+                StoredHold {
                     mode: *mode,
                     token,
-                    until,
+                    expires_at,
                     lock_delay: *lock_delay,
                     may_idle: *may_idle,
                 },
             );
 
-            self.notify_head(now, notices);
-            return self.granted(now, *hold, *mode, token);
+            self.notify_head(now, notifications);
+            return self.grant_response(now, *hold, *mode, token);
         }
 
         // The key is busy. Update the attempt's queue entry, and notify the holders.
-        match place {
+        match entry {
             None => {
-                self.places.remove(hold);
+                self.queue.remove(hold);
             }
-            Some(place) => {
-                let since = now.saturating_sub(place.age);
-                let until = now.saturating_add(place.ttl);
-                self.places.insert(
+            Some(entry) => {
+                let arrived_at = now.saturating_sub(entry.age);
+                let expires_at = now.saturating_add(entry.ttl);
+                self.queue.insert(
                     *hold,
-                    Place {
-                        since,
-                        until,
+                    StoredQueueEntry {
+                        arrived_at,
+                        expires_at,
                         mode: *mode,
                         ttl: ttl.as_duration(),
                         lock_delay: *lock_delay,
-                        request: place.sequence,
+                        sequence: entry.sequence,
                         may_idle: *may_idle,
                     },
                 );
 
                 let wanted = RemoteWaiter {
                     mode: *mode,
-                    age: place.age,
+                    age: entry.age,
                 };
-                notices.extend(
+                notifications.extend(
                     self.holds
                         .keys()
-                        .map(|holder| Notice::Wanted(*holder, wanted)),
+                        .map(|holder| Notification::Wanted(*holder, wanted)),
                 );
             }
         }
 
-        let mut in_the_way = self
+        let mut conflicting = self
             .holds
             .values()
             .filter(|other| !other.mode.is_compatible(*mode));
         AcquireResponse::Busy(BusyInfo {
-            holder: in_the_way.next().map(|other| Holder {
+            holder: conflicting.next().map(|other| Holder {
                 owner: Owner::try_new("another").expect("the owner name is valid"),
                 mode: other.mode,
                 token: None,
@@ -244,28 +246,39 @@ impl Server {
         })
     }
 
-    fn granted(&self, now: Instant, hold: HoldId, mode: LockMode, token: u64) -> AcquireResponse {
+    fn grant_response(
+        &self,
+        now: Instant,
+        hold: HoldId,
+        mode: LockMode,
+        token: u64,
+    ) -> AcquireResponse {
         let token = BackendToken::try_new(token).expect("tokens stay small");
         AcquireResponse::Granted(HoldGrant {
             token,
             previous: BackendToken::try_new(token.get() - 1).ok(),
             session: 0,
             valid_for: None,
-            wanted: self.wanted(now, hold, mode),
+            wanted: self.oldest_blocked_waiter(now, hold, mode),
         })
     }
 
     /// Returns the oldest waiter whose mode conflicts with the given hold.
-    fn wanted(&self, now: Instant, hold: HoldId, mode: LockMode) -> Option<RemoteWaiter> {
-        let in_the_way = self
-            .places
+    fn oldest_blocked_waiter(
+        &self,
+        now: Instant,
+        hold: HoldId,
+        mode: LockMode,
+    ) -> Option<RemoteWaiter> {
+        let conflicting = self
+            .queue
             .iter()
-            .filter(|(id, place)| **id != hold && !place.mode.is_compatible(mode));
-        let (_, oldest) = in_the_way.min_by_key(|(id, place)| (place.since, **id))?;
+            .filter(|(id, entry)| **id != hold && !entry.mode.is_compatible(mode));
+        let (_, oldest) = conflicting.min_by_key(|(id, entry)| (entry.arrived_at, **id))?;
 
         Some(RemoteWaiter {
             mode: oldest.mode,
-            age: now.saturating_since(oldest.since),
+            age: now.saturating_since(oldest.arrived_at),
         })
     }
 
@@ -273,8 +286,8 @@ impl Server {
         match self.holds.get_mut(&request.hold) {
             None => RenewResponse::NotOwner,
             Some(held) => {
-                held.until = held
-                    .until
+                held.expires_at = held
+                    .expires_at
                     .max(now.saturating_add(request.ttl.as_duration()));
 
                 let mode = held.mode;
@@ -286,7 +299,7 @@ impl Server {
                 RenewResponse::Extended {
                     token,
                     valid_for: None,
-                    wanted: self.wanted(now, request.hold, mode),
+                    wanted: self.oldest_blocked_waiter(now, request.hold, mode),
                 }
             }
         }
@@ -296,67 +309,73 @@ impl Server {
         &mut self,
         now: Instant,
         request: &ReleaseRequest,
-        notices: &mut Vec<Notice>,
+        notifications: &mut Vec<Notification>,
     ) -> ReleaseResponse {
         let was_owner = self.holds.remove(&request.hold).is_some();
         let next = request
             .next
             .as_ref()
-            .map(|next| self.acquire(now, next, notices));
-        self.notify_head(now, notices);
+            .map(|next| self.acquire(now, next, notifications));
+        self.notify_head(now, notifications);
         ReleaseResponse { was_owner, next }
     }
 
     /// Converts a queue entry into a hold, and notifies its sidecar.
-    fn grant_to_place(
+    fn hand_over(
         &mut self,
         now: Instant,
         id: HoldId,
-        place: Place,
-        notices: &mut Vec<Notice>,
+        entry: StoredQueueEntry,
+        notifications: &mut Vec<Notification>,
     ) {
-        self.places.remove(&id);
+        self.queue.remove(&id);
         self.last_token += 1;
-        let hold = Hold {
-            mode: place.mode,
+        let hold = StoredHold {
+            mode: entry.mode,
             token: self.last_token,
-            until: now.saturating_add(place.ttl),
-            lock_delay: place.lock_delay,
-            may_idle: place.may_idle,
+            expires_at: now.saturating_add(entry.ttl),
+            lock_delay: entry.lock_delay,
+            may_idle: entry.may_idle,
         };
         self.holds.insert(id, hold);
 
-        let AcquireResponse::Granted(granted) = self.granted(now, id, place.mode, self.last_token)
+        let AcquireResponse::Granted(granted) =
+            self.grant_response(now, id, entry.mode, self.last_token)
         else {
             return;
         };
-        notices.push(Notice::Granted(id, place.request, granted));
+        notifications.push(Notification::Granted(id, entry.sequence, granted));
     }
 
     /// Hands a free key over to the first queue entry if possible. Otherwise, tells the waiters at
     /// the head of the queue that the key may be free.
-    fn notify_head(&mut self, now: Instant, notices: &mut Vec<Notice>) {
-        let Some(head) = self.places.values().map(|place| place.since).min() else {
+    fn notify_head(&mut self, now: Instant, notifications: &mut Vec<Notification>) {
+        let Some(head_arrived_at) = self.queue.values().map(|entry| entry.arrived_at).min() else {
             return;
         };
 
-        if self.grants_to_places && self.holds.is_empty() && now >= self.quiet_until {
-            let first = self.places.iter().find(|(_, place)| place.since == head);
-            if let Some((id, place)) = first
-                && place.mode == LockMode::Exclusive
+        if self.supports_handover && self.holds.is_empty() && now >= self.lock_delay_until {
+            let first = self
+                .queue
+                .iter()
+                .find(|(_, entry)| entry.arrived_at == head_arrived_at);
+            if let Some((id, entry)) = first
+                && entry.mode == LockMode::Exclusive
             {
-                self.grant_to_place(now, *id, *place, notices);
+                self.hand_over(now, *id, *entry, notifications);
                 return;
             }
         }
 
-        let shared_head = self
-            .places
+        let is_shared_head = self
+            .queue
             .values()
-            .any(|place| place.since == head && place.mode == LockMode::Shared);
-        for (id, place) in &self.places {
-            if place.since == head || (shared_head && place.mode == LockMode::Shared) {
-                notices.push(Notice::Turn(*id));
+            .any(|entry| entry.arrived_at == head_arrived_at && entry.mode == LockMode::Shared);
+        for (id, entry) in &self.queue {
+            if entry.arrived_at == head_arrived_at
+                || (is_shared_head && entry.mode == LockMode::Shared)
+            {
+                notifications.push(Notification::MayBeFree(*id));
             }
         }
     }
@@ -364,10 +383,10 @@ impl Server {
 
 /// Returns whether `entry` and all entries ahead of it are shared. If so, another shared request
 /// does not have to wait for it.
-fn is_head_shared(places: &BTreeMap<HoldId, Place>, place: &Place) -> bool {
-    places
+fn is_head_shared(queue: &BTreeMap<HoldId, StoredQueueEntry>, entry: &StoredQueueEntry) -> bool {
+    queue
         .values()
-        .filter(|other| other.since <= place.since)
+        .filter(|other| other.arrived_at <= entry.arrived_at)
         .all(|other| other.mode == LockMode::Shared)
 }
 

@@ -17,7 +17,7 @@ fn new_mark(hold: &AcquireRequest, token: BackendToken, keep: Duration) -> NewMa
     NewMark {
         hold: hold.hold,
         token: token
-            .lease(7)
+            .fencing_token(7)
             .expect("a hold has room for this many leases"),
         keep,
     }

@@ -8,17 +8,17 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use super::{EtcdOptions, EtcdServer, PATIENCE};
+use super::{EtcdOptions, EtcdServer, SERVER_TIMEOUT};
 use crate::server::{
     free_port,
-    proxy::{Fault, Proxy},
+    proxy::{ProxyFault, TcpProxy},
 };
 
 /// The members of an etcd cluster. The other members reach the first one through a proxy, so that a
 /// test can isolate it.
 pub struct EtcdCluster {
     members: Vec<EtcdServer>,
-    link: Proxy,
+    proxy: TcpProxy,
     /// Runs the proxy.
     runtime: Option<runtime::Runtime>,
 }
@@ -36,25 +36,25 @@ impl EtcdCluster {
             .build()
             .expect("a runtime can be created");
 
-        let first = free_port();
+        let first_peer_port = free_port();
         let (sender, started) = mpsc::channel();
         // The caller may be inside another runtime, where `block_on` would panic.
-        runtime.spawn(async move { sender.send(Proxy::start(first).await) });
-        let link = started.recv().expect("the proxy starts");
+        runtime.spawn(async move { sender.send(TcpProxy::start(first_peer_port).await) });
+        let proxy = started.recv().expect("the proxy starts");
 
         let others = (1..size).map(|_| free_port());
-        let peers: Vec<u16> = std::iter::once(link.port()).chain(others).collect();
+        let peers: Vec<u16> = std::iter::once(proxy.port()).chain(others).collect();
         let members = (0..size).map(|member| {
             EtcdServer::start_with(EtcdOptions {
                 members: (peers.clone(), member),
-                peer_port: (member == 0).then_some(first),
+                peer_port: (member == 0).then_some(first_peer_port),
                 ..EtcdOptions::default()
             })
         });
 
         Self {
             members: members.collect(),
-            link,
+            proxy,
             runtime: Some(runtime),
         }
     }
@@ -67,10 +67,10 @@ impl EtcdCluster {
     /// Starts or stops delaying everything that the first member sends to the others. While
     /// isolated, it cannot lead, vote or acknowledge anything.
     pub fn isolate_first(&self, is_isolated: bool) {
-        self.link.set(if is_isolated {
-            Fault::HoldAll
+        self.proxy.set_fault(if is_isolated {
+            ProxyFault::DelayAll
         } else {
-            Fault::None
+            ProxyFault::None
         });
     }
 
@@ -80,10 +80,10 @@ impl EtcdCluster {
     /// If no leader is elected in time.
     pub async fn leader(&self) -> &EtcdServer {
         let start = Instant::now();
-        let nothing = json!({});
+        let empty_body = json!({});
         loop {
             for member in &self.members {
-                let status = member.try_call("maintenance/status", &nothing);
+                let status = member.try_call("maintenance/status", &empty_body);
                 if let Ok((200, status)) = timeout(Duration::from_secs(1), status).await
                     && status["leader"].is_string()
                     && status["leader"] == status["header"]["member_id"]
@@ -92,7 +92,7 @@ impl EtcdCluster {
                 }
             }
 
-            assert!(start.elapsed() < PATIENCE, "there is no leader");
+            assert!(start.elapsed() < SERVER_TIMEOUT, "there is no leader");
             sleep(Duration::from_millis(30)).await;
         }
     }

@@ -11,26 +11,26 @@ use serde_json::{Value, json};
 use super::KubernetesServer;
 
 /// One rule of an RBAC role.
-pub type Rule = PolicyRule;
+pub type RbacRule = PolicyRule;
 
 /// The permissions of an account.
 #[derive(Clone, Debug, Default)]
-pub struct Access {
+pub struct AccountPermissions {
     /// The rules that apply in the account's own namespace.
-    pub rules: Vec<Rule>,
+    pub rules: Vec<RbacRule>,
     /// The rules that apply cluster-wide.
-    pub cluster_rules: Vec<Rule>,
+    pub cluster_rules: Vec<RbacRule>,
 }
 
 /// A service account or the administrator, with a token that authenticates it.
 #[derive(Clone)]
-pub struct Account {
+pub struct ApiAccount {
     namespace: String,
     name: String,
     token: String,
 }
 
-impl Access {
+impl AccountPermissions {
     /// Allows `verbs` on `resources` of an API group (such as `leases` or `pods/status`), in the
     /// account's namespace.
     #[must_use]
@@ -41,23 +41,23 @@ impl Access {
 
     /// Like [`Self::allow`], but cluster-wide.
     #[must_use]
-    pub fn allow_everywhere(mut self, group: &str, resources: &[&str], verbs: &[&str]) -> Self {
+    pub fn allow_cluster_wide(mut self, group: &str, resources: &[&str], verbs: &[&str]) -> Self {
         self.cluster_rules.push(rule(group, resources, verbs));
         self
     }
 }
 
-fn rule(group: &str, resources: &[&str], verbs: &[&str]) -> Rule {
+fn rule(group: &str, resources: &[&str], verbs: &[&str]) -> RbacRule {
     let owned = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
-    Rule {
+    RbacRule {
         api_groups: Some(vec![group.to_owned()]),
         resources: Some(owned(resources)),
         verbs: owned(verbs),
-        ..Rule::default()
+        ..RbacRule::default()
     }
 }
 
-impl Account {
+impl ApiAccount {
     pub(super) fn administrator() -> Self {
         Self {
             namespace: "default".to_owned(),
@@ -67,7 +67,7 @@ impl Account {
     }
 
     /// The account's line in the server's static token file.
-    pub(super) fn line(&self) -> String {
+    pub(super) fn token_file_line(&self) -> String {
         format!(
             "{},{},{},system:masters\n",
             self.token, self.name, self.name
@@ -98,18 +98,23 @@ impl KubernetesServer {
     ///
     /// # Panics
     /// If the server rejects the request.
-    pub async fn account(&self, namespace: &str, name: &str, access: &Access) -> Account {
-        self.namespace(namespace).await;
-        self.apply_values(&account_objects(namespace, name, access))
+    pub async fn create_account(
+        &self,
+        namespace: &str,
+        name: &str,
+        permissions: &AccountPermissions,
+    ) -> ApiAccount {
+        self.create_namespace(namespace).await;
+        self.apply_values(&account_objects(namespace, name, permissions))
             .await;
-        self.token(namespace, name).await
+        self.request_token(namespace, name).await
     }
 
     /// Requests a new token for an existing service account.
     ///
     /// # Panics
     /// If the server rejects the request.
-    pub async fn token(&self, namespace: &str, name: &str) -> Account {
+    pub async fn request_token(&self, namespace: &str, name: &str) -> ApiAccount {
         let accounts: Api<ServiceAccount> = Api::namespaced(self.client(), namespace);
         let request = TokenRequest {
             spec: TokenRequestSpec {
@@ -119,21 +124,21 @@ impl KubernetesServer {
             ..TokenRequest::default()
         };
 
-        let answer = accounts
+        let response = accounts
             .create_token_request(name, &PostParams::default(), &request)
             .await
             .expect("a token is issued");
 
-        Account {
+        ApiAccount {
             namespace: namespace.to_owned(),
             name: name.to_owned(),
-            token: answer.status.expect("the response has a status").token,
+            token: response.status.expect("the response has a status").token,
         }
     }
 }
 
 /// Builds the service account, its roles and their bindings.
-fn account_objects(namespace: &str, name: &str, access: &Access) -> Vec<Value> {
+fn account_objects(namespace: &str, name: &str, permissions: &AccountPermissions) -> Vec<Value> {
     let subject = json!([{"kind": "ServiceAccount", "name": name, "namespace": namespace}]);
     let rbac = "rbac.authorization.k8s.io";
     let object = |kind: &str, name: &str| {
@@ -142,7 +147,7 @@ fn account_objects(namespace: &str, name: &str, access: &Access) -> Vec<Value> {
             "metadata": {"name": name, "namespace": namespace},
         })
     };
-    let with = |mut object: Value, fields: &[(&str, Value)]| {
+    let with_fields = |mut object: Value, fields: &[(&str, Value)]| {
         for (field, value) in fields {
             object[*field] = value.clone();
         }
@@ -150,10 +155,10 @@ fn account_objects(namespace: &str, name: &str, access: &Access) -> Vec<Value> {
     };
 
     // Cluster-scoped objects have no namespace, so their name includes it instead.
-    let wide = format!("{namespace}:{name}");
-    let role = |kind: &str, name: &str| json!({"apiGroup": rbac, "kind": kind, "name": name});
-    let is_wide = |mut object: Value| {
-        object["metadata"] = json!({"name": wide});
+    let cluster_scoped_name = format!("{namespace}:{name}");
+    let role_ref = |kind: &str, name: &str| json!({"apiGroup": rbac, "kind": kind, "name": name});
+    let cluster_scoped = |mut object: Value| {
+        object["metadata"] = json!({"name": cluster_scoped_name});
         object
     };
 
@@ -162,22 +167,22 @@ fn account_objects(namespace: &str, name: &str, access: &Access) -> Vec<Value> {
             "apiVersion": "v1", "kind": "ServiceAccount",
             "metadata": {"name": name, "namespace": namespace},
         }),
-        with(object("Role", name), &[("rules", json!(access.rules))]),
-        with(
+        with_fields(object("Role", name), &[("rules", json!(permissions.rules))]),
+        with_fields(
             object("RoleBinding", name),
             &[
-                ("roleRef", role("Role", name)),
+                ("roleRef", role_ref("Role", name)),
                 ("subjects", subject.clone()),
             ],
         ),
-        is_wide(with(
-            object("ClusterRole", &wide),
-            &[("rules", json!(access.cluster_rules))],
+        cluster_scoped(with_fields(
+            object("ClusterRole", &cluster_scoped_name),
+            &[("rules", json!(permissions.cluster_rules))],
         )),
-        is_wide(with(
-            object("ClusterRoleBinding", &wide),
+        cluster_scoped(with_fields(
+            object("ClusterRoleBinding", &cluster_scoped_name),
             &[
-                ("roleRef", role("ClusterRole", &wide)),
+                ("roleRef", role_ref("ClusterRole", &cluster_scoped_name)),
                 ("subjects", subject),
             ],
         )),

@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep};
 use super::KubernetesServer;
 
 /// How long a new custom resource definition may take to be served.
-const PATIENCE: Duration = Duration::from_secs(30);
+const CRD_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl KubernetesServer {
     /// Applies YAML documents like `kubectl apply --server-side --force-conflicts`, and waits until
@@ -33,7 +33,7 @@ impl KubernetesServer {
     ///
     /// # Panics
     /// If the server rejects the request.
-    pub async fn namespace(&self, name: &str) {
+    pub async fn create_namespace(&self, name: &str) {
         let namespace = json!({
             "apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name},
         });
@@ -60,7 +60,7 @@ impl KubernetesServer {
 /// # Panics
 /// If a document is not a Kubernetes object, or the server rejects it.
 pub async fn apply(client: &Client, documents: &str) {
-    apply_values(client, &documents_of(documents)).await;
+    apply_values(client, &parse_documents(documents)).await;
 }
 
 /// Like [`apply`], for objects that are already parsed.
@@ -74,7 +74,7 @@ pub async fn apply_values(client: &Client, objects: &[Value]) {
     }
 }
 
-fn documents_of(text: &str) -> Vec<Value> {
+fn parse_documents(text: &str) -> Vec<Value> {
     serde_yaml::Deserializer::from_str(text)
         .map(|document| Value::deserialize(document).expect("valid YAML"))
         .filter(|document| !document.is_null())
@@ -91,7 +91,7 @@ async fn apply_one(client: &Client, object: &DynamicObject) {
     let (resource, capabilities) = loop {
         match pinned_kind(client, &kind).await {
             Ok(found) => break found,
-            Err(error) if start.elapsed() > PATIENCE => {
+            Err(error) if start.elapsed() > CRD_TIMEOUT => {
                 panic!("{} is not served: {error}", kind.kind)
             }
             Err(_) => sleep(Duration::from_millis(20)).await,
@@ -113,7 +113,7 @@ async fn apply_one(client: &Client, object: &DynamicObject) {
     if kind.kind == "CustomResourceDefinition" {
         let definitions: Api<CustomResourceDefinition> = Api::all(client.clone());
         let established = await_condition(definitions, &name, is_crd_established());
-        tokio::time::timeout(PATIENCE, established)
+        tokio::time::timeout(CRD_TIMEOUT, established)
             .await
             .expect("the definition is established in time")
             .expect("the definition can be watched");

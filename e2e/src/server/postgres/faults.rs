@@ -6,21 +6,22 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::Instant;
 
 use super::{
-    PATIENCE, PostgresServer, as_server_user, client, free_port, path, programs, run, temp_folder,
+    PostgresServer, SERVER_TIMEOUT, as_server_user, bin_dir, client_command, create_temp_dir,
+    free_port, path_str, run,
 };
 
 impl PostgresServer {
     /// Shuts the server down cleanly (SIGINT), which terminates all client sessions.
     pub fn stop(&self) {
-        self.end(Signal::INT);
+        self.stop_with(Signal::INT);
     }
 
     /// Pauses the WAL writer, so that asynchronous commits are no longer flushed in the background.
-    pub fn stop_its_log_writer(&self) {
-        self.signal_log_writer(Signal::STOP);
+    pub fn pause_wal_writer(&self) {
+        self.signal_wal_writer(Signal::STOP);
     }
 
-    fn signal_log_writer(&self, signal: Signal) {
+    fn signal_wal_writer(&self, signal: Signal) {
         let writer = self.sql("SELECT pid FROM pg_stat_activity WHERE backend_type = 'walwriter'");
         let writer = writer[0].parse().ok().and_then(Pid::from_raw);
         kill_process(writer.expect("the server has a WAL writer"), signal)
@@ -30,15 +31,15 @@ impl PostgresServer {
     /// Kills all of the server's processes at once (SIGKILL), and restarts it.
     pub fn kill_and_restart(&self) {
         let processes = self.signal_all(Signal::KILL);
-        self.end(Signal::KILL);
+        self.stop_with(Signal::KILL);
 
         // The new server refuses to start while an old process still uses the shared memory.
         let start = Instant::now();
-        let is_there = |process: &i32| {
+        let is_alive = |process: &i32| {
             let stat = fs::read_to_string(format!("/proc/{process}/stat"));
             stat.is_ok_and(|stat| !stat.contains(") Z "))
         };
-        while processes.iter().any(is_there) && start.elapsed() < PATIENCE {
+        while processes.iter().any(is_alive) && start.elapsed() < SERVER_TIMEOUT {
             thread::sleep(Duration::from_millis(5));
         }
 
@@ -50,12 +51,16 @@ impl PostgresServer {
     ///
     /// # Panics
     /// If the server does not recover.
-    pub fn kill_a_process(&self) {
-        self.signal_log_writer(Signal::KILL);
+    pub fn kill_wal_writer(&self) {
+        self.signal_wal_writer(Signal::KILL);
 
         let start = Instant::now();
         while !self.log().contains("reinitializing") || self.try_sql("SELECT").is_err() {
-            assert!(start.elapsed() < PATIENCE, "no recovery: {}", self.log());
+            assert!(
+                start.elapsed() < SERVER_TIMEOUT,
+                "no recovery: {}",
+                self.log()
+            );
             thread::sleep(Duration::from_millis(10));
         }
     }
@@ -64,13 +69,15 @@ impl PostgresServer {
     ///
     /// # Panics
     /// If the program fails.
-    pub fn run(&self, program: &str, database: &str, arguments: &[&str]) {
+    pub fn run_client(&self, program: &str, database: &str, arguments: &[&str]) {
         let address = self.options.address.to_string();
         let port = self.port.to_string();
-        let server = [
+        let connection_args = [
             "-h", &address, "-p", &port, "-U", "postgres", "-d", database,
         ];
-        run(client(program).args(server).args(arguments));
+        run(client_command(program)
+            .args(connection_args)
+            .args(arguments));
     }
 
     /// Makes transactions read-only by default, or writable again.
@@ -88,10 +95,10 @@ impl PostgresServer {
     ///
     /// # Panics
     /// If the server cannot be reached.
-    pub fn lock_free_row(&self, time: Duration) {
+    pub fn lock_free_row(&self, duration: Duration) {
         self.sql(&format!(
             "BEGIN; SELECT FROM pawl.locks WHERE hold IS NULL LIMIT 1 FOR UPDATE SKIP LOCKED; SELECT pg_sleep({}); COMMIT",
-            time.as_secs_f32()
+            duration.as_secs_f32()
         ));
     }
 
@@ -100,8 +107,8 @@ impl PostgresServer {
     /// # Panics
     /// If the dump or the restore fails.
     pub fn restore_dump(&self, age: Duration) {
-        let file = self.folder.path().join("dump");
-        self.run("pg_dump", "postgres", &["-Fc", "-f", path(&file)]);
+        let file = self.dir.path().join("dump");
+        self.run_client("pg_dump", "postgres", &["-Fc", "-f", path_str(&file)]);
 
         thread::sleep(age);
 
@@ -109,16 +116,16 @@ impl PostgresServer {
             "--clean",
             "--if-exists",
             "--single-transaction",
-            path(&file),
+            path_str(&file),
         ];
-        self.run("pg_restore", "postgres", &options);
+        self.run_client("pg_restore", "postgres", &options);
     }
 
     /// Ends the recovery pause after a crash, a promotion or a restore, as an administrator can.
     ///
     /// # Panics
     /// If the server cannot be reached.
-    pub fn end_pause(&self) {
+    pub fn end_recovery_pause(&self) {
         self.sql("UPDATE pawl.epochs SET quiet_until = now(), replaced_at = '-infinity'");
     }
 
@@ -128,11 +135,11 @@ impl PostgresServer {
     /// # Panics
     /// If the standby cannot be created.
     #[must_use]
-    pub fn lagging_standby(&self) -> Self {
-        let folder = temp_folder();
-        let data = folder.path().join("data");
+    pub fn start_lagging_standby(&self) -> Self {
+        let dir = create_temp_dir();
+        let data = dir.path().join("data");
         run(
-            as_server_user(path(&programs().join("pg_basebackup"))).args([
+            as_server_user(path_str(&bin_dir().join("pg_basebackup"))).args([
                 "--host",
                 &self.options.address.to_string(),
                 "--port",
@@ -143,18 +150,18 @@ impl PostgresServer {
                 "fast",
                 "--no-sync",
                 "--pgdata",
-                path(&data),
+                path_str(&data),
             ]),
         );
 
         let standby = Self {
             port: free_port(),
-            folder,
+            dir,
             options: self.options.clone(),
             process: parking_lot::Mutex::new(None),
         };
         standby.configure();
-        standby.write("standby.signal", "");
+        standby.write_file("standby.signal", "");
         standby.launch();
         standby
     }

@@ -12,19 +12,19 @@ use rustix::process::getuid;
 use tempfile::TempDir;
 
 /// The command that installs missing programs.
-const INSTALL: &str = "apt-get install postgresql postgresql-client";
+const INSTALL_COMMAND: &str = "apt-get install postgresql postgresql-client";
 
 /// The directory of the newest installed version, `/usr/lib/postgresql/<version>`.
 ///
 /// # Panics
 /// If the package is missing.
-pub fn home() -> &'static Path {
-    let programs = programs();
-    programs.parent().unwrap_or(programs)
+pub fn install_dir() -> &'static Path {
+    let bin = bin_dir();
+    bin.parent().unwrap_or(bin)
 }
 
 /// The `bin` directory of the newest installed version.
-pub(super) fn programs() -> &'static Path {
+pub(super) fn bin_dir() -> &'static Path {
     static FOUND: OnceLock<PathBuf> = OnceLock::new();
 
     FOUND.get_or_init(|| {
@@ -35,23 +35,20 @@ pub(super) fn programs() -> &'static Path {
         versions
             .filter_map(|entry| {
                 let version: u32 = entry.file_name().to_str()?.parse().ok()?;
-                let programs = entry.path().join("bin");
-                programs
-                    .join("initdb")
-                    .exists()
-                    .then_some((version, programs))
+                let bin = entry.path().join("bin");
+                bin.join("initdb").exists().then_some((version, bin))
             })
             .max()
             .map_or_else(
-                || missing("postgres", &"it is not in /usr/lib/postgresql"),
-                |(_, programs)| programs,
+                || panic_missing("postgres", &"it is not in /usr/lib/postgresql"),
+                |(_, bin)| bin,
             )
     })
 }
 
 pub(super) fn server_program() -> &'static str {
     static FOUND: OnceLock<PathBuf> = OnceLock::new();
-    path(FOUND.get_or_init(|| programs().join("postgres")))
+    path_str(FOUND.get_or_init(|| bin_dir().join("postgres")))
 }
 
 /// Builds a command that runs as the server's user.
@@ -67,7 +64,7 @@ pub(super) fn as_server_user(program: &str) -> Command {
 /// Creates a temporary directory that the server's user can write to.
 ///
 /// Also removes the directories left behind by test processes that no longer exist.
-pub(in crate::server) fn temp_folder() -> TempDir {
+pub(in crate::server) fn create_temp_dir() -> TempDir {
     const PREFIX: &str = "pawl-e2e-postgres-";
 
     for entry in fs::read_dir(std::env::temp_dir())
@@ -86,21 +83,21 @@ pub(in crate::server) fn temp_folder() -> TempDir {
         }
     }
 
-    let folder = tempfile::Builder::new()
+    let dir = tempfile::Builder::new()
         .prefix(&format!("{PREFIX}{}.", std::process::id()))
         .tempdir()
         .expect("the directory can be created");
     if let Some((user, group)) = server_user() {
-        chown(folder.path(), Some(user), Some(group)).expect("root can change a directory's owner");
+        chown(dir.path(), Some(user), Some(group)).expect("root can change a directory's owner");
     }
-    folder
+    dir
 }
 
-pub(super) fn missing(program: &str, why: &dyn std::fmt::Display) -> ! {
-    panic!("{program} cannot be run ({why}): install it with `{INSTALL}`");
+pub(super) fn panic_missing(program: &str, reason: &dyn std::fmt::Display) -> ! {
+    panic!("{program} cannot be run ({reason}): install it with `{INSTALL_COMMAND}`");
 }
 
-pub(in crate::server) fn path(path: &Path) -> &str {
+pub(in crate::server) fn path_str(path: &Path) -> &str {
     path.to_str().expect("temporary paths are UTF-8")
 }
 
@@ -117,7 +114,7 @@ pub(in crate::server) fn server_user() -> Option<(u32, u32)> {
         let users = fs::read_to_string("/etc/passwd").expect("/etc/passwd can be read");
         let line = users.lines().find(|line| line.starts_with("postgres:"));
         let mut fields = line
-            .unwrap_or_else(|| missing("postgres", &"there is no user postgres"))
+            .unwrap_or_else(|| panic_missing("postgres", &"there is no user postgres"))
             .split(':')
             .skip(2)
             .map(|id| id.parse().expect("an id is a number"));
@@ -126,7 +123,7 @@ pub(in crate::server) fn server_user() -> Option<(u32, u32)> {
 }
 
 /// Builds a command for a client program that does not inherit the caller's host, user or database.
-pub(super) fn client(program: &str) -> Command {
+pub(super) fn client_command(program: &str) -> Command {
     let mut command = Command::new(program);
     command
         .env_remove("PGHOST")
@@ -138,7 +135,7 @@ pub(super) fn client(program: &str) -> Command {
 pub(super) fn run(command: &mut Command) {
     let output = command
         .output()
-        .unwrap_or_else(|error| missing("setpriv", &error));
+        .unwrap_or_else(|error| panic_missing("setpriv", &error));
     assert!(
         output.status.success(),
         "{command:?}: {}",
@@ -147,7 +144,7 @@ pub(super) fn run(command: &mut Command) {
 }
 
 /// Lists the ids of a process's children.
-pub(super) fn children(of: i32) -> Vec<i32> {
+pub(super) fn child_pids(parent_pid: i32) -> Vec<i32> {
     let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
     processes
         .filter_map(|entry| {
@@ -161,7 +158,7 @@ pub(super) fn children(of: i32) -> Vec<i32> {
                 .nth(1)?
                 .parse()
                 .ok()?;
-            (parent == of).then_some(process)
+            (parent == parent_pid).then_some(process)
         })
         .collect()
 }

@@ -4,14 +4,14 @@ use std::{fs, path::Path, sync::OnceLock};
 
 use rustix::process::getuid;
 
-use super::package::{as_server_user, path, programs, run, temp_folder};
+use super::package::{as_server_user, bin_dir, create_temp_dir, path_str, run};
 
 /// Creates a new database cluster. This takes several seconds.
 pub(super) fn initdb(data: &Path) {
-    let initdb = programs().join("initdb");
-    run(as_server_user(path(&initdb)).args([
+    let initdb = bin_dir().join("initdb");
+    run(as_server_user(path_str(&initdb)).args([
         "-D",
-        path(data),
+        path_str(data),
         "-U",
         "postgres",
         "-A",
@@ -26,15 +26,15 @@ pub(super) fn initdb(data: &Path) {
 /// Copies the template cluster, which all of this user's test processes share.
 pub(super) fn copy(data: &Path) {
     // The server's user copies the files, because it must own them.
-    run(as_server_user("cp").args(["-a", path(template()), path(data)]));
+    run(as_server_user("cp").args(["-a", path_str(template_dir()), path_str(data)]));
 }
 
 /// Returns the template's data directory, and creates it on first use.
-fn template() -> &'static Path {
-    static MADE: OnceLock<std::path::PathBuf> = OnceLock::new();
+fn template_dir() -> &'static Path {
+    static TEMPLATE: OnceLock<std::path::PathBuf> = OnceLock::new();
 
-    MADE.get_or_init(|| {
-        let version = programs().parent().and_then(Path::file_name);
+    TEMPLATE.get_or_init(|| {
+        let version = bin_dir().parent().and_then(Path::file_name);
         let version = version
             .and_then(|name| name.to_str())
             .expect("the directory is named after the version");
@@ -42,8 +42,8 @@ fn template() -> &'static Path {
         let template = std::env::temp_dir().join(format!("pawl-e2e-template-{version}-{user}"));
 
         if !template.exists() {
-            let folder = temp_folder();
-            let data = folder.path().join("data");
+            let dir = create_temp_dir();
+            let data = dir.path().join("data");
             initdb(&data);
             // If several processes race, the first rename wins and the others discard their copy.
             drop(fs::rename(&data, &template));

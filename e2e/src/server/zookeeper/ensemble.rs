@@ -4,19 +4,19 @@ use std::{sync::mpsc, thread::sleep, time::Duration};
 
 use tokio::{runtime, time::Instant};
 
-use super::{PATIENCE, ZookeeperServer};
+use super::{SERVER_TIMEOUT, ZookeeperServer};
 use crate::server::{
     free_port,
-    proxy::{Fault, Proxy},
+    proxy::{ProxyFault, TcpProxy},
 };
 
-const MEMBERS: usize = 3;
+const MEMBER_COUNT: usize = 3;
 
 /// Three servers, one of which is the leader. The first one reaches the others through proxies, so
 /// that a test can isolate it.
 pub struct ZookeeperEnsemble {
     members: Vec<ZookeeperServer>,
-    links: Vec<Proxy>,
+    proxies: Vec<TcpProxy>,
     /// Runs the proxies.
     runtime: Option<runtime::Runtime>,
 }
@@ -27,7 +27,7 @@ impl ZookeeperEnsemble {
     ///
     /// # Panics
     /// If a server fails to start.
-    pub fn start(tick: Duration, patience: u32) -> Self {
+    pub fn start(tick: Duration, sync_limit: u32) -> Self {
         let runtime = runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
@@ -35,32 +35,34 @@ impl ZookeeperEnsemble {
             .expect("a runtime can be created");
 
         // Each member has a quorum port, which followers connect to, and an election port.
-        let ports: Vec<_> = (0..MEMBERS).map(|_| (free_port(), free_port())).collect();
-        let mut links = Vec::new();
+        let ports: Vec<_> = (0..MEMBER_COUNT)
+            .map(|_| (free_port(), free_port()))
+            .collect();
+        let mut proxies = Vec::new();
         for (port, _) in &ports[1..] {
             let (sender, started) = mpsc::channel();
             let port = *port;
             // The caller may be inside another runtime, where `block_on` would panic.
-            runtime.spawn(async move { sender.send(Proxy::start(port).await) });
-            links.push(started.recv().expect("the proxy starts"));
+            runtime.spawn(async move { sender.send(TcpProxy::start(port).await) });
+            proxies.push(started.recv().expect("the proxy starts"));
         }
 
         let mut members = Vec::new();
-        for member in 0..MEMBERS {
+        for member in 0..MEMBER_COUNT {
             let mut lines = vec![
-                format!("initLimit={patience}"),
-                format!("syncLimit={patience}"),
+                format!("initLimit={sync_limit}"),
+                format!("syncLimit={sync_limit}"),
             ];
             for (peer, (port, election)) in ports.iter().enumerate() {
                 let port = match peer.checked_sub(1) {
-                    Some(link) if member == 0 => links[link].port(),
+                    Some(index) if member == 0 => proxies[index].port(),
                     _ => *port,
                 };
                 lines.push(format!("server.{}=127.0.0.1:{port}:{election}", peer + 1));
             }
 
             let server = ZookeeperServer::new(tick, &lines);
-            let data = server.folder.path().join("data");
+            let data = server.dir.path().join("data");
             std::fs::create_dir(&data).expect("the directory can be created");
             std::fs::write(data.join("myid"), (member + 1).to_string())
                 .expect("the directory is writable");
@@ -74,10 +76,10 @@ impl ZookeeperEnsemble {
 
         let ensemble = Self {
             members,
-            links,
+            proxies,
             runtime: Some(runtime),
         };
-        ensemble.wait();
+        ensemble.wait_until_serving();
         ensemble
     }
 
@@ -98,23 +100,23 @@ impl ZookeeperEnsemble {
     pub fn leader(&self) -> usize {
         let start = Instant::now();
         loop {
-            let leads = |member: &ZookeeperServer| member.mode().as_deref() == Some("leader");
-            if let Some(leader) = self.members.iter().position(leads) {
+            let is_leader = |member: &ZookeeperServer| member.mode().as_deref() == Some("leader");
+            if let Some(leader) = self.members.iter().position(is_leader) {
                 return leader;
             }
 
-            assert!(start.elapsed() < PATIENCE, "there is no leader");
+            assert!(start.elapsed() < SERVER_TIMEOUT, "there is no leader");
             sleep(Duration::from_millis(30));
         }
     }
 
     /// Isolates the first member from the others, or reconnects it.
     pub fn isolate_first(&self, is_isolated: bool) {
-        for link in &self.links {
-            link.set(if is_isolated {
-                Fault::HoldAll
+        for proxy in &self.proxies {
+            proxy.set_fault(if is_isolated {
+                ProxyFault::DelayAll
             } else {
-                Fault::None
+                ProxyFault::None
             });
         }
     }
@@ -138,19 +140,23 @@ impl ZookeeperEnsemble {
         for member in self.members.iter().rev() {
             member.launch();
         }
-        self.wait();
+        self.wait_until_serving();
     }
 
-    fn wait(&self) {
+    fn wait_until_serving(&self) {
         for member in &self.members {
-            assert!(member.wait(), "a member failed to start: {}", member.log());
+            assert!(
+                member.wait_until_serving(),
+                "a member failed to start: {}",
+                member.log()
+            );
         }
     }
 }
 
 impl Drop for ZookeeperEnsemble {
     fn drop(&mut self) {
-        self.links.clear();
+        self.proxies.clear();
         // The ensemble may be dropped inside another runtime, where blocking on the shutdown would
         // panic.
         if let Some(runtime) = self.runtime.take() {

@@ -14,7 +14,7 @@ use std::{
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use pawl_e2e::{
     cluster::images::TOOLS,
-    server::certs::{Authority, Identity},
+    server::certs::{CertificateAuthority, TlsIdentity},
 };
 use rustls::{
     ServerConfig, ServerConnection, StreamOwned,
@@ -24,10 +24,10 @@ use serde_json::{Value, json};
 
 /// The name of Istio's webhook configuration. With this name, the API server calls the webhooks in
 /// the same order as in a real cluster.
-pub(super) const NAME: &str = "istio-sidecar-injector";
+pub(super) const CONFIGURATION_NAME: &str = "istio-sidecar-injector";
 
 /// The label that selects pods for the mesh. Its value says whether the proxy is a native sidecar.
-pub(super) const LABEL: &str = "mesh.example.org/native";
+pub(super) const MESH_LABEL: &str = "mesh.example.org/native";
 
 /// The port on which the proxy receives the pod's outbound connections.
 pub(super) const PROXY_PORT: u16 = 15_001;
@@ -36,31 +36,31 @@ pub(super) const PROXY_PORT: u16 = 15_001;
 pub(super) const PROXY_USER: u32 = 1337;
 
 /// The webhook server. Dropping this value stops its thread.
-pub(super) struct Injector {
-    authority: Authority,
+pub(super) struct MeshInjector {
+    authority: CertificateAuthority,
     address: SocketAddr,
-    is_over: Arc<AtomicBool>,
+    is_stopping: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Injector {
+impl MeshInjector {
     /// Starts the server on `ip`, which must be an address of this machine that the API server can
     /// reach.
     pub(super) fn start(ip: IpAddr) -> Self {
-        let authority = Authority::new("mesh");
+        let authority = CertificateAuthority::new("mesh");
         let tls = server_config(&authority.issue(&[&ip.to_string()], false));
         let listener = TcpListener::bind((ip, 0)).unwrap();
         let address = listener.local_addr().unwrap();
 
-        let is_over = Arc::new(AtomicBool::new(false));
-        let ending = Arc::clone(&is_over);
+        let is_stopping = Arc::new(AtomicBool::new(false));
+        let should_stop = Arc::clone(&is_stopping);
         let thread = std::thread::spawn(move || {
             for stream in listener.incoming() {
-                if ending.load(Ordering::Relaxed) {
+                if should_stop.load(Ordering::Relaxed) {
                     return;
                 }
-                let answered = stream.and_then(|stream| answer(stream, Arc::clone(&tls)));
-                if let Err(error) = answered {
+                let result = stream.and_then(|stream| serve_review(stream, Arc::clone(&tls)));
+                if let Err(error) = result {
                     println!("the mesh's webhook: {error}");
                 }
             }
@@ -69,7 +69,7 @@ impl Injector {
         Self {
             authority,
             address,
-            is_over,
+            is_stopping,
             thread: Some(thread),
         }
     }
@@ -78,7 +78,7 @@ impl Injector {
     pub(super) fn configuration(&self) -> String {
         json!({
             "apiVersion": "admissionregistration.k8s.io/v1", "kind": "MutatingWebhookConfiguration",
-            "metadata": {"name": NAME},
+            "metadata": {"name": CONFIGURATION_NAME},
             "webhooks": [{
                 "name": "injector.example.org", "admissionReviewVersions": ["v1"], "sideEffects": "None",
                 "failurePolicy": "Fail", "reinvocationPolicy": "Never",
@@ -86,7 +86,7 @@ impl Injector {
                     "url": format!("https://{}/", self.address),
                     "caBundle": BASE64_STANDARD.encode(self.authority.certificate()),
                 },
-                "objectSelector": {"matchExpressions": [{"key": LABEL, "operator": "Exists"}]},
+                "objectSelector": {"matchExpressions": [{"key": MESH_LABEL, "operator": "Exists"}]},
                 "rules": [{"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["pods"]}],
             }],
         })
@@ -94,9 +94,9 @@ impl Injector {
     }
 }
 
-impl Drop for Injector {
+impl Drop for MeshInjector {
     fn drop(&mut self) {
-        self.is_over.store(true, Ordering::Relaxed);
+        self.is_stopping.store(true, Ordering::Relaxed);
         // Wake the thread, which is blocked in `accept`. The connection fails if it has already
         // exited.
         let _ = TcpStream::connect(self.address);
@@ -106,7 +106,7 @@ impl Drop for Injector {
     }
 }
 
-fn server_config(identity: &Identity) -> Arc<ServerConfig> {
+fn server_config(identity: &TlsIdentity) -> Arc<ServerConfig> {
     let certificate = CertificateDer::from_pem_slice(identity.certificate.as_bytes()).unwrap();
     let key = PrivateKeyDer::from_pem_slice(identity.key.as_bytes()).unwrap();
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -120,7 +120,7 @@ fn server_config(identity: &Identity) -> Arc<ServerConfig> {
 }
 
 /// Reads one `AdmissionReview` request from a connection, and responds with a patch.
-fn answer(stream: TcpStream, tls: Arc<ServerConfig>) -> io::Result<()> {
+fn serve_review(stream: TcpStream, tls: Arc<ServerConfig>) -> io::Result<()> {
     stream.set_read_timeout(Some(Duration::from_secs(10)))?;
     let connection = ServerConnection::new(tls).map_err(io::Error::other)?;
     let mut reader = BufReader::new(StreamOwned::new(connection, stream));
@@ -142,8 +142,8 @@ fn answer(stream: TcpStream, tls: Arc<ServerConfig>) -> io::Result<()> {
     reader.read_exact(&mut body)?;
 
     let review: Value = serde_json::from_slice(&body)?;
-    let patch = patch(&review["request"]["object"]).to_string();
-    let answer = json!({
+    let patch = mesh_patch(&review["request"]["object"]).to_string();
+    let response = json!({
         "apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview",
         "response": {
             "uid": review["request"]["uid"], "allowed": true,
@@ -153,17 +153,17 @@ fn answer(stream: TcpStream, tls: Arc<ServerConfig>) -> io::Result<()> {
     .to_string();
     let head = format!(
         "HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nConnection: close\r\nContent-Length: {}\r\n\r\n",
-        answer.len()
+        response.len()
     );
 
     let stream = reader.get_mut();
-    stream.write_all((head + &answer).as_bytes())?;
+    stream.write_all((head + &response).as_bytes())?;
     stream.conn.send_close_notify();
     stream.flush()
 }
 
 /// Returns the JSON patch that adds the validation container and the proxy to a pod.
-fn patch(pod: &Value) -> Value {
+fn mesh_patch(pod: &Value) -> Value {
     let container = |name: &str, user: u32, script: &str| {
         json!({
             "name": name, "image": TOOLS, "imagePullPolicy": "IfNotPresent", "command": ["/bin/bash", "-c", script],
@@ -173,7 +173,7 @@ fn patch(pod: &Value) -> Value {
             },
         })
     };
-    let first = |container: &Value| json!({"op": "add", "path": "/spec/initContainers/0", "value": container});
+    let prepend = |container: &Value| json!({"op": "add", "path": "/spec/initContainers/0", "value": container});
 
     // The validation container holds up the pod until the iptables rules are installed, which it
     // detects by no longer reaching the API server.
@@ -182,13 +182,13 @@ fn patch(pod: &Value) -> Value {
     let forward = format!("exec socat TCP-LISTEN:{PROXY_PORT},fork,reuseaddr TCP:redis:6379");
     let mut proxy = container("istio-proxy", PROXY_USER, &forward);
 
-    if pod["metadata"]["labels"][LABEL] == "true" {
+    if pod["metadata"]["labels"][MESH_LABEL] == "true" {
         proxy["restartPolicy"] = "Always".into();
-        let listens = format!("exec 3<>/dev/tcp/127.0.0.1/{PROXY_PORT}");
+        let probe = format!("exec 3<>/dev/tcp/127.0.0.1/{PROXY_PORT}");
         proxy["startupProbe"] =
-            json!({"exec": {"command": ["/bin/bash", "-c", listens]}, "periodSeconds": 1});
-        json!([first(&proxy), first(&check)])
+            json!({"exec": {"command": ["/bin/bash", "-c", probe]}, "periodSeconds": 1});
+        json!([prepend(&proxy), prepend(&check)])
     } else {
-        json!([first(&check), {"op": "add", "path": "/spec/containers/-", "value": proxy}])
+        json!([prepend(&check), {"op": "add", "path": "/spec/containers/-", "value": proxy}])
     }
 }

@@ -10,8 +10,8 @@ use pawl_e2e::{
     harness::{AcquireRequestExt as _, BackendHandle, acquire_request, wait_for},
     server::{
         bucket::{self, BucketServer},
-        certs::Authority,
-        distance::{Distance, round_trips},
+        certs::CertificateAuthority,
+        latency::{LatencyProxy, count_round_trips},
     },
 };
 use pawl_kit::secrets::{Fingerprint, Secret};
@@ -19,7 +19,7 @@ use pawl_lock::{
     Namespace, PolicyName,
     backend::{ErrorCategory, RenewResponse},
     profile::BackendProfile,
-    record::{FloorRecord, MAX_BYTES, RecordCodec as _},
+    record::{FloorRecord, MAX_RECORD_BYTES, RecordCodec as _},
 };
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -32,7 +32,7 @@ const KEY: &str = "key/a";
 fn config(port: u16) -> BucketConfig {
     let namespace = Namespace::try_new("team").unwrap();
     let policy = PolicyName::try_new("jobs").unwrap();
-    bucket::config(port, &Scope::of(&namespace, &policy))
+    bucket::config(port, &Scope::for_policy(&namespace, &policy))
 }
 
 fn spawn_backend(config: BucketConfig) -> BackendHandle {
@@ -56,7 +56,7 @@ async fn assert_refused(config: BucketConfig, category: ErrorCategory, expected:
 #[tokio::test]
 async fn a_cycle_takes_two_round_trips_and_three_for_a_new_key() {
     let server = BucketServer::minio(None);
-    let distance = Distance::to(server.port()).await;
+    let distance = LatencyProxy::start(server.port()).await;
     let a = spawn_backend(config(distance.port()));
     let cycle = async |number: u32| {
         let hold = acquire_request(&format!("key/{number}"));
@@ -64,20 +64,23 @@ async fn a_cycle_takes_two_round_trips_and_three_for_a_new_key() {
         a.expect_released(&hold, granted.token).await;
     };
 
-    assert_eq!(round_trips(cycle).await, 3);
-    assert_eq!(round_trips(cycle).await, BackendProfile::BUCKET.round_trips);
+    assert_eq!(count_round_trips(cycle).await, 3);
+    assert_eq!(
+        count_round_trips(cycle).await,
+        BackendProfile::BUCKET.round_trips
+    );
 }
 
 #[tokio::test]
 async fn config_errors_are_explained_and_a_new_secret_is_used_immediately() {
-    let authority = Authority::new("Test");
+    let authority = CertificateAuthority::new("Test");
     let server = BucketServer::minio(Some(&authority.issue(&["127.0.0.1"], false)));
     let endpoint = Some(format!("https://127.0.0.1:{}", server.port()));
     let mut valid = BucketConfig {
         endpoint,
         ..config(0)
     };
-    let tls = authority.client(None);
+    let tls = authority.client_config(None);
     valid.tls = Arc::new(move || Ok(Arc::clone(&tls)));
 
     let url = "s3://missing".to_owned();
@@ -121,7 +124,7 @@ async fn config_errors_are_explained_and_a_new_secret_is_used_immediately() {
             password: Secret::new(file_for_login.lock().to_owned()),
         }))
     });
-    valid.files = Arc::new(move || Some(Fingerprint::of(&*file_for_fingerprint.lock())));
+    valid.files = Arc::new(move || Some(Fingerprint::from_content(&*file_for_fingerprint.lock())));
     assert_refused(
         valid.clone(),
         ErrorCategory::Config,
@@ -131,7 +134,7 @@ async fn config_errors_are_explained_and_a_new_secret_is_used_immediately() {
 
     let a = spawn_backend(valid);
     a.expect_error(&acquire_request(KEY)).await;
-    *secret_file.lock() = bucket::IDENTITY[1].1;
+    *secret_file.lock() = bucket::CREDENTIALS_ENV[1].1;
     a.backend.check().await.unwrap();
     a.expect_granted(&acquire_request(KEY)).await;
 }
@@ -195,7 +198,7 @@ async fn a_deleted_or_invalid_object_is_noticed() {
     let granted = a.expect_granted(&hold).await;
     a.renew(&hold, granted.token).await;
 
-    let object = server.objects("key-a-").remove(0);
+    let object = server.list_objects("key-a-").remove(0);
     let path = format!("/{}", object.replace(',', "%2C"));
     server.request("DELETE", &path, "").unwrap();
     wait_for("the holder to notice the deletion")
@@ -206,7 +209,7 @@ async fn a_deleted_or_invalid_object_is_noticed() {
 
     for (value, expected) in [
         (r#"{"format":1,"#.to_owned(), "not a record of Pawl"),
-        (" ".repeat(MAX_BYTES + 1), "bytes, more than"),
+        (" ".repeat(MAX_RECORD_BYTES + 1), "bytes, more than"),
     ] {
         server.request("PUT", &path, &value).unwrap();
         let error = a.expect_error(&acquire_request(KEY)).await.to_string();
@@ -236,7 +239,7 @@ async fn unused_objects_are_deleted_only_if_the_server_supports_conditional_dele
                 .collect::<Vec<_>>(),
             expected
         );
-        assert!(server.objects("probe.").is_empty());
+        assert!(server.list_objects("probe.").is_empty());
 
         let free = acquire_request("free");
         let granted = a.expect_granted(&free).await;
@@ -247,9 +250,9 @@ async fn unused_objects_are_deleted_only_if_the_server_supports_conditional_dele
 
     wait_for("the unused object to be deleted")
         .every(Duration::from_millis(300))
-        .until(async || seaweed.objects("free-").is_empty())
+        .until(async || seaweed.list_objects("free-").is_empty())
         .await;
-    assert_eq!(minio.objects("free-").len(), 1);
+    assert_eq!(minio.list_objects("free-").len(), 1);
 
     let floor = seaweed
         .request("GET", "/pawl/team%2Cjobs/floor", "")

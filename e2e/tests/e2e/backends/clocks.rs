@@ -35,7 +35,7 @@ const MINUTE: Duration = Duration::from_mins(1);
 /// Returns a clock that runs at the correct rate, but whose wall time is `days` ahead.
 fn skewed_clock(days: i64) -> Clock {
     let system = Clock::system();
-    let boot_ms = system.boot().unix_millis() + days * 24 * 3_600 * 1_000;
+    let boot_ms = system.boot_time().unix_millis() + days * 24 * 3_600 * 1_000;
     let offset = Duration::from_millis(boot_ms.try_into().unwrap());
     Clock::simulated(move || system.now().saturating_add(offset))
 }

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use pawl_backends::redlock::{Redlock, RedlockConfig};
+use pawl_backends::redlock::{RedlockBackend, RedlockConfig};
 use pawl_e2e::{
     harness::{
         AcquireRequestExt as _, BackendHandle, LONG_TTL, TIMEOUT, assert_extended, key, wait_for,
@@ -92,7 +92,9 @@ async fn a_late_grant_is_released() {
         node_timeout: Some(TIMEOUT),
         ..RedlockConfig::new(nodes.urls())
     };
-    let a = BackendHandle::new(Arc::new(Redlock::new(config, scope(), 1, clock).unwrap()));
+    let a = BackendHandle::new(Arc::new(
+        RedlockBackend::new(config, scope(), 1, clock).unwrap(),
+    ));
     drop(a.backend.check().await);
 
     let hold = attempt(LONG_TTL);
@@ -207,7 +209,7 @@ async fn a_node_that_restarted_empty_does_not_count_at_first() {
     let deadline = requested_at + Deadline::validity(hold.ttl);
 
     nodes[2].kill();
-    nodes[2].start_again();
+    nodes[2].restart();
     assert!(!has_hold(&nodes[2]), "the node should have lost its data");
     let mut refused = 0;
     let second = wait_for("the restarted node to count again")
@@ -270,7 +272,7 @@ async fn a_cold_cycle_takes_two_commands_per_node() {
     // The first call of each script fails and is retried with the script's text. On a slow node
     // that may happen after the cycle. The third script is that of the check.
     wait_for("every node to have the three scripts")
-        .until(async || nodes.iter().all(|node| node.calls("eval") >= 3))
+        .until(async || nodes.iter().all(|node| node.call_count("eval") >= 3))
         .await;
 
     for node in nodes.iter() {
@@ -285,9 +287,12 @@ async fn a_cold_cycle_takes_two_commands_per_node() {
     for node in nodes.iter() {
         let expected = 50 * BackendProfile::REDLOCK.round_trips as u64;
         wait_for("all calls to arrive")
-            .until(async || node.calls("evalsha") >= expected)
+            .until(async || node.call_count("evalsha") >= expected)
             .await;
-        assert_eq!((node.calls("evalsha"), node.calls("eval")), (expected, 0));
-        assert_eq!(node.calls("publish"), 0);
+        assert_eq!(
+            (node.call_count("evalsha"), node.call_count("eval")),
+            (expected, 0)
+        );
+        assert_eq!(node.call_count("publish"), 0);
     }
 }

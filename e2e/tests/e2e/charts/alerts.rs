@@ -7,35 +7,35 @@ use std::{
     process::Command,
 };
 
-use pawl_e2e::chart::{folder, read, root};
+use pawl_e2e::chart::{chart_dir, read_file, repo_root};
 use serde_json::Value;
 
 fn rules_file() -> PathBuf {
-    folder("pawl").join("files/alerts.yaml")
+    chart_dir("pawl").join("files/alerts.yaml")
 }
 
 fn tests_file() -> PathBuf {
-    folder("pawl").join("testdata/alerts.test.yaml")
+    chart_dir("pawl").join("testdata/alerts.test.yaml")
 }
 
 /// Runs promtool and asserts that it succeeds.
-fn promtool(arguments: &[&str]) {
+fn run_promtool(arguments: &[&str]) {
     let output = Command::new("promtool")
         .args(arguments)
         .output()
         .expect("promtool is not installed: apt-get install prometheus");
 
-    let said = [output.stdout, output.stderr].concat();
+    let text = [output.stdout, output.stderr].concat();
     assert!(
         output.status.success(),
         "promtool {arguments:?}: {}",
-        String::from_utf8_lossy(&said)
+        String::from_utf8_lossy(&text)
     );
 }
 
 /// Returns the alert rules of all groups.
 fn rules() -> Vec<Value> {
-    let file: Value = serde_yaml::from_str(&read(&rules_file())).expect("valid YAML");
+    let file: Value = serde_yaml::from_str(&read_file(&rules_file())).expect("valid YAML");
     let groups = file["groups"].as_array().expect("the file has groups");
     groups
         .iter()
@@ -45,18 +45,18 @@ fn rules() -> Vec<Value> {
 }
 
 #[test]
-fn each_rule_fires_in_its_fault_and_is_silent_otherwise() {
-    promtool(&["check", "rules", &rules_file().display().to_string()]);
-    promtool(&["test", "rules", &tests_file().display().to_string()]);
+fn promtool_accepts_the_rules_and_their_tests_pass() {
+    run_promtool(&["check", "rules", &rules_file().display().to_string()]);
+    run_promtool(&["test", "rules", &tests_file().display().to_string()]);
 }
 
 /// Every rule has a test in which it fires and one in which it does not.
 #[test]
-fn each_rule_has_a_fault_and_a_silence() {
-    let file: Value = serde_yaml::from_str(&read(&tests_file())).expect("valid YAML");
+fn each_rule_is_tested_both_firing_and_silent() {
+    let file: Value = serde_yaml::from_str(&read_file(&tests_file())).expect("valid YAML");
     let tests = file["tests"].as_array().expect("the file has tests");
 
-    let mut seen: BTreeMap<&str, BTreeSet<bool>> = BTreeMap::new();
+    let mut tested_outcomes: BTreeMap<&str, BTreeSet<bool>> = BTreeMap::new();
     for test in tests {
         for case in test["alert_rule_test"]
             .as_array()
@@ -66,14 +66,14 @@ fn each_rule_has_a_fault_and_a_silence() {
             let fires = case["exp_alerts"]
                 .as_array()
                 .is_some_and(|alerts| !alerts.is_empty());
-            seen.entry(name).or_default().insert(fires);
+            tested_outcomes.entry(name).or_default().insert(fires);
         }
     }
 
     for rule in rules() {
         let name = rule["alert"].as_str().expect("a rule has a name");
         assert_eq!(
-            seen.get(name),
+            tested_outcomes.get(name),
             Some(&BTreeSet::from([false, true])),
             "{name} must be tested both firing and silent"
         );
@@ -83,9 +83,9 @@ fn each_rule_has_a_fault_and_a_silence() {
 /// Every rule has a section in the troubleshooting guide, links to that section, and uses only
 /// documented metrics.
 #[test]
-fn each_rule_is_explained_and_asks_for_metrics_that_are_documented() {
-    let explained = read(&root().join("docs/troubleshooting.md"));
-    let metrics = read(&root().join("docs/metrics.md"));
+fn each_rule_has_a_runbook_and_uses_documented_metrics() {
+    let guide = read_file(&repo_root().join("docs/troubleshooting.md"));
+    let metrics = read_file(&repo_root().join("docs/metrics.md"));
 
     let mut names = Vec::new();
     for rule in rules() {
@@ -94,7 +94,7 @@ fn each_rule_is_explained_and_asks_for_metrics_that_are_documented() {
             .expect("a rule has a name")
             .to_owned();
         assert!(
-            explained.contains(&format!("\n### {name}\n")),
+            guide.contains(&format!("\n### {name}\n")),
             "{name} is not in docs/troubleshooting.md"
         );
 
@@ -122,7 +122,7 @@ fn each_rule_is_explained_and_asks_for_metrics_that_are_documented() {
         names.push(name);
     }
 
-    let sections = explained.matches("\n### Pawl").count();
+    let sections = guide.matches("\n### Pawl").count();
     assert_eq!(
         sections,
         names.len(),

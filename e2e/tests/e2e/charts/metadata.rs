@@ -5,24 +5,25 @@ use std::process::Command;
 
 use expect_test::expect_file;
 use pawl_e2e::chart::{
-    ALL, folder,
-    helm::{Helm, documents},
-    read, root,
+    ALL_CHARTS, chart_dir,
+    helm::{Helm, parse_documents},
+    read_file, repo_root,
 };
 use serde_json::Value;
 
 /// The URL prefix under which GitHub serves the repository's files.
-const RAW: &str = "https://raw.githubusercontent.com/pawl-dev/pawl/main/";
+const RAW_URL_PREFIX: &str = "https://raw.githubusercontent.com/pawl-dev/pawl/main/";
 
 /// Parses the `Chart.yaml` of a chart.
-fn about(chart: &str) -> Value {
-    serde_yaml::from_str(&read(&folder(chart).join("Chart.yaml"))).expect("Chart.yaml is YAML")
+fn chart_metadata(chart: &str) -> Value {
+    serde_yaml::from_str(&read_file(&chart_dir(chart).join("Chart.yaml")))
+        .expect("Chart.yaml is YAML")
 }
 
 /// Parses the YAML list in the annotation `artifacthub.io/<name>`. Returns an empty list if the
 /// annotation is missing.
-fn list(about: &Value, name: &str) -> Vec<Value> {
-    let text = &about["annotations"][format!("artifacthub.io/{name}")];
+fn annotation_list(metadata: &Value, name: &str) -> Vec<Value> {
+    let text = &metadata["annotations"][format!("artifacthub.io/{name}")];
     text.as_str().map_or_else(Vec::new, |text| {
         serde_yaml::from_str(text).unwrap_or_else(|error| panic!("{name}: {error}"))
     })
@@ -31,9 +32,9 @@ fn list(about: &Value, name: &str) -> Vec<Value> {
 #[test]
 fn artifact_hub_shows_the_images_that_the_chart_uses() {
     let helm = Helm::new();
-    for chart in ALL {
+    for chart in ALL_CHARTS {
         let output = helm.template(chart, &[]).expect("the chart renders");
-        let listed: Vec<Value> = list(&about(chart), "images");
+        let listed: Vec<Value> = annotation_list(&chart_metadata(chart), "images");
         let listed: Vec<&str> = listed.iter().filter_map(|i| i["image"].as_str()).collect();
 
         for image in &listed {
@@ -41,8 +42,8 @@ fn artifact_hub_shows_the_images_that_the_chart_uses() {
         }
 
         let used = output.match_indices("ghcr.io/pawl-dev/");
-        for (place, _) in used {
-            let image = output[place..].split(['"', '\n', ' ']).next();
+        for (offset, _) in used {
+            let image = output[offset..].split(['"', '\n', ' ']).next();
             let image = image.unwrap_or_default();
             assert!(listed.contains(&image), "{chart}: {image} is not listed");
         }
@@ -51,20 +52,26 @@ fn artifact_hub_shows_the_images_that_the_chart_uses() {
 
 #[test]
 fn artifact_hub_shows_the_definition_and_examples_of_the_documentation() {
-    let about = about("pawl");
-    let definition: Value =
-        serde_yaml::from_str(&read(&root().join("crds/lockpolicies.pawl.dev.yaml"))).unwrap();
+    let metadata = chart_metadata("pawl");
+    let definition: Value = serde_yaml::from_str(&read_file(
+        &repo_root().join("crds/lockpolicies.pawl.dev.yaml"),
+    ))
+    .unwrap();
 
-    let listed = &list(&about, "crds")[0];
+    let listed = &annotation_list(&metadata, "crds")[0];
     assert_eq!(listed["name"], definition["metadata"]["name"]);
     assert_eq!(listed["kind"], definition["spec"]["names"]["kind"]);
     assert_eq!(listed["version"], definition["spec"]["versions"][0]["name"]);
 
-    let examples = list(&about, "crdsExamples");
+    let examples = annotation_list(&metadata, "crdsExamples");
     assert!(examples.len() >= 3, "only {} examples", examples.len());
-    let documented: Vec<Value> = std::fs::read_dir(root().join("docs/examples"))
+    let documented: Vec<Value> = std::fs::read_dir(repo_root().join("docs/examples"))
         .expect("docs/examples exists")
-        .flat_map(|entry| documents(&read(&entry.expect("the directory is readable").path())))
+        .flat_map(|entry| {
+            parse_documents(&read_file(
+                &entry.expect("the directory is readable").path(),
+            ))
+        })
         .collect();
 
     for example in examples {
@@ -78,10 +85,10 @@ fn artifact_hub_shows_the_definition_and_examples_of_the_documentation() {
 
 #[test]
 fn artifact_hub_shows_changes_links_and_an_icon() {
-    for chart in ALL {
-        let about = about(chart);
+    for chart in ALL_CHARTS {
+        let metadata = chart_metadata(chart);
 
-        for change in list(&about, "changes") {
+        for change in annotation_list(&metadata, "changes") {
             let kind = change["kind"].as_str().unwrap_or_default();
             let kinds = [
                 "added",
@@ -94,18 +101,23 @@ fn artifact_hub_shows_changes_links_and_an_icon() {
             assert!(kinds.contains(&kind), "{chart}: {change}");
         }
 
-        assert!(!list(&about, "changes").is_empty(), "{chart}");
-        assert!(!list(&about, "links").is_empty(), "{chart}");
+        assert!(!annotation_list(&metadata, "changes").is_empty(), "{chart}");
+        assert!(!annotation_list(&metadata, "links").is_empty(), "{chart}");
 
-        let icon = about["icon"].as_str().and_then(|url| url.strip_prefix(RAW));
+        let icon = metadata["icon"]
+            .as_str()
+            .and_then(|url| url.strip_prefix(RAW_URL_PREFIX));
         let icon = icon.unwrap_or_else(|| panic!("{chart}: the icon is not in the repository"));
-        assert!(root().join(icon).exists(), "{chart}: {icon} does not exist");
+        assert!(
+            repo_root().join(icon).exists(),
+            "{chart}: {icon} does not exist"
+        );
     }
 }
 
 #[test]
 fn golden_plain_manifests() {
-    let output = Command::new(root().join("scripts/manifests"))
+    let output = Command::new(repo_root().join("scripts/manifests"))
         .output()
         .expect("the script runs");
     assert!(
@@ -114,12 +126,12 @@ fn golden_plain_manifests() {
         String::from_utf8_lossy(&output.stderr)
     );
 
-    let made = String::from_utf8(output.stdout).expect("YAML is UTF-8");
-    expect_file![root().join("manifests/pawl.yaml")].assert_eq(&made);
+    let manifests = String::from_utf8(output.stdout).expect("YAML is UTF-8");
+    expect_file![repo_root().join("manifests/pawl.yaml")].assert_eq(&manifests);
 
     // The manifests consist of the namespace and the chart's objects. Hooks are left out, because
     // they need Helm.
-    let objects = documents(&made);
+    let objects = parse_documents(&manifests);
     assert_eq!(objects[0]["kind"], "Namespace");
     assert_eq!(
         objects[1..],

@@ -6,21 +6,22 @@
 use std::path::PathBuf;
 
 use expect_test::expect_file;
-use pawl_e2e::chart::{ALL, folder, helm::Helm, read};
+use pawl_e2e::chart::{ALL_CHARTS, chart_dir, helm::Helm, read_file};
 use serde_json::Value;
 
 /// Returns each values file of a chart, with the helm arguments that render it.
-fn sets(chart: &str) -> Vec<(PathBuf, Vec<String>)> {
-    let mut sets: Vec<_> = std::fs::read_dir(folder(chart).join("testdata"))
+fn value_sets(chart: &str) -> Vec<(PathBuf, Vec<String>)> {
+    let mut sets: Vec<_> = std::fs::read_dir(chart_dir(chart).join("testdata"))
         .expect("the testdata directory exists")
         .map(|entry| entry.expect("the directory is readable").path())
         .filter(|path| path.to_string_lossy().ends_with(".values.yaml"))
         .map(|path| {
-            let text = read(&path);
-            let more = text.lines().find_map(|line| line.strip_prefix("# helm: "));
+            let text = read_file(&path);
+            let extra_arguments = text.lines().find_map(|line| line.strip_prefix("# helm: "));
             let mut arguments = vec!["--values".to_owned(), path.display().to_string()];
             arguments.extend(
-                more.unwrap_or_default()
+                extra_arguments
+                    .unwrap_or_default()
                     .split_whitespace()
                     .map(str::to_owned),
             );
@@ -33,17 +34,17 @@ fn sets(chart: &str) -> Vec<(PathBuf, Vec<String>)> {
     sets
 }
 
-fn words(arguments: &[String]) -> Vec<&str> {
+fn as_strs(arguments: &[String]) -> Vec<&str> {
     arguments.iter().map(String::as_str).collect()
 }
 
 #[test]
-fn golden_what_helm_renders() {
+fn golden_rendered_charts() {
     let helm = Helm::new();
-    for chart in ALL {
-        for (path, arguments) in sets(chart) {
+    for chart in ALL_CHARTS {
+        for (path, arguments) in value_sets(chart) {
             let rendered = helm
-                .template(chart, &words(&arguments))
+                .template(chart, &as_strs(&arguments))
                 .unwrap_or_else(|error| panic!("{}: {error}", path.display()));
 
             let name = path
@@ -57,14 +58,14 @@ fn golden_what_helm_renders() {
 /// GitOps tools render a chart over and over. They would reapply any object that changes although
 /// the values did not.
 #[test]
-fn the_same_values_always_render_the_same() {
+fn rendering_is_deterministic() {
     let helm = Helm::new();
-    for chart in ALL {
-        for (path, arguments) in sets(chart) {
-            let first = helm.template(chart, &words(&arguments));
+    for chart in ALL_CHARTS {
+        for (path, arguments) in value_sets(chart) {
+            let first = helm.template(chart, &as_strs(&arguments));
             assert_eq!(
                 first,
-                helm.template(chart, &words(&arguments)),
+                helm.template(chart, &as_strs(&arguments)),
                 "{}",
                 path.display()
             );
@@ -72,12 +73,12 @@ fn the_same_values_always_render_the_same() {
 
         // Templates must not use randomness, the time or the state of the release. They must not
         // query the cluster either, because some renderers have no access to one.
-        for entry in std::fs::read_dir(folder(chart).join("templates"))
+        for entry in std::fs::read_dir(chart_dir(chart).join("templates"))
             .expect("the templates directory exists")
         {
             let path = entry.expect("the directory is readable").path();
             let text = if path.is_file() {
-                read(&path)
+                read_file(&path)
             } else {
                 String::new()
             };
@@ -104,10 +105,10 @@ fn the_same_values_always_render_the_same() {
 #[test]
 fn helm_lint_passes() {
     let helm = Helm::new();
-    for chart in ALL {
-        let path = folder(chart).display().to_string();
-        for (_, arguments) in sets(chart) {
-            let values = [
+    for chart in ALL_CHARTS {
+        let path = chart_dir(chart).display().to_string();
+        for (_, arguments) in value_sets(chart) {
+            let lint_arguments = [
                 "lint",
                 "--strict",
                 "--kube-version",
@@ -117,12 +118,12 @@ fn helm_lint_passes() {
                 &path,
             ];
 
-            let said = helm.run(values);
+            let result = helm.run(lint_arguments);
             assert!(
-                said.is_ok(),
+                result.is_ok(),
                 "{chart} {}: {}",
                 arguments[1],
-                said.unwrap_err()
+                result.unwrap_err()
             );
         }
     }
@@ -133,9 +134,9 @@ fn helm_lint_passes() {
 fn objects_carry_the_recommended_labels_and_restricted_security_contexts() {
     let helm = Helm::new();
     let mut containers = 0;
-    for chart in ALL {
-        for (path, arguments) in sets(chart) {
-            for object in helm.objects(chart, &words(&arguments)) {
+    for chart in ALL_CHARTS {
+        for (path, arguments) in value_sets(chart) {
+            for object in helm.objects(chart, &as_strs(&arguments)) {
                 let name = format!(
                     "{} {}: {}",
                     path.display(),
@@ -155,7 +156,7 @@ fn objects_carry_the_recommended_labels_and_restricted_security_contexts() {
                 };
                 for container in template["containers"].as_array().into_iter().flatten() {
                     containers += 1;
-                    restricted(&name, template, container);
+                    assert_restricted(&name, template, container);
                 }
             }
         }
@@ -166,12 +167,15 @@ fn objects_carry_the_recommended_labels_and_restricted_security_contexts() {
 
 /// Asserts that a container meets the `restricted` Pod Security Standard, requests memory, and pins
 /// its image by tag or digest.
-fn restricted(name: &str, pod: &Value, container: &Value) {
-    let of_pod = &pod["securityContext"];
+fn assert_restricted(name: &str, pod: &Value, container: &Value) {
+    let pod_context = &pod["securityContext"];
     let context = &container["securityContext"];
 
-    assert_eq!(of_pod["runAsNonRoot"], true, "{name}");
-    assert_eq!(of_pod["seccompProfile"]["type"], "RuntimeDefault", "{name}");
+    assert_eq!(pod_context["runAsNonRoot"], true, "{name}");
+    assert_eq!(
+        pod_context["seccompProfile"]["type"], "RuntimeDefault",
+        "{name}"
+    );
     assert_eq!(context["allowPrivilegeEscalation"], false, "{name}");
     assert_eq!(context["readOnlyRootFilesystem"], true, "{name}");
     assert_eq!(context["capabilities"]["drop"][0], "ALL", "{name}");
@@ -194,7 +198,7 @@ fn restricted(name: &str, pod: &Value, container: &Value) {
 fn the_startup_check_needs_a_namespace_that_the_webhook_reviews() {
     let helm = Helm::new();
     let selector = "webhook.namespaceSelector.matchLabels.locks=yes";
-    let checks = |values: &str| {
+    let check_arguments = |values: &str| {
         let objects = helm.objects("pawl", &["--set", values]);
         let jobs = objects.iter().filter(|object| object["kind"] == "Job");
         let arguments =
@@ -202,8 +206,8 @@ fn the_startup_check_needs_a_namespace_that_the_webhook_reviews() {
         arguments.collect::<Vec<_>>()
     };
 
-    assert_eq!(checks(selector), Vec::<Value>::new());
+    assert_eq!(check_arguments(selector), Vec::<Value>::new());
 
-    let named = format!("{selector},startupCheck.namespace=shop");
-    assert_eq!(checks(&named), ["--namespace=shop"]);
+    let with_namespace = format!("{selector},startupCheck.namespace=shop");
+    assert_eq!(check_arguments(&with_namespace), ["--namespace=shop"]);
 }

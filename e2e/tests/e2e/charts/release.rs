@@ -2,16 +2,16 @@
 
 use std::{collections::BTreeMap, process::Command};
 
-use pawl_e2e::chart::{read, root};
+use pawl_e2e::chart::{read_file, repo_root};
 use serde_json::Value;
 use tempfile::TempDir;
 
 #[test]
 fn a_release_has_charts_manifests_notes_checksums_and_provenance() {
-    let folder = TempDir::with_prefix("pawl-release-").expect("the directory can be created");
-    let output = Command::new(root().join("scripts/release"))
+    let directory = TempDir::with_prefix("pawl-release-").expect("the directory can be created");
+    let output = Command::new(repo_root().join("scripts/release"))
         .arg("documents")
-        .env("FOLDER", folder.path())
+        .env("FOLDER", directory.path())
         .output()
         .expect("python3 is installed");
     assert!(
@@ -20,18 +20,18 @@ fn a_release_has_charts_manifests_notes_checksums_and_provenance() {
         String::from_utf8_lossy(&output.stderr)
     );
 
-    let sums = read(&folder.path().join("SHA256SUMS"));
+    let sums = read_file(&directory.path().join("SHA256SUMS"));
     let sums: BTreeMap<&str, &str> = sums
         .lines()
         .filter_map(|line| line.split_once("  "))
         .map(|(sum, name)| (name, sum))
         .collect();
 
-    let checked = Command::new("sha256sum")
+    let verification = Command::new("sha256sum")
         .args(["--check", "--strict", "--quiet", "SHA256SUMS"])
-        .current_dir(folder.path())
+        .current_dir(directory.path())
         .status();
-    assert!(checked.is_ok_and(|status| status.success()));
+    assert!(verification.is_ok_and(|status| status.success()));
 
     let version = env!("CARGO_PKG_VERSION");
     for name in [
@@ -45,7 +45,7 @@ fn a_release_has_charts_manifests_notes_checksums_and_provenance() {
     }
 
     let provenance: Value =
-        serde_json::from_str(&read(&folder.path().join("provenance.json"))).unwrap();
+        serde_json::from_str(&read_file(&directory.path().join("provenance.json"))).unwrap();
     assert_eq!(
         provenance["predicateType"],
         "https://slsa.dev/provenance/v1"
@@ -64,5 +64,5 @@ fn a_release_has_charts_manifests_notes_checksums_and_provenance() {
         assert_eq!(subject["digest"]["sha256"], sums[name], "{name}");
     }
 
-    assert!(read(&folder.path().join("notes.md")).contains("\n- "));
+    assert!(read_file(&directory.path().join("notes.md")).contains("\n- "));
 }

@@ -5,7 +5,7 @@
 
 use kube::Client;
 use pawl_e2e::{
-    chart::{folder, helm::Helm},
+    chart::{chart_dir, helm::Helm},
     server::kubernetes::KubernetesServer,
 };
 
@@ -24,17 +24,17 @@ pub(super) const NAMESPACE: &str = "pawl-system";
 
 /// An API server with the namespaces `pawl-system`, `bank` and `shop`, on which tests install the
 /// charts.
-pub(super) struct Cluster {
+pub(super) struct ChartHarness {
     pub(super) server: KubernetesServer,
     pub(super) helm: Helm,
 }
 
-impl Cluster {
+impl ChartHarness {
     /// Starts an API server without any chart installed.
-    pub(super) async fn bare() -> Self {
+    pub(super) async fn start() -> Self {
         let server = KubernetesServer::start();
         for namespace in [NAMESPACE, "bank", "shop"] {
-            server.namespace(namespace).await;
+            server.create_namespace(namespace).await;
         }
 
         Self {
@@ -44,18 +44,18 @@ impl Cluster {
     }
 
     /// Starts an API server and installs the chart `pawl` with its default values.
-    pub(super) async fn installed() -> Self {
-        let cluster = Self::bare().await;
-        cluster.helm("install", "pawl", &[]);
-        cluster
+    pub(super) async fn start_with_chart() -> Self {
+        let harness = Self::start().await;
+        harness.helm("install", "pawl", &[]);
+        harness
     }
 
     /// Runs `helm install` or `helm upgrade` for a chart. The release is named after the chart.
     ///
     /// Hooks are disabled, because they would never finish on a server without controllers.
     pub(super) fn helm(&self, verb: &str, chart: &str, arguments: &[&str]) {
-        let path = folder(chart).display().to_string();
-        self.run(
+        let path = chart_dir(chart).display().to_string();
+        self.run_helm(
             verb,
             chart,
             &[&[path.as_str(), "--no-hooks"], arguments].concat(),
@@ -63,14 +63,14 @@ impl Cluster {
     }
 
     pub(super) fn uninstall(&self, chart: &str) {
-        self.run("uninstall", chart, &["--no-hooks"]);
+        self.run_helm("uninstall", chart, &["--no-hooks"]);
     }
 
-    fn run(&self, verb: &str, chart: &str, arguments: &[&str]) {
+    fn run_helm(&self, verb: &str, chart: &str, arguments: &[&str]) {
         let kubeconfig = self.server.kubeconfig(self.server.admin());
         let kubeconfig = kubeconfig.display().to_string();
         let namespace = if chart == "pawl" { NAMESPACE } else { "bank" };
-        let fixed = [
+        let common_arguments = [
             verb,
             chart,
             "--namespace",
@@ -79,14 +79,14 @@ impl Cluster {
             &kubeconfig,
         ];
 
-        if let Err(error) = self.helm.run(fixed.iter().chain(arguments)) {
+        if let Err(error) = self.helm.run(common_arguments.iter().chain(arguments)) {
             panic!("helm {verb} {chart}: {error}");
         }
     }
 
     /// Returns a client that impersonates `user`.
     pub(super) fn client_as(&self, user: &str) -> Client {
-        let mut config = self.server.config_of(self.server.admin());
+        let mut config = self.server.config_for(self.server.admin());
         config.auth_info.impersonate = Some(user.to_owned());
         Client::try_from(config).expect("the configuration is valid")
     }

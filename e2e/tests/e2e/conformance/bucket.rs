@@ -8,7 +8,7 @@ use pawl_e2e::{
     conformance::{ServerCapabilities, TestServer},
     server::{
         bucket::{BucketServer, config},
-        proxy::Proxy,
+        proxy::TcpProxy,
     },
 };
 use pawl_lock::Backend;
@@ -18,7 +18,7 @@ use rustix::process::Signal;
 struct BucketFixture {
     /// The runtime of the proxy.
     runtime: Option<tokio::runtime::Runtime>,
-    proxy: Proxy,
+    proxy: TcpProxy,
     server: Arc<BucketServer>,
 }
 
@@ -31,7 +31,7 @@ impl BucketFixture {
             .enable_all()
             .build()
             .expect("a runtime can be created");
-        let proxy = runtime.block_on(Proxy::start(server.port()));
+        let proxy = runtime.block_on(TcpProxy::start(server.port()));
 
         Self {
             runtime: Some(runtime),
@@ -91,7 +91,7 @@ impl TestServer for BucketFixture {
     }
 
     fn cut_connections(&self) -> BoxFuture<'_, ()> {
-        Box::pin(async { self.proxy.cut() })
+        Box::pin(async { self.proxy.close_connections() })
     }
 }
 

@@ -11,7 +11,7 @@ use pawl_e2e::{
     conformance::{ServerCapabilities, TestServer},
     server::{
         etcd::{EtcdServer, cluster::EtcdCluster},
-        proxy::Proxy,
+        proxy::TcpProxy,
     },
 };
 use pawl_kit::clock::Clock;
@@ -21,7 +21,7 @@ use pawl_lock::Backend;
 struct EtcdFixture {
     /// The runtime of the proxies.
     runtime: Option<tokio::runtime::Runtime>,
-    proxies: Vec<Proxy>,
+    proxies: Vec<TcpProxy>,
     cluster: Arc<EtcdCluster>,
 }
 
@@ -36,7 +36,7 @@ impl EtcdFixture {
         let proxies = runtime.block_on(async {
             let mut proxies = Vec::new();
             for member in cluster.members() {
-                proxies.push(Proxy::start(member.port()).await);
+                proxies.push(TcpProxy::start(member.port()).await);
             }
             proxies
         });
@@ -60,7 +60,7 @@ impl Drop for EtcdFixture {
 
 impl TestServer for EtcdFixture {
     fn connect<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Arc<dyn Backend>> {
-        let url = |proxy: &Proxy| format!("http://127.0.0.1:{}", proxy.port());
+        let url = |proxy: &TcpProxy| format!("http://127.0.0.1:{}", proxy.port());
         let urls = self.proxies.iter().map(url).collect();
         let config = EtcdConfig::new(urls, scope.clone(), Clock::system());
         let backend: Arc<dyn Backend> = Arc::new(Etcd::open(config).expect("valid URLs"));
@@ -97,7 +97,7 @@ impl TestServer for EtcdFixture {
     }
 
     fn cut_connections(&self) -> BoxFuture<'_, ()> {
-        Box::pin(async { self.proxies.iter().for_each(Proxy::cut) })
+        Box::pin(async { self.proxies.iter().for_each(TcpProxy::close_connections) })
     }
 }
 

@@ -7,8 +7,8 @@ use pawl_backends::{Scope, kubernetes::Kubernetes};
 use pawl_e2e::{
     conformance::{ServerCapabilities, TestServer},
     server::{
-        kubernetes::{Account, KubernetesServer},
-        proxy::Proxy,
+        kubernetes::{ApiAccount, KubernetesServer},
+        proxy::TcpProxy,
     },
 };
 use pawl_lock::Backend;
@@ -19,8 +19,8 @@ use crate::backends::kubernetes::fixture::{NAMESPACE, config, sidecar_permission
 struct KubernetesFixture {
     /// The runtime of the proxy.
     runtime: Option<tokio::runtime::Runtime>,
-    proxy: Proxy,
-    account: Account,
+    proxy: TcpProxy,
+    account: ApiAccount,
     server: Arc<KubernetesServer>,
 }
 
@@ -33,8 +33,9 @@ impl KubernetesFixture {
             .enable_all()
             .build()
             .expect("a runtime can be created");
-        let account = runtime.block_on(server.account(NAMESPACE, "app", &sidecar_permissions()));
-        let proxy = runtime.block_on(Proxy::start(server.port()));
+        let account =
+            runtime.block_on(server.create_account(NAMESPACE, "app", &sidecar_permissions()));
+        let proxy = runtime.block_on(TcpProxy::start(server.port()));
 
         Self {
             runtime: Some(runtime),
@@ -56,7 +57,7 @@ impl Drop for KubernetesFixture {
 
 impl TestServer for KubernetesFixture {
     fn connect<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Arc<dyn Backend>> {
-        let mut access = self.server.config_of(&self.account);
+        let mut access = self.server.config_for(&self.account);
         let url = format!("https://127.0.0.1:{}", self.proxy.port());
         access.cluster_url = url.parse().expect("a valid URL");
         let backend = Kubernetes::open(config(access, scope));
@@ -94,7 +95,7 @@ impl TestServer for KubernetesFixture {
     }
 
     fn cut_connections(&self) -> BoxFuture<'_, ()> {
-        Box::pin(async { self.proxy.cut() })
+        Box::pin(async { self.proxy.close_connections() })
     }
 }
 

@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use futures::future::BoxFuture;
 use pawl_backends::{
     Scope,
-    redis::{Redis, RedisConfig},
+    redis::{RedisBackend, RedisConfig},
 };
 use pawl_e2e::{
     conformance::{ServerCapabilities, TestServer},
@@ -36,7 +36,8 @@ fn start_fixture(appendonly: bool) -> Arc<dyn TestServer> {
 impl TestServer for RedisFixture {
     fn connect<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Arc<dyn Backend>> {
         let config = RedisConfig::new(self.server.url());
-        let backend = Redis::new(config, scope.clone(), rand::random()).expect("a valid URL");
+        let backend =
+            RedisBackend::new(config, scope.clone(), rand::random()).expect("a valid URL");
         Box::pin(async { Arc::new(backend) as Arc<dyn Backend> })
     }
 
@@ -61,7 +62,7 @@ impl TestServer for RedisFixture {
 
     fn restart(&self) -> BoxFuture<'_, ()> {
         self.server.kill();
-        self.server.start_again();
+        self.server.restart();
         Box::pin(async {})
     }
 

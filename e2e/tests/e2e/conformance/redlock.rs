@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use futures::future::BoxFuture;
 use pawl_backends::{
     Scope,
-    redlock::{Redlock, RedlockConfig},
+    redlock::{RedlockBackend, RedlockConfig},
 };
 use pawl_e2e::{
     conformance::{ServerCapabilities, TestServer},
@@ -30,8 +30,9 @@ impl TestServer for RedlockFixture {
                 node_timeout: Some(Duration::from_secs(2)),
                 ..RedlockConfig::new(self.0.urls())
             };
-            let backend = Redlock::new(config, scope.clone(), rand::random(), Clock::system())
-                .expect("valid nodes");
+            let backend =
+                RedlockBackend::new(config, scope.clone(), rand::random(), Clock::system())
+                    .expect("valid nodes");
 
             // Open the connections now, because a short ttl leaves little time for the first
             // response.

@@ -8,7 +8,7 @@ use pawl_backends::{Scope, zookeeper::Zookeeper};
 use pawl_e2e::{
     conformance::{ServerCapabilities, TestServer},
     server::{
-        proxy::Proxy,
+        proxy::TcpProxy,
         zookeeper::{ZookeeperServer, ensemble::ZookeeperEnsemble},
     },
 };
@@ -27,7 +27,7 @@ enum Deployment {
 struct ZookeeperFixture {
     /// The runtime of the proxies.
     runtime: Option<tokio::runtime::Runtime>,
-    proxies: Vec<Proxy>,
+    proxies: Vec<TcpProxy>,
     servers: Arc<Deployment>,
 }
 
@@ -41,7 +41,7 @@ impl ZookeeperFixture {
         let proxies = runtime.block_on(async {
             let mut proxies = Vec::new();
             for member in servers.members() {
-                proxies.push(Proxy::start(member.port()).await);
+                proxies.push(TcpProxy::start(member.port()).await);
             }
             proxies
         });
@@ -81,7 +81,7 @@ impl Drop for ZookeeperFixture {
 
 impl TestServer for ZookeeperFixture {
     fn connect<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Arc<dyn Backend>> {
-        let ports: Vec<_> = self.proxies.iter().map(Proxy::port).collect();
+        let ports: Vec<_> = self.proxies.iter().map(TcpProxy::port).collect();
         let config = config(&ports, scope);
         let backend: Arc<dyn Backend> = Arc::new(Zookeeper::open(config));
         Box::pin(async { backend })
@@ -122,7 +122,7 @@ impl TestServer for ZookeeperFixture {
     }
 
     fn cut_connections(&self) -> BoxFuture<'_, ()> {
-        Box::pin(async { self.proxies.iter().for_each(Proxy::cut) })
+        Box::pin(async { self.proxies.iter().for_each(TcpProxy::close_connections) })
     }
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pawl_e2e::{
     server::redis::{RedisOptions, RedisServer},
-    sidecar::Sidecar,
+    sidecar::SidecarProcess,
 };
 use serde_json::json;
 use tokio::{
@@ -12,27 +12,27 @@ use tokio::{
     time::{Instant, MissedTickBehavior, interval, timeout},
 };
 
-const LASTS: Duration = Duration::from_secs(60);
-const EVERY: Duration = Duration::from_millis(200);
+const TEST_DURATION: Duration = Duration::from_secs(60);
+const KILL_INTERVAL: Duration = Duration::from_millis(200);
 const TTL: Duration = Duration::from_secs(5);
 
 /// The lease survives, no other sidecar gets its key, and the sidecars do not accumulate
 /// connections.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn killed_clients_lose_no_lease() {
+async fn a_lease_survives_killed_connections() {
     let server = RedisServer::start(RedisOptions::default());
     let spec = json!({
         "backend": {"redis": {"url": server.url()}},
         "lease": {"ttl": format!("{}s", TTL.as_secs())},
     });
     let (holder, other) = tokio::join!(
-        Sidecar::start_as("holder", &spec),
-        Sidecar::start_as("other", &spec)
+        SidecarProcess::start_with_identity("holder", &spec),
+        SidecarProcess::start_with_identity("other", &spec)
     );
 
-    let path = Sidecar::lock("held");
+    let path = SidecarProcess::lock_path("held");
     let connection = holder.connect().await.unwrap();
-    let mut stream = connection.stream(&path, "{}").await.unwrap();
+    let mut stream = connection.acquire_stream(&path, "{}").await.unwrap();
     let (event, _) = stream.next().await.unwrap().unwrap();
     assert_eq!(event, "granted");
 
@@ -40,7 +40,7 @@ async fn killed_clients_lose_no_lease() {
     holding.spawn(async move {
         let start = Instant::now();
         let mut renewals = 0_u32;
-        while start.elapsed() < LASTS {
+        while start.elapsed() < TEST_DURATION {
             let (event, data) = timeout(TTL, stream.next()).await.unwrap().unwrap().unwrap();
             assert_ne!(event, "lost", "{data} after {:?}", start.elapsed());
             renewals += u32::from(event == "renewed");
@@ -54,10 +54,10 @@ async fn killed_clients_lose_no_lease() {
     let mut kills = 0_u32;
     let mut refusals = 0_u32;
     let mut failures = 0_u32;
-    let mut ticks = interval(EVERY);
+    let mut ticks = interval(KILL_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let start = Instant::now();
-    while start.elapsed() < LASTS {
+    while start.elapsed() < TEST_DURATION {
         ticks.tick().await;
 
         server.kill_clients();
@@ -69,8 +69,8 @@ async fn killed_clients_lose_no_lease() {
         }
 
         let clients: String = server.run(&["CLIENT", "LIST"]);
-        let ours = clients.lines().filter(|line| line.contains("name=pawl"));
-        max_sockets = max_sockets.max(ours.count());
+        let sidecar_clients = clients.lines().filter(|line| line.contains("name=pawl"));
+        max_sockets = max_sockets.max(sidecar_clients.count());
     }
 
     let (renewals, stream) = holding.join_next().await.unwrap().unwrap();

@@ -8,8 +8,8 @@ use kube::api::PostParams;
 use pawl_crds::LockPolicy;
 use pawl_kit::{admin::Readiness, clock::Clock};
 use pawl_operator::{
-    certs::{Certs, SelfSignedConfig, Source, Timing},
-    inject::{self, Defaults, Policies, PullPolicy, Webhook},
+    certs::{CertificateManager, CertificateSource, RotationTiming, SelfSignedConfig},
+    inject::{self, PolicySource, PullPolicy, SidecarDefaults, WebhookServer},
 };
 use prometheus::{Encoder as _, Registry, TextEncoder};
 use serde_json::json;
@@ -19,20 +19,20 @@ use tokio::{
     time::{Instant, MissedTickBehavior, interval, sleep},
 };
 
-use super::world::{NAMESPACE, PATIENCE, World};
+use super::harness::{NAMESPACE, OperatorHarness, TIMEOUT};
 
 /// How many certificate rotations the test observes.
 const ROTATIONS: u32 = 3;
 /// The target rate of admission reviews.
-const RATE: u32 = 50;
+const REVIEWS_PER_SECOND: u32 = 50;
 /// The maximum number of concurrent reviews. More would not increase the rate, and would delay the
 /// API calls of the rotation itself.
-const UNDER_WAY: usize = 20;
+const MAX_IN_FLIGHT: usize = 20;
 
 /// A policy source that returns the same policy for every name.
-struct Same(Arc<LockPolicy>);
+struct FixedPolicy(Arc<LockPolicy>);
 
-impl Policies for Same {
+impl PolicySource for FixedPolicy {
     fn get(&self, _: &str, _: &str) -> Option<Arc<LockPolicy>> {
         Some(Arc::clone(&self.0))
     }
@@ -50,7 +50,7 @@ fn pod() -> Pod {
 }
 
 /// Returns the metric line with the certificate's expiry, which changes with each rotation.
-fn expiry(registry: &Registry) -> String {
+fn expiry_metric(registry: &Registry) -> String {
     let mut text = Vec::new();
     TextEncoder::new()
         .encode(&registry.gather(), &mut text)
@@ -64,41 +64,41 @@ fn expiry(registry: &Registry) -> String {
 }
 
 /// Returns the configuration of a webhook that finds a policy for every name.
-fn webhook() -> inject::Config {
+fn webhook_config() -> inject::WebhookConfig {
     let policy = json!({
         "apiVersion": "pawl.dev/v1alpha1", "kind": "LockPolicy", "metadata": {"name": "payments"},
         "spec": {"backend": {"memory": {}}},
     });
     let policy = serde_json::from_value(policy).unwrap();
-    inject::Config {
+    inject::WebhookConfig {
         image: "pawl-sidecar:test".to_owned(),
         pull_policy: PullPolicy::IfNotPresent,
         version: "0.0.0".to_owned(),
-        policies: Arc::new(Same(Arc::new(policy))),
-        defaults: Defaults::default(),
+        policies: Arc::new(FixedPolicy(Arc::new(policy))),
+        defaults: SidecarDefaults::default(),
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_review_fails_while_the_certificate_is_rotated() {
-    let world = World::new().await;
+    let harness = OperatorHarness::new().await;
     let readiness = Readiness::new();
     let registry = Registry::new();
     let config = SelfSignedConfig {
-        client: world.client.clone(),
+        client: harness.client.clone(),
         configuration: "00-pawl-inject".to_owned(),
         service: "pawl-webhook".to_owned(),
         namespace: NAMESPACE.to_owned(),
         pod: "pawl-operator-a".to_owned(),
-        timing: Timing {
+        timing: RotationTiming {
             lifetime: Duration::from_secs(21),
-            start: Duration::from_secs(2),
-            settle: Duration::from_secs(2),
-            check: Duration::from_secs(1),
+            startup_delay: Duration::from_secs(2),
+            propagation_delay: Duration::from_secs(2),
+            check_interval: Duration::from_secs(1),
         },
     };
-    let certs = Certs::new(
-        Source::SelfSigned(config),
+    let certs = CertificateManager::new(
+        CertificateSource::SelfSigned(config),
         Clock::system(),
         &readiness,
         &registry,
@@ -106,67 +106,69 @@ async fn no_review_fails_while_the_certificate_is_rotated() {
     .unwrap();
 
     let tls = inject::server_config(certs.resolver());
-    let webhook = Webhook::new(webhook(), &registry).unwrap();
+    let webhook = WebhookServer::new(webhook_config(), &registry).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    world.route_to(listener.local_addr().unwrap().port()).await;
+    harness
+        .route_webhook_to(listener.local_addr().unwrap().port())
+        .await;
     let mut servers = JoinSet::new();
     servers.spawn(certs.run());
     servers.spawn(webhook.serve(listener, tls, std::future::pending()));
 
     let start = Instant::now();
     while !readiness.is_ready() {
-        assert!(start.elapsed() < PATIENCE, "the webhook never became ready");
+        assert!(start.elapsed() < TIMEOUT, "the webhook never became ready");
         sleep(Duration::from_millis(20)).await;
     }
 
     // A review on an existing connection does not exercise the new certificate. This test relies on
     // the API server opening new connections from time to time.
-    let pods = world.pods("default");
+    let pods = harness.pods("default");
     let dry_run = PostParams {
         dry_run: true,
         ..PostParams::default()
     };
     let mut reviews = JoinSet::new();
-    let mut ticks = interval(Duration::from_secs(1) / RATE);
+    let mut ticks = interval(Duration::from_secs(1) / REVIEWS_PER_SECOND);
     // Catch up on ticks that a busy machine has delayed.
     ticks.set_missed_tick_behavior(MissedTickBehavior::Burst);
-    let mut last_expiry = expiry(&registry);
+    let mut last_expiry = expiry_metric(&registry);
     let mut rotations = 0;
-    let mut done = 0_u32;
+    let mut completed = 0_u32;
 
     let start = Instant::now();
     while rotations < ROTATIONS {
-        assert!(start.elapsed() < PATIENCE * 2, "{rotations} rotations");
+        assert!(start.elapsed() < TIMEOUT * 2, "{rotations} rotations");
         ticks.tick().await;
 
         let pods = pods.clone();
         let dry_run = dry_run.clone();
         reviews.spawn(async move { pods.create(&dry_run, &pod()).await });
 
-        let mut ended = reviews.try_join_next();
-        if ended.is_none() && reviews.len() >= UNDER_WAY {
-            ended = reviews.join_next().await;
+        let mut finished = reviews.try_join_next();
+        if finished.is_none() && reviews.len() >= MAX_IN_FLIGHT {
+            finished = reviews.join_next().await;
         }
-        while let Some(review) = ended {
+        while let Some(review) = finished {
             review.unwrap().expect("no review fails");
-            done += 1;
-            ended = reviews.try_join_next();
+            completed += 1;
+            finished = reviews.try_join_next();
         }
 
-        let now = expiry(&registry);
-        if now != last_expiry {
-            last_expiry = now;
+        let current_expiry = expiry_metric(&registry);
+        if current_expiry != last_expiry {
+            last_expiry = current_expiry;
             rotations += 1;
         }
     }
 
     while let Some(review) = reviews.join_next().await {
         review.unwrap().expect("no review fails");
-        done += 1;
+        completed += 1;
     }
 
     let seconds = start.elapsed().as_secs_f64();
     // A busy machine sends fewer reviews, but there must still be enough for each rotation.
-    println!("{done} reviews in {seconds:.1} s, {rotations} rotations");
-    assert!(done >= 100 * ROTATIONS, "{done} reviews");
+    println!("{completed} reviews in {seconds:.1} s, {rotations} rotations");
+    assert!(completed >= 100 * ROTATIONS, "{completed} reviews");
 }

@@ -12,7 +12,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 
-use super::world::{Operator, World};
+use super::harness::{OperatorHarness, OperatorProcess};
 
 /// Returns a pod that requests injection and meets the `restricted` Pod Security Standard.
 fn pod(name: &str, annotations: &Value) -> Pod {
@@ -38,19 +38,19 @@ fn dry_run() -> PostParams {
 }
 
 #[tokio::test]
-async fn the_api_server_has_pods_injected_and_bad_ones_refused() {
-    let world = World::new().await;
-    let operator = world.running().await;
-    world.server.namespace("shop").await;
+async fn valid_pods_are_injected_and_invalid_ones_rejected() {
+    let harness = OperatorHarness::new().await;
+    let operator = harness.start_serving_operator().await;
+    harness.server.create_namespace("shop").await;
 
     // Pods inherit this Linkerd annotation from their namespace unless they set it themselves, so
     // the webhook must keep the namespace's ports.
-    let skipped = "config.linkerd.io/skip-inbound-ports";
+    let skip_ports_annotation = "config.linkerd.io/skip-inbound-ports";
     let restricted = json!({"metadata": {
         "labels": {"pod-security.kubernetes.io/enforce": "restricted"},
-        "annotations": {skipped: "25"},
+        "annotations": {skip_ports_annotation: "25"},
     }});
-    let namespaces: Api<k8s_openapi::api::core::v1::Namespace> = Api::all(world.client.clone());
+    let namespaces: Api<k8s_openapi::api::core::v1::Namespace> = Api::all(harness.client.clone());
     namespaces
         .patch("shop", &PatchParams::default(), &Patch::Merge(restricted))
         .await
@@ -61,58 +61,63 @@ async fn the_api_server_has_pods_injected_and_bad_ones_refused() {
     // have delivered it yet.
     for round in 0..10 {
         let policy = format!("payments-{round}");
-        world.policy("shop", &policy, &spec).await;
+        harness.apply_policy("shop", &policy, &spec).await;
         let pod = pod(
             &format!("app-{round}"),
             &json!({"pawl.dev/policies": policy}),
         );
-        let made = world
+        let created = harness
             .pods("shop")
             .create(&PostParams::default(), &pod)
             .await
             .unwrap();
 
-        let made = serde_json::to_value(&made).unwrap();
+        let created = serde_json::to_value(&created).unwrap();
         assert_eq!(
-            made["spec"]["initContainers"][0]["name"], "pawl-sidecar",
-            "{made:#}"
+            created["spec"]["initContainers"][0]["name"], "pawl-sidecar",
+            "{created:#}"
         );
-        let app = made["spec"]["containers"][0].to_string();
+        let app = created["spec"]["containers"][0].to_string();
         assert!(app.contains("PAWL_TOKEN_FILE"), "round {round}: {app}");
         assert_eq!(
-            made["metadata"]["annotations"]["pawl.dev/injected"],
+            created["metadata"]["annotations"]["pawl.dev/injected"],
             env!("CARGO_PKG_VERSION")
         );
-        assert_eq!(made["metadata"]["annotations"][skipped], "25,4601");
+        assert_eq!(
+            created["metadata"]["annotations"][skip_ports_annotation],
+            "25,4601"
+        );
     }
 
-    let refused = async |annotations: Value| {
-        let answer = world
+    let rejection_message = async |annotations: Value| {
+        let result = harness
             .pods("shop")
             .create(&dry_run(), &pod("bad", &annotations))
             .await;
-        answer.expect_err("the request is rejected").to_string()
+        result.expect_err("the request is rejected").to_string()
     };
-    let told = refused(json!({})).await;
+    let message = rejection_message(json!({})).await;
     assert!(
-        told.contains("inject.pawl.dev") && told.contains("pawl.dev/policies"),
-        "{told}"
+        message.contains("inject.pawl.dev") && message.contains("pawl.dev/policies"),
+        "{message}"
     );
 
-    let told = refused(json!({"pawl.dev/policies": "payments", "pawl.dev/port": "80"})).await;
+    let message =
+        rejection_message(json!({"pawl.dev/policies": "payments", "pawl.dev/port": "80"})).await;
     assert!(
-        told.contains("pawl.dev/port") && told.contains("1024"),
-        "{told}"
+        message.contains("pawl.dev/port") && message.contains("1024"),
+        "{message}"
     );
 
-    let told = refused(json!({"pawl.dev/policies": "payments", "pawl.dev/polices": "x"})).await;
-    assert!(told.contains("pawl.dev/polices"), "{told}");
+    let message =
+        rejection_message(json!({"pawl.dev/policies": "payments", "pawl.dev/polices": "x"})).await;
+    assert!(message.contains("pawl.dev/polices"), "{message}");
 
-    check(world.client.clone(), "shop", Duration::from_secs(20))
+    check(harness.client.clone(), "shop", Duration::from_secs(20))
         .await
         .expect("the check passes");
 
-    a_labelled_pod_gets_no_lock_without_the_webhook(&world, &operator).await;
+    labelled_pods_are_rejected_while_the_webhook_is_down(&harness, &operator).await;
 
     let metrics = operator.metrics().await;
     assert!(
@@ -127,22 +132,25 @@ async fn the_api_server_has_pods_injected_and_bad_ones_refused() {
 
 /// While the webhook is unresponsive, labelled pods are rejected. Pods without the label are not
 /// affected.
-async fn a_labelled_pod_gets_no_lock_without_the_webhook(world: &World, operator: &Operator) {
+async fn labelled_pods_are_rejected_while_the_webhook_is_down(
+    harness: &OperatorHarness,
+    operator: &OperatorProcess,
+) {
     operator.process.signal(Signal::STOP);
 
     let labelled = pod("late", &json!({"pawl.dev/policies": "payments-0"}));
-    let refused = world
+    let rejection = harness
         .pods("shop")
         .create(&PostParams::default(), &labelled)
         .await;
-    let refused = refused.expect_err("the request is rejected").to_string();
-    assert!(refused.contains("failed calling webhook"), "{refused}");
+    let rejection = rejection.expect_err("the request is rejected").to_string();
+    assert!(rejection.contains("failed calling webhook"), "{rejection}");
 
-    let mut other = labelled.clone();
-    other.metadata.labels = None;
-    world
+    let mut unlabelled = labelled.clone();
+    unlabelled.metadata.labels = None;
+    harness
         .pods("shop")
-        .create(&PostParams::default(), &other)
+        .create(&PostParams::default(), &unlabelled)
         .await
         .expect("an unlabelled pod is created");
 
@@ -152,41 +160,44 @@ async fn a_labelled_pod_gets_no_lock_without_the_webhook(world: &World, operator
 /// A terminating operator reports that it is not ready, but keeps serving reviews for the linger
 /// time, even on new connections. This gives all nodes time to remove it from the Service.
 #[tokio::test]
-async fn a_terminating_operator_answers_reviews_until_none_arrive() {
+async fn a_terminating_operator_serves_reviews_while_it_lingers() {
     /// The default of `--linger`.
     const LINGER: Duration = Duration::from_secs(5);
     /// How long the test sends reviews. This is safely within the linger time.
-    const SURELY: Duration = Duration::from_secs(4);
+    const REVIEW_PERIOD: Duration = Duration::from_secs(4);
 
-    let world = World::new().await;
-    let operator = world.running().await;
-    world.server.namespace("shop").await;
+    let harness = OperatorHarness::new().await;
+    let operator = harness.start_serving_operator().await;
+    harness.server.create_namespace("shop").await;
     let memory = json!({"backend": {"memory": {}}});
-    world.policy("shop", "payments", &memory).await;
+    harness.apply_policy("shop", "payments", &memory).await;
     let policies = json!({"pawl.dev/policies": "payments"});
-    let pods = world.pods("shop");
+    let pods = harness.pods("shop");
     let dry_run = dry_run();
     let late = pod("late", &policies);
 
     let start = tokio::time::Instant::now();
     operator.process.signal(Signal::TERM);
     let mut reviewed = 0;
-    while start.elapsed() < SURELY {
-        let fresh = TcpStream::connect(("127.0.0.1", operator.webhook)).await;
-        fresh.expect("the webhook accepts new connections");
-        let made = pods.create(&dry_run, &late).await;
-        made.expect("the webhook reviews the pod");
+    while start.elapsed() < REVIEW_PERIOD {
+        let connection = TcpStream::connect(("127.0.0.1", operator.webhook_port)).await;
+        connection.expect("the webhook accepts new connections");
+        let created = pods.create(&dry_run, &late).await;
+        created.expect("the webhook reviews the pod");
         reviewed += 1;
         if start.elapsed() > Duration::from_secs(1) {
-            let (status, _) = operator.ask("/readyz").await.expect("the probe responds");
+            let (status, _) = operator
+                .admin_get("/readyz")
+                .await
+                .expect("the probe responds");
             assert_eq!(status, 503);
         }
     }
     assert!(reviewed > 2, "{reviewed} reviews");
 
-    while !operator.process.has_ended() {
+    while !operator.process.has_exited() {
         assert!(
-            start.elapsed() < super::world::PATIENCE,
+            start.elapsed() < super::harness::TIMEOUT,
             "the operator did not exit"
         );
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -200,11 +211,11 @@ async fn a_terminating_operator_answers_reviews_until_none_arrive() {
 
 /// The operator restores its CA bundle after it was removed from the webhook configuration.
 #[tokio::test]
-async fn a_bundle_that_was_reset_is_repaired() {
-    let world = World::new().await;
-    let _operator = world.running().await;
+async fn a_removed_ca_bundle_is_restored() {
+    let harness = OperatorHarness::new().await;
+    let _operator = harness.start_serving_operator().await;
 
-    let hooks: Api<MutatingWebhookConfiguration> = Api::all(world.client.clone());
+    let hooks: Api<MutatingWebhookConfiguration> = Api::all(harness.client.clone());
     let bundle = async || {
         let hooks = hooks.get("00-pawl-inject").await.unwrap().webhooks.unwrap();
         hooks[0]
@@ -229,13 +240,13 @@ async fn a_bundle_that_was_reset_is_repaired() {
     let start = tokio::time::Instant::now();
     while bundle().await != before {
         assert!(
-            start.elapsed() < super::world::PATIENCE,
+            start.elapsed() < super::harness::TIMEOUT,
             "the CA bundle was not restored"
         );
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 
-    check(world.client.clone(), "default", Duration::from_secs(20))
+    check(harness.client.clone(), "default", Duration::from_secs(20))
         .await
         .expect("the webhook works again");
 }

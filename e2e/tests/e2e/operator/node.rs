@@ -9,7 +9,7 @@ use kube::{
     Api, Client,
     api::{Patch, PatchParams, PostParams},
 };
-use pawl_e2e::{http::Connection, sidecar::Sidecar};
+use pawl_e2e::{http::HttpConnection, sidecar::SidecarProcess};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::{
@@ -17,27 +17,27 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::world::{PATIENCE, World};
+use super::harness::{OperatorHarness, TIMEOUT};
 
 /// A simulated node that runs the pods of one namespace.
-pub(super) struct Node {
+pub(super) struct SimulatedNode {
     client: Client,
     namespace: String,
-    pub(super) pods: Vec<Running>,
+    pub(super) pods: Vec<RunningPod>,
     kubelets: JoinSet<()>,
 }
 
 /// A pod and the process of its sidecar.
-pub(super) struct Running {
+pub(super) struct RunningPod {
     pub(super) name: String,
-    pub(super) sidecar: Sidecar,
+    pub(super) sidecar: SidecarProcess,
 }
 
-impl Node {
-    pub(super) async fn new(world: &World, namespace: &str) -> Self {
-        world.server.namespace(namespace).await;
+impl SimulatedNode {
+    pub(super) async fn new(harness: &OperatorHarness, namespace: &str) -> Self {
+        harness.server.create_namespace(namespace).await;
         Self {
-            client: world.client.clone(),
+            client: harness.client.clone(),
             namespace: namespace.to_owned(),
             pods: Vec::new(),
             kubelets: JoinSet::new(),
@@ -46,13 +46,13 @@ impl Node {
 
     /// Creates a pod that is bound to the comma-separated `policies`, and starts a sidecar process
     /// and a simulated kubelet for it. Asserts that the webhook injected the sidecar container.
-    pub(super) async fn run(&mut self, name: &str, policies: &str) {
-        let folder = TempDir::with_prefix("pawl-node-").expect("the directory can be created");
-        let mount = folder.path().join("policies");
+    pub(super) async fn run_pod(&mut self, name: &str, policies: &str) {
+        let directory = TempDir::with_prefix("pawl-node-").expect("the directory can be created");
+        let mount = directory.path().join("policies");
         fs::create_dir(&mount).expect("the directory can be created");
-        let sidecar = Sidecar::start_with(&[], name, &mount).await;
+        let sidecar = SidecarProcess::start_with_policy_dir(&[], name, &mount).await;
 
-        let pod = self.create(name, policies, Some(sidecar.admin)).await;
+        let pod = self.create_pod(name, policies, Some(sidecar.admin)).await;
         assert_eq!(
             pod.spec
                 .and_then(|spec| spec.init_containers)
@@ -61,21 +61,21 @@ impl Node {
             "the webhook injects the sidecar"
         );
 
-        self.kubelets.spawn(kubelet(
+        self.kubelets.spawn(run_kubelet(
             self.client.clone(),
             self.namespace.clone(),
             name.to_owned(),
             policies.to_owned(),
-            folder,
+            directory,
         ));
-        self.pods.push(Running {
+        self.pods.push(RunningPod {
             name: name.to_owned(),
             sidecar,
         });
     }
 
     /// Creates only the pod object, and marks it as running with its admin server at `admin`.
-    pub(super) async fn create(
+    pub(super) async fn create_pod(
         &self,
         name: &str,
         policies: &str,
@@ -92,7 +92,7 @@ impl Node {
             "spec": {"containers": [{"name": "app", "image": "app:1"}]},
         });
         let pod = serde_json::from_value(pod).expect("a valid pod");
-        let made = api
+        let created = api
             .create(&PostParams::default(), &pod)
             .await
             .unwrap_or_else(|error| panic!("the pod {name} was rejected: {error}"));
@@ -105,15 +105,15 @@ impl Node {
             .await
             .expect("a status can be written");
 
-        made
+        created
     }
 }
 
-impl Running {
+impl RunningPod {
     /// Returns the generation of the policy that the sidecar serves. Returns `None` if the sidecar
     /// does not have the policy or cannot be reached.
-    pub(super) async fn serves(&self, policy: &str) -> Option<i64> {
-        let mut admin = Connection::open(self.sidecar.admin).await.ok()?;
+    pub(super) async fn served_generation(&self, policy: &str) -> Option<i64> {
+        let mut admin = HttpConnection::open(self.sidecar.admin).await.ok()?;
         let (_, body) = admin
             .send(Method::GET, "/status", Bytes::new())
             .await
@@ -127,11 +127,11 @@ impl Running {
 
     /// Waits until the sidecar serves this generation of the policy, or, for `None`, until it no
     /// longer serves the policy.
-    pub(super) async fn until_it_serves(&self, policy: &str, generation: Option<i64>) {
+    pub(super) async fn wait_for_generation(&self, policy: &str, generation: Option<i64>) {
         let start = Instant::now();
-        while self.serves(policy).await != generation {
+        while self.served_generation(policy).await != generation {
             assert!(
-                start.elapsed() < PATIENCE,
+                start.elapsed() < TIMEOUT,
                 "{}: never served generation {generation:?}: {}",
                 self.name,
                 self.sidecar.log()
@@ -145,17 +145,17 @@ impl Running {
 ///
 /// The mount is updated only when the pod's `pawl.dev/policy-sum` annotation changes. Without a
 /// change to the pod, a real kubelet takes up to a minute.
-async fn kubelet(
+async fn run_kubelet(
     client: Client,
     namespace: String,
     name: String,
     policies: String,
-    folder: TempDir,
+    directory: TempDir,
 ) {
     let pods: Api<Pod> = Api::namespaced(client.clone(), &namespace);
     let maps: Api<ConfigMap> = Api::namespaced(client, &namespace);
 
-    let mut seen = None;
+    let mut last_sum = None;
     for version in 0.. {
         let Ok(pod) = pods.get(&name).await else {
             return;
@@ -163,7 +163,7 @@ async fn kubelet(
         let annotations = pod.metadata.annotations.unwrap_or_default();
         let sum = annotations.get("pawl.dev/policy-sum").cloned();
 
-        if version == 0 || seen != sum {
+        if version == 0 || last_sum != sum {
             let mut files = BTreeMap::new();
             for policy in policies.split(',') {
                 let map = maps.get_opt(&format!("pawl-policy-{policy}")).await;
@@ -174,8 +174,8 @@ async fn kubelet(
                         .unwrap_or_default(),
                 );
             }
-            swap(folder.path(), version, &files);
-            seen = sum;
+            update_mount(directory.path(), version, &files);
+            last_sum = sum;
         }
 
         sleep(Duration::from_millis(100)).await;
@@ -184,8 +184,8 @@ async fn kubelet(
 
 /// Replaces the mounted files atomically, as the kubelet does: writes them to a new directory, and
 /// points the `..data` symlink at it.
-fn swap(folder: &Path, version: u32, files: &BTreeMap<String, String>) {
-    let mount = folder.join("policies");
+fn update_mount(directory: &Path, version: u32, files: &BTreeMap<String, String>) {
+    let mount = directory.join("policies");
     let data = format!("..{version}");
     fs::create_dir(mount.join(&data)).expect("the directory can be created");
     for (file, text) in files {
@@ -197,12 +197,12 @@ fn swap(folder: &Path, version: u32, files: &BTreeMap<String, String>) {
 
     // Each visible file is a symlink into `..data`. Remove the stale links and add the missing
     // ones.
-    let there = fs::read_dir(&mount).expect("the directory is readable");
-    let shown = there
+    let entries = fs::read_dir(&mount).expect("the directory is readable");
+    let names = entries
         .flatten()
         .map(|entry| entry.file_name().to_string_lossy().into_owned());
-    for gone in shown.filter(|name| !name.starts_with("..") && !files.contains_key(name)) {
-        fs::remove_file(mount.join(gone)).expect("a link can be removed");
+    for stale in names.filter(|name| !name.starts_with("..") && !files.contains_key(name)) {
+        fs::remove_file(mount.join(stale)).expect("a link can be removed");
     }
     for file in files.keys() {
         let _ = std::os::unix::fs::symlink(Path::new("..data").join(file), mount.join(file));

@@ -12,8 +12,8 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    node::Node,
-    world::{PATIENCE, World, condition},
+    harness::{OperatorHarness, TIMEOUT, condition},
+    node::SimulatedNode,
 };
 
 /// How long a policy change may take to propagate.
@@ -21,19 +21,19 @@ use super::{
 /// The guarantee is 5 s, but tests run concurrently on a busy machine. The bound is still
 /// meaningful: unless the operator annotates the pods, the simulated kubelet never delivers the
 /// change.
-const AT_ONCE: Duration = Duration::from_secs(20);
+const MAX_PROPAGATION_TIME: Duration = Duration::from_secs(20);
 
 #[tokio::test]
-async fn a_policy_follows_its_whole_life() {
-    let world = World::new().await;
-    let _operator = world.running().await;
-    let mut node = Node::new(&world, "shop").await;
+async fn the_status_tracks_a_policy_from_creation_to_deletion() {
+    let harness = OperatorHarness::new().await;
+    let _operator = harness.start_serving_operator().await;
+    let mut node = SimulatedNode::new(&harness, "shop").await;
 
     // A new policy is accepted, although no pod uses it yet.
     let spec = json!({"backend": {"memory": {}}, "lease": {"ttl": "10s"}});
-    world.policy("shop", "payments", &spec).await;
-    let (status, _) = world
-        .until_policy("shop", "payments", "accepted", |status| {
+    harness.apply_policy("shop", "payments", &spec).await;
+    let (status, _) = harness
+        .wait_for_status("shop", "payments", "accepted", |status| {
             condition(status, "Accepted") == "True/Valid"
         })
         .await;
@@ -43,11 +43,11 @@ async fn a_policy_follows_its_whole_life() {
     assert_eq!(status["backend"], "memory");
 
     // Two pods start to use it.
-    node.run("app-1", "payments").await;
-    world.policy("shop", "orders", &spec).await;
-    node.run("app-2", "payments,orders").await;
-    let (status, _) = world
-        .until_policy("shop", "payments", "ready", |status| {
+    node.run_pod("app-1", "payments").await;
+    harness.apply_policy("shop", "orders", &spec).await;
+    node.run_pod("app-2", "payments,orders").await;
+    let (status, _) = harness
+        .wait_for_status("shop", "payments", "ready", |status| {
             condition(status, "Ready") == "True/Ready" && status["pods"]["bound"] == 2
         })
         .await;
@@ -60,54 +60,54 @@ async fn a_policy_follows_its_whole_life() {
     // The policy is edited.
     let start = Instant::now();
     let spec = json!({"backend": {"memory": {}}, "lease": {"ttl": "20s"}});
-    world.policy("shop", "payments", &spec).await;
+    harness.apply_policy("shop", "payments", &spec).await;
     for pod in &node.pods {
-        pod.until_it_serves("payments", Some(2)).await;
+        pod.wait_for_generation("payments", Some(2)).await;
     }
     let served = start.elapsed();
-    world
-        .until_policy("shop", "payments", "propagated", |status| {
+    harness
+        .wait_for_status("shop", "payments", "propagated", |status| {
             status["observedGeneration"] == 2 && condition(status, "Ready") == "True/Ready"
         })
         .await;
     assert!(
-        start.elapsed() < AT_ONCE,
+        start.elapsed() < MAX_PROPAGATION_TIME,
         "served after {served:?}, reported after {:?}",
         start.elapsed()
     );
 
     // One of the pods uses a second policy.
-    world
-        .until_policy("shop", "orders", "ready", |status| {
+    harness
+        .wait_for_status("shop", "orders", "ready", |status| {
             condition(status, "Ready") == "True/Ready" && status["pods"]["bound"] == 1
         })
         .await;
 
-    a_pod_without_a_sidecar_is_reported(&world).await;
+    a_pod_without_a_sidecar_is_reported(&harness).await;
 
     // A sidecar dies, and then its pod is deleted.
-    let pods = world.pods("shop");
-    let now = DeleteParams::default().grace_period(0);
+    let pods = harness.pods("shop");
+    let delete_params = DeleteParams::default().grace_period(0);
     node.pods[1].sidecar.kill();
-    world
-        .until_policy("shop", "payments", "behind", |status| {
+    harness
+        .wait_for_status("shop", "payments", "behind", |status| {
             condition(status, "Propagated") == "False/Pending" && status["pods"]["current"] == 1
         })
         .await;
-    pods.delete("app-2", &now).await.unwrap();
-    world
-        .until_policy("shop", "payments", "ready again", |status| {
+    pods.delete("app-2", &delete_params).await.unwrap();
+    harness
+        .wait_for_status("shop", "payments", "ready again", |status| {
             condition(status, "Ready") == "True/Ready" && status["pods"]["bound"] == 1
         })
         .await;
 
-    it_was_told(&world).await;
-    removal_reaches_the_sidecar(&world, &node).await;
+    each_transition_caused_one_event(&harness).await;
+    removal_reaches_the_sidecar(&harness, &node).await;
 }
 
 /// A pod that is labelled only after its creation has bypassed the webhook, so it has no sidecar.
-async fn a_pod_without_a_sidecar_is_reported(world: &World) {
-    let pods = world.pods("shop");
+async fn a_pod_without_a_sidecar_is_reported(harness: &OperatorHarness) {
+    let pods = harness.pods("shop");
     let bare = json!({
         "apiVersion": "v1", "kind": "Pod",
         "metadata": {"name": "bare", "annotations": {"pawl.dev/policies": "payments"}},
@@ -121,8 +121,8 @@ async fn a_pod_without_a_sidecar_is_reported(world: &World) {
         .await
         .unwrap();
 
-    let (status, _) = world
-        .until_policy("shop", "payments", "missing a sidecar", |status| {
+    let (status, _) = harness
+        .wait_for_status("shop", "payments", "missing a sidecar", |status| {
             condition(status, "Propagated") == "False/SidecarMissing"
         })
         .await;
@@ -131,47 +131,49 @@ async fn a_pod_without_a_sidecar_is_reported(world: &World) {
         "{status}"
     );
 
-    let now = DeleteParams::default().grace_period(0);
-    pods.delete("bare", &now).await.unwrap();
+    let delete_params = DeleteParams::default().grace_period(0);
+    pods.delete("bare", &delete_params).await.unwrap();
 }
 
 /// Each status transition causes exactly one event.
-async fn it_was_told(world: &World) {
-    let events: Api<Event> = Api::namespaced(world.client.clone(), "shop");
+async fn each_transition_caused_one_event(harness: &OperatorHarness) {
+    let events: Api<Event> = Api::namespaced(harness.client.clone(), "shop");
     let events = events.list(&ListParams::default()).await.unwrap().items;
-    let told = |reason: &str| {
-        let of = events.iter().filter(|event| {
+    let event_count = |reason: &str| {
+        let matching = events.iter().filter(|event| {
             let regarding = event.regarding.as_ref();
             event.reason.as_deref() == Some(reason)
                 && regarding.and_then(|object| object.name.as_deref()) == Some("payments")
         });
-        of.count()
+        matching.count()
     };
 
-    assert_eq!(told("Valid"), 1);
-    assert_eq!(told("Connected"), 1);
-    assert_eq!(told("SidecarMissing"), 1);
-    assert_eq!(told("Pending"), 0, "`Pending` causes no event");
+    assert_eq!(event_count("Valid"), 1);
+    assert_eq!(event_count("Connected"), 1);
+    assert_eq!(event_count("SidecarMissing"), 1);
+    assert_eq!(event_count("Pending"), 0, "`Pending` causes no event");
 }
 
 /// When a policy and its ConfigMap are deleted, the sidecar stops serving the policy promptly. The
 /// test deletes the ConfigMap itself, in place of the garbage collector.
-async fn removal_reaches_the_sidecar(world: &World, node: &Node) {
-    let maps: Api<ConfigMap> = Api::namespaced(world.client.clone(), "shop");
-    let policy = world.policies("shop").get("payments").await.unwrap();
+async fn removal_reaches_the_sidecar(harness: &OperatorHarness, node: &SimulatedNode) {
+    let maps: Api<ConfigMap> = Api::namespaced(harness.client.clone(), "shop");
+    let policy = harness.policies("shop").get("payments").await.unwrap();
     let map = maps.get("pawl-policy-payments").await.unwrap();
     let owners = map.metadata.owner_references.unwrap();
     assert_eq!(Some(&owners[0].uid), policy.metadata.uid.as_ref());
     assert_eq!(policy.metadata.finalizers, None);
 
-    let now = DeleteParams::default();
-    world
+    let delete_params = DeleteParams::default();
+    harness
         .policies("shop")
-        .delete("payments", &now)
+        .delete("payments", &delete_params)
         .await
         .unwrap();
-    maps.delete("pawl-policy-payments", &now).await.unwrap();
-    node.pods[0].until_it_serves("payments", None).await;
+    maps.delete("pawl-policy-payments", &delete_params)
+        .await
+        .unwrap();
+    node.pods[0].wait_for_generation("payments", None).await;
 
     sleep(Duration::from_millis(500)).await;
     assert!(
@@ -184,12 +186,12 @@ async fn removal_reaches_the_sidecar(world: &World, node: &Node) {
 }
 
 #[tokio::test]
-async fn objects_of_others_are_not_changed_but_reported() {
-    let world = World::new().await;
-    let _operator = world.running().await;
-    world.server.namespace("shop").await;
+async fn a_foreign_config_map_is_reported_and_left_unchanged() {
+    let harness = OperatorHarness::new().await;
+    let _operator = harness.start_serving_operator().await;
+    harness.server.create_namespace("shop").await;
 
-    let maps: Api<ConfigMap> = Api::namespaced(world.client.clone(), "shop");
+    let maps: Api<ConfigMap> = Api::namespaced(harness.client.clone(), "shop");
     let foreign = json!({
         "apiVersion": "v1", "kind": "ConfigMap",
         "metadata": {"name": "pawl-policy-payments"}, "data": {"mine": "yes"},
@@ -198,11 +200,11 @@ async fn objects_of_others_are_not_changed_but_reported() {
     maps.create(&PostParams::default(), &foreign).await.unwrap();
 
     let spec = json!({"backend": {"memory": {}}});
-    world.policy("shop", "payments", &spec).await;
-    world.policy("shop", "orders", &spec).await;
+    harness.apply_policy("shop", "payments", &spec).await;
+    harness.apply_policy("shop", "orders", &spec).await;
 
-    let (status, _) = world
-        .until_policy("shop", "payments", "in conflict", |status| {
+    let (status, _) = harness
+        .wait_for_status("shop", "payments", "in conflict", |status| {
             condition(status, "Accepted") == "False/Conflict"
         })
         .await;
@@ -210,41 +212,41 @@ async fn objects_of_others_are_not_changed_but_reported() {
         status.to_string().contains("was not made by the operator"),
         "{status}"
     );
-    world
-        .until_policy("shop", "orders", "accepted", |status| {
+    harness
+        .wait_for_status("shop", "orders", "accepted", |status| {
             condition(status, "Accepted") == "True/Valid"
         })
         .await;
-    let there = maps.get("pawl-policy-payments").await.unwrap();
-    assert_eq!(there.data.unwrap()["mine"], "yes");
+    let unchanged = maps.get("pawl-policy-payments").await.unwrap();
+    assert_eq!(unchanged.data.unwrap()["mine"], "yes");
 
     // Remove the conflicting ConfigMap, and edit the policy to trigger a reconciliation.
     maps.delete("pawl-policy-payments", &DeleteParams::default())
         .await
         .unwrap();
     let spec = json!({"backend": {"memory": {}}, "lease": {"ttl": "20s"}});
-    world.policy("shop", "payments", &spec).await;
-    world
-        .until_policy("shop", "payments", "accepted", |status| {
+    harness.apply_policy("shop", "payments", &spec).await;
+    harness
+        .wait_for_status("shop", "payments", "accepted", |status| {
             condition(status, "Accepted") == "True/Valid"
         })
         .await;
 
     // The operator reverts a manual edit of its own ConfigMap.
     let edit = json!({"data": {"orders.yaml": "nonsense"}});
-    let ours = "pawl-policy-orders";
-    maps.patch(ours, &PatchParams::default(), &Patch::Merge(edit))
+    let own_name = "pawl-policy-orders";
+    maps.patch(own_name, &PatchParams::default(), &Patch::Merge(edit))
         .await
         .unwrap();
 
     let start = Instant::now();
     loop {
-        let data = maps.get(ours).await.unwrap().data.unwrap_or_default();
+        let data = maps.get(own_name).await.unwrap().data.unwrap_or_default();
         if data["orders.yaml"].contains("LockPolicy") {
             break;
         }
         assert!(
-            start.elapsed() < PATIENCE,
+            start.elapsed() < TIMEOUT,
             "the change was not reverted: {data:?}"
         );
         sleep(Duration::from_millis(50)).await;

@@ -12,43 +12,43 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use crate::operator::{
-    node::Node,
-    world::{PATIENCE, World, condition},
+    harness::{OperatorHarness, TIMEOUT, condition},
+    node::SimulatedNode,
 };
 
-const POLICIES: usize = 500;
-const PODS: usize = 200;
+const POLICY_COUNT: usize = 500;
+const POD_COUNT: usize = 200;
 /// How many pods use the policy that the test changes.
-const CHANGED: usize = 50;
+const AFFECTED_PODS: usize = 50;
 /// How long a policy change may take to propagate.
 ///
 /// The guarantee is 5 s, but tests run concurrently on a busy machine, so this bound is generous
 /// and the measured time is printed. If unresponsive pods delayed the others, propagation would
 /// take minutes.
-const AT_ONCE: Duration = Duration::from_mins(1);
+const MAX_PROPAGATION_TIME: Duration = Duration::from_mins(1);
 /// The maximum resident memory of a release build. Debug builds need more and are not checked.
-const MEMORY: f64 = 30e6;
+const MAX_RESIDENT_BYTES: f64 = 30e6;
 /// How long the test watches an idle operator for writes.
-const QUIET: Duration = Duration::from_secs(30);
+const IDLE_PERIOD: Duration = Duration::from_secs(30);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn many_policies_and_pods() {
-    let world = World::new().await;
-    let operator = world.running().await;
-    operator.until_it_leads().await;
-    let mut node = Node::new(&world, "shop").await;
+    let harness = OperatorHarness::new().await;
+    let operator = harness.start_serving_operator().await;
+    operator.wait_until_leader().await;
+    let mut node = SimulatedNode::new(&harness, "shop").await;
 
     let start = Instant::now();
     let spec = json!({"backend": {"memory": {}}, "keys": {"allow": ["account/*", "order/*"]}});
-    let names: Vec<_> = (0..POLICIES).map(|n| format!("policy-{n}")).collect();
+    let names: Vec<_> = (0..POLICY_COUNT).map(|n| format!("policy-{n}")).collect();
     stream::iter(&names)
         .for_each_concurrent(16, async |name| {
-            world.policy("shop", name, &spec).await;
+            harness.apply_policy("shop", name, &spec).await;
         })
         .await;
 
-    let accepted = async || {
-        let policies = world
+    let count_accepted = async || {
+        let policies = harness
             .policies("shop")
             .list(&ListParams::default())
             .await
@@ -61,93 +61,103 @@ async fn many_policies_and_pods() {
     };
 
     // The total time depends on the load from other tests, so only require steady progress.
-    let mut last = 0;
+    let mut accepted_before = 0;
     let mut last_progress = Instant::now();
-    while last < POLICIES {
-        let now = accepted().await;
-        if now > last {
-            last = now;
+    while accepted_before < POLICY_COUNT {
+        let accepted_now = count_accepted().await;
+        if accepted_now > accepted_before {
+            accepted_before = accepted_now;
             last_progress = Instant::now();
         }
         assert!(
-            last_progress.elapsed() < PATIENCE,
-            "stuck at {now} accepted policies"
+            last_progress.elapsed() < TIMEOUT,
+            "stuck at {accepted_now} accepted policies"
         );
         sleep(Duration::from_millis(200)).await;
     }
-    println!("{POLICIES} policies accepted after {:?}", start.elapsed());
+    println!(
+        "{POLICY_COUNT} policies accepted after {:?}",
+        start.elapsed()
+    );
 
     let start = Instant::now();
-    for n in 0..PODS {
-        let policy = if n < CHANGED { 0 } else { n };
-        node.run(&format!("app-{n}"), &format!("policy-{policy}"))
+    for n in 0..POD_COUNT {
+        let policy = if n < AFFECTED_PODS { 0 } else { n };
+        node.run_pod(&format!("app-{n}"), &format!("policy-{policy}"))
             .await;
     }
-    println!("{PODS} pods created after {:?}", start.elapsed());
+    println!("{POD_COUNT} pods created after {:?}", start.elapsed());
 
-    let all = |bound: usize| {
+    let ready_on_pods = |bound: usize| {
         move |status: &serde_json::Value| {
             condition(status, "Ready") == "True/Ready" && status["pods"]["current"] == bound
         }
     };
-    world
-        .until_policy("shop", "policy-0", "ready everywhere", all(CHANGED))
+    harness
+        .wait_for_status(
+            "shop",
+            "policy-0",
+            "ready everywhere",
+            ready_on_pods(AFFECTED_PODS),
+        )
         .await;
-    for n in CHANGED..PODS {
+    for n in AFFECTED_PODS..POD_COUNT {
         let name = format!("policy-{n}");
-        world.until_policy("shop", &name, "ready", all(1)).await;
+        harness
+            .wait_for_status("shop", &name, "ready", ready_on_pods(1))
+            .await;
     }
 
     // A change reaches all sidecars.
     let start = Instant::now();
     let changed = json!({"spec": {"lease": {"ttl": "20s"}}});
     let params = PatchParams::default();
-    world
+    harness
         .policies("shop")
         .patch("policy-0", &params, &Patch::Merge(changed))
         .await
         .unwrap();
-    stream::iter(&node.pods[..CHANGED])
-        .for_each_concurrent(8, |pod| pod.until_it_serves("policy-0", Some(2)))
+    stream::iter(&node.pods[..AFFECTED_PODS])
+        .for_each_concurrent(8, |pod| pod.wait_for_generation("policy-0", Some(2)))
         .await;
 
     let served = start.elapsed();
-    world
-        .until_policy("shop", "policy-0", "propagated", |status| {
-            status["observedGeneration"] == 2 && all(CHANGED)(status)
+    harness
+        .wait_for_status("shop", "policy-0", "propagated", |status| {
+            status["observedGeneration"] == 2 && ready_on_pods(AFFECTED_PODS)(status)
         })
         .await;
     println!(
-        "a change served by {CHANGED} sidecars after {served:?}, reported after {:?}",
+        "a change served by {AFFECTED_PODS} sidecars after {served:?}, reported after {:?}",
         start.elapsed()
     );
-    assert!(served < AT_ONCE, "{served:?}");
+    assert!(served < MAX_PROPAGATION_TIME, "{served:?}");
 
     // An idle operator writes nothing.
     sleep(Duration::from_secs(3)).await;
-    let before = writes(&world).await;
-    sleep(QUIET).await;
-    let after = writes(&world).await;
+    let before = write_counts(&harness).await;
+    sleep(IDLE_PERIOD).await;
+    let after = write_counts(&harness).await;
 
     let mut written = after.clone();
     written.retain(|name, count| {
         *count -= before.get(name).copied().unwrap_or_default();
         *count > 0
     });
-    println!("writes while idle for {QUIET:?}: {written:?}");
+    println!("writes while idle for {IDLE_PERIOD:?}: {written:?}");
     assert!(
         written.is_empty(),
         "{written:?}: {:#?}",
-        last_events(&world).await
+        recent_events(&harness).await
     );
 
-    let resident = operator.resident().await;
+    let resident = operator.resident_bytes().await;
     println!(
-        "operator with {POLICIES} policies and {PODS} pods: {:.1} MB resident",
+        "operator with {POLICY_COUNT} policies and {POD_COUNT} pods: {:.1} MB resident",
         resident / 1e6
     );
     if !cfg!(debug_assertions) {
-        assert!(resident <= MEMORY, "{resident} bytes");
+        assert!(resident <= MAX_RESIDENT_BYTES, "{resident} bytes");
     }
 
     let metrics = operator.metrics().await;
@@ -161,56 +171,62 @@ async fn many_policies_and_pods() {
 /// Pods that never respond to the operator, as if they were behind a NetworkPolicy, must not delay
 /// a change for other pods.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn silent_pods_do_not_delay_others() {
-    const SILENT: usize = 400;
-    let world = World::new().await;
-    let operator = world.running().await;
-    operator.until_it_leads().await;
-    let mut node = Node::new(&world, "shop").await;
+async fn unresponsive_pods_do_not_delay_others() {
+    const UNRESPONSIVE_PODS: usize = 400;
+    let harness = OperatorHarness::new().await;
+    let operator = harness.start_serving_operator().await;
+    operator.wait_until_leader().await;
+    let mut node = SimulatedNode::new(&harness, "shop").await;
 
     let spec = json!({"backend": {"memory": {}}});
-    world.policy("shop", "silent", &spec).await;
-    world.policy("shop", "payments", &spec).await;
+    harness.apply_policy("shop", "silent", &spec).await;
+    harness.apply_policy("shop", "payments", &spec).await;
 
     // Nothing accepts connections on this listener, so requests to it hang.
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
-    let names: Vec<_> = (0..SILENT).map(|n| format!("silent-{n}")).collect();
+    let names: Vec<_> = (0..UNRESPONSIVE_PODS)
+        .map(|n| format!("silent-{n}"))
+        .collect();
     stream::iter(&names)
         .for_each_concurrent(8, async |name| {
-            node.create(name, "silent", Some(address)).await;
+            node.create_pod(name, "silent", Some(address)).await;
         })
         .await;
 
-    node.run("app", "payments").await;
+    node.run_pod("app", "payments").await;
 
     for generation in 2..5 {
         let start = Instant::now();
         let changed = json!({"spec": {"lease": {"ttl": format!("{generation}0s")}}});
         let params = PatchParams::default();
-        let policies = world.policies("shop");
+        let policies = harness.policies("shop");
         policies
             .patch("payments", &params, &Patch::Merge(changed))
             .await
             .unwrap();
-        world
-            .until_policy("shop", "payments", "propagated", |status| {
+        harness
+            .wait_for_status("shop", "payments", "propagated", |status| {
                 status["observedGeneration"] == generation
                     && condition(status, "Ready") == "True/Ready"
             })
             .await;
 
         println!(
-            "with {SILENT} unresponsive pods, a change was reported after {:?}",
+            "with {UNRESPONSIVE_PODS} unresponsive pods, a change was reported after {:?}",
             start.elapsed()
         );
-        assert!(start.elapsed() < AT_ONCE, "{:?}", start.elapsed());
+        assert!(
+            start.elapsed() < MAX_PROPAGATION_TIME,
+            "{:?}",
+            start.elapsed()
+        );
     }
 }
 
 /// Returns the 20 most recent events with their timestamps, for failure messages.
-async fn last_events(world: &World) -> Vec<String> {
-    let events: Api<Event> = Api::namespaced(world.client.clone(), "shop");
+async fn recent_events(harness: &OperatorHarness) -> Vec<String> {
+    let events: Api<Event> = Api::namespaced(harness.client.clone(), "shop");
     let events = events.list(&ListParams::default()).await.unwrap();
     let mut lines: Vec<_> = events
         .items
@@ -234,28 +250,28 @@ async fn last_events(world: &World) -> Vec<String> {
 
 /// Returns the API server's count of write requests for each resource that the operator writes.
 /// Leases are left out, because the leader keeps renewing its own.
-async fn writes(world: &World) -> BTreeMap<String, u64> {
+async fn write_counts(harness: &OperatorHarness) -> BTreeMap<String, u64> {
     let request = http::Request::get("/metrics").body(Vec::new()).unwrap();
-    let text = world.client.request_text(request).await.unwrap();
+    let text = harness.client.request_text(request).await.unwrap();
 
     let mut counts = BTreeMap::new();
     for line in text
         .lines()
         .filter(|line| line.starts_with("apiserver_request_total{"))
     {
-        let writes = ["PUT", "POST", "PATCH", "DELETE", "APPLY"];
-        let is_write = writes
+        let write_verbs = ["PUT", "POST", "PATCH", "DELETE", "APPLY"];
+        let is_write = write_verbs
             .iter()
             .any(|verb| line.contains(&format!("verb=\"{verb}\"")));
 
-        let ours = [
+        let operator_resources = [
             "lockpolicies",
             "configmaps",
             "pods",
             "events",
             "mutatingwebhookconfigurations",
         ];
-        let Some(resource) = ours
+        let Some(resource) = operator_resources
             .iter()
             .find(|name| line.contains(&format!("resource=\"{name}\"")))
         else {

@@ -3,14 +3,14 @@
 use std::{ffi::OsString, io::Write, process::Stdio, time::Duration};
 
 use hyper::Method;
-use pawl_e2e::sidecar::Sidecar;
+use pawl_e2e::sidecar::SidecarProcess;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::{
     program::{Language, Recipe},
-    stories::{PATIENCE, Running, recipe},
+    scenarios::{RunningRecipe, TIMEOUT, recipe_command},
 };
 
 /// A client has two thirds of the ttl to notice the first renewal. The ttl is long, because Java
@@ -22,16 +22,21 @@ const TTL_MS: u64 = 4_000;
 pub(crate) async fn reports_a_loss(language: Language, signal: Signal) {
     let lease = json!({ "ttl": format!("{TTL_MS}ms") });
     let spec = json!({ "backend": { "memory": {} }, "lease": lease });
-    let sidecar = Sidecar::start(&spec).await;
+    let sidecar = SidecarProcess::start(&spec).await;
     let job = ["nightly-report", "sh", "-c", "echo begun; exec sleep 600"];
-    let mut program = Running::start(recipe(language, Recipe::CronSingleton, &sidecar, &job));
+    let mut program = RunningRecipe::start(recipe_command(
+        language,
+        Recipe::CronSingleton,
+        &sidecar,
+        &job,
+    ));
     assert_eq!(program.next_line(), "begun");
 
     // Wait until the first ttl has passed. The job survives only if the client noticed that the
     // lease was renewed.
     let mut connection = sidecar.connect().await.expect("the sidecar is listening");
     loop {
-        let path = Sidecar::lock("nightly-report");
+        let path = SidecarProcess::lock_path("nightly-report");
         let (_, view) = connection
             .send(Method::GET, &path, "")
             .await
@@ -49,25 +54,25 @@ pub(crate) async fn reports_a_loss(language: Language, signal: Signal) {
         "the program is still running"
     );
 
-    let id = i32::try_from(program.child.id()).expect("a process id");
-    let id = Pid::from_raw(id).expect("the process id is not zero");
+    let pid = i32::try_from(program.child.id()).expect("a process id");
+    let pid = Pid::from_raw(pid).expect("the process id is not zero");
     // Pause the program, so that it reads the last event only after the sidecar has exited.
-    kill_process(id, Signal::STOP).expect("the program is running");
+    kill_process(pid, Signal::STOP).expect("the program is running");
     sidecar.signal(signal);
-    while !sidecar.has_ended() {
+    while !sidecar.has_exited() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    kill_process(id, Signal::CONT).expect("the program is running");
+    kill_process(pid, Signal::CONT).expect("the program is running");
 
     // After SIGKILL, the lock stays held until the last reported expiry. After SIGTERM, the sidecar
     // sends `lost`, and another owner can get the lock 100 ms later, so the client must react
     // quickly.
-    let within = if signal == Signal::TERM {
+    let time_limit = if signal == Signal::TERM {
         Duration::from_secs(1)
     } else {
-        PATIENCE
+        TIMEOUT
     };
-    let ended = async {
+    let exit = async {
         loop {
             if let Some(status) = program.child.try_wait().expect("the child can be polled") {
                 break status;
@@ -75,7 +80,7 @@ pub(crate) async fn reports_a_loss(language: Language, signal: Signal) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    let status = tokio::time::timeout(within, ended).await;
+    let status = tokio::time::timeout(time_limit, exit).await;
     let status = status.expect("the program stops the job when the lock is lost");
     assert_eq!(status.code(), Some(75), "the program reports the loss");
 }
@@ -83,14 +88,14 @@ pub(crate) async fn reports_a_loss(language: Language, signal: Signal) {
 /// Runs two rounds of a multi-threaded counter, over TCP and over a Unix socket. The sidecar
 /// restarts after the first round, so the client finds all its connections closed in the second.
 pub(crate) async fn serves_several_callers(language: Language) {
-    let folder = TempDir::new().expect("the directory can be created");
-    let socket = folder.path().join("pawl.sock");
+    let directory = TempDir::new().expect("the directory can be created");
+    let socket = directory.path().join("pawl.sock");
     let environment = [("PAWL_SOCKET", OsString::from(&socket))];
     let spec = json!({ "backend": { "memory": {} } });
-    let mut sidecar = Sidecar::start_in(&environment, "sidecar", &spec).await;
+    let mut sidecar = SidecarProcess::start_with_env(&environment, "sidecar", &spec).await;
 
     let start = |is_tcp: bool| {
-        let mut command = recipe(language, Recipe::Counter, &sidecar, &[]);
+        let mut command = recipe_command(language, Recipe::Counter, &sidecar, &[]);
         if !is_tcp {
             // Nothing listens at this URL, so the client must use the socket.
             command
@@ -98,7 +103,7 @@ pub(crate) async fn serves_several_callers(language: Language) {
                 .env("PAWL_URL", "http://127.0.0.1:1");
         }
         command.stdin(Stdio::piped());
-        Running::start_with_input(command)
+        RunningRecipe::start_with_input(command)
     };
     let mut programs = [start(true), start(false)];
 
@@ -111,6 +116,6 @@ pub(crate) async fn serves_several_callers(language: Language) {
             assert_eq!(program.next_line(), count);
         }
 
-        sidecar.start_again().await;
+        sidecar.restart().await;
     }
 }

@@ -3,31 +3,34 @@
 use std::time::Duration;
 
 use pawl_e2e::{
-    http::Stream,
+    http::EventStream,
     server::{
-        proxy::{Fault, Proxy},
+        proxy::{ProxyFault, TcpProxy},
         redis::RedisServer,
     },
-    sidecar::{POLICY, Sidecar},
-    stalls::Stalls,
+    sidecar::{POLICY_NAME, SidecarProcess},
+    stalls::StallMeter,
 };
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::caller::{acquire, ask, call, on, redis, until};
+use super::client::{acquire, call, redis_spec, retry_until_status, send_request, start_redis};
 
 /// How late an event may arrive on a busy machine.
-const LATE: Duration = Duration::from_millis(500);
+const MAX_EVENT_DELAY: Duration = Duration::from_millis(500);
 
 /// Acquires a key with an event stream.
-async fn hold(sidecar: &Sidecar, key: &str) -> Stream {
+async fn open_stream(sidecar: &SidecarProcess, key: &str) -> EventStream {
     let connection = sidecar.connect().await.unwrap();
-    connection.stream(&Sidecar::lock(key), "").await.unwrap()
+    connection
+        .acquire_stream(&SidecarProcess::lock_path(key), "")
+        .await
+        .unwrap()
 }
 
 /// Returns the name and the data of the stream's next event.
-async fn event(stream: &mut Stream) -> (String, Value) {
+async fn next_event(stream: &mut EventStream) -> (String, Value) {
     let next = timeout(Duration::from_secs(30), stream.next());
     let (name, data) = next.await.expect("an event arrives").unwrap().unwrap();
     (name, serde_json::from_str(&data).unwrap())
@@ -35,72 +38,81 @@ async fn event(stream: &mut Stream) -> (String, Value) {
 
 /// Reads events until `lost`. Returns that event's data, and how long after the last reported
 /// expiry it arrived.
-async fn lost(stream: &mut Stream) -> (Value, Duration) {
-    let mut until = Instant::now();
+async fn wait_for_loss(stream: &mut EventStream) -> (Value, Duration) {
+    let mut expiry = Instant::now();
     loop {
-        let (name, data) = event(stream).await;
+        let (name, data) = next_event(stream).await;
         if name == "lost" {
-            return (data, until.elapsed());
+            return (data, expiry.elapsed());
         }
 
-        let left = data["expiresInMs"].as_u64().unwrap();
-        until = Instant::now() + Duration::from_millis(left);
+        let remaining_ms = data["expiresInMs"].as_u64().unwrap();
+        expiry = Instant::now() + Duration::from_millis(remaining_ms);
     }
 }
 
 /// A callback that injects or removes a fault.
-type Step<'a> = &'a dyn Fn();
+type FaultStep<'a> = &'a dyn Fn();
 
 /// The server hangs, or its responses are dropped. The holder receives `lost` by its deadline, and
 /// the next holder gets a larger token.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_holder_is_notified_of_the_loss_by_its_deadline() {
-    let server = redis(&[]);
-    let proxy = Proxy::start(server.port()).await;
+    let server = start_redis(&[]);
+    let proxy = TcpProxy::start(server.port()).await;
     let url = format!("redis://127.0.0.1:{}", proxy.port());
-    let sidecar = Sidecar::start(&on(&url)).await;
+    let sidecar = SidecarProcess::start(&redis_spec(&url)).await;
 
-    let silences: [(&str, Step<'_>, Step<'_>); 2] = [
+    let faults: [(&str, FaultStep<'_>, FaultStep<'_>); 2] = [
         ("hangs", &|| server.pause(), &|| server.resume()),
-        ("swallowed", &|| proxy.set(Fault::SwallowAnswers), &|| {
-            proxy.set(Fault::None);
-            proxy.cut();
-        }),
+        (
+            "swallowed",
+            &|| proxy.set_fault(ProxyFault::DropResponses),
+            &|| {
+                proxy.set_fault(ProxyFault::None);
+                proxy.close_connections();
+            },
+        ),
     ];
-    for (key, begin, end) in silences {
-        let mut stream = hold(&sidecar, key).await;
-        let (name, grant) = event(&mut stream).await;
+    for (key, inject, remove) in faults {
+        let mut stream = open_stream(&sidecar, key).await;
+        let (name, grant) = next_event(&mut stream).await;
         assert_eq!(name, "granted");
 
-        begin();
-        let stalls = Stalls::from_now();
-        let (told, late) = lost(&mut stream).await;
-        assert_eq!(told["reason"], "expired", "{key}");
+        inject();
+        let stalls = StallMeter::start();
+        let (loss, late) = wait_for_loss(&mut stream).await;
+        assert_eq!(loss["reason"], "expired", "{key}");
         assert!(
-            late < LATE + stalls.sum(),
+            late < MAX_EVENT_DELAY + stalls.total(),
             "{key}: {late:?} after the last reported expiry"
         );
 
-        let meanwhile = call(&sidecar, "POST", &Sidecar::lock("other"), "").await;
+        let meanwhile = call(&sidecar, "POST", &SidecarProcess::lock_path("other"), "").await;
         assert_eq!(
             meanwhile.status, 503,
             "no grant on an unknown outcome: {meanwhile:?}"
         );
 
-        end();
-        let next = until(&sidecar, ("POST", &Sidecar::lock(key), ""), 200).await;
+        remove();
+        let next =
+            retry_until_status(&sidecar, ("POST", &SidecarProcess::lock_path(key), ""), 200).await;
         let old = &grant["fencingToken"];
         let new = &next.body["fencingToken"];
         assert!(new.as_u64() > old.as_u64(), "{key}");
 
-        let fence = format!("/v1/fences/{}/{key}", pawl_e2e::sidecar::POLICY);
-        let present = |token: &Value| format!("{{\"fencingToken\":{token}}}");
+        let fence = format!("/v1/fences/{}/{key}", pawl_e2e::sidecar::POLICY_NAME);
+        let fence_body = |token: &Value| format!("{{\"fencingToken\":{token}}}");
         assert_eq!(
-            call(&sidecar, "POST", &fence, &present(new)).await.status,
+            call(&sidecar, "POST", &fence, &fence_body(new))
+                .await
+                .status,
             200
         );
         assert_eq!(
-            call(&sidecar, "POST", &fence, &present(old)).await.status,
+            call(&sidecar, "POST", &fence, &fence_body(old))
+                .await
+                .status,
             409
         );
     }
@@ -109,12 +121,17 @@ async fn a_holder_is_notified_of_the_loss_by_its_deadline() {
 /// The server loses a lock, and another sidecar acquires it. The first owner finds out from its
 /// confirmed release, and the lost hold is not passed on to the local waiter.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_confirmed_release_tells_that_the_lock_was_gone() {
-    let server = redis(&[]);
-    let one = Sidecar::start(&on(&server.url())).await;
-    let two = Sidecar::start(&on(&server.url())).await;
+async fn a_confirmed_release_reports_that_the_lock_was_lost() {
+    let server = start_redis(&[]);
+    let one = SidecarProcess::start(&redis_spec(&server.url())).await;
+    let two = SidecarProcess::start(&redis_spec(&server.url())).await;
     let (lease, _) = acquire(&one, "job", "{\"ttl\":\"30s\"}").await;
-    let next = ask(one.api, "POST", &Sidecar::lock("job"), "{\"wait\":\"20s\"}");
+    let next = send_request(
+        one.api,
+        "POST",
+        &SidecarProcess::lock_path("job"),
+        "{\"wait\":\"20s\"}",
+    );
 
     let delete = "for _, key in ipairs(redis.call('KEYS', '*job*')) do redis.call('DEL', key) end";
     let _: () = server.run(&["EVAL", delete, "0"]);
@@ -130,13 +147,13 @@ async fn a_confirmed_release_tells_that_the_lock_was_gone() {
         );
     }
 
-    let shown = call(&two, "GET", &other, "").await;
+    let inspection = call(&two, "GET", &other, "").await;
     assert_eq!(
-        shown.status, 200,
-        "the second sidecar still has the lock: {shown:?}"
+        inspection.status, 200,
+        "the second sidecar still has the lock: {inspection:?}"
     );
     assert_eq!(call(&two, "DELETE", &other, "").await.status, 204);
-    let next = next.answer().await;
+    let next = next.response().await;
     assert_eq!(next.status, 200, "{next:?}");
 }
 
@@ -144,24 +161,24 @@ async fn a_confirmed_release_tells_that_the_lock_was_gone() {
 /// immediately, so the next caller does not have to wait for the ttl.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_acquire_that_hung_does_not_block_others_after_the_recovery() {
-    let server = redis(&[]);
-    let one = Sidecar::start(&on(&server.url())).await;
-    let two = Sidecar::start(&on(&server.url())).await;
+    let server = start_redis(&[]);
+    let one = SidecarProcess::start(&redis_spec(&server.url())).await;
+    let two = SidecarProcess::start(&redis_spec(&server.url())).await;
     let body = "{\"ttl\":\"30s\",\"wait\":\"20s\"}";
 
     server.pause();
-    let asked = ask(one.api, "POST", &Sidecar::lock("k"), body);
+    let request = send_request(one.api, "POST", &SidecarProcess::lock_path("k"), body);
     sleep(Duration::from_secs(1)).await;
-    drop(asked);
+    drop(request);
 
     server.resume();
     let resumed_at = Instant::now();
-    let stalls = Stalls::from_now();
-    let next = call(&two, "POST", &Sidecar::lock("k"), body).await;
+    let stalls = StallMeter::start();
+    let next = call(&two, "POST", &SidecarProcess::lock_path("k"), body).await;
     assert_eq!(next.status, 200, "{next:?}");
     let took = resumed_at.elapsed();
     assert!(
-        took < Duration::from_secs(1) + LATE + stalls.sum(),
+        took < Duration::from_secs(1) + MAX_EVENT_DELAY + stalls.total(),
         "the acquire took {took:?}"
     );
 }
@@ -169,29 +186,29 @@ async fn an_acquire_that_hung_does_not_block_others_after_the_recovery() {
 /// A restarted sidecar does not know the lease IDs from before it was killed. Their keys stay
 /// locked until the reported expiry.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restarted_sidecar_adopts_nothing() {
-    let server = redis(&[]);
-    let spec = on(&server.url());
-    let mut sidecar = Sidecar::start(&spec).await;
-    let asked = Instant::now();
+async fn a_restarted_sidecar_adopts_no_leases() {
+    let server = start_redis(&[]);
+    let spec = redis_spec(&server.url());
+    let mut sidecar = SidecarProcess::start(&spec).await;
+    let requested_at = Instant::now();
     let (lease, token) = acquire(&sidecar, "k", "{\"ttl\":\"4s\"}").await;
 
-    sidecar.start_again().await;
+    sidecar.restart().await;
     for (method, path) in [
         ("GET", lease.clone()),
         ("DELETE", lease.clone()),
         ("POST", format!("{lease}/renew")),
     ] {
-        let answer = call(&sidecar, method, &path, "").await;
+        let response = call(&sidecar, method, &path, "").await;
         assert_eq!(
-            (answer.status, &answer.body["code"]),
+            (response.status, &response.body["code"]),
             (404, &"unknown_lease".into())
         );
     }
 
     let (_, next) = acquire(&sidecar, "k", "{\"wait\":\"20s\"}").await;
     assert!(next > token);
-    let after = asked.elapsed();
+    let after = requested_at.elapsed();
     assert!(
         after >= Duration::from_millis(3_900),
         "granted after {after:?}, before the reported expiry"
@@ -201,12 +218,12 @@ async fn a_restarted_sidecar_adopts_nothing() {
 /// A sidecar was paused for longer than the ttl. Once it resumes, it reports its leases as lost
 /// right away, both in responses and on streams.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_first_answer_after_a_stop_is_lost() {
-    let server = redis(&[]);
-    let sidecar = Sidecar::start(&on(&server.url())).await;
+async fn a_resumed_sidecar_reports_expired_leases_as_lost() {
+    let server = start_redis(&[]);
+    let sidecar = SidecarProcess::start(&redis_spec(&server.url())).await;
     let (lease, _) = acquire(&sidecar, "k", "").await;
-    let mut stream = hold(&sidecar, "s").await;
-    assert_eq!(event(&mut stream).await.0, "granted");
+    let mut stream = open_stream(&sidecar, "s").await;
+    assert_eq!(next_event(&mut stream).await.0, "granted");
 
     sidecar.signal(Signal::STOP);
     let requests: Vec<_> = [
@@ -214,40 +231,42 @@ async fn the_first_answer_after_a_stop_is_lost() {
         ("POST", format!("{lease}/renew")),
         ("DELETE", lease),
     ]
-    .map(|(method, path)| ask(sidecar.api, method, &path, ""))
+    .map(|(method, path)| send_request(sidecar.api, method, &path, ""))
     .into();
     sleep(Duration::from_millis(2_500)).await;
     sidecar.signal(Signal::CONT);
 
     for request in requests {
-        let answer = request.answer().await;
+        let response = request.response().await;
         assert_eq!(
-            (answer.status, &answer.body["code"]),
+            (response.status, &response.body["code"]),
             (410, &"lease_lost".into())
         );
     }
 
-    let mut next = event(&mut stream).await;
+    let mut next = next_event(&mut stream).await;
     while next.0 == "renewed" {
         // This event was sent before the pause, but is read only now.
-        next = event(&mut stream).await;
+        next = next_event(&mut stream).await;
     }
     assert_eq!(next.0, "lost");
 }
 
 /// Waits until `/readyz` lists exactly these concerns, each given as `[name, reason]`. Asserts that
 /// the sidecar stays ready the whole time.
-async fn until_ready_with(sidecar: &Sidecar, concerns: &[Value]) {
+async fn wait_for_concerns(sidecar: &SidecarProcess, concerns: &[Value]) {
     let start = Instant::now();
     loop {
-        let ready = ask(sidecar.admin, "GET", "/readyz", "").answer().await;
+        let ready = send_request(sidecar.admin, "GET", "/readyz", "")
+            .response()
+            .await;
         assert_eq!(ready.status, 200, "{ready:?}");
-        let told = ready.body["concerns"].as_array().unwrap().iter();
-        let told = told.map(|concern| {
+        let reported = ready.body["concerns"].as_array().unwrap().iter();
+        let reported = reported.map(|concern| {
             let reason = concern["reason"].as_str().unwrap();
             json!([concern["name"], reason.split(": ").next()])
         });
-        if told.eq(concerns.iter().cloned()) {
+        if reported.eq(concerns.iter().cloned()) {
             return;
         }
 
@@ -260,25 +279,30 @@ async fn until_ready_with(sidecar: &Sidecar, concerns: &[Value]) {
 /// itself.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backend_that_is_down_at_startup_is_reported_and_reconnected() {
-    let server: RedisServer = redis(&[]);
+    let server: RedisServer = start_redis(&[]);
     server.kill();
-    let sidecar = Sidecar::start(&on(&server.url())).await;
+    let sidecar = SidecarProcess::start(&redis_spec(&server.url())).await;
 
-    let refused = call(&sidecar, "POST", &Sidecar::lock("k"), "").await;
+    let refused = call(&sidecar, "POST", &SidecarProcess::lock_path("k"), "").await;
     assert_eq!(refused.status, 503, "{refused:?}");
     assert!(refused.head.contains("\r\nretry-after: "), "{refused:?}");
-    let live = ask(sidecar.admin, "GET", "/livez", "").answer().await;
+    let live = send_request(sidecar.admin, "GET", "/livez", "")
+        .response()
+        .await;
     assert_eq!(live.status, 200);
-    let concern = json!([format!("policy/{POLICY}"), "Unreachable"]);
-    until_ready_with(&sidecar, &[concern]).await;
-    let status = ask(sidecar.admin, "GET", "/status", "").answer().await.body;
+    let concern = json!([format!("policy/{POLICY_NAME}"), "Unreachable"]);
+    wait_for_concerns(&sidecar, &[concern]).await;
+    let status = send_request(sidecar.admin, "GET", "/status", "")
+        .response()
+        .await
+        .body;
     let policy = &status["policies"][0];
     assert!(
         policy.to_string().contains("Unavailable") || policy.to_string().contains("Unreachable"),
         "{policy}"
     );
 
-    server.start_again();
-    until(&sidecar, ("POST", &Sidecar::lock("k"), ""), 200).await;
-    until_ready_with(&sidecar, &[]).await;
+    server.restart();
+    retry_until_status(&sidecar, ("POST", &SidecarProcess::lock_path("k"), ""), 200).await;
+    wait_for_concerns(&sidecar, &[]).await;
 }

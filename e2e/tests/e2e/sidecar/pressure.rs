@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use pawl_e2e::{http::Error, sidecar::Sidecar};
+use pawl_e2e::{http::HttpError, sidecar::SidecarProcess};
 use rand::RngExt;
 use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
 use tokio::{
@@ -16,16 +16,16 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use super::caller::{acquire, ask, call, metric, on, redis};
+use super::client::{acquire, call, metric, redis_spec, send_request, start_redis};
 
 /// A release may race with a renewal, but afterwards nothing is renewed and the key is free.
 #[tokio::test(flavor = "multi_thread")]
 async fn released_holds_are_not_renewed() {
     const CALLERS: usize = 20;
-    const EACH: usize = 500;
+    const ROUNDS_PER_CALLER: usize = 500;
 
-    let server = redis(&[]);
-    let sidecar = Arc::new(Sidecar::start(&on(&server.url())).await);
+    let server = start_redis(&[]);
+    let sidecar = Arc::new(SidecarProcess::start(&redis_spec(&server.url())).await);
 
     let mut callers = JoinSet::new();
     for caller in 0..CALLERS {
@@ -34,8 +34,8 @@ async fn released_holds_are_not_renewed() {
             let mut connection = sidecar.connect().await?;
             // Use the shortest ttl, so that a renewal is always about to be due.
             let body = r#"{"ttl":"100ms","wait":"30s"}"#;
-            for round in 0..EACH {
-                let path = Sidecar::lock(&format!("k/{}", (caller + round) % 10));
+            for round in 0..ROUNDS_PER_CALLER {
+                let path = SidecarProcess::lock_path(&format!("k/{}", (caller + round) % 10));
                 let lease = match connection.acquire(&path, body).await {
                     Ok(lease) => lease,
                     // On a busy machine, the lease may be lost before or after it is granted. The
@@ -61,19 +61,19 @@ async fn released_holds_are_not_renewed() {
                     return Err(error);
                 }
             }
-            Ok::<_, Error>(())
+            Ok::<_, HttpError>(())
         });
     }
-    while let Some(ended) = callers.join_next().await {
-        ended.unwrap().unwrap();
+    while let Some(result) = callers.join_next().await {
+        result.unwrap().unwrap();
     }
 
     // Wait longer than `retain`, so that the last holds have been released.
     sleep(Duration::from_secs(2)).await;
     let renewals = metric(&sidecar, "pawl_lease_renewals_total").await;
-    let other = Sidecar::start(&on(&server.url())).await;
+    let other = SidecarProcess::start(&redis_spec(&server.url())).await;
     for key in 0..10 {
-        let path = Sidecar::lock(&format!("k/{key}"));
+        let path = SidecarProcess::lock_path(&format!("k/{key}"));
         assert_eq!(call(&other, "GET", &path, "").await.body["held"], false);
         assert_eq!(call(&other, "POST", &path, "").await.status, 200);
     }
@@ -88,12 +88,12 @@ async fn released_holds_are_not_renewed() {
 /// With 5 % of a CPU, 64 file descriptors and 64 MiB of memory, the sidecar either renews a lease
 /// in time or reports it as lost in time.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_sidecar_with_few_resources_reports_the_truth() {
-    let server = redis(&[]);
-    let sidecar = Sidecar::start(&on(&server.url())).await;
-    let other = Sidecar::start(&on(&server.url())).await;
+async fn a_starved_sidecar_never_overstates_an_expiry() {
+    let server = start_redis(&[]);
+    let sidecar = SidecarProcess::start(&redis_spec(&server.url())).await;
+    let other = SidecarProcess::start(&redis_spec(&server.url())).await;
 
-    let pid = Pid::from_raw(sidecar.id()).unwrap();
+    let pid = Pid::from_raw(sidecar.pid()).unwrap();
     let limit = |resource, max| {
         let rlimit = Rlimit {
             current: Some(max),
@@ -104,11 +104,11 @@ async fn a_sidecar_with_few_resources_reports_the_truth() {
     limit(Resource::Nofile, 64);
     limit(Resource::Data, 64 << 20);
 
-    let is_over = Arc::new(AtomicBool::new(false));
-    let stopped = Arc::clone(&is_over);
+    let stop = Arc::new(AtomicBool::new(false));
+    let should_stop = Arc::clone(&stop);
     // Simulate a CPU quota of 5 ms per 100 ms.
     let quota = std::thread::spawn(move || {
-        while !stopped.load(Ordering::Relaxed) {
+        while !should_stop.load(Ordering::Relaxed) {
             for (signal, millis) in [(Signal::STOP, 95), (Signal::CONT, 5)] {
                 rustix::process::kill_process(pid, signal).unwrap();
                 std::thread::sleep(Duration::from_millis(millis));
@@ -117,28 +117,32 @@ async fn a_sidecar_with_few_resources_reports_the_truth() {
     });
 
     let mut idle = Vec::new();
-    let mut last = 0;
+    let mut last_token = 0;
     let start = Instant::now();
-    let mut rounds = 0;
+    let mut grants = 0;
     while start.elapsed() < Duration::from_secs(12) {
         // Pile up idle connections, to exhaust the sidecar's file descriptors.
         idle.extend(std::net::TcpStream::connect(sidecar.api));
 
-        let asked = Instant::now();
-        let path = Sidecar::lock("k");
-        let request = ask(sidecar.api, "POST", &path, r#"{"ttl":"2s","wait":"5s"}"#);
-        let answer = timeout(Duration::from_secs(10), request.answer_or_end()).await;
-        let Some(answer) = answer.ok().flatten().filter(|answer| answer.status == 200) else {
+        let requested_at = Instant::now();
+        let path = SidecarProcess::lock_path("k");
+        let request = send_request(sidecar.api, "POST", &path, r#"{"ttl":"2s","wait":"5s"}"#);
+        let response = timeout(Duration::from_secs(10), request.try_response()).await;
+        let Some(response) = response
+            .ok()
+            .flatten()
+            .filter(|response| response.status == 200)
+        else {
             continue;
         };
 
-        rounds += 1;
-        let token = answer.body["fencingToken"].as_u64().unwrap();
-        assert!(token > last, "tokens must increase");
+        grants += 1;
+        let token = response.body["fencingToken"].as_u64().unwrap();
+        assert!(token > last_token, "tokens must increase");
 
         // The other sidecar must not get the key before the reported expiry.
-        let told = answer.body["expiresInMs"].as_u64().unwrap()
-            + answer.body["waitedMs"].as_u64().unwrap();
+        let valid_for_ms = response.body["expiresInMs"].as_u64().unwrap()
+            + response.body["waitedMs"].as_u64().unwrap();
         let next = call(
             &other,
             "POST",
@@ -147,23 +151,23 @@ async fn a_sidecar_with_few_resources_reports_the_truth() {
         )
         .await;
         assert!(
-            next.status == 423 || asked.elapsed() >= Duration::from_millis(told),
+            next.status == 423 || requested_at.elapsed() >= Duration::from_millis(valid_for_ms),
             "two holders: {next:?}"
         );
 
-        last = next.body["fencingToken"]
+        last_token = next.body["fencingToken"]
             .as_u64()
             .unwrap_or(token)
             .max(token);
 
-        let lease = format!("/v1/leases/{}", answer.body["leaseId"].as_str().unwrap());
-        let released = ask(sidecar.api, "DELETE", &lease, "");
-        let _ = timeout(Duration::from_secs(5), released.answer_or_end()).await;
+        let lease = format!("/v1/leases/{}", response.body["leaseId"].as_str().unwrap());
+        let released = send_request(sidecar.api, "DELETE", &lease, "");
+        let _ = timeout(Duration::from_secs(5), released.try_response()).await;
     }
 
-    is_over.store(true, Ordering::Relaxed);
+    stop.store(true, Ordering::Relaxed);
     quota.join().unwrap();
-    assert!(rounds > 3, "only {rounds} grants");
+    assert!(grants > 3, "only {grants} grants");
 
     drop(idle);
     let (lease, token) = acquire(&sidecar, "after", "").await;

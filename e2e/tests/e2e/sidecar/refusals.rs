@@ -5,27 +5,27 @@ use std::{fmt::Write as _, path::Path, process::Command, time::Duration};
 use pawl_e2e::{
     programs::find,
     server::{
-        certs::Authority,
+        certs::CertificateAuthority,
         redis::{RedisOptions, RedisServer},
     },
-    sidecar::Sidecar,
+    sidecar::SidecarProcess,
 };
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::caller::{Answer, acquire, call, on, redis, until};
+use super::client::{HttpResponse, acquire, call, redis_spec, retry_until_status, start_redis};
 
 const KEY: &str = "account/1";
 
 /// Replaces durations and ports, which differ between runs, with fixed values.
-fn settle(value: &mut Value, port: &str) {
+fn normalize(value: &mut Value, port: &str) {
     match value {
         Value::Object(fields) => {
             for (name, value) in fields.iter_mut() {
                 if name.ends_with("Ms") {
                     *value = 1.into();
                 } else {
-                    settle(value, port);
+                    normalize(value, port);
                 }
             }
         }
@@ -35,42 +35,42 @@ fn settle(value: &mut Value, port: &str) {
 }
 
 /// Asserts that the response is the problem `code`, and formats it as a section of the golden file.
-fn shown(code: &str, port: u16, mut answer: Answer) -> String {
+fn render_problem(code: &str, port: u16, mut response: HttpResponse) -> String {
     let status = if code == "unconfirmed" { 202 } else { 503 };
     assert_eq!(
-        (answer.status, &answer.body["code"]),
+        (response.status, &response.body["code"]),
         (status, &json!(code)),
-        "{answer:?}"
+        "{response:?}"
     );
     assert!(
-        answer
+        response
             .head
             .contains("content-type: application/problem+json"),
-        "{answer:?}"
+        "{response:?}"
     );
 
-    settle(&mut answer.body, &port.to_string());
+    normalize(&mut response.body, &port.to_string());
     let mut text = format!("## {code}\n");
-    if answer.head.contains("retry-after: ") {
+    if response.head.contains("retry-after: ") {
         text += "retry-after: N\n";
     }
     writeln!(
         text,
         "{}\n",
-        serde_json::to_string_pretty(&answer.body).unwrap()
+        serde_json::to_string_pretty(&response.body).unwrap()
     )
     .unwrap();
     text
 }
 
-async fn try_lock(sidecar: &Sidecar) -> Answer {
-    call(sidecar, "POST", &Sidecar::lock(KEY), "").await
+async fn try_lock(sidecar: &SidecarProcess) -> HttpResponse {
+    call(sidecar, "POST", &SidecarProcess::lock_path(KEY), "").await
 }
 
 /// Renders the problems caused by a server that first hangs and is then killed.
-async fn silent_and_gone() -> String {
-    let server = redis(&[]);
-    let sidecar = Sidecar::start(&on(&server.url())).await;
+async fn unreachable_server_problems() -> String {
+    let server = start_redis(&[]);
+    let sidecar = SidecarProcess::start(&redis_spec(&server.url())).await;
     let (lease, _) = acquire(&sidecar, "held", "{\"ttl\":\"500ms\"}").await;
 
     server.pause();
@@ -80,7 +80,7 @@ async fn silent_and_gone() -> String {
 
     server.resume();
     server.kill();
-    let lock = Sidecar::lock("another");
+    let lock = SidecarProcess::lock_path("another");
     let mut unavailable = call(&sidecar, "POST", &lock, "").await;
     while unavailable.body["code"] == "backend_no_answer" {
         sleep(Duration::from_millis(50)).await;
@@ -88,20 +88,20 @@ async fn silent_and_gone() -> String {
     }
 
     let port = server.port();
-    shown("unconfirmed", port, unconfirmed)
-        + &shown("backend_no_answer", port, unknown)
-        + &shown("backend_unavailable", port, unavailable)
+    render_problem("unconfirmed", port, unconfirmed)
+        + &render_problem("backend_no_answer", port, unknown)
+        + &render_problem("backend_unavailable", port, unavailable)
 }
 
 /// Renders the problem caused by a server that is out of memory. Existing leases can still be
 /// renewed and released.
-async fn full() -> String {
-    let server = redis(&[]);
-    let sidecar = Sidecar::start(&on(&server.url())).await;
+async fn full_server_problem() -> String {
+    let server = start_redis(&[]);
+    let sidecar = SidecarProcess::start(&redis_spec(&server.url())).await;
     let (lease, _) = acquire(&sidecar, "held", "").await;
 
     let _: String = server.run(&["CONFIG", "SET", "maxmemory", "1"]);
-    let text = shown("backend_full", server.port(), try_lock(&sidecar).await);
+    let text = render_problem("backend_full", server.port(), try_lock(&sidecar).await);
 
     let renewed = call(
         &sidecar,
@@ -118,29 +118,29 @@ async fn full() -> String {
 
 /// Renders the problems caused by a missing password, an unsafe eviction policy and an untrusted
 /// certificate.
-async fn set_up_wrongly() -> String {
-    let closed = redis(&["requirepass secret"]);
-    let sidecar = Sidecar::start(&on(&closed.url())).await;
-    let mut text = shown("backend_config", closed.port(), try_lock(&sidecar).await);
+async fn misconfigured_server_problems() -> String {
+    let protected = start_redis(&["requirepass secret"]);
+    let sidecar = SidecarProcess::start(&redis_spec(&protected.url())).await;
+    let mut text = render_problem("backend_config", protected.port(), try_lock(&sidecar).await);
 
-    let evicting = redis(&["maxmemory-policy allkeys-lru"]);
-    let sidecar = Sidecar::start(&on(&evicting.url())).await;
-    text += &shown("backend_unsafe", evicting.port(), try_lock(&sidecar).await);
+    let evicting = start_redis(&["maxmemory-policy allkeys-lru"]);
+    let sidecar = SidecarProcess::start(&redis_spec(&evicting.url())).await;
+    text += &render_problem("backend_unsafe", evicting.port(), try_lock(&sidecar).await);
 
-    let identity = Authority::new("untrusted").issue(&["localhost"], false);
+    let identity = CertificateAuthority::new("untrusted").issue(&["localhost"], false);
     let encrypted = RedisServer::start(RedisOptions {
         tls: Some((None, identity)),
         ..RedisOptions::default()
     });
-    let sidecar = Sidecar::start(&on(&encrypted.tls_url())).await;
+    let sidecar = SidecarProcess::start(&redis_spec(&encrypted.tls_url())).await;
     let port = encrypted.tls_url();
     let port = port.rsplit(':').next().unwrap().parse().unwrap();
-    text + &shown("backend_tls", port, try_lock(&sidecar).await)
+    text + &render_problem("backend_tls", port, try_lock(&sidecar).await)
 }
 
 /// Renders the problem of a multi-key acquire that loses one key while it waits for another.
-async fn lost_on_the_way() -> String {
-    let sidecar = Sidecar::start(&json!({
+async fn lost_while_acquiring_problem() -> String {
+    let sidecar = SidecarProcess::start(&json!({
         "backend": { "memory": {} },
         "acquire": { "maxWait": "1m" },
     }))
@@ -148,38 +148,38 @@ async fn lost_on_the_way() -> String {
     acquire(&sidecar, "b", "").await;
 
     let body = r#"{"keys":["a","b"],"wait":"20s","maxHold":"300ms"}"#;
-    let list = Sidecar::lock("");
-    let answer = call(&sidecar, "POST", list.trim_end_matches('/'), body).await;
+    let list = SidecarProcess::lock_path("");
+    let response = call(&sidecar, "POST", list.trim_end_matches('/'), body).await;
 
-    let free = ("POST", &*Sidecar::lock("a"), "");
-    until(&sidecar, free, 200).await;
+    let free = ("POST", &*SidecarProcess::lock_path("a"), "");
+    retry_until_status(&sidecar, free, 200).await;
 
-    shown("lost_while_acquiring", 0, answer)
+    render_problem("lost_while_acquiring", 0, response)
 }
 
 /// The container image has no files besides the program, so the sidecar has the public root
 /// certificates built in. It must report an unknown CA even if the system has no trust store.
 #[test]
-fn an_unknown_authority_is_reported_as_such_without_files_of_the_system() {
-    let identity = Authority::new("untrusted").issue(&["localhost"], false);
+fn an_unknown_ca_is_reported_without_a_system_trust_store() {
+    let identity = CertificateAuthority::new("untrusted").issue(&["localhost"], false);
     let server = RedisServer::start(RedisOptions {
         tls: Some((None, identity)),
         ..RedisOptions::default()
     });
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let policy = json!({
         "apiVersion": "pawl.dev/v1alpha1",
         "kind": "LockPolicy",
         "metadata": { "name": "p" },
-        "spec": on(&server.tls_url()),
+        "spec": redis_spec(&server.tls_url()),
     });
-    std::fs::write(folder.path().join("p.json"), policy.to_string()).unwrap();
+    std::fs::write(directory.path().join("p.json"), policy.to_string()).unwrap();
 
-    let hide = "mount -t tmpfs none /etc/ssl && exec \"$0\" --check \"$1\" --connect";
+    let hide_trust_store = "mount -t tmpfs none /etc/ssl && exec \"$0\" --check \"$1\" --connect";
     let output = Command::new("unshare")
-        .args(["--mount", "sh", "-c", hide])
+        .args(["--mount", "sh", "-c", hide_trust_store])
         .arg(find("pawl-sidecar").expect("cargo build --workspace --bins"))
-        .arg(folder.path())
+        .arg(directory.path())
         .env_remove("SSL_CERT_FILE")
         .env_remove("SSL_CERT_DIR")
         .output()
@@ -191,10 +191,10 @@ fn an_unknown_authority_is_reported_as_such_without_files_of_the_system() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn golden_bodies_of_each_503() {
-    let text = silent_and_gone().await
-        + &full().await
-        + &set_up_wrongly().await
-        + &lost_on_the_way().await;
+    let text = unreachable_server_problems().await
+        + &full_server_problem().await
+        + &misconfigured_server_problems().await
+        + &lost_while_acquiring_problem().await;
 
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/refusals.md");
     expect_test::expect_file![path].assert_eq(&text);
@@ -203,22 +203,22 @@ async fn golden_bodies_of_each_503() {
 /// A Redlock node that has just started does not count towards the quorum for minutes. The response
 /// says so, and asks for a longer retry delay than the usual two seconds.
 #[tokio::test]
-async fn redlock_names_nodes_that_do_not_count_yet() {
-    let nodes = [(); 3].map(|()| redis(&[]));
+async fn redlock_reports_nodes_that_are_not_eligible_yet() {
+    let nodes = [(); 3].map(|()| start_redis(&[]));
     let urls: Vec<_> = nodes
         .iter()
         .map(|node| json!({ "url": node.url() }))
         .collect();
-    let sidecar = Sidecar::start(&json!({
+    let sidecar = SidecarProcess::start(&json!({
         "backend": { "redlock": { "nodes": urls } },
         "lease": { "ttl": "10s", "maxTtl": "5m" },
         "acquire": { "order": "Any" },
     }))
     .await;
 
-    let answer = try_lock(&sidecar).await;
-    assert_eq!(answer.status, 503, "{answer:?}");
-    let detail = answer.body["detail"].as_str().unwrap();
-    assert!(detail.contains("does not count yet"), "{answer:?}");
-    assert!(answer.head.contains("retry-after: 30"), "{answer:?}");
+    let response = try_lock(&sidecar).await;
+    assert_eq!(response.status, 503, "{response:?}");
+    let detail = response.body["detail"].as_str().unwrap();
+    assert!(detail.contains("does not count yet"), "{response:?}");
+    assert!(response.head.contains("retry-after: 30"), "{response:?}");
 }

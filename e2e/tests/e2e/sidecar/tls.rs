@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use hyper::Method;
 use pawl_e2e::{
-    server::certs::{Authority, Identity},
-    sidecar::{POLICY, Sidecar},
+    server::certs::{CertificateAuthority, TlsIdentity},
+    sidecar::{POLICY_NAME, SidecarProcess},
 };
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
 use serde_json::{Value, json};
@@ -19,7 +19,7 @@ use tokio_rustls::TlsAcceptor;
 
 /// Presents a certificate to every client that connects. Panics if a client accepts it, or starts
 /// with anything other than a TLS handshake.
-async fn show(listener: TcpListener, identity: &Identity, backend: &str) {
+async fn serve_certificate(listener: TcpListener, identity: &TlsIdentity, backend: &str) {
     /// The content type of a TLS handshake record, which is the record's first byte.
     const HANDSHAKE: u8 = 22;
 
@@ -65,36 +65,42 @@ fn spec(backend: &str, address: &str) -> Value {
 
 #[tokio::test]
 async fn no_backend_uses_a_server_that_cannot_be_trusted() {
-    let ours = Authority::new("ours");
+    let trusted_ca = CertificateAuthority::new("ours");
     let secrets = tempfile::tempdir().unwrap();
-    let folder = secrets.path().join(POLICY);
-    std::fs::create_dir(&folder).unwrap();
+    let directory = secrets.path().join(POLICY_NAME);
+    std::fs::create_dir(&directory).unwrap();
     for (file, text) in [
-        ("ca.crt", ours.certificate().as_str()),
+        ("ca.crt", trusted_ca.certificate().as_str()),
         ("username", "app"),
         ("password", "secret"),
     ] {
-        std::fs::write(folder.join(file), text).unwrap();
+        std::fs::write(directory.join(file), text).unwrap();
     }
 
     for (identity, reason) in [
         (
-            Authority::new("untrusted").issue(&["127.0.0.1"], false),
+            CertificateAuthority::new("untrusted").issue(&["127.0.0.1"], false),
             "unknown_ca",
         ),
-        (ours.issue(&["127.0.0.2"], false), "name_mismatch"),
-        (ours.issue(&["127.0.0.1"], true), "certificate_expired"),
+        (trusted_ca.issue(&["127.0.0.2"], false), "name_mismatch"),
+        (
+            trusted_ca.issue(&["127.0.0.1"], true),
+            "certificate_expired",
+        ),
     ] {
         for backend in ["redis", "postgres", "etcd", "zookeeper", "bucket"] {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let spec = spec(backend, &listener.local_addr().unwrap().to_string());
 
-            let ask = async {
-                let sidecar =
-                    Sidecar::start_in(&[("PAWL_SECRETS", secrets.path().into())], "pod", &spec)
-                        .await;
+            let expect_tls_error = async {
+                let sidecar = SidecarProcess::start_with_env(
+                    &[("PAWL_SECRETS", secrets.path().into())],
+                    "pod",
+                    &spec,
+                )
+                .await;
                 let mut caller = sidecar.connect().await.unwrap();
-                let path = Sidecar::lock("a");
+                let path = SidecarProcess::lock_path("a");
                 let (_, problem) = caller
                     .send(Method::POST, &path, r#"{"wait":"20s"}"#)
                     .await
@@ -106,8 +112,8 @@ async fn no_backend_uses_a_server_that_cannot_be_trusted() {
             };
 
             tokio::select! {
-                () = show(listener, &identity, backend) => {}
-                () = ask => {}
+                () = serve_certificate(listener, &identity, backend) => {}
+                () = expect_tls_error => {}
             }
         }
     }

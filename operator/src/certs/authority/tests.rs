@@ -11,7 +11,7 @@ use rustls::{
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use super::*;
-use crate::certs::Timing;
+use crate::certs::RotationTiming;
 
 fn config() -> SelfSignedConfig {
     let url = format!("http://{}:1", Ipv4Addr::LOCALHOST);
@@ -21,16 +21,16 @@ fn config() -> SelfSignedConfig {
         service: "pawl-webhook".to_owned(),
         namespace: "pawl-system".to_owned(),
         pod: "pawl-operator-7c9f".to_owned(),
-        timing: Timing::default(),
+        timing: RotationTiming::default(),
     }
 }
 
 /// Verifies the serving certificate of `presented` for the host `name`, as a client that trusts
 /// only the CA of `trusted` would.
-fn verdict(
+fn verify(
     name: &str,
-    trusted: &Authority,
-    shown: &Authority,
+    trusted: &CertificateAuthority,
+    presented: &CertificateAuthority,
     at: WallTime,
 ) -> Result<(), rustls::Error> {
     let mut roots = RootCertStore::empty();
@@ -41,7 +41,7 @@ fn verdict(
 
     let at = Duration::from_secs(u64::try_from(at.unix_seconds()).unwrap());
     let name = ServerName::try_from(name.to_owned()).unwrap();
-    let chain = &shown.pair.key.cert;
+    let chain = &presented.leaf.key.cert;
     verifier
         .verify_server_cert(&chain[0], &[], &name, &[], UnixTime::since_unix_epoch(at))
         .map(|_| ())
@@ -51,39 +51,39 @@ fn verdict(
 async fn an_api_server_that_trusts_the_ca_accepts_the_certificate() {
     let config = config();
     let now = Clock::system().wall();
-    let one = Authority::make(&config, now).unwrap();
-    let other = Authority::make(&config, now).unwrap();
+    let ca = CertificateAuthority::generate(&config, now).unwrap();
+    let other_ca = CertificateAuthority::generate(&config, now).unwrap();
     let day = Duration::from_hours(24);
 
     for name in [
         "pawl-webhook.pawl-system.svc",
         "pawl-webhook.pawl-system.svc.cluster.local",
     ] {
-        assert_eq!(verdict(name, &one, &one, now), Ok(()));
+        assert_eq!(verify(name, &ca, &ca, now), Ok(()));
 
         // The certificate is accepted by an API server whose clock is behind, and in the last
         // second of its lifetime.
         assert_eq!(
-            verdict(name, &one, &one, now.minus(Duration::from_mins(59))),
+            verify(name, &ca, &ca, now.minus(Duration::from_mins(59))),
             Ok(())
         );
-        assert_eq!(verdict(name, &one, &one, now.plus(day)), Ok(()));
+        assert_eq!(verify(name, &ca, &ca, now.plus(day)), Ok(()));
 
         // It is rejected after its expiry, and so is a certificate from another CA.
-        verdict(name, &one, &one, now.plus(day + Duration::from_secs(2))).unwrap_err();
-        verdict(name, &one, &other, now).unwrap_err();
+        verify(name, &ca, &ca, now.plus(day + Duration::from_secs(2))).unwrap_err();
+        verify(name, &ca, &other_ca, now).unwrap_err();
     }
 
-    verdict("pawl-webhook.other.svc", &one, &one, now).unwrap_err();
-    assert_eq!(one.pair.not_after, now.plus(day).unix_seconds());
+    verify("pawl-webhook.other.svc", &ca, &ca, now).unwrap_err();
+    assert_eq!(ca.leaf.not_after, now.plus(day).unix_seconds());
 }
 
 /// rustls does not check these constraints in a root certificate, but other verifiers may. They
 /// also limit the damage if the CA's key leaks.
 #[tokio::test]
 async fn a_ca_can_only_sign_serving_certificates() {
-    let made = Authority::make(&config(), Clock::system().wall()).unwrap();
-    let (_, parsed) = X509Certificate::from_der(&made.certificate).unwrap();
+    let authority = CertificateAuthority::generate(&config(), Clock::system().wall()).unwrap();
+    let (_, parsed) = X509Certificate::from_der(&authority.certificate).unwrap();
 
     let constraints = parsed.basic_constraints().unwrap().unwrap().value;
     assert!(constraints.ca);

@@ -5,7 +5,7 @@ use super::*;
 
 const NOW: i64 = 1_800_000_000;
 
-fn certificate(name: &str, not_after: i64) -> CertificateDer<'static> {
+fn ca_certificate(name: &str, not_after: i64) -> CertificateDer<'static> {
     let mut params = CertificateParams::new(Vec::new()).unwrap();
     params.distinguished_name.push(DnType::CommonName, name);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -17,16 +17,16 @@ fn certificate(name: &str, not_after: i64) -> CertificateDer<'static> {
 }
 
 /// Generates an unexpired CA for the replica in `pod`.
-fn of(pod: &str) -> CertificateDer<'static> {
-    certificate(&format!("{AUTHORITY}{pod}"), NOW + 1000)
+fn replica_ca(pod: &str) -> CertificateDer<'static> {
+    ca_certificate(&format!("{CA_NAME_PREFIX}{pod}"), NOW + 1000)
 }
 
-fn bundle_of(certificates: &[&CertificateDer<'static>]) -> Vec<u8> {
-    let texts: Vec<_> = certificates
+fn encode_bundle(certificates: &[&CertificateDer<'static>]) -> Vec<u8> {
+    let blocks: Vec<_> = certificates
         .iter()
-        .map(|certificate| pem(certificate))
+        .map(|certificate| encode_pem(certificate))
         .collect();
-    texts.concat().into_bytes()
+    blocks.concat().into_bytes()
 }
 
 fn pods(names: &[&str]) -> BTreeSet<String> {
@@ -34,7 +34,7 @@ fn pods(names: &[&str]) -> BTreeSet<String> {
 }
 
 /// Returns the certificates in `bundle` after the replica in `pod` has merged its CA into it.
-fn wanted_by(
+fn merge_as(
     pod: &str,
     own: &CertificateDer<'static>,
     bundle: &[u8],
@@ -46,123 +46,137 @@ fn wanted_by(
         pods,
         now: NOW,
     };
-    certificates(&merge(bundle, &input))
+    parse_certificates(&merge(bundle, &input))
 }
 
 #[test]
 fn pem_round_trips() {
-    let one = of("a");
+    let one = replica_ca("a");
     assert_eq!(
-        certificates(&bundle_of(&[&one])),
+        parse_certificates(&encode_bundle(&[&one])),
         std::slice::from_ref(&one)
     );
 }
 
 #[test]
 fn the_bundle_keeps_other_replicas_and_foreign_certificates() {
-    let a = of("a");
-    let b = of("b");
-    let company = certificate("Company CA", NOW - 5);
-    let there = bundle_of(&[&b, &company]);
-    let found = wanted_by("a", &a, &there, Some(&pods(&["a", "b"])));
+    let a = replica_ca("a");
+    let b = replica_ca("b");
+    let company = ca_certificate("Company CA", NOW - 5);
+    let existing = encode_bundle(&[&b, &company]);
+    let merged = merge_as("a", &a, &existing, Some(&pods(&["a", "b"])));
 
-    assert_eq!(found.len(), 3);
-    assert_eq!(found[0], company, "foreign certificates come first");
-    assert!(found.contains(&a) && found.contains(&b));
+    assert_eq!(merged.len(), 3);
+    assert_eq!(merged[0], company, "foreign certificates come first");
+    assert!(merged.contains(&a) && merged.contains(&b));
 }
 
 #[test]
 fn duplicates_are_removed() {
-    let a = of("a");
-    let company = certificate("Company CA", NOW + 5);
-    let there = bundle_of(&[&company, &a, &company, &a]);
+    let a = replica_ca("a");
+    let company = ca_certificate("Company CA", NOW + 5);
+    let existing = encode_bundle(&[&company, &a, &company, &a]);
 
-    assert_eq!(wanted_by("a", &a, &there, None), [company, a]);
+    assert_eq!(merge_as("a", &a, &existing, None), [company, a]);
 }
 
 #[test]
 fn cas_of_missing_pods_and_expired_cas_are_removed() {
-    let a = of("a");
-    let gone = of("gone");
-    let over = certificate(&format!("{AUTHORITY}b"), NOW);
-    let there = bundle_of(&[&gone, &over]);
+    let a = replica_ca("a");
+    let gone = replica_ca("gone");
+    let expired = ca_certificate(&format!("{CA_NAME_PREFIX}b"), NOW);
+    let existing = encode_bundle(&[&gone, &expired]);
 
-    let found = wanted_by("a", &a, &there, Some(&pods(&["a", "b"])));
-    assert_eq!(found, std::slice::from_ref(&a));
+    let merged = merge_as("a", &a, &existing, Some(&pods(&["a", "b"])));
+    assert_eq!(merged, std::slice::from_ref(&a));
 
     // If the pods could not be listed, no pod is considered deleted.
-    let found = wanted_by("a", &a, &bundle_of(&[&gone]), None);
-    assert_eq!(found.len(), 2);
+    let merged = merge_as("a", &a, &encode_bundle(&[&gone]), None);
+    assert_eq!(merged.len(), 2);
 }
 
 #[test]
 fn the_ca_of_an_earlier_process_is_removed() {
-    let previous = of("a");
-    let current = of("a");
+    let previous = replica_ca("a");
+    let current = replica_ca("a");
 
-    let found = wanted_by("a", &current, &bundle_of(&[&previous]), Some(&pods(&["a"])));
-    assert_eq!(found, [current]);
+    let merged = merge_as(
+        "a",
+        &current,
+        &encode_bundle(&[&previous]),
+        Some(&pods(&["a"])),
+    );
+    assert_eq!(merged, [current]);
 }
 
 #[test]
 fn text_that_is_not_a_certificate_is_removed() {
-    let a = of("a");
-    assert!(!has_garbage(b"") && !has_garbage(&bundle_of(&[&a])));
+    let a = replica_ca("a");
+    assert!(!has_garbage(b"") && !has_garbage(&encode_bundle(&[&a])));
     for garbage in [
         &b"no PEM"[..],
         b"-----BEGIN CERTIFICATE-----\nno\n-----END CERTIFICATE-----\n",
         b"\xff\xfe",
     ] {
         assert!(has_garbage(garbage));
-        assert_eq!(wanted_by("a", &a, garbage, None), std::slice::from_ref(&a));
+        assert_eq!(merge_as("a", &a, garbage, None), std::slice::from_ref(&a));
     }
 }
 
 #[test]
-fn a_full_bundle_still_takes_our_ca() {
+fn a_replica_adds_its_ca_even_to_a_full_bundle() {
     let others: Vec<_> = (0..i64::try_from(MAX_CERTIFICATES).unwrap() + 5)
-        .map(|n| certificate(&format!("{AUTHORITY}p{n}"), NOW + 10 + n))
+        .map(|n| ca_certificate(&format!("{CA_NAME_PREFIX}p{n}"), NOW + 10 + n))
         .collect();
-    let there = bundle_of(&others.iter().collect::<Vec<_>>());
-    let a = of("a");
-    let found = wanted_by("a", &a, &there, None);
+    let existing = encode_bundle(&others.iter().collect::<Vec<_>>());
+    let a = replica_ca("a");
+    let merged = merge_as("a", &a, &existing, None);
 
-    assert_eq!(found.len(), MAX_CERTIFICATES);
-    assert!(found.contains(&a));
-    assert!(!found.contains(&others[0]) && found.contains(others.last().unwrap()));
+    assert_eq!(merged.len(), MAX_CERTIFICATES);
+    assert!(merged.contains(&a));
+    assert!(!merged.contains(&others[0]) && merged.contains(others.last().unwrap()));
 }
 
 /// Without a limit on foreign certificates, replicas would evict each other's CAs forever.
 #[test]
 fn foreign_certificates_leave_room_for_every_replica() {
     let foreign: Vec<_> = (0..MAX_CERTIFICATES + 5)
-        .map(|n| certificate(&format!("Company {n}"), NOW))
+        .map(|n| ca_certificate(&format!("Company {n}"), NOW))
         .collect();
-    let mut bundle = bundle_of(&foreign.iter().collect::<Vec<_>>());
-    let a = of("a");
-    let b = of("b");
+    let mut bundle = encode_bundle(&foreign.iter().collect::<Vec<_>>());
+    let a = replica_ca("a");
+    let b = replica_ca("b");
 
     for (pod, own) in [("a", &a), ("b", &b), ("a", &a), ("b", &b)] {
-        let found = wanted_by(pod, own, &bundle, None);
-        bundle = bundle_of(&found.iter().collect::<Vec<_>>());
+        let merged = merge_as(pod, own, &bundle, None);
+        bundle = encode_bundle(&merged.iter().collect::<Vec<_>>());
     }
 
-    let found = certificates(&bundle);
-    assert_eq!(found.len(), MAX_FOREIGN + 2);
-    assert!(found.contains(&a) && found.contains(&b));
-    assert_eq!(found[..MAX_FOREIGN], foreign[..MAX_FOREIGN]);
+    let merged = parse_certificates(&bundle);
+    assert_eq!(merged.len(), MAX_FOREIGN_CERTIFICATES + 2);
+    assert!(merged.contains(&a) && merged.contains(&b));
+    assert_eq!(
+        merged[..MAX_FOREIGN_CERTIFICATES],
+        foreign[..MAX_FOREIGN_CERTIFICATES]
+    );
 }
 
 #[test]
 fn other_replicas_are_recognized() {
-    let a = of("a");
-    let b = of("b");
-    let company = certificate("Company CA", NOW + 5);
+    let a = replica_ca("a");
+    let b = replica_ca("b");
+    let company = ca_certificate("Company CA", NOW + 5);
 
-    assert!(!names_other_replicas(&bundle_of(&[&a, &company]), "a"));
-    assert!(names_other_replicas(&bundle_of(&[&a, &b]), "a"));
-    assert!(has(&bundle_of(&[&a, &b]), std::slice::from_ref(&b)));
-    assert!(!has(&bundle_of(&[&a]), &[a, b]));
+    assert!(!contains_other_replicas(
+        &encode_bundle(&[&a, &company]),
+        "a"
+    ));
+    assert!(contains_other_replicas(&encode_bundle(&[&a, &b]), "a"));
+    assert!(contains_all(
+        &encode_bundle(&[&a, &b]),
+        std::slice::from_ref(&b)
+    ));
+    assert!(!contains_all(&encode_bundle(&[&a]), &[a, b]));
 }
 
 proptest! {
@@ -172,7 +186,7 @@ proptest! {
     #[test]
     fn replicas_converge(order in proptest::collection::vec(0usize..3, 1..12)) {
         let names = ["a", "b", "c"];
-        let own: Vec<_> = names.iter().map(|name| of(name)).collect();
+        let own: Vec<_> = names.iter().map(|name| replica_ca(name)).collect();
         let running = pods(&names);
         let mut bundle = Vec::new();
         let reconcile = |replica: usize, bundle: &[u8]| {
@@ -192,6 +206,6 @@ proptest! {
         for replica in 0..3 {
             prop_assert_eq!(&reconcile(replica, &bundle), &bundle);
         }
-        prop_assert_eq!(certificates(&bundle).len(), 3);
+        prop_assert_eq!(parse_certificates(&bundle).len(), 3);
     }
 }

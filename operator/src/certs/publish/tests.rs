@@ -7,21 +7,23 @@ use pawl_kit::admin::Readiness;
 
 use super::*;
 use crate::{
-    certs::fixtures::{CONFIGURATION, Scene, certificate, configuration, run_scene},
-    fixtures::Behavior,
+    certs::fixtures::{
+        CONFIGURATION_PATH, CertsHarness, ca_certificate, run_scenario, webhook_configuration,
+    },
+    fixtures::ApiBehavior,
 };
 
 /// Runs a scenario concurrently with a publisher.
 async fn with_publisher<F: Future<Output = ()>>(
-    scenario: impl FnOnce(Rc<Scene>, Publication, Readiness) -> F,
+    scenario: impl FnOnce(Rc<CertsHarness>, PublisherHandle, Readiness) -> F,
 ) {
-    run_scene(|scene| async move {
-        let (publisher, publication) = Publisher::new(scene.config.clone(), scene.clock.clone());
+    run_scenario(|harness| async move {
+        let (publisher, handle) = CaPublisher::new(harness.config.clone(), harness.clock.clone());
         let readiness = Readiness::new();
         let concern = readiness.concern("certificate");
         tokio::select! {
             () = publisher.run(&concern) => panic!("the publisher exited"),
-            () = scenario(scene, publication, readiness) => {}
+            () = scenario(harness, handle, readiness) => {}
         }
     })
     .await;
@@ -30,25 +32,25 @@ async fn with_publisher<F: Future<Output = ()>>(
 /// Publishes the CAs, and panics if that takes longer than `seconds`.
 async fn publish_within(
     seconds: u64,
-    publication: &mut Publication,
+    handle: &mut PublisherHandle,
     authorities: &[&CertificateDer<'static>],
 ) {
     let authorities = authorities.iter().copied().cloned().collect();
-    let bound = Duration::from_secs(seconds);
-    let published = tokio::time::timeout(bound, publication.publish(authorities));
+    let limit = Duration::from_secs(seconds);
+    let published = tokio::time::timeout(limit, handle.publish(authorities));
     published
         .await
         .expect("the CAs should be published in time");
 }
 
 /// Starts publishing the CA, and panics if that completes within `seconds`.
-async fn not_published(
+async fn assert_not_published(
     seconds: u64,
-    publication: &mut Publication,
+    handle: &mut PublisherHandle,
     authority: &CertificateDer<'static>,
 ) {
-    let bound = Duration::from_secs(seconds);
-    let published = tokio::time::timeout(bound, publication.publish(vec![authority.clone()]));
+    let limit = Duration::from_secs(seconds);
+    let published = tokio::time::timeout(limit, handle.publish(vec![authority.clone()]));
     published
         .await
         .expect_err("the CA should not be published yet");
@@ -66,19 +68,19 @@ fn concerns(readiness: &Readiness) -> String {
 
 #[tokio::test(start_paused = true)]
 async fn the_bundle_has_the_cas_of_all_running_replicas() {
-    with_publisher(|scene, mut publication, _| async move {
-        let a = scene.authority_of("a", 600);
-        let b = scene.authority_of("b", 600);
-        let before = scene.authority_of("a", 500);
-        let over = scene.authority_of("b", -1);
-        let gone = scene.authority_of("gone", 600);
-        let company = certificate("Company CA", 1_000_000_000);
-        scene.set_bundles(&[&b, &before, &company, &gone, &over]);
+    with_publisher(|harness, mut handle, _| async move {
+        let a = harness.replica_ca("a", 600);
+        let b = harness.replica_ca("b", 600);
+        let previous = harness.replica_ca("a", 500);
+        let expired = harness.replica_ca("b", -1);
+        let gone = harness.replica_ca("gone", 600);
+        let company = ca_certificate("Company CA", 1_000_000_000);
+        harness.set_bundles(&[&b, &previous, &company, &gone, &expired]);
 
-        publish_within(1, &mut publication, &[&a]).await;
+        publish_within(1, &mut handle, &[&a]).await;
 
         for webhook in 0..2 {
-            let bundle = scene.bundle(webhook);
+            let bundle = harness.bundle(webhook);
             assert_eq!(bundle[0], company);
             assert_eq!(
                 sorted(bundle[1..].to_vec()),
@@ -86,11 +88,11 @@ async fn the_bundle_has_the_cas_of_all_running_replicas() {
             );
         }
 
-        let configuration = scene.api.get(CONFIGURATION).unwrap();
+        let configuration = harness.api.get(CONFIGURATION_PATH).unwrap();
         let client = &configuration["webhooks"][1]["clientConfig"];
         assert_eq!(client["service"]["name"], "pawl-webhook", "{client}");
 
-        let calls = scene.api.calls();
+        let calls = harness.api.take_calls();
         let writes: Vec<_> = calls
             .iter()
             .filter(|call| call.method != Method::GET)
@@ -98,74 +100,79 @@ async fn the_bundle_has_the_cas_of_all_running_replicas() {
         assert_eq!(writes.len(), 1);
         assert!(writes[0].body["metadata"]["resourceVersion"].is_string());
 
-        let pods = |path: &str| path.ends_with("/pods");
-        assert!(calls.iter().any(|call| pods(&call.path)));
+        let is_pod_list = |path: &str| path.ends_with("/pods");
+        assert!(calls.iter().any(|call| is_pod_list(&call.path)));
 
         // The bundle is now complete, so no further write may follow.
-        scene.pass(500).await;
-        assert_eq!(scene.api.writes().len(), 0);
+        harness.sleep_secs(500).await;
+        assert_eq!(harness.api.take_writes().len(), 0);
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_single_replica_does_not_list_pods() {
-    with_publisher(|scene, mut publication, _| async move {
-        let a = scene.authority_of("a", 600);
-        publish_within(1, &mut publication, &[&a]).await;
-        scene.pass(3_600).await;
+    with_publisher(|harness, mut handle, _| async move {
+        let a = harness.replica_ca("a", 600);
+        publish_within(1, &mut handle, &[&a]).await;
+        harness.sleep_secs(3_600).await;
 
-        let calls = scene.api.calls();
+        let calls = harness.api.take_calls();
         assert!(calls.iter().all(|call| !call.path.contains("/pods")));
-        assert_eq!(scene.bundle(0), [a]);
+        assert_eq!(harness.bundle(0), [a]);
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn if_pods_cannot_be_listed_their_cas_stay() {
-    with_publisher(|scene, mut publication, _| async move {
-        scene.api.refuse_below(Some(("/api/v1/", 403)));
-        let a = scene.authority_of("a", 600);
-        let b = scene.authority_of("b", 600);
-        scene.set_bundles(&[&b]);
+async fn cas_of_other_replicas_are_kept_if_pods_cannot_be_listed() {
+    with_publisher(|harness, mut handle, _| async move {
+        harness.api.reject_path_prefix(Some(("/api/v1/", 403)));
+        let a = harness.replica_ca("a", 600);
+        let b = harness.replica_ca("b", 600);
+        harness.set_bundles(&[&b]);
 
-        publish_within(1, &mut publication, &[&a]).await;
-        assert_eq!(sorted(scene.bundle(0)), sorted(vec![a, b]));
+        publish_within(1, &mut handle, &[&a]).await;
+        assert_eq!(sorted(harness.bundle(0)), sorted(vec![a, b]));
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn publishing_succeeds_when_the_watch_shows_the_change() {
-    with_publisher(|scene, mut publication, _| async move {
-        let a = scene.authority_of("a", 600);
-        scene.pass(1).await;
-        scene.api.hold_watches();
+    with_publisher(|harness, mut handle, _| async move {
+        let a = harness.replica_ca("a", 600);
+        harness.sleep_secs(1).await;
+        harness.api.pause_watches();
 
-        not_published(20, &mut publication, &a).await;
-        assert_eq!(scene.bundle(0), std::slice::from_ref(&a));
+        assert_not_published(20, &mut handle, &a).await;
+        assert_eq!(harness.bundle(0), std::slice::from_ref(&a));
 
-        scene.api.release_watches();
-        publish_within(1, &mut publication, &[&a]).await;
+        harness.api.resume_watches();
+        publish_within(1, &mut handle, &[&a]).await;
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn concurrent_writes_of_replicas_do_not_overwrite_each_other() {
-    with_publisher(|scene, mut publication, readiness| async move {
-        let a = scene.authority_of("a", 600);
-        let b = scene.authority_of("b", 600);
-        scene.pass(1).await;
-        scene
+    with_publisher(|harness, mut handle, readiness| async move {
+        let a = harness.replica_ca("a", 600);
+        let b = harness.replica_ca("b", 600);
+        harness.sleep_secs(1).await;
+        harness
             .api
-            .race_next_write(CONFIGURATION, configuration([&[&b], &[&b]]));
+            .race_next_write(CONFIGURATION_PATH, webhook_configuration([&[&b], &[&b]]));
 
-        publish_within(1, &mut publication, &[&a]).await;
+        publish_within(1, &mut handle, &[&a]).await;
 
-        assert_eq!(sorted(scene.bundle(0)), sorted(vec![a, b]));
-        let codes: Vec<_> = scene.api.writes().iter().map(|call| call.code).collect();
+        assert_eq!(sorted(harness.bundle(0)), sorted(vec![a, b]));
+        let codes: Vec<_> = harness
+            .api
+            .take_writes()
+            .iter()
+            .map(|call| call.code)
+            .collect();
         assert_eq!(codes, [409, 200]);
         assert!(!concerns(&readiness).contains("not published"));
     })
@@ -175,96 +182,98 @@ async fn concurrent_writes_of_replicas_do_not_overwrite_each_other() {
 /// The watch is paused, so the publisher learns of the other write only through the conflict.
 #[tokio::test(start_paused = true)]
 async fn a_conflict_is_not_reported_as_a_concern() {
-    with_publisher(|scene, mut publication, readiness| async move {
-        let a = scene.authority_of("a", 600);
-        scene.pass(1).await;
-        scene.api.hold_watches();
-        scene
+    with_publisher(|harness, mut handle, readiness| async move {
+        let a = harness.replica_ca("a", 600);
+        harness.sleep_secs(1).await;
+        harness.api.pause_watches();
+        harness
             .api
-            .race_next_write(CONFIGURATION, configuration([&[], &[]]));
+            .race_next_write(CONFIGURATION_PATH, webhook_configuration([&[], &[]]));
 
-        not_published(20, &mut publication, &a).await;
+        assert_not_published(20, &mut handle, &a).await;
         assert!(!concerns(&readiness).contains("not published"));
-        assert_eq!(scene.api.writes().len(), 1);
+        assert_eq!(harness.api.take_writes().len(), 1);
 
-        scene.api.release_watches();
-        publish_within(1, &mut publication, &[&a]).await;
+        harness.api.resume_watches();
+        publish_within(1, &mut handle, &[&a]).await;
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_ca_that_others_remove_is_restored_at_once() {
-    with_publisher(|scene, mut publication, _| async move {
-        let a = scene.authority_of("a", 9_000);
-        let company = certificate("Company CA", 4_000_000_000);
-        publish_within(1, &mut publication, &[&a]).await;
+    with_publisher(|harness, mut handle, _| async move {
+        let a = harness.replica_ca("a", 9_000);
+        let company = ca_certificate("Company CA", 4_000_000_000);
+        publish_within(1, &mut handle, &[&a]).await;
 
         for bundles in [[&[] as &[_], &[]], [&[&a], &[]], [&[&company], &[&company]]] {
-            scene.api.put(CONFIGURATION, configuration(bundles));
-            scene.pass(1).await;
+            harness
+                .api
+                .put(CONFIGURATION_PATH, webhook_configuration(bundles));
+            harness.sleep_secs(1).await;
             for webhook in 0..2 {
-                assert_eq!(scene.bundle(webhook).last(), Some(&a));
+                assert_eq!(harness.bundle(webhook).last(), Some(&a));
             }
         }
 
-        assert_eq!(scene.bundle(0), [company, a]);
-        assert_eq!(scene.api.writes().len(), 4);
+        assert_eq!(harness.bundle(0), [company, a]);
+        assert_eq!(harness.api.take_writes().len(), 4);
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn missing_pods_and_expired_cas_are_removed_at_the_next_check() {
-    with_publisher(|scene, mut publication, _| async move {
-        let a = scene.authority_of("a", 9_000);
-        let b = scene.authority_of("b", 9_000);
-        let over = scene.authority_of("b", 60);
-        scene.set_bundles(&[&b, &over]);
-        publish_within(1, &mut publication, &[&a]).await;
-        assert_eq!(scene.bundle(0).len(), 3);
+    with_publisher(|harness, mut handle, _| async move {
+        let a = harness.replica_ca("a", 9_000);
+        let b = harness.replica_ca("b", 9_000);
+        let expired = harness.replica_ca("b", 60);
+        harness.set_bundles(&[&b, &expired]);
+        publish_within(1, &mut handle, &[&a]).await;
+        assert_eq!(harness.bundle(0).len(), 3);
 
-        scene.pass(601).await;
-        assert_eq!(sorted(scene.bundle(0)), sorted(vec![a.clone(), b]));
+        harness.sleep_secs(601).await;
+        assert_eq!(sorted(harness.bundle(0)), sorted(vec![a.clone(), b]));
 
-        scene.api.delete("/api/v1/namespaces/pawl-system/pods/b");
-        scene.pass(601).await;
-        assert_eq!(scene.bundle(0), [a]);
+        harness.api.delete("/api/v1/namespaces/pawl-system/pods/b");
+        harness.sleep_secs(601).await;
+        assert_eq!(harness.bundle(0), [a]);
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_new_ca_is_published_at_once() {
-    with_publisher(|scene, mut publication, _| async move {
-        let now = scene.authority_of("a", 600);
-        let next = scene.authority_of("a", 900);
+    with_publisher(|harness, mut handle, _| async move {
+        let current = harness.replica_ca("a", 600);
+        let next = harness.replica_ca("a", 900);
 
-        publish_within(1, &mut publication, &[&now]).await;
+        publish_within(1, &mut handle, &[&current]).await;
 
-        publish_within(1, &mut publication, &[&now, &next]).await;
-        assert_eq!(scene.bundle(1).len(), 2);
+        publish_within(1, &mut handle, &[&current, &next]).await;
+        assert_eq!(harness.bundle(1).len(), 2);
 
-        publish_within(1, &mut publication, &[&next]).await;
-        assert_eq!(scene.bundle(1), [next]);
+        publish_within(1, &mut handle, &[&next]).await;
+        assert_eq!(harness.bundle(1), [next]);
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_refused_write_is_reported_and_retried_with_backoff() {
-    with_publisher(|scene, mut publication, readiness| async move {
-        let a = scene.authority_of("a", 9_000);
-        scene.pass(1).await;
-        scene.api.behave(Behavior::Refuses(403));
+    with_publisher(|harness, mut handle, readiness| async move {
+        let a = harness.replica_ca("a", 9_000);
+        harness.sleep_secs(1).await;
+        harness.api.set_behavior(ApiBehavior::Rejects(403));
 
-        not_published(120, &mut publication, &a).await;
+        assert_not_published(120, &mut handle, &a).await;
         assert!(concerns(&readiness).contains("the CA is not published: "));
-        let tries = scene.api.writes().len();
-        assert!((5..=60).contains(&tries), "{tries} tries");
+        let attempts = harness.api.take_writes().len();
+        assert!((5..=60).contains(&attempts), "{attempts} tries");
 
-        scene.api.behave(Behavior::Normal);
-        publish_within(31, &mut publication, &[&a]).await;
+        harness.api.set_behavior(ApiBehavior::Normal);
+        publish_within(31, &mut handle, &[&a]).await;
         assert!(!concerns(&readiness).contains("not published"));
     })
     .await;
@@ -272,14 +281,14 @@ async fn a_refused_write_is_reported_and_retried_with_backoff() {
 
 #[tokio::test(start_paused = true)]
 async fn publishing_waits_for_an_api_server_that_starts_later() {
-    with_publisher(|scene, mut publication, readiness| async move {
-        let a = scene.authority_of("a", 9_000);
-        scene.api.behave(Behavior::Refuses(500));
-        not_published(120, &mut publication, &a).await;
+    with_publisher(|harness, mut handle, readiness| async move {
+        let a = harness.replica_ca("a", 9_000);
+        harness.api.set_behavior(ApiBehavior::Rejects(500));
+        assert_not_published(120, &mut handle, &a).await;
         assert!(concerns(&readiness).contains("cannot be watched"));
 
-        scene.api.behave(Behavior::Normal);
-        publish_within(60, &mut publication, &[&a]).await;
+        harness.api.set_behavior(ApiBehavior::Normal);
+        publish_within(60, &mut handle, &[&a]).await;
         assert!(!concerns(&readiness).contains("cannot be watched"));
     })
     .await;
@@ -287,24 +296,24 @@ async fn publishing_waits_for_an_api_server_that_starts_later() {
 
 #[tokio::test(start_paused = true)]
 async fn publishing_waits_for_a_missing_configuration() {
-    with_publisher(|scene, mut publication, readiness| async move {
-        let a = scene.authority_of("a", 9_000);
-        scene.api.delete(CONFIGURATION);
-        not_published(60, &mut publication, &a).await;
+    with_publisher(|harness, mut handle, readiness| async move {
+        let a = harness.replica_ca("a", 9_000);
+        harness.api.delete(CONFIGURATION_PATH);
+        assert_not_published(60, &mut handle, &a).await;
         assert!(concerns(&readiness).contains("does not exist or has no webhook"));
 
-        scene.api.put(CONFIGURATION, json!({"webhooks": []}));
-        not_published(60, &mut publication, &a).await;
+        harness.api.put(CONFIGURATION_PATH, json!({"webhooks": []}));
+        assert_not_published(60, &mut handle, &a).await;
 
-        scene.set_bundles(&[]);
-        publish_within(1, &mut publication, &[&a]).await;
+        harness.set_bundles(&[]);
+        publish_within(1, &mut handle, &[&a]).await;
         assert!(!concerns(&readiness).contains("does not exist or has no webhook"));
     })
     .await;
 }
 
 #[test]
-fn pauses_are_bounded() {
+fn backoff_stays_within_its_bounds() {
     for failures in 0..40 {
         let pause = backoff(failures);
         assert!((MIN_BACKOFF..=MAX_BACKOFF).contains(&pause), "{pause:?}");

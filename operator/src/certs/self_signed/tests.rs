@@ -10,48 +10,53 @@ use rustls::{pki_types::CertificateDer, sign::CertifiedKey};
 
 use super::*;
 use crate::{
-    certs::fixtures::{Scene, accepts, run_scene},
-    fixtures::Behavior,
+    certs::fixtures::{CertsHarness, is_accepted, run_scenario},
+    fixtures::ApiBehavior,
 };
 
 /// The externally visible state of a replica: its certificate and its readiness.
-struct Served {
-    serving: Serving,
+struct ReplicaState {
+    resolver: CertificateResolver,
     readiness: Readiness,
 }
 
-impl Served {
+impl ReplicaState {
     fn new() -> Self {
         Self {
-            serving: Serving::new(IntGauge::new("expiry", "expiry").unwrap()),
+            resolver: CertificateResolver::new(IntGauge::new("expiry", "expiry").unwrap()),
             readiness: Readiness::new(),
         }
     }
 
     fn is_ready(&self) -> bool {
-        assert_eq!(self.readiness.is_ready(), self.serving.served().is_some());
+        assert_eq!(
+            self.readiness.is_ready(),
+            self.resolver.current_key().is_some()
+        );
         self.readiness.is_ready()
     }
 
     /// Returns the number of seconds until the served certificate expires.
-    fn left(&self, scene: &Scene) -> i64 {
-        self.serving.not_after().unwrap() - scene.clock.wall().unix_seconds()
+    fn remaining_secs(&self, harness: &CertsHarness) -> i64 {
+        self.resolver.not_after().unwrap() - harness.clock.wall().unix_seconds()
     }
 }
 
 /// Runs a scenario concurrently with the rotation.
-async fn with_rotation<F: Future<Output = ()>>(scenario: impl FnOnce(Rc<Scene>, Rc<Served>) -> F) {
-    run_scene(|scene| async move {
-        let served = Rc::new(Served::new());
-        let latch = served.readiness.latch("certificate");
-let publish_concern = served.readiness.concern("certificate");
-let expiry_concern = served.readiness.concern("certificate/end");
-let config = scene.config.clone();
-let clock = scene.clock.clone();
+async fn with_rotation<F: Future<Output = ()>>(
+    scenario: impl FnOnce(Rc<CertsHarness>, Rc<ReplicaState>) -> F,
+) {
+    run_scenario(|harness| async move {
+        let replica = Rc::new(ReplicaState::new());
+        let latch = replica.readiness.latch("certificate");
+let publish_concern = replica.readiness.concern("certificate");
+let expiry_concern = replica.readiness.concern("certificate/end");
+let config = harness.config.clone();
+let clock = harness.clock.clone();
 
 tokio::select! {
-    () = run(config, clock, &served.serving, latch, &publish_concern, &expiry_concern) => panic!("the rotation exited"),
-            () = scenario(scene, Rc::clone(&served)) => {}
+    () = run(config, clock, &replica.resolver, latch, &publish_concern, &expiry_concern) => panic!("the rotation exited"),
+            () = scenario(harness, Rc::clone(&replica)) => {}
         }
     })
     .await;
@@ -59,136 +64,155 @@ tokio::select! {
 
 #[tokio::test(start_paused = true)]
 async fn a_certificate_is_served_only_after_api_servers_trust_its_ca() {
-    with_rotation(|scene, served| async move {
-        scene.api.hold_watches();
-        scene.api.behave(Behavior::Refuses(500));
-        scene.pass(60).await;
-        assert!(!served.is_ready());
-        assert_eq!(served.serving.not_after(), None);
+    with_rotation(|harness, replica| async move {
+        harness.api.pause_watches();
+        harness.api.set_behavior(ApiBehavior::Rejects(500));
+        harness.sleep_secs(60).await;
+        assert!(!replica.is_ready());
+        assert_eq!(replica.resolver.not_after(), None);
 
-        scene.api.behave(Behavior::Normal);
-        scene.pass(60).await;
-        assert_eq!(scene.bundle(0).len(), 1);
-        assert!(!served.is_ready(), "the watch has not shown the CA yet");
+        harness.api.set_behavior(ApiBehavior::Normal);
+        harness.sleep_secs(60).await;
+        assert_eq!(harness.bundle(0).len(), 1);
+        assert!(!replica.is_ready(), "the watch has not shown the CA yet");
 
         // Once the watch shows the CA, the startup delay of 5 s still has to pass.
-        scene.api.release_watches();
-        scene.pass(4).await;
-        assert!(!served.is_ready());
-        scene.pass(2).await;
-        assert!(served.is_ready());
-        let shown = served.serving.served().unwrap();
-        assert!(accepts(&scene.bundle(0), &shown, scene.clock.wall()));
+        harness.api.resume_watches();
+        harness.sleep_secs(4).await;
+        assert!(!replica.is_ready());
+        harness.sleep_secs(2).await;
+        assert!(replica.is_ready());
+        let certificate = replica.resolver.current_key().unwrap();
+        assert!(is_accepted(
+            &harness.bundle(0),
+            &certificate,
+            harness.clock.wall()
+        ));
     })
     .await;
 }
 
 /// The bundles and served certificates of the last minute. API servers may still use any of these
 /// bundles, and connections any of these certificates.
-struct LastMinute {
+struct RecentHistory {
     bundles: VecDeque<Vec<CertificateDer<'static>>>,
-    shown: VecDeque<std::sync::Arc<CertifiedKey>>,
+    certificates: VecDeque<std::sync::Arc<CertifiedKey>>,
 }
 
-impl LastMinute {
+impl RecentHistory {
     /// Records the current bundle and certificate, and asserts that both are compatible with all
     /// recent ones. It is called once per second.
-    fn look(&mut self, scene: &Scene, served: &Served) {
-        let bundle = scene.bundle(0);
-        let shown = served.serving.served().unwrap();
+    fn record_and_check(&mut self, harness: &CertsHarness, replica: &ReplicaState) {
+        let bundle = harness.bundle(0);
+        let certificate = replica.resolver.current_key().unwrap();
         let is_new = self.bundles.back() != Some(&bundle)
-            || self.shown.back().map(|last| &last.cert) != Some(&shown.cert);
-        let now = scene.clock.wall();
+            || self.certificates.back().map(|last| &last.cert) != Some(&certificate.cert);
+        let now = harness.clock.wall();
 
         if is_new {
             let mut bundles = self.bundles.iter().chain([&bundle]);
-            assert!(bundles.all(|bundle| accepts(bundle, &shown, now)));
-            assert!(self.shown.iter().all(|shown| accepts(&bundle, shown, now)));
+            assert!(bundles.all(|bundle| is_accepted(bundle, &certificate, now)));
+            assert!(self.certificates.iter().all(|certificate| is_accepted(
+                &bundle,
+                certificate,
+                now
+            )));
         }
 
         self.bundles.push_back(bundle);
-        self.shown.push_back(shown);
+        self.certificates.push_back(certificate);
         if self.bundles.len() > 58 {
             self.bundles.pop_front();
-            self.shown.pop_front();
+            self.certificates.pop_front();
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn api_servers_accept_the_certificate_through_all_rotations() {
-    with_rotation(|scene, served| async move {
-        scene.pass(10).await;
-        let mut last_minute = LastMinute {
+    with_rotation(|harness, replica| async move {
+        harness.sleep_secs(10).await;
+        let mut history = RecentHistory {
             bundles: VecDeque::new(),
-            shown: VecDeque::new(),
+            certificates: VecDeque::new(),
         };
-        let mut ends = vec![served.serving.not_after().unwrap()];
-        let mut alone = 0;
-        scene.api.calls();
+        let mut expiries = vec![replica.resolver.not_after().unwrap()];
+        let mut secs_with_single_ca = 0;
+        harness.api.take_calls();
 
         for _ in 0..5_400 {
-            scene.pass(1).await;
-            last_minute.look(&scene, &served);
+            harness.sleep_secs(1).await;
+            history.record_and_check(&harness, &replica);
             // At least a third of the lifetime remains, minus one poll interval, one propagation
             // delay and some slack.
-            assert!(served.left(&scene) > 600 - 36 - 60 - 5);
+            assert!(replica.remaining_secs(&harness) > 600 - 36 - 60 - 5);
 
-            let end = served.serving.not_after().unwrap();
-            if *ends.last().unwrap() != end {
-                ends.push(end);
+            let expiry = replica.resolver.not_after().unwrap();
+            if *expiries.last().unwrap() != expiry {
+                expiries.push(expiry);
             }
-            alone += usize::from(scene.bundle(0).len() == 1);
+            secs_with_single_ca += usize::from(harness.bundle(0).len() == 1);
         }
 
-        assert_eq!(ends.len(), 5, "{ends:?}");
-        assert!(ends.windows(2).all(|pair| pair[1] - pair[0] >= 1_200));
-        assert!(alone > 4_800, "the old CA is removed: {alone}");
-        assert_eq!(scene.api.writes().len(), 8, "two writes for each rotation");
+        assert_eq!(expiries.len(), 5, "{expiries:?}");
+        assert!(expiries.windows(2).all(|pair| pair[1] - pair[0] >= 1_200));
+        assert!(
+            secs_with_single_ca > 4_800,
+            "the old CA is removed: {secs_with_single_ca}"
+        );
+        assert_eq!(
+            harness.api.take_writes().len(),
+            8,
+            "two writes for each rotation"
+        );
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_outage_of_the_api_server_delays_the_rotation() {
-    with_rotation(|scene, served| async move {
-        scene.pass(1_000).await;
-        let before = served.serving.not_after();
+    with_rotation(|harness, replica| async move {
+        harness.sleep_secs(1_000).await;
+        let before = replica.resolver.not_after();
 
-        scene.api.behave(Behavior::Refuses(500));
-        scene.pass(1_700).await;
+        harness.api.set_behavior(ApiBehavior::Rejects(500));
+        harness.sleep_secs(1_700).await;
         assert_eq!(
-            served.serving.not_after(),
+            replica.resolver.not_after(),
             before,
             "the old certificate stays in use"
         );
 
-        scene.api.behave(Behavior::Normal);
-        while served.serving.not_after() == before {
-            scene.pass(1).await;
+        harness.api.set_behavior(ApiBehavior::Normal);
+        while replica.resolver.not_after() == before {
+            harness.sleep_secs(1).await;
         }
         assert!(
-            served.left(&scene) > 1_200,
+            replica.remaining_secs(&harness) > 1_200,
             "{} s left",
-            served.left(&scene)
+            replica.remaining_secs(&harness)
         );
-        let shown = served.serving.served().unwrap();
-        assert!(accepts(&scene.bundle(0), &shown, scene.clock.wall()));
+        let certificate = replica.resolver.current_key().unwrap();
+        assert!(is_accepted(
+            &harness.bundle(0),
+            &certificate,
+            harness.clock.wall()
+        ));
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_restarted_process_removes_its_earlier_ca() {
-    with_rotation(|scene, _| async move {
-        let before = scene.authority_of("a", 600);
-        scene.set_bundles(&[&before]);
-        scene.pass(10).await;
+    with_rotation(|harness, _| async move {
+        let before = harness.replica_ca("a", 600);
+        harness.set_bundles(&[&before]);
+        harness.sleep_secs(10).await;
 
-        let bundle = scene.bundle(0);
+        let bundle = harness.bundle(0);
         assert!(bundle.len() == 1 && !bundle.contains(&before));
 
-        let calls = scene.api.calls();
+        let calls = harness.api.take_calls();
         assert_eq!(
             calls
                 .iter()
@@ -202,29 +226,29 @@ async fn a_restarted_process_removes_its_earlier_ca() {
 
 /// A certificate may be served for hours without any other event waking the task.
 #[tokio::test(start_paused = true)]
-async fn a_near_expiry_is_reported_without_other_events() {
-    run_scene(|scene| async move {
-        let served = Served::new();
-        let mut config = scene.config.clone();
+async fn an_imminent_expiry_is_reported_without_other_events() {
+    run_scenario(|harness| async move {
+        let replica = ReplicaState::new();
+        let mut config = harness.config.clone();
         config.timing.lifetime = Duration::from_hours(6);
-        let pair = make(&config, &scene.clock).await.pair;
-        let concern = served.readiness.concern("certificate/end");
-        let is_reported = || format!("{:?}", served.readiness).contains("expires in");
+        let certificate = generate_with_retry(&config, &harness.clock).await.leaf;
+        let concern = replica.readiness.concern("certificate/end");
+        let is_reported = || format!("{:?}", replica.readiness).contains("expires in");
 
         let scenario = async {
-            scene.pass(600).await;
+            harness.sleep_secs(600).await;
             assert!(!is_reported());
 
-            served.serving.switch(&pair);
-            scene.pass(4 * 3_600).await;
+            replica.resolver.switch_to(&certificate);
+            harness.sleep_secs(4 * 3_600).await;
             assert!(!is_reported());
 
-            scene.pass(3_600).await;
+            harness.sleep_secs(3_600).await;
             assert!(is_reported());
         };
 
         tokio::select! {
-            () = monitor_expiry(&config.timing, &scene.clock, &served.serving, &concern) => {}
+            () = monitor_expiry(&config.timing, &harness.clock, &replica.resolver, &concern) => {}
             () = scenario => {}
         }
     })

@@ -1,30 +1,30 @@
 use serde_json::json;
 
 use super::*;
-use crate::inject::refusal::joined;
+use crate::inject::refusal::format_refusals;
 
 /// Parses the annotations, and returns the settings and the refusal message, which is empty if they
 /// are valid.
-fn read_from(annotations: Value) -> (Settings, String) {
+fn parse_annotations(annotations: Value) -> (PodSettings, String) {
     let pod = json!({"metadata": {"annotations": annotations}, "spec": {}});
     let mut refusals = Vec::new();
-    let settings = read(Pod::try_new(&pod).unwrap(), &mut refusals);
-    (settings, joined(&refusals))
+    let settings = parse(RawPod::try_new(&pod).unwrap(), &mut refusals);
+    (settings, format_refusals(&refusals))
 }
 
 /// Parses a valid policy annotation together with one other annotation.
-fn with(name: &str, value: impl Into<Value>) -> (Settings, String) {
+fn parse_with(name: &str, value: impl Into<Value>) -> (PodSettings, String) {
     let mut annotations = json!({POLICIES: "a"});
     annotations[name] = value.into();
-    read_from(annotations)
+    parse_annotations(annotations)
 }
 
 #[test]
 fn missing_annotations_have_their_defaults() {
-    let (settings, told) = with("example.org/other", "x");
-    assert_eq!(told, "");
+    let (settings, message) = parse_with("example.org/other", "x");
+    assert_eq!(message, "");
 
-    let expected = Settings {
+    let expected = PodSettings {
         policies: vec!["a".to_owned()],
         port: 4600,
         admin_port: 4601,
@@ -36,8 +36,8 @@ fn missing_annotations_have_their_defaults() {
     };
     assert_eq!(settings, expected);
 
-    assert_eq!(with(POLICIES, " a , b").0.policies, ["a", "b"]);
-    assert_eq!(with(POLICY_SUM, "0123").1, "");
+    assert_eq!(parse_with(POLICIES, " a , b").0.policies, ["a", "b"]);
+    assert_eq!(parse_with(POLICY_CHECKSUM, "0123").1, "");
 }
 
 #[test]
@@ -131,18 +131,18 @@ fn invalid_annotations_are_refused_with_the_remedy() {
             "`pawl.dev/policy`: unknown annotation; remove it, or use one of pawl.dev/policies, pawl.dev/port, ",
         ),
     ] {
-        let (_, told) = with(name, value);
-        assert!(told.contains(expected), "{name}={value}: {told}");
-        assert!(!told.contains(" | "), "one reason: {told}");
+        let (_, message) = parse_with(name, value);
+        assert!(message.contains(expected), "{name}={value}: {message}");
+        assert!(!message.contains(" | "), "one reason: {message}");
     }
 
     assert!(
-        with(PORT, 4700)
+        parse_with(PORT, 4700)
             .1
             .contains("pawl.dev/port: is not a string; put it in quotes")
     );
     assert!(
-        read_from(json!({}))
+        parse_annotations(json!({}))
             .1
             .contains("pawl.dev/policies: is missing")
     );
@@ -151,7 +151,7 @@ fn invalid_annotations_are_refused_with_the_remedy() {
 #[test]
 fn common_image_references_are_accepted() {
     let digest = format!("reg.example.org/a/b@sha256:{}", "0a".repeat(32));
-    let both = format!("a:1@sha256:{}", "0a".repeat(32));
+    let tag_and_digest = format!("a:1@sha256:{}", "0a".repeat(32));
 
     for image in [
         "pawl",
@@ -159,13 +159,13 @@ fn common_image_references_are_accepted() {
         "REG.example.org:5000/a_b/c-d:v1.0_x",
         "localhost/x",
         &digest,
-        &both,
+        &tag_and_digest,
     ] {
         assert_eq!(
-            with(IMAGE, image).0.image.as_deref(),
+            parse_with(IMAGE, image).0.image.as_deref(),
             Some(image),
             "{}",
-            with(IMAGE, image).1
+            parse_with(IMAGE, image).1
         );
     }
 }

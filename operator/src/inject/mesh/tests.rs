@@ -8,28 +8,28 @@ const LINKERD: &str = "config.linkerd.io/skip-inbound-ports";
 
 /// Returns the annotation updates that exclude the admin port, for a pod with the annotations
 /// `own`.
-fn inbound(
+fn inbound_updates(
     own: &Value,
     defaults: &[(&str, &str)],
     namespace: Option<&[(&str, &str)]>,
 ) -> Vec<(&'static str, String)> {
     let pod = json!({"metadata": {"annotations": own}, "spec": {}});
-    let map = |pairs: &[(&str, &str)]| -> Annotations {
+    let to_annotations = |pairs: &[(&str, &str)]| -> Annotations {
         pairs
             .iter()
             .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
             .collect()
     };
-    let exempt = Exempt {
+    let excluded = ExcludedPorts {
         inbound: [4601].into(),
         outbound: BTreeSet::new(),
     };
-    let namespace = namespace.map(map);
+    let namespace = namespace.map(to_annotations);
 
-    lists(
-        Pod::try_new(&pod).unwrap(),
-        &exempt,
-        &map(defaults),
+    port_list_updates(
+        RawPod::try_new(&pod).unwrap(),
+        &excluded,
+        &to_annotations(defaults),
         namespace.as_ref(),
     )
 }
@@ -39,24 +39,27 @@ fn lists_are_extended_and_start_with_the_defaults() {
     let both =
         |istio: &str, linkerd: &str| vec![(ISTIO, istio.to_owned()), (LINKERD, linkerd.to_owned())];
 
-    assert_eq!(inbound(&json!({}), &[], Some(&[])), both("4601", "4601"));
+    assert_eq!(
+        inbound_updates(&json!({}), &[], Some(&[])),
+        both("4601", "4601")
+    );
 
     let defaults = [(ISTIO, "9000"), (LINKERD, "4567,4568")];
     assert_eq!(
-        inbound(&json!({}), &defaults, Some(&[])),
+        inbound_updates(&json!({}), &defaults, Some(&[])),
         both("9000,4601", "4567,4568,4601")
     );
 
     // Istio does not read annotations of the namespace.
     let namespace = [(ISTIO, "1"), (LINKERD, "25,")];
     assert_eq!(
-        inbound(&json!({}), &defaults, Some(&namespace)),
+        inbound_updates(&json!({}), &defaults, Some(&namespace)),
         both("9000,4601", "25,4601")
     );
 
     let own = json!({ISTIO: "80, 81", LINKERD: ""});
     assert_eq!(
-        inbound(&own, &defaults, Some(&namespace)),
+        inbound_updates(&own, &defaults, Some(&namespace)),
         both("80, 81,4601", "4601")
     );
 }
@@ -68,21 +71,27 @@ fn lists_that_contain_the_port_are_unchanged() {
         ("80, 4601", "4601"),
         ("*", "1-65535"),
     ] {
-        let changed = inbound(&json!({ISTIO: istio, LINKERD: linkerd}), &[], Some(&[]));
+        let changed = inbound_updates(&json!({ISTIO: istio, LINKERD: linkerd}), &[], Some(&[]));
         assert!(changed.is_empty(), "{changed:?}");
     }
 }
 
 #[test]
 fn a_list_that_may_be_inherited_is_not_replaced() {
-    assert_eq!(inbound(&json!({}), &[], None), [(ISTIO, "4601".to_owned())]);
+    assert_eq!(
+        inbound_updates(&json!({}), &[], None),
+        [(ISTIO, "4601".to_owned())]
+    );
 
     let own = json!({LINKERD: "25"});
-    assert_eq!(inbound(&own, &[], None)[1], (LINKERD, "25,4601".to_owned()));
+    assert_eq!(
+        inbound_updates(&own, &[], None)[1],
+        (LINKERD, "25,4601".to_owned())
+    );
 }
 
 #[test]
-fn ports_of_backends_are_those_of_their_addresses() {
+fn backend_ports_are_parsed_from_the_addresses() {
     for (backend, ports) in [
         (
             json!({"redis": {"url": "redis://user@redis"}}),
@@ -120,7 +129,7 @@ fn ports_of_backends_are_those_of_their_addresses() {
 }
 
 /// Builds a pod with these init containers. A trailing `*` marks a native sidecar.
-fn pod(init: &[&str]) -> Value {
+fn pod_with_init_containers(init: &[&str]) -> Value {
     let init = init.iter().map(|name| match name.strip_suffix('*') {
         Some(name) => json!({"name": name, "restartPolicy": "Always"}),
         None => json!({"name": name}),
@@ -129,7 +138,7 @@ fn pod(init: &[&str]) -> Value {
 }
 
 #[test]
-fn the_sidecar_stands_directly_behind_a_native_proxy() {
+fn the_sidecar_is_inserted_directly_after_a_native_proxy() {
     for (init, index) in [
         (&[][..], 0),
         (&["migrate"], 0),
@@ -142,7 +151,11 @@ fn the_sidecar_stands_directly_behind_a_native_proxy() {
         // The sidecar has to precede `migrate`, which starts before the proxy and may take locks.
         (&["migrate", "linkerd-init", "linkerd-proxy*"], 0),
     ] {
-        assert_eq!(place(Pod::try_new(&pod(init)).unwrap()), index, "{init:?}");
+        assert_eq!(
+            sidecar_index(RawPod::try_new(&pod_with_init_containers(init)).unwrap()),
+            index,
+            "{init:?}"
+        );
     }
 }
 
@@ -150,7 +163,10 @@ fn the_sidecar_stands_directly_behind_a_native_proxy() {
 fn a_proxy_that_starts_later_is_found_with_the_containers_before_it() {
     let later = |index, between: &[&str]| {
         let between = between.iter().map(|name| (*name).to_owned()).collect();
-        Some(LaterProxy { index, between })
+        Some(LaterProxy {
+            index,
+            containers_between: between,
+        })
     };
 
     for (init, expected) in [
@@ -164,9 +180,9 @@ fn a_proxy_that_starts_later_is_found_with_the_containers_before_it() {
         ),
         (&["pawl-sidecar*", "istio-init", "istio-proxy"], None),
     ] {
-        let pod = pod(init);
+        let pod = pod_with_init_containers(init);
         assert_eq!(
-            proxy_behind(Pod::try_new(&pod).unwrap(), 1),
+            find_later_proxy(RawPod::try_new(&pod).unwrap(), 1),
             expected,
             "{init:?}"
         );

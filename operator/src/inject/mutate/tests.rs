@@ -3,8 +3,8 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::inject::{
-    fixtures::{NAMESPACE, config, minimal},
-    refusal::joined,
+    fixtures::{NAMESPACE, config, minimal_pod},
+    refusal::format_refusals,
 };
 
 mod cli;
@@ -12,26 +12,30 @@ mod golden;
 mod meshes;
 mod properties;
 
-fn mutate(config: &Config, namespace: &str, pod: &Value) -> Result<Mutation, Vec<Refusal>> {
-    let decided = super::mutate(config, namespace, pod).now_or_never();
-    decided.expect("the policies are in memory")
+fn mutate(
+    config: &WebhookConfig,
+    namespace: &str,
+    pod: &Value,
+) -> Result<PodMutation, Vec<PodRefusal>> {
+    let result = super::mutate(config, namespace, pod).now_or_never();
+    result.expect("the policies are in memory")
 }
 
 /// Returns the message with which the webhook refuses the pod.
-fn refused(pod: &Value) -> String {
-    joined(&mutate(&config(), NAMESPACE, pod).unwrap_err())
+fn refusal_message(pod: &Value) -> String {
+    format_refusals(&mutate(&config(), NAMESPACE, pod).unwrap_err())
 }
 
 /// Reviews the pod, applies the patch to it, and returns the warnings.
-fn apply(pod: &mut Value) -> Vec<String> {
+fn review_and_patch(pod: &mut Value) -> Vec<String> {
     let mutation = mutate(&config(), NAMESPACE, pod).unwrap();
     json_patch::patch(pod, &mutation.patch).unwrap();
     mutation.warnings
 }
 
 /// Returns the minimal pod with the field at a JSON pointer set to `value`.
-fn change(pointer: &str, value: Value) -> Value {
-    let mut pod = minimal();
+fn pod_with(pointer: &str, value: Value) -> Value {
+    let mut pod = minimal_pod();
     let (parent, field) = pointer.rsplit_once('/').unwrap();
     pod.pointer_mut(parent).unwrap()[field] = value;
     pod
@@ -40,10 +44,10 @@ fn change(pointer: &str, value: Value) -> Value {
 #[test]
 #[expect(clippy::too_many_lines, reason = "a table")]
 fn every_conflict_names_the_field_and_the_remedy() {
-    let container = |more: Value| {
+    let container = |overrides: Value| {
         let mut container = json!({"name": "app", "image": "app:1"});
-        json_patch::merge(&mut container, &more);
-        change("/spec/containers", json!([container]))
+        json_patch::merge(&mut container, &overrides);
+        pod_with("/spec/containers", json!([container]))
     };
     let mount = |name: &str, path: &str| {
         container(json!({"volumeMounts": [{"name": name, "mountPath": path}]}))
@@ -52,30 +56,30 @@ fn every_conflict_names_the_field_and_the_remedy() {
 
     for (pod, expected) in [
         (
-            change("/spec/hostNetwork", json!(true)),
+            pod_with("/spec/hostNetwork", json!(true)),
             "spec.hostNetwork: all processes of the node could use the lock API; remove hostNetwork",
         ),
         (
-            change("/spec/os", json!({"name": "windows"})),
+            pod_with("/spec/os", json!({"name": "windows"})),
             "spec.os.name: the sidecar does not run on Windows; remove the label",
         ),
         (
-            change("/spec/nodeSelector", os),
+            pod_with("/spec/nodeSelector", os),
             "spec.nodeSelector[kubernetes.io/os]: the sidecar does not run on Windows",
         ),
         (
-            change("/spec/containers", json!([{"name": "pawl-sidecar"}])),
+            pod_with("/spec/containers", json!([{"name": "pawl-sidecar"}])),
             "spec.containers[0]: is named pawl-sidecar",
         ),
         (
-            change(
+            pod_with(
                 "/spec/initContainers",
                 json!([{"name": "pawl-sidecar", "restartPolicy": "Always"}]),
             ),
             "spec.initContainers[0]: is named pawl-sidecar",
         ),
         (
-            change("/spec/volumes", json!([{"name": "pawl-token"}])),
+            pod_with("/spec/volumes", json!([{"name": "pawl-token"}])),
             "spec.volumes: `pawl-token` is the name of one of the sidecar's volumes; rename",
         ),
         (
@@ -105,97 +109,100 @@ fn every_conflict_names_the_field_and_the_remedy() {
             "pawl.dev/admin-port: spec.containers[0].ports uses 4601 too",
         ),
         (
-            change(
+            pod_with(
                 "/spec/initContainers",
                 json!([{"name": "i", "ports": [{"containerPort": 4600}]}]),
             ),
             "spec.initContainers[0].ports uses 4600 too",
         ),
-        (change("/spec", json!(1)), "spec: is not an object"),
+        (pod_with("/spec", json!(1)), "spec: is not an object"),
     ] {
-        let told = refused(&pod);
-        assert!(told.contains(expected), "{told}\ndoes not say\n{expected}");
-        assert!(!told.contains(" | "), "one reason: {told}");
+        let message = refusal_message(&pod);
+        assert!(
+            message.contains(expected),
+            "{message}\ndoes not say\n{expected}"
+        );
+        assert!(!message.contains(" | "), "one reason: {message}");
     }
 
-    let mut marked = minimal();
+    let mut marked = minimal_pod();
     marked["metadata"]["annotations"]["pawl.dev/injected"] = "1".into();
-    let told = refused(&marked);
+    let message = refusal_message(&marked);
     assert!(
-        told.starts_with(
+        message.starts_with(
             "pawl.dev/injected: marks the pod as injected, but it has no sidecar; remove"
         ),
-        "{told}"
+        "{message}"
     );
 
-    let mut mirror = minimal();
+    let mut mirror = minimal_pod();
     mirror["metadata"]["annotations"]["kubernetes.io/config.mirror"] = "x".into();
-    assert!(refused(&mirror).contains("a static pod"));
+    assert!(refusal_message(&mirror).contains("a static pod"));
 }
 
 #[test]
-fn all_faults_are_reported_at_once() {
-    let mut pod = change("/spec/hostNetwork", json!(true));
+fn all_problems_are_reported_at_once() {
+    let mut pod = pod_with("/spec/hostNetwork", json!(true));
     pod["metadata"]["annotations"] =
         json!({"pawl.dev/policies": "", "pawl.dev/port": "0", "pawl.dev/polices": "x"});
 
-    let told = refused(&pod);
+    let message = refusal_message(&pod);
     for part in [
         "pawl.dev/policies: names no policy",
         "pawl.dev/port: `0`",
         "unknown annotation; remove it, or use one of pawl.dev/policies",
         "spec.hostNetwork",
     ] {
-        assert!(told.contains(part), "{part} in {told}");
+        assert!(message.contains(part), "{part} in {message}");
     }
-    assert_eq!(told.matches(" | ").count(), 3, "{told}");
+    assert_eq!(message.matches(" | ").count(), 3, "{message}");
 }
 
 #[test]
-fn shared_processes_are_warned_about() {
-    let mut pod = change("/spec/shareProcessNamespace", json!(true));
-    let warnings = apply(&mut pod);
+fn a_shared_process_namespace_causes_a_warning() {
+    let mut pod = pod_with("/spec/shareProcessNamespace", json!(true));
+    let warnings = review_and_patch(&mut pod);
     assert_eq!(warnings.len(), 1, "{warnings:?}");
     assert!(warnings[0].starts_with("spec.shareProcessNamespace: "));
 }
 
 #[test]
 fn a_pod_is_refused_until_its_policies_exist() {
-    let mut pod = minimal();
+    let mut pod = minimal_pod();
     pod["metadata"]["annotations"]["pawl.dev/policies"] = "later,jobs,never".into();
-    let told = |namespace: &str, pod: &Value| {
+    let refusal_in = |namespace: &str, pod: &Value| {
         let refusals = mutate(&config(), namespace, pod).unwrap_err();
-        joined(&refusals)
+        format_refusals(&refusals)
     };
 
-    let both = told(NAMESPACE, &pod);
+    let message = refusal_in(NAMESPACE, &pod);
     assert!(
-        both.starts_with("pawl.dev/policies: there is no valid LockPolicy `later` in namespace bank; create it first"),
-        "{both}"
+        message.starts_with("pawl.dev/policies: there is no valid LockPolicy `later` in namespace bank; create it first"),
+        "{message}"
     );
     assert!(
-        both.contains("`never`") && !both.contains("`jobs`"),
-        "{both}"
+        message.contains("`never`") && !message.contains("`jobs`"),
+        "{message}"
     );
 
     // Policies of other namespaces are not used.
-    assert!(told("other", &minimal()).contains("`jobs` in namespace other"));
+    assert!(refusal_in("other", &minimal_pod()).contains("`jobs` in namespace other"));
 }
 
 #[test]
 fn secrets_reach_the_sidecar_only() {
-    let mut pod = change("/spec/initContainers", json!([{"name": "init"}]));
+    let mut pod = pod_with("/spec/initContainers", json!([{"name": "init"}]));
     pod["metadata"]["annotations"]["pawl.dev/policies"] = "payments,leases".into();
-    apply(&mut pod);
+    review_and_patch(&mut pod);
 
-    for container in Pod::try_new(&pod).unwrap().containers() {
+    for container in RawPod::try_new(&pod).unwrap().containers() {
         let mounts: Vec<&str> = container
             .mounts()
             .iter()
             .filter_map(|m| m["name"].as_str())
             .collect();
-        if container.is_named_as_ours() {
-            assert_eq!(container.path(), "spec.initContainers[0]");
+        if container.has_sidecar_name() {
+            assert_eq!(container.field_path(), "spec.initContainers[0]");
             assert_eq!(
                 mounts,
                 [
@@ -214,11 +221,11 @@ fn secrets_reach_the_sidecar_only() {
 
 #[test]
 fn a_container_that_is_added_later_gets_only_what_it_lacks() {
-    let mut pod = minimal();
+    let mut pod = minimal_pod();
     pod["metadata"]["annotations"]["pawl.dev/policies"] = "payments".into();
     pod["metadata"]["annotations"]["pawl.dev/port"] = "5600".into();
-    apply(&mut pod);
-    let done = pod.clone();
+    review_and_patch(&mut pod);
+    let injected = pod.clone();
 
     // Another webhook changes the annotations, inserts one container before the sidecar, and
     // appends one after the application's container.
@@ -230,10 +237,13 @@ fn a_container_that_is_added_later_gets_only_what_it_lacks() {
     let containers = pod["spec"]["containers"].as_array_mut().unwrap();
     containers.push(json!({"name": "late"}));
 
-    apply(&mut pod);
+    review_and_patch(&mut pod);
 
     assert_eq!(pod["spec"]["initContainers"][1], sidecar);
-    assert_eq!(pod["spec"]["containers"][0], done["spec"]["containers"][0]);
+    assert_eq!(
+        pod["spec"]["containers"][0],
+        injected["spec"]["containers"][0]
+    );
     for late in [
         &pod["spec"]["containers"][1],
         &pod["spec"]["initContainers"][0],
@@ -245,7 +255,7 @@ fn a_container_that_is_added_later_gets_only_what_it_lacks() {
         assert_eq!(late["env"][1]["name"], "PAWL_TOKEN_FILE");
         assert_eq!(late["volumeMounts"][0]["name"], "pawl-token");
     }
-    assert_eq!(pod["spec"]["volumes"], done["spec"]["volumes"]);
+    assert_eq!(pod["spec"]["volumes"], injected["spec"]["volumes"]);
 
     // A third review changes nothing.
     assert!(
@@ -259,9 +269,9 @@ fn a_container_that_is_added_later_gets_only_what_it_lacks() {
 
 #[test]
 fn an_injected_pod_still_cannot_mount_the_sidecars_secrets() {
-    let mut pod = minimal();
+    let mut pod = minimal_pod();
     pod["metadata"]["annotations"]["pawl.dev/policies"] = "payments".into();
-    apply(&mut pod);
+    review_and_patch(&mut pod);
 
     let mount = json!({"name": "pawl-secrets", "mountPath": "/x"});
     pod["spec"]["containers"]
@@ -269,17 +279,19 @@ fn an_injected_pod_still_cannot_mount_the_sidecars_secrets() {
         .unwrap()
         .push(json!({"name": "late", "volumeMounts": [mount]}));
 
-    assert!(refused(&pod).contains("spec.containers[1].volumeMounts: mounts `pawl-secrets`"));
+    assert!(
+        refusal_message(&pod).contains("spec.containers[1].volumeMounts: mounts `pawl-secrets`")
+    );
 }
 
 #[test]
 fn lists_that_are_null_or_empty_are_filled() {
-    let mut pod = minimal();
+    let mut pod = minimal_pod();
     pod["spec"]["volumes"] = Value::Null;
     pod["spec"]["initContainers"] = json!([]);
     pod["spec"]["containers"][0]["env"] = Value::Null;
 
-    apply(&mut pod);
+    review_and_patch(&mut pod);
 
     assert_eq!(pod["spec"]["volumes"][0]["name"], "pawl-policies");
     assert_eq!(pod["spec"]["initContainers"][0]["name"], "pawl-sidecar");
@@ -290,17 +302,17 @@ fn lists_that_are_null_or_empty_are_filled() {
 fn the_operators_defaults_apply_without_annotations() {
     let mut config = config();
     let variable = |name: &str, value: &str| json!({"name": name, "value": value});
-    let further = [
+    let extra = [
         variable("PAWL_LOG_LEVEL", "debug"),
         variable("PAWL_LOG_FORMAT", "text"),
     ];
-    config.defaults.env = serde_json::from_value(json!(further)).unwrap();
+    config.defaults.env = serde_json::from_value(json!(extra)).unwrap();
     config.defaults.pull_secrets = vec!["mine".to_owned(), "mirror".to_owned()];
     config.defaults.user = None;
     config.defaults.resources =
         crate::inject::parse_resources(r#"{"limits":{"ephemeral-storage":"64Mi"}}"#).unwrap();
 
-    let mut pod = change("/spec/imagePullSecrets", json!([{"name": "mine"}]));
+    let mut pod = pod_with("/spec/imagePullSecrets", json!([{"name": "mine"}]));
     let mutation = mutate(&config, NAMESPACE, &pod).unwrap();
     json_patch::patch(&mut pod, &mutation.patch).unwrap();
 
@@ -309,8 +321,8 @@ fn the_operators_defaults_apply_without_annotations() {
 
     let sidecar = &pod["spec"]["initContainers"][0];
     let env = sidecar["env"].as_array().unwrap();
-    assert!(env.ends_with(&further), "{env:?}");
-    let formats = env.iter().filter(|one| one["name"] == "PAWL_LOG_FORMAT");
+    assert!(env.ends_with(&extra), "{env:?}");
+    let formats = env.iter().filter(|var| var["name"] == "PAWL_LOG_FORMAT");
     assert_eq!(formats.count(), 1);
 
     assert_eq!(
@@ -328,21 +340,21 @@ fn the_operators_defaults_apply_without_annotations() {
 #[test]
 fn a_container_behind_an_http_proxy_reaches_the_lock_api() {
     let proxy = json!({"name": "HTTP_PROXY", "value": "http://proxy:3128"});
-    let own = json!({"name": "NO_PROXY", "value": ".svc"});
-    let mut pod = change(
+    let no_proxy = json!({"name": "NO_PROXY", "value": ".svc"});
+    let mut pod = pod_with(
         "/spec/containers",
-        json!([{"name": "app", "env": [proxy, own]}]),
+        json!([{"name": "app", "env": [proxy, no_proxy]}]),
     );
 
-    assert_eq!(apply(&mut pod), Vec::<String>::new());
+    assert_eq!(review_and_patch(&mut pod), Vec::<String>::new());
 
     let env = pod["spec"]["containers"][0]["env"].as_array().unwrap();
     let pairs: Vec<_> = env
         .iter()
-        .map(|one| {
+        .map(|var| {
             (
-                one["name"].as_str().unwrap(),
-                one["value"].as_str().unwrap(),
+                var["name"].as_str().unwrap(),
+                var["value"].as_str().unwrap(),
             )
         })
         .collect();

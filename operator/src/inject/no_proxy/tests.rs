@@ -2,11 +2,11 @@ use super::*;
 
 const URL: &str = "http://127.0.0.1:4600";
 
-fn of(fields: &Value) -> Change {
-    change(Container::at("containers", 0, fields), URL)
+fn update_for(fields: &Value) -> NoProxyUpdate {
+    plan_update(RawContainer::new("containers", 0, fields), URL)
 }
 
-fn env(variables: &[(&str, &str)]) -> Value {
+fn container_with_env(variables: &[(&str, &str)]) -> Value {
     let env: Vec<Value> = variables
         .iter()
         .map(|(name, value)| json!({"name": name, "value": value}))
@@ -15,8 +15,8 @@ fn env(variables: &[(&str, &str)]) -> Value {
 }
 
 #[test]
-fn both_spellings_get_the_union_and_the_lock_api() {
-    let change = of(&env(&[
+fn both_spellings_list_all_existing_hosts_and_the_lock_api() {
+    let update = update_for(&container_with_env(&[
         ("HTTP_PROXY", "http://proxy:3128"),
         ("NO_PROXY", ".svc, 10.0.0.0/8,"),
         ("no_proxy", "$(HOSTS),.svc"),
@@ -24,85 +24,93 @@ fn both_spellings_get_the_union_and_the_lock_api() {
 
     let union = ".svc,10.0.0.0/8,$(HOSTS),127.0.0.1";
     assert_eq!(
-        change.extended,
+        update.extended,
         [(1, union.to_owned()), (2, union.to_owned())]
     );
-    assert_eq!((change.added, change.warning), (vec![], None));
+    assert_eq!((update.added, update.warning), (vec![], None));
 }
 
 #[test]
 fn a_spelling_that_is_missing_is_added() {
-    let change = of(&env(&[
+    let update = update_for(&container_with_env(&[
         ("https_proxy", "http://proxy:3128"),
         ("no_proxy", "db,127.0.0.1"),
     ]));
-    assert!(change.extended.is_empty());
+    assert!(update.extended.is_empty());
     assert_eq!(
-        change.added,
+        update.added,
         [json!({"name": "NO_PROXY", "value": "db,127.0.0.1"})]
     );
 
-    let change = of(&env(&[("all_proxy", "socks5://proxy")]));
-    assert_eq!(change.added.len(), 2);
+    let update = update_for(&container_with_env(&[("all_proxy", "socks5://proxy")]));
+    assert_eq!(update.added.len(), 2);
 }
 
 #[test]
-fn the_host_is_that_of_the_containers_own_url() {
+fn the_host_is_taken_from_the_containers_own_pawl_url() {
     for (url, host) in [
         ("http://localhost:4600/", "localhost"),
         ("http://[::1]:4600", "::1"),
     ] {
-        let change = of(&env(&[
+        let update = update_for(&container_with_env(&[
             ("PAWL_URL", url),
             ("HTTP_PROXY", "http://proxy:3128"),
         ]));
-        assert_eq!(change.added[0]["value"], host);
+        assert_eq!(update.added[0]["value"], host);
     }
 }
 
 #[test]
 fn a_container_without_a_proxy_is_left_alone() {
-    assert_eq!(of(&env(&[("PROXY", "x")])), Change::default());
+    assert_eq!(
+        update_for(&container_with_env(&[("PROXY", "x")])),
+        NoProxyUpdate::default()
+    );
 }
 
 /// Most imports contain no proxy settings, and warning about all of them would drown out the useful
 /// warnings.
 #[test]
-fn an_import_alone_causes_a_warning_only_if_its_name_says_proxy() {
-    for (kind, name, is_warned) in [
+fn an_import_alone_causes_a_warning_only_if_its_name_contains_proxy() {
+    for (kind, name, expects_warning) in [
         ("configMapRef", "settings", false),
         ("secretRef", "settings", false),
         ("configMapRef", "cluster-proxy", true),
         ("secretRef", "proxy-login", true),
     ] {
-        let change = of(&json!({"name": "app", "envFrom": [{ (kind): {"name": name} }]}));
-        assert_eq!(change.warning.is_some(), is_warned, "{kind} {name}");
-        assert_eq!((change.extended, change.added), (vec![], vec![]));
+        let update = update_for(&json!({"name": "app", "envFrom": [{ (kind): {"name": name} }]}));
+        assert_eq!(update.warning.is_some(), expects_warning, "{kind} {name}");
+        assert_eq!((update.extended, update.added), (vec![], vec![]));
     }
 }
 
 #[test]
 fn lists_that_cannot_be_read_cause_a_warning() {
-    let from = json!({"configMapKeyRef": {"name": "x", "key": "y"}});
-    let with = |env: Value, import: &str| json!({"env": env, "envFrom": [{"configMapRef": {"name": import}}]});
+    let value_from = json!({"configMapKeyRef": {"name": "x", "key": "y"}});
+    let container_with_import = |env: Value, import: &str| json!({"env": env, "envFrom": [{"configMapRef": {"name": import}}]});
     let proxy = json!({"name": "HTTP_PROXY", "value": "http://proxy:3128"});
 
     for fields in [
-        json!({"env": [proxy, {"name": "NO_PROXY", "valueFrom": from}]}),
-        with(json!([]), "cluster-Proxy"),
-        with(json!([proxy]), "settings"),
+        json!({"env": [proxy, {"name": "NO_PROXY", "valueFrom": value_from}]}),
+        container_with_import(json!([]), "cluster-Proxy"),
+        container_with_import(json!([proxy]), "settings"),
     ] {
-        let change = of(&fields);
-        let warning = change.warning.unwrap();
+        let update = update_for(&fields);
+        let warning = update.warning.unwrap();
         assert!(
             warning.starts_with("spec.containers[0]: ") && warning.contains("add 127.0.0.1"),
             "{warning}"
         );
-        assert_eq!((change.extended, change.added), (vec![], vec![]));
+        assert_eq!((update.extended, update.added), (vec![], vec![]));
     }
 
     // An explicit variable takes precedence over an imported one.
     let lists =
         json!([proxy, {"name": "NO_PROXY", "value": "a"}, {"name": "no_proxy", "value": "a"}]);
-    assert_eq!(of(&with(lists, "settings")).extended.len(), 2);
+    assert_eq!(
+        update_for(&container_with_import(lists, "settings"))
+            .extended
+            .len(),
+        2
+    );
 }

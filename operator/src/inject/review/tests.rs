@@ -2,35 +2,35 @@ use futures::FutureExt as _;
 use serde_json::json;
 
 use super::*;
-use crate::inject::fixtures::{config, minimal, review_of};
+use crate::inject::fixtures::{admission_review, config, minimal_pod};
 
-fn review(config: &Config, body: &[u8]) -> Result<(Value, Outcome), ReviewError> {
-    let answered = super::review(config, body).now_or_never();
-    answered.expect("the policies are in memory")
+fn review(config: &WebhookConfig, body: &[u8]) -> Result<(Value, ReviewOutcome), ReviewError> {
+    let result = super::review(config, body).now_or_never();
+    result.expect("the policies are in memory")
 }
 
 /// Submits a review, checks the envelope of the reply, and returns its `response` object.
-fn ask(body: &Value) -> (Value, Outcome) {
-    let (answer, outcome) = review(&config(), body.to_string().as_bytes()).unwrap();
+fn submit(body: &Value) -> (Value, ReviewOutcome) {
+    let (reply, outcome) = review(&config(), body.to_string().as_bytes()).unwrap();
 
-    assert_eq!(answer["kind"], "AdmissionReview");
-    assert_eq!(answer["apiVersion"], "admission.k8s.io/v1");
-    assert_eq!(answer["response"]["uid"], body["request"]["uid"]);
+    assert_eq!(reply["kind"], "AdmissionReview");
+    assert_eq!(reply["apiVersion"], "admission.k8s.io/v1");
+    assert_eq!(reply["response"]["uid"], body["request"]["uid"]);
 
-    (answer["response"].clone(), outcome)
+    (reply["response"].clone(), outcome)
 }
 
 /// Returns a review of the minimal pod in which one field of the request is replaced.
-fn change(field: &str, value: Value) -> Value {
-    let mut review = review_of(&minimal());
+fn review_with(field: &str, value: Value) -> Value {
+    let mut review = admission_review(&minimal_pod());
     review["request"][field] = value;
     review
 }
 
 #[test]
 fn the_patch_is_base64_of_a_json_patch() {
-    let (response, outcome) = ask(&review_of(&minimal()));
-    assert_eq!(outcome, Outcome::Patched);
+    let (response, outcome) = submit(&admission_review(&minimal_pod()));
+    assert_eq!(outcome, ReviewOutcome::Patched);
     assert_eq!(
         (&response["allowed"], &response["patchType"]),
         (&json!(true), &json!("JSONPatch"))
@@ -40,91 +40,95 @@ fn the_patch_is_base64_of_a_json_patch() {
         .decode(response["patch"].as_str().unwrap())
         .unwrap();
     let patch: json_patch::Patch = serde_json::from_slice(&patch).unwrap();
-    let mut pod = minimal();
+    let mut pod = minimal_pod();
     json_patch::patch(&mut pod, &patch).unwrap();
     assert_eq!(pod["metadata"]["annotations"]["pawl.dev/injected"], "1.2.3");
 
     // A second review of the patched pod changes nothing.
-    let (again, outcome) = ask(&review_of(&pod));
+    let (again, outcome) = submit(&admission_review(&pod));
     assert_eq!(
         (again["patch"].clone(), outcome),
-        (Value::Null, Outcome::Unchanged)
+        (Value::Null, ReviewOutcome::Unchanged)
     );
     assert_eq!(again["patchType"], Value::Null);
 
     // A dry run gets the same response.
-    let (dry, _) = ask(&change("dryRun", json!(true)));
+    let (dry, _) = submit(&review_with("dryRun", json!(true)));
     assert_eq!(dry, response);
 }
 
 #[test]
-fn the_api_servers_own_types_read_the_answer() {
+fn the_response_echoes_the_uid_that_kube_parses_from_the_request() {
     use kube::core::{
         DynamicObject,
         admission::{AdmissionRequest, AdmissionReview},
     };
 
-    let mut pod = minimal();
+    let mut pod = minimal_pod();
     pod["metadata"]["name"] = "app".into();
 
-    let asked: AdmissionReview<DynamicObject> = serde_json::from_value(review_of(&pod)).unwrap();
-    let asked: AdmissionRequest<DynamicObject> = asked.try_into().unwrap();
+    let parsed: AdmissionReview<DynamicObject> =
+        serde_json::from_value(admission_review(&pod)).unwrap();
+    let parsed: AdmissionRequest<DynamicObject> = parsed.try_into().unwrap();
 
-    assert_eq!(ask(&review_of(&pod)).0["uid"], asked.uid);
+    assert_eq!(submit(&admission_review(&pod)).0["uid"], parsed.uid);
 }
 
 #[test]
 fn reviews_of_other_objects_are_denied_with_their_uid() {
     let kind = json!({"group": "apps", "version": "v1", "kind": "Deployment"});
     for (review, expected) in [
-        (change("kind", kind), "reviews only pods (v1)"),
-        (change("kind", Value::Null), "reviews only pods (v1)"),
-        (change("subResource", json!("binding")), "subresources"),
+        (review_with("kind", kind), "reviews only pods (v1)"),
+        (review_with("kind", Value::Null), "reviews only pods (v1)"),
+        (review_with("subResource", json!("binding")), "subresources"),
         (
-            change("operation", json!("CONNECT")),
+            review_with("operation", json!("CONNECT")),
             "the creation of pods",
         ),
-        (change("operation", Value::Null), "the creation of pods"),
-        (change("object", Value::Null), "contains no pod"),
-        (change("object", json!([])), "contains no pod"),
-        (change("namespace", json!("")), "names no namespace"),
+        (
+            review_with("operation", Value::Null),
+            "the creation of pods",
+        ),
+        (review_with("object", Value::Null), "contains no pod"),
+        (review_with("object", json!([])), "contains no pod"),
+        (review_with("namespace", json!("")), "names no namespace"),
     ] {
-        let (response, outcome) = ask(&review);
+        let (response, outcome) = submit(&review);
         assert_eq!(
             (&response["allowed"], outcome),
-            (&json!(false), Outcome::Denied)
+            (&json!(false), ReviewOutcome::Denied)
         );
         assert_eq!(response["status"]["code"], 422);
-        let told = response["status"]["message"].as_str().unwrap();
-        assert!(told.contains(expected), "{told}");
+        let message = response["status"]["message"].as_str().unwrap();
+        assert!(message.contains(expected), "{message}");
     }
 }
 
 #[test]
 fn pods_without_the_label_are_allowed() {
-    let mut unlabelled = minimal();
+    let mut unlabelled = minimal_pod();
     unlabelled["metadata"]["labels"] = json!({"pawl.dev/inject": "false"});
     unlabelled["metadata"]["annotations"]["pawl.dev/port"] = "bad".into();
 
     for review in [
-        change("operation", json!("UPDATE")),
-        change("operation", json!("DELETE")),
-        review_of(&unlabelled),
+        review_with("operation", json!("UPDATE")),
+        review_with("operation", json!("DELETE")),
+        admission_review(&unlabelled),
     ] {
-        let (response, outcome) = ask(&review);
+        let (response, outcome) = submit(&review);
         assert_eq!(
             (&response["allowed"], outcome),
-            (&json!(true), Outcome::Skipped)
+            (&json!(true), ReviewOutcome::Skipped)
         );
         assert_eq!(response["patch"], Value::Null);
     }
 }
 
 #[test]
-fn other_requests_are_refused_with_the_reason() {
-    let good = review_of(&minimal());
-    let without = |change: fn(&mut Value)| {
-        let mut review = good.clone();
+fn malformed_reviews_are_rejected_with_the_reason() {
+    let valid = admission_review(&minimal_pod());
+    let modified = |change: fn(&mut Value)| {
+        let mut review = valid.clone();
         change(&mut review);
         review.to_string()
     };
@@ -137,15 +141,15 @@ fn other_requests_are_refused_with_the_reason() {
         ("[]".to_owned(), "kind"),
         ("null".to_owned(), "kind"),
         (
-            without(|r| r["apiVersion"] = "admission.k8s.io/v1beta1".into()),
+            modified(|r| r["apiVersion"] = "admission.k8s.io/v1beta1".into()),
             "kind",
         ),
-        (without(|r| r["kind"] = "Pod".into()), "kind"),
-        (without(|r| r["request"] = Value::Null), "no_request"),
-        (without(|r| r["request"] = "x".into()), "no_request"),
-        (without(|r| r["request"]["uid"] = Value::Null), "no_uid"),
-        (without(|r| r["request"]["uid"] = "".into()), "no_uid"),
-        (without(|r| r["request"]["uid"] = 1.into()), "no_uid"),
+        (modified(|r| r["kind"] = "Pod".into()), "kind"),
+        (modified(|r| r["request"] = Value::Null), "no_request"),
+        (modified(|r| r["request"] = "x".into()), "no_request"),
+        (modified(|r| r["request"]["uid"] = Value::Null), "no_uid"),
+        (modified(|r| r["request"]["uid"] = "".into()), "no_uid"),
+        (modified(|r| r["request"]["uid"] = 1.into()), "no_uid"),
     ] {
         let error = review(&config(), body.as_bytes()).unwrap_err();
         assert_eq!(error.category(), expected, "{error}");
@@ -154,18 +158,18 @@ fn other_requests_are_refused_with_the_reason() {
 
 #[test]
 fn a_refusal_and_a_warning_reach_the_user() {
-    let mut pod = minimal();
+    let mut pod = minimal_pod();
     pod["spec"]["hostPID"] = true.into();
-    let (response, _) = ask(&review_of(&pod));
+    let (response, _) = submit(&admission_review(&pod));
     let warning = response["warnings"][0].as_str().unwrap();
     assert!(warning.starts_with("spec.hostPID: "), "{warning}");
 
     pod["metadata"]["annotations"]["pawl.dev/policies"] = "".into();
-    let (response, outcome) = ask(&review_of(&pod));
-    assert_eq!(outcome, Outcome::Denied);
-    let told = response["status"]["message"].as_str().unwrap();
+    let (response, outcome) = submit(&admission_review(&pod));
+    assert_eq!(outcome, ReviewOutcome::Denied);
+    let message = response["status"]["message"].as_str().unwrap();
     assert!(
-        told.starts_with("pawl.dev/policies: names no policy; "),
-        "{told}"
+        message.starts_with("pawl.dev/policies: names no policy; "),
+        "{message}"
     );
 }

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use tokio::{net::TcpStream, task::JoinSet, time::timeout};
 use tokio_rustls::Accept;
 
-use super::{DRAIN_TIMEOUT, MAX_STREAMS, TIMEOUT, Webhook};
+use super::{DRAIN_TIMEOUT, MAX_STREAMS, READ_TIMEOUT, WebhookServer};
 
 const MAX_HEADERS: usize = 64;
 const MAX_HEAD_BYTES: u32 = 16 * 1024;
@@ -22,46 +22,50 @@ const PING_INTERVAL: Duration = Duration::from_secs(20);
 /// connection.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a new connection waits for another one to close when the limit is reached.
-const ROOM_TIMEOUT: Duration = Duration::from_secs(1);
+const CAPACITY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The open connections, each of which is served by its own task.
 #[derive(Default)]
-pub(super) struct Connections {
+pub(super) struct ConnectionSet {
     tasks: JoinSet<()>,
     graceful: GracefulShutdown,
 }
 
-impl Connections {
+impl ConnectionSet {
     /// Waits until fewer than `max_connections` are open. If none closes within
     /// [`CAPACITY_TIMEOUT`], closes all of them.
-    pub(super) async fn make_room(&mut self, max_connections: usize) {
+    pub(super) async fn ensure_capacity(&mut self, max_connections: usize) {
         while self.tasks.try_join_next().is_some() {}
 
         let is_full = self.tasks.len() >= max_connections;
-        if is_full && timeout(ROOM_TIMEOUT, self.tasks.join_next()).await.is_err() {
+        if is_full
+            && timeout(CAPACITY_TIMEOUT, self.tasks.join_next())
+                .await
+                .is_err()
+        {
             tracing::warn!(
                 max_connections,
                 "the webhook has too many connections, closing them"
             );
-            self.close().await;
+            self.close_all().await;
         }
     }
 
     /// Spawns a task that serves a connection. Errors are caused by the peer, so they are only
     /// logged at debug level, and close only this connection.
-    pub(super) fn serve(&mut self, handshake: Accept<TcpStream>, webhook: Arc<Webhook>) {
+    pub(super) fn serve(&mut self, handshake: Accept<TcpStream>, webhook: Arc<WebhookServer>) {
         let watcher = self.graceful.watcher();
         self.tasks.spawn(async move {
-            let stream = match timeout(TIMEOUT, handshake).await {
+            let stream = match timeout(READ_TIMEOUT, handshake).await {
                 Ok(Ok(stream)) => stream,
                 Ok(Err(error)) => return tracing::debug!(%error, "TLS handshake failed"),
                 Err(_) => return tracing::debug!("TLS handshake timed out"),
             };
 
-            let builder = builder(stream.get_ref().1.alpn_protocol() == Some(b"h2"));
+            let builder = connection_builder(stream.get_ref().1.alpn_protocol() == Some(b"h2"));
             let service = service_fn(move |request| {
                 let webhook = Arc::clone(&webhook);
-                async move { Ok::<_, Infallible>(webhook.answer(request).await) }
+                async move { Ok::<_, Infallible>(webhook.handle_request(request).await) }
             });
 
             let connection = builder.serve_connection(TokioIo::new(stream), service);
@@ -73,7 +77,7 @@ impl Connections {
 
     /// Closes each connection once its pending reviews have finished, or after [`DRAIN_TIMEOUT`] at
     /// the latest.
-    pub(super) async fn close(&mut self) {
+    pub(super) async fn close_all(&mut self) {
         let closed = std::mem::take(&mut self.graceful).shutdown();
         if timeout(DRAIN_TIMEOUT, closed).await.is_err() {
             tracing::warn!("webhook connections did not drain in time");
@@ -84,8 +88,8 @@ impl Connections {
 
 /// Configures a connection for the protocol that the TLS handshake negotiated. Hyper could detect
 /// the protocol from the first bytes instead, but that has no timeout.
-fn builder(is_h2: bool) -> auto::Builder<Streams> {
-    let mut builder = auto::Builder::new(Streams::default());
+fn connection_builder(is_h2: bool) -> auto::Builder<StreamExecutor> {
+    let mut builder = auto::Builder::new(StreamExecutor::default());
     builder
         .http1()
         .timer(TokioTimer::new())
@@ -98,7 +102,7 @@ fn builder(is_h2: bool) -> auto::Builder<Streams> {
         .max_concurrent_streams(MAX_STREAMS)
         .max_header_list_size(MAX_HEAD_BYTES)
         .keep_alive_interval(PING_INTERVAL)
-        .keep_alive_timeout(TIMEOUT);
+        .keep_alive_timeout(READ_TIMEOUT);
 
     if is_h2 {
         builder.http2_only()
@@ -110,12 +114,12 @@ fn builder(is_h2: bool) -> auto::Builder<Streams> {
 /// Runs the requests of an HTTP/2 connection as tasks that are aborted with the connection
 /// (invariant: Owned tasks).
 #[derive(Clone, Default)]
-struct Streams(Arc<Mutex<JoinSet<()>>>);
+struct StreamExecutor(Arc<Mutex<JoinSet<()>>>);
 
-impl<F: Future<Output = ()> + Send + 'static> Executor<F> for Streams {
+impl<F: Future<Output = ()> + Send + 'static> Executor<F> for StreamExecutor {
     fn execute(&self, stream: F) {
-        let mut all = self.0.lock();
-        while all.try_join_next().is_some() {}
-        all.spawn(stream);
+        let mut tasks = self.0.lock();
+        while tasks.try_join_next().is_some() {}
+        tasks.spawn(stream);
     }
 }

@@ -18,12 +18,12 @@ use tokio::{
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
 use super::*;
-use crate::inject::fixtures::{config, minimal, review_of};
+use crate::inject::fixtures::{admission_review, config, minimal_pod};
 
-const NAME: &str = "pawl-webhook.pawl.svc";
+const SERVER_NAME: &str = "pawl-webhook.pawl.svc";
 
 /// A running webhook server, and what a client needs to connect to it.
-struct Server {
+struct TestServer {
     address: SocketAddr,
     roots: RootCertStore,
     registry: Registry,
@@ -31,20 +31,20 @@ struct Server {
     task: JoinSet<()>,
 }
 
-impl Server {
-    async fn start(most: usize) -> Self {
-        let made = rcgen::generate_simple_self_signed([NAME.to_owned()]).unwrap();
-        let key = PrivatePkcs8KeyDer::from(made.signing_key.serialize_der());
+impl TestServer {
+    async fn start(max_connections: usize) -> Self {
+        let generated = rcgen::generate_simple_self_signed([SERVER_NAME.to_owned()]).unwrap();
+        let key = PrivatePkcs8KeyDer::from(generated.signing_key.serialize_der());
         let key = rustls::crypto::ring::sign::any_supported_type(&key.into()).unwrap();
         let mut resolver = ResolvesServerCertUsingSni::new();
-        let certified = CertifiedKey::new(vec![made.cert.der().clone()], key);
-        resolver.add(NAME, certified).unwrap();
+        let certified = CertifiedKey::new(vec![generated.cert.der().clone()], key);
+        resolver.add(SERVER_NAME, certified).unwrap();
         let mut roots = RootCertStore::empty();
-        roots.add(made.cert.der().clone()).unwrap();
+        roots.add(generated.cert.der().clone()).unwrap();
 
         let registry = Registry::new();
-        let mut webhook = Webhook::new(config(), &registry).unwrap();
-        webhook.most = most;
+        let mut webhook = WebhookServer::new(config(), &registry).unwrap();
+        webhook.max_connections = max_connections;
 
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -77,7 +77,7 @@ impl Server {
         tls.alpn_protocols = alpn.iter().map(|name| name.to_vec()).collect();
 
         let stream = TcpStream::connect(self.address).await.unwrap();
-        let name = ServerName::try_from(NAME).unwrap();
+        let name = ServerName::try_from(SERVER_NAME).unwrap();
         let connector = TlsConnector::from(Arc::new(tls));
         connector.connect(name, stream).await.unwrap()
     }
@@ -87,22 +87,22 @@ impl Server {
         let mut stream = self.connect().await;
         let length = body.len();
         let head = format!(
-            "{head}\r\nHost: {NAME}\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n"
+            "{head}\r\nHost: {SERVER_NAME}\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n"
         );
         stream.write_all(head.as_bytes()).await.unwrap();
 
         // The write may fail, because the server can respond and close the connection before it has
         // received the whole body.
         let _ = stream.write_all(body).await;
-        answer(&mut stream).await
+        read_response(&mut stream).await
     }
 
     /// Returns the number of reviews that the metric counts for `result`.
-    fn counted(&self, result: &str) -> u64 {
+    fn review_count(&self, result: &str) -> u64 {
         let families = self.registry.gather();
         let family = families
             .iter()
-            .find(|f| f.name() == crate::inject::METRIC)
+            .find(|f| f.name() == crate::inject::ADMISSIONS_METRIC)
             .unwrap();
         let metrics = family.get_metric().iter();
         let mut found = metrics.filter(|m| m.get_label()[0].value() == result);
@@ -110,7 +110,7 @@ impl Server {
         value.to_string().parse().unwrap()
     }
 
-    async fn end(&mut self) {
+    async fn shut_down(&mut self) {
         self.stop.take();
         while self.task.join_next().await.is_some() {}
     }
@@ -118,7 +118,7 @@ impl Server {
 
 /// Reads until the server closes or resets the connection, and returns the status and the JSON
 /// body. The status is 0 if there was no response.
-async fn answer(stream: &mut TlsStream<TcpStream>) -> (u16, Value) {
+async fn read_response(stream: &mut TlsStream<TcpStream>) -> (u16, Value) {
     let mut out = Vec::new();
     let mut chunk = [0; 4096];
     while let Ok(read @ 1..) = stream.read(&mut chunk).await {
@@ -131,10 +131,10 @@ async fn answer(stream: &mut TlsStream<TcpStream>) -> (u16, Value) {
     (status, serde_json::from_str(body).unwrap_or_default())
 }
 
-const POST: &str = "POST /inject?timeout=5s HTTP/1.1\r\nContent-Type: application/json";
+const POST_HEAD: &str = "POST /inject?timeout=5s HTTP/1.1\r\nContent-Type: application/json";
 
-fn good() -> Vec<u8> {
-    review_of(&minimal()).to_string().into_bytes()
+fn valid_review() -> Vec<u8> {
+    admission_review(&minimal_pod()).to_string().into_bytes()
 }
 
 async fn is_closed(stream: &mut TlsStream<TcpStream>) -> bool {
@@ -142,36 +142,39 @@ async fn is_closed(stream: &mut TlsStream<TcpStream>) -> bool {
 }
 
 #[tokio::test]
-async fn reviews_are_answered_and_counted() {
-    let mut server = Server::start(8).await;
+async fn reviews_are_handled_and_counted() {
+    let mut server = TestServer::start(8).await;
 
-    let (status, body) = server.call(POST, &good()).await;
+    let (status, body) = server.call(POST_HEAD, &valid_review()).await;
     assert_eq!((status, &body["response"]["allowed"]), (200, &json!(true)));
 
-    let mut denied = minimal();
+    let mut denied = minimal_pod();
     denied["metadata"]["annotations"]["pawl.dev/port"] = "0".into();
-    let denied = review_of(&denied).to_string();
-    let (status, body) = server.call(POST, denied.as_bytes()).await;
+    let denied = admission_review(&denied).to_string();
+    let (status, body) = server.call(POST_HEAD, denied.as_bytes()).await;
     assert_eq!((status, &body["response"]["allowed"]), (200, &json!(false)));
 
     assert_eq!(
-        (server.counted("patched"), server.counted("denied")),
+        (
+            server.review_count("patched"),
+            server.review_count("denied")
+        ),
         (1, 1)
     );
-    server.end().await;
+    server.shut_down().await;
 }
 
 #[tokio::test]
-async fn other_requests_get_a_status_and_a_problem() {
-    let mut server = Server::start(8).await;
+async fn invalid_requests_get_a_problem_response() {
+    let mut server = TestServer::start(8).await;
     let large = vec![b' '; MAX_BODY_BYTES + 1];
-    let text = "POST /inject HTTP/1.1\r\nContent-Type: text/plain";
+    let plain_text_head = "POST /inject HTTP/1.1\r\nContent-Type: text/plain";
 
     for (head, body, status, code) in [
-        (POST, &b"{"[..], 400, "invalid_review"),
-        (POST, b"{}", 400, "invalid_review"),
-        (POST, &large, 413, "body_too_large"),
-        (text, b"{}", 415, "unsupported_media_type"),
+        (POST_HEAD, &b"{"[..], 400, "invalid_review"),
+        (POST_HEAD, b"{}", 400, "invalid_review"),
+        (POST_HEAD, &large, 413, "body_too_large"),
+        (plain_text_head, b"{}", 415, "unsupported_media_type"),
         (
             "POST /inject HTTP/1.1",
             b"{}",
@@ -182,19 +185,23 @@ async fn other_requests_get_a_status_and_a_problem() {
         ("POST / HTTP/1.1", b"", 404, "not_found"),
         ("GET /livez HTTP/1.1", b"", 404, "not_found"),
     ] {
-        let (told, problem) = server.call(head, body).await;
-        assert_eq!((told, &problem["code"]), (status, &json!(code)), "{head}");
+        let (actual_status, problem) = server.call(head, body).await;
+        assert_eq!(
+            (actual_status, &problem["code"]),
+            (status, &json!(code)),
+            "{head}"
+        );
     }
 
-    assert_eq!(server.counted("invalid"), 5);
-    server.end().await;
+    assert_eq!(server.review_count("invalid"), 5);
+    server.shut_down().await;
 }
 
 #[tokio::test]
 async fn an_endless_body_is_refused_at_the_maximum_size() {
-    let mut server = Server::start(8).await;
+    let mut server = TestServer::start(8).await;
     let mut stream = server.connect().await;
-    let head = format!("{POST}\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n");
+    let head = format!("{POST_HEAD}\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n");
     stream.write_all(head.as_bytes()).await.unwrap();
 
     let chunk = format!("10000\r\n{}\r\n", " ".repeat(0x10000));
@@ -203,19 +210,19 @@ async fn an_endless_body_is_refused_at_the_maximum_size() {
         sent += 0x10000;
     }
 
-    let (status, _) = answer(&mut stream).await;
+    let (status, _) = read_response(&mut stream).await;
     // The response can be lost, because the rest of the body arrives at a closed socket and resets
     // the connection.
     assert!(status == 413 || status == 0, "{status}");
-    while server.counted("invalid") < 1 {
+    while server.review_count("invalid") < 1 {
         tokio::task::yield_now().await;
     }
-    server.end().await;
+    server.shut_down().await;
 }
 
 #[tokio::test]
 async fn http2_is_used_if_it_is_negotiated() {
-    let mut server = Server::start(8).await;
+    let mut server = TestServer::start(8).await;
     let stream = server.connect_with(&[b"h2", b"http/1.1"]).await;
     assert_eq!(stream.get_ref().1.alpn_protocol(), Some(&b"h2"[..]));
 
@@ -228,68 +235,68 @@ async fn http2_is_used_if_it_is_negotiated() {
     drivers.spawn(driver);
 
     for _ in 0..3 {
-        let request = Request::post(format!("https://{NAME}/inject"))
+        let request = Request::post(format!("https://{SERVER_NAME}/inject"))
             .header(CONTENT_TYPE, "application/json; charset=utf-8")
-            .body(Full::new(Bytes::from(good())))
+            .body(Full::new(Bytes::from(valid_review())))
             .unwrap();
         let response = sender.send_request(request).await.unwrap();
         assert_eq!(response.status(), 200);
         response.into_body().collect().await.unwrap();
     }
 
-    assert_eq!(server.counted("patched"), 3);
-    server.end().await;
+    assert_eq!(server.review_count("patched"), 3);
+    server.shut_down().await;
 }
 
 #[tokio::test]
 async fn slow_clients_get_a_timeout_or_are_disconnected() {
-    let mut server = Server::start(8).await;
-    let mut body = server.connect().await;
+    let mut server = TestServer::start(8).await;
+    let mut slow = server.connect().await;
     let mut silent = TcpStream::connect(server.address).await.unwrap();
-    let mut one = [0; 1];
-    let start = format!("{POST}\r\nHost: x\r\nContent-Length: 100\r\n\r\n{{");
-    body.write_all(start.as_bytes()).await.unwrap();
+    let mut buffer = [0; 1];
+    let partial_request = format!("{POST_HEAD}\r\nHost: x\r\nContent-Length: 100\r\n\r\n{{");
+    slow.write_all(partial_request.as_bytes()).await.unwrap();
 
-    let ((status, problem), silent_read) = timeout(TIMEOUT * 3, async {
-        tokio::join!(answer(&mut body), silent.read(&mut one))
+    let ((status, problem), silent_read) = timeout(READ_TIMEOUT * 3, async {
+        tokio::join!(read_response(&mut slow), silent.read(&mut buffer))
     })
     .await
     .expect("the server should time out both clients");
 
     assert_eq!((status, &problem["code"]), (408, &json!("body_timeout")));
     assert!(!matches!(silent_read, Ok(1..)));
-    server.end().await;
+    server.shut_down().await;
 }
 
 /// API servers keep idle connections for 90 s, and a review fails if it is sent just as the webhook
 /// closes the connection.
 #[tokio::test]
 async fn idle_connections_stay_open_for_as_long_as_api_servers_keep_them() {
-    let mut server = Server::start(8).await;
+    let mut server = TestServer::start(8).await;
     let mut stream = server.connect().await;
 
     for _ in 0..2 {
         let request = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n";
         stream.write_all(request).await.unwrap();
-        let mut answer = [0; 1024];
-        let read = stream.read(&mut answer).await.unwrap();
-        assert!(answer[..read].starts_with(b"HTTP/1.1 404"), "{read}");
+        let mut response = [0; 1024];
+        let read = stream.read(&mut response).await.unwrap();
+        assert!(response[..read].starts_with(b"HTTP/1.1 404"), "{read}");
 
         tokio::time::pause();
         tokio::time::advance(Duration::from_secs(90)).await;
         tokio::time::resume();
     }
 
-    server.end().await;
+    server.shut_down().await;
 }
 
 #[tokio::test]
-async fn at_the_limit_idle_connections_are_closed_and_pending_reviews_are_answered() {
-    let mut server = Server::start(2).await;
+async fn at_the_limit_idle_connections_are_closed_and_pending_reviews_complete() {
+    let mut server = TestServer::start(2).await;
     let mut busy = server.connect().await;
-    let review = good();
+    let review = valid_review();
     let head = format!(
-        "{POST}\r\nHost: x\r\nConnection: close\r\nContent-Length: {}\r\n\r\n",
+        "{POST_HEAD}\r\nHost: x\r\nConnection: close\r\nContent-Length: {}\r\n\r\n",
         review.len()
     );
     busy.write_all(head.as_bytes()).await.unwrap();
@@ -300,35 +307,35 @@ async fn at_the_limit_idle_connections_are_closed_and_pending_reviews_are_answer
     let others = async {
         assert!(is_closed(&mut idle).await);
         busy.write_all(&review[10..]).await.unwrap();
-        answer(&mut busy).await
+        read_response(&mut busy).await
     };
-    let both = async { tokio::join!(server.call(POST, &review), others) };
-    let (third, pending) = timeout(TIMEOUT, both).await.unwrap();
+    let both = async { tokio::join!(server.call(POST_HEAD, &review), others) };
+    let (third, pending) = timeout(READ_TIMEOUT, both).await.unwrap();
 
     assert_eq!((third.0, pending.0), (200, 200));
-    server.end().await;
+    server.shut_down().await;
 }
 
 #[tokio::test]
-async fn a_head_that_never_ends_does_not_keep_others_out() {
-    let mut server = Server::start(1).await;
+async fn an_incomplete_request_head_does_not_lock_out_other_clients() {
+    let mut server = TestServer::start(1).await;
     let mut stuck = server.connect().await;
     stuck.write_all(b"POST /inject HTTP/1.1\r\n").await.unwrap();
 
-    let answered = timeout(DRAIN_TIMEOUT * 2, server.call(POST, &good())).await;
-    assert_eq!(answered.unwrap().0, 200);
+    let response = timeout(DRAIN_TIMEOUT * 2, server.call(POST_HEAD, &valid_review())).await;
+    assert_eq!(response.unwrap().0, 200);
     assert!(is_closed(&mut stuck).await);
-    server.end().await;
+    server.shut_down().await;
 }
 
 #[tokio::test]
-async fn pending_reviews_are_answered_at_shutdown() {
-    let mut server = Server::start(8).await;
+async fn pending_reviews_complete_during_shutdown() {
+    let mut server = TestServer::start(8).await;
     let mut idle = server.connect().await;
     let mut busy = server.connect().await;
-    let review = good();
+    let review = valid_review();
     let head = format!(
-        "{POST}\r\nHost: x\r\nContent-Length: {}\r\n\r\n",
+        "{POST_HEAD}\r\nHost: x\r\nContent-Length: {}\r\n\r\n",
         review.len()
     );
     busy.write_all(head.as_bytes()).await.unwrap();
@@ -336,7 +343,7 @@ async fn pending_reviews_are_answered_at_shutdown() {
 
     // A response on a later connection shows that the server has processed everything that was sent
     // before.
-    assert_eq!(server.call(POST, &review).await.0, 200);
+    assert_eq!(server.call(POST_HEAD, &review).await.0, 200);
 
     server.stop.take();
     assert!(is_closed(&mut idle).await);
@@ -345,22 +352,22 @@ async fn pending_reviews_are_answered_at_shutdown() {
     }
 
     busy.write_all(&review[10..]).await.unwrap();
-    let (status, body) = answer(&mut busy).await;
+    let (status, body) = read_response(&mut busy).await;
     assert_eq!((status, &body["response"]["allowed"]), (200, &json!(true)));
 
-    timeout(TIMEOUT, server.end())
+    timeout(READ_TIMEOUT, server.shut_down())
         .await
         .expect("shutdown should have nothing left to wait for");
 }
 
 #[tokio::test]
-async fn a_review_that_does_not_end_does_not_block_shutdown() {
-    let mut server = Server::start(8).await;
+async fn a_stalled_review_does_not_block_shutdown() {
+    let mut server = TestServer::start(8).await;
     let mut stuck = server.connect().await;
-    let head = format!("{POST}\r\nHost: x\r\nContent-Length: 100\r\n\r\n{{");
+    let head = format!("{POST_HEAD}\r\nHost: x\r\nContent-Length: 100\r\n\r\n{{");
     stuck.write_all(head.as_bytes()).await.unwrap();
 
-    timeout(DRAIN_TIMEOUT * 2, server.end())
+    timeout(DRAIN_TIMEOUT * 2, server.shut_down())
         .await
         .expect("shutdown should finish after the drain timeout");
     assert!(is_closed(&mut stuck).await);

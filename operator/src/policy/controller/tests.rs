@@ -8,71 +8,71 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::{
-    fixtures::{Call, FakeApi, in_step},
-    policy::record::Record,
+    fixtures::{FakeApi, RecordedCall, advance_in_step},
+    policy::record::LocationRecord,
 };
 
 mod outdated;
 mod takeover;
 
-const POLICY: &str = "/apis/pawl.dev/v1alpha1/namespaces/shop/lockpolicies/payments";
-const MAP: &str = "/api/v1/namespaces/shop/configmaps/pawl-policy-payments";
-const RECORD: &str = "/api/v1/namespaces/shop/configmaps/pawl-policy-payments.place";
-const POD: &str = "/api/v1/namespaces/shop/pods/app-1";
+const POLICY_PATH: &str = "/apis/pawl.dev/v1alpha1/namespaces/shop/lockpolicies/payments";
+const CONFIG_MAP_PATH: &str = "/api/v1/namespaces/shop/configmaps/pawl-policy-payments";
+const RECORD_PATH: &str = "/api/v1/namespaces/shop/configmaps/pawl-policy-payments.place";
+const POD_PATH: &str = "/api/v1/namespaces/shop/pods/app-1";
 
-struct Scene {
+struct ControllerHarness {
     api: FakeApi,
-    hand: ManualClockHandle,
-    controller: Controller,
+    clock_handle: ManualClockHandle,
+    controller: PolicyController,
 }
 
-impl Scene {
+impl ControllerHarness {
     /// Starts the controller as a new leader, and runs it until `scenario` completes.
-    async fn led(&self, scenario: impl Future<Output = ()>) {
+    async fn run_as_leader(&self, scenario: impl Future<Output = ()>) {
         tokio::select! {
-            () = self.controller.lead(None) => panic!("the controller stopped"),
-            () = in_step(&self.hand, Duration::from_millis(100)) => {}
+            () = self.controller.run(None) => panic!("the controller stopped"),
+            () = advance_in_step(&self.clock_handle, Duration::from_millis(100)) => {}
             () = scenario => {}
         }
     }
 
     /// Removes the recorded calls, and returns the writes among them as the method and the last
     /// path segment, such as `PUT payments`.
-    fn writes(&self) -> Vec<String> {
-        let summarize = |call: Call| {
+    fn take_writes(&self) -> Vec<String> {
+        let summarize = |call: RecordedCall| {
             let last = call.path.rsplit('/').next().unwrap();
             format!("{} {}", call.method, last.replace("pawl-policy-", ""))
         };
-        self.api.writes().into_iter().map(summarize).collect()
+        self.api.take_writes().into_iter().map(summarize).collect()
     }
 
     /// Returns the reason of the policy's condition at `index`: 0 is `Accepted`, 1 is
     /// `BackendReady`, 2 is `Propagated` and 3 is `Ready`.
-    fn reason(&self, index: usize) -> Value {
-        self.api.get(POLICY).unwrap()["status"]["conditions"][index]["reason"].clone()
+    fn condition_reason(&self, index: usize) -> Value {
+        self.api.get(POLICY_PATH).unwrap()["status"]["conditions"][index]["reason"].clone()
     }
 
     /// Returns the policy document that sidecars mount, or an empty string if there is none.
-    fn mounted(&self) -> String {
-        let map = self.api.get(MAP).unwrap_or_default();
+    fn mounted_document(&self) -> String {
+        let map = self.api.get(CONFIG_MAP_PATH).unwrap_or_default();
         let text = map["data"]["payments.yaml"].as_str();
         text.unwrap_or_default().to_owned()
     }
 }
 
-async fn run_scene<F: Future<Output = ()>>(scenario: impl FnOnce(Rc<Scene>) -> F) {
-    let (clock, hand) = Clock::manual();
+async fn with_harness<F: Future<Output = ()>>(scenario: impl FnOnce(Rc<ControllerHarness>) -> F) {
+    let (clock, clock_handle) = Clock::manual();
     let (api, client, server) = FakeApi::new(clock.clone());
-    let controller = Controller {
+    let controller = PolicyController {
         client,
         instance: "pawl-operator-a".to_owned(),
         clock,
-        metrics: Metrics::register(&prometheus::Registry::new()).unwrap(),
+        metrics: LeaderMetrics::register(&prometheus::Registry::new()).unwrap(),
         readiness: Readiness::new(),
     };
-    let harness = Scene {
+    let harness = ControllerHarness {
         api,
-        hand,
+        clock_handle,
         controller,
     };
 
@@ -82,7 +82,7 @@ async fn run_scene<F: Future<Output = ()>>(scenario: impl FnOnce(Rc<Scene>) -> F
     }
 }
 
-async fn pass(seconds: u64) {
+async fn sleep_secs(seconds: u64) {
     tokio::time::sleep(Duration::from_secs(seconds)).await;
 }
 
@@ -94,13 +94,13 @@ fn policy(uid: &str, spec: &Value) -> Value {
     })
 }
 
-fn in_memory() -> Value {
+fn memory_policy() -> Value {
     policy("u-1", &json!({"backend": {"memory": {}}}))
 }
 
 /// Returns a `Correctness` policy that uses the Postgres server `server`. The server's name is also
 /// the policy's uid.
-fn at_server(server: &str) -> Value {
+fn postgres_policy(server: &str) -> Value {
     let backend = json!({"postgres": {"url": format!("postgres://{server}:5432/app")}});
     let lease = json!({"ttl": "2s", "maxTtl": "5s"});
     let spec = json!({"purpose": "Correctness", "backend": backend, "lease": lease});
@@ -116,44 +116,44 @@ fn pod(status: &Value) -> Value {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_policy_is_written_when_it_changes_and_never_else() {
-    run_scene(|harness| async move {
-        harness.api.put(POLICY, in_memory());
+async fn a_policy_is_written_only_when_it_changes() {
+    with_harness(|harness| async move {
+        harness.api.put(POLICY_PATH, memory_policy());
 
         let scenario = async {
-            pass(1).await;
+            sleep_secs(1).await;
             let initial_writes = [
                 "POST configmaps",
                 "PUT payments",
                 "PATCH status",
                 "POST events",
             ];
-            assert_eq!(harness.writes(), initial_writes);
-            assert_eq!(harness.reason(0), "Valid");
+            assert_eq!(harness.take_writes(), initial_writes);
+            assert_eq!(harness.condition_reason(0), "Valid");
 
             // An unchanged policy causes no calls, even across a periodic resync.
-            pass(15 * 60).await;
-            assert_eq!(harness.api.calls().len(), 0);
+            sleep_secs(15 * 60).await;
+            assert_eq!(harness.api.take_calls().len(), 0);
 
             // An edit of the policy is delivered.
             let edit = json!({"metadata": {"generation": 5}, "spec": {"lease": {"ttl": "20s"}}});
-            harness.api.patch(POLICY, &edit);
-            pass(1).await;
-            assert_eq!(harness.writes(), ["PUT payments", "PATCH status"]);
-            let rendered = harness.mounted();
+            harness.api.patch(POLICY_PATH, &edit);
+            sleep_secs(1).await;
+            assert_eq!(harness.take_writes(), ["PUT payments", "PATCH status"]);
+            let rendered = harness.mounted_document();
             assert!(rendered.contains("ttl: 20s"), "{rendered}");
 
             // An edit of the ConfigMap's data is reverted, but added labels are kept.
             let data = json!({"payments.yaml": "nonsense", "more.yaml": ""});
             let edit = json!({"metadata": {"labels": {"team": "a"}}, "data": data});
-            harness.api.patch(MAP, &edit);
-            pass(1).await;
-            assert_eq!(harness.writes(), ["PUT payments"]);
-            let map = harness.api.get(MAP).unwrap();
+            harness.api.patch(CONFIG_MAP_PATH, &edit);
+            sleep_secs(1).await;
+            assert_eq!(harness.take_writes(), ["PUT payments"]);
+            let map = harness.api.get(CONFIG_MAP_PATH).unwrap();
             assert_eq!(map["data"], json!({"payments.yaml": rendered}));
             assert_eq!(map["metadata"]["labels"]["team"], "a");
         };
-        harness.led(scenario).await;
+        harness.run_as_leader(scenario).await;
     })
     .await;
 }
@@ -171,13 +171,13 @@ async fn invalid_and_deleted_policies_are_not_rendered() {
         ),
         (deleted, &[]),
     ] {
-        run_scene(|harness| async move {
-            harness.api.put(POLICY, in_memory());
-            harness.api.patch(POLICY, &patch);
+        with_harness(|harness| async move {
+            harness.api.put(POLICY_PATH, memory_policy());
+            harness.api.patch(POLICY_PATH, &patch);
 
-            harness.led(pass(1)).await;
-            assert_eq!(harness.writes(), writes, "{patch}");
-            assert_eq!(harness.reason(0) == "Invalid", !writes.is_empty());
+            harness.run_as_leader(sleep_secs(1)).await;
+            assert_eq!(harness.take_writes(), writes, "{patch}");
+            assert_eq!(harness.condition_reason(0) == "Invalid", !writes.is_empty());
         })
         .await;
     }
@@ -185,76 +185,77 @@ async fn invalid_and_deleted_policies_are_not_rendered() {
 
 #[tokio::test(start_paused = true)]
 async fn a_foreign_config_map_is_not_overwritten() {
-    for path in [MAP, RECORD] {
-        run_scene(|harness| async move {
+    for path in [CONFIG_MAP_PATH, RECORD_PATH] {
+        with_harness(|harness| async move {
             harness.api.put(path, json!({"data": {"mine": "yes"}}));
-            harness.api.put(POLICY, at_server("a"));
+            harness.api.put(POLICY_PATH, postgres_policy("a"));
 
-            harness.led(pass(1)).await;
-            assert_eq!(harness.writes(), ["PATCH status", "POST events"]);
-            assert_eq!(harness.reason(0), "Conflict");
+            harness.run_as_leader(sleep_secs(1)).await;
+            assert_eq!(harness.take_writes(), ["PATCH status", "POST events"]);
+            assert_eq!(harness.condition_reason(0), "Conflict");
         })
         .await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_failed_reconcile_is_retried_with_growing_pauses_but_a_refused_event_is_not() {
-    run_scene(|harness| async move {
-        harness.api.put(POLICY, in_memory());
-        harness.api.refuse_below(Some(("/api/v1/namespaces/", 403)));
+async fn a_failed_reconcile_is_retried_with_backoff_but_a_rejected_event_is_not() {
+    with_harness(|harness| async move {
+        harness.api.put(POLICY_PATH, memory_policy());
+        harness
+            .api
+            .reject_path_prefix(Some(("/api/v1/namespaces/", 403)));
 
         let scenario = async {
-            pass(60).await;
-            let calls = harness.api.calls();
+            sleep_secs(60).await;
+            let calls = harness.api.take_calls();
             let attempts = calls.iter().filter(|call| call.code == 403).count();
             assert!((5..=9).contains(&attempts), "{attempts} attempts");
 
             harness
                 .api
-                .refuse_below(Some(("/apis/events.k8s.io/", 500)));
-            pass(120).await;
-            assert_eq!(harness.reason(0), "Valid");
-            assert_eq!(harness.writes()[2..], ["PATCH status", "POST events"]);
+                .reject_path_prefix(Some(("/apis/events.k8s.io/", 500)));
+            sleep_secs(120).await;
+            assert_eq!(harness.condition_reason(0), "Valid");
+            assert_eq!(harness.take_writes()[2..], ["PATCH status", "POST events"]);
         };
-        harness.led(scenario).await;
+        harness.run_as_leader(scenario).await;
     })
     .await;
 }
 
 /// The order of the writes matters if the operator exits between them.
 #[tokio::test(start_paused = true)]
-async fn a_policy_for_correctness_is_recorded_before_it_is_delivered_and_forgotten_after_its_leases()
- {
-    run_scene(|harness| async move {
-        harness.api.put(POLICY, at_server("a"));
-        harness.api.put(POD, pod(&json!({})));
+async fn a_record_is_written_before_delivery_and_deleted_after_the_leases_expire() {
+    with_harness(|harness| async move {
+        harness.api.put(POLICY_PATH, postgres_policy("a"));
+        harness.api.put(POD_PATH, pod(&json!({})));
         harness
             .api
-            .patch(POD, &json!({"spec": {"nodeName": "node"}}));
+            .patch(POD_PATH, &json!({"spec": {"nodeName": "node"}}));
 
         let scenario = async {
-            pass(1).await;
+            sleep_secs(1).await;
             let config_map_writes = [
                 "POST configmaps",
                 "PUT payments.place",
                 "POST configmaps",
                 "PUT payments",
             ];
-            assert_eq!(harness.writes()[..4], config_map_writes);
+            assert_eq!(harness.take_writes()[..4], config_map_writes);
 
-            for path in [POLICY, MAP, POD] {
+            for path in [POLICY_PATH, CONFIG_MAP_PATH, POD_PATH] {
                 harness.api.delete(path);
             }
 
             // The record is kept for 45 s: the pod's grace period, plus the kubelet's delay, plus
             // `maxTtl`.
-            pass(44).await;
-            assert!(harness.api.get(RECORD).is_some());
-            pass(12).await;
-            assert_eq!(harness.writes(), ["DELETE payments.place"]);
+            sleep_secs(44).await;
+            assert!(harness.api.get(RECORD_PATH).is_some());
+            sleep_secs(12).await;
+            assert_eq!(harness.take_writes(), ["DELETE payments.place"]);
         };
-        harness.led(scenario).await;
+        harness.run_as_leader(scenario).await;
     })
     .await;
 }
@@ -262,39 +263,41 @@ async fn a_policy_for_correctness_is_recorded_before_it_is_delivered_and_forgott
 /// Deleting the ConfigMap makes sidecars stop using the old policy. The record must be written
 /// first, because the ConfigMap is the only trace of the old storage location.
 #[tokio::test(start_paused = true)]
-async fn a_policy_that_is_recreated_at_another_server_is_held_back() {
-    run_scene(|harness| async move {
-        let old = serde_json::from_value(at_server("a")).unwrap();
-        harness.api.put(MAP, json!(render::config_map(&old)));
-        harness.api.put(POLICY, at_server("b"));
+async fn a_policy_that_is_recreated_on_another_server_is_held_back() {
+    with_harness(|harness| async move {
+        let old = serde_json::from_value(postgres_policy("a")).unwrap();
+        harness
+            .api
+            .put(CONFIG_MAP_PATH, json!(render::config_map(&old)));
+        harness.api.put(POLICY_PATH, postgres_policy("b"));
 
         let scenario = async {
-            pass(4).await;
+            sleep_secs(4).await;
             let config_map_writes = ["POST configmaps", "PUT payments.place", "DELETE payments"];
-            assert_eq!(harness.writes()[..3], config_map_writes);
-            assert_eq!(harness.api.get(RECORD).unwrap()["data"]["uid"], "a");
-            assert_eq!(harness.reason(2), "HeldBack");
-            assert_eq!(harness.mounted(), "");
+            assert_eq!(harness.take_writes()[..3], config_map_writes);
+            assert_eq!(harness.api.get(RECORD_PATH).unwrap()["data"]["uid"], "a");
+            assert_eq!(harness.condition_reason(2), "HeldBack");
+            assert_eq!(harness.mounted_document(), "");
 
-            pass(3).await;
-            assert!(harness.mounted().contains("//b:"));
+            sleep_secs(3).await;
+            assert!(harness.mounted_document().contains("//b:"));
 
             // No pod has used policy `b`, but a new pod could until the ConfigMap is deleted.
-            harness.writes();
-            harness.api.put(POLICY, at_server("c"));
-            pass(1).await;
-            assert_eq!(harness.writes()[0], "DELETE payments");
-            assert!(harness.mounted().contains("//c:"));
+            harness.take_writes();
+            harness.api.put(POLICY_PATH, postgres_policy("c"));
+            sleep_secs(1).await;
+            assert_eq!(harness.take_writes()[0], "DELETE payments");
+            assert!(harness.mounted_document().contains("//c:"));
         };
-        harness.led(scenario).await;
+        harness.run_as_leader(scenario).await;
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_policy_is_reconciled_while_its_pods_change_all_the_time() {
-    run_scene(|harness| async move {
-        harness.api.put(POLICY, in_memory());
+async fn a_policy_is_reconciled_while_its_pods_change_continuously() {
+    with_harness(|harness| async move {
+        harness.api.put(POLICY_PATH, memory_policy());
 
         let scenario = async {
             for round in 0..60 {
@@ -302,37 +305,37 @@ async fn a_policy_is_reconciled_while_its_pods_change_all_the_time() {
                 if round == 30 {
                     harness
                         .api
-                        .patch(POLICY, &json!({"metadata": {"generation": 5}}));
+                        .patch(POLICY_PATH, &json!({"metadata": {"generation": 5}}));
                 }
                 if round >= 45 {
                     pod["spec"]["initContainers"] = json!([]);
                 }
-                harness.api.put(POD, pod);
+                harness.api.put(POD_PATH, pod);
                 tokio::time::sleep(Duration::from_millis(30)).await;
             }
 
-            assert!(harness.mounted().contains("generation: 5"));
-            assert_eq!(harness.reason(2), "SidecarMissing");
+            assert!(harness.mounted_document().contains("generation: 5"));
+            assert_eq!(harness.condition_reason(2), "SidecarMissing");
         };
-        harness.led(scenario).await;
+        harness.run_as_leader(scenario).await;
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_restart_is_noted_in_one_annotation_of_the_pod_that_was_read() {
-    run_scene(|harness| async move {
+async fn a_restart_is_recorded_with_a_conditional_patch_of_one_annotation() {
+    with_harness(|harness| async move {
         let since = "2026-01-01T00:00:05Z";
         let app = json!({
             "name": "app", "image": "", "imageID": "", "ready": true, "restartCount": 1,
             "state": {"running": {"startedAt": since}}, "lastState": {"terminated": {"exitCode": 137}},
         });
         let status = json!({"podIP": "127.0.0.1", "containerStatuses": [app]});
-        harness.api.put(POD, pod(&status));
+        harness.api.put(POD_PATH, pod(&status));
 
-        harness.led(pass(1)).await;
+        harness.run_as_leader(sleep_secs(1)).await;
 
-        let patch = harness.api.writes().remove(0);
+        let patch = harness.api.take_writes().remove(0);
         let metadata = json!({"resourceVersion": "1", "annotations": {"pawl.dev/restarted": since}});
         assert_eq!((patch.method, patch.code), (Method::PATCH, 200));
         assert_eq!(patch.body, json!({"metadata": metadata}));
@@ -343,12 +346,12 @@ async fn a_restart_is_noted_in_one_annotation_of_the_pod_that_was_read() {
 /// A watch delivers one event at a time and only while it is polled, so batching must keep polling
 /// it.
 #[tokio::test(start_paused = true)]
-async fn a_batch_does_not_slow_down_its_watch() {
+async fn batching_does_not_slow_down_a_watch() {
     let changes = stream::iter(0..1_000).then(|n| async move {
         tokio::time::sleep(Duration::from_millis(1)).await;
         vec![n]
     });
 
-    let count = tokio::time::timeout(Duration::from_secs(2), batched(changes).count());
+    let count = tokio::time::timeout(Duration::from_secs(2), batch_changes(changes).count());
     assert_eq!(count.await, Ok(1_000));
 }

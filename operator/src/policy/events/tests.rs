@@ -17,8 +17,8 @@ fn status(conditions: &[(&str, &str, &str)]) -> LockPolicyStatus {
 }
 
 /// Returns the events for a status change as (is_warning, reason) pairs.
-fn events_of(before: &[(&str, &str, &str)], after: &[(&str, &str, &str)]) -> Vec<(bool, String)> {
-    let events = of(&status(before), &status(after));
+fn events_for(before: &[(&str, &str, &str)], after: &[(&str, &str, &str)]) -> Vec<(bool, String)> {
+    let events = for_status_change(&status(before), &status(after));
     let summarize = |event: Event| {
         assert!(event.note.unwrap().len() <= 1024);
         (event.type_ == EventType::Warning, event.reason)
@@ -27,26 +27,26 @@ fn events_of(before: &[(&str, &str, &str)], after: &[(&str, &str, &str)]) -> Vec
 }
 
 #[test]
-fn a_transition_makes_one_event_of_the_right_type() {
+fn a_transition_produces_one_event_of_the_right_type() {
     let healthy = [("BackendReady", "True", "Connected")];
     let down = [("BackendReady", "False", "Unreachable")];
     let auth_failed = [("BackendReady", "False", "AuthFailed")];
 
-    assert_eq!(events_of(&[], &healthy), [(false, "Connected".to_owned())]);
+    assert_eq!(events_for(&[], &healthy), [(false, "Connected".to_owned())]);
     assert_eq!(
-        events_of(&healthy, &down),
+        events_for(&healthy, &down),
         [(true, "Unreachable".to_owned())]
     );
     assert_eq!(
-        events_of(&down, &auth_failed),
+        events_for(&down, &auth_failed),
         [(true, "AuthFailed".to_owned())]
     );
-    assert_eq!(events_of(&down, &down), []);
-    assert_eq!(events_of(&healthy, &healthy), []);
+    assert_eq!(events_for(&down, &down), []);
+    assert_eq!(events_for(&healthy, &healthy), []);
 }
 
 #[test]
-fn transient_reasons_make_no_event() {
+fn transient_reasons_produce_no_event() {
     let current = [("Propagated", "True", "UpToDate")];
     for transient in [
         ("Propagated", "False", "Pending"),
@@ -54,11 +54,11 @@ fn transient_reasons_make_no_event() {
         ("BackendReady", "Unknown", "Unknown"),
         ("Ready", "False", "NotReady"),
     ] {
-        assert_eq!(events_of(&current, &[transient]), [], "{transient:?}");
+        assert_eq!(events_for(&current, &[transient]), [], "{transient:?}");
     }
 
     assert_eq!(
-        events_of(&current, &[("Propagated", "False", "SidecarMissing")]),
+        events_for(&current, &[("Propagated", "False", "SidecarMissing")]),
         [(true, "SidecarMissing".to_owned())]
     );
 }

@@ -2,94 +2,109 @@ use serde_json::{Value, json};
 
 use super::*;
 
-fn place(purpose: &str, server: &str) -> StorageLocation {
+fn etcd_location(purpose: &str, server: &str) -> StorageLocation {
     let location: Value = json!({
         "purpose": purpose, "prefix": "", "backend": {"etcd": {"endpoints": [format!("http://{server}:2379")]}},
     });
     serde_json::from_value(location).unwrap()
 }
 
-fn earlier(purpose: &str, server: &str) -> Record {
-    Record {
+fn earlier_record(purpose: &str, server: &str) -> LocationRecord {
+    LocationRecord {
         uid: "old".to_owned(),
-        place: Some(place(purpose, server)),
+        location: Some(etcd_location(purpose, server)),
         max_ttl: ApiDuration::from_secs(60),
     }
 }
 
-fn holders(using: &[&str], unresponsive: &[&str], quiet_secs: u64) -> Holders {
+fn holders(using: &[&str], unresponsive: &[&str], quiet_secs: u64) -> PossibleHolders {
     let owned = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
-    Holders {
-        using: owned(using),
+    PossibleHolders {
+        using_policy: owned(using),
         unresponsive: owned(unresponsive),
-        quiet: Duration::from_secs(quiet_secs),
+        since_last_exit: Duration::from_secs(quiet_secs),
     }
 }
 
-fn waits(pods: &[&str], remaining_secs: u64) -> Handover {
-    Handover::Wait(Wait {
+fn wait_decision(pods: &[&str], remaining_secs: u64) -> HandoverDecision {
+    HandoverDecision::Wait(HandoverWait {
         pods: pods.iter().map(|name| (*name).to_owned()).collect(),
-        left: Duration::from_secs(remaining_secs),
+        remaining: Duration::from_secs(remaining_secs),
         max_ttl: ApiDuration::from_secs(60),
     })
 }
 
 #[test]
-fn a_policy_recreated_at_another_server_waits_for_all_old_leases() {
+fn a_policy_recreated_on_another_server_waits_for_all_old_leases() {
     let busy = holders(&["b"], &["a"], 10);
     for (old, new) in [
         ("Correctness", "Correctness"),
         ("Correctness", "Efficiency"),
         ("Efficiency", "Correctness"),
     ] {
-        let earlier = earlier(old, "one");
-        let decide = |holders: &Holders| decide("new", &place(new, "two"), Some(&earlier), holders);
+        let earlier = earlier_record(old, "one");
+        let decide = |holders: &PossibleHolders| {
+            decide("new", &etcd_location(new, "two"), Some(&earlier), holders)
+        };
 
-        assert_eq!(decide(&busy), waits(&["a", "b"], 50), "{old} to {new}");
-        assert_eq!(decide(&holders(&[], &["a"], 90)), waits(&["a"], 0));
-        assert_eq!(decide(&holders(&[], &[], 59)), waits(&[], 1));
-        assert_eq!(decide(&holders(&[], &[], 60)), Handover::Allowed);
+        assert_eq!(
+            decide(&busy),
+            wait_decision(&["a", "b"], 50),
+            "{old} to {new}"
+        );
+        assert_eq!(decide(&holders(&[], &["a"], 90)), wait_decision(&["a"], 0));
+        assert_eq!(decide(&holders(&[], &[], 59)), wait_decision(&[], 1));
+        assert_eq!(decide(&holders(&[], &[], 60)), HandoverDecision::Allowed);
     }
 }
 
 #[test]
-fn policies_that_stay_or_are_for_efficiency_do_not_wait() {
+fn unmoved_policies_and_efficiency_policies_do_not_wait() {
     let busy = holders(&["b"], &["a"], 0);
 
-    let correctness = earlier("Correctness", "one");
+    let correctness = earlier_record("Correctness", "one");
     let same = decide(
         "new",
-        &place("Correctness", "one"),
+        &etcd_location("Correctness", "one"),
         Some(&correctness),
         &busy,
     );
-    assert_eq!(same, Handover::Allowed, "recreated without changes");
+    assert_eq!(same, HandoverDecision::Allowed, "recreated without changes");
 
-    let efficiency = earlier("Efficiency", "one");
-    let moved = decide("new", &place("Efficiency", "two"), Some(&efficiency), &busy);
-    assert_eq!(moved, Handover::Allowed);
+    let efficiency = earlier_record("Efficiency", "one");
+    let moved = decide(
+        "new",
+        &etcd_location("Efficiency", "two"),
+        Some(&efficiency),
+        &busy,
+    );
+    assert_eq!(moved, HandoverDecision::Allowed);
 
     let first = decide(
         "new",
-        &place("Correctness", "one"),
+        &etcd_location("Correctness", "one"),
         None,
         &holders(&[], &["a"], 0),
     );
-    assert_eq!(first, Handover::Allowed, "the first policy with this name");
+    assert_eq!(
+        first,
+        HandoverDecision::Allowed,
+        "the first policy with this name"
+    );
 }
 
 /// The API server rejects this edit itself, unless an older version of the CRD is installed.
 #[test]
 fn an_edit_that_moves_the_keys_is_never_delivered() {
-    let record = earlier("Correctness", "one");
+    let record = earlier_record("Correctness", "one");
     let edited = decide(
         "old",
-        &place("Correctness", "two"),
+        &etcd_location("Correctness", "two"),
         Some(&record),
-        &Holders::default(),
+        &PossibleHolders::default(),
     );
 
-    let Handover::Forbidden(reason) = edited else {
+    let HandoverDecision::Forbidden(reason) = edited else {
         panic!("{edited:?}");
     };
     assert!(reason.starts_with("spec.backend: must stay"), "{reason}");
@@ -97,26 +112,26 @@ fn an_edit_that_moves_the_keys_is_never_delivered() {
 
 #[test]
 fn an_unreadable_record_counts_as_another_server() {
-    let record = Record {
-        place: None,
-        ..earlier("Correctness", "one")
+    let record = LocationRecord {
+        location: None,
+        ..earlier_record("Correctness", "one")
     };
-    let location = place("Correctness", "one");
+    let location = etcd_location("Correctness", "one");
     let busy = holders(&["b"], &[], 60);
 
     assert_eq!(
         decide("new", &location, Some(&record), &busy),
-        waits(&["b"], 0)
+        wait_decision(&["b"], 0)
     );
     assert_eq!(
         decide("old", &location, Some(&record), &busy),
-        Handover::Allowed
+        HandoverDecision::Allowed
     );
 }
 
 #[test]
-fn without_a_record_the_reports_of_sidecars_decide() {
-    let location = place("Correctness", "one");
+fn sidecar_reports_decide_when_there_is_no_record() {
+    let location = etcd_location("Correctness", "one");
     let decision = decide("new", &location, None, &holders(&["b"], &["a"], 0));
-    assert!(matches!(decision, Handover::Wait(wait) if wait.pods == ["b"]));
+    assert!(matches!(decision, HandoverDecision::Wait(wait) if wait.pods == ["b"]));
 }

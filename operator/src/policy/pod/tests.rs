@@ -21,7 +21,7 @@ fn pod(patch: Value) -> Pod {
 fn the_policies_annotation_tolerates_spaces_and_duplicates() {
     let parse = |names: &str| {
         let pod = pod(json!({"metadata": {"annotations": {"pawl.dev/policies": names}}}));
-        policies(&pod)
+        policy_names(&pod)
             .into_iter()
             .map(str::to_owned)
             .collect::<Vec<_>>()
@@ -48,11 +48,14 @@ fn the_state_follows_from_sidecar_address_and_phase() {
     for (patch, expected) in [
         (json!({"status": {"podIP": null}}), PodState::Starting),
         (json!({"status": null}), PodState::Starting),
-        (json!({"status": {"phase": "Succeeded"}}), PodState::Ended),
-        (json!({"status": {"phase": "Failed"}}), PodState::Ended),
+        (
+            json!({"status": {"phase": "Succeeded"}}),
+            PodState::Terminated,
+        ),
+        (json!({"status": {"phase": "Failed"}}), PodState::Terminated),
         (
             json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}}),
-            PodState::Ended,
+            PodState::Terminated,
         ),
         (
             json!({"spec": {"initContainers": null}}),
@@ -76,7 +79,7 @@ fn trimming_keeps_the_fields_that_are_read() {
     trim(&mut trimmed);
 
     assert_eq!(state(&trimmed), state(&original));
-    assert_eq!(policies(&trimmed), policies(&original));
+    assert_eq!(policy_names(&trimmed), policy_names(&original));
     assert_eq!(annotation(&trimmed, "pawl.dev/policy-sum"), Some("s"));
 
     let text = serde_json::to_string(&trimmed).unwrap();
@@ -86,7 +89,7 @@ fn trimming_keeps_the_fields_that_are_read() {
 }
 
 #[test]
-fn containers_of_a_pod_that_was_deleted_by_force_have_their_grace_period() {
+fn containers_of_a_force_deleted_pod_get_their_grace_period() {
     for (patch, seconds) in [
         (json!({}), 40),
         (
@@ -97,18 +100,22 @@ fn containers_of_a_pod_that_was_deleted_by_force_have_their_grace_period() {
     ] {
         let mut pod = pod(patch);
         trim(&mut pod);
-        assert_eq!(linger(&pod), Duration::from_secs(seconds), "{pod:?}");
+        assert_eq!(
+            max_runtime_after_deletion(&pod),
+            Duration::from_secs(seconds),
+            "{pod:?}"
+        );
     }
 }
 
 #[test]
-fn a_sidecar_may_hold_leases_until_its_containers_have_ended() {
+fn a_sidecar_may_hold_leases_until_its_containers_have_terminated() {
     let scheduled = json!({"status": {"podIP": null}, "spec": {"nodeName": "node"}});
     let terminating = json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}});
     for patch in [json!({}), scheduled, terminating] {
         let mut pod = pod(patch);
         trim(&mut pod);
-        assert!(may_lock(&pod), "{pod:?}");
+        assert!(may_hold_leases(&pod), "{pod:?}");
     }
 
     for patch in [
@@ -118,12 +125,12 @@ fn a_sidecar_may_hold_leases_until_its_containers_have_ended() {
     ] {
         let mut pod = pod(patch);
         trim(&mut pod);
-        assert!(!may_lock(&pod), "{pod:?}");
+        assert!(!may_hold_leases(&pod), "{pod:?}");
     }
 }
 
 #[test]
-fn a_restart_is_dated_by_the_oldest_process_that_may_use_the_sidecar() {
+fn the_restart_time_comes_from_the_oldest_application_container() {
     let running = |name: &str, since: &str, previous_exit: Option<&str>| {
         let last_state =
             previous_exit.map(|at| json!({"terminated": {"exitCode": 137, "finishedAt": at}}));
@@ -170,9 +177,13 @@ fn a_restart_is_dated_by_the_oldest_process_that_may_use_the_sidecar() {
             "initContainerStatuses": [sidecar], "containerStatuses": containers,
         }});
         let mut pod = pod(status);
-        assert_eq!(restarted(&pod).as_ref(), expected, "{containers}");
+        assert_eq!(restart_time(&pod).as_ref(), expected, "{containers}");
 
         trim(&mut pod);
-        assert_eq!(restarted(&pod).as_ref(), expected, "trimmed: {containers}");
+        assert_eq!(
+            restart_time(&pod).as_ref(),
+            expected,
+            "trimmed: {containers}"
+        );
     }
 }

@@ -2,7 +2,7 @@ use serde_json::{Value, json};
 
 use super::*;
 
-fn observed(uid: &str, spec: &Value) -> ObservedPolicy {
+fn observed_policy(uid: &str, spec: &Value) -> ObservedPolicy {
     serde_json::from_value(json!({
         "metadata": {"name": "payments", "namespace": "shop", "uid": uid, "generation": 1},
         "spec": spec,
@@ -10,13 +10,17 @@ fn observed(uid: &str, spec: &Value) -> ObservedPolicy {
     .unwrap()
 }
 
-fn of(uid: &str, spec: &Value, previous: Option<&Record>) -> Option<Record> {
-    let observed = observed(uid, spec);
+fn record_for(
+    uid: &str,
+    spec: &Value,
+    previous: Option<&LocationRecord>,
+) -> Option<LocationRecord> {
+    let observed = observed_policy(uid, spec);
     let policy = pawl_crds::validate(&observed.document()).unwrap();
-    Record::of(&observed, &policy, previous)
+    LocationRecord::for_policy(&observed, &policy, previous)
 }
 
-fn etcd(max_ttl: &str) -> Value {
+fn etcd_spec(max_ttl: &str) -> Value {
     json!({
         "purpose": "Correctness", "backend": {"etcd": {"endpoints": ["http://a:2379"]}},
         "lease": {"ttl": "2s", "maxTtl": max_ttl}, "keys": {"prefix": "x"},
@@ -25,8 +29,8 @@ fn etcd(max_ttl: &str) -> Value {
 
 #[test]
 fn a_record_round_trips() {
-    let record = of("u-1", &etcd("90s"), None).unwrap();
-    let map = record.config_map("shop", "payments");
+    let record = record_for("u-1", &etcd_spec("90s"), None).unwrap();
+    let map = record.to_config_map("shop", "payments");
 
     assert_eq!(
         map.metadata.name.as_deref(),
@@ -36,40 +40,40 @@ fn a_record_round_trips() {
         map.metadata.owner_references, None,
         "it outlives the policy"
     );
-    assert_eq!(policy_of(&map), Some("payments"));
-    assert_eq!(render::policy_of(&map), None);
-    assert_eq!(Record::read(&map), Some(record.clone()));
+    assert_eq!(policy_name(&map), Some("payments"));
+    assert_eq!(render::policy_name(&map), None);
+    assert_eq!(LocationRecord::from_config_map(&map), Some(record.clone()));
 
     // A newer operator may write a location in a format that this one cannot read.
     let mut newer = map;
     let data = newer.data.as_mut().unwrap();
     data.insert("place".to_owned(), json!({"quorum": 3}).to_string());
 
-    let expected = Record {
-        place: None,
+    let expected = LocationRecord {
+        location: None,
         ..record
     };
-    assert_eq!(Record::read(&newer), Some(expected));
+    assert_eq!(LocationRecord::from_config_map(&newer), Some(expected));
 }
 
 #[test]
 fn the_longest_ttl_is_kept_until_the_policy_is_recreated() {
-    let first = of("u-1", &etcd("90s"), None).unwrap();
+    let first = record_for("u-1", &etcd_spec("90s"), None).unwrap();
 
-    let edited = of("u-1", &etcd("5s"), Some(&first)).unwrap();
+    let edited = record_for("u-1", &etcd_spec("5s"), Some(&first)).unwrap();
     assert_eq!(edited.max_ttl, ApiDuration::from_secs(90));
 
-    let recreated = of("u-2", &etcd("5s"), Some(&first)).unwrap();
+    let recreated = record_for("u-2", &etcd_spec("5s"), Some(&first)).unwrap();
     assert_eq!(recreated.max_ttl, ApiDuration::from_secs(5));
 }
 
 #[test]
-fn a_policy_for_efficiency_has_no_record_beside_its_config_map() {
+fn an_efficiency_policy_has_only_a_record_derived_from_its_config_map() {
     let spec = json!({"backend": {"redis": {"url": "redis://a:6379"}}});
-    assert_eq!(of("u-1", &spec, None), None);
+    assert_eq!(record_for("u-1", &spec, None), None);
 
-    let map = render::config_map(&observed("u-1", &spec));
-    let record = Record::of_rendered(&map).unwrap();
+    let map = render::config_map(&observed_policy("u-1", &spec));
+    let record = LocationRecord::from_rendered(&map).unwrap();
     assert_eq!(record.uid, "u-1");
-    assert_eq!(record.place.unwrap().purpose, Purpose::Efficiency);
+    assert_eq!(record.location.unwrap().purpose, Purpose::Efficiency);
 }

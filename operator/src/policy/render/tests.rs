@@ -31,7 +31,7 @@ fn a_sidecar_can_read_the_config_map() {
     assert!(!text.contains("81723") && !text.contains("status") && !text.contains("note"));
 
     assert_eq!(generation(&map), Some(4));
-    assert_eq!(policy_of(&map), Some("payments"));
+    assert_eq!(policy_name(&map), Some("payments"));
 }
 
 #[test]
@@ -43,9 +43,9 @@ fn the_policy_owns_its_config_map_without_blocking_deletion() {
 }
 
 #[test]
-fn a_config_map_that_differs_is_not_current() {
+fn a_config_map_that_differs_is_not_up_to_date() {
     let desired = config_map(&policy(4));
-    assert!(is_current(&desired, &desired));
+    assert!(is_up_to_date(&desired, &desired));
 
     let mut extra_label = desired.clone();
     extra_label.metadata.resource_version = Some("9".to_owned());
@@ -56,11 +56,11 @@ fn a_config_map_that_differs_is_not_current() {
         .unwrap()
         .insert("team".into(), "a".into());
     assert!(
-        is_current(&extra_label, &desired),
+        is_up_to_date(&extra_label, &desired),
         "additional labels are ignored"
     );
 
-    assert!(!is_current(&config_map(&policy(3)), &desired));
+    assert!(!is_up_to_date(&config_map(&policy(3)), &desired));
 
     let mut edited = desired.clone();
     edited
@@ -68,42 +68,42 @@ fn a_config_map_that_differs_is_not_current() {
         .as_mut()
         .unwrap()
         .insert("more.yaml".into(), String::new());
-    assert!(!is_current(&edited, &desired));
+    assert!(!is_up_to_date(&edited, &desired));
 
     let mut ownerless = desired.clone();
     ownerless.metadata.owner_references = None;
-    assert!(!is_current(&ownerless, &desired));
+    assert!(!is_up_to_date(&ownerless, &desired));
 
     let mut unlabeled = desired.clone();
     unlabeled.metadata.labels = None;
-    assert!(!is_current(&unlabeled, &desired));
-    assert_eq!(policy_of(&unlabeled), None);
+    assert!(!is_up_to_date(&unlabeled, &desired));
+    assert_eq!(policy_name(&unlabeled), None);
 }
 
 #[test]
-fn a_config_map_of_another_name_is_not_the_operators() {
+fn a_config_map_with_another_name_belongs_to_no_policy() {
     let mut map = config_map(&policy(1));
     map.metadata.name = Some("other".to_owned());
-    assert_eq!(policy_of(&map), None);
+    assert_eq!(policy_name(&map), None);
 }
 
 #[test]
-fn the_sum_changes_with_every_change() {
+fn different_inputs_have_different_checksums() {
     let one = config_map(&policy(1));
     let two = config_map(&policy(2));
     let sums = [
-        sum([("a", Some(&one))]),
-        sum([("a", Some(&two))]),
-        sum([("b", Some(&one))]),
-        sum([("a", None)]),
-        sum([]),
-        sum([("a", Some(&one)), ("b", None)]),
-        sum([("a", None), ("b", Some(&one))]),
+        checksum([("a", Some(&one))]),
+        checksum([("a", Some(&two))]),
+        checksum([("b", Some(&one))]),
+        checksum([("a", None)]),
+        checksum([]),
+        checksum([("a", Some(&one)), ("b", None)]),
+        checksum([("a", None), ("b", Some(&one))]),
     ];
 
     for (index, value) in sums.iter().enumerate() {
         assert_eq!(value.len(), 16);
         assert!(!sums[..index].contains(value), "{index}");
     }
-    assert_eq!(sums[0], sum([("a", Some(&one))]));
+    assert_eq!(sums[0], checksum([("a", Some(&one))]));
 }

@@ -2,7 +2,7 @@ use super::*;
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
-fn status(patch: Value) -> Vec<u8> {
+fn status_body(patch: Value) -> Vec<u8> {
     let mut status = json!({
         "identity": "app-1", "version": "0.1.0", "isDraining": false, "addresses": [],
         "policies": [{
@@ -23,37 +23,44 @@ fn status(patch: Value) -> Vec<u8> {
 
 #[test]
 fn the_status_of_a_sidecar_is_parsed() {
-    let report = parse(&status(json!({})), "shop", "app-1").unwrap();
+    let report = parse(&status_body(json!({})), "shop", "app-1").unwrap();
 
     let report = &report.policies["payments"];
     assert_eq!(
-        (report.read, report.served, report.state),
+        (
+            report.read_generation,
+            report.served_generation,
+            report.state
+        ),
         (Some(4), Some(3), ServingState::Serving)
     );
     assert_eq!(report.accepted.is_true, Some(false));
     assert_eq!(report.accepted.reason, "Invalid");
-    assert_eq!(report.backend.is_true, Some(true));
+    assert_eq!(report.backend_ready.is_true, Some(true));
 }
 
 #[test]
 fn reports_of_other_pods_and_namespaces_are_ignored() {
     assert!(matches!(
-        parse(&status(json!({})), "shop", "app-2"),
-        Err(ReportError::Foreign)
+        parse(&status_body(json!({})), "shop", "app-2"),
+        Err(ReportError::WrongPod)
     ));
 
-    let other_namespace = parse(&status(json!({})), "bank", "app-1").unwrap();
+    let other_namespace = parse(&status_body(json!({})), "bank", "app-1").unwrap();
     assert!(other_namespace.policies.is_empty());
 }
 
 #[test]
 fn unknown_states_and_fields_are_tolerated() {
     let policies = json!([{"name": "p", "namespace": "shop", "state": "Dreaming", "depth": 3}]);
-    let report = parse(&status(json!({"policies": policies})), "shop", "app-1").unwrap();
+    let report = parse(&status_body(json!({"policies": policies})), "shop", "app-1").unwrap();
 
     let report = &report.policies["p"];
     assert_eq!(report.state, ServingState::Other);
-    assert_eq!((report.read, report.accepted.is_true), (None, None));
+    assert_eq!(
+        (report.read_generation, report.accepted.is_true),
+        (None, None)
+    );
 
     for body in ["", "null", "[]", "{}", "{\"identity\":\"app-1\"}"] {
         assert!(parse(body.as_bytes(), "shop", "app-1").is_err(), "{body}");
@@ -63,15 +70,15 @@ fn unknown_states_and_fields_are_tolerated() {
 proptest! {
     /// Whatever a pod responds with, the API server accepts the resulting condition.
     #[test]
-    fn words_and_messages_fit_a_condition(reason in ".{0,100}", message in ".{0,400}") {
-        let condition = Condition {
+    fn sanitized_reasons_and_messages_fit_in_a_condition(reason in ".{0,100}", message in ".{0,400}") {
+        let condition = ReportedCondition {
             r#type: "Accepted".into(),
             status: "False".into(),
             reason,
             message,
         };
 
-        let state = Verdict::of(&condition);
+        let state = ConditionState::from_reported(&condition);
 
         prop_assert!(!state.reason.is_empty() && state.reason.len() <= 64);
         prop_assert!(state.reason.bytes().all(|byte| byte.is_ascii_alphanumeric()));

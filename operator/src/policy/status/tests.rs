@@ -19,21 +19,21 @@ fn now() -> WallTime {
 
 const REDIS: Option<BackendKind> = Some(BackendKind::Redis);
 
-fn verdict(is_true: Option<bool>, reason: &str) -> Verdict {
-    Verdict {
+fn condition_state(is_true: Option<bool>, reason: &str) -> ConditionState {
+    ConditionState {
         is_true,
         reason: reason.to_owned(),
         message: format!("it says {reason}"),
     }
 }
 
-fn report() -> PolicyReport {
+fn healthy_report() -> PolicyReport {
     PolicyReport {
-        read: Some(GENERATION),
-        served: Some(GENERATION),
+        read_generation: Some(GENERATION),
+        served_generation: Some(GENERATION),
         state: ServingState::Serving,
-        accepted: verdict(Some(true), "Valid"),
-        backend: verdict(Some(true), "Connected"),
+        accepted: condition_state(Some(true), "Valid"),
+        backend_ready: condition_state(Some(true), "Connected"),
     }
 }
 
@@ -45,25 +45,28 @@ fn pod(name: &str, report: Option<PolicyReport>) -> BoundPod {
     }
 }
 
-fn status(delivery: &Delivery, pods: &[BoundPod]) -> LockPolicyStatus {
+fn status(delivery: &DeliveryOutcome, pods: &[BoundPod]) -> LockPolicyStatus {
     build(&policy(), REDIS, delivery, pods, now())
 }
 
 /// Returns the status and reason of each condition, in the order `Accepted`, `BackendReady`,
 /// `Propagated`, `Ready`.
-fn outline(status: &LockPolicyStatus) -> Vec<(String, String)> {
+fn summarize_conditions(status: &LockPolicyStatus) -> Vec<(String, String)> {
     let summarize = |condition: &Condition| (condition.status.clone(), condition.reason.clone());
     status.conditions.iter().map(summarize).collect()
 }
 
-fn pairs(pairs: [(&str, &str); 4]) -> Vec<(String, String)> {
+fn owned_pairs(pairs: [(&str, &str); 4]) -> Vec<(String, String)> {
     let owned = |(status, reason): (&str, &str)| (status.to_owned(), reason.to_owned());
     pairs.into_iter().map(owned).collect()
 }
 
 #[test]
 fn a_healthy_policy_is_ready() {
-    let status = status(&Delivery::Rendered, &[pod("a", Some(report()))]);
+    let status = status(
+        &DeliveryOutcome::Rendered,
+        &[pod("a", Some(healthy_report()))],
+    );
 
     let expected = [
         ("True", "Valid"),
@@ -71,7 +74,7 @@ fn a_healthy_policy_is_ready() {
         ("True", "UpToDate"),
         ("True", "Ready"),
     ];
-    assert_eq!(outline(&status), pairs(expected));
+    assert_eq!(summarize_conditions(&status), owned_pairs(expected));
     assert_eq!(status.observed_generation, Some(GENERATION));
     assert_eq!(status.backend.as_deref(), Some("redis"));
     let counts = PodCounts {
@@ -84,14 +87,17 @@ fn a_healthy_policy_is_ready() {
 
 #[test]
 #[expect(clippy::too_many_lines, reason = "a table")]
-fn each_fault_has_its_condition_and_reason() {
+fn each_problem_has_its_condition_and_reason() {
     // Returns two healthy pods, with `change` applied to the report of the first.
     let pods_with = |change: fn(&mut PolicyReport)| {
-        let mut report = report();
+        let mut report = healthy_report();
         change(&mut report);
-        vec![pod("a", Some(report)), pod("b", Some(self::report()))]
+        vec![
+            pod("a", Some(report)),
+            pod("b", Some(self::healthy_report())),
+        ]
     };
-    let foreign = Delivery::Foreign {
+    let foreign = DeliveryOutcome::NameConflict {
         config_map: "pawl-policy-payments".to_owned(),
     };
     let without_sidecar = BoundPod {
@@ -102,7 +108,7 @@ fn each_fault_has_its_condition_and_reason() {
     let cases = [
         (
             "no pod",
-            Delivery::Rendered,
+            DeliveryOutcome::Rendered,
             vec![],
             [
                 ("True", "Valid"),
@@ -113,7 +119,7 @@ fn each_fault_has_its_condition_and_reason() {
         ),
         (
             "no report yet",
-            Delivery::Rendered,
+            DeliveryOutcome::Rendered,
             vec![pod("a", None)],
             [
                 ("True", "Valid"),
@@ -124,8 +130,8 @@ fn each_fault_has_its_condition_and_reason() {
         ),
         (
             "one sidecar has not checked the backend yet",
-            Delivery::Rendered,
-            pods_with(|report| report.backend = verdict(None, "Unknown")),
+            DeliveryOutcome::Rendered,
+            pods_with(|report| report.backend_ready = condition_state(None, "Unknown")),
             [
                 ("True", "Valid"),
                 ("Unknown", "Unknown"),
@@ -135,8 +141,8 @@ fn each_fault_has_its_condition_and_reason() {
         ),
         (
             "a pod without a sidecar",
-            Delivery::Rendered,
-            vec![without_sidecar, pod("b", Some(report()))],
+            DeliveryOutcome::Rendered,
+            vec![without_sidecar, pod("b", Some(healthy_report()))],
             [
                 ("True", "Valid"),
                 ("True", "Connected"),
@@ -146,8 +152,8 @@ fn each_fault_has_its_condition_and_reason() {
         ),
         (
             "the backend is unreachable for one sidecar",
-            Delivery::Rendered,
-            pods_with(|report| report.backend = verdict(Some(false), "Unreachable")),
+            DeliveryOutcome::Rendered,
+            pods_with(|report| report.backend_ready = condition_state(Some(false), "Unreachable")),
             [
                 ("True", "Valid"),
                 ("False", "Unreachable"),
@@ -157,10 +163,10 @@ fn each_fault_has_its_condition_and_reason() {
         ),
         (
             "one sidecar is behind",
-            Delivery::Rendered,
+            DeliveryOutcome::Rendered,
             pods_with(|report| {
-                report.read = Some(3);
-                report.served = Some(3);
+                report.read_generation = Some(3);
+                report.served_generation = Some(3);
             }),
             [
                 ("True", "Valid"),
@@ -171,10 +177,10 @@ fn each_fault_has_its_condition_and_reason() {
         ),
         (
             "one sidecar keeps the last valid version",
-            Delivery::Rendered,
+            DeliveryOutcome::Rendered,
             pods_with(|report| {
-                report.served = Some(3);
-                report.accepted = verdict(Some(false), "Invalid");
+                report.served_generation = Some(3);
+                report.accepted = condition_state(Some(false), "Invalid");
             }),
             [
                 ("True", "Valid"),
@@ -185,7 +191,7 @@ fn each_fault_has_its_condition_and_reason() {
         ),
         (
             "one sidecar is switching backends",
-            Delivery::Rendered,
+            DeliveryOutcome::Rendered,
             pods_with(|report| report.state = ServingState::Switching),
             [
                 ("True", "Valid"),
@@ -196,11 +202,11 @@ fn each_fault_has_its_condition_and_reason() {
         ),
         (
             "one sidecar lacks a Secret",
-            Delivery::Rendered,
+            DeliveryOutcome::Rendered,
             pods_with(|report| {
                 report.state = ServingState::Refused;
-                report.accepted = verdict(Some(false), "SecretMissing");
-                report.backend = verdict(None, "Unknown");
+                report.accepted = condition_state(Some(false), "SecretMissing");
+                report.backend_ready = condition_state(None, "Unknown");
             }),
             [
                 ("False", "SecretMissing"),
@@ -213,8 +219,8 @@ fn each_fault_has_its_condition_and_reason() {
             "the operator did not create the ConfigMap",
             foreign,
             pods_with(|report| {
-                report.read = Some(3);
-                report.served = Some(3);
+                report.read_generation = Some(3);
+                report.served_generation = Some(3);
             }),
             [
                 ("False", "Conflict"),
@@ -227,8 +233,8 @@ fn each_fault_has_its_condition_and_reason() {
 
     for (name, delivery, pods, expected) in cases {
         assert_eq!(
-            outline(&status(&delivery, &pods)),
-            pairs(expected),
+            summarize_conditions(&status(&delivery, &pods)),
+            owned_pairs(expected),
             "{name}"
         );
     }
@@ -238,10 +244,10 @@ fn each_fault_has_its_condition_and_reason() {
 fn an_invalid_policy_shows_why_and_keeps_its_backend() {
     let mut policy = policy();
     policy.status = json!({"backend": "redis"});
-    let invalid = Delivery::Withheld("spec.lease.ttl: must be at least 100ms".to_owned());
-    let mut old = report();
-    old.read = Some(3);
-    old.served = Some(3);
+    let invalid = DeliveryOutcome::Invalid("spec.lease.ttl: must be at least 100ms".to_owned());
+    let mut old = healthy_report();
+    old.read_generation = Some(3);
+    old.served_generation = Some(3);
     let pods = [pod("a", Some(old))];
 
     let status = build(&policy, None, &invalid, &pods, now());
@@ -259,8 +265,8 @@ fn an_invalid_policy_shows_why_and_keeps_its_backend() {
 #[test]
 fn the_most_frequent_reason_is_shown_with_pod_names() {
     let failing = |reason: &str| {
-        let mut report = report();
-        report.backend = verdict(Some(false), reason);
+        let mut report = healthy_report();
+        report.backend_ready = condition_state(Some(false), reason);
         Some(report)
     };
     let mut pods: Vec<_> = (0..5)
@@ -268,7 +274,7 @@ fn the_most_frequent_reason_is_shown_with_pod_names() {
         .collect();
     pods.push(pod("q", failing("Unreachable")));
 
-    let condition = &status(&Delivery::Rendered, &pods).conditions[1];
+    let condition = &status(&DeliveryOutcome::Rendered, &pods).conditions[1];
     assert_eq!(condition.reason, "AuthFailed");
     assert_eq!(
         condition.message,
@@ -280,17 +286,17 @@ fn the_most_frequent_reason_is_shown_with_pod_names() {
         pod("b", failing("AuthFailed")),
     ];
     assert_eq!(
-        status(&Delivery::Rendered, &tied).conditions[1].reason,
+        status(&DeliveryOutcome::Rendered, &tied).conditions[1].reason,
         "AuthFailed"
     );
 }
 
 #[test]
 fn a_removed_policy_with_leases_does_not_count_as_served() {
-    let mut removed = report();
+    let mut removed = healthy_report();
     removed.state = ServingState::Removed;
 
-    let status = status(&Delivery::Rendered, &[pod("a", Some(removed))]);
+    let status = status(&DeliveryOutcome::Rendered, &[pod("a", Some(removed))]);
 
     assert_eq!(status.conditions[1].reason, "Unknown");
     assert_eq!(status.conditions[2].reason, "Pending");
@@ -301,18 +307,36 @@ fn a_removed_policy_with_leases_does_not_count_as_served() {
 fn only_a_transition_changes_the_transition_time() {
     let mut policy = policy();
     let (clock, clock_handle) = pawl_kit::clock::Clock::manual();
-    let pods = [pod("a", Some(report()))];
-    let first = build(&policy, REDIS, &Delivery::Rendered, &pods, clock.wall());
+    let pods = [pod("a", Some(healthy_report()))];
+    let first = build(
+        &policy,
+        REDIS,
+        &DeliveryOutcome::Rendered,
+        &pods,
+        clock.wall(),
+    );
 
     policy.status = serde_json::to_value(&first).unwrap();
     clock_handle.advance(std::time::Duration::from_secs(60));
-    let again = build(&policy, REDIS, &Delivery::Rendered, &pods, clock.wall());
+    let again = build(
+        &policy,
+        REDIS,
+        &DeliveryOutcome::Rendered,
+        &pods,
+        clock.wall(),
+    );
     assert_eq!(first, again);
 
-    let mut down = report();
-    down.backend = verdict(Some(false), "Unreachable");
+    let mut down = healthy_report();
+    down.backend_ready = condition_state(Some(false), "Unreachable");
     let pods = [pod("a", Some(down))];
-    let after = build(&policy, REDIS, &Delivery::Rendered, &pods, clock.wall());
+    let after = build(
+        &policy,
+        REDIS,
+        &DeliveryOutcome::Rendered,
+        &pods,
+        clock.wall(),
+    );
 
     let times = |status: &LockPolicyStatus| {
         status
@@ -328,33 +352,36 @@ fn only_a_transition_changes_the_transition_time() {
         (&after_times[0], &after_times[2])
     );
     assert!(before_times[1].0 < after_times[1].0 && before_times[3].0 < after_times[3].0);
-    assert!(!is_same(&first, &after));
+    assert!(!is_equivalent(&first, &after));
 }
 
 #[test]
 fn a_change_of_messages_alone_is_not_written() {
-    let mut one = report();
-    one.backend = verdict(Some(false), "Unreachable");
+    let mut one = healthy_report();
+    one.backend_ready = condition_state(Some(false), "Unreachable");
     let mut two = one.clone();
-    two.backend.message = "refused by port 40213".to_owned();
+    two.backend_ready.message = "refused by port 40213".to_owned();
     let one = [pod("a", Some(one))];
     let two = [pod("a", Some(two))];
 
-    assert!(is_same(
-        &status(&Delivery::Rendered, &one),
-        &status(&Delivery::Rendered, &two)
+    assert!(is_equivalent(
+        &status(&DeliveryOutcome::Rendered, &one),
+        &status(&DeliveryOutcome::Rendered, &two)
     ));
 }
 
 #[test]
 fn held_back_names_the_pods_and_is_written_when_they_change() {
     let held_back = |pods: &[&str]| {
-        let wait = Wait {
+        let wait = HandoverWait {
             pods: pods.iter().map(|name| (*name).to_owned()).collect(),
-            left: std::time::Duration::from_secs(7),
+            remaining: std::time::Duration::from_secs(7),
             max_ttl: pawl_crds::ApiDuration::from_secs(60),
         };
-        status(&Delivery::HeldBack(wait), &[pod("a", Some(report()))])
+        status(
+            &DeliveryOutcome::HeldBack(wait),
+            &[pod("a", Some(healthy_report()))],
+        )
     };
     let two_pods = held_back(&["a", "b"]);
     let one_pod = held_back(&["b"]);
@@ -370,23 +397,23 @@ fn held_back_names_the_pods_and_is_written_when_they_change() {
         "{condition:?}"
     );
 
-    assert!(!is_same(&two_pods, &one_pod));
-    assert!(is_same(&one_pod, &held_back(&["b"])));
+    assert!(!is_equivalent(&two_pods, &one_pod));
+    assert!(is_equivalent(&one_pod, &held_back(&["b"])));
 
     let message = &no_pods.conditions[2].message;
     assert!(message.contains("delivered 1m after the last"), "{message}");
 }
 
 #[test]
-fn a_change_of_backend_for_efficiency_warns_of_two_holders() {
-    let mut switching = report();
+fn a_backend_change_of_an_efficiency_policy_warns_of_two_holders() {
+    let mut switching = healthy_report();
     switching.state = ServingState::Switching;
     let pods = [pod("a", Some(switching))];
 
     for (purpose, has_warning) in [("Efficiency", true), ("Correctness", false)] {
         let mut policy = policy();
         policy.spec = json!({"purpose": purpose});
-        let status = build(&policy, REDIS, &Delivery::Rendered, &pods, now());
+        let status = build(&policy, REDIS, &DeliveryOutcome::Rendered, &pods, now());
         let message = &status.conditions[2].message;
         assert_eq!(
             message.contains("a key can have two holders"),

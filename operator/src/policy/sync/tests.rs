@@ -5,10 +5,10 @@ use serde_json::json;
 use super::*;
 use crate::policy::{
     ObservedPolicy,
-    report::{PolicyReport, Verdict},
+    report::{ConditionState, PolicyReport},
 };
 
-fn map(generation: i64) -> Arc<ConfigMap> {
+fn rendered_map(generation: i64) -> Arc<ConfigMap> {
     let policy: ObservedPolicy = serde_json::from_value(json!({
         "metadata": {"name": "p", "namespace": "shop", "uid": "u", "generation": generation},
         "spec": {"backend": {"memory": {}}},
@@ -17,20 +17,20 @@ fn map(generation: i64) -> Arc<ConfigMap> {
     Arc::new(render::config_map(&policy))
 }
 
-fn report(read: i64, served: i64, state: ServingState) -> Report {
-    let condition = Verdict {
+fn report(read: i64, served: i64, state: ServingState) -> SidecarReport {
+    let condition = ConditionState {
         is_true: Some(true),
         reason: "Valid".to_owned(),
         message: String::new(),
     };
     let report = PolicyReport {
-        read: Some(read),
-        served: Some(served),
+        read_generation: Some(read),
+        served_generation: Some(served),
         state,
         accepted: condition.clone(),
-        backend: condition,
+        backend_ready: condition,
     };
-    Report {
+    SidecarReport {
         policies: BTreeMap::from([("p".to_owned(), report)]),
     }
 }
@@ -39,27 +39,47 @@ fn report(read: i64, served: i64, state: ServingState) -> Report {
 fn a_pod_is_behind_when_it_has_not_read_what_is_rendered() {
     let serving = ServingState::Serving;
     for (rendered, report, expected) in [
-        (Some(map(4)), Some(report(4, 4, serving)), SyncState::InSync),
-        (Some(map(4)), Some(report(3, 3, serving)), SyncState::Behind),
+        (
+            Some(rendered_map(4)),
+            Some(report(4, 4, serving)),
+            SyncState::InSync,
+        ),
+        (
+            Some(rendered_map(4)),
+            Some(report(3, 3, serving)),
+            SyncState::Behind,
+        ),
         // The sidecar has read this version but still serves the last valid one, so a touch would
         // not help.
-        (Some(map(4)), Some(report(4, 3, serving)), SyncState::InSync),
-        // The policy was deleted and recreated.
-        (Some(map(1)), Some(report(9, 9, serving)), SyncState::Behind),
         (
-            Some(map(1)),
+            Some(rendered_map(4)),
+            Some(report(4, 3, serving)),
+            SyncState::InSync,
+        ),
+        // The policy was deleted and recreated.
+        (
+            Some(rendered_map(1)),
+            Some(report(9, 9, serving)),
+            SyncState::Behind,
+        ),
+        (
+            Some(rendered_map(1)),
             Some(report(1, 1, ServingState::Removed)),
             SyncState::Behind,
         ),
-        (Some(map(1)), Some(Report::default()), SyncState::Behind),
+        (
+            Some(rendered_map(1)),
+            Some(SidecarReport::default()),
+            SyncState::Behind,
+        ),
         (None, Some(report(4, 4, serving)), SyncState::Behind),
         (
             None,
             Some(report(4, 4, ServingState::Removed)),
             SyncState::InSync,
         ),
-        (None, Some(Report::default()), SyncState::InSync),
-        (Some(map(4)), None, SyncState::Unresponsive),
+        (None, Some(SidecarReport::default()), SyncState::InSync),
+        (Some(rendered_map(4)), None, SyncState::Unresponsive),
     ] {
         let rendered = [("p", rendered)];
         let case = format!("{rendered:?} {report:?}");
@@ -74,8 +94,9 @@ fn a_pod_is_touched_four_times_at_most() {
 
     for millis in (0..120_000).step_by(250) {
         let out_of_sync = Duration::from_millis(millis);
-        if let Some(value) = next_touch(&pod, SyncState::Behind, out_of_sync, "abc") {
-            let updated = BTreeMap::from([(annotations::POLICY_SUM.to_owned(), value.clone())]);
+        if let Some(value) = next_touch_value(&pod, SyncState::Behind, out_of_sync, "abc") {
+            let updated =
+                BTreeMap::from([(annotations::POLICY_CHECKSUM.to_owned(), value.clone())]);
             pod.metadata.annotations = Some(updated);
             touches.push((millis, value));
         }
@@ -91,7 +112,7 @@ fn a_pod_is_touched_four_times_at_most() {
     assert_eq!(touches, expected);
 
     // A newer version causes another touch.
-    let newer = next_touch(&pod, SyncState::Behind, Duration::ZERO, "def");
+    let newer = next_touch_value(&pod, SyncState::Behind, Duration::ZERO, "def");
     assert_eq!(newer.as_deref(), Some("def"));
 }
 
@@ -100,14 +121,14 @@ fn a_pod_that_is_in_sync_or_starting_is_not_touched() {
     let pod = Pod::default();
     let second = Duration::from_secs(1);
     assert_eq!(
-        next_touch(&pod, SyncState::InSync, 100 * second, "abc"),
+        next_touch_value(&pod, SyncState::InSync, 100 * second, "abc"),
         None
     );
     assert_eq!(
-        next_touch(&pod, SyncState::Unresponsive, second, "abc"),
+        next_touch_value(&pod, SyncState::Unresponsive, second, "abc"),
         None
     );
 
-    let unresponsive = next_touch(&pod, SyncState::Unresponsive, 6 * second, "abc");
+    let unresponsive = next_touch_value(&pod, SyncState::Unresponsive, 6 * second, "abc");
     assert_eq!(unresponsive.as_deref(), Some("abc"));
 }

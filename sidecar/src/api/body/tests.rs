@@ -1,36 +1,39 @@
 use super::*;
 
-fn parse(body: impl AsRef<[u8]>, verb: Verb) -> Result<Body, BodyError> {
-    Body::parse(Some(b"application/json"), body.as_ref(), verb)
+fn parse(body: impl AsRef<[u8]>, verb: ApiVerb) -> Result<RequestBody, BodyError> {
+    RequestBody::parse(Some(b"application/json"), body.as_ref(), verb)
 }
 
-fn error(body: impl AsRef<[u8]>) -> BodyError {
-    parse(body, Verb::AcquireSeveral).expect_err("the body should be invalid")
+fn parse_error(body: impl AsRef<[u8]>) -> BodyError {
+    parse(body, ApiVerb::AcquireMultiple).expect_err("the body should be invalid")
 }
 
 #[test]
 fn an_empty_body_is_an_object_without_fields() {
     for empty in ["", " {} ", r#"{"ttl":null}"#] {
-        assert_eq!(parse(empty, Verb::Renew), Ok(Body::default()));
+        assert_eq!(parse(empty, ApiVerb::Renew), Ok(RequestBody::default()));
     }
 }
 
 #[test]
 fn each_field_is_read_and_its_example_is_valid() {
-    for field in Verb::AcquireSeveral.fields() {
+    for field in ApiVerb::AcquireMultiple.fields() {
         let body = format!("{{\"{field}\":{}}}", example(field));
-        assert_ne!(parse(body, Verb::AcquireSeveral).unwrap(), Body::default());
+        assert_ne!(
+            parse(body, ApiVerb::AcquireMultiple).unwrap(),
+            RequestBody::default()
+        );
     }
 
     assert_ne!(
-        parse(example("fencingToken"), Verb::Fence).unwrap(),
-        Body::default()
+        parse(example("fencingToken"), ApiVerb::Fence).unwrap(),
+        RequestBody::default()
     );
 }
 
 #[test]
 fn invalid_json_and_other_values_have_different_errors() {
-    for wrong in [
+    for invalid in [
         &b"{"[..],
         b"[1,",
         b"{}{}",
@@ -51,41 +54,48 @@ fn invalid_json_and_other_values_have_different_errors() {
         b"{\"n\":{\"a\":\"\xff\"}}",
         b"{\"ttl\":\"\x01\"}",
     ] {
-        assert!(matches!(error(wrong), BodyError::NotJson(_)), "{wrong:?}");
+        assert!(
+            matches!(parse_error(invalid), BodyError::NotJson(_)),
+            "{invalid:?}"
+        );
     }
 
-    for wrong in [&b"[]"[..], b"1", b"null", b"\"x\"", b"true", b"[[[[]]]]"] {
-        assert_eq!(error(wrong), BodyError::NotAnObject, "{wrong:?}");
+    for invalid in [&b"[]"[..], b"1", b"null", b"\"x\"", b"true", b"[[[[]]]]"] {
+        assert_eq!(parse_error(invalid), BodyError::NotAnObject, "{invalid:?}");
     }
 }
 
 #[test]
-fn nesting_without_end_is_refused_and_does_not_end_the_stack() {
+fn deep_nesting_is_rejected_without_a_stack_overflow() {
     let lists = "[".repeat(2000) + &"]".repeat(2000);
     let objects = "{\"ttl\":".repeat(600) + "1" + &"}".repeat(600);
     for nested in [lists, objects] {
-        assert!(matches!(error(nested), BodyError::NotJson(_)));
+        assert!(matches!(parse_error(nested), BodyError::NotJson(_)));
     }
 }
 
 #[test]
-fn unknown_and_duplicate_fields_are_named() {
+fn errors_name_unknown_and_duplicate_fields() {
     assert_eq!(
-        error(r#"{"ttl":"1s","tll":null}"#),
-        BodyError::Unknown("tll".to_owned(), Verb::AcquireSeveral)
+        parse_error(r#"{"ttl":"1s","tll":null}"#),
+        BodyError::UnknownField("tll".to_owned(), ApiVerb::AcquireMultiple)
     );
     assert_eq!(
-        error(r#"{"ttl":null,"\u0074tl":"1s"}"#),
-        BodyError::Duplicate("ttl")
+        parse_error(r#"{"ttl":null,"\u0074tl":"1s"}"#),
+        BodyError::DuplicateField("ttl")
     );
 
     let long = format!("{{\"{}\":1}}", "x".repeat(1000));
-    assert!(error(long).to_string().len() < 200);
+    assert!(parse_error(long).to_string().len() < 200);
 }
 
 #[test]
-fn values_have_the_type_of_their_field() {
-    let body = parse(r#"{"ttl":"1h30m","keys":["a","b"]}"#, Verb::AcquireSeveral).unwrap();
+fn values_must_have_the_type_of_their_field() {
+    let body = parse(
+        r#"{"ttl":"1h30m","keys":["a","b"]}"#,
+        ApiVerb::AcquireMultiple,
+    )
+    .unwrap();
     assert_eq!(body.options.ttl, Some(Duration::from_mins(90)));
     assert_eq!(
         body.keys,
@@ -95,15 +105,15 @@ fn values_have_the_type_of_their_field() {
             .collect()
     );
 
-    for wrong in ["-1s", "1", "1.5s", "1 s", "", "1d", "999999s", "s"] {
-        let error = error(format!("{{\"ttl\":\"{wrong}\"}}")).to_string();
+    for invalid in ["-1s", "1", "1.5s", "1 s", "", "1d", "999999s", "s"] {
+        let error = parse_error(format!("{{\"ttl\":\"{invalid}\"}}")).to_string();
         assert!(
             error.starts_with("ttl is refused") && error.ends_with("for example \"10s\""),
             "{error}"
         );
     }
 
-    for (wrong, problem) in [
+    for (invalid, problem) in [
         (r#"{"ttl":1}"#, "is a number and not a text"),
         (r#"{"ttl":true}"#, "is a boolean and not a text"),
         (r#"{"ttl":{}}"#, "is nested and not a text"),
@@ -111,17 +121,17 @@ fn values_have_the_type_of_their_field() {
         (r#"{"keys":"a"}"#, "is a text and not a list"),
         (r#"{"keys":["a",["b"]]}"#, "is a list and not a text"),
     ] {
-        let error = error(wrong).to_string();
+        let error = parse_error(invalid).to_string();
         assert!(error.contains(problem), "{error}");
     }
 }
 
 #[test]
-fn whole_numbers_are_whole_in_range_and_exact() {
-    let most = (1 << 53) - 1;
+fn fencing_tokens_must_be_integers_in_range() {
+    let max = (1 << 53) - 1;
     for (text, expected) in [
         ("1", Some(1)),
-        ("9007199254740991", Some(most)),
+        ("9007199254740991", Some(max)),
         ("7.0", Some(7)),
         ("1e3", Some(1000)),
         ("0", None),
@@ -134,7 +144,7 @@ fn whole_numbers_are_whole_in_range_and_exact() {
         ("1e308", None),
         ("\"1\"", None),
     ] {
-        let body = parse(format!("{{\"fencingToken\":{text}}}"), Verb::Fence);
+        let body = parse(format!("{{\"fencingToken\":{text}}}"), ApiVerb::Fence);
         let token = body.ok().and_then(|body| body.fencing_token);
         assert_eq!(token.map(FencingToken::get), expected, "{text}");
     }

@@ -2,93 +2,95 @@ use futures::future::{Ready, pending, ready};
 
 use super::*;
 
-type Numbers = Replays<u32, ()>;
+type TestCache = IdempotencyCache<u32, ()>;
 
-fn replays() -> (Rc<Numbers>, pawl_kit::clock::ManualClockHandle) {
-    let (clock, hand) = Clock::manual();
-    (Replays::new(clock), hand)
+fn new_cache() -> (Rc<TestCache>, pawl_kit::clock::ManualClockHandle) {
+    let (clock, time) = Clock::manual();
+    (IdempotencyCache::new(clock), time)
 }
 
 /// Builds the idempotency key of a request with the given body.
-fn request<'a>(key: &'a str, body: &str) -> RequestKey<'a> {
-    RequestKey::try_new(key.as_bytes(), Sha256::digest(body).into()).unwrap()
+fn request<'a>(key: &'a str, body: &str) -> IdempotencyKey<'a> {
+    IdempotencyKey::try_new(key.as_bytes(), Sha256::digest(body).into()).unwrap()
 }
 
 /// Unwraps the work of a request that is expected to be in flight.
-fn work(begun: Result<Begun<u32, ()>, ApiError>) -> Shared<Work<u32, ()>> {
-    match begun {
-        Ok(Begun::Work(work)) => work,
+fn expect_in_flight(state: Result<RequestState<u32, ()>, ApiError>) -> Shared<WorkFuture<u32, ()>> {
+    match state {
+        Ok(RequestState::InFlight(work)) => work,
         other => unreachable!("{other:?}"),
     }
 }
 
-fn seven(_: Ticket<u32, ()>) -> Ready<Done<u32, ()>> {
+fn succeed_with_7(_: EntryHandle<u32, ()>) -> Ready<WorkResult<u32, ()>> {
     ready(Ok((7, None)))
 }
 
-fn failure(_: Ticket<u32, ()>) -> Ready<Done<u32, ()>> {
-    ready(Err(ApiError::NoToken))
+fn fail(_: EntryHandle<u32, ()>) -> Ready<WorkResult<u32, ()>> {
+    ready(Err(ApiError::TokenNotConfigured))
 }
 
-fn never(_: Ticket<u32, ()>) -> futures::future::Pending<Done<u32, ()>> {
+fn never_finish(_: EntryHandle<u32, ()>) -> futures::future::Pending<WorkResult<u32, ()>> {
     pending()
 }
 
 #[test]
-fn a_success_is_replayed_for_the_same_request_alone() {
-    let (replays, _hand) = replays();
+fn a_success_is_replayed_only_for_the_same_request() {
+    let (cache, _time) = new_cache();
 
-    let first = work(replays.begin(&request("a", "1"), seven)).now_or_never();
+    let first =
+        expect_in_flight(cache.start_or_join(&request("a", "1"), succeed_with_7)).now_or_never();
     assert!(matches!(first, Some(Ok((7, None)))));
 
-    let again = replays.begin(&request("a", "1"), never);
-    assert!(matches!(again, Ok(Begun::Done(7, None))));
+    let retry = cache.start_or_join(&request("a", "1"), never_finish);
+    assert!(matches!(retry, Ok(RequestState::Completed(7, None))));
 
-    let other = replays.begin(&request("a", "2"), never);
-    assert!(matches!(other, Err(ApiError::Mismatch)));
+    let other = cache.start_or_join(&request("a", "2"), never_finish);
+    assert!(matches!(other, Err(ApiError::IdempotencyMismatch)));
 }
 
 #[test]
-fn a_guard_is_shared_while_a_caller_has_it_and_not_kept_after_that() {
-    let (replays, _hand) = replays();
+fn a_guard_is_shared_only_while_a_caller_holds_it() {
+    let (cache, _time) = new_cache();
     let start = |_| ready(Ok((7, Some(Rc::new(())))));
-    let first = work(replays.begin(&request("a", "1"), start)).now_or_never();
+    let first = expect_in_flight(cache.start_or_join(&request("a", "1"), start)).now_or_never();
 
-    let again = replays.begin(&request("a", "1"), never);
-    assert!(matches!(again, Ok(Begun::Done(7, Some(_)))));
+    let retry = cache.start_or_join(&request("a", "1"), never_finish);
+    assert!(matches!(retry, Ok(RequestState::Completed(7, Some(_)))));
 
-    drop((first, again));
-    let later = replays.begin(&request("a", "1"), never);
-    assert!(matches!(later, Ok(Begun::Done(7, None))));
+    drop((first, retry));
+    let later = cache.start_or_join(&request("a", "1"), never_finish);
+    assert!(matches!(later, Ok(RequestState::Completed(7, None))));
 }
 
 #[test]
-fn a_failure_is_tried_anew() {
-    let (replays, _hand) = replays();
+fn a_failure_is_not_cached() {
+    let (cache, _time) = new_cache();
 
-    let first = work(replays.begin(&request("a", "1"), failure)).now_or_never();
+    let first = expect_in_flight(cache.start_or_join(&request("a", "1"), fail)).now_or_never();
     assert!(matches!(first, Some(Err(_))));
 
-    let again = work(replays.begin(&request("a", "2"), seven)).now_or_never();
-    assert!(matches!(again, Some(Ok(_))));
+    let retry =
+        expect_in_flight(cache.start_or_join(&request("a", "2"), succeed_with_7)).now_or_never();
+    assert!(matches!(retry, Some(Ok(_))));
 }
 
 #[test]
-fn a_second_caller_joins_and_goes_on_when_the_first_leaves() {
-    let (replays, _hand) = replays();
+fn joined_work_continues_after_the_first_caller_disconnects() {
+    let (cache, _time) = new_cache();
     let (sender, receiver) = tokio::sync::oneshot::channel::<()>();
     let start = |_| async {
         receiver.await.unwrap();
         Ok((7, None))
     };
 
-    let mut first = work(replays.begin(&request("a", "1"), start));
+    let mut first = expect_in_flight(cache.start_or_join(&request("a", "1"), start));
     assert!((&mut first).now_or_never().is_none());
 
-    let mut second = work(replays.begin(&request("a", "1"), never));
+    let mut second = expect_in_flight(cache.start_or_join(&request("a", "1"), never_finish));
     assert!(matches!(
-        replays.begin(&request("a", "2"), never),
-        Err(ApiError::Mismatch)
+        cache.start_or_join(&request("a", "2"), never_finish),
+        Err(ApiError::IdempotencyMismatch)
     ));
     assert!((&mut second).now_or_never().is_none());
 
@@ -98,79 +100,85 @@ fn a_second_caller_joins_and_goes_on_when_the_first_leaves() {
 }
 
 #[test]
-fn a_request_that_all_callers_left_is_forgotten() {
-    let (replays, _hand) = replays();
-    drop(work(replays.begin(&request("a", "1"), never)));
+fn a_request_abandoned_by_all_callers_is_forgotten() {
+    let (cache, _time) = new_cache();
+    drop(expect_in_flight(
+        cache.start_or_join(&request("a", "1"), never_finish),
+    ));
 
-    let anew = work(replays.begin(&request("a", "2"), seven)).now_or_never();
-    assert!(matches!(anew, Some(Ok(_))));
+    let retry =
+        expect_in_flight(cache.start_or_join(&request("a", "2"), succeed_with_7)).now_or_never();
+    assert!(matches!(retry, Some(Ok(_))));
 }
 
 #[test]
-fn memory_is_bounded_in_number_and_age() {
-    let (replays, hand) = replays();
-    for n in 0..2 * MAX_OUTCOMES {
-        work(replays.begin(&request(&n.to_string(), "1"), seven)).now_or_never();
+fn cached_results_are_limited_in_number_and_age() {
+    let (cache, time) = new_cache();
+    for n in 0..2 * MAX_RESULTS {
+        expect_in_flight(cache.start_or_join(&request(&n.to_string(), "1"), succeed_with_7))
+            .now_or_never();
     }
 
-    let state = replays.table.borrow();
-    let sizes = (state.entries.len(), state.done.len());
-    assert_eq!(sizes, (MAX_OUTCOMES, MAX_OUTCOMES));
+    let state = cache.table.borrow();
+    let sizes = (state.entries.len(), state.completed.len());
+    assert_eq!(sizes, (MAX_RESULTS, MAX_RESULTS));
     drop(state);
 
-    hand.advance(MAX_AGE + Duration::from_nanos(1));
-    let last = (2 * MAX_OUTCOMES - 1).to_string();
+    time.advance(MAX_AGE + Duration::from_nanos(1));
+    let last = (2 * MAX_RESULTS - 1).to_string();
     assert!(matches!(
-        replays.begin(&request(&last, "1"), seven),
-        Ok(Begun::Work(_))
+        cache.start_or_join(&request(&last, "1"), succeed_with_7),
+        Ok(RequestState::InFlight(_))
     ));
-    assert_eq!(replays.table.borrow().entries.len(), 0);
+    assert_eq!(cache.table.borrow().entries.len(), 0);
 }
 
 #[test]
-fn failures_and_abandoned_requests_push_out_no_success() {
-    let (replays, hand) = replays();
-    work(replays.begin(&request("first", "1"), seven)).now_or_never();
+fn failures_and_abandoned_requests_do_not_evict_a_success() {
+    let (cache, time) = new_cache();
+    expect_in_flight(cache.start_or_join(&request("first", "1"), succeed_with_7)).now_or_never();
 
-    for n in 0..2 * MAX_OUTCOMES {
+    for n in 0..2 * MAX_RESULTS {
         let key = n.to_string();
-        work(replays.begin(&request(&key, "1"), failure)).now_or_never();
-        drop(work(replays.begin(&request(&key, "2"), never)));
+        expect_in_flight(cache.start_or_join(&request(&key, "1"), fail)).now_or_never();
+        drop(expect_in_flight(
+            cache.start_or_join(&request(&key, "2"), never_finish),
+        ));
     }
 
-    assert_eq!(replays.table.borrow().entries.len(), 1);
+    assert_eq!(cache.table.borrow().entries.len(), 1);
 
-    hand.advance(MAX_AGE);
-    let again = replays.begin(&request("first", "1"), never);
-    assert!(matches!(again, Ok(Begun::Done(7, None))));
+    time.advance(MAX_AGE);
+    let retry = cache.start_or_join(&request("first", "1"), never_finish);
+    assert!(matches!(retry, Ok(RequestState::Completed(7, None))));
 }
 
 #[test]
-fn an_outcome_is_remembered_from_when_it_was_there() {
-    let (replays, hand) = replays();
+fn the_age_of_a_result_counts_from_its_completion() {
+    let (cache, time) = new_cache();
     let (sender, receiver) = tokio::sync::oneshot::channel::<()>();
     let start = |_| async {
         receiver.await.unwrap();
         Ok((7, None))
     };
 
-    let mut slow = work(replays.begin(&request("a", "1"), start));
+    let mut slow = expect_in_flight(cache.start_or_join(&request("a", "1"), start));
     assert!((&mut slow).now_or_never().is_none());
 
-    hand.advance(MAX_AGE);
+    time.advance(MAX_AGE);
     sender.send(()).unwrap();
     assert!(slow.now_or_never().is_some());
 
-    hand.advance(MAX_AGE);
-    let again = replays.begin(&request("a", "1"), never);
-    assert!(matches!(again, Ok(Begun::Done(7, None))));
+    time.advance(MAX_AGE);
+    let retry = cache.start_or_join(&request("a", "1"), never_finish);
+    assert!(matches!(retry, Ok(RequestState::Completed(7, None))));
 }
 
 #[test]
-fn keys_are_short_and_printable() {
-    assert!(RequestKey::try_new(b"a b~", [0; 32]).is_ok());
-    for wrong in [&b""[..], b"\xc3\xa4", b"a\tb", &[b'x'; 129]] {
-        let refused = RequestKey::try_new(wrong, [0; 32]);
-        assert!(matches!(refused, Err(ApiError::Parameter(_))));
+fn keys_must_be_short_and_printable() {
+    assert!(IdempotencyKey::try_new(b"a b~", [0; 32]).is_ok());
+    for invalid in [&b""[..], b"\xc3\xa4", b"a\tb", &[b'x'; 129]] {
+        let result = IdempotencyKey::try_new(invalid, [0; 32]);
+        assert!(matches!(result, Err(ApiError::InvalidParameter(_))));
     }
 }

@@ -5,58 +5,64 @@ use super::*;
 const PORT: Option<u16> = Some(4600);
 
 /// Parses the request at the start of `bytes`. Returns `None` if it is incomplete.
-fn read(bytes: &str) -> Result<Option<Request<'_>>, Reject> {
-    Request::read(bytes.as_bytes(), PORT).map(|arrived| match arrived {
-        Arrived::Whole(request) => Some(request),
-        Arrived::Expectation | Arrived::Partial => None,
+fn parse(bytes: &str) -> Result<Option<Request<'_>>, RequestError> {
+    Request::parse(bytes.as_bytes(), PORT).map(|status| match status {
+        ParseStatus::Complete(request) => Some(request),
+        ParseStatus::ExpectsContinue | ParseStatus::Partial => None,
     })
 }
 
-fn refused(bytes: &str) -> Reject {
-    match read(bytes) {
-        Err(reject) => reject,
+fn expect_error(bytes: &str) -> RequestError {
+    match parse(bytes) {
+        Err(error) => error,
         Ok(parsed) => unreachable!("{bytes:?} was accepted: {parsed:?}"),
     }
 }
 
 /// Builds a valid request head with additional header lines.
-fn with(lines: &str) -> String {
+fn head_with(lines: &str) -> String {
     format!("POST /v1/locks/p/a?x=1 HTTP/1.1\r\nHost: localhost:4600\r\n{lines}\r\n")
 }
 
-fn chunks(body: &str) -> String {
-    with("Transfer-Encoding: Chunked\r\n") + body
+fn chunked_request(body: &str) -> String {
+    head_with("Transfer-Encoding: Chunked\r\n") + body
 }
 
-fn malformed(bytes: &str) {
-    let reject = refused(bytes);
+fn assert_malformed(bytes: &str) {
+    let error = expect_error(bytes);
     assert!(
-        matches!(reject, Reject::Malformed(_) | Reject::Twice(_)),
-        "{bytes:?}: {reject:?}"
+        matches!(
+            error,
+            RequestError::Malformed(_) | RequestError::DuplicateHeader(_)
+        ),
+        "{bytes:?}: {error:?}"
     );
 }
 
 #[test]
-fn a_request_is_read_as_it_is() {
-    let head = with(
+fn a_request_is_parsed_into_its_parts() {
+    let head = head_with(
         "Content-Type: a\r\nACCEPT: b\r\naccept: c\r\nIdempotency-Key:d \r\nContent-Length: 7\r\nExpect: 100-Continue\r\n",
     );
     assert_eq!(
-        Request::read(head.as_bytes(), PORT),
-        Ok(Arrived::Expectation)
+        Request::parse(head.as_bytes(), PORT),
+        Ok(ParseStatus::ExpectsContinue)
     );
 
-    let begun = head.clone() + "1";
-    assert_eq!(Request::read(begun.as_bytes(), PORT), Ok(Arrived::Partial));
+    let partial = head.clone() + "1";
+    assert_eq!(
+        Request::parse(partial.as_bytes(), PORT),
+        Ok(ParseStatus::Partial)
+    );
 
     let bytes = head.clone() + "1234567GET /";
-    let request = read(&bytes).unwrap().unwrap();
+    let request = parse(&bytes).unwrap().unwrap();
     assert_eq!(
         (request.method, request.path, request.query),
         ("POST", "/v1/locks/p/a", "x=1")
     );
     assert_eq!(
-        (&*request.body, request.length),
+        (&*request.body, request.encoded_len),
         (&b"1234567"[..], head.len() + 7)
     );
     let headers = request.headers;
@@ -72,25 +78,25 @@ fn a_request_is_read_as_it_is() {
 }
 
 #[test]
-fn chunks_are_joined_without_extensions_and_trailers_once_all_have_arrived() {
-    let whole = chunks(
+fn a_chunked_body_is_decoded_without_extensions_and_trailers() {
+    let complete = chunked_request(
         "5;a=\"b;c\"\r\nhello\r\n0A ; x\r\n, 10 bytes\r\n0;last\r\nX-Sum: 1, 2\r\nContent-Length: 7\r\nY:\r\n\r\n",
     );
-    for end in 0..whole.len() {
-        assert_eq!(read(&whole[..end]), Ok(None), "{:?}", &whole[..end]);
+    for end in 0..complete.len() {
+        assert_eq!(parse(&complete[..end]), Ok(None), "{:?}", &complete[..end]);
     }
 
-    let bytes = whole.clone() + "GET /";
-    let request = read(&bytes).unwrap().unwrap();
+    let bytes = complete.clone() + "GET /";
+    let request = parse(&bytes).unwrap().unwrap();
     assert_eq!(
-        (&*request.body, request.length),
-        (&b"hello, 10 bytes"[..], whole.len())
+        (&*request.body, request.encoded_len),
+        (&b"hello, 10 bytes"[..], complete.len())
     );
 }
 
 #[test]
-fn anything_but_chunks_is_refused() {
-    for wrong in [
+fn malformed_chunks_are_rejected() {
+    for invalid in [
         "\r\n",
         "g\r\n",
         "-1\r\n",
@@ -115,33 +121,36 @@ fn anything_but_chunks_is_refused() {
         "0x1\r\nx",
         "ffffffffffffffffffff",
     ] {
-        malformed(&chunks(wrong));
+        assert_malformed(&chunked_request(invalid));
     }
 }
 
 #[test]
-fn chunks_and_their_framing_are_bounded_even_without_an_end() {
-    let most = "10\r\n0123456789abcdef\r\n".repeat(MAX_BODY / 16);
-    let bytes = chunks(&(most.clone() + "0\r\n\r\n"));
-    assert_eq!(read(&bytes).unwrap().unwrap().body.len(), MAX_BODY);
+fn chunked_bodies_are_limited_even_if_unterminated() {
+    let largest = "10\r\n0123456789abcdef\r\n".repeat(MAX_BODY_BYTES / 16);
+    let bytes = chunked_request(&(largest.clone() + "0\r\n\r\n"));
+    assert_eq!(parse(&bytes).unwrap().unwrap().body.len(), MAX_BODY_BYTES);
 
-    for endless in [
-        most + "1\r\n",
+    for unterminated in [
+        largest + "1\r\n",
         "ffffffffffffffff\r\n".to_owned(),
-        "1\r\nx\r\n".repeat(MAX_BODY / 4),
-        "1;".to_owned() + &"x".repeat(2 * MAX_BODY),
-        "0\r\nA: ".to_owned() + &"x".repeat(2 * MAX_BODY),
+        "1\r\nx\r\n".repeat(MAX_BODY_BYTES / 4),
+        "1;".to_owned() + &"x".repeat(2 * MAX_BODY_BYTES),
+        "0\r\nA: ".to_owned() + &"x".repeat(2 * MAX_BODY_BYTES),
     ] {
-        assert_eq!(refused(&chunks(&endless)), Reject::BodyTooLarge);
+        assert_eq!(
+            expect_error(&chunked_request(&unterminated)),
+            RequestError::BodyTooLarge
+        );
     }
 }
 
 #[test]
-fn bodies_end_in_one_way() {
-    assert_eq!(read(&with("")).unwrap().unwrap().body.len(), 0);
-    assert_eq!(read(&with("Content-Length: 32768\r\n")), Ok(None));
+fn ambiguous_or_unsupported_body_framing_is_rejected() {
+    assert_eq!(parse(&head_with("")).unwrap().unwrap().body.len(), 0);
+    assert_eq!(parse(&head_with("Content-Length: 32768\r\n")), Ok(None));
 
-    for wrong in [
+    for invalid in [
         "Content-Length: 1\r\nContent-Length: 1\r\n",
         "Content-Length: 1\r\nContent-Length: 2\r\n",
         "Content-Length: 1, 1\r\n",
@@ -160,27 +169,30 @@ fn bodies_end_in_one_way() {
         "Transfer-Encoding: \x0bchunked\r\n",
         "Content-Type: a\r\nContent-Type: b\r\n",
     ] {
-        malformed(&with(wrong));
+        assert_malformed(&head_with(invalid));
     }
 
     for large in ["32769", "99999999999999999999999999"] {
         assert_eq!(
-            refused(&with(&format!("Content-Length: {large}\r\n"))),
-            Reject::BodyTooLarge
+            expect_error(&head_with(&format!("Content-Length: {large}\r\n"))),
+            RequestError::BodyTooLarge
         );
     }
 
     assert_eq!(
-        refused(&with("Content-Encoding: gzip\r\n")),
-        Reject::ContentEncoding
+        expect_error(&head_with("Content-Encoding: gzip\r\n")),
+        RequestError::ContentEncoding
     );
-    assert!(read(&with("Content-Encoding: Identity\r\n")).is_ok());
-    assert_eq!(refused(&with("Expect: tea\r\n")), Reject::Expectation);
+    assert!(parse(&head_with("Content-Encoding: Identity\r\n")).is_ok());
+    assert_eq!(
+        expect_error(&head_with("Expect: tea\r\n")),
+        RequestError::UnsupportedExpectation
+    );
 }
 
 #[test]
-fn lines_and_names_are_strict() {
-    for wrong in [
+fn malformed_lines_and_header_names_are_rejected() {
+    for invalid in [
         "A : b\r\n",
         "A\t: b\r\n",
         " A: b\r\n",
@@ -197,19 +209,19 @@ fn lines_and_names_are_strict() {
         "A: b\r\r\n",
         "\u{e4}: b\r\n",
     ] {
-        malformed(&with(wrong));
+        assert_malformed(&head_with(invalid));
     }
 
-    malformed("GET / HTTP/1.1\nHost: localhost\n\n");
-    malformed("GET /\0 HTTP/1.1\r\n");
-    malformed("GET  / HTTP/1.1\r\nHost: localhost\r\n\r\n");
-    malformed("GET\t/ HTTP/1.1\r\nHost: localhost\r\n\r\n");
+    assert_malformed("GET / HTTP/1.1\nHost: localhost\n\n");
+    assert_malformed("GET /\0 HTTP/1.1\r\n");
+    assert_malformed("GET  / HTTP/1.1\r\nHost: localhost\r\n\r\n");
+    assert_malformed("GET\t/ HTTP/1.1\r\nHost: localhost\r\n\r\n");
 }
 
 #[test]
-fn only_a_path_is_a_target() {
+fn the_target_must_be_a_path_of_limited_length() {
     let get = |target: &str| format!("GET {target} HTTP/1.1\r\nHost: localhost\r\n\r\n");
-    for wrong in [
+    for invalid in [
         "*",
         "localhost:4600",
         "//a#b",
@@ -218,24 +230,24 @@ fn only_a_path_is_a_target() {
         "http://localhost/",
         "/\u{e4}",
     ] {
-        malformed(&get(wrong));
+        assert_malformed(&get(invalid));
     }
 
-    assert!(read(&get(&format!("/{}", "x".repeat(MAX_TARGET - 1)))).is_ok());
+    assert!(parse(&get(&format!("/{}", "x".repeat(MAX_TARGET_BYTES - 1)))).is_ok());
     assert_eq!(
-        refused(&get(&format!("/{}", "x".repeat(MAX_TARGET)))),
-        Reject::TargetTooLong
+        expect_error(&get(&format!("/{}", "x".repeat(MAX_TARGET_BYTES)))),
+        RequestError::TargetTooLong
     );
     assert_eq!(
-        refused(&format!("GET /{}", "x".repeat(9000))),
-        Reject::TargetTooLong,
+        expect_error(&format!("GET /{}", "x".repeat(9000))),
+        RequestError::TargetTooLong,
         "unterminated target"
     );
 }
 
 #[test]
 fn other_protocols_are_recognized() {
-    for wrong in [
+    for invalid in [
         "\x16\x03\x01\x02\0",
         "\0",
         "GET /\r\n",
@@ -245,20 +257,27 @@ fn other_protocols_are_recognized() {
         "\r\n\r\n",
         "\x7f",
     ] {
-        assert_eq!(refused(wrong), Reject::NotHttp, "{wrong:?}");
+        assert_eq!(expect_error(invalid), RequestError::NotHttp, "{invalid:?}");
     }
 
-    for wrong in ["HTTP/1.2", "HTTP/2.0", "HTTP/3", "HTTP/"] {
+    for invalid in ["HTTP/1.2", "HTTP/2.0", "HTTP/3", "HTTP/"] {
         assert_eq!(
-            refused(&format!("GET / {wrong}\r\n")),
-            Reject::Version,
-            "{wrong}"
+            expect_error(&format!("GET / {invalid}\r\n")),
+            RequestError::UnsupportedVersion,
+            "{invalid}"
         );
     }
 
     let http10 = |lines: &str| {
         let bytes = format!("GET / HTTP/1.0\r\nHost: localhost\r\n{lines}\r\n");
-        read(&bytes).map(|head| head.map(|head| (head.form.is_http10, head.form.keep_alive)))
+        parse(&bytes).map(|head| {
+            head.map(|head| {
+                (
+                    head.response_format.is_http10,
+                    head.response_format.keep_alive,
+                )
+            })
+        })
     };
     assert_eq!(http10(""), Ok(Some((true, false))));
     assert_eq!(
@@ -271,30 +290,40 @@ fn other_protocols_are_recognized() {
 #[test]
 fn the_head_is_bounded_in_bytes_and_fields() {
     let fields = |count: usize| "A: b\r\n".repeat(count);
-    assert!(read(&with(&fields(MAX_HEADERS - 1))).unwrap().is_some());
-    assert_eq!(refused(&with(&fields(MAX_HEADERS))), Reject::TooManyHeaders);
+    assert!(
+        parse(&head_with(&fields(MAX_HEADERS - 1)))
+            .unwrap()
+            .is_some()
+    );
+    assert_eq!(
+        expect_error(&head_with(&fields(MAX_HEADERS))),
+        RequestError::TooManyHeaders
+    );
 
     let long = |length: usize| format!("A: {}\r\n", "x".repeat(length));
-    let room = MAX_HEAD - with("A: \r\n").len();
-    assert!(read(&with(&long(room))).unwrap().is_some());
-    assert_eq!(refused(&with(&long(room + 1))), Reject::HeadTooLong);
-
-    let endless = with(&long(MAX_HEAD));
+    let room = MAX_HEAD_BYTES - head_with("A: \r\n").len();
+    assert!(parse(&head_with(&long(room))).unwrap().is_some());
     assert_eq!(
-        refused(&endless[..MAX_HEAD]),
-        Reject::HeadTooLong,
+        expect_error(&head_with(&long(room + 1))),
+        RequestError::HeadTooLong
+    );
+
+    let unterminated = head_with(&long(MAX_HEAD_BYTES));
+    assert_eq!(
+        expect_error(&unterminated[..MAX_HEAD_BYTES]),
+        RequestError::HeadTooLong,
         "unterminated head"
     );
 }
 
 #[test]
-fn only_our_own_host_is_answered() {
+fn only_loopback_hosts_are_accepted_over_tcp() {
     let host = |line: &str| {
         let bytes = format!("GET / HTTP/1.1\r\n{line}\r\n");
-        read(&bytes).map(|head| head.is_some())
+        parse(&bytes).map(|head| head.is_some())
     };
 
-    for ours in [
+    for local in [
         "localhost",
         "LOCALHOST:4600",
         "127.0.0.1",
@@ -303,7 +332,7 @@ fn only_our_own_host_is_answered() {
         "[::1]:4600",
         "127.1.2.3:4600",
     ] {
-        assert_eq!(host(&format!("Host: {ours}\r\n")), Ok(true), "{ours}");
+        assert_eq!(host(&format!("Host: {local}\r\n")), Ok(true), "{local}");
     }
 
     for foreign in [
@@ -326,12 +355,12 @@ fn only_our_own_host_is_answered() {
     ] {
         assert_eq!(
             host(&format!("Host: {foreign}\r\n")),
-            Err(Reject::ForeignHost),
+            Err(RequestError::ForeignHost),
             "{foreign}"
         );
     }
 
-    for wrong in [
+    for invalid in [
         "",
         "Host:\r\n",
         "Host: a b\r\n",
@@ -340,46 +369,49 @@ fn only_our_own_host_is_answered() {
         "Host: localhost:+4600\r\n",
         "Host: localhost\r\nHost: localhost\r\n",
     ] {
-        let bytes = format!("GET / HTTP/1.1\r\n{wrong}\r\n");
-        malformed(&bytes);
-        assert!(Request::read(bytes.as_bytes(), None).is_err(), "{wrong}");
+        let bytes = format!("GET / HTTP/1.1\r\n{invalid}\r\n");
+        assert_malformed(&bytes);
+        assert!(Request::parse(bytes.as_bytes(), None).is_err(), "{invalid}");
     }
 
     let any = b"GET / HTTP/1.1\r\nHost: some.name:1\r\n\r\n";
-    assert!(matches!(Request::read(any, None), Ok(Arrived::Whole(_))));
+    assert!(matches!(
+        Request::parse(any, None),
+        Ok(ParseStatus::Complete(_))
+    ));
 }
 
 #[test]
 fn browsers_are_refused() {
     assert_eq!(
-        refused(&with("Origin: http://localhost:4600\r\n")),
-        Reject::Browser("Origin")
+        expect_error(&head_with("Origin: http://localhost:4600\r\n")),
+        RequestError::Browser("Origin")
     );
     assert_eq!(
-        refused(&with("Origin: null\r\n")),
-        Reject::Browser("Origin")
+        expect_error(&head_with("Origin: null\r\n")),
+        RequestError::Browser("Origin")
     );
     assert_eq!(
-        refused(&with("sec-fetch-site: same-origin\r\n")),
-        Reject::Browser("Sec-Fetch-Site")
+        expect_error(&head_with("sec-fetch-site: same-origin\r\n")),
+        RequestError::Browser("Sec-Fetch-Site")
     );
 }
 
 #[test]
-fn a_connection_ends_when_either_side_says_so() {
-    for (line, keeps) in [
+fn connection_close_disables_keep_alive() {
+    for (line, keep_alive) in [
         ("", true),
         ("Connection: close\r\n", false),
         ("Connection: x, CLOSE\r\n", false),
         ("Connection: upgrade\r\n", true),
     ] {
-        let form = read(&with(line)).unwrap().unwrap().form;
-        assert_eq!(form.keep_alive, keeps, "{line}");
+        let format = parse(&head_with(line)).unwrap().unwrap().response_format;
+        assert_eq!(format.keep_alive, keep_alive, "{line}");
     }
 }
 
 /// Generates a valid request with up to three fragments inserted at random positions.
-fn nearly_a_request() -> impl Strategy<Value = Vec<u8>> {
+fn mutated_request() -> impl Strategy<Value = Vec<u8>> {
     let pieces: [&[u8]; 12] = [
         b"\r\n",
         b"\r\nHost: localhost",
@@ -400,7 +432,7 @@ fn nearly_a_request() -> impl Strategy<Value = Vec<u8>> {
     );
 
     prop::collection::vec(piece, 0..4).prop_map(|pieces| {
-        let mut bytes = (with("A: b\r\n") + "1\r\nx\r\n0\r\n\r\n").into_bytes();
+        let mut bytes = (head_with("A: b\r\n") + "1\r\nx\r\n0\r\n\r\n").into_bytes();
         for (piece, at) in pieces {
             let at = at.index(bytes.len());
             bytes.splice(at..at, piece.iter().copied());
@@ -415,21 +447,21 @@ proptest! {
     /// Later bytes never change a parse result, so the result does not depend on how the input is
     /// split into packets.
     #[test]
-    fn a_verdict_is_final(bytes in nearly_a_request(), end in any::<prop::sample::Index>()) {
-        let whole = Request::read(&bytes, PORT);
-        match Request::read(&bytes[..end.index(bytes.len())], PORT) {
-            Ok(Arrived::Expectation | Arrived::Partial) => {}
-            Ok(early) => prop_assert_eq!(whole, Ok(early)),
-            Err(_) => prop_assert!(whole.is_err()),
+    fn later_bytes_never_change_the_result(bytes in mutated_request(), end in any::<prop::sample::Index>()) {
+        let complete = Request::parse(&bytes, PORT);
+        match Request::parse(&bytes[..end.index(bytes.len())], PORT) {
+            Ok(ParseStatus::ExpectsContinue | ParseStatus::Partial) => {}
+            Ok(early) => prop_assert_eq!(complete, Ok(early)),
+            Err(_) => prop_assert!(complete.is_err()),
         }
     }
 
     /// An accepted head has exactly one host, at most one framing header, no NUL bytes, and only CR
     /// LF line endings.
     #[test]
-    fn a_valid_head_is_unambiguous(bytes in nearly_a_request()) {
-        if let Ok(Arrived::Whole(request)) = Request::read(&bytes, PORT) {
-            let text = String::from_utf8_lossy(&bytes[..request.length]).to_lowercase();
+    fn a_valid_head_is_unambiguous(bytes in mutated_request()) {
+        if let Ok(ParseStatus::Complete(request)) = Request::parse(&bytes, PORT) {
+            let text = String::from_utf8_lossy(&bytes[..request.encoded_len]).to_lowercase();
             let (head, _) = text.split_once("\r\n\r\n").unwrap();
             prop_assert!(head.split("\r\n").all(|line| !line.contains(['\r', '\n', '\0'])));
             let count = |name: &str| head.matches(&format!("\r\n{name}:")).count();

@@ -10,34 +10,34 @@ use pawl_lock::{
 
 use crate::engine::{
     SlotId,
-    state::{EngineState, calls::InFlight},
+    state::{EngineState, calls::InFlightCall},
 };
 
 /// The maximum number of calls that the driver polls before it yields to other tasks on the thread.
-const POLLS_PER_TURN: usize = 128;
+const MAX_POLLS_PER_ITERATION: usize = 128;
 
 impl EngineState {
     /// Starts a backend call and polls it once, so a backend that needs no server responds
     /// immediately.
-    pub(crate) fn call(
+    pub(crate) fn start_call(
         &mut self,
         now: Instant,
         slot: SlotId,
         id: CallId,
         call: BackendCall,
-        limit: Duration,
+        timeout: Duration,
     ) {
         let Some(entry) = self.slots.get(slot) else {
             return;
         };
 
-        let deadline = now.saturating_add(limit);
+        let deadline = now.saturating_add(timeout);
         let mut call = self
             .calls
-            .prepare((slot, id), &entry.service, call, now, deadline);
+            .prepare((slot, id), &entry.backend, call, now, deadline);
 
-        if let Poll::Ready(answer) = call.poll() {
-            self.answered(now, &call, answer);
+        if let Poll::Ready(response) = call.poll() {
+            self.finish_call(now, &call, response);
         } else {
             self.calls.insert(call);
             self.timers.wake_by(deadline);
@@ -48,9 +48,12 @@ impl EngineState {
     /// responses. A call that times out has an unknown outcome. Returns the time of the last
     /// response, or `now` if there was none.
     pub(crate) fn poll_calls(&mut self, mut now: Instant) -> Instant {
-        for _ in 0..POLLS_PER_TURN {
-            let overdue = self.calls.first().filter(|(end, _)| *end <= now);
-            let Some(key) = overdue.or_else(|| self.bell.calls.lock().pop_front()) else {
+        for _ in 0..MAX_POLLS_PER_ITERATION {
+            let overdue = self
+                .calls
+                .earliest_timeout()
+                .filter(|(deadline, _)| *deadline <= now);
+            let Some(key) = overdue.or_else(|| self.wakeups.ready_calls.lock().pop_front()) else {
                 return now;
             };
             let Some(call) = self.calls.get_mut(key) else {
@@ -58,28 +61,28 @@ impl EngineState {
             };
 
             // Poll an overdue call too, because its response may have arrived in the meantime.
-            let answer = match call.poll() {
-                Poll::Ready(answer) => answer,
-                Poll::Pending if overdue.is_some() => call.timed_out(),
+            let response = match call.poll() {
+                Poll::Ready(response) => response,
+                Poll::Pending if overdue.is_some() => call.timeout_response(),
                 Poll::Pending => continue,
             };
 
             now = self.clock.now();
             if let Some(call) = self.calls.remove(key) {
-                self.answered(now, &call, answer);
+                self.finish_call(now, &call, response);
             }
             self.settle(now);
         }
 
         // More calls may be ready. Yield, and continue in the next iteration of the event loop.
-        self.bell.engine.wake();
+        self.wakeups.driver.wake();
         now
     }
 
     /// Updates the metrics for a finished call, and queues the response for its slot.
-    fn answered(&mut self, now: Instant, call: &InFlight, answer: CallResponse) {
-        let service = &call.service;
-        let error = match &answer {
+    fn finish_call(&mut self, now: Instant, call: &InFlightCall, response: CallResponse) {
+        let backend = &call.backend;
+        let error = match &response {
             CallResponse::Acquire(Err(error))
             | CallResponse::Renew(Err(error))
             | CallResponse::Release(Err(error))
@@ -87,10 +90,12 @@ impl EngineState {
             _ => None,
         };
 
-        let took = now.saturating_since(call.start);
-        service.metrics.called(call.operation, took, error);
-        if let CallResponse::Renew(result) = &answer {
-            service.metrics.renewed(match result {
+        let elapsed = now.saturating_since(call.started_at);
+        backend
+            .metrics
+            .record_backend_call(call.operation, elapsed, error);
+        if let CallResponse::Renew(result) = &response {
+            backend.metrics.record_renewal(match result {
                 Ok(RenewResponse::Extended { .. }) => "extended",
                 Ok(RenewResponse::NotOwner) => "not_owner",
                 Err(_) => "error",
@@ -99,16 +104,16 @@ impl EngineState {
 
         // Request a health check if the result contradicts the last one. The supervisor then logs
         // the cause once, instead of every failed call logging it.
-        let was_ready = service.health.borrow().is_ready() != Some(false);
+        let was_ready = backend.health.borrow().is_ready() != Some(false);
         if error.is_some() == was_ready {
-            service.check_now.notify_one();
+            backend.check_now.notify_one();
         }
 
         self.slots.push(
             call.slot,
             SlotEvent::CallFinished {
                 call: call.id,
-                response: answer,
+                response,
             },
         );
     }

@@ -7,7 +7,7 @@ use pawl_lock::{
 
 use crate::engine::{
     SlotId,
-    state::{EngineState, Stage, slots::Holding, timers::Due},
+    state::{EngineLifecycle, EngineState, slots::LeaseHolder, timers::TimerKind},
 };
 
 impl EngineState {
@@ -19,65 +19,79 @@ impl EngineState {
         let mut actions = std::mem::take(&mut self.actions);
 
         loop {
-            let Some(id) = self.slots.step(now, &mut actions) else {
-                if self.slots.tidy_left(&mut self.timers, is_draining) {
+            let Some(id) = self.slots.handle_next_event(now, &mut actions) else {
+                if self.slots.clean_up_next(&mut self.timers, is_draining) {
                     continue;
                 }
                 break;
             };
 
             for action in actions.drain(..) {
-                self.act(now, id, action);
+                self.execute_action(now, id, action);
             }
-            self.slots.tidy(id, &mut self.timers, is_draining);
+            self.slots.clean_up(id, &mut self.timers, is_draining);
         }
 
         self.actions = actions;
     }
 
-    fn act(&mut self, now: Instant, slot: SlotId, action: SlotAction) {
+    fn execute_action(&mut self, now: Instant, slot: SlotId, action: SlotAction) {
         match action {
-            SlotAction::Call { id, call, timeout } => self.call(now, slot, id, call, timeout),
-            SlotAction::Grant { waiter, grant } => self.granted(now, slot, waiter, &grant),
-            SlotAction::Refuse { waiter, refusal } => self.refused(slot, waiter, refusal),
-            SlotAction::RenewFinished { id, result } => self.leases.renewed(id, result),
-            SlotAction::LeaseChanged { lease, change } => self.changed(now, slot, lease, change),
+            SlotAction::Call { id, call, timeout } => self.start_call(now, slot, id, call, timeout),
+            SlotAction::Grant { waiter, grant } => self.handle_grant(now, slot, waiter, &grant),
+            SlotAction::Refuse { waiter, refusal } => self.handle_refusal(slot, waiter, refusal),
+            SlotAction::RenewFinished { id, result } => self.leases.finish_renewal(id, result),
+            SlotAction::LeaseChanged { lease, change } => {
+                self.handle_lease_change(now, slot, lease, change)
+            }
             SlotAction::Confirmed { lease, result } => {
-                self.leases.confirmed(now, (slot, lease), result);
+                self.leases.record_confirmation(now, (slot, lease), result);
             }
             SlotAction::RetentionEnded { is_reused } => {
                 if let Some(entry) = self.slots.get(slot) {
-                    entry.service.retention.borrow_mut().count(is_reused);
+                    entry.backend.retention.borrow_mut().record(is_reused);
                 }
             }
         }
     }
 
-    fn changed(&mut self, now: Instant, slot: SlotId, lease: LeaseRef, change: LeaseChange) {
-        match (self.slots.holding(slot, lease), change) {
-            (Some(Holding::Lease(id)), LeaseChange::Lost(reason)) => {
-                self.lost(now, id, (slot, lease), reason);
+    fn handle_lease_change(
+        &mut self,
+        now: Instant,
+        slot: SlotId,
+        lease: LeaseRef,
+        change: LeaseChange,
+    ) {
+        match (self.slots.holder(slot, lease), change) {
+            (Some(LeaseHolder::Application(id)), LeaseChange::Lost(reason)) => {
+                self.handle_key_lost(now, id, (slot, lease), reason);
             }
-            (Some(Holding::Lease(id)), LeaseChange::Renewed { .. } | LeaseChange::Uncertain) => {
-                self.publish(now, id);
+            (
+                Some(LeaseHolder::Application(id)),
+                LeaseChange::Renewed { .. } | LeaseChange::Uncertain,
+            ) => {
+                self.publish_lease_state(now, id);
             }
-            (Some(Holding::Taken(waiter)), LeaseChange::Lost(reason)) => {
-                self.taken_was_lost(waiter, (slot, lease), reason);
+            (Some(LeaseHolder::Waiter(waiter)), LeaseChange::Lost(reason)) => {
+                self.handle_acquired_key_lost(waiter, (slot, lease), reason);
             }
-            (Some(Holding::Taken(_)), LeaseChange::Renewed { .. } | LeaseChange::Uncertain)
+            (
+                Some(LeaseHolder::Waiter(_)),
+                LeaseChange::Renewed { .. } | LeaseChange::Uncertain,
+            )
             | (None, _) => {}
         }
     }
 
     /// Fires the timers that are due at `now`. The caller must call [`Self::settle`] afterwards.
-    pub(crate) fn tick(&mut self, now: Instant) {
-        while let Some(due) = self.timers.take_due(now) {
-            match due {
-                Due::Slot(id) => self.slots.tick(id),
-                Due::Taken(waiter) => self.keep_taken(now, waiter),
-                Due::Switch(policy) => self.end_switch(now, &policy),
-                Due::Drain => self.end_leases(),
-                Due::Stop => self.stage = Stage::Stopped,
+    pub(crate) fn fire_timers(&mut self, now: Instant) {
+        while let Some(timer) = self.timers.take_due(now) {
+            match timer {
+                TimerKind::SlotTick(id) => self.slots.push_tick(id),
+                TimerKind::RenewAcquiredKeys(waiter) => self.renew_acquired_keys(now, waiter),
+                TimerKind::SwitchTimeout(policy) => self.handle_switch_timeout(now, &policy),
+                TimerKind::GraceExpired => self.shut_down_slots(),
+                TimerKind::ReleaseTimeout => self.lifecycle = EngineLifecycle::Stopped,
             }
         }
     }

@@ -10,16 +10,16 @@ use rand::RngExt;
 use crate::{
     engine::{
         Engine,
-        state::{health::Health, policy_backend::PolicyBackend},
+        state::{health::BackendHealth, policy_backend::PolicyBackend},
     },
-    metrics::Operation,
+    metrics::BackendOperation,
 };
 
 /// The interval between health checks of a healthy backend.
-const INTERVAL: Duration = Duration::from_secs(30);
+const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The timeout of one health check.
-const TIMEOUT: Duration = Duration::from_secs(5);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The minimum time between two health checks, which is also the lower bound of the backoff.
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
@@ -34,63 +34,63 @@ const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
 const IDLE_POLLS: u32 = 6;
 
 /// The interval between health checks of a disconnected backend.
-const IDLE_INTERVAL: Duration = Duration::from_mins(10);
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_mins(10);
 
 /// Supervises a backend until it is closed.
-pub(crate) async fn keep(engine: Engine, service: Rc<PolicyBackend>) {
+pub(crate) async fn supervise(engine: Engine, backend: Rc<PolicyBackend>) {
     let clock = engine.clock();
-    let kept = async {
+    let supervision = async {
         loop {
             // Connected: runs until the backend has been disconnected for being idle.
             tokio::select! {
-                () = run(clock, &service) => {}
-                () = look_after(&engine, &service) => {}
-                () = disconnect_when_idle(clock, &service) => {}
+                () = run_background_work(clock, &backend) => {}
+                () = health_check_loop(&engine, &backend) => {}
+                () = disconnect_when_idle(clock, &backend) => {}
             }
 
             // Disconnected: runs until the backend is used again or has to stay connected.
             tokio::select! {
                 biased;
-                () = service.next_use() => {}
-                () = check_rarely(&engine, &service) => {}
+                () = backend.wait_for_use() => {}
+                () = check_while_disconnected(&engine, &backend) => {}
             }
         }
     };
 
     tokio::select! {
-        () = service.closed.notified() => {}
-        () = kept => {}
+        () = backend.closed.notified() => {}
+        () = supervision => {}
     }
 }
 
 /// Waits until the backend has had no slots or calls for [`IDLE_TIMEOUT`], disconnects it, and
 /// returns. An unhealthy backend stays connected, so that its recovery is noticed.
-async fn disconnect_when_idle(clock: &Clock, service: &PolicyBackend) {
-    let mut unused = 0;
-    while unused < IDLE_POLLS || !service.backend.backend.disconnect() {
+async fn disconnect_when_idle(clock: &Clock, backend: &PolicyBackend) {
+    let mut idle_polls = 0;
+    while idle_polls < IDLE_POLLS || !backend.opened.client.disconnect() {
         clock.sleep(IDLE_TIMEOUT / IDLE_POLLS).await;
 
-        let is_ready = service.health.borrow().is_ready() == Some(true);
-        unused = if service.take_use() || !is_ready {
+        let is_ready = backend.health.borrow().is_ready() == Some(true);
+        idle_polls = if backend.take_was_used() || !is_ready {
             0
         } else {
-            unused + 1
+            idle_polls + 1
         };
     }
 }
 
 /// Checks a disconnected backend at long intervals, and disconnects it again after each check.
 /// Returns if the backend is unhealthy or has to stay connected.
-async fn check_rarely(engine: &Engine, service: &PolicyBackend) {
+async fn check_while_disconnected(engine: &Engine, backend: &PolicyBackend) {
     loop {
         // Add jitter, so that pods that started together do not run their checks together.
-        let early = rand::rng().random_range(Duration::ZERO..=IDLE_INTERVAL / 10);
+        let jitter = rand::rng().random_range(Duration::ZERO..=IDLE_CHECK_INTERVAL / 10);
         engine
             .clock()
-            .sleep(IDLE_INTERVAL.saturating_sub(early))
+            .sleep(IDLE_CHECK_INTERVAL.saturating_sub(jitter))
             .await;
 
-        if !(check(engine, service).await && service.backend.backend.disconnect()) {
+        if !(check_health(engine, backend).await && backend.opened.client.disconnect()) {
             return;
         }
     }
@@ -98,9 +98,9 @@ async fn check_rarely(engine: &Engine, service: &PolicyBackend) {
 
 /// Runs the backend's background work. That work should never return. If it does, the backend has a
 /// bug, and the work is restarted.
-async fn run(clock: &Clock, backend: &PolicyBackend) {
+async fn run_background_work(clock: &Clock, backend: &PolicyBackend) {
     loop {
-        let client = Arc::clone(&backend.backend.backend);
+        let client = Arc::clone(&backend.opened.client);
         let events: Arc<dyn EventHandler> = Arc::clone(&backend.mailbox) as _;
         client.run(events).await;
 
@@ -113,13 +113,13 @@ async fn run(clock: &Clock, backend: &PolicyBackend) {
 }
 
 /// Checks the health of a connected backend periodically, with a backoff while it is unhealthy.
-async fn look_after(engine: &Engine, service: &PolicyBackend) {
+async fn health_check_loop(engine: &Engine, backend: &PolicyBackend) {
     let clock = engine.clock();
     let mut failures = 0_u32;
 
     loop {
-        let is_well = check(engine, service).await;
-        failures = if is_well {
+        let is_healthy = check_health(engine, backend).await;
+        failures = if is_healthy {
             0
         } else {
             failures.saturating_add(1)
@@ -130,55 +130,57 @@ async fn look_after(engine: &Engine, service: &PolicyBackend) {
         // constantly.
         clock.sleep(MIN_BACKOFF).await;
         tokio::select! {
-            () = clock.sleep(pause(failures)) => {}
-            () = service.check_now.notified() => {}
+            () = clock.sleep(next_check_delay(failures)) => {}
+            () = backend.check_now.notified() => {}
         }
     }
 }
 
 /// Runs a health check, applies the result, and returns whether the backend is healthy.
-async fn check(engine: &Engine, service: &PolicyBackend) -> bool {
+async fn check_health(engine: &Engine, backend: &PolicyBackend) -> bool {
     let clock = engine.clock();
-    let health = look(clock, service).await;
-    let is_well = health.is_ready() == Some(true);
+    let health = probe(clock, backend).await;
+    let is_healthy = health.is_ready() == Some(true);
 
-    let could_be_asked = service.health.borrow().can_be_asked();
-    if update(service, health) {
-        engine.mark_stale();
+    let delivered_hints = backend.health.borrow().delivers_hints();
+    if update_health(backend, health) {
+        engine.mark_status_stale();
     }
 
     // Retention depends on hints, so reconfigure the slots when hints start or stop working.
-    if could_be_asked != service.health.borrow().can_be_asked() {
+    if delivered_hints != backend.health.borrow().delivers_hints() {
         let mut state = engine.state();
-        state.renew_terms(service);
+        state.reconfigure_slots(backend);
         state.settle(clock.now());
     }
 
-    is_well
+    is_healthy
 }
 
 /// Calls the backend's health check with a timeout, and records the call in the metrics.
-async fn look(clock: &Clock, service: &PolicyBackend) -> Health {
+async fn probe(clock: &Clock, backend: &PolicyBackend) -> BackendHealth {
     let start = clock.now();
     let result = tokio::select! {
         biased;
-        result = service.backend.backend.check() => result,
-        () = clock.sleep(TIMEOUT) => Err(BackendError::timeout()),
+        result = backend.opened.client.check() => result,
+        () = clock.sleep(CHECK_TIMEOUT) => Err(BackendError::timeout()),
     };
 
-    let took = clock.now().saturating_since(start);
+    let elapsed = clock.now().saturating_since(start);
     let error = result.as_ref().err().map(BackendError::category);
-    service.metrics.called(Operation::Check, took, error);
+    backend
+        .metrics
+        .record_backend_call(BackendOperation::Check, elapsed, error);
 
-    Health::of(result)
+    BackendHealth::from_check(result)
 }
 
 /// Returns the delay until the next health check, minus the [`MIN_BACKOFF`] that the caller always
 /// waits. The backoff uses full jitter, so that the sidecars of a cluster do not all reconnect to a
 /// server at once.
-fn pause(failures: u32) -> Duration {
+fn next_check_delay(failures: u32) -> Duration {
     if failures == 0 {
-        return INTERVAL.saturating_sub(MIN_BACKOFF);
+        return CHECK_INTERVAL.saturating_sub(MIN_BACKOFF);
     }
 
     let doubled = MIN_BACKOFF.saturating_mul(2_u32.saturating_pow(failures.min(8)));
@@ -188,22 +190,22 @@ fn pause(failures: u32) -> Duration {
 
 /// Stores the health of a backend. Returns whether it has changed, in which case the change is
 /// logged.
-fn update(policy_backend: &PolicyBackend, health: Health) -> bool {
-    let before = policy_backend.health.replace(health);
+fn update_health(policy_backend: &PolicyBackend, health: BackendHealth) -> bool {
+    let previous = policy_backend.health.replace(health);
     let health = policy_backend.health.borrow();
     let reason = health.reason();
     let is_ready = health.is_ready();
 
-    let same = before.is_ready() == is_ready
-        && before.reason() == reason
-        && reasons(&before).eq(reasons(&health));
-    if same {
+    let is_unchanged = previous.is_ready() == is_ready
+        && previous.reason() == reason
+        && finding_reasons(&previous).eq(finding_reasons(&health));
+    if is_unchanged {
         return false;
     }
 
     let settings = policy_backend.settings();
     let policy = &settings.name;
-    let backend = policy_backend.backend.profile.name;
+    let backend = policy_backend.opened.profile.name;
     if is_ready == Some(true) {
         tracing::info!(%policy, backend, "the backend is ready");
     } else {
@@ -216,6 +218,6 @@ fn update(policy_backend: &PolicyBackend, health: Health) -> bool {
     true
 }
 
-fn reasons(health: &Health) -> impl Iterator<Item = &'static str> {
+fn finding_reasons(health: &BackendHealth) -> impl Iterator<Item = &'static str> {
     health.findings().iter().map(|finding| finding.reason)
 }

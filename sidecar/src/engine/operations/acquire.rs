@@ -8,14 +8,15 @@ use pawl_lock::{
     slot::{AcquireRefusal, SlotEvent, WaiterId},
 };
 
-use super::handle::Stage;
+use super::handle::HandleState;
 use crate::engine::{
-    AcquireOptions, Engine, EngineError, Keys, LeaseInfo, Limit, Policy, SlotId, WaiterHandle,
-    options::Times,
+    AcquireKeys, AcquireOptions, Engine, EngineError, LeaseInfo, LimitKind, Policy, SlotId,
+    WaiterHandle,
+    options::AcquireDurations,
     state::{
         EngineState,
         policy_backend::PolicyBackend,
-        waiters::{Progress, Several, Waiter},
+        waiters::{MultiKeyProgress, Waiter, WaiterState},
     },
 };
 
@@ -30,38 +31,42 @@ impl Engine {
     /// [`EngineError::PolicyRefused`], [`EngineError::PolicyDraining`] and
     /// [`EngineError::Draining`]. Returns [`EngineError::UnknownPolicy`] if the policy was removed
     /// after it was looked up.
-    pub fn begin(
+    pub fn begin_acquire(
         &self,
         policy: &Rc<Policy>,
-        keys: impl Into<Keys>,
+        keys: impl Into<AcquireKeys>,
         options: AcquireOptions,
     ) -> Result<WaiterHandle, EngineError> {
-        let service = self.state().serving(policy)?;
+        let backend = self.state().serving_backend(policy)?;
 
-        let begun = options
-            .times(&service)
-            .and_then(|times| match (keys.into(), options.keep) {
-                (Keys::One(key), Some(keep)) => self.begin_once(policy, key, options, times, keep),
-                (keys, _) => self.enter(&service, keys, options, times),
-            });
-        begun.inspect_err(|error| service.metrics.refused(error.category()))
+        let result = options.resolve_durations(&backend).and_then(|durations| {
+            match (keys.into(), options.keep) {
+                (AcquireKeys::One(key), Some(keep)) => {
+                    self.begin_once(policy, key, options, durations, keep)
+                }
+                (keys, _) => self.enqueue(&backend, keys, options, durations),
+            }
+        });
+        result.inspect_err(|error| backend.metrics.record_refusal(error.result_label()))
     }
 
     /// Queues an acquire whose options have already been validated.
-    pub(crate) fn enter(
+    pub(crate) fn enqueue(
         &self,
-        service: &Rc<PolicyBackend>,
-        keys: Keys,
+        backend: &Rc<PolicyBackend>,
+        keys: AcquireKeys,
         options: AcquireOptions,
-        times: Times,
+        durations: AcquireDurations,
     ) -> Result<WaiterHandle, EngineError> {
         let now = self.clock().now();
-        let service = Rc::clone(service);
-        let id = self.state().begin(now, service, keys, options, times)?;
+        let backend = Rc::clone(backend);
+        let id = self
+            .state()
+            .enqueue(now, backend, keys, options, durations)?;
 
         Ok(WaiterHandle::new(
             self.clone(),
-            Stage::Queued(id, times.min_hold),
+            HandleState::Queued(id, durations.min_hold),
         ))
     }
 
@@ -75,72 +80,76 @@ impl Engine {
     pub async fn acquire(
         &self,
         policy: &Rc<Policy>,
-        keys: impl Into<Keys>,
+        keys: impl Into<AcquireKeys>,
         options: AcquireOptions,
     ) -> Result<LeaseInfo, EngineError> {
-        self.begin(policy, keys, options)?.await
+        self.begin_acquire(policy, keys, options)?.await
     }
 }
 
 impl EngineState {
     /// Checks the keys and limits, creates a waiter, and sends it to the slot of its first key. If
     /// no round trip to a server is needed, the waiter already has its result when this returns.
-    fn begin(
+    fn enqueue(
         &mut self,
         now: Instant,
-        service: Rc<PolicyBackend>,
-        keys: Keys,
+        backend: Rc<PolicyBackend>,
+        keys: AcquireKeys,
         options: AcquireOptions,
-        times: Times,
+        durations: AcquireDurations,
     ) -> Result<WaiterId, EngineError> {
-        let settings = service.settings();
-        let (key, rest) = keys.in_reverse()?;
-        for key in std::iter::once(&key).chain(&rest) {
-            settings.admit(key)?;
+        let settings = backend.settings();
+        let (key, remaining) = keys.into_first_and_remaining()?;
+        for key in std::iter::once(&key).chain(&remaining) {
+            settings.check_key_allowed(key)?;
         }
-        self.check_limits(&service)?;
+        self.check_limits(&backend)?;
 
-        let at = self.slots.place(&service, key, &mut self.timers)?;
-        let several = (!rest.is_empty()).then(|| {
-            Box::new(Several {
-                taken: Vec::with_capacity(rest.len() + 1),
-                rest,
+        let slot = self.slots.get_or_create(&backend, key, &mut self.timers)?;
+        let multi_key = (!remaining.is_empty()).then(|| {
+            Box::new(MultiKeyProgress {
+                acquired: Vec::with_capacity(remaining.len() + 1),
+                remaining,
             })
         });
 
-        let queued_as = self.waiters.next_waiter();
+        let queued_as = self.waiters.next_id();
         let id = self.waiters.insert(Waiter {
-            service,
+            backend,
             owner: options.owner.unwrap_or_else(|| self.identity.clone()),
             mode: options.mode,
             renew: options.renew.unwrap_or(settings.renew),
-            attached: options.attached,
-            ttl: times.ttl,
-            started: now,
-            wait_until: now.saturating_add(times.wait),
-            max_hold: times.max_hold,
-            at,
+            is_attached: options.is_attached,
+            ttl: durations.ttl,
+            started_at: now,
+            wait_until: now.saturating_add(durations.wait),
+            max_hold: durations.max_hold,
+            slot,
             queued_as,
-            queued: None,
-            several,
-            progress: Progress::Waiting(Waker::noop().clone()),
+            queue_guard: None,
+            multi_key,
+            state: WaiterState::Waiting(Waker::noop().clone()),
         });
 
-        self.ask_slot(id);
+        self.send_to_slot(id);
         self.settle(now);
         Ok(id)
     }
 
-    fn check_limits(&self, service: &PolicyBackend) -> Result<(), EngineError> {
-        let max_waiters = service.settings.borrow().max_waiters as usize;
+    fn check_limits(&self, backend: &PolicyBackend) -> Result<(), EngineError> {
+        let max_waiters = backend.settings.borrow().max_waiters as usize;
 
         for (limit, used, max) in [
-            (Limit::MaxWaiters, service.waiters.get(), max_waiters),
-            (Limit::Waiters, self.waiters.len(), self.limits.waiters),
-            (Limit::Leases, self.leases.len(), self.limits.leases),
+            (
+                LimitKind::MaxWaiters,
+                backend.waiter_count.get(),
+                max_waiters,
+            ),
+            (LimitKind::Waiters, self.waiters.len(), self.limits.waiters),
+            (LimitKind::Leases, self.leases.len(), self.limits.leases),
         ] {
             if used >= max {
-                return Err(EngineError::at_limit(limit, max));
+                return Err(EngineError::limit_reached(limit, max));
             }
         }
 
@@ -148,27 +157,32 @@ impl EngineState {
     }
 
     /// Queues the acquire event for the slot of the waiter's current key.
-    pub(crate) fn ask_slot(&mut self, id: WaiterId) {
+    pub(crate) fn send_to_slot(&mut self, id: WaiterId) {
         if let Some(waiter) = self.waiters.get_mut(id) {
-            let slot = waiter.at;
-            waiter.queued = self.slots.enter(slot);
+            let slot = waiter.slot;
+            waiter.queue_guard = self.slots.add_waiter(slot);
 
             let entry = self.slots.get(slot);
             let may_retain =
-                entry.is_some_and(|entry| entry.service.retention.borrow_mut().admits());
+                entry.is_some_and(|entry| entry.backend.retention.borrow_mut().should_retain());
             self.slots
-                .push(slot, SlotEvent::Acquire(waiter.for_slot(may_retain)));
+                .push(slot, SlotEvent::Acquire(waiter.to_slot_request(may_retain)));
         }
     }
 
     /// Fails a waiter that its slot has refused.
-    pub(crate) fn refused(&mut self, slot: SlotId, queued_as: WaiterId, refusal: AcquireRefusal) {
-        let id = self.waiters.answered(queued_as);
-        let queued = self
+    pub(crate) fn handle_refusal(
+        &mut self,
+        slot: SlotId,
+        queued_as: WaiterId,
+        refusal: AcquireRefusal,
+    ) {
+        let id = self.waiters.resolve_alias(queued_as);
+        let guard = self
             .waiters
             .get_mut(id)
-            .and_then(|waiter| waiter.queued.take());
-        let (Some(queued), Some(entry)) = (queued, self.slots.get(slot)) else {
+            .and_then(|waiter| waiter.queue_guard.take());
+        let (Some(guard), Some(entry)) = (guard, self.slots.get(slot)) else {
             return;
         };
 
@@ -183,41 +197,41 @@ impl EngineState {
                 retry_after: retry_in,
                 is_overdue,
             },
-            AcquireRefusal::Backend(error) => entry.service.failure(error),
-            AcquireRefusal::Draining(_) => self.draining(&entry.service),
+            AcquireRefusal::Backend(error) => entry.backend.wrap_error(error),
+            AcquireRefusal::Draining(_) => self.draining_error(&entry.backend),
         };
 
-        self.slots.leave(slot, queued);
-        self.fail(id, error);
+        self.slots.remove_waiter(slot, guard);
+        self.fail_waiter(id, error);
     }
 
     /// Fails a waiter with `error`, and releases any keys that it has already acquired.
-    pub(crate) fn fail(&mut self, id: WaiterId, error: EngineError) {
-        self.stop_waiting(id);
-        self.give_back_taken(id);
+    pub(crate) fn fail_waiter(&mut self, id: WaiterId, error: EngineError) {
+        self.dequeue(id);
+        self.release_acquired_keys(id);
         self.waiters.finish(id, Err(error));
     }
 
     /// Removes a waiter from the queue of its slot, if it is queued.
-    fn stop_waiting(&mut self, id: WaiterId) {
-        if let Some((slot, queued_as, queued)) = self.waiters.stop_waiting(id) {
+    fn dequeue(&mut self, id: WaiterId) {
+        if let Some((slot, queued_as, guard)) = self.waiters.dequeue(id) {
             self.slots.push(slot, SlotEvent::Cancel(queued_as));
-            self.slots.leave(slot, queued);
+            self.slots.remove_waiter(slot, guard);
         }
     }
 
     /// Cleans up after a caller that has left. Removes its waiter from the queue, or releases the
     /// lease if one was granted but not yet taken.
-    pub(crate) fn cancel(&mut self, now: Instant, id: WaiterId) {
-        if let Some(outcome) = self.waiters.take_outcome(id) {
-            if let Ok(granted) = outcome {
-                self.give_up(now, &granted.lease_id);
+    pub(crate) fn cancel_waiter(&mut self, now: Instant, id: WaiterId) {
+        if let Some(result) = self.waiters.take_result(id) {
+            if let Ok(granted) = result {
+                self.release_now(now, &granted.lease_id);
             }
         } else {
-            self.stop_waiting(id);
-            self.give_back_taken(id);
+            self.dequeue(id);
+            self.release_acquired_keys(id);
             if let Some(waiter) = self.waiters.remove(id) {
-                waiter.service.metrics.refused("cancelled");
+                waiter.backend.metrics.record_refusal("cancelled");
             }
         }
 
@@ -226,22 +240,22 @@ impl EngineState {
 
     /// Returns the number of waiters ahead of this one, or `None` for a try-lock, which does not
     /// queue.
-    pub(crate) fn ahead(&self, id: WaiterId) -> Option<u32> {
+    pub(crate) fn waiters_ahead(&self, id: WaiterId) -> Option<u32> {
         let waiter = self.waiters.get(id)?;
-        if waiter.wait_until <= waiter.started {
+        if waiter.wait_until <= waiter.started_at {
             return None;
         }
 
-        let entry = self.slots.get(waiter.at)?;
-        entry.slot.ahead(waiter.queued_as)
+        let entry = self.slots.get(waiter.slot)?;
+        entry.slot.waiters_ahead(waiter.queued_as)
     }
 
     /// Fails all waiters with `error`. If `only` is set, fails just the waiters of that backend.
-    pub(crate) fn fail_all(&mut self, of: Option<&Rc<PolicyBackend>>, error: &EngineError) {
+    pub(crate) fn fail_waiters(&mut self, only: Option<&Rc<PolicyBackend>>, error: &EngineError) {
         // Fail the newest first. Otherwise, removing an older waiter could let a newer one be
         // granted.
-        for id in self.waiters.waiting(of) {
-            self.fail(id, error.clone());
+        for id in self.waiters.pending_ids(only) {
+            self.fail_waiter(id, error.clone());
         }
     }
 }

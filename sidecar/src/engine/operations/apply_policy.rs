@@ -12,13 +12,13 @@ use pawl_lock::{Instant, LossReason, PolicyName, slot::SlotEvent};
 use crate::{
     engine::{
         Engine, EngineError,
-        settings::{BackendConfig, OpenError, Opener, PolicySettings},
+        settings::{BackendConfig, BackendOpener, OpenError, PolicySettings},
         state::{
             EngineState,
             mailbox::Mailbox,
-            policy::{Phase, Policy, PolicyState},
-            policy_backend::{Opened, PolicyBackend},
-            timers::Due,
+            policy::{Policy, PolicyPhase, PolicyState},
+            policy_backend::{OpenedBackend, PolicyBackend},
+            timers::TimerKind,
         },
     },
     metrics::Metrics,
@@ -31,7 +31,7 @@ pub const SWITCH_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The result of applying a policy.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Applied {
+pub enum ApplyResult {
     /// The new settings are in effect.
     Serving,
     /// The backend has changed. The engine waits up to [`SWITCH_TIMEOUT`] for the leases on the old
@@ -41,91 +41,100 @@ pub enum Applied {
     /// fails with this error.
     Refused(OpenError),
     /// The new backend cannot be opened, so the previous version of the policy stays in effect.
-    Kept(OpenError),
+    KeptPrevious(OpenError),
 }
 
 impl Engine {
     /// Replaces the set of served policies, and returns the result for each one. New policies are
     /// opened, changes apply to all later grants, and policies that are missing from the list are
     /// drained.
-    pub fn apply(&self, all: Vec<PolicySettings>) -> BTreeMap<PolicyName, Applied> {
+    pub fn apply_policies(
+        &self,
+        policies: Vec<PolicySettings>,
+    ) -> BTreeMap<PolicyName, ApplyResult> {
         let now = self.clock().now();
-        let names: BTreeSet<PolicyName> =
-            all.iter().map(|settings| settings.name.clone()).collect();
+        let names: BTreeSet<PolicyName> = policies
+            .iter()
+            .map(|settings| settings.name.clone())
+            .collect();
         let mut state = self.state();
 
-        let gone: Vec<Rc<Policy>> = state
+        let removed: Vec<Rc<Policy>> = state
             .policies
             .values()
             .filter(|policy| !names.contains(policy.name()))
             .cloned()
             .collect();
-        for policy in gone {
+        for policy in removed {
             state.remove_policy(&policy);
-            self.inner.metrics.forget_generation(policy.name().as_str());
+            self.inner.metrics.remove_generation(policy.name().as_str());
         }
 
         let mut applied = BTreeMap::new();
-        for settings in all {
+        for settings in policies {
             let name = settings.name.clone();
             let generation = settings.origin.generation.unwrap_or(0);
-            let outcome = state.apply(now, &*self.inner.opener, &self.inner.metrics, settings);
-            if matches!(outcome, Applied::Serving | Applied::Switching) {
+            let result =
+                state.apply_policy(now, &*self.inner.opener, &self.inner.metrics, settings);
+            if matches!(result, ApplyResult::Serving | ApplyResult::Switching) {
                 self.inner.metrics.set_generation(name.as_str(), generation);
             }
-            applied.insert(name, outcome);
+            applied.insert(name, result);
         }
 
         state.settle(now);
-        state.close_emptied(&self.inner.metrics);
-        self.mark_stale();
-        self.report(&state);
+        state.close_emptied_backends(&self.inner.metrics);
+        self.mark_status_stale();
+        self.refresh_status(&state);
 
         applied
     }
 
     /// Returns whether the engine has a policy with this name. A removed policy still counts while
     /// it has a lease, a hold or a call in flight.
-    pub fn knows(&self, name: &PolicyName) -> bool {
+    pub fn has_policy(&self, name: &PolicyName) -> bool {
         self.state().policies.contains_key(name)
     }
 }
 
 impl EngineState {
-    fn apply(
+    fn apply_policy(
         &mut self,
         now: Instant,
-        opener: &dyn Opener,
+        opener: &dyn BackendOpener,
         metrics: &Metrics,
         settings: PolicySettings,
-    ) -> Applied {
+    ) -> ApplyResult {
         let settings = Rc::new(settings);
         let policy = self.policies.get(&settings.name).map(Rc::clone);
 
-        match policy.as_ref().and_then(|policy| policy.service()) {
+        match policy.as_ref().and_then(|policy| policy.backend()) {
             None => {
-                let (phase, applied) = match open(opener, &settings.backend) {
+                let (phase, applied) = match open_backend(opener, &settings.backend) {
                     Ok(opened) => {
-                        let backend = self.open_service(opened, metrics, &settings);
-                        (Phase::Serving(backend), Applied::Serving)
+                        let backend = self.start_backend(opened, metrics, &settings);
+                        (PolicyPhase::Serving(backend), ApplyResult::Serving)
                     }
-                    Err(error) => (Phase::Refused(error.clone()), Applied::Refused(error)),
+                    Err(error) => (
+                        PolicyPhase::Refused(error.clone()),
+                        ApplyResult::Refused(error),
+                    ),
                 };
                 self.set_policy(settings, phase);
                 applied
             }
-            Some(backend) if backend.backend.config.serves(&settings.backend) => {
-                self.new_terms(&backend, &settings);
+            Some(backend) if backend.opened.config.can_serve(&settings.backend) => {
+                self.update_settings(&backend, &settings);
                 backend.is_retiring.set(false);
-                self.set_policy(settings, Phase::Serving(backend));
-                Applied::Serving
+                self.set_policy(settings, PolicyPhase::Serving(backend));
+                ApplyResult::Serving
             }
-            Some(backend) => self.switch(now, opener, &backend, settings),
+            Some(backend) => self.switch_backend(now, opener, &backend, settings),
         }
     }
 
     /// Inserts a policy or updates it in place, so that existing references to it stay valid.
-    fn set_policy(&mut self, settings: Rc<PolicySettings>, phase: Phase) {
+    fn set_policy(&mut self, settings: Rc<PolicySettings>, phase: PolicyPhase) {
         if let Some(policy) = self.policies.get(&settings.name) {
             *policy.state().borrow_mut() = PolicyState { settings, phase };
         } else {
@@ -136,73 +145,78 @@ impl EngineState {
     }
 
     /// Starts switching a policy to a new backend, and retires the old one.
-    fn switch(
+    fn switch_backend(
         &mut self,
         now: Instant,
-        opener: &dyn Opener,
+        opener: &dyn BackendOpener,
         old: &Rc<PolicyBackend>,
         settings: Rc<PolicySettings>,
-    ) -> Applied {
-        let next = match open(opener, &settings.backend) {
+    ) -> ApplyResult {
+        let next = match open_backend(opener, &settings.backend) {
             Ok(next) => next,
-            Err(error) => return Applied::Kept(error),
+            Err(error) => return ApplyResult::KeptPrevious(error),
         };
 
         // If a switch is already in progress, keep its deadline.
         let name = settings.name.clone();
-        let earlier = self
+        let existing_deadline = self
             .policies
             .get(&name)
-            .and_then(|policy| policy.switches_at());
-        let until = earlier.unwrap_or_else(|| now.saturating_add(SWITCH_TIMEOUT));
+            .and_then(|policy| policy.switch_deadline());
+        let deadline = existing_deadline.unwrap_or_else(|| now.saturating_add(SWITCH_TIMEOUT));
 
-        let phase = Phase::Switching {
+        let phase = PolicyPhase::Switching {
             old: Rc::clone(old),
             next: Box::new(next),
-            until,
+            deadline,
         };
         self.set_policy(settings, phase);
-        if earlier.is_none() {
-            self.timers.set(until, Due::Switch(name));
+        if existing_deadline.is_none() {
+            self.timers.set(deadline, TimerKind::SwitchTimeout(name));
         }
 
-        let error = self.draining(old);
-        self.retire(old, &error);
-        Applied::Switching
+        let error = self.draining_error(old);
+        self.retire_backend(old, &error);
+        ApplyResult::Switching
     }
 
     fn remove_policy(&mut self, policy: &Rc<Policy>) {
-        let Some(service) = policy.service() else {
+        let Some(backend) = policy.backend() else {
             self.policies.remove(policy.name());
             return;
         };
 
-        policy.state().borrow_mut().phase = Phase::Removed(Rc::clone(&service));
+        policy.state().borrow_mut().phase = PolicyPhase::Removed(Rc::clone(&backend));
         let error = EngineError::UnknownPolicy {
             name: policy.name().to_string(),
             known: self.known_policies(),
         };
-        self.retire(&service, &error);
+        self.retire_backend(&backend, &error);
     }
 
     /// Stops granting leases on a backend. Its waiters fail with `error`, and its holds without
     /// leases are released.
-    fn retire(&mut self, service: &Rc<PolicyBackend>, answer: &EngineError) {
-        if service.is_retiring.replace(true) {
+    fn retire_backend(&mut self, backend: &Rc<PolicyBackend>, error: &EngineError) {
+        if backend.is_retiring.replace(true) {
             return;
         }
 
-        self.fail_all(Some(service), answer);
-        self.drain_unused(Some(service), LossReason::PolicyRemoved);
-        self.slots.note_emptied(service);
+        self.fail_waiters(Some(backend), error);
+        self.drain_unused_slots(Some(backend), LossReason::PolicyRemoved);
+        self.slots.queue_close_if_empty(backend);
     }
 
     /// Drains all slots that have no leases. If `only` is set, drains just the slots of that
     /// backend.
-    pub(crate) fn drain_unused(&mut self, of: Option<&Rc<PolicyBackend>>, reason: LossReason) {
+    pub(crate) fn drain_unused_slots(
+        &mut self,
+        only: Option<&Rc<PolicyBackend>>,
+        reason: LossReason,
+    ) {
         for id in self.slots.ids() {
             let is_unused = self.slots.get(id).is_some_and(|entry| {
-                entry.tally.leases() == 0 && of.is_none_or(|of| Rc::ptr_eq(of, &entry.service))
+                entry.usage.leases() == 0
+                    && only.is_none_or(|only| Rc::ptr_eq(only, &entry.backend))
             });
             if is_unused {
                 self.slots.push(id, SlotEvent::Drain(reason));
@@ -211,41 +225,41 @@ impl EngineState {
     }
 
     /// Applies new settings to a backend that stays open.
-    fn new_terms(&mut self, backend: &PolicyBackend, settings: &Rc<PolicySettings>) {
+    fn update_settings(&mut self, backend: &PolicyBackend, settings: &Rc<PolicySettings>) {
         let old = backend.settings.replace(Rc::clone(settings));
         // Count the change as a use, so that even an idle sidecar checks the changed policy
         // immediately.
-        backend.note_use();
+        backend.record_use();
 
         if (old.ttl, old.max_ttl) != (settings.ttl, settings.max_ttl) {
             backend
-                .backend
-                .backend
+                .opened
+                .client
                 .set_ttls(settings.ttl, settings.max_ttl);
         }
-        if old.terms != settings.terms {
-            self.renew_terms(backend);
+        if old.slot_config != settings.slot_config {
+            self.reconfigure_slots(backend);
         }
     }
 
     /// Sends the current slot configuration to all slots of a backend.
-    pub(crate) fn renew_terms(&mut self, service: &PolicyBackend) {
-        let terms = service.terms();
+    pub(crate) fn reconfigure_slots(&mut self, backend: &PolicyBackend) {
+        let config = backend.slot_config();
         self.slots
-            .push_all(service, || SlotEvent::Reconfigure(Arc::clone(&terms)));
+            .push_all(backend, || SlotEvent::Reconfigure(Arc::clone(&config)));
     }
 
     /// Revokes the leases that remain on the old backend of a policy after [`SWITCH_TIMEOUT`].
-    pub(crate) fn end_switch(&mut self, now: Instant, name: &PolicyName) {
+    pub(crate) fn handle_switch_timeout(&mut self, now: Instant, name: &PolicyName) {
         let Some(policy) = self.policies.get(name).map(Rc::clone) else {
             return;
         };
-        let Phase::Switching { old, until, .. } = &policy.state().borrow().phase else {
+        let PolicyPhase::Switching { old, deadline, .. } = &policy.state().borrow().phase else {
             return;
         };
 
         // A timer that fires before the deadline is left over from a switch that was reverted.
-        if now >= *until {
+        if now >= *deadline {
             self.slots
                 .push_all(old, || SlotEvent::Drain(LossReason::PolicyRemoved));
         }
@@ -254,7 +268,7 @@ impl EngineState {
     /// Closes the retiring backends that have no slots left. A policy that is switching then starts
     /// its next backend, and a removed policy is dropped. Returns whether any backend was queued
     /// for closing.
-    pub(crate) fn close_emptied(&mut self, metrics: &Metrics) -> bool {
+    pub(crate) fn close_emptied_backends(&mut self, metrics: &Metrics) -> bool {
         let emptied = self.slots.take_emptied();
         let has_emptied = !emptied.is_empty();
 
@@ -262,27 +276,29 @@ impl EngineState {
             let Some(policy) = self.policies.get(&name).map(Rc::clone) else {
                 continue;
             };
-            let Some(service) = policy.service() else {
+            let Some(backend) = policy.backend() else {
                 continue;
             };
-            if !service.is_retiring.get() || !service.slots.borrow().is_empty() {
+            if !backend.is_retiring.get() || !backend.slots.borrow().is_empty() {
                 continue;
             }
 
-            service.close();
+            backend.close();
             let next = match &policy.state().borrow().phase {
-                Phase::Switching { next, until, .. } => Some((Opened::clone(next), *until)),
-                Phase::Serving(_) | Phase::Refused(_) | Phase::Removed(_) => None,
+                PolicyPhase::Switching { next, deadline, .. } => {
+                    Some((OpenedBackend::clone(next), *deadline))
+                }
+                PolicyPhase::Serving(_) | PolicyPhase::Refused(_) | PolicyPhase::Removed(_) => None,
             };
-            let Some((next, until)) = next else {
+            let Some((next, deadline)) = next else {
                 self.policies.remove(&name);
                 continue;
             };
 
-            self.timers.cancel(until, Due::Switch(name));
+            self.timers.cancel(deadline, TimerKind::SwitchTimeout(name));
             let settings = policy.settings();
-            let service = self.open_service(next, metrics, &settings);
-            policy.state().borrow_mut().phase = Phase::Serving(service);
+            let backend = self.start_backend(next, metrics, &settings);
+            policy.state().borrow_mut().phase = PolicyPhase::Serving(backend);
         }
 
         has_emptied
@@ -290,24 +306,24 @@ impl EngineState {
 
     /// Creates the state for an opened backend, and queues it for the driver to start its
     /// supervisor.
-    fn open_service(
+    fn start_backend(
         &mut self,
-        opened: Opened,
+        opened: OpenedBackend,
         metrics: &Metrics,
         settings: &Rc<PolicySettings>,
     ) -> Rc<PolicyBackend> {
-        let metrics = metrics.policy(settings.name.as_str(), opened.profile.name);
-        let mailbox = Mailbox::new(Arc::clone(&self.bell));
-        let service = Rc::new(PolicyBackend::new(
+        let metrics = metrics.for_policy(settings.name.as_str(), opened.profile.name);
+        let mailbox = Mailbox::new(Arc::clone(&self.wakeups));
+        let backend = Rc::new(PolicyBackend::new(
             opened,
             mailbox,
             metrics,
             Rc::clone(settings),
         ));
 
-        self.opened.push(Rc::clone(&service));
-        self.bell.engine.wake();
-        service
+        self.new_backends.push(Rc::clone(&backend));
+        self.wakeups.driver.wake();
+        backend
     }
 
     /// Returns the sorted names of the policies that callers can use, up to
@@ -315,18 +331,21 @@ impl EngineState {
     pub(crate) fn known_policies(&self) -> Vec<PolicyName> {
         self.policies
             .values()
-            .filter(|policy| policy.is_known())
+            .filter(|policy| policy.is_visible())
             .take(crate::engine::MAX_LISTED)
             .map(|policy| policy.name().clone())
             .collect()
     }
 }
 
-fn open(opener: &dyn Opener, config: &BackendConfig) -> Result<Opened, OpenError> {
-    let backend = opener.open(config)?;
-    let profile = backend.profile();
-    Ok(Opened {
-        backend,
+fn open_backend(
+    opener: &dyn BackendOpener,
+    config: &BackendConfig,
+) -> Result<OpenedBackend, OpenError> {
+    let client = opener.open(config)?;
+    let profile = client.profile();
+    Ok(OpenedBackend {
+        client,
         profile,
         config: config.clone(),
     })

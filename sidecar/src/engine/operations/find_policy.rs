@@ -14,12 +14,15 @@ impl Engine {
     /// Returns [`EngineError::UnknownPolicy`] or [`EngineError::AmbiguousPolicy`] if the name
     /// selects no policy. Returns [`EngineError::PolicyRefused`] if the policy's file was refused.
     /// The caller may retry in that case, because a corrected file takes effect immediately.
-    pub fn policy(&self, name: &str) -> Result<Rc<Policy>, EngineError> {
+    pub fn find_policy(&self, name: &str) -> Result<Rc<Policy>, EngineError> {
         let state = self.state();
-        let mut all = state.policies.values().filter(|policy| policy.is_known());
+        let mut visible = state.policies.values().filter(|policy| policy.is_visible());
         let found = match name {
-            "-" => all.next().filter(|_| all.next().is_none()),
-            name => state.policies.get(name).filter(|policy| policy.is_known()),
+            "-" => visible.next().filter(|_| visible.next().is_none()),
+            name => state
+                .policies
+                .get(name)
+                .filter(|policy| policy.is_visible()),
         };
         if let Some(policy) = found {
             return Ok(Rc::clone(policy));
@@ -29,12 +32,12 @@ impl Engine {
         let reporter = self.inner.reporter.borrow();
         let known = state.known_policies();
         Err(if name == "-" {
-            let meant = reporter.only_refused().filter(|_| known.is_empty());
-            let refusal = meant.and_then(|name| reporter.refusal(name));
+            let intended = reporter.only_refused_policy().filter(|_| known.is_empty());
+            let refusal = intended.and_then(|name| reporter.refusal_error(name));
             refusal.unwrap_or(EngineError::AmbiguousPolicy { known })
         } else {
-            let meant = PolicyName::try_new(name).ok();
-            let refusal = meant.and_then(|name| reporter.refusal(&name));
+            let intended = PolicyName::try_new(name).ok();
+            let refusal = intended.and_then(|name| reporter.refusal_error(&name));
             let name = name.to_owned();
             refusal.unwrap_or(EngineError::UnknownPolicy { name, known })
         })

@@ -6,7 +6,7 @@ use pawl_lock::{Instant, LeaseRef, LossReason, slot::SlotEvent};
 
 use crate::engine::{
     AttachGuard, Engine, EngineError, LeaseEvent, LeaseEvents, LeaseId, LeaseInfo,
-    state::{EngineState, lease_table::Lease, slots::Slots},
+    state::{EngineState, lease_table::ActiveLease, slots::SlotTable},
 };
 
 impl Engine {
@@ -15,7 +15,7 @@ impl Engine {
     /// # Errors
     /// Returns [`EngineError::UnknownLease`], [`EngineError::Lost`] or [`EngineError::Released`] if
     /// the lease is not active.
-    pub fn lease(&self, id: &LeaseId) -> Result<LeaseInfo, EngineError> {
+    pub fn get_lease(&self, id: &LeaseId) -> Result<LeaseInfo, EngineError> {
         let now = self.clock().now();
         self.state().touch(now, id)
     }
@@ -28,11 +28,11 @@ impl Engine {
     pub fn subscribe(&self, id: &LeaseId) -> Result<LeaseEvents, EngineError> {
         let now = self.clock().now();
         let mut state = self.state();
-        state.for_keys(id, SlotEvent::Touch)?;
+        state.push_lease_event(id, SlotEvent::Touch)?;
         state.settle(now);
 
-        let changes = state.leases.get_mut(id)?.changes.get_or_insert_default();
-        Ok(LeaseEvents(changes.subscribe()))
+        let events = state.leases.get_mut(id)?.events.get_or_insert_default();
+        Ok(LeaseEvents(events.subscribe()))
     }
 
     /// Records that the owner of a lease has opened a stream, which suspends the idle limit until
@@ -40,39 +40,39 @@ impl Engine {
     ///
     /// # Errors
     /// Returns the same errors as [`Engine::get_lease`].
-    pub fn attach(&self, id: &LeaseId) -> Result<AttachGuard, EngineError> {
+    pub fn attach_stream(&self, id: &LeaseId) -> Result<AttachGuard, EngineError> {
         let now = self.clock().now();
-        self.state().attach(now, id, true)?;
+        self.state().update_attachment(now, id, true)?;
         Ok(AttachGuard::new(self.clone(), *id))
     }
 }
 
-impl Lease {
+impl ActiveLease {
     /// Builds the snapshot for the owner, and records its deadline as the reported expiry
     /// (invariant: Reported expiries are binding). Returns `None` if any key is lost.
-    pub(crate) fn promise(
+    pub(crate) fn report_to_owner(
         &self,
         now: Instant,
         lease_id: LeaseId,
-        slots: &mut Slots,
+        slots: &mut SlotTable,
         clock: &Clock,
     ) -> Option<LeaseInfo> {
-        let belief = slots.belief(now, &self.keys)?;
-        slots.promise(&self.keys, belief.deadline);
+        let validity = slots.validity(now, &self.keys)?;
+        slots.record_reported_expiry(&self.keys, validity.deadline);
 
         Some(LeaseInfo {
             lease_id,
-            policy: self.service.settings.borrow().name.clone(),
+            policy: self.backend.settings.borrow().name.clone(),
             grants: self.keys.grants(),
             owner: self.owner.clone(),
             mode: self.mode,
             renew: self.renew,
             ttl: self.ttl,
-            is_uncertain: belief.is_uncertain,
-            deadline: belief.deadline,
-            valid_until: clock.wall_at(belief.deadline.instant()),
+            is_uncertain: validity.is_uncertain,
+            deadline: validity.deadline,
+            valid_until: clock.wall_at(validity.deadline.instant()),
             granted_at: self.granted_at,
-            held_for: now.saturating_since(self.granted),
+            held_for: now.saturating_since(self.granted_instant),
         })
     }
 }
@@ -80,13 +80,13 @@ impl Lease {
 impl EngineState {
     /// Records owner activity on a lease, and returns its state at `now`.
     pub(crate) fn touch(&mut self, now: Instant, id: &LeaseId) -> Result<LeaseInfo, EngineError> {
-        self.for_keys(id, SlotEvent::Touch)?;
+        self.push_lease_event(id, SlotEvent::Touch)?;
         self.settle(now);
-        self.info(now, id)
+        self.lease_info(now, id)
     }
 
     /// Queues an event for the slot of each key of a lease.
-    pub(crate) fn for_keys(
+    pub(crate) fn push_lease_event(
         &mut self,
         id: &LeaseId,
         event: impl Fn(LeaseRef) -> SlotEvent,
@@ -100,33 +100,37 @@ impl EngineState {
 
     /// Returns the state of a lease. The caller must have called [`Self::settle`] with the same
     /// `now`.
-    pub(crate) fn info(&mut self, now: Instant, id: &LeaseId) -> Result<LeaseInfo, EngineError> {
+    pub(crate) fn lease_info(
+        &mut self,
+        now: Instant,
+        id: &LeaseId,
+    ) -> Result<LeaseInfo, EngineError> {
         let reason = LossReason::Expired;
         let info = self
             .leases
             .get(id)?
-            .promise(now, *id, &mut self.slots, &self.clock);
+            .report_to_owner(now, *id, &mut self.slots, &self.clock);
         info.ok_or(EngineError::Lost { reason })
     }
 
     /// Sends the current state of a lease to its subscribers.
-    pub(crate) fn publish(&mut self, now: Instant, id: LeaseId) {
+    pub(crate) fn publish_lease_state(&mut self, now: Instant, id: LeaseId) {
         let Ok(lease) = self.leases.get(&id) else {
             return;
         };
-        let Some(changes) = &lease.changes else {
+        let Some(events) = &lease.events else {
             return;
         };
-        let Some(belief) = self.slots.belief(now, &lease.keys) else {
+        let Some(validity) = self.slots.validity(now, &lease.keys) else {
             return;
         };
 
-        let deadline = belief.deadline;
-        if lease.attached > 0 {
-            self.slots.promise(&lease.keys, deadline);
+        let deadline = validity.deadline;
+        if lease.attached_streams > 0 {
+            self.slots.record_reported_expiry(&lease.keys, deadline);
         }
 
-        changes.send_replace(Some(if belief.is_uncertain {
+        events.send_replace(Some(if validity.is_uncertain {
             LeaseEvent::Uncertain { deadline }
         } else {
             LeaseEvent::Renewed { deadline }
@@ -135,23 +139,23 @@ impl EngineState {
 
     /// Records that a stream of the lease's owner was opened or closed. The slots are notified only
     /// when the first stream opens or the last one closes.
-    pub(crate) fn attach(
+    pub(crate) fn update_attachment(
         &mut self,
         now: Instant,
         id: &LeaseId,
         is_opened: bool,
     ) -> Result<(), EngineError> {
         let lease = self.leases.get_mut(id)?;
-        let before = lease.attached;
-        lease.attached = if is_opened {
+        let before = lease.attached_streams;
+        lease.attached_streams = if is_opened {
             before + 1
         } else {
             before.saturating_sub(1)
         };
 
-        let is_attached = lease.attached > 0;
+        let is_attached = lease.attached_streams > 0;
         if (before > 0) != is_attached {
-            self.for_keys(id, |lease| SlotEvent::Attach { lease, is_attached })?;
+            self.push_lease_event(id, |lease| SlotEvent::Attach { lease, is_attached })?;
             self.settle(now);
         }
 

@@ -8,43 +8,43 @@ use crate::engine::{
     EngineError, LeaseId, LeaseInfo, SlotId,
     state::{
         EngineState,
-        lease_table::{Lease, LeasedKey, LeasedKeys},
-        slots::Holding,
-        waiters::Outcome,
+        lease_table::{ActiveLease, LeasedKey, LeasedKeys},
+        slots::LeaseHolder,
+        waiters::AcquireResult,
     },
 };
 
 /// The retry delay suggested to a caller whose lease was lost before it could be delivered.
-const RETRY: Duration = Duration::from_millis(500);
+const LOST_RETRY_AFTER: Duration = Duration::from_millis(500);
 
 impl EngineState {
     /// Handles a slot's grant to a waiter. Creates the lease if the waiter now has all of its keys,
     /// and otherwise requests the next key.
-    pub(crate) fn granted(
+    pub(crate) fn handle_grant(
         &mut self,
         now: Instant,
         slot: SlotId,
         queued_as: WaiterId,
         grant: &LeaseGrant,
     ) {
-        let id = self.waiters.answered(queued_as);
+        let id = self.waiters.resolve_alias(queued_as);
         let lease = grant.lease;
         let token = grant.token;
 
         let waiter = self.waiters.get_mut(id);
         let waiting = waiter.and_then(|waiter| {
-            let queued = waiter.queued.take()?;
-            Some((waiter, queued))
+            let guard = waiter.queue_guard.take()?;
+            Some((waiter, guard))
         });
-        let Some((waiter, queued)) = waiting else {
+        let Some((waiter, guard)) = waiting else {
             // The caller left or was refused while the grant was in flight (invariant:
             // Cancellation).
-            self.slots.release_first(slot, lease);
+            self.slots.release_unclaimed(slot, lease);
             return;
         };
 
-        let newest = &waiter.service.newest;
-        newest.set(newest.get().max(token));
+        let highest = &waiter.backend.highest_token;
+        highest.set(highest.get().max(token));
 
         let Some(key) = self.slots.get(slot).map(|entry| entry.key.clone()) else {
             return;
@@ -56,80 +56,80 @@ impl EngineState {
             token,
         };
 
-        let Some(several) = &mut waiter.several else {
+        let Some(multi_key) = &mut waiter.multi_key else {
             // Add the lease before removing the waiter, so that the slot never appears unused.
-            self.complete(now, id, LeasedKeys::One(leased));
-            self.slots.leave(slot, queued);
+            self.complete_acquire(now, id, LeasedKeys::One(leased));
+            self.slots.remove_waiter(slot, guard);
             return;
         };
 
-        several.taken.push(leased);
-        let next = several.rest.pop();
-        let is_first = several.taken.len() == 1;
-        self.slots.hold(slot, lease, Holding::Taken(id));
-        self.slots.leave(slot, queued);
+        multi_key.acquired.push(leased);
+        let next = multi_key.remaining.pop();
+        let is_first = multi_key.acquired.len() == 1;
+        self.slots.set_holder(slot, lease, LeaseHolder::Waiter(id));
+        self.slots.remove_waiter(slot, guard);
 
         match next {
             Some(key) => {
                 if is_first {
-                    self.keep_taken_later(now, id);
+                    self.schedule_acquired_key_renewal(now, id);
                 }
-                self.ask_next(id, key);
+                self.acquire_next_key(id, key);
             }
-            None => self.complete_several(now, id),
+            None => self.complete_multi_key(now, id),
         }
     }
 
     /// Creates the lease for a waiter that has all of its keys, and wakes the caller with the
     /// result.
-    pub(crate) fn complete(&mut self, now: Instant, id: WaiterId, keys: LeasedKeys) {
+    pub(crate) fn complete_acquire(&mut self, now: Instant, id: WaiterId, keys: LeasedKeys) {
         let Some(waiter) = self.waiters.get(id) else {
             return;
         };
 
-        let lease = Lease {
-            service: Rc::clone(&waiter.service),
+        let lease = ActiveLease {
+            backend: Rc::clone(&waiter.backend),
             owner: waiter.owner.clone(),
             mode: waiter.mode,
             renew: waiter.renew,
             ttl: waiter.ttl,
-            granted: now,
+            granted_instant: now,
             granted_at: self.clock.wall(),
             keys,
             connections: Vec::new(),
-            is_known: false,
+            is_acknowledged: false,
             // The acquiring stream counts as one. Event streams that open and close later are
             // counted on top of it.
-            attached: u32::from(waiter.attached),
+            attached_streams: u32::from(waiter.is_attached),
             is_bound: false,
-            renewals: None,
-            changes: None,
+            renewal_counter: None,
+            events: None,
             mark: None,
         };
 
-        let waited = now.saturating_since(waiter.started);
-        let outcome = self.add_lease(now, lease, waited);
-        self.waiters.finish(id, outcome);
+        let waited = now.saturating_since(waiter.started_at);
+        let result = self.add_lease(now, lease, waited);
+        self.waiters.finish(id, result);
     }
 
     /// Registers a new lease and returns its snapshot. If a key is already lost, releases all keys
     /// and fails, because an invalid lease must never be granted.
-    fn add_lease(&mut self, now: Instant, lease: Lease, waited: Duration) -> Outcome {
+    fn add_lease(&mut self, now: Instant, lease: ActiveLease, waited: Duration) -> AcquireResult {
         let id = LeaseId::random();
         let keys = lease.keys.as_slice();
         for leased in keys {
             self.slots
-                .hold(leased.slot, leased.lease, Holding::Lease(id));
+                .set_holder(leased.slot, leased.lease, LeaseHolder::Application(id));
         }
 
-        let Some(granted) = lease.promise(now, id, &mut self.slots, &self.clock) else {
+        let Some(granted) = lease.report_to_owner(now, id, &mut self.slots, &self.clock) else {
             for leased in keys {
                 self.slots.release(leased.slot, leased.lease);
             }
-            return Err(lost(&keys[0].key, LossReason::Expired));
+            return Err(lost_while_acquiring(&keys[0].key, LossReason::Expired));
         };
 
-        lease.service.metrics.granted(waited);
+        lease.backend.metrics.record_grant(waited);
         self.leases.insert(id, lease);
         Ok(granted)
     }
@@ -139,12 +139,12 @@ impl EngineState {
     ///
     /// `min_hold` is applied only at this point, so that a grant that nobody takes does not keep
     /// the key closed.
-    pub(crate) fn hand_over(
+    pub(crate) fn claim_grant(
         &mut self,
         now: Instant,
         granted: LeaseInfo,
         min_hold: Duration,
-    ) -> Outcome {
+    ) -> AcquireResult {
         if !min_hold.is_zero() {
             self.seal(&granted.lease_id, min_hold);
         } else if !granted.deadline.has_passed(now) && self.leases.contains(&granted.lease_id) {
@@ -154,8 +154,8 @@ impl EngineState {
         let key = &granted.grants[0].key;
         self.touch(now, &granted.lease_id)
             .map_err(|error| match error {
-                EngineError::Lost { reason } => lost(key, reason),
-                _ => lost(key, LossReason::Expired),
+                EngineError::Lost { reason } => lost_while_acquiring(key, reason),
+                _ => lost_while_acquiring(key, LossReason::Expired),
             })
     }
 
@@ -166,15 +166,15 @@ impl EngineState {
 
         let mut hold = None;
         self.slots
-            .change(keys, |slot, lease| hold = slot.seal(lease, min_hold));
+            .update_slots(keys, |slot, lease| hold = slot.seal(lease, min_hold));
         hold
     }
 }
 
-fn lost(key: &Key, reason: LossReason) -> EngineError {
+fn lost_while_acquiring(key: &Key, reason: LossReason) -> EngineError {
     EngineError::LostWhileAcquiring {
         key: key.clone(),
         reason,
-        retry_after: RETRY,
+        retry_after: LOST_RETRY_AFTER,
     }
 }

@@ -13,7 +13,7 @@ use std::{
 use futures::future::LocalBoxFuture;
 use pawl_lock::slot::WaiterId;
 
-use crate::engine::{Engine, LeaseId, state::waiters::Outcome};
+use crate::engine::{Engine, LeaseId, state::waiters::AcquireResult};
 
 /// A future that resolves to the result of a pending acquire.
 ///
@@ -37,30 +37,33 @@ use crate::engine::{Engine, LeaseId, state::waiters::Outcome};
 #[must_use = "dropping the handle cancels the acquire"]
 pub struct WaiterHandle {
     engine: Engine,
-    stage: Stage,
+    state: HandleState,
 }
 
 /// What a [`WaiterHandle`] is waiting for.
-pub(crate) enum Stage {
+pub(crate) enum HandleState {
     /// An ordinary acquire, with its waiter and the `minHold` to apply to its lease.
     Queued(WaiterId, Duration),
     /// The acquire of a [`once`](super::once) run, with the future that performs its steps and the
     /// id of its waiter as soon as it has one.
-    Once(LocalBoxFuture<'static, Outcome>, Rc<Cell<Option<WaiterId>>>),
+    Once(
+        LocalBoxFuture<'static, AcquireResult>,
+        Rc<Cell<Option<WaiterId>>>,
+    ),
     /// The result has been returned.
-    Answered,
+    Finished,
 }
 
 impl WaiterHandle {
-    pub(crate) const fn new(engine: Engine, stage: Stage) -> Self {
-        Self { engine, stage }
+    pub(crate) const fn new(engine: Engine, state: HandleState) -> Self {
+        Self { engine, state }
     }
 
     pub(crate) fn id(&self) -> Option<WaiterId> {
-        match &self.stage {
-            Stage::Queued(id, _) => Some(*id),
-            Stage::Once(_, id) => id.get(),
-            Stage::Answered => None,
+        match &self.state {
+            HandleState::Queued(id, _) => Some(*id),
+            HandleState::Once(_, id) => id.get(),
+            HandleState::Finished => None,
         }
     }
 
@@ -69,40 +72,40 @@ impl WaiterHandle {
     ///
     /// Returns `None` for a try-lock, and while it is not yet known whether the key is free.
     pub fn ahead(&self) -> Option<u32> {
-        self.engine.state().ahead(self.id()?)
+        self.engine.state().waiters_ahead(self.id()?)
     }
 }
 
 impl Future for WaiterHandle {
-    type Output = Outcome;
+    type Output = AcquireResult;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let (id, min_hold) = match &mut self.stage {
-            Stage::Queued(id, min_hold) => (*id, *min_hold),
-            Stage::Once(steps, _) => return steps.as_mut().poll(cx),
-            Stage::Answered => unreachable!("a future must not be polled after completion"),
+        let (id, min_hold) = match &mut self.state {
+            HandleState::Queued(id, min_hold) => (*id, *min_hold),
+            HandleState::Once(steps, _) => return steps.as_mut().poll(cx),
+            HandleState::Finished => unreachable!("a future must not be polled after completion"),
         };
 
         let now = self.engine.clock().now();
         let mut state = self.engine.state();
-        let Some(outcome) = state.waiters.take_outcome(id) else {
+        let Some(result) = state.waiters.take_result(id) else {
             state.waiters.set_waker(id, cx.waker());
             return Poll::Pending;
         };
 
-        let outcome = outcome.and_then(|granted| state.hand_over(now, granted, min_hold));
+        let result = result.and_then(|granted| state.claim_grant(now, granted, min_hold));
         drop(state);
 
-        self.stage = Stage::Answered;
-        Poll::Ready(outcome)
+        self.state = HandleState::Finished;
+        Poll::Ready(result)
     }
 }
 
 impl Drop for WaiterHandle {
     fn drop(&mut self) {
-        if let Stage::Queued(id, _) = self.stage {
+        if let HandleState::Queued(id, _) = self.state {
             let now = self.engine.clock().now();
-            self.engine.state().cancel(now, id);
+            self.engine.state().cancel_waiter(now, id);
         }
     }
 }
@@ -131,6 +134,9 @@ impl Drop for AttachGuard {
     fn drop(&mut self) {
         let now = self.engine.clock().now();
         // An error only means that the lease has already ended.
-        let _ = self.engine.state().attach(now, &self.lease, false);
+        let _ = self
+            .engine
+            .state()
+            .update_attachment(now, &self.lease, false);
     }
 }

@@ -14,14 +14,14 @@ use pawl_lock::{
     slot::WaiterId,
 };
 
-use super::handle::Stage;
+use super::handle::HandleState;
 use crate::{
     engine::{
-        AcquireOptions, Engine, EngineError, LeaseId, Limit, Policy, WaiterHandle,
-        options::{Times, within},
-        state::{ended_leases::End, policy_backend::PolicyBackend, waiters::Outcome},
+        AcquireOptions, Engine, EngineError, LeaseId, LimitKind, Policy, WaiterHandle,
+        options::{AcquireDurations, check_range},
+        state::{ended_leases::LeaseEnd, policy_backend::PolicyBackend, waiters::AcquireResult},
     },
-    metrics::Operation,
+    metrics::BackendOperation,
 };
 
 /// How long a mark stays valid if the caller does not set `keep`.
@@ -40,16 +40,16 @@ const INITIAL_BACKOFF: Duration = Duration::from_millis(50);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
 /// A guard that releases a lease on drop, unless the lease has been delivered to its caller.
-struct Undelivered<'a> {
+struct UndeliveredLease<'a> {
     engine: &'a Engine,
     /// Cleared when the lease is delivered.
     lease_id: Option<LeaseId>,
 }
 
-impl Drop for Undelivered<'_> {
+impl Drop for UndeliveredLease<'_> {
     fn drop(&mut self) {
         if let Some(id) = &self.lease_id {
-            self.engine.give_up(id);
+            self.engine.release_now(id);
         }
     }
 }
@@ -61,42 +61,42 @@ impl Engine {
         policy: &Rc<Policy>,
         key: Key,
         options: AcquireOptions,
-        times: Times,
+        durations: AcquireDurations,
         keep: Duration,
     ) -> Result<WaiterHandle, EngineError> {
-        within("keep", keep, MIN_KEEP, MAX_KEEP)?;
-        policy.settings().admit(&key)?;
+        check_range("keep", keep, MIN_KEEP, MAX_KEEP)?;
+        policy.settings().check_key_allowed(&key)?;
 
         let engine = self.clone();
         let policy = Rc::clone(policy);
         let waiter = Rc::<Cell<_>>::default();
-        let shown = Rc::clone(&waiter);
+        let waiter_id = Rc::clone(&waiter);
         let steps = async move {
             engine
-                .once(&policy, key, options, times, keep, &waiter)
+                .acquire_once(&policy, key, options, durations, keep, &waiter)
                 .await
         };
 
         Ok(WaiterHandle::new(
             self.clone(),
-            Stage::Once(Box::pin(steps), shown),
+            HandleState::Once(Box::pin(steps), waiter_id),
         ))
     }
 
     /// Acquires the lease of a run, and checks for a mark both before and after the grant. Stores
     /// the id of the waiter in `waiter_id`, so that the handle can report its queue position.
-    async fn once(
+    async fn acquire_once(
         &self,
         policy: &Policy,
         key: Key,
         options: AcquireOptions,
-        times: Times,
+        durations: AcquireDurations,
         keep: Duration,
-        shown: &Cell<Option<WaiterId>>,
-    ) -> Outcome {
+        waiter_id: &Cell<Option<WaiterId>>,
+    ) -> AcquireResult {
         let started = self.clock().now();
-        let service = self.state().serving(policy)?;
-        let done = |mark| EngineError::Done {
+        let backend = self.state().serving_backend(policy)?;
+        let done_error = |mark| EngineError::Done {
             key: key.clone(),
             mark,
         };
@@ -104,29 +104,33 @@ impl Engine {
         // Check for a mark first. Otherwise the callers of a completed run would take the lease one
         // after another, and try-locks would be told that the run is in progress. An error is
         // ignored here, because the acquire below waits for the backend or reports its own error.
-        let mark = self.ask_mark(&service, &key, None, started).await;
-        let service = self.state().serving(policy)?;
+        let mark = self.call_mark(&backend, &key, None, started).await;
+        let backend = self.state().serving_backend(policy)?;
         let waiter = match mark {
-            Ok(Some(mark)) => Err(done(mark)),
-            _ => service.check_marks(started).and_then(|()| {
+            Ok(Some(mark)) => Err(done_error(mark)),
+            _ => backend.check_mark_limit(started).and_then(|()| {
                 let min_hold = Duration::ZERO;
-                self.enter(
-                    &service,
+                self.enqueue(
+                    &backend,
                     key.clone().into(),
                     options,
-                    Times { min_hold, ..times },
+                    AcquireDurations {
+                        min_hold,
+                        ..durations
+                    },
                 )
             }),
         };
-        let waiter = waiter.inspect_err(|error| service.metrics.refused(error.category()))?;
-        shown.set(waiter.id());
+        let waiter =
+            waiter.inspect_err(|error| backend.metrics.record_refusal(error.result_label()))?;
+        waiter_id.set(waiter.id());
 
         let granted = match waiter.await {
             // The run may have completed in the meantime, with its `minHold` or an ordinary lock
             // still keeping the key closed.
-            Err(held @ EngineError::Held { .. }) if !times.wait.is_zero() => {
-                let mark = self.ask_mark(&service, &key, None, started).await;
-                return Err(mark.ok().flatten().map_or(held, done));
+            Err(held @ EngineError::Held { .. }) if !durations.wait.is_zero() => {
+                let mark = self.call_mark(&backend, &key, None, started).await;
+                return Err(mark.ok().flatten().map_or(held, done_error));
             }
             granted => granted?,
         };
@@ -134,7 +138,7 @@ impl Engine {
         // Check again while holding the lease, because an earlier runner may have finished since
         // the first check.
         let id = granted.lease_id;
-        let mut undelivered = Undelivered {
+        let mut undelivered = UndeliveredLease {
             engine: self,
             lease_id: Some(id),
         };
@@ -142,13 +146,13 @@ impl Engine {
         let until = granted
             .deadline
             .instant()
-            .min(started.saturating_add(times.wait));
-        if let Some(mark) = self.ask_mark(&service, &key, None, until).await? {
-            return Err(done(mark));
+            .min(started.saturating_add(durations.wait));
+        if let Some(mark) = self.call_mark(&backend, &key, None, until).await? {
+            return Err(done_error(mark));
         }
 
         let now = self.clock().now();
-        let granted = self.state().hand_over(now, granted, times.min_hold)?;
+        let granted = self.state().claim_grant(now, granted, durations.min_hold)?;
         let token = granted.grants[0].token;
         self.state().leases.get_mut(&id)?.mark =
             hold.map(|hold| Box::new(NewMark { hold, token, keep }));
@@ -169,20 +173,24 @@ impl Engine {
     /// * [`EngineError::NotOnce`] if the lease does not belong to a run.
     /// * [`EngineError::Backend`] if the backend has not responded by the lease's deadline. The
     ///   mark may have been written. The lease is not released, so the call can be retried.
-    pub async fn finish(&self, id: &LeaseId) -> Result<(), EngineError> {
-        let Ok(lease) = self.lease(id) else {
-            return self.state().leases.ended.check(id, End::Done);
+    pub async fn mark_done(&self, id: &LeaseId) -> Result<(), EngineError> {
+        let Ok(lease) = self.get_lease(id) else {
+            return self
+                .state()
+                .leases
+                .ended
+                .ensure_ended_as(id, LeaseEnd::Done);
         };
-        let (service, new) = {
+        let (backend, new_mark) = {
             let state = self.state();
             let lease = state.leases.get(id)?;
-            let new = lease.mark.as_deref().ok_or(EngineError::NotOnce)?;
-            (Rc::clone(&lease.service), *new)
+            let new_mark = lease.mark.as_deref().ok_or(EngineError::NotOnce)?;
+            (Rc::clone(&lease.backend), *new_mark)
         };
 
         let key = &lease.grants[0].key;
         let until = lease.deadline.instant();
-        let mark = self.ask_mark(&service, key, Some(new), until).await?;
+        let mark = self.call_mark(&backend, key, Some(new_mark), until).await?;
 
         // An error only means that the lease has ended in the meantime. The backend's response to
         // the mark decides the result.
@@ -190,43 +198,46 @@ impl Engine {
 
         let now = self.clock().now();
         let ended = &mut self.state().leases.ended;
-        if ended.check(id, End::Done).is_ok() {
+        if ended.ensure_ended_as(id, LeaseEnd::Done).is_ok() {
             // A concurrent retry of this call has already succeeded.
             return Ok(());
         }
 
-        let end = if mark.is_some_and(|mark| mark.token == new.token) {
-            let ends = now.saturating_add(new.keep);
-            service.marks.borrow_mut().push(Reverse(ends));
-            End::Done
+        let end = if mark.is_some_and(|mark| mark.token == new_mark.token) {
+            let expires_at = now.saturating_add(new_mark.keep);
+            backend.mark_expiries.borrow_mut().push(Reverse(expires_at));
+            LeaseEnd::Done
         } else {
-            End::Lost(LossReason::NotOwner)
+            LeaseEnd::Lost(LossReason::NotOwner)
         };
-        ended.change(now, *id, end);
-        ended.check(id, End::Done)
+        ended.replace(now, *id, end);
+        ended.ensure_ended_as(id, LeaseEnd::Done)
     }
 
     /// Calls [`pawl_lock::Backend::mark`], and retries transient errors with a backoff as long as
     /// the next attempt would start before `until`.
-    async fn ask_mark(
+    async fn call_mark(
         &self,
-        service: &PolicyBackend,
+        backend: &PolicyBackend,
         key: &Key,
-        new: Option<NewMark>,
+        new_mark: Option<NewMark>,
         until: Instant,
     ) -> Result<Option<Mark>, EngineError> {
-        let mut pause = INITIAL_BACKOFF;
+        let mut backoff = INITIAL_BACKOFF;
         loop {
-            let call = service.backend.backend.mark(key, new);
-            match self.ask(service, Operation::Mark, call).await {
+            let call = backend.opened.client.mark(key, new_mark);
+            match self
+                .call_with_timeout(backend, BackendOperation::Mark, call)
+                .await
+            {
                 Err(EngineError::Backend { error, .. })
                     if error.retry() == RetryAdvice::Backoff
-                        && self.clock().now().saturating_add(pause) < until => {}
-                answer => return answer,
+                        && self.clock().now().saturating_add(backoff) < until => {}
+                result => return result,
             }
 
-            self.clock().sleep(pause).await;
-            pause = (pause * 2).min(MAX_BACKOFF);
+            self.clock().sleep(backoff).await;
+            backoff = (backoff * 2).min(MAX_BACKOFF);
         }
     }
 }
@@ -234,15 +245,15 @@ impl Engine {
 impl PolicyBackend {
     /// Forgets expired marks, and refuses a new run if this sidecar still has `keys.maxMarks` valid
     /// ones.
-    fn check_marks(&self, now: Instant) -> Result<(), EngineError> {
-        let mut marks = self.marks.borrow_mut();
-        while marks.peek().is_some_and(|Reverse(end)| *end <= now) {
+    fn check_mark_limit(&self, now: Instant) -> Result<(), EngineError> {
+        let mut marks = self.mark_expiries.borrow_mut();
+        while marks.peek().is_some_and(|Reverse(expiry)| *expiry <= now) {
             marks.pop();
         }
 
-        let most = self.settings.borrow().max_marks as usize;
-        if marks.len() >= most {
-            return Err(EngineError::at_limit(Limit::MaxMarks, most));
+        let max_marks = self.settings.borrow().max_marks as usize;
+        if marks.len() >= max_marks {
+            return Err(EngineError::limit_reached(LimitKind::MaxMarks, max_marks));
         }
         Ok(())
     }

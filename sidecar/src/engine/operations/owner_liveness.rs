@@ -23,30 +23,30 @@ use crate::engine::{Engine, EngineError, LeaseId, SlotId, state::EngineState};
 /// Represents a caller's connection. The engine considers the connection open until this value is
 /// dropped.
 #[derive(Debug, Default)]
-pub struct Connected(Rc<()>);
+pub struct ConnectionGuard(Rc<()>);
 
 impl Engine {
     /// Records that the grant of a lease was written to `connection`.
-    pub fn delivered(&self, id: &LeaseId, connection: &Connected) {
+    pub fn record_delivery(&self, id: &LeaseId, connection: &ConnectionGuard) {
         if let Ok(lease) = self.state().leases.get_mut(id) {
             let connection = Rc::downgrade(&connection.0);
-            let has_ended = |known: &Weak<()>| known.strong_count() == 0;
+            let is_closed = |other: &Weak<()>| other.strong_count() == 0;
 
             // A connection that closed without a reset had no unread data, so the owner has read
             // the grant.
-            lease.is_known |= lease.connections.iter().any(has_ended);
+            lease.is_acknowledged |= lease.connections.iter().any(is_closed);
             lease
                 .connections
-                .retain(|known| !has_ended(known) && !known.ptr_eq(&connection));
+                .retain(|other| !is_closed(other) && !other.ptr_eq(&connection));
             lease.connections.push(connection);
         }
     }
 
     /// Records that a request referred to the lease, which proves that the owner has read the
     /// grant.
-    pub fn named(&self, id: &LeaseId) {
+    pub fn record_acknowledgement(&self, id: &LeaseId) {
         if let Ok(lease) = self.state().leases.get_mut(id) {
-            lease.is_known = true;
+            lease.is_acknowledged = true;
         }
     }
 
@@ -55,7 +55,7 @@ impl Engine {
     ///
     /// If this has happened to every connection that carried the grant, the owner has probably
     /// died. An auto-renewed lease then expires after its ttl, unless there is new owner activity.
-    pub fn disconnected(&self, id: &LeaseId, connection: &Connected) {
+    pub fn record_connection_reset(&self, id: &LeaseId, connection: &ConnectionGuard) {
         let now = self.clock().now();
         let mut state = self.state();
         let Ok(lease) = state.leases.get_mut(id) else {
@@ -63,12 +63,12 @@ impl Engine {
         };
 
         let connection = Rc::downgrade(&connection.0);
-        lease.connections.retain(|known| !known.ptr_eq(&connection));
+        lease.connections.retain(|other| !other.ptr_eq(&connection));
 
         if lease.connections.is_empty()
-            && !lease.is_known
+            && !lease.is_acknowledged
             && state
-                .for_keys(id, |lease| SlotEvent::Orphaned { lease, since: now })
+                .push_lease_event(id, |lease| SlotEvent::Orphaned { lease, since: now })
                 .is_ok()
         {
             state.settle(now);
@@ -81,12 +81,12 @@ impl Engine {
     /// An auto-renewed lease that no request has used since then expires after its ttl. This does
     /// not apply if a request uses it in time, or if it still has an open stream, an open
     /// connection or a running process.
-    pub fn owners_began(&self, since: Instant) {
+    pub fn record_owner_restart(&self, since: Instant) {
         let now = self.clock().now();
         let mut state = self.state();
 
         let leases = state.leases.values();
-        let orphans = leases.filter(|lease| !lease.has_living_owner());
+        let orphans = leases.filter(|lease| !lease.is_owner_alive());
         let orphans: Vec<_> = orphans.flat_map(|lease| lease.keys.ids()).collect();
 
         for (slot, lease) in orphans {
@@ -102,7 +102,7 @@ impl Engine {
         if let Ok(lease) = state.leases.get(id) {
             state
                 .slots
-                .change(&lease.keys, |slot, lease| slot.extend_notice(lease, notice));
+                .update_slots(&lease.keys, |slot, lease| slot.extend_notice(lease, notice));
         }
     }
 
@@ -114,13 +114,13 @@ impl Engine {
     pub fn release_when(
         &self,
         id: &LeaseId,
-        gone: impl Future<Output = ()> + 'static,
+        exited: impl Future<Output = ()> + 'static,
     ) -> Result<(), EngineError> {
-        let mut changes = self.subscribe(id)?;
+        let mut events = self.subscribe(id)?;
         let id = *id;
-        let bound = async move {
-            let over = async { while changes.next().await.is_some() {} };
-            match select(Box::pin(gone), Box::pin(over)).await {
+        let watch = async move {
+            let lease_ended = async { while events.next().await.is_some() {} };
+            match select(Box::pin(exited), Box::pin(lease_ended)).await {
                 Either::Left(((), _)) => Some(id),
                 Either::Right(((), _)) => None,
             }
@@ -129,30 +129,27 @@ impl Engine {
         let state = &mut *self.state();
         let lease = state.leases.get_mut(&id)?;
         lease.is_bound = true;
-        state.slots.change(&lease.keys, Slot::bind);
+        state.slots.update_slots(&lease.keys, Slot::bind_to_process);
 
-        state.bound.push(Box::pin(bound));
-        state.bell.engine.wake();
+        state.process_watches.push(Box::pin(watch));
+        state.wakeups.driver.wake();
         Ok(())
     }
 }
 
 impl EngineState {
     /// Returns the slots that have a lease whose owner is known to be alive.
-    pub(crate) fn slots_of_living_owners(&self) -> HashSet<SlotId> {
-        let alive = self
-            .leases
-            .values()
-            .filter(|lease| lease.has_living_owner());
+    pub(crate) fn slots_with_live_owners(&self) -> HashSet<SlotId> {
+        let alive = self.leases.values().filter(|lease| lease.is_owner_alive());
         let keys = alive.flat_map(|lease| lease.keys.as_slice());
         keys.map(|leased| leased.slot).collect()
     }
 
     /// Releases the leases that are bound to a process that has exited.
-    pub(crate) fn release_bound(&mut self, cx: &mut Context<'_>, now: Instant) {
-        while let Poll::Ready(Some(orphan)) = self.bound.poll_next_unpin(cx) {
+    pub(crate) fn release_leases_of_exited_owners(&mut self, cx: &mut Context<'_>, now: Instant) {
+        while let Poll::Ready(Some(orphan)) = self.process_watches.poll_next_unpin(cx) {
             if let Some(id) = orphan {
-                self.give_up(now, &id);
+                self.release_now(now, &id);
             }
         }
     }

@@ -7,7 +7,7 @@ use pawl_lock::{
 
 use crate::engine::{
     Engine, EngineError, LeaseId, SlotId,
-    state::{EngineState, ended_leases::End, lease_table::Answers},
+    state::{EngineState, ended_leases::LeaseEnd, lease_table::ConfirmationReceiver},
 };
 
 impl Engine {
@@ -27,8 +27,8 @@ impl Engine {
     /// * [`EngineError::Unconfirmed`], only with `confirm`, if the lease has ended but the backend
     ///   has not responded. Repeating the call waits for the backend's next response.
     pub async fn release(&self, id: &LeaseId, confirm: bool) -> Result<(), EngineError> {
-        match self.end(id, confirm)? {
-            Some(sent) => sent.await,
+        match self.begin_release(id, confirm)? {
+            Some(pending) => pending.await,
             None => Ok(()),
         }
     }
@@ -38,7 +38,7 @@ impl Engine {
     ///
     /// # Errors
     /// Returns the same errors as [`Engine::release`].
-    pub fn end(
+    pub fn begin_release(
         &self,
         id: &LeaseId,
         confirm: bool,
@@ -46,9 +46,9 @@ impl Engine {
         let now = self.clock().now();
         let mut state = self.state();
 
-        let before = state.calls.len();
-        let answers = state.release(now, id, confirm)?;
-        if state.calls.len() == before && answers.is_none() {
+        let calls_before = state.calls.len();
+        let confirmations = state.release(now, id, confirm)?;
+        if state.calls.len() == calls_before && confirmations.is_none() {
             return Ok(None);
         }
 
@@ -61,13 +61,13 @@ impl Engine {
                 tokio::task::yield_now().await;
             }
 
-            let Some(mut answers) = answers else {
+            let Some(mut confirmations) = confirmations else {
                 return Ok(());
             };
 
             // This fails only if the final confirmation has already been seen.
-            let _ = answers.changed().await;
-            match answers.borrow().clone() {
+            let _ = confirmations.changed().await;
+            match confirmations.borrow().clone() {
                 Some(ReleaseConfirmation::Lost(reason)) => Err(EngineError::Lost { reason }),
                 Some(ReleaseConfirmation::Unknown(error)) => {
                     Err(EngineError::Unconfirmed { error })
@@ -79,9 +79,9 @@ impl Engine {
 
     /// Releases a lease without waiting for the backend, for use in `Drop` when the owner is gone.
     /// Does nothing if the lease has ended.
-    pub fn give_up(&self, id: &LeaseId) {
+    pub fn release_now(&self, id: &LeaseId) {
         let now = self.clock().now();
-        self.state().give_up(now, id);
+        self.state().release_now(now, id);
     }
 }
 
@@ -95,52 +95,56 @@ impl EngineState {
         now: Instant,
         id: &LeaseId,
         confirm: bool,
-    ) -> Result<Option<Answers>, EngineError> {
-        let answers = if confirm { self.leases.ask(id)? } else { None };
+    ) -> Result<Option<ConfirmationReceiver>, EngineError> {
+        let confirmations = if confirm {
+            self.leases.subscribe_to_confirmation(id)?
+        } else {
+            None
+        };
         if confirm && !self.leases.contains(id) {
-            return Ok(answers);
+            return Ok(confirmations);
         }
 
-        self.for_keys(id, |lease| SlotEvent::Release { lease, confirm })?;
+        self.push_lease_event(id, |lease| SlotEvent::Release { lease, confirm })?;
         self.settle(now);
 
         // A slot expires its leases before it handles an event. If the lease had expired at `now`,
         // it has just been closed as lost, and this call returns that error.
-        let lease = self.leases.close(now, id, End::Released)?;
+        let lease = self.leases.close(now, id, LeaseEnd::Released)?;
         for leased in lease.keys.as_slice() {
-            self.slots.unhold(leased.slot, leased.lease);
+            self.slots.remove_holder(leased.slot, leased.lease);
         }
         self.settle(now);
 
-        Ok(answers)
+        Ok(confirmations)
     }
 
     /// Releases a lease whose owner is gone, without confirmation.
-    pub(crate) fn give_up(&mut self, now: Instant, id: &LeaseId) {
+    pub(crate) fn release_now(&mut self, now: Instant, id: &LeaseId) {
         // An error only means that the lease has already ended.
         let _ = self.release(now, id, false);
     }
 
     /// Ends a lease because one of its keys was lost, and revokes its other keys.
-    pub(crate) fn lost(
+    pub(crate) fn handle_key_lost(
         &mut self,
         now: Instant,
         id: LeaseId,
-        lost: (SlotId, LeaseRef),
+        lost_key: (SlotId, LeaseRef),
         reason: LossReason,
     ) {
-        let Ok(lease) = self.leases.close(now, &id, End::Lost(reason)) else {
+        let Ok(lease) = self.leases.close(now, &id, LeaseEnd::Lost(reason)) else {
             return;
         };
 
         for leased in lease.keys.as_slice() {
             let slot = leased.slot;
             let lease = leased.lease;
-            if (slot, lease) != lost {
+            if (slot, lease) != lost_key {
                 let reason = LossReason::Sibling;
                 self.slots.push(slot, SlotEvent::Revoke { lease, reason });
             }
-            self.slots.unhold(slot, lease);
+            self.slots.remove_holder(slot, lease);
         }
     }
 }

@@ -20,46 +20,46 @@ impl Engine {
         id: &LeaseId,
         ttl: Option<Duration>,
     ) -> Result<LeaseInfo, EngineError> {
-        let (answers, ttl) = {
+        let (receivers, ttl) = {
             let state = &mut *self.state();
-            let service = &state.leases.get(id)?.service;
-            let ttl = ttl.map(|ttl| check_ttl(ttl, service)).transpose()?;
+            let backend = &state.leases.get(id)?.backend;
+            let ttl = ttl.map(|ttl| check_ttl(ttl, backend)).transpose()?;
 
-            let answers = state.leases.begin_renewals(id, |leased, id| {
+            let receivers = state.leases.begin_renewals(id, |leased, id| {
                 let lease = leased.lease;
                 state
                     .slots
                     .push(leased.slot, SlotEvent::Renew { lease, id, ttl });
             })?;
             state.settle(self.clock().now());
-            (answers, ttl)
+            (receivers, ttl)
         };
 
         let mut refusal = None;
-        for answer in answers {
+        for receiver in receivers {
             // A slot is dropped without responding only after the lease has been lost.
-            if let Err(why) = answer.await.unwrap_or(Err(RenewRefusal::Unknown)) {
-                refusal = Some(why);
+            if let Err(cause) = receiver.await.unwrap_or(Err(RenewRefusal::Unknown)) {
+                refusal = Some(cause);
             }
         }
 
         // Check the lease again, because the results may have taken a long time to reach this task.
         let now = self.clock().now();
         let mut state = self.state();
-        state.for_keys(id, SlotEvent::Touch)?;
+        state.push_lease_event(id, SlotEvent::Touch)?;
         state.settle(now);
 
         let lease = state.leases.get_mut(id)?;
         match refusal {
             Some(RenewRefusal::Backend(error)) => Err(EngineError::NotRenewed {
-                retry_after: lease.service.retry_after(&error),
+                retry_after: lease.backend.retry_after(&error),
                 error,
             }),
             Some(RenewRefusal::Lost(reason)) => Err(EngineError::Lost { reason }),
             Some(RenewRefusal::Unknown) => Err(EngineError::UnknownLease),
             None => {
                 lease.ttl = ttl.unwrap_or(lease.ttl);
-                state.info(now, id)
+                state.lease_info(now, id)
             }
         }
     }

@@ -22,44 +22,44 @@ use pawl_lock::{
 use tokio::task::coop::unconstrained;
 
 use super::{mailbox::Wakeups, policy_backend::PolicyBackend};
-use crate::{engine::SlotId, metrics::Operation};
+use crate::{engine::SlotId, metrics::BackendOperation};
 
 /// Identifies a call by the instant at which it times out and a unique sequence number.
 pub(crate) type CallKey = (Instant, u64);
 
 /// The backend calls in flight, ordered by timeout.
-pub(crate) struct Calls {
-    in_flight: BTreeMap<CallKey, InFlight>,
-    made: u64,
-    bell: Arc<Wakeups>,
+pub(crate) struct CallTable {
+    in_flight: BTreeMap<CallKey, InFlightCall>,
+    last_sequence: u64,
+    wakeups: Arc<Wakeups>,
 }
 
 /// A backend call that has not finished yet.
-pub(crate) struct InFlight {
+pub(crate) struct InFlightCall {
     pub(crate) slot: SlotId,
     pub(crate) id: CallId,
-    pub(crate) service: Rc<PolicyBackend>,
-    pub(crate) operation: Operation,
-    pub(crate) start: Instant,
-    answer: LocalBoxFuture<'static, CallResponse>,
+    pub(crate) backend: Rc<PolicyBackend>,
+    pub(crate) operation: BackendOperation,
+    pub(crate) started_at: Instant,
+    response: LocalBoxFuture<'static, CallResponse>,
     /// Wraps an error in the response variant that matches this call.
-    failed: fn(BackendError) -> CallResponse,
+    error_response: fn(BackendError) -> CallResponse,
     waker: Arc<CallWaker>,
 }
 
 /// Queues its call for the driver to poll. A call is queued at most once between two polls.
 struct CallWaker {
     key: CallKey,
-    is_listed: AtomicBool,
-    bell: Arc<Wakeups>,
+    is_queued: AtomicBool,
+    wakeups: Arc<Wakeups>,
 }
 
-impl Calls {
-    pub(crate) const fn new(bell: Arc<Wakeups>) -> Self {
+impl CallTable {
+    pub(crate) const fn new(wakeups: Arc<Wakeups>) -> Self {
         Self {
             in_flight: BTreeMap::new(),
-            made: 0,
-            bell,
+            last_sequence: 0,
+            wakeups,
         }
     }
 
@@ -71,50 +71,52 @@ impl Calls {
         call: BackendCall,
         now: Instant,
         deadline: Instant,
-    ) -> InFlight {
-        let (operation, failed): (_, fn(_) -> _) = match call {
-            BackendCall::Acquire(_) => (Operation::Acquire, |error| {
+    ) -> InFlightCall {
+        let (operation, error_response): (_, fn(_) -> _) = match call {
+            BackendCall::Acquire(_) => (BackendOperation::Acquire, |error| {
                 CallResponse::Acquire(Err(error))
             }),
-            BackendCall::Renew(_) => (Operation::Renew, |error| CallResponse::Renew(Err(error))),
-            BackendCall::Release(_) => (Operation::Release, |error| {
+            BackendCall::Renew(_) => (BackendOperation::Renew, |error| {
+                CallResponse::Renew(Err(error))
+            }),
+            BackendCall::Release(_) => (BackendOperation::Release, |error| {
                 CallResponse::Release(Err(error))
             }),
-            BackendCall::Abandon(_) => (Operation::Abandon, |error| {
+            BackendCall::Abandon(_) => (BackendOperation::Abandon, |error| {
                 CallResponse::Abandon(Err(error))
             }),
         };
-        let client = Arc::clone(&backend.backend.backend);
-        self.made += 1;
+        let client = Arc::clone(&backend.opened.client);
+        self.last_sequence += 1;
 
-        InFlight {
+        InFlightCall {
             slot,
             id,
-            service: Rc::clone(backend),
+            backend: Rc::clone(backend),
             operation,
-            start: now,
+            started_at: now,
             // Opt out of tokio's cooperative scheduling. Otherwise a task that has used up its
             // budget would see `Pending` for a response that has arrived, and could report a
             // timeout.
-            answer: unconstrained(ask(client, call)).boxed_local(),
-            failed,
+            response: unconstrained(call_backend(client, call)).boxed_local(),
+            error_response,
             waker: Arc::new(CallWaker {
-                key: (deadline, self.made),
-                is_listed: AtomicBool::new(false),
-                bell: Arc::clone(&self.bell),
+                key: (deadline, self.last_sequence),
+                is_queued: AtomicBool::new(false),
+                wakeups: Arc::clone(&self.wakeups),
             }),
         }
     }
 
-    pub(crate) fn insert(&mut self, call: InFlight) {
+    pub(crate) fn insert(&mut self, call: InFlightCall) {
         self.in_flight.insert(call.waker.key, call);
     }
 
-    pub(crate) fn get_mut(&mut self, key: CallKey) -> Option<&mut InFlight> {
+    pub(crate) fn get_mut(&mut self, key: CallKey) -> Option<&mut InFlightCall> {
         self.in_flight.get_mut(&key)
     }
 
-    pub(crate) fn remove(&mut self, key: CallKey) -> Option<InFlight> {
+    pub(crate) fn remove(&mut self, key: CallKey) -> Option<InFlightCall> {
         self.in_flight.remove(&key)
     }
 
@@ -123,42 +125,42 @@ impl Calls {
     }
 
     /// Returns the key of the call that times out first.
-    pub(crate) fn first(&self) -> Option<CallKey> {
+    pub(crate) fn earliest_timeout(&self) -> Option<CallKey> {
         self.in_flight.first_key_value().map(|(key, _)| *key)
     }
 }
 
-impl InFlight {
+impl InFlightCall {
     /// Returns the response that reports a timeout of this call.
-    pub(crate) fn timed_out(&self) -> CallResponse {
-        (self.failed)(BackendError::timeout())
+    pub(crate) fn timeout_response(&self) -> CallResponse {
+        (self.error_response)(BackendError::timeout())
     }
 
     pub(crate) fn poll(&mut self) -> Poll<CallResponse> {
         // Clear the flag before polling, so that a wake-up during the poll queues the call again.
-        self.waker.is_listed.swap(false, Ordering::AcqRel);
+        self.waker.is_queued.swap(false, Ordering::AcqRel);
 
         let waker = Waker::from(Arc::clone(&self.waker));
-        self.answer.poll_unpin(&mut Context::from_waker(&waker))
+        self.response.poll_unpin(&mut Context::from_waker(&waker))
     }
 }
 
 impl Wake for CallWaker {
     fn wake(self: Arc<Self>) {
-        if !self.is_listed.swap(true, Ordering::AcqRel) {
-            self.bell.calls.lock().push_back(self.key);
-            self.bell.engine.wake();
+        if !self.is_queued.swap(true, Ordering::AcqRel) {
+            self.wakeups.ready_calls.lock().push_back(self.key);
+            self.wakeups.driver.wake();
         }
     }
 }
 
-impl fmt::Debug for Calls {
+impl fmt::Debug for CallTable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("CallTable").field(&self.len()).finish()
     }
 }
 
-async fn ask(backend: Arc<dyn Backend>, call: BackendCall) -> CallResponse {
+async fn call_backend(backend: Arc<dyn Backend>, call: BackendCall) -> CallResponse {
     match &call {
         BackendCall::Acquire(request) => CallResponse::Acquire(backend.acquire(request).await),
         BackendCall::Renew(request) => CallResponse::Renew(backend.renew(request).await),

@@ -8,7 +8,7 @@ use crate::engine::{EngineError, IdMap, LeaseId};
 
 /// How a lease ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum End {
+pub(crate) enum LeaseEnd {
     Lost(LossReason),
     /// Released by its owner.
     Released,
@@ -18,67 +18,70 @@ pub(crate) enum End {
     Done,
 }
 
-impl From<End> for EngineError {
-    fn from(end: End) -> Self {
+impl From<LeaseEnd> for EngineError {
+    fn from(end: LeaseEnd) -> Self {
         match end {
-            End::Lost(reason) => Self::Lost { reason },
-            End::Released | End::Confirmed | End::Done => Self::Released,
+            LeaseEnd::Lost(reason) => Self::Lost { reason },
+            LeaseEnd::Released | LeaseEnd::Confirmed | LeaseEnd::Done => Self::Released,
         }
     }
 }
 
 /// The limits for lost leases. Losses are tracked separately from releases, because an owner must
 /// learn of a loss no matter how many other leases are released in the meantime.
-const LOST: Bound = Bound {
-    most: 10_000,
-    age: Duration::from_mins(10),
+const LOST_LIMITS: HistoryLimits = HistoryLimits {
+    max_entries: 10_000,
+    max_age: Duration::from_mins(10),
 };
 
 /// The limits for released leases, which are remembered so that a repeated release gets a clear
 /// response.
-const RELEASED: Bound = Bound {
-    most: 4_096,
-    age: Duration::from_mins(1),
+const RELEASED_LIMITS: HistoryLimits = HistoryLimits {
+    max_entries: 4_096,
+    max_age: Duration::from_mins(1),
 };
 
 /// The recently ended leases. Entries that exceed the count or age limit are evicted when another
 /// entry is added.
 #[derive(Debug, Default)]
-pub(crate) struct Ended {
-    known: IdMap<LeaseId, End>,
+pub(crate) struct EndedLeases {
+    ends: IdMap<LeaseId, LeaseEnd>,
     lost: VecDeque<(Instant, LeaseId)>,
     released: VecDeque<(Instant, LeaseId)>,
 }
 
 /// How many ended leases of one kind are remembered, and for how long.
 #[derive(Clone, Copy)]
-struct Bound {
-    most: usize,
-    age: Duration,
+struct HistoryLimits {
+    max_entries: usize,
+    max_age: Duration,
 }
 
-impl Ended {
+impl EndedLeases {
     /// Records how a lease ended, and evicts the oldest entries of the same kind that exceed the
     /// limits.
-    pub(crate) fn add(&mut self, now: Instant, id: LeaseId, end: End) {
-        let (queue, bound) = match end {
-            End::Lost(_) => (&mut self.lost, LOST),
-            End::Released | End::Confirmed | End::Done => (&mut self.released, RELEASED),
+    pub(crate) fn add(&mut self, now: Instant, id: LeaseId, end: LeaseEnd) {
+        let (queue, limits) = match end {
+            LeaseEnd::Lost(_) => (&mut self.lost, LOST_LIMITS),
+            LeaseEnd::Released | LeaseEnd::Confirmed | LeaseEnd::Done => {
+                (&mut self.released, RELEASED_LIMITS)
+            }
         };
         queue.push_back((now, id));
-        self.known.insert(id, end);
+        self.ends.insert(id, end);
 
-        while let Some((at, oldest)) = queue.front().copied() {
-            if queue.len() <= bound.most && now.saturating_since(at) <= bound.age {
+        while let Some((ended_at, oldest)) = queue.front().copied() {
+            if queue.len() <= limits.max_entries && now.saturating_since(ended_at) <= limits.max_age
+            {
                 break;
             }
             queue.pop_front();
-            self.known.remove(&oldest);
+            self.ends.remove(&oldest);
         }
     }
 
     /// Replaces the entry of a released lease with the result that the backend reported.
-    pub(crate) fn change(&mut self, now: Instant, id: LeaseId, end: End) {
+    pub(crate) fn replace(&mut self, now: Instant, id: LeaseId, end: LeaseEnd) {
         if let Some(index) = self.released.iter().rposition(|(_, other)| *other == id) {
             self.released.remove(index);
         }
@@ -87,23 +90,23 @@ impl Ended {
 
     /// Returns `Ok` if the lease ended as `end` says, and otherwise the result of
     /// [`Self::error_for`].
-    pub(crate) fn check(&self, id: &LeaseId, end: End) -> Result<(), EngineError> {
-        match self.known.get(id) {
-            Some(known) if *known == end => Ok(()),
-            _ => Err(self.error(id)),
+    pub(crate) fn ensure_ended_as(&self, id: &LeaseId, end: LeaseEnd) -> Result<(), EngineError> {
+        match self.ends.get(id) {
+            Some(actual) if *actual == end => Ok(()),
+            _ => Err(self.error_for(id)),
         }
     }
 
     /// Returns the number of remembered leases.
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
-        self.known.len()
+        self.ends.len()
     }
 
     /// Returns the error for an operation on a lease that is not active. This is
     /// [`EngineError::UnknownLease`] if the lease never existed or has been evicted.
-    pub(crate) fn error(&self, id: &LeaseId) -> EngineError {
-        self.known
+    pub(crate) fn error_for(&self, id: &LeaseId) -> EngineError {
+        self.ends
             .get(id)
             .map_or(EngineError::UnknownLease, |end| (*end).into())
     }
@@ -114,48 +117,48 @@ mod tests {
     use super::*;
 
     #[test]
-    fn losses_outlast_any_number_of_releases() {
-        let mut ended = Ended::default();
+    fn releases_do_not_evict_losses() {
+        let mut ended = EndedLeases::default();
         let now = Instant::from_nanos(1);
         let lost = LeaseId::random();
-        ended.add(now, lost, End::Released);
-        ended.change(now, lost, End::Lost(LossReason::Expired));
+        ended.add(now, lost, LeaseEnd::Released);
+        ended.replace(now, lost, LeaseEnd::Lost(LossReason::Expired));
 
         let first = LeaseId::random();
-        ended.add(now, first, End::Released);
-        assert!(matches!(ended.error(&first), EngineError::Released));
+        ended.add(now, first, LeaseEnd::Released);
+        assert!(matches!(ended.error_for(&first), EngineError::Released));
 
-        for _ in 0..RELEASED.most {
-            ended.add(now, LeaseId::random(), End::Released);
+        for _ in 0..RELEASED_LIMITS.max_entries {
+            ended.add(now, LeaseId::random(), LeaseEnd::Released);
         }
 
-        assert!(matches!(ended.error(&first), EngineError::UnknownLease));
+        assert!(matches!(ended.error_for(&first), EngineError::UnknownLease));
         assert!(matches!(
-            ended.error(&lost),
+            ended.error_for(&lost),
             EngineError::Lost {
                 reason: LossReason::Expired
             }
         ));
-        assert_eq!(ended.known.len(), RELEASED.most + 1);
+        assert_eq!(ended.ends.len(), RELEASED_LIMITS.max_entries + 1);
     }
 
     #[test]
-    fn old_and_excess_ends_are_forgotten() {
-        let mut ended = Ended::default();
+    fn entries_beyond_the_age_or_count_limit_are_evicted() {
+        let mut ended = EndedLeases::default();
         let start = Instant::from_nanos(1);
         let first = LeaseId::random();
-        ended.add(start, first, End::Lost(LossReason::Idle));
+        ended.add(start, first, LeaseEnd::Lost(LossReason::Idle));
 
-        let later = start.saturating_add(LOST.age + Duration::from_nanos(1));
-        ended.add(later, LeaseId::random(), End::Lost(LossReason::Idle));
-        assert!(matches!(ended.error(&first), EngineError::UnknownLease));
+        let later = start.saturating_add(LOST_LIMITS.max_age + Duration::from_nanos(1));
+        ended.add(later, LeaseId::random(), LeaseEnd::Lost(LossReason::Idle));
+        assert!(matches!(ended.error_for(&first), EngineError::UnknownLease));
 
-        for _ in 0..2 * LOST.most {
-            ended.add(later, LeaseId::random(), End::Lost(LossReason::Idle));
+        for _ in 0..2 * LOST_LIMITS.max_entries {
+            ended.add(later, LeaseId::random(), LeaseEnd::Lost(LossReason::Idle));
         }
         assert_eq!(
-            (ended.known.len(), ended.lost.len()),
-            (LOST.most, LOST.most)
+            (ended.ends.len(), ended.lost.len()),
+            (LOST_LIMITS.max_entries, LOST_LIMITS.max_entries)
         );
     }
 }

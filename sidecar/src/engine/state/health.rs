@@ -10,7 +10,7 @@ use pawl_lock::{
 
 /// The result of a backend's last health check.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) enum Health {
+pub(crate) enum BackendHealth {
     /// The backend has not been checked yet.
     #[default]
     Unknown,
@@ -25,16 +25,18 @@ pub(crate) enum Health {
     },
 }
 
-impl Health {
+impl BackendHealth {
     /// Classifies the result of a health check.
-    pub(crate) fn of(result: Result<Vec<Finding>, BackendError>) -> Self {
+    pub(crate) fn from_check(result: Result<Vec<Finding>, BackendError>) -> Self {
         match result {
             Ok(findings) if findings.iter().any(|finding| finding.is_fatal) => {
                 Self::Unsafe(findings)
             }
             Ok(findings) => Self::Ready(findings),
             Err(error) => Self::Down {
-                reason: error.reason().unwrap_or_else(|| usual(error.category())),
+                reason: error
+                    .reason()
+                    .unwrap_or_else(|| default_reason(error.category())),
                 message: error.to_string(),
             },
         }
@@ -65,12 +67,12 @@ impl Health {
     /// Returns whether the backend delivers hints, which other sidecars need in order to request an
     /// idle hold from this one. Hints do not work through a connection pooler, or without
     /// permission to publish and subscribe.
-    pub(crate) fn can_be_asked(&self) -> bool {
-        let silent = [reasons::HINTS_FORBIDDEN, reasons::POOLER_DETECTED];
+    pub(crate) fn delivers_hints(&self) -> bool {
+        let no_hint_reasons = [reasons::HINTS_FORBIDDEN, reasons::POOLER_DETECTED];
         !self
             .findings()
             .iter()
-            .any(|finding| silent.contains(&finding.reason))
+            .any(|finding| no_hint_reasons.contains(&finding.reason))
     }
 
     /// Returns all findings of the check, including those that are not fatal.
@@ -83,7 +85,7 @@ impl Health {
 }
 
 /// Returns the condition reason for an error that does not specify one.
-const fn usual(category: ErrorCategory) -> &'static str {
+const fn default_reason(category: ErrorCategory) -> &'static str {
     match category {
         ErrorCategory::Timeout | ErrorCategory::Connection | ErrorCategory::Unavailable => {
             reasons::UNREACHABLE
@@ -97,7 +99,7 @@ const fn usual(category: ErrorCategory) -> &'static str {
 }
 
 /// Formats the message of the `BackendReady` condition.
-impl fmt::Display for Health {
+impl fmt::Display for BackendHealth {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Unknown => f.write_str("the backend was not asked yet"),

@@ -16,43 +16,43 @@ use pawl_lock::{
 use tokio::sync::{oneshot, watch};
 
 use super::{
-    ended_leases::{End, Ended},
+    ended_leases::{EndedLeases, LeaseEnd},
     policy_backend::PolicyBackend,
 };
-use crate::engine::{EngineError, IdMap, KeyGrant, LeaseEvent, LeaseId, Limit, SlotId};
+use crate::engine::{EngineError, IdMap, KeyGrant, LeaseEvent, LeaseId, LimitKind, SlotId};
 
 /// The maximum number of concurrent renewals of one lease. Each of them covers every key of the
 /// lease.
 const MAX_RENEWALS: usize = 64;
 
 /// The retry delay suggested to a caller that exceeds [`MAX_RENEWALS`].
-const RENEWALS_RETRY: Duration = Duration::from_millis(500);
+const RENEWAL_RETRY_AFTER: Duration = Duration::from_millis(500);
 
 /// A lease that an application holds.
 #[derive(Debug)]
-pub(crate) struct Lease {
-    pub(crate) service: Rc<PolicyBackend>,
+pub(crate) struct ActiveLease {
+    pub(crate) backend: Rc<PolicyBackend>,
     pub(crate) owner: Owner,
     pub(crate) mode: LockMode,
     pub(crate) renew: RenewMode,
     pub(crate) ttl: Ttl,
-    pub(crate) granted: Instant,
+    pub(crate) granted_instant: Instant,
     pub(crate) granted_at: WallTime,
     pub(crate) keys: LeasedKeys,
     /// The connections that the grant was written to, except those that were reset.
     pub(crate) connections: Vec<Weak<()>>,
     /// Whether the owner is known to have read the grant.
-    pub(crate) is_known: bool,
+    pub(crate) is_acknowledged: bool,
     /// The number of open streams that prove that the owner is alive.
-    pub(crate) attached: u32,
+    pub(crate) attached_streams: u32,
     /// Whether the lease is bound to a process. The lease is released when that process exits, so
     /// the process of an active lease is running.
     pub(crate) is_bound: bool,
     /// Counts the pending renewals of individual keys through its reference count, because each of
     /// them holds a clone. Created by the first renewal.
-    pub(crate) renewals: Option<Rc<()>>,
+    pub(crate) renewal_counter: Option<Rc<()>>,
     /// Sends events to the subscribers. Created by the first subscription.
-    pub(crate) changes: Option<watch::Sender<Option<LeaseEvent>>>,
+    pub(crate) events: Option<watch::Sender<Option<LeaseEvent>>>,
     /// The mark to write when the run is done. Set only for the lease of a
     /// [`once`](crate::engine::operations::once) run.
     pub(crate) mark: Option<Box<NewMark>>,
@@ -72,14 +72,14 @@ pub(crate) struct LeasedKey {
 pub(crate) enum LeasedKeys {
     One(LeasedKey),
     /// Never empty.
-    Several(Box<[LeasedKey]>),
+    Multiple(Box<[LeasedKey]>),
 }
 
 impl LeasedKeys {
     pub(crate) fn as_slice(&self) -> &[LeasedKey] {
         match self {
             Self::One(leased) => std::slice::from_ref(leased),
-            Self::Several(keys) => keys,
+            Self::Multiple(keys) => keys,
         }
     }
 
@@ -98,81 +98,83 @@ impl LeasedKeys {
     }
 }
 
-impl Lease {
+impl ActiveLease {
     /// Returns whether the owner is known to be alive. That is the case if the lease is bound to a
     /// process, has an attached stream, or was granted on a connection that is still open.
-    pub(crate) fn has_living_owner(&self) -> bool {
+    pub(crate) fn is_owner_alive(&self) -> bool {
         let is_open = |connection: &Weak<()>| connection.strong_count() > 0;
-        self.is_bound || self.attached > 0 || self.connections.iter().any(is_open)
+        self.is_bound || self.attached_streams > 0 || self.connections.iter().any(is_open)
     }
 
     /// Publishes the final event. No other event can follow, because the sender is dropped with the
     /// lease.
-    fn publish_end(&self, end: End) {
-        if let Some(changes) = &self.changes {
-            changes.send_replace(Some(match end {
-                End::Lost(reason) => LeaseEvent::Lost { reason },
-                End::Released | End::Confirmed | End::Done => LeaseEvent::Released,
+    fn publish_end(&self, end: LeaseEnd) {
+        if let Some(events) = &self.events {
+            events.send_replace(Some(match end {
+                LeaseEnd::Lost(reason) => LeaseEvent::Lost { reason },
+                LeaseEnd::Released | LeaseEnd::Confirmed | LeaseEnd::Done => LeaseEvent::Released,
             }));
         }
     }
 }
 
 /// The result of renewing one key of a lease.
-pub(crate) type Renewed = Result<Deadline, RenewRefusal>;
+pub(crate) type RenewResult = Result<Deadline, RenewRefusal>;
 
 /// Receives the backend's confirmations of a release. Every value except
 /// [`ReleaseConfirmation::Unknown`] is final.
-pub(crate) type Answers = watch::Receiver<Option<ReleaseConfirmation>>;
+pub(crate) type ConfirmationReceiver = watch::Receiver<Option<ReleaseConfirmation>>;
 
 /// A release whose caller wants the backend to confirm that the lease was held until the end.
 #[derive(Debug)]
-struct Unconfirmed {
+struct UnconfirmedRelease {
     /// The keys that have no final confirmation yet.
-    left: Vec<(SlotId, LeaseRef)>,
-    answer: watch::Sender<Option<ReleaseConfirmation>>,
+    pending_keys: Vec<(SlotId, LeaseRef)>,
+    sender: watch::Sender<Option<ReleaseConfirmation>>,
 }
 
 /// All leases of the engine, with the renewals and releases that are waiting for a result from a
 /// slot.
 #[derive(Debug, Default)]
-pub(crate) struct Leases {
-    alive: IdMap<LeaseId, Lease>,
-    pub(crate) ended: Ended,
+pub(crate) struct LeaseTable {
+    active: IdMap<LeaseId, ActiveLease>,
+    pub(crate) ended: EndedLeases,
     /// The pending renewals, each with the channel to its caller and a clone of
     /// [`ActiveLease::renewal_counter`].
-    renewals: IdMap<RenewId, (oneshot::Sender<Renewed>, Rc<()>)>,
-    last_renewal: u64,
-    unconfirmed: IdMap<LeaseId, Unconfirmed>,
+    renewals: IdMap<RenewId, (oneshot::Sender<RenewResult>, Rc<()>)>,
+    last_renew_id: u64,
+    unconfirmed: IdMap<LeaseId, UnconfirmedRelease>,
     /// Maps each key in [`UnconfirmedRelease::pending_keys`] back to its lease.
     unconfirmed_keys: IdMap<(SlotId, LeaseRef), LeaseId>,
 }
 
-impl Leases {
+impl LeaseTable {
     pub(crate) fn len(&self) -> usize {
-        self.alive.len()
+        self.active.len()
     }
 
     pub(crate) fn contains(&self, id: &LeaseId) -> bool {
-        self.alive.contains_key(id)
+        self.active.contains_key(id)
     }
 
-    pub(crate) fn values(&self) -> impl Iterator<Item = &Lease> {
-        self.alive.values()
+    pub(crate) fn values(&self) -> impl Iterator<Item = &ActiveLease> {
+        self.active.values()
     }
 
     /// Returns an active lease, or an error that says how the lease ended.
-    pub(crate) fn get(&self, id: &LeaseId) -> Result<&Lease, EngineError> {
-        self.alive.get(id).ok_or_else(|| self.ended.error(id))
+    pub(crate) fn get(&self, id: &LeaseId) -> Result<&ActiveLease, EngineError> {
+        self.active.get(id).ok_or_else(|| self.ended.error_for(id))
     }
 
     /// Like [`Self::get`], but returns a mutable reference.
-    pub(crate) fn get_mut(&mut self, id: &LeaseId) -> Result<&mut Lease, EngineError> {
-        self.alive.get_mut(id).ok_or_else(|| self.ended.error(id))
+    pub(crate) fn get_mut(&mut self, id: &LeaseId) -> Result<&mut ActiveLease, EngineError> {
+        self.active
+            .get_mut(id)
+            .ok_or_else(|| self.ended.error_for(id))
     }
 
-    pub(crate) fn insert(&mut self, id: LeaseId, lease: Lease) {
-        self.alive.insert(id, lease);
+    pub(crate) fn insert(&mut self, id: LeaseId, lease: ActiveLease) {
+        self.active.insert(id, lease);
     }
 
     /// Removes a lease, records how it ended, notifies its subscribers and updates the metrics. The
@@ -181,22 +183,28 @@ impl Leases {
         &mut self,
         now: Instant,
         id: &LeaseId,
-        end: End,
-    ) -> Result<Lease, EngineError> {
-        let lease = self.alive.remove(id).ok_or_else(|| self.ended.error(id))?;
+        end: LeaseEnd,
+    ) -> Result<ActiveLease, EngineError> {
+        let lease = self
+            .active
+            .remove(id)
+            .ok_or_else(|| self.ended.error_for(id))?;
         self.ended.add(now, *id, end);
         lease.publish_end(end);
 
-        let lost = match end {
-            End::Lost(reason) => {
-                self.forget_question(id);
+        let loss_reason = match end {
+            LeaseEnd::Lost(reason) => {
+                self.remove_unconfirmed(id);
                 Some(reason)
             }
-            End::Released | End::Confirmed | End::Done => None,
+            LeaseEnd::Released | LeaseEnd::Confirmed | LeaseEnd::Done => None,
         };
 
-        let held_for = now.saturating_since(lease.granted);
-        lease.service.metrics.ended(held_for, lost);
+        let held_for = now.saturating_since(lease.granted_instant);
+        lease
+            .backend
+            .metrics
+            .record_lease_end(held_for, loss_reason);
 
         Ok(lease)
     }
@@ -208,24 +216,27 @@ impl Leases {
         &mut self,
         id: &LeaseId,
         mut push: impl FnMut(&LeasedKey, RenewId),
-    ) -> Result<Vec<oneshot::Receiver<Renewed>>, EngineError> {
-        let lease = self.alive.get_mut(id).ok_or_else(|| self.ended.error(id))?;
+    ) -> Result<Vec<oneshot::Receiver<RenewResult>>, EngineError> {
+        let lease = self
+            .active
+            .get_mut(id)
+            .ok_or_else(|| self.ended.error_for(id))?;
         let keys = lease.keys.as_slice();
-        let count = lease.renewals.get_or_insert_default();
+        let counter = lease.renewal_counter.get_or_insert_default();
 
-        if Rc::strong_count(count) > MAX_RENEWALS * keys.len() {
-            return Err(EngineError::Limit {
-                limit: Limit::Renewals,
-                most: MAX_RENEWALS,
-                retry_after: RENEWALS_RETRY,
+        if Rc::strong_count(counter) > MAX_RENEWALS * keys.len() {
+            return Err(EngineError::LimitReached {
+                limit: LimitKind::Renewals,
+                max: MAX_RENEWALS,
+                retry_after: RENEWAL_RETRY_AFTER,
             });
         }
 
         let begin = |leased| {
-            self.last_renewal += 1;
-            let renew_id = RenewId(self.last_renewal);
+            self.last_renew_id += 1;
+            let renew_id = RenewId(self.last_renew_id);
             let (sender, receiver) = oneshot::channel();
-            self.renewals.insert(renew_id, (sender, Rc::clone(count)));
+            self.renewals.insert(renew_id, (sender, Rc::clone(counter)));
             push(leased, renew_id);
             receiver
         };
@@ -233,13 +244,13 @@ impl Leases {
     }
 
     /// Allocates an id for a renewal that no caller waits for.
-    pub(crate) fn next_renewal(&mut self) -> RenewId {
-        self.last_renewal += 1;
-        RenewId(self.last_renewal)
+    pub(crate) fn next_renew_id(&mut self) -> RenewId {
+        self.last_renew_id += 1;
+        RenewId(self.last_renew_id)
     }
 
     /// Sends the result of a renewal to its caller, if it has one.
-    pub(crate) fn renewed(&mut self, id: RenewId, result: Renewed) {
+    pub(crate) fn finish_renewal(&mut self, id: RenewId, result: RenewResult) {
         if let Some((caller, _)) = self.renewals.remove(&id) {
             // Sending fails if the caller is gone, which does not undo the renewal.
             let _ = caller.send(result);
@@ -250,62 +261,74 @@ impl Leases {
     ///
     /// If the lease has already been released with confirmation, the receiver yields the next
     /// confirmation of that release. Returns `None` if the backend has already confirmed it.
-    pub(crate) fn ask(&mut self, id: &LeaseId) -> Result<Option<Answers>, EngineError> {
-        if let Some(asked) = self.unconfirmed.get(id) {
-            return Ok(Some(asked.answer.subscribe()));
+    pub(crate) fn subscribe_to_confirmation(
+        &mut self,
+        id: &LeaseId,
+    ) -> Result<Option<ConfirmationReceiver>, EngineError> {
+        if let Some(release) = self.unconfirmed.get(id) {
+            return Ok(Some(release.sender.subscribe()));
         }
-        let Some(lease) = self.alive.get(id) else {
-            return self.ended.check(id, End::Confirmed).map(|()| None);
+        let Some(lease) = self.active.get(id) else {
+            return self
+                .ended
+                .ensure_ended_as(id, LeaseEnd::Confirmed)
+                .map(|()| None);
         };
 
-        let left = lease.keys.ids();
+        let pending_keys = lease.keys.ids();
         self.unconfirmed_keys
-            .extend(left.iter().map(|leased| (*leased, *id)));
+            .extend(pending_keys.iter().map(|leased| (*leased, *id)));
 
-        let (answer, answers) = watch::channel(None);
-        self.unconfirmed.insert(*id, Unconfirmed { left, answer });
-        Ok(Some(answers))
+        let (sender, receiver) = watch::channel(None);
+        self.unconfirmed.insert(
+            *id,
+            UnconfirmedRelease {
+                pending_keys,
+                sender,
+            },
+        );
+        Ok(Some(receiver))
     }
 
     /// Records the backend's confirmation for one key of a released lease. The caller is notified
     /// as soon as one key is lost or has an unknown outcome, or once all keys are released.
-    pub(crate) fn confirmed(
+    pub(crate) fn record_confirmation(
         &mut self,
         now: Instant,
         leased: (SlotId, LeaseRef),
-        answer: ReleaseConfirmation,
+        confirmation: ReleaseConfirmation,
     ) {
         let Some(id) = self.unconfirmed_keys.get(&leased).copied() else {
             return;
         };
-        let Some(asked) = self.unconfirmed.get_mut(&id) else {
+        let Some(release) = self.unconfirmed.get_mut(&id) else {
             return;
         };
 
-        let end = match &answer {
+        let end = match &confirmation {
             ReleaseConfirmation::Unknown(_) => None,
             ReleaseConfirmation::Released => {
                 self.unconfirmed_keys.remove(&leased);
-                asked.left.retain(|left| *left != leased);
-                if !asked.left.is_empty() {
+                release.pending_keys.retain(|pending| *pending != leased);
+                if !release.pending_keys.is_empty() {
                     return;
                 }
-                Some(End::Confirmed)
+                Some(LeaseEnd::Confirmed)
             }
-            ReleaseConfirmation::Lost(reason) => Some(End::Lost(*reason)),
+            ReleaseConfirmation::Lost(reason) => Some(LeaseEnd::Lost(*reason)),
         };
 
-        asked.answer.send_replace(Some(answer));
+        release.sender.send_replace(Some(confirmation));
         if let Some(end) = end {
-            self.ended.change(now, id, end);
-            self.forget_question(&id);
+            self.ended.replace(now, id, end);
+            self.remove_unconfirmed(&id);
         }
     }
 
     /// Stops tracking the confirmation of a lease's release.
-    fn forget_question(&mut self, id: &LeaseId) {
-        let asked = self.unconfirmed.remove(id);
-        for leased in asked.into_iter().flat_map(|asked| asked.left) {
+    fn remove_unconfirmed(&mut self, id: &LeaseId) {
+        let release = self.unconfirmed.remove(id);
+        for leased in release.into_iter().flat_map(|release| release.pending_keys) {
             self.unconfirmed_keys.remove(&leased);
         }
     }
@@ -314,7 +337,7 @@ impl Leases {
     #[cfg(test)]
     pub(crate) fn sizes(&self) -> Vec<usize> {
         vec![
-            self.alive.capacity(),
+            self.active.capacity(),
             self.ended.len(),
             self.renewals.capacity(),
             self.unconfirmed.capacity(),

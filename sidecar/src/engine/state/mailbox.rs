@@ -21,87 +21,87 @@ const MAX_HINTS: usize = 1024;
 /// A bounded event queue from a backend, which may run on another thread, to the engine.
 #[derive(Debug)]
 pub(crate) struct Mailbox {
-    mail: Mutex<Mail>,
-    bell: Arc<Wakeups>,
+    pending: Mutex<PendingEvents>,
+    wakeups: Arc<Wakeups>,
 }
 
 /// Wakes the driver and tells it what needs attention. All mailboxes and calls of an engine share
 /// one instance.
 #[derive(Debug, Default)]
 pub(crate) struct Wakeups {
-    has_mail: AtomicBool,
+    has_events: AtomicBool,
     /// The calls that have been woken since they were last polled.
-    pub(crate) calls: Mutex<VecDeque<CallKey>>,
+    pub(crate) ready_calls: Mutex<VecDeque<CallKey>>,
     /// The waker of the driver task.
-    pub(crate) engine: AtomicWaker,
+    pub(crate) driver: AtomicWaker,
 }
 
 impl Wakeups {
     /// Returns whether any mailbox has received an event since the last call, and clears the flag.
-    pub(crate) fn rang(&self) -> bool {
+    pub(crate) fn take_has_events(&self) -> bool {
         // The flag is cleared before the mailboxes are read, so an event that arrives during the
         // read sets it again.
-        self.has_mail.swap(false, Ordering::AcqRel)
+        self.has_events.swap(false, Ordering::AcqRel)
     }
 }
 
 #[derive(Debug, Default)]
-struct Mail {
+struct PendingEvents {
     hints: VecDeque<BackendEvent>,
     /// The ids of lost sessions. Duplicates are skipped, so the number of sessions bounds this
     /// list. It is separate from the hints, because hints may be dropped but lost sessions must not
     /// be.
-    sessions: Vec<u64>,
-    resync: bool,
+    lost_sessions: Vec<u64>,
+    needs_resync: bool,
 }
 
 impl Mailbox {
-    pub(crate) fn new(bell: Arc<Wakeups>) -> Self {
+    pub(crate) fn new(wakeups: Arc<Wakeups>) -> Self {
         Self {
-            mail: Mutex::default(),
-            bell,
+            pending: Mutex::default(),
+            wakeups,
         }
     }
 
     /// Removes and returns all events, with the lost sessions first.
     pub(crate) fn take(&self) -> Vec<BackendEvent> {
-        let mail = std::mem::take(&mut *self.mail.lock());
+        let pending = std::mem::take(&mut *self.pending.lock());
 
-        let sessions = mail
-            .sessions
+        let sessions = pending
+            .lost_sessions
             .into_iter()
             .map(|session| BackendEvent::SessionLost { session });
-        let resync = mail.resync.then_some(BackendEvent::Resync);
-        sessions.chain(resync).chain(mail.hints).collect()
+        let resync = pending.needs_resync.then_some(BackendEvent::Resync);
+        sessions.chain(resync).chain(pending.hints).collect()
     }
 }
 
 impl EventHandler for Mailbox {
     fn notify(&self, event: BackendEvent) {
         {
-            let mut mail = self.mail.lock();
+            let mut pending = self.pending.lock();
             match event {
                 BackendEvent::SessionLost { session } => {
-                    if !mail.sessions.contains(&session) {
-                        mail.sessions.push(session);
+                    if !pending.lost_sessions.contains(&session) {
+                        pending.lost_sessions.push(session);
                     }
                 }
-                BackendEvent::Resync => mail.resync = true,
+                BackendEvent::Resync => pending.needs_resync = true,
                 BackendEvent::Wanted { .. }
                 | BackendEvent::MayBeFree { .. }
                 | BackendEvent::Granted { .. } => {
-                    if mail.hints.len() < MAX_HINTS {
-                        mail.hints.push_back(event);
+                    if pending.hints.len() < MAX_HINTS {
+                        pending.hints.push_back(event);
                     } else {
-                        mail.hints.clear();
-                        mail.resync = true;
+                        pending.hints.clear();
+                        pending.needs_resync = true;
                     }
                 }
             }
         }
 
-        self.bell.has_mail.store(true, Ordering::Release);
-        self.bell.engine.wake();
+        self.wakeups.has_events.store(true, Ordering::Release);
+        self.wakeups.driver.wake();
     }
 }
 
@@ -113,8 +113,8 @@ mod tests {
 
     #[test]
     fn a_flood_of_hints_becomes_one_resync_and_no_lost_session_is_dropped() {
-        let bell = Arc::<Wakeups>::default();
-        let mailbox = Mailbox::new(Arc::clone(&bell));
+        let wakeups = Arc::<Wakeups>::default();
+        let mailbox = Mailbox::new(Arc::clone(&wakeups));
         let key = Key::try_new("a").unwrap();
 
         mailbox.notify(BackendEvent::SessionLost { session: 7 });
@@ -135,7 +135,7 @@ mod tests {
         assert_eq!(mailbox.take(), vec![BackendEvent::MayBeFree { key }]);
         assert_eq!(mailbox.take(), vec![]);
 
-        assert!(bell.rang());
-        assert!(!bell.rang());
+        assert!(wakeups.take_has_events());
+        assert!(!wakeups.take_has_events());
     }
 }

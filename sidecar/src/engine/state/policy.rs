@@ -4,7 +4,7 @@ use std::{cell::RefCell, rc::Rc};
 
 use pawl_lock::{Instant, PolicyName, backend::SafetyClass};
 
-use super::policy_backend::{Opened, PolicyBackend};
+use super::policy_backend::{OpenedBackend, PolicyBackend};
 use crate::engine::{EngineError, OpenError, settings::PolicySettings};
 
 /// A policy that the engine serves. When the policy's file changes, this value is updated in place,
@@ -20,12 +20,12 @@ pub struct Policy {
 pub(crate) struct PolicyState {
     /// The most recent settings that the engine accepted.
     pub(crate) settings: Rc<PolicySettings>,
-    pub(crate) phase: Phase,
+    pub(crate) phase: PolicyPhase,
 }
 
 /// The lifecycle phase of a policy. In every phase, the policy has at most one [`PolicyBackend`].
 #[derive(Debug)]
-pub(crate) enum Phase {
+pub(crate) enum PolicyPhase {
     /// The backend grants leases.
     Serving(Rc<PolicyBackend>),
     /// The backend could not be opened, and there is no previous one to fall back on.
@@ -33,18 +33,18 @@ pub(crate) enum Phase {
     /// The backend has changed. The next one is started once all leases on the old one have ended.
     Switching {
         old: Rc<PolicyBackend>,
-        next: Box<Opened>,
+        next: Box<OpenedBackend>,
         /// When any leases that remain on the old backend are revoked.
-        until: Instant,
+        deadline: Instant,
     },
     /// The policy's file was removed, but some of its leases are still active.
     Removed(Rc<PolicyBackend>),
 }
 
-impl Phase {
-    pub(crate) fn service(&self) -> Option<&Rc<PolicyBackend>> {
+impl PolicyPhase {
+    pub(crate) fn backend(&self) -> Option<&Rc<PolicyBackend>> {
         match self {
-            Self::Serving(service) | Self::Removed(service) => Some(service),
+            Self::Serving(backend) | Self::Removed(backend) => Some(backend),
             Self::Switching { old, .. } => Some(old),
             Self::Refused(_) => None,
         }
@@ -52,7 +52,7 @@ impl Phase {
 }
 
 impl Policy {
-    pub(crate) fn new(settings: Rc<PolicySettings>, phase: Phase) -> Self {
+    pub(crate) fn new(settings: Rc<PolicySettings>, phase: PolicyPhase) -> Self {
         Self {
             name: settings.name.clone(),
             state: RefCell::new(PolicyState { settings, phase }),
@@ -70,11 +70,11 @@ impl Policy {
     }
 
     /// Returns the name of the backend, such as `redis`.
-    pub fn backend(&self) -> &'static str {
+    pub fn backend_name(&self) -> &'static str {
         let state = self.state.borrow();
-        match state.phase.service() {
-            Some(service) => service.backend.profile.name,
-            None => match state.settings.backend.spec.chosen() {
+        match state.phase.backend() {
+            Some(backend) => backend.opened.profile.name,
+            None => match state.settings.backend.spec.selected() {
                 Some(chosen) => chosen.kind().as_str(),
                 None => "none",
             },
@@ -82,10 +82,10 @@ impl Policy {
     }
 
     /// Returns the safety class of the backend, or `None` while the policy is refused.
-    pub fn class(&self) -> Option<SafetyClass> {
+    pub fn safety_class(&self) -> Option<SafetyClass> {
         let state = self.state.borrow();
-        let service = state.phase.service()?;
-        Some(service.backend.profile.class)
+        let backend = state.phase.backend()?;
+        Some(backend.opened.profile.class)
     }
 
     pub(crate) fn state(&self) -> &RefCell<PolicyState> {
@@ -96,42 +96,44 @@ impl Policy {
         Rc::clone(&self.state.borrow().settings)
     }
 
-    pub(crate) fn service(&self) -> Option<Rc<PolicyBackend>> {
-        self.state.borrow().phase.service().map(Rc::clone)
+    pub(crate) fn backend(&self) -> Option<Rc<PolicyBackend>> {
+        self.state.borrow().phase.backend().map(Rc::clone)
     }
 
     /// Returns when the remaining leases on the old backend are revoked, or `None` if the policy is
     /// not switching backends.
-    pub(crate) fn switches_at(&self) -> Option<Instant> {
+    pub(crate) fn switch_deadline(&self) -> Option<Instant> {
         match &self.state.borrow().phase {
-            Phase::Switching { until, .. } => Some(*until),
-            Phase::Serving(_) | Phase::Refused(_) | Phase::Removed(_) => None,
+            PolicyPhase::Switching { deadline, .. } => Some(*deadline),
+            PolicyPhase::Serving(_) | PolicyPhase::Refused(_) | PolicyPhase::Removed(_) => None,
         }
     }
 
     /// Returns whether callers can look the policy up by name.
-    pub(crate) fn is_known(&self) -> bool {
-        !matches!(self.state.borrow().phase, Phase::Removed(_))
+    pub(crate) fn is_visible(&self) -> bool {
+        !matches!(self.state.borrow().phase, PolicyPhase::Removed(_))
     }
 
     /// Returns the backend that grants new leases, or the reason why none does.
-    pub(crate) fn serving(&self) -> Result<Rc<PolicyBackend>, EngineError> {
+    pub(crate) fn serving_backend(&self) -> Result<Rc<PolicyBackend>, EngineError> {
         match &self.state.borrow().phase {
-            Phase::Serving(service) => Ok(Rc::clone(service)),
-            Phase::Refused(OpenError { reason, message }) => Err(EngineError::PolicyRefused {
-                policy: self.name.clone(),
-                reason,
-                message: message.clone(),
-            }),
-            Phase::Switching { .. } => Err(self.draining()),
-            Phase::Removed(_) => Err(EngineError::UnknownPolicy {
+            PolicyPhase::Serving(backend) => Ok(Rc::clone(backend)),
+            PolicyPhase::Refused(OpenError { reason, message }) => {
+                Err(EngineError::PolicyRefused {
+                    policy: self.name.clone(),
+                    reason,
+                    message: message.clone(),
+                })
+            }
+            PolicyPhase::Switching { .. } => Err(self.draining_error()),
+            PolicyPhase::Removed(_) => Err(EngineError::UnknownPolicy {
                 name: self.name.to_string(),
                 known: Vec::new(),
             }),
         }
     }
 
-    pub(crate) fn draining(&self) -> EngineError {
+    pub(crate) fn draining_error(&self) -> EngineError {
         EngineError::PolicyDraining {
             policy: self.name.clone(),
         }

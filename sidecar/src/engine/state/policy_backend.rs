@@ -17,7 +17,7 @@ use pawl_lock::{
 };
 use tokio::sync::Notify;
 
-use super::{health::Health, mailbox::Mailbox};
+use super::{health::BackendHealth, mailbox::Mailbox};
 use crate::{
     engine::{
         EngineError, SlotId,
@@ -27,36 +27,36 @@ use crate::{
 };
 
 /// The retry delay suggested to callers when a quick retry cannot succeed.
-const RARELY: Duration = Duration::from_secs(30);
+const LONG_RETRY_AFTER: Duration = Duration::from_secs(30);
 
 /// The open backend of a policy, with its slots, health and counters. A policy has at most one at a
 /// time.
 #[derive(Debug)]
 pub(crate) struct PolicyBackend {
-    pub(crate) backend: Opened,
+    pub(crate) opened: OpenedBackend,
     pub(crate) mailbox: Arc<Mailbox>,
     pub(crate) metrics: PolicyMetrics,
     /// The most recent settings. Active leases keep the settings that they were granted with.
     pub(crate) settings: RefCell<Rc<PolicySettings>>,
-    pub(crate) health: RefCell<Health>,
+    pub(crate) health: RefCell<BackendHealth>,
     pub(crate) retention: RefCell<RetentionStats>,
     /// The highest fencing token that this backend has granted to this sidecar.
-    pub(crate) newest: Cell<FencingToken>,
+    pub(crate) highest_token: Cell<FencingToken>,
     /// Tells the supervisor to run a health check early.
     pub(crate) check_now: Notify,
     /// Whether the backend has been used since the supervisor's last idle check.
-    is_used: Cell<bool>,
+    was_used: Cell<bool>,
     /// Wakes [`Self::wait_for_use`].
     used: Notify,
     pub(crate) slots: RefCell<HashMap<Key, SlotId>>,
     /// The slots whose last user has left, oldest first. These are the candidates for eviction. An
     /// entry may be stale if its slot is in use again or has been dropped.
-    pub(crate) spare: RefCell<VecDeque<SlotId>>,
+    pub(crate) spare_slots: RefCell<VecDeque<SlotId>>,
     /// The number of slots that have a lease or a waiter.
-    pub(crate) active: Cell<usize>,
-    pub(crate) waiters: Cell<usize>,
+    pub(crate) active_slots: Cell<usize>,
+    pub(crate) waiter_count: Cell<usize>,
     /// The expiry times of the marks that this sidecar has written, earliest first.
-    pub(crate) marks: RefCell<BinaryHeap<Reverse<Instant>>>,
+    pub(crate) mark_expiries: RefCell<BinaryHeap<Reverse<Instant>>>,
     /// Whether the backend has stopped granting new leases. It is closed once its last slot is
     /// dropped.
     pub(crate) is_retiring: Cell<bool>,
@@ -66,13 +66,13 @@ pub(crate) struct PolicyBackend {
 
 /// A backend, its profile, and the configuration that it was opened with.
 #[derive(Clone)]
-pub(crate) struct Opened {
-    pub(crate) backend: Arc<dyn Backend>,
+pub(crate) struct OpenedBackend {
+    pub(crate) client: Arc<dyn Backend>,
     pub(crate) profile: BackendProfile,
     pub(crate) config: BackendConfig,
 }
 
-impl std::fmt::Debug for Opened {
+impl std::fmt::Debug for OpenedBackend {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_tuple("OpenedBackend")
             .field(&self.profile.name)
@@ -82,27 +82,27 @@ impl std::fmt::Debug for Opened {
 
 impl PolicyBackend {
     pub(crate) fn new(
-        backend: Opened,
+        opened: OpenedBackend,
         mailbox: Mailbox,
         metrics: PolicyMetrics,
         settings: Rc<PolicySettings>,
     ) -> Self {
         Self {
-            backend,
+            opened,
             mailbox: Arc::new(mailbox),
             metrics,
             settings: RefCell::new(settings),
             health: RefCell::default(),
             retention: RefCell::default(),
-            newest: Cell::new(FencingToken::MIN),
+            highest_token: Cell::new(FencingToken::MIN),
             check_now: Notify::new(),
-            is_used: Cell::new(false),
+            was_used: Cell::new(false),
             used: Notify::new(),
             slots: RefCell::default(),
-            spare: RefCell::default(),
-            active: Cell::new(0),
-            waiters: Cell::new(0),
-            marks: RefCell::default(),
+            spare_slots: RefCell::default(),
+            active_slots: Cell::new(0),
+            waiter_count: Cell::new(0),
+            mark_expiries: RefCell::default(),
             is_retiring: Cell::new(false),
             closed: Notify::new(),
         }
@@ -117,21 +117,21 @@ impl PolicyBackend {
 
     /// Records a use of the backend. This postpones the idle disconnect, or makes the supervisor
     /// reconnect.
-    pub(crate) fn note_use(&self) {
-        if !self.is_used.replace(true) {
+    pub(crate) fn record_use(&self) {
+        if !self.was_used.replace(true) {
             self.used.notify_one();
         }
     }
 
     /// Returns whether the backend has been used since the last call. A backend that has slots now
     /// also counts as used for the next call.
-    pub(crate) fn take_use(&self) -> bool {
-        self.is_used.replace(!self.slots.borrow().is_empty())
+    pub(crate) fn take_was_used(&self) -> bool {
+        self.was_used.replace(!self.slots.borrow().is_empty())
     }
 
     /// Waits until the backend is used. This method is cancel safe.
-    pub(crate) async fn next_use(&self) {
-        while !self.is_used.get() {
+    pub(crate) async fn wait_for_use(&self) {
+        while !self.was_used.get() {
             self.used.notified().await;
         }
     }
@@ -142,20 +142,20 @@ impl PolicyBackend {
 
     /// Returns the configuration for the backend's slots. Retention is disabled if other sidecars
     /// have no way to request an idle hold.
-    pub(crate) fn terms(&self) -> Arc<SlotConfig> {
+    pub(crate) fn slot_config(&self) -> Arc<SlotConfig> {
         let settings = self.settings.borrow();
-        if self.health.borrow().can_be_asked() && self.backend.profile.supports_retention {
-            return Arc::clone(&settings.terms);
+        if self.health.borrow().delivers_hints() && self.opened.profile.supports_retention {
+            return Arc::clone(&settings.slot_config);
         }
 
         Arc::new(SlotConfig {
             retain: Duration::ZERO,
-            ..SlotConfig::clone(&settings.terms)
+            ..SlotConfig::clone(&settings.slot_config)
         })
     }
 
     /// Wraps the error of a backend call, adding a retry delay for the caller.
-    pub(crate) fn failure(&self, error: Arc<BackendError>) -> EngineError {
+    pub(crate) fn wrap_error(&self, error: Arc<BackendError>) -> EngineError {
         let retry_after = self.retry_after(&error);
         EngineError::Backend { error, retry_after }
     }
@@ -165,15 +165,17 @@ impl PolicyBackend {
     /// minutes to clear.
     pub(crate) fn retry_after(&self, error: &BackendError) -> Duration {
         match error.retry() {
-            RetryAdvice::Backoff if error.reason() == Some(reasons::NODE_RESTARTED) => RARELY,
+            RetryAdvice::Backoff if error.reason() == Some(reasons::NODE_RESTARTED) => {
+                LONG_RETRY_AFTER
+            }
             RetryAdvice::Backoff => self
                 .settings
                 .borrow()
-                .terms
+                .slot_config
                 .retry
                 .max
                 .clamp(Duration::from_millis(100), Duration::from_mins(1)),
-            RetryAdvice::Rarely => RARELY,
+            RetryAdvice::Rarely => LONG_RETRY_AFTER,
         }
     }
 }

@@ -8,8 +8,8 @@ use super::policy_backend::PolicyBackend;
 /// The number of leases and waiters of one slot. Every change also updates the totals of the slot's
 /// policy.
 #[derive(Debug)]
-pub(crate) struct Tally {
-    service: Rc<PolicyBackend>,
+pub(crate) struct SlotUsage {
+    backend: Rc<PolicyBackend>,
     leases: Cell<u32>,
     waiters: Cell<u32>,
 }
@@ -17,18 +17,18 @@ pub(crate) struct Tally {
 /// Counts one waiter of a slot until it is dropped.
 #[derive(Debug)]
 #[must_use = "dropping the guard stops counting the waiter"]
-pub(crate) struct WaiterCount(Rc<Tally>);
+pub(crate) struct WaiterGuard(Rc<SlotUsage>);
 
 /// Counts one lease of a slot until it is dropped. A key that a multi-key waiter has already
 /// acquired counts as a lease.
 #[derive(Debug)]
 #[must_use = "dropping the guard stops counting the lease"]
-pub(crate) struct LeaseCount(Rc<Tally>);
+pub(crate) struct LeaseGuard(Rc<SlotUsage>);
 
-impl Tally {
-    pub(crate) fn new(service: Rc<PolicyBackend>) -> Rc<Self> {
+impl SlotUsage {
+    pub(crate) fn new(backend: Rc<PolicyBackend>) -> Rc<Self> {
         Rc::new(Self {
-            service,
+            backend,
             leases: Cell::new(0),
             waiters: Cell::new(0),
         })
@@ -47,61 +47,61 @@ impl Tally {
         self.leases() + self.waiters() == 0
     }
 
-    pub(crate) fn add_waiter(self: &Rc<Self>) -> WaiterCount {
-        self.enter();
+    pub(crate) fn add_waiter(self: &Rc<Self>) -> WaiterGuard {
+        self.activate_if_unused();
         self.waiters.set(self.waiters() + 1);
 
-        let service = &self.service;
-        service.waiters.set(service.waiters.get() + 1);
-        service.metrics.waiters.inc();
+        let backend = &self.backend;
+        backend.waiter_count.set(backend.waiter_count.get() + 1);
+        backend.metrics.waiters.inc();
 
-        WaiterCount(Rc::clone(self))
+        WaiterGuard(Rc::clone(self))
     }
 
-    pub(crate) fn add_lease(self: &Rc<Self>) -> LeaseCount {
-        self.enter();
+    pub(crate) fn add_lease(self: &Rc<Self>) -> LeaseGuard {
+        self.activate_if_unused();
         self.leases.set(self.leases() + 1);
-        self.service.metrics.held.inc();
-        LeaseCount(Rc::clone(self))
+        self.backend.metrics.held.inc();
+        LeaseGuard(Rc::clone(self))
     }
 
     /// Counts the slot as active if it is getting its first user. Must be called before the user is
     /// added.
-    fn enter(&self) {
+    fn activate_if_unused(&self) {
         if self.is_unused() {
-            let active = &self.service.active;
+            let active = &self.backend.active_slots;
             active.set(active.get() + 1);
         }
     }
 
     /// Stops counting the slot as active if its last user is gone. Must be called after the user is
     /// removed.
-    fn left(&self) {
+    fn deactivate_if_unused(&self) {
         if self.is_unused() {
-            let active = &self.service.active;
+            let active = &self.backend.active_slots;
             active.set(active.get() - 1);
         }
     }
 }
 
-impl Drop for WaiterCount {
+impl Drop for WaiterGuard {
     fn drop(&mut self) {
-        let tally = &self.0;
-        tally.waiters.set(tally.waiters() - 1);
+        let usage = &self.0;
+        usage.waiters.set(usage.waiters() - 1);
 
-        let service = &tally.service;
-        service.waiters.set(service.waiters.get() - 1);
-        service.metrics.waiters.dec();
+        let backend = &usage.backend;
+        backend.waiter_count.set(backend.waiter_count.get() - 1);
+        backend.metrics.waiters.dec();
 
-        tally.left();
+        usage.deactivate_if_unused();
     }
 }
 
-impl Drop for LeaseCount {
+impl Drop for LeaseGuard {
     fn drop(&mut self) {
-        let tally = &self.0;
-        tally.leases.set(tally.leases() - 1);
-        tally.service.metrics.held.dec();
-        tally.left();
+        let usage = &self.0;
+        usage.leases.set(usage.leases() - 1);
+        usage.backend.metrics.held.dec();
+        usage.deactivate_if_unused();
     }
 }

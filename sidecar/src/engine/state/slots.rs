@@ -16,40 +16,40 @@ use super::{
     lease_table::LeasedKeys,
     mailbox::Wakeups,
     policy_backend::PolicyBackend,
-    slot_usage::{LeaseCount, Tally, WaiterCount},
-    timers::{Due, Timers},
+    slot_usage::{LeaseGuard, SlotUsage, WaiterGuard},
+    timers::{TimerKind, TimerQueue},
 };
-use crate::engine::{EngineError, IdMap, LeaseId, Limit, SlotId};
+use crate::engine::{EngineError, IdMap, LeaseId, LimitKind, SlotId};
 
 /// A slot and the engine's bookkeeping for it.
 #[derive(Debug)]
-pub(crate) struct Entry {
+pub(crate) struct SlotEntry {
     pub(crate) slot: Slot,
     pub(crate) key: Key,
-    pub(crate) service: Rc<PolicyBackend>,
+    pub(crate) backend: Rc<PolicyBackend>,
     /// The number of leases and waiters that use the slot.
-    pub(crate) tally: Rc<Tally>,
+    pub(crate) usage: Rc<SlotUsage>,
     /// When the slot's next tick is scheduled. This is never later than the slot needs it.
-    scheduled: Option<Instant>,
+    next_tick: Option<Instant>,
     /// Whether the slot had no users at its last cleanup. It ensures that
     /// [`SlotTable::handle_unused`] runs only once each time the last user leaves.
-    is_resting: bool,
+    was_unused: bool,
     /// Whether the slot is listed in [`PolicyBackend::spare_slots`].
     is_spare: bool,
 }
 
 /// Who holds a lease that a slot has granted.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Holding {
+pub(crate) enum LeaseHolder {
     /// An application, which knows the lease by this id.
-    Lease(LeaseId),
+    Application(LeaseId),
     /// A multi-key waiter that is still waiting for other keys.
-    Taken(WaiterId),
+    Waiter(WaiterId),
 }
 
 /// How long a lease is valid, combined across all of its keys.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Belief {
+pub(crate) struct LeaseValidity {
     /// The earliest deadline of the keys.
     pub(crate) deadline: Deadline,
     /// Whether the backend is unresponsive or failing for any of the keys.
@@ -58,36 +58,36 @@ pub(crate) struct Belief {
 
 /// All slots of the engine, and the queue of events for them.
 #[derive(Debug)]
-pub(crate) struct Slots {
-    entries: SlotMap<SlotId, Entry>,
+pub(crate) struct SlotTable {
+    entries: SlotMap<SlotId, SlotEntry>,
     /// The holder of each lease that a slot has granted. A lease without an entry has no holder.
-    held: IdMap<(SlotId, LeaseRef), (Holding, LeaseCount)>,
+    holders: IdMap<(SlotId, LeaseRef), (LeaseHolder, LeaseGuard)>,
     events: VecDeque<(SlotId, SlotEvent)>,
     /// Slots that a lease or a waiter has left, and that may therefore be unused.
-    left: Vec<SlotId>,
+    needs_cleanup: Vec<SlotId>,
     /// The policies whose retiring backend has no slots left and must be closed.
     emptied: Vec<PolicyName>,
     /// A random id, so that two processes never generate the same hold id.
-    process: u64,
+    process_id: u64,
     /// The number of the most recent [`HoldIdGenerator`]. Each slot gets its own.
-    last_hold_ids: u32,
-    max: usize,
-    bell: Arc<Wakeups>,
+    last_generator_id: u32,
+    max_slots: usize,
+    wakeups: Arc<Wakeups>,
 }
 
-impl Slots {
+impl SlotTable {
     /// Creates an empty table with room for `max_slots` slots.
-    pub(crate) fn new(max: usize, bell: Arc<Wakeups>) -> Self {
+    pub(crate) fn new(max_slots: usize, wakeups: Arc<Wakeups>) -> Self {
         Self {
             entries: SlotMap::new(),
-            held: IdMap::default(),
+            holders: IdMap::default(),
             events: VecDeque::new(),
-            left: Vec::new(),
+            needs_cleanup: Vec::new(),
             emptied: Vec::new(),
-            process: rand::random(),
-            last_hold_ids: 0,
-            max,
-            bell,
+            process_id: rand::random(),
+            last_generator_id: 0,
+            max_slots,
+            wakeups,
         }
     }
 
@@ -99,7 +99,7 @@ impl Slots {
         self.entries.is_empty()
     }
 
-    pub(crate) fn get(&self, id: SlotId) -> Option<&Entry> {
+    pub(crate) fn get(&self, id: SlotId) -> Option<&SlotEntry> {
         self.entries.get(id)
     }
 
@@ -109,52 +109,52 @@ impl Slots {
 
     /// Returns the slot of a key, and creates it if necessary. Fails if using the key would exceed
     /// the policy's `maxHeld` or the sidecar's key limit.
-    pub(crate) fn place(
+    pub(crate) fn get_or_create(
         &mut self,
-        service: &Rc<PolicyBackend>,
+        backend: &Rc<PolicyBackend>,
         key: Key,
-        timers: &mut Timers,
+        timers: &mut TimerQueue,
     ) -> Result<SlotId, EngineError> {
-        let known = service.slots.borrow().get(&key).copied();
-        let is_active = known
+        let existing = backend.slots.borrow().get(&key).copied();
+        let is_active = existing
             .and_then(|id| self.get(id))
-            .is_some_and(|entry| !entry.tally.is_unused());
-        let max_held = service.settings.borrow().max_held as usize;
-        if !is_active && service.active.get() >= max_held {
-            return Err(EngineError::at_limit(Limit::MaxHeld, max_held));
+            .is_some_and(|entry| !entry.usage.is_unused());
+        let max_held = backend.settings.borrow().max_held as usize;
+        if !is_active && backend.active_slots.get() >= max_held {
+            return Err(EngineError::limit_reached(LimitKind::MaxHeld, max_held));
         }
 
-        if let Some(id) = known {
+        if let Some(id) = existing {
             return Ok(id);
         }
 
         // A new slot is needed. If there is no room, try to evict a spare one.
-        if service.slots.borrow().len() >= max_held || self.len() >= self.max {
-            self.drop_spare(service, timers);
+        if backend.slots.borrow().len() >= max_held || self.len() >= self.max_slots {
+            self.evict_spare(backend, timers);
         }
-        if self.len() >= self.max {
-            return Err(EngineError::at_limit(Limit::Keys, self.max));
+        if self.len() >= self.max_slots {
+            return Err(EngineError::limit_reached(LimitKind::Keys, self.max_slots));
         }
 
-        Ok(self.add(service, key))
+        Ok(self.create(backend, key))
     }
 
-    fn add(&mut self, service: &Rc<PolicyBackend>, key: Key) -> SlotId {
-        self.last_hold_ids = self.last_hold_ids.wrapping_add(1);
-        let ids = HoldIdGenerator::new(self.process, self.last_hold_ids);
+    fn create(&mut self, backend: &Rc<PolicyBackend>, key: Key) -> SlotId {
+        self.last_generator_id = self.last_generator_id.wrapping_add(1);
+        let hold_ids = HoldIdGenerator::new(self.process_id, self.last_generator_id);
 
-        let id = self.entries.insert(Entry {
-            slot: Slot::new(key.clone(), service.terms(), ids),
+        let id = self.entries.insert(SlotEntry {
+            slot: Slot::new(key.clone(), backend.slot_config(), hold_ids),
             key: key.clone(),
-            service: Rc::clone(service),
-            tally: Tally::new(Rc::clone(service)),
-            scheduled: None,
-            is_resting: false,
+            backend: Rc::clone(backend),
+            usage: SlotUsage::new(Rc::clone(backend)),
+            next_tick: None,
+            was_unused: false,
             is_spare: false,
         });
 
-        service.slots.borrow_mut().insert(key, id);
-        service.note_use();
+        backend.slots.borrow_mut().insert(key, id);
+        backend.record_use();
         id
     }
 
@@ -164,14 +164,14 @@ impl Slots {
     }
 
     /// Queues an event for every slot of a backend.
-    pub(crate) fn push_all(&mut self, service: &PolicyBackend, event: impl Fn() -> SlotEvent) {
-        for slot in service.slots.borrow().values() {
+    pub(crate) fn push_all(&mut self, backend: &PolicyBackend, event: impl Fn() -> SlotEvent) {
+        for slot in backend.slots.borrow().values() {
             self.push(*slot, event());
         }
     }
 
     /// Queues the release of a lease that has no holder, ahead of all other events.
-    pub(crate) fn release_first(&mut self, slot: SlotId, lease: LeaseRef) {
+    pub(crate) fn release_unclaimed(&mut self, slot: SlotId, lease: LeaseRef) {
         let confirm = false;
         let release = SlotEvent::Release { lease, confirm };
         self.events.push_front((slot, release));
@@ -181,12 +181,16 @@ impl Slots {
     pub(crate) fn release(&mut self, slot: SlotId, lease: LeaseRef) {
         let confirm = false;
         self.push(slot, SlotEvent::Release { lease, confirm });
-        self.unhold(slot, lease);
+        self.remove_holder(slot, lease);
     }
 
     /// Delivers the next queued event to its slot, and appends the resulting actions to `actions`.
     /// Returns the slot's id, or `None` if the queue is empty.
-    pub(crate) fn step(&mut self, now: Instant, actions: &mut Vec<SlotAction>) -> Option<SlotId> {
+    pub(crate) fn handle_next_event(
+        &mut self,
+        now: Instant,
+        actions: &mut Vec<SlotAction>,
+    ) -> Option<SlotId> {
         let (id, event) = self.events.pop_front()?;
         if let Some(entry) = self.entries.get_mut(id) {
             entry.slot.handle(now, event, actions);
@@ -195,53 +199,53 @@ impl Slots {
     }
 
     /// Queues the tick of a slot whose timer has fired.
-    pub(crate) fn tick(&mut self, id: SlotId) {
+    pub(crate) fn push_tick(&mut self, id: SlotId) {
         if let Some(entry) = self.entries.get_mut(id) {
-            entry.scheduled = None;
+            entry.next_tick = None;
             self.push(id, SlotEvent::Tick);
         }
     }
 
     /// Counts a waiter as a user of the slot until the returned guard is dropped.
-    pub(crate) fn enter(&mut self, slot: SlotId) -> Option<WaiterCount> {
+    pub(crate) fn add_waiter(&mut self, slot: SlotId) -> Option<WaiterGuard> {
         let entry = self.get(slot)?;
-        Some(entry.tally.add_waiter())
+        Some(entry.usage.add_waiter())
     }
 
     /// Stops counting a waiter, and schedules the slot for cleanup.
-    pub(crate) fn leave(&mut self, slot: SlotId, waiter: WaiterCount) {
-        drop(waiter);
-        self.left.push(slot);
+    pub(crate) fn remove_waiter(&mut self, slot: SlotId, guard: WaiterGuard) {
+        drop(guard);
+        self.needs_cleanup.push(slot);
     }
 
     /// Sets the holder of a lease. If the lease had no holder before, it starts to count as a user
     /// of the slot.
-    pub(crate) fn hold(&mut self, slot: SlotId, lease: LeaseRef, holding: Holding) {
+    pub(crate) fn set_holder(&mut self, slot: SlotId, lease: LeaseRef, holder: LeaseHolder) {
         let Some(entry) = self.entries.get(slot) else {
             return;
         };
 
-        self.held
+        self.holders
             .entry((slot, lease))
-            .and_modify(|(current, _)| *current = holding)
-            .or_insert_with(|| (holding, entry.tally.add_lease()));
+            .and_modify(|(current, _)| *current = holder)
+            .or_insert_with(|| (holder, entry.usage.add_lease()));
     }
 
     /// Removes the holder of a lease, if it has one, and schedules the slot for cleanup.
-    pub(crate) fn unhold(&mut self, slot: SlotId, lease: LeaseRef) {
-        if self.held.remove(&(slot, lease)).is_some() {
-            self.left.push(slot);
+    pub(crate) fn remove_holder(&mut self, slot: SlotId, lease: LeaseRef) {
+        if self.holders.remove(&(slot, lease)).is_some() {
+            self.needs_cleanup.push(slot);
         }
     }
 
     /// Returns who holds a lease that the slot has granted.
-    pub(crate) fn holding(&self, slot: SlotId, lease: LeaseRef) -> Option<Holding> {
-        self.held.get(&(slot, lease)).map(|(holding, _)| *holding)
+    pub(crate) fn holder(&self, slot: SlotId, lease: LeaseRef) -> Option<LeaseHolder> {
+        self.holders.get(&(slot, lease)).map(|(holder, _)| *holder)
     }
 
     /// Returns the validity of a lease at `now`, or `None` if any of its keys is no longer held.
-    pub(crate) fn belief(&self, now: Instant, keys: &LeasedKeys) -> Option<Belief> {
-        let mut whole: Option<Belief> = None;
+    pub(crate) fn validity(&self, now: Instant, keys: &LeasedKeys) -> Option<LeaseValidity> {
+        let mut combined: Option<LeaseValidity> = None;
         for leased in keys.as_slice() {
             let view = self.get(leased.slot)?.slot.lease(now, leased.lease)?;
             let is_uncertain = match view.state {
@@ -250,7 +254,7 @@ impl Slots {
                 LeaseState::Lost(_) | LeaseState::Released => return None,
             };
 
-            let so_far = whole.get_or_insert(Belief {
+            let so_far = combined.get_or_insert(LeaseValidity {
                 deadline: view.deadline,
                 is_uncertain,
             });
@@ -258,54 +262,54 @@ impl Slots {
             so_far.is_uncertain |= is_uncertain;
         }
 
-        whole
+        combined
     }
 
     /// Records in each slot of a lease the expiry that is being reported to the owner (invariant:
     /// Reported expiries are binding).
-    pub(crate) fn promise(&mut self, keys: &LeasedKeys, until: Deadline) {
-        self.change(keys, |slot, lease| {
-            slot.record_reported_expiry(lease, until)
+    pub(crate) fn record_reported_expiry(&mut self, keys: &LeasedKeys, expiry: Deadline) {
+        self.update_slots(keys, |slot, lease| {
+            slot.record_reported_expiry(lease, expiry)
         });
     }
 
     /// Calls `update` on the slot of each key of a lease. This bypasses the event queue.
-    pub(crate) fn change(
+    pub(crate) fn update_slots(
         &mut self,
         keys: &LeasedKeys,
-        mut change: impl FnMut(&mut Slot, LeaseRef),
+        mut update: impl FnMut(&mut Slot, LeaseRef),
     ) {
         for leased in keys.as_slice() {
             if let Some(entry) = self.entries.get_mut(leased.slot) {
-                change(&mut entry.slot, leased.lease);
+                update(&mut entry.slot, leased.lease);
             }
         }
     }
 
     /// Handles a slot whose last user has left. The slot is drained if the sidecar is shutting down
     /// or its backend is retiring, and becomes spare otherwise.
-    fn rest(&mut self, id: SlotId, is_draining: bool) {
+    fn handle_unused(&mut self, id: SlotId, is_draining: bool) {
         let Some(entry) = self.entries.get_mut(id) else {
             return;
         };
 
-        let service = &entry.service;
+        let backend = &entry.backend;
         if is_draining {
             self.push(id, SlotEvent::Drain(LossReason::Draining));
-        } else if service.is_retiring.get() {
+        } else if backend.is_retiring.get() {
             self.push(id, SlotEvent::Drain(LossReason::PolicyRemoved));
         } else if !entry.is_spare {
             entry.is_spare = true;
-            service.spare.borrow_mut().push_back(id);
+            backend.spare_slots.borrow_mut().push_back(id);
         }
     }
 
     /// Evicts the slot that has been spare the longest, if there is one. If that slot still has
     /// work at the backend, such as a retained hold, it is told to release the hold instead of
     /// being dropped.
-    fn drop_spare(&mut self, service: &PolicyBackend, timers: &mut Timers) {
+    fn evict_spare(&mut self, backend: &PolicyBackend, timers: &mut TimerQueue) {
         loop {
-            let Some(id) = service.spare.borrow_mut().pop_front() else {
+            let Some(id) = backend.spare_slots.borrow_mut().pop_front() else {
                 return;
             };
             let Some(entry) = self.entries.get_mut(id) else {
@@ -313,7 +317,7 @@ impl Slots {
             };
 
             entry.is_spare = false;
-            if !entry.tally.is_unused() {
+            if !entry.usage.is_unused() {
                 continue;
             }
 
@@ -335,81 +339,84 @@ impl Slots {
     }
 
     /// Cleans up the next slot that a lease or a waiter has left. Returns `false` if there is none.
-    pub(crate) fn tidy_left(&mut self, timers: &mut Timers, is_draining: bool) -> bool {
-        let Some(id) = self.left.pop() else {
+    pub(crate) fn clean_up_next(&mut self, timers: &mut TimerQueue, is_draining: bool) -> bool {
+        let Some(id) = self.needs_cleanup.pop() else {
             return false;
         };
-        self.tidy(id, timers, is_draining);
+        self.clean_up(id, timers, is_draining);
         true
     }
 
     /// Brings the bookkeeping of a slot up to date. Drops the slot if it has nothing left to do.
     /// Otherwise calls [`Self::handle_unused`] if its last user has just left, and schedules its
     /// next tick.
-    pub(crate) fn tidy(&mut self, id: SlotId, timers: &mut Timers, is_draining: bool) {
+    pub(crate) fn clean_up(&mut self, id: SlotId, timers: &mut TimerQueue, is_draining: bool) {
         let Some(entry) = self.entries.get_mut(id) else {
             return;
         };
 
-        let is_unused = entry.tally.is_unused();
+        let is_unused = entry.usage.is_unused();
         if is_unused && entry.slot.is_idle() {
             self.drop_slot(id, timers);
             return;
         }
 
-        let was_resting = std::mem::replace(&mut entry.is_resting, is_unused);
-        if is_unused && !was_resting {
-            self.rest(id, is_draining);
+        let was_unused = std::mem::replace(&mut entry.was_unused, is_unused);
+        if is_unused && !was_unused {
+            self.handle_unused(id, is_draining);
         }
 
         let Some(entry) = self.entries.get_mut(id) else {
             return;
         };
-        let Some(wake) = entry.slot.next_wake() else {
+        let Some(wake_at) = entry.slot.next_wake() else {
             return;
         };
 
         // A tick that is scheduled too early can stay. Its only effect is to schedule the right
         // one.
-        if entry.scheduled.is_some_and(|scheduled| scheduled <= wake) {
+        if entry
+            .next_tick
+            .is_some_and(|scheduled| scheduled <= wake_at)
+        {
             return;
         }
 
-        if let Some(late) = entry.scheduled.replace(wake) {
-            timers.cancel(late, Due::Slot(id));
+        if let Some(previous) = entry.next_tick.replace(wake_at) {
+            timers.cancel(previous, TimerKind::SlotTick(id));
         }
-        timers.set(wake, Due::Slot(id));
+        timers.set(wake_at, TimerKind::SlotTick(id));
     }
 
-    fn drop_slot(&mut self, id: SlotId, timers: &mut Timers) {
+    fn drop_slot(&mut self, id: SlotId, timers: &mut TimerQueue) {
         let Some(entry) = self.entries.remove(id) else {
             return;
         };
 
-        if let Some(scheduled) = entry.scheduled {
-            timers.cancel(scheduled, Due::Slot(id));
+        if let Some(scheduled) = entry.next_tick {
+            timers.cancel(scheduled, TimerKind::SlotTick(id));
         }
 
-        let service = &entry.service;
-        service.slots.borrow_mut().remove(&entry.key);
+        let backend = &entry.backend;
+        backend.slots.borrow_mut().remove(&entry.key);
 
         // The spare list still contains this id. Purge stale ids once they make up most of the
         // list.
         if entry.is_spare {
-            let mut spare = service.spare.borrow_mut();
-            if spare.len() > 2 * service.slots.borrow().len() + 16 {
+            let mut spare = backend.spare_slots.borrow_mut();
+            if spare.len() > 2 * backend.slots.borrow().len() + 16 {
                 spare.retain(|id| self.entries.contains_key(*id));
             }
         }
 
-        self.note_emptied(service);
+        self.queue_close_if_empty(backend);
     }
 
     /// Queues a backend for [`Self::take_emptied`] if it is retiring and has no slots left.
-    pub(crate) fn note_emptied(&mut self, service: &PolicyBackend) {
-        if service.is_retiring.get() && service.slots.borrow().is_empty() {
-            self.emptied.push(service.settings().name.clone());
-            self.bell.engine.wake();
+    pub(crate) fn queue_close_if_empty(&mut self, backend: &PolicyBackend) {
+        if backend.is_retiring.get() && backend.slots.borrow().is_empty() {
+            self.emptied.push(backend.settings().name.clone());
+            self.wakeups.driver.wake();
         }
     }
 
@@ -420,18 +427,18 @@ impl Slots {
 }
 
 #[cfg(test)]
-impl Slots {
+impl SlotTable {
     /// Returns the number of leases that have a holder.
     pub(crate) fn holder_count(&self) -> usize {
-        self.held.len()
+        self.holders.len()
     }
 
     /// Returns the sizes of all collections, for tests that check for leaks.
     pub(crate) fn sizes(&self) -> Vec<usize> {
         vec![
             self.entries.capacity(),
-            self.held.capacity(),
-            self.left.capacity(),
+            self.holders.capacity(),
+            self.needs_cleanup.capacity(),
             self.events.capacity(),
         ]
     }

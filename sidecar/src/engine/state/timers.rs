@@ -9,69 +9,69 @@ use crate::engine::SlotId;
 
 /// What to do when a timer fires.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum Due {
+pub(crate) enum TimerKind {
     /// Send a tick to a slot.
-    Slot(SlotId),
+    SlotTick(SlotId),
     /// Renew the keys that a multi-key waiter has acquired so far.
-    Taken(WaiterId),
+    RenewAcquiredKeys(WaiterId),
     /// Revoke the leases that remain on the old backend of a policy.
-    Switch(PolicyName),
+    SwitchTimeout(PolicyName),
     /// End the leases that remain after the grace period of the drain.
-    Drain,
+    GraceExpired,
     /// Stop waiting for the backends to confirm releases, and finish the drain.
-    Stop,
+    ReleaseTimeout,
 }
 
 /// The pending timers. The driver sleeps until the earliest one is due.
 #[derive(Debug)]
-pub(crate) struct Timers {
-    due: BTreeSet<(Instant, Due)>,
+pub(crate) struct TimerQueue {
+    entries: BTreeSet<(Instant, TimerKind)>,
     /// When the driver's current sleep ends. Cancelling a timer leaves this unchanged, so most new
     /// timers are later than it and do not have to wake the driver.
-    pub(crate) alarm: Option<Instant>,
-    bell: Arc<Wakeups>,
+    pub(crate) wakeup_at: Option<Instant>,
+    wakeups: Arc<Wakeups>,
 }
 
-impl Timers {
-    pub(crate) const fn new(bell: Arc<Wakeups>) -> Self {
+impl TimerQueue {
+    pub(crate) const fn new(wakeups: Arc<Wakeups>) -> Self {
         Self {
-            due: BTreeSet::new(),
-            alarm: None,
-            bell,
+            entries: BTreeSet::new(),
+            wakeup_at: None,
+            wakeups,
         }
     }
 
-    pub(crate) fn set(&mut self, at: Instant, due: Due) {
+    pub(crate) fn set(&mut self, at: Instant, kind: TimerKind) {
         self.wake_by(at);
-        self.due.insert((at, due));
+        self.entries.insert((at, kind));
     }
 
     /// Wakes the driver if it would otherwise sleep past `at`.
     pub(crate) fn wake_by(&self, at: Instant) {
-        if self.alarm.is_none_or(|alarm| at < alarm) {
-            self.bell.engine.wake();
+        if self.wakeup_at.is_none_or(|wakeup_at| at < wakeup_at) {
+            self.wakeups.driver.wake();
         }
     }
 
-    pub(crate) fn cancel(&mut self, at: Instant, due: Due) {
-        self.due.remove(&(at, due));
+    pub(crate) fn cancel(&mut self, at: Instant, kind: TimerKind) {
+        self.entries.remove(&(at, kind));
     }
 
     /// Returns when the earliest timer is due.
-    pub(crate) fn next(&self) -> Option<Instant> {
-        self.due.first().map(|(at, _)| *at)
+    pub(crate) fn next_due(&self) -> Option<Instant> {
+        self.entries.first().map(|(at, _)| *at)
     }
 
     /// Removes and returns the earliest timer if it is due at `now`.
-    pub(crate) fn take_due(&mut self, now: Instant) -> Option<Due> {
-        if self.next()? > now {
+    pub(crate) fn take_due(&mut self, now: Instant) -> Option<TimerKind> {
+        if self.next_due()? > now {
             return None;
         }
-        self.due.pop_first().map(|(_, due)| due)
+        self.entries.pop_first().map(|(_, kind)| kind)
     }
 
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
-        self.due.len()
+        self.entries.len()
     }
 }

@@ -9,55 +9,55 @@ use pawl_lock::{
     slot::{NewWaiter, WaiterId},
 };
 
-use super::{lease_table::LeasedKey, policy_backend::PolicyBackend, slot_usage::WaiterCount};
+use super::{lease_table::LeasedKey, policy_backend::PolicyBackend, slot_usage::WaiterGuard};
 use crate::engine::{EngineError, IdMap, LeaseInfo, SlotId};
 
 /// The result that the caller of an acquire receives.
-pub(crate) type Outcome = Result<LeaseInfo, EngineError>;
+pub(crate) type AcquireResult = Result<LeaseInfo, EngineError>;
 
 /// A caller of an acquire. The record exists until the caller takes the result or leaves.
 #[derive(Debug)]
 pub(crate) struct Waiter {
-    pub(crate) service: Rc<PolicyBackend>,
+    pub(crate) backend: Rc<PolicyBackend>,
     pub(crate) owner: Owner,
     pub(crate) mode: LockMode,
     pub(crate) renew: RenewMode,
-    pub(crate) attached: bool,
+    pub(crate) is_attached: bool,
     pub(crate) ttl: Ttl,
-    pub(crate) started: Instant,
+    pub(crate) started_at: Instant,
     pub(crate) wait_until: Instant,
     pub(crate) max_hold: Duration,
     /// The slot of the key that the waiter is currently waiting for.
-    pub(crate) at: SlotId,
+    pub(crate) slot: SlotId,
     /// The id under which that slot knows the waiter. A multi-key waiter gets a new one for each
     /// key.
     pub(crate) queued_as: WaiterId,
     /// Set until the slot grants or refuses the waiter, or the waiter leaves.
-    pub(crate) queued: Option<WaiterCount>,
+    pub(crate) queue_guard: Option<WaiterGuard>,
     /// The other keys, if the waiter requested more than one.
-    pub(crate) several: Option<Box<Several>>,
-    pub(crate) progress: Progress,
+    pub(crate) multi_key: Option<Box<MultiKeyProgress>>,
+    pub(crate) state: WaiterState,
 }
 
 /// The keys of a multi-key waiter, except the one that it is currently waiting for.
 #[derive(Debug, Default)]
-pub(crate) struct Several {
+pub(crate) struct MultiKeyProgress {
     /// The keys that are still to be acquired, in reverse order.
-    pub(crate) rest: Vec<Key>,
+    pub(crate) remaining: Vec<Key>,
     /// The keys that have been granted so far.
-    pub(crate) taken: Vec<LeasedKey>,
+    pub(crate) acquired: Vec<LeasedKey>,
 }
 
 /// Whether the result of an acquire is available yet.
 #[derive(Debug)]
-pub(crate) enum Progress {
+pub(crate) enum WaiterState {
     Waiting(Waker),
-    Done(Box<Outcome>),
+    Done(Box<AcquireResult>),
 }
 
 impl Waiter {
     /// Builds the request that is sent to the waiter's slot.
-    pub(crate) fn for_slot(&self, may_retain: bool) -> NewWaiter {
+    pub(crate) fn to_slot_request(&self, may_retain: bool) -> NewWaiter {
         NewWaiter {
             waiter: self.queued_as,
             mode: self.mode,
@@ -67,61 +67,61 @@ impl Waiter {
             max_hold: self.max_hold,
             // Keys that are already acquired must not hit the idle limit while the waiter waits for
             // the rest.
-            is_attached: self.attached || self.several.is_some(),
+            is_attached: self.is_attached || self.multi_key.is_some(),
             owner: self.owner.clone(),
             may_retain,
         }
     }
 
     const fn is_waiting(&self) -> bool {
-        matches!(self.progress, Progress::Waiting(_))
+        matches!(self.state, WaiterState::Waiting(_))
     }
 }
 
 /// All waiters of the engine.
 #[derive(Debug, Default)]
-pub(crate) struct Waiters {
-    all: IdMap<WaiterId, Waiter>,
+pub(crate) struct WaiterTable {
+    entries: IdMap<WaiterId, Waiter>,
     /// Maps the id that a multi-key waiter has at the slot of a later key to its original id.
     aliases: IdMap<WaiterId, WaiterId>,
-    last_waiter: u64,
+    last_id: u64,
 }
 
-impl Waiters {
+impl WaiterTable {
     pub(crate) fn len(&self) -> usize {
-        self.all.len()
+        self.entries.len()
     }
 
     /// Allocates a new waiter id.
-    pub(crate) const fn next_waiter(&mut self) -> WaiterId {
-        self.last_waiter += 1;
-        WaiterId(self.last_waiter)
+    pub(crate) const fn next_id(&mut self) -> WaiterId {
+        self.last_id += 1;
+        WaiterId(self.last_id)
     }
 
     /// Inserts a waiter under the id that it has at its first slot, and returns that id.
     pub(crate) fn insert(&mut self, waiter: Waiter) -> WaiterId {
         let id = waiter.queued_as;
-        self.all.insert(id, waiter);
+        self.entries.insert(id, waiter);
         id
     }
 
     pub(crate) fn get(&self, id: WaiterId) -> Option<&Waiter> {
-        self.all.get(&id)
+        self.entries.get(&id)
     }
 
     pub(crate) fn get_mut(&mut self, id: WaiterId) -> Option<&mut Waiter> {
-        self.all.get_mut(&id)
+        self.entries.get_mut(&id)
     }
 
     pub(crate) fn remove(&mut self, id: WaiterId) -> Option<Waiter> {
-        self.all.remove(&id)
+        self.entries.remove(&id)
     }
 
     /// Moves a multi-key waiter to the slot of its next key, and gives it a new id for that slot.
     pub(crate) fn move_to(&mut self, id: WaiterId, slot: SlotId) {
-        let alias = self.next_waiter();
-        if let Some(waiter) = self.all.get_mut(&id) {
-            waiter.at = slot;
+        let alias = self.next_id();
+        if let Some(waiter) = self.entries.get_mut(&id) {
+            waiter.slot = slot;
             waiter.queued_as = alias;
             self.aliases.insert(alias, id);
         }
@@ -129,7 +129,7 @@ impl Waiters {
 
     /// Returns the original id of the waiter that a slot knows as `queued_as`. Call this once the
     /// slot has granted or refused the waiter, because it removes the alias.
-    pub(crate) fn answered(&mut self, queued_as: WaiterId) -> WaiterId {
+    pub(crate) fn resolve_alias(&mut self, queued_as: WaiterId) -> WaiterId {
         if self.aliases.is_empty() {
             return queued_as;
         }
@@ -138,76 +138,76 @@ impl Waiters {
 
     /// Marks a waiter as no longer queued, and returns its slot, its id at that slot and its guard.
     /// Returns `None` if the waiter is not queued.
-    pub(crate) fn stop_waiting(&mut self, id: WaiterId) -> Option<(SlotId, WaiterId, WaiterCount)> {
-        let waiter = self.all.get_mut(&id)?;
-        let queued = waiter.queued.take()?;
+    pub(crate) fn dequeue(&mut self, id: WaiterId) -> Option<(SlotId, WaiterId, WaiterGuard)> {
+        let waiter = self.entries.get_mut(&id)?;
+        let guard = waiter.queue_guard.take()?;
         self.aliases.remove(&waiter.queued_as);
-        Some((waiter.at, waiter.queued_as, queued))
+        Some((waiter.slot, waiter.queued_as, guard))
     }
 
     /// Stores the result of a waiter and wakes its caller. An error is also counted in the metrics.
-    pub(crate) fn finish(&mut self, id: WaiterId, outcome: Outcome) {
-        let Some(waiter) = self.all.get_mut(&id) else {
+    pub(crate) fn finish(&mut self, id: WaiterId, result: AcquireResult) {
+        let Some(waiter) = self.entries.get_mut(&id) else {
             return;
         };
 
-        if let Err(error) = &outcome {
-            waiter.service.metrics.refused(error.category());
+        if let Err(error) = &result {
+            waiter.backend.metrics.record_refusal(error.result_label());
         }
 
-        let done = Progress::Done(Box::new(outcome));
-        if let Progress::Waiting(waker) = std::mem::replace(&mut waiter.progress, done) {
+        let done = WaiterState::Done(Box::new(result));
+        if let WaiterState::Waiting(waker) = std::mem::replace(&mut waiter.state, done) {
             waker.wake();
         }
     }
 
     /// Removes a finished waiter and returns its result. Returns `None` if the waiter is still
     /// waiting or has already been removed.
-    pub(crate) fn take_outcome(&mut self, id: WaiterId) -> Option<Outcome> {
-        if self.all.get(&id)?.is_waiting() {
+    pub(crate) fn take_result(&mut self, id: WaiterId) -> Option<AcquireResult> {
+        if self.entries.get(&id)?.is_waiting() {
             return None;
         }
 
-        match self.all.remove(&id)?.progress {
-            Progress::Done(outcome) => Some(*outcome),
-            Progress::Waiting(_) => None,
+        match self.entries.remove(&id)?.state {
+            WaiterState::Done(result) => Some(*result),
+            WaiterState::Waiting(_) => None,
         }
     }
 
     /// Sets the waker that [`Self::finish`] wakes.
     pub(crate) fn set_waker(&mut self, id: WaiterId, waker: &Waker) {
-        if let Some(waiter) = self.all.get_mut(&id)
-            && let Progress::Waiting(known) = &mut waiter.progress
+        if let Some(waiter) = self.entries.get_mut(&id)
+            && let WaiterState::Waiting(current) = &mut waiter.state
         {
-            known.clone_from(waker);
+            current.clone_from(waker);
         }
     }
 
     /// Returns the waiters that have no result yet, newest first. If `only` is set, the list is
     /// limited to the waiters of that backend.
-    pub(crate) fn waiting(&self, of: Option<&Rc<PolicyBackend>>) -> Vec<WaiterId> {
-        let is_of = |waiter: &Waiter| {
-            waiter.is_waiting() && of.is_none_or(|service| Rc::ptr_eq(service, &waiter.service))
+    pub(crate) fn pending_ids(&self, only: Option<&Rc<PolicyBackend>>) -> Vec<WaiterId> {
+        let is_selected = |waiter: &Waiter| {
+            waiter.is_waiting() && only.is_none_or(|backend| Rc::ptr_eq(backend, &waiter.backend))
         };
 
-        let mut waiting: Vec<WaiterId> = self
-            .all
+        let mut ids: Vec<WaiterId> = self
+            .entries
             .iter()
-            .filter_map(|(id, waiter)| is_of(waiter).then_some(*id))
+            .filter_map(|(id, waiter)| is_selected(waiter).then_some(*id))
             .collect();
-        waiting.sort_unstable_by(|a, b| b.cmp(a));
-        waiting
+        ids.sort_unstable_by(|a, b| b.cmp(a));
+        ids
     }
 
     /// Returns the sizes of all collections, for tests that check for leaks.
     #[cfg(test)]
     pub(crate) fn sizes(&self) -> Vec<usize> {
-        vec![self.all.capacity(), self.aliases.capacity()]
+        vec![self.entries.capacity(), self.aliases.capacity()]
     }
 
     #[cfg(test)]
     pub(crate) fn is_empty(&self) -> bool {
-        self.all.is_empty() && self.aliases.is_empty()
+        self.entries.is_empty() && self.aliases.is_empty()
     }
 }
 

@@ -4,255 +4,297 @@ use std::time::Duration;
 
 use pawl_lock::LossReason;
 
-use super::bench::{Answer, Bench, now, settings, turns, wait};
+use super::harness::{Harness, ScriptedResponse, poll_once, run_tasks, settings, wait_secs};
 use crate::{
-    engine::{AcquireOptions, Connected, EngineError, LeaseEvent, Limits, OnTerm},
-    metrics::Operation,
+    engine::{AcquireOptions, ConnectionGuard, EngineError, EngineLimits, LeaseEvent, OnTerm},
+    metrics::BackendOperation,
 };
 
 /// The minimum time that the engine waits before it releases a lease during the drain.
-const AN_APPLICATION_MAY_LIVE: Duration = Duration::from_secs(3);
+const MIN_GRACE: Duration = Duration::from_secs(3);
 
-fn bench(grace: Duration) -> Bench {
-    ending(grace, OnTerm::Release)
+fn releasing_harness(grace: Duration) -> Harness {
+    harness_with_shutdown(grace, OnTerm::Release)
 }
 
-fn ending(grace: Duration, on_term: OnTerm) -> Bench {
-    let bench = Bench::new(Limits::default());
-    bench.set_ending(grace, on_term);
-    bench.apply(vec![settings(
+fn harness_with_shutdown(grace: Duration, on_term: OnTerm) -> Harness {
+    let harness = Harness::new(EngineLimits::default());
+    harness.set_shutdown_options(grace, on_term);
+    harness.apply(vec![settings(
         "p",
         "{backend: {memory: {}}, lease: {ttl: 30s}}",
     )]);
-    bench
+    harness
 }
 
 /// Runs a test without starting the engine, so that the test can start it and wait for it to exit.
-fn on<T: Future<Output = ()>>(bench: &Bench, test: impl FnOnce(Bench) -> T) {
+fn run_unstarted<T: Future<Output = ()>>(harness: &Harness, test: impl FnOnce(Harness) -> T) {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .unwrap();
-    runtime.block_on(tokio::task::LocalSet::new().run_until(test(bench.clone())));
+    runtime.block_on(tokio::task::LocalSet::new().run_until(test(harness.clone())));
 }
 
 #[test]
-fn a_drain_releases_every_hold_and_answers_every_caller() {
-    on(&bench(Duration::ZERO), async |bench| {
-        let engine = bench.start();
-        let held = bench.grant("a");
-        let mut events = bench.engine.subscribe(&held.lease_id).unwrap();
-        let retained = bench.grant("b");
-        bench
+fn a_drain_releases_every_hold_and_fails_every_waiter() {
+    run_unstarted(&releasing_harness(Duration::ZERO), async |harness| {
+        let engine = harness.start();
+        let held = harness.grant("a");
+        let mut events = harness.engine.subscribe(&held.lease_id).unwrap();
+        let retained = harness.grant("b");
+        harness
             .engine
             .release(&retained.lease_id, false)
             .await
             .unwrap();
-        let mut waiter = bench.begin("a", wait(9)).unwrap();
-        turns().await;
+        let mut waiter = harness.begin("a", wait_secs(9)).unwrap();
+        run_tasks().await;
 
-        bench.drain.start();
-        turns().await;
-        assert!(matches!(now(&mut waiter), Some(Err(EngineError::Draining))));
+        harness.drain.start();
+        run_tasks().await;
         assert!(matches!(
-            bench.begin("c", AcquireOptions::default()),
+            poll_once(&mut waiter),
+            Some(Err(EngineError::Draining))
+        ));
+        assert!(matches!(
+            harness.begin("c", AcquireOptions::default()),
             Err(EngineError::Draining)
         ));
 
-        bench.pass(AN_APPLICATION_MAY_LIVE).await;
+        harness.advance(MIN_GRACE).await;
         engine.await.unwrap().unwrap();
         let reason = LossReason::Draining;
         assert_eq!(events.next().await, Some(LeaseEvent::Lost { reason }));
-        let told = bench.engine.release(&held.lease_id, false).await;
+        let result = harness.engine.release(&held.lease_id, false).await;
         assert!(
             matches!(
-                told,
+                result,
                 Err(EngineError::Lost {
                     reason: LossReason::Draining
                 })
             ),
-            "{told:?}"
+            "{result:?}"
         );
 
-        assert_eq!(bench.holders("a").await + bench.holders("b").await, 0);
-        assert!(!bench.readiness.is_ready());
-        assert_eq!(bench.status()["isDraining"], true);
+        assert_eq!(
+            harness.holder_count("a").await + harness.holder_count("b").await,
+            0
+        );
+        assert!(!harness.readiness.is_ready());
+        assert_eq!(harness.status()["isDraining"], true);
     });
 }
 
 #[test]
-fn a_lapsing_lease_stands_until_its_promised_expiry_unless_it_has_a_stream() {
-    on(&ending(Duration::ZERO, OnTerm::Lapse), async |bench| {
-        let engine = bench.start();
-        let plain = bench.grant("plain");
-        let streamed = bench.grant("streamed");
-        let attached = bench.engine.attach(&streamed.lease_id).unwrap();
-        let mut events = bench.engine.subscribe(&streamed.lease_id).unwrap();
-        let retained = bench.grant("retained").lease_id;
-        bench.engine.release(&retained, false).await.unwrap();
+fn a_lapsing_lease_is_valid_until_its_reported_expiry_unless_it_has_a_stream() {
+    run_unstarted(
+        &harness_with_shutdown(Duration::ZERO, OnTerm::Lapse),
+        async |harness| {
+            let engine = harness.start();
+            let plain = harness.grant("plain");
+            let streamed = harness.grant("streamed");
+            let attached = harness.engine.attach_stream(&streamed.lease_id).unwrap();
+            let mut events = harness.engine.subscribe(&streamed.lease_id).unwrap();
+            let retained = harness.grant("retained").lease_id;
+            harness.engine.release(&retained, false).await.unwrap();
 
-        bench.drain.start();
-        turns().await;
-        let reason = LossReason::Draining;
-        assert_eq!(events.next().await, Some(LeaseEvent::Lost { reason }));
-        assert_eq!(
-            bench.holders("streamed").await,
-            1,
-            "the owner gets a moment to read the event"
-        );
+            harness.drain.start();
+            run_tasks().await;
+            let reason = LossReason::Draining;
+            assert_eq!(events.next().await, Some(LeaseEvent::Lost { reason }));
+            assert_eq!(
+                harness.holder_count("streamed").await,
+                1,
+                "the owner gets a moment to read the event"
+            );
 
-        bench.pass(Duration::from_millis(110)).await;
-        engine.await.unwrap().unwrap();
-        assert_eq!(bench.holders("streamed").await, 0);
-        assert_eq!(bench.holders("retained").await, 0);
-        assert_eq!(bench.holders("plain").await, 1);
+            harness.advance(Duration::from_millis(110)).await;
+            engine.await.unwrap().unwrap();
+            assert_eq!(harness.holder_count("streamed").await, 0);
+            assert_eq!(harness.holder_count("retained").await, 0);
+            assert_eq!(harness.holder_count("plain").await, 1);
 
-        let told = plain.deadline.remaining(bench.engine.clock().now());
-        bench.pass(told).await;
-        assert_eq!(
-            bench.holders("plain").await,
-            1,
-            "the key stays held until the reported expiry"
-        );
-        bench.pass(Duration::from_secs(1)).await;
-        assert_eq!(bench.holders("plain").await, 0);
-        drop(attached);
-    });
+            let until_expiry = plain.deadline.remaining(harness.engine.clock().now());
+            harness.advance(until_expiry).await;
+            assert_eq!(
+                harness.holder_count("plain").await,
+                1,
+                "the key stays held until the reported expiry"
+            );
+            harness.advance(Duration::from_secs(1)).await;
+            assert_eq!(harness.holder_count("plain").await, 0);
+            drop(attached);
+        },
+    );
 }
 
 /// SIGTERM does not prove that the application has exited.
 #[test]
-fn release_frees_after_three_seconds_what_no_living_owner_has() {
-    on(&ending(Duration::ZERO, OnTerm::Release), async |bench| {
-        let engine = bench.start();
-        let [ended, connected, bound, released] =
-            ["ended", "connected", "bound", "released"].map(|key| bench.grant(key));
-        let connection = Connected::default();
-        bench.engine.delivered(&connected.lease_id, &connection);
-        bench
-            .engine
-            .delivered(&ended.lease_id, &Connected::default());
-        let process = std::future::pending();
-        bench.engine.release_when(&bound.lease_id, process).unwrap();
-        turns().await;
+fn on_term_release_frees_leases_without_a_live_owner_after_three_seconds() {
+    run_unstarted(
+        &harness_with_shutdown(Duration::ZERO, OnTerm::Release),
+        async |harness| {
+            let engine = harness.start();
+            let [ended, connected, bound, released] =
+                ["ended", "connected", "bound", "released"].map(|key| harness.grant(key));
+            let connection = ConnectionGuard::default();
+            harness
+                .engine
+                .record_delivery(&connected.lease_id, &connection);
+            harness
+                .engine
+                .record_delivery(&ended.lease_id, &ConnectionGuard::default());
+            let process = std::future::pending();
+            harness
+                .engine
+                .release_when(&bound.lease_id, process)
+                .unwrap();
+            run_tasks().await;
 
-        bench.drain.start();
-        turns().await;
+            harness.drain.start();
+            run_tasks().await;
 
-        bench
-            .engine
-            .release(&released.lease_id, false)
-            .await
-            .unwrap();
-        turns().await;
-        assert_eq!(bench.holders("released").await, 0, "its owner released it");
+            harness
+                .engine
+                .release(&released.lease_id, false)
+                .await
+                .unwrap();
+            run_tasks().await;
+            assert_eq!(
+                harness.holder_count("released").await,
+                0,
+                "its owner released it"
+            );
 
-        bench.pass(Duration::from_millis(2_999)).await;
-        assert_eq!(bench.holders("ended").await, 1, "its owner may be alive");
-        assert!(bench.engine.lease(&ended.lease_id).is_ok());
+            harness.advance(Duration::from_millis(2_999)).await;
+            assert_eq!(
+                harness.holder_count("ended").await,
+                1,
+                "its owner may be alive"
+            );
+            assert!(harness.engine.get_lease(&ended.lease_id).is_ok());
 
-        bench.pass(Duration::from_millis(1)).await;
-        engine.await.unwrap().unwrap();
-        assert_eq!(bench.holders("ended").await, 0);
-        assert_eq!(bench.holders("connected").await, 1);
-        assert_eq!(bench.holders("bound").await, 1);
-        drop(connection);
-    });
+            harness.advance(Duration::from_millis(1)).await;
+            engine.await.unwrap().unwrap();
+            assert_eq!(harness.holder_count("ended").await, 0);
+            assert_eq!(harness.holder_count("connected").await, 1);
+            assert_eq!(harness.holder_count("bound").await, 1);
+            drop(connection);
+        },
+    );
 }
 
 #[test]
-fn a_policy_for_correctness_releases_nothing_that_its_owner_did_not() {
-    let bench = ending(Duration::ZERO, OnTerm::Release);
+fn the_drain_does_not_release_leases_of_a_correctness_policy() {
+    let harness = harness_with_shutdown(Duration::ZERO, OnTerm::Release);
     let mut policy = settings("p", "{backend: {memory: {}}, lease: {ttl: 30s}}");
     // Set the purpose directly, because validation rejects it for the memory backend.
     policy.purpose = pawl_crds::Purpose::Correctness;
-    bench.apply(vec![policy]);
+    harness.apply(vec![policy]);
 
-    on(&bench, async |bench| {
-        let engine = bench.start();
-        let plain = bench.grant("plain");
+    run_unstarted(&harness, async |harness| {
+        let engine = harness.start();
+        let plain = harness.grant("plain");
 
-        bench.drain.start();
-        turns().await;
-        bench.pass(AN_APPLICATION_MAY_LIVE).await;
+        harness.drain.start();
+        run_tasks().await;
+        harness.advance(MIN_GRACE).await;
         engine.await.unwrap().unwrap();
 
-        let told = plain.deadline.remaining(bench.engine.clock().now());
-        bench.pass(told).await;
-        assert_eq!(bench.holders("plain").await, 1);
-        bench.pass_secs(4).await;
-        assert_eq!(bench.holders("plain").await, 0, "the hold has expired");
-    });
-}
-
-#[test]
-fn leases_live_on_for_the_grace_of_the_drain() {
-    on(&bench(Duration::from_secs(5)), async |bench| {
-        let engine = bench.start();
-        let quick = bench.grant("quick");
-        let slow = bench.grant("slow");
-        let mut waiter = bench.begin("slow", wait(9)).unwrap();
-
-        bench.drain.start();
-        turns().await;
-        assert!(matches!(now(&mut waiter), Some(Err(EngineError::Draining))));
-        assert!(matches!(
-            bench.begin("c", AcquireOptions::default()),
-            Err(EngineError::Draining)
-        ));
-
-        bench.pass_secs(4).await;
-        bench.engine.release(&quick.lease_id, false).await.unwrap();
-        turns().await;
+        let until_expiry = plain.deadline.remaining(harness.engine.clock().now());
+        harness.advance(until_expiry).await;
+        assert_eq!(harness.holder_count("plain").await, 1);
+        harness.advance_secs(4).await;
         assert_eq!(
-            bench.holders("quick").await,
+            harness.holder_count("plain").await,
             0,
-            "nothing is retained in a drain"
+            "the hold has expired"
         );
-        assert!(bench.engine.lease(&slow.lease_id).is_ok());
-        assert!(!engine.is_finished());
-
-        bench.pass(Duration::from_millis(1_100)).await;
-        assert!(engine.is_finished());
-        assert!(matches!(
-            bench.engine.lease(&slow.lease_id),
-            Err(EngineError::Lost {
-                reason: LossReason::Draining
-            })
-        ));
     });
 }
 
 #[test]
-fn it_ends_as_soon_as_nothing_is_left() {
-    on(&bench(Duration::from_hours(1)), async |bench| {
-        let engine = bench.start();
-        let lease = bench.grant("a").lease_id;
+fn leases_stay_valid_during_the_grace_period() {
+    run_unstarted(
+        &releasing_harness(Duration::from_secs(5)),
+        async |harness| {
+            let engine = harness.start();
+            let quick = harness.grant("quick");
+            let slow = harness.grant("slow");
+            let mut waiter = harness.begin("slow", wait_secs(9)).unwrap();
 
-        bench.drain.start();
-        turns().await;
-        assert!(!engine.is_finished());
+            harness.drain.start();
+            run_tasks().await;
+            assert!(matches!(
+                poll_once(&mut waiter),
+                Some(Err(EngineError::Draining))
+            ));
+            assert!(matches!(
+                harness.begin("c", AcquireOptions::default()),
+                Err(EngineError::Draining)
+            ));
 
-        bench.engine.release(&lease, false).await.unwrap();
-        turns().await;
-        assert!(engine.is_finished());
-    });
+            harness.advance_secs(4).await;
+            harness
+                .engine
+                .release(&quick.lease_id, false)
+                .await
+                .unwrap();
+            run_tasks().await;
+            assert_eq!(
+                harness.holder_count("quick").await,
+                0,
+                "nothing is retained in a drain"
+            );
+            assert!(harness.engine.get_lease(&slow.lease_id).is_ok());
+            assert!(!engine.is_finished());
+
+            harness.advance(Duration::from_millis(1_100)).await;
+            assert!(engine.is_finished());
+            assert!(matches!(
+                harness.engine.get_lease(&slow.lease_id),
+                Err(EngineError::Lost {
+                    reason: LossReason::Draining
+                })
+            ));
+        },
+    );
 }
 
 #[test]
-fn a_backend_that_does_not_answer_holds_the_end_up_for_five_seconds() {
-    on(&bench(Duration::ZERO), async |bench| {
-        let engine = bench.start();
-        let _held = bench.grant("a");
-        bench.script.set_all(&Answer::Silence);
+fn the_engine_exits_as_soon_as_the_last_lease_is_released() {
+    run_unstarted(
+        &releasing_harness(Duration::from_hours(1)),
+        async |harness| {
+            let engine = harness.start();
+            let lease = harness.grant("a").lease_id;
 
-        bench.drain.start();
-        bench.pass(AN_APPLICATION_MAY_LIVE).await;
-        bench.pass(Duration::from_millis(4_900)).await;
+            harness.drain.start();
+            run_tasks().await;
+            assert!(!engine.is_finished());
+
+            harness.engine.release(&lease, false).await.unwrap();
+            run_tasks().await;
+            assert!(engine.is_finished());
+        },
+    );
+}
+
+#[test]
+fn an_unresponsive_backend_delays_the_exit_by_five_seconds() {
+    run_unstarted(&releasing_harness(Duration::ZERO), async |harness| {
+        let engine = harness.start();
+        let _held = harness.grant("a");
+        harness.script.set_all(&ScriptedResponse::Hang);
+
+        harness.drain.start();
+        harness.advance(MIN_GRACE).await;
+        harness.advance(Duration::from_millis(4_900)).await;
         assert!(!engine.is_finished());
-        assert!(bench.script.calls(Operation::Release) > 0);
+        assert!(harness.script.calls(BackendOperation::Release) > 0);
 
-        bench.pass(Duration::from_millis(200)).await;
+        harness.advance(Duration::from_millis(200)).await;
         assert!(engine.is_finished());
         engine.await.unwrap().unwrap();
     });

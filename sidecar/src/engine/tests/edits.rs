@@ -6,7 +6,7 @@ use std::time::Duration;
 use pawl_lock::lease::LockMode;
 use proptest::{collection::vec, prelude::*};
 
-use super::bench::{Bench, now, on_bench, settings, turns};
+use super::harness::{Harness, poll_once, run_tasks, settings, with_harness};
 use crate::engine::{AcquireOptions, LeaseInfo, WaiterHandle};
 
 const SPECS: [&str; 4] = [
@@ -21,46 +21,49 @@ const KEYS: [&str; 3] = ["a", "b", "c"];
 
 /// One step of a generated scenario. Indexes of callers wrap around.
 #[derive(Clone, Debug)]
-enum Step {
-    Ask {
+enum ScenarioStep {
+    Acquire {
         key: usize,
-        is_several: bool,
+        is_multi_key: bool,
         is_shared: bool,
         ttl: u64,
         wait: u64,
     },
     /// Cancel the waiter with this index.
-    Leave(usize),
+    Cancel(usize),
     /// Release the lease with this index.
     Release(usize),
     /// Apply the spec with this index, or remove the policy.
     Apply(Option<usize>),
     /// Advance the clock by this many milliseconds.
-    Pass(u64),
+    AdvanceClock(u64),
 }
 
-fn step() -> impl Strategy<Value = Step> {
-    let ask = (
+fn arbitrary_step() -> impl Strategy<Value = ScenarioStep> {
+    let acquire = (
         0..KEYS.len(),
         any::<bool>(),
         any::<bool>(),
         1..30_u64,
         0..9_u64,
     );
-    let ask = ask.prop_map(|(key, is_several, is_shared, ttl, wait)| Step::Ask {
-        key,
-        is_several,
-        is_shared,
-        ttl,
-        wait,
-    });
+    let acquire =
+        acquire.prop_map(
+            |(key, is_multi_key, is_shared, ttl, wait)| ScenarioStep::Acquire {
+                key,
+                is_multi_key,
+                is_shared,
+                ttl,
+                wait,
+            },
+        );
 
     prop_oneof![
-        6 => ask,
-        1 => any::<usize>().prop_map(Step::Leave),
-        2 => any::<usize>().prop_map(Step::Release),
-        2 => proptest::option::weighted(0.7, 0..SPECS.len()).prop_map(Step::Apply),
-        1 => (50..1_500_u64).prop_map(Step::Pass),
+        6 => acquire,
+        1 => any::<usize>().prop_map(ScenarioStep::Cancel),
+        2 => any::<usize>().prop_map(ScenarioStep::Release),
+        2 => proptest::option::weighted(0.7, 0..SPECS.len()).prop_map(ScenarioStep::Apply),
+        1 => (50..1_500_u64).prop_map(ScenarioStep::AdvanceClock),
     ]
 }
 
@@ -73,12 +76,12 @@ struct Callers {
 
 impl Callers {
     /// Collects the results that are ready, and returns the number of new grants.
-    fn collect(&mut self) -> usize {
+    fn collect_results(&mut self) -> usize {
         let before = self.granted.len();
         let granted = &mut self.granted;
-        self.waiting.retain_mut(|pending| match now(pending) {
-            Some(answer) => {
-                granted.extend(answer);
+        self.waiting.retain_mut(|pending| match poll_once(pending) {
+            Some(result) => {
+                granted.extend(result);
                 false
             }
             None => true,
@@ -86,16 +89,16 @@ impl Callers {
         self.granted.len() - before
     }
 
-    fn take(&mut self, bench: &Bench, step: &Step) {
+    fn execute(&mut self, harness: &Harness, step: &ScenarioStep) {
         match *step {
-            Step::Ask {
+            ScenarioStep::Acquire {
                 key,
-                is_several,
+                is_multi_key,
                 is_shared,
                 ttl,
                 wait,
             } => {
-                let ask = AcquireOptions {
+                let options = AcquireOptions {
                     ttl: Some(Duration::from_secs(ttl)),
                     wait: Some(Duration::from_secs(wait)),
                     mode: if is_shared {
@@ -106,65 +109,69 @@ impl Callers {
                     ..AcquireOptions::default()
                 };
 
-                if bench.engine.policy("p").is_err() {
+                if harness.engine.find_policy("p").is_err() {
                     return;
                 }
-                let begun = if is_several {
-                    bench.begin_several(&KEYS[key..], ask)
+                let result = if is_multi_key {
+                    harness.begin_multi_key(&KEYS[key..], options)
                 } else {
-                    bench.begin(KEYS[key], ask)
+                    harness.begin(KEYS[key], options)
                 };
-                self.waiting.extend(begun);
+                self.waiting.extend(result);
             }
-            Step::Leave(which) => {
+            ScenarioStep::Cancel(index) => {
                 if !self.waiting.is_empty() {
-                    drop(self.waiting.remove(which % self.waiting.len()));
+                    drop(self.waiting.remove(index % self.waiting.len()));
                 }
             }
-            Step::Release(which) => {
+            ScenarioStep::Release(index) => {
                 if !self.granted.is_empty() {
-                    let granted = self.granted.remove(which % self.granted.len());
-                    bench.engine.give_up(&granted.lease_id);
+                    let granted = self.granted.remove(index % self.granted.len());
+                    harness.engine.release_now(&granted.lease_id);
                 }
             }
-            Step::Apply(spec) => {
-                let before = bench.status()["policies"][0]["state"].clone();
-                bench.apply(
+            ScenarioStep::Apply(spec) => {
+                let before = harness.status()["policies"][0]["state"].clone();
+                harness.apply(
                     spec.map(|spec| settings("p", SPECS[spec]))
                         .into_iter()
                         .collect(),
                 );
 
-                let is_serving = bench.status()["policies"][0]["state"] == "Serving";
+                let is_serving = harness.status()["policies"][0]["state"] == "Serving";
                 if before == "Serving" && !is_serving {
-                    assert_eq!(self.collect(), 0, "granted by a policy that is gone");
+                    assert_eq!(
+                        self.collect_results(),
+                        0,
+                        "granted by a policy that is gone"
+                    );
                     assert!(self.waiting.is_empty(), "every waiter should have failed");
                 }
             }
-            Step::Pass(_) => {}
+            ScenarioStep::AdvanceClock(_) => {}
         }
     }
 
     /// Asserts that all counters and gauges match the actual state.
-    fn check(&self, bench: &Bench) {
-        let shown = |metric: &str| -> usize {
-            let lines = bench.metric(metric);
+    fn assert_counters(&self, harness: &Harness) {
+        let gauge_total = |metric: &str| -> usize {
+            let lines = harness.metric_lines(metric);
             let counts = lines.iter().filter_map(|line| line.rsplit(' ').next());
             counts.map(|count| count.parse::<usize>().unwrap()).sum()
         };
-        assert_eq!(shown("pawl_lock_waiters"), self.waiting.len());
+        assert_eq!(gauge_total("pawl_lock_waiters"), self.waiting.len());
 
-        let state = bench.engine.state();
-        assert_eq!(shown("pawl_locks_held"), state.slots.holder_count());
+        let state = harness.engine.state();
+        assert_eq!(gauge_total("pawl_locks_held"), state.slots.holder_count());
         for policy in state.policies.values() {
-            let Some(service) = policy.service() else {
+            let Some(backend) = policy.backend() else {
                 continue;
             };
-            let slots = service.slots.borrow();
+            let slots = backend.slots.borrow();
             let entries = || slots.values().filter_map(|slot| state.slots.get(*slot));
-            let active = entries().filter(|entry| !entry.tally.is_unused()).count();
-            assert_eq!(service.active.get(), active);
-            assert_eq!(service.waiters.get(), self.waiting.len());
+            let active = entries().filter(|entry| !entry.usage.is_unused()).count();
+            assert_eq!(backend.active_slots.get(), active);
+            assert_eq!(backend.waiter_count.get(), self.waiting.len());
         }
     }
 }
@@ -173,27 +180,27 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 120, ..ProptestConfig::default() })]
 
     #[test]
-    fn no_edit_of_a_policy_unbalances_a_count(steps in vec(step(), 1..40)) {
-        on_bench(SPECS[0], async |bench| {
+    fn counters_stay_correct_under_random_policy_edits(steps in vec(arbitrary_step(), 1..40)) {
+        with_harness(SPECS[0], async |harness| {
             let mut callers = Callers::default();
             for step in &steps {
-                callers.take(&bench, step);
-                turns().await;
-                if let Step::Pass(millis) = step {
-                    bench.pass(Duration::from_millis(*millis)).await;
+                callers.execute(&harness, step);
+                run_tasks().await;
+                if let ScenarioStep::AdvanceClock(millis) = step {
+                    harness.advance(Duration::from_millis(*millis)).await;
                 }
-                callers.collect();
-                callers.check(&bench);
+                callers.collect_results();
+                callers.assert_counters(&harness);
             }
 
             callers.waiting.clear();
             for granted in callers.granted.drain(..) {
-                bench.engine.give_up(&granted.lease_id);
+                harness.engine.release_now(&granted.lease_id);
             }
-            bench.apply(vec![settings("p", SPECS[0])]);
-            turns().await;
-            callers.check(&bench);
-            bench.grant("another");
+            harness.apply(vec![settings("p", SPECS[0])]);
+            run_tasks().await;
+            callers.assert_counters(&harness);
+            harness.grant("another");
         });
     }
 }
@@ -202,23 +209,27 @@ proptest! {
 /// soon as the removal of the policy took the exclusive waiter out of the queue.
 #[test]
 fn a_waiter_behind_another_is_not_served_by_a_removed_policy() {
-    on_bench(SPECS[0], async |bench| {
-        let ask = |mode, ttl| AcquireOptions {
+    with_harness(SPECS[0], async |harness| {
+        let options = |mode, ttl| AcquireOptions {
             mode,
             ttl: Some(Duration::from_secs(ttl)),
             wait: Some(Duration::from_secs(9)),
             ..AcquireOptions::default()
         };
-        let held = bench.try_now("a", ask(LockMode::Shared, 10)).unwrap();
-        let mut first = bench.begin("a", ask(LockMode::Exclusive, 10)).unwrap();
-        let mut second = bench.begin("a", ask(LockMode::Shared, 10)).unwrap();
+        let held = harness
+            .acquire_now("a", options(LockMode::Shared, 10))
+            .unwrap();
+        let mut first = harness
+            .begin("a", options(LockMode::Exclusive, 10))
+            .unwrap();
+        let mut second = harness.begin("a", options(LockMode::Shared, 10)).unwrap();
 
-        bench.apply(vec![]);
-        assert!(now(&mut first).unwrap().is_err());
-        assert!(now(&mut second).unwrap().is_err());
+        harness.apply(vec![]);
+        assert!(poll_once(&mut first).unwrap().is_err());
+        assert!(poll_once(&mut second).unwrap().is_err());
 
-        bench.apply(vec![settings("p", SPECS[0])]);
-        assert!(bench.engine.lease(&held.lease_id).is_ok());
-        bench.grant("b");
+        harness.apply(vec![settings("p", SPECS[0])]);
+        assert!(harness.engine.get_lease(&held.lease_id).is_ok());
+        harness.grant("b");
     });
 }

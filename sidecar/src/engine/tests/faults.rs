@@ -7,22 +7,24 @@ use pawl_lock::{
     backend::{CallOutcome, ErrorCategory},
 };
 
-use super::bench::{Answer, Gate, now, on_bench, turns, wait};
+use super::harness::{Gate, ScriptedResponse, poll_once, run_tasks, wait_secs, with_harness};
 use crate::{
     engine::{AcquireOptions, EngineError},
-    metrics::Operation,
+    metrics::BackendOperation,
 };
 
 const SPEC: &str = "{backend: {memory: {}}, lease: {ttl: 3s, retain: 0s}}";
 
 #[test]
-fn a_call_without_an_answer_grants_nothing_and_is_compensated() {
-    on_bench(SPEC, async |bench| {
-        bench.script.set(Operation::Acquire, Answer::Swallow);
+fn an_acquire_without_a_response_grants_nothing_and_is_abandoned() {
+    with_harness(SPEC, async |harness| {
+        harness
+            .script
+            .set(BackendOperation::Acquire, ScriptedResponse::DropResponse);
 
-        let mut asked = bench.begin("a", AcquireOptions::default()).unwrap();
-        bench.pass(Duration::from_millis(1_100)).await;
-        let Some(Err(EngineError::Backend { error, .. })) = now(&mut asked) else {
+        let mut waiter = harness.begin("a", AcquireOptions::default()).unwrap();
+        harness.advance(Duration::from_millis(1_100)).await;
+        let Some(Err(EngineError::Backend { error, .. })) = poll_once(&mut waiter) else {
             panic!("the acquire should have timed out");
         };
         assert_eq!(
@@ -30,33 +32,35 @@ fn a_call_without_an_answer_grants_nothing_and_is_compensated() {
             (ErrorCategory::Timeout, CallOutcome::Unknown)
         );
 
-        bench.pass_secs(1).await;
-        assert!(bench.script.calls(Operation::Abandon) > 0);
+        harness.advance_secs(1).await;
+        assert!(harness.script.calls(BackendOperation::Abandon) > 0);
         assert_eq!(
-            bench.holders("a").await,
+            harness.holder_count("a").await,
             0,
             "the hold of the timed-out call was removed"
         );
 
-        bench.script.set(Operation::Acquire, Answer::Pass);
-        bench.grant("a");
+        harness
+            .script
+            .set(BackendOperation::Acquire, ScriptedResponse::Forward);
+        harness.grant("a");
     });
 }
 
 #[test]
-fn a_silent_backend_loses_the_lease_at_its_deadline_and_not_later() {
-    on_bench(SPEC, async |bench| {
-        let granted = bench.grant("a");
-        bench.script.set_all(&Answer::Silence);
+fn a_lease_on_an_unresponsive_backend_is_lost_exactly_at_its_deadline() {
+    with_harness(SPEC, async |harness| {
+        let granted = harness.grant("a");
+        harness.script.set_all(&ScriptedResponse::Hang);
 
-        let left = granted.deadline.remaining(bench.engine.clock().now());
-        bench
-            .pass(left.saturating_sub(Duration::from_millis(1)))
+        let remaining = granted.deadline.remaining(harness.engine.clock().now());
+        harness
+            .advance(remaining.saturating_sub(Duration::from_millis(1)))
             .await;
-        assert!(bench.engine.lease(&granted.lease_id).is_ok());
+        assert!(harness.engine.get_lease(&granted.lease_id).is_ok());
 
-        bench.leap(Duration::from_millis(1));
-        let lost = bench.engine.lease(&granted.lease_id);
+        harness.jump_clock(Duration::from_millis(1));
+        let lost = harness.engine.get_lease(&granted.lease_id);
         assert!(
             matches!(
                 lost,
@@ -67,26 +71,26 @@ fn a_silent_backend_loses_the_lease_at_its_deadline_and_not_later() {
             "{lost:?}"
         );
 
-        let released = bench.engine.release(&granted.lease_id, false).await;
+        let released = harness.engine.release(&granted.lease_id, false).await;
         assert!(
             matches!(released, Err(EngineError::Lost { .. })),
             "the release must report the loss"
         );
 
-        let losses = bench.metric("pawl_leases_lost_total");
+        let losses = harness.metric_lines("pawl_leases_lost_total");
         let expired = r#"pawl_leases_lost_total{backend="memory",policy="p",reason="expired"} 1"#;
         assert!(losses.iter().any(|line| line == expired), "{losses:?}");
     });
 }
 
 #[test]
-fn a_suspended_process_answers_lost_first() {
-    on_bench(SPEC, async |bench| {
-        let renewed = bench.grant("a").lease_id;
-        let released = bench.grant("b").lease_id;
-        let looked_at = bench.grant("c").lease_id;
+fn every_call_reports_the_loss_after_a_suspension() {
+    with_harness(SPEC, async |harness| {
+        let renewed = harness.grant("a").lease_id;
+        let released = harness.grant("b").lease_id;
+        let queried = harness.grant("c").lease_id;
 
-        bench.leap(Duration::from_hours(1));
+        harness.jump_clock(Duration::from_hours(1));
 
         let is_lost = |error| {
             matches!(
@@ -96,47 +100,51 @@ fn a_suspended_process_answers_lost_first() {
                 })
             )
         };
-        assert!(is_lost(bench.engine.renew(&renewed, None).await.map(drop)));
-        assert!(is_lost(bench.engine.release(&released, false).await));
-        assert!(is_lost(bench.engine.lease(&looked_at).map(drop)));
+        assert!(is_lost(
+            harness.engine.renew(&renewed, None).await.map(drop)
+        ));
+        assert!(is_lost(harness.engine.release(&released, false).await));
+        assert!(is_lost(harness.engine.get_lease(&queried).map(drop)));
 
-        turns().await;
+        run_tasks().await;
         assert!(
-            is_lost(bench.engine.lease(&looked_at).map(drop)),
+            is_lost(harness.engine.get_lease(&queried).map(drop)),
             "the lease stays lost"
         );
     });
 }
 
 #[test]
-fn a_grant_that_is_fetched_too_late_is_no_grant() {
-    on_bench(SPEC, async |bench| {
-        let mut asked = bench.begin("a", AcquireOptions::default()).unwrap();
-        bench.leap(Duration::from_hours(1));
+fn a_grant_that_is_fetched_after_its_deadline_fails() {
+    with_harness(SPEC, async |harness| {
+        let mut waiter = harness.begin("a", AcquireOptions::default()).unwrap();
+        harness.jump_clock(Duration::from_hours(1));
 
-        let answer = now(&mut asked).unwrap();
+        let result = poll_once(&mut waiter).unwrap();
         assert!(
-            matches!(answer, Err(EngineError::LostWhileAcquiring { .. })),
-            "{answer:?}"
+            matches!(result, Err(EngineError::LostWhileAcquiring { .. })),
+            "{result:?}"
         );
     });
 }
 
 #[test]
 fn a_failing_backend_is_logged_once_and_retried_with_a_backoff_until_it_recovers() {
-    on_bench(SPEC, async |bench| {
-        let down = Answer::Fail(ErrorCategory::Connection, CallOutcome::NotApplied);
-        bench.script.set_all(&down);
+    with_harness(SPEC, async |harness| {
+        let down = ScriptedResponse::Fail(ErrorCategory::Connection, CallOutcome::NotApplied);
+        harness.script.set_all(&down);
 
-        let failed = bench.try_now("a", AcquireOptions::default()).unwrap_err();
+        let failed = harness
+            .acquire_now("a", AcquireOptions::default())
+            .unwrap_err();
         let EngineError::Backend { retry_after, .. } = &failed else {
             panic!("{failed}");
         };
         assert_eq!(*retry_after, Duration::from_secs(2));
 
-        let before = bench.script.calls(Operation::Check);
-        bench.pass_secs(2).await;
-        let condition = |index: usize| bench.status()["policies"][0]["conditions"][index].clone();
+        let before = harness.script.calls(BackendOperation::Check);
+        harness.advance_secs(2).await;
+        let condition = |index: usize| harness.status()["policies"][0]["conditions"][index].clone();
         assert_eq!(condition(1)["type"], "BackendReady");
         assert_eq!(
             (&condition(1)["status"], &condition(1)["reason"]),
@@ -144,23 +152,23 @@ fn a_failing_backend_is_logged_once_and_retried_with_a_backoff_until_it_recovers
         );
         assert_eq!(condition(0)["status"], "True");
         assert!(
-            bench.readiness.is_ready(),
+            harness.readiness.is_ready(),
             "the pod stays ready while its backend is down"
         );
 
         for _ in 0..100 {
-            let _ = bench.try_now("a", AcquireOptions::default());
+            let _ = harness.acquire_now("a", AcquireOptions::default());
         }
-        bench.pass_secs(60).await;
-        let checks = bench.script.calls(Operation::Check) - before;
+        harness.advance_secs(60).await;
+        let checks = harness.script.calls(BackendOperation::Check) - before;
         assert!(
             (3..=62).contains(&checks),
             "{checks} health checks in a minute"
         );
 
-        bench.script.set_all(&Answer::Pass);
-        bench.grant("a");
-        bench.pass_secs(2).await;
+        harness.script.set_all(&ScriptedResponse::Forward);
+        harness.grant("a");
+        harness.advance_secs(2).await;
         assert_eq!(
             condition(1)["status"],
             "True",
@@ -170,21 +178,22 @@ fn a_failing_backend_is_logged_once_and_retried_with_a_backoff_until_it_recovers
 }
 
 #[test]
-fn a_slow_answer_reaches_the_caller_that_waits_for_it() {
-    on_bench(SPEC, async |bench| {
+fn a_slow_response_reaches_the_waiting_caller() {
+    with_harness(SPEC, async |harness| {
         let gate = Arc::<Gate>::default();
-        bench
-            .script
-            .set(Operation::Acquire, Answer::Late(Arc::clone(&gate)));
-        let engine = bench.engine.clone();
-        let policy = bench.policy();
+        harness.script.set(
+            BackendOperation::Acquire,
+            ScriptedResponse::Delay(Arc::clone(&gate)),
+        );
+        let engine = harness.engine.clone();
+        let policy = harness.policy();
         let caller = tokio::task::spawn_local(async move {
             engine
-                .acquire(&policy, super::bench::key("a"), wait(1))
+                .acquire(&policy, super::harness::key("a"), wait_secs(1))
                 .await
         });
 
-        turns().await;
+        run_tasks().await;
         assert!(!caller.is_finished());
 
         gate.open();
@@ -196,26 +205,27 @@ fn a_slow_answer_reaches_the_caller_that_waits_for_it() {
 /// The process stalls for longer than the call timeout, with more calls in flight than the driver
 /// polls in one iteration.
 #[test]
-fn an_answer_that_is_there_at_the_timeout_counts() {
-    on_bench(SPEC, async |bench| {
+fn a_response_that_is_ready_at_the_timeout_is_accepted() {
+    with_harness(SPEC, async |harness| {
         let gate = Arc::<Gate>::default();
-        bench
-            .script
-            .set(Operation::Acquire, Answer::Late(Arc::clone(&gate)));
+        harness.script.set(
+            BackendOperation::Acquire,
+            ScriptedResponse::Delay(Arc::clone(&gate)),
+        );
         let begin = |n| {
-            bench
+            harness
                 .begin(&format!("k{n}"), AcquireOptions::default())
                 .unwrap()
         };
         let waiters: Vec<_> = (0..300).map(begin).collect();
-        turns().await;
+        run_tasks().await;
 
         gate.open();
-        bench.leap(Duration::from_millis(1_100));
-        turns().await;
+        harness.jump_clock(Duration::from_millis(1_100));
+        run_tasks().await;
 
         for mut waiter in waiters {
-            now(&mut waiter)
+            poll_once(&mut waiter)
                 .expect("the result should be ready")
                 .unwrap();
         }
@@ -224,17 +234,18 @@ fn an_answer_that_is_there_at_the_timeout_counts() {
 
 #[test]
 fn every_kind_of_failure_is_counted() {
-    on_bench(SPEC, async |bench| {
+    with_harness(SPEC, async |harness| {
         for (category, outcome) in [
             (ErrorCategory::Full, CallOutcome::NotApplied),
             (ErrorCategory::Config, CallOutcome::NotApplied),
             (ErrorCategory::Protocol, CallOutcome::Unknown),
         ] {
-            bench
-                .script
-                .set(Operation::Acquire, Answer::Fail(category, outcome));
-            let failed = bench
-                .try_now(category.as_str(), AcquireOptions::default())
+            harness.script.set(
+                BackendOperation::Acquire,
+                ScriptedResponse::Fail(category, outcome),
+            );
+            let failed = harness
+                .acquire_now(category.as_str(), AcquireOptions::default())
                 .unwrap_err();
             assert!(
                 matches!(failed, EngineError::Backend { error, .. } if error.category() == category)
@@ -243,7 +254,7 @@ fn every_kind_of_failure_is_counted() {
                 r#"pawl_backend_errors_total{{backend="memory",operation="acquire",policy="p",reason="{}"}} 1"#,
                 category.as_str()
             );
-            let errors = bench.metric("pawl_backend_errors_total");
+            let errors = harness.metric_lines("pawl_backend_errors_total");
             assert!(errors.contains(&line), "{errors:?}");
         }
     });

@@ -2,60 +2,66 @@
 
 use std::time::Duration;
 
-use super::bench::{Bench, key, now, on_bench, settings, turns, wait};
-use crate::engine::{AcquireOptions, EngineError, FieldProblem, Limit, Limits};
+use super::harness::{Harness, key, poll_once, run_tasks, settings, wait_secs, with_harness};
+use crate::engine::{AcquireOptions, EngineError, EngineLimits, FieldError, LimitKind};
 
-fn limit(error: EngineError) -> (Limit, usize) {
+fn reached_limit(error: EngineError) -> (LimitKind, usize) {
     match error {
-        EngineError::Limit { limit, most, .. } => (limit, most),
+        EngineError::LimitReached { limit, max, .. } => (limit, max),
         other => panic!("{other}"),
     }
 }
 
 #[test]
-fn keys_that_are_held_are_bounded_and_retained_holds_make_room() {
-    on_bench(
+fn held_keys_are_bounded_and_retained_holds_are_evicted() {
+    with_harness(
         "{backend: {memory: {}}, keys: {maxHeld: 2}}",
-        async |bench| {
-            let used = bench.grant("a").lease_id;
-            bench.engine.release(&used, false).await.unwrap();
-            let first = bench.grant("a");
-            let _second = bench.grant("b");
+        async |harness| {
+            let used = harness.grant("a").lease_id;
+            harness.engine.release(&used, false).await.unwrap();
+            let first = harness.grant("a");
+            let _second = harness.grant("b");
 
-            let refused = bench.try_now("c", AcquireOptions::default()).unwrap_err();
-            assert_eq!(limit(refused), (Limit::MaxHeld, 2));
+            let refused = harness
+                .acquire_now("c", AcquireOptions::default())
+                .unwrap_err();
+            assert_eq!(reached_limit(refused), (LimitKind::MaxHeld, 2));
             assert!(matches!(
-                bench.try_now("a", AcquireOptions::default()),
+                harness.acquire_now("a", AcquireOptions::default()),
                 Err(EngineError::Held { .. })
             ));
 
-            bench.engine.release(&first.lease_id, false).await.unwrap();
-            assert_eq!(bench.holders("a").await, 1, "the hold is retained");
+            harness
+                .engine
+                .release(&first.lease_id, false)
+                .await
+                .unwrap();
+            assert_eq!(harness.holder_count("a").await, 1, "the hold is retained");
 
-            bench.grant("c");
-            turns().await;
-            assert_eq!(bench.holders("a").await, 0, "the hold was evicted");
-            assert_eq!(bench.slots(), 2);
+            harness.grant("c");
+            run_tasks().await;
+            assert_eq!(harness.holder_count("a").await, 0, "the hold was evicted");
+            assert_eq!(harness.slot_count(), 2);
         },
     );
 }
 
 #[test]
 fn waiters_are_bounded_by_the_policy() {
-    on_bench(
+    with_harness(
         "{backend: {memory: {}}, keys: {maxWaiters: 2}}",
-        async |bench| {
-            let _held = bench.grant("a");
-            let first = bench.begin("a", wait(9)).unwrap();
-            let _second = bench.begin("a", wait(9)).unwrap();
+        async |harness| {
+            let _held = harness.grant("a");
+            let first = harness.begin("a", wait_secs(9)).unwrap();
+            let _second = harness.begin("a", wait_secs(9)).unwrap();
 
-            let refused = bench.begin("a", wait(9)).unwrap_err();
-            assert_eq!(limit(refused), (Limit::MaxWaiters, 2));
+            let refused = harness.begin("a", wait_secs(9)).unwrap_err();
+            assert_eq!(reached_limit(refused), (LimitKind::MaxWaiters, 2));
 
             drop(first);
-            assert!(bench.begin("a", wait(9)).is_ok());
+            assert!(harness.begin("a", wait_secs(9)).is_ok());
 
-            let results = bench.metric("pawl_lock_acquires_total");
+            let results = harness.metric_lines("pawl_lock_acquires_total");
             let line = |result: &str, count: u64| {
                 format!(
                     r#"pawl_lock_acquires_total{{backend="memory",policy="p",result="{result}"}} {count}"#
@@ -69,48 +75,52 @@ fn waiters_are_bounded_by_the_policy() {
 }
 
 #[test]
-fn the_sidecar_has_bounds_of_its_own() {
-    let bench = Bench::new(Limits {
+fn the_sidecar_enforces_its_own_limits() {
+    let harness = Harness::new(EngineLimits {
         keys: 3,
         leases: 2,
         waiters: 1,
     });
-    bench.apply(vec![settings("p", "{backend: {memory: {}}}")]);
+    harness.apply(vec![settings("p", "{backend: {memory: {}}}")]);
 
-    bench.run(async |bench| {
-        let _first = bench.grant("a");
-        let second = bench.grant("b");
-        let refused = bench.try_now("c", AcquireOptions::default()).unwrap_err();
-        assert_eq!(limit(refused), (Limit::Leases, 2));
+    harness.run(async |harness| {
+        let _first = harness.grant("a");
+        let second = harness.grant("b");
+        let refused = harness
+            .acquire_now("c", AcquireOptions::default())
+            .unwrap_err();
+        assert_eq!(reached_limit(refused), (LimitKind::Leases, 2));
 
-        bench.engine.give_up(&second.lease_id);
-        let _waiting = bench.begin("a", wait(9)).unwrap();
-        let refused = bench.try_now("c", AcquireOptions::default()).unwrap_err();
-        assert_eq!(limit(refused), (Limit::Waiters, 1));
+        harness.engine.release_now(&second.lease_id);
+        let _waiting = harness.begin("a", wait_secs(9)).unwrap();
+        let refused = harness
+            .acquire_now("c", AcquireOptions::default())
+            .unwrap_err();
+        assert_eq!(reached_limit(refused), (LimitKind::Waiters, 1));
     });
 }
 
 /// The engine's memory use depends on its limits, not on the number of keys that it has seen.
 #[test]
-fn keys_that_come_and_go_leave_nothing_behind() {
-    let bench = Bench::new(Limits {
+fn short_lived_keys_do_not_leak_memory() {
+    let harness = Harness::new(EngineLimits {
         keys: 50,
-        ..Limits::default()
+        ..EngineLimits::default()
     });
-    bench.apply(vec![settings(
+    harness.apply(vec![settings(
         "p",
         "{backend: {memory: {}}, keys: {maxHeld: 20}}",
     )]);
-    bench.run(async |bench| {
+    harness.run(async |harness| {
         let mut seen = 0;
         let mut sizes_after = |keys: usize| {
             for n in seen..seen + keys {
-                let granted = bench.grant(&format!("k/{n}"));
-                bench.engine.give_up(&granted.lease_id);
-                assert!(bench.slots() <= 20);
+                let granted = harness.grant(&format!("k/{n}"));
+                harness.engine.release_now(&granted.lease_id);
+                assert!(harness.slot_count() <= 20);
             }
             seen += keys;
-            sizes(&bench)
+            collection_sizes(&harness)
         };
 
         // Use more keys than the engine remembers releases, so that every collection reaches its
@@ -120,26 +130,26 @@ fn keys_that_come_and_go_leave_nothing_behind() {
             assert_eq!(sizes_after(5_000), first);
         }
 
-        bench.pass_secs(12).await;
-        assert_eq!(bench.slots(), 0);
-        let state = bench.engine.state();
-        let left = (
+        harness.advance_secs(12).await;
+        assert_eq!(harness.slot_count(), 0);
+        let state = harness.engine.state();
+        let remaining = (
             state.timers.len(),
             state.slots.holder_count(),
             state.calls.len(),
         );
-        assert_eq!(left, (0, 0, 0));
+        assert_eq!(remaining, (0, 0, 0));
     });
 }
 
 /// Returns the size of every collection that could grow, including the number of metric series.
-fn sizes(bench: &Bench) -> Vec<usize> {
-    let families = bench.registry.gather();
+fn collection_sizes(harness: &Harness) -> Vec<usize> {
+    let families = harness.registry.gather();
     let series = families.iter().map(|family| family.get_metric().len());
-    let service = bench.policy().service().unwrap();
-    let state = bench.engine.state();
-    let slots = service.slots.borrow();
-    let spare = service.spare.borrow();
+    let backend = harness.policy().backend().unwrap();
+    let state = harness.engine.state();
+    let slots = backend.slots.borrow();
+    let spare = backend.spare_slots.borrow();
 
     let others = [
         series.sum(),
@@ -159,9 +169,9 @@ fn sizes(bench: &Bench) -> Vec<usize> {
 #[test]
 fn the_policy_bounds_the_options_of_an_acquire() {
     let spec = "{backend: {memory: {}}, lease: {ttl: 1s, maxTtl: 5s, maxHold: 8s}, acquire: {wait: 1s, maxWait: 3s}}";
-    on_bench(spec, async |bench| {
+    with_harness(spec, async |harness| {
         let seconds = Duration::from_secs;
-        let problem = |ask: AcquireOptions| match bench.begin("a", ask) {
+        let problem = |options: AcquireOptions| match harness.begin("a", options) {
             Err(EngineError::Invalid { field, problem }) => (field, problem),
             other => panic!("{other:?}"),
         };
@@ -173,21 +183,21 @@ fn the_policy_bounds_the_options_of_an_acquire() {
         let max = seconds(5);
         assert_eq!(
             problem(ttl(seconds(6))),
-            ("ttl", FieldProblem::TooLong { max })
+            ("ttl", FieldError::TooLong { max })
         );
         assert_eq!(
             problem(ttl(Duration::MAX)),
-            ("ttl", FieldProblem::TooLong { max })
+            ("ttl", FieldError::TooLong { max })
         );
 
         let min = Duration::from_millis(100);
         assert_eq!(
             problem(ttl(Duration::ZERO)),
-            ("ttl", FieldProblem::TooShort { min })
+            ("ttl", FieldError::TooShort { min })
         );
 
         let max = seconds(3);
-        assert_eq!(problem(wait(4)), ("wait", FieldProblem::TooLong { max }));
+        assert_eq!(problem(wait_secs(4)), ("wait", FieldError::TooLong { max }));
 
         let max_hold = |hold| AcquireOptions {
             max_hold: Some(hold),
@@ -196,44 +206,50 @@ fn the_policy_bounds_the_options_of_an_acquire() {
         let max = seconds(8);
         assert_eq!(
             problem(max_hold(seconds(9))),
-            ("maxHold", FieldProblem::TooLong { max })
+            ("maxHold", FieldError::TooLong { max })
         );
         assert_eq!(
             problem(max_hold(Duration::ZERO)),
-            ("maxHold", FieldProblem::TooShort { min })
+            ("maxHold", FieldError::TooShort { min })
         );
 
-        let granted = bench.try_now("a", ttl(seconds(5))).unwrap();
+        let granted = harness.acquire_now("a", ttl(seconds(5))).unwrap();
         assert_eq!(granted.ttl.as_millis(), 5_000);
-        assert_eq!(bench.slots(), 1);
+        assert_eq!(harness.slot_count(), 1);
     });
 }
 
 #[test]
 fn keys_outside_of_the_policy_are_refused_with_its_patterns() {
-    on_bench(
+    with_harness(
         "{backend: {memory: {}}, keys: {allow: [\"a/*\", \"b/**\"]}}",
-        async |bench| {
-            let refused = bench.begin("c", AcquireOptions::default()).unwrap_err();
+        async |harness| {
+            let refused = harness.begin("c", AcquireOptions::default()).unwrap_err();
             let EngineError::KeyNotAllowed { allowed, .. } = &refused else {
                 panic!("{refused}");
             };
             assert_eq!(allowed, &["a/*", "b/**"]);
 
-            let policy = bench.policy();
-            assert!(bench.engine.inspect(&policy, &key("c")).await.is_err());
+            let policy = harness.policy();
+            assert!(harness.engine.inspect(&policy, &key("c")).await.is_err());
             let token = pawl_lock::FencingToken::MIN;
-            assert!(bench.engine.fence(&policy, &key("c"), token).await.is_err());
+            assert!(
+                harness
+                    .engine
+                    .fence(&policy, &key("c"), token)
+                    .await
+                    .is_err()
+            );
 
-            bench.grant("b/1/2");
+            harness.grant("b/1/2");
         },
     );
 }
 
 #[test]
 fn the_only_policy_needs_no_name() {
-    on_bench("{backend: {memory: {}}}", async |bench| {
-        let find = |text: &'static str| bench.engine.policy(text);
+    with_harness("{backend: {memory: {}}}", async |harness| {
+        let find = |text: &'static str| harness.engine.find_policy(text);
         assert_eq!(find("-").unwrap().name().as_str(), "p");
         assert_eq!(find("p").unwrap().name().as_str(), "p");
 
@@ -244,7 +260,7 @@ fn the_only_policy_needs_no_name() {
             assert_eq!(known.len(), 1);
         }
 
-        bench.apply(vec![
+        harness.apply(vec![
             settings("p", "{backend: {memory: {}}}"),
             settings("q", "{backend: {memory: {}}}"),
         ]);
@@ -252,7 +268,7 @@ fn the_only_policy_needs_no_name() {
             matches!(find("-"), Err(EngineError::AmbiguousPolicy { known }) if known.len() == 2)
         );
 
-        bench.apply(vec![]);
+        harness.apply(vec![]);
         assert!(
             matches!(find("-"), Err(EngineError::AmbiguousPolicy { known }) if known.is_empty())
         );
@@ -260,15 +276,15 @@ fn the_only_policy_needs_no_name() {
 }
 
 #[test]
-fn an_answer_is_there_exactly_once() {
-    on_bench("{backend: {memory: {}}}", async |bench| {
-        let mut asked = bench.begin("a", AcquireOptions::default()).unwrap();
-        assert!(now(&mut asked).unwrap().is_ok());
-        assert_eq!(asked.ahead(), None);
+fn dropping_a_finished_handle_keeps_the_lease() {
+    with_harness("{backend: {memory: {}}}", async |harness| {
+        let mut waiter = harness.begin("a", AcquireOptions::default()).unwrap();
+        assert!(poll_once(&mut waiter).unwrap().is_ok());
+        assert_eq!(waiter.ahead(), None);
 
-        drop(asked);
+        drop(waiter);
         assert_eq!(
-            bench.engine.state().leases.len(),
+            harness.engine.state().leases.len(),
             1,
             "the caller has taken the lease"
         );
@@ -278,22 +294,22 @@ fn an_answer_is_there_exactly_once() {
 /// A sidecar remembers a released key for a while, but that must not prevent it from acquiring
 /// others.
 #[test]
-fn keys_that_were_released_do_not_count() {
-    let bench = Bench::new(Limits {
+fn released_keys_do_not_count_towards_the_key_limit() {
+    let harness = Harness::new(EngineLimits {
         keys: 10,
-        ..Limits::default()
+        ..EngineLimits::default()
     });
-    bench.apply(vec![settings("p", "{backend: {memory: {}}}")]);
+    harness.apply(vec![settings("p", "{backend: {memory: {}}}")]);
 
-    bench.run(async |bench| {
+    harness.run(async |harness| {
         for n in 0..100 {
-            let granted = bench.grant(&format!("k{n}"));
-            bench
+            let granted = harness.grant(&format!("k{n}"));
+            harness
                 .engine
                 .release(&granted.lease_id, false)
                 .await
                 .unwrap();
-            turns().await;
+            run_tasks().await;
         }
     });
 }

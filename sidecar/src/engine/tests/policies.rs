@@ -4,40 +4,41 @@ use std::time::Duration;
 
 use pawl_lock::LossReason;
 
-use super::bench::{now, on_bench, settings, turns, wait};
-use crate::engine::{AcquireOptions, Applied, EngineError, SWITCH_TIMEOUT};
+use super::harness::{poll_once, run_tasks, settings, wait_secs, with_harness};
+use crate::engine::{AcquireOptions, ApplyResult, EngineError, SWITCH_TIMEOUT};
 
-const MEMORY: &str = "{backend: {memory: {}}}";
+const MEMORY_SPEC: &str = "{backend: {memory: {}}}";
 
 /// A different key prefix changes the scope, which counts as a different backend.
-const ELSEWHERE: &str = "{backend: {memory: {}}, lease: {ttl: 10s}, keys: {prefix: elsewhere}}";
+const OTHER_BACKEND_SPEC: &str =
+    "{backend: {memory: {}}, lease: {ttl: 10s}, keys: {prefix: elsewhere}}";
 
 #[test]
-fn new_terms_apply_to_later_grants() {
-    on_bench(MEMORY, async |bench| {
-        let old = bench.grant("a");
+fn new_settings_apply_to_later_grants() {
+    with_harness(MEMORY_SPEC, async |harness| {
+        let old = harness.grant("a");
 
         let shorter =
             "{backend: {memory: {}}, lease: {ttl: 10s, maxHold: 10s}, keys: {allow: [\"b\"]}}";
         assert_eq!(
-            bench.apply(vec![settings("p", shorter)]),
-            [Applied::Serving]
+            harness.apply(vec![settings("p", shorter)]),
+            [ApplyResult::Serving]
         );
 
-        assert!(bench.engine.lease(&old.lease_id).is_ok());
+        assert!(harness.engine.get_lease(&old.lease_id).is_ok());
         assert!(matches!(
-            bench.begin("a", AcquireOptions::default()),
+            harness.begin("a", AcquireOptions::default()),
             Err(EngineError::KeyNotAllowed { .. })
         ));
 
-        let new = bench.grant("b");
-        bench.pass_secs(11).await;
+        let new = harness.grant("b");
+        harness.advance_secs(11).await;
         assert!(
-            bench.engine.lease(&old.lease_id).is_ok(),
+            harness.engine.get_lease(&old.lease_id).is_ok(),
             "the lease keeps the old settings"
         );
         assert!(matches!(
-            bench.engine.lease(&new.lease_id),
+            harness.engine.get_lease(&new.lease_id),
             Err(EngineError::Lost {
                 reason: LossReason::MaxHold
             })
@@ -46,46 +47,48 @@ fn new_terms_apply_to_later_grants() {
 }
 
 #[test]
-fn a_removed_policy_is_unknown_at_once_and_its_leases_live_on() {
-    on_bench(MEMORY, async |bench| {
-        let policy = bench.policy();
-        let held = bench.grant("a");
-        let retained = bench.grant("b");
-        bench
+fn a_removed_policy_is_unknown_immediately_and_its_leases_stay_valid() {
+    with_harness(MEMORY_SPEC, async |harness| {
+        let policy = harness.policy();
+        let held = harness.grant("a");
+        let retained = harness.grant("b");
+        harness
             .engine
             .release(&retained.lease_id, false)
             .await
             .unwrap();
-        let mut waiter = bench.begin("a", wait(9)).unwrap();
+        let mut waiter = harness.begin("a", wait_secs(9)).unwrap();
 
-        bench.apply(vec![]);
+        harness.apply(vec![]);
         assert!(matches!(
-            now(&mut waiter),
+            poll_once(&mut waiter),
             Some(Err(EngineError::UnknownPolicy { .. }))
         ));
-        assert!(bench.engine.policy("p").is_err());
-        let late = bench
-            .engine
-            .begin(&policy, super::bench::key("c"), AcquireOptions::default());
+        assert!(harness.engine.find_policy("p").is_err());
+        let late = harness.engine.begin_acquire(
+            &policy,
+            super::harness::key("c"),
+            AcquireOptions::default(),
+        );
         assert!(matches!(late, Err(EngineError::UnknownPolicy { .. })));
 
-        turns().await;
-        assert_eq!(bench.holders("b").await, 0);
-        bench.pass_secs(20).await;
+        run_tasks().await;
+        assert_eq!(harness.holder_count("b").await, 0);
+        harness.advance_secs(20).await;
         assert!(
-            bench.engine.lease(&held.lease_id).is_ok(),
+            harness.engine.get_lease(&held.lease_id).is_ok(),
             "the lease is still renewed"
         );
-        assert_eq!(bench.status()["policies"][0]["state"], "Removed");
-        assert!(!bench.metric("pawl_lock").is_empty());
+        assert_eq!(harness.status()["policies"][0]["state"], "Removed");
+        assert!(!harness.metric_lines("pawl_lock").is_empty());
 
-        bench.engine.release(&held.lease_id, false).await.unwrap();
-        turns().await;
-        assert_eq!(bench.status()["policies"].as_array().unwrap().len(), 0);
-        let mut of_policies = bench.metric("pawl_");
-        of_policies.retain(|line| line.contains("policy="));
+        harness.engine.release(&held.lease_id, false).await.unwrap();
+        run_tasks().await;
+        assert_eq!(harness.status()["policies"].as_array().unwrap().len(), 0);
+        let mut policy_series = harness.metric_lines("pawl_");
+        policy_series.retain(|line| line.contains("policy="));
         assert_eq!(
-            of_policies,
+            policy_series,
             Vec::<String>::new(),
             "all series of the policy are removed"
         );
@@ -94,30 +97,36 @@ fn a_removed_policy_is_unknown_at_once_and_its_leases_live_on() {
 
 #[test]
 fn a_restored_policy_keeps_its_leases() {
-    on_bench(MEMORY, async |bench| {
-        let held = bench.grant("a");
+    with_harness(MEMORY_SPEC, async |harness| {
+        let held = harness.grant("a");
 
-        bench.apply(vec![]);
-        assert_eq!(bench.apply(vec![settings("p", MEMORY)]), [Applied::Serving]);
+        harness.apply(vec![]);
+        assert_eq!(
+            harness.apply(vec![settings("p", MEMORY_SPEC)]),
+            [ApplyResult::Serving]
+        );
 
-        assert!(bench.engine.lease(&held.lease_id).is_ok());
-        bench.engine.release(&held.lease_id, false).await.unwrap();
-        bench.grant("a");
+        assert!(harness.engine.get_lease(&held.lease_id).is_ok());
+        harness.engine.release(&held.lease_id, false).await.unwrap();
+        harness.grant("a");
     });
 }
 
 /// Changing the ttls does not wait for any lease. Active leases keep their ttl, and later grants
 /// get the new one.
 #[test]
-fn a_new_ttl_applies_at_once_beside_running_leases() {
-    on_bench(MEMORY, async |bench| {
-        let held = bench.grant("a");
+fn a_new_ttl_applies_without_waiting_for_active_leases() {
+    with_harness(MEMORY_SPEC, async |harness| {
+        let held = harness.grant("a");
 
         let longer = "{backend: {memory: {}}, lease: {ttl: 25s, maxTtl: 9m}}";
-        assert_eq!(bench.apply(vec![settings("p", longer)]), [Applied::Serving]);
+        assert_eq!(
+            harness.apply(vec![settings("p", longer)]),
+            [ApplyResult::Serving]
+        );
 
-        assert!(bench.engine.lease(&held.lease_id).is_ok());
-        let new = bench.grant("b");
+        assert!(harness.engine.get_lease(&held.lease_id).is_ok());
+        let new = harness.grant("b");
         assert_eq!(new.ttl.as_duration(), Duration::from_secs(25));
         assert_eq!(held.ttl.as_duration(), Duration::from_secs(10));
     });
@@ -125,60 +134,60 @@ fn a_new_ttl_applies_at_once_beside_running_leases() {
 
 #[test]
 fn a_new_backend_is_used_after_the_old_one_has_drained() {
-    on_bench(MEMORY, async |bench| {
-        let held = bench.grant("a");
-        let mut waiter = bench.begin("a", wait(9)).unwrap();
+    with_harness(MEMORY_SPEC, async |harness| {
+        let held = harness.grant("a");
+        let mut waiter = harness.begin("a", wait_secs(9)).unwrap();
 
         assert_eq!(
-            bench.apply(vec![settings("p", ELSEWHERE)]),
-            [Applied::Switching]
+            harness.apply(vec![settings("p", OTHER_BACKEND_SPEC)]),
+            [ApplyResult::Switching]
         );
 
         assert!(matches!(
-            now(&mut waiter),
+            poll_once(&mut waiter),
             Some(Err(EngineError::PolicyDraining { .. }))
         ));
         assert!(matches!(
-            bench.begin("b", AcquireOptions::default()),
+            harness.begin("b", AcquireOptions::default()),
             Err(EngineError::PolicyDraining { .. })
         ));
-        assert_eq!(bench.status()["policies"][0]["state"], "Switching");
+        assert_eq!(harness.status()["policies"][0]["state"], "Switching");
 
-        bench.pass_secs(20).await;
-        assert!(bench.engine.lease(&held.lease_id).is_ok());
-        assert_eq!(bench.holders("a").await, 1);
+        harness.advance_secs(20).await;
+        assert!(harness.engine.get_lease(&held.lease_id).is_ok());
+        assert_eq!(harness.holder_count("a").await, 1);
 
-        bench.engine.release(&held.lease_id, false).await.unwrap();
-        turns().await;
-        assert_eq!(bench.holders("a").await, 0);
-        assert_eq!(bench.status()["policies"][0]["state"], "Serving");
+        harness.engine.release(&held.lease_id, false).await.unwrap();
+        run_tasks().await;
+        assert_eq!(harness.holder_count("a").await, 0);
+        assert_eq!(harness.status()["policies"][0]["state"], "Serving");
 
-        bench.grant("a");
+        harness.grant("a");
         assert_eq!(
-            bench.holders("a").await,
+            harness.holder_count("a").await,
             0,
             "the key is held on the new backend"
         );
         assert_eq!(
-            bench.metric("pawl_locks_held"),
+            harness.metric_lines("pawl_locks_held"),
             [r#"pawl_locks_held{backend="memory",policy="p"} 1"#]
         );
     });
 }
 
 #[test]
-fn leases_on_an_old_backend_have_a_minute() {
-    on_bench(MEMORY, async |bench| {
-        let held = bench.grant("a");
-        bench.apply(vec![settings("p", ELSEWHERE)]);
+fn leases_on_the_old_backend_are_revoked_after_the_switch_timeout() {
+    with_harness(MEMORY_SPEC, async |harness| {
+        let held = harness.grant("a");
+        harness.apply(vec![settings("p", OTHER_BACKEND_SPEC)]);
 
-        bench
-            .pass(SWITCH_TIMEOUT.saturating_sub(Duration::from_secs(1)))
+        harness
+            .advance(SWITCH_TIMEOUT.saturating_sub(Duration::from_secs(1)))
             .await;
-        assert!(bench.engine.lease(&held.lease_id).is_ok());
+        assert!(harness.engine.get_lease(&held.lease_id).is_ok());
 
-        bench.pass_secs(2).await;
-        let lost = bench.engine.lease(&held.lease_id);
+        harness.advance_secs(2).await;
+        let lost = harness.engine.get_lease(&held.lease_id);
         assert!(
             matches!(
                 lost,
@@ -189,38 +198,50 @@ fn leases_on_an_old_backend_have_a_minute() {
             "{lost:?}"
         );
 
-        turns().await;
+        run_tasks().await;
         assert_eq!(
-            bench.holders("a").await,
+            harness.holder_count("a").await,
             1,
             "the reported expiry has not passed"
         );
-        bench.pass_secs(9).await;
-        assert_eq!(bench.holders("a").await, 0);
-        bench.grant("a");
+        harness.advance_secs(9).await;
+        assert_eq!(harness.holder_count("a").await, 0);
+        harness.grant("a");
     });
 }
 
 #[test]
-fn a_change_that_is_taken_back_changes_nothing() {
-    on_bench(MEMORY, async |bench| {
-        let held = bench.grant("a");
-        bench.apply(vec![settings("p", ELSEWHERE)]);
-        assert_eq!(bench.apply(vec![settings("p", MEMORY)]), [Applied::Serving]);
+fn a_reverted_backend_switch_has_no_effect() {
+    with_harness(MEMORY_SPEC, async |harness| {
+        let held = harness.grant("a");
+        harness.apply(vec![settings("p", OTHER_BACKEND_SPEC)]);
+        assert_eq!(
+            harness.apply(vec![settings("p", MEMORY_SPEC)]),
+            [ApplyResult::Serving]
+        );
 
-        bench.pass(SWITCH_TIMEOUT + Duration::from_secs(1)).await;
-        assert!(bench.engine.lease(&held.lease_id).is_ok());
-        bench.grant("b");
-        assert_eq!(bench.holders("b").await, 1);
+        harness
+            .advance(SWITCH_TIMEOUT + Duration::from_secs(1))
+            .await;
+        assert!(harness.engine.get_lease(&held.lease_id).is_ok());
+        harness.grant("b");
+        assert_eq!(harness.holder_count("b").await, 1);
     });
 }
 
 #[test]
-fn a_backend_that_cannot_be_opened_is_refused_or_the_last_good_one_kept() {
-    const ZOOKEEPER: &str = "{backend: {zookeeper: {servers: [\"zk:2181\"]}}}";
-    on_bench(MEMORY, async |bench| {
-        let applied = bench.apply(vec![settings("p", ZOOKEEPER), settings("q", ZOOKEEPER)]);
-        let [Applied::Kept(kept), Applied::Refused(refused)] = &applied[..] else {
+fn an_open_error_refuses_a_new_policy_and_keeps_an_existing_one() {
+    const ZOOKEEPER_SPEC: &str = "{backend: {zookeeper: {servers: [\"zk:2181\"]}}}";
+    with_harness(MEMORY_SPEC, async |harness| {
+        let applied = harness.apply(vec![
+            settings("p", ZOOKEEPER_SPEC),
+            settings("q", ZOOKEEPER_SPEC),
+        ]);
+        let [
+            ApplyResult::KeptPrevious(kept),
+            ApplyResult::Refused(refused),
+        ] = &applied[..]
+        else {
             panic!("{applied:?}");
         };
         assert_eq!(
@@ -228,11 +249,12 @@ fn a_backend_that_cannot_be_opened_is_refused_or_the_last_good_one_kept() {
             ("SecretMissing", "SecretMissing")
         );
 
-        bench.grant("a");
-        let q = bench.engine.policy("q").unwrap();
-        let refused = bench
-            .engine
-            .begin(&q, super::bench::key("a"), AcquireOptions::default());
+        harness.grant("a");
+        let q = harness.engine.find_policy("q").unwrap();
+        let refused =
+            harness
+                .engine
+                .begin_acquire(&q, super::harness::key("a"), AcquireOptions::default());
         assert!(
             matches!(
                 refused,
@@ -244,7 +266,7 @@ fn a_backend_that_cannot_be_opened_is_refused_or_the_last_good_one_kept() {
             "{refused:?}"
         );
 
-        let status = &bench.status()["policies"][1];
+        let status = &harness.status()["policies"][1];
         assert_eq!(
             (&status["name"], &status["state"]),
             (&"q".into(), &"Refused".into())
@@ -252,27 +274,27 @@ fn a_backend_that_cannot_be_opened_is_refused_or_the_last_good_one_kept() {
         assert_eq!(status["backend"], "zookeeper");
 
         assert_eq!(
-            bench.apply(vec![settings("q", MEMORY)]),
-            [Applied::Serving],
+            harness.apply(vec![settings("q", MEMORY_SPEC)]),
+            [ApplyResult::Serving],
             "a corrected policy is served"
         );
     });
 }
 
 #[test]
-fn the_minute_counts_from_the_change_that_stands() {
-    on_bench(MEMORY, async |bench| {
-        let held = bench.grant("a");
-        bench.apply(vec![settings("p", ELSEWHERE)]);
-        bench.pass_secs(30).await;
+fn the_switch_timeout_restarts_after_a_reverted_switch() {
+    with_harness(MEMORY_SPEC, async |harness| {
+        let held = harness.grant("a");
+        harness.apply(vec![settings("p", OTHER_BACKEND_SPEC)]);
+        harness.advance_secs(30).await;
 
-        bench.apply(vec![settings("p", MEMORY)]);
-        bench.apply(vec![settings("p", ELSEWHERE)]);
+        harness.apply(vec![settings("p", MEMORY_SPEC)]);
+        harness.apply(vec![settings("p", OTHER_BACKEND_SPEC)]);
 
-        bench.pass_secs(40).await;
-        assert!(bench.engine.lease(&held.lease_id).is_ok());
+        harness.advance_secs(40).await;
+        assert!(harness.engine.get_lease(&held.lease_id).is_ok());
 
-        bench.pass_secs(25).await;
-        assert!(bench.engine.lease(&held.lease_id).is_err());
+        harness.advance_secs(25).await;
+        assert!(harness.engine.get_lease(&held.lease_id).is_err());
     });
 }

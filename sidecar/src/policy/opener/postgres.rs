@@ -10,18 +10,18 @@ use pawl_crds::conditions::reasons;
 use pawl_kit::clock::Clock;
 use pawl_lock::{Backend, Owner};
 
-use super::files::{Files, LOGIN};
+use super::secrets::{LOGIN_FILES, PolicySecrets};
 use crate::engine::{BackendConfig, OpenError};
 
 /// Opens a Postgres backend in advisory or row mode.
 pub(super) fn open(
-    postgres: &pawl_crds::Postgres,
+    postgres: &pawl_crds::PostgresSpec,
     config: &BackendConfig,
-    files: &Files,
+    secrets: &PolicySecrets,
     identity: &Owner,
     clock: &Clock,
 ) -> Result<Arc<dyn Backend>, OpenError> {
-    let pawl_crds::Postgres {
+    let pawl_crds::PostgresSpec {
         url,
         mode,
         schema,
@@ -34,7 +34,7 @@ pub(super) fn open(
     };
 
     // The driver defaults to the user name in the URL. A user name in the Secret overrides it.
-    let login = files.login(LOGIN, credentials_secret_ref.as_ref(), None)?;
+    let login = secrets.login_source(LOGIN_FILES, credentials_secret_ref.as_ref(), None)?;
     let credentials: CredentialsSource = Arc::new(move || {
         let login = login()?;
         Ok(Credentials {
@@ -46,8 +46,8 @@ pub(super) fn open(
     let tls = match tls {
         None => None,
         Some(tls) => {
-            let configuration = files.tls(tls)?;
-            let source: TlsSource = Arc::new(move || Ok((*configuration()?).clone()));
+            let read_tls = secrets.tls_source(tls)?;
+            let source: TlsSource = Arc::new(move || Ok((*read_tls()?).clone()));
             Some(source)
         }
     };
@@ -65,7 +65,7 @@ pub(super) fn open(
         max_ttl: config.max_ttl,
         credentials,
         tls,
-        files: Arc::new(files.version()),
+        files_version: Arc::new(secrets.fingerprint_source()),
         clock: clock.clone(),
     })))
 }

@@ -3,28 +3,28 @@
 use std::sync::Arc;
 
 use pawl_backends::redis::{
-    Redis, RedisCluster, RedisConfig, SentinelConfig,
-    connection::{Credentials, CredentialsSource, TlsSource},
-    errors::Failure,
+    RedisBackend, RedisClusterBackend, RedisConfig, SentinelConfig,
+    connection::{CredentialsSource, RedisCredentials, TlsSource},
+    errors::RedisBackendError,
 };
 use pawl_crds::{
-    ApiDuration, Eviction, RedisSentinel, RedisTopology, SecretRef, conditions::reasons,
+    ApiDuration, EvictionMode, RedisSentinel, RedisTopology, SecretRef, conditions::reasons,
 };
 use pawl_lock::{
     Backend,
     backend::{CallOutcome, ErrorCategory},
 };
 
-use super::files::{Files, LOGIN, LoginFiles, SENTINEL_LOGIN};
+use super::secrets::{LOGIN_FILES, LoginFiles, PolicySecrets, SENTINEL_LOGIN_FILES};
 use crate::engine::{BackendConfig, OpenError};
 
 /// Opens a Redis backend: standalone, behind Sentinels, or a cluster.
 pub(super) fn open(
-    redis: &pawl_crds::Redis,
+    redis: &pawl_crds::RedisSpec,
     config: &BackendConfig,
-    files: &Files,
+    secrets: &PolicySecrets,
 ) -> Result<Arc<dyn Backend>, OpenError> {
-    let pawl_crds::Redis {
+    let pawl_crds::RedisSpec {
         url: _,
         sentinel: _,
         cluster,
@@ -37,39 +37,51 @@ pub(super) fn open(
 
     let (url, sentinel) = match redis.topology() {
         Some(RedisTopology::Standalone(url)) => (url, None),
-        Some(RedisTopology::Sentinel(sentinel)) => ("", Some(sentinel_config(sentinel, files)?)),
+        Some(RedisTopology::Sentinel(sentinel)) => ("", Some(sentinel_config(sentinel, secrets)?)),
         Some(RedisTopology::Cluster(_)) => ("", None),
-        None => return Err(invalid("must have exactly one of url, sentinel, cluster")),
+        None => {
+            return Err(invalid_spec(
+                "must have exactly one of url, sentinel, cluster",
+            ));
+        }
     };
-    let (url, user) = without_user(url);
+    let (url, user) = split_user(url);
     let tls = if redis.uses_tls() {
-        Some(tls_source(files, &tls.clone().unwrap_or_default())?)
+        Some(tls_source(secrets, &tls.clone().unwrap_or_default())?)
     } else {
         None
     };
 
     let defaults = RedisConfig::new(url);
     let redis = RedisConfig {
-        credentials: credentials(files, LOGIN, credentials_secret_ref.as_ref(), user)?,
+        credentials: credentials_source(
+            secrets,
+            LOGIN_FILES,
+            credentials_secret_ref.as_ref(),
+            user,
+        )?,
         tls,
         sentinel,
         wait_replicas: *wait_replicas,
-        allow_eviction: *eviction == Eviction::Allow,
-        remember: keep_tokens.map_or(defaults.remember, ApiDuration::as_std),
+        allow_eviction: *eviction == EvictionMode::Allow,
+        keep_tokens: keep_tokens.map_or(defaults.keep_tokens, ApiDuration::as_std),
         ..defaults
     };
 
     let scope = config.scope.clone();
-    let process = rand::random();
+    let process_id = rand::random();
     let backend: Result<Arc<dyn Backend>, _> = match cluster {
-        Some(cluster) => RedisCluster::new(redis, cluster.nodes.clone(), scope, process)
+        Some(cluster) => RedisClusterBackend::new(redis, cluster.nodes.clone(), scope, process_id)
             .map(|backend| Arc::new(backend) as _),
-        None => Redis::new(redis, scope, process).map(|backend| Arc::new(backend) as _),
+        None => RedisBackend::new(redis, scope, process_id).map(|backend| Arc::new(backend) as _),
     };
-    backend.map_err(|error| invalid(&error.to_string()))
+    backend.map_err(|error| invalid_spec(&error.to_string()))
 }
 
-fn sentinel_config(sentinel: &RedisSentinel, files: &Files) -> Result<SentinelConfig, OpenError> {
+fn sentinel_config(
+    sentinel: &RedisSentinel,
+    secrets: &PolicySecrets,
+) -> Result<SentinelConfig, OpenError> {
     let RedisSentinel {
         master_name,
         nodes,
@@ -80,43 +92,51 @@ fn sentinel_config(sentinel: &RedisSentinel, files: &Files) -> Result<SentinelCo
         primary: master_name.clone(),
         nodes: nodes.clone(),
         database: *database,
-        credentials: credentials(files, SENTINEL_LOGIN, credentials_secret_ref.as_ref(), None)?,
+        credentials: credentials_source(
+            secrets,
+            SENTINEL_LOGIN_FILES,
+            credentials_secret_ref.as_ref(),
+            None,
+        )?,
     })
 }
 
 /// Returns a source that reads the credentials from the policy's secret files.
-pub(super) fn credentials(
-    files: &Files,
+pub(super) fn credentials_source(
+    secrets: &PolicySecrets,
     login: LoginFiles,
-    named: Option<&SecretRef>,
+    secret_ref: Option<&SecretRef>,
     user: Option<String>,
 ) -> Result<CredentialsSource, OpenError> {
-    let login = files.login(login, named, user)?;
+    let login = secrets.login_source(login, secret_ref, user)?;
     let source = CredentialsSource::new(move || {
-        let login = login().map_err(|error| failure(ErrorCategory::Config, &error))?;
-        Ok(Credentials {
+        let login = login().map_err(|error| setup_error(ErrorCategory::Config, &error))?;
+        Ok(RedisCredentials {
             username: login.username,
             password: login.password,
         })
     });
-    Ok(source.with_version(files.version()))
+    Ok(source.with_version(secrets.fingerprint_source()))
 }
 
 /// Returns a source of the TLS configuration for connections to Redis.
-pub(super) fn tls_source(files: &Files, tls: &pawl_crds::Tls) -> Result<TlsSource, OpenError> {
-    let configuration = files.tls(tls)?;
+pub(super) fn tls_source(
+    secrets: &PolicySecrets,
+    tls: &pawl_crds::TlsSpec,
+) -> Result<TlsSource, OpenError> {
+    let read_tls = secrets.tls_source(tls)?;
     Ok(TlsSource::new(move || {
-        configuration().map_err(|error| failure(ErrorCategory::Tls, &error))
+        read_tls().map_err(|error| setup_error(ErrorCategory::Tls, &error))
     }))
 }
 
 /// Builds the error for a connection that could not be set up, so that nothing was sent to the
 /// server.
-fn failure(category: ErrorCategory, error: &dyn std::error::Error) -> Failure {
-    Failure::new(category, CallOutcome::NotApplied, error.to_string())
+fn setup_error(category: ErrorCategory, error: &dyn std::error::Error) -> RedisBackendError {
+    RedisBackendError::new(category, CallOutcome::NotApplied, error.to_string())
 }
 
-fn invalid(message: &str) -> OpenError {
+fn invalid_spec(message: &str) -> OpenError {
     OpenError {
         reason: reasons::INVALID,
         message: format!("spec.backend.redis: {message}"),
@@ -125,7 +145,7 @@ fn invalid(message: &str) -> OpenError {
 
 /// Splits the user name off a URL, and returns the remaining URL and the name. Policy validation
 /// guarantees that the URL has no password.
-fn without_user(url: &str) -> (String, Option<String>) {
+fn split_user(url: &str) -> (String, Option<String>) {
     let parts = url.split_once("://").and_then(|(scheme, rest)| {
         let (user, host) = rest.split_once('@')?;
         Some((format!("{scheme}://{host}"), user.to_owned()))
@@ -149,7 +169,7 @@ mod tests {
             ("unix:///run/redis.sock", "unix:///run/redis.sock", None),
         ] {
             let user = user.map(str::to_owned);
-            assert_eq!(without_user(url), (bare.to_owned(), user), "{url}");
+            assert_eq!(split_user(url), (bare.to_owned(), user), "{url}");
         }
     }
 }

@@ -6,25 +6,25 @@ use pawl_backends::{
     Login, ValueSource,
     bucket::{Bucket, BucketConfig},
     etcd::{Etcd, EtcdConfig},
-    kubernetes::{ApiAccess, Budget, Kubernetes, KubernetesConfig},
+    kubernetes::{ApiAccess, Kubernetes, KubernetesConfig, RequestBudget},
     zookeeper::{Zookeeper, ZookeeperConfig},
 };
-use pawl_crds::{SecretRef, Tls, conditions::reasons};
+use pawl_crds::{SecretRef, TlsSpec, conditions::reasons};
 use pawl_kit::clock::Clock;
 use pawl_lock::{Backend, BackendError, backend::ErrorCategory};
 
-use super::files::{Files, LOGIN};
+use super::secrets::{LOGIN_FILES, PolicySecrets};
 use crate::engine::{BackendConfig, OpenError};
 
-type Opened = Result<Arc<dyn Backend>, OpenError>;
+type OpenResult = Result<Arc<dyn Backend>, OpenError>;
 
-pub(super) fn etcd(
-    spec: &pawl_crds::Etcd,
+pub(super) fn open_etcd(
+    spec: &pawl_crds::EtcdSpec,
     config: &BackendConfig,
-    files: &Files,
+    secrets: &PolicySecrets,
     clock: &Clock,
-) -> Opened {
-    let pawl_crds::Etcd {
+) -> OpenResult {
+    let pawl_crds::EtcdSpec {
         endpoints,
         credentials_secret_ref,
         tls,
@@ -32,9 +32,11 @@ pub(super) fn etcd(
 
     let has_tls = endpoints.iter().any(|url| url.starts_with("https://"));
     let opened = Etcd::open(EtcdConfig {
-        login: login(files, credentials_secret_ref.as_ref())?,
-        tls: has_tls.then(|| trust(files, tls.as_ref())).transpose()?,
-        files: Arc::new(files.version()),
+        login: login_source(secrets, credentials_secret_ref.as_ref())?,
+        tls: has_tls
+            .then(|| tls_source(secrets, tls.as_ref()))
+            .transpose()?,
+        files: Arc::new(secrets.fingerprint_source()),
         max_ttl: config.max_ttl,
         ..EtcdConfig::new(endpoints.clone(), config.scope.clone(), clock.clone())
     });
@@ -45,13 +47,13 @@ pub(super) fn etcd(
     })?))
 }
 
-pub(super) fn zookeeper(
-    spec: &pawl_crds::Zookeeper,
+pub(super) fn open_zookeeper(
+    spec: &pawl_crds::ZookeeperSpec,
     config: &BackendConfig,
-    files: &Files,
+    secrets: &PolicySecrets,
     clock: &Clock,
-) -> Opened {
-    let pawl_crds::Zookeeper {
+) -> OpenResult {
+    let pawl_crds::ZookeeperSpec {
         servers,
         chroot,
         credentials_secret_ref,
@@ -61,19 +63,23 @@ pub(super) fn zookeeper(
     Ok(Arc::new(Zookeeper::open(ZookeeperConfig {
         servers: servers.clone(),
         chroot: chroot.clone(),
-        login: login(files, credentials_secret_ref.as_ref())?,
+        login: login_source(secrets, credentials_secret_ref.as_ref())?,
         tls: tls
             .as_ref()
-            .map(|tls| trust(files, Some(tls)))
+            .map(|tls| tls_source(secrets, Some(tls)))
             .transpose()?,
-        files: Arc::new(files.version()),
+        files: Arc::new(secrets.fingerprint_source()),
         scope: config.scope.clone(),
         unused_after: Duration::from_mins(2),
         clock: clock.clone(),
     })))
 }
 
-pub(super) fn kubernetes(config: &BackendConfig, budget: &Budget, clock: &Clock) -> Opened {
+pub(super) fn open_kubernetes(
+    config: &BackendConfig,
+    budget: &RequestBudget,
+    clock: &Clock,
+) -> OpenResult {
     Ok(Arc::new(Kubernetes::open(KubernetesConfig {
         namespace: config.namespace.clone(),
         policy: config.policy.clone(),
@@ -85,13 +91,13 @@ pub(super) fn kubernetes(config: &BackendConfig, budget: &Budget, clock: &Clock)
     })))
 }
 
-pub(super) fn bucket(
-    spec: &pawl_crds::Bucket,
+pub(super) fn open_bucket(
+    spec: &pawl_crds::BucketSpec,
     config: &BackendConfig,
-    files: &Files,
+    secrets: &PolicySecrets,
     clock: &Clock,
-) -> Opened {
-    let pawl_crds::Bucket {
+) -> OpenResult {
+    let pawl_crds::BucketSpec {
         url,
         endpoint,
         region,
@@ -103,9 +109,9 @@ pub(super) fn bucket(
         url: url.clone(),
         endpoint: endpoint.clone(),
         region: region.clone(),
-        login: login(files, credentials_secret_ref.as_ref())?,
-        tls: trust(files, tls.as_ref())?,
-        files: Arc::new(files.version()),
+        login: login_source(secrets, credentials_secret_ref.as_ref())?,
+        tls: tls_source(secrets, tls.as_ref())?,
+        files: Arc::new(secrets.fingerprint_source()),
         scope: config.scope.clone(),
         unused_after: Duration::from_hours(1),
         clock: clock.clone(),
@@ -114,11 +120,11 @@ pub(super) fn bucket(
 
 /// Returns a source of the policy's credentials, which yields `None` if the policy references no
 /// Secret.
-fn login(
-    files: &Files,
-    named: Option<&SecretRef>,
+fn login_source(
+    secrets: &PolicySecrets,
+    secret_ref: Option<&SecretRef>,
 ) -> Result<ValueSource<Option<Login>>, OpenError> {
-    let read = files.login(LOGIN, named, None)?;
+    let read = secrets.login_source(LOGIN_FILES, secret_ref, None)?;
     let missing = |message| {
         BackendError::not_applied(ErrorCategory::Config, message)
             .with_reason(reasons::SECRET_MISSING)
@@ -138,11 +144,11 @@ fn login(
 
 /// Returns a source of the TLS configuration. Without `tls`, it trusts the system's certificate
 /// authorities.
-fn trust(
-    files: &Files,
-    tls: Option<&Tls>,
+fn tls_source(
+    secrets: &PolicySecrets,
+    tls: Option<&TlsSpec>,
 ) -> Result<ValueSource<Arc<rustls::ClientConfig>>, OpenError> {
-    let read = files.tls(&tls.cloned().unwrap_or_default())?;
+    let read = secrets.tls_source(&tls.cloned().unwrap_or_default())?;
     Ok(Arc::new(move || {
         read().map_err(|error| BackendError::not_applied(ErrorCategory::Tls, error.to_string()))
     }))

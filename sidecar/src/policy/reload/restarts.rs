@@ -12,23 +12,23 @@ use pawl_lock::Instant;
 use crate::engine::Engine;
 
 /// How much two estimates of the same instant may differ.
-const TOLERANCE: Duration = Duration::from_millis(100);
+const CLOCK_TOLERANCE: Duration = Duration::from_millis(100);
 
 /// Tracks the application's restarts, so that each is handled once.
 #[derive(Debug)]
-pub(super) struct Restarts {
+pub(super) struct RestartTracker {
     /// The wall time at which the boot clock started, as estimated when the sidecar started. If a
     /// later estimate differs, the wall clock has been adjusted.
-    boot: WallTime,
+    boot_time: WallTime,
     /// The start time that was last handled.
-    last: Option<WallTime>,
+    last_start: Option<WallTime>,
 }
 
-impl Restarts {
+impl RestartTracker {
     pub(super) fn new(clock: &Clock) -> Self {
         Self {
-            boot: clock.boot(),
-            last: None,
+            boot_time: clock.boot_time(),
+            last_start: None,
         }
     }
 
@@ -37,29 +37,33 @@ impl Restarts {
     ///
     /// If the wall clock has been adjusted since the sidecar started, the time cannot be converted
     /// to the boot clock, and the restart is only logged.
-    pub(super) fn note(&mut self, engine: &Engine, started: Option<WallTime>) {
-        let Some(started) = started.filter(|started| self.last != Some(*started)) else {
+    pub(super) fn observe(&mut self, engine: &Engine, started: Option<WallTime>) {
+        let Some(started) = started.filter(|started| self.last_start != Some(*started)) else {
             return;
         };
-        self.last = Some(started);
+        self.last_start = Some(started);
 
-        let Some(since) = self.instant(engine.clock(), started) else {
+        let Some(since) = self.to_instant(engine.clock(), started) else {
             tracing::warn!(%started, "the application was restarted, but the wall clock was adjusted: its leases will end at the idle limit");
             return;
         };
 
         tracing::info!(%started, "the application was restarted: leases of its earlier processes end after their ttl");
-        engine.owners_began(since);
+        engine.record_owner_restart(since);
     }
 
     /// Converts a past wall time to an instant on the boot clock, erring on the early side. Returns
     /// `None` if the time is in the future or the wall clock has been adjusted.
-    fn instant(&self, clock: &Clock, started: WallTime) -> Option<Instant> {
-        let boot = clock.boot();
-        let moved = boot.max(self.boot).saturating_since(boot.min(self.boot));
-        let since_boot = started.saturating_since(boot).saturating_sub(TOLERANCE);
+    fn to_instant(&self, clock: &Clock, started: WallTime) -> Option<Instant> {
+        let boot = clock.boot_time();
+        let adjustment = boot
+            .max(self.boot_time)
+            .saturating_since(boot.min(self.boot_time));
+        let since_boot = started
+            .saturating_since(boot)
+            .saturating_sub(CLOCK_TOLERANCE);
         let instant = Instant::default().saturating_add(since_boot);
-        (moved <= TOLERANCE && instant <= clock.now()).then_some(instant)
+        (adjustment <= CLOCK_TOLERANCE && instant <= clock.now()).then_some(instant)
     }
 }
 
@@ -68,15 +72,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_restart_counts_neither_in_the_future_nor_after_the_clock_was_set() {
+    fn a_restart_in_the_future_or_after_a_clock_adjustment_is_ignored() {
         let clock = Clock::manual().0;
         let second = Duration::from_secs(1);
-        let mut restarts = Restarts::new(&clock);
+        let mut restarts = RestartTracker::new(&clock);
 
-        assert!(restarts.instant(&clock, clock.wall()).is_some());
-        assert_eq!(restarts.instant(&clock, clock.wall().plus(second)), None);
+        assert!(restarts.to_instant(&clock, clock.wall()).is_some());
+        assert_eq!(restarts.to_instant(&clock, clock.wall().plus(second)), None);
 
-        restarts.boot = restarts.boot.minus(second);
-        assert_eq!(restarts.instant(&clock, clock.wall()), None);
+        restarts.boot_time = restarts.boot_time.minus(second);
+        assert_eq!(restarts.to_instant(&clock, clock.wall()), None);
     }
 }

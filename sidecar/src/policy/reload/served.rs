@@ -9,38 +9,38 @@ use std::collections::{BTreeMap, BTreeSet};
 use pawl_crds::{Purpose, conditions::reasons};
 use pawl_lock::PolicyName;
 
-use super::Loaded;
-use crate::engine::{Applied, PolicyFileError};
+use super::LoadedPolicy;
+use crate::engine::{ApplyResult, PolicyFileError};
 
-const WITHOUT_OPERATOR: &str =
+const STANDALONE_HINT: &str =
     "without an operator, take the file away until no sidecar shows the policy in /status";
 
 /// The version of each policy that the engine last accepted.
 #[derive(Debug, Default)]
-pub(super) struct Served {
-    policies: BTreeMap<PolicyName, Last>,
+pub(super) struct ServedPolicies {
+    policies: BTreeMap<PolicyName, ServedPolicy>,
     /// The files whose policy is waiting for a removed policy with the same name to finish
     /// draining.
     waiting: BTreeSet<String>,
 }
 
 #[derive(Debug)]
-struct Last {
-    policy: Loaded,
+struct ServedPolicy {
+    policy: LoadedPolicy,
     /// Whether the policy's file is gone. The policy may still have leases.
     is_removed: bool,
 }
 
-impl Served {
+impl ServedPolicies {
     /// Returns whether any policy is waiting for its predecessor to finish draining.
     pub(super) fn is_waiting(&self) -> bool {
         !self.waiting.is_empty()
     }
 
     /// Forgets removed policies that no longer have any lease, hold or backend call.
-    pub(super) fn forget_ended(&mut self, is_known: impl Fn(&PolicyName) -> bool) {
+    pub(super) fn forget_drained(&mut self, is_known: impl Fn(&PolicyName) -> bool) {
         self.policies
-            .retain(|name, last| !last.is_removed || is_known(name));
+            .retain(|name, served| !served.is_removed || is_known(name));
     }
 
     /// Undoes forbidden moves in `chosen`, and returns an error for each by file name.
@@ -48,35 +48,35 @@ impl Served {
     /// A policy that would move is replaced by its served version. If that version has already been
     /// removed, the new policy is left out and has to wait. Files that no longer wait are added to
     /// `changed`.
-    pub(super) fn keep_places(
+    pub(super) fn block_moves(
         &mut self,
-        chosen: &mut BTreeMap<PolicyName, Loaded>,
+        selected: &mut BTreeMap<PolicyName, LoadedPolicy>,
         changed: &mut Vec<String>,
     ) -> BTreeMap<String, PolicyFileError> {
-        let mut faults = BTreeMap::new();
+        let mut errors = BTreeMap::new();
         let mut waiting = BTreeSet::new();
 
-        chosen.retain(|name, next| {
+        selected.retain(|name, next| {
             let Some(last) = self.policies.get(name) else {
                 return true;
             };
-            let forbidden = forbids(&last.policy, next);
-            if forbidden.is_empty() {
+            let violations = move_violations(&last.policy, next);
+            if violations.is_empty() {
                 return true;
             }
 
             let origin = &next.settings.origin;
             let file = origin.file.clone();
-            let fault = PolicyFileError {
+            let error = PolicyFileError {
                 file: file.clone(),
                 hash: origin.hash.clone(),
                 generation: origin.generation,
-                intended: Some(name.clone()),
+                intended_policy: Some(name.clone()),
                 policy: (!last.is_removed).then(|| name.to_string()),
                 reason: reasons::BACKEND_MOVED,
-                message: format!("{}; {WITHOUT_OPERATOR}", forbidden.join("; ")),
+                message: format!("{}; {STANDALONE_HINT}", violations.join("; ")),
             };
-            faults.insert(file.clone(), fault);
+            errors.insert(file.clone(), error);
 
             if last.is_removed {
                 waiting.insert(file);
@@ -88,28 +88,29 @@ impl Served {
 
         changed.extend(self.waiting.difference(&waiting).cloned());
         self.waiting = waiting;
-        faults
+        errors
     }
 
     /// Records which policies the engine accepted, and which were removed.
-    pub(super) fn note(
+    pub(super) fn record_applied(
         &mut self,
-        chosen: BTreeMap<PolicyName, Loaded>,
-        applied: &BTreeMap<PolicyName, Applied>,
+        selected: BTreeMap<PolicyName, LoadedPolicy>,
+        applied: &BTreeMap<PolicyName, ApplyResult>,
     ) {
-        for (name, last) in &mut self.policies {
-            last.is_removed = !chosen.contains_key(name);
+        for (name, served) in &mut self.policies {
+            served.is_removed = !selected.contains_key(name);
         }
 
-        for (name, policy) in chosen {
+        for (name, policy) in selected {
             match applied.get(&name) {
-                Some(Applied::Serving | Applied::Switching) => {
+                Some(ApplyResult::Serving | ApplyResult::Switching) => {
                     let is_removed = false;
-                    self.policies.insert(name, Last { policy, is_removed });
+                    self.policies
+                        .insert(name, ServedPolicy { policy, is_removed });
                 }
                 // A refused policy has no open backend, so there is no location to protect.
-                Some(Applied::Refused(_)) => drop(self.policies.remove(&name)),
-                Some(Applied::Kept(_)) | None => {}
+                Some(ApplyResult::Refused(_)) => drop(self.policies.remove(&name)),
+                Some(ApplyResult::KeptPrevious(_)) | None => {}
             }
         }
     }
@@ -117,19 +118,19 @@ impl Served {
 
 /// Returns the reasons why `next` must not replace `last`. The list is empty if the change is
 /// allowed.
-fn forbids(last: &Loaded, next: &Loaded) -> Vec<String> {
-    let violations = last.place.forbids(&next.place);
-    let mut forbidden: Vec<_> = violations.iter().map(ToString::to_string).collect();
+fn move_violations(last: &LoadedPolicy, next: &LoadedPolicy) -> Vec<String> {
+    let violations = last.location.change_violations(&next.location);
+    let mut messages: Vec<_> = violations.iter().map(ToString::to_string).collect();
 
     let is_correctness = [last, next]
         .iter()
-        .any(|policy| policy.place.purpose == Purpose::Correctness);
+        .any(|policy| policy.location.purpose == Purpose::Correctness);
     // The API server does not allow a namespace to change, but a file can be edited freely.
     if is_correctness && last.settings.namespace != next.settings.namespace {
-        forbidden.push(
+        messages.push(
             "metadata.namespace: must stay as it is with purpose Correctness, since keys are kept apart by it"
                 .to_owned(),
         );
     }
-    forbidden
+    messages
 }

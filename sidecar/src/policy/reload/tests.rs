@@ -17,12 +17,15 @@ use tokio::task::LocalSet;
 
 use super::*;
 use crate::{
-    engine::{AcquireOptions, BackendConfig, Config, Limits, OpenError, Opener, ShutdownOptions},
-    policy::Backends,
+    engine::{
+        AcquireOptions, BackendConfig, BackendOpener, EngineConfig, EngineLimits, OpenError,
+        ShutdownOptions,
+    },
+    policy::BuiltinBackends,
 };
 
 /// An engine and a temporary policy directory.
-struct Sidecar {
+struct TestSidecar {
     dir: tempfile::TempDir,
     engine: Engine,
     metrics: Metrics,
@@ -31,33 +34,37 @@ struct Sidecar {
 
 /// Opens every backend as a memory backend, so that tests can acquire leases without a server.
 #[derive(Debug)]
-struct InMemory(Backends);
+struct InMemoryOpener(BuiltinBackends);
 
-impl Opener for InMemory {
+impl BackendOpener for InMemoryOpener {
     fn open(&self, config: &BackendConfig) -> Result<Arc<dyn Backend>, OpenError> {
         let mut config = config.clone();
-        config.spec = pawl_crds::Backend {
-            memory: Some(pawl_crds::Memory {}),
-            ..pawl_crds::Backend::default()
+        config.spec = pawl_crds::BackendSpec {
+            memory: Some(pawl_crds::MemorySpec {}),
+            ..pawl_crds::BackendSpec::default()
         };
         self.0.open(&config)
     }
 }
 
-impl Sidecar {
+impl TestSidecar {
     fn new() -> Self {
-        Self::with(|backends| Box::new(backends))
+        Self::with_opener(|backends| Box::new(backends))
     }
 
-    fn with(opener: impl FnOnce(Backends) -> Box<dyn Opener>) -> Self {
+    fn with_opener(opener: impl FnOnce(BuiltinBackends) -> Box<dyn BackendOpener>) -> Self {
         let registry = Registry::new();
         let metrics = Metrics::register(&registry).unwrap();
         let clock = Clock::system();
-        let engine = Engine::new(Config {
-            opener: opener(Backends::new(&clock, Owner::try_new("pod").unwrap(), None)),
+        let engine = Engine::new(EngineConfig {
+            opener: opener(BuiltinBackends::new(
+                &clock,
+                Owner::try_new("pod").unwrap(),
+                None,
+            )),
             clock,
             identity: Owner::try_new("pod").unwrap(),
-            limits: Limits::default(),
+            limits: EngineLimits::default(),
             metrics: metrics.clone(),
             readiness: Readiness::new(),
         });
@@ -70,11 +77,11 @@ impl Sidecar {
     }
 
     /// Creates a reloader and applies the directory once.
-    fn reloader(&self) -> Reloader {
-        let directory = Directory::new(self.dir.path());
+    fn reloader(&self) -> PolicyReloader {
+        let directory = PolicyDirectory::new(self.dir.path());
         let engine = self.engine.clone();
         let metrics = self.metrics.clone();
-        let mut reloader = Reloader::new(directory, engine, metrics);
+        let mut reloader = PolicyReloader::new(directory, engine, metrics);
         reloader.reload();
         reloader
     }
@@ -89,7 +96,7 @@ impl Sidecar {
 
     /// Returns the name and the served generation of each policy.
     fn served(&self) -> Vec<(String, i64)> {
-        let status = self.engine.status().status();
+        let status = self.engine.status_board().status();
         let row = |row: &Value| {
             let generation = row["observedGeneration"].as_i64().unwrap_or(0);
             (row["name"].as_str().unwrap().to_owned(), generation)
@@ -103,8 +110,8 @@ impl Sidecar {
     }
 
     /// Returns the file name and the reason of each error in `/status`.
-    fn faults(&self) -> Vec<(String, String)> {
-        let status = self.engine.status().status();
+    fn file_errors(&self) -> Vec<(String, String)> {
+        let status = self.engine.status_board().status();
         let row = |row: &Value| {
             let text = |field: &str| row[field].as_str().unwrap_or_default().to_owned();
             (text("file"), text("reason"))
@@ -127,17 +134,17 @@ impl Sidecar {
     }
 }
 
-fn policy(name: &str, generation: i64, spec: &str) -> String {
+fn policy_yaml(name: &str, generation: i64, spec: &str) -> String {
     format!(
         "apiVersion: pawl.dev/v1alpha1\nkind: LockPolicy\nmetadata: {{name: {name}, generation: {generation}}}\nspec: {spec}\n"
     )
 }
 
-fn memory(name: &str, generation: i64) -> String {
-    policy(name, generation, "{backend: {memory: {}}}")
+fn memory_policy(name: &str, generation: i64) -> String {
+    policy_yaml(name, generation, "{backend: {memory: {}}}")
 }
 
-fn pairs(expected: &[(&str, &str)]) -> Vec<(String, String)> {
+fn owned_pairs(expected: &[(&str, &str)]) -> Vec<(String, String)> {
     expected
         .iter()
         .map(|(a, b)| ((*a).to_owned(), (*b).to_owned()))
@@ -146,25 +153,28 @@ fn pairs(expected: &[(&str, &str)]) -> Vec<(String, String)> {
 
 #[test]
 fn a_bad_file_keeps_the_last_good_policy_and_is_reported() {
-    let sidecar = Sidecar::new();
-    sidecar.write("p.yaml", &memory("p", 1));
+    let sidecar = TestSidecar::new();
+    sidecar.write("p.yaml", &memory_policy("p", 1));
     sidecar.write("bad.yaml", "spec: [");
     let mut reloader = sidecar.reloader();
     assert_eq!(sidecar.served(), [("p".to_owned(), 1)]);
-    assert_eq!(sidecar.faults(), pairs(&[("bad.yaml", "Invalid")]));
+    assert_eq!(
+        sidecar.file_errors(),
+        owned_pairs(&[("bad.yaml", "Invalid")])
+    );
     assert_eq!((sidecar.reloads("ok"), sidecar.reloads("error")), (1, 1));
 
     sidecar.write(
         "p.yaml",
-        &policy("p", 2, "{backend: {memory: {}}, lease: {ttl: 0s}}"),
+        &policy_yaml("p", 2, "{backend: {memory: {}}, lease: {ttl: 0s}}"),
     );
     reloader.reload();
     assert_eq!(sidecar.served(), [("p".to_owned(), 1)]);
     assert_eq!(
-        sidecar.faults(),
-        pairs(&[("bad.yaml", "Invalid"), ("p.yaml", "Invalid")])
+        sidecar.file_errors(),
+        owned_pairs(&[("bad.yaml", "Invalid"), ("p.yaml", "Invalid")])
     );
-    let status = sidecar.engine.status().status();
+    let status = sidecar.engine.status_board().status();
     let accepted = &status["policies"][0]["conditions"][0];
     assert_eq!(
         (&accepted["type"], &accepted["status"]),
@@ -186,42 +196,48 @@ fn a_bad_file_keeps_the_last_good_policy_and_is_reported() {
         "an unchanged file should not be counted again"
     );
 
-    sidecar.write("p.yaml", &memory("p", 3));
+    sidecar.write("p.yaml", &memory_policy("p", 3));
     fs::remove_file(sidecar.path("bad.yaml")).unwrap();
     reloader.reload();
     assert_eq!(sidecar.served(), [("p".to_owned(), 3)]);
-    assert_eq!(sidecar.faults(), pairs(&[]));
+    assert_eq!(sidecar.file_errors(), owned_pairs(&[]));
 }
 
 #[test]
-fn of_two_files_with_one_name_the_first_counts() {
-    let sidecar = Sidecar::new();
-    sidecar.write("b.yaml", &memory("p", 2));
-    sidecar.write("a.yaml", &memory("p", 1));
+fn the_first_file_wins_if_two_define_the_same_policy() {
+    let sidecar = TestSidecar::new();
+    sidecar.write("b.yaml", &memory_policy("p", 2));
+    sidecar.write("a.yaml", &memory_policy("p", 1));
     let mut reloader = sidecar.reloader();
     assert_eq!(sidecar.served(), [("p".to_owned(), 1)]);
-    assert_eq!(sidecar.faults(), pairs(&[("b.yaml", "Conflict")]));
+    assert_eq!(
+        sidecar.file_errors(),
+        owned_pairs(&[("b.yaml", "Conflict")])
+    );
 
     fs::remove_file(sidecar.path("a.yaml")).unwrap();
     reloader.reload();
     assert_eq!(sidecar.served(), [("p".to_owned(), 2)]);
-    assert_eq!(sidecar.faults(), pairs(&[]));
+    assert_eq!(sidecar.file_errors(), owned_pairs(&[]));
 }
 
 #[test]
 fn a_backend_that_cannot_be_opened_is_reported_by_name() {
-    let sidecar = Sidecar::new();
+    let sidecar = TestSidecar::new();
     // Opening this backend fails, because the sidecar has no secrets directory.
     let redis =
         "{backend: {redis: {url: \"redis://redis:6379\", credentialsSecretRef: {name: login}}}}";
-    sidecar.write("p.yaml", &memory("p", 1));
-    sidecar.write("q.yaml", &policy("q", 1, redis));
+    sidecar.write("p.yaml", &memory_policy("p", 1));
+    sidecar.write("q.yaml", &policy_yaml("q", 1, redis));
     let mut reloader = sidecar.reloader();
-    assert_eq!(sidecar.faults(), pairs(&[("q.yaml", "SecretMissing")]));
+    assert_eq!(
+        sidecar.file_errors(),
+        owned_pairs(&[("q.yaml", "SecretMissing")])
+    );
 
-    sidecar.write("p.yaml", &policy("p", 2, redis));
+    sidecar.write("p.yaml", &policy_yaml("p", 2, redis));
     reloader.reload();
-    let row = sidecar.engine.status().status()["policies"][0].clone();
+    let row = sidecar.engine.status_board().status()["policies"][0].clone();
     assert_eq!(
         (&row["state"], &row["backend"]),
         (&"Serving".into(), &"memory".into())
@@ -234,8 +250,8 @@ fn a_backend_that_cannot_be_opened_is_reported_by_name() {
 
 #[test]
 fn a_missing_directory_changes_nothing() {
-    let sidecar = Sidecar::new();
-    sidecar.write("p.yaml", &memory("p", 1));
+    let sidecar = TestSidecar::new();
+    sidecar.write("p.yaml", &memory_policy("p", 1));
     let mut reloader = sidecar.reloader();
 
     let away = sidecar.dir.path().with_extension("away");
@@ -264,9 +280,9 @@ fn mount(dir: &Path, version: &str, text: &str) {
 }
 
 #[test]
-fn the_kubelets_swap_is_seen_and_leases_live_through_it() {
-    let sidecar = Sidecar::new();
-    mount(sidecar.dir.path(), "..2026_01", &memory("p", 1));
+fn the_kubelets_symlink_swap_is_detected_and_leases_survive_it() {
+    let sidecar = TestSidecar::new();
+    mount(sidecar.dir.path(), "..2026_01", &memory_policy("p", 1));
     symlink("..data/p.yaml", sidecar.path("p.yaml")).unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -280,10 +296,14 @@ fn the_kubelets_swap_is_seen_and_leases_live_through_it() {
         tokio::task::spawn_local(
             async move { engine.run(signal, ShutdownOptions::default()).await },
         );
-        tokio::task::spawn_local(sidecar.reloader().run(Hangups::install().unwrap(), ()));
+        tokio::task::spawn_local(
+            sidecar
+                .reloader()
+                .run(HangupListener::install().unwrap(), ()),
+        );
         assert_eq!(sidecar.served(), [("p".to_owned(), 1)]);
 
-        let policy = sidecar.engine.policy("-").unwrap();
+        let policy = sidecar.engine.find_policy("-").unwrap();
         let key = Key::try_new("a").unwrap();
         let held = sidecar
             .engine
@@ -291,41 +311,44 @@ fn the_kubelets_swap_is_seen_and_leases_live_through_it() {
             .await
             .unwrap();
 
-        mount(sidecar.dir.path(), "..2026_02", &memory("p", 2));
+        mount(sidecar.dir.path(), "..2026_02", &memory_policy("p", 2));
         fs::remove_dir_all(sidecar.path("..2026_01")).unwrap();
-        until(|| sidecar.served() == [("p".to_owned(), 2)]).await;
-        assert!(sidecar.engine.lease(&held.lease_id).is_ok());
+        wait_until(|| sidecar.served() == [("p".to_owned(), 2)]).await;
+        assert!(sidecar.engine.get_lease(&held.lease_id).is_ok());
     }));
 }
 
-fn etcd(generation: i64, purpose: &str, server: &str) -> String {
+fn etcd_policy(generation: i64, purpose: &str, server: &str) -> String {
     let spec = format!(
         "{{purpose: {purpose}, backend: {{etcd: {{endpoints: [\"http://{server}:2379\"]}}}}}}"
     );
-    policy("p", generation, &spec)
+    policy_yaml("p", generation, &spec)
 }
 
 #[test]
-fn a_policy_for_correctness_stays_where_its_keys_are() {
-    let sidecar = Sidecar::with(|backends| Box::new(InMemory(backends)));
-    sidecar.write("p.yaml", &etcd(1, "Correctness", "a"));
+fn a_correctness_policy_cannot_move_its_keys() {
+    let sidecar = TestSidecar::with_opener(|backends| Box::new(InMemoryOpener(backends)));
+    sidecar.write("p.yaml", &etcd_policy(1, "Correctness", "a"));
     let mut reloader = sidecar.reloader();
 
     let moved = [
-        etcd(2, "Correctness", "b"),
-        etcd(2, "Efficiency", "b"),
-        etcd(2, "Correctness", "a").replace("name: p,", "name: p, namespace: other,"),
-        etcd(2, "Correctness", "a").replace("backend:", "keys: {prefix: x}, backend:"),
+        etcd_policy(2, "Correctness", "b"),
+        etcd_policy(2, "Efficiency", "b"),
+        etcd_policy(2, "Correctness", "a").replace("name: p,", "name: p, namespace: other,"),
+        etcd_policy(2, "Correctness", "a").replace("backend:", "keys: {prefix: x}, backend:"),
     ];
     for (errors, text) in (1..).zip(moved) {
         sidecar.write("p.yaml", &text);
         reloader.reload();
         assert_eq!(sidecar.served(), [("p".to_owned(), 1)], "{text}");
-        assert_eq!(sidecar.faults(), pairs(&[("p.yaml", "BackendMoved")]));
+        assert_eq!(
+            sidecar.file_errors(),
+            owned_pairs(&[("p.yaml", "BackendMoved")])
+        );
         assert_eq!(sidecar.reloads("error"), errors);
     }
 
-    let row = sidecar.engine.status().status()["policies"][0].clone();
+    let row = sidecar.engine.status_board().status()["policies"][0].clone();
     assert_eq!(
         (&row["state"], &row["generation"]),
         (&"Serving".into(), &2.into())
@@ -343,17 +366,17 @@ fn a_policy_for_correctness_stays_where_its_keys_are() {
         (4, "Efficiency", "a"),
         (5, "Efficiency", "b"),
     ] {
-        sidecar.write("p.yaml", &etcd(generation, purpose, server));
+        sidecar.write("p.yaml", &etcd_policy(generation, purpose, server));
         reloader.reload();
         assert_eq!(sidecar.served(), [("p".to_owned(), generation)]);
-        assert_eq!(sidecar.faults(), pairs(&[]));
+        assert_eq!(sidecar.file_errors(), owned_pairs(&[]));
     }
 }
 
 #[test]
-fn a_policy_that_is_made_anew_elsewhere_waits_for_the_leases_of_the_old_one() {
-    let sidecar = Sidecar::with(|backends| Box::new(InMemory(backends)));
-    sidecar.write("p.yaml", &etcd(7, "Correctness", "a"));
+fn a_policy_recreated_on_another_server_waits_for_the_old_leases() {
+    let sidecar = TestSidecar::with_opener(|backends| Box::new(InMemoryOpener(backends)));
+    sidecar.write("p.yaml", &etcd_policy(7, "Correctness", "a"));
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -366,41 +389,48 @@ fn a_policy_that_is_made_anew_elsewhere_waits_for_the_leases_of_the_old_one() {
         tokio::task::spawn_local(
             async move { engine.run(signal, ShutdownOptions::default()).await },
         );
-        tokio::task::spawn_local(sidecar.reloader().run(Hangups::install().unwrap(), ()));
+        tokio::task::spawn_local(
+            sidecar
+                .reloader()
+                .run(HangupListener::install().unwrap(), ()),
+        );
 
-        let policy = sidecar.engine.policy("-").unwrap();
+        let policy = sidecar.engine.find_policy("-").unwrap();
         let key = Key::try_new("a").unwrap();
         let held = sidecar
             .engine
             .acquire(&policy, key, AcquireOptions::default())
             .await
             .unwrap();
-        let state = || sidecar.engine.status().status()["policies"][0]["state"].clone();
+        let state = || sidecar.engine.status_board().status()["policies"][0]["state"].clone();
 
         fs::remove_file(sidecar.path("p.yaml")).unwrap();
-        until(|| state() == "Removed").await;
+        wait_until(|| state() == "Removed").await;
 
-        sidecar.write("p.yaml", &etcd(1, "Correctness", "b"));
-        until(|| sidecar.faults() == pairs(&[("p.yaml", "BackendMoved")])).await;
+        sidecar.write("p.yaml", &etcd_policy(1, "Correctness", "b"));
+        wait_until(|| sidecar.file_errors() == owned_pairs(&[("p.yaml", "BackendMoved")])).await;
         // Wait long enough for the reloader to retry the new policy.
-        tokio::time::sleep(2 * RECHECK).await;
+        tokio::time::sleep(2 * RECHECK_INTERVAL).await;
         assert_eq!(state(), "Removed");
-        assert!(sidecar.engine.lease(&held.lease_id).is_ok());
+        assert!(sidecar.engine.get_lease(&held.lease_id).is_ok());
 
-        sidecar.engine.give_up(&held.lease_id);
-        until(|| sidecar.served() == [("p".to_owned(), 1)]).await;
-        assert_eq!((state(), sidecar.faults()), ("Serving".into(), pairs(&[])));
+        sidecar.engine.release_now(&held.lease_id);
+        wait_until(|| sidecar.served() == [("p".to_owned(), 1)]).await;
+        assert_eq!(
+            (state(), sidecar.file_errors()),
+            ("Serving".into(), owned_pairs(&[]))
+        );
     }));
 }
 
 /// Polls until `condition` is true. The timeout of 30 s is enough even on a very busy machine.
-async fn until(condition: impl Fn() -> bool) {
+async fn wait_until(condition: impl Fn() -> bool) {
     #[expect(clippy::disallowed_methods, reason = "no lock decision depends on it")]
-    let end = Instant::now() + Duration::from_secs(30);
+    let deadline = Instant::now() + Duration::from_secs(30);
     while !condition() {
         #[expect(clippy::disallowed_methods, reason = "no lock decision depends on it")]
         let now = Instant::now();
-        assert!(now < end, "timed out waiting for the condition");
+        assert!(now < deadline, "timed out waiting for the condition");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }

@@ -1,8 +1,8 @@
 use super::*;
 
 #[tokio::test]
-async fn both_loopback_addresses_have_one_port() {
-    let listeners = tcp("127.0.0.1:0".parse().unwrap()).unwrap();
+async fn both_loopback_addresses_use_the_same_port() {
+    let listeners = listen_tcp("127.0.0.1:0".parse().unwrap()).unwrap();
     let ports: Vec<u16> = listeners.iter().filter_map(Listener::port).collect();
     assert!(
         ports.iter().all(|port| *port == ports[0] && *port != 0),
@@ -12,7 +12,7 @@ async fn both_loopback_addresses_have_one_port() {
     let has_ipv6 = std::net::TcpListener::bind("[::1]:0").is_ok();
     assert_eq!(listeners.len(), if has_ipv6 { 2 } else { 1 });
 
-    let taken = tcp(SocketAddr::new(Ipv4Addr::LOCALHOST.into(), ports[0]));
+    let taken = listen_tcp(SocketAddr::new(Ipv4Addr::LOCALHOST.into(), ports[0]));
     assert!(
         taken
             .unwrap_err()
@@ -22,24 +22,26 @@ async fn both_loopback_addresses_have_one_port() {
 }
 
 #[tokio::test]
-async fn an_address_of_its_own_is_listened_on_alone() {
-    let listeners = tcp("127.0.0.2:0".parse().unwrap()).unwrap();
+async fn other_addresses_get_a_single_listener() {
+    let listeners = listen_tcp("127.0.0.2:0".parse().unwrap()).unwrap();
     assert_eq!(listeners.len(), 1);
 }
 
 #[tokio::test]
 async fn a_stale_socket_is_replaced_and_one_in_use_is_not() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("pawl.sock");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("pawl.sock");
     drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
     assert!(path.exists(), "the stale socket should remain");
 
-    let listener = unix(&path, Audience::Group).unwrap();
+    let listener = listen_unix(&path, FileAccess::Group).unwrap();
     let mode = fs::metadata(&path).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o660);
-    assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
 
-    let error = unix(&path, Audience::Group).unwrap_err().to_string();
+    let error = listen_unix(&path, FileAccess::Group)
+        .unwrap_err()
+        .to_string();
     assert!(error.contains("another process listens there"), "{error}");
 
     drop(listener);
@@ -48,21 +50,21 @@ async fn a_stale_socket_is_replaced_and_one_in_use_is_not() {
 
 #[tokio::test]
 async fn a_file_that_is_not_a_socket_is_left_alone() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("file");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("file");
     fs::write(&path, "kept").unwrap();
 
-    assert!(unix(&path, Audience::Group).is_err());
+    assert!(listen_unix(&path, FileAccess::Group).is_err());
     assert_eq!(fs::read_to_string(&path).unwrap(), "kept");
 }
 
 #[tokio::test]
 async fn the_socket_of_a_successor_is_not_removed() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("pawl.sock");
-    let first = unix(&path, Audience::Group).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("pawl.sock");
+    let first = listen_unix(&path, FileAccess::Group).unwrap();
     fs::remove_file(&path).unwrap();
-    let second = unix(&path, Audience::Group).unwrap();
+    let second = listen_unix(&path, FileAccess::Group).unwrap();
 
     drop(first);
     assert!(path.exists());
@@ -72,12 +74,12 @@ async fn the_socket_of_a_successor_is_not_removed() {
 }
 
 #[tokio::test]
-async fn a_shared_socket_is_for_every_user_and_another_for_its_group() {
+async fn the_socket_mode_follows_the_file_access() {
     use std::os::unix::fs::PermissionsExt;
     let dir = tempfile::tempdir().unwrap();
-    for (audience, expected) in [(Audience::Group, 0o660), (Audience::Everyone, 0o666)] {
+    for (access, expected) in [(FileAccess::Group, 0o660), (FileAccess::Everyone, 0o666)] {
         let path = dir.path().join(format!("{expected:o}.sock"));
-        let _listener = unix(&path, audience).unwrap();
+        let _listener = listen_unix(&path, access).unwrap();
         let mode = std::fs::metadata(&path).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, expected, "{mode:o}");
     }

@@ -14,44 +14,44 @@ use pawl_lock::{
     backend::{CallOutcome, ErrorCategory},
 };
 
-use super::{BucketConfig, transport::Transport};
-use crate::{Login, cas::server_clock::ServerClock, connection::pool::causes};
+use super::{BucketConfig, transport::BucketTransport};
+use crate::{Login, cas::server_clock::ServerClock, connection::pool::error_chain};
 
-type Objects = Arc<dyn ObjectStore>;
+type SharedObjectStore = Arc<dyn ObjectStore>;
 
 /// Builds and caches the `object_store` client for one bucket.
-pub(super) struct Client {
+pub(super) struct BucketClient {
     pub(super) config: BucketConfig,
     pub(super) server_clock: Arc<ServerClock>,
     /// The current client, and the version of the secret files that it was built from.
-    made: Mutex<Option<(Option<Fingerprint>, Objects)>>,
+    cached: Mutex<Option<(Option<Fingerprint>, SharedObjectStore)>>,
 }
 
-impl Client {
+impl BucketClient {
     pub(super) fn new(config: BucketConfig) -> Self {
         Self {
             server_clock: Arc::new(ServerClock::new(config.clock.clone())),
             config,
-            made: Mutex::new(None),
+            cached: Mutex::new(None),
         }
     }
 
     /// Returns the scheme of the bucket's URL, and the bucket's name.
-    pub(super) fn bucket(&self) -> (&str, &str) {
+    pub(super) fn scheme_and_bucket(&self) -> (&str, &str) {
         let (scheme, rest) = self.config.url.split_once("://").unwrap_or_default();
         (scheme, rest.split('/').next().unwrap_or_default())
     }
 
     /// Returns the cached client, or builds one with the current credentials.
-    pub(super) fn objects(&self) -> Result<Objects, BackendError> {
-        let mut cached = self.made.lock();
+    pub(super) fn object_store(&self) -> Result<SharedObjectStore, BackendError> {
+        let mut cached = self.cached.lock();
         if let Some((_, store)) = &*cached {
             return Ok(Arc::clone(store));
         }
 
         let files_version = (self.config.files)();
         // The library's error is dropped, because its message may quote the credentials.
-        let store = self.make((self.config.login)()?).map_err(|_| {
+        let store = self.build((self.config.login)()?).map_err(|_| {
             let message = "the credentials of the bucket cannot be used: gs:// needs the JSON key of a service account as the password, \
                            az:// the storage account as the username and its key as the password";
             BackendError::not_applied(ErrorCategory::Config, message)
@@ -63,19 +63,20 @@ impl Client {
 
     /// Drops the cached client if the secret files have changed, so that the next request uses the
     /// new ones.
-    pub(super) fn reload(&self) {
+    pub(super) fn reload_if_changed(&self) {
         let files_version = (self.config.files)();
-        self.made
+        self.cached
             .lock()
             .take_if(|(built_from, _)| *built_from != files_version);
     }
 
     /// Converts the error of a request, and checks for new credentials in case they caused it.
-    pub(super) fn failed(&self, error: &Error) -> BackendError {
-        self.reload();
+    pub(super) fn convert_error(&self, error: &Error) -> BackendError {
+        self.reload_if_changed();
 
         // The transport's errors are already classified, and `object_store` has only wrapped them.
-        let transport_error = causes(error).find_map(|cause| cause.downcast_ref::<BackendError>());
+        let transport_error =
+            error_chain(error).find_map(|cause| cause.downcast_ref::<BackendError>());
         transport_error.cloned().unwrap_or_else(|| {
             let message = format!(
                 "{} does not answer as a bucket does: check endpoint and credentials ({error})",
@@ -86,15 +87,16 @@ impl Client {
         })
     }
 
-    fn make(&self, login: Option<Login>) -> Result<Objects, Error> {
+    fn build(&self, login: Option<Login>) -> Result<SharedObjectStore, Error> {
         let BucketConfig {
             endpoint,
             region,
             tls,
             ..
         } = &self.config;
-        let (scheme, bucket) = self.bucket();
-        let transport = Transport::new(Arc::clone(tls), bucket, Arc::clone(&self.server_clock));
+        let (scheme, bucket) = self.scheme_and_bucket();
+        let transport =
+            BucketTransport::new(Arc::clone(tls), bucket, Arc::clone(&self.server_clock));
         let no_retries = RetryConfig {
             max_retries: 0,
             ..RetryConfig::default()

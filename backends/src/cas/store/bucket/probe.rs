@@ -14,8 +14,8 @@ use super::BucketStore;
 impl BucketStore {
     /// Fails if the server does not support conditional writes, and returns a finding if unused
     /// objects cannot be deleted.
-    pub(super) async fn findings(&self) -> Result<Vec<Finding>, BackendError> {
-        self.must_be_safe().await?;
+    pub(super) async fn check_preconditions(&self) -> Result<Vec<Finding>, BackendError> {
+        self.ensure_conditional_writes().await?;
 
         let message = "the objects of unused keys stay in the bucket, because the sidecar may not delete them, or because the \
                        server does not compare versions at a deletion or after one: use a bounded set of keys, and let a lifecycle \
@@ -37,13 +37,17 @@ impl BucketStore {
 
     /// Fails unless the server refuses to create an object twice and to overwrite a version other
     /// than the expected one. Only success is cached.
-    pub(super) async fn must_be_safe(&self) -> Result<(), BackendError> {
+    pub(super) async fn ensure_conditional_writes(&self) -> Result<(), BackendError> {
         let probe = || async {
-            let path = self.folder.clone().join("probe");
+            let path = self.scope_path.clone().join("probe");
             let creates_twice =
-                self.accepts(&path, None).await? && self.accepts(&path, None).await?;
-            if !creates_twice && !self.accepts(&path, Some(&stale())).await? {
-                return self.must_accept_updates(&path).await;
+                self.accepts_write(&path, None).await? && self.accepts_write(&path, None).await?;
+            if !creates_twice
+                && !self
+                    .accepts_write(&path, Some(&nonexistent_version()))
+                    .await?
+            {
+                return self.ensure_updates_accepted(&path).await;
             }
 
             let message = "the bucket's server accepts a write whose condition (If-Match, If-None-Match) does not hold, so a key \
@@ -51,21 +55,22 @@ impl BucketStore {
             Err(BackendError::not_applied(ErrorCategory::Unsafe, message)
                 .with_reason(reasons::VERSION_UNSUPPORTED))
         };
-        self.is_safe.get_or_try_init(probe).await.copied()
+        self.writes_verified.get_or_try_init(probe).await.copied()
     }
 
     /// Fails if an S3-compatible server rejects a write even with the correct version. No lock
     /// could ever be released on such a server.
-    async fn must_accept_updates(&self, path: &Path) -> Result<(), BackendError> {
+    async fn ensure_updates_accepted(&self, path: &Path) -> Result<(), BackendError> {
         if self.client.config.endpoint.is_none() {
             return Ok(());
         }
 
-        let read_version =
-            || async { Ok::<_, BackendError>(self.get(path).await?.map(|stored| stored.version)) };
+        let read_version = || async {
+            Ok::<_, BackendError>(self.get_object(path).await?.map(|stored| stored.version))
+        };
         let version = read_version().await?;
         // A rejection is legitimate if another sidecar has written the object in between.
-        if self.accepts(path, version.as_ref()).await? || read_version().await? != version {
+        if self.accepts_write(path, version.as_ref()).await? || read_version().await? != version {
             return Ok(());
         }
 
@@ -79,23 +84,25 @@ impl BucketStore {
     pub(super) async fn can_delete(&self) -> Result<bool, BackendError> {
         let probe = || async {
             let path = self
-                .folder
+                .scope_path
                 .clone()
                 .join(format!("probe.{:x}", rand::random::<u64>()));
 
             // Check the permission to delete first. Without it, the probe's object would be left
             // behind.
-            self.remove(&path, None).await?;
-            let version = self.put(&path, b"{}".into(), None).await?;
+            self.delete_object(&path, None).await?;
+            let version = self.put_object(&path, b"{}".into(), None).await?;
 
             let checks = async {
-                Ok(!self.remove(&path, Some(&stale())).await?
-                    && self.remove(&path, version.as_ref()).await?
-                    && !self.accepts(&path, version.as_ref()).await?)
+                Ok(!self
+                    .delete_object(&path, Some(&nonexistent_version()))
+                    .await?
+                    && self.delete_object(&path, version.as_ref()).await?
+                    && !self.accepts_write(&path, version.as_ref()).await?)
             };
             let result: Result<bool, BackendError> = checks.await;
 
-            self.remove(&path, None).await?;
+            self.delete_object(&path, None).await?;
             result
         };
 
@@ -109,22 +116,25 @@ impl BucketStore {
         // Only S3 qualifies. On Azure, `object_store` deletes in batch requests, whose parts cannot
         // carry a precondition. Google Cloud Storage rejects the probe's rapid changes to one
         // object.
-        Ok(self.client.bucket().0 == "s3"
+        Ok(self.client.scheme_and_bucket().0 == "s3"
             && *self.can_delete.get_or_try_init(probe_if_permitted).await?)
     }
 
     /// Writes a placeholder object on condition of `version`, and returns whether the server
     /// accepted it.
-    async fn accepts(
+    async fn accepts_write(
         &self,
         path: &Path,
         version: Option<&RecordVersion>,
     ) -> Result<bool, BackendError> {
-        Ok(self.put(path, b"{}".into(), version).await?.is_some())
+        Ok(self
+            .put_object(path, b"{}".into(), version)
+            .await?
+            .is_some())
     }
 }
 
 /// Returns a version that no object has.
-fn stale() -> RecordVersion {
-    super::version(Some(format!("\"{:032}\"", 1)), Some("1".to_owned()))
+fn nonexistent_version() -> RecordVersion {
+    super::record_version(Some(format!("\"{:032}\"", 1)), Some("1".to_owned()))
 }

@@ -37,43 +37,43 @@ use crate::{
 
 /// How long an idle connection is kept. S3 closes idle connections after a few seconds, and a write
 /// that races with that has an unknown outcome.
-const IDLE: Duration = Duration::from_secs(4);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 
-type Http = Client<HttpsConnector<TcpConnector>, HttpRequestBody>;
+type PooledClient = Client<HttpsConnector<TcpConnector>, HttpRequestBody>;
 
 tokio::task_local! {
     /// The version that the current deletion is conditional on. It is passed as a task-local,
     /// because `object_store` has no parameter for it.
-    pub(super) static DELETE_IF: Option<UpdateVersion>;
+    pub(super) static DELETE_PRECONDITION: Option<UpdateVersion>;
 }
 
 /// The HTTP transport that `object_store` uses instead of its built-in one.
 #[derive(Clone)]
-pub(super) struct Transport {
-    link: ConnectionManager<Clients>,
+pub(super) struct BucketTransport {
+    connections: ConnectionManager<BucketDialer>,
     bucket: String,
     server_clock: Arc<ServerClock>,
 }
 
 /// Creates a connection pool with the current TLS settings.
-struct Clients(ValueSource<Arc<rustls::ClientConfig>>);
+struct BucketDialer(ValueSource<Arc<rustls::ClientConfig>>);
 
-impl Dialer for Clients {
-    type Connection = Http;
+impl Dialer for BucketDialer {
+    type Connection = PooledClient;
 
-    async fn dial(&self, _: usize, _: &CancellationToken) -> Result<Http, BackendError> {
-        Ok(pool::builder(IDLE).build((pool::tcp(), self.0()?).into()))
+    async fn dial(&self, _: usize, _: &CancellationToken) -> Result<PooledClient, BackendError> {
+        Ok(pool::client_builder(IDLE_TIMEOUT).build((pool::tcp_connector(), self.0()?).into()))
     }
 }
 
-impl Transport {
+impl BucketTransport {
     pub(super) fn new(
         tls: ValueSource<Arc<rustls::ClientConfig>>,
         bucket: &str,
         server_clock: Arc<ServerClock>,
     ) -> Self {
         Self {
-            link: ConnectionManager::to(Clients(tls), Arc::default()),
+            connections: ConnectionManager::with_dialer(BucketDialer(tls), Arc::default()),
             bucket: bucket.to_owned(),
             server_clock,
         }
@@ -81,7 +81,7 @@ impl Transport {
 
     async fn send(&self, mut request: HttpRequest) -> Result<Response<Bytes>, BackendError> {
         if request.method() == Method::DELETE
-            && let Ok(Some(expected)) = DELETE_IF.try_with(Clone::clone)
+            && let Ok(Some(expected)) = DELETE_PRECONDITION.try_with(Clone::clone)
         {
             let e_tag = expected.e_tag.and_then(|e_tag| e_tag.parse().ok());
             let missing =
@@ -102,22 +102,22 @@ impl Transport {
             format!("{host}, which is asked for the pod's identity (or set credentialsSecretRef),")
         };
 
-        let client = self.link.connection().await?;
+        let client = self.connections.connection().await?;
         let sent_at = self.server_clock.start_request();
-        let result = pool::exchange(&client, request_on(&client, request)).await;
+        let result = pool::complete_request(&client, send_request(&client, request)).await;
         let response =
-            result.map_err(|error| pool::unanswered(&server, &*error, tls_explanation))?;
+            result.map_err(|error| pool::transport_error(&server, &*error, tls_explanation))?;
         if is_bucket {
             self.server_clock.observe_date(sent_at, response.headers());
         }
 
-        refusal(&server, is_bucket, &response).map_or(Ok(response), Err)
+        classify_response(&server, is_bucket, &response).map_or(Ok(response), Err)
     }
 }
 
 /// Sends a request. If it is a write and is rejected, its connection is not reused.
-async fn request_on(
-    client: &Http,
+async fn send_request(
+    client: &PooledClient,
     mut request: HttpRequest,
 ) -> Result<Response<Incoming>, legacy::Error> {
     let captured = (request.method() == Method::PUT).then(|| capture_connection(&mut request));
@@ -135,7 +135,11 @@ async fn request_on(
 
 /// Returns the error for a response, or `None` if it reports success, a missing object or a failed
 /// precondition.
-fn refusal(server: &str, is_bucket: bool, response: &Response<Bytes>) -> Option<BackendError> {
+fn classify_response(
+    server: &str,
+    is_bucket: bool,
+    response: &Response<Bytes>,
+) -> Option<BackendError> {
     let status = response.status().as_u16();
     let body = String::from_utf8_lossy(response.body());
 
@@ -211,7 +215,7 @@ fn refusal(server: &str, is_bucket: bool, response: &Response<Bytes>) -> Option<
 }
 
 #[async_trait::async_trait]
-impl HttpService for Transport {
+impl HttpService for BucketTransport {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let result = self.send(request).await;
         let response = result.map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))?;
@@ -219,13 +223,13 @@ impl HttpService for Transport {
     }
 }
 
-impl HttpConnector for Transport {
+impl HttpConnector for BucketTransport {
     fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
         Ok(HttpClient::new(self.clone()))
     }
 }
 
-impl fmt::Debug for Transport {
+impl fmt::Debug for BucketTransport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("BucketTransport")
     }

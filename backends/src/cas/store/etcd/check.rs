@@ -9,15 +9,15 @@ use super::{
 
 impl EtcdStore {
     /// Checks for a recovery pause, a full database, a single voting member and clock skew.
-    pub(super) async fn findings(&self) -> Result<Vec<Finding>, BackendError> {
-        let connection = self.session().await?.link;
-        let (_, state) = self.read_base(&connection).await?;
+    pub(super) async fn check_cluster(&self) -> Result<Vec<Finding>, BackendError> {
+        let connection = self.session().await?.connection;
+        let (_, state) = self.read_scope_state(&connection).await?;
 
         let mut findings = Vec::new();
-        if let Err(error) = self.may_grant(&state) {
+        if let Err(error) = self.ensure_may_grant(&state) {
             findings.push(Finding {
                 is_fatal: true,
-                ..finding("EtcdRestored", error.to_string())
+                ..warning("EtcdRestored", error.to_string())
             });
         }
 
@@ -26,12 +26,12 @@ impl EtcdStore {
         let method = "/etcdserverpb.Maintenance/Status";
         let status = self
             .connections
-            .call_on(&connection, method, StatusRequest {});
+            .call_unary(&connection, method, StatusRequest {});
         let status: StatusResponse = status.await.unwrap_or_default();
         if status.errors.iter().any(|alarm| alarm.contains("NOSPACE")) {
             findings.push(Finding {
                 is_fatal: true,
-                ..finding(
+                ..warning(
                     "BackendFull",
                     "etcd is out of space (alarm NOSPACE): it grants and renews no lock; compact its history, defragment its members \
                      and disarm the alarm",
@@ -42,29 +42,29 @@ impl EtcdStore {
         let method = "/etcdserverpb.Cluster/MemberList";
         let members = self
             .connections
-            .call_on(&connection, method, MemberListRequest {});
+            .call_unary(&connection, method, MemberListRequest {});
         let members: MemberListResponse = members.await.unwrap_or_default();
         let voters = members.members.iter().filter(|member| !member.is_learner);
         if voters.count() == 1 {
-            findings.push(finding(
+            findings.push(warning(
                 "ServerAlone",
                 "etcd has a single member: locks cannot be acquired or renewed while it is down, and are lost with its disk; use three \
                  members or more",
             ));
         }
 
-        if self.connections.dial().server_clock.is_correcting() {
+        if self.connections.dialer().server_clock.is_correcting() {
             // The estimate of the server's clock may have drifted, so measure again. If that fails,
             // the next check retries.
             drop(self.connections.measure_clock(&connection).await);
         }
-        findings.extend(self.connections.dial().server_clock.finding());
+        findings.extend(self.connections.dialer().server_clock.finding());
 
         Ok(findings)
     }
 }
 
-fn finding(reason: &'static str, message: impl Into<String>) -> Finding {
+fn warning(reason: &'static str, message: impl Into<String>) -> Finding {
     Finding {
         reason,
         is_fatal: false,

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use pawl_kit::clock::Clock;
 use pawl_lock::Ttl;
 
-use crate::{Login, Scope, ValueSource, connection::backoff::FilesVersion};
+use crate::{Login, Scope, ValueSource, connection::backoff::FingerprintSource};
 
 /// The configuration of an [`Etcd`](super::Etcd) backend.
 #[derive(Clone)]
@@ -18,7 +18,7 @@ pub struct EtcdConfig {
     pub tls: Option<ValueSource<Arc<rustls::ClientConfig>>>,
     /// Returns the version of the policy's secret files. While the server rejects the credentials
     /// or a certificate, a new version triggers an immediate reconnect.
-    pub files: FilesVersion,
+    pub files: FingerprintSource,
     /// The scope that separates the keys of this policy from those of others.
     pub scope: Scope,
     /// The maximum ttl that the policy allows. After the cluster is restored, nothing is granted

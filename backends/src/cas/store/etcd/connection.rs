@@ -19,7 +19,7 @@ use tonic_prost::ProstCodec;
 
 use super::{
     config::EtcdConfig,
-    dial::{Dialled, Endpoint},
+    dial::{EtcdEndpoint, Http2Connection},
     errors,
     proto::{AuthenticateRequest, AuthenticateResponse},
 };
@@ -31,32 +31,32 @@ use crate::{
     },
 };
 
-pub(super) type Connections = ConnectionManager<Cluster>;
-pub(super) type Link = OpenConnection<Connection>;
+pub(super) type EtcdConnectionManager = ConnectionManager<EtcdDialer>;
+pub(super) type OpenEtcdConnection = OpenConnection<EtcdConnection>;
 
 /// Opens connections to the members of an etcd cluster.
-pub(super) struct Cluster {
+pub(super) struct EtcdDialer {
     pub(super) config: EtcdConfig,
-    pub(super) endpoints: Vec<Endpoint>,
+    pub(super) endpoints: Vec<EtcdEndpoint>,
     pub(super) server_clock: ServerClock,
 }
 
 /// An HTTP/2 connection to one member of the cluster.
-pub(super) struct Connection {
-    channel: Channel,
-    endpoint: Endpoint,
+pub(super) struct EtcdConnection {
+    channel: GrpcChannel,
+    endpoint: EtcdEndpoint,
     /// The auth token from the last login, if there was one.
     token: Mutex<Option<AsciiMetadataValue>>,
     /// Held during a repeated login, so that only one runs at a time.
-    logging_in: tokio::sync::Mutex<()>,
+    login_lock: tokio::sync::Mutex<()>,
     _driver: JoinSet<()>,
 }
 
 /// Adapts hyper's request sender to the `tower::Service` that tonic expects.
 #[derive(Clone)]
-struct Channel(SendRequest<Body>);
+struct GrpcChannel(SendRequest<Body>);
 
-impl tower::Service<http::Request<Body>> for Channel {
+impl tower::Service<http::Request<Body>> for GrpcChannel {
     type Response = http::Response<Incoming>;
     type Error = hyper::Error;
     type Future = BoxFuture<'static, Result<Self::Response, Self::Error>>;
@@ -70,14 +70,14 @@ impl tower::Service<http::Request<Body>> for Channel {
     }
 }
 
-impl Dialer for Cluster {
-    type Connection = Connection;
+impl Dialer for EtcdDialer {
+    type Connection = EtcdConnection;
 
-    fn members(&self) -> usize {
+    fn member_count(&self) -> usize {
         self.endpoints.len()
     }
 
-    fn files(&self) -> Option<Fingerprint> {
+    fn secrets_fingerprint(&self) -> Option<Fingerprint> {
         (self.config.files)()
     }
 
@@ -85,19 +85,19 @@ impl Dialer for Cluster {
         &self,
         member: usize,
         closed: &CancellationToken,
-    ) -> Result<Connection, BackendError> {
-        let step_timeout = manager::step(self.members());
+    ) -> Result<EtcdConnection, BackendError> {
+        let step_timeout = manager::dial_step_timeout(self.member_count());
         let endpoint = self.endpoints[member].clone();
         let tls = self.config.tls.as_ref().map(|tls| tls()).transpose()?;
 
-        let Dialled { sender, driver } = endpoint
+        let Http2Connection { sender, driver } = endpoint
             .dial(tls.as_ref(), &self.server_clock, step_timeout, closed)
             .await?;
-        let connection = Connection {
-            channel: Channel(sender),
+        let connection = EtcdConnection {
+            channel: GrpcChannel(sender),
             endpoint,
             token: Mutex::default(),
-            logging_in: tokio::sync::Mutex::default(),
+            login_lock: tokio::sync::Mutex::default(),
             _driver: driver,
         };
 
@@ -106,16 +106,19 @@ impl Dialer for Cluster {
     }
 }
 
-impl Connections {
+impl EtcdConnectionManager {
     /// Returns the timeout for each step of opening a connection.
-    pub(super) fn step(&self) -> Duration {
-        manager::step(self.dial().members())
+    pub(super) fn step_timeout(&self) -> Duration {
+        manager::dial_step_timeout(self.dialer().member_count())
     }
 
     /// Measures the connected member's clock again. This takes a separate HTTP request, because
     /// gRPC responses do not include the time.
-    pub(super) async fn measure_clock(&self, connection: &Link) -> Result<(), BackendError> {
-        let dialer = self.dial();
+    pub(super) async fn measure_clock(
+        &self,
+        connection: &OpenEtcdConnection,
+    ) -> Result<(), BackendError> {
+        let dialer = self.dialer();
         let tls = dialer.config.tls.as_ref().map(|tls| tls()).transpose()?;
         connection
             .endpoint
@@ -125,9 +128,9 @@ impl Connections {
 
     /// Calls a unary method. The request is sent a second time only if the server rejected a
     /// missing or outdated auth token.
-    pub(super) async fn call_on<M, R>(
+    pub(super) async fn call_unary<M, R>(
         &self,
-        connection: &Link,
+        connection: &OpenEtcdConnection,
         method: &'static str,
         message: M,
     ) -> Result<R, BackendError>
@@ -136,24 +139,24 @@ impl Connections {
         R: Message + Default + 'static,
     {
         let call = |message| {
-            self.answered(
+            self.wait_for_response(
                 connection,
-                connection.call(connection.token(), method, message),
+                connection.unary(connection.token(), method, message),
             )
         };
 
         let token = connection.token();
         let mut result = call(message.clone()).await;
         if let Some(Err(status)) = &result
-            && errors::is_login_old(status)
+            && errors::needs_new_token(status)
         {
-            self.log_in_again(connection, token).await?;
+            self.reauthenticate(connection, token).await?;
             result = call(message).await;
         }
 
-        let result = result.unwrap_or_else(|| Err(errors::silence()));
+        let result = result.unwrap_or_else(|| Err(errors::unresponsive_status()));
         result.map_err(|status| {
-            let error = errors::of_call(&connection.name(), &status);
+            let error = errors::from_status(&connection.address(), &status);
             // Reconnect even if the policy has only one endpoint, because its name may resolve to
             // several members.
             if matches!(
@@ -170,27 +173,29 @@ impl Connections {
     ///
     /// The server takes about 100 ms to check a password, so concurrent calls whose token was
     /// rejected must share one login.
-    pub(super) async fn log_in_again(
+    pub(super) async fn reauthenticate(
         &self,
-        connection: &Link,
+        connection: &OpenEtcdConnection,
         rejected_token: Option<AsciiMetadataValue>,
     ) -> Result<(), BackendError> {
-        let _guard = connection.logging_in.lock().await;
+        let _guard = connection.login_lock.lock().await;
         if connection.token() != rejected_token {
             return Ok(());
         }
 
-        let result = connection.log_in(&self.dial().config, self.step()).await;
+        let result = connection
+            .log_in(&self.dialer().config, self.step_timeout())
+            .await;
         result.inspect_err(|error| {
             connection.discard();
-            if backoff::is_configured(error.category()) {
-                self.failed(connection, error);
+            if backoff::is_config_error(error.category()) {
+                self.discard_and_back_off(connection, error);
             }
         })
     }
 }
 
-impl Connection {
+impl EtcdConnection {
     /// Logs in, if the policy has credentials and the cluster has authentication enabled.
     async fn log_in(
         &self,
@@ -205,22 +210,22 @@ impl Connection {
             name: login.username,
             password: login.password.expose().to_owned(),
         };
-        let call = self.call(None, "/etcdserverpb.Auth/Authenticate", request);
+        let call = self.unary(None, "/etcdserverpb.Auth/Authenticate", request);
         let result = timeout(step_timeout, call).await;
 
-        match result.map_err(|_| errors::silent(&self.name()))? {
+        match result.map_err(|_| errors::connect_timeout(&self.address()))? {
             Ok(AuthenticateResponse { token, .. }) => {
                 let token = AsciiMetadataValue::try_from(token.as_str());
                 *self.token.lock() =
-                    Some(token.map_err(|_| errors::not_understood("etcd's token is no header"))?);
+                    Some(token.map_err(|_| errors::protocol_error("etcd's token is no header"))?);
                 Ok(())
             }
             Err(status) if status.message().contains("authentication is not enabled") => Ok(()),
-            Err(status) => Err(errors::of_call(&self.name(), &status)),
+            Err(status) => Err(errors::from_status(&self.address(), &status)),
         }
     }
 
-    async fn call<M, R>(
+    async fn unary<M, R>(
         &self,
         token: Option<AsciiMetadataValue>,
         method: &'static str,
@@ -230,16 +235,16 @@ impl Connection {
         M: Message + 'static,
         R: Message + Default + 'static,
     {
-        let mut grpc = self.ready().await?;
+        let mut grpc = self.ready_client().await?;
         let path = PathAndQuery::from_static(method);
         let response = grpc
-            .unary(request(message, token), path, ProstCodec::default())
+            .unary(grpc_request(message, token), path, ProstCodec::default())
             .await?;
         Ok(response.into_inner())
     }
 
     /// Calls a bidirectional streaming method.
-    pub(super) async fn stream<M, R>(
+    pub(super) async fn streaming<M, R>(
         &self,
         method: &'static str,
         messages: impl Stream<Item = M> + Send + 'static,
@@ -248,16 +253,20 @@ impl Connection {
         M: Message + 'static,
         R: Message + Default + 'static,
     {
-        let mut grpc = self.ready().await?;
+        let mut grpc = self.ready_client().await?;
         let path = PathAndQuery::from_static(method);
         let response = grpc
-            .streaming(request(messages, self.token()), path, ProstCodec::default())
+            .streaming(
+                grpc_request(messages, self.token()),
+                path,
+                ProstCodec::default(),
+            )
             .await?;
         Ok(response.into_inner())
     }
 
     /// Returns a gRPC client once the connection can accept a request.
-    async fn ready(&self) -> Result<Grpc<Channel>, Status> {
+    async fn ready_client(&self) -> Result<Grpc<GrpcChannel>, Status> {
         let mut grpc = Grpc::with_origin(self.channel.clone(), self.endpoint.url.clone());
         let ready = grpc.ready().await;
         ready.map_err(|error| Status::unavailable(error.to_string()))?;
@@ -270,13 +279,13 @@ impl Connection {
     }
 
     /// Returns the member's `host:port`, for error messages.
-    pub(super) fn name(&self) -> String {
-        self.endpoint.name()
+    pub(super) fn address(&self) -> String {
+        self.endpoint.address()
     }
 }
 
 /// Wraps a message in a request with the metadata that etcd expects.
-fn request<T>(message: T, token: Option<AsciiMetadataValue>) -> Request<T> {
+fn grpc_request<T>(message: T, token: Option<AsciiMetadataValue>) -> Request<T> {
     let mut request = Request::new(message);
     let metadata = request.metadata_mut();
 

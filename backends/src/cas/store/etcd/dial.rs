@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use pawl_kit::tls::{tls_explanation, tls_reason_in};
+use pawl_kit::tls::{find_tls_reason, tls_explanation};
 use pawl_lock::{BackendError, backend::ErrorCategory};
 use rustls::pki_types::ServerName;
 use tokio::{
@@ -16,21 +16,21 @@ use tokio::{
 use tokio_rustls::TlsConnector;
 use tokio_util::sync::CancellationToken;
 
-use super::errors::{self, connecting};
+use super::errors::{self, connect_error};
 use crate::cas::server_clock::{ServerClock, ServerTime};
 
 /// The port of an endpoint whose URL does not specify one.
-const PORT: u16 = 2379;
+const DEFAULT_PORT: u16 = 2379;
 /// The interval between HTTP/2 pings on a connection with open streams. etcd closes a connection
 /// that pings more often than every 5 s.
-const PROBE: Duration = Duration::from_secs(6);
-const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(6);
+const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The maximum size of the response to `GET /version`, in bytes.
-const MAX_ANSWER: u64 = 16 * 1024;
+const MAX_VERSION_RESPONSE_BYTES: u64 = 16 * 1024;
 
 /// The parsed client URL of one member.
 #[derive(Clone, Debug)]
-pub(super) struct Endpoint {
+pub(super) struct EtcdEndpoint {
     pub(super) url: http::Uri,
     host: String,
     port: u16,
@@ -38,17 +38,17 @@ pub(super) struct Endpoint {
 }
 
 /// A byte stream to a member, with or without TLS.
-trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for T {}
 
 /// An HTTP/2 connection that has completed its handshake.
-pub(super) struct Dialled {
+pub(super) struct Http2Connection {
     pub(super) sender: SendRequest<tonic::body::Body>,
     /// The task that drives the connection's I/O.
     pub(super) driver: JoinSet<()>,
 }
 
-impl Endpoint {
+impl EtcdEndpoint {
     /// Parses a URL such as `https://etcd-0:2379`.
     pub(super) fn parse(url: &str) -> Option<Self> {
         let url: http::Uri = url.trim_end_matches('/').parse().ok()?;
@@ -61,7 +61,7 @@ impl Endpoint {
 
         Some(Self {
             host: host.trim_matches(['[', ']']).to_owned(),
-            port: url.port_u16().unwrap_or(PORT),
+            port: url.port_u16().unwrap_or(DEFAULT_PORT),
             uses_tls,
             url,
         })
@@ -74,7 +74,7 @@ impl Endpoint {
     }
 
     /// Returns the member's `host:port`, for error messages.
-    pub(super) fn name(&self) -> String {
+    pub(super) fn address(&self) -> String {
         if self.host.contains(':') {
             format!("[{}]:{}", self.host, self.port)
         } else {
@@ -92,18 +92,18 @@ impl Endpoint {
         server_clock: &ServerClock,
         connect_timeout: Duration,
         closed: &CancellationToken,
-    ) -> Result<Dialled, BackendError> {
+    ) -> Result<Http2Connection, BackendError> {
         let connecting = timeout(connect_timeout, async {
             self.check_version(tls, server_clock).await?;
 
-            let stream = self.open(tls, b"h2").await?;
+            let stream = self.open_stream(tls, b"h2").await?;
             let (sender, connection) = http2::Builder::new(TokioExecutor::new())
                 .timer(TokioTimer::new())
-                .keep_alive_interval(PROBE)
-                .keep_alive_timeout(PROBE_TIMEOUT)
+                .keep_alive_interval(KEEP_ALIVE_INTERVAL)
+                .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
                 .handshake(TokioIo::new(stream))
                 .await
-                .map_err(|error| self.failed(&error))?;
+                .map_err(|error| self.unreachable_error(&error))?;
 
             let mut driver = JoinSet::new();
             let cancel_on_close = closed.clone().drop_guard();
@@ -114,12 +114,12 @@ impl Endpoint {
                 }
             });
 
-            Ok(Dialled { sender, driver })
+            Ok(Http2Connection { sender, driver })
         });
 
         connecting
             .await
-            .unwrap_or_else(|_| Err(errors::silent(&self.name())))
+            .unwrap_or_else(|_| Err(errors::connect_timeout(&self.address())))
     }
 
     /// Requests `GET /version` to verify that the member is a supported etcd, and records its time.
@@ -129,35 +129,39 @@ impl Endpoint {
         tls: Option<&Arc<rustls::ClientConfig>>,
         server_clock: &ServerClock,
     ) -> Result<(), BackendError> {
-        let mut stream = self.open(tls, b"http/1.1").await?;
+        let mut stream = self.open_stream(tls, b"http/1.1").await?;
         let request = format!(
             "GET /version HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n\r\n",
-            self.name()
+            self.address()
         );
 
         let sent_at = server_clock.start_request();
         let sent = stream.write_all(request.as_bytes()).await;
-        sent.map_err(|error| self.failed(&error))?;
+        sent.map_err(|error| self.unreachable_error(&error))?;
 
         let mut response = Vec::new();
         // A server may close the connection without shutting down TLS properly, so a read error
         // matters only if nothing was received.
-        let read = stream.take(MAX_ANSWER).read_to_end(&mut response).await;
+        let read = stream
+            .take(MAX_VERSION_RESPONSE_BYTES)
+            .read_to_end(&mut response)
+            .await;
         if let Err(error) = read
             && response.is_empty()
         {
             // With TLS 1.3, the server rejects a client certificate only after the handshake.
-            return Err(match tls_reason_in(&error) {
+            return Err(match find_tls_reason(&error) {
                 // Go's TLS server sends the same alert if the client has no certificate at all.
-                Some("client_certificate_refused") if !has_certificate(tls) => {
-                    self.untrusted("client_certificate_required")
+                Some("client_certificate_refused") if !has_client_certificate(tls) => {
+                    self.tls_error("client_certificate_required")
                 }
-                Some(reason) => self.untrusted(reason),
-                None => self.failed(&error),
+                Some(reason) => self.tls_error(reason),
+                None => self.unreachable_error(&error),
             });
         }
 
-        let time = parse_version_response(&response).ok_or_else(|| self.foreign(&response))?;
+        let time =
+            parse_version_response(&response).ok_or_else(|| self.not_etcd_error(&response))?;
         server_clock.observe(sent_at, time);
         Ok(())
     }
@@ -166,44 +170,45 @@ impl Endpoint {
     ///
     /// A proxy whose upstream is down closes the connection or responds with a 5xx status. Those
     /// two cases are reported as temporary, and any other as a configuration error.
-    fn foreign(&self, response: &[u8]) -> BackendError {
+    fn not_etcd_error(&self, response: &[u8]) -> BackendError {
         if response.is_empty() {
-            return self.closed("expects TLS (then write https://) or is not etcd");
+            return self.closed_error("expects TLS (then write https://) or is not etcd");
         }
 
         if response.starts_with(b"HTTP/1.") && response.get(9) == Some(&b'5') {
-            let message = format!("etcd at {} cannot serve now", self.name());
-            return connecting(ErrorCategory::Unavailable, message);
+            let message = format!("etcd at {} cannot serve now", self.address());
+            return connect_error(ErrorCategory::Unavailable, message);
         }
 
         let message = format!(
             "{} is not a client URL of etcd 3.4 or newer: GET /version does not answer as etcd does",
             self.url
         );
-        connecting(ErrorCategory::Config, message).with_reason("VersionUnsupported")
+        connect_error(ErrorCategory::Config, message).with_reason("VersionUnsupported")
     }
 
     /// Builds the error for a connection that the server closed without a reason. `possible_cause`
     /// describes the misconfiguration that could explain it.
-    fn closed(&self, possible_cause: &str) -> BackendError {
+    fn closed_error(&self, possible_cause: &str) -> BackendError {
         let message = format!(
             "etcd at {} closed the connection: it cannot serve now, or it {possible_cause}",
-            self.name()
+            self.address()
         );
-        connecting(ErrorCategory::Unavailable, message)
+        connect_error(ErrorCategory::Unavailable, message)
     }
 
     /// Opens a TCP connection. For an `https://` endpoint, also negotiates TLS with
     /// `alpn_protocol`.
-    async fn open(
+    async fn open_stream(
         &self,
         tls: Option<&Arc<rustls::ClientConfig>>,
         alpn_protocol: &[u8],
-    ) -> Result<Box<dyn Stream>, BackendError> {
+    ) -> Result<Box<dyn ByteStream>, BackendError> {
         let tcp = TcpStream::connect((self.host.as_str(), self.port))
             .await
-            .map_err(|error| self.failed(&error))?;
-        tcp.set_nodelay(true).map_err(|error| self.failed(&error))?;
+            .map_err(|error| self.unreachable_error(&error))?;
+        tcp.set_nodelay(true)
+            .map_err(|error| self.unreachable_error(&error))?;
 
         let Some(tls) = tls.filter(|_| self.uses_tls) else {
             return Ok(Box::new(tcp));
@@ -212,33 +217,33 @@ impl Endpoint {
         let mut tls = rustls::ClientConfig::clone(tls);
         tls.alpn_protocols = vec![alpn_protocol.to_vec()];
         let name =
-            ServerName::try_from(self.host.clone()).map_err(|_| self.untrusted("name_mismatch"))?;
+            ServerName::try_from(self.host.clone()).map_err(|_| self.tls_error("name_mismatch"))?;
 
         let stream = TlsConnector::from(Arc::new(tls)).connect(name, tcp).await;
-        let stream = stream.map_err(|error| match tls_reason_in(&error) {
-            Some(reason) => self.untrusted(reason),
-            None => self.closed(&format!("{} (not_tls)", tls_explanation("not_tls"))),
+        let stream = stream.map_err(|error| match find_tls_reason(&error) {
+            Some(reason) => self.tls_error(reason),
+            None => self.closed_error(&format!("{} (not_tls)", tls_explanation("not_tls"))),
         });
         Ok(Box::new(stream?))
     }
 
-    /// Builds the error for a TLS failure. `reason` comes from [`tls_reason_in`].
-    fn untrusted(&self, reason: &str) -> BackendError {
-        let name = self.name();
+    /// Builds the error for a TLS failure. `reason` comes from [`find_tls_reason`].
+    fn tls_error(&self, reason: &str) -> BackendError {
+        let name = self.address();
         let explanation = tls_explanation(reason);
-        connecting(
+        connect_error(
             ErrorCategory::Tls,
             format!("etcd at {name} {explanation} ({reason})"),
         )
     }
 
-    fn failed(&self, error: &dyn std::error::Error) -> BackendError {
-        let message = format!("etcd at {} cannot be reached: {error}", self.name());
-        connecting(ErrorCategory::Connection, message)
+    fn unreachable_error(&self, error: &dyn std::error::Error) -> BackendError {
+        let message = format!("etcd at {} cannot be reached: {error}", self.address());
+        connect_error(ErrorCategory::Connection, message)
     }
 }
 
-fn has_certificate(tls: Option<&Arc<rustls::ClientConfig>>) -> bool {
+fn has_client_certificate(tls: Option<&Arc<rustls::ClientConfig>>) -> bool {
     tls.is_some_and(|tls| tls.client_auth_cert_resolver.has_certs())
 }
 
@@ -246,7 +251,7 @@ fn has_certificate(tls: Option<&Arc<rustls::ClientConfig>>) -> bool {
 /// a supported etcd.
 fn parse_version_response(bytes: &[u8]) -> Option<ServerTime> {
     #[derive(serde::Deserialize)]
-    struct Versions {
+    struct VersionResponse {
         etcdserver: String,
     }
 
@@ -256,7 +261,7 @@ fn parse_version_response(bytes: &[u8]) -> Option<ServerTime> {
         return None;
     };
 
-    let versions: Versions = serde_json::from_slice(bytes.get(length..)?).ok()?;
+    let versions: VersionResponse = serde_json::from_slice(bytes.get(length..)?).ok()?;
     let mut parts = versions.etcdserver.split('.').map(str::parse::<u32>);
     if let (Some(Ok(major)), Some(Ok(minor))) = (parts.next(), parts.next())
         && (major, minor) < (3, 4)
@@ -276,7 +281,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_of_etcd_has_a_version_and_a_date() {
+    fn version_response_needs_a_supported_version_and_a_date() {
         let response = b"HTTP/1.1 200 OK\r\nDate: Fri, 18 Dec 2026 12:00:01 GMT\r\n\r\n\
             {\"etcdserver\":\"3.4.23\",\"etcdcluster\":\"3.4.0\"}";
         let date = ServerTime::from_http_date(b"Fri, 18 Dec 2026 12:00:01 GMT").unwrap();
@@ -301,7 +306,7 @@ mod tests {
     /// The category matters to callers: they wait out a temporary error, but fail at once on a
     /// configuration error.
     #[tokio::test]
-    async fn a_proxy_whose_server_is_down_is_no_fault_of_the_configuration() {
+    async fn proxy_without_upstream_is_not_a_config_error() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let mut proxy = JoinSet::new();
@@ -331,7 +336,7 @@ mod tests {
             ("https", ErrorCategory::Unavailable),
             ("http", ErrorCategory::Config),
         ] {
-            let endpoint = Endpoint::parse(&format!("{scheme}://{address}")).unwrap();
+            let endpoint = EtcdEndpoint::parse(&format!("{scheme}://{address}")).unwrap();
             let server_clock = ServerClock::new(pawl_kit::clock::Clock::system());
             let result = endpoint.check_version(Some(&tls), &server_clock).await;
             let error = result.unwrap_err();
@@ -340,8 +345,8 @@ mod tests {
     }
 
     #[test]
-    fn endpoints_are_urls() {
-        let name = |url| Endpoint::parse(url).map(|endpoint| endpoint.name());
+    fn endpoints_must_be_http_or_https_urls() {
+        let name = |url| EtcdEndpoint::parse(url).map(|endpoint| endpoint.address());
         assert_eq!(name("http://etcd").as_deref(), Some("etcd:2379"));
         assert_eq!(name("https://[::1]:1/").as_deref(), Some("[::1]:1"));
         assert_eq!(name("redis://etcd"), None);

@@ -8,38 +8,38 @@ use pawl_lock::{
 use tonic::{Code, Status};
 
 /// etcd's error message when its database has reached the quota.
-const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
+const NO_SPACE_MESSAGE: &str = "etcdserver: mvcc: database space exceeded";
 /// The error message of a member that rejects a call because it has no leader.
-const NO_LEADER: &str = "etcdserver: no leader";
+const NO_LEADER_MESSAGE: &str = "etcdserver: no leader";
 /// Part of etcd's error message for a call without an auth token.
-const NO_LOGIN: &str = "user name is empty";
+const NO_TOKEN_MESSAGE: &str = "user name is empty";
 
 /// Returns whether the client must log in again: its token has expired, roles have changed since
 /// the token was issued, or authentication was enabled after the connection was opened.
-pub(super) fn is_login_old(status: &Status) -> bool {
+pub(super) fn needs_new_token(status: &Status) -> bool {
     status.code() == Code::Unauthenticated
-        || status.message().contains(NO_LOGIN)
+        || status.message().contains(NO_TOKEN_MESSAGE)
         || status.message().contains("revision of auth store is old")
         || status.message().contains("revision in header is old")
 }
 
 /// The status that stands in for the response of an unresponsive member. The call may have taken
 /// effect.
-pub(super) fn silence() -> Status {
+pub(super) fn unresponsive_status() -> Status {
     Status::unavailable("the member does not answer")
 }
 
 /// Converts the status of a failed call, which comes from either etcd or the connection.
-pub(super) fn of_call(server: &str, status: &Status) -> BackendError {
+pub(super) fn from_status(server: &str, status: &Status) -> BackendError {
     let text = status.message();
     let message = |what: &str| format!("etcd at {server} {what}: {text}");
     let error = |category, outcome, what| BackendError::new(category, outcome, message(what));
 
-    if text == NO_SPACE {
+    if text == NO_SPACE_MESSAGE {
         let remedy = "is out of space and grants nothing until it is compacted, defragmented and its alarm disarmed";
         return error(ErrorCategory::Full, CallOutcome::NotApplied, remedy);
     }
-    if text == NO_LEADER {
+    if text == NO_LEADER_MESSAGE {
         return error(
             ErrorCategory::Unavailable,
             CallOutcome::NotApplied,
@@ -58,7 +58,7 @@ pub(super) fn of_call(server: &str, status: &Status) -> BackendError {
             CallOutcome::NotApplied,
             "refuses the login",
         ),
-        Code::InvalidArgument if text.contains(NO_LOGIN) => error(
+        Code::InvalidArgument if text.contains(NO_TOKEN_MESSAGE) => error(
             ErrorCategory::Config,
             CallOutcome::NotApplied,
             "needs a login: set credentialsSecretRef",
@@ -106,18 +106,18 @@ pub(super) fn of_call(server: &str, status: &Status) -> BackendError {
 }
 
 /// Builds an error that occurred while connecting, so that no call can have taken effect.
-pub(super) fn connecting(category: ErrorCategory, message: String) -> BackendError {
+pub(super) fn connect_error(category: ErrorCategory, message: String) -> BackendError {
     BackendError::new(category, CallOutcome::NotApplied, message)
 }
 
 /// Builds the error for a member that did not respond in time while a connection was being set up.
-pub(super) fn silent(server: &str) -> BackendError {
+pub(super) fn connect_timeout(server: &str) -> BackendError {
     let message = format!("etcd at {server} does not answer");
-    connecting(ErrorCategory::Timeout, message)
+    connect_error(ErrorCategory::Timeout, message)
 }
 
 /// Builds the error for a response that is malformed or unexpected.
-pub(super) fn not_understood(message: &str) -> BackendError {
+pub(super) fn protocol_error(message: &str) -> BackendError {
     BackendError::new(
         ErrorCategory::Protocol,
         CallOutcome::Unknown,

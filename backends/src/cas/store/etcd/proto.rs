@@ -7,7 +7,7 @@ use prost::{Message, Oneof};
 
 /// The header of every response: which cluster responded, and at which revision.
 #[derive(Clone, Copy, PartialEq, Message)]
-pub(super) struct Header {
+pub(super) struct ResponseHeader {
     #[prost(uint64, tag = "1")]
     pub(super) cluster_id: u64,
     #[prost(int64, tag = "3")]
@@ -38,7 +38,7 @@ pub(super) struct RangeRequest {
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct RangeResponse {
     #[prost(message, optional, tag = "1")]
-    pub(super) header: Option<Header>,
+    pub(super) header: Option<ResponseHeader>,
     #[prost(message, repeated, tag = "2")]
     pub(super) kvs: Vec<KeyValue>,
 }
@@ -57,7 +57,7 @@ pub(super) struct PutRequest {
 pub(super) struct PutResponse {}
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct DeleteRequest {
+pub(super) struct DeleteRangeRequest {
     #[prost(bytes = "vec", tag = "1")]
     pub(super) key: Vec<u8>,
     #[prost(bytes = "vec", tag = "2")]
@@ -65,7 +65,7 @@ pub(super) struct DeleteRequest {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct DeleteResponse {
+pub(super) struct DeleteRangeResponse {
     #[prost(int64, tag = "2")]
     pub(super) deleted: i64,
 }
@@ -84,7 +84,7 @@ pub(super) enum Op {
     #[prost(message, tag = "2")]
     Put(PutRequest),
     #[prost(message, tag = "3")]
-    Delete(DeleteRequest),
+    Delete(DeleteRangeRequest),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -101,14 +101,14 @@ pub(super) enum OpResponse {
     #[prost(message, tag = "2")]
     Put(PutResponse),
     #[prost(message, tag = "3")]
-    Delete(DeleteResponse),
+    Delete(DeleteRangeResponse),
 }
 
 /// A condition of a transaction. It must hold for every key from `key` up to `range_end`.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Compare {
     #[prost(enumeration = "CompareResult", tag = "1")]
-    pub(super) relation: i32,
+    pub(super) result: i32,
     #[prost(enumeration = "CompareTarget", tag = "2")]
     pub(super) target: i32,
     #[prost(bytes = "vec", tag = "3")]
@@ -153,7 +153,7 @@ pub(super) struct TxnRequest {
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct TxnResponse {
     #[prost(message, optional, tag = "1")]
-    pub(super) header: Option<Header>,
+    pub(super) header: Option<ResponseHeader>,
     #[prost(bool, tag = "2")]
     pub(super) succeeded: bool,
     #[prost(message, repeated, tag = "3")]
@@ -164,19 +164,19 @@ pub(super) struct TxnResponse {
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct WatchRequest {
     #[prost(message, optional, tag = "1")]
-    pub(super) create: Option<WatchCreate>,
+    pub(super) create: Option<WatchCreateRequest>,
     #[prost(message, optional, tag = "2")]
-    pub(super) cancel: Option<WatchCancel>,
+    pub(super) cancel: Option<WatchCancelRequest>,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
-pub(super) struct WatchCancel {
+pub(super) struct WatchCancelRequest {
     #[prost(int64, tag = "1")]
     pub(super) watch_id: i64,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct WatchCreate {
+pub(super) struct WatchCreateRequest {
     #[prost(bytes = "vec", tag = "1")]
     pub(super) key: Vec<u8>,
     #[prost(bytes = "vec", tag = "2")]
@@ -191,7 +191,7 @@ pub(super) struct WatchCreate {
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct WatchResponse {
     #[prost(message, optional, tag = "1")]
-    pub(super) header: Option<Header>,
+    pub(super) header: Option<ResponseHeader>,
     #[prost(int64, tag = "2")]
     pub(super) watch_id: i64,
     #[prost(bool, tag = "3")]
@@ -220,7 +220,7 @@ pub(super) struct LeaseGrantRequest {
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
-pub(super) struct LeaseResponse {
+pub(super) struct LeaseGrantResponse {
     #[prost(int64, tag = "2")]
     pub(super) id: i64,
 }
@@ -269,7 +269,7 @@ pub(super) struct AuthenticateResponse {
 impl RangeRequest {
     /// Builds a request for all keys from `key` up to, but not including, `range_end`. An empty
     /// `range_end` selects only `key`.
-    pub(super) fn of((key, range_end): (Vec<u8>, Vec<u8>)) -> Self {
+    pub(super) fn new((key, range_end): (Vec<u8>, Vec<u8>)) -> Self {
         Self {
             key,
             range_end,

@@ -8,22 +8,19 @@ use std::sync::Arc;
 
 use pawl_lock::record::RecordVersion;
 
-use super::{connection::Link, proto::KeyValue};
+use super::{connection::OpenEtcdConnection, proto::KeyValue};
 use crate::cas::store::StoredRecord;
 
 /// A period in which the cluster's history is known to be continuous. It ends with its connection,
 /// or when a restore is detected behind a proxy that kept the connection open.
-pub(super) struct Session {
-    pub(super) link: Arc<Link>,
+pub(super) struct EtcdSession {
+    pub(super) connection: Arc<OpenEtcdConnection>,
     number: u64,
 }
 
-impl Session {
-    pub(super) const fn new(connection: Arc<Link>, number: u64) -> Self {
-        Self {
-            link: connection,
-            number,
-        }
+impl EtcdSession {
+    pub(super) const fn new(connection: Arc<OpenEtcdConnection>, number: u64) -> Self {
+        Self { connection, number }
     }
 
     /// Returns the version of a record that was written at `revision`.
@@ -41,7 +38,7 @@ impl Session {
     }
 
     /// Converts a key-value pair that was read in this session to a record.
-    pub(super) fn stored(&self, kv: KeyValue) -> StoredRecord {
+    pub(super) fn record(&self, kv: KeyValue) -> StoredRecord {
         StoredRecord::new(kv.value, self.version(kv.mod_revision))
     }
 }

@@ -15,58 +15,58 @@ use tonic::Streaming;
 
 use super::{
     EtcdStore,
-    connection::Link,
-    errors, name,
-    proto::{WatchCancel, WatchCreate, WatchRequest, WatchResponse},
-    session::Session,
+    connection::OpenEtcdConnection,
+    errors, keys,
+    proto::{WatchCancelRequest, WatchCreateRequest, WatchRequest, WatchResponse},
+    session::EtcdSession,
 };
 use crate::cas::{
-    store::{RecordName, Store as _, WatchCommand, Watcher},
+    store::{RecordName, Store as _, StoreWatcher, WatchCommand},
     watches,
 };
 
-const WATCH: &str = "/etcdserverpb.Watch/Watch";
+const WATCH_METHOD: &str = "/etcdserverpb.Watch/Watch";
 
 /// The maximum number of concurrent reads of watched records. After a reconnect, every record in
 /// use has to be read.
-const MAX_READS: usize = 100;
+const MAX_CONCURRENT_READS: usize = 100;
 
 /// The watches on one gRPC stream.
-struct Watches {
+struct WatchStream {
     requests: mpsc::UnboundedSender<WatchRequest>,
     /// The id of the most recently created watch. Ids start at 1.
-    last: i64,
+    last_id: i64,
     /// The id of each record's watch. Watch 1 is on the scope's base key, and is not listed here.
     ids: HashMap<RecordName, i64>,
 }
 
-impl Watches {
+impl WatchStream {
     /// Starts watching `key` from `start_revision`. `name` is `None` for the scope's base key.
-    fn begin(&mut self, name: Option<RecordName>, key: Vec<u8>, start_revision: i64) {
-        self.last += 1;
-        let create = WatchCreate {
+    fn start(&mut self, name: Option<RecordName>, key: Vec<u8>, start_revision: i64) {
+        self.last_id += 1;
+        let create = WatchCreateRequest {
             key,
             start_revision,
-            watch_id: self.last,
-            ..WatchCreate::default()
+            watch_id: self.last_id,
+            ..WatchCreateRequest::default()
         };
 
         self.send(Some(create), None);
-        self.ids.extend(name.map(|name| (name, self.last)));
+        self.ids.extend(name.map(|name| (name, self.last_id)));
     }
 
     /// Returns whether the watch with this id has been started and not cancelled by this process.
-    fn is_wanted(&self, watch_id: i64) -> bool {
+    fn is_active(&self, watch_id: i64) -> bool {
         watch_id == 1 || self.ids.values().any(|id| *id == watch_id)
     }
 
-    fn end(&mut self, name: &RecordName) {
+    fn cancel(&mut self, name: &RecordName) {
         if let Some(watch_id) = self.ids.remove(name) {
-            self.send(None, Some(WatchCancel { watch_id }));
+            self.send(None, Some(WatchCancelRequest { watch_id }));
         }
     }
 
-    fn send(&self, create: Option<WatchCreate>, cancel: Option<WatchCancel>) {
+    fn send(&self, create: Option<WatchCreateRequest>, cancel: Option<WatchCancelRequest>) {
         // If the stream has closed, the code that reads its responses reports that.
         let _ = self.requests.send(WatchRequest { create, cancel });
     }
@@ -75,105 +75,110 @@ impl Watches {
 impl EtcdStore {
     /// Reports changes to `watcher`, and reopens the stream after a backoff whenever it closes.
     /// Never returns.
-    pub(super) async fn keep_watching(&self, watcher: &impl Watcher) {
+    pub(super) async fn watch_loop(&self, watcher: &impl StoreWatcher) {
         let mut failures = 0_u32;
         loop {
             let watch = async {
                 let session = self.session().await?;
-                self.watch_on(&session, watcher, &mut failures).await
+                self.watch_session(&session, watcher, &mut failures).await
             };
             let result = watch.await;
-            watches::pause(&mut failures, result).await;
+            watches::wait_before_restart(&mut failures, result).await;
         }
     }
 
     /// Runs the watches on the session's connection, until the connection closes or any watch
     /// fails.
-    async fn watch_on(
+    async fn watch_session(
         &self,
-        session: &Session,
-        watcher: &impl Watcher,
+        session: &EtcdSession,
+        watcher: &impl StoreWatcher,
         failures: &mut u32,
     ) -> Result<(), BackendError> {
-        let connection = &session.link;
+        let connection = &session.connection;
         let (requests, mut receiver) = mpsc::unbounded_channel();
-        let mut watches = Watches {
+        let mut watches = WatchStream {
             requests,
-            last: 0,
+            last_id: 0,
             ids: HashMap::new(),
         };
 
         // The server does not accept the stream until it receives the first watch request, so start
         // one on the base key.
-        watches.begin(None, self.base.lock().key(), 0);
+        watches.start(None, self.scope_state.lock().base_key(), 0);
         let requests = stream::poll_fn(move |context| receiver.poll_recv(context));
         let token = connection.token();
         let mut responses = tokio::select! {
-            responses = connection.stream(WATCH, requests) => {
-                responses.map_err(|status| errors::of_call(&connection.name(), &status))?
+            responses = connection.streaming(WATCH_METHOD, requests) => {
+                responses.map_err(|status| errors::from_status(&connection.address(), &status))?
             }
-            () = connection.discarded() => return Err(errors::silent(&connection.name())),
+            () = connection.discarded() => return Err(errors::connect_timeout(&connection.address())),
         };
 
-        watcher.forget();
+        watcher.on_watches_lost();
         let mut reads = FuturesUnordered::new();
 
         loop {
             tokio::select! {
-                response = next(connection, &mut responses) => {
+                response = next_response(connection, &mut responses) => {
                     let Some(response) = response? else {
                         return Ok(());
                     };
                     *failures = 0;
 
-                    if response.canceled && watches.is_wanted(response.watch_id) {
+                    if response.canceled && watches.is_active(response.watch_id) {
                         // A watch that is cancelled on creation may mean that the server rejected
                         // the stream's auth token.
                         if response.created {
                             // A pending read may hold the login lock. It would not be polled during
                             // the login below, so drop all reads first.
                             reads.clear();
-                            self.connections.log_in_again(connection, token).await?;
+                            self.connections.reauthenticate(connection, token).await?;
                         }
                         let message = format!("etcd ended the watch: {}", response.cancel_reason);
-                        return Err(errors::not_understood(&message));
+                        return Err(errors::protocol_error(&message));
                     }
 
-                    self.report(session, watcher, response);
+                    self.report_events(session, watcher, response);
                 }
-                command = watcher.next_watch(), if reads.len() < MAX_READS => match command {
-                    WatchCommand::Begin(name, version) => {
+                command = watcher.next_command(), if reads.len() < MAX_CONCURRENT_READS => match command {
+                    WatchCommand::Start(name, version) => {
                         let known_revision = version.and_then(|version| session.revision(&version));
-                        let revision = known_revision.unwrap_or_else(|| self.trust.revision());
-                        let key = name::stored(&self.config.scope, &name);
-                        watches.begin(Some(name.clone()), key, revision + 1);
+                        let revision = known_revision.unwrap_or_else(|| self.restore_detector.highest_revision());
+                        let key = keys::record_key(&self.config.scope, &name);
+                        watches.start(Some(name.clone()), key, revision + 1);
 
                         // Without a version from this session, the watcher also needs the current
                         // value.
                         if known_revision.is_none() {
                             reads.push(async move {
                                 let stored = self.read(&name).await?;
-                                watcher.changed(&name, stored, self.wall_clock_ms());
+                                watcher.on_change(&name, stored, self.wall_clock_ms());
                                 Ok::<_, BackendError>(())
                             });
                         }
                     }
-                    WatchCommand::End(name) => watches.end(&name),
+                    WatchCommand::Stop(name) => watches.cancel(&name),
                 },
                 Some(result) = reads.next() => result?,
             }
         }
     }
 
-    fn report(&self, session: &Session, watcher: &impl Watcher, response: WatchResponse) {
+    fn report_events(
+        &self,
+        session: &EtcdSession,
+        watcher: &impl StoreWatcher,
+        response: WatchResponse,
+    ) {
         for event in response.events {
             let is_deletion = event.kind == 1;
             let Some(kv) = event.kv else {
                 continue;
             };
-            if let Some(name) = name::parse(&self.config.scope, &kv.key) {
-                let stored = (!is_deletion).then(|| session.stored(kv));
-                watcher.changed(&name, stored, self.wall_clock_ms());
+            if let Some(name) = keys::parse_record_key(&self.config.scope, &kv.key) {
+                let stored = (!is_deletion).then(|| session.record(kv));
+                watcher.on_change(&name, stored, self.wall_clock_ms());
             }
         }
     }
@@ -181,19 +186,19 @@ impl EtcdStore {
 
 /// Waits for the next response. Returns `None` when the stream ends or the connection is discarded.
 /// Cancel safe.
-async fn next(
-    connection: &Link,
+async fn next_response(
+    connection: &OpenEtcdConnection,
     responses: &mut Streaming<WatchResponse>,
 ) -> Result<Option<WatchResponse>, BackendError> {
     let response = tokio::select! {
         response = responses.message() => {
-            response.map_err(|status| errors::of_call(&connection.name(), &status))?
+            response.map_err(|status| errors::from_status(&connection.address(), &status))?
         }
         () = connection.discarded() => None,
     };
 
     if response.is_some() {
-        connection.heard();
+        connection.record_activity();
     }
     Ok(response)
 }

@@ -10,44 +10,50 @@ use pawl_kit::clock::Clock;
 use pawl_lock::{BackendError, Instant, backend::ErrorCategory};
 
 /// The sustained interval between two attempts of a sidecar, which allows 25 per second.
-const PAUSE: Duration = Duration::from_millis(40);
+const ATTEMPT_INTERVAL: Duration = Duration::from_millis(40);
 /// The maximum number of attempts in a burst after an idle period.
-const BURST: u32 = 100;
+const MAX_BURST: u32 = 100;
 /// The maximum time for which a `Retry-After` header blocks renewals and releases.
-pub(super) const URGENT_WAIT: Duration = Duration::from_secs(1);
+pub(super) const MAX_RENEWAL_DELAY: Duration = Duration::from_secs(1);
 /// The maximum time for which a `Retry-After` header blocks new attempts.
-const LONGEST_WAIT: Duration = Duration::from_mins(1);
+const MAX_ATTEMPT_DELAY: Duration = Duration::from_mins(1);
 
 /// A rate limit that also honors the server's `Retry-After` header.
 ///
 /// All Kubernetes backends of a process share one budget. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct Budget(Arc<Allowance>);
+pub struct RequestBudget(Arc<BudgetState>);
 
 #[derive(Default)]
-struct Allowance {
+struct BudgetState {
     /// When the next attempt would be due at the sustained rate. The mutex is fair, so attempts are
     /// admitted in order of arrival.
-    due: tokio::sync::Mutex<Instant>,
+    next_due: tokio::sync::Mutex<Instant>,
     /// When the latest `Retry-After` header was received, and its value.
-    pause: Mutex<(Instant, Duration)>,
+    retry_after: Mutex<(Instant, Duration)>,
 }
 
-impl Budget {
+impl RequestBudget {
     /// Waits until the rate limit admits an attempt or a piece of background work. Fails while a
     /// `Retry-After` delay is in effect. Cancel safe.
     pub(super) async fn admit(&self, clock: &Clock) -> Result<(), BackendError> {
-        self.may_send(clock.now(), LONGEST_WAIT)?;
+        self.check_retry_after(clock.now(), MAX_ATTEMPT_DELAY)?;
 
-        let mut due = self.0.due.lock().await;
-        clock.sleep_until(due.saturating_sub(PAUSE * BURST)).await;
-        *due = clock.now().max(*due).saturating_add(PAUSE);
+        let mut due = self.0.next_due.lock().await;
+        clock
+            .sleep_until(due.saturating_sub(ATTEMPT_INTERVAL * MAX_BURST))
+            .await;
+        *due = clock.now().max(*due).saturating_add(ATTEMPT_INTERVAL);
         Ok(())
     }
 
     /// Fails while the server's `Retry-After` delay, capped at `max_delay`, is in effect.
-    pub(super) fn may_send(&self, now: Instant, max_delay: Duration) -> Result<(), BackendError> {
-        let (received_at, delay) = *self.0.pause.lock();
+    pub(super) fn check_retry_after(
+        &self,
+        now: Instant,
+        max_delay: Duration,
+    ) -> Result<(), BackendError> {
+        let (received_at, delay) = *self.0.retry_after.lock();
         let remaining = received_at
             .saturating_add(delay.min(max_delay))
             .saturating_since(now);
@@ -65,8 +71,8 @@ impl Budget {
     }
 
     /// Records a `Retry-After` header that was received at `now`.
-    pub(super) fn pause(&self, now: Instant, delay: Duration) {
-        *self.0.pause.lock() = (now, delay);
+    pub(super) fn record_retry_after(&self, now: Instant, delay: Duration) {
+        *self.0.retry_after.lock() = (now, delay);
     }
 }
 
@@ -79,7 +85,7 @@ mod tests {
     #[test]
     fn a_burst_is_followed_by_the_sustained_rate() {
         let (clock, clock_handle) = Clock::manual();
-        let budget = Budget::default();
+        let budget = RequestBudget::default();
         let count_admitted = || {
             std::iter::from_fn(|| budget.admit(&clock).now_or_never())
                 .take(1_000)

@@ -11,35 +11,39 @@ use pawl_lock::{
 };
 use serde_json::{Value, json};
 
-use super::{KubernetesStore, errors::Operation};
+use super::{KubernetesStore, errors::ApiOperation};
 
 /// How long the result of a permission check is cached, unless a health check fails first.
-const RIGHTS_FOR: Duration = Duration::from_mins(10);
+const PERMISSION_CACHE_TTL: Duration = Duration::from_mins(10);
 
 /// The operations without which no lock can be granted.
-const NEEDED: [Operation; 3] = [Operation::Get, Operation::Create, Operation::Update];
+const REQUIRED_OPERATIONS: [ApiOperation; 3] = [
+    ApiOperation::Get,
+    ApiOperation::Create,
+    ApiOperation::Update,
+];
 /// The operations that are needed to notify waiters of changes.
-const HINTS: [Operation; 2] = [Operation::List, Operation::Watch];
+const HINT_OPERATIONS: [ApiOperation; 2] = [ApiOperation::List, ApiOperation::Watch];
 
 /// The time and the findings of the last permission check.
 #[derive(Default)]
-pub(super) struct Rights(Mutex<Option<(Instant, Vec<Finding>)>>);
+pub(super) struct PermissionCache(Mutex<Option<(Instant, Vec<Finding>)>>);
 
 impl KubernetesStore {
     /// Reads the floor's Lease, which proves that the server responds and accepts the service
     /// account. Also checks the account's permissions, every ten minutes or after a failure.
-    pub(super) async fn findings(&self) -> Result<Vec<Finding>, BackendError> {
+    pub(super) async fn check_access(&self) -> Result<Vec<Finding>, BackendError> {
         let now = self.config.clock.now();
-        let read_result = self.floor.read(self).await;
+        let read_result = self.floor.refresh(self).await;
         if read_result.is_ok()
-            && let Some((checked_at, findings)) = &*self.rights.known()
-            && now.saturating_since(*checked_at) < RIGHTS_FOR
+            && let Some((checked_at, findings)) = &*self.permission_cache.lock()
+            && now.saturating_since(*checked_at) < PERMISSION_CACHE_TTL
         {
             return Ok(findings.clone());
         }
 
-        *self.rights.known() = None;
-        let missing = match self.missing().await {
+        *self.permission_cache.lock() = None;
+        let missing = match self.missing_permissions().await {
             Ok(missing) => missing,
             // The account is not allowed to create access reviews, so missing permissions will only
             // show up as failed calls.
@@ -48,7 +52,7 @@ impl KubernetesStore {
         };
 
         let namespace = self.config.namespace.as_str();
-        if let Some(verbs) = verbs(&missing, &NEEDED) {
+        if let Some(verbs) = missing_verbs(&missing, &REQUIRED_OPERATIONS) {
             let message = format!(
                 "the service account may not {verbs} leases.coordination.k8s.io in namespace {namespace}: bind it to \
                  a Role that allows get, list, watch, create, update and delete"
@@ -63,13 +67,13 @@ impl KubernetesStore {
         // A missing permission explains a failed read better than the read's own error, so that
         // error is reported only now.
         read_result?;
-        let findings = findings(&missing, namespace);
-        *self.rights.known() = Some((now, findings.clone()));
+        let findings = permission_findings(&missing, namespace);
+        *self.permission_cache.lock() = Some((now, findings.clone()));
         Ok(findings)
     }
 
     /// Returns whether the service account is allowed to perform `operation` on Leases.
-    async fn may(&self, operation: Operation) -> Result<bool, BackendError> {
+    async fn is_allowed(&self, operation: ApiOperation) -> Result<bool, BackendError> {
         let review = json!({
             "apiVersion": "authorization.k8s.io/v1",
             "kind": "SelfSubjectAccessReview",
@@ -79,15 +83,18 @@ impl KubernetesStore {
             }},
         });
 
-        let response: Option<Value> = self.send(Operation::Review, "", Some(review)).await?;
+        let response: Option<Value> = self.send(ApiOperation::Review, "", Some(review)).await?;
         Ok(response.is_none_or(|response| response["status"]["allowed"] == true))
     }
 
     /// Returns the operations on Leases that the service account is not allowed to perform.
-    async fn missing(&self) -> Result<Vec<Operation>, BackendError> {
-        let operations = NEEDED.into_iter().chain(HINTS).chain([Operation::Delete]);
+    async fn missing_permissions(&self) -> Result<Vec<ApiOperation>, BackendError> {
+        let operations = REQUIRED_OPERATIONS
+            .into_iter()
+            .chain(HINT_OPERATIONS)
+            .chain([ApiOperation::Delete]);
         let reviews = operations.map(|operation| async move {
-            Ok::<_, BackendError>((operation, self.may(operation).await?))
+            Ok::<_, BackendError>((operation, self.is_allowed(operation).await?))
         });
 
         let results = try_join_all(reviews).await?;
@@ -99,15 +106,15 @@ impl KubernetesStore {
     }
 }
 
-impl Rights {
-    fn known(&self) -> parking_lot::MutexGuard<'_, Option<(Instant, Vec<Finding>)>> {
+impl PermissionCache {
+    fn lock(&self) -> parking_lot::MutexGuard<'_, Option<(Instant, Vec<Finding>)>> {
         self.0.lock()
     }
 }
 
 /// Returns the comma-separated verbs of the `operations` that are in `missing`, or `None` if there
 /// are none.
-fn verbs(missing: &[Operation], operations: &[Operation]) -> Option<String> {
+fn missing_verbs(missing: &[ApiOperation], operations: &[ApiOperation]) -> Option<String> {
     let verbs: Vec<_> = operations
         .iter()
         .filter(|operation| missing.contains(operation))
@@ -117,9 +124,9 @@ fn verbs(missing: &[Operation], operations: &[Operation]) -> Option<String> {
 }
 
 /// Returns the findings for missing permissions that are not required to grant locks.
-fn findings(missing: &[Operation], namespace: &str) -> Vec<Finding> {
-    let finding = |reason, operations: &[Operation], consequence: &str| {
-        let verbs = verbs(missing, operations)?;
+fn permission_findings(missing: &[ApiOperation], namespace: &str) -> Vec<Finding> {
+    let finding = |reason, operations: &[ApiOperation], consequence: &str| {
+        let verbs = missing_verbs(missing, operations)?;
         Some(Finding {
             reason,
             is_fatal: false,
@@ -131,12 +138,12 @@ fn findings(missing: &[Operation], namespace: &str) -> Vec<Finding> {
 
     let hints_finding = finding(
         "HintsForbidden",
-        &HINTS,
+        &HINT_OPERATIONS,
         "waiters learn of a free key only when they poll, every few seconds",
     );
     let sweep_finding = finding(
         "SweepForbidden",
-        &[Operation::Delete],
+        &[ApiOperation::Delete],
         "unused Leases are not removed",
     );
     hints_finding.into_iter().chain(sweep_finding).collect()

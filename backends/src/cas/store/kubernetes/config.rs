@@ -5,7 +5,7 @@ use std::time::Duration;
 use pawl_kit::clock::Clock;
 use pawl_lock::{Namespace, PolicyName};
 
-use super::Budget;
+use super::RequestBudget;
 use crate::Scope;
 
 /// The configuration of a [`Kubernetes`](super::Kubernetes) backend.
@@ -20,7 +20,7 @@ pub struct KubernetesConfig {
     /// How to reach the API server and authenticate to it.
     pub access: ApiAccess,
     /// The rate limit for requests. Backends that have clones of the same budget share the limit.
-    pub budget: Budget,
+    pub budget: RequestBudget,
     /// The minimum time for which the Lease of an unused key is kept.
     pub unused_after: Duration,
     /// The local clock. Its wall time is corrected to match the API server's.
@@ -33,5 +33,5 @@ pub enum ApiAccess {
     /// From `KUBECONFIG` or `~/.kube/config`, or else from the pod's service account.
     Inferred,
     /// From this client configuration.
-    Given(Box<kube::Config>),
+    Explicit(Box<kube::Config>),
 }

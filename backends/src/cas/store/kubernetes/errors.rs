@@ -14,18 +14,18 @@ use pawl_lock::{
 use crate::connection::pool;
 
 /// The maximum number of characters of the server's message that an error includes.
-const MAX_WORDS: usize = 300;
+const MAX_MESSAGE_CHARS: usize = 300;
 
 /// What a server responds to a plain HTTP request on a TLS port: first Go servers such as the API
 /// server, then nginx.
-const TLS_EXPECTED: [&str; 2] = [
+const TLS_EXPECTED_MESSAGES: [&str; 2] = [
     "HTTP request to an HTTPS server",
     "plain HTTP request was sent to HTTPS port",
 ];
 
 /// The kind of a request to the API server.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Operation {
+pub(super) enum ApiOperation {
     Get,
     List,
     Watch,
@@ -36,7 +36,7 @@ pub(super) enum Operation {
     Review,
 }
 
-impl Operation {
+impl ApiOperation {
     /// Returns the RBAC verb that a Role must allow for this operation.
     pub(super) const fn verb(self) -> &'static str {
         match self {
@@ -57,7 +57,7 @@ impl Operation {
     }
 
     /// Returns whether the request may have taken effect if it got no response, or a server error.
-    pub(super) const fn outcome(self) -> CallOutcome {
+    pub(super) const fn failure_outcome(self) -> CallOutcome {
         match self {
             Self::Create | Self::Update | Self::Delete => CallOutcome::Unknown,
             Self::Get | Self::List | Self::Watch | Self::Review => CallOutcome::NotApplied,
@@ -66,18 +66,25 @@ impl Operation {
 }
 
 /// Converts a response that is neither a success nor a conflict.
-pub(super) fn refused(
+pub(super) fn from_response(
     status: StatusCode,
     body: &[u8],
-    operation: Operation,
+    operation: ApiOperation,
     namespace: &str,
 ) -> BackendError {
-    let detail = words(body);
-    if status == StatusCode::BAD_REQUEST && TLS_EXPECTED.iter().any(|text| detail.contains(text)) {
+    let detail = server_message(body);
+    if status == StatusCode::BAD_REQUEST
+        && TLS_EXPECTED_MESSAGES
+            .iter()
+            .any(|text| detail.contains(text))
+    {
         return BackendError::new(
             ErrorCategory::Tls,
             CallOutcome::NotApplied,
-            format!("the API server {} (tls_expected)", explain("tls_expected")),
+            format!(
+                "the API server {} (tls_expected)",
+                explain_tls_failure("tls_expected")
+            ),
         );
     }
 
@@ -113,7 +120,7 @@ pub(super) fn refused(
         ),
         status if status.is_server_error() => (
             ErrorCategory::Unavailable,
-            operation.outcome(),
+            operation.failure_outcome(),
             format!("the API server failed to {verb} a Lease ({}): {detail}", status.as_u16()),
         ),
         status => (
@@ -132,18 +139,18 @@ pub(super) fn refused(
 }
 
 /// Converts the error of a request that got no response.
-pub(super) fn unanswered(error: &(dyn StdError + 'static)) -> BackendError {
+pub(super) fn from_transport_error(error: &(dyn StdError + 'static)) -> BackendError {
     if let Some(kube::Error::Auth(error)) = error.downcast_ref() {
         let message = format!("the service account's token cannot be read: {error}");
         return BackendError::not_applied(ErrorCategory::Config, message);
     }
-    pool::unanswered("the API server", error, explain)
+    pool::transport_error("the API server", error, explain_tls_failure)
 }
 
 /// Explains a failed TLS handshake and how to fix it. The generic explanations do not always apply,
 /// because this backend takes its TLS settings from the kubeconfig or the service account instead
 /// of the policy.
-fn explain(reason: &str) -> &'static str {
+fn explain_tls_failure(reason: &str) -> &'static str {
     match reason {
         "not_tls" => {
             "does not speak TLS at this port: correct the port of the kubeconfig's server, or write http:// there"
@@ -164,7 +171,7 @@ fn explain(reason: &str) -> &'static str {
 }
 
 /// Builds the error for when there is neither a usable kubeconfig nor a service account.
-pub(super) fn no_access(error: &(dyn StdError + 'static)) -> BackendError {
+pub(super) fn no_credentials(error: &(dyn StdError + 'static)) -> BackendError {
     let message = "there is neither a kubeconfig nor a service account's token to reach the API server with \
                    (automountServiceAccountToken)";
     BackendError::new(ErrorCategory::Config, CallOutcome::NotApplied, message)
@@ -173,7 +180,7 @@ pub(super) fn no_access(error: &(dyn StdError + 'static)) -> BackendError {
 
 /// Builds the error for a request that could not be constructed, such as one with an invalid name
 /// in its URL.
-pub(super) fn not_a_request(error: http::Error) -> BackendError {
+pub(super) fn invalid_request(error: http::Error) -> BackendError {
     BackendError::new(
         ErrorCategory::Protocol,
         CallOutcome::NotApplied,
@@ -183,13 +190,13 @@ pub(super) fn not_a_request(error: http::Error) -> BackendError {
 }
 
 /// Extracts the server's message from a response body, truncated and without control characters.
-fn words(body: &[u8]) -> String {
+fn server_message(body: &[u8]) -> String {
     let message = serde_json::from_slice::<Status>(body).map(|status| status.message);
     let text = message.unwrap_or_else(|_| String::from_utf8_lossy(body).into_owned());
 
     text.chars()
         .map(|char| if char.is_control() { ' ' } else { char })
-        .take(MAX_WORDS)
+        .take(MAX_MESSAGE_CHARS)
         .collect::<String>()
         .trim()
         .to_owned()

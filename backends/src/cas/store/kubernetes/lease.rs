@@ -14,59 +14,63 @@ use serde_json::{Value, json};
 
 use crate::{
     Scope,
-    cas::store::{ConditionalWrite, RecordName, StoredRecord, hash},
+    cas::store::{ConditionalWrite, RecordName, StoredRecord, short_hash},
 };
 
-const RECORD: &str = "pawl.dev/record";
-const SCOPE: &str = "pawl.dev/scope";
+const RECORD_ANNOTATION: &str = "pawl.dev/record";
+const SCOPE_LABEL: &str = "pawl.dev/scope";
 
 /// Maps the records of one scope to Leases named `pawl.<policy>.<name>`, and back.
-pub(super) struct Leases {
+pub(super) struct LeaseMapper {
     scope: Scope,
     /// The policy's name or, if several policies share the scope through a prefix, a hash of that
     /// prefix.
     policy: String,
 }
 
-impl Leases {
+impl LeaseMapper {
     pub(super) fn new(scope: Scope, policy: &PolicyName) -> Self {
         let policy = if scope.as_str().starts_with('=') {
-            format!("prefix-{}", hash(scope.as_str()))
+            format!("prefix-{}", short_hash(scope.as_str()))
         } else {
             policy.to_string()
         };
         Self { scope, policy }
     }
 
-    pub(super) fn name(&self, name: &RecordName) -> String {
-        format!("pawl.{}.{}", self.policy, name.short(&self.scope))
+    pub(super) fn lease_name(&self, name: &RecordName) -> String {
+        format!("pawl.{}.{}", self.policy, name.short_name(&self.scope))
     }
 
     /// Returns the query parameter that selects all Leases of the scope.
     pub(super) fn selector(&self) -> String {
-        format!("labelSelector={SCOPE}%3D{}", hash(self.scope.as_str()))
+        format!(
+            "labelSelector={SCOPE_LABEL}%3D{}",
+            short_hash(self.scope.as_str())
+        )
     }
 
     /// Returns the name and the contents of the record in a Lease, or `None` if it is not a lock,
     /// fence or heartbeat of this scope.
-    pub(super) fn named(&self, lease: Lease) -> Option<(RecordName, StoredRecord)> {
+    pub(super) fn named_record(&self, lease: Lease) -> Option<(RecordName, StoredRecord)> {
         let lease_name = lease.metadata.name.clone()?;
         let short_name = lease_name.strip_prefix(&format!("pawl.{}.", self.policy))?;
 
-        let stored = stored(lease);
+        let stored = extract_record(lease);
         Some((
-            RecordName::of_short(&self.scope, short_name, &stored.value)?,
+            RecordName::from_short_name(&self.scope, short_name, &stored.value)?,
             stored,
         ))
     }
 
     /// Builds the Lease object for a write. `wall_clock_ms` becomes its `renewTime`.
-    pub(super) fn object(&self, write: &ConditionalWrite<'_>, wall_clock_ms: i64) -> Value {
+    pub(super) fn build_lease(&self, write: &ConditionalWrite<'_>, wall_clock_ms: i64) -> Value {
         let mut metadata = write.version.map_or_else(|| json!({}), preconditions);
-        metadata["name"] = self.name(write.name).into();
-        metadata["annotations"] = json!({ RECORD: String::from_utf8_lossy(&write.value) });
+        metadata["name"] = self.lease_name(write.name).into();
+        metadata["annotations"] =
+            json!({ RECORD_ANNOTATION: String::from_utf8_lossy(&write.value) });
         metadata["labels"] = json!({
-            SCOPE: hash(self.scope.as_str()),
+            SCOPE_LABEL: short_hash(self.scope.as_str()),
             "pawl.dev/policy": self.policy,
             "app.kubernetes.io/managed-by": "pawl-sidecar",
         });
@@ -76,8 +80,11 @@ impl Leases {
             metadata["labels"][heartbeat_label(heartbeat.id)] = "".into();
         }
 
-        let mut spec = write.lock.and_then(holder).unwrap_or_else(|| json!({}));
-        spec["renewTime"] = time(wall_clock_ms);
+        let mut spec = write
+            .lock
+            .and_then(holder_spec)
+            .unwrap_or_else(|| json!({}));
+        spec["renewTime"] = micro_time(wall_clock_ms);
 
         json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": metadata, "spec": spec})
     }
@@ -90,9 +97,12 @@ pub(super) fn heartbeat_label(id: HeartbeatId) -> String {
 
 /// Extracts the record from a Lease. A Lease of another program yields an empty value, which later
 /// fails to parse.
-pub(super) fn stored(lease: Lease) -> StoredRecord {
+pub(super) fn extract_record(lease: Lease) -> StoredRecord {
     let metadata = lease.metadata;
-    let value = metadata.annotations.unwrap_or_default().remove(RECORD);
+    let value = metadata
+        .annotations
+        .unwrap_or_default()
+        .remove(RECORD_ANNOTATION);
     let parts = [metadata.uid, metadata.resource_version].map(Option::unwrap_or_default);
     StoredRecord::new(
         value.unwrap_or_default().into_bytes(),
@@ -108,7 +118,7 @@ pub(super) fn preconditions(version: &RecordVersion) -> Value {
 }
 
 /// Builds the spec fields that show who holds the lock, or returns `None` if nobody does.
-fn holder(record: &LockRecord) -> Option<Value> {
+fn holder_spec(record: &LockRecord) -> Option<Value> {
     let mut holders = record.claims.iter().filter(|claim| claim.is_held());
     let first = holders.next()?;
     let identity = match holders.count() {
@@ -119,10 +129,10 @@ fn holder(record: &LockRecord) -> Option<Value> {
     Some(json!({
         "holderIdentity": identity,
         "leaseDurationSeconds": first.ttl.as_millis().div_ceil(1_000),
-        "acquireTime": time(first.since_ms),
+        "acquireTime": micro_time(first.since_ms),
     }))
 }
 
-fn time(unix_ms: i64) -> Value {
+fn micro_time(unix_ms: i64) -> Value {
     json!(Timestamp::from_millisecond(unix_ms).ok().map(MicroTime))
 }

@@ -21,7 +21,7 @@ use tokio::time::sleep;
 
 use super::{KubernetesStore, errors, lease::heartbeat_label};
 use crate::cas::{
-    store::{RecordName, Store as _, WatchCommand, Watcher},
+    store::{RecordName, Store as _, StoreWatcher, WatchCommand},
     watches,
 };
 
@@ -29,12 +29,12 @@ use crate::cas::{
 const MAX_WATCHES: usize = 16;
 /// The server closes a watch after the requested 290 s. One that lasts this long must be on a dead
 /// connection.
-const LONGEST: Duration = Duration::from_mins(5);
+const WATCH_TIMEOUT: Duration = Duration::from_mins(5);
 
 impl KubernetesStore {
     /// Starts and stops watches as `watcher` requests, and reports their changes to it. Never
     /// returns.
-    pub(super) async fn keep_watching(&self, watcher: &impl Watcher) {
+    pub(super) async fn watch_loop(&self, watcher: &impl StoreWatcher) {
         let mut names = HashSet::new();
         // The key `None` stands for the watch on the whole scope.
         let mut running: HashMap<Option<RecordName>, AbortHandle> = HashMap::new();
@@ -42,9 +42,9 @@ impl KubernetesStore {
 
         loop {
             tokio::select! {
-                command = watcher.next_watch() => match command {
-                    WatchCommand::Begin(name, _) => names.insert(Some(name)),
-                    WatchCommand::End(name) => names.remove(&Some(name)),
+                command = watcher.next_command() => match command {
+                    WatchCommand::Start(name, _) => names.insert(Some(name)),
+                    WatchCommand::Stop(name) => names.remove(&Some(name)),
                 },
                 Some(_) = watches.next() => continue,
             };
@@ -68,7 +68,7 @@ impl KubernetesStore {
             }
             for name in wanted {
                 running.entry(name.clone()).or_insert_with(|| {
-                    let (watch, handle) = abortable(self.follow(watcher, name.clone()));
+                    let (watch, handle) = abortable(self.run_watch(watcher, name.clone()));
                     watches.push(watch);
                     handle
                 });
@@ -78,40 +78,43 @@ impl KubernetesStore {
 
     /// Watches one record or, if `name` is `None`, the whole scope. Restarts the watch after a
     /// backoff whenever it closes. Never returns.
-    async fn follow(&self, watcher: &impl Watcher, name: Option<RecordName>) {
+    async fn run_watch(&self, watcher: &impl StoreWatcher, name: Option<RecordName>) {
         let query = match &name {
-            Some(name) => format!("fieldSelector=metadata.name%3D{}", self.leases.name(name)),
-            None => self.leases.selector(),
+            Some(name) => format!(
+                "fieldSelector=metadata.name%3D{}",
+                self.lease_mapper.lease_name(name)
+            ),
+            None => self.lease_mapper.selector(),
         };
 
         let watch = async {
             let mut failures = 0;
             loop {
-                let result = self.watch_once(watcher, &query, &mut failures).await;
-                watches::pause(&mut failures, result).await;
+                let result = self.list_and_watch(watcher, &query, &mut failures).await;
+                watches::wait_before_restart(&mut failures, result).await;
             }
         };
 
         tokio::select! {
             () = watch => {}
-            () = self.keep_reading_holds(watcher), if name.is_none() => {}
+            () = self.refresh_holds_loop(watcher), if name.is_none() => {}
         }
     }
 
     /// Reports all records that `query` selects, and returns the list's `resourceVersion`.
-    async fn report_all(
+    async fn list_and_report(
         &self,
-        watcher: &impl Watcher,
+        watcher: &impl StoreWatcher,
         query: &str,
     ) -> Result<String, BackendError> {
         let mut continue_token = None;
         loop {
-            let (page, version) = self.page(query, continue_token).await?;
+            let (page, version) = self.list_page(query, continue_token).await?;
             for (name, stored) in page.records {
-                watcher.changed(&name, Some(stored), self.wall_clock_ms());
+                watcher.on_change(&name, Some(stored), self.wall_clock_ms());
             }
 
-            continue_token = page.next;
+            continue_token = page.next_cursor;
             if continue_token.is_none() {
                 return Ok(version);
             }
@@ -120,25 +123,25 @@ impl KubernetesStore {
 
     /// Reports the current records and then their changes, until the watch closes. Because it
     /// starts with a list, only deletions can be missed between two watches.
-    async fn watch_once(
+    async fn list_and_watch(
         &self,
-        watcher: &impl Watcher,
+        watcher: &impl StoreWatcher,
         query: &str,
         failures: &mut u32,
     ) -> Result<(), BackendError> {
         self.admit().await?;
-        let version = self.report_all(watcher, query).await?;
+        let version = self.list_and_report(watcher, query).await?;
         if *failures > 0 {
-            watcher.resync();
+            watcher.request_resync();
         }
 
-        let client = self.link.connection().await?;
-        let url = self.url(&format!(
+        let client = self.connections.connection().await?;
+        let url = self.lease_url(&format!(
             "?watch=true&{query}&resourceVersion={version}&timeoutSeconds=290"
         ));
         let request = http::Request::get(url)
             .body(Vec::new())
-            .map_err(errors::not_a_request)?;
+            .map_err(errors::invalid_request)?;
 
         let report_events = async {
             let mut events = pin!(client.request_events::<Lease>(request).await?);
@@ -150,8 +153,8 @@ impl KubernetesStore {
                     WatchEvent::Error(status) => return Err(kube::Error::Api(status)),
                 };
                 *failures = 0;
-                if let Some((name, stored)) = self.leases.named(lease) {
-                    watcher.changed(&name, exists.then_some(stored), self.wall_clock_ms());
+                if let Some((name, stored)) = self.lease_mapper.named_record(lease) {
+                    watcher.on_change(&name, exists.then_some(stored), self.wall_clock_ms());
                 }
             }
             Ok(())
@@ -162,10 +165,10 @@ impl KubernetesStore {
                 kube::Error::Api(status) if status.code < 500 => {
                     BackendError::not_applied(ErrorCategory::Config, status.message)
                 }
-                error => errors::unanswered(&error),
+                error => errors::from_transport_error(&error),
             }),
             () = client.discarded() => Ok(()),
-            () = sleep(LONGEST) => Ok(()),
+            () = sleep(WATCH_TIMEOUT) => Ok(()),
         }
     }
 
@@ -173,7 +176,7 @@ impl KubernetesStore {
     ///
     /// A renewal has to read its record if it has not been seen for 3/5 of the ttl. Listing every
     /// 2/5 of the ttl avoids those reads.
-    async fn keep_reading_holds(&self, watcher: &impl Watcher) {
+    async fn refresh_holds_loop(&self, watcher: &impl StoreWatcher) {
         let mut next_list_at: HashMap<HeartbeatId, Instant> = HashMap::new();
         loop {
             let now = self.config.clock.now();
@@ -185,7 +188,7 @@ impl KubernetesStore {
                 next_list_at.insert(id, now.saturating_add(ttl / 5 * 2));
                 // An error can be ignored, because the renewals then read their records themselves.
                 let query = format!("labelSelector={}", heartbeat_label(id));
-                drop(self.report_all(watcher, &query).await);
+                drop(self.list_and_report(watcher, &query).await);
             }
 
             sleep(Duration::from_millis(250)).await;

@@ -5,26 +5,26 @@ use pawl_lock::{BackendError, backend::Finding};
 
 use super::{
     ZookeeperStore,
-    wire::{Op, Reply},
+    wire::{Op, OpReply},
 };
 
 /// The node that lists the members of the ensemble. It is empty on a standalone server.
-const MEMBERS: &str = "/zookeeper/config";
+const MEMBERS_PATH: &str = "/zookeeper/config";
 
 /// Verifies with a `sync` that the leader is reachable, and checks for a single voting member and
 /// clock skew.
-pub(super) async fn findings(store: &ZookeeperStore) -> Result<Vec<Finding>, BackendError> {
-    let session = store.link.connection().await?;
+pub(super) async fn check_ensemble(store: &ZookeeperStore) -> Result<Vec<Finding>, BackendError> {
+    let session = store.connections.connection().await?;
     let ops = vec![
-        Op::Sync(MEMBERS.to_owned()),
-        Op::GetData(MEMBERS.to_owned()),
+        Op::Sync(MEMBERS_PATH.to_owned()),
+        Op::GetData(MEMBERS_PATH.to_owned()),
     ];
     let replies = store.call(&session, ops).await?;
 
     let mut findings = Vec::new();
     // If the server denies access to the member list, the check is skipped.
-    if let Some(Ok(Reply::Data(members, _))) = replies.get(1)
-        && is_alone(members)
+    if let Some(Ok(OpReply::Data(members, _))) = replies.get(1)
+        && has_single_voter(members)
     {
         findings.push(Finding {
             reason: reasons::SERVER_ALONE,
@@ -37,7 +37,7 @@ pub(super) async fn findings(store: &ZookeeperStore) -> Result<Vec<Finding>, Bac
         });
     }
 
-    let dialer = store.link.dial();
+    let dialer = store.connections.dialer();
     if dialer.server_clock.is_correcting() {
         dialer.measure_clock(&session).await?;
     }
@@ -46,7 +46,7 @@ pub(super) async fn findings(store: &ZookeeperStore) -> Result<Vec<Finding>, Bac
 }
 
 /// Returns whether the member list has fewer than two voting servers.
-fn is_alone(members: &[u8]) -> bool {
+fn has_single_voter(members: &[u8]) -> bool {
     let members = String::from_utf8_lossy(members);
     let voters = members
         .lines()
@@ -59,12 +59,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_with_others_is_not_alone() {
+    fn only_voting_members_are_counted() {
         let member = "server.1=a:2888:3888:participant;0.0.0.0:2181\n";
         let observer = "server.2=b:2888:3888:observer\nversion=0";
 
-        assert!(is_alone(b""));
-        assert!(is_alone(format!("{member}{observer}").as_bytes()));
-        assert!(!is_alone(format!("{member}{member}version=0").as_bytes()));
+        assert!(has_single_voter(b""));
+        assert!(has_single_voter(format!("{member}{observer}").as_bytes()));
+        assert!(!has_single_voter(
+            format!("{member}{member}version=0").as_bytes()
+        ));
     }
 }

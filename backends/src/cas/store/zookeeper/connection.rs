@@ -18,42 +18,42 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     ZookeeperConfig,
-    dial::{self, Stream, take_packet},
-    errors::{self, Code},
-    wire::{self, Access, Op, Reply},
+    dial::{self, ByteStream, take_packet},
+    errors::{self, ErrorCode},
+    wire::{self, NodeAcl, Op, OpReply},
 };
 
 /// How many calls can be queued for sending before callers have to wait.
-const QUEUE: usize = 256;
+const QUEUE_CAPACITY: usize = 256;
 /// The requested session timeout, in milliseconds. The server clamps it to its own limits.
-const SESSION: i32 = 30_000;
+const SESSION_TIMEOUT_MS: i32 = 30_000;
 
 /// The reply or error code for each operation of a call, in order.
-pub(super) type Replies = Vec<Result<Reply, Code>>;
+pub(super) type Replies = Vec<Result<OpReply, ErrorCode>>;
 
 /// A connection to one server, with an established session.
-pub(super) struct Connection {
+pub(super) struct ZookeeperConnection {
     /// The server's `host:port`.
     pub(super) server: String,
     /// The paths from watch notifications. Each watch fires only once, so the number of watches
     /// bounds this queue.
     pub(super) changes: tokio::sync::Mutex<mpsc::UnboundedReceiver<String>>,
-    calls: mpsc::Sender<Call>,
+    calls: mpsc::Sender<PendingCall>,
     _task: JoinSet<()>,
 }
 
 /// Operations that are sent together, and that the server executes in order.
-struct Call {
+struct PendingCall {
     ops: Vec<Op>,
     /// The replies that have arrived so far.
     replies: Replies,
-    answer: oneshot::Sender<Replies>,
+    reply_tx: oneshot::Sender<Replies>,
 }
 
 /// The calls that are waiting for replies, oldest first, each with the xid of its next reply.
-type Sent = Mutex<VecDeque<(i32, Call)>>;
+type InFlightCalls = Mutex<VecDeque<(i32, PendingCall)>>;
 
-impl Connection {
+impl ZookeeperConnection {
     /// Connects to `server`, opens a session and logs in. The connection cancels `closed` when it
     /// ends.
     pub(super) async fn open(
@@ -62,31 +62,32 @@ impl Connection {
         closed: &CancellationToken,
     ) -> Result<Self, BackendError> {
         let mut handshake = Vec::new();
-        let mut acl = Access::Open;
-        wire::connect(&mut handshake, SESSION);
+        let mut acl = NodeAcl::Open;
+        wire::write_connect(&mut handshake, SESSION_TIMEOUT_MS);
         if let Some(login) = (config.login)()? {
-            wire::login(&mut handshake, &login.username, login.password.expose());
-            acl = Access::Creator;
+            wire::write_auth(&mut handshake, &login.username, login.password.expose());
+            acl = NodeAcl::Creator;
         }
 
         let tls = config.tls.as_ref().map(|tls| tls()).transpose()?;
-        let mut stream = dial::open(server, tls, &handshake).await?;
+        let mut stream = dial::open_stream(server, tls, &handshake).await?;
         let mut input = BytesMut::new();
         let session_timeout_ms =
-            dial::receive_session(server, config.tls.is_some(), &mut *stream, &mut input).await?;
+            dial::read_session_timeout(server, config.tls.is_some(), &mut *stream, &mut input)
+                .await?;
         let ping_interval = Duration::from_millis(session_timeout_ms) / 3;
 
-        let (calls, queue) = mpsc::channel(QUEUE);
+        let (calls, queue) = mpsc::channel(QUEUE_CAPACITY);
         let (changes_tx, changes) = mpsc::unbounded_channel();
         let (reader, writer) = tokio::io::split(stream);
         let mut task = JoinSet::new();
         let cancel_on_close = closed.clone().drop_guard();
         task.spawn(async move {
             let _cancel_on_close = cancel_on_close;
-            let in_flight = Sent::default();
+            let in_flight = InFlightCalls::default();
             tokio::select! {
-                _ = send(writer, queue, &in_flight, acl, ping_interval) => {}
-                _ = receive(reader, input, &in_flight, changes_tx) => {}
+                _ = send_loop(writer, queue, &in_flight, acl, ping_interval) => {}
+                _ = receive_loop(reader, input, &in_flight, changes_tx) => {}
             }
         });
 
@@ -103,45 +104,47 @@ impl Connection {
     pub(super) async fn call(&self, ops: Vec<Op>) -> Result<Replies, BackendError> {
         let (reply_tx, reply_rx) = oneshot::channel();
         let replies = Vec::with_capacity(ops.len());
-        let call = Call {
+        let call = PendingCall {
             ops,
             replies,
-            answer: reply_tx,
+            reply_tx,
         };
 
         // If the connection has closed, the call is dropped along with `reply_tx`, so the receive
         // below fails.
         drop(self.calls.send(call).await);
-        reply_rx.await.map_err(|_| errors::broken(&self.server))
+        reply_rx
+            .await
+            .map_err(|_| errors::connection_lost(&self.server))
     }
 }
 
 /// Sends queued calls, and a ping whenever there has been no call for `ping_interval`. Returns when
 /// the connection closes.
-async fn send(
-    mut writer: WriteHalf<Box<dyn Stream>>,
-    mut queue: mpsc::Receiver<Call>,
-    in_flight: &Sent,
-    acl: Access,
+async fn send_loop(
+    mut writer: WriteHalf<Box<dyn ByteStream>>,
+    mut queue: mpsc::Receiver<PendingCall>,
+    in_flight: &InFlightCalls,
+    acl: NodeAcl,
     ping_interval: Duration,
 ) -> Option<()> {
     let mut xid = 0;
     loop {
         let mut calls = Vec::new();
         let mut out = Vec::new();
-        match timeout(ping_interval, queue.recv_many(&mut calls, QUEUE)).await {
+        match timeout(ping_interval, queue.recv_many(&mut calls, QUEUE_CAPACITY)).await {
             Ok(0) => return None,
             Ok(_) => {}
-            Err(_) => wire::ping(&mut out),
+            Err(_) => wire::write_ping(&mut out),
         }
 
         // Skip the calls that their callers have cancelled.
-        for call in calls.into_iter().filter(|call| !call.answer.is_closed()) {
+        for call in calls.into_iter().filter(|call| !call.reply_tx.is_closed()) {
             // Wrap around before the xid can overflow. Negative xids are reserved.
             xid %= i32::MAX / 2;
             let first_xid = xid;
             for op in &call.ops {
-                wire::request(&mut out, xid, op, acl);
+                wire::write_request(&mut out, xid, op, acl);
                 xid += 1;
             }
             in_flight.lock().push_back((first_xid, call));
@@ -154,24 +157,24 @@ async fn send(
 
 /// Passes replies to their calls, and watch notifications to `changes_tx`. Returns when the
 /// connection is no longer usable.
-async fn receive(
-    mut reader: ReadHalf<Box<dyn Stream>>,
+async fn receive_loop(
+    mut reader: ReadHalf<Box<dyn ByteStream>>,
     mut input: BytesMut,
-    in_flight: &Sent,
+    in_flight: &InFlightCalls,
     changes_tx: mpsc::UnboundedSender<String>,
 ) -> Option<()> {
     loop {
         while let Some(packet) = take_packet(&mut input).ok()? {
             let mut body = &packet[..];
-            let (xid, code) = wire::read_head(&mut body).ok()?;
+            let (xid, code) = wire::read_reply_header(&mut body).ok()?;
             match xid {
-                wire::NOTIFICATION => changes_tx
+                wire::NOTIFICATION_XID => changes_tx
                     .send(wire::read_notification(&mut body).ok()?)
                     .ok()?,
-                wire::PING | wire::AUTH => {}
-                _ => reply(&mut in_flight.lock(), xid, code, body)?,
+                wire::PING_XID | wire::AUTH_XID => {}
+                _ => dispatch_reply(&mut in_flight.lock(), xid, code, body)?,
             }
-            if code.ends_connection() {
+            if code.is_fatal_to_connection() {
                 return None;
             }
         }
@@ -187,10 +190,10 @@ async fn receive(
 
 /// Adds a reply to the oldest call in flight, and completes the call with its last reply. Returns
 /// `None` if the reply is out of order or malformed.
-fn reply(
-    in_flight: &mut VecDeque<(i32, Call)>,
+fn dispatch_reply(
+    in_flight: &mut VecDeque<(i32, PendingCall)>,
     xid: i32,
-    code: Code,
+    code: ErrorCode,
     mut body: &[u8],
 ) -> Option<()> {
     let (expected_xid, call) = in_flight
@@ -199,7 +202,11 @@ fn reply(
     *expected_xid += 1;
 
     let reply = match code {
-        Code(0) => call.ops.get(call.replies.len())?.read(&mut body).ok()?,
+        ErrorCode(0) => call
+            .ops
+            .get(call.replies.len())?
+            .read_reply(&mut body)
+            .ok()?,
         code => Err(code),
     };
     call.replies.push(reply);
@@ -207,7 +214,7 @@ fn reply(
     if call.replies.len() == call.ops.len() {
         let (_, call) = in_flight.pop_front()?;
         // The caller may have cancelled the call.
-        drop(call.answer.send(call.replies));
+        drop(call.reply_tx.send(call.replies));
     }
     Some(())
 }

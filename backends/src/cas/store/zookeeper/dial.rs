@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::{Buf as _, BytesMut};
 use pawl_crds::conditions::reasons;
-use pawl_kit::tls::{tls_explanation, tls_reason_in};
+use pawl_kit::tls::{find_tls_reason, tls_explanation};
 use pawl_lock::{BackendError, backend::ErrorCategory};
 use rustls::pki_types::ServerName;
 use tokio::{
@@ -16,35 +16,35 @@ use tokio_rustls::TlsConnector;
 use super::wire;
 
 /// A byte stream to a server, with or without TLS.
-pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+pub(super) trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for T {}
 
 /// Opens a stream to `server`, and sends the encoded `handshake` requests.
-pub(super) async fn open(
+pub(super) async fn open_stream(
     server: &str,
     tls: Option<Arc<rustls::ClientConfig>>,
     handshake: &[u8],
-) -> Result<Box<dyn Stream>, BackendError> {
+) -> Result<Box<dyn ByteStream>, BackendError> {
     let tcp = TcpStream::connect(server).await.map_err(|error| {
         let problem = format!("cannot be reached: {error}");
-        failed(server, ErrorCategory::Connection, &problem)
+        connect_error(server, ErrorCategory::Connection, &problem)
     })?;
     let _ = tcp.set_nodelay(true);
 
-    let mut stream: Box<dyn Stream> = match tls {
+    let mut stream: Box<dyn ByteStream> = match tls {
         None => Box::new(tcp),
         Some(tls) => {
             let host = server.rsplit_once(':').map_or(server, |(host, _)| host);
             let host = host.trim_matches(['[', ']']).to_owned();
             let name = ServerName::try_from(host).map_err(|_| {
-                failed(
+                connect_error(
                     server,
                     ErrorCategory::Tls,
                     "has no name that a certificate can have",
                 )
             })?;
             let result = TlsConnector::from(tls).connect(name, tcp).await;
-            Box::new(result.map_err(|error| untrusted(server, &error))?)
+            Box::new(result.map_err(|error| tls_error(server, &error))?)
         }
     };
 
@@ -56,14 +56,14 @@ pub(super) async fn open(
 
 /// Reads the reply to the connect request, and returns the session timeout in milliseconds. Any
 /// bytes after the reply remain in `input`.
-pub(super) async fn receive_session(
+pub(super) async fn read_session_timeout(
     server: &str,
     has_tls: bool,
-    stream: &mut dyn Stream,
+    stream: &mut dyn ByteStream,
     input: &mut BytesMut,
 ) -> Result<u64, BackendError> {
     let not_zookeeper = || {
-        failed(
+        connect_error(
             server,
             ErrorCategory::Config,
             "does not speak ZooKeeper's protocol",
@@ -75,23 +75,25 @@ pub(super) async fn receive_session(
         match take_packet(input) {
             Ok(Some(body)) => break body,
             Ok(None) => {}
-            Err(wire::Garbled) => return Err(not_zookeeper()),
+            Err(wire::DecodeError) => return Err(not_zookeeper()),
         }
         match stream.read_buf(input).await {
             Ok(1..) => {}
             // With TLS 1.3, the server rejects a client certificate only after the handshake.
-            Err(error) if tls_reason_in(&error).is_some() => return Err(untrusted(server, &error)),
-            _ if input.is_empty() => return Err(closed(server, has_tls)),
+            Err(error) if find_tls_reason(&error).is_some() => {
+                return Err(tls_error(server, &error));
+            }
+            _ if input.is_empty() => return Err(closed_error(server, has_tls)),
             _ => return Err(not_zookeeper()),
         }
     };
 
-    wire::read_session(&body).map_err(|_| not_zookeeper())
+    wire::read_connect_reply(&body).map_err(|_| not_zookeeper())
 }
 
 /// Builds the error for a server that closed the connection instead of opening a session. The
 /// server gives no reason, so the message lists the possible ones.
-fn closed(server: &str, has_tls: bool) -> BackendError {
+fn closed_error(server: &str, has_tls: bool) -> BackendError {
     let tls_cause = if has_tls {
         "does not accept the client certificate (tls.clientCertSecretRef)"
     } else {
@@ -101,14 +103,14 @@ fn closed(server: &str, has_tls: bool) -> BackendError {
         "closed the connection before there was a session: its ensemble has no quorum, it takes no more clients \
          (maxClientCnxns), or it {tls_cause}"
     );
-    failed(server, ErrorCategory::Unavailable, &problem)
+    connect_error(server, ErrorCategory::Unavailable, &problem)
 }
 
 /// Builds the error for a failed TLS handshake.
-fn untrusted(server: &str, error: &std::io::Error) -> BackendError {
-    if let Some(reason) = tls_reason_in(error) {
+fn tls_error(server: &str, error: &std::io::Error) -> BackendError {
+    if let Some(reason) = find_tls_reason(error) {
         let problem = format!("{} ({reason})", tls_explanation(reason));
-        return failed(server, ErrorCategory::Tls, &problem);
+        return connect_error(server, ErrorCategory::Tls, &problem);
     }
 
     // A server without TLS closes the connection when it receives a TLS handshake, and so does a
@@ -117,24 +119,24 @@ fn untrusted(server: &str, error: &std::io::Error) -> BackendError {
         "closed the connection: it cannot serve now, or it {} (not_tls)",
         tls_explanation("not_tls")
     );
-    failed(server, ErrorCategory::Unavailable, &problem)
+    connect_error(server, ErrorCategory::Unavailable, &problem)
 }
 
 /// Builds an error that occurred while connecting. `problem` completes a sentence whose subject is
 /// the server.
-pub(super) fn failed(server: &str, category: ErrorCategory, problem: &str) -> BackendError {
+pub(super) fn connect_error(server: &str, category: ErrorCategory, problem: &str) -> BackendError {
     let message = format!("the ZooKeeper server {server} {problem}");
     BackendError::not_applied(category, message)
 }
 
 /// Removes the first packet from `input` and returns its body, or `None` if it is still incomplete.
-pub(super) fn take_packet(input: &mut BytesMut) -> Result<Option<BytesMut>, wire::Garbled> {
+pub(super) fn take_packet(input: &mut BytesMut) -> Result<Option<BytesMut>, wire::DecodeError> {
     let Some(length) = input.first_chunk::<4>() else {
         return Ok(None);
     };
-    let length = usize::try_from(i32::from_be_bytes(*length)).map_err(|_| wire::Garbled)?;
-    if length > wire::MAX_PACKET {
-        return Err(wire::Garbled);
+    let length = usize::try_from(i32::from_be_bytes(*length)).map_err(|_| wire::DecodeError)?;
+    if length > wire::MAX_PACKET_BYTES {
+        return Err(wire::DecodeError);
     }
 
     if input.len() < 4 + length {

@@ -6,11 +6,11 @@ use pawl_lock::{
     backend::{CallOutcome, ErrorCategory},
 };
 
-/// A ZooKeeper error code (`KeeperException.Code`).
+/// A ZooKeeper error code (`KeeperException.ErrorCode`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Code(pub(super) i32);
+pub(super) struct ErrorCode(pub(super) i32);
 
-impl Code {
+impl ErrorCode {
     pub(super) const NO_NODE: Self = Self(-101);
     pub(super) const NO_AUTH: Self = Self(-102);
     pub(super) const BAD_VERSION: Self = Self(-103);
@@ -29,7 +29,7 @@ impl Code {
     }
 
     /// Returns whether the connection is unusable after this error.
-    pub(super) const fn ends_connection(self) -> bool {
+    pub(super) const fn is_fatal_to_connection(self) -> bool {
         matches!(
             self,
             Self::SESSION_EXPIRED | Self::SESSION_MOVED | Self::AUTH_FAILED
@@ -37,7 +37,7 @@ impl Code {
     }
 
     /// Converts the code that `server` returned for an operation on `path`.
-    pub(super) fn failure(self, server: &str, path: &str) -> BackendError {
+    pub(super) fn into_backend_error(self, server: &str, path: &str) -> BackendError {
         let not_applied = |category, message: String| BackendError::not_applied(category, message);
 
         match self {
@@ -76,7 +76,7 @@ impl Code {
 }
 
 /// Builds the error for a connection that broke or stopped responding before the reply arrived.
-pub(super) fn broken(server: &str) -> BackendError {
+pub(super) fn connection_lost(server: &str) -> BackendError {
     let message = format!("the connection to the ZooKeeper server {server} broke");
     BackendError::new(ErrorCategory::Connection, CallOutcome::Unknown, message)
 }

@@ -18,10 +18,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     ZookeeperConfig,
-    connection::Connection,
+    connection::ZookeeperConnection,
     dial,
-    errors::Code,
-    wire::{Op, Reply},
+    errors::ErrorCode,
+    wire::{Op, OpReply},
 };
 use crate::{
     cas::{
@@ -33,39 +33,39 @@ use crate::{
 
 /// The number of parent nodes over which a scope's records are spread. The list of a node's
 /// children must fit into one packet.
-pub(super) const SHARDS: u32 = 16;
+pub(super) const SHARD_COUNT: u32 = 16;
 
 /// Opens sessions on the servers of an ensemble.
-pub(super) struct Ensemble {
+pub(super) struct ZookeeperDialer {
     pub(super) config: ZookeeperConfig,
     /// The path of the scope's node.
-    pub(super) root: String,
+    pub(super) scope_path: String,
     pub(super) server_clock: ServerClock,
 }
 
 /// A connection on which the scope's node has been read.
-pub(super) struct Session {
-    pub(super) connection: Connection,
+pub(super) struct ZookeeperSession {
+    pub(super) connection: ZookeeperConnection,
     /// A random number that ties record versions to this session. It is not ZooKeeper's session id.
     id: u64,
-    root: Mutex<Root>,
+    scope_node: Mutex<ScopeNode>,
 }
 
 /// The state of the scope's node, which is the parent of the shards and stores the floor.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Root {
+pub(super) struct ScopeNode {
     pub(super) version: i32,
     pub(super) floor: u64,
 }
 
-impl Dialer for Ensemble {
-    type Connection = Session;
+impl Dialer for ZookeeperDialer {
+    type Connection = ZookeeperSession;
 
-    fn members(&self) -> usize {
+    fn member_count(&self) -> usize {
         self.config.servers.len()
     }
 
-    fn files(&self) -> Option<Fingerprint> {
+    fn secrets_fingerprint(&self) -> Option<Fingerprint> {
         (self.config.files)()
     }
 
@@ -73,23 +73,26 @@ impl Dialer for Ensemble {
         &self,
         member: usize,
         closed: &CancellationToken,
-    ) -> Result<Session, BackendError> {
-        let step_timeout = manager::step(self.members());
+    ) -> Result<ZookeeperSession, BackendError> {
+        let step_timeout = manager::dial_step_timeout(self.member_count());
         let server = &self.config.servers[member];
-        let timed_out = |_| dial::failed(server, ErrorCategory::Timeout, "does not answer");
+        let timed_out = |_| dial::connect_error(server, ErrorCategory::Timeout, "does not answer");
 
         // Opening a session is a write to the ensemble, so afterwards this server has caught up
         // with everything that this process wrote earlier.
-        let connection =
-            timeout(step_timeout, Connection::open(server, &self.config, closed)).await;
-        let session = Session {
+        let connection = timeout(
+            step_timeout,
+            ZookeeperConnection::open(server, &self.config, closed),
+        )
+        .await;
+        let session = ZookeeperSession {
             connection: connection.map_err(timed_out)??,
             id: rand::random(),
-            root: Mutex::default(),
+            scope_node: Mutex::default(),
         };
 
         let setup = async {
-            self.greet(&session).await?;
+            self.init_scope(&session).await?;
             self.measure_clock(&session).await
         };
         let result = timeout(step_timeout, setup).await.map_err(timed_out)?;
@@ -98,12 +101,15 @@ impl Dialer for Ensemble {
     }
 }
 
-impl Ensemble {
+impl ZookeeperDialer {
     /// Measures the leader's clock. ZooKeeper exposes it only as the time of a write, so this
     /// writes to a shard's node, whose data and version are otherwise unused.
-    pub(super) async fn measure_clock(&self, session: &Session) -> Result<(), BackendError> {
+    pub(super) async fn measure_clock(
+        &self,
+        session: &ZookeeperSession,
+    ) -> Result<(), BackendError> {
         let touch = Op::SetData {
-            path: format!("{}/0", self.root),
+            path: format!("{}/0", self.scope_path),
             data: Vec::new(),
             version: -1,
         };
@@ -112,7 +118,7 @@ impl Ensemble {
         let replies = session.connection.call(vec![touch]).await?;
 
         // If this write is rejected, writes of records are rejected too, and they report the error.
-        if let [Ok(Reply::Written(unix_ms))] = replies[..] {
+        if let [Ok(OpReply::Written(unix_ms))] = replies[..] {
             self.server_clock
                 .observe(sent_at, ServerTime::from_unix_millis(unix_ms));
         }
@@ -121,28 +127,29 @@ impl Ensemble {
 
     /// Reads the scope's node. If the node or any of its shards is missing, first creates the node,
     /// its ancestors and its shards.
-    async fn greet(&self, session: &Session) -> Result<(), BackendError> {
-        let scope_path = &self.root;
+    async fn init_scope(&self, session: &ZookeeperSession) -> Result<(), BackendError> {
+        let scope_path = &self.scope_path;
         let connection = &session.connection;
         let read = || Op::GetData(scope_path.clone());
 
         let mut replies = connection
-            .call(vec![Op::Children(scope_path.clone()), read()])
+            .call(vec![Op::GetChildren(scope_path.clone()), read()])
             .await?;
 
-        if !matches!(&replies[0], Ok(Reply::Children(shards)) if shards.len() >= SHARDS as usize) {
+        if !matches!(&replies[0], Ok(OpReply::Children(shards)) if shards.len() >= SHARD_COUNT as usize)
+        {
             let ancestors = scope_path
                 .match_indices('/')
                 .skip(1)
                 .map(|(end, _)| scope_path[..end].to_owned());
-            let shards = (0..SHARDS).map(|shard| format!("{scope_path}/{shard:x}"));
+            let shards = (0..SHARD_COUNT).map(|shard| format!("{scope_path}/{shard:x}"));
             let create = |path: String| Op::Create {
                 data: if path == *scope_path {
-                    FloorRecord::at(0).encode()
+                    FloorRecord::new(0).encode()
                 } else {
                     Vec::new()
                 },
-                is_common: path.len() < scope_path.len(),
+                is_shared: path.len() < scope_path.len(),
                 path,
             };
             let creations = ancestors
@@ -157,26 +164,28 @@ impl Ensemble {
         let read_reply = replies.pop();
         let mut codes = replies.into_iter().filter_map(Result::err);
         match (&read_reply, codes.find(|code| !code.is_conflict())) {
-            (Some(Err(_)), Some(code)) => Err(code.failure(&connection.server, scope_path)),
-            _ => session.note_root(scope_path, read_reply).map(drop),
+            (Some(Err(_)), Some(code)) => {
+                Err(code.into_backend_error(&connection.server, scope_path))
+            }
+            _ => session.update_scope_node(scope_path, read_reply).map(drop),
         }
     }
 }
 
-impl Session {
+impl ZookeeperSession {
     /// Returns the scope's node as it was last read.
-    pub(super) fn root(&self) -> Root {
-        *self.root.lock()
+    pub(super) fn scope_node(&self) -> ScopeNode {
+        *self.scope_node.lock()
     }
 
     /// Updates the cached state of the scope's node from the reply to a read of it, and returns
     /// that state.
-    pub(super) fn note_root(
+    pub(super) fn update_scope_node(
         &self,
         path: &str,
-        reply: Option<Result<Reply, Code>>,
-    ) -> Result<Root, BackendError> {
-        let Some((data, version)) = self.data(path, reply)? else {
+        reply: Option<Result<OpReply, ErrorCode>>,
+    ) -> Result<ScopeNode, BackendError> {
+        let Some((data, version)) = self.data_from_reply(path, reply)? else {
             let message = format!("the node {path} was deleted, and is created anew");
             return Err(BackendError::not_applied(
                 ErrorCategory::Unavailable,
@@ -190,55 +199,59 @@ impl Session {
                 .with_reason(reasons::VERSION_UNSUPPORTED)
         })?;
 
-        let scope_node = Root {
+        let scope_node = ScopeNode {
             version,
             floor: floor.token,
         };
-        *self.root.lock() = scope_node;
+        *self.scope_node.lock() = scope_node;
         Ok(scope_node)
     }
 
     /// Converts the reply to a read into a record. `scope_node` must have been read before the
     /// record was.
-    pub(super) fn stored(
+    pub(super) fn record_from_reply(
         &self,
-        scope_node: Root,
+        scope_node: ScopeNode,
         path: &str,
-        reply: Option<Result<Reply, Code>>,
+        reply: Option<Result<OpReply, ErrorCode>>,
     ) -> Result<Option<StoredRecord>, BackendError> {
-        let data = self.data(path, reply)?;
+        let data = self.data_from_reply(path, reply)?;
         Ok(data.map(|(value, node_version)| {
-            StoredRecord::new(value, self.version(scope_node, node_version))
+            StoredRecord::new(value, self.record_version(scope_node, node_version))
         }))
     }
 
     /// Returns the data and the version in the reply to a read, or `None` if the node does not
     /// exist.
-    fn data(
+    fn data_from_reply(
         &self,
         path: &str,
-        reply: Option<Result<Reply, Code>>,
+        reply: Option<Result<OpReply, ErrorCode>>,
     ) -> Result<Option<(Vec<u8>, i32)>, BackendError> {
         match reply {
-            Some(Ok(Reply::Data(data, version))) => Ok(Some((data, version))),
-            Some(Err(code)) if code != Code::NO_NODE => {
-                Err(code.failure(&self.connection.server, path))
+            Some(Ok(OpReply::Data(data, version))) => Ok(Some((data, version))),
+            Some(Err(code)) if code != ErrorCode::NO_NODE => {
+                Err(code.into_backend_error(&self.connection.server, path))
             }
             _ => Ok(None),
         }
     }
 
     /// Returns the version of a record whose node is at `node_version`.
-    pub(super) fn version(&self, scope_node: Root, node_version: i32) -> RecordVersion {
+    pub(super) fn record_version(&self, scope_node: ScopeNode, node_version: i32) -> RecordVersion {
         RecordVersion(format!("{:x}/{}/{node_version}", self.id, scope_node.version).into())
     }
 
     /// Extracts the node's version from a record's version. Returns `None` if the record was read
     /// in another session, or before a deletion in the scope.
-    pub(super) fn node_version(&self, scope_node: Root, version: &RecordVersion) -> Option<i32> {
+    pub(super) fn node_version(
+        &self,
+        scope_node: ScopeNode,
+        version: &RecordVersion,
+    ) -> Option<i32> {
         let node_version = version.0.rsplit('/').next()?.parse().ok()?;
         // After 2^32 writes the version wraps around to -1, which would match any version.
-        (node_version != -1 && self.version(scope_node, node_version) == *version)
+        (node_version != -1 && self.record_version(scope_node, node_version) == *version)
             .then_some(node_version)
     }
 }

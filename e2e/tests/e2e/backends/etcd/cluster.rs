@@ -5,7 +5,7 @@ use std::time::Duration;
 use pawl_e2e::{
     harness::wait_for,
     server::etcd::{EtcdServer, cluster::EtcdCluster},
-    stalls::Stalls,
+    stalls::StallMeter,
 };
 use serde_json::json;
 use tokio::time::Instant;
@@ -44,11 +44,11 @@ async fn another_member_takes_over_within_seconds_and_holds_survive() {
             }
 
             let start = Instant::now();
-            let stalls = Stalls::from_now();
+            let stalls = StallMeter::start();
             assert_hold_survives(&a, &hold, granted.token).await;
             let took = start.elapsed();
             eprintln!("killed: {is_killed}; another member served after {took:?}");
-            assert!(took < MAX_FAILOVER_TIME + stalls.sum(), "{took:?}");
+            assert!(took < MAX_FAILOVER_TIME + stalls.total(), "{took:?}");
 
             if is_killed {
                 tokio::task::block_in_place(|| member.crash_and_restart());

@@ -4,10 +4,10 @@ use std::{sync::Arc, time::Duration};
 
 use pawl_backends::etcd::EtcdConfig;
 use pawl_e2e::server::{
-    certs::Authority,
+    certs::CertificateAuthority,
     etcd::{EtcdOptions, EtcdServer},
     free_port,
-    proxy::Proxy,
+    proxy::TcpProxy,
     redis::{RedisOptions, RedisServer},
 };
 use pawl_kit::secrets::Fingerprint;
@@ -45,7 +45,7 @@ async fn a_server_that_is_not_etcd_is_reported() {
         (port, Some("VersionUnsupported"), ErrorCategory::Config, 2),
         (redis.port(), None, ErrorCategory::Unavailable, 20),
     ] {
-        let proxy = Proxy::start(port).await;
+        let proxy = TcpProxy::start(port).await;
         let url = format!("http://127.0.0.1:{}", proxy.port());
         let sidecar = spawn_backend_at(&url);
 
@@ -62,7 +62,7 @@ async fn a_server_that_is_not_etcd_is_reported() {
             sleep(Duration::from_millis(2)).await;
         }
 
-        let accepted = proxy.accepted();
+        let accepted = proxy.accepted_count();
         assert!(
             (1..=max_connections).contains(&accepted),
             "{accepted} connections"
@@ -147,7 +147,7 @@ async fn tls_needs_the_right_certificates() {
         tls: true,
         ..EtcdOptions::default()
     });
-    let identity = server.client("app");
+    let identity = server.issue_client_identity("app");
     let spawn_with_tls = |tls: Arc<rustls::ClientConfig>| {
         spawn_backend(EtcdConfig {
             tls: Some(Arc::new(move || Ok(Arc::clone(&tls)))),
@@ -155,14 +155,14 @@ async fn tls_needs_the_right_certificates() {
         })
     };
 
-    let trusted = spawn_with_tls(server.authority().client(Some(&identity)));
+    let trusted = spawn_with_tls(server.authority().client_config(Some(&identity)));
     trusted.expect_granted(&attempt(10)).await;
 
-    let unknown_ca = Authority::new("stranger").client(Some(&identity));
+    let unknown_ca = CertificateAuthority::new("stranger").client_config(Some(&identity));
     let plain = EtcdServer::start();
     for (sidecar, reason) in [
         (
-            spawn_with_tls(server.authority().client(None)),
+            spawn_with_tls(server.authority().client_config(None)),
             "client_certificate_required",
         ),
         (
@@ -202,20 +202,20 @@ async fn a_changed_authority_is_tried_immediately() {
         tls: true,
         ..EtcdOptions::default()
     });
-    let identity = server.client("app");
+    let identity = server.issue_client_identity("app");
     let files = Arc::new(parking_lot::Mutex::new((
         1,
-        Authority::new("old").client(Some(&identity)),
+        CertificateAuthority::new("old").client_config(Some(&identity)),
     )));
     let files_for_tls = Arc::clone(&files);
     let files_for_fingerprint = Arc::clone(&files);
     let sidecar = spawn_backend(EtcdConfig {
         tls: Some(Arc::new(move || Ok(Arc::clone(&files_for_tls.lock().1)))),
-        files: Arc::new(move || Some(Fingerprint::of(&files_for_fingerprint.lock().0))),
+        files: Arc::new(move || Some(Fingerprint::from_content(&files_for_fingerprint.lock().0))),
         ..config(server.url())
     });
 
     sidecar.expect_error(&attempt(10)).await;
-    *files.lock() = (2, server.authority().client(Some(&identity)));
+    *files.lock() = (2, server.authority().client_config(Some(&identity)));
     sidecar.expect_granted(&attempt(10)).await;
 }

@@ -8,7 +8,7 @@ use pawl_e2e::{
     harness::{AcquireRequestExt as _, TIMEOUT, assert_extended, wait_for},
     server::{
         etcd::EtcdServer,
-        proxy::{Fault, Proxy},
+        proxy::{ProxyFault, TcpProxy},
     },
 };
 use pawl_lock::backend::{AbandonResponse, AcquireResponse, ErrorCategory, RenewResponse};
@@ -31,20 +31,20 @@ async fn put_record(server: &EtcdServer, value: &[u8]) {
 #[tokio::test]
 async fn a_grant_whose_response_was_lost_is_abandoned() {
     let server = EtcdServer::start();
-    let proxy = Proxy::start(server.port()).await;
+    let proxy = TcpProxy::start(server.port()).await;
     let a = spawn_backend_at(format!("http://127.0.0.1:{}", proxy.port()));
     let b = spawn_backend_at(server.url());
     let warm_up = attempt(30);
     let granted = a.expect_granted(&warm_up).await;
     a.expect_released(&warm_up, granted.token).await;
 
-    proxy.set(Fault::HoldAnswers);
+    proxy.set_fault(ProxyFault::DelayResponses);
     let lost = attempt(30);
     let result = timeout(Duration::from_millis(500), a.backend.acquire(&lost)).await;
     assert!(result.is_err(), "{result:?}");
     b.expect_busy(&attempt(30)).await;
 
-    proxy.set(Fault::None);
+    proxy.set_fault(ProxyFault::None);
     assert_eq!(a.abandon(&lost).await, AbandonResponse::Settled);
     b.expect_granted(&attempt(30)).await;
 }
@@ -54,16 +54,16 @@ async fn a_grant_whose_response_was_lost_is_abandoned() {
 #[tokio::test]
 async fn a_forgotten_attempt_expires_while_a_renewed_hold_survives() {
     let server = EtcdServer::start();
-    let proxy = Proxy::start(server.port()).await;
+    let proxy = TcpProxy::start(server.port()).await;
     let a = spawn_backend_at(format!("http://127.0.0.1:{}", proxy.port()));
     let b = spawn_backend_at(server.url());
     let kept = attempt(2).with_key("kept");
     let granted = a.expect_granted(&kept).await;
 
-    proxy.set(Fault::HoldAnswers);
+    proxy.set_fault(ProxyFault::DelayResponses);
     let result = timeout(Duration::from_millis(500), a.backend.acquire(&attempt(2))).await;
     assert!(result.is_err(), "{result:?}");
-    proxy.set(Fault::None);
+    proxy.set_fault(ProxyFault::None);
     b.expect_busy(&attempt(2)).await;
 
     wait_for("the forgotten attempt to expire")

@@ -78,7 +78,7 @@ async fn a_replaced_cluster_grants_nothing_for_the_longest_ttl() {
     let granted = a.expect_granted(&hold).await;
     b.expect_busy(&attempt(5)).await;
 
-    tokio::task::block_in_place(|| server.replace());
+    tokio::task::block_in_place(|| server.restart_empty());
     let error = wait_for("the backend to detect the replacement")
         .until_ok(async || {
             let error = b.expect_error(&attempt(5)).await;

@@ -8,9 +8,9 @@ use pawl_e2e::{
     harness::{AcquireRequestExt as _, TIMEOUT, assert_extended, renew_request, wait_for},
     server::{
         etcd::{EtcdServer, cluster::EtcdCluster},
-        proxy::{Fault, Proxy},
+        proxy::{ProxyFault, TcpProxy},
     },
-    sidecar::Sidecar,
+    sidecar::SidecarProcess,
 };
 use pawl_lock::{Deadline, backend::BackendEvent};
 use serde_json::json;
@@ -30,10 +30,15 @@ async fn the_key_of_a_killed_sidecar_is_free_for_a_waiter_after_one_ttl() {
         "backend": {"etcd": {"endpoints": [server.url()]}},
         "lease": {"ttl": "6s"},
     });
-    let (holder, waiter) = tokio::join!(Sidecar::start(&spec), Sidecar::start(&spec));
+    let (holder, waiter) = tokio::join!(SidecarProcess::start(&spec), SidecarProcess::start(&spec));
 
-    let path = Sidecar::lock("key");
-    let held = holder.connect().await.unwrap().stream(&path, "").await;
+    let path = SidecarProcess::lock_path("key");
+    let held = holder
+        .connect()
+        .await
+        .unwrap()
+        .acquire_stream(&path, "")
+        .await;
     let held = held.unwrap();
 
     let mut other = waiter.connect().await.unwrap();
@@ -64,7 +69,7 @@ async fn the_key_of_a_killed_sidecar_is_free_for_a_waiter_after_one_ttl() {
 #[tokio::test]
 async fn a_compaction_while_disconnected_loses_no_wakeup_and_no_hold() {
     let server = EtcdServer::start();
-    let proxy = Proxy::start(server.port()).await;
+    let proxy = TcpProxy::start(server.port()).await;
     let a = spawn_backend_at(server.url());
     let b = spawn_backend_at(format!("http://127.0.0.1:{}", proxy.port()));
     b.expect_event(|event| *event == BackendEvent::Resync).await;
@@ -76,11 +81,11 @@ async fn a_compaction_while_disconnected_loses_no_wakeup_and_no_hold() {
     b.expect_busy(&next).await;
 
     b.clear_events();
-    proxy.set(Fault::HoldAll);
-    proxy.cut();
+    proxy.set_fault(ProxyFault::DelayAll);
+    proxy.close_connections();
     a.expect_released(&hold, granted.token).await;
     server.compact().await;
-    proxy.set(Fault::None);
+    proxy.set_fault(ProxyFault::None);
 
     b.expect_event(|event| *event == BackendEvent::Resync).await;
     b.expect_granted(&next).await;
@@ -94,7 +99,7 @@ async fn a_compaction_while_disconnected_loses_no_wakeup_and_no_hold() {
 #[tokio::test]
 async fn a_compaction_ahead_of_a_lagging_watch_loses_no_wakeup_and_no_hold() {
     let server = EtcdServer::start();
-    let proxy = Proxy::start(server.port()).await;
+    let proxy = TcpProxy::start(server.port()).await;
     let a = spawn_backend_at(server.url());
     let b = spawn_backend_at(format!("http://127.0.0.1:{}", proxy.port()));
     b.expect_event(|event| *event == BackendEvent::Resync).await;
@@ -119,11 +124,11 @@ async fn a_compaction_ahead_of_a_lagging_watch_loses_no_wakeup_and_no_hold() {
                 .renew(&renew_request(&kept, kept_grant.token))
                 .await;
             b.clear_events();
-            proxy.set(Fault::HoldAnswers);
+            proxy.set_fault(ProxyFault::DelayResponses);
 
             let is_behind = flood_watch(&server, Duration::from_secs(8)).await;
             if !is_behind {
-                proxy.set(Fault::None);
+                proxy.set_fault(ProxyFault::None);
                 b.expect_busy(&next).await;
             }
             is_behind
@@ -132,7 +137,7 @@ async fn a_compaction_ahead_of_a_lagging_watch_loses_no_wakeup_and_no_hold() {
 
     a.expect_released(&hold, granted.token).await;
     server.compact().await;
-    proxy.set(Fault::None);
+    proxy.set_fault(ProxyFault::None);
 
     b.expect_event(|event| *event == BackendEvent::Resync).await;
     b.expect_granted(&next).await;

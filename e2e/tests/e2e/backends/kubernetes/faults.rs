@@ -5,12 +5,12 @@ use std::time::Duration;
 use futures::future::join_all;
 use pawl_e2e::{
     harness::{TIMEOUT, assert_busy, assert_extended, next_stream_event, renew_request, wait_for},
-    http::Stream,
+    http::EventStream,
     server::{
-        kubernetes::{Front, KubernetesServer, Trouble},
-        proxy::{Fault, Proxy},
+        kubernetes::{ApiProxy, InjectedError, KubernetesServer},
+        proxy::{ProxyFault, TcpProxy},
     },
-    sidecar::Sidecar,
+    sidecar::SidecarProcess,
 };
 use pawl_lock::backend::{CallOutcome, ErrorCategory};
 use tokio::time::{Instant, timeout};
@@ -19,11 +19,13 @@ use super::fixture::{MIN_TTL, TestNamespace, attempt, shared_server, start_sidec
 
 /// Acquires a key with an event stream, and returns the stream and the token. This retries errors,
 /// because on a busy machine the API server may exceed a call's timeout.
-async fn hold_with_stream(sidecar: &Sidecar, key: &str) -> (Stream, u64) {
+async fn hold_with_stream(sidecar: &SidecarProcess, key: &str) -> (EventStream, u64) {
     let mut stream = wait_for("a stream to open")
         .until_ok(async || {
             let connection = sidecar.connect().await.unwrap();
-            connection.stream(&Sidecar::lock(key), "{}").await
+            connection
+                .acquire_stream(&SidecarProcess::lock_path(key), "{}")
+                .await
         })
         .await;
 
@@ -32,12 +34,14 @@ async fn hold_with_stream(sidecar: &Sidecar, key: &str) -> (Stream, u64) {
 }
 
 /// Acquires a key as soon as that is possible again, and returns its token.
-async fn reacquire(sidecar: &Sidecar, key: &str) -> u64 {
+async fn reacquire(sidecar: &SidecarProcess, key: &str) -> u64 {
     let lease = wait_for("the key to be granted again")
         .every(Duration::from_millis(100))
         .until_ok(async || {
             let mut connection = sidecar.connect().await.unwrap();
-            connection.acquire(&Sidecar::lock(key), "{}").await
+            connection
+                .acquire(&SidecarProcess::lock_path(key), "{}")
+                .await
         })
         .await;
     lease.token
@@ -77,7 +81,7 @@ async fn a_failing_server_ends_a_lease_in_time() {
         (503, Some(2)),
     ] {
         let server = shared_server();
-        let front = Front::start(server).await;
+        let front = ApiProxy::start(server).await;
         let sidecar = start_sidecar(server, &front.url(), MIN_TTL).await;
 
         let key = format!("outage/{status}/{retry_after:?}").replace(['(', ')'], "-");
@@ -85,10 +89,10 @@ async fn a_failing_server_ends_a_lease_in_time() {
         next_stream_event(&mut stream, "renewed", TIMEOUT).await;
 
         let started = Instant::now();
-        front.set(Some(Trouble {
+        front.set_error(Some(InjectedError {
             status,
             retry_after,
-            is_late: false,
+            is_applied: false,
         }));
         next_stream_event(&mut stream, "lost", MIN_TTL).await;
         assert!(
@@ -97,7 +101,7 @@ async fn a_failing_server_ends_a_lease_in_time() {
             started.elapsed()
         );
 
-        front.set(None);
+        front.set_error(None);
         if retry_after != Some(600) {
             let next = reacquire(&sidecar, &key).await;
             assert!(next > token, "{status}: {next} after {token}");
@@ -109,19 +113,19 @@ async fn a_failing_server_ends_a_lease_in_time() {
 #[tokio::test]
 async fn a_lease_survives_a_short_outage() {
     let server = shared_server();
-    let front = Front::start(server).await;
+    let front = ApiProxy::start(server).await;
     let sidecar = start_sidecar(server, &front.url(), MIN_TTL).await;
     let (mut stream, _) = hold_with_stream(&sidecar, "short").await;
     next_stream_event(&mut stream, "renewed", TIMEOUT).await;
 
-    front.set(Some(Trouble {
+    front.set_error(Some(InjectedError {
         status: 503,
         retry_after: None,
-        is_late: false,
+        is_applied: false,
     }));
     next_stream_event(&mut stream, "uncertain", MIN_TTL).await;
 
-    front.set(None);
+    front.set_error(None);
     next_stream_event(&mut stream, "renewed", MIN_TTL).await;
 }
 
@@ -132,7 +136,7 @@ async fn a_lease_survives_a_short_outage() {
 async fn a_lease_survives_silent_connections() {
     let server = shared_server();
     let assert_lease_survives = |ttl: Duration| async move {
-        let proxy = Proxy::start(server.port()).await;
+        let proxy = TcpProxy::start(server.port()).await;
         let url = format!("https://127.0.0.1:{}", proxy.port());
         let sidecar = start_sidecar(server, &url, ttl).await;
 
@@ -146,7 +150,7 @@ async fn a_lease_survives_silent_connections() {
         drop(join_all(extra_keys.iter().map(|key| hold_with_stream(&sidecar, key))).await);
         next_stream_event(&mut stream, "renewed", TIMEOUT).await;
 
-        proxy.set(Fault::Stall);
+        proxy.set_fault(ProxyFault::StallExisting);
         let stalled_at = Instant::now();
         while stalled_at.elapsed() < ttl + ttl / 2 {
             let (event, data) = timeout(ttl, stream.next()).await.unwrap().unwrap().unwrap();
@@ -173,35 +177,35 @@ async fn a_lease_survives_silent_connections() {
 #[tokio::test]
 async fn an_outcome_that_was_lost_is_read_back() {
     let namespace = TestNamespace::new(shared_server()).await;
-    let front = Front::start(namespace.server).await;
+    let front = ApiProxy::start(namespace.server).await;
     let a = namespace.spawn_backend_behind(&front);
     let hold = attempt(MIN_TTL);
     // Writes reach the server, but their responses are replaced with errors. The test's own reads
     // bypass the proxy, so it can also check the stored object.
-    let lost_response = Trouble {
+    let lost_response = InjectedError {
         status: 504,
         retry_after: None,
-        is_late: true,
+        is_applied: true,
     };
 
     let first = attempt(MIN_TTL);
     let token = a.expect_granted(&first).await.token;
 
-    front.set(Some(lost_response));
+    front.set_error(Some(lost_response));
     let error = a
         .backend
         .renew(&renew_request(&first, token))
         .await
         .unwrap_err();
     assert_eq!(error.outcome(), CallOutcome::Unknown, "{error}");
-    front.set(None);
+    front.set_error(None);
     assert_extended(a.renew(&first, token).await);
     a.release(&first, token).await;
 
-    front.set(Some(lost_response));
+    front.set_error(Some(lost_response));
     let error = a.expect_error(&hold).await;
     assert_eq!(error.outcome(), CallOutcome::Unknown, "{error}");
-    front.set(None);
+    front.set_error(None);
 
     let b = namespace.spawn_backend();
     b.expect_busy(&attempt(MIN_TTL)).await;
@@ -219,15 +223,15 @@ async fn an_outcome_that_was_lost_is_read_back() {
 #[tokio::test]
 async fn retry_after_is_honoured() {
     let namespace = TestNamespace::new(shared_server()).await;
-    let front = Front::start(namespace.server).await;
+    let front = ApiProxy::start(namespace.server).await;
     let a = namespace.spawn_backend_behind(&front);
     let hold = attempt(Duration::from_secs(20));
     let token = a.expect_granted(&hold).await.token;
 
-    front.set(Some(Trouble {
+    front.set_error(Some(InjectedError {
         status: 429,
         retry_after: Some(3),
-        is_late: false,
+        is_applied: false,
     }));
     let error = a.expect_error(&attempt(MIN_TTL)).await;
     assert_eq!(
@@ -238,19 +242,19 @@ async fn retry_after_is_honoured() {
     let throttled_at = Instant::now();
     // The hold's watch may have sent a request before this response arrived.
     tokio::time::sleep(Duration::from_millis(900)).await;
-    front.counts();
+    front.take_counts();
     while throttled_at.elapsed() < Duration::from_millis(2_500) {
         let error = a.expect_error(&attempt(MIN_TTL)).await;
         assert!(error.to_string().contains("Retry-After"), "{error}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    let requests = front.counts();
+    let requests = front.take_counts();
     assert!(
         !requests.contains_key("GET") && !requests.contains_key("PUT"),
         "{requests:?}"
     );
 
-    front.set(None);
+    front.set_error(None);
     assert_extended(a.renew(&hold, token).await);
     let acquired = wait_for("Retry-After to pass")
         .every(Duration::from_millis(50))

@@ -13,12 +13,12 @@ use kube::{
 };
 use pawl_backends::{
     Scope,
-    kubernetes::{ApiAccess, Budget, Kubernetes, KubernetesConfig},
+    kubernetes::{ApiAccess, Kubernetes, KubernetesConfig, RequestBudget},
 };
 use pawl_e2e::{
     harness::{AcquireRequestExt as _, BackendHandle, acquire_request},
-    server::kubernetes::{Access, Account, Front, KubernetesServer},
-    sidecar::Sidecar,
+    server::kubernetes::{AccountPermissions, ApiAccount, ApiProxy, KubernetesServer},
+    sidecar::SidecarProcess,
 };
 use pawl_kit::clock::Clock;
 use pawl_lock::{Namespace, PolicyName, backend::AcquireRequest};
@@ -37,9 +37,9 @@ pub(crate) fn shared_server() -> &'static KubernetesServer {
 }
 
 /// Returns the permissions that a sidecar needs.
-pub(crate) fn sidecar_permissions() -> Access {
+pub(crate) fn sidecar_permissions() -> AccountPermissions {
     let verbs = ["get", "list", "watch", "create", "update", "delete"];
-    Access::default().allow("coordination.k8s.io", &["leases"], &verbs)
+    AccountPermissions::default().allow("coordination.k8s.io", &["leases"], &verbs)
 }
 
 /// Returns a backend configuration for `scope` that uses the system clock.
@@ -48,8 +48,8 @@ pub(crate) fn config(access: kube::Config, scope: &Scope) -> KubernetesConfig {
         namespace: Namespace::try_new(NAMESPACE).expect("a valid namespace"),
         policy: PolicyName::try_new("conformance").expect("a valid name"),
         scope: scope.clone(),
-        access: ApiAccess::Given(Box::new(access)),
-        budget: Budget::default(),
+        access: ApiAccess::Explicit(Box::new(access)),
+        budget: RequestBudget::default(),
         unused_after: Duration::from_mins(10),
         clock: Clock::system(),
     }
@@ -68,22 +68,28 @@ pub(super) fn attempt(ttl: Duration) -> AcquireRequest {
 }
 
 /// Starts a sidecar process that reaches the server at `url`, with a policy that has this ttl.
-pub(super) async fn start_sidecar(server: &KubernetesServer, url: &str, ttl: Duration) -> Sidecar {
+pub(super) async fn start_sidecar(
+    server: &KubernetesServer,
+    url: &str,
+    ttl: Duration,
+) -> SidecarProcess {
     let spec = json!({
         "purpose": "Correctness",
         "backend": {"kubernetes": {}},
         "lease": {"ttl": format!("{}s", ttl.as_secs()), "retain": "0s"},
     });
-    let account = server.account("e2e", "app", &sidecar_permissions()).await;
+    let account = server
+        .create_account("e2e", "app", &sidecar_permissions())
+        .await;
     let kubeconfig = OsString::from(server.kubeconfig_at(&account, url));
 
-    Sidecar::start_in(&[("KUBECONFIG", kubeconfig)], "holder", &spec).await
+    SidecarProcess::start_with_env(&[("KUBECONFIG", kubeconfig)], "holder", &spec).await
 }
 
 /// A namespace that no other test uses, with a service account for its sidecars.
 pub(crate) struct TestNamespace<'a> {
     pub(super) server: &'a KubernetesServer,
-    pub(super) account: Account,
+    pub(super) account: ApiAccount,
     leases: Api<Lease>,
 }
 
@@ -92,9 +98,12 @@ impl<'a> TestNamespace<'a> {
         Self::with_permissions(server, &sidecar_permissions()).await
     }
 
-    pub(super) async fn with_permissions(server: &'a KubernetesServer, access: &Access) -> Self {
+    pub(super) async fn with_permissions(
+        server: &'a KubernetesServer,
+        access: &AccountPermissions,
+    ) -> Self {
         let name = format!("team-{:x}", rand::random::<u64>());
-        let account = server.account(&name, "app", access).await;
+        let account = server.create_account(&name, "app", access).await;
         Self {
             server,
             account,
@@ -106,11 +115,11 @@ impl<'a> TestNamespace<'a> {
     pub(crate) fn config(&self) -> KubernetesConfig {
         let namespace = Namespace::try_new(self.account.namespace()).unwrap();
         let policy = PolicyName::try_new("jobs").unwrap();
-        let scope = Scope::of(&namespace, &policy);
+        let scope = Scope::for_policy(&namespace, &policy);
         KubernetesConfig {
             namespace,
             policy,
-            ..config(self.server.config_of(&self.account), &scope)
+            ..config(self.server.config_for(&self.account), &scope)
         }
     }
 
@@ -119,11 +128,11 @@ impl<'a> TestNamespace<'a> {
     }
 
     /// Spawns a backend that reaches the server through the proxy `front`.
-    pub(super) fn spawn_backend_behind(&self, front: &Front) -> BackendHandle {
-        let mut access = self.server.config_of(&self.account);
+    pub(super) fn spawn_backend_behind(&self, front: &ApiProxy) -> BackendHandle {
+        let mut access = self.server.config_for(&self.account);
         access.cluster_url = front.url().parse().unwrap();
         spawn_backend(KubernetesConfig {
-            access: ApiAccess::Given(Box::new(access)),
+            access: ApiAccess::Explicit(Box::new(access)),
             ..self.config()
         })
     }

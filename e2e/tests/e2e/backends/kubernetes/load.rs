@@ -6,8 +6,8 @@ use std::{collections::BTreeMap, time::Duration};
 use futures::future::join_all;
 use pawl_e2e::{
     harness::{AcquireRequestExt as _, assert_extended},
-    server::kubernetes::Front,
-    sidecar::Sidecar,
+    server::kubernetes::ApiProxy,
+    sidecar::SidecarProcess,
 };
 use pawl_lock::profile::BackendProfile;
 use tokio::time::sleep;
@@ -31,9 +31,9 @@ fn sum_requests(counts: &BTreeMap<String, u32>, methods: &[&str]) -> u32 {
 async fn idle_holding_and_waiting_sidecars_send_few_requests() {
     let server = shared_server();
     let fronts = [
-        Front::start(server).await,
-        Front::start(server).await,
-        Front::start(server).await,
+        ApiProxy::start(server).await,
+        ApiProxy::start(server).await,
+        ApiProxy::start(server).await,
     ];
     let [idle, holder, waiter] = &fronts;
     let sidecars = [
@@ -42,12 +42,12 @@ async fn idle_holding_and_waiting_sidecars_send_few_requests() {
         start_sidecar(server, &waiter.url(), MIN_TTL).await,
     ];
 
-    let path = Sidecar::lock("load");
+    let path = SidecarProcess::lock_path("load");
     let holder_stream = sidecars[1]
         .connect()
         .await
         .unwrap()
-        .stream(&path, "{}")
+        .acquire_stream(&path, "{}")
         .await
         .unwrap();
     let body = r#"{"wait": "1m"}"#;
@@ -55,17 +55,17 @@ async fn idle_holding_and_waiting_sidecars_send_few_requests() {
         .connect()
         .await
         .unwrap()
-        .stream(&path, body)
+        .acquire_stream(&path, body)
         .await
         .unwrap();
 
     // Wait until the initial checks and connections are complete, then reset the counts.
     sleep(Duration::from_secs(8)).await;
     for front in &fronts {
-        front.counts();
+        front.take_counts();
     }
     sleep(MEASUREMENT_PERIOD).await;
-    let counts: Vec<_> = fronts.iter().map(Front::counts).collect();
+    let counts: Vec<_> = fronts.iter().map(ApiProxy::take_counts).collect();
     eprintln!(
         "in {MEASUREMENT_PERIOD:?}: idle {:?}, holder {:?}, waiter {:?}",
         counts[0], counts[1], counts[2]
@@ -106,7 +106,7 @@ async fn a_cycle_takes_two_requests() {
     const CYCLES: usize = 10;
     let server = shared_server();
     let namespace = TestNamespace::new(server).await;
-    let front = Front::start(server).await;
+    let front = ApiProxy::start(server).await;
     let a = namespace.spawn_backend_behind(&front);
     let cycle = async || {
         let hold = attempt(MIN_TTL);
@@ -115,12 +115,12 @@ async fn a_cycle_takes_two_requests() {
     };
 
     cycle().await;
-    front.counts();
+    front.take_counts();
     for _ in 0..CYCLES {
         cycle().await;
     }
 
-    let counts = front.counts();
+    let counts = front.take_counts();
     let requests = sum_requests(&counts, &["GET", "PUT", "POST"]) as usize;
     // The sidecar's health checks may add a few requests.
     let expected = CYCLES * BackendProfile::KUBERNETES.round_trips;
@@ -134,7 +134,7 @@ async fn a_cycle_takes_two_requests() {
 #[tokio::test]
 async fn many_holds_cost_few_requests() {
     let namespace = TestNamespace::new(shared_server()).await;
-    let front = Front::start(namespace.server).await;
+    let front = ApiProxy::start(namespace.server).await;
     let a = namespace.spawn_backend_behind(&front);
     let ttl = Duration::from_secs(15);
     let acquire_key = async |number: u32| {
@@ -149,12 +149,12 @@ async fn many_holds_cost_few_requests() {
             assert_extended(renewed);
         }
         if round == 0 {
-            front.counts();
+            front.take_counts();
         }
         sleep(ttl / 5).await;
     }
 
-    let counts = front.counts();
+    let counts = front.take_counts();
     assert_eq!(sum_requests(&counts, &["PUT", "POST"]), 4, "{counts:?}");
     assert!(sum_requests(&counts, &["GET", "WATCH"]) <= 6, "{counts:?}");
 }

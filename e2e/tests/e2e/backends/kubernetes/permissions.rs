@@ -1,19 +1,19 @@
 //! Tests of the account's permissions, and of the errors when one is missing.
 
 use pawl_backends::kubernetes::ApiAccess;
-use pawl_e2e::{harness::abandon_request, server::kubernetes::Access};
+use pawl_e2e::{harness::abandon_request, server::kubernetes::AccountPermissions};
 use pawl_lock::backend::ErrorCategory;
 
 use super::fixture::{MIN_TTL, TestNamespace, attempt, shared_server, spawn_backend};
 
 const ALL_VERBS: [&str; 6] = ["get", "list", "watch", "create", "update", "delete"];
 
-fn permissions_without(verb: &str) -> Access {
+fn permissions_without(verb: &str) -> AccountPermissions {
     let verbs: Vec<_> = ALL_VERBS
         .into_iter()
         .filter(|other| *other != verb)
         .collect();
-    Access::default().allow("coordination.k8s.io", &["leases"], &verbs)
+    AccountPermissions::default().allow("coordination.k8s.io", &["leases"], &verbs)
 }
 
 /// The documented role is sufficient, and no permission is reported as missing.
@@ -88,10 +88,10 @@ async fn a_missing_optional_permission_is_a_finding() {
 #[tokio::test]
 async fn an_invalid_token_is_a_configuration_error() {
     let namespace = TestNamespace::new(shared_server()).await;
-    let mut access = namespace.server.config_of(&namespace.account);
+    let mut access = namespace.server.config_for(&namespace.account);
     access.auth_info.token = Some("secret-of-another-cluster".to_owned().into());
     let mut config = namespace.config();
-    config.access = ApiAccess::Given(Box::new(access));
+    config.access = ApiAccess::Explicit(Box::new(access));
     let a = spawn_backend(config);
 
     for error in [

@@ -5,7 +5,7 @@ use kube::{
     Api,
     api::{ListParams, PostParams},
 };
-use pawl_e2e::server::kubernetes::{Access, KubernetesServer};
+use pawl_e2e::server::kubernetes::{AccountPermissions, KubernetesServer};
 use serde_json::json;
 
 /// Accounts have exactly the permissions that their rules give them, stored objects survive a
@@ -14,9 +14,9 @@ use serde_json::json;
 async fn the_test_server_enforces_permissions_and_persists_objects() {
     let server = KubernetesServer::start();
     server.install_crds().await;
-    let access = Access::default().allow("coordination.k8s.io", &["leases"], &["list"]);
-    let account = server.account("team-a", "app", &access).await;
-    let client = server.client_of(&account);
+    let access = AccountPermissions::default().allow("coordination.k8s.io", &["leases"], &["list"]);
+    let account = server.create_account("team-a", "app", &access).await;
+    let client = server.client_for(&account);
 
     let leases: Api<Lease> = Api::namespaced(client.clone(), "team-a");
     assert_eq!(

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use pawl_backends::{Scope, kubernetes::Kubernetes};
-use pawl_e2e::server::certs::{Authority, Identity};
+use pawl_e2e::server::certs::{CertificateAuthority, TlsIdentity};
 use pawl_lock::{
     Backend as _, BackendError,
     backend::{CallOutcome, ErrorCategory},
@@ -56,7 +56,7 @@ where
 }
 
 /// Listens on a free port, and presents this certificate in each TLS handshake.
-async fn listen_with_certificate(identity: &Identity) -> (u16, JoinSet<()>) {
+async fn listen_with_certificate(identity: &TlsIdentity) -> (u16, JoinSet<()>) {
     let key = PrivateKeyDer::from_pem_slice(identity.key.as_bytes()).unwrap();
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = rustls::ServerConfig::builder_with_provider(provider)
@@ -76,7 +76,7 @@ async fn listen_with_certificate(identity: &Identity) -> (u16, JoinSet<()>) {
 
 #[tokio::test]
 async fn plain_text_and_tls_are_distinguished() {
-    let authority = Authority::new("ours").certificate();
+    let authority = CertificateAuthority::new("ours").certificate();
     let (plain, _tasks) = listen(|mut stream| async move {
         let _ = stream.read_u8().await;
         let _ = stream.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n").await;
@@ -92,9 +92,9 @@ async fn plain_text_and_tls_are_distinguished() {
 
 #[tokio::test]
 async fn an_untrusted_certificate_is_explained() {
-    let authority = Authority::new("ours");
-    let other_authority = Authority::new("another");
-    let self_signed = Authority::self_signed(&["127.0.0.1"]);
+    let authority = CertificateAuthority::new("ours");
+    let other_authority = CertificateAuthority::new("another");
+    let self_signed = CertificateAuthority::self_signed(&["127.0.0.1"]);
     for (identity, trusted, expected) in [
         (
             other_authority.issue(&["127.0.0.1"], false),

@@ -67,7 +67,7 @@ async fn only_the_current_primary_is_used() {
         let granted = single.acquire_until_granted(&held).await;
         single.expect_released(&held, granted.token).await;
 
-        let second = first.lagging_standby();
+        let second = first.start_lagging_standby();
         let a = spawn_at(&multi_host_url(&[&second, &first]));
         let granted = a.acquire_until_granted(&held).await;
         assert!(single.is_busy(&acquire_request("k")).await);
@@ -80,7 +80,7 @@ async fn only_the_current_primary_is_used() {
             })
             .await;
         // Skip the recovery pause, which has its own tests in `recovery.rs`.
-        second.end_pause();
+        second.end_recovery_pause();
         let next = a
             .acquire_until_granted(&acquire_request("k").queued())
             .await;
@@ -125,7 +125,7 @@ async fn holds_survive_a_switchover() {
         let granted = spawn_backend_at(&first, mode)
             .acquire_until_granted(&held)
             .await;
-        let second = first.lagging_standby();
+        let second = first.start_lagging_standby();
         let mut config = config_at(&multi_host_url(&[&first, &second]), mode);
         config.ttl = ttl(TTL);
         let a = spawn_backend(config);
@@ -153,7 +153,7 @@ async fn a_check_finds_the_new_primary() {
         .flat_map(|mode| [(mode, true), (mode, false)])
     {
         let first = start_primary();
-        let second = first.lagging_standby();
+        let second = first.start_lagging_standby();
         let host = MovableHost::start(first.port()).await;
 
         let url = if has_one_name {
@@ -288,7 +288,7 @@ async fn a_unix_socket_works() {
     let sessions = "SELECT count(*) FROM pg_stat_activity WHERE application_name LIKE 'pawl/%' AND client_addr IS NULL";
     assert_eq!(server.sql(sessions), ["1"]);
 
-    server.end_sessions();
+    server.terminate_sessions();
     sidecar
         .acquire_until_granted(&acquire_request("next").queued())
         .await;

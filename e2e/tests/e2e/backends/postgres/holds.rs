@@ -7,7 +7,7 @@ use pawl_backends::postgres::{PostgresMode, SchemaName, schema_sql};
 use pawl_e2e::{
     harness::{AcquireRequestExt as _, BackendHandle, acquire_request, renew_request, wait_for},
     server::{
-        distance::{Distance, round_trips},
+        latency::{LatencyProxy, count_round_trips},
         pgbouncer::PgBouncer,
         postgres::{PostgresOptions, PostgresServer},
     },
@@ -441,7 +441,7 @@ fn a_batch_of_renewals_reads_only_its_own_rows() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cold_cycle_takes_two_round_trips() {
     let server = PostgresServer::start(PostgresOptions::default());
-    let distance = Distance::to(server.port()).await;
+    let distance = LatencyProxy::start(server.port()).await;
     for mode in MODES {
         let url = format!("postgres://127.0.0.1:{}/postgres", distance.port());
         let a = spawn_backend(config_at(&url, mode));
@@ -451,7 +451,7 @@ async fn a_cold_cycle_takes_two_round_trips() {
             a.expect_released(&hold, granted.token).await;
         };
 
-        let counted = round_trips(cycle).await;
+        let counted = count_round_trips(cycle).await;
         assert_eq!(counted, BackendProfile::POSTGRES.round_trips, "{mode:?}");
     }
 }

@@ -7,7 +7,7 @@ use pawl_e2e::{
     harness::{AcquireRequestExt as _, acquire_request, ttl, wait_for},
     server::{
         pgbouncer::PgBouncer,
-        postgres::{PostgresOptions, PostgresServer, boot_clock},
+        postgres::{PostgresOptions, PostgresServer, boot_clock_now},
     },
 };
 use pawl_lock::{Deadline, backend::AcquireRequest};
@@ -33,7 +33,7 @@ fn queued_attempt(name: &str, duration: Duration) -> AcquireRequest {
 #[tokio::test]
 async fn a_crash_grants_nothing_that_may_be_held() {
     let crashes: [fn(&PostgresServer); 2] = [
-        PostgresServer::kill_a_process,
+        PostgresServer::kill_wal_writer,
         PostgresServer::kill_and_restart,
     ];
     for (mode, crash) in MODES
@@ -55,7 +55,7 @@ async fn a_crash_grants_nothing_that_may_be_held() {
 
         server.sql("UPDATE pawl.epochs SET served_ms = 0");
         server.sql("CHECKPOINT");
-        server.stop_its_log_writer();
+        server.pause_wal_writer();
         let lost = queued_attempt("lost", TTL);
         let before = a.acquire_until_granted(&lost).await;
         a.expect_released(&lost, before.token).await;
@@ -63,7 +63,7 @@ async fn a_crash_grants_nothing_that_may_be_held() {
         // Simulate a burst of grants that has pushed the tokens ahead of the clock.
         server.sql("SET synchronous_commit = off; UPDATE pawl.locks SET token = token + 1000000 WHERE key = 'lost'");
         let lost = queued_attempt("lost", TTL);
-        let requested_at = boot_clock();
+        let requested_at = boot_clock_now();
         let granted = a.acquire_until_granted(&lost).await;
 
         crash(&server);
@@ -75,7 +75,7 @@ async fn a_crash_grants_nothing_that_may_be_held() {
         let takeover = async {
             let next = b.acquire_until_granted(&queued_attempt("lost", TTL)).await;
             assert!(
-                Deadline::after(requested_at, lost.ttl).has_passed(boot_clock()),
+                Deadline::after(requested_at, lost.ttl).has_passed(boot_clock_now()),
                 "{mode:?}: the key was granted before the holder's deadline"
             );
             assert!(next.token > granted.token, "{mode:?}: {next:?} {granted:?}");
@@ -145,9 +145,9 @@ async fn a_promoted_standby_waits_for_grants_that_it_missed() {
         let granted = a.acquire_until_granted(&request).await;
         a.expect_released(&request, granted.token).await;
 
-        let standby = server.lagging_standby();
+        let standby = server.start_lagging_standby();
         let missed = queued_attempt("k", TTL * 2);
-        let requested_at = boot_clock();
+        let requested_at = boot_clock_now();
         let granted = a.acquire_until_granted(&missed).await;
 
         server.crash();
@@ -164,12 +164,12 @@ async fn a_promoted_standby_waits_for_grants_that_it_missed() {
             "{mode:?}: the pause is too short for a former primary that is still in use"
         );
 
-        while !Deadline::after(requested_at, missed.ttl).has_passed(boot_clock()) {
+        while !Deadline::after(requested_at, missed.ttl).has_passed(boot_clock_now()) {
             assert!(b.is_busy(&acquire_request("k")).await, "{mode:?}");
             sleep(Duration::from_millis(50)).await;
         }
 
-        standby.end_pause();
+        standby.end_recovery_pause();
         let next = b
             .acquire_until_granted(&acquire_request("k").queued())
             .await;
@@ -194,7 +194,7 @@ impl RestoreMethod {
     fn back_up(self, server: &PostgresServer, file: &str) {
         let options = match self {
             Self::Template => {
-                return server.run("psql", "template1", &[
+                return server.run_client("psql", "template1", &[
                     "-qc",
                     "ALTER DATABASE postgres ALLOW_CONNECTIONS false",
                     "-c",
@@ -208,18 +208,18 @@ impl RestoreMethod {
             Self::WithoutUnloggedData => "--no-unlogged-table-data",
             _ => "--no-comments",
         };
-        server.run("pg_dump", "postgres", &["-Fc", "-f", file, options]);
+        server.run_client("pg_dump", "postgres", &["-Fc", "-f", file, options]);
     }
 
     fn restore(self, server: &PostgresServer, file: &str) {
         const DROP: &str = "DROP DATABASE postgres WITH (FORCE)";
         const RENAME: &str = "ALTER DATABASE saved RENAME TO postgres";
         let pg_restore = |database, options: &[&str]| {
-            server.run("pg_restore", database, &[options, &[file]].concat());
+            server.run_client("pg_restore", database, &[options, &[file]].concat());
         };
         let psql = |commands: &[&str]| {
             let commands: Vec<_> = commands.iter().flat_map(|sql| ["-qc", sql]).collect();
-            server.run("psql", "template1", &commands);
+            server.run_client("psql", "template1", &commands);
         };
         match self {
             Self::Clean | Self::WithoutUnloggedData => {
@@ -284,7 +284,7 @@ async fn a_restore_grants_nothing_that_may_be_held() {
             .sql("SELECT quiet_until > clock_timestamp() + interval '100 s' FROM pawl.epochs");
         assert_eq!(pause, ["t"], "{method:?}");
 
-        server.end_pause();
+        server.end_recovery_pause();
         let next = b
             .acquire_until_granted(&acquire_request("k").queued())
             .await;
@@ -314,7 +314,7 @@ async fn dropped_tables_grant_nothing_that_may_be_held() {
 
         let b = spawn_backend_at(&server, mode);
         assert!(b.is_busy(&acquire_request("k")).await, "{mode:?}");
-        server.end_pause();
+        server.end_recovery_pause();
         b.acquire_until_granted(&acquire_request("k")).await;
     }
 }
@@ -329,7 +329,7 @@ async fn new_tables_pause_when_a_user_of_the_old_ones_connects() {
 
     server.sql("DROP SCHEMA pawl CASCADE");
     server.sql(&schema_sql(&SchemaName::default()));
-    server.end_sessions();
+    server.terminate_sessions();
 
     let is_paused = "SELECT quiet_until > clock_timestamp() + interval '100 s' FROM pawl.epochs";
     wait_for("the recovery pause to start")

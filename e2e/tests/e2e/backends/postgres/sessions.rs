@@ -7,8 +7,8 @@ use pawl_backends::postgres::PostgresMode;
 use pawl_e2e::{
     harness::{AcquireRequestExt as _, acquire_request, wait_for},
     server::{
-        postgres::{PostgresOptions, PostgresServer, boot_clock},
-        wire::Wire,
+        postgres::{PostgresOptions, PostgresServer, boot_clock_now},
+        veth::VethLink,
     },
 };
 use pawl_lock::backend::{BackendEvent, RenewResponse};
@@ -32,9 +32,9 @@ async fn a_killed_sidecar_keeps_its_keys_until_the_reported_expiry() {
         assert!(waiter.is_busy(&request).await);
 
         holder.kill();
-        let reported = holder.belief();
+        let reported = holder.last_report();
         let granted = waiter.acquire_until_granted(&request).await;
-        let freed_at = boot_clock();
+        let freed_at = boot_clock_now();
 
         assert!(
             freed_at > reported.deadline,
@@ -61,9 +61,9 @@ async fn a_paused_sidecar_loses_its_keys_after_its_ttl() {
         holder.pause();
         // This is the last deadline before the pause, because all earlier ones are read from the
         // pipe first.
-        let reported = holder.belief();
+        let reported = holder.last_report();
         let granted = waiter.acquire_until_granted(&request).await;
-        let freed_at = boot_clock();
+        let freed_at = boot_clock_now();
 
         assert!(
             freed_at > reported.deadline,
@@ -77,10 +77,10 @@ async fn a_paused_sidecar_loses_its_keys_after_its_ttl() {
         assert!(granted.token.get() > reported.token);
 
         holder.resume();
-        let (reason, _) = holder.lost();
+        let (reason, _) = holder.wait_for_loss();
         assert_eq!(reason, "expired", "{mode:?}");
         assert_eq!(
-            holder.belief(),
+            holder.last_report(),
             reported,
             "{mode:?}: the holder renewed its lost lease"
         );
@@ -205,13 +205,13 @@ fn a_silent_partition_frees_keys_after_the_deadline() {
 }
 
 fn assert_partition_frees_key(ttl: Duration) {
-    let wire = Wire::lay();
+    let wire = VethLink::create();
     let server = PostgresServer::start(PostgresOptions {
-        address: wire.near(),
+        address: wire.host_address(),
         ..PostgresOptions::default()
     });
     let holder = start_holder_behind(&wire, &server, "k", ttl);
-    while holder.renewals() == 0 {
+    while holder.renewal_count() == 0 {
         thread::sleep(Duration::from_millis(5));
     }
     assert_eq!(count_advisory_locks(&server), 1);
@@ -220,21 +220,21 @@ fn assert_partition_frees_key(ttl: Duration) {
     // There is no other caller, so only the server's keepalive can close the session.
     while count_advisory_locks(&server) == 1 {
         thread::sleep(Duration::from_millis(20));
-        let delay = boot_clock().saturating_since(holder.belief().deadline);
+        let delay = boot_clock_now().saturating_since(holder.last_report().deadline);
         assert!(
             delay < Duration::from_secs(4),
             "ttl {ttl:?}: the server still keeps the session"
         );
     }
 
-    let freed_at = boot_clock();
-    let deadline = holder.belief().deadline;
+    let freed_at = boot_clock_now();
+    let deadline = holder.last_report().deadline;
     assert!(
         freed_at > deadline,
         "ttl {ttl:?}: freed before the deadline"
     );
 
-    let (reason, lost_at) = holder.lost();
+    let (reason, lost_at) = holder.wait_for_loss();
     let delay = lost_at.saturating_since(deadline);
     assert!(
         delay < Duration::from_millis(500),

@@ -8,7 +8,7 @@ use pawl_e2e::{
     harness::{AcquireRequestExt as _, acquire_request, key, ttl, wait_for},
     server::{
         postgres::{PostgresOptions, PostgresServer},
-        proxy::{Fault, Proxy},
+        proxy::{ProxyFault, TcpProxy},
     },
 };
 use pawl_lock::backend::{AcquireResponse, CallOutcome};
@@ -27,25 +27,25 @@ const TTL: Duration = Duration::from_secs(2);
 async fn a_hold_survives_silent_connections() {
     for mode in MODES {
         let server = PostgresServer::start(PostgresOptions::default());
-        let proxy = Proxy::start(server.port()).await;
+        let proxy = TcpProxy::start(server.port()).await;
         let url = format!("postgres://127.0.0.1:{}/postgres", proxy.port());
         let holder = start_holder(&url, mode, "k", TTL);
-        let token = holder.belief().token;
+        let token = holder.last_report().token;
 
         for round in 0..6 {
             sleep(TTL / 20 * round).await;
-            let renewals = holder.renewals();
-            proxy.set(Fault::Stall);
+            let renewals = holder.renewal_count();
+            proxy.set_fault(ProxyFault::StallExisting);
             wait_for("two more renewals")
                 .until(async || {
                     assert_eq!(holder.loss(), None, "{mode:?}, round {round}");
                     // One renewal may have completed before the stall took effect.
-                    holder.renewals() > renewals + 1
+                    holder.renewal_count() > renewals + 1
                 })
                 .await;
         }
 
-        assert_eq!(holder.belief().token, token);
+        assert_eq!(holder.last_report().token, token);
         let other = spawn_backend_at(&server, mode);
         assert!(other.is_busy(&acquire_request("k")).await, "{mode:?}");
     }
@@ -57,7 +57,7 @@ async fn a_hold_survives_silent_connections() {
 async fn a_delayed_first_call_does_not_acquire_a_released_key() {
     for mode in MODES {
         let server = PostgresServer::start(PostgresOptions::default());
-        let proxy = Proxy::start(server.port()).await;
+        let proxy = TcpProxy::start(server.port()).await;
         let url = format!("postgres://127.0.0.1:{}/postgres", proxy.port());
         let mut config = config_at(&url, mode);
         config.ttl = ttl(TTL);
@@ -67,12 +67,12 @@ async fn a_delayed_first_call_does_not_acquire_a_released_key() {
         let granted = a.acquire_until_granted(&first).await;
         a.expect_released(&first, granted.token).await;
 
-        proxy.set(Fault::Delay);
+        proxy.set_fault(ProxyFault::DelayExisting);
         let request = acquire_request("k");
         let granted = a.expect_granted(&request).await;
         a.expect_released(&request, granted.token).await;
 
-        proxy.set(Fault::None);
+        proxy.set_fault(ProxyFault::None);
         sleep(Duration::from_secs(1)).await;
         assert!(
             server.sql("SELECT * FROM pawl.holds").is_empty(),
@@ -114,7 +114,7 @@ async fn try_locks_after_a_dropped_connection_are_granted() {
                 other => panic!("{mode:?}: after {waited:?}: {other:?}"),
             }
 
-            server.end_sessions();
+            server.terminate_sessions();
             if round % 2 == 0 {
                 sleep(Duration::from_millis(5)).await;
             }
@@ -134,7 +134,7 @@ async fn try_locks_after_a_dropped_connection_are_granted() {
 async fn an_idle_connection_is_replaced_before_it_is_needed() {
     for mode in MODES {
         let server = PostgresServer::start(PostgresOptions::default());
-        let proxy = Proxy::start(server.port()).await;
+        let proxy = TcpProxy::start(server.port()).await;
         let mut config = config_at(
             &format!("postgres://127.0.0.1:{}/postgres", proxy.port()),
             mode,
@@ -150,10 +150,10 @@ async fn an_idle_connection_is_replaced_before_it_is_needed() {
             a.expect_released(&request, granted.token).await;
         }
 
-        let connections = proxy.accepted();
-        proxy.set(Fault::Stall);
+        let connections = proxy.accepted_count();
+        proxy.set_fault(ProxyFault::StallExisting);
         wait_for("the connections to be replaced")
-            .until(async || proxy.accepted() >= 2 * connections)
+            .until(async || proxy.accepted_count() >= 2 * connections)
             .await;
         sleep(TTL / 3).await;
 
@@ -167,7 +167,7 @@ async fn an_idle_connection_is_replaced_before_it_is_needed() {
         a.expect_released(&request, granted.token).await;
         let other = spawn_backend_at(&server, PostgresMode::Advisory);
         other.expect_granted(&acquire_request("k")).await;
-        assert_eq!(proxy.accepted(), 2 * connections, "{mode:?}");
+        assert_eq!(proxy.accepted_count(), 2 * connections, "{mode:?}");
     }
 }
 

@@ -10,7 +10,7 @@ use pawl_backends::postgres::{Credentials, PostgresConfig, PostgresMode, SchemaN
 use pawl_e2e::{
     harness::{acquire_request, wait_for},
     server::{
-        certs::{Authority, Identity},
+        certs::{CertificateAuthority, TlsIdentity},
         postgres::{PostgresOptions, PostgresServer},
     },
 };
@@ -104,7 +104,11 @@ fn with_tls(mut config: PostgresConfig, client: Arc<rustls::ClientConfig>) -> Po
     config
 }
 
-fn start_tls_server(authority: &Authority, identity: Identity, hba: &str) -> PostgresServer {
+fn start_tls_server(
+    authority: &CertificateAuthority,
+    identity: TlsIdentity,
+    hba: &str,
+) -> PostgresServer {
     PostgresServer::start(PostgresOptions {
         tls: Some((identity, authority.certificate())),
         // The first line is for the test's own psql.
@@ -113,8 +117,8 @@ fn start_tls_server(authority: &Authority, identity: Identity, hba: &str) -> Pos
     })
 }
 
-fn authority_and_server_identity() -> (Authority, Identity) {
-    let authority = Authority::new("Test");
+fn authority_and_server_identity() -> (CertificateAuthority, TlsIdentity) {
+    let authority = CertificateAuthority::new("Test");
     let server = authority.issue(&["127.0.0.1"], false);
     (authority, server)
 }
@@ -136,14 +140,14 @@ async fn tls_works_with_passwords_and_certificates() {
     for mode in MODES {
         assert_locking_works(with_tls(
             as_user(config_at(&url, mode), "app", "secret"),
-            authority.client(None),
+            authority.client_config(None),
         ))
         .await;
     }
 
     let sidecar = open_backend(with_tls(
         as_user(config_at(&url, PostgresMode::Advisory), "app", "secret"),
-        authority.client(None),
+        authority.client_config(None),
     ));
     sidecar.expect_granted(&acquire_request("k")).await;
     let encrypted =
@@ -153,7 +157,7 @@ async fn tls_works_with_passwords_and_certificates() {
     for statement in grants_sql(&SchemaName::default(), "robot").lines() {
         server.sql(statement);
     }
-    let robot = authority.client(Some(&authority.issue(&["robot"], false)));
+    let robot = authority.client_config(Some(&authority.issue(&["robot"], false)));
     assert_locking_works(with_tls(
         as_user(config_at(&url, PostgresMode::Advisory), "robot", ""),
         robot,
@@ -164,7 +168,7 @@ async fn tls_works_with_passwords_and_certificates() {
     expect_acquire_error(
         with_tls(
             as_user(config_at(&url, PostgresMode::Row), "robot", ""),
-            authority.client(None),
+            authority.client_config(None),
         ),
         ErrorCategory::Config,
     )
@@ -185,7 +189,7 @@ async fn tls_works_with_passwords_and_certificates() {
 #[tokio::test]
 async fn a_server_without_tls_is_not_used() {
     let (authority, _) = authority_and_server_identity();
-    let client = || authority.client(None);
+    let client = || authority.client_config(None);
     let plain = PostgresServer::start(PostgresOptions::default());
 
     let error = expect_acquire_error(
@@ -215,7 +219,7 @@ async fn a_replaced_authority_is_read_again() {
     let (other_authority, _) = authority_and_server_identity();
     let server = start_tls_server(&authority, identity, "");
 
-    let file = Arc::new(Mutex::new(other_authority.client(None)));
+    let file = Arc::new(Mutex::new(other_authority.client_config(None)));
     let mut config = config_at(&server.url(), PostgresMode::Advisory);
     let file_for_tls = Arc::clone(&file);
     config.tls = Some(Arc::new(move || {
@@ -224,14 +228,14 @@ async fn a_replaced_authority_is_read_again() {
     let dir = tempfile::tempdir().unwrap();
     let secrets = SecretDir::new(dir.path());
     std::fs::create_dir(dir.path().join("p")).unwrap();
-    config.files = Arc::new(move || Some(secrets.load("p").ok()?.fingerprint()));
+    config.files_version = Arc::new(move || Some(secrets.load("p").ok()?.fingerprint()));
     let sidecar = open_backend(config);
 
     let error = sidecar.expect_error(&acquire_request("k")).await;
     assert_eq!(error.category(), ErrorCategory::Tls, "{error}");
 
     sleep(Duration::from_secs(10)).await;
-    *file.lock().unwrap() = authority.client(None);
+    *file.lock().unwrap() = authority.client_config(None);
     std::fs::write(dir.path().join("p/ca.crt"), "another").unwrap();
     wait_for("the new authority to be read")
         .within(Duration::from_secs(2))

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use super::fixture::{attempt, open_backend_at, start_server};
 
 fn count_script_calls(server: &RedisServer) -> u64 {
-    server.calls("evalsha") + server.calls("eval")
+    server.call_count("evalsha") + server.call_count("eval")
 }
 
 #[tokio::test]
@@ -40,7 +40,7 @@ async fn a_cold_cycle_takes_two_commands_and_publishes_nothing() {
     // Each cycle has one renewal in addition.
     let expected = 50 * (BackendProfile::REDIS.round_trips + 1);
     assert_eq!(count_script_calls(&server), expected as u64);
-    assert_eq!(server.calls("publish"), 0);
+    assert_eq!(server.call_count("publish"), 0);
 }
 
 /// Concurrent renewals share commands. A renewal that fails does not affect the others.
@@ -120,12 +120,12 @@ async fn a_contended_cycle_takes_at_most_three_commands() {
     let max_commands = 3 * u64::try_from(cycles).unwrap();
     // The hold must pass from sidecar to sidecar, or the count proves nothing.
     assert!(
-        server.calls("publish") >= max_commands / 6,
+        server.call_count("publish") >= max_commands / 6,
         "the waiters did not take turns"
     );
     eprintln!(
         "{commands} commands, {} hints for {cycles} cycles",
-        server.calls("publish")
+        server.call_count("publish")
     );
     assert!(
         commands <= max_commands,

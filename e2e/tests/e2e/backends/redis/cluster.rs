@@ -17,7 +17,7 @@ use pawl_e2e::{
         AcquireRequestExt as _, BackendHandle, TIMEOUT, assert_extended, is_wakeup,
         release_request, wait_for,
     },
-    server::{cluster::RedisClusterSet, redis::RedisOptions},
+    server::{redis::RedisOptions, redis_cluster::RedisClusterSet},
 };
 use pawl_lock::backend::{AcquireResponse, CallOutcome, ErrorCategory};
 use tokio::{
@@ -38,7 +38,7 @@ fn open_with_seeds(nodes: Vec<String>) -> BackendHandle {
 #[tokio::test]
 async fn keys_are_spread_over_all_nodes() {
     let set = RedisClusterSet::start(Duration::from_mins(1));
-    let sidecar = open_with_seeds(set.nodes()[..1].to_vec());
+    let sidecar = open_with_seeds(set.addresses()[..1].to_vec());
 
     for number in 0..40 {
         let request = attempt().with_key(&format!("order/{number}"));
@@ -47,7 +47,7 @@ async fn keys_are_spread_over_all_nodes() {
     }
 
     for node in set.primaries() {
-        assert!(node.calls("evalsha") + node.calls("eval") > 0);
+        assert!(node.call_count("evalsha") + node.call_count("eval") > 0);
     }
     assert!(
         sidecar
@@ -65,19 +65,19 @@ async fn keys_are_spread_over_all_nodes() {
 #[tokio::test]
 async fn a_hold_survives_the_migration_of_its_slot() {
     let set = RedisClusterSet::start(Duration::from_mins(1));
-    let a = open_with_seeds(set.nodes());
-    let mut b = open_with_seeds(set.nodes());
+    let a = open_with_seeds(set.addresses());
+    let mut b = open_with_seeds(set.addresses());
     b.start_background_task();
 
     let hold = attempt();
     let granted = a.acquire_until_granted(&hold).await;
-    let (from, slot) = set.owner(HEAD_KEY);
+    let (from, slot) = set.locate_key(HEAD_KEY);
     let to = (from + 1) % 3;
 
     let waiting = attempt().queued();
     b.expect_busy(&waiting).await;
 
-    set.begin_move(slot, from, to);
+    set.start_migration(slot, from, to);
     // Migrate only the head at first, so that neither node has both Redis keys of the lock.
     let port = set.primaries()[to].port().to_string();
     let _: String =
@@ -86,9 +86,9 @@ async fn a_hold_survives_the_migration_of_its_slot() {
     let early = timeout(Duration::from_millis(100), &mut renewal).await;
     assert!(early.is_err(), "the renewal did not wait for the migration");
 
-    set.end_move(slot, from, to);
+    set.finish_migration(slot, from, to);
     assert_extended(renewal.await);
-    assert_eq!(set.owner(HEAD_KEY).0, to);
+    assert_eq!(set.locate_key(HEAD_KEY).0, to);
 
     b.expect_busy(&attempt()).await;
     a.release(&hold, granted.token).await;
@@ -101,17 +101,17 @@ async fn a_hold_survives_the_migration_of_its_slot() {
 #[tokio::test]
 async fn the_last_waiter_is_served_while_its_slot_migrates() {
     let set = RedisClusterSet::start(Duration::from_mins(1));
-    let sidecar = open_with_seeds(set.nodes());
+    let sidecar = open_with_seeds(set.addresses());
     let hold = attempt();
     let granted = sidecar.acquire_until_granted(&hold).await;
 
     let waiting = attempt().queued();
     sidecar.acquire(&waiting).await;
 
-    let (from, slot) = set.owner(HEAD_KEY);
-    set.begin_move(slot, from, (from + 1) % 3);
+    let (from, slot) = set.locate_key(HEAD_KEY);
+    set.start_migration(slot, from, (from + 1) % 3);
     sidecar.expect_released(&hold, granted.token).await;
-    set.end_move(slot, from, (from + 1) % 3);
+    set.finish_migration(slot, from, (from + 1) % 3);
 
     assert_eq!(sidecar.inspect(&hold.key).await.holders.len(), 1);
 }
@@ -119,11 +119,11 @@ async fn the_last_waiter_is_served_while_its_slot_migrates() {
 #[tokio::test]
 async fn the_replica_of_a_dead_node_serves_its_keys() {
     let set = RedisClusterSet::start(Duration::from_millis(1000));
-    let sidecar = open_with_seeds(set.nodes());
+    let sidecar = open_with_seeds(set.addresses());
     let hold = attempt();
     let granted = sidecar.acquire_until_granted(&hold).await;
 
-    let (owner, _) = set.owner(HEAD_KEY);
+    let (owner, _) = set.locate_key(HEAD_KEY);
     set.primaries()[owner].kill();
     let release = release_request(&hold, granted.token);
     wait_for("the replica to take over")
@@ -134,7 +134,7 @@ async fn the_replica_of_a_dead_node_serves_its_keys() {
 
     assert!(next.token > granted.token);
     let replica = &set.replicas()[owner];
-    assert!(replica.calls("evalsha") + replica.calls("eval") > 0);
+    assert!(replica.call_count("evalsha") + replica.call_count("eval") > 0);
 }
 
 #[tokio::test]
@@ -221,16 +221,16 @@ async fn no_call_fails_while_a_node_is_added_and_another_removed() {
 
     let mut workers = JoinSet::new();
     for _ in 0..3 {
-        workers.spawn(Arc::clone(&load).run_worker(open_with_seeds(set.nodes())));
+        workers.spawn(Arc::clone(&load).run_worker(open_with_seeds(set.addresses())));
     }
 
-    let new_index = set.add();
-    set.move_used_slots(0, new_index);
+    let new_index = set.add_shard();
+    set.migrate_used_slots(0, new_index);
     sleep(Duration::from_millis(300)).await;
     let new_node = &set.primaries()[new_index];
-    assert!(new_node.calls("evalsha") + new_node.calls("eval") > 10);
+    assert!(new_node.call_count("evalsha") + new_node.call_count("eval") > 10);
 
-    let removed = set.remove(new_index, 1);
+    let removed = set.remove_shard(new_index, 1);
     // Each worker has to learn of the migration before the node shuts down.
     load.wait_for_grants(600).await;
     drop(removed);
@@ -257,7 +257,7 @@ async fn a_cluster_user_needs_one_more_permission() {
         let mut config = RedisConfig::new("");
         config.credentials = login(Some(name), "hunter2");
         config.wait_replicas = 1;
-        open_cluster_backend(config, set.nodes())
+        open_cluster_backend(config, set.addresses())
     };
 
     let sidecar = as_user("pawl");

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pawl_e2e::{
     harness::{key, release_request, renew_request},
-    server::proxy::{Fault, Proxy},
+    server::proxy::{ProxyFault, TcpProxy},
 };
 use pawl_lock::{
     BackendToken,
@@ -19,14 +19,14 @@ use super::fixture::{KEY, attempt, open_backend_at, start_server};
 #[tokio::test]
 async fn a_lost_response_is_read_back() {
     let server = start_server(&[]);
-    let proxy = Proxy::start(server.port()).await;
+    let proxy = TcpProxy::start(server.port()).await;
     let a = open_backend_at(format!("redis://127.0.0.1:{}", proxy.port()));
     let b = open_backend_at(server.url());
     let warm_up = attempt();
     let granted = a.expect_granted(&warm_up).await;
     a.release(&warm_up, granted.token).await;
 
-    proxy.set(Fault::CutAnswers);
+    proxy.set_fault(ProxyFault::CloseOnResponse);
     let hold = attempt();
     let error = a.expect_error(&hold).await;
     assert_eq!(
@@ -35,21 +35,21 @@ async fn a_lost_response_is_read_back() {
     );
     b.expect_busy(&attempt()).await;
 
-    proxy.set(Fault::None);
+    proxy.set_fault(ProxyFault::None);
     let granted = a.acquire_until_granted(&hold).await;
     let inspection = b.inspect(&key(KEY)).await;
     assert_eq!(inspection.holders.len(), 1);
     assert_eq!(inspection.holders[0].token, Some(granted.token));
 
     // If the response to a release is lost, the key is free nevertheless.
-    proxy.set(Fault::CutAnswers);
+    proxy.set_fault(ProxyFault::CloseOnResponse);
     let error = a
         .backend
         .release(&release_request(&hold, granted.token))
         .await
         .unwrap_err();
     assert_eq!(error.outcome(), CallOutcome::Unknown);
-    proxy.set(Fault::None);
+    proxy.set_fault(ProxyFault::None);
     let later = b.acquire_until_granted(&attempt()).await;
     assert!(later.token > granted.token);
 }
@@ -59,13 +59,13 @@ async fn a_lost_response_is_read_back() {
 #[tokio::test]
 async fn a_dropped_response_is_not_a_grant() {
     let server = start_server(&[]);
-    let proxy = Proxy::start(server.port()).await;
+    let proxy = TcpProxy::start(server.port()).await;
     let a = open_backend_at(format!("redis://127.0.0.1:{}", proxy.port()));
     let warm_up = attempt();
     let granted = a.expect_granted(&warm_up).await;
     a.release(&warm_up, granted.token).await;
 
-    proxy.set(Fault::SwallowAnswers);
+    proxy.set_fault(ProxyFault::DropResponses);
     let hold = attempt();
     assert!(
         timeout(Duration::from_millis(300), a.backend.acquire(&hold))
@@ -141,7 +141,7 @@ async fn killed_connections_are_replaced_without_leaking_sockets() {
 #[tokio::test]
 async fn an_unreachable_server_is_retried_with_backoff() {
     let server = start_server(&[]);
-    let proxy = Proxy::start(server.port()).await;
+    let proxy = TcpProxy::start(server.port()).await;
     server.kill();
     let a = open_backend_at(format!("redis://127.0.0.1:{}", proxy.port()));
 
@@ -159,12 +159,12 @@ async fn an_unreachable_server_is_retried_with_backoff() {
 
     assert!(calls > 100, "{calls} calls");
     assert!(
-        (2..60).contains(&proxy.accepted()),
+        (2..60).contains(&proxy.accepted_count()),
         "{} connection attempts",
-        proxy.accepted()
+        proxy.accepted_count()
     );
 
-    server.start_again();
+    server.restart();
     let restarted_at = Instant::now();
     a.acquire_until_granted(&attempt()).await;
     assert!(

@@ -6,16 +6,16 @@ use hyper::{Method, StatusCode};
 use pawl_backends::{
     Scope,
     redis::{
-        Redis, RedisCluster, RedisConfig, SentinelConfig,
-        connection::{Credentials, CredentialsSource},
+        RedisBackend, RedisClusterBackend, RedisConfig, SentinelConfig,
+        connection::{CredentialsSource, RedisCredentials},
     },
 };
 use pawl_e2e::{
     harness::{BackendHandle, acquire_request, wait_for},
-    http::{Connection, Lease},
+    http::{GrantedLease, HttpConnection},
     server::{
         redis::{RedisOptions, RedisServer},
-        sentinel::{PRIMARY, SentinelSet},
+        sentinel::{PRIMARY_NAME, SentinelSet},
     },
 };
 use pawl_kit::secrets::Secret;
@@ -57,7 +57,7 @@ pub(super) async fn start_replica(primary: &RedisServer, port: u16) -> RedisServ
 
 /// Creates a backend without starting its background task.
 pub(super) fn open_backend(config: RedisConfig) -> BackendHandle {
-    let backend = Redis::new(config, scope(), rand::random()).unwrap();
+    let backend = RedisBackend::new(config, scope(), rand::random()).unwrap();
     BackendHandle::new(Arc::new(backend)).resending_after(Duration::from_secs(1))
 }
 
@@ -67,20 +67,20 @@ pub(super) fn open_backend_at(url: impl Into<String>) -> BackendHandle {
 
 /// Creates a backend for a Redis Cluster without starting its background task.
 pub(super) fn open_cluster_backend(config: RedisConfig, nodes: Vec<String>) -> BackendHandle {
-    let backend = RedisCluster::new(config, nodes, scope(), rand::random()).unwrap();
+    let backend = RedisClusterBackend::new(config, nodes, scope(), rand::random()).unwrap();
     BackendHandle::new(Arc::new(backend))
 }
 
 fn scope() -> Scope {
     let namespace = Namespace::try_new("faults").unwrap();
-    Scope::of(&namespace, &PolicyName::try_new("redis").unwrap())
+    Scope::for_policy(&namespace, &PolicyName::try_new("redis").unwrap())
 }
 
 /// Returns the configuration that discovers the primary through the Sentinels of `set`.
 pub(super) fn sentinel_config(set: &SentinelSet) -> SentinelConfig {
     SentinelConfig {
-        primary: PRIMARY.to_owned(),
-        nodes: set.nodes(),
+        primary: PRIMARY_NAME.to_owned(),
+        nodes: set.addresses(),
         database: 0,
         credentials: CredentialsSource::none(),
     }
@@ -89,7 +89,7 @@ pub(super) fn sentinel_config(set: &SentinelSet) -> SentinelConfig {
 /// Returns a source of credentials that never change.
 pub(super) fn login(username: Option<&'static str>, password: &'static str) -> CredentialsSource {
     CredentialsSource::new(move || {
-        Ok(Credentials {
+        Ok(RedisCredentials {
             username: username.map(str::to_owned),
             password: Some(Secret::new(password.to_owned())),
         })
@@ -111,7 +111,7 @@ pub(super) fn attempt() -> AcquireRequest {
 }
 
 /// Returns whether a sidecar process still has the lease.
-pub(super) async fn is_lease_alive(connection: &mut Connection, lease: &Lease) -> bool {
+pub(super) async fn is_lease_alive(connection: &mut HttpConnection, lease: &GrantedLease) -> bool {
     let path = format!("/v1/leases/{}", lease.id);
     let (status, _) = connection.send(Method::GET, &path, "").await.unwrap();
     status == StatusCode::OK

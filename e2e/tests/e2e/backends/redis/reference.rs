@@ -349,7 +349,7 @@ async fn the_scripts_match_the_reference_model() {
         for _ in 0..CALLS_PER_SEED {
             if run.random.random_bool(0.2) {
                 shift += STEP_SECS.cast_signed();
-                clock.shift(shift);
+                clock.set_offset(shift);
                 run.model.advance(STEP_SECS);
             }
             run.random_call().await;

@@ -6,11 +6,11 @@ use pawl_backends::redis::RedisConfig;
 use pawl_e2e::{
     harness::{assert_extended, key, release_request, renew_request},
     server::{
-        distance::Distance,
-        proxy::{Fault, Proxy},
+        latency::LatencyProxy,
+        proxy::{ProxyFault, TcpProxy},
         redis::RedisServer,
     },
-    sidecar::Sidecar,
+    sidecar::SidecarProcess,
 };
 use pawl_lock::backend::{CallOutcome, ErrorCategory, RenewResponse};
 use serde_json::json;
@@ -37,7 +37,7 @@ fn config_waiting_for_one_replica(server: &RedisServer) -> RedisConfig {
 #[tokio::test]
 async fn a_grant_that_the_promoted_replica_missed_is_lost() {
     let primary = start_server(&[]);
-    let replication_proxy = Proxy::start(primary.port()).await;
+    let replication_proxy = TcpProxy::start(primary.port()).await;
     let replica = start_replica(&primary, replication_proxy.port()).await;
     let a = open_backend_at(primary.url());
 
@@ -55,7 +55,7 @@ async fn a_grant_that_the_promoted_replica_missed_is_lost() {
     assert_eq!(a.backend.check().await.unwrap(), []);
     require_replicas("0");
 
-    replication_proxy.set(Fault::Stall);
+    replication_proxy.set_fault(ProxyFault::StallExisting);
     let hold = attempt();
     let granted = a.expect_granted(&hold).await;
 
@@ -139,18 +139,18 @@ async fn held_leases_survive_a_load_of_acquires() {
     const CALLERS: u32 = 200;
     const PAUSE: Duration = Duration::from_secs(2);
     let primary = start_server(&[]);
-    let distance = Distance::with_delay(primary.port(), Duration::from_millis(40)).await;
+    let distance = LatencyProxy::start_with_delay(primary.port(), Duration::from_millis(40)).await;
     let _replica = start_replica(&primary, distance.port()).await;
     let spec = json!({
         "backend": { "redis": { "url": primary.url(), "waitReplicas": 1 } },
         "lease": { "ttl": "4s" },
     });
-    let sidecar = Sidecar::start(&spec).await;
+    let sidecar = SidecarProcess::start(&spec).await;
 
     let mut owner = sidecar.connect().await.unwrap();
     let mut held = Vec::new();
     for number in 0..6 {
-        let path = Sidecar::lock(&format!("held/{number}"));
+        let path = SidecarProcess::lock_path(&format!("held/{number}"));
         held.push(owner.acquire(&path, "").await.unwrap());
     }
 
@@ -161,8 +161,8 @@ async fn held_leases_survive_a_load_of_acquires() {
             sleep(PAUSE * caller / CALLERS).await;
             let mut granted = 0;
             for round in 0..3 {
-                let path = Sidecar::lock(&format!("load/{caller}/{round}"));
-                granted += u32::from(connection.cycle(&path, "").await.is_ok());
+                let path = SidecarProcess::lock_path(&format!("load/{caller}/{round}"));
+                granted += u32::from(connection.acquire_and_release(&path, "").await.is_ok());
                 sleep(PAUSE).await;
             }
             granted

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::LazyLock};
 
 use pawl_backends::redis::scripts::{
-    ABANDON, ACQUIRE, FENCE, INSPECT, PROBE, RAISE, RELEASE, RENEW, Script, TAKE_BACK,
+    ABANDON, ACQUIRE, FENCE, INSPECT, PROBE, RAISE_TOKEN, RELEASE, RENEW, Script, UNDO_GRANT,
 };
 use pawl_e2e::server::redis::RedisServer;
 
@@ -21,8 +21,8 @@ fn find_script(name: &str) -> (&'static LazyLock<Script>, &'static [&'static str
         "release" => (&RELEASE, &LOCK_SUFFIXES),
         "renew" => (&RENEW, &LOCK_SUFFIXES),
         "abandon" => (&ABANDON, &LOCK_SUFFIXES),
-        "take_back" => (&TAKE_BACK, &LOCK_SUFFIXES),
-        "raise" => (&RAISE, &LOCK_SUFFIXES),
+        "take_back" => (&UNDO_GRANT, &LOCK_SUFFIXES),
+        "raise" => (&RAISE_TOKEN, &LOCK_SUFFIXES),
         "inspect" => (&INSPECT, &LOCK_SUFFIXES),
         "fence" => (&FENCE, &[":f"]),
         "probe" => (&PROBE, &LOCK_SUFFIXES),
@@ -193,7 +193,7 @@ fn each_script_replies_as_documented() {
 
             let mut command = vec![
                 "EVAL".to_owned(),
-                script.text().to_owned(),
+                script.source().to_owned(),
                 suffixes.len().to_string(),
             ];
             command.extend(

@@ -7,15 +7,15 @@ use std::{
 
 use pawl_backends::redis::{
     RedisConfig,
-    connection::{Credentials, CredentialsSource, TlsSource},
+    connection::{CredentialsSource, RedisCredentials, TlsSource},
 };
 use pawl_e2e::{
     harness::{BackendHandle, wait_for},
     server::{
-        certs::{Authority, Identity, trusting},
+        certs::{CertificateAuthority, TlsIdentity, client_config_trusting},
         redis::{RedisOptions, RedisServer},
     },
-    sidecar::{POLICY, Sidecar},
+    sidecar::{POLICY_NAME, SidecarProcess},
 };
 use pawl_kit::secrets::Secret;
 use pawl_lock::backend::{CallOutcome, ErrorCategory};
@@ -34,9 +34,15 @@ fn open_with_tls(url: String, config: Arc<ClientConfig>) -> BackendHandle {
     open_backend(redis)
 }
 
-fn start_tls_server(client_authority: Option<&Authority>, identity: Identity) -> RedisServer {
+fn start_tls_server(
+    client_authority: Option<&CertificateAuthority>,
+    identity: TlsIdentity,
+) -> RedisServer {
     RedisServer::start(RedisOptions {
-        tls: Some((client_authority.map(Authority::certificate), identity)),
+        tls: Some((
+            client_authority.map(CertificateAuthority::certificate),
+            identity,
+        )),
         ..RedisOptions::default()
     })
 }
@@ -57,9 +63,9 @@ async fn assert_tls_error(sidecar: &BackendHandle, reason: &str) {
 /// The backend never falls back to plain text, and its error says which side expected TLS.
 #[tokio::test]
 async fn tls_and_plain_text_are_distinguished() {
-    let authority = Authority::new("ours");
+    let authority = CertificateAuthority::new("ours");
     let server = start_tls_server(None, authority.issue(&["localhost"], false));
-    open_with_tls(server.tls_url(), authority.client(None))
+    open_with_tls(server.tls_url(), authority.client_config(None))
         .expect_granted(&attempt())
         .await;
 
@@ -69,7 +75,11 @@ async fn tls_and_plain_text_are_distinguished() {
         .replace("127.0.0.1", "localhost");
     // Redis responds to a TLS hello with an error, closes the connection, or waits for the end of
     // the line.
-    assert_tls_error(&open_with_tls(plain, authority.client(None)), "not_tls").await;
+    assert_tls_error(
+        &open_with_tls(plain, authority.client_config(None)),
+        "not_tls",
+    )
+    .await;
 
     let encrypted = server.tls_url().replace("rediss:", "redis:");
     assert_tls_error(&open_backend_at(encrypted), "tls_expected").await;
@@ -78,13 +88,19 @@ async fn tls_and_plain_text_are_distinguished() {
 /// This matches `redis-cli --tls --cacert server.crt`.
 #[tokio::test]
 async fn a_self_signed_certificate_can_be_its_own_authority() {
-    let self_signed = Authority::self_signed(&["localhost"]);
+    let self_signed = CertificateAuthority::self_signed(&["localhost"]);
     let server = start_tls_server(None, self_signed.clone());
-    let a = open_with_tls(server.tls_url(), trusting(&self_signed.certificate));
+    let a = open_with_tls(
+        server.tls_url(),
+        client_config_trusting(&self_signed.certificate),
+    );
     a.expect_granted(&attempt()).await;
 
-    let another = Authority::self_signed(&["localhost"]);
-    let b = open_with_tls(server.tls_url(), trusting(&another.certificate));
+    let another = CertificateAuthority::self_signed(&["localhost"]);
+    let b = open_with_tls(
+        server.tls_url(),
+        client_config_trusting(&another.certificate),
+    );
     let error = b.expect_error(&attempt()).await;
     assert_eq!(error.category(), ErrorCategory::Tls, "{error}");
 }
@@ -92,8 +108,11 @@ async fn a_self_signed_certificate_can_be_its_own_authority() {
 /// Outdated `openssl` instructions produce X.509 version 1 certificates.
 #[tokio::test]
 async fn a_version_1_certificate_is_refused_with_the_fix() {
-    let server = start_tls_server(None, Identity::of_version_1("localhost"));
-    let a = open_with_tls(server.tls_url(), Authority::new("ours").client(None));
+    let server = start_tls_server(None, TlsIdentity::self_signed_v1("localhost"));
+    let a = open_with_tls(
+        server.tls_url(),
+        CertificateAuthority::new("ours").client_config(None),
+    );
     assert_tls_error(&a, "certificate_version").await;
     let error = a.expect_error(&attempt()).await.to_string();
     assert!(error.contains("issue one of version 3"), "{error}");
@@ -101,23 +120,26 @@ async fn a_version_1_certificate_is_refused_with_the_fix() {
 
 #[tokio::test]
 async fn a_server_may_require_a_client_certificate() {
-    let authority = Authority::new("ours");
+    let authority = CertificateAuthority::new("ours");
     let server = start_tls_server(Some(&authority), authority.issue(&["localhost"], false));
 
     let client_identity = authority.issue(&["sidecar"], false);
     let hold = attempt();
-    let a = open_with_tls(server.tls_url(), authority.client(Some(&client_identity)));
+    let a = open_with_tls(
+        server.tls_url(),
+        authority.client_config(Some(&client_identity)),
+    );
     let granted = a.expect_granted(&hold).await;
     a.release(&hold, granted.token).await;
 
     assert_tls_error(
-        &open_with_tls(server.tls_url(), authority.client(None)),
+        &open_with_tls(server.tls_url(), authority.client_config(None)),
         "client_certificate_required",
     )
     .await;
 
-    let foreign = Authority::new("another").issue(&["sidecar"], false);
-    let error = open_with_tls(server.tls_url(), authority.client(Some(&foreign)))
+    let foreign = CertificateAuthority::new("another").issue(&["sidecar"], false);
+    let error = open_with_tls(server.tls_url(), authority.client_config(Some(&foreign)))
         .expect_error(&attempt())
         .await;
     assert_eq!(error.category(), ErrorCategory::Tls, "{error}");
@@ -127,12 +149,12 @@ async fn a_server_may_require_a_client_certificate() {
 /// afterwards.
 #[tokio::test]
 async fn leases_survive_a_change_of_authority() {
-    let old = Authority::new("old");
-    let new = Authority::new("new");
+    let old = CertificateAuthority::new("old");
+    let new = CertificateAuthority::new("new");
     let server = start_tls_server(None, old.issue(&["localhost"], false));
     let secrets = TempDir::new().unwrap();
-    let trusted = secrets.path().join(POLICY).join("ca.crt");
-    std::fs::create_dir(secrets.path().join(POLICY)).unwrap();
+    let trusted = secrets.path().join(POLICY_NAME).join("ca.crt");
+    std::fs::create_dir(secrets.path().join(POLICY_NAME)).unwrap();
     std::fs::write(&trusted, old.certificate()).unwrap();
     let spec = json!({
         "backend": { "redis": { "url": server.tls_url(), "tls": { "caSecretRef": { "name": "ca" } } } },
@@ -140,9 +162,12 @@ async fn leases_survive_a_change_of_authority() {
     });
 
     let environment = [("PAWL_SECRETS", secrets.path().into())];
-    let sidecar = Sidecar::start_in(&environment, "sidecar", &spec).await;
+    let sidecar = SidecarProcess::start_with_env(&environment, "sidecar", &spec).await;
     let mut owner = sidecar.connect().await.unwrap();
-    let lease = owner.acquire(&Sidecar::lock("held"), "").await.unwrap();
+    let lease = owner
+        .acquire(&SidecarProcess::lock_path("held"), "")
+        .await
+        .unwrap();
 
     new.issue(&["localhost"], false)
         .write(secrets.path(), "server");
@@ -197,7 +222,7 @@ fn open_with_password(
     let username = username.map(str::to_owned);
     let password = Arc::clone(password);
     config.credentials = CredentialsSource::new(move || {
-        Ok(Credentials {
+        Ok(RedisCredentials {
             username: username.clone(),
             password: Some(Secret::new(password.lock().unwrap().clone())),
         })

@@ -8,7 +8,7 @@ use pawl_crds::conditions::reasons;
 use pawl_e2e::{
     harness::{BackendHandle, assert_extended, release_request, wait_for},
     server::{
-        certs::Authority,
+        certs::CertificateAuthority,
         redis::RedisOptions,
         sentinel::{SentinelOptions, SentinelSet},
     },
@@ -34,7 +34,9 @@ async fn an_announced_failover_is_followed_without_a_call() {
     sidecar.start_background_task();
     let hold = attempt();
     let granted = sidecar.expect_granted(&hold).await;
-    assert!(set.first().calls("evalsha") + set.first().calls("eval") > 0);
+    assert!(
+        set.initial_primary().call_count("evalsha") + set.initial_primary().call_count("eval") > 0
+    );
 
     let denied = [
         "ACL",
@@ -44,11 +46,11 @@ async fn an_announced_failover_is_followed_without_a_call() {
         "-slaveof",
         "-client|kill",
     ];
-    let _: String = set.first().run(&denied);
+    let _: String = set.initial_primary().run(&denied);
     set.fail_over();
     wait_for("the backend to connect to the new primary")
         .until(async || {
-            let clients: String = set.second().run(&["CLIENT", "LIST"]);
+            let clients: String = set.initial_replica().run(&["CLIENT", "LIST"]);
             clients.contains("name=pawl")
         })
         .await;
@@ -56,7 +58,7 @@ async fn an_announced_failover_is_followed_without_a_call() {
     assert_extended(sidecar.renew(&hold, granted.token).await);
     sidecar.release(&hold, granted.token).await;
     assert!(sidecar.expect_granted(&attempt()).await.token > granted.token);
-    let role: redis::Value = set.first().run(&["ROLE"]);
+    let role: redis::Value = set.initial_primary().run(&["ROLE"]);
     assert!(format!("{role:?}").contains("master"), "{role:?}");
 }
 
@@ -72,12 +74,12 @@ async fn a_failover_is_followed_when_the_demoted_primary_refuses_a_write() {
     // Sentinels demote a server and close its connections in one transaction, which fails without
     // this permission.
     let _: String = set
-        .first()
+        .initial_primary()
         .run(&["ACL", "SETUSER", "default", "-client|kill"]);
     set.fail_over();
     // No server listens at this port. While syncing with a real primary, the replica would respond
     // with `LOADING` instead.
-    let _: String = set.first().run(&["REPLICAOF", "127.0.0.1", "1"]);
+    let _: String = set.initial_primary().run(&["REPLICAOF", "127.0.0.1", "1"]);
 
     sidecar.expect_released(&hold, granted.token).await;
     assert!(sidecar.expect_granted(&attempt()).await.token > granted.token);
@@ -94,11 +96,11 @@ async fn a_dead_or_silent_primary_is_replaced() {
         let granted = sidecar.expect_granted(&first).await;
 
         if is_paused {
-            set.first().pause();
+            set.initial_primary().pause();
         } else {
-            set.first().kill();
+            set.initial_primary().kill();
         }
-        set.second_leads();
+        set.wait_for_promotion();
 
         let other = attempt();
         // The first call may fail on the dead connection. The next one succeeds.
@@ -111,7 +113,7 @@ async fn a_dead_or_silent_primary_is_replaced() {
         sidecar.release(&first, granted.token).await;
         assert!(sidecar.acquire_until_granted(&other).await.token > granted.token);
         if is_paused {
-            set.first().resume();
+            set.initial_primary().resume();
             sidecar.expect_granted(&other).await;
         }
     }
@@ -127,7 +129,9 @@ async fn a_sentinel_that_missed_the_failover_is_outvoted() {
 
     let sidecar = open_via_sentinels(sentinel_config(&set));
     sidecar.acquire_until_granted(&attempt()).await;
-    assert!(set.second().calls("evalsha") + set.second().calls("eval") > 0);
+    assert!(
+        set.initial_replica().call_count("evalsha") + set.initial_replica().call_count("eval") > 0
+    );
 }
 
 #[tokio::test]
@@ -174,7 +178,7 @@ async fn each_sentinel_config_error_is_explained() {
         assert!(error.to_string().contains(expected), "{error}");
     }
 
-    let url = format!("redis://{}", set.nodes()[0]);
+    let url = format!("redis://{}", set.addresses()[0]);
     let mut standalone = RedisConfig::new(url);
     standalone.credentials = login(None, "watch");
     let error = open_backend(standalone).expect_error(&attempt()).await;
@@ -184,7 +188,7 @@ async fn each_sentinel_config_error_is_explained() {
 #[tokio::test]
 async fn without_a_sentinel_an_acquire_fails_with_the_reason() {
     let set = SentinelSet::start(Duration::from_secs(60), None);
-    let nodes = set.nodes();
+    let nodes = set.addresses();
     for index in 0..3 {
         set.sentinel(index).kill();
     }
@@ -203,7 +207,7 @@ async fn without_a_sentinel_an_acquire_fails_with_the_reason() {
 /// documented permissions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn sentinels_may_have_tls_and_users_of_their_own() {
-    let authority = Arc::new(Authority::new("ours"));
+    let authority = Arc::new(CertificateAuthority::new("ours"));
     let user = |name, rules| format!("user {name} on >{name}-secret {rules}");
     let set = SentinelSet::start_with(SentinelOptions {
         down_after: Duration::from_mins(1),
@@ -218,7 +222,7 @@ async fn sentinels_may_have_tls_and_users_of_their_own() {
         authority: Some(Arc::clone(&authority)),
         ..SentinelOptions::default()
     });
-    let client = authority.client(Some(&authority.issue(&["sidecar"], false)));
+    let client = authority.client_config(Some(&authority.issue(&["sidecar"], false)));
     let connect = |credentials| {
         let client = Arc::clone(&client);
         let mut config = RedisConfig::new("");
@@ -226,7 +230,7 @@ async fn sentinels_may_have_tls_and_users_of_their_own() {
         config.tls = Some(TlsSource::new(move || Ok(Arc::clone(&client))));
         config.wait_replicas = 1;
         config.sentinel = Some(SentinelConfig {
-            nodes: set.tls_nodes(),
+            nodes: set.tls_addresses(),
             credentials,
             ..sentinel_config(&set)
         });
@@ -248,7 +252,7 @@ async fn sentinels_may_have_tls_and_users_of_their_own() {
     let granted = sidecar.expect_granted(&hold).await;
     sidecar.start_background_task();
 
-    let (_, replica) = set.pair().settled();
+    let (_, replica) = set.pair().wait_until_synced();
     let clients = || replica.run::<String>(&["CLIENT", "LIST"]);
     assert!(!clients().contains("name=pawl"));
     // The old primary still accepts writes, so only the announcement leads to the new one.

@@ -6,14 +6,14 @@ use std::time::Duration;
 use pawl_backends::redis::RedisConfig;
 use pawl_e2e::{
     harness::{AcquireRequestExt as _, BackendHandle, assert_extended, wait_for},
-    server::proxy::{Fault, Proxy},
+    server::proxy::{ProxyFault, TcpProxy},
 };
 use tokio::time::{Instant, sleep, timeout};
 
 use super::fixture::{attempt, open_backend, open_backend_at, start_replica, start_server};
 
 /// Opens a backend that reaches its server through `proxy`, and connects it.
-async fn connect_through(proxy: &Proxy, wait_replicas: u32) -> BackendHandle {
+async fn connect_through(proxy: &TcpProxy, wait_replicas: u32) -> BackendHandle {
     let mut config = RedisConfig::new(format!("redis://127.0.0.1:{}", proxy.port()));
     config.wait_replicas = wait_replicas;
     let sidecar = open_backend(config);
@@ -29,13 +29,13 @@ async fn a_renewal_survives_a_silent_connection() {
     let _replica = start_replica(&server, server.port()).await;
     for (seconds, replicas) in [(2, 0), (10, 0), (2, 1)] {
         let ttl = Duration::from_secs(seconds);
-        let proxy = Proxy::start(server.port()).await;
+        let proxy = TcpProxy::start(server.port()).await;
         let a = connect_through(&proxy, replicas).await;
-        let connections = proxy.accepted();
+        let connections = proxy.accepted_count();
         let hold = attempt().with_ttl(ttl);
         let granted = a.expect_granted(&hold).await;
 
-        proxy.set(Fault::Stall);
+        proxy.set_fault(ProxyFault::StallExisting);
         let start = Instant::now();
         let renewed = timeout(ttl / 3, a.renew(&hold, granted.token)).await;
         let renewed = renewed.expect("the renewal should get a response in time");
@@ -44,11 +44,11 @@ async fn a_renewal_survives_a_silent_connection() {
             start.elapsed() > Duration::from_millis(200),
             "the connection was not silent"
         );
-        assert_eq!(proxy.accepted(), connections + 1);
+        assert_eq!(proxy.accepted_count(), connections + 1);
 
         // The release reuses the new connection.
         a.expect_released(&hold, granted.token).await;
-        assert_eq!(proxy.accepted(), connections + 1);
+        assert_eq!(proxy.accepted_count(), connections + 1);
     }
 }
 
@@ -56,13 +56,13 @@ async fn a_renewal_survives_a_silent_connection() {
 #[tokio::test]
 async fn a_silent_connection_is_replaced_before_it_is_needed() {
     let server = start_server(&[]);
-    let proxy = Proxy::start(server.port()).await;
+    let proxy = TcpProxy::start(server.port()).await;
     let mut a = connect_through(&proxy, 0).await;
     a.start_background_task();
 
-    proxy.set(Fault::Stall);
+    proxy.set_fault(ProxyFault::StallExisting);
     wait_for("the connection to be replaced")
-        .until(async || proxy.accepted() >= 2)
+        .until(async || proxy.accepted_count() >= 2)
         .await;
 }
 
@@ -71,7 +71,7 @@ async fn a_silent_connection_is_replaced_before_it_is_needed() {
 #[tokio::test]
 async fn a_delayed_call_acquires_nothing_after_its_retry() {
     let server = start_server(&[]);
-    let proxy = Proxy::start(server.port()).await;
+    let proxy = TcpProxy::start(server.port()).await;
     let a = connect_through(&proxy, 0).await;
     let b = open_backend_at(server.url());
 
@@ -85,7 +85,7 @@ async fn a_delayed_call_acquires_nothing_after_its_retry() {
             None
         };
 
-        proxy.set(Fault::Delay);
+        proxy.set_fault(ProxyFault::DelayExisting);
         let late = attempt();
         if let Some(other_grant) = other_grant {
             a.expect_busy(&late).await;
@@ -95,10 +95,10 @@ async fn a_delayed_call_acquires_nothing_after_its_retry() {
             a.expect_released(&late, granted.token).await;
         }
 
-        let before = server.calls("evalsha");
-        proxy.set(Fault::None);
+        let before = server.call_count("evalsha");
+        proxy.set_fault(ProxyFault::None);
         wait_for("the delayed call to arrive")
-            .until(async || server.calls("evalsha") != before)
+            .until(async || server.call_count("evalsha") != before)
             .await;
 
         let next = attempt();

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pawl_backends::redis::RedisConfig;
-use pawl_e2e::sidecar::Sidecar;
+use pawl_e2e::sidecar::SidecarProcess;
 use pawl_lock::{Ttl, backend::AcquireRequest, lease::LockMode};
 use serde_json::json;
 use tempfile::TempDir;
@@ -50,9 +50,12 @@ async fn the_policy_sets_how_long_tokens_are_kept() {
         "backend": {"redis": {"url": url, "keepTokens": "3h"}},
     });
 
-    let sidecar = Sidecar::start(&spec).await;
+    let sidecar = SidecarProcess::start(&spec).await;
     let mut connection = sidecar.connect().await.unwrap();
-    connection.acquire(&Sidecar::lock("k"), "{}").await.unwrap();
+    connection
+        .acquire(&SidecarProcess::lock_path("k"), "{}")
+        .await
+        .unwrap();
 
     let remaining: u64 = server.run(&["PTTL", "pawl:{e2e/test|k}"]);
     let remaining = Duration::from_millis(remaining);
@@ -68,7 +71,7 @@ async fn the_policy_sets_how_long_tokens_are_kept() {
 async fn the_shortest_keep_tokens_outlasts_a_hold() {
     let server = start_server(&[]);
     let mut config = RedisConfig::new(server.url());
-    config.remember = 2 * HOUR;
+    config.keep_tokens = 2 * HOUR;
     let shared = |ttl| AcquireRequest {
         mode: LockMode::Shared,
         ttl,

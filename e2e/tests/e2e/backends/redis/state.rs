@@ -127,7 +127,7 @@ async fn a_restart_loses_only_what_was_not_persisted() {
 
         server.kill();
         b.expect_error(&attempt()).await;
-        server.start_again();
+        server.restart();
         let renewed = a.renew_until_response(&hold, granted.token).await;
 
         if appendonly {
@@ -190,7 +190,7 @@ async fn a_clock_jump_expires_holds_early_and_tokens_still_increase() {
     let granted = a.expect_granted(&hold).await;
 
     let before = server_time();
-    clock.shift(60);
+    clock.set_offset(60);
     assert!(
         server_time() >= before + 59,
         "the server's clock did not shift"
@@ -200,7 +200,7 @@ async fn a_clock_jump_expires_holds_early_and_tokens_still_increase() {
     let second_grant = a.expect_granted(&second).await;
     assert!(second_grant.token > granted.token);
 
-    clock.shift(-3600);
+    clock.set_offset(-3600);
     assert!(server_time() < before, "the server's clock did not shift");
     assert_extended(a.renew(&second, second_grant.token).await);
     let remaining = a.inspect(&key(KEY)).await.holders[0].expires_in;
@@ -222,7 +222,7 @@ async fn a_clock_jump_expires_holds_early_and_tokens_still_increase() {
 async fn everything_expires() {
     let server = start_server(&[]);
     let mut config = RedisConfig::new(server.url());
-    config.remember = Duration::from_secs(2);
+    config.keep_tokens = Duration::from_secs(2);
     let a = open_backend(config.clone());
     let b = open_backend(config);
 

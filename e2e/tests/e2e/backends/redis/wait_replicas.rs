@@ -5,7 +5,7 @@ use std::time::Duration;
 use pawl_backends::redis::RedisConfig;
 use pawl_e2e::{
     harness::{BackendHandle, abandon_request, wait_for},
-    server::{cluster::RedisClusterSet, replication::Pair, sentinel::SentinelSet},
+    server::{redis_cluster::RedisClusterSet, replication::ReplicationPair, sentinel::SentinelSet},
 };
 use pawl_lock::backend::{AcquireRequest, CallOutcome, ErrorCategory};
 
@@ -23,8 +23,8 @@ fn config_with_short_wait() -> RedisConfig {
 
 /// Asserts that a grant fails with an unknown outcome while the only replica is paused, and
 /// succeeds once it resumes.
-async fn assert_unconfirmed_grant_fails(sidecar: &BackendHandle, servers: Pair<'_>) {
-    let (_, replica) = servers.settled();
+async fn assert_unconfirmed_grant_fails(sidecar: &BackendHandle, servers: ReplicationPair<'_>) {
+    let (_, replica) = servers.wait_until_synced();
     warm_up_connections(sidecar).await;
 
     replica.pause();
@@ -72,7 +72,7 @@ async fn replicas_confirm_grants_behind_sentinels() {
     assert_eq!(error.outcome(), CallOutcome::Unknown, "{error}");
 
     assert_abandon_frees_key(&sidecar, &request).await;
-    let new_primary = open_backend_at(set.second().url());
+    let new_primary = open_backend_at(set.initial_replica().url());
     let inspection = new_primary.inspect(&request.key).await;
     assert!(inspection.holders.is_empty(), "after {error}");
 }
@@ -80,25 +80,25 @@ async fn replicas_confirm_grants_behind_sentinels() {
 #[tokio::test]
 async fn replicas_confirm_grants_in_a_cluster() {
     let set = RedisClusterSet::start(Duration::from_mins(1));
-    let (owner, slot) = set.owner(HEAD_KEY);
-    let sidecar = open_cluster_backend(config_with_short_wait(), set.nodes());
+    let (owner, slot) = set.locate_key(HEAD_KEY);
+    let sidecar = open_cluster_backend(config_with_short_wait(), set.addresses());
     assert_unconfirmed_grant_fails(&sidecar, set.pair(owner)).await;
 
     // The slot migrates while a grant waits for its replica, so the hold is no longer on the node
     // that granted it.
     let mut config = config_with_short_wait();
     config.replica_timeout = Duration::from_secs(2);
-    let sidecar = open_cluster_backend(config, set.nodes());
+    let sidecar = open_cluster_backend(config, set.addresses());
     let request = attempt();
     warm_up_connections(&sidecar).await;
 
-    let (_, replica) = set.pair(owner).settled();
+    let (_, replica) = set.pair(owner).wait_until_synced();
     replica.pause();
     let to = (owner + 1) % 3;
     let (acquired, ()) = futures::join!(sidecar.backend.acquire(&request), async {
         wait_until_held(&sidecar, &request).await;
-        set.begin_move(slot, owner, to);
-        set.end_move(slot, owner, to);
+        set.start_migration(slot, owner, to);
+        set.finish_migration(slot, owner, to);
     });
     replica.resume();
 

@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use pawl_backends::redlock::{Redlock, RedlockConfig};
+use pawl_backends::redlock::{RedlockBackend, RedlockConfig};
 use pawl_e2e::{
     harness::{BackendHandle, wait_for},
     server::redlock::RedisNodes,
@@ -33,7 +33,7 @@ fn open_with_wrong_clock(nodes: &RedisNodes, ahead: Duration) -> BackendHandle {
     let (clock, clock_handle) = Clock::manual();
     clock_handle.advance(ahead);
     // The clock is never advanced again, so grants do not expire.
-    let backend = Redlock::new(config, scope(), rand::random(), clock).unwrap();
+    let backend = RedlockBackend::new(config, scope(), rand::random(), clock).unwrap();
     BackendHandle::new(Arc::new(backend))
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use pawl_e2e::{
-    harness::wait_for, http::Connection, server::redlock::RedisNodes, sidecar::Sidecar,
+    harness::wait_for, http::HttpConnection, server::redlock::RedisNodes, sidecar::SidecarProcess,
 };
 use serde_json::json;
 use tokio::time::Instant;
@@ -17,7 +17,7 @@ const MAX_FREE_TIME: Duration = Duration::from_secs(3);
 
 /// Starts a sidecar, waits until its nodes count towards the quorum, and returns it with a
 /// connection to it.
-async fn start_contender(number: usize, nodes: &RedisNodes) -> (Sidecar, Connection) {
+async fn start_contender(number: usize, nodes: &RedisNodes) -> (SidecarProcess, HttpConnection) {
     let urls: Vec<_> = nodes
         .iter()
         .map(|node| json!({"url": node.url()}))
@@ -28,14 +28,14 @@ async fn start_contender(number: usize, nodes: &RedisNodes) -> (Sidecar, Connect
         "lease": {"ttl": ttl, "maxTtl": ttl},
         "acquire": {"order": "Any"},
     });
-    let sidecar = Sidecar::start_as(&format!("contender-{number}"), &spec).await;
+    let sidecar = SidecarProcess::start_with_identity(&format!("contender-{number}"), &spec).await;
     let mut connection = sidecar.connect().await.unwrap();
 
-    let path = Sidecar::lock(&format!("warm/{number}"));
+    let path = SidecarProcess::lock_path(&format!("warm/{number}"));
     wait_for("the sidecar to grant a lock")
         .every(Duration::from_millis(50))
         .until_ok(async || {
-            let result = connection.cycle(&path, "").await;
+            let result = connection.acquire_and_release(&path, "").await;
             result.map_err(|error| format!("{error}: {}", sidecar.log()))
         })
         .await;
@@ -56,7 +56,7 @@ async fn contenders_that_split_the_vote_are_all_served() {
     let served = contenders
         .into_iter()
         .map(|(sidecar, mut connection)| async move {
-            let path = Sidecar::lock("contended");
+            let path = SidecarProcess::lock_path("contended");
             let lease = connection.acquire(&path, r#"{"wait": "30s"}"#).await;
             let lease = lease.unwrap_or_else(|error| panic!("{error}: {}", sidecar.log()));
             let granted = start.elapsed();
@@ -71,7 +71,7 @@ async fn contenders_that_split_the_vote_are_all_served() {
     let times: Vec<_> = served.iter().map(|(granted, ..)| *granted).collect();
     let calls: u64 = nodes
         .iter()
-        .map(|node| node.calls("evalsha") + node.calls("eval"))
+        .map(|node| node.call_count("evalsha") + node.call_count("eval"))
         .sum();
     eprintln!("{calls} scripts, granted after {times:?}");
 

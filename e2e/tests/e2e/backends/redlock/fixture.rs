@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use pawl_backends::{
     Scope,
-    redlock::{Redlock, RedlockConfig},
+    redlock::{RedlockBackend, RedlockConfig},
 };
 use pawl_e2e::{
     harness::{AcquireRequestExt as _, BackendHandle, acquire_request, ttl},
@@ -21,7 +21,7 @@ pub(super) const HEAD_KEY: &str = "pawl:redlock:{faults/redlock|key/a}";
 
 pub(super) fn scope() -> Scope {
     let namespace = Namespace::try_new("faults").unwrap();
-    Scope::of(&namespace, &PolicyName::try_new("redlock").unwrap())
+    Scope::for_policy(&namespace, &PolicyName::try_new("redlock").unwrap())
 }
 
 /// Creates a backend with [`NODE_TIMEOUT`] and opens its connections, without starting its
@@ -31,7 +31,7 @@ pub(super) async fn open_backend(config: RedlockConfig) -> BackendHandle {
         node_timeout: Some(NODE_TIMEOUT),
         ..config
     };
-    let backend = Redlock::new(config, scope(), rand::random(), Clock::system()).unwrap();
+    let backend = RedlockBackend::new(config, scope(), rand::random(), Clock::system()).unwrap();
     let handle = BackendHandle::new(Arc::new(backend));
 
     // The check opens the connections. Some tests expect it to fail.

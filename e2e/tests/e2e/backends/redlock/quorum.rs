@@ -8,8 +8,8 @@ use pawl_backends::{redis::connection::TlsSource, redlock::RedlockConfig};
 use pawl_e2e::{
     harness::{BackendHandle, renew_request, wait_for},
     server::{
-        certs::Authority,
-        proxy::{Fault, Proxy},
+        certs::CertificateAuthority,
+        proxy::{ProxyFault, TcpProxy},
         redis::{RedisOptions, RedisServer},
         redlock::RedisNodes,
     },
@@ -70,7 +70,7 @@ async fn a_lost_quorum_is_reported() {
 #[tokio::test]
 async fn a_hold_survives_silent_connections() {
     let nodes = RedisNodes::start(3);
-    let proxies = join_all(nodes.iter().map(|node| Proxy::start(node.port()))).await;
+    let proxies = join_all(nodes.iter().map(|node| TcpProxy::start(node.port()))).await;
     let urls = proxies
         .iter()
         .map(|proxy| format!("redis://127.0.0.1:{}", proxy.port()));
@@ -81,7 +81,7 @@ async fn a_hold_survives_silent_connections() {
     let granted = a.expect_granted(&hold).await;
 
     for proxy in &proxies {
-        proxy.set(Fault::Stall);
+        proxy.set_fault(ProxyFault::StallExisting);
     }
     let ttl = hold.ttl.as_duration();
     sleep(ttl / 3).await;
@@ -129,14 +129,14 @@ async fn the_reason_of_the_nodes_is_reported() {
 /// The error explains the mismatch if TLS is used on plain-text ports, or plain text on TLS ports.
 #[tokio::test]
 async fn a_port_for_the_other_protocol_is_reported() {
-    let authority = Authority::new("ours");
+    let authority = CertificateAuthority::new("ours");
     let nodes = [(); 3].map(|()| {
         RedisServer::start(RedisOptions {
             tls: Some((None, authority.issue(&["localhost"], false))),
             ..RedisOptions::default()
         })
     });
-    let client = authority.client(None);
+    let client = authority.client_config(None);
     let to_plain = RedlockConfig {
         tls: Some(TlsSource::new(move || Ok(client.clone()))),
         ..RedlockConfig::new(

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use pawl_backends::{Login, Scope, zookeeper::ZookeeperConfig};
-use pawl_e2e::server::proxy::Proxy;
+use pawl_e2e::server::proxy::TcpProxy;
 use pawl_kit::secrets::Secret;
 use pawl_lock::backend::{CallOutcome, ErrorCategory};
 use tokio::{
@@ -47,7 +47,7 @@ async fn a_server_that_is_not_zookeeper_is_reported() {
         (b"", ErrorCategory::Unavailable, None, "has no quorum", 30),
     ] {
         let (port, _task) = start_stub_server(response).await;
-        let proxy = Proxy::start(port).await;
+        let proxy = TcpProxy::start(port).await;
         let sidecar = spawn_backend_at(proxy.port(), &unique_scope());
 
         let start = Instant::now();
@@ -60,7 +60,7 @@ async fn a_server_that_is_not_zookeeper_is_reported() {
             sleep(Duration::from_millis(2)).await;
         }
 
-        let accepted = proxy.accepted();
+        let accepted = proxy.accepted_count();
         assert!(
             (1..=max_connections).contains(&accepted),
             "{accepted} connections"
@@ -125,8 +125,8 @@ async fn a_single_server_is_a_finding() {
 /// The old format is recognized by a scope node that has no data.
 #[tokio::test]
 async fn nodes_in_the_old_format_are_refused_with_the_command_that_removes_them() {
-    shared_server().run(&["create", "/earlier"]);
-    shared_server().run(&["create", "/earlier/%3Dold"]);
+    shared_server().run_cli(&["create", "/earlier"]);
+    shared_server().run_cli(&["create", "/earlier/%3Dold"]);
 
     let sidecar = spawn_backend(ZookeeperConfig {
         chroot: "/earlier".to_owned(),

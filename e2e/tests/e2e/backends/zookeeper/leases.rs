@@ -2,9 +2,9 @@
 
 use pawl_e2e::{
     harness::{TIMEOUT, next_stream_event},
-    http::Stream,
+    http::EventStream,
     server::zookeeper::ZookeeperServer,
-    sidecar::Sidecar,
+    sidecar::SidecarProcess,
 };
 use rustix::process::Signal;
 use serde_json::json;
@@ -13,11 +13,11 @@ use tokio::time::{Instant, sleep};
 use super::fixture::{TICK, TTL, shared_server};
 
 /// Acquires a key with an event stream, and returns the stream and the token.
-async fn hold_with_stream(sidecar: &Sidecar) -> (Stream, u64) {
+async fn hold_with_stream(sidecar: &SidecarProcess) -> (EventStream, u64) {
     let connection = sidecar.connect().await.unwrap();
     let body = r#"{"wait": "20s"}"#;
     let mut stream = connection
-        .stream(&Sidecar::lock("stall"), body)
+        .acquire_stream(&SidecarProcess::lock_path("stall"), body)
         .await
         .unwrap();
     let grant = next_stream_event(&mut stream, "granted", TIMEOUT).await;
@@ -35,7 +35,7 @@ async fn a_paused_server_ends_a_lease_in_time() {
         }},
         "lease": {"ttl": "6s", "retain": "0s"},
     });
-    let sidecar = Sidecar::start(&spec).await;
+    let sidecar = SidecarProcess::start(&spec).await;
 
     let (mut stream, token) = hold_with_stream(&sidecar).await;
     next_stream_event(&mut stream, "renewed", TIMEOUT).await;
@@ -65,12 +65,12 @@ async fn a_paused_sidecar_loses_its_lease_and_reports_it() {
         "lease": {"ttl": "6s"},
     });
     let (one, other) = tokio::join!(
-        Sidecar::start_as("one", &spec),
-        Sidecar::start_as("other", &spec)
+        SidecarProcess::start_with_identity("one", &spec),
+        SidecarProcess::start_with_identity("other", &spec)
     );
 
     let mut owner = one.connect().await.unwrap();
-    let path = Sidecar::lock("stopped");
+    let path = SidecarProcess::lock_path("stopped");
     let lease = owner.acquire(&path, "").await.unwrap();
 
     one.signal(Signal::STOP);

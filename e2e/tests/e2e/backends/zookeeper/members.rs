@@ -5,7 +5,7 @@ use std::time::Duration;
 use pawl_e2e::{
     harness::{AcquireRequestExt as _, BackendHandle, TIMEOUT, assert_busy, assert_extended},
     server::{
-        proxy::{Fault, Proxy},
+        proxy::{ProxyFault, TcpProxy},
         zookeeper::ensemble::ZookeeperEnsemble,
     },
 };
@@ -85,12 +85,12 @@ async fn a_partitioned_member_extends_no_hold() {
     // the first.
     let mut proxies = Vec::new();
     for port in &ports {
-        proxies.push(Proxy::start(*port).await);
+        proxies.push(TcpProxy::start(*port).await);
     }
     proxies[1..]
         .iter()
-        .for_each(|proxy| proxy.set(Fault::HoldAll));
-    let proxy_ports: Vec<_> = proxies.iter().map(Proxy::port).collect();
+        .for_each(|proxy| proxy.set_fault(ProxyFault::DelayAll));
+    let proxy_ports: Vec<_> = proxies.iter().map(TcpProxy::port).collect();
     let bound = spawn_backend(config(&ports[..1], &scope));
     let mobile = spawn_backend(config(&proxy_ports, &scope));
     let other = spawn_backend(config(&ports[1..], &scope));
@@ -98,7 +98,9 @@ async fn a_partitioned_member_extends_no_hold() {
     let bound_hold = attempt().with_key("bound");
     let mobile_hold = attempt().with_key("mobile");
     let mobile_grant = mobile.acquire_until_granted(&mobile_hold).await;
-    proxies[1..].iter().for_each(|proxy| proxy.set(Fault::None));
+    proxies[1..]
+        .iter()
+        .for_each(|proxy| proxy.set_fault(ProxyFault::None));
 
     let requested_at = Instant::now();
     let granted = bound.expect_granted(&bound_hold).await;

@@ -37,7 +37,7 @@ async fn renewals_cost_one_write_for_all_holds() {
     // Wait for the last watches to start.
     sleep(TTL / 10).await;
 
-    let before = server.received();
+    let before = server.request_count();
     let start = Instant::now();
     for _ in 0..ROUNDS {
         let renewals = holds
@@ -52,7 +52,7 @@ async fn renewals_cost_one_write_for_all_holds() {
         sleep(TTL / 10).await;
     }
 
-    let requests = server.received() - before;
+    let requests = server.request_count() - before;
     // Each of the two sidecars sends at most one write or ping per round. Reading the server's
     // status is a request too.
     let elapsed_rounds = start.elapsed().as_millis() / (TTL / 10).as_millis();

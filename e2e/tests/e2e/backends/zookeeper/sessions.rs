@@ -5,7 +5,7 @@ use std::time::Duration;
 use pawl_e2e::{
     harness::{AcquireRequestExt as _, abandon_request, assert_busy, assert_extended, wait_for},
     server::{
-        proxy::{Fault, Proxy},
+        proxy::{ProxyFault, TcpProxy},
         zookeeper::ZookeeperServer,
     },
 };
@@ -26,16 +26,16 @@ async fn a_hold_survives_a_partition_shorter_than_the_ttl() {
 
 async fn assert_hold_survives_partition(outage: Duration) {
     let scope = unique_scope();
-    let proxy = Proxy::start(shared_server().port()).await;
+    let proxy = TcpProxy::start(shared_server().port()).await;
     let a = spawn_backend_at(proxy.port(), &scope);
     let b = spawn_backend_at(shared_server().port(), &scope);
     let hold = attempt();
     let granted = a.expect_granted(&hold).await;
 
-    proxy.set(Fault::HoldAll);
+    proxy.set_fault(ProxyFault::DelayAll);
     sleep(outage).await;
-    proxy.cut();
-    proxy.set(Fault::None);
+    proxy.close_connections();
+    proxy.set_fault(ProxyFault::None);
 
     let renewed = a.renew_until_response(&hold, granted.token).await;
     assert_extended(renewed);
@@ -46,7 +46,7 @@ async fn assert_hold_survives_partition(outage: Duration) {
 #[tokio::test]
 async fn a_hold_is_lost_in_a_partition_longer_than_the_ttl() {
     let scope = unique_scope();
-    let proxy = Proxy::start(shared_server().port()).await;
+    let proxy = TcpProxy::start(shared_server().port()).await;
     let a = spawn_backend_at(proxy.port(), &scope);
     let b = spawn_backend_at(shared_server().port(), &scope);
 
@@ -62,14 +62,14 @@ async fn a_hold_is_lost_in_a_partition_longer_than_the_ttl() {
     let validity = valid_for.unwrap_or(TTL);
     assert!(validity > TTL / 3 && validity <= TTL, "{validity:?}");
 
-    proxy.set(Fault::HoldAll);
+    proxy.set_fault(ProxyFault::DelayAll);
     let next = b.acquire_until_granted(&attempt()).await;
     assert!(requested_at.elapsed() > validity, "the key was freed early");
     assert!(next.token > granted.token);
 
     sleep((TTL / 3 * 4).saturating_sub(requested_at.elapsed())).await;
-    proxy.cut();
-    proxy.set(Fault::None);
+    proxy.close_connections();
+    proxy.set_fault(ProxyFault::None);
     assert_eq!(
         a.renew_until_response(&hold, granted.token).await,
         RenewResponse::NotOwner
@@ -101,19 +101,19 @@ async fn a_killed_server_remembers_holder_and_queue() {
 #[tokio::test]
 async fn a_silent_connection_is_replaced() {
     let scope = unique_scope();
-    let proxy = Proxy::start(shared_server().port()).await;
+    let proxy = TcpProxy::start(shared_server().port()).await;
     let a = spawn_backend_at(proxy.port(), &scope);
     let hold = attempt();
     let granted = a.expect_granted(&hold).await;
-    let before = proxy.accepted();
+    let before = proxy.accepted_count();
 
-    proxy.set(Fault::Stall);
+    proxy.set_fault(ProxyFault::StallExisting);
     let stalled = Instant::now();
     let renewed = a.renew_until_response(&hold, granted.token).await;
     assert_extended(renewed);
 
     assert!(stalled.elapsed() < TTL / 2, "{:?}", stalled.elapsed());
-    assert!(proxy.accepted() > before);
+    assert!(proxy.accepted_count() > before);
 }
 
 /// The requests of an attempt are delayed on a connection that the sidecar has discarded, and
@@ -121,7 +121,7 @@ async fn a_silent_connection_is_replaced() {
 #[tokio::test]
 async fn a_delayed_call_of_an_abandoned_attempt_acquires_nothing() {
     let scope = unique_scope();
-    let proxy = Proxy::start(shared_server().port()).await;
+    let proxy = TcpProxy::start(shared_server().port()).await;
     let a = spawn_backend_at(proxy.port(), &scope);
     let b = spawn_backend_at(shared_server().port(), &scope);
     a.expect_granted(&attempt().with_key("first")).await;
@@ -132,7 +132,7 @@ async fn a_delayed_call_of_an_abandoned_attempt_acquires_nothing() {
         // second.
         let start_delay = async {
             sleep(Duration::from_millis(delay_after_ms)).await;
-            proxy.set(Fault::Delay);
+            proxy.set_fault(ProxyFault::DelayExisting);
         };
         let (acquired, ()) = tokio::join!(timeout(TTL / 8, a.backend.acquire(&hold)), start_delay);
 
@@ -146,7 +146,7 @@ async fn a_delayed_call_of_an_abandoned_attempt_acquires_nothing() {
             })
             .await;
 
-        proxy.set(Fault::None);
+        proxy.set_fault(ProxyFault::None);
         // A later grant on the same connection proves that the delayed requests have arrived.
         let next = attempt();
         a.acquire_until_granted(&next).await;

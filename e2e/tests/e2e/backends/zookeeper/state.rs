@@ -10,9 +10,9 @@ use pawl_e2e::{
         AcquireRequestExt as _, BackendHandle, TIMEOUT, assert_extended, release_request, wait_for,
     },
     server::{
-        distance::{Distance, round_trips},
-        distinct_keys,
-        proxy::{Fault, Proxy},
+        distinct_key_count,
+        latency::{LatencyProxy, count_round_trips},
+        proxy::{ProxyFault, TcpProxy},
         zookeeper::ZookeeperServer,
     },
 };
@@ -36,14 +36,14 @@ use super::fixture::{
 #[tokio::test]
 async fn an_outcome_that_was_lost_is_read_back() {
     let scope = unique_scope();
-    let proxy = Proxy::start(shared_server().port()).await;
+    let proxy = TcpProxy::start(shared_server().port()).await;
     let a = spawn_backend_at(proxy.port(), &scope);
     let b = spawn_backend_at(shared_server().port(), &scope);
     a.backend.check().await.unwrap();
     let cut_soon = || async {
         let pause = rand::rng().random_range(0..4_000);
         sleep(Duration::from_micros(pause)).await;
-        proxy.cut();
+        proxy.close_connections();
     };
 
     let start = Instant::now();
@@ -57,7 +57,7 @@ async fn an_outcome_that_was_lost_is_read_back() {
         round += 1;
         let hold = attempt().with_key(&format!("round/{round}"));
 
-        let before = proxy.accepted();
+        let before = proxy.accepted_count();
         let (acquired, ()) = tokio::join!(a.backend.acquire(&hold), cut_soon());
         let holders = b.inspect(&hold.key).await.holders;
         if let Err(error) = &acquired {
@@ -81,7 +81,7 @@ async fn an_outcome_that_was_lost_is_read_back() {
             );
             let inspection = b.inspect(&hold.key).await;
             assert!(inspection.holders.is_empty(), "{inspection:?}");
-            retried += usize::from(proxy.accepted() > before);
+            retried += usize::from(proxy.accepted_count() > before);
         }
     }
 }
@@ -138,13 +138,13 @@ async fn many_distinct_keys_leave_nothing_behind() {
         token
     };
     let start = Instant::now();
-    let last_key = distinct_keys();
+    let last_key = distinct_key_count();
     let tokens = stream::iter(1..=last_key)
         .map(use_once)
         .buffer_unordered(64);
     let last = tokens.collect::<Vec<_>>().await.into_iter().max().unwrap();
     let usage_time = start.elapsed();
-    let before = server.nodes();
+    let before = server.znode_count();
 
     let sweeper = spawn_backend(sweeper_config);
     sweeper.backend.check().await.unwrap();
@@ -155,7 +155,7 @@ async fn many_distinct_keys_leave_nothing_behind() {
         .within(TIMEOUT + usage_time)
         .every(Duration::from_millis(100))
         .until_ok(async || {
-            let nodes = server.nodes();
+            let nodes = server.znode_count();
             if nodes <= max_nodes {
                 Ok(())
             } else {
@@ -167,7 +167,7 @@ async fn many_distinct_keys_leave_nothing_behind() {
     eprintln!(
         "{last_key} keys were used in {usage_time:?} and deleted {:?} later; {} nodes are left",
         start.elapsed(),
-        server.nodes()
+        server.znode_count()
     );
 
     sweeper.expect_busy(&attempt_for(0)).await;
@@ -192,7 +192,7 @@ async fn a_version_cached_before_a_deletion_is_not_trusted() {
     wait_for("the record to be swept")
         .every(Duration::from_secs(1))
         .until(async || {
-            !block_in_place(|| server.run(&["ls", "-R", "/pawl"])).contains("report-daily")
+            !block_in_place(|| server.run_cli(&["ls", "-R", "/pawl"])).contains("report-daily")
         })
         .await;
 
@@ -210,7 +210,7 @@ async fn tokens_increase_across_a_deletion_and_a_restore() {
     let b = spawn_backend_at(server.port(), &scope);
     let mut last = a.expect_granted(&attempt()).await.token;
 
-    server.run(&["deleteall", "/pawl"]);
+    server.run_cli(&["deleteall", "/pawl"]);
     let backup = TempDir::new().unwrap();
     for round in 0..3 {
         let sidecar = if round % 2 == 0 { &b } else { &a };
@@ -238,7 +238,7 @@ async fn tokens_increase_across_a_deletion_and_a_restore() {
 #[tokio::test]
 async fn a_cycle_costs_a_few_round_trips() {
     let scope = unique_scope();
-    let server = Distance::to(shared_server().port()).await;
+    let server = LatencyProxy::start(shared_server().port()).await;
     let sidecar = spawn_backend_at(server.port(), &scope);
     let other = spawn_backend_at(server.port(), &scope);
     let cycle = async |sidecar: &BackendHandle, number: u32| {
@@ -249,7 +249,7 @@ async fn a_cycle_costs_a_few_round_trips() {
 
     // The rounds use new keys, cached keys, and keys that only another sidecar has used.
     for (sidecar, extra) in [(&sidecar, 0), (&sidecar, 0), (&other, 1)] {
-        let counted = round_trips(async |number| cycle(sidecar, number).await).await;
+        let counted = count_round_trips(async |number| cycle(sidecar, number).await).await;
         assert_eq!(counted, BackendProfile::ZOOKEEPER.round_trips + extra);
     }
 }
@@ -257,9 +257,9 @@ async fn a_cycle_costs_a_few_round_trips() {
 /// The holder notices the deletion even if the notification is lost together with its connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_holder_notices_that_its_node_was_deleted() {
-    for fault in [Fault::None, Fault::Stall] {
+    for fault in [ProxyFault::None, ProxyFault::StallExisting] {
         let scope = unique_scope();
-        let proxy = Proxy::start(shared_server().port()).await;
+        let proxy = TcpProxy::start(shared_server().port()).await;
         let a = spawn_backend_at(proxy.port(), &scope);
         // The ttl is so long that no periodic read is due during the test.
         let hold = attempt().with_ttl(Ttl::MAX.as_duration());
@@ -267,10 +267,10 @@ async fn a_holder_notices_that_its_node_was_deleted() {
         a.renew_until_response(&hold, granted.token).await;
 
         let root = format!("/pawl/tests/{}", scope.as_str().replace('=', "%3D"));
-        let nodes = block_in_place(|| shared_server().run(&["ls", "-R", &root]));
+        let nodes = block_in_place(|| shared_server().run_cli(&["ls", "-R", &root]));
         let node = nodes.lines().find(|path| path.contains("report-daily"));
-        proxy.set(fault);
-        block_in_place(|| shared_server().run(&["delete", node.expect(&nodes)]));
+        proxy.set_fault(fault);
+        block_in_place(|| shared_server().run_cli(&["delete", node.expect(&nodes)]));
 
         // This check stands in for the next beat, which would detect the silent connection.
         drop(a.backend.check().await);

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use pawl_backends::zookeeper::ZookeeperConfig;
 use pawl_e2e::{
     harness::wait_for,
-    server::{certs::Authority, zookeeper::ZookeeperServer},
+    server::{certs::CertificateAuthority, zookeeper::ZookeeperServer},
 };
 
 use super::fixture::{TICK, attempt, config, spawn_backend, unique_scope};
@@ -19,11 +19,11 @@ fn tls_config(port: u16, tls: Arc<rustls::ClientConfig>) -> ZookeeperConfig {
 
 #[tokio::test]
 async fn mutual_tls_works_and_mismatches_are_explained() {
-    let authority = Authority::new("Test");
+    let authority = CertificateAuthority::new("Test");
     let identity = authority.issue(&["127.0.0.1"], false);
     let (server, port) = ZookeeperServer::start_with_tls(TICK, &identity, &authority.certificate());
     let client = authority.issue(&["sidecar"], false);
-    let trusted = authority.client(Some(&client));
+    let trusted = authority.client_config(Some(&client));
 
     let sidecar = spawn_backend(tls_config(port, Arc::clone(&trusted)));
     sidecar.acquire_until_granted(&attempt()).await;
@@ -31,7 +31,7 @@ async fn mutual_tls_works_and_mismatches_are_explained() {
     let plain = config(&[port], &unique_scope());
     for (config, expected) in [
         (
-            tls_config(port, authority.client(None)),
+            tls_config(port, authority.client_config(None)),
             "client certificate",
         ),
         (tls_config(server.port(), trusted), "does not speak TLS"),

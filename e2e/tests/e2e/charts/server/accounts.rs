@@ -17,35 +17,35 @@ use kube::{
 use pawl_operator::check::check;
 use serde_json::{Value, json};
 
-use super::{Cluster, NAMESPACE, locks};
+use super::{ChartHarness, NAMESPACE, locks};
 
 /// The service account of the operator.
-pub(super) const OPERATOR: &str = "system:serviceaccount:pawl-system:pawl-operator";
+pub(super) const OPERATOR_ACCOUNT: &str = "system:serviceaccount:pawl-system:pawl-operator";
 /// The service account of the startup check.
-const CHECK: &str = "system:serviceaccount:pawl-system:pawl-check";
+const CHECK_ACCOUNT: &str = "system:serviceaccount:pawl-system:pawl-check";
 /// How long to wait for the API server to start enforcing an admission policy.
-const PATIENCE: Duration = Duration::from_secs(30);
+const ENFORCEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[tokio::test]
 async fn each_account_has_only_the_permissions_that_it_needs() {
-    let cluster = Cluster::installed().await;
+    let harness = ChartHarness::start_with_chart().await;
 
-    the_operator_may_write_its_own_config_maps(&cluster).await;
-    the_operator_may_use_its_own_lease_and_read_no_secret(&cluster).await;
-    locks::who_locks_by_leases_may_write_only_those_with_the_prefix(&cluster).await;
-    the_check_says_why_the_webhook_is_not_there(&cluster, "failed calling webhook").await;
+    the_operator_may_write_its_own_config_maps(&harness).await;
+    the_operator_may_use_its_own_lease_and_read_no_secret(&harness).await;
+    locks::lock_accounts_may_write_only_prefixed_leases(&harness).await;
+    assert_check_fails_with(&harness, "failed calling webhook").await;
 
     // No operator is running, so the webhook would reject every labelled pod. Remove it.
-    let hooks: Api<MutatingWebhookConfiguration> = Api::all(cluster.server.client());
+    let hooks: Api<MutatingWebhookConfiguration> = Api::all(harness.server.client());
     hooks
         .delete("00-pawl-inject", &DeleteParams::default())
         .await
         .expect("allowed for the administrator");
 
-    the_operator_may_touch_labelled_pods_and_nothing_else(&cluster).await;
-    the_check_may_only_try(&cluster).await;
-    frequent_writes_of_others_match_no_policy(&cluster).await;
-    the_check_says_why_the_webhook_is_not_there(&cluster, "no webhook reviews pods").await;
+    the_operator_may_only_annotate_labelled_pods(&harness).await;
+    the_check_may_only_create_pods_in_a_dry_run(&harness).await;
+    frequent_writes_match_no_admission_policy(&harness).await;
+    assert_check_fails_with(&harness, "no webhook reviews pods").await;
 }
 
 fn pod(name: &str, labels: &Value) -> Value {
@@ -57,7 +57,7 @@ fn pod(name: &str, labels: &Value) -> Value {
 }
 
 /// Applies a merge patch. Returns the error message if the API server rejects it.
-pub(super) async fn merge<K>(api: &Api<K>, name: &str, patch: Value) -> Result<(), String>
+pub(super) async fn merge_patch<K>(api: &Api<K>, name: &str, patch: Value) -> Result<(), String>
 where
     K: Clone + serde::de::DeserializeOwned + std::fmt::Debug,
 {
@@ -65,24 +65,24 @@ where
         field_manager: Some("pawl-operator".to_owned()),
         ..PatchParams::default()
     };
-    let answer = api.patch(name, &params, &Patch::Merge(patch)).await;
-    answer.map(|_| ()).map_err(|error| error.to_string())
+    let result = api.patch(name, &params, &Patch::Merge(patch)).await;
+    result.map(|_| ()).map_err(|error| error.to_string())
 }
 
 /// Retries a forbidden request until it is rejected with an error that contains `text`. The API
 /// server needs a moment to start enforcing a new admission policy.
-pub(super) async fn until_refused<F>(what: impl Fn() -> F, text: &str)
+pub(super) async fn retry_until_rejected<F>(request: impl Fn() -> F, text: &str)
 where
     F: Future<Output = Result<(), String>>,
 {
     let start = tokio::time::Instant::now();
     loop {
-        let answer = what().await;
-        match &answer {
-            Err(refusal) if refusal.contains(text) => return,
+        let result = request().await;
+        match &result {
+            Err(rejection) if rejection.contains(text) => return,
             _ => assert!(
-                start.elapsed() < PATIENCE,
-                "not rejected with {text:?}: {answer:?}"
+                start.elapsed() < ENFORCEMENT_TIMEOUT,
+                "not rejected with {text:?}: {result:?}"
             ),
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -90,8 +90,8 @@ where
 }
 
 #[expect(clippy::too_many_lines, reason = "a table")]
-async fn the_operator_may_touch_labelled_pods_and_nothing_else(cluster: &Cluster) {
-    let pods: Api<Pod> = Api::namespaced(cluster.server.client(), "shop");
+async fn the_operator_may_only_annotate_labelled_pods(harness: &ChartHarness) {
+    let pods: Api<Pod> = Api::namespaced(harness.server.client(), "shop");
     for (name, labels) in [
         ("bound", json!({"pawl.dev/inject": "true", "app": "shop"})),
         ("other", json!({"app": "shop"})),
@@ -102,36 +102,36 @@ async fn the_operator_may_touch_labelled_pods_and_nothing_else(cluster: &Cluster
             .expect("allowed for the administrator");
     }
 
-    let pods: Api<Pod> = Api::namespaced(cluster.client_as(OPERATOR), "shop");
+    let pods: Api<Pod> = Api::namespaced(harness.client_as(OPERATOR_ACCOUNT), "shop");
     let annotate = |name: &str, value: Value| json!({"metadata": {"annotations": {name: value}}});
     let only_annotation = "may change no annotation of a pod but pawl.dev/policy-sum";
 
     // Use a new value for each attempt, in case one is accepted before the policy is enforced.
-    let tries = std::cell::Cell::new(0);
-    let next = || {
-        tries.set(tries.get() + 1);
-        let value = json!(tries.get().to_string());
-        merge(&pods, "bound", annotate("other", value))
+    let attempts = std::cell::Cell::new(0);
+    let try_forbidden_patch = || {
+        attempts.set(attempts.get() + 1);
+        let value = json!(attempts.get().to_string());
+        merge_patch(&pods, "bound", annotate("other", value))
     };
-    until_refused(next, only_annotation).await;
+    retry_until_rejected(try_forbidden_patch, only_annotation).await;
 
-    merge(&pods, "bound", annotate("pawl.dev/policy-sum", json!("1")))
+    merge_patch(&pods, "bound", annotate("pawl.dev/policy-sum", json!("1")))
         .await
         .expect("allowed for this account");
-    merge(&pods, "bound", annotate("pawl.dev/policy-sum", json!("2")))
+    merge_patch(&pods, "bound", annotate("pawl.dev/policy-sum", json!("2")))
         .await
         .expect("the annotation can be changed");
-    let now = pods.get("bound").await.expect("the operator may read pods");
-    assert_eq!(now.annotations()["pawl.dev/policy-sum"], "2");
-    merge(&pods, "bound", annotate("pawl.dev/restarted", json!("1")))
+    let patched = pods.get("bound").await.expect("the operator may read pods");
+    assert_eq!(patched.annotations()["pawl.dev/policy-sum"], "2");
+    merge_patch(&pods, "bound", annotate("pawl.dev/restarted", json!("1")))
         .await
         .expect("the restart annotation can be set");
-    merge(&pods, "bound", annotate("pawl.dev/policy-sum", Value::Null))
+    merge_patch(&pods, "bound", annotate("pawl.dev/policy-sum", Value::Null))
         .await
         .expect("the annotation can be removed");
 
     let nothing_else = "may change nothing of a pod but the annotation";
-    for (name, patch, said) in [
+    for (name, patch, expected) in [
         ("bound", annotate("keep", json!("changed")), only_annotation),
         ("bound", annotate("keep", Value::Null), only_annotation),
         (
@@ -180,9 +180,9 @@ async fn the_operator_may_touch_labelled_pods_and_nothing_else(cluster: &Cluster
             "may only patch pods with the label",
         ),
     ] {
-        let refusal = merge(&pods, name, patch.clone()).await;
-        let refusal = refusal.expect_err(&format!("{name} {patch} is not rejected"));
-        assert!(refusal.contains(said), "{name} {patch}: {refusal}");
+        let rejection = merge_patch(&pods, name, patch.clone()).await;
+        let rejection = rejection.expect_err(&format!("{name} {patch} is not rejected"));
+        assert!(rejection.contains(expected), "{name} {patch}: {rejection}");
     }
 
     let forbidden = pods.delete("bound", &DeleteParams::default()).await;
@@ -208,9 +208,9 @@ async fn the_operator_may_touch_labelled_pods_and_nothing_else(cluster: &Cluster
 ///
 /// The API server converts every object that a policy matches, even if the policy's match
 /// conditions then exclude it. Its metrics count how often these conditions are evaluated.
-async fn frequent_writes_of_others_match_no_policy(cluster: &Cluster) {
-    let client = cluster.server.client();
-    let excluded = async || {
+async fn frequent_writes_match_no_admission_policy(harness: &ChartHarness) {
+    let client = harness.server.client();
+    let evaluation_counts = async || {
         let request = http::Request::get("/metrics").body(Vec::new()).unwrap();
         let text = client.request_text(request).await.unwrap();
         let lines = text.lines().filter(|line| {
@@ -222,11 +222,11 @@ async fn frequent_writes_of_others_match_no_policy(cluster: &Cluster) {
 
     let pods: Api<Pod> = Api::namespaced(client.clone(), "shop");
     let annotation = json!({"metadata": {"annotations": {"keep": "changed"}}});
-    merge(&pods, "bound", annotation)
+    merge_patch(&pods, "bound", annotation)
         .await
         .expect("allowed for the administrator");
 
-    let before = excluded().await;
+    let before = evaluation_counts().await;
     assert!(!before.is_empty(), "a pod update matches a policy");
 
     let status = Patch::Merge(json!({"status": {"phase": "Running"}}));
@@ -234,15 +234,15 @@ async fn frequent_writes_of_others_match_no_policy(cluster: &Cluster) {
         .await
         .expect("allowed for the administrator");
     let maps: Api<ConfigMap> = Api::namespaced(client.clone(), "shop");
-    merge(&maps, "settings", json!({"data": {"a": "b"}}))
+    merge_patch(&maps, "settings", json!({"data": {"a": "b"}}))
         .await
         .expect("allowed for the administrator");
-    assert_eq!(excluded().await, before);
+    assert_eq!(evaluation_counts().await, before);
 }
 
-async fn the_operator_may_write_its_own_config_maps(cluster: &Cluster) {
-    let admin: Api<ConfigMap> = Api::namespaced(cluster.server.client(), "shop");
-    let maps: Api<ConfigMap> = Api::namespaced(cluster.client_as(OPERATOR), "shop");
+async fn the_operator_may_write_its_own_config_maps(harness: &ChartHarness) {
+    let admin: Api<ConfigMap> = Api::namespaced(harness.server.client(), "shop");
+    let maps: Api<ConfigMap> = Api::namespaced(harness.client_as(OPERATOR_ACCOUNT), "shop");
     let map = |name: &str, manager: &str| ConfigMap {
         metadata: ObjectMeta {
             name: Some(name.to_owned()),
@@ -272,16 +272,16 @@ async fn the_operator_may_write_its_own_config_maps(cluster: &Cluster) {
 
     let params = PostParams::default();
     let update = async |name: &str| {
-        let answer = maps
+        let result = maps
             .replace(name, &params, &map(name, "pawl-operator"))
             .await;
-        answer.map(|_| ()).map_err(|error| error.to_string())
+        result.map(|_| ()).map_err(|error| error.to_string())
     };
-    until_refused(|| update("settings"), "whose name starts with pawl-policy-").await;
+    retry_until_rejected(|| update("settings"), "whose name starts with pawl-policy-").await;
 
     let other = maps.create(&params, &map("other", "pawl-operator")).await;
-    let refusal = other.expect_err("the name has no prefix").to_string();
-    assert!(refusal.contains("whose name starts with"), "{refusal}");
+    let rejection = other.expect_err("the name has no prefix").to_string();
+    assert!(rejection.contains("whose name starts with"), "{rejection}");
 
     maps.create(&params, &map("pawl-policy-p", "pawl-operator"))
         .await
@@ -290,15 +290,15 @@ async fn the_operator_may_write_its_own_config_maps(cluster: &Cluster) {
         .await
         .expect("the operator owns the object");
 
-    let refusal = update("pawl-policy-taken")
+    let rejection = update("pawl-policy-taken")
         .await
         .expect_err("the object belongs to another owner");
-    assert!(refusal.contains("that it made"), "{refusal}");
-    let refusal = maps
+    assert!(rejection.contains("that it made"), "{rejection}");
+    let rejection = maps
         .delete("pawl-policy-taken", &DeleteParams::default())
         .await;
     assert!(
-        refusal
+        rejection
             .expect_err("the object belongs to another owner")
             .to_string()
             .contains("that it made")
@@ -309,10 +309,10 @@ async fn the_operator_may_write_its_own_config_maps(cluster: &Cluster) {
         .expect("the operator owns the object");
 }
 
-async fn the_operator_may_use_its_own_lease_and_read_no_secret(cluster: &Cluster) {
-    let operator = cluster.client_as(OPERATOR);
+async fn the_operator_may_use_its_own_lease_and_read_no_secret(harness: &ChartHarness) {
+    let operator = harness.client_as(OPERATOR_ACCOUNT);
     let leases: Api<Lease> = Api::namespaced(operator.clone(), NAMESPACE);
-    merge(
+    merge_patch(
         &leases,
         "pawl-operator",
         json!({"spec": {"holderIdentity": "a"}}),
@@ -321,9 +321,9 @@ async fn the_operator_may_use_its_own_lease_and_read_no_secret(cluster: &Cluster
     .expect("the operator owns the Lease");
 
     let others: Api<Lease> = Api::namespaced(operator.clone(), "shop");
-    let refused = others.list(&ListParams::default()).await;
+    let result = others.list(&ListParams::default()).await;
     assert!(
-        refused
+        result
             .expect_err("the object belongs to another owner")
             .to_string()
             .contains("forbidden")
@@ -332,9 +332,9 @@ async fn the_operator_may_use_its_own_lease_and_read_no_secret(cluster: &Cluster
     // The operator never reads Secrets (invariant: Confined secrets).
     for namespace in [NAMESPACE, "shop"] {
         let secrets: Api<Secret> = Api::namespaced(operator.clone(), namespace);
-        let refused = secrets.list(&ListParams::default()).await;
+        let result = secrets.list(&ListParams::default()).await;
         assert!(
-            refused
+            result
                 .expect_err("the operator may not read Secrets")
                 .to_string()
                 .contains("forbidden"),
@@ -344,9 +344,9 @@ async fn the_operator_may_use_its_own_lease_and_read_no_secret(cluster: &Cluster
 
     // The operator has no access to other webhook configurations.
     let hooks: Api<MutatingWebhookConfiguration> = Api::all(operator);
-    let refused = hooks.get("somebody-elses").await;
+    let result = hooks.get("somebody-elses").await;
     assert!(
-        refused
+        result
             .expect_err("the object belongs to another owner")
             .to_string()
             .contains("forbidden")
@@ -355,43 +355,43 @@ async fn the_operator_may_use_its_own_lease_and_read_no_secret(cluster: &Cluster
 
 /// Runs `pawl-operator check-webhook` with the check's account, and asserts that its error contains
 /// `reason`. The check always fails, because no operator is running.
-async fn the_check_says_why_the_webhook_is_not_there(cluster: &Cluster, why: &str) {
-    let client = cluster.client_as(CHECK);
-    let outcome = check(client, NAMESPACE, Duration::from_secs(6)).await;
-    let error = outcome.expect_err("no operator is running").to_string();
-    assert!(error.contains(why), "{error}");
+async fn assert_check_fails_with(harness: &ChartHarness, reason: &str) {
+    let client = harness.client_as(CHECK_ACCOUNT);
+    let result = check(client, NAMESPACE, Duration::from_secs(6)).await;
+    let error = result.expect_err("no operator is running").to_string();
+    assert!(error.contains(reason), "{error}");
 }
 
 /// The account of the startup check may create pods only in a dry run, and only in its own
 /// namespace.
-async fn the_check_may_only_try(cluster: &Cluster) {
-    let check = cluster.client_as(CHECK);
+async fn the_check_may_only_create_pods_in_a_dry_run(harness: &ChartHarness) {
+    let check = harness.client_as(CHECK_ACCOUNT);
     let pods: Api<Pod> = Api::namespaced(check.clone(), NAMESPACE);
 
-    let tries = std::cell::Cell::new(0);
+    let attempts = std::cell::Cell::new(0);
     let create = || {
-        tries.set(tries.get() + 1);
-        let pod = serde_json::from_value(pod(&format!("try-{}", tries.get()), &json!({})));
+        attempts.set(attempts.get() + 1);
+        let pod = serde_json::from_value(pod(&format!("try-{}", attempts.get()), &json!({})));
         let pod: Pod = pod.expect("a valid pod");
         let pods = pods.clone();
         async move {
-            let answer = pods.create(&PostParams::default(), &pod).await;
-            answer.map(|_| ()).map_err(|error| error.to_string())
+            let result = pods.create(&PostParams::default(), &pod).await;
+            result.map(|_| ()).map_err(|error| error.to_string())
         }
     };
-    until_refused(create, "the check of Pawl's webhook may change nothing").await;
+    retry_until_rejected(create, "the check of Pawl's webhook may change nothing").await;
 
     let pod: Pod = serde_json::from_value(pod("tried", &json!({}))).expect("a valid pod");
-    let dry = PostParams {
+    let dry_run = PostParams {
         dry_run: true,
         ..PostParams::default()
     };
-    pods.create(&dry, &pod)
+    pods.create(&dry_run, &pod)
         .await
         .expect("allowed for this account");
 
     let elsewhere: Api<Pod> = Api::namespaced(check.clone(), "shop");
-    assert!(elsewhere.create(&dry, &pod).await.is_err());
+    assert!(elsewhere.create(&dry_run, &pod).await.is_err());
     let resource = ApiResource::erase::<Secret>(&());
     let secrets: Api<DynamicObject> = Api::namespaced_with(check, NAMESPACE, &resource);
     assert!(secrets.list(&ListParams::default()).await.is_err());

@@ -8,15 +8,15 @@ use kube::{
     api::{ApiResource, DynamicObject, Patch, PatchParams, PostParams, ValidationDirective},
     core::GroupVersionKind,
 };
-use pawl_e2e::chart::{read, root};
+use pawl_e2e::chart::{read_file, repo_root};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::Cluster;
+use super::ChartHarness;
 
 /// One case of `changes.yaml`.
 #[derive(Deserialize)]
-struct Changed {
+struct PolicyChangeCase {
     name: String,
     /// The name of the policy in `policies/` that the case starts from.
     base: String,
@@ -29,47 +29,47 @@ struct Changed {
 }
 
 fn testdata(name: &str) -> PathBuf {
-    root().join("crds/testdata").join(name)
+    repo_root().join("crds/testdata").join(name)
 }
 
 /// Sets the fields at the given dotted paths. A null value removes the field.
-fn set(document: &mut Value, fields: &BTreeMap<String, Value>) {
+fn set_fields(document: &mut Value, fields: &BTreeMap<String, Value>) {
     for (path, value) in fields {
         let (parents, last) = path.rsplit_once('.').unwrap_or(("", path));
-        let mut place = &mut *document;
+        let mut node = &mut *document;
         for name in parents.split('.').filter(|name| !name.is_empty()) {
-            if place.get(name).is_none() {
-                place[name] = json!({});
+            if node.get(name).is_none() {
+                node[name] = json!({});
             }
-            place = &mut place[name];
+            node = &mut node[name];
         }
 
         if value.is_null() {
-            place.as_object_mut().expect("an object").remove(last);
+            node.as_object_mut().expect("an object").remove(last);
         } else {
-            place[last] = value.clone();
+            node[last] = value.clone();
         }
     }
 }
 
 #[tokio::test]
-async fn keys_for_correctness_are_not_moved_by_an_edit() {
-    let cluster = Cluster::bare().await;
-    cluster.server.install_crds().await;
+async fn an_edit_cannot_move_the_keys_of_a_correctness_policy() {
+    let harness = ChartHarness::start().await;
+    harness.server.install_crds().await;
     let kind = GroupVersionKind::gvk("pawl.dev", "v1alpha1", "LockPolicy");
     let kind = ApiResource::from_gvk(&kind);
-    let api: Api<DynamicObject> = Api::namespaced_with(cluster.server.client(), "shop", &kind);
+    let api: Api<DynamicObject> = Api::namespaced_with(harness.server.client(), "shop", &kind);
 
-    let cases: Vec<Changed> =
-        serde_yaml::from_str(&read(&testdata("changes.yaml"))).expect("a list of cases");
+    let cases: Vec<PolicyChangeCase> =
+        serde_yaml::from_str(&read_file(&testdata("changes.yaml"))).expect("a list of cases");
     assert!(cases.len() > 20, "{}", cases.len());
 
     for (number, case) in cases.iter().enumerate() {
-        let base = read(&testdata(&format!("policies/{}.yaml", case.base)));
+        let base = read_file(&testdata(&format!("policies/{}.yaml", case.base)));
         let mut document: Value = serde_yaml::from_str(&base).expect("valid YAML");
         let name = format!("case-{number}");
         document["metadata"] = json!({"name": name, "namespace": "shop"});
-        set(&mut document, &case.from);
+        set_fields(&mut document, &case.from);
 
         let object = |document: &Value| -> DynamicObject {
             serde_json::from_value(document.clone()).expect("a valid object")
@@ -78,25 +78,25 @@ async fn keys_for_correctness_are_not_moved_by_an_edit() {
             .await
             .unwrap_or_else(|error| panic!("{}: {error}", case.name));
 
-        set(&mut document, &case.to);
+        set_fields(&mut document, &case.to);
         let mut patch = json!({"apiVersion": document["apiVersion"], "kind": document["kind"], "spec": document["spec"]});
         set_nulls(&mut patch, &case.to);
         let mut params = PatchParams::default().dry_run();
         params.field_validation = Some(ValidationDirective::Strict);
-        let changed = api.patch(&name, &params, &Patch::Merge(patch)).await;
+        let result = api.patch(&name, &params, &Patch::Merge(patch)).await;
 
-        match (&case.field, changed) {
+        match (&case.field, result) {
             (None, Ok(_)) => {}
             (Some(field), Err(error)) => {
-                let said = error.to_string();
+                let message = error.to_string();
                 assert!(
-                    said.contains(&format!("{field}: "))
-                        && said.contains("with purpose Correctness"),
-                    "{}: {said}",
+                    message.contains(&format!("{field}: "))
+                        && message.contains("with purpose Correctness"),
+                    "{}: {message}",
                     case.name
                 );
             }
-            (expected, changed) => panic!("{}: {expected:?}: {changed:?}", case.name),
+            (expected, result) => panic!("{}: {expected:?}: {result:?}", case.name),
         }
     }
 }
@@ -105,12 +105,12 @@ async fn keys_for_correctness_are_not_moved_by_an_edit() {
 fn set_nulls(patch: &mut Value, fields: &BTreeMap<String, Value>) {
     for (path, _) in fields.iter().filter(|(_, value)| value.is_null()) {
         let mut names = path.split('.').peekable();
-        let mut place = &mut *patch;
+        let mut node = &mut *patch;
         while let Some(name) = names.next() {
             if names.peek().is_none() {
-                place[name] = Value::Null;
+                node[name] = Value::Null;
             } else {
-                place = &mut place[name];
+                node = &mut node[name];
             }
         }
     }

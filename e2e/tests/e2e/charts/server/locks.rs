@@ -8,13 +8,13 @@ use kube::{
 use serde_json::{Value, json};
 
 use super::{
-    Cluster,
-    accounts::{merge, until_refused},
+    ChartHarness,
+    accounts::{merge_patch, retry_until_rejected},
 };
 
 /// Binds roles to three accounts and a node. `app` takes locks, `leader` takes locks and also runs
 /// a leader election, and `other` uses Leases without Pawl.
-async fn bind_accounts(cluster: &Cluster) {
+async fn bind_accounts(harness: &ChartHarness) {
     let role = |kind: &str, name: &str, rules: Value| {
         json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": kind, "metadata": {"name": name, "namespace": "shop"}, "rules": rules}).to_string()
     };
@@ -50,18 +50,18 @@ async fn bind_accounts(cluster: &Cluster) {
         bind("my-leader", "Role", "leader"),
         bind("elections", "Role", "other"),
     ] {
-        cluster.server.apply(&document).await;
+        harness.server.apply(&document).await;
     }
 }
 
 /// An account that uses the `kubernetes` backend may write only Leases whose names have Pawl's
 /// prefix.
-pub(super) async fn who_locks_by_leases_may_write_only_those_with_the_prefix(cluster: &Cluster) {
-    bind_accounts(cluster).await;
+pub(super) async fn lock_accounts_may_write_only_prefixed_leases(harness: &ChartHarness) {
+    bind_accounts(harness).await;
 
     let leases_of = |account: &str| -> Api<Lease> {
         Api::namespaced(
-            cluster.client_as(&format!("system:serviceaccount:shop:{account}")),
+            harness.client_as(&format!("system:serviceaccount:shop:{account}")),
             "shop",
         )
     };
@@ -73,33 +73,33 @@ pub(super) async fn who_locks_by_leases_may_write_only_those_with_the_prefix(clu
         ..Lease::default()
     };
     let create = async |account: &str, name: &str| {
-        let answer = leases_of(account)
+        let result = leases_of(account)
             .create(&PostParams::default(), &lease(name))
             .await;
-        answer.map(|_| ()).map_err(|error| error.to_string())
+        result.map(|_| ()).map_err(|error| error.to_string())
     };
 
-    let admin: Api<Lease> = Api::namespaced(cluster.server.client(), "shop");
+    let admin: Api<Lease> = Api::namespaced(harness.server.client(), "shop");
     admin
         .create(&PostParams::default(), &lease("elected"))
         .await
         .expect("allowed for the administrator");
 
-    let said = "may write only Leases whose name starts with";
+    let expected = "may write only Leases whose name starts with";
     // Use a new name for each attempt, in case one is accepted before the policy is enforced.
-    let tries = std::cell::Cell::new(0);
-    let next = || {
-        tries.set(tries.get() + 1);
-        let name = format!("try-{}", tries.get());
+    let attempts = std::cell::Cell::new(0);
+    let try_forbidden_name = || {
+        attempts.set(attempts.get() + 1);
+        let name = format!("try-{}", attempts.get());
         async move { create("app", &name).await }
     };
-    until_refused(next, said).await;
+    retry_until_rejected(try_forbidden_name, expected).await;
 
     create("app", "pawl.jobs.nightly")
         .await
         .expect("allowed for this account");
     let app = leases_of("app");
-    merge(
+    merge_patch(
         &app,
         "pawl.jobs.nightly",
         json!({"spec": {"holderIdentity": "a"}}),
@@ -107,21 +107,21 @@ pub(super) async fn who_locks_by_leases_may_write_only_those_with_the_prefix(clu
     .await
     .expect("the Lease can be renewed");
 
-    for refusal in [
-        merge(&app, "elected", json!({"spec": {"holderIdentity": "a"}})).await,
+    for rejection in [
+        merge_patch(&app, "elected", json!({"spec": {"holderIdentity": "a"}})).await,
         create("app", "my-leader").await,
         create("app", "pawl-operator").await,
         create("leader", "another").await,
     ] {
-        let refusal = refusal.expect_err("the name lacks the prefix");
-        assert!(refusal.contains(said), "{refusal}");
+        let rejection = rejection.expect_err("the name lacks the prefix");
+        assert!(rejection.contains(expected), "{rejection}");
     }
-    let refusal = app.delete("elected", &DeleteParams::default()).await;
+    let rejection = app.delete("elected", &DeleteParams::default()).await;
     assert!(
-        refusal
+        rejection
             .expect_err("the name lacks the prefix")
             .to_string()
-            .contains(said)
+            .contains(expected)
     );
 
     app.delete("pawl.jobs.nightly", &DeleteParams::default())
@@ -129,7 +129,7 @@ pub(super) async fn who_locks_by_leases_may_write_only_those_with_the_prefix(clu
         .expect("the name has the prefix");
 
     // The admission policy skips nodes, so that their heartbeats cause no authorizer calls.
-    let node: Api<Lease> = Api::namespaced(cluster.client_as("system:node:a"), "shop");
+    let node: Api<Lease> = Api::namespaced(harness.client_as("system:node:a"), "shop");
     node.create(&PostParams::default(), &lease("a"))
         .await
         .expect("heartbeats of nodes are not checked");

@@ -7,29 +7,29 @@ use kube::{
     api::{DynamicObject, Patch, PatchParams, ValidationDirective},
     discovery::{Discovery, Scope},
 };
-use pawl_e2e::chart::{ALL, folder, helm::documents, read, root};
+use pawl_e2e::chart::{ALL_CHARTS, chart_dir, helm::parse_documents, read_file, repo_root};
 use serde_json::Value;
 
-use super::Cluster;
+use super::ChartHarness;
 
 /// Covers the built-in kinds and `LockPolicy`. Objects of cert-manager and the Prometheus operator
 /// are skipped, because their definitions are not installed.
 #[tokio::test]
 async fn the_api_server_accepts_every_object_of_every_set_of_values() {
-    let cluster = Cluster::bare().await;
-    cluster.server.install_crds().await;
+    let harness = ChartHarness::start().await;
+    harness.server.install_crds().await;
     for namespace in ["team-a", "team-b"] {
-        cluster.server.namespace(namespace).await;
+        harness.server.create_namespace(namespace).await;
     }
-    let client = cluster.server.client();
-    let served = Discovery::new(client.clone())
+    let client = harness.server.client();
+    let discovery = Discovery::new(client.clone())
         .run()
         .await
         .expect("discovery succeeds");
 
-    let mut taken = BTreeSet::new();
-    for chart in ALL {
-        for entry in std::fs::read_dir(folder(chart).join("testdata"))
+    let mut accepted = BTreeSet::new();
+    for chart in ALL_CHARTS {
+        for entry in std::fs::read_dir(chart_dir(chart).join("testdata"))
             .expect("the testdata directory exists")
         {
             let path = entry.expect("the directory is readable").path();
@@ -38,7 +38,7 @@ async fn the_api_server_accepts_every_object_of_every_set_of_values() {
             }
 
             let values = path.display().to_string();
-            for object in cluster.helm.objects(chart, &["--values", &values]) {
+            for object in harness.helm.objects(chart, &["--values", &values]) {
                 let kind = object["kind"]
                     .as_str()
                     .expect("an object has a kind")
@@ -51,10 +51,10 @@ async fn the_api_server_accepts_every_object_of_every_set_of_values() {
                 }
 
                 let name = object["metadata"]["name"].clone();
-                dry_run(&client, &served, object)
+                dry_run(&client, &discovery, object)
                     .await
                     .unwrap_or_else(|error| panic!("{values}: {kind} {name}: {error}"));
-                taken.insert(kind);
+                accepted.insert(kind);
             }
         }
     }
@@ -81,7 +81,7 @@ async fn the_api_server_accepts_every_object_of_every_set_of_values() {
     ];
     let missing: Vec<_> = expected
         .iter()
-        .filter(|kind| !taken.contains(**kind))
+        .filter(|kind| !accepted.contains(**kind))
         .collect();
     assert!(missing.is_empty(), "no set of values renders {missing:?}");
 }
@@ -89,36 +89,36 @@ async fn the_api_server_accepts_every_object_of_every_set_of_values() {
 /// Applies the examples in `docs/examples` as a reader would.
 #[tokio::test]
 async fn the_api_server_accepts_every_example() {
-    let cluster = Cluster::bare().await;
-    cluster.server.install_crds().await;
-    let client = cluster.server.client();
-    let served = Discovery::new(client.clone())
+    let harness = ChartHarness::start().await;
+    harness.server.install_crds().await;
+    let client = harness.server.client();
+    let discovery = Discovery::new(client.clone())
         .run()
         .await
         .expect("discovery succeeds");
 
-    let folder = root().join("docs/examples");
-    let mut taken = 0;
-    for entry in std::fs::read_dir(folder).expect("docs/examples exists") {
+    let examples = repo_root().join("docs/examples");
+    let mut accepted = 0;
+    for entry in std::fs::read_dir(examples).expect("docs/examples exists") {
         let path = entry.expect("the directory is readable").path();
-        for mut object in documents(&read(&path)) {
+        for mut object in parse_documents(&read_file(&path)) {
             object["metadata"]["namespace"] = "shop".into();
-            dry_run(&client, &served, object)
+            dry_run(&client, &discovery, object)
                 .await
                 .unwrap_or_else(|error| panic!("{}: {error}", path.display()));
-            taken += 1;
+            accepted += 1;
         }
     }
 
-    assert!(taken >= 6, "only {taken} examples");
+    assert!(accepted >= 6, "only {accepted} examples");
 }
 
 /// Applies an object as a dry run with strict field validation.
-async fn dry_run(client: &Client, served: &Discovery, object: Value) -> kube::Result<()> {
+async fn dry_run(client: &Client, discovery: &Discovery, object: Value) -> kube::Result<()> {
     let object: DynamicObject = serde_json::from_value(object).expect("a valid object");
     let types = object.types.clone().expect("an object has a kind");
     let kind = kube::core::GroupVersionKind::try_from(types).expect("a valid apiVersion");
-    let (resource, capabilities) = served
+    let (resource, capabilities) = discovery
         .resolve_gvk(&kind)
         .unwrap_or_else(|| panic!("{kind:?} is not served"));
 

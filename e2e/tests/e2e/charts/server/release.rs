@@ -8,20 +8,20 @@ use kube::{
     api::{DynamicObject, ListParams, PostParams},
     discovery::{Discovery, verbs},
 };
-use pawl_e2e::server::certs::Authority;
+use pawl_e2e::server::certs::CertificateAuthority;
 use tokio::time::{Instant, sleep};
 
-use super::{Cluster, accounts::OPERATOR};
+use super::{ChartHarness, accounts::OPERATOR_ACCOUNT};
 
 /// Discovers the resources that the API server serves.
 ///
 /// Retries on 404, which happens when a group is removed after it was listed but before its
 /// resources were requested.
-async fn served(client: &Client) -> Discovery {
+async fn discover(client: &Client) -> Discovery {
     let start = Instant::now();
     loop {
         match Discovery::new(client.clone()).run().await {
-            Ok(served) => return served,
+            Ok(discovery) => return discovery,
             Err(kube::Error::Api(status)) if status.code == 404 => {
                 assert!(start.elapsed() < Duration::from_secs(30), "{status}");
                 sleep(Duration::from_millis(100)).await;
@@ -32,10 +32,10 @@ async fn served(client: &Client) -> Discovery {
 }
 
 /// Lists all stored objects except Events and APIServices, as `resource namespace/name`.
-async fn everything(client: &Client) -> BTreeSet<String> {
-    let served = served(client).await;
+async fn list_all_objects(client: &Client) -> BTreeSet<String> {
+    let discovery = discover(client).await;
     let mut all = BTreeSet::new();
-    for group in served.groups() {
+    for group in discovery.groups() {
         for (resource, capabilities) in group.recommended_resources() {
             // An APIService is created and deleted along with its custom resource definition, but
             // asynchronously.
@@ -50,8 +50,12 @@ async fn everything(client: &Client) -> BTreeSet<String> {
                 continue;
             };
             for object in list {
-                let place = object.namespace().unwrap_or_default();
-                all.insert(format!("{} {place}/{}", resource.plural, object.name_any()));
+                let namespace = object.namespace().unwrap_or_default();
+                all.insert(format!(
+                    "{} {namespace}/{}",
+                    resource.plural,
+                    object.name_any()
+                ));
             }
         }
     }
@@ -60,20 +64,20 @@ async fn everything(client: &Client) -> BTreeSet<String> {
 }
 
 #[tokio::test]
-async fn uninstall_leaves_only_what_the_values_say() {
-    let cluster = Cluster::bare().await;
-    let client = cluster.server.client();
-    let mut before = everything(&client).await;
+async fn uninstall_leaves_only_the_kept_definition() {
+    let harness = ChartHarness::start().await;
+    let client = harness.server.client();
+    let mut before = list_all_objects(&client).await;
     // The API server may allocate the address of its own Service later.
     before.insert("ipaddresses /10.0.0.1".to_owned());
 
-    cluster.helm("install", "pawl", &[]);
-    cluster.helm(
+    harness.helm("install", "pawl", &[]);
+    harness.helm(
         "install",
         "pawl-demo",
         &["--set", "load.enabled=true,policy.backend=redis"],
     );
-    let during = everything(&client).await;
+    let installed = list_all_objects(&client).await;
     for object in [
         "deployments pawl-system/pawl-operator",
         "leases pawl-system/pawl-operator",
@@ -83,53 +87,67 @@ async fn uninstall_leaves_only_what_the_values_say() {
         "lockpolicies bank/pawl-demo-redis",
         "statefulsets bank/pawl-demo-redis",
     ] {
-        assert!(during.contains(object), "{object} is missing: {during:#?}");
+        assert!(
+            installed.contains(object),
+            "{object} is missing: {installed:#?}"
+        );
     }
 
-    cluster.uninstall("pawl-demo");
-    cluster.uninstall("pawl");
-    let left = gone_but(
+    harness.uninstall("pawl-demo");
+    harness.uninstall("pawl");
+    let leftovers = wait_for_leftovers(
         &client,
         &before,
         &["customresourcedefinitions /lockpolicies.pawl.dev"],
     )
     .await;
-    assert_eq!(left, ["customresourcedefinitions /lockpolicies.pawl.dev"]);
+    assert_eq!(
+        leftovers,
+        ["customresourcedefinitions /lockpolicies.pawl.dev"]
+    );
 
     // The next install adopts the kept definition. With `crds.keep=false`, the uninstall deletes
     // it.
-    cluster.helm("install", "pawl", &["--set", "crds.keep=false"]);
-    cluster.uninstall("pawl");
-    assert_eq!(gone_but(&client, &before, &[]).await, Vec::<String>::new());
+    harness.helm("install", "pawl", &["--set", "crds.keep=false"]);
+    harness.uninstall("pawl");
+    assert_eq!(
+        wait_for_leftovers(&client, &before, &[]).await,
+        Vec::<String>::new()
+    );
 }
 
 /// Returns the objects that were not in `before`. Deletion is asynchronous, so this polls up to 100
 /// times until exactly the `expected` objects remain.
-async fn gone_but(client: &Client, before: &BTreeSet<String>, expected: &[&str]) -> Vec<String> {
-    let mut left = Vec::new();
+async fn wait_for_leftovers(
+    client: &Client,
+    before: &BTreeSet<String>,
+    expected: &[&str],
+) -> Vec<String> {
+    let mut leftovers = Vec::new();
     for _ in 0..100 {
-        let now = everything(client).await;
-        left = now.difference(before).cloned().collect();
-        if left == expected {
+        let current = list_all_objects(client).await;
+        leftovers = current.difference(before).cloned().collect();
+        if leftovers == expected {
             break;
         }
         sleep(Duration::from_millis(100)).await;
     }
-    left
+    leftovers
 }
 
 /// The operator owns the webhook's CA bundle, so an upgrade must keep it, even if values change.
 #[tokio::test]
-async fn an_upgrade_keeps_the_authority_that_the_operator_published() {
-    let cluster = Cluster::installed().await;
-    let operator = cluster.client_as(OPERATOR);
+async fn an_upgrade_keeps_the_ca_bundle_that_the_operator_published() {
+    let harness = ChartHarness::start_with_chart().await;
+    let operator = harness.client_as(OPERATOR_ACCOUNT);
     let hooks: Api<MutatingWebhookConfiguration> = Api::all(operator);
     let mut hook = hooks
         .get("00-pawl-inject")
         .await
         .expect("the operator may read the configuration");
 
-    let authority = k8s_openapi::ByteString(Authority::new("one").certificate().into_bytes());
+    let authority =
+        k8s_openapi::ByteString(CertificateAuthority::new("one").certificate().into_bytes());
     hook.webhooks.as_mut().expect("there is a webhook")[0]
         .client_config
         .ca_bundle = Some(authority.clone());
@@ -138,7 +156,7 @@ async fn an_upgrade_keeps_the_authority_that_the_operator_published() {
         .await
         .expect("the operator may write the configuration");
 
-    cluster.helm(
+    harness.helm(
         "upgrade",
         "pawl",
         &["--set", "webhook.timeoutSeconds=7,operator.replicas=3"],

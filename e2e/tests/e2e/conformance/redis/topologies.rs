@@ -5,14 +5,17 @@ use std::{sync::Arc, time::Duration};
 use futures::future::BoxFuture;
 use pawl_backends::{
     Scope,
-    redis::{Redis, RedisCluster, RedisConfig, SentinelConfig, connection::CredentialsSource},
+    redis::{
+        RedisBackend, RedisClusterBackend, RedisConfig, SentinelConfig,
+        connection::CredentialsSource,
+    },
 };
 use pawl_e2e::{
     conformance::{ServerCapabilities, TestServer},
     server::{
-        cluster::RedisClusterSet,
         redis::RedisServer,
-        sentinel::{PRIMARY, SentinelSet},
+        redis_cluster::RedisClusterSet,
+        sentinel::{PRIMARY_NAME, SentinelSet},
     },
 };
 use pawl_lock::Backend;
@@ -34,23 +37,23 @@ impl Topology for SentinelSet {
     fn backend(&self, scope: Scope) -> Arc<dyn Backend> {
         let mut config = RedisConfig::new("");
         config.sentinel = Some(SentinelConfig {
-            primary: PRIMARY.to_owned(),
-            nodes: self.nodes(),
+            primary: PRIMARY_NAME.to_owned(),
+            nodes: self.addresses(),
             database: 0,
             credentials: CredentialsSource::none(),
         });
-        Arc::new(Redis::new(config, scope, rand::random()).expect("a valid configuration"))
+        Arc::new(RedisBackend::new(config, scope, rand::random()).expect("a valid configuration"))
     }
 
     fn primaries(&self) -> &[RedisServer] {
-        std::slice::from_ref(self.first())
+        std::slice::from_ref(self.initial_primary())
     }
 }
 
 impl Topology for RedisClusterSet {
     fn backend(&self, scope: Scope) -> Arc<dyn Backend> {
         let config = RedisConfig::new("");
-        let backend = RedisCluster::new(config, self.nodes(), scope, rand::random());
+        let backend = RedisClusterBackend::new(config, self.addresses(), scope, rand::random());
         Arc::new(backend.expect("a valid configuration"))
     }
 
@@ -96,7 +99,7 @@ impl<T: Topology> TestServer for TopologyFixture<T> {
     fn restart(&self) -> BoxFuture<'_, ()> {
         for server in self.0.primaries() {
             server.kill();
-            server.start_again();
+            server.restart();
         }
         Box::pin(async {})
     }

@@ -5,29 +5,29 @@ use std::path::PathBuf;
 use serde_json::{Value, json};
 
 use super::mutate;
-use crate::inject::fixtures::{NAMESPACE, config, minimal};
+use crate::inject::fixtures::{NAMESPACE, config, minimal_pod};
 
-fn check(name: &str, pod: &Value) {
+fn assert_matches_golden_file(name: &str, pod: &Value) {
     let mut after = pod.clone();
     let mutation = mutate(&config(), NAMESPACE, pod).unwrap();
     assert_eq!(mutation.warnings, Vec::<String>::new());
     json_patch::patch(&mut after, &mutation.patch).unwrap();
 
-    let made = serde_yaml::to_string(&after).unwrap();
+    let actual = serde_yaml::to_string(&after).unwrap();
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR"))
         .join("src/inject/golden")
         .join(name);
-    expect_test::expect_file![path].assert_eq(&made);
+    expect_test::expect_file![path].assert_eq(&actual);
 }
 
 #[test]
 fn golden_minimal() {
-    check("minimal.yaml", &minimal());
+    assert_matches_golden_file("minimal.yaml", &minimal_pod());
 }
 
 #[test]
 fn golden_full() {
-    let mut pod = minimal();
+    let mut pod = minimal_pod();
     pod["metadata"]["annotations"] = json!({
         "pawl.dev/policies": "payments, leases,tree",
         "pawl.dev/port": "5600",
@@ -55,5 +55,5 @@ fn golden_full() {
         "aFieldOfTomorrow": {"is": ["kept", 1.50]},
     });
 
-    check("full.yaml", &pod);
+    assert_matches_golden_file("full.yaml", &pod);
 }

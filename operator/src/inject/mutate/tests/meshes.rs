@@ -4,44 +4,46 @@
 use serde_json::{Value, json};
 
 use super::mutate;
-use crate::inject::fixtures::{NAMESPACE, config, minimal};
+use crate::inject::fixtures::{NAMESPACE, config, minimal_pod};
 
 /// Reviews the pod, applies the patch to it, and returns the warnings.
-fn reviewed(pod: &mut Value) -> Vec<String> {
+fn review_and_patch(pod: &mut Value) -> Vec<String> {
     let mutation = mutate(&config(), NAMESPACE, pod).unwrap();
     json_patch::patch(pod, &mutation.patch).unwrap();
     mutation.warnings
 }
 
 /// Returns a pod that has an init container of its own and has been reviewed once.
-fn injected(annotations: &Value) -> Value {
-    let mut pod = minimal();
+fn injected_pod(annotations: &Value) -> Value {
+    let mut pod = minimal_pod();
     json_patch::merge(&mut pod["metadata"]["annotations"], annotations);
     pod["spec"]["initContainers"] = json!([{"name": "migrate"}]);
-    reviewed(&mut pod);
+    review_and_patch(&mut pod);
     pod
 }
 
-fn init(pod: &Value) -> Vec<&str> {
+fn init_container_names(pod: &Value) -> Vec<&str> {
     let containers = pod["spec"]["initContainers"].as_array().unwrap();
-    let names = containers.iter().map(|one| one["name"].as_str().unwrap());
+    let names = containers
+        .iter()
+        .map(|container| container["name"].as_str().unwrap());
     names.collect()
 }
 
-fn insert(pod: &mut Value, list: &str, at: usize, container: Value) {
+fn insert_container(pod: &mut Value, list: &str, index: usize, container: Value) {
     pod["spec"][list]
         .as_array_mut()
         .unwrap()
-        .insert(at, container);
+        .insert(index, container);
 }
 
-fn native(name: &str) -> Value {
+fn native_sidecar(name: &str) -> Value {
     json!({"name": name, "restartPolicy": "Always"})
 }
 
 #[test]
-fn istio_and_linkerd_find_the_admin_port_excluded() {
-    let pod = injected(&json!({
+fn the_admin_port_is_excluded_for_istio_and_linkerd() {
+    let pod = injected_pod(&json!({
         "pawl.dev/admin-port": "5601",
         "traffic.sidecar.istio.io/excludeInboundPorts": "9000",
     }));
@@ -61,12 +63,12 @@ fn istio_and_linkerd_find_the_admin_port_excluded() {
 
 #[test]
 fn backends_bypass_the_mesh_on_request() {
-    let mut pod = minimal();
+    let mut pod = minimal_pod();
     let annotations = &mut pod["metadata"]["annotations"];
     annotations["pawl.dev/policies"] = "tree,leases".into();
     annotations["pawl.dev/bypass-mesh"] = "true".into();
 
-    let warnings = reviewed(&mut pod);
+    let warnings = review_and_patch(&mut pod);
 
     let annotations = &pod["metadata"]["annotations"];
     assert_eq!(
@@ -84,10 +86,10 @@ fn backends_bypass_the_mesh_on_request() {
 }
 
 #[test]
-fn a_native_proxy_starts_before_the_sidecar_and_ends_after_it() {
-    let mut pod = injected(&json!({}));
-    insert(&mut pod, "initContainers", 0, native("istio-proxy"));
-    insert(
+fn a_native_proxy_starts_before_the_sidecar_and_stops_after_it() {
+    let mut pod = injected_pod(&json!({}));
+    insert_container(&mut pod, "initContainers", 0, native_sidecar("istio-proxy"));
+    insert_container(
         &mut pod,
         "initContainers",
         0,
@@ -95,48 +97,61 @@ fn a_native_proxy_starts_before_the_sidecar_and_ends_after_it() {
     );
 
     let before = pod.clone();
-    assert_eq!(reviewed(&mut pod), Vec::<String>::new());
+    assert_eq!(review_and_patch(&mut pod), Vec::<String>::new());
     assert_eq!(pod, before, "the mesh's containers are unchanged");
     assert_eq!(
-        init(&pod),
+        init_container_names(&pod),
         ["istio-validation", "istio-proxy", "pawl-sidecar", "migrate"]
     );
 
     // The order is the same if the mesh was injected first, for example by hand.
-    let mut pod = minimal();
+    let mut pod = minimal_pod();
     pod["spec"]["initContainers"] =
-        json!([{"name": "istio-validation"}, native("istio-proxy"), {"name": "migrate"}]);
-    reviewed(&mut pod);
+        json!([{"name": "istio-validation"}, native_sidecar("istio-proxy"), {"name": "migrate"}]);
+    review_and_patch(&mut pod);
     assert_eq!(
-        init(&pod),
+        init_container_names(&pod),
         ["istio-validation", "istio-proxy", "pawl-sidecar", "migrate"]
     );
 }
 
 /// Istio and Linkerd put their native proxy first, but other injectors may append it.
 #[test]
-fn the_sidecar_moves_behind_a_later_proxy_unless_init_containers_need_the_lock_api() {
-    let mut pod = minimal();
-    reviewed(&mut pod);
-    insert(
+fn the_sidecar_moves_after_a_later_proxy_unless_init_containers_need_the_lock_api() {
+    let mut pod = minimal_pod();
+    review_and_patch(&mut pod);
+    insert_container(
         &mut pod,
         "initContainers",
         1,
         json!({"name": "linkerd-init"}),
     );
-    insert(&mut pod, "initContainers", 2, native("linkerd-proxy"));
+    insert_container(
+        &mut pod,
+        "initContainers",
+        2,
+        native_sidecar("linkerd-proxy"),
+    );
 
-    assert_eq!(reviewed(&mut pod), Vec::<String>::new());
+    assert_eq!(review_and_patch(&mut pod), Vec::<String>::new());
     assert_eq!(
-        init(&pod),
+        init_container_names(&pod),
         ["linkerd-init", "linkerd-proxy", "pawl-sidecar"]
     );
 
     // `migrate` may take locks, so the sidecar has to stay before it.
-    let mut pod = injected(&json!({}));
-    insert(&mut pod, "initContainers", 2, native("linkerd-proxy"));
-    let warnings = reviewed(&mut pod);
-    assert_eq!(init(&pod), ["pawl-sidecar", "migrate", "linkerd-proxy"]);
+    let mut pod = injected_pod(&json!({}));
+    insert_container(
+        &mut pod,
+        "initContainers",
+        2,
+        native_sidecar("linkerd-proxy"),
+    );
+    let warnings = review_and_patch(&mut pod);
+    assert_eq!(
+        init_container_names(&pod),
+        ["pawl-sidecar", "migrate", "linkerd-proxy"]
+    );
     assert!(
         warnings[0].starts_with("spec.initContainers[2]: this proxy starts after migrate"),
         "{warnings:?}"

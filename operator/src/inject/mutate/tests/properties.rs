@@ -14,10 +14,10 @@ use serde_json::{Map, Value, json};
 use super::mutate;
 use crate::inject::{
     fixtures::{NAMESPACE, config},
-    volumes::ALL,
+    volumes::ALL_VOLUMES,
 };
 
-fn variable() -> impl Strategy<Value = Value> {
+fn arb_variable() -> impl Strategy<Value = Value> {
     let name = select(vec![
         "A",
         "B",
@@ -31,11 +31,11 @@ fn variable() -> impl Strategy<Value = Value> {
     (name, "[a-z~/,]{0,4}").prop_map(|(name, value)| json!({"name": name, "value": value}))
 }
 
-fn container(list: &'static str) -> impl Strategy<Value = Value> {
+fn arb_container(list: &'static str) -> impl Strategy<Value = Value> {
     let mount = "/[a-t]{1,5}".prop_map(|path| json!({"name": "data", "mountPath": path}));
     let port = (1..4000_u16).prop_map(|port| json!({"containerPort": port}));
     (
-        option::of(vec(variable(), 0..4)),
+        option::of(vec(arb_variable(), 0..4)),
         option::of(vec(mount, 0..3)),
         option::of(vec(port, 0..2)),
         any::<bool>(),
@@ -55,28 +55,28 @@ fn container(list: &'static str) -> impl Strategy<Value = Value> {
         })
 }
 
-fn annotation() -> impl Strategy<Value = String> {
+fn arb_annotation_name() -> impl Strategy<Value = String> {
     prop_oneof![
         "example.org/[a-z~]{1,5}",
-        select(MESH_LISTS.to_vec()).prop_map(str::to_owned)
+        select(MESH_ANNOTATIONS.to_vec()).prop_map(str::to_owned)
     ]
 }
 
 /// Annotations that service meshes read.
-const MESH_LISTS: [&str; 2] = [
+const MESH_ANNOTATIONS: [&str; 2] = [
     "traffic.sidecar.istio.io/excludeInboundPorts",
     "config.linkerd.io/skip-inbound-ports",
 ];
 
-fn pod() -> impl Strategy<Value = Value> {
+fn arb_pod() -> impl Strategy<Value = Value> {
     let names = vec(select(vec!["jobs", "payments", "leases", "tree"]), 1..4);
     let volume = "[a-z]{1,5}".prop_map(|name| json!({"name": name, "emptyDir": {}}));
 
     (
         names,
-        vec((annotation(), "[1-9,]{0,5}"), 0..3),
-        option::of(vec(container("initContainers"), 0..3)),
-        vec(container("containers"), 1..4),
+        vec((arb_annotation_name(), "[1-9,]{0,5}"), 0..3),
+        option::of(vec(arb_container("initContainers"), 0..3)),
+        vec(arb_container("containers"), 1..4),
         option::of(vec(volume, 0..3)),
         subsequence(vec!["pawl.dev/socket", "pawl.dev/cli"], 0..=2),
     )
@@ -105,9 +105,11 @@ fn pod() -> impl Strategy<Value = Value> {
 
 /// Removes the items that Pawl added from the list `after`. An item that is also in `before`
 /// belongs to the user, and is kept.
-fn without(after: &mut Value, before: &Value, is_ours: impl Fn(&Value) -> bool) {
+fn remove_injected_items(after: &mut Value, before: &Value, is_injected: impl Fn(&Value) -> bool) {
     if let Some(items) = after.as_array_mut() {
-        items.retain(|item| !is_ours(item) || before.as_array().is_some_and(|b| b.contains(item)));
+        items.retain(|item| {
+            !is_injected(item) || before.as_array().is_some_and(|b| b.contains(item))
+        });
         if items.is_empty() && before.is_null() {
             *after = Value::Null;
         }
@@ -116,16 +118,16 @@ fn without(after: &mut Value, before: &Value, is_ours: impl Fn(&Value) -> bool) 
 
 /// Asserts that an extended comma-separated list still has all of its original entries, and
 /// restores its original value.
-fn shorten(after: &mut Value, before: &Value) {
+fn restore_list(after: &mut Value, before: &Value) {
     let entries = |list: &Value| -> Vec<String> {
         let text = list.as_str().unwrap_or_default().split(',');
         let entries = text.map(|entry| entry.trim().to_owned());
         entries.filter(|entry| !entry.is_empty()).collect()
     };
 
-    let now = entries(after);
+    let extended = entries(after);
     assert!(
-        entries(before).iter().all(|entry| now.contains(entry)),
+        entries(before).iter().all(|entry| extended.contains(entry)),
         "{before} became {after}"
     );
 
@@ -133,30 +135,30 @@ fn shorten(after: &mut Value, before: &Value) {
 }
 
 /// Reverts everything that the webhook is allowed to change, which must leave the original pod.
-fn undo(after: &mut Value, before: &Value) {
+fn undo_injection(after: &mut Value, before: &Value) {
     let annotations = after["metadata"]["annotations"].as_object_mut().unwrap();
     annotations.remove(INJECTED);
-    for name in MESH_LISTS {
+    for name in MESH_ANNOTATIONS {
         match before["metadata"]["annotations"].get(name) {
-            Some(before) => shorten(&mut annotations[name], before),
+            Some(before) => restore_list(&mut annotations[name], before),
             None => drop(annotations.remove(name)),
         }
     }
 
-    let is_volume = |item: &Value| ALL.iter().any(|volume| item["name"] == volume.name);
+    let is_volume = |item: &Value| ALL_VOLUMES.iter().any(|volume| item["name"] == volume.name);
     let is_variable = |item: &Value| {
         [env::URL, env::TOKEN_FILE, env::SOCKET]
             .iter()
             .any(|name| item["name"] == *name)
     };
 
-    without(
+    remove_injected_items(
         &mut after["spec"]["volumes"],
         &before["spec"]["volumes"],
         is_volume,
     );
     let init = &mut after["spec"]["initContainers"];
-    without(init, &before["spec"]["initContainers"], |c| {
+    remove_injected_items(init, &before["spec"]["initContainers"], |c| {
         c["name"] == "pawl-sidecar"
     });
 
@@ -164,11 +166,11 @@ fn undo(after: &mut Value, before: &Value) {
         let containers = after["spec"][list].as_array_mut();
         for (index, container) in containers.into_iter().flatten().enumerate() {
             let before = &before["spec"][list][index];
-            without(&mut container["env"], &before["env"], is_variable);
+            remove_injected_items(&mut container["env"], &before["env"], is_variable);
 
             let original_len = before["env"].as_array().map_or(0, Vec::len);
             let variables = container["env"].as_array_mut();
-            for (place, variable) in variables
+            for (position, variable) in variables
                 .into_iter()
                 .flatten()
                 .enumerate()
@@ -178,13 +180,13 @@ fn undo(after: &mut Value, before: &Value) {
                     .as_str()
                     .is_some_and(|name| name.eq_ignore_ascii_case("NO_PROXY"))
                 {
-                    shorten(&mut variable["value"], &before["env"][place]["value"]);
+                    restore_list(&mut variable["value"], &before["env"][position]["value"]);
                 }
             }
 
             if let Some(variables) = container["env"].as_array_mut() {
-                let is_added = |one: &Value| {
-                    one["name"]
+                let is_added = |var: &Value| {
+                    var["name"]
                         .as_str()
                         .is_some_and(|name| name.eq_ignore_ascii_case("NO_PROXY"))
                 };
@@ -192,7 +194,7 @@ fn undo(after: &mut Value, before: &Value) {
                 assert!(added.iter().all(is_added), "{added:?}");
             }
 
-            without(
+            remove_injected_items(
                 &mut container["volumeMounts"],
                 &before["volumeMounts"],
                 is_volume,
@@ -202,20 +204,20 @@ fn undo(after: &mut Value, before: &Value) {
 }
 
 /// Recursively removes object members that are null, which is equivalent to their being absent.
-fn compact(value: &mut Value) {
+fn remove_nulls(value: &mut Value) {
     match value {
         Value::Object(members) => {
             members.retain(|_, value| !value.is_null());
-            members.values_mut().for_each(compact);
+            members.values_mut().for_each(remove_nulls);
         }
-        Value::Array(items) => items.iter_mut().for_each(compact),
+        Value::Array(items) => items.iter_mut().for_each(remove_nulls),
         _ => {}
     }
 }
 
 proptest! {
     #[test]
-    fn a_patch_only_adds_and_only_once(before in pod()) {
+    fn a_patch_only_adds_and_only_once(before in arb_pod()) {
         let patch = mutate(&config(), NAMESPACE, &before).unwrap().patch;
         let mut after = before.clone();
 
@@ -238,8 +240,8 @@ proptest! {
         prop_assert!(mutate(&config(), NAMESPACE, &after).unwrap().patch.0.is_empty());
 
         let mut reverted = after;
-        undo(&mut reverted, &before);
-        compact(&mut reverted);
+        undo_injection(&mut reverted, &before);
+        remove_nulls(&mut reverted);
         prop_assert_eq!(reverted, before);
     }
 }

@@ -4,92 +4,112 @@
 use kube::runtime::reflector;
 
 use super::*;
-use crate::policy::apply::{ApplyError, Basis};
+use crate::policy::apply::{ApplyError, ExpectedPolicy};
 
 /// Returns the context of a leader whose caches stay empty.
-fn outdated(harness: &Scene) -> Arc<Context> {
+fn outdated_context(harness: &ControllerHarness) -> Arc<ReconcileContext> {
     let pods = reflector::store().0;
     let policies = reflector::store().0;
     let maps = reflector::store().0;
     let report_tx = mpsc::channel(1).0;
-    let context = harness.controller.context(policies, maps, pods, report_tx);
+    let context = harness
+        .controller
+        .create_context(policies, maps, pods, report_tx);
     Arc::new(context)
 }
 
-async fn reconciled(policy: Value, context: &Arc<Context>) -> Result<(), ApplyError> {
+async fn reconcile_once(policy: Value, context: &Arc<ReconcileContext>) -> Result<(), ApplyError> {
     let policy = Arc::new(serde_json::from_value(policy).unwrap());
     reconcile(policy, Arc::clone(context)).await.map(drop)
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_policy_that_was_replaced_is_not_delivered_again() {
-    run_scene(|harness| async move {
-        let context = outdated(&harness);
-        harness.api.put(POLICY, at_server("b"));
-        harness.led(pass(10)).await;
-        harness.writes();
+    with_harness(|harness| async move {
+        let context = outdated_context(&harness);
+        harness.api.put(POLICY_PATH, postgres_policy("b"));
+        harness.run_as_leader(sleep_secs(10)).await;
+        harness.take_writes();
 
-        let error = reconciled(at_server("a"), &context).await.unwrap_err();
+        let error = reconcile_once(postgres_policy("a"), &context)
+            .await
+            .unwrap_err();
         assert_eq!((error.category(), error.is_stale()), ("conflict", true));
-        assert_eq!(harness.writes(), [""; 0]);
+        assert_eq!(harness.take_writes(), [""; 0]);
 
         // If no ConfigMap exists, there is no `resourceVersion` that could make the write conflict.
-        for path in [POLICY, MAP, RECORD] {
+        for path in [POLICY_PATH, CONFIG_MAP_PATH, RECORD_PATH] {
             harness.api.delete(path);
         }
-        reconciled(at_server("a"), &context).await.unwrap_err();
-        assert_eq!(harness.api.get(RECORD).unwrap()["data"], Value::Null);
-        assert_eq!(harness.mounted(), "");
+        reconcile_once(postgres_policy("a"), &context)
+            .await
+            .unwrap_err();
+        assert_eq!(harness.api.get(RECORD_PATH).unwrap()["data"], Value::Null);
+        assert_eq!(harness.mounted_document(), "");
 
-        harness.led(pass(11)).await;
-        assert_eq!(harness.api.get(RECORD), None, "the empty record is removed");
+        harness.run_as_leader(sleep_secs(11)).await;
+        assert_eq!(
+            harness.api.get(RECORD_PATH),
+            None,
+            "the empty record is removed"
+        );
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_record_counts_before_the_watch_has_delivered_it() {
-    run_scene(|harness| async move {
-        let context = outdated(&harness);
-        harness.api.put(POLICY, at_server("a"));
-        reconciled(at_server("a"), &context).await.unwrap();
+async fn a_record_takes_effect_before_the_watch_has_delivered_it() {
+    with_harness(|harness| async move {
+        let context = outdated_context(&harness);
+        harness.api.put(POLICY_PATH, postgres_policy("a"));
+        reconcile_once(postgres_policy("a"), &context)
+            .await
+            .unwrap();
 
-        harness.api.delete(MAP);
-        harness.api.put(POLICY, in_memory());
-        reconciled(in_memory(), &context).await.unwrap();
+        harness.api.delete(CONFIG_MAP_PATH);
+        harness.api.put(POLICY_PATH, memory_policy());
+        reconcile_once(memory_policy(), &context).await.unwrap();
 
-        assert_eq!(harness.reason(2), "HeldBack");
-        assert_eq!(harness.mounted(), "");
+        assert_eq!(harness.condition_reason(2), "HeldBack");
+        assert_eq!(harness.mounted_document(), "");
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_record_that_has_changed_is_neither_deleted_nor_overwritten() {
-    run_scene(|harness| async move {
-        let context = outdated(&harness);
-        harness.api.put(POLICY, at_server("a"));
-        reconciled(at_server("a"), &context).await.unwrap();
-        let stored: ConfigMap = serde_json::from_value(harness.api.get(RECORD).unwrap()).unwrap();
-        let desired = Record::read(&stored)
+    with_harness(|harness| async move {
+        let context = outdated_context(&harness);
+        harness.api.put(POLICY_PATH, postgres_policy("a"));
+        reconcile_once(postgres_policy("a"), &context)
+            .await
+            .unwrap();
+        let stored: ConfigMap =
+            serde_json::from_value(harness.api.get(RECORD_PATH).unwrap()).unwrap();
+        let desired = LocationRecord::from_config_map(&stored)
             .unwrap()
-            .config_map("shop", "payments");
+            .to_config_map("shop", "payments");
 
-        harness.api.patch(RECORD, &json!({"data": {"uid": "b"}}));
-        harness.api.delete(POLICY);
-        let expected = Basis {
+        harness
+            .api
+            .patch(RECORD_PATH, &json!({"data": {"uid": "b"}}));
+        harness.api.delete(POLICY_PATH);
+        let expected = ExpectedPolicy {
             namespace: "shop",
             name: "payments",
             cached: None,
         };
 
-        let delete_result = context.writer.remove(expected, &stored).await;
-        let write_result = context.writer.put(expected, Some(&stored), &desired).await;
+        let delete_result = context.writer.delete_config_map(expected, &stored).await;
+        let write_result = context
+            .writer
+            .write_config_map(expected, Some(&stored), &desired)
+            .await;
 
         for error in [delete_result, write_result].map(Result::unwrap_err) {
             assert_eq!(error.category(), "conflict", "{error}");
         }
-        assert_eq!(harness.api.get(RECORD).unwrap()["data"]["uid"], "b");
+        assert_eq!(harness.api.get(RECORD_PATH).unwrap()["data"]["uid"], "b");
     })
     .await;
 }

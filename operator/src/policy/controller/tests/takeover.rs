@@ -13,7 +13,7 @@ use super::*;
 
 /// Runs a fake sidecar that reports serving the policy, and counts its responses in `responses`. It
 /// delays each response, so that the policy is reconciled before the report arrives.
-async fn sidecar(listener: TcpListener, responses: &Cell<u32>) {
+async fn run_fake_sidecar(listener: TcpListener, responses: &Cell<u32>) {
     let condition = |name: &str| json!({"type": name, "status": "True", "reason": "Fine"});
     let body = json!({"identity": "app-1", "policies": [{
         "name": "payments", "namespace": "shop", "state": "Serving", "generation": 4, "observedGeneration": 4,
@@ -32,7 +32,7 @@ async fn sidecar(listener: TcpListener, responses: &Cell<u32>) {
     }
 }
 
-async fn until(condition: impl Fn() -> bool) {
+async fn wait_until(condition: impl Fn() -> bool) {
     let waiting = async {
         while !condition() {
             sleep(Duration::from_millis(10)).await;
@@ -43,33 +43,35 @@ async fn until(condition: impl Fn() -> bool) {
 
 #[tokio::test]
 async fn a_new_leader_writes_nothing_if_nothing_has_changed() {
-    run_scene(|harness| async move {
+    with_harness(|harness| async move {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port().to_string();
         let mut pod = pod(&json!({"podIP": "127.0.0.1"}));
         pod["metadata"]["annotations"]["pawl.dev/admin-port"] = port.into();
-        harness.api.put(POLICY, in_memory());
-        harness.api.put(POD, pod);
+        harness.api.put(POLICY_PATH, memory_policy());
+        harness.api.put(POD_PATH, pod);
 
         let responses = Cell::new(0);
         let leaders = async {
-            harness.led(until(|| harness.reason(3) == "Ready")).await;
+            harness
+                .run_as_leader(wait_until(|| harness.condition_reason(3) == "Ready"))
+                .await;
 
             // Calls from the first leader may still be in flight.
             sleep(3 * BATCH_PERIOD).await;
-            harness.writes();
+            harness.take_writes();
 
             let before = responses.get();
             let sidecar_polled = async {
-                until(|| responses.get() > before).await;
+                wait_until(|| responses.get() > before).await;
                 sleep(3 * BATCH_PERIOD).await;
             };
-            harness.led(sidecar_polled).await;
-            assert_eq!(harness.writes(), [""; 0]);
+            harness.run_as_leader(sidecar_polled).await;
+            assert_eq!(harness.take_writes(), [""; 0]);
         };
 
         tokio::select! {
-            () = sidecar(listener, &responses) => {}
+            () = run_fake_sidecar(listener, &responses) => {}
             () = leaders => {}
         }
     })

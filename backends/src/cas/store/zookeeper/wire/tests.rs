@@ -1,17 +1,17 @@
 use super::*;
 
-fn create(path: &str) -> Op {
+fn create_op(path: &str) -> Op {
     Op::Create {
         path: path.to_owned(),
         data: b"{}".to_vec(),
-        is_common: false,
+        is_shared: false,
     }
 }
 
 #[test]
-fn a_request_has_its_length_and_its_fields() {
+fn request_is_encoded_with_a_length_prefix() {
     let mut out = Vec::new();
-    request(&mut out, 7, &Op::GetData("/a".to_owned()), Access::Open);
+    write_request(&mut out, 7, &Op::GetData("/a".to_owned()), NodeAcl::Open);
 
     let expected = [
         &[0, 0, 0, 15][..], // packet length
@@ -25,24 +25,24 @@ fn a_request_has_its_length_and_its_fields() {
 }
 
 #[test]
-fn new_nodes_belong_to_the_user_that_is_logged_in() {
+fn new_nodes_get_the_requested_acl() {
     for (acl, owner) in [
-        (Access::Open, &b"world\0\0\0\x06anyone"[..]),
-        (Access::Creator, b"auth\0\0\0\0"),
+        (NodeAcl::Open, &b"world\0\0\0\x06anyone"[..]),
+        (NodeAcl::Creator, b"auth\0\0\0\0"),
     ] {
         let mut out = Vec::new();
-        request(&mut out, 1, &create("/a"), acl);
+        write_request(&mut out, 1, &create_op("/a"), acl);
         assert!(out.windows(owner.len()).any(|part| part == owner));
     }
 }
 
 /// Encodes a `Stat` with this version, and filler in all other fields.
-fn stat(version: i32) -> Vec<u8> {
+fn stat_bytes(version: i32) -> Vec<u8> {
     [&[1; 32][..], &version.to_be_bytes(), &[1; 32]].concat()
 }
 
 /// Returns an [`Op::Multi`] and the bytes of a successful reply to it.
-fn answer() -> (Op, Vec<u8>) {
+fn multi_with_reply() -> (Op, Vec<u8>) {
     let write = Op::SetData {
         path: "/a".to_owned(),
         data: Vec::new(),
@@ -50,44 +50,51 @@ fn answer() -> (Op, Vec<u8>) {
     };
 
     let mut out = Vec::new();
-    multi_header(&mut out, 5, false);
-    out.extend(stat(5));
-    multi_header(&mut out, 1, false);
-    text(&mut out, "/a/b1");
-    multi_header(&mut out, -1, true);
+    write_multi_header(&mut out, 5, false);
+    out.extend(stat_bytes(5));
+    write_multi_header(&mut out, 1, false);
+    write_string(&mut out, "/a/b1");
+    write_multi_header(&mut out, -1, true);
 
-    (Op::Multi(vec![write, create("/a/b")]), out)
+    (Op::Multi(vec![write, create_op("/a/b")]), out)
 }
 
 #[test]
-fn an_answer_is_read() {
-    let (op, bytes) = answer();
-    assert_eq!(op.read(&mut bytes.as_slice()), Ok(Ok(Reply::Done)));
+fn replies_are_decoded() {
+    let (op, bytes) = multi_with_reply();
+    assert_eq!(op.read_reply(&mut bytes.as_slice()), Ok(Ok(OpReply::Done)));
 
-    let bytes = [vec![0, 0, 0, 1, b'x'], stat(5)].concat();
-    let reply = Op::GetData("/a".to_owned()).read(&mut bytes.as_slice());
-    assert_eq!(reply, Ok(Ok(Reply::Data(b"x".to_vec(), 5))));
+    let bytes = [vec![0, 0, 0, 1, b'x'], stat_bytes(5)].concat();
+    let reply = Op::GetData("/a".to_owned()).read_reply(&mut bytes.as_slice());
+    assert_eq!(reply, Ok(Ok(OpReply::Data(b"x".to_vec(), 5))));
 }
 
 #[test]
-fn an_answer_that_ends_early_is_refused() {
-    let (op, bytes) = answer();
+fn truncated_reply_is_rejected() {
+    let (op, bytes) = multi_with_reply();
 
     // The last 9 bytes are the terminating header, which the decoder does not need.
     for end in 0..bytes.len() - 9 {
-        assert_eq!(op.read(&mut &bytes[..end]), Err(Garbled), "{end} bytes");
+        assert_eq!(
+            op.read_reply(&mut &bytes[..end]),
+            Err(DecodeError),
+            "{end} bytes"
+        );
     }
 }
 
 #[test]
-fn the_code_of_the_operation_that_failed_counts() {
-    let (op, _) = answer();
-    for (codes, expected) in [([-103, -2], Code::BAD_VERSION), ([0, -101], Code::NO_NODE)] {
+fn multi_reports_the_code_of_the_failed_operation() {
+    let (op, _) = multi_with_reply();
+    for (codes, expected) in [
+        ([-103, -2], ErrorCode::BAD_VERSION),
+        ([0, -101], ErrorCode::NO_NODE),
+    ] {
         let mut out = Vec::new();
         for code in codes {
-            multi_header(&mut out, -1, false);
-            int(&mut out, code);
+            write_multi_header(&mut out, -1, false);
+            write_int(&mut out, code);
         }
-        assert_eq!(op.read(&mut out.as_slice()), Ok(Err(expected)));
+        assert_eq!(op.read_reply(&mut out.as_slice()), Ok(Err(expected)));
     }
 }

@@ -1,0 +1,136 @@
+//! The state of a scope as a whole, which is stored in etcd keys that belong to no lock.
+//!
+//! | name | key | lease | value |
+//! |---|---|---|---|
+//! | base key | `pawl/base/<scope>\|` | none | a [`BaseValue`] as JSON |
+//! | pause marker | `pawl/base/<scope>\|quiet/<ttl>` | that ttl | empty |
+//!
+//! Every write compares the revision of the base key, which changes before unused records are
+//! deleted. Pause markers are written after a restore, and no grant succeeds while one exists.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::{
+    keys,
+    proto::{KeyValue, Op, PutRequest, RangeRequest},
+};
+use crate::Scope;
+
+/// A snapshot of a scope's base key and pause markers.
+#[derive(Clone, Debug)]
+pub(super) struct ScopeState {
+    /// The name of the base key, which is also the prefix of the pause markers.
+    base_key: String,
+    /// The revision that last wrote the base key, or 0 if the key does not exist.
+    pub(super) revision: i64,
+    value: BaseValue,
+    is_paused: bool,
+}
+
+/// The value of the base key.
+#[derive(Clone, Copy, Default, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct BaseValue {
+    /// The id of the cluster that the scope was written to.
+    cluster: u64,
+    /// The highest fencing token of all deleted records.
+    floor: u64,
+}
+
+impl ScopeState {
+    pub(super) fn new(scope: &Scope) -> Self {
+        Self {
+            base_key: format!("pawl/base/{scope}|"),
+            revision: 0,
+            value: BaseValue::default(),
+            is_paused: false,
+        }
+    }
+
+    /// Builds the request that reads the base key and all pause markers.
+    pub(super) fn read_request(&self) -> RangeRequest {
+        RangeRequest::new(keys::prefix_range(self.base_key.clone()))
+    }
+
+    /// Parses the response to [`Self::read_request`] into a new snapshot of the same scope.
+    ///
+    /// # Errors
+    /// Fails if the base key has a value that Pawl did not write. Ignoring it could lose the floor.
+    pub(super) fn parse_response(&self, kvs: Vec<KeyValue>) -> serde_json::Result<Self> {
+        let mut state = Self {
+            revision: 0,
+            value: BaseValue::default(),
+            is_paused: false,
+            base_key: self.base_key.clone(),
+        };
+
+        for kv in kvs {
+            if kv.key == state.base_key() {
+                state.revision = kv.mod_revision;
+                state.value = serde_json::from_slice(&kv.value)?;
+            } else {
+                state.is_paused = true;
+            }
+        }
+
+        Ok(state)
+    }
+
+    /// Returns whether the scope was written to the cluster with this id.
+    pub(super) const fn belongs_to(&self, cluster_id: u64) -> bool {
+        self.revision > 0 && self.value.cluster == cluster_id
+    }
+
+    /// Returns whether the scope was written to a different cluster, which means that the cluster
+    /// with this id was restored from a copy.
+    pub(super) const fn belongs_to_other_cluster(&self, cluster_id: u64) -> bool {
+        self.revision > 0 && self.value.cluster != cluster_id
+    }
+
+    /// The highest fencing token of all deleted records.
+    pub(super) const fn floor(&self) -> u64 {
+        self.value.floor
+    }
+
+    pub(super) fn base_key(&self) -> Vec<u8> {
+        self.base_key.clone().into_bytes()
+    }
+
+    /// Returns whether a recovery pause is in effect, so that nothing may be granted.
+    pub(super) const fn is_paused(&self) -> bool {
+        self.is_paused
+    }
+
+    /// Returns the start and the exclusive end of the range of pause markers.
+    pub(super) fn pause_marker_range(&self) -> (Vec<u8>, Vec<u8>) {
+        keys::prefix_range(format!("{}quiet/", self.base_key))
+    }
+
+    /// Builds the operation that writes a pause marker, which expires with `lease`.
+    ///
+    /// `ttl` is the policy's maximum ttl. It is part of the key, because policies that share a
+    /// scope may have different ones.
+    pub(super) fn put_pause_marker(&self, ttl: Duration, lease: i64) -> Op {
+        Op::Put(PutRequest {
+            key: format!("{}quiet/{}", self.base_key, ttl.as_millis()).into_bytes(),
+            value: Vec::new(),
+            lease,
+        })
+    }
+
+    /// Builds the operation that writes the base key for this cluster. It never lowers the floor.
+    pub(super) fn put_base_key(&self, cluster_id: u64, floor: u64) -> Op {
+        let value = BaseValue {
+            cluster: cluster_id,
+            floor: floor.max(self.value.floor),
+        };
+
+        Op::Put(PutRequest {
+            key: self.base_key(),
+            value: serde_json::to_vec(&value).expect("a struct of integers always serializes"),
+            lease: 0,
+        })
+    }
+}

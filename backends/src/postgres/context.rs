@@ -1,0 +1,102 @@
+//! The state that all connections of a backend share.
+
+use std::{
+    collections::HashMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use pawl_lock::{BackendError, HoldId, Instant, Ttl};
+
+use super::{
+    config::PostgresConfig, errors::PostgresError, history::ClusterHistory, own_holds::OwnHolds,
+};
+use crate::{connection::response_timeout::ResponseTimeout, sink::EventSink};
+
+/// The upper bound on the response timeout. It exceeds both [`MAX_LOCK_TIMEOUT`] and the duration
+/// of a slow commit.
+const MAX_RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The upper bound on [`BackendContext::lock_timeout`].
+const MAX_LOCK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The configuration and state that all connections of a backend share.
+pub(super) struct BackendContext {
+    pub(super) config: PostgresConfig,
+    /// The `LISTEN` channel of this sidecar.
+    pub(super) channel: String,
+    pub(super) events: Arc<EventSink>,
+    pub(super) response_timeout: Arc<ResponseTimeout>,
+    /// The policy's maximum ttl, in milliseconds.
+    max_ttl: AtomicU32,
+    pub(super) history: ClusterHistory,
+    /// Whether this process has used the schema.
+    pub(super) has_schema: AtomicBool,
+    /// When the tables that this process last used were created, in microseconds since the Unix
+    /// epoch. If the server reports a different time, they were dropped and recreated.
+    pub(super) schema_created_us: Mutex<Option<i64>>,
+    /// The number of sessions opened so far, from which session ids are assigned.
+    pub(super) session_count: AtomicU64,
+    pub(super) own_holds: OwnHolds,
+    /// The attempts whose acquire was sent twice, each with the instant until which the delayed
+    /// copy may still be granted.
+    ///
+    /// If that copy arrived after a normal release, it would lock the key with nobody to release
+    /// it. These holds are therefore abandoned instead, which leaves a tombstone.
+    pub(super) duplicate_acquires: Mutex<HashMap<HoldId, Instant>>,
+}
+
+impl BackendContext {
+    pub(super) fn new(config: PostgresConfig) -> Self {
+        let context = Self {
+            channel: format!("pawl_{:032x}", rand::random::<u128>()),
+            events: Arc::default(),
+            response_timeout: Arc::new(ResponseTimeout::with_max(MAX_RESPONSE_TIMEOUT)),
+            max_ttl: AtomicU32::new(0),
+            history: ClusterHistory::default(),
+            has_schema: AtomicBool::new(false),
+            schema_created_us: Mutex::default(),
+            session_count: AtomicU64::new(0),
+            own_holds: OwnHolds::default(),
+            duplicate_acquires: Mutex::default(),
+            config,
+        };
+
+        context.set_ttls(context.config.ttl, context.config.max_ttl);
+        context
+    }
+
+    /// Applies the policy's default and maximum ttl. Returns whether the maximum has increased.
+    pub(super) fn set_ttls(&self, ttl: Ttl, max_ttl: Ttl) -> bool {
+        self.response_timeout.set_policy_ttl(ttl.as_duration());
+        self.max_ttl.swap(max_ttl.as_millis(), Ordering::Relaxed) < max_ttl.as_millis()
+    }
+
+    pub(super) fn max_ttl_ms(&self) -> i64 {
+        self.max_ttl.load(Ordering::Relaxed).into()
+    }
+
+    pub(super) fn now(&self) -> Instant {
+        self.config.clock.now()
+    }
+
+    /// Returns the policy's ttl, or the shortest ttl in use if that is shorter.
+    pub(super) fn shortest_ttl(&self) -> Duration {
+        self.response_timeout
+            .shortest_ttl(tokio::time::Instant::now())
+    }
+
+    /// Returns how long a call may wait for a locked row. This is only a sixteenth of the shortest
+    /// ttl, because the call also blocks those behind it on the same connection.
+    pub(super) fn lock_timeout(&self) -> Duration {
+        (self.shortest_ttl() / 16).min(MAX_LOCK_TIMEOUT)
+    }
+
+    /// Converts an error into a [`BackendError`] whose message names the server.
+    pub(super) fn backend_error(&self, error: PostgresError) -> BackendError {
+        error.into_backend_error(&self.config.endpoint.to_string())
+    }
+}

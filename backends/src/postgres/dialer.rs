@@ -1,0 +1,152 @@
+//! Dials a connection: connects to the primary, checks the server, and sets up the session.
+
+use std::{
+    ops::RangeInclusive,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use pawl_kit::secrets::Fingerprint;
+use pawl_lock::BackendError;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    clock::ServerClock,
+    cluster,
+    connect::{self, RawConnection},
+    connection::{Connection, PostgresSession},
+    context::BackendContext,
+    errors::PostgresError,
+    probe, schema,
+};
+use crate::connection::{manager, manager::Dialer};
+
+/// The bounds on how long a dial may take. The timeout is the shortest ttl, clamped to this range.
+/// The upper bound applies while the schema may still have to be created.
+const DIAL_TIMEOUT_RANGE: RangeInclusive<Duration> =
+    Duration::from_secs(3)..=Duration::from_secs(15);
+
+/// Maintains one connection to the primary, and replaces it when it breaks or stops responding.
+pub(super) type SessionManager = manager::ConnectionManager<PostgresDialer>;
+
+/// Opens the connections of one [`SessionManager`].
+pub(super) struct PostgresDialer {
+    pub(super) context: Arc<BackendContext>,
+    /// Whether these connections `LISTEN` for the sidecar's notifications.
+    pub(super) is_listener: bool,
+}
+
+impl Dialer for PostgresDialer {
+    type Connection = PostgresSession;
+
+    fn secrets_fingerprint(&self) -> Option<Fingerprint> {
+        (self.context.config.files_version)()
+    }
+
+    async fn dial(
+        &self,
+        _: usize,
+        closed: &CancellationToken,
+    ) -> Result<PostgresSession, BackendError> {
+        let context = &self.context;
+        let dial_timeout = if context.has_schema.load(Ordering::Relaxed) {
+            context
+                .shortest_ttl()
+                .clamp(*DIAL_TIMEOUT_RANGE.start(), *DIAL_TIMEOUT_RANGE.end())
+        } else {
+            *DIAL_TIMEOUT_RANGE.end()
+        };
+
+        let opened = timeout(dial_timeout, self.open_session(closed)).await;
+        let session =
+            opened.map_err(|_| context.backend_error(PostgresError::ConnectTimeout))??;
+        Ok(session.activate())
+    }
+
+    async fn probe(connection: &Connection) -> bool {
+        connection.query("SELECT").await.is_ok()
+    }
+}
+
+impl PostgresDialer {
+    async fn open_session(
+        &self,
+        closed: &CancellationToken,
+    ) -> Result<PostgresSession, BackendError> {
+        let setup = async {
+            let raw = cluster::connect(&self.context).await?;
+            self.set_up_session(raw, closed).await
+        };
+        let session = setup
+            .await
+            .map_err(|error| self.context.backend_error(error))?;
+
+        let recovery_pause_ms = session
+            .record_max_ttl()
+            .await
+            .map_err(|error| self.context.backend_error(error))?;
+        if recovery_pause_ms > 0 {
+            tracing::warn!(
+                server = %self.context.config.endpoint,
+                quiet_for_ms = recovery_pause_ms,
+                "postgres recovered from a crash, or was promoted or restored: no lock is granted \
+                 until all locks that it may have lost have expired"
+            );
+        }
+
+        Ok(session)
+    }
+
+    /// Checks the server, applies the session settings, and creates the schema if it is missing.
+    ///
+    /// This takes as few round trips as possible, because leases may be waiting for the connection.
+    async fn set_up_session(
+        &self,
+        raw: RawConnection,
+        closed: &CancellationToken,
+    ) -> Result<PostgresSession, PostgresError> {
+        let context = &self.context;
+        let config = &context.config;
+        let client = &raw.client;
+
+        let handshake_pid = probe::handshake_pid(&client.cancel_token()).await?;
+        let sql = probe::server_info_sql(&config.schema);
+        let server = probe::parse_server_info(&client.query_typed(&sql, &[]).await?)?;
+        let server_clock = ServerClock::new(config.clock.clone(), server.server_us);
+        let is_pooled = handshake_pid != server.backend_pid;
+
+        let findings = probe::collect_findings(&server, is_pooled, config.mode);
+        if let Some(finding) = findings.into_iter().find(|finding| finding.is_fatal) {
+            return Err(PostgresError::Unsafe(finding));
+        }
+        if server.is_read_only {
+            return Err(PostgresError::ReadOnly);
+        }
+
+        if !is_pooled {
+            let mut settings = connect::session_settings_sql(server.version, context);
+            if self.is_listener {
+                // The channel name is generated, and contains nothing that needs escaping.
+                settings += &[" LISTEN \"", &context.channel, "\";"].concat();
+            }
+            client.batch_execute(&settings).await?;
+        }
+
+        let was_used = context.has_schema.load(Ordering::Relaxed);
+        if !(server.has_tables && was_used) {
+            schema::ensure_installed(client, &config.schema, server.has_tables, was_used).await?;
+            context.has_schema.store(true, Ordering::Relaxed);
+        }
+
+        let context = Arc::clone(context);
+        Ok(PostgresSession::new(
+            context,
+            raw,
+            closed,
+            is_pooled,
+            server.max_locks,
+            server_clock,
+        ))
+    }
+}

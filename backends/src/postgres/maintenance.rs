@@ -1,0 +1,78 @@
+//! Background maintenance: keeps the connections open, purges expired rows, and records the
+//! policy's maximum ttl at the server.
+
+use std::{sync::Arc, time::Duration};
+
+use futures::future::join_all;
+use pawl_lock::backend::EventHandler;
+use tokio::time::timeout;
+use tokio_postgres::types::Type;
+
+use super::{Postgres, PostgresMode, advisory::mirror_holds, calls::SqlCall};
+use crate::sink::EventSubscription;
+
+/// How often expired rows are deleted.
+const PURGE_INTERVAL: Duration = Duration::from_mins(1);
+/// The maximum number of rows that one purge deletes from each table.
+const MAX_PURGED_ROWS: i64 = 500;
+
+/// The shorter interval between purges while there are more rows to delete.
+const BACKLOG_PURGE_INTERVAL: Duration = Duration::from_secs(1);
+
+impl Postgres {
+    /// Runs all background tasks of the backend. Never returns, and is safe to cancel at any time.
+    pub(super) async fn run_maintenance(&self, events: Arc<dyn EventHandler>) {
+        let _subscription = EventSubscription::new(Arc::clone(&self.context.events), events);
+
+        let mirror = async {
+            if self.context.config.mode == PostgresMode::Row {
+                return;
+            }
+            loop {
+                let connection = self.main_connection().wait_until_connected().await;
+                tokio::select! {
+                    () = mirror_holds(&connection) => {}
+                    () = connection.discarded() => {}
+                }
+            }
+        };
+
+        let connections = join_all(self.holds.iter().map(|holds| holds.manager.maintain()));
+        tokio::join!(connections, mirror, self.purge_loop());
+    }
+
+    async fn purge_loop(&self) {
+        // A random initial delay keeps sidecars that start together from purging together.
+        let mut delay = PURGE_INTERVAL.mul_f64(rand::random::<f64>());
+
+        loop {
+            let _raised = timeout(delay, self.max_ttl_raised.notified()).await;
+
+            let now = self.context.now();
+            self.context
+                .duplicate_acquires
+                .lock()
+                .retain(|_, until| now < *until);
+            self.context.own_holds.remove_expired(now);
+
+            let purged = self.main_connection().call(|connection| async move {
+                // Record the maximum ttl every time, because the server only remembers the values
+                // from today and yesterday.
+                connection
+                    .complete_call(connection.record_max_ttl())
+                    .await?;
+                connection
+                    .call::<i64>(SqlCall::Purge, &[(&MAX_PURGED_ROWS, Type::INT8)])
+                    .await
+            });
+            let purged = timeout(PURGE_INTERVAL, purged).await;
+
+            let has_more = matches!(purged, Ok(Ok(deleted)) if deleted.response >= MAX_PURGED_ROWS);
+            delay = if has_more {
+                BACKLOG_PURGE_INTERVAL
+            } else {
+                PURGE_INTERVAL
+            };
+        }
+    }
+}

@@ -1,0 +1,184 @@
+//! Tracks the holds of this sidecar, based on the server's responses.
+
+use std::collections::HashMap;
+
+use parking_lot::Mutex;
+use pawl_lock::{
+    HoldId, Instant, Key, Owner, Ttl,
+    backend::{AcquireRequest, RenewRequest},
+    lease::LockMode,
+};
+use tokio::sync::Notify;
+
+/// The id of a row in the `heartbeats` table.
+pub(super) type HeartbeatRowId = i64;
+
+/// The holds that this sidecar has, as far as it knows. They determine which renewals a beat
+/// covers, and which advisory locks to take.
+#[derive(Default)]
+pub(super) struct OwnHolds {
+    table: Mutex<HoldTable>,
+    /// Notified when a hold is granted, released or lost.
+    pub(super) changed: Notify,
+}
+
+#[derive(Default)]
+struct HoldTable {
+    by_id: HashMap<HoldId, TrackedHold>,
+    /// Whether a hold that may be attached to a heartbeat was lost or expired locally without being
+    /// released. Further beats would keep such an orphan alive at the server indefinitely.
+    has_orphan: bool,
+}
+
+struct TrackedHold {
+    key: Key,
+    mode: LockMode,
+    granted_at: Instant,
+    /// When the hold expires unless it is renewed.
+    expires_at: Instant,
+    /// Whether a renewal was sent that may have attached the hold to a heartbeat.
+    may_have_heartbeat: bool,
+    /// The hold's heartbeat and owner, as confirmed by the last renewal of its row.
+    confirmed: Option<(HeartbeatRowId, Owner)>,
+}
+
+/// The key and mode of an advisory lock that mirrors a hold in `pg_locks`.
+pub(super) type AdvisoryLock = (Key, LockMode);
+
+impl OwnHolds {
+    pub(super) fn record_grant(&self, request: &AcquireRequest, now: Instant) {
+        let mut holds = self.table.lock();
+        let hold = holds.get_or_insert(request.hold, &request.key, request.mode, now);
+        hold.extend(request.ttl, now);
+        self.changed.notify_one();
+    }
+
+    /// Records that the server acknowledged the release or abandonment of a hold.
+    pub(super) fn record_release(&self, hold: HoldId) {
+        self.table.lock().by_id.remove(&hold);
+        self.changed.notify_one();
+    }
+
+    /// Extends the hold after a beat of `heartbeat`, if it is attached to that heartbeat and its
+    /// owner is unchanged. Returns whether it was extended, in which case its row needs no update.
+    pub(super) fn try_extend_by_heartbeat(
+        &self,
+        heartbeat: HeartbeatRowId,
+        request: &RenewRequest,
+        now: Instant,
+    ) -> bool {
+        let mut holds = self.table.lock();
+        let is_attached = |hold: &&mut TrackedHold| {
+            matches!(
+                &hold.confirmed,
+                Some((id, owner)) if *id == heartbeat && *owner == request.owner
+            )
+        };
+
+        let hold = holds.by_id.get_mut(&request.hold).filter(is_attached);
+        hold.map(|hold| hold.extend(request.ttl, now)).is_some()
+    }
+
+    /// Records that a renewal is about to be sent. Returns the heartbeat that the hold was last
+    /// known to be attached to.
+    pub(super) fn start_renewal(
+        &self,
+        request: &RenewRequest,
+        now: Instant,
+    ) -> Option<HeartbeatRowId> {
+        let mut holds = self.table.lock();
+        let hold = holds.get_or_insert(request.hold, &request.key, request.mode, now);
+        hold.may_have_heartbeat = request.mode == LockMode::Exclusive;
+        hold.confirmed.as_ref().map(|(heartbeat, _)| *heartbeat)
+    }
+
+    /// Records that a renewal extended the hold, and that the hold is now attached to `heartbeat`.
+    pub(super) fn record_renewal(
+        &self,
+        request: &RenewRequest,
+        heartbeat: Option<HeartbeatRowId>,
+        now: Instant,
+    ) {
+        let mut holds = self.table.lock();
+        let hold = holds.get_or_insert(request.hold, &request.key, request.mode, now);
+        hold.may_have_heartbeat = request.mode == LockMode::Exclusive;
+        hold.confirmed = heartbeat.map(|heartbeat| (heartbeat, request.owner.clone()));
+        hold.extend(request.ttl, now);
+    }
+
+    /// Records that a renewal found the hold expired or missing.
+    pub(super) fn record_loss(&self, hold: HoldId) {
+        let mut holds = self.table.lock();
+        let lost = holds.by_id.remove(&hold);
+        holds.has_orphan |= lost.is_some_and(|hold| hold.may_have_heartbeat);
+        self.changed.notify_one();
+    }
+
+    /// Removes the holds that were not renewed in time.
+    pub(super) fn remove_expired(&self, now: Instant) {
+        let HoldTable { by_id, has_orphan } = &mut *self.table.lock();
+        for (_, expired) in by_id.extract_if(|_, hold| hold.expires_at <= now) {
+            *has_orphan |= expired.may_have_heartbeat;
+        }
+    }
+
+    /// Returns whether a hold was orphaned since the last call. If so, the current heartbeats must
+    /// never beat again.
+    pub(super) fn take_orphan_flag(&self, now: Instant) -> bool {
+        self.remove_expired(now);
+        std::mem::take(&mut self.table.lock().has_orphan)
+    }
+
+    /// Returns the changes that bring the `mirrored` advisory locks up to date: first the locks to
+    /// release (`false`), then the locks to take (`true`).
+    ///
+    /// Only holds that were granted no later than `granted_before` get a lock, and the total number
+    /// of locks does not exceed `max_locks`.
+    pub(super) fn advisory_lock_changes(
+        &self,
+        mirrored: &HashMap<HoldId, AdvisoryLock>,
+        max_locks: usize,
+        granted_before: Instant,
+        now: Instant,
+    ) -> Vec<(HoldId, AdvisoryLock, bool)> {
+        let holds = &self.table.lock().by_id;
+
+        let is_gone = |id| holds.get(id).is_none_or(|hold| hold.expires_at <= now);
+        let stale = mirrored.iter().filter(|(id, _)| is_gone(*id));
+        let mut changes: Vec<_> = stale.map(|(id, lock)| (*id, lock.clone(), false)).collect();
+
+        let free_slots = (max_locks + changes.len()).saturating_sub(mirrored.len());
+        let needs_lock = |(id, hold): &(&HoldId, &TrackedHold)| {
+            hold.granted_at <= granted_before && now < hold.expires_at && !mirrored.contains_key(id)
+        };
+        let missing = holds.iter().filter(needs_lock).take(free_slots);
+        changes.extend(missing.map(|(id, hold)| (*id, (hold.key.clone(), hold.mode), true)));
+
+        changes
+    }
+}
+
+impl HoldTable {
+    fn get_or_insert(
+        &mut self,
+        id: HoldId,
+        key: &Key,
+        mode: LockMode,
+        now: Instant,
+    ) -> &mut TrackedHold {
+        self.by_id.entry(id).or_insert_with(|| TrackedHold {
+            key: key.clone(),
+            mode,
+            granted_at: now,
+            expires_at: now,
+            may_have_heartbeat: false,
+            confirmed: None,
+        })
+    }
+}
+
+impl TrackedHold {
+    fn extend(&mut self, ttl: Ttl, now: Instant) {
+        self.expires_at = self.expires_at.max(now.saturating_add(ttl.as_duration()));
+    }
+}

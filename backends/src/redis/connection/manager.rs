@@ -1,0 +1,126 @@
+//! The connection manager for a Redis endpoint, and its dialer.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
+
+use pawl_kit::secrets::Fingerprint;
+use pawl_lock::{
+    BackendError,
+    backend::{CallOutcome, ErrorCategory},
+};
+use redis::Cmd;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    ChannelSubscription, RedisConnection, RedisEndpoint, RedisSocket, SentinelClient,
+    ServerAddress, SubscriptionEvent, dial::connect,
+};
+use crate::{
+    connection::{manager, manager::Dialer},
+    redis::errors::RedisBackendError,
+};
+
+/// Manages at most one connection to a Redis server.
+pub type RedisConnectionManager = manager::ConnectionManager<RedisDialer>;
+
+/// Dials an endpoint within its `connect_timeout`. For Sentinels, it looks up the primary first.
+pub struct RedisDialer {
+    endpoint: RedisEndpoint,
+    subscription: Option<ChannelSubscription>,
+    has_connected: AtomicBool,
+}
+
+impl RedisConnectionManager {
+    /// Creates a manager that connects on its first call.
+    pub fn new(endpoint: RedisEndpoint, subscription: Option<ChannelSubscription>) -> Self {
+        let dialer = RedisDialer {
+            endpoint,
+            subscription,
+            has_connected: AtomicBool::new(false),
+        };
+        Self::with_dialer(dialer, Arc::default())
+    }
+
+    /// Returns the endpoint that this manager dials.
+    pub fn endpoint(&self) -> &RedisEndpoint {
+        &self.dialer().endpoint
+    }
+}
+
+impl Dialer for RedisDialer {
+    type Connection = RedisSocket;
+
+    fn secrets_fingerprint(&self) -> Option<Fingerprint> {
+        (self.endpoint.credentials.version)()
+    }
+
+    async fn dial(
+        &self,
+        _: usize,
+        closed: &CancellationToken,
+    ) -> Result<RedisSocket, BackendError> {
+        let endpoint = &self.endpoint;
+        let subscription = self.subscription.as_ref();
+
+        let dialed = async {
+            match &endpoint.address {
+                ServerAddress::Tcp { .. } | ServerAddress::Unix(_) => {
+                    connect(endpoint, subscription, closed).await
+                }
+                ServerAddress::SentinelPrimary(sentinels) => {
+                    connect_to_primary(sentinels, endpoint, subscription, closed).await
+                }
+            }
+        };
+        let timeout_error = |_| {
+            let message = format!("the Redis server {} does not answer", endpoint.name());
+            BackendError::not_applied(ErrorCategory::Connection, message)
+        };
+        let dialed = timeout(endpoint.connect_timeout, dialed).await;
+        let socket = dialed.map_err(timeout_error)??;
+        tracing::debug!(server = %socket.server_name, "connected to the Redis server");
+
+        let is_reconnect = self.has_connected.swap(true, Ordering::Relaxed);
+        if is_reconnect && let Some(subscription) = subscription {
+            (subscription.notify)(SubscriptionEvent::Resubscribed);
+        }
+
+        Ok(socket)
+    }
+
+    async fn probe(connection: &RedisConnection) -> bool {
+        connection.call(Cmd::new().arg("TIME")).await.is_ok()
+    }
+}
+
+/// Connects to the primary that the Sentinels report.
+async fn connect_to_primary(
+    sentinels: &SentinelClient,
+    endpoint: &RedisEndpoint,
+    subscription: Option<&ChannelSubscription>,
+    closed: &CancellationToken,
+) -> Result<RedisSocket, RedisBackendError> {
+    let endpoint = RedisEndpoint {
+        address: sentinels.find_primary().await?,
+        ..endpoint.clone()
+    };
+    let connection = connect(&endpoint, subscription, closed).await?;
+
+    // During a failover, a Sentinel may still report the old primary after it has become a replica.
+    if !connection.is_primary().await {
+        return Err(RedisBackendError::new(
+            ErrorCategory::Unavailable,
+            CallOutcome::NotApplied,
+            format!(
+                "the Sentinels name {} as the primary {}, and it is a replica: a failover is under way",
+                endpoint.name(),
+                sentinels.name()
+            ),
+        ));
+    }
+
+    Ok(connection)
+}

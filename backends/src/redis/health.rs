@@ -1,0 +1,185 @@
+//! The findings that a health check reports about a Redis server.
+
+use pawl_crds::conditions::reasons;
+use pawl_lock::backend::Finding;
+
+use super::{
+    RedisConfig,
+    connection::{ServerInfo, ServerKind},
+};
+
+/// The earliest plausible reading of a server's clock: 2020-01-01, in Unix milliseconds.
+const MIN_PLAUSIBLE_CLOCK_MILLIS: u64 = 1_577_836_800_000;
+
+/// Returns the findings about a server's eviction policy and replicas.
+pub(super) fn server_findings(server: &ServerInfo, config: &RedisConfig) -> Vec<Finding> {
+    eviction_finding(server, config.allow_eviction)
+        .into_iter()
+        .chain(replica_finding(server, config))
+        .collect()
+}
+
+/// Returns a finding if the server may evict locks when its memory is full.
+pub(crate) fn eviction_finding(server: &ServerInfo, is_allowed: bool) -> Option<Finding> {
+    let message = match server.eviction_policy.as_deref() {
+        Some("noeviction") => return None,
+        Some(policy) => format!(
+            "the Redis server may evict locks when its memory is full (maxmemory-policy {policy}): set it to noeviction, or set \
+             eviction: Allow in the policy"
+        ),
+        None => "the Redis server does not report its maxmemory-policy: allow the user INFO, or set eviction: Allow in the policy"
+            .to_owned(),
+    };
+
+    Some(Finding {
+        reason: "EvictionUnsafe",
+        is_fatal: !is_allowed,
+        message,
+    })
+}
+
+/// Returns a finding if the server has too few replicas, or if writes do not wait for them.
+fn replica_finding(server: &ServerInfo, config: &RedisConfig) -> Option<Finding> {
+    let connected = server.replicas?;
+    let required = config.wait_replicas;
+    let expects_failover = config.sentinel.is_some() || server.kind == ServerKind::ClusterNode;
+
+    let (reason, message) = if connected < required {
+        let message = format!(
+            "the Redis server has {connected} replicas and waitReplicas is {required}, so no lock is granted: add replicas or lower it"
+        );
+        (reasons::REPLICAS_UNCONFIRMED, message)
+    } else if connected == 0 && expects_failover {
+        let message = "a Redis primary has no replica, so no server replaces it when it fails, and its locks are lost with its data: \
+                       add replicas";
+        (reasons::SERVER_ALONE, message.to_owned())
+    } else if connected > 0 && required == 0 && !server.needs_replicas {
+        let message = format!(
+            "the Redis server has {connected} replicas and grants do not wait for them, so a failover may lose a lock: set \
+             waitReplicas to 1 or more, or min-replicas-to-write at the server"
+        );
+        (reasons::REPLICAS_UNCONFIRMED, message)
+    } else {
+        return None;
+    };
+
+    Some(Finding {
+        reason,
+        is_fatal: false,
+        message,
+    })
+}
+
+/// Returns a finding if the server's clock is implausibly far in the past.
+pub(crate) fn clock_finding(clock_millis: u64) -> Option<Finding> {
+    (clock_millis < MIN_PLAUSIBLE_CLOCK_MILLIS).then(|| Finding {
+        reason: "ClockImplausible",
+        is_fatal: false,
+        message:
+            "the clock of the Redis server is before the year 2020: set it; holds then end early once"
+                .to_owned(),
+    })
+}
+
+/// Returns the finding for a server on which hints cannot be published or received.
+pub(crate) fn hints_forbidden_finding() -> Finding {
+    Finding {
+        reason: "HintsForbidden",
+        is_fatal: false,
+        message: "waiters are not notified of a free key and poll for it: the Redis user needs &pawl:*, +publish and +subscribe, and \
+                  the server or proxy needs RESP3 (HELLO)"
+            .to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::redis::{SentinelConfig, connection::CredentialsSource};
+
+    const INFO: &str = "# Server\r\nredis_version:7.0.15\r\nuptime_in_seconds:77\r\n\r\n# Memory\r\n\
+                        maxmemory_policy:noeviction\r\n# Replication\r\nrole:master\r\nconnected_slaves:2\r\n\
+                        # Persistence\r\nloading:0\r\n";
+
+    #[test]
+    fn findings_depend_on_the_configuration() {
+        let findings_for = |info: &str, configure: fn(&mut RedisConfig)| {
+            let mut config = RedisConfig::new("redis://redis");
+            configure(&mut config);
+            server_findings(&ServerInfo::parse(info), &config)
+                .into_iter()
+                .map(|finding| (finding.reason, finding.is_fatal))
+                .collect::<Vec<_>>()
+        };
+        let no_replicas = INFO.replace("connected_slaves:2", "connected_slaves:0");
+        let evicting = no_replicas.replace("noeviction", "allkeys-lru");
+
+        assert_eq!(findings_for(&no_replicas, |_| {}), []);
+        assert_eq!(findings_for(&evicting, |_| {}), [("EvictionUnsafe", true)]);
+        assert_eq!(
+            findings_for(&evicting, |config| config.allow_eviction = true),
+            [("EvictionUnsafe", false)]
+        );
+        assert_eq!(
+            findings_for("role:master", |_| {}),
+            [("EvictionUnsafe", true)]
+        );
+
+        assert_eq!(findings_for(INFO, |_| {}), [("ReplicasUnconfirmed", false)]);
+        assert_eq!(findings_for(INFO, |config| config.wait_replicas = 2), []);
+        assert_eq!(
+            findings_for(INFO, |config| config.wait_replicas = 3),
+            [("ReplicasUnconfirmed", false)]
+        );
+
+        let requires_replicas = format!("{INFO}min_slaves_good_slaves:2\r\n");
+        assert_eq!(findings_for(&requires_replicas, |_| {}), []);
+        assert_eq!(
+            findings_for(&requires_replicas, |config| config.wait_replicas = 3),
+            [("ReplicasUnconfirmed", false)]
+        );
+    }
+
+    /// A standalone server needs no replica, but Sentinels and clusters exist to replace a primary.
+    #[test]
+    fn primary_without_a_replica_is_reported_if_failover_is_expected() {
+        let reasons_for = |info: &str, config: &RedisConfig| {
+            let found = server_findings(&ServerInfo::parse(info), config);
+            found.iter().map(|found| found.reason).collect::<Vec<_>>()
+        };
+        let standalone = RedisConfig::new("redis://redis");
+        let behind_sentinels = RedisConfig {
+            sentinel: Some(SentinelConfig {
+                primary: "main".to_owned(),
+                nodes: Vec::new(),
+                database: 0,
+                credentials: CredentialsSource::none(),
+            }),
+            ..standalone.clone()
+        };
+        let no_replicas = INFO.replace("connected_slaves:2", "connected_slaves:0");
+        let node = format!("redis_mode:cluster\r\n{no_replicas}");
+
+        assert_eq!(reasons_for(&no_replicas, &standalone), [""; 0]);
+        assert_eq!(
+            reasons_for(&no_replicas, &behind_sentinels),
+            ["ServerAlone"]
+        );
+        assert_eq!(reasons_for(&node, &standalone), ["ServerAlone"]);
+
+        let confirmed = RedisConfig {
+            wait_replicas: 1,
+            ..behind_sentinels
+        };
+        assert_eq!(
+            reasons_for(&no_replicas, &confirmed),
+            ["ReplicasUnconfirmed"]
+        );
+    }
+
+    #[test]
+    fn implausible_clock_is_reported() {
+        assert!(clock_finding(0).is_some());
+        assert!(clock_finding(MIN_PLAUSIBLE_CLOCK_MILLIS).is_none());
+    }
+}

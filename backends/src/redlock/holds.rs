@@ -1,0 +1,270 @@
+//! Renews, releases and abandons holds.
+
+use std::sync::Arc;
+
+use pawl_lock::{
+    BackendError, BackendToken,
+    backend::{
+        AbandonRequest, AbandonResponse, CallOutcome, ErrorCategory, ReleaseRequest,
+        ReleaseResponse, RenewRequest, RenewResponse,
+    },
+    quorum::is_still_valid,
+};
+
+use super::{
+    attempt::{AttemptError, PendingHold, agree_on_token},
+    nodes::NodeSet,
+    votes::older_waiter,
+};
+
+/// Extends a hold on the nodes that still have it, which must be a majority.
+pub(super) async fn renew(
+    nodes: &Arc<NodeSet>,
+    request: &RenewRequest,
+) -> Result<RenewResponse, BackendError> {
+    let start = nodes.clock.now();
+    let quorum = nodes.quorum;
+    nodes.record_ttl(request.ttl);
+
+    let request = Arc::new(request.clone());
+    let proposed = Some(nodes.propose_token());
+    let mut responses = nodes.broadcast(nodes.config.timeout_for(request.ttl), |nodes, index| {
+        let request = Arc::clone(&request);
+        async move {
+            let node = nodes.node(index);
+            let renewed = async {
+                let connection = node.connection().await?;
+                if node.has_pending_undo(request.hold) {
+                    return Err(BackendError::timeout());
+                }
+                nodes.scripts.renew(&connection, &request, proposed).await
+            };
+            (index, renewed.await)
+        }
+    });
+
+    let mut extended = 0;
+    let mut non_owners = 0;
+    let mut errors = Vec::new();
+    let mut oldest_waiter = None;
+    let mut assigned = Vec::new();
+    while let Some((node, response)) = responses.next().await {
+        match response {
+            Ok(RenewResponse::Extended { wanted, token, .. }) => {
+                extended += 1;
+                assigned.extend(token.map(|token| (node, token)));
+                oldest_waiter = older_waiter(oldest_waiter, wanted);
+            }
+            Ok(RenewResponse::NotOwner) => non_owners += 1,
+            Err(error) => errors.push(error),
+        }
+
+        // Stop as soon as one outcome has a majority, or neither can still reach one.
+        let pending = responses.pending_count();
+        if quorum.is_majority(extended)
+            || quorum.is_majority(non_owners)
+            || !quorum.is_majority(extended + pending) && !quorum.is_majority(non_owners + pending)
+        {
+            break;
+        }
+    }
+    nodes.read_in_background(responses);
+
+    if quorum.is_majority(non_owners) {
+        return Ok(RenewResponse::NotOwner);
+    }
+    if !quorum.is_majority(extended) {
+        let error = nodes.quorum_error(extended + non_owners, &errors);
+        return Err(BackendError::new(
+            error.category(),
+            CallOutcome::Unknown,
+            error.to_string(),
+        ));
+    }
+    if !is_still_valid(start, nodes.clock.now(), request.ttl) {
+        return Err(BackendError::timeout());
+    }
+
+    let token = if request.needs_new_token {
+        Some(decide_new_token(nodes, &request, assigned).await?)
+    } else {
+        None
+    };
+    Ok(RenewResponse::Extended {
+        wanted: oldest_waiter,
+        token,
+        valid_for: None,
+    })
+}
+
+/// Derives a hold's new token from the tokens that the nodes assigned. Runs the second phase if no
+/// majority agrees.
+async fn decide_new_token(
+    nodes: &Arc<NodeSet>,
+    request: &RenewRequest,
+    assigned: Vec<(usize, BackendToken)>,
+) -> Result<BackendToken, BackendError> {
+    let tokens: Vec<BackendToken> = assigned.iter().map(|(_, token)| *token).collect();
+    if let Some(agreed) = nodes.quorum.agreed_token(&tokens) {
+        return Ok(agreed);
+    }
+
+    let largest = tokens.iter().max().copied().unwrap_or(request.token);
+    let pending_hold = PendingHold {
+        key: request.key.clone(),
+        hold: request.hold,
+        ttl: request.ttl,
+    };
+    let granting_nodes = assigned.into_iter().map(|(node, _)| node).collect();
+    agree_on_token(nodes, &pending_hold, granting_nodes, largest)
+        .await
+        .map_err(|failure| match failure {
+            AttemptError::Backend(error) => error,
+            AttemptError::Busy => BackendError::new(
+                ErrorCategory::Unavailable,
+                CallOutcome::Unknown,
+                "the Redis servers did not agree on a new token in time",
+            ),
+        })
+}
+
+/// Releases a hold on all nodes.
+pub(super) async fn release(
+    nodes: &Arc<NodeSet>,
+    request: &ReleaseRequest,
+) -> Result<ReleaseResponse, BackendError> {
+    let quorum = nodes.quorum;
+    let request = Arc::new(request.clone());
+    let node_timeout = nodes.config.timeout_without_ttl();
+    let mut responses = nodes.broadcast(node_timeout, |nodes, index| {
+        let request = Arc::clone(&request);
+        async move { (index, release_on_node(&nodes, index, &request).await) }
+    });
+
+    let mut owners = 0;
+    let mut non_owners = 0;
+    let mut abandoned = 0;
+    let mut errors = Vec::new();
+    while let Some((_, response)) = responses.next().await {
+        match response {
+            Ok(Some(true)) => owners += 1,
+            Ok(Some(false)) => non_owners += 1,
+            Ok(None) => abandoned += 1,
+            Err(error) => errors.push(error),
+        }
+
+        if quorum.is_majority(owners) || quorum.is_majority(non_owners) {
+            break;
+        }
+    }
+    nodes.read_in_background(responses);
+
+    let responded = owners + non_owners + abandoned;
+    if !quorum.is_majority(responded) {
+        let error = nodes.quorum_error(responded, &errors);
+        return Err(BackendError::new(
+            error.category(),
+            CallOutcome::Unknown,
+            error.to_string(),
+        ));
+    }
+
+    // The nodes that did not report ownership may have been part of the hold's majority.
+    let unknown = quorum.nodes() - owners - non_owners;
+    Ok(ReleaseResponse {
+        was_owner: owners > 0 && quorum.is_majority(owners + unknown),
+        next: None,
+    })
+}
+
+/// Releases a hold on one node, and returns whether the node had it, if that is known.
+///
+/// If a timed-out call may still take effect, this leaves a tombstone so that the hold cannot be
+/// granted again.
+async fn release_on_node(
+    nodes: &NodeSet,
+    index: usize,
+    request: &ReleaseRequest,
+) -> Result<Option<bool>, BackendError> {
+    let node = nodes.node(index);
+    let connection = node.connection().await?;
+
+    let was_owner = if !request.remaining_min_hold.is_zero() {
+        Some(
+            nodes
+                .scripts
+                .release_with_min_hold(&connection, request)
+                .await?
+                .was_owner,
+        )
+    } else if node.may_receive_late_call() || node.has_pending_undo(request.hold) {
+        let abandon = AbandonRequest {
+            key: request.key.clone(),
+            hold: request.hold,
+            mode: request.mode,
+            ttl: nodes.longest_ttl.get(),
+        };
+        nodes.scripts.abandon(&connection, &abandon).await?;
+        None
+    } else {
+        let released = nodes
+            .scripts
+            .release(&connection, (&request.key, request.hold), None, None)
+            .await?;
+        Some(released.was_owner)
+    };
+
+    node.clear_pending_undos(request.hold);
+    Ok(was_owner)
+}
+
+/// Abandons an attempt on all nodes.
+///
+/// The attempt is settled once a majority has a tombstone. A delayed call can then take effect on
+/// at most a minority, which does not make a hold. A node that loses its tombstone in a restart
+/// also loses the connection that carries such a call.
+pub(super) async fn abandon(
+    nodes: &Arc<NodeSet>,
+    request: &AbandonRequest,
+) -> Result<AbandonResponse, BackendError> {
+    let quorum = nodes.quorum;
+    let request = Arc::new(request.clone());
+    let mut responses = nodes.broadcast(nodes.config.timeout_for(request.ttl), |nodes, index| {
+        let request = Arc::clone(&request);
+        async move {
+            let node = nodes.node(index);
+            let result = async {
+                let connection = node.connection().await?;
+                nodes.scripts.abandon(&connection, &request).await
+            }
+            .await;
+            if result.is_ok() {
+                node.clear_pending_undos(request.hold);
+            }
+            (index, result)
+        }
+    });
+
+    let mut settled = 0;
+    let mut errors = Vec::new();
+    while !quorum.is_majority(settled) {
+        match responses.next().await {
+            Some((_, Ok(AbandonResponse::Settled))) => settled += 1,
+            Some((_, Ok(AbandonResponse::Unsettled))) => {}
+            Some((_, Err(error))) => errors.push(error),
+            None => break,
+        }
+    }
+    nodes.read_in_background(responses);
+
+    if quorum.is_majority(settled) {
+        return Ok(AbandonResponse::Settled);
+    }
+    if errors
+        .iter()
+        .any(|error| error.category() == ErrorCategory::Config)
+    {
+        return Err(nodes.quorum_error(settled, &errors));
+    }
+    Ok(AbandonResponse::Unsettled)
+}

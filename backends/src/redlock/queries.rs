@@ -1,0 +1,328 @@
+//! The calls that do not change holds: inspections, marks, fences and health checks.
+
+use std::{sync::Arc, time::Duration};
+
+use pawl_lock::{
+    BackendError, FencingToken, Key,
+    backend::{
+        CallOutcome, ErrorCategory, FenceResult, Finding, Holder, KeyInspection, Mark, NewMark,
+    },
+};
+
+use super::{nodes::NodeSet, votes::majority_holders};
+use crate::redis::{health, reply::ProbeReport};
+
+/// The maximum number of rounds in which one call presents a token to the nodes.
+const MAX_FENCE_ROUNDS: u32 = 4;
+
+/// Returns the holders of a key that a majority of the nodes reports, and the highest waiter count
+/// that any node reports.
+pub(super) async fn inspect(
+    nodes: &Arc<NodeSet>,
+    key: &Key,
+) -> Result<KeyInspection, BackendError> {
+    let quorum = nodes.quorum;
+    let mut responses = nodes.broadcast(nodes.config.timeout_without_ttl(), |nodes, index| {
+        let key = key.clone();
+        async move {
+            let call = async {
+                let connection = nodes.node(index).connection().await?;
+                nodes.scripts.inspect(&connection, &key).await
+            };
+            (index, call.await)
+        }
+    });
+
+    let mut responded = 0;
+    let mut waiters = 0;
+    let mut reported = Vec::new();
+    let mut errors = Vec::new();
+    while let Some((_, response)) = responses.next().await {
+        match response {
+            Ok(inspection) => {
+                responded += 1;
+                waiters = waiters.max(inspection.waiters);
+                reported.extend(inspection.holders);
+            }
+            Err(error) => errors.push(error),
+        }
+
+        if quorum.is_majority(responded)
+            && !is_undecided(nodes, &reported, responses.pending_count())
+        {
+            break;
+        }
+    }
+    nodes.read_in_background(responses);
+
+    if !quorum.is_majority(responded) {
+        return Err(nodes.quorum_error(responded, &errors));
+    }
+    Ok(KeyInspection {
+        holders: majority_holders(quorum, reported),
+        waiters,
+    })
+}
+
+/// Returns whether the `pending` responses could give some holder a majority that it does not have
+/// yet.
+fn is_undecided(nodes: &NodeSet, reported: &[Holder], pending: usize) -> bool {
+    let quorum = nodes.quorum;
+    reported.iter().any(|holder| {
+        let is_same = |other: &&Holder| other.token == holder.token && other.mode == holder.mode;
+        let count = reported.iter().filter(is_same).count();
+        !quorum.is_majority(count) && quorum.is_majority(count + pending)
+    })
+}
+
+/// Reads a mark, or writes a new one to a majority of the nodes.
+///
+/// For a read, a mark on a single node is enough, because only a finished run writes one. A node
+/// may lose its marks in a restart, so a read waits for all nodes before it reports that there is
+/// no mark.
+pub(super) async fn mark(
+    nodes: &Arc<NodeSet>,
+    key: &Key,
+    new_mark: Option<NewMark>,
+) -> Result<Option<Mark>, BackendError> {
+    let quorum = nodes.quorum;
+    let mut responses = nodes.broadcast(nodes.config.timeout_without_ttl(), |nodes, index| {
+        let key = key.clone();
+        async move {
+            let call = async {
+                let connection = nodes.node(index).connection().await?;
+                nodes.scripts.mark(&connection, &key, new_mark).await
+            };
+            (index, call.await)
+        }
+    });
+
+    let mut with_mark = 0;
+    let mut without_mark = 0;
+    let mut errors = Vec::new();
+    while let Some((_, response)) = responses.next().await {
+        match response {
+            Ok(Some(mark)) if new_mark.is_none_or(|new_mark| new_mark.token == mark.token) => {
+                with_mark += 1;
+                if new_mark.is_none() || quorum.is_majority(with_mark) {
+                    nodes.read_in_background(responses);
+                    return Ok(Some(mark));
+                }
+            }
+            Ok(_) => without_mark += 1,
+            Err(error) => errors.push(error),
+        }
+    }
+    nodes.read_in_background(responses);
+
+    if quorum.is_majority(without_mark) {
+        return Ok(None);
+    }
+    let error = nodes.quorum_error(with_mark.max(without_mark), &errors);
+    Err(error.with_outcome(CallOutcome::Unknown))
+}
+
+/// Checks whether a token is the newest, which means that no node in a majority has seen a larger
+/// one. A larger token is written to a majority before it is returned, so that every later majority
+/// knows it.
+pub(super) async fn fence(
+    nodes: &Arc<NodeSet>,
+    key: &Key,
+    token: FencingToken,
+) -> Result<FenceResult, BackendError> {
+    let mut presented = token;
+    // Each round presents the largest token seen so far. Further rounds are only needed while other
+    // callers present even larger ones.
+    for _ in 0..MAX_FENCE_ROUNDS {
+        let (highest_count, highest) = present_token(nodes, key, presented).await?;
+        if highest <= presented {
+            return Ok(if presented > token {
+                FenceResult::Stale { highest: presented }
+            } else {
+                FenceResult::Newest
+            });
+        }
+        if nodes.quorum.is_majority(highest_count) {
+            return Ok(FenceResult::Stale { highest });
+        }
+        presented = highest;
+    }
+
+    Err(BackendError::new(
+        ErrorCategory::Unavailable,
+        CallOutcome::Unknown,
+        "the fence's highest token changes too fast to be read: try again",
+    ))
+}
+
+/// Presents a token to all nodes, and waits for a majority. Returns how many of those nodes have
+/// the highest token, and that token.
+async fn present_token(
+    nodes: &Arc<NodeSet>,
+    key: &Key,
+    token: FencingToken,
+) -> Result<(usize, FencingToken), BackendError> {
+    let quorum = nodes.quorum;
+    let mut responses = nodes.broadcast(nodes.config.timeout_without_ttl(), |nodes, index| {
+        let key = key.clone();
+        async move {
+            let node = nodes.node(index);
+            let call = async {
+                let connection = node.connection().await?;
+                let result = nodes.scripts.fence(&connection, &key, token).await?;
+                // A node that may not vote still gets the token, so that it knows it later.
+                match node.ineligibility(
+                    &connection,
+                    nodes.longest_ttl.get(),
+                    nodes.config.allow_eviction,
+                ) {
+                    None => Ok(result),
+                    Some(finding) => Err(BackendError::new(
+                        ErrorCategory::Unavailable,
+                        CallOutcome::Unknown,
+                        finding.message,
+                    )),
+                }
+            };
+            (index, call.await)
+        }
+    });
+
+    let mut tokens = Vec::new();
+    let mut errors = Vec::new();
+    while !quorum.is_majority(tokens.len()) {
+        match responses.next().await {
+            Some((_, Ok(FenceResult::Newest))) => tokens.push(token),
+            Some((_, Ok(FenceResult::Stale { highest }))) => tokens.push(highest),
+            Some((_, Err(error))) => errors.push(error),
+            None => break,
+        }
+    }
+    nodes.read_in_background(responses);
+
+    if !quorum.is_majority(tokens.len()) {
+        return Err(nodes.quorum_error(tokens.len(), &errors));
+    }
+
+    let highest = tokens.iter().copied().max().unwrap_or(token);
+    let highest_count = tokens.iter().filter(|other| **other == highest).count();
+    Ok((highest_count, highest))
+}
+
+/// Checks the health of all nodes.
+pub(super) async fn check(nodes: &Arc<NodeSet>) -> Result<Vec<Finding>, BackendError> {
+    // Allow enough time to dial first.
+    let timeout = nodes.config.connect_timeout + Duration::from_millis(500);
+    let mut responses = nodes.broadcast(timeout, |nodes, index| async move {
+        (index, check_node(&nodes, index).await)
+    });
+
+    let mut findings = Vec::new();
+    let mut eligible = 0;
+    let mut responded = 0;
+    let mut errors = Vec::new();
+    let mut down: Vec<String> = nodes.iter().map(super::node::QuorumNode::name).collect();
+    while let Some((index, response)) = responses.next().await {
+        match response {
+            Ok((is_eligible, node_findings)) => {
+                responded += 1;
+                eligible += usize::from(is_eligible);
+                let name = nodes.node(index).name();
+                down.retain(|other| *other != name);
+                findings.extend(node_findings);
+            }
+            Err(error) => errors.push(error),
+        }
+    }
+
+    // A misconfiguration that prevents a majority is an error. Nodes that are just down become
+    // findings.
+    let is_misconfigured = |error: &BackendError| {
+        matches!(
+            error.category(),
+            ErrorCategory::Config | ErrorCategory::Tls | ErrorCategory::Unsafe
+        )
+    };
+    if !nodes.quorum.is_majority(responded) && errors.iter().any(is_misconfigured) {
+        return Err(nodes.quorum_error(responded, &errors));
+    }
+
+    if !down.is_empty() {
+        down.sort();
+        findings.push(Finding {
+            reason: "NodesDown",
+            is_fatal: false,
+            message: format!(
+                "{} of {} Redis servers do not answer: {}",
+                down.len(),
+                nodes.quorum.nodes(),
+                down.join(", ")
+            ),
+        });
+    }
+
+    // As long as a majority may vote, findings about the other nodes are not fatal.
+    if nodes.quorum.is_majority(eligible) {
+        for finding in &mut findings {
+            finding.is_fatal = false;
+        }
+    } else {
+        findings.push(quorum_lost_finding(nodes, eligible));
+    }
+
+    findings.sort_by(|one, other| (one.reason, &one.message).cmp(&(other.reason, &other.message)));
+    Ok(findings)
+}
+
+/// Returns the finding for when too few nodes may vote to grant any lock.
+fn quorum_lost_finding(nodes: &NodeSet, eligible: usize) -> Finding {
+    Finding {
+        reason: "QuorumLost",
+        is_fatal: true,
+        message: format!(
+            "{eligible} of {} Redis servers count, and {} must: a server counts after it has been running for longer than \
+             lease.maxTtl ({} s)",
+            nodes.quorum.nodes(),
+            nodes.quorum.majority(),
+            nodes.longest_ttl.get().as_duration().as_secs_f32(),
+        ),
+    }
+}
+
+/// Checks one node. Returns whether it may vote, and its findings.
+async fn check_node(nodes: &NodeSet, index: usize) -> Result<(bool, Vec<Finding>), BackendError> {
+    let node = nodes.node(index);
+    let connection = node.connection().await?;
+    connection.refresh_server_info().await?;
+    let ProbeReport {
+        clock_millis,
+        can_publish,
+    } = nodes.scripts.probe(&connection).await?;
+
+    let server = connection.server_info();
+    let ineligibility = node.ineligibility(
+        &connection,
+        nodes.longest_ttl.get(),
+        nodes.config.allow_eviction,
+    );
+    let is_eligible = ineligibility.is_none();
+
+    let mut findings: Vec<Finding> = ineligibility.into_iter().collect();
+    findings.extend(health::clock_finding(clock_millis));
+    if server.replicas > Some(0) || server.is_replica {
+        findings.push(Finding {
+            reason: "NodeReplicated",
+            is_fatal: false,
+            message: format!(
+                "the Redis server {} has replicas or is one: a failover may lose holds without the wait that follows a \
+                 restart; use independent servers",
+                node.name()
+            ),
+        });
+    }
+    if !(can_publish && connection.receives_hints()) {
+        findings.push(health::hints_forbidden_finding());
+    }
+
+    Ok((is_eligible, findings))
+}

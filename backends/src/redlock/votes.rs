@@ -1,0 +1,234 @@
+//! Counts the nodes' votes on an attempt. This module is pure: it uses no sockets and no clock.
+
+use std::time::Duration;
+
+use pawl_lock::{
+    BackendError, BackendToken,
+    backend::{AcquireResponse, BusyInfo, Holder, RemoteWaiter},
+    quorum::{Ballot, Quorum, Vote, VoteResult},
+};
+
+/// The nodes' responses to an attempt so far.
+#[derive(Debug)]
+pub struct VoteCounter {
+    quorum: Quorum,
+    ballot: Ballot,
+    /// The indices of the nodes that granted the attempt, with the tokens that they assigned.
+    pub granted: Vec<(usize, BackendToken)>,
+    /// The largest token that those nodes had assigned before. Every majority includes a node that
+    /// knows the previous hold.
+    pub previous: Option<BackendToken>,
+    refusals: Vec<BusyInfo>,
+    /// The errors of the nodes that did not vote, including timeouts.
+    pub errors: Vec<BackendError>,
+    has_responded: Vec<bool>,
+    oldest_waiter: Option<RemoteWaiter>,
+}
+
+impl VoteCounter {
+    /// Creates a counter without any votes.
+    pub fn new(quorum: Quorum) -> Self {
+        Self {
+            quorum,
+            ballot: Ballot::new(quorum),
+            granted: Vec::new(),
+            previous: None,
+            refusals: Vec::new(),
+            errors: Vec::new(),
+            has_responded: vec![false; quorum.nodes()],
+            oldest_waiter: None,
+        }
+    }
+
+    /// Records a node's response. `node` must be less than [`Quorum::nodes`], and each node may be
+    /// recorded only once.
+    pub fn record(&mut self, node: usize, response: Result<AcquireResponse, BackendError>) {
+        self.has_responded[node] = true;
+
+        let vote = match response {
+            Ok(AcquireResponse::Granted(granted)) => {
+                self.granted.push((node, granted.token));
+                self.previous = self.previous.max(granted.previous);
+                self.oldest_waiter = older_waiter(self.oldest_waiter, granted.wanted);
+                Vote::Granted(granted.token)
+            }
+            Ok(AcquireResponse::Busy(busy)) => {
+                self.refusals.push(busy);
+                Vote::Refused
+            }
+            Err(error) => {
+                self.errors.push(error);
+                Vote::Silent
+            }
+        };
+
+        self.ballot.add_vote(vote);
+    }
+
+    /// Records a timeout for every node that has not responded, and returns their indices.
+    pub fn time_out_pending(&mut self) -> Vec<usize> {
+        let timed_out: Vec<usize> = (0..self.has_responded.len())
+            .filter(|node| !self.has_responded[*node])
+            .collect();
+        for node in &timed_out {
+            self.record(*node, Err(BackendError::timeout()));
+        }
+        timed_out
+    }
+
+    /// Returns the result of the votes so far.
+    pub fn result(&self) -> VoteResult {
+        self.ballot.result()
+    }
+
+    /// Returns the indices of the nodes that have not responded.
+    pub fn pending_nodes(&self) -> Vec<usize> {
+        (0..self.has_responded.len())
+            .filter(|node| !self.has_responded[*node])
+            .collect()
+    }
+
+    /// Returns the number of nodes that granted or refused the attempt.
+    pub fn vote_count(&self) -> usize {
+        self.granted.len() + self.refusals.len()
+    }
+
+    /// Returns the oldest waiter that any node reported.
+    pub const fn oldest_waiter(&self) -> Option<RemoteWaiter> {
+        self.oldest_waiter
+    }
+
+    /// Combines the nodes' refusals into the response for a refused attempt.
+    pub fn busy_info(&self) -> BusyInfo {
+        let holders = || self.refusals.iter().filter_map(|busy| busy.holder.clone());
+        // If no holder has a majority, a hold is just being granted or released. Report one of the
+        // holders anyway, preferring one that may be idle.
+        let any_holder = || holders().max_by_key(|holder| holder.may_be_idle);
+        let retry_hints = self.refusals.iter().filter_map(|busy| busy.retry_in);
+
+        BusyInfo {
+            holder: majority_holders(self.quorum, holders())
+                .pop()
+                .or_else(any_holder),
+            // Queue entries only serve to receive hints, so they have no order.
+            ahead: None,
+            retry_in: self
+                .ballot
+                .retry_in(retry_hints.collect())
+                .filter(|retry| *retry > Duration::ZERO),
+            is_overdue: false,
+        }
+    }
+}
+
+/// Returns the waiter that has been waiting longer.
+pub(super) fn older_waiter(
+    one: Option<RemoteWaiter>,
+    other: Option<RemoteWaiter>,
+) -> Option<RemoteWaiter> {
+    one.into_iter().chain(other).max_by_key(|waiter| waiter.age)
+}
+
+/// Returns the holders that a majority of the nodes reports, matched by token and mode. The other
+/// fields come from the node that reports the latest expiry.
+pub fn majority_holders(quorum: Quorum, reported: impl IntoIterator<Item = Holder>) -> Vec<Holder> {
+    let mut counts: Vec<(usize, Holder)> = Vec::new();
+    for holder in reported {
+        let known = counts
+            .iter_mut()
+            .find(|(_, known)| known.token == holder.token && known.mode == holder.mode);
+        match known {
+            Some((count, known)) => {
+                *count += 1;
+                if known.expires_in < holder.expires_in {
+                    *known = holder;
+                }
+            }
+            None => counts.push((1, holder)),
+        }
+    }
+
+    counts.retain(|(count, _)| quorum.is_majority(*count));
+    counts.into_iter().map(|(_, holder)| holder).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use pawl_lock::{Owner, backend::HoldGrant, lease::LockMode};
+
+    use super::*;
+
+    fn holder(token: u64, owner: &str, expires: u64) -> Holder {
+        Holder {
+            owner: Owner::try_new(owner).unwrap(),
+            mode: LockMode::Exclusive,
+            token: BackendToken::try_new(token).ok(),
+            held_for: None,
+            expires_in: Some(Duration::from_secs(expires)),
+            may_be_idle: false,
+        }
+    }
+
+    fn refusal(holder: Holder) -> Result<AcquireResponse, BackendError> {
+        Ok(AcquireResponse::Busy(BusyInfo {
+            retry_in: holder.expires_in,
+            holder: Some(holder),
+            ahead: Some(3),
+            is_overdue: false,
+        }))
+    }
+
+    #[test]
+    fn refusal_names_the_holder_that_a_majority_reports() {
+        let mut votes = VoteCounter::new(Quorum::try_new(5).unwrap());
+        votes.record(0, refusal(holder(7, "before", 5)));
+        votes.record(3, refusal(holder(9, "a loser of the vote", 1)));
+        votes.record(1, refusal(holder(7, "after", 6)));
+        assert_eq!(votes.result(), VoteResult::Busy);
+        votes.record(2, refusal(holder(7, "before", 4)));
+
+        let busy = votes.busy_info();
+        assert_eq!(busy.holder, Some(holder(7, "after", 6)));
+        assert_eq!(busy.retry_in, Some(Duration::from_secs(5)));
+        assert_eq!(busy.ahead, None);
+    }
+
+    /// Nodes disagree while a hold is being released or granted. If the refusal named no holder,
+    /// the caller would be refused immediately.
+    #[test]
+    fn refusal_names_a_holder_even_if_the_nodes_disagree() {
+        let mut votes = VoteCounter::new(Quorum::try_new(3).unwrap());
+        let idle = Holder {
+            may_be_idle: true,
+            ..holder(7, "a", 9)
+        };
+
+        votes.record(0, refusal(idle.clone()));
+        votes.record(1, refusal(holder(8, "b", 9)));
+
+        assert_eq!(votes.busy_info().holder, Some(idle));
+    }
+
+    #[test]
+    fn pending_nodes_are_recorded_as_timeouts() {
+        let mut votes = VoteCounter::new(Quorum::try_new(3).unwrap());
+        let granted = HoldGrant {
+            token: BackendToken::MIN,
+            previous: None,
+            session: 0,
+            valid_for: None,
+            wanted: Some(RemoteWaiter {
+                mode: LockMode::Shared,
+                age: Duration::from_secs(4),
+            }),
+        };
+
+        votes.record(1, Ok(AcquireResponse::Granted(granted)));
+
+        assert_eq!(votes.pending_nodes(), [0, 2]);
+        assert_eq!(votes.time_out_pending(), [0, 2]);
+        assert_eq!(votes.result(), VoteResult::Unreachable);
+        assert_eq!((votes.vote_count(), votes.errors.len()), (1, 2));
+        assert_eq!(votes.oldest_waiter(), granted.wanted);
+    }
+}

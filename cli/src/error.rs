@@ -1,0 +1,67 @@
+//! The program's errors and their exit codes, which follow `sysexits.h` and the shell's
+//! conventions.
+
+use std::{io, time::Duration};
+
+use crate::duration;
+
+/// `EX_USAGE` in `sysexits.h`.
+pub(crate) const EXIT_USAGE: u8 = 64;
+
+/// Why the program exits with a code of its own, instead of the command's.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CliError {
+    /// The arguments or the request are invalid, so retrying would not help.
+    #[error("{0}")]
+    Usage(String),
+    /// The sidecar or its backend cannot serve the request right now.
+    #[error("{0}")]
+    Unavailable(String),
+    /// Someone else holds the key.
+    #[error("{detail}")]
+    Busy {
+        detail: String,
+        /// How long until the key becomes free, if its holder appears to be dead.
+        free_in: Option<Duration>,
+    },
+    /// The key of `--once` is already marked as done.
+    #[error("already done {} ago, by the run with the token {token}", duration::format(*.ago))]
+    AlreadyDone { token: u64, ago: Duration },
+    #[error("lost the lock: {0}")]
+    Lost(String),
+    #[error("the command succeeded, but was not marked as done, and may run again: {0}")]
+    NotMarked(String),
+    #[error("cannot run {program}: {source}")]
+    Exec { program: String, source: io::Error },
+    #[error("a system call failed: {0}")]
+    System(#[from] io::Error),
+    /// A signal arrived before the command started.
+    #[error("stopped waiting because of signal {0}")]
+    Signal(i32),
+}
+
+impl CliError {
+    pub(crate) fn exit_code(&self) -> u8 {
+        match self {
+            Self::AlreadyDone { .. } => 0,
+            Self::Usage(_) => EXIT_USAGE,
+            Self::Unavailable(_) => 69,
+            Self::Busy { .. } => 75,
+            Self::Lost(_) | Self::NotMarked(_) => 76,
+            Self::Exec { source, .. } if source.kind() == io::ErrorKind::NotFound => 127,
+            Self::Exec { .. } | Self::System(_) => 126,
+            Self::Signal(signal) => signal_exit_code(*signal),
+        }
+    }
+}
+
+impl From<rustix::io::Errno> for CliError {
+    fn from(error: rustix::io::Errno) -> Self {
+        Self::System(error.into())
+    }
+}
+
+/// Returns the exit code that a shell reports for a process that was killed by `signal`.
+pub(crate) fn signal_exit_code(signal: i32) -> u8 {
+    u8::try_from(128 + signal).unwrap_or(u8::MAX)
+}

@@ -1,0 +1,559 @@
+//! Starts backend calls and handles their responses.
+
+use std::{sync::Arc, time::Duration};
+
+use super::{
+    Slot,
+    action::{BackendCall, LeaseChange, RenewRefusal, SlotAction},
+    confirm::ConfirmationProgress,
+    event::{CallId, CallResponse},
+    jitter::ABANDON_BACKOFF,
+    phase::{
+        AttemptState, HANDOVER_ROUND_TRIPS, Hold, IDLE_HOLD_GRACE, MAX_IDLE_HOLD_GRACE,
+        RemoteWaiterState, SlotPhase, TRY_LOCK_GRACE,
+    },
+};
+use crate::{
+    backend::{
+        AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, BackendError, BusyInfo,
+        CallOutcome, HoldGrant, QueueEntry, ReleaseResponse, RenewResponse, RetryAdvice,
+    },
+    lease::{LockMode, LossReason, QueueOrder},
+    time::{Instant, Ttl},
+};
+
+impl Slot {
+    /// Starts a backend call, with a timeout of at most half of `ttl`. If the call acquires or
+    /// renews a hold, the deadline counts from `now`.
+    pub(super) fn start_call(
+        &mut self,
+        now: Instant,
+        call: BackendCall,
+        ttl: Ttl,
+        actions: &mut Vec<SlotAction>,
+    ) {
+        debug_assert!(
+            self.call_in_flight.is_none(),
+            "at most one call may be in flight"
+        );
+
+        self.call_count += 1;
+        let id = CallId(self.call_count);
+        self.call_in_flight = Some((id, now));
+
+        let timeout = self.config.call_timeout.min(ttl.as_duration() / 2);
+        actions.push(SlotAction::Call { id, call, timeout });
+    }
+
+    /// Creates an attempt for the first waiter, along with its first request. Returns `None` if
+    /// there is no waiter or the slot is draining.
+    ///
+    /// `is_yielding` means that the slot is releasing its hold for a remote waiter, which the new
+    /// attempt must not overtake.
+    pub(super) fn new_attempt(
+        &mut self,
+        now: Instant,
+        is_yielding: bool,
+    ) -> Option<(AttemptState, AcquireRequest)> {
+        if self.draining.is_some() {
+            return None;
+        }
+
+        let id = self.hold_ids.next_id();
+        let first = self.queue.front()?;
+        let entry_waiter = self.queue_entry_waiter(now)?;
+        let attempt = AttemptState {
+            id,
+            mode: first.mode,
+            ttl: first.ttl,
+            owner: first.owner.clone(),
+            arrived_at: entry_waiter.arrived_at,
+            order: if is_yielding {
+                QueueOrder::Fifo
+            } else {
+                self.config.order
+            },
+            is_queued: entry_waiter.can_wait(now),
+            may_idle: first.mode == LockMode::Exclusive
+                && self.may_retain
+                && self.was_used_recently(now),
+            queue_entry_ttl: self.config.poll_interval * 3,
+            last_call_at: now,
+            sequence: 0,
+            first_call_at: now,
+            failures: 0,
+            has_unanswered_acquire: false,
+            min_hold_until: Instant::default(),
+        };
+
+        let request = self.acquire_request(now, &attempt);
+        Some((attempt, request))
+    }
+
+    /// Builds an acquire request for the attempt, and records that it is sent at `now`.
+    fn acquire_request(&mut self, now: Instant, attempt: &AttemptState) -> AcquireRequest {
+        self.last_acquire_at = now;
+
+        let entry = QueueEntry {
+            age: now.saturating_since(attempt.arrived_at),
+            ttl: attempt.queue_entry_ttl,
+            sequence: attempt.sequence,
+        };
+        AcquireRequest {
+            key: self.key.clone(),
+            hold: attempt.id,
+            mode: attempt.mode,
+            ttl: attempt.ttl,
+            order: attempt.order,
+            queue_entry: attempt.is_queued.then_some(entry),
+            lock_delay: self.config.lock_delay,
+            owner: attempt.owner.clone(),
+            may_idle: attempt.may_idle,
+        }
+    }
+
+    /// Starts a new attempt for the first waiter.
+    pub(super) fn start_acquire(&mut self, now: Instant, actions: &mut Vec<SlotAction>) {
+        if let Some((attempt, request)) = self.new_attempt(now, false) {
+            let ttl = attempt.ttl;
+            self.phase = SlotPhase::Acquiring(attempt);
+            self.remote_waiter = None;
+            self.may_be_free = false;
+            self.start_call(now, BackendCall::Acquire(request), ttl, actions);
+        }
+    }
+
+    /// Repeats an attempt's acquire with the same id, on behalf of whichever waiter is now first.
+    pub(super) fn retry_acquire(
+        &mut self,
+        now: Instant,
+        mut attempt: AttemptState,
+        actions: &mut Vec<SlotAction>,
+    ) {
+        if let (Some(first), Some(entry_waiter)) =
+            (self.queue.front(), self.queue_entry_waiter(now))
+        {
+            attempt.arrived_at = entry_waiter.arrived_at;
+            attempt.is_queued |= entry_waiter.can_wait(now);
+            attempt.owner = first.owner.clone();
+            attempt.ttl = attempt.ttl.max(first.ttl);
+        }
+
+        attempt.last_call_at = now;
+        attempt.sequence = attempt.sequence.wrapping_add(1);
+        if !attempt.has_unanswered_acquire {
+            attempt.first_call_at = now;
+        }
+
+        let request = self.acquire_request(now, &attempt);
+        let ttl = attempt.ttl;
+        self.phase = SlotPhase::Acquiring(attempt);
+        self.may_be_free = false;
+        self.start_call(now, BackendCall::Acquire(request), ttl, actions);
+    }
+
+    /// Sends an abandon call for the attempt that is being abandoned.
+    pub(super) fn start_abandon(&mut self, now: Instant, actions: &mut Vec<SlotAction>) {
+        let SlotPhase::Abandoning { attempt, .. } = &self.phase else {
+            return;
+        };
+
+        let request = AbandonRequest {
+            key: self.key.clone(),
+            hold: attempt.id,
+            mode: attempt.mode,
+            ttl: attempt.ttl,
+        };
+        let ttl = attempt.ttl;
+        self.start_call(now, BackendCall::Abandon(request), ttl, actions);
+    }
+
+    /// Handles the response to a backend call, and moves to the next phase.
+    ///
+    /// If the call included an acquire, returns its start time, because the response applies only
+    /// to the waiters that had arrived by then.
+    pub(super) fn on_response(
+        &mut self,
+        now: Instant,
+        call: CallId,
+        response: CallResponse,
+        actions: &mut Vec<SlotAction>,
+    ) -> Option<Instant> {
+        let (_, started_at) = self.call_in_flight.take_if(|(id, _)| *id == call)?;
+        let includes_acquire = match &response {
+            CallResponse::Acquire(_) => true,
+            CallResponse::Release(released) => {
+                matches!(released, Ok(ReleaseResponse { next: Some(_), .. }))
+            }
+            CallResponse::Renew(_) | CallResponse::Abandon(_) => false,
+        };
+
+        // Take the phase, so that the handlers can consume it.
+        let phase = std::mem::replace(&mut self.phase, SlotPhase::Free { retry_at: None });
+        self.phase = match (phase, response) {
+            (SlotPhase::Acquiring(attempt), CallResponse::Acquire(result)) => {
+                self.on_acquire_response(now, attempt, result)
+            }
+            (SlotPhase::Holding(hold), CallResponse::Renew(result)) => {
+                self.on_renew_response(now, hold, started_at, result, actions)
+            }
+            (SlotPhase::Releasing { hold, next }, CallResponse::Release(result)) => {
+                self.on_release_response(now, hold, next, result)
+            }
+            (
+                SlotPhase::Abandoning {
+                    attempt,
+                    give_up_at,
+                    next_call_at: _,
+                    failures,
+                    next,
+                },
+                CallResponse::Abandon(result),
+            ) => match result {
+                Ok(AbandonResponse::Settled) => {
+                    self.last_error = None;
+                    Self::resume_or_free(now, next)
+                }
+                unsettled => {
+                    if let Err(error) = unsettled {
+                        self.last_error = Some(Arc::new(error));
+                    }
+                    self.schedule_abandon_retry(now, attempt, give_up_at, failures, next)
+                }
+            },
+            // The hold ended while the call was in flight, so the response no longer matters.
+            (phase, _) => phase,
+        };
+
+        includes_acquire.then_some(started_at)
+    }
+
+    /// Returns the phase that repeats an abandon call after a backoff.
+    fn schedule_abandon_retry(
+        &mut self,
+        now: Instant,
+        attempt: AttemptState,
+        give_up_at: Instant,
+        failures: u32,
+        next: Option<AttemptState>,
+    ) -> SlotPhase {
+        let failures = failures.saturating_add(1);
+        let next_call_at = now.saturating_add(self.jitter.backoff_delay(ABANDON_BACKOFF, failures));
+        SlotPhase::Abandoning {
+            attempt,
+            give_up_at,
+            next_call_at,
+            failures,
+            next,
+        }
+    }
+
+    /// Returns the phase that follows a release or an abandonment. If there is a next attempt, its
+    /// acquire is due immediately.
+    pub(super) fn resume_or_free(now: Instant, next: Option<AttemptState>) -> SlotPhase {
+        match next {
+            Some(attempt) => SlotPhase::Waiting {
+                attempt,
+                next_call_at: now,
+                ahead: None,
+            },
+            None => SlotPhase::Free { retry_at: None },
+        }
+    }
+
+    /// Handles the result of an acquire, and returns the next phase.
+    pub(super) fn on_acquire_response(
+        &mut self,
+        now: Instant,
+        attempt: AttemptState,
+        result: Result<AcquireResponse, BackendError>,
+    ) -> SlotPhase {
+        match result {
+            Ok(AcquireResponse::Granted(granted)) => {
+                self.last_error = None;
+                self.last_busy = None;
+                self.acquire_failures = 0;
+
+                let mut hold = Hold::new(now, attempt, granted);
+                // If the previous token is newer than this slot's last one, another sidecar held
+                // the key in between. It will probably want the key again, so do not retain the
+                // hold.
+                hold.attempt.may_idle &= granted.previous <= self.last_token;
+
+                if hold.deadline.has_passed(now) {
+                    // The response arrived too late for the hold to be used.
+                    return hold.attempt.abandon(now, None);
+                }
+                if self.is_session_lost(&hold) {
+                    hold.mark_unconfirmed(now);
+                }
+
+                self.update_remote_waiter(now, &hold.attempt, granted);
+                SlotPhase::Holding(hold)
+            }
+            Ok(AcquireResponse::Busy(busy)) => {
+                self.last_error = None;
+                self.on_busy(now, attempt, busy)
+            }
+            Err(error) => self.on_acquire_error(now, attempt, error),
+        }
+    }
+
+    /// Returns whether the hold was granted in a backend session that has since ended.
+    fn is_session_lost(&self, hold: &Hold) -> bool {
+        let lost = self.lost_session;
+        lost.is_some_and(|lost| hold.session != 0 && hold.session <= lost)
+    }
+
+    /// Updates the oldest known remote waiter from the response that granted a hold.
+    fn update_remote_waiter(&mut self, now: Instant, attempt: &AttemptState, granted: HoldGrant) {
+        let started_at = attempt.last_call_at;
+        self.remote_waiter = match granted.wanted {
+            Some(wanted) => {
+                let remote = RemoteWaiterState::from_response(now, started_at, wanted);
+                // The backend granted the key to this attempt first, so the remote waiter cannot be
+                // older than the local one.
+                let arrived_at = remote.arrived_at.max(attempt.arrived_at);
+                Some(RemoteWaiterState {
+                    arrived_at,
+                    ..remote
+                })
+            }
+            // A remote waiter that was reported during the call may be newer than the response.
+            None => self
+                .remote_waiter
+                .filter(|remote| remote.learned_at >= started_at),
+        };
+    }
+
+    /// Handles a busy response: decides how long try-locks wait and when to retry, and returns the
+    /// next phase.
+    fn on_busy(&mut self, now: Instant, mut attempt: AttemptState, busy: BusyInfo) -> SlotPhase {
+        self.acquire_failures = 0;
+        // Another sidecar is using the key, so the next hold is not retained.
+        self.last_used_at = None;
+        attempt.may_idle = false;
+
+        let may_be_idle = busy.holder.as_ref().map(|holder| holder.may_be_idle);
+        let round_trip = now.saturating_since(attempt.last_call_at);
+        self.try_lock_grace = match may_be_idle {
+            // There is no holder that could release the key: it is reserved for another waiter, or
+            // in its lock delay.
+            None => Duration::ZERO,
+            Some(true) => {
+                (round_trip * HANDOVER_ROUND_TRIPS).clamp(IDLE_HOLD_GRACE, MAX_IDLE_HOLD_GRACE)
+            }
+            Some(false) => TRY_LOCK_GRACE.max(round_trip * 2),
+        };
+        // An idle hold is released only for a queued waiter, so even a try-lock has to queue.
+        let must_queue = may_be_idle == Some(true) && !attempt.is_queued;
+
+        let ahead = busy.ahead;
+        let failures = attempt.failures.saturating_add(1);
+        let delay = match self.config.order {
+            QueueOrder::Fifo => self.jitter.poll_delay(self.config.poll_interval),
+            // Without a queue, the next request to arrive gets the key. Sidecars therefore spread
+            // their retries, and back off further after each failure.
+            QueueOrder::Any => self
+                .jitter
+                .backoff_delay(self.config.retry, failures)
+                .min(self.config.poll_interval),
+        };
+        let next_call_at = now.saturating_add(
+            busy.retry_in
+                .map_or(delay, |hint| delay.min(hint.max(self.config.retry.initial))),
+        );
+        self.last_busy = Some(busy);
+
+        if !attempt.is_queued && !must_queue {
+            // The attempt has left nothing at the backend, unless one of its earlier acquires is
+            // still in flight.
+            return if attempt.has_unanswered_acquire {
+                attempt.abandon(now, None)
+            } else {
+                SlotPhase::Free { retry_at: None }
+            };
+        }
+
+        attempt.failures = failures;
+        attempt.is_queued = true;
+        let next_call_at = if std::mem::take(&mut self.may_be_free) || must_queue {
+            now
+        } else {
+            next_call_at
+        };
+        SlotPhase::Waiting {
+            attempt,
+            next_call_at: next_call_at.max(now),
+            ahead,
+        }
+    }
+
+    /// Handles a failed acquire, schedules a retry, and returns the next phase.
+    fn on_acquire_error(
+        &mut self,
+        now: Instant,
+        mut attempt: AttemptState,
+        error: BackendError,
+    ) -> SlotPhase {
+        let outcome = error.outcome();
+        let retry = error.retry();
+        self.last_error = Some(Arc::new(error));
+        self.try_lock_grace = Duration::ZERO;
+        self.is_permanent_error = retry == RetryAdvice::Rarely;
+
+        attempt.failures = attempt.failures.saturating_add(1);
+        attempt.has_unanswered_acquire |= outcome == CallOutcome::Unknown;
+        self.acquire_failures = self.acquire_failures.saturating_add(1);
+        let retry_at = now.saturating_add(
+            self.jitter
+                .backoff_delay(self.config.retry, self.acquire_failures),
+        );
+
+        let may_have_effects = attempt.has_unanswered_acquire || attempt.sequence > 0;
+        if may_have_effects {
+            // The attempt may have a queue entry or a hold at the backend. Keep its id while a
+            // caller waits, so that the retry reveals the outcome.
+            SlotPhase::Waiting {
+                attempt,
+                next_call_at: retry_at,
+                ahead: None,
+            }
+        } else {
+            SlotPhase::Free {
+                retry_at: Some(retry_at),
+            }
+        }
+    }
+
+    /// Handles the result of a renewal that started at `started_at`, and returns the next phase.
+    fn on_renew_response(
+        &mut self,
+        now: Instant,
+        mut hold: Hold,
+        started_at: Instant,
+        result: Result<RenewResponse, BackendError>,
+        actions: &mut Vec<SlotAction>,
+    ) -> SlotPhase {
+        match result {
+            Ok(RenewResponse::Extended {
+                wanted,
+                token,
+                valid_for,
+            }) => {
+                self.last_error = None;
+                hold.apply_renewal(started_at, token, valid_for);
+                match wanted {
+                    Some(wanted) => {
+                        self.remote_waiter =
+                            Some(RemoteWaiterState::from_response(now, started_at, wanted))
+                    }
+                    None => {
+                        self.remote_waiter = self
+                            .remote_waiter
+                            .filter(|remote| remote.learned_at >= started_at)
+                    }
+                }
+
+                for lease in self.leases.iter() {
+                    let deadline = lease.deadline(now, hold.deadline);
+                    actions.push(SlotAction::LeaseChanged {
+                        lease: lease.id,
+                        change: LeaseChange::Renewed { deadline },
+                    });
+                }
+
+                self.finish_renewals(now, &hold, started_at, actions);
+                self.advance_confirmations(
+                    ConfirmationProgress::RenewalSent,
+                    ConfirmationProgress::Confirmed,
+                );
+                SlotPhase::Holding(hold)
+            }
+            Ok(RenewResponse::NotOwner) => {
+                let reason = if self.is_session_lost(&hold) {
+                    LossReason::SessionLost
+                } else {
+                    LossReason::NotOwner
+                };
+                let reserved_until = self
+                    .leases
+                    .iter()
+                    .map(|lease| lease.reserved_until(now))
+                    .fold(self.reserved_until.max(now), Instant::max);
+                self.lose_all_leases(reason, actions);
+
+                if hold.attempt.has_unanswered_acquire {
+                    // An unanswered acquire may still reach the backend and lock the key without an
+                    // owner, so the attempt must be abandoned. Delay that until no owner relies on
+                    // its lease: some nodes of a quorum may still have the hold, which keeps other
+                    // sidecars from reaching a majority.
+                    hold.attempt.abandon_at(reserved_until, None)
+                } else {
+                    SlotPhase::Free { retry_at: None }
+                }
+            }
+            Err(error) => {
+                hold.unanswered_renewals += u32::from(error.outcome() == CallOutcome::Unknown);
+                let error = Arc::new(error);
+                hold.renew_failures = hold.renew_failures.saturating_add(1);
+                hold.mark_unconfirmed(now);
+                let backoff = self.renew_backoff(hold.server_ttl, hold.renew_failures);
+                hold.renew_at = now.saturating_add(backoff);
+
+                let was_uncertain = std::mem::replace(&mut hold.is_uncertain, true);
+                for lease in self.leases.iter().filter(|_| !was_uncertain) {
+                    actions.push(SlotAction::LeaseChanged {
+                        lease: lease.id,
+                        change: LeaseChange::Uncertain,
+                    });
+                }
+                for (id, ..) in self.pending_renewals.drain(..) {
+                    let result = Err(RenewRefusal::Backend(Arc::clone(&error)));
+                    actions.push(SlotAction::RenewFinished { id, result });
+                }
+                self.report_confirmations_unknown(&error, actions);
+
+                self.last_error = Some(error);
+                SlotPhase::Holding(hold)
+            }
+        }
+    }
+
+    /// Handles the result of a release, which may include the acquire of the `next` attempt.
+    /// Returns the next phase.
+    fn on_release_response(
+        &mut self,
+        now: Instant,
+        hold: AttemptState,
+        next: Option<AttemptState>,
+        result: Result<ReleaseResponse, BackendError>,
+    ) -> SlotPhase {
+        match result {
+            Ok(ReleaseResponse {
+                next: next_response,
+                ..
+            }) => {
+                self.last_error = None;
+                match (next, next_response) {
+                    (Some(attempt), Some(acquired)) => {
+                        self.on_acquire_response(now, attempt, Ok(acquired))
+                    }
+                    (next, _) => Self::resume_or_free(now, next),
+                }
+            }
+            Err(error) => {
+                // The next attempt is kept only if its acquire may have reached the backend.
+                let next = next.filter(|_| error.outcome() == CallOutcome::Unknown);
+                let next = next.map(|next| AttemptState {
+                    has_unanswered_acquire: true,
+                    ..next
+                });
+                self.last_error = Some(Arc::new(error));
+
+                // The release may not have taken effect, so abandon the hold.
+                hold.abandon(now, next)
+            }
+        }
+    }
+}

@@ -1,0 +1,173 @@
+//! Leases that the sidecar ends early, by a revocation, a drain or a shutdown (rules: Reported
+//! expiries, Lock delay).
+
+use std::{sync::Arc, time::Duration};
+
+use pawl_lock::{
+    LossReason,
+    lease::{LockMode, QueueOrder, RenewMode},
+    slot::{BackendCall, ShutdownMode, SlotAction, SlotEvent},
+};
+
+use crate::harness::{SlotHarness, grant_response, remote_waiter, slot_config};
+
+#[test]
+fn revoked_lease_keeps_the_key_locked_until_the_reported_expiry() {
+    let ending_events = |lease| {
+        [
+            SlotEvent::Revoke {
+                lease,
+                reason: LossReason::Sibling,
+            },
+            SlotEvent::Drain(LossReason::PolicyRemoved),
+        ]
+    };
+
+    for index in 0..2 {
+        let (mut harness, lease) = SlotHarness::with_lease(7);
+        harness
+            .advance_ms(500)
+            .handle(ending_events(lease).into_iter().nth(index).unwrap());
+
+        harness
+            .advance_ms(9_397)
+            .handle(SlotEvent::Wanted(remote_waiter(0)))
+            .handle(SlotEvent::Tick)
+            .assert_no_call();
+
+        harness.advance_ms(1).handle(SlotEvent::Tick);
+        assert!(
+            matches!(harness.take_call().1, BackendCall::Abandon(_)),
+            "the reported expiry is 9.898 s after the grant"
+        );
+    }
+}
+
+#[test]
+fn owner_with_a_stream_gets_the_default_notice() {
+    let (mut harness, lease) = SlotHarness::with_lease(7);
+    harness.handle(SlotEvent::Attach {
+        lease,
+        is_attached: true,
+    });
+
+    harness
+        .advance_ms(500)
+        .handle(SlotEvent::Drain(LossReason::PolicyRemoved));
+
+    // The default notice is 100 ms.
+    harness
+        .advance_ms(99)
+        .handle(SlotEvent::Tick)
+        .assert_no_call();
+    harness.advance_ms(1).handle(SlotEvent::Tick);
+    assert!(matches!(harness.take_call().1, BackendCall::Release(_)));
+}
+
+#[test]
+fn notice_keeps_the_key_locked_but_not_beyond_the_reported_expiry() {
+    let with_notice = |millis| {
+        let (mut harness, lease) = SlotHarness::with_lease(7);
+        harness.slot.attach(harness.now, lease, true);
+        harness
+            .slot
+            .extend_notice(lease, Duration::from_millis(millis));
+        harness
+    };
+
+    // The notice lasts at least 100 ms, and at most until the reported expiry.
+    for (notice_ms, locked_ms) in [(0, 100), (2_000, 2_000), (60_000, 9_398)] {
+        let mut harness = with_notice(notice_ms);
+        harness
+            .advance_ms(500)
+            .handle(SlotEvent::Drain(LossReason::PolicyRemoved));
+
+        harness
+            .advance_ms(locked_ms - 1)
+            .handle(SlotEvent::Tick)
+            .assert_no_call();
+        harness.advance_ms(1).handle(SlotEvent::Tick);
+        assert!(matches!(
+            harness.take_call().1,
+            BackendCall::Release(_) | BackendCall::Abandon(_)
+        ));
+    }
+
+    // A shutdown cannot wait for a notice that is longer than the default.
+    let mut harness = with_notice(2_000);
+    harness
+        .handle(SlotEvent::Shutdown(ShutdownMode::Expire))
+        .assert_no_call();
+    assert!(
+        harness.slot.is_idle(),
+        "the hold is left to expire at the backend"
+    );
+}
+
+#[test]
+fn shutdown_releases_a_hold_only_if_no_owner_relies_on_it() {
+    // The owner may still be running, and cannot be notified.
+    let (mut harness, _) = SlotHarness::with_lease(7);
+    harness
+        .handle(SlotEvent::Shutdown(ShutdownMode::Expire))
+        .assert_no_call();
+    assert!(
+        harness.slot.is_idle(),
+        "the hold is left to expire at the backend"
+    );
+
+    // The owner can be notified on its stream.
+    let (mut harness, lease) = SlotHarness::with_lease(7);
+    harness.handle(SlotEvent::Attach {
+        lease,
+        is_attached: true,
+    });
+    harness
+        .handle(SlotEvent::Shutdown(ShutdownMode::Expire))
+        .assert_no_call();
+    harness.advance_ms(100).handle(SlotEvent::Tick);
+    assert!(
+        matches!(harness.take_call().1, BackendCall::Release(_)),
+        "the owner's notice has passed"
+    );
+
+    // The owner has exited.
+    let (mut harness, _) = SlotHarness::with_lease(7);
+    harness.handle(SlotEvent::Shutdown(ShutdownMode::Release));
+    assert!(matches!(harness.take_call().1, BackendCall::Release(_)));
+}
+
+#[test]
+fn lock_delay_applies_after_a_loss_but_not_after_a_release() {
+    let mut harness = SlotHarness::new(QueueOrder::Fifo);
+    harness.handle(SlotEvent::Reconfigure(Arc::new(slot_config(
+        Duration::from_millis(500),
+    ))));
+    harness.acquire(LockMode::Exclusive, 0, RenewMode::Manual);
+    let (call_id, _) = harness.take_call();
+    harness.respond(call_id, grant_response(7, None));
+    let lease = harness.take_grant().lease;
+
+    harness.acquire(LockMode::Exclusive, 60_000, RenewMode::Auto);
+    let is_grant = |action: &SlotAction| matches!(action, SlotAction::Grant { .. });
+
+    harness.handle(SlotEvent::Attach {
+        lease,
+        is_attached: true,
+    });
+    harness.handle(SlotEvent::Revoke {
+        lease,
+        reason: LossReason::Idle,
+    });
+
+    // The owner has a notice of 100 ms to read the event. The lock delay starts after that.
+    harness.advance_ms(599).handle(SlotEvent::Tick);
+    assert!(!harness.actions.iter().any(is_grant));
+    harness.advance_ms(1).handle(SlotEvent::Tick);
+    let lease = harness.take_grant().lease;
+
+    // After a release, the next waiter is served immediately.
+    harness.acquire(LockMode::Exclusive, 60_000, RenewMode::Auto);
+    harness.release(lease);
+    harness.take_grant();
+}

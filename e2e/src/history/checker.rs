@@ -1,0 +1,392 @@
+//! Checks a history for violations of Pawl's guarantees.
+//!
+//! A worker relies on a lease from the moment it receives the grant until it sends the release,
+//! learns of the loss, sees its stream close, or reaches the latest reported expiry. If the servers
+//! lose data, reported expiries cannot be honoured, so a lower [`GuaranteeLevel`] checks only the
+//! guarantees that remain.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{HistoryEntry, HistoryEvent, ReportedExpiry};
+
+pub use violation::Violation;
+
+mod intervals;
+#[cfg(test)]
+mod tests;
+mod violation;
+
+use intervals::{KeyRequest, LeaseInterval, lease_intervals};
+
+/// The guarantees that a history is checked for. Each level includes the previous ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum GuaranteeLevel {
+    /// Every key can be acquired again after the faults, and no resource accepts a lower token
+    /// after a higher one. Nothing more is guaranteed while an `Efficiency` policy moves to another
+    /// backend.
+    Liveness,
+    /// Tokens also increase. Nothing more is guaranteed if the servers lose data.
+    Tokens,
+    /// All guarantees hold, including mutual exclusion.
+    Exclusion,
+}
+
+/// The tolerance for comparing reported expiries. They have millisecond resolution, and come from
+/// two clocks that are read one after the other.
+const EXPIRY_TOLERANCE_US: u64 = 40_000;
+/// One in this many try-locks on a free key may be refused.
+const TRY_LOCKS_PER_TOLERATED_REFUSAL: usize = 20;
+/// The time after a fault within which sidecars have reconnected.
+const RECONNECT_TIME_US: u64 = 1_000_000;
+/// The time after a fault within which its leftovers have expired, including locks that a server
+/// may have lost.
+const LEFTOVER_LIFETIME_US: u64 = 8_000_000;
+/// The number of try-locks at which a sidecar's complete lack of grants is no longer a coincidence.
+const STARVATION_THRESHOLD: usize = 8;
+/// The reasons for a loss that indicate a failure, as opposed to a lease that reached one of its
+/// own limits.
+const FAILURE_REASONS: [&str; 4] = ["expired", "not_owner", "session_lost", "policy_removed"];
+
+/// Returns all violations of the guarantees of `level` in a history.
+pub fn find_violations(history: &[HistoryEntry], level: GuaranteeLevel) -> Vec<Violation> {
+    let deleted_keys: BTreeSet<&str> = history
+        .iter()
+        .filter_map(|entry| match &entry.event {
+            HistoryEvent::KeyDeleted { key } => Some(key.as_str()),
+            _ => None,
+        })
+        .collect();
+
+    let mut violations = check_resources(history);
+    violations.extend(history.iter().filter_map(as_violation));
+
+    let intervals = lease_intervals(history);
+    let mut by_key: BTreeMap<&str, Vec<&LeaseInterval<'_>>> = BTreeMap::new();
+    for interval in intervals
+        .iter()
+        .filter(|interval| !deleted_keys.contains(interval.key))
+    {
+        by_key.entry(interval.key).or_default().push(interval);
+    }
+    for (key, intervals) in &by_key {
+        if level >= GuaranteeLevel::Tokens {
+            violations.extend(check_tokens(key, intervals));
+        }
+        if level >= GuaranteeLevel::Exclusion {
+            violations.extend(check_exclusion(history, key, intervals));
+        }
+    }
+
+    if level >= GuaranteeLevel::Exclusion {
+        violations.extend(check_expiries(history));
+        violations.extend(check_losses(history, &intervals, &deleted_keys));
+        violations.extend(check_try_locks(history));
+    }
+
+    violations
+}
+
+/// Converts an entry that is a violation in itself, at every level: a stuck key or a sidecar's
+/// exit.
+fn as_violation(entry: &HistoryEntry) -> Option<Violation> {
+    match &entry.event {
+        HistoryEvent::Stuck { key, last_error } => Some(Violation::StuckKey {
+            key: key.clone(),
+            last_error: last_error.clone(),
+        }),
+        HistoryEvent::Died { log_tail } => Some(Violation::SidecarExited {
+            sidecar: entry.sidecar,
+            log_tail: log_tail.clone(),
+        }),
+        _ => None,
+    }
+}
+
+/// Checks that the leases of one key overlap only if both are shared (invariants: Mutual exclusion,
+/// Reported expiries are binding). `intervals` must be sorted by grant time.
+fn check_exclusion(
+    history: &[HistoryEntry],
+    key: &str,
+    intervals: &[&LeaseInterval<'_>],
+) -> Vec<Violation> {
+    let mut violations = Vec::new();
+    for (index, first) in intervals.iter().enumerate() {
+        let later = intervals[index + 1..].iter();
+        for second in later.take_while(|second| second.granted_at < first.end) {
+            if !(first.is_shared && second.is_shared) && first.lease != second.lease {
+                violations.push(Violation::OverlappingLeases {
+                    key: key.to_owned(),
+                    leases: (first.lease, second.lease),
+                    overlap: first.end - second.granted_at,
+                    faults: faults_between(history, first.granted_at, second.granted_at),
+                });
+            }
+        }
+    }
+    violations
+}
+
+/// Checks that the tokens of one key are unique and increase (invariant: Increasing tokens).
+fn check_tokens(key: &str, intervals: &[&LeaseInterval<'_>]) -> Vec<Violation> {
+    let mut violations = Vec::new();
+
+    let mut seen = BTreeSet::new();
+    for interval in intervals {
+        if !seen.insert(interval.token) {
+            violations.push(Violation::DuplicateToken {
+                key: key.to_owned(),
+                token: interval.token,
+            });
+        }
+    }
+
+    let mut by_request_time = intervals.to_vec();
+    by_request_time.sort_by_key(|interval| interval.requested_at);
+    // The intervals are sorted by grant time, so a single pass finds the highest token that had
+    // been granted before each request was sent.
+    let mut by_grant_time = intervals.iter().peekable();
+    let mut highest = 0;
+    for interval in by_request_time {
+        while let Some(earlier) =
+            by_grant_time.next_if(|earlier| earlier.granted_at <= interval.requested_at)
+        {
+            highest = highest.max(earlier.token);
+        }
+        if interval.token < highest {
+            violations.push(Violation::TokenDecreased {
+                key: key.to_owned(),
+                tokens: (highest, interval.token),
+            });
+        }
+    }
+
+    violations
+}
+
+/// Checks that no resource applied a write with a stale token, or one that was based on a stale
+/// read.
+fn check_resources(history: &[HistoryEntry]) -> Vec<Violation> {
+    let mut violations = Vec::new();
+    let mut resources: BTreeMap<&str, (u64, i64)> = BTreeMap::new();
+    for entry in history {
+        if let HistoryEvent::Write {
+            key,
+            token,
+            read,
+            value,
+            is_applied: true,
+        } = &entry.event
+        {
+            let (last_token, current) = resources.entry(key).or_default();
+            if token < last_token {
+                violations.push(Violation::StaleWrite {
+                    key: key.clone(),
+                    tokens: (*last_token, *token),
+                });
+            }
+            if read != current {
+                violations.push(Violation::LostUpdate {
+                    key: key.clone(),
+                    values: (*current, *read),
+                });
+            }
+
+            *last_token = *token;
+            *current = *value;
+        }
+    }
+    violations
+}
+
+/// Checks that the reported expiry of a lease never decreases, and that its two forms agree.
+fn check_expiries(history: &[HistoryEntry]) -> Vec<Violation> {
+    let mut violations = Vec::new();
+    let mut latest: BTreeMap<u32, u64> = BTreeMap::new();
+    for entry in history {
+        let (HistoryEvent::Granted { expiry, .. } | HistoryEvent::ExpiryReported(expiry)) =
+            &entry.event
+        else {
+            continue;
+        };
+        let ReportedExpiry {
+            computed,
+            valid_until,
+        } = *expiry;
+        let lease = entry.lease;
+
+        let last = latest.entry(lease).or_default();
+        if valid_until + EXPIRY_TOLERANCE_US < *last {
+            violations.push(Violation::ExpiryDecreased {
+                lease,
+                decrease: *last - valid_until,
+            });
+        }
+        *last = valid_until.max(*last);
+
+        if valid_until + EXPIRY_TOLERANCE_US < computed {
+            violations.push(Violation::ExpiryMismatch {
+                lease,
+                excess: computed - valid_until,
+            });
+        }
+    }
+    violations
+}
+
+/// Returns the names of the faults that were active between `from` and `to`, for the report.
+fn faults_between(history: &[HistoryEntry], from: u64, to: u64) -> Vec<String> {
+    let faults = history.iter().filter_map(|entry| match &entry.event {
+        HistoryEvent::Fault { name, began, .. } if *began <= to && from <= entry.at => {
+            Some(name.clone())
+        }
+        _ => None,
+    });
+    faults.collect()
+}
+
+/// Returns whether a fault that may cost leases overlaps the interval, counting `recovery_time`
+/// after its end as part of the fault. Considers only the faults that affect `sidecar`, or all
+/// faults if that is `None`.
+fn is_disturbed(
+    history: &[HistoryEntry],
+    sidecar: Option<usize>,
+    (from, to): (u64, u64),
+    recovery_time: u64,
+) -> bool {
+    history.iter().any(|entry| match &entry.event {
+        HistoryEvent::Fault {
+            began,
+            affected_sidecar: affected,
+            is_harmless: false,
+            ..
+        } => {
+            let is_affected = affected.is_none() || sidecar.is_none() || *affected == sidecar;
+            is_affected && *began <= to && from <= entry.at + recovery_time
+        }
+        _ => false,
+    })
+}
+
+/// Checks that every lost lease has a legitimate cause.
+fn check_losses(
+    history: &[HistoryEntry],
+    intervals: &[LeaseInterval<'_>],
+    deleted_keys: &BTreeSet<&str>,
+) -> Vec<Violation> {
+    let mut violations = Vec::new();
+    for entry in history {
+        let HistoryEvent::Lost { reason } = &entry.event else {
+            continue;
+        };
+        let mut same_lease = intervals
+            .iter()
+            .filter(|interval| interval.lease == entry.lease);
+        let Some(first) = same_lease.next() else {
+            continue;
+        };
+
+        // A loss is expected if one of the lease's keys was deleted, if the lease reached one of
+        // its own limits or was not renewed in time by its worker, or if a harmful fault occurred.
+        let is_excused = deleted_keys.contains(first.key)
+            || same_lease.any(|interval| deleted_keys.contains(interval.key))
+            || !FAILURE_REASONS.contains(&reason.as_str())
+            || !first.is_renewed && entry.at >= first.reported_expiry
+            || is_disturbed(
+                history,
+                Some(entry.sidecar),
+                (first.requested_at, entry.at),
+                RECONNECT_TIME_US,
+            );
+        if !is_excused {
+            violations.push(Violation::UnjustifiedLoss {
+                lease: entry.lease,
+                reason: reason.clone(),
+                faults: faults_between(history, first.requested_at, entry.at),
+            });
+        }
+    }
+    violations
+}
+
+/// Counts the try-locks that must be granted, because their key was free and there was no recent
+/// fault (invariant: Prompt release).
+pub fn count_free_try_locks(history: &[HistoryEntry]) -> usize {
+    let requests = intervals::key_requests(history);
+    filter_free_keys(&requests, &undisturbed_try_locks(history, &requests)).len()
+}
+
+/// Returns the try-locks that no recent fault can have affected.
+fn undisturbed_try_locks<'a>(
+    history: &[HistoryEntry],
+    requests: &'a [KeyRequest<'a>],
+) -> Vec<&'a KeyRequest<'a>> {
+    let is_undisturbed = |request: &&KeyRequest<'_>| {
+        request.is_try
+            && !is_disturbed(
+                history,
+                None,
+                (request.requested_at, request.responded_at),
+                LEFTOVER_LIFETIME_US,
+            )
+    };
+    requests.iter().filter(is_undisturbed).collect()
+}
+
+/// Returns the try-locks that overlap no other request for the same key.
+fn filter_free_keys<'a>(
+    requests: &[KeyRequest<'_>],
+    try_locks: &[&'a KeyRequest<'a>],
+) -> Vec<&'a KeyRequest<'a>> {
+    let is_free = |request: &&KeyRequest<'_>| {
+        let overlaps = |other: &KeyRequest<'_>| {
+            let is_other = other.lease != request.lease && other.key == request.key;
+            is_other
+                && other.requested_at <= request.responded_at
+                && request.requested_at <= other.finished_at
+        };
+        !requests.iter().any(overlaps)
+    };
+    try_locks
+        .iter()
+        .copied()
+        .filter(|request| is_free(request))
+        .collect()
+}
+
+/// Checks that try-locks on free keys are granted, and that no sidecar withholds a key from the
+/// others (invariant: Prompt release).
+fn check_try_locks(history: &[HistoryEntry]) -> Vec<Violation> {
+    let uses = intervals::key_requests(history);
+    let undisturbed = undisturbed_try_locks(history, &uses);
+    let violation_for = |requests: &[&KeyRequest<'_>]| Violation::FreeKeyRefused {
+        refused: requests
+            .iter()
+            .filter(|request| !request.is_granted)
+            .count(),
+        total: requests.len(),
+    };
+
+    let free = filter_free_keys(&uses, &undisturbed);
+    let refused = free.iter().filter(|request| !request.is_granted).count();
+    let mut violations = Vec::new();
+    if refused > 1 && refused * TRY_LOCKS_PER_TOLERATED_REFUSAL > free.len() {
+        violations.push(violation_for(&free));
+    }
+
+    // A sidecar is starved if all of its try-locks are refused while those of others succeed.
+    let sidecars: BTreeSet<_> = undisturbed.iter().map(|request| request.sidecar).collect();
+    for sidecar in sidecars {
+        let (own, others): (Vec<&KeyRequest<'_>>, Vec<&KeyRequest<'_>>) = undisturbed
+            .iter()
+            .partition(|request| request.sidecar == sidecar);
+        let is_starved =
+            own.len() >= STARVATION_THRESHOLD && own.iter().all(|request| !request.is_granted);
+        if is_starved
+            && others.iter().filter(|request| request.is_granted).count() >= STARVATION_THRESHOLD
+        {
+            violations.push(violation_for(&own));
+        }
+    }
+
+    violations
+}

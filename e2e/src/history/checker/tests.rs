@@ -1,0 +1,307 @@
+//! Tests the checker with handwritten histories: valid ones must pass, and each invalid one must
+//! produce the expected violation. The helpers take times in milliseconds.
+
+use super::*;
+
+const MS: u64 = 1000;
+
+fn entry(at: u64, lease: u32, event: HistoryEvent) -> HistoryEntry {
+    HistoryEntry {
+        at: at * MS,
+        sidecar: 0,
+        lease,
+        event,
+    }
+}
+
+fn acquire(at: u64, lease: u32) -> HistoryEntry {
+    let keys = vec!["k".to_owned()];
+    let event = HistoryEvent::Acquire {
+        keys,
+        is_shared: false,
+        is_try: false,
+        is_renewed: true,
+    };
+    entry(at, lease, event)
+}
+
+fn expiry_at(until: u64) -> ReportedExpiry {
+    ReportedExpiry {
+        computed: until * MS,
+        valid_until: until * MS,
+    }
+}
+
+fn granted(at: u64, lease: u32, token: u64, until: u64) -> HistoryEntry {
+    let tokens = vec![("k".to_owned(), token)];
+    let event = HistoryEvent::Granted {
+        tokens,
+        expiry: expiry_at(until),
+    };
+    entry(at, lease, event)
+}
+
+fn applied_write(at: u64, lease: u32, token: u64, read: i64) -> HistoryEntry {
+    let event = HistoryEvent::Write {
+        key: "k".to_owned(),
+        token,
+        read,
+        value: read + 1,
+        is_applied: true,
+    };
+    entry(at, lease, event)
+}
+
+fn lost(at: u64, lease: u32, reason: &str) -> HistoryEntry {
+    let reason = reason.to_owned();
+    entry(at, lease, HistoryEvent::Lost { reason })
+}
+
+fn fault(began: u64, ended: u64, is_harmless: bool) -> HistoryEntry {
+    let event = HistoryEvent::Fault {
+        name: "a fault".to_owned(),
+        began: began * MS,
+        affected_sidecar: None,
+        is_harmless,
+    };
+    entry(ended, u32::MAX, event)
+}
+
+fn assert_violation(history: &[HistoryEntry], expected: Violation) {
+    assert_eq!(
+        find_violations(history, GuaranteeLevel::Exclusion),
+        [expected]
+    );
+}
+
+/// The leases are released, lost, closed with their stream, or left to expire. Each following grant
+/// comes as early as it is allowed to.
+#[test]
+fn a_valid_history_passes() {
+    let history = [
+        acquire(0, 1),
+        granted(1, 1, 5, 100),
+        acquire(2, 2),
+        applied_write(3, 1, 5, 0),
+        entry(4, 1, HistoryEvent::Release),
+        granted(5, 2, 6, 1000),
+        applied_write(6, 2, 6, 1),
+        fault(6, 7, false),
+        lost(7, 2, "expired"),
+        acquire(7, 3),
+        granted(8, 3, 7, 1000),
+        entry(9, 3, HistoryEvent::StreamClosed),
+        acquire(9, 4),
+        granted(10, 4, 8, 50),
+        entry(20, 4, HistoryEvent::ExpiryReported(expiry_at(80))),
+        acquire(20, 5),
+        granted(80, 5, 9, 200),
+    ];
+
+    assert_eq!(find_violations(&history, GuaranteeLevel::Exclusion), []);
+}
+
+#[test]
+fn overlapping_leases_are_rejected() {
+    let overlap_of = |millis| Violation::OverlappingLeases {
+        key: "k".to_owned(),
+        leases: (1, 2),
+        overlap: millis * MS,
+        faults: Vec::new(),
+    };
+
+    // The first lease is never released, and the second is granted just before it expires.
+    let leaked = [granted(1, 1, 5, 100), granted(99, 2, 6, 200)];
+    assert_violation(&leaked, overlap_of(1));
+
+    // A renewal succeeded, but the sidecar released the key at the old expiry.
+    let renewed = [
+        granted(1, 1, 5, 100),
+        entry(50, 1, HistoryEvent::ExpiryReported(expiry_at(150))),
+        granted(120, 2, 6, 200),
+    ];
+    assert_violation(&renewed, overlap_of(30));
+
+    // A response with an earlier expiry does not shorten the expiry that was already reported.
+    let shortened = [
+        granted(1, 1, 5, 100),
+        entry(50, 1, HistoryEvent::ExpiryReported(expiry_at(95))),
+        granted(97, 2, 6, 200),
+    ];
+    assert_violation(&shortened, overlap_of(3));
+
+    // Overlaps are allowed at a lower level.
+    assert_eq!(find_violations(&leaked, GuaranteeLevel::Tokens), []);
+}
+
+#[test]
+fn shared_leases_may_overlap_each_other_but_not_an_exclusive_one() {
+    let shared = |at, lease| {
+        let keys = vec!["k".to_owned()];
+        let event = HistoryEvent::Acquire {
+            keys,
+            is_shared: true,
+            is_try: false,
+            is_renewed: true,
+        };
+        entry(at, lease, event)
+    };
+
+    let readers = [
+        shared(0, 1),
+        granted(1, 1, 5, 100),
+        shared(2, 2),
+        granted(3, 2, 6, 100),
+    ];
+    assert_eq!(find_violations(&readers, GuaranteeLevel::Exclusion), []);
+
+    let mut history = readers.to_vec();
+    history.extend([acquire(4, 3), granted(60, 3, 7, 100)]);
+    assert_eq!(
+        find_violations(&history, GuaranteeLevel::Exclusion).len(),
+        2
+    );
+}
+
+#[test]
+fn tokens_that_do_not_increase_are_rejected() {
+    let duplicate = [granted(1, 1, 5, 10), granted(20, 2, 5, 30)];
+    let key = || "k".to_owned();
+    assert_violation(
+        &duplicate,
+        Violation::DuplicateToken {
+            key: key(),
+            token: 5,
+        },
+    );
+
+    let decreasing = [granted(1, 1, 5, 10), acquire(15, 2), granted(20, 2, 4, 30)];
+    let tokens = (5, 4);
+    assert_violation(
+        &decreasing,
+        Violation::TokenDecreased { key: key(), tokens },
+    );
+
+    // Lease 2 was requested before lease 1 was granted, so its token may be lower.
+    let concurrent = [acquire(0, 2), granted(1, 1, 5, 10), granted(20, 2, 4, 30)];
+    assert_eq!(find_violations(&concurrent, GuaranteeLevel::Exclusion), []);
+}
+
+#[test]
+fn stale_writes_and_lost_updates_are_rejected() {
+    let key = || "k".to_owned();
+
+    let stale = [applied_write(1, 1, 6, 0), applied_write(2, 2, 5, 1)];
+    let tokens = (6, 5);
+    assert_violation(&stale, Violation::StaleWrite { key: key(), tokens });
+
+    let overwritten = [applied_write(1, 1, 5, 0), applied_write(2, 2, 6, 0)];
+    let values = (1, 0);
+    assert_violation(&overwritten, Violation::LostUpdate { key: key(), values });
+}
+
+#[test]
+fn decreasing_or_mismatched_expiries_are_rejected() {
+    let decreasing = [
+        granted(1, 1, 5, 100),
+        entry(20, 1, HistoryEvent::ExpiryReported(expiry_at(50))),
+        entry(21, 1, HistoryEvent::Release),
+    ];
+    let decrease = 50 * MS;
+    assert_violation(
+        &decreasing,
+        Violation::ExpiryDecreased { lease: 1, decrease },
+    );
+
+    let expiry = ReportedExpiry {
+        computed: 500 * MS,
+        valid_until: 100 * MS,
+    };
+    let tokens = vec![("k".to_owned(), 5)];
+    let mismatched = [entry(1, 1, HistoryEvent::Granted { tokens, expiry })];
+    let excess = 400 * MS;
+    assert_violation(&mismatched, Violation::ExpiryMismatch { lease: 1, excess });
+}
+
+#[test]
+fn leases_that_are_lost_without_a_cause_are_rejected() {
+    let reason = "expired".to_owned();
+    let unjustified = [
+        acquire(0, 1),
+        granted(1, 1, 5, 100),
+        fault(2, 3, true),
+        lost(90, 1, "expired"),
+    ];
+    let faults = vec!["a fault".to_owned()];
+    let violation = Violation::UnjustifiedLoss {
+        lease: 1,
+        reason,
+        faults,
+    };
+    assert_violation(&unjustified, violation);
+
+    // A lease that reaches one of its own limits needs no fault to explain the loss.
+    let not_renewed = [granted(1, 1, 5, 100), lost(200, 1, "not_renewed")];
+    assert_eq!(find_violations(&not_renewed, GuaranteeLevel::Exclusion), []);
+}
+
+#[test]
+fn refused_try_locks_on_a_free_key_are_rejected() {
+    let try_lock = |at, lease| {
+        let keys = vec!["k".to_owned()];
+        let event = HistoryEvent::Acquire {
+            keys,
+            is_shared: false,
+            is_try: true,
+            is_renewed: true,
+        };
+        entry(at, lease, event)
+    };
+    let refused = |at, lease| {
+        let event = HistoryEvent::Refused {
+            status: 423,
+            code: "held".to_owned(),
+        };
+        entry(at, lease, event)
+    };
+
+    let mut history = vec![
+        try_lock(0, 1),
+        granted(1, 1, 5, 100),
+        try_lock(2, 2),
+        refused(3, 2),
+    ];
+    history.extend([
+        entry(4, 1, HistoryEvent::Release),
+        entry(5, 1, HistoryEvent::Released),
+    ]);
+    assert_eq!(
+        find_violations(&history, GuaranteeLevel::Exclusion),
+        [],
+        "the key was in use"
+    );
+
+    history.extend([try_lock(6, 3), refused(7, 3), try_lock(8, 4), refused(9, 4)]);
+    assert_violation(
+        &history,
+        Violation::FreeKeyRefused {
+            refused: 2,
+            total: 3,
+        },
+    );
+}
+
+#[test]
+fn a_stuck_key_is_rejected_at_every_level() {
+    let key = "k".to_owned();
+    let last_error = "held".to_owned();
+    let history = [entry(1, 1, HistoryEvent::Stuck { key, last_error })];
+
+    for level in [
+        GuaranteeLevel::Liveness,
+        GuaranteeLevel::Tokens,
+        GuaranteeLevel::Exclusion,
+    ] {
+        assert_eq!(find_violations(&history, level).len(), 1);
+    }
+}

@@ -1,0 +1,209 @@
+//! Generates lock operations: which keys a worker acquires, and how it holds and releases them.
+
+use std::time::Duration;
+
+use rand::{RngExt as _, rngs::StdRng, seq::IndexedRandom as _};
+use serde_json::{Value, json};
+
+use super::plan::BackendSetup;
+
+/// The name of the policy without an idle timeout. Its leases can last until `maxHold`.
+pub(super) const PLAIN_POLICY: &str = "plain";
+/// The name of the policy whose leases expire when no request has referred to them for a second.
+pub(super) const IDLE_POLICY: &str = "idle";
+/// The `maxHold` of both policies, which limits the lifetime of every lease.
+pub(super) const MAX_HOLD: Duration = Duration::from_secs(8);
+
+/// The kind of application that a worker simulates.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum WorkerRole {
+    /// Contends for keys, in all supported ways.
+    Contender,
+    /// Holds long leases on a key that no other worker uses.
+    LongHolder,
+    /// Repeatedly sends try-locks for a key that only pollers use.
+    Poller,
+}
+
+/// How a lock is acquired.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum AcquireMethod {
+    /// With a single request.
+    Plain,
+    /// With an event stream that the lock is bound to.
+    Stream,
+    /// With a request that is retried with the same `Idempotency-Key`, as if the first response had
+    /// been lost.
+    Retried,
+}
+
+/// How a worker checks on a lease while it holds it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum LeaseCheck {
+    /// Sends a `GET` for the lease.
+    Get,
+    /// Renews the lease for the policy's ttl, which may be shorter than the lease's own ttl.
+    Renew,
+    /// Briefly subscribes to the lease's events, and sends a `GET` while the stream is open.
+    Watch,
+}
+
+/// How a worker finishes with a lease.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum LeaseEnding {
+    /// The worker writes and then releases the lease.
+    Release,
+    /// The worker never releases the lease or refers to it again. It relies on the reported expiry,
+    /// and writes after that has passed.
+    Leak,
+    /// The worker sleeps past the reported expiry, and then writes and releases.
+    Oversleep,
+}
+
+/// The parameters of one use of a lock, from the acquire to the release.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct LockOperation {
+    pub(super) policy: &'static str,
+    pub(super) keys: Vec<String>,
+    pub(super) is_shared: bool,
+    pub(super) method: AcquireMethod,
+    pub(super) check: Option<LeaseCheck>,
+    /// How long the worker holds the lease.
+    pub(super) hold_time: Duration,
+    pub(super) ending: LeaseEnding,
+    /// How long the acquire may wait.
+    pub(super) wait: Duration,
+    ttl: Option<Duration>,
+    max_hold: Option<Duration>,
+    /// Whether the worker renews the lease instead of the sidecar.
+    pub(super) renews_manually: bool,
+}
+
+impl LockOperation {
+    /// Generates the next operation for a worker with the given role.
+    pub(super) fn random(
+        rng: &mut StdRng,
+        backend: BackendSetup,
+        role: WorkerRole,
+        worker: u32,
+    ) -> Self {
+        let try_lock = Self {
+            policy: PLAIN_POLICY,
+            keys: vec!["polled".to_owned()],
+            is_shared: false,
+            method: AcquireMethod::Plain,
+            check: None,
+            hold_time: Duration::from_millis(10),
+            ending: LeaseEnding::Release,
+            wait: Duration::ZERO,
+            ttl: None,
+            max_hold: None,
+            renews_manually: false,
+        };
+
+        match role {
+            WorkerRole::Contender => Self::random_contended(rng, backend),
+            WorkerRole::Poller => try_lock,
+            WorkerRole::LongHolder => Self {
+                keys: vec![format!("own/{worker}")],
+                method: *[AcquireMethod::Plain, AcquireMethod::Stream]
+                    .choose(rng)
+                    .unwrap_or(&AcquireMethod::Plain),
+                check: Some(LeaseCheck::Get),
+                hold_time: Duration::from_millis(rng.random_range(3000..6000)),
+                wait: Duration::from_secs(5),
+                ..try_lock
+            },
+        }
+    }
+
+    /// Generates a random operation on one or two of the contended keys.
+    fn random_contended(rng: &mut StdRng, backend: BackendSetup) -> Self {
+        const KEYS: [&str; 8] = ["a", "b", "c", "d/1", "d/2", "e", "f", "g"];
+
+        let policy = if rng.random_bool(0.2) {
+            IDLE_POLICY
+        } else {
+            PLAIN_POLICY
+        };
+        let pool = if policy == IDLE_POLICY {
+            &KEYS[..2]
+        } else {
+            &KEYS[..]
+        };
+        let count = if rng.random_bool(0.25) { 2 } else { 1 };
+        let mut keys: Vec<_> = pool
+            .sample(rng, count)
+            .map(|key| format!("{policy}/{key}"))
+            .collect();
+        keys.sort();
+
+        let renews_manually = policy == PLAIN_POLICY && rng.random_bool(0.5);
+        let method = match rng.random_range(0..4) {
+            0 if count == 1 => AcquireMethod::Stream,
+            1 => AcquireMethod::Retried,
+            _ => AcquireMethod::Plain,
+        };
+        let check = match rng.random_range(0..4) {
+            0 => Some(LeaseCheck::Get),
+            1 | 2 if renews_manually => Some(LeaseCheck::Renew),
+            1 | 2 => Some(LeaseCheck::Watch),
+            _ => None,
+        };
+        let ending = match rng.random_range(0..10) {
+            0..2 => LeaseEnding::Leak,
+            // A multi-key lease is leaked more often, so that `Fault::DeleteKey` finds one whose
+            // holder will not notice the loss of a key.
+            2..5 if count > 1 => LeaseEnding::Leak,
+            2..5 if renews_manually => LeaseEnding::Oversleep,
+            _ => LeaseEnding::Release,
+        };
+
+        Self {
+            policy,
+            keys,
+            is_shared: rng.random_bool(0.2),
+            method,
+            check,
+            hold_time: Duration::from_millis(rng.random_range(5..400)),
+            ending,
+            wait: Duration::from_millis(rng.random_range(500..6000)),
+            ttl: rng.random_bool(0.5).then(|| backend.max_ttl()),
+            // Limits how long a leaked lease blocks its key, since the sidecar keeps renewing it.
+            max_hold: (ending == LeaseEnding::Leak && !renews_manually).then(|| backend.max_ttl()),
+            renews_manually,
+        }
+    }
+
+    /// Returns the path of the acquire request.
+    pub(super) fn path(&self) -> String {
+        match &self.keys[..] {
+            [key] => format!("/v1/locks/{}/{key}", self.policy),
+            _ => format!("/v1/locks/{}", self.policy),
+        }
+    }
+
+    /// Returns the JSON body of the acquire request.
+    pub(super) fn body(&self) -> String {
+        let format_millis = |duration: Duration| format!("{}ms", duration.as_millis());
+
+        let mut body = json!({ "wait": format_millis(self.wait) });
+        if self.keys.len() > 1 {
+            body["keys"] = json!(self.keys);
+        }
+        if self.is_shared {
+            body["mode"] = Value::from("shared");
+        }
+        if let Some(ttl) = self.ttl {
+            body["ttl"] = format_millis(ttl).into();
+        }
+        if self.renews_manually {
+            body["renew"] = "manual".into();
+        }
+        if let Some(max_hold) = self.max_hold {
+            body["maxHold"] = format_millis(max_hold).into();
+        }
+
+        body.to_string()
+    }
+}

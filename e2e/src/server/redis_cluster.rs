@@ -1,0 +1,170 @@
+//! A Redis Cluster of three primaries, each with one replica.
+
+use std::time::Duration;
+
+use redis::Value;
+
+use super::{
+    free_port,
+    redis::{RedisOptions, RedisServer},
+    replication::{ReplicationPair, wait_until},
+};
+
+mod members;
+
+const SLOT_COUNT: u16 = 16_384;
+
+/// The node timeout while the nodes are still discovering each other. They gossip twice per
+/// timeout, so a short one speeds that up.
+const DISCOVERY_NODE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Three primaries, each with a third of the slots, and three replicas.
+pub struct RedisClusterSet {
+    options: RedisOptions,
+    node_timeout: Duration,
+    primaries: Vec<RedisServer>,
+    replicas: Vec<RedisServer>,
+}
+
+impl RedisClusterSet {
+    /// Starts a cluster. A primary that is unresponsive for `timeout` is replaced by its replica.
+    ///
+    /// # Panics
+    /// If the nodes fail to start or to form a cluster.
+    pub fn start(timeout: Duration) -> Self {
+        Self::start_with(timeout, RedisOptions::default())
+    }
+
+    /// Like [`Self::start`], with `options` applied to every node.
+    ///
+    /// # Panics
+    /// If the nodes fail to start or to form a cluster.
+    pub fn start_with(timeout: Duration, options: RedisOptions) -> Self {
+        let nodes: Vec<(RedisServer, u16)> = (0..6).map(|_| start_node(&options)).collect();
+
+        // Split the slots among the first three nodes, and introduce every node to the first.
+        let first = &nodes[0].0;
+        let third = SLOT_COUNT / 3;
+        for (index, (node, bus_port)) in (0..).zip(&nodes) {
+            let _: String = node.run(&["CLUSTER", "SET-CONFIG-EPOCH", &(index + 1).to_string()]);
+            if index < 3 {
+                let end = if index == 2 {
+                    SLOT_COUNT
+                } else {
+                    third * (index + 1)
+                };
+                let from = (third * index).to_string();
+                let to = (end - 1).to_string();
+                let _: String = node.run(&["CLUSTER", "ADDSLOTSRANGE", &from, &to]);
+            }
+            let port = node.port().to_string();
+            let _: String =
+                first.run(&["CLUSTER", "MEET", "127.0.0.1", &port, &bus_port.to_string()]);
+        }
+
+        // The other three nodes become replicas.
+        let mut primaries: Vec<RedisServer> = nodes.into_iter().map(|(node, _)| node).collect();
+        let replicas = primaries.split_off(3);
+        for (replica, primary) in replicas.iter().zip(&primaries) {
+            let id: String = primary.run(&["CLUSTER", "MYID"]);
+            wait_until("a replica knows its primary", || {
+                replica
+                    .try_run::<String>(&["CLUSTER", "REPLICATE", &id])
+                    .is_ok()
+            });
+        }
+
+        let set = Self {
+            options,
+            node_timeout: timeout,
+            primaries,
+            replicas,
+        };
+        wait_until("all nodes agree on the slots", || {
+            set.primaries.iter().chain(&set.replicas).all(|node| {
+                node.run::<String>(&["CLUSTER", "INFO"])
+                    .contains("cluster_state:ok")
+                    && matches!(node.run(&["CLUSTER", "SLOTS"]), Value::Array(ranges)
+                        if ranges.len() == 3 && ranges.iter().all(|range|
+                            matches!(range, Value::Array(range) if range.len() == 4)))
+            })
+        });
+        wait_until("the replicas are connected", || {
+            set.replicas.iter().all(|replica| {
+                replica
+                    .run::<String>(&["INFO", "replication"])
+                    .contains("master_link_status:up")
+            })
+        });
+
+        set.set_node_timeout(timeout);
+        set
+    }
+
+    /// Sets `cluster-node-timeout` on every node, and persists it across restarts.
+    fn set_node_timeout(&self, timeout: Duration) {
+        let timeout = timeout.as_millis().to_string();
+        for node in self.primaries.iter().chain(&self.replicas) {
+            let _: String = node.run(&["CONFIG", "SET", "cluster-node-timeout", &timeout]);
+            let _: String = node.run(&["CONFIG", "REWRITE"]);
+        }
+    }
+
+    /// The `host:port` addresses of the initial primaries.
+    pub fn addresses(&self) -> Vec<String> {
+        let ports = self.primaries.iter().map(RedisServer::port);
+        ports.map(|port| format!("127.0.0.1:{port}")).collect()
+    }
+
+    /// The servers that started as primaries.
+    pub fn primaries(&self) -> &[RedisServer] {
+        &self.primaries
+    }
+
+    /// The servers that started as replicas, in the same order as their primaries.
+    pub fn replicas(&self) -> &[RedisServer] {
+        &self.replicas
+    }
+
+    /// The ports of all nodes.
+    pub fn ports(&self) -> Vec<u16> {
+        let nodes = self.primaries.iter().chain(&self.replicas);
+        nodes.map(RedisServer::port).collect()
+    }
+
+    /// The two servers of the shard at `index`, regardless of their current roles.
+    pub fn pair(&self, index: usize) -> ReplicationPair<'_> {
+        ReplicationPair([&self.primaries[index], &self.replicas[index]])
+    }
+
+    /// Returns the index of the shard that serves `key`, and the key's slot.
+    ///
+    /// # Panics
+    /// If no node serves the slot.
+    pub fn locate_key(&self, key: &str) -> (usize, u16) {
+        let slot: u16 = self.primaries[0].run(&["CLUSTER", "KEYSLOT", key]);
+
+        // Replicas, and primaries that do not own the slot, reply with MOVED.
+        let serves_key = |node: &RedisServer| node.try_run::<i64>(&["EXISTS", key]).is_ok();
+        let owner =
+            (0..self.primaries.len()).find(|index| self.pair(*index).0.into_iter().any(serves_key));
+        (owner.expect("a node has the slot"), slot)
+    }
+}
+
+/// Starts a node without slots, and returns it with its cluster bus port.
+fn start_node(options: &RedisOptions) -> (RedisServer, u16) {
+    let bus_port = free_port();
+    let mut options = options.clone();
+    options.directives.extend([
+        "cluster-enabled yes".to_owned(),
+        format!("cluster-port {bus_port}"),
+        format!(
+            "cluster-node-timeout {}",
+            DISCOVERY_NODE_TIMEOUT.as_millis()
+        ),
+        // A replica can only be promoted after it has received data, and a ping is enough.
+        "repl-ping-replica-period 1".to_owned(),
+    ]);
+    (RedisServer::start(options), bus_port)
+}

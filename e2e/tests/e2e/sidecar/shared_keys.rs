@@ -1,0 +1,539 @@
+//! Tests of two sidecars that share keys, on each real server.
+
+use std::{ffi::OsString, sync::OnceLock, time::Duration};
+
+use hyper::{Method, body::Bytes};
+use pawl_e2e::{
+    http::GrantedLease,
+    server::{
+        etcd::EtcdServer,
+        postgres::{PostgresOptions, PostgresServer},
+        redis::{RedisOptions, RedisServer},
+        zookeeper::ZookeeperServer,
+    },
+    sidecar::SidecarProcess,
+    stalls::StallMeter,
+};
+use pawl_kit::clock::Clock;
+use pawl_lock::token::LEASES_PER_HOLD;
+use rustix::process::Signal;
+use serde_json::{Value, json};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
+
+/// The servers that all tests in this module share. Each test uses its own keys.
+struct SharedServers {
+    redis: RedisServer,
+    redlock_nodes: [RedisServer; 3],
+    postgres: PostgresServer,
+    etcd: EtcdServer,
+}
+
+fn servers() -> &'static SharedServers {
+    static SERVERS: OnceLock<SharedServers> = OnceLock::new();
+    SERVERS.get_or_init(|| SharedServers {
+        redis: RedisServer::start(RedisOptions::default()),
+        redlock_nodes: [(); 3].map(|()| RedisServer::start(RedisOptions::default())),
+        postgres: PostgresServer::start(PostgresOptions::default()),
+        etcd: EtcdServer::start(),
+    })
+}
+
+/// Starts ZooKeeper separately, because only the tests of `make test-all` need it.
+fn zookeeper() -> &'static ZookeeperServer {
+    static SERVER: OnceLock<ZookeeperServer> = OnceLock::new();
+    SERVER.get_or_init(|| ZookeeperServer::start(Duration::from_millis(500)))
+}
+
+/// Returns the spec of a policy for one of the shared servers. `advisory` and `row` are the two
+/// modes of Postgres.
+fn spec(backend: &str) -> Value {
+    let servers = servers();
+    let postgres = |mode: &str| {
+        let url = servers
+            .postgres
+            .url()
+            .replace("postgres://", "postgres://postgres@");
+        json!({ "postgres": { "url": url, "mode": mode } })
+    };
+
+    let (backend, acquire) = match backend {
+        "redis" => (
+            json!({ "redis": { "url": servers.redis.url() } }),
+            json!({}),
+        ),
+        "redlock" => {
+            let nodes: Vec<_> = servers
+                .redlock_nodes
+                .iter()
+                .map(|node| json!({ "url": node.url() }))
+                .collect();
+            (
+                json!({ "redlock": { "nodes": nodes } }),
+                json!({ "order": "Any" }),
+            )
+        }
+        "advisory" => (postgres("Advisory"), json!({})),
+        "etcd" => (
+            json!({ "etcd": { "endpoints": [servers.etcd.url()] } }),
+            json!({}),
+        ),
+        "zookeeper" => {
+            let server = format!("127.0.0.1:{}", zookeeper().port());
+            let zookeeper = json!({ "servers": [server] });
+            (json!({ "zookeeper": zookeeper }), json!({}))
+        }
+        _ => (postgres("Row"), json!({})),
+    };
+
+    json!({ "backend": backend, "lease": { "ttl": "2s", "maxTtl": "2s" }, "acquire": acquire })
+}
+
+/// Starts two sidecars on the same backend, and waits until both can grant locks.
+async fn start_two_sidecars(backend: &str) -> [SidecarProcess; 2] {
+    let spec = spec(backend);
+    let (one, other) = tokio::join!(
+        SidecarProcess::start_with_identity("one", &spec),
+        SidecarProcess::start_with_identity("other", &spec)
+    );
+
+    // The first acquire takes longer, because Postgres has to create its tables, and Redlock nodes
+    // count towards the quorum only after `maxTtl`.
+    warm_up(&one, &format!("{backend}/one")).await;
+    warm_up(&other, &format!("{backend}/other")).await;
+    [one, other]
+}
+
+/// Returns the lock path of a key, prefixed with the backend's name. The prefix is needed because
+/// both Postgres modes share one server.
+fn lock_path(backend: &str, key: &str) -> String {
+    SidecarProcess::lock_path(&format!("{backend}/{key}"))
+}
+
+/// Retries until the sidecar can acquire and release the key.
+async fn warm_up(sidecar: &SidecarProcess, key: &str) {
+    let mut connection = sidecar.connect().await.unwrap();
+    for _ in 0..200 {
+        if connection
+            .acquire_and_release(&SidecarProcess::lock_path(key), "")
+            .await
+            .is_ok()
+        {
+            return;
+        }
+        sleep(Duration::from_millis(50)).await;
+    }
+    panic!("no lock within 10 s: {}", sidecar.log());
+}
+
+/// Once a release has returned, a try-lock succeeds at any sidecar, even if the first sidecar
+/// retains the hold (invariant: Prompt release).
+async fn a_try_lock_succeeds_after_a_release(backend: &str) {
+    const SLOW_TRY_THRESHOLD: Duration = Duration::from_millis(55);
+
+    let sidecars = start_two_sidecars(backend).await;
+    let mut callers = [
+        sidecars[0].connect().await.unwrap(),
+        sidecars[1].connect().await.unwrap(),
+    ];
+    let path = lock_path(backend, "released");
+
+    let mut refused = Vec::new();
+    let mut since_release = StallMeter::start();
+    for round in 0..50 {
+        let caller = &mut callers[round % 2];
+        // Acquire twice, so that the sidecar retains the second hold.
+        for _ in 0..2 {
+            let requested_at = Instant::now();
+            match caller.acquire(&path, "").await {
+                Ok(lease) => {
+                    since_release = StallMeter::start();
+                    caller.release(&lease.id).await.unwrap();
+                }
+                // A try-lock waits for 50 ms. If it took longer, the machine is busy, and the other
+                // sidecar may be late too.
+                Err(error)
+                    if requested_at.elapsed() > SLOW_TRY_THRESHOLD
+                        || !since_release.total().is_zero() =>
+                {
+                    println!("{backend}: {error}");
+                }
+                Err(error) => refused.push(format!("{round}: {error}")),
+            }
+        }
+    }
+
+    // A try-lock waits 10 ms for a release that is in flight. A busy machine delays a few releases
+    // for longer than that, which the invariant allows.
+    assert!(refused.len() <= 3, "{backend}: {refused:#?}");
+}
+
+/// A sidecar does not retain a key that another sidecar has held since its own last use. Postgres
+/// is left out, because it does not report that.
+#[tokio::test]
+async fn sidecars_that_take_turns_retain_nothing() {
+    for backend in ["redis", "redlock", "etcd"] {
+        let [one, other] = start_two_sidecars(backend).await;
+        let path = lock_path(backend, "in-turns");
+
+        // Only the first lease of a hold has a token that is a multiple of `LEASES_PER_HOLD`.
+        let is_from_retained = async |sidecar: &SidecarProcess| {
+            let lease = acquire_with_wait(sidecar, &path).await;
+            let mut caller = sidecar.connect().await.unwrap();
+            caller.release(&lease.id).await.unwrap();
+            // Give the release time to reach the server, so that the next acquire does not find the
+            // key busy.
+            sleep(Duration::from_millis(30)).await;
+            !lease.token.is_multiple_of(LEASES_PER_HOLD.into())
+        };
+
+        for sidecar in [&one, &other, &one, &other, &one, &one] {
+            assert!(!is_from_retained(sidecar).await, "{backend}");
+        }
+
+        let mut leases = 0;
+        while !is_from_retained(&one).await {
+            leases += 1;
+            assert!(leases < 10, "{backend}: an uncontended key is not retained");
+        }
+    }
+}
+
+/// A try-lock with an event stream behaves like any other try-lock. It gets an ordinary refusal
+/// while another pod holds the key, and otherwise a grant as its first event.
+async fn a_stream_without_a_wait_is_a_try_lock(backend: &str) {
+    let [one, other] = start_two_sidecars(backend).await;
+    let path = lock_path(backend, "streamed");
+    let mut owner = one.connect().await.unwrap();
+    let lease = owner.acquire(&path, "").await.unwrap();
+
+    let refused = other
+        .connect()
+        .await
+        .unwrap()
+        .acquire_stream(&path, "")
+        .await;
+    let Err(error) = refused else {
+        panic!("{backend}: a held key was granted");
+    };
+    assert!(error.to_string().contains("423"), "{backend}: {error}");
+
+    owner.release(&lease.id).await.unwrap();
+    let stream = other
+        .connect()
+        .await
+        .unwrap()
+        .acquire_stream(&path, "")
+        .await;
+    let first = stream.unwrap().next().await.unwrap();
+    assert_eq!(first.expect("the stream is open").0, "granted", "{backend}");
+}
+
+/// Two pods each try the key every 250 ms, offset by half an interval, and hold it for 10 ms.
+/// Nearly every try-lock must be granted.
+async fn pollers_share_a_key(backend: &str) {
+    const TRIES_PER_POD: usize = 24;
+
+    let sidecars = start_two_sidecars(backend).await;
+
+    let poll = async |sidecar: &SidecarProcess, offset| {
+        let mut caller = sidecar.connect().await.unwrap();
+        sleep(Duration::from_millis(offset)).await;
+        let mut ticks = interval(Duration::from_millis(250));
+        // Skip missed ticks, to keep the offset.
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        let mut tries = Vec::new();
+
+        for _ in 0..TRIES_PER_POD {
+            ticks.tick().await;
+            let started_at = Instant::now();
+            let stalls = StallMeter::start();
+            let lease = caller.acquire(&lock_path(backend, "polled"), "").await;
+            let is_granted_or_stalled = lease.is_ok() || !stalls.total().is_zero();
+            if let Ok(lease) = lease {
+                sleep(Duration::from_millis(10)).await;
+                caller.release(&lease.id).await.unwrap();
+            }
+
+            tries.push(TryLockRecord {
+                started_at,
+                finished_at: Instant::now(),
+                is_granted_or_stalled,
+            });
+        }
+        tries
+    };
+    let (one, other) = tokio::join!(poll(&sidecars[0], 0), poll(&sidecars[1], 125));
+
+    // On a busy machine, two try-locks can still overlap, and one of them is then rightly refused.
+    // Count only those that overlap no other.
+    let assert_mostly_granted = |own: &[TryLockRecord], others: &[TryLockRecord]| {
+        let overlaps = |one: &&TryLockRecord| {
+            others.iter().any(|other| {
+                other.started_at < one.finished_at && one.started_at < other.finished_at
+            })
+        };
+        let alone: Vec<_> = own.iter().filter(|one| !overlaps(one)).collect();
+        let granted = alone.iter().filter(|one| one.is_granted_or_stalled).count();
+        // An idle machine grants 95 % of them. With so few samples, allow one more failure for a
+        // busy machine.
+        assert!(
+            granted + 2 >= alone.len() && !alone.is_empty(),
+            "{backend}: {granted} of {} non-overlapping try-locks were granted",
+            alone.len()
+        );
+    };
+
+    assert_mostly_granted(&one, &other);
+    assert_mostly_granted(&other, &one);
+}
+
+/// The timing and the result of one try-lock.
+struct TryLockRecord {
+    started_at: Instant,
+    /// When the try-lock was refused, or its lease was released.
+    finished_at: Instant,
+    /// Whether the try-lock was granted, or a stall of the machine excuses its refusal.
+    is_granted_or_stalled: bool,
+}
+
+/// An application may rely on its lease until the reported expiry, even if its sidecar is
+/// terminated or killed (invariant: Reported expiries are binding).
+async fn reported_expiries_outlive_the_sidecar(backend: &str) {
+    let clock = Clock::system();
+    for signal in [Signal::TERM, Signal::KILL] {
+        let [one, other] = start_two_sidecars(backend).await;
+        let path = lock_path(
+            backend,
+            if signal == Signal::TERM {
+                "term"
+            } else {
+                "kill"
+            },
+        );
+
+        let mut owner = one.connect().await.unwrap();
+        let requested_at = clock.now();
+        let lease = owner.acquire(&path, "").await.unwrap();
+        let reported_expiry =
+            requested_at.saturating_add(Duration::from_millis(lease.expires_in_ms));
+
+        one.signal(signal);
+        let next = acquire_with_wait(&other, &path).await;
+
+        let late = clock.now().saturating_since(reported_expiry);
+        assert!(
+            clock.now() >= reported_expiry,
+            "{backend}, {signal:?}: granted before the reported expiry"
+        );
+        // An etcd lease outlasts the hold, and etcd expires leases only twice a second.
+        let max_delay = Duration::from_secs(if backend == "etcd" { 5 } else { 3 });
+        assert!(late < max_delay, "{backend}, {signal:?}: {late:?} late");
+        assert!(next.token > lease.token);
+    }
+}
+
+/// Acquires a key, waiting up to 20 s for it.
+async fn acquire_with_wait(sidecar: &SidecarProcess, path: &str) -> GrantedLease {
+    let mut caller = sidecar.connect().await.unwrap();
+    caller.acquire(path, r#"{"wait":"20s"}"#).await.unwrap()
+}
+
+/// A sidecar that is configured like an injected one receives SIGTERM, while its application keeps
+/// running. With `Correctness`, the application keeps the key until the reported expiry. With
+/// `Efficiency`, it has 3 s to finish.
+async fn an_application_that_outlives_sigterm_keeps_its_key(backend: &str) {
+    let clock = Clock::system();
+    let is_correctness = !matches!(backend, "redis" | "redlock");
+    let mut spec = spec(backend);
+    if is_correctness {
+        spec["purpose"] = "Correctness".into();
+    }
+
+    let environment = [("PAWL_ON_TERM", OsString::from("release"))];
+    let one = SidecarProcess::start_with_env(&environment, "one", &spec).await;
+    let other = SidecarProcess::start_with_identity("other", &spec).await;
+    warm_up(&one, &format!("{backend}/warm")).await;
+
+    let path = lock_path(backend, "outlives");
+    let requested_at = clock.now();
+    // The connection is dropped, so the sidecar cannot tell whether the application is alive.
+    let lease = one
+        .connect()
+        .await
+        .unwrap()
+        .acquire(&path, "")
+        .await
+        .unwrap();
+
+    let terminated = clock.now();
+    let stalls = StallMeter::start();
+    one.signal(Signal::TERM);
+    let application = async {
+        let mut reported_expiry =
+            requested_at.saturating_add(Duration::from_millis(lease.expires_in_ms));
+        let mut responses = 0;
+        while let Some(expires_at) = query_expiry(&clock, &one, &lease.id).await {
+            reported_expiry = reported_expiry.max(expires_at);
+            responses += 1;
+            sleep(Duration::from_millis(20)).await;
+        }
+        assert!(
+            responses > 0,
+            "{backend}: the sidecar never responded after SIGTERM"
+        );
+        reported_expiry
+    };
+    let next = async {
+        let next = acquire_with_wait(&other, &path).await;
+        (clock.now(), next.token)
+    };
+    let (reported_expiry, (granted, token)) = tokio::join!(application, next);
+
+    let waited = granted.saturating_since(terminated);
+    if is_correctness {
+        assert!(
+            granted >= reported_expiry,
+            "{backend}: granted to a second holder after {waited:?}"
+        );
+    } else {
+        let free_after = Duration::from_secs(3)..Duration::from_secs(4) + stalls.total();
+        assert!(free_after.contains(&waited), "{backend}: {waited:?}");
+    }
+    assert!(token > lease.token);
+}
+
+/// Queries the sidecar for a lease's expiry. Returns `None` if the sidecar does not respond or the
+/// lease is lost.
+async fn query_expiry(
+    clock: &Clock,
+    sidecar: &SidecarProcess,
+    lease: &str,
+) -> Option<pawl_lock::Instant> {
+    let requested_at = clock.now();
+    let mut caller = sidecar.connect().await.ok()?;
+    let path = format!("/v1/leases/{lease}");
+    let (status, body) = caller.send(Method::GET, &path, Bytes::new()).await.ok()?;
+
+    let lease: Value = serde_json::from_slice(&body).unwrap();
+    let remaining_ms = lease["expiresInMs"]
+        .as_u64()
+        .filter(|_| status.is_success());
+    remaining_ms
+        .map(|remaining_ms| requested_at.saturating_add(Duration::from_millis(remaining_ms)))
+}
+
+/// Defines a module for each backend, with one test for each scenario above.
+macro_rules! backend_tests {
+    ($($backend:ident)*) => {$(
+        mod $backend {
+            #[tokio::test]
+            async fn a_try_lock_succeeds_after_a_release() {
+                super::a_try_lock_succeeds_after_a_release(stringify!($backend)).await;
+            }
+
+            #[tokio::test]
+            async fn a_stream_without_a_wait_is_a_try_lock() {
+                super::a_stream_without_a_wait_is_a_try_lock(stringify!($backend)).await;
+            }
+
+            #[tokio::test]
+            async fn pollers_share_a_key() {
+                super::pollers_share_a_key(stringify!($backend)).await;
+            }
+
+            #[tokio::test]
+            async fn reported_expiries_outlive_the_sidecar() {
+                super::reported_expiries_outlive_the_sidecar(stringify!($backend)).await;
+            }
+
+            #[tokio::test]
+            async fn an_application_that_outlives_sigterm_keeps_its_key() {
+                super::an_application_that_outlives_sigterm_keeps_its_key(stringify!($backend)).await;
+            }
+        }
+    )*};
+}
+
+backend_tests!(redis redlock advisory etcd);
+
+// Only `make test-all` runs these.
+backend_tests!(row zookeeper);
+
+/// Counts the sidecar's sockets, both listeners and connections.
+fn socket_count(sidecar: &SidecarProcess) -> usize {
+    let files = std::fs::read_dir(format!("/proc/{}/fd", sidecar.pid())).unwrap();
+    let targets = files.filter_map(|file| std::fs::read_link(file.ok()?.path()).ok());
+    targets
+        .filter(|target| target.to_string_lossy().starts_with("socket:"))
+        .count()
+}
+
+/// A sidecar closes its backend connections a minute after their last use, unless it has a lease.
+/// The first try-lock after that is granted, and the sidecar receives notifications again.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn idle_sidecars_disconnect() {
+    // A sidecar on the memory backend has no backend connections, so it is the baseline.
+    let local =
+        SidecarProcess::start_with_identity("local", &json!({"backend": {"memory": {}}})).await;
+    let scenarios =
+        ["redis", "redlock", "advisory", "row", "etcd", "zookeeper"].map(async |backend| {
+            let [idle, holder] = start_two_sidecars(backend).await;
+            let path = lock_path(backend, "idle");
+            let held = lock_path(backend, "not-idle");
+
+            let mut owner = holder.connect().await.unwrap();
+            let lease = owner.acquire(&held, "").await.unwrap();
+
+            let start = Instant::now();
+            let before = idle
+                .connect()
+                .await
+                .unwrap()
+                .acquire(&path, "")
+                .await
+                .unwrap();
+            idle.connect()
+                .await
+                .unwrap()
+                .release(&before.id)
+                .await
+                .unwrap();
+
+            while socket_count(&idle) > socket_count(&local) {
+                assert!(
+                    start.elapsed() < Duration::from_secs(100),
+                    "{backend}: the idle sidecar stays connected"
+                );
+                sleep(Duration::from_millis(200)).await;
+            }
+            assert!(
+                start.elapsed() > Duration::from_mins(1),
+                "{backend}: {:?}",
+                start.elapsed()
+            );
+
+            let after = idle
+                .connect()
+                .await
+                .unwrap()
+                .acquire(&path, "")
+                .await
+                .unwrap();
+            assert!(after.token > before.token, "{backend}");
+
+            let released = async {
+                sleep(Duration::from_millis(200)).await;
+                // This release fails if the holder lost its lease in the meantime.
+                holder
+                    .connect()
+                    .await
+                    .unwrap()
+                    .release(&lease.id)
+                    .await
+                    .unwrap();
+            };
+            tokio::join!(acquire_with_wait(&idle, &held), released);
+        });
+
+    futures::future::join_all(scenarios).await;
+}

@@ -1,0 +1,145 @@
+use std::os::unix::fs::symlink;
+
+use pawl_kit::admin::Readiness;
+use prometheus::IntGauge;
+use rcgen::{CertificateParams, KeyPair};
+use tempfile::TempDir;
+
+use super::*;
+
+/// Returns a certificate and its key in PEM. `not_after` is the expiry, as a Unix timestamp in
+/// seconds.
+fn generate_pem_pair(not_after: u64) -> (String, String) {
+    let mut params =
+        CertificateParams::new(vec!["pawl-webhook.pawl-system.svc".to_owned()]).unwrap();
+    params.not_after = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(not_after);
+    let key = KeyPair::generate().unwrap();
+    (params.self_signed(&key).unwrap().pem(), key.serialize_pem())
+}
+
+const FAR_FUTURE: u64 = 4_000_000_000;
+
+/// Updates both files as the kubelet does: it writes a new directory and swaps a symlink.
+fn swap_files(directory: &Path, version: &str, (certificate, key): &(String, String)) {
+    let data = directory.join(version);
+    fs::create_dir(&data).unwrap();
+    fs::write(data.join("tls.crt"), certificate).unwrap();
+    fs::write(data.join("tls.key"), key).unwrap();
+
+    symlink(version, directory.join("..next")).unwrap();
+    fs::rename(directory.join("..next"), directory.join("..data")).unwrap();
+    for file in ["tls.crt", "tls.key"] {
+        let _ = symlink(Path::new("..data").join(file), directory.join(file));
+    }
+}
+
+async fn wait_until(description: &str, condition: impl Fn() -> bool) {
+    for _ in 0..1_000 {
+        if condition() {
+            return;
+        }
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    panic!("timed out: {description}");
+}
+
+#[tokio::test]
+async fn the_last_good_certificate_is_served_while_newer_ones_are_unusable() {
+    let directory = TempDir::new().unwrap();
+    let path = directory.path().to_owned();
+    let gauge = IntGauge::new("expiry", "expiry").unwrap();
+    let resolver = Arc::new(CertificateResolver::new(gauge.clone()));
+    let readiness = Readiness::new();
+    let latch = readiness.latch("certificate");
+    let concern = readiness.concern("certificate");
+
+    let task_resolver = Arc::clone(&resolver);
+    let task = async move { run(&path, &Clock::system(), &task_resolver, latch, &concern).await };
+
+    let scenario = async {
+        wait_until("the initial state without a certificate", || {
+            gauge.get() == 0
+        })
+        .await;
+        assert!(!readiness.is_ready());
+
+        let first = generate_pem_pair(FAR_FUTURE);
+        swap_files(directory.path(), "v1", &first);
+        wait_until("the first certificate", || {
+            gauge.get() == i64::try_from(FAR_FUTURE).unwrap()
+        })
+        .await;
+        assert!(readiness.is_ready());
+
+        // None of these is usable: a mismatched key, text that is not a certificate, and an expired
+        // certificate.
+        swap_files(
+            directory.path(),
+            "v2",
+            &(generate_pem_pair(FAR_FUTURE + 1).0, first.1.clone()),
+        );
+        swap_files(
+            directory.path(),
+            "v3",
+            &("garbage".to_owned(), first.1.clone()),
+        );
+        swap_files(directory.path(), "v4", &generate_pem_pair(1_000_000_000));
+        tokio::time::sleep(Duration::from_millis(300)).await;
+        assert_eq!(gauge.get(), i64::try_from(FAR_FUTURE).unwrap());
+        assert!(readiness.is_ready());
+
+        swap_files(directory.path(), "v5", &generate_pem_pair(FAR_FUTURE + 5));
+        wait_until("the next certificate", || {
+            gauge.get() == i64::try_from(FAR_FUTURE + 5).unwrap()
+        })
+        .await;
+    };
+
+    tokio::select! {
+        () = task => panic!("the task exited"),
+        () = scenario => {}
+    }
+}
+
+#[test]
+fn each_load_error_has_its_own_message() {
+    let directory = TempDir::new().unwrap();
+    let load_error = |certificate: &str, key: &str| {
+        fs::write(directory.path().join("tls.crt"), certificate).unwrap();
+        fs::write(directory.path().join("tls.key"), key).unwrap();
+        load(directory.path(), 2_000_000_000)
+            .unwrap_err()
+            .to_string()
+    };
+    let valid = generate_pem_pair(FAR_FUTURE);
+    let expired = generate_pem_pair(1_999_999_999);
+
+    assert!(
+        load(directory.path(), 0)
+            .unwrap_err()
+            .to_string()
+            .starts_with("tls.crt cannot be read")
+    );
+
+    assert_eq!(
+        load_error("", &valid.1),
+        "tls.crt holds no certificate in PEM"
+    );
+    assert_eq!(
+        load_error(&valid.0, ""),
+        "tls.key holds no private key in PEM that is not encrypted"
+    );
+
+    let garbled = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
+    assert_eq!(
+        load_error(garbled, &valid.1),
+        "tls.crt holds a malformed certificate"
+    );
+    assert!(load_error(&valid.0, &expired.1).starts_with("tls.key is not the private key"));
+    assert_eq!(
+        load_error(&expired.0, &expired.1),
+        "the certificate in tls.crt expired 1 s ago"
+    );
+    let key_in_both = load_error(&valid.1, &valid.1);
+    assert_eq!(key_in_both, "tls.crt holds no certificate in PEM");
+}

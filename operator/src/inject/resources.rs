@@ -1,0 +1,234 @@
+//! Parses and chooses the sidecar's resource requests and limits.
+
+use std::sync::Arc;
+
+use pawl_crds::{
+    LockPolicy, Quantity, ResourceAmounts, SidecarResources, names::annotations::RESOURCES,
+};
+
+use serde_json::{Value, json};
+
+use super::{pod::RawPod, refusal::PodRefusal};
+
+/// The sidecar's default resources, as JSON. There is no CPU limit, because a throttled sidecar
+/// renews late.
+pub const DEFAULT_RESOURCES: &str =
+    r#"{"requests":{"cpu":"10m","memory":"16Mi"},"limits":{"memory":"256Mi"}}"#;
+
+/// The resources that are suggested for a sidecar in a pod of the QoS class `Guaranteed`. The CPU
+/// limit is high, because a throttled sidecar renews late.
+const GUARANTEED_RESOURCES: &str =
+    r#"{"requests":{"cpu":"500m","memory":"128Mi"},"limits":{"cpu":"500m","memory":"128Mi"}}"#;
+
+/// Reads the amount of one resource.
+type AmountGetter = fn(&ResourceAmounts) -> Option<&Quantity>;
+
+/// The supported resources: the name of each in a container's spec, and its getter.
+const RESOURCE_KINDS: [(&str, AmountGetter); 3] = [
+    ("cpu", |amounts| amounts.cpu.as_ref()),
+    ("memory", |amounts| amounts.memory.as_ref()),
+    ("ephemeral-storage", |amounts| {
+        amounts.ephemeral_storage.as_ref()
+    }),
+];
+
+/// Parses the value of the `pawl.dev/resources` annotation.
+pub(super) fn parse_annotation(text: &str) -> Result<SidecarResources, PodRefusal> {
+    let remedy = || format!("give JSON such as {DEFAULT_RESOURCES}");
+    parse(text).map_err(|problem| PodRefusal::new(RESOURCES, problem, remedy()))
+}
+
+/// Parses the resources of a container from JSON.
+///
+/// # Errors
+/// Returns a description of the problem if the JSON is invalid, an amount is not a quantity, or a
+/// request exceeds its limit.
+pub fn parse(text: &str) -> Result<SidecarResources, String> {
+    let resources: SidecarResources =
+        serde_json::from_str(text).map_err(|error| error.to_string())?;
+    let requests = resources.requests.as_ref();
+    let limits = resources.limits.as_ref();
+
+    for (section, amounts) in [("requests", requests), ("limits", limits)] {
+        for (name, get) in RESOURCE_KINDS {
+            if amounts
+                .and_then(get)
+                .is_some_and(|amount| !amount.is_valid())
+            {
+                return Err(format!("{section}.{name} is not a quantity"));
+            }
+        }
+    }
+
+    for (name, get) in RESOURCE_KINDS {
+        let both = requests.and_then(get).zip(limits.and_then(get));
+        if both.is_some_and(|(request, limit)| request.as_millionths() > limit.as_millionths()) {
+            return Err(format!("requests.{name} is more than limits.{name}"));
+        }
+    }
+
+    Ok(resources)
+}
+
+/// Chooses the sidecar's resources. The pod's annotation takes precedence, followed by the maximum
+/// of each amount across the pod's policies, and then by the default.
+pub(super) fn choose(
+    from_annotation: Option<&SidecarResources>,
+    policies: &[Arc<LockPolicy>],
+    default: &SidecarResources,
+) -> SidecarResources {
+    let from_policies = policies
+        .iter()
+        .filter_map(|policy| policy.spec.sidecar.resources.as_ref());
+    let chosen = from_annotation
+        .cloned()
+        .or_else(|| from_policies.cloned().reduce(max_resources));
+    chosen.unwrap_or_else(|| default.clone())
+}
+
+/// Returns a warning if adding the sidecar would cost the pod its QoS class `Guaranteed`.
+///
+/// A pod has that class if every container has CPU and memory limits, and requests that equal them.
+/// A missing request defaults to the limit.
+pub(super) fn qos_warning(pod: RawPod<'_>, sidecar: &SidecarResources) -> Option<String> {
+    let is_guaranteed = |resources: &Value| {
+        ["cpu", "memory"].iter().all(|name| {
+            let (request, limit) = (&resources["requests"][name], &resources["limits"][name]);
+            limit.is_string() && (request.is_null() || request == limit)
+        })
+    };
+
+    // If the pod sets pod-level resources, those of its containers do not affect the class.
+    let is_lost = pod.spec()["resources"].is_null()
+        && pod
+            .containers()
+            .all(|container| is_guaranteed(&container.value["resources"]))
+        && !is_guaranteed(&json!(sidecar));
+
+    is_lost.then(|| {
+        format!("the sidecar's requests differ from its limits, so the pod's QoS class is Burstable, not Guaranteed; set {RESOURCES}, for example to {GUARANTEED_RESOURCES}")
+    })
+}
+
+/// Takes the maximum of each request and limit, and raises limits that end up below their request.
+fn max_resources(a: SidecarResources, b: SidecarResources) -> SidecarResources {
+    let requests = max_amounts(a.requests, b.requests);
+    let mut limits = max_amounts(a.limits, b.limits);
+
+    // The request of one policy may be larger than the limit of another.
+    if let (Some(limits), Some(requests)) = (&mut limits, &requests) {
+        let ResourceAmounts {
+            cpu,
+            memory,
+            ephemeral_storage,
+        } = limits;
+        for (limit, request) in [
+            (cpu, &requests.cpu),
+            (memory, &requests.memory),
+            (ephemeral_storage, &requests.ephemeral_storage),
+        ] {
+            if limit.is_some() {
+                *limit = max_quantity(limit.take(), request.clone());
+            }
+        }
+    }
+
+    SidecarResources { requests, limits }
+}
+
+fn max_amounts(a: Option<ResourceAmounts>, b: Option<ResourceAmounts>) -> Option<ResourceAmounts> {
+    match (a, b) {
+        (Some(a), Some(b)) => Some(ResourceAmounts {
+            cpu: max_quantity(a.cpu, b.cpu),
+            memory: max_quantity(a.memory, b.memory),
+            ephemeral_storage: max_quantity(a.ephemeral_storage, b.ephemeral_storage),
+        }),
+        (a, b) => a.or(b),
+    }
+}
+
+fn max_quantity(a: Option<Quantity>, b: Option<Quantity>) -> Option<Quantity> {
+    match (a, b) {
+        (Some(a), Some(b)) => Some(if a.as_millionths() < b.as_millionths() {
+            b
+        } else {
+            a
+        }),
+        (a, b) => a.or(b),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::inject::fixtures::policy;
+
+    #[test]
+    fn the_largest_amounts_are_used_unless_the_pod_sets_its_own() {
+        let policy_with =
+            |resources: Value| policy("p", json!({"memory": {}}), json!({"resources": resources}));
+        let policies = [
+            policy_with(
+                json!({"requests": {"cpu": "0.5", "memory": "64Mi", "ephemeral-storage": "3Gi"}}),
+            ),
+            policy_with(json!({
+                "requests": {"cpu": "100m"},
+                "limits": {"cpu": "200m", "memory": "1G", "ephemeral-storage": "2Gi"},
+            })),
+            policy("q", json!({"memory": {}}), json!({})),
+        ];
+        let default = parse(DEFAULT_RESOURCES).unwrap();
+
+        let choose = |from_annotation, policies| json!(choose(from_annotation, policies, &default));
+        let expected = json!({
+            "requests": {"cpu": "0.5", "memory": "64Mi", "ephemeral-storage": "3Gi"},
+            "limits": {"cpu": "0.5", "memory": "1G", "ephemeral-storage": "3Gi"},
+        });
+        assert_eq!(choose(None, &policies), expected);
+
+        let from_annotation = parse(r#"{"limits":{"memory":"1Gi"}}"#).unwrap();
+        assert_eq!(
+            choose(Some(&from_annotation), &policies),
+            json!({"limits": {"memory": "1Gi"}})
+        );
+
+        assert_eq!(choose(None, &policies[2..])["requests"]["cpu"], "10m");
+    }
+
+    #[test]
+    fn losing_the_guaranteed_qos_class_causes_a_warning() {
+        let equal = json!({"limits": {"cpu": "1", "memory": "1Gi"}, "requests": {"cpu": "1", "memory": "1Gi"}});
+        let limits = json!({"limits": {"cpu": "1", "memory": "1Gi"}});
+        let burstable =
+            json!({"limits": {"cpu": "1", "memory": "1Gi"}, "requests": {"cpu": "500m"}});
+        let warns = |app: &Value, pod_level: Value, sidecar: &str| {
+            let pod = json!({"spec": {"containers": [{"resources": equal}, {"resources": app}], "resources": pod_level}});
+            qos_warning(RawPod::try_new(&pod).unwrap(), &parse(sidecar).unwrap()).is_some()
+        };
+
+        assert!(warns(&equal, Value::Null, DEFAULT_RESOURCES));
+        assert!(warns(&limits, Value::Null, DEFAULT_RESOURCES));
+        assert!(!warns(&burstable, Value::Null, DEFAULT_RESOURCES));
+        assert!(!warns(&json!({}), Value::Null, DEFAULT_RESOURCES));
+        assert!(!warns(&equal, equal.clone(), DEFAULT_RESOURCES));
+        assert!(!warns(&equal, Value::Null, GUARANTEED_RESOURCES));
+    }
+
+    #[test]
+    fn errors_name_the_invalid_amount() {
+        for (text, expected) in [
+            (
+                r#"{"limits":{"ephemeral-storage":"lots"}}"#,
+                "limits.ephemeral-storage is not a quantity",
+            ),
+            (
+                r#"{"requests":{"ephemeral-storage":"2Gi"},"limits":{"ephemeral-storage":"1Gi"}}"#,
+                "requests.ephemeral-storage is more than limits.ephemeral-storage",
+            ),
+            (r#"{"limits":{"gpu":"1"}}"#, "gpu"),
+        ] {
+            let error = parse(text).unwrap_err();
+            assert!(error.contains(expected), "{text}: {error}");
+        }
+    }
+}

@@ -1,0 +1,475 @@
+//! The harness for the engine's tests.
+
+use std::{
+    cell::Cell,
+    collections::BTreeMap,
+    future::Future,
+    pin::Pin,
+    rc::Rc,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    task::{Context, Poll, Waker},
+    time::Duration,
+};
+
+use pawl_backends::memory::{Memory, MemoryStore};
+use pawl_crds::SelectedBackend;
+use pawl_kit::{
+    admin::{Readiness, StatusSource},
+    clock::{Clock, ManualClockHandle},
+    drain::Drain,
+};
+use pawl_lock::{
+    Backend, BackendError, FencingToken, Key, Owner,
+    backend::{
+        AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, BackendProfile,
+        CallOutcome, ErrorCategory, EventHandler, FenceResult, Finding, KeyInspection, Mark,
+        NewMark, ReleaseRequest, ReleaseResponse, RenewRequest, RenewResponse,
+    },
+};
+use prometheus::{Registry, TextEncoder};
+use tokio::{sync::Notify, task::LocalSet};
+
+use crate::{
+    engine::{
+        AcquireOptions, ApplyResult, BackendConfig, BackendOpener, Engine, EngineConfig,
+        EngineError, EngineLimits, EngineTaskError, LeaseInfo, OnTerm, OpenError, Policy,
+        PolicyOrigin, PolicySettings, ShutdownOptions, WaiterHandle,
+    },
+    metrics::{BackendOperation, Metrics},
+    policy,
+};
+
+/// How the scripted backend responds to a call.
+#[derive(Clone, Debug, Default)]
+pub(super) enum ScriptedResponse {
+    /// Forward the call to the memory backend.
+    #[default]
+    Forward,
+    /// Never respond. The call has no effect.
+    Hang,
+    /// Forward the call once the gate is open.
+    Delay(Arc<Gate>),
+    /// Forward the call, but never deliver its response.
+    DropResponse,
+    /// Return an error. The call has no effect.
+    Fail(ErrorCategory, CallOutcome),
+}
+
+/// Blocks calls until it is opened.
+#[derive(Debug, Default)]
+pub(super) struct Gate {
+    open: AtomicBool,
+    opened: Notify,
+}
+
+impl Gate {
+    pub(super) fn open(&self) {
+        self.open.store(true, Ordering::Relaxed);
+        self.opened.notify_waiters();
+    }
+
+    async fn wait(&self) {
+        while !self.open.load(Ordering::Relaxed) {
+            self.opened.notified().await;
+        }
+    }
+}
+
+/// Controls how the backend of one sidecar responds, and counts its calls.
+#[derive(Debug, Default)]
+pub(super) struct BackendScript {
+    responses: Mutex<BTreeMap<&'static str, ScriptedResponse>>,
+    calls: [AtomicU64; BackendOperation::ALL.len()],
+    /// The findings that health checks return.
+    pub(super) findings: Mutex<Vec<Finding>>,
+}
+
+impl BackendScript {
+    /// Sets how the backend responds to calls of one operation.
+    pub(super) fn set(&self, operation: BackendOperation, response: ScriptedResponse) {
+        self.responses
+            .lock()
+            .unwrap()
+            .insert(operation.as_str(), response);
+    }
+
+    /// Sets how the backend responds to all calls.
+    pub(super) fn set_all(&self, response: &ScriptedResponse) {
+        for operation in BackendOperation::ALL {
+            self.set(operation, response.clone());
+        }
+    }
+
+    /// Returns the number of calls of an operation so far.
+    pub(super) fn calls(&self, operation: BackendOperation) -> u64 {
+        self.calls[operation as usize].load(Ordering::Relaxed)
+    }
+
+    /// Counts a call, and runs or fails it as the script says.
+    async fn intercept<T>(
+        &self,
+        operation: BackendOperation,
+        call: impl Future<Output = Result<T, BackendError>>,
+    ) -> Result<T, BackendError> {
+        self.calls[operation as usize].fetch_add(1, Ordering::Relaxed);
+
+        let response = self
+            .responses
+            .lock()
+            .unwrap()
+            .get(operation.as_str())
+            .cloned();
+        match response.unwrap_or_default() {
+            ScriptedResponse::Forward => call.await,
+            ScriptedResponse::Hang => std::future::pending().await,
+            ScriptedResponse::Delay(gate) => {
+                gate.wait().await;
+                call.await
+            }
+            ScriptedResponse::DropResponse => {
+                let _ = call.await;
+                std::future::pending().await
+            }
+            ScriptedResponse::Fail(category, outcome) => {
+                Err(BackendError::new(category, outcome, "scripted"))
+            }
+        }
+    }
+}
+
+/// A memory backend whose calls go through a [`BackendScript`].
+struct ScriptedBackend {
+    script: Arc<BackendScript>,
+    memory: Arc<Memory>,
+}
+
+#[async_trait::async_trait]
+impl Backend for ScriptedBackend {
+    fn profile(&self) -> BackendProfile {
+        self.memory.profile()
+    }
+
+    async fn acquire(&self, request: &AcquireRequest) -> Result<AcquireResponse, BackendError> {
+        self.script
+            .intercept(BackendOperation::Acquire, self.memory.acquire(request))
+            .await
+    }
+
+    async fn renew(&self, request: &RenewRequest) -> Result<RenewResponse, BackendError> {
+        self.script
+            .intercept(BackendOperation::Renew, self.memory.renew(request))
+            .await
+    }
+
+    async fn release(&self, request: &ReleaseRequest) -> Result<ReleaseResponse, BackendError> {
+        self.script
+            .intercept(BackendOperation::Release, self.memory.release(request))
+            .await
+    }
+
+    async fn abandon(&self, request: &AbandonRequest) -> Result<AbandonResponse, BackendError> {
+        self.script
+            .intercept(BackendOperation::Abandon, self.memory.abandon(request))
+            .await
+    }
+
+    async fn inspect(&self, key: &Key) -> Result<KeyInspection, BackendError> {
+        self.script
+            .intercept(BackendOperation::Inspect, self.memory.inspect(key))
+            .await
+    }
+
+    async fn fence(&self, key: &Key, token: FencingToken) -> Result<FenceResult, BackendError> {
+        self.script
+            .intercept(BackendOperation::Fence, self.memory.fence(key, token))
+            .await
+    }
+
+    async fn mark(&self, key: &Key, new: Option<NewMark>) -> Result<Option<Mark>, BackendError> {
+        self.script
+            .intercept(BackendOperation::Mark, self.memory.mark(key, new))
+            .await
+    }
+
+    async fn check(&self) -> Result<Vec<Finding>, BackendError> {
+        let findings = self.script.findings.lock().unwrap().clone();
+        self.script
+            .intercept(BackendOperation::Check, self.memory.check())
+            .await?;
+        Ok(findings)
+    }
+
+    fn run(
+        self: Arc<Self>,
+        events: Arc<dyn EventHandler>,
+    ) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+        Arc::clone(&self.memory).run(events)
+    }
+}
+
+/// Opens scripted memory backends, and refuses all other kinds.
+#[derive(Debug)]
+struct TestOpener {
+    store: Rc<SharedStore>,
+    script: Arc<BackendScript>,
+}
+
+/// The store that all sidecars of a test share. The wrapper exists to implement `Debug`.
+struct SharedStore(MemoryStore);
+
+impl std::fmt::Debug for SharedStore {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("SharedStore")
+    }
+}
+
+impl BackendOpener for TestOpener {
+    fn open(&self, config: &BackendConfig) -> Result<Arc<dyn Backend>, OpenError> {
+        match config.spec.selected() {
+            Some(SelectedBackend::Memory(_)) => Ok(Arc::new(ScriptedBackend {
+                script: Arc::clone(&self.script),
+                memory: Arc::new(self.store.0.connect(&config.scope)),
+            })),
+            _ => Err(OpenError {
+                reason: "SecretMissing",
+                message: "only memory here".to_owned(),
+            }),
+        }
+    }
+}
+
+/// The engine of one sidecar, with everything that a test needs to drive it. Clones share the same
+/// engine.
+#[derive(Clone)]
+pub(super) struct Harness {
+    pub(super) engine: Engine,
+    pub(super) script: Arc<BackendScript>,
+    pub(super) registry: Registry,
+    pub(super) readiness: Readiness,
+    pub(super) drain: Drain,
+    clock_handle: Rc<ManualClockHandle>,
+    store: Rc<SharedStore>,
+    shutdown_options: Rc<Cell<ShutdownOptions>>,
+}
+
+/// Builds the settings of a policy from its spec in YAML.
+pub(super) fn settings(name: &str, spec: &str) -> PolicySettings {
+    let text = format!(
+        "apiVersion: pawl.dev/v1alpha1\nkind: LockPolicy\nmetadata: {{name: {name}}}\nspec: {spec}"
+    );
+    policy::settings(&pawl_crds::parse(&text).unwrap(), PolicyOrigin::default()).unwrap()
+}
+
+pub(super) fn key(text: &str) -> Key {
+    Key::try_new(text).unwrap()
+}
+
+/// Returns the options for an acquire that waits up to `seconds`.
+pub(super) fn wait_secs(seconds: u64) -> AcquireOptions {
+    AcquireOptions {
+        wait: Some(Duration::from_secs(seconds)),
+        ..AcquireOptions::default()
+    }
+}
+
+/// Polls a future once, and returns its output if it is ready.
+pub(super) fn poll_once<F: Future + Unpin>(future: &mut F) -> Option<F::Output> {
+    match Pin::new(future).poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(output) => Some(output),
+        Poll::Pending => None,
+    }
+}
+
+/// Lets all tasks run until they can make no more progress without the clock advancing. They all
+/// run on this thread and do no I/O, so a fixed number of yields is enough.
+pub(super) async fn run_tasks() {
+    for _ in 0..100 {
+        tokio::task::yield_now().await;
+    }
+}
+
+/// Runs a test against a running engine that has one policy, named `p`, with the given spec.
+pub(super) fn with_harness<T: Future<Output = ()>>(spec: &str, test: impl FnOnce(Harness) -> T) {
+    let harness = Harness::new(EngineLimits::default());
+    harness.apply(vec![settings("p", spec)]);
+    harness.run(test);
+}
+
+impl Harness {
+    pub(super) fn new(limits: EngineLimits) -> Self {
+        let (clock, clock_handle) = Clock::manual();
+        let store = Rc::new(SharedStore(MemoryStore::new(clock.clone())));
+        Self::from_parts(limits, clock, Rc::new(clock_handle), store)
+    }
+
+    /// Creates a second sidecar that shares the store and the clock with this one.
+    pub(super) fn another_sidecar(&self) -> Self {
+        let clock = self.engine.clock().clone();
+        Self::from_parts(
+            EngineLimits::default(),
+            clock,
+            Rc::clone(&self.clock_handle),
+            Rc::clone(&self.store),
+        )
+    }
+
+    fn from_parts(
+        limits: EngineLimits,
+        clock: Clock,
+        clock_handle: Rc<ManualClockHandle>,
+        store: Rc<SharedStore>,
+    ) -> Self {
+        let script = Arc::new(BackendScript::default());
+        let registry = Registry::new();
+        let readiness = Readiness::new();
+        let engine = Engine::new(EngineConfig {
+            clock,
+            identity: Owner::try_new("this-pod").unwrap(),
+            limits,
+            opener: Box::new(TestOpener {
+                store: Rc::clone(&store),
+                script: Arc::clone(&script),
+            }),
+            metrics: Metrics::register(&registry).unwrap(),
+            readiness: readiness.clone(),
+        });
+
+        Self {
+            engine,
+            script,
+            registry,
+            readiness,
+            drain: Drain::new(),
+            clock_handle,
+            store,
+            shutdown_options: Rc::default(),
+        }
+    }
+
+    /// Starts the engine on a new runtime, and runs a test against it.
+    pub(super) fn run<T: Future<Output = ()>>(&self, test: impl FnOnce(Self) -> T) {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .unwrap();
+
+        runtime.block_on(LocalSet::new().run_until(async {
+            let engine = self.start();
+            run_tasks().await;
+            test(self.clone()).await;
+            engine.abort();
+        }));
+    }
+
+    /// Spawns the engine's driver.
+    pub(super) fn start(&self) -> tokio::task::JoinHandle<Result<(), EngineTaskError>> {
+        let engine = self.engine.clone();
+        let drain = self.drain.signal();
+        let options = self.shutdown_options.get();
+        tokio::task::spawn_local(async move { engine.run(drain, options).await })
+    }
+
+    /// Sets how the engine shuts down. Must be called before [`Self::start`].
+    pub(super) fn set_shutdown_options(&self, grace: Duration, on_term: OnTerm) {
+        self.shutdown_options
+            .set(ShutdownOptions::new(grace, on_term));
+    }
+
+    pub(super) fn apply(&self, policies: Vec<PolicySettings>) -> Vec<ApplyResult> {
+        self.engine.apply_policies(policies).into_values().collect()
+    }
+
+    pub(super) fn policy(&self) -> Rc<Policy> {
+        self.engine.find_policy("p").unwrap()
+    }
+
+    pub(super) fn begin(
+        &self,
+        name: &str,
+        options: AcquireOptions,
+    ) -> Result<WaiterHandle, EngineError> {
+        self.engine
+            .begin_acquire(&self.policy(), key(name), options)
+    }
+
+    pub(super) fn begin_multi_key(
+        &self,
+        names: &[&str],
+        options: AcquireOptions,
+    ) -> Result<WaiterHandle, EngineError> {
+        let keys: Vec<Key> = names.iter().map(|name| key(name)).collect();
+        self.engine.begin_acquire(&self.policy(), keys, options)
+    }
+
+    /// Acquires a key with the default options, and expects an immediate grant.
+    pub(super) fn grant(&self, name: &str) -> LeaseInfo {
+        self.acquire_now(name, AcquireOptions::default()).unwrap()
+    }
+
+    /// Acquires a key, and expects the result to be available on the first poll.
+    pub(super) fn acquire_now(
+        &self,
+        name: &str,
+        options: AcquireOptions,
+    ) -> Result<LeaseInfo, EngineError> {
+        poll_once(&mut self.begin(name, options)?)
+            .expect("the result should be ready on the first poll")
+    }
+
+    /// Advances the clock in steps that are shorter than the timers of the tests, and runs all
+    /// tasks after each step.
+    pub(super) async fn advance(&self, duration: Duration) {
+        const STEP: Duration = Duration::from_millis(50);
+
+        let mut remaining = duration;
+        while !remaining.is_zero() {
+            let step = remaining.min(STEP);
+            self.clock_handle.advance(step);
+            remaining -= step;
+            run_tasks().await;
+        }
+    }
+
+    pub(super) async fn advance_secs(&self, seconds: u64) {
+        self.advance(Duration::from_secs(seconds)).await;
+    }
+
+    /// Advances the clock in one step without running any task, as if the process were suspended.
+    pub(super) fn jump_clock(&self, duration: Duration) {
+        self.clock_handle.advance(duration);
+    }
+
+    /// Returns the number of holders that a key has at the backend.
+    pub(super) async fn holder_count(&self, name: &str) -> usize {
+        let scope = settings("p", "{backend: {memory: {}}}").backend.scope;
+        let inspection = self
+            .store
+            .0
+            .connect(&scope)
+            .inspect(&key(name))
+            .await
+            .unwrap();
+        inspection.holders.len()
+    }
+
+    /// Returns the lines of the metrics output that start with `name`.
+    pub(super) fn metric_lines(&self, name: &str) -> Vec<String> {
+        let text = TextEncoder::new()
+            .encode_to_string(&self.registry.gather())
+            .unwrap();
+        let has_name = |line: &&str| line.starts_with(name);
+        text.lines().filter(has_name).map(str::to_owned).collect()
+    }
+
+    pub(super) fn status(&self) -> serde_json::Value {
+        self.engine.status_board().status()
+    }
+
+    /// Returns the number of slots in the engine.
+    pub(super) fn slot_count(&self) -> usize {
+        self.engine.state().slots.len()
+    }
+}

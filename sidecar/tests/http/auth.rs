@@ -1,0 +1,141 @@
+//! Bearer token authentication, which a policy enables with `sidecar.auth: Token`.
+
+use crate::sidecar::{DEFAULT_POLICY, TestSidecar};
+
+/// Starts a sidecar with the policy `guarded`, which requires a token, and the policy `open`, which
+/// does not. Also returns the token.
+fn start_with_token() -> (TestSidecar, String) {
+    let guarded = format!("{DEFAULT_POLICY}sidecar: {{auth: Token}}\n");
+    let sidecar = TestSidecar::start_with(
+        &[("guarded", &guarded), ("open", DEFAULT_POLICY)],
+        |command| {
+            let path = std::path::PathBuf::from(command.get_args().nth(1).unwrap())
+                .with_file_name("token");
+            command.arg("--token-file").arg(path);
+        },
+    );
+    let token = std::fs::read_to_string(sidecar.temp_dir.path().join("token")).unwrap();
+    (sidecar, token)
+}
+
+#[test]
+fn lock_and_fence_calls_require_the_token() {
+    let (sidecar, token) = start_with_token();
+    for (method, path, body) in [
+        ("POST", "/v1/locks/guarded/k", ""),
+        ("POST", "/v1/locks/guarded", "{\"keys\":[\"k\"]}"),
+        ("GET", "/v1/locks/guarded/k", ""),
+        ("GET", "/v1/locks/guarded", ""),
+        ("POST", "/v1/fences/guarded/k", "{\"fencingToken\":1}"),
+    ] {
+        for header in [
+            "",
+            "Authorization: Bearer x\r\n",
+            "Authorization: Basic eDp5\r\n",
+            "Authorization: Bearer\r\n",
+            "Authorization:\r\n",
+            &format!("Authorization: {token}\r\n"),
+            &format!("Authorization: Bearer {token}x\r\n"),
+        ] {
+            let response = sidecar
+                .connect()
+                .call_with_headers(method, path, header, body);
+            assert_eq!(
+                (response.status, &*response.problem_code()),
+                (401, "unauthorized"),
+                "{method} {path} {header}"
+            );
+            assert_eq!(
+                response.header("www-authenticate"),
+                Some("Bearer realm=\"pawl\"")
+            );
+            assert!(!response.body.contains(&token));
+        }
+
+        let header = format!("Authorization: bearer {token}\r\n");
+        let response = sidecar
+            .connect()
+            .call_with_headers(method, path, &header, body);
+        assert!(
+            matches!(response.status, 200 | 423),
+            "{method} {path}: {response:?}"
+        );
+    }
+
+    assert_eq!(
+        sidecar.call("POST", "/v1/locks/open/k", "").status,
+        200,
+        "other policies need no token"
+    );
+}
+
+#[test]
+fn lease_calls_require_the_token() {
+    let (sidecar, token) = start_with_token();
+    let header = format!("Authorization: Bearer {token}\r\n");
+    let grant = sidecar
+        .connect()
+        .call_with_headers("POST", "/v1/locks/guarded/k", &header, "")
+        .json();
+    let path = format!("/v1/leases/{}", grant["leaseId"].as_str().unwrap());
+
+    for (method, suffix) in [
+        ("GET", ""),
+        ("POST", "/renew"),
+        ("GET", "/events"),
+        ("DELETE", ""),
+    ] {
+        let response = sidecar.call(method, &format!("{path}{suffix}"), "");
+        assert_eq!(
+            (response.status, &*response.problem_code()),
+            (401, "unauthorized"),
+            "{method} {suffix}"
+        );
+    }
+
+    assert_eq!(
+        sidecar
+            .connect()
+            .call_with_headers("POST", &format!("{path}/renew"), &header, "")
+            .status,
+        200
+    );
+    assert_eq!(
+        sidecar
+            .connect()
+            .call_with_headers("DELETE", &path, &header, "")
+            .status,
+        204
+    );
+
+    let open = sidecar.acquire("open/k", "");
+    assert_eq!(
+        sidecar
+            .call(
+                "DELETE",
+                &format!("/v1/leases/{}", open["leaseId"].as_str().unwrap()),
+                ""
+            )
+            .status,
+        204
+    );
+}
+
+#[test]
+fn without_a_token_file_every_call_is_refused() {
+    let guarded = format!("{DEFAULT_POLICY}sidecar: {{auth: Token}}\n");
+    let sidecar = TestSidecar::start_with(&[("guarded", &guarded)], |_| ());
+
+    let response = sidecar.connect().call_with_headers(
+        "POST",
+        "/v1/locks/guarded/k",
+        "Authorization: Bearer x\r\n",
+        "",
+    );
+
+    assert_eq!(
+        (response.status, &*response.problem_code()),
+        (503, "policy_not_ready")
+    );
+    assert_eq!(response.json()["reason"], "TokenMissing");
+}

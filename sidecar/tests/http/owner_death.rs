@@ -1,0 +1,290 @@
+//! What happens to a lease when its owner dies, depending on how the lease was requested.
+
+use std::{
+    io::{BufRead, BufReader, Write},
+    net::TcpStream,
+    process::{Command, Stdio},
+    time::Duration,
+};
+
+use pawl_kit::clock::Clock;
+use serde_json::Value;
+
+use crate::{
+    raw::{RawConnection, format_request},
+    sidecar::{TEST_TIMEOUT, TestSidecar},
+};
+
+const SHORT_TTL_BODY: &str = "{\"ttl\":\"1s\"}";
+
+fn is_held(sidecar: &TestSidecar, key: &str) -> bool {
+    sidecar
+        .call("GET", &format!("/v1/locks/p/{key}"), "")
+        .json()["held"]
+        == true
+}
+
+/// Acquires a lease, but leaves the response unread in the socket. Closing the socket then resets
+/// the connection, as if the owner had crashed.
+fn acquire_without_reading(sidecar: &TestSidecar, key: &str, headers: &str) -> (TcpStream, Value) {
+    let path = format!("/v1/locks/p/{key}");
+    let (socket, responses) = send_without_reading(
+        sidecar,
+        &[format_request("POST", &path, headers, SHORT_TTL_BODY)],
+        1,
+    );
+    (socket, responses[0].clone())
+}
+
+/// Sends pipelined requests, and waits for `expected` responses. Returns their bodies, but only
+/// peeks at them, so they stay unread in the socket.
+fn send_without_reading(
+    sidecar: &TestSidecar,
+    requests: &[String],
+    expected: usize,
+) -> (TcpStream, Vec<Value>) {
+    let mut socket = TcpStream::connect(sidecar.address).unwrap();
+    socket.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
+    socket.write_all(requests.concat().as_bytes()).unwrap();
+
+    let mut buffer = [0; 4096];
+    loop {
+        let length = crate::raw::retry_on_eintr(|| socket.peek(&mut buffer)).unwrap();
+        let text = String::from_utf8_lossy(&buffer[..length]);
+        let bodies = text.split("\r\n\r\n").skip(1);
+        let bodies = bodies.map(|body| body.split("HTTP/1.1 ").next().unwrap());
+        let responses: Vec<Value> = bodies
+            .filter_map(|body| serde_json::from_str(body).ok())
+            .collect();
+        if responses.len() == expected {
+            return (socket, responses);
+        }
+    }
+}
+
+/// The application may never have learned of the lease, so the sidecar must not renew it
+/// indefinitely. The lease still lasts until the expiry in the response.
+#[test]
+fn lease_whose_grant_was_never_read_expires_after_its_ttl() {
+    let sidecar = TestSidecar::start();
+    let clock = Clock::system();
+    for (key, headers) in [("kept", ""), ("closed", "Connection: close\r\n")] {
+        let start = clock.now();
+        let (socket, grant) = acquire_without_reading(&sidecar, key, headers);
+        drop(socket);
+
+        let reported_expiry = Duration::from_millis(grant["expiresInMs"].as_u64().unwrap());
+        sidecar.eventually("the lease ends", |sidecar| !is_held(sidecar, key));
+        let held_for = clock.now().saturating_since(start);
+        assert!(held_for >= reported_expiry, "{key}: {held_for:?}");
+        assert!(held_for < Duration::from_secs(5), "{key}: {held_for:?}");
+    }
+}
+
+#[test]
+fn using_an_orphaned_lease_resumes_its_renewal() {
+    let sidecar = TestSidecar::start();
+    let (socket, grant) = acquire_without_reading(&sidecar, "k", "");
+    drop(socket);
+    std::thread::sleep(Duration::from_millis(300));
+
+    let lease = format!("/v1/leases/{}", grant["leaseId"].as_str().unwrap());
+    assert_eq!(sidecar.call("GET", &lease, "").status, 200);
+
+    std::thread::sleep(Duration::from_millis(2_500));
+    assert!(is_held(&sidecar, "k"), "renewed beyond its ttl");
+}
+
+/// An owner can get its lease through a second connection, either by retrying with the same
+/// idempotency key or by using the lease id.
+#[test]
+fn lease_survives_a_reset_if_it_was_used_on_another_connection() {
+    let sidecar = TestSidecar::start();
+    let idempotency_header = "Idempotency-Key: a\r\n";
+
+    let (first, grant) = acquire_without_reading(&sidecar, "retried", idempotency_header);
+    let response = sidecar.connect().call_with_headers(
+        "POST",
+        "/v1/locks/p/retried",
+        idempotency_header,
+        SHORT_TTL_BODY,
+    );
+    assert_eq!(response.json()["leaseId"], grant["leaseId"]);
+    drop(first);
+
+    let (first, grant) = acquire_without_reading(&sidecar, "named", "");
+    let lease = format!("/v1/leases/{}", grant["leaseId"].as_str().unwrap());
+    assert_eq!(sidecar.call("GET", &lease, "").status, 200);
+    drop(first);
+
+    std::thread::sleep(Duration::from_millis(2_500));
+    for key in ["retried", "named"] {
+        assert!(is_held(&sidecar, key), "{key}: renewed beyond its ttl");
+    }
+}
+
+#[test]
+fn a_lease_ends_when_every_connection_with_its_grant_was_reset() {
+    let sidecar = TestSidecar::start();
+    let idempotency_header = "Idempotency-Key: a\r\n";
+
+    let (first, _) = acquire_without_reading(&sidecar, "twice", idempotency_header);
+    let (second, _) = acquire_without_reading(&sidecar, "twice", idempotency_header);
+
+    drop(first);
+    std::thread::sleep(Duration::from_millis(1_500));
+    assert!(
+        is_held(&sidecar, "twice"),
+        "the second connection may still read the grant"
+    );
+
+    drop(second);
+    sidecar.eventually("the lease ends", |sidecar| !is_held(sidecar, "twice"));
+
+    // Here the retry starts only after the first connection was reset.
+    drop(acquire_without_reading(
+        &sidecar,
+        "late",
+        "Idempotency-Key: b\r\n",
+    ));
+    drop(acquire_without_reading(
+        &sidecar,
+        "late",
+        "Idempotency-Key: b\r\n",
+    ));
+    sidecar.eventually("the lease ends", |sidecar| !is_held(sidecar, "late"));
+}
+
+/// The later requests were sent before the sidecar wrote the grant, so they do not prove that the
+/// caller has read it.
+#[test]
+fn pipelined_request_does_not_prove_that_an_earlier_grant_was_read() {
+    let sidecar = TestSidecar::start();
+    let requests = [
+        format_request("POST", "/v1/locks/p/one", "", SHORT_TTL_BODY),
+        format_request("POST", "/v1/locks/p/two", "", SHORT_TTL_BODY),
+        format_request("GET", "/v1/locks/p/other", "", ""),
+    ];
+
+    drop(send_without_reading(&sidecar, &requests, 3));
+    for key in ["one", "two"] {
+        sidecar.eventually("the lease ends", |sidecar| !is_held(sidecar, key));
+    }
+
+    // The same applies if the second request is still waiting when the caller dies.
+    sidecar.acquire("p/held", "");
+    let wait = format_request("POST", "/v1/locks/p/held", "", "{\"wait\":\"1m\"}");
+    let three = format_request("POST", "/v1/locks/p/three", "", SHORT_TTL_BODY);
+    let (socket, _) = send_without_reading(&sidecar, &[three, wait], 1);
+    sidecar.eventually("the caller is queued", |sidecar| {
+        sidecar.waiter_count("p") == 1
+    });
+    drop(socket);
+    sidecar.eventually("the lease ends", |sidecar| !is_held(sidecar, "three"));
+}
+
+/// Most clients either close their connections gracefully, or keep them in a pool for later
+/// requests.
+#[test]
+fn lease_survives_a_disconnect_after_its_grant_was_read() {
+    let sidecar = TestSidecar::start();
+    sidecar.acquire("p/closed", SHORT_TTL_BODY);
+
+    // The reset comes after a later request, which shows that the grant was read.
+    let mut pooled = sidecar.connect();
+    assert_eq!(
+        pooled
+            .call("POST", "/v1/locks/p/pooled", SHORT_TTL_BODY)
+            .status,
+        200
+    );
+    pooled.send(format_request("GET", "/v1/locks/p/other", "", ""));
+    std::thread::sleep(Duration::from_millis(100));
+
+    drop(pooled);
+    std::thread::sleep(Duration::from_millis(2_500));
+    assert!(is_held(&sidecar, "closed") && is_held(&sidecar, "pooled"));
+}
+
+fn start_with_unix_socket() -> TestSidecar {
+    TestSidecar::start_with(&[("p", crate::sidecar::DEFAULT_POLICY)], |command| {
+        let policies = std::path::PathBuf::from(command.get_args().nth(1).unwrap());
+        command
+            .arg("--socket")
+            .arg(policies.with_file_name("pawl.sock"));
+    })
+}
+
+/// A Python script that acquires a lease with `"bind": "process"`, prints the status, closes the
+/// connection, and runs until it is killed.
+const HOLDER_SCRIPT: &str = "\
+import http.client, socket, sys
+class Connection(http.client.HTTPConnection):
+    def connect(self):
+        self.sock = socket.socket(socket.AF_UNIX)
+        self.sock.connect(sys.argv[1])
+connection = Connection('localhost')
+connection.request('POST', '/v1/locks/p/k', '{\"bind\":\"process\"}', {'Content-Type': 'application/json'})
+print(connection.getresponse().status, flush=True)
+connection.close()
+sys.stdin.read()
+";
+
+#[test]
+fn lease_bound_to_a_process_ends_when_the_process_exits() {
+    let sidecar = start_with_unix_socket();
+    let mut holder = Command::new("python3")
+        .args(["-c", HOLDER_SCRIPT])
+        .arg(sidecar.socket_path())
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .expect("this test needs python3: apt-get install python3");
+
+    let mut response = String::new();
+    let stdout = holder.stdout.take().unwrap();
+    BufReader::new(stdout).read_line(&mut response).unwrap();
+    assert_eq!(response.trim(), "200");
+
+    std::thread::sleep(Duration::from_millis(300));
+    assert!(
+        is_held(&sidecar, "k"),
+        "the lease must outlive the connection"
+    );
+
+    let clock = Clock::system();
+    holder.kill().unwrap();
+    holder.wait().unwrap();
+    let start = clock.now();
+
+    sidecar.eventually("the key is free", |sidecar| !is_held(sidecar, "k"));
+    let elapsed = clock.now().saturating_since(start);
+    assert!(elapsed < Duration::from_millis(100), "{elapsed:?}");
+}
+
+#[test]
+fn binding_to_a_process_requires_the_unix_socket() {
+    let sidecar = start_with_unix_socket();
+    let bound = "{\"bind\":\"process\"}";
+
+    let refused = sidecar.call("POST", "/v1/locks/p/k", bound);
+    assert_eq!(
+        (refused.status, &*refused.problem_code()),
+        (422, "invalid_field")
+    );
+    assert_eq!(refused.json()["field"], "bind");
+
+    let mut unix = RawConnection::connect_unix(&sidecar.socket_path());
+    let grant = unix.call("POST", "/v1/locks/p/k", bound).json();
+    let unknown = unix.call("POST", "/v1/locks/p/k", "{\"bind\":\"thread\"}");
+    assert_eq!(unknown.status, 422);
+
+    drop(unix);
+    let lease = format!("/v1/leases/{}", grant["leaseId"].as_str().unwrap());
+    assert_eq!(
+        sidecar.call("GET", &lease, "").status,
+        200,
+        "this process is still alive"
+    );
+    assert_eq!(sidecar.call("DELETE", &lease, "").status, 204);
+}
