@@ -16,7 +16,6 @@ use super::{
     kube::{KubeCluster, TIMEOUT_SECS},
 };
 
-#[path = "mesh/injector.rs"]
 mod injector;
 
 use injector::{MeshInjector, PROXY_PORT, PROXY_USER};

@@ -9,15 +9,10 @@ use pawl_e2e::{
     server::kubernetes::KubernetesServer,
 };
 
-#[path = "server/accounts.rs"]
 mod accounts;
-#[path = "server/changes.rs"]
 mod changes;
-#[path = "server/locks.rs"]
 mod locks;
-#[path = "server/objects.rs"]
 mod objects;
-#[path = "server/release.rs"]
 mod release;
 
 pub(super) const NAMESPACE: &str = "pawl-system";

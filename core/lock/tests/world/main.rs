@@ -11,15 +11,10 @@
     reason = "test code"
 )]
 
-#[path = "world/invariants.rs"]
 mod invariants;
-#[path = "world/network.rs"]
 mod network;
-#[path = "world/plan.rs"]
 mod plan;
-#[path = "world/server.rs"]
 mod server;
-#[path = "world/simulation.rs"]
 mod simulation;
 
 use std::time::Duration;

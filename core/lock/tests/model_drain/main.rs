@@ -11,9 +11,7 @@
 
 #![allow(clippy::unwrap_used, clippy::panic, reason = "test code")]
 
-#[path = "model_drain/hashable_slot.rs"]
 mod hashable_slot;
-#[path = "model_drain/server.rs"]
 mod server;
 
 use std::{collections::BTreeMap, hash::Hash};
