@@ -54,6 +54,7 @@ use crate::metrics::Metrics;
 use state::{EngineState, mailbox::Wakeups};
 use status::StatusReporter;
 
+mod debug_log;
 mod driver;
 mod error;
 mod key_info;

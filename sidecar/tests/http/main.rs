@@ -8,6 +8,7 @@
 mod auth;
 mod body;
 mod capacity;
+mod debug_log;
 mod examples;
 mod golden;
 mod idempotency;

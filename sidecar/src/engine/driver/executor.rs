@@ -3,15 +3,15 @@
 use std::{task::Poll, time::Duration};
 
 use pawl_lock::{
-    Instant,
-    backend::RenewResponse,
+    BackendError, Instant,
     slot::{BackendCall, CallId, CallResponse, SlotEvent},
 };
 
 use crate::engine::{
-    SlotId,
+    SlotId, debug_log,
     state::{EngineState, calls::InFlightCall},
 };
+use crate::metrics::BackendOperation;
 
 /// The maximum number of calls that the driver polls before it yields to other tasks on the thread.
 const MAX_POLLS_PER_ITERATION: usize = 128;
@@ -79,27 +79,22 @@ impl EngineState {
         now
     }
 
-    /// Updates the metrics for a finished call, and queues the response for its slot.
+    /// Records a finished call in the metrics and the log, and queues the response for its slot.
     fn finish_call(&mut self, now: Instant, call: &InFlightCall, response: CallResponse) {
         let backend = &call.backend;
-        let error = match &response {
-            CallResponse::Acquire(Err(error))
-            | CallResponse::Renew(Err(error))
-            | CallResponse::Release(Err(error))
-            | CallResponse::Abandon(Err(error)) => Some(error.category()),
-            _ => None,
-        };
+        let result = debug_log::summarize(&response);
+        let error = result.err().map(BackendError::category);
 
         let elapsed = now.saturating_since(call.started_at);
         backend
             .metrics
             .record_backend_call(call.operation, elapsed, error);
-        if let CallResponse::Renew(result) = &response {
-            backend.metrics.record_renewal(match result {
-                Ok(RenewResponse::Extended { .. }) => "extended",
-                Ok(RenewResponse::NotOwner) => "not_owner",
-                Err(_) => "error",
-            });
+        if call.operation == BackendOperation::Renew {
+            backend.metrics.record_renewal(result.unwrap_or("error"));
+        }
+        if debug_log::is_enabled() {
+            let key = self.slots.get(call.slot).map(|entry| &entry.key);
+            debug_log::call(backend, key, call.operation, elapsed, result);
         }
 
         // Request a health check if the result contradicts the last one. The supervisor then logs

@@ -9,7 +9,7 @@ use rand::RngExt;
 
 use crate::{
     engine::{
-        Engine,
+        Engine, debug_log,
         state::{health::BackendHealth, policy_backend::PolicyBackend},
     },
     metrics::BackendOperation,
@@ -171,6 +171,8 @@ async fn probe(clock: &Clock, backend: &PolicyBackend) -> BackendHealth {
     backend
         .metrics
         .record_backend_call(BackendOperation::Check, elapsed, error);
+    let summary = result.as_ref().map(|_| "ok");
+    debug_log::call(backend, None, BackendOperation::Check, elapsed, summary);
 
     BackendHealth::from_check(result)
 }

@@ -8,7 +8,7 @@ use pawl_lock::{
 use crate::{
     engine::{
         Engine, EngineError, FieldError, HolderInfo, KeyInfo, KeySummary, LeaseSummary, MAX_LISTED,
-        Policy, PolicyView, SlotId,
+        Policy, PolicyView, SlotId, debug_log,
         state::{
             EngineState,
             policy_backend::PolicyBackend,
@@ -41,7 +41,7 @@ impl Engine {
         let is_retained = self.state().is_retained(now, &backend, key);
         let call = backend.opened.client.inspect(key);
         let mut inspection = self
-            .call_with_timeout(&backend, BackendOperation::Inspect, call)
+            .call_with_timeout(&backend, key, BackendOperation::Inspect, call)
             .await?;
 
         // Report a key that this sidecar only retains as free, because the next caller would get it
@@ -137,7 +137,7 @@ impl Engine {
 
         let call = backend.opened.client.fence(key, token);
         let result = self
-            .call_with_timeout(&backend, BackendOperation::Fence, call)
+            .call_with_timeout(&backend, key, BackendOperation::Fence, call)
             .await?;
         if matches!(result, FenceResult::Stale { .. }) {
             backend.metrics.record_stale_token();
@@ -162,6 +162,7 @@ impl Engine {
     pub(crate) async fn call_with_timeout<T>(
         &self,
         backend: &PolicyBackend,
+        key: &Key,
         operation: BackendOperation,
         call: impl Future<Output = Result<T, BackendError>>,
     ) -> Result<T, EngineError> {
@@ -180,6 +181,8 @@ impl Engine {
         backend
             .metrics
             .record_backend_call(operation, elapsed, error);
+        let summary = result.as_ref().map(|_| "ok");
+        debug_log::call(backend, Some(key), operation, elapsed, summary);
 
         result.map_err(|error| backend.wrap_error(error.into()))
     }

@@ -227,7 +227,7 @@ impl Engine {
         loop {
             let call = backend.opened.client.mark(key, new_mark);
             match self
-                .call_with_timeout(backend, BackendOperation::Mark, call)
+                .call_with_timeout(backend, key, BackendOperation::Mark, call)
                 .await
             {
                 Err(EngineError::Backend { error, .. })

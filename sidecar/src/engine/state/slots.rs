@@ -19,7 +19,7 @@ use super::{
     slot_usage::{LeaseGuard, SlotUsage, WaiterGuard},
     timers::{TimerKind, TimerQueue},
 };
-use crate::engine::{EngineError, IdMap, LeaseId, LimitKind, SlotId};
+use crate::engine::{EngineError, IdMap, LeaseId, LimitKind, SlotId, debug_log};
 
 /// A slot and the engine's bookkeeping for it.
 #[derive(Debug)]
@@ -73,6 +73,28 @@ pub(crate) struct SlotTable {
     last_generator_id: u32,
     max_slots: usize,
     wakeups: Arc<Wakeups>,
+}
+
+impl SlotEntry {
+    /// Like [`Slot::handle`], but also logs the event and its actions.
+    #[cold]
+    fn handle_and_log(&mut self, now: Instant, event: SlotEvent, actions: &mut Vec<SlotAction>) {
+        debug_log::event(self, now, &event);
+        let new_waiter = match &event {
+            SlotEvent::Acquire(request) => Some(request.waiter),
+            _ => None,
+        };
+
+        let first_action = actions.len();
+        self.slot.handle(now, event, actions);
+
+        for action in &actions[first_action..] {
+            debug_log::action(self, now, action);
+        }
+        if let Some(waiter) = new_waiter {
+            debug_log::queue_position(self, waiter);
+        }
+    }
 }
 
 impl SlotTable {
@@ -192,8 +214,10 @@ impl SlotTable {
         actions: &mut Vec<SlotAction>,
     ) -> Option<SlotId> {
         let (id, event) = self.events.pop_front()?;
-        if let Some(entry) = self.entries.get_mut(id) {
-            entry.slot.handle(now, event, actions);
+        match self.entries.get_mut(id) {
+            Some(entry) if debug_log::is_enabled() => entry.handle_and_log(now, event, actions),
+            Some(entry) => entry.slot.handle(now, event, actions),
+            None => {}
         }
         Some(id)
     }

@@ -1,0 +1,179 @@
+//! Debug logs with which one key can be followed from its request to its release.
+//!
+//! The engine logs at the boundary of the slots: the events that go in, the actions that come out,
+//! and each backend call. Every line has the fields `policy` and `key`. The field `lease` numbers
+//! the leases of one key. It is not the secret [`LeaseId`](super::LeaseId), which is never logged.
+
+use std::time::Duration;
+
+use pawl_lock::{
+    BackendError, Instant, Key,
+    backend::{AbandonResponse, AcquireResponse, RenewResponse},
+    slot::{AcquireRefusal, CallResponse, LeaseChange, SlotAction, SlotEvent, WaiterId},
+};
+use tracing::{Level, field::display};
+
+use super::state::{policy_backend::PolicyBackend, slots::SlotEntry};
+use crate::metrics::BackendOperation;
+
+/// Logs a debug event with the policy and key of a [`SlotEntry`].
+macro_rules! slot_debug {
+    ($entry:expr, $($fields:tt)+) => {
+        tracing::debug!(policy = %$entry.backend.settings().name, key = %$entry.key, $($fields)+)
+    };
+}
+
+/// Returns whether debug logs are enabled. Callers check this first, so that the default level
+/// costs them one comparison.
+#[inline]
+pub(super) fn is_enabled() -> bool {
+    tracing::enabled!(Level::DEBUG)
+}
+
+/// Logs an event that a slot is about to handle.
+pub(super) fn event(entry: &SlotEntry, now: Instant, event: &SlotEvent) {
+    match event {
+        SlotEvent::Acquire(request) => slot_debug!(
+            entry,
+            waiter = request.waiter.0,
+            owner = %request.owner,
+            mode = %request.mode,
+            ttl = ?request.ttl.as_duration(),
+            wait = ?request.wait_until.saturating_since(now),
+            "acquire requested"
+        ),
+        SlotEvent::Cancel(waiter) => slot_debug!(entry, waiter = waiter.0, "acquire cancelled"),
+        SlotEvent::Renew { lease, .. } => slot_debug!(entry, lease = lease.0, "renewal requested"),
+        SlotEvent::Release { lease, confirm } => {
+            slot_debug!(entry, lease = lease.0, confirm, "lease released");
+        }
+        SlotEvent::Orphaned { lease, .. } => {
+            slot_debug!(entry, lease = lease.0, "owner has probably died");
+        }
+        SlotEvent::Wanted(waiter) => {
+            slot_debug!(entry, mode = %waiter.mode, "another sidecar wants the key");
+        }
+        SlotEvent::MayBeFree => slot_debug!(entry, "key may be free"),
+        SlotEvent::Granted { .. } => slot_debug!(entry, "key was handed over"),
+        SlotEvent::SessionLost { session } => slot_debug!(entry, session, "backend session lost"),
+        SlotEvent::Reconnected => slot_debug!(entry, "backend reconnected"),
+        SlotEvent::Drain(reason) => slot_debug!(entry, reason = reason.as_str(), "draining"),
+        SlotEvent::Shutdown(mode) => slot_debug!(entry, ?mode, "shutting down"),
+
+        // These are frequent and routine, or the log shows their effect.
+        SlotEvent::Tick
+        | SlotEvent::Touch(_)
+        | SlotEvent::Attach { .. }
+        | SlotEvent::Revoke { .. }
+        | SlotEvent::CallFinished { .. }
+        | SlotEvent::Reconfigure(_) => {}
+    }
+}
+
+/// Logs a new waiter's position, if it has to wait behind a holder or another waiter. A waiter
+/// that queues at the backend shows in the response to its acquire call instead.
+pub(super) fn queue_position(entry: &SlotEntry, waiter: WaiterId) {
+    if let Some(ahead) = entry.slot.waiters_ahead(waiter) {
+        slot_debug!(entry, waiter = waiter.0, ahead, "acquire queued");
+    }
+}
+
+/// Logs an action that a slot has returned.
+pub(super) fn action(entry: &SlotEntry, now: Instant, action: &SlotAction) {
+    match action {
+        SlotAction::Grant { waiter, grant } => slot_debug!(
+            entry,
+            waiter = waiter.0,
+            lease = grant.lease.0,
+            token = grant.token.get(),
+            waited = ?grant.waited,
+            expires_in = ?grant.deadline.remaining(now),
+            "lease granted"
+        ),
+        SlotAction::Refuse { waiter, refusal } => {
+            let reason = match refusal {
+                AcquireRefusal::Held { .. } => "held",
+                AcquireRefusal::Backend(error) => error.category().as_str(),
+                AcquireRefusal::Draining(reason) => reason.as_str(),
+            };
+            slot_debug!(entry, waiter = waiter.0, reason, "acquire refused");
+        }
+        SlotAction::LeaseChanged { lease, change } => match change {
+            LeaseChange::Renewed { deadline } => {
+                let expires_in = deadline.remaining(now);
+                slot_debug!(entry, lease = lease.0, ?expires_in, "lease renewed");
+            }
+            LeaseChange::Uncertain => slot_debug!(entry, lease = lease.0, "lease uncertain"),
+            LeaseChange::Lost(reason) => {
+                slot_debug!(
+                    entry,
+                    lease = lease.0,
+                    reason = reason.as_str(),
+                    "lease lost"
+                );
+            }
+        },
+
+        // A call is logged when it finishes, and the others only report a call's result.
+        SlotAction::Call { .. }
+        | SlotAction::RenewFinished { .. }
+        | SlotAction::Confirmed { .. }
+        | SlotAction::RetentionEnded { .. } => {}
+    }
+}
+
+/// Logs a finished backend call. `key` is `None` for a health check.
+pub(super) fn call(
+    backend: &PolicyBackend,
+    key: Option<&Key>,
+    operation: BackendOperation,
+    elapsed: Duration,
+    result: Result<&str, &BackendError>,
+) {
+    let operation = operation.as_str();
+    let key = key.map(display);
+
+    match result {
+        Ok(result) => tracing::debug!(
+            policy = %backend.settings().name,
+            key,
+            operation,
+            result,
+            ?elapsed,
+            "backend call finished"
+        ),
+        Err(error) => tracing::debug!(
+            policy = %backend.settings().name,
+            key,
+            operation,
+            result = error.category().as_str(),
+            outcome = ?error.outcome(),
+            %error,
+            ?elapsed,
+            "backend call failed"
+        ),
+    }
+}
+
+/// Summarizes a response for the field `result` of [`call`], and for the metric of renewals.
+pub(super) fn summarize(response: &CallResponse) -> Result<&'static str, &BackendError> {
+    Ok(match response {
+        CallResponse::Acquire(result) => match result.as_ref()? {
+            AcquireResponse::Granted(_) => "granted",
+            AcquireResponse::Busy(_) => "busy",
+        },
+        CallResponse::Renew(result) => match result.as_ref()? {
+            RenewResponse::Extended { .. } => "extended",
+            RenewResponse::NotOwner => "not_owner",
+        },
+        CallResponse::Release(result) => match result.as_ref()?.next {
+            None => "released",
+            Some(AcquireResponse::Granted(_)) => "released_and_granted",
+            Some(AcquireResponse::Busy(_)) => "released_and_busy",
+        },
+        CallResponse::Abandon(result) => match result.as_ref()? {
+            AbandonResponse::Settled => "settled",
+            AbandonResponse::Unsettled => "unsettled",
+        },
+    })
+}
