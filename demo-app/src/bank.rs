@@ -107,7 +107,7 @@ async fn open(options: &BankOptions) -> Result<(Arc<Bank>, TcpListener), Command
 
     let is_unreachable = |error: &StoreError| matches!(error, StoreError::Unreachable(_));
     let open_store = async || BankStore::open(&options.store, &store_options).await;
-    let store = retry_with_timeout(options.store_patience, is_unreachable, open_store).await;
+    let store = retry_with_timeout(options.store_connect_timeout, is_unreachable, open_store).await;
     let store = store.map_err(|error| match error {
         StoreError::InvalidUrl => usage_error("--store")(error),
         StoreError::CaFile(_) => usage_error("--store-ca")(error),

@@ -70,7 +70,7 @@ pub struct LoadOptions {
 
     /// How long to wait at startup for a bank that is not available yet
     #[arg(long, value_parser = parse_duration, default_value = "0s", value_name = "DURATION")]
-    pub patience: Duration,
+    pub connect_timeout: Duration,
 
     /// Print the report as JSON
     #[arg(long)]
@@ -167,7 +167,7 @@ async fn open_accounts(
                 .post("/api/balance/init", &body, RESPONSE_TIMEOUT)
                 .await
         };
-        let response = retry_with_timeout(options.patience, |_| true, open).await;
+        let response = retry_with_timeout(options.connect_timeout, |_| true, open).await;
         let response = response.map_err(command_error("the bank cannot be reached"))?;
 
         if !response.status().is_success() {
@@ -278,7 +278,7 @@ mod tests {
             amount: 1,
             in_flight: 1,
             reconnect: false,
-            patience: Duration::ZERO,
+            connect_timeout: Duration::ZERO,
             json: false,
         }
     }

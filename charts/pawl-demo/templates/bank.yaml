@@ -72,7 +72,7 @@ spec:
             - name: BANK_STORE
               value: postgres://bank@{{ include "demo.fullname" . }}-postgres/bank
             # Both start at once, and a database takes its time.
-            - name: STORE_PATIENCE
+            - name: STORE_CONNECT_TIMEOUT
               value: 5m
             - name: PGPASSWORD
               valueFrom:

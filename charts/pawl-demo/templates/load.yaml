@@ -41,7 +41,7 @@ spec:
             - --amount={{ .Values.load.amount }}
             # A Service chooses a pod for a connection, not for a request.
             - --reconnect
-            - --patience=5m
+            - --connect-timeout=5m
           resources:
             {{- toYaml .Values.load.resources | nindent 12 }}
           securityContext:

@@ -74,8 +74,8 @@ pub struct BankOptions {
     pub store_ca: Option<PathBuf>,
 
     /// Postgres: how long to wait at startup for a server that is not available yet
-    #[arg(long, env = "STORE_PATIENCE", value_parser = parse_duration, default_value = "0s", value_name = "DURATION")]
-    pub store_patience: Duration,
+    #[arg(long, env = "STORE_CONNECT_TIMEOUT", value_parser = parse_duration, default_value = "0s", value_name = "DURATION")]
+    pub store_connect_timeout: Duration,
 
     /// How concurrent deductions are isolated. Default: `sidecar` with PAWL_URL or
     /// USE_REDIS_LOCK=true, else `none`

@@ -108,7 +108,7 @@ async fn load_waits_for_a_bank_that_starts_late() {
         ChildGuard(bank.args(["--lock-mode", "none"]).spawn().unwrap())
     };
 
-    let options = ["--rate", "20", "--for", "500ms", "--patience", "1m"];
+    let options = ["--rate", "20", "--for", "500ms", "--connect-timeout", "1m"];
     let ((code, stderr, report), _bank) = tokio::join!(run_load(&url, &options), late_start);
 
     assert_eq!(code, 0, "{stderr}");
