@@ -55,7 +55,7 @@ struct TransitionRule {
 
 /// The end of each rule's message, which explains the restriction and what to do instead.
 const MESSAGE_SUFFIX: &str = "with purpose Correctness, since sidecars read a change at different times and one key would have two holders: \
-     delete the policy and create it anew, then the operator waits until the leases of the old one have ended";
+     delete the policy and create it again, then the operator waits until the leases of the old one have ended";
 
 fn rules() -> Vec<TransitionRule> {
     vec![

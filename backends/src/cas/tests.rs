@@ -383,7 +383,8 @@ async fn simulate(world_seed: u64, flaw: Flaw) -> Result<(), String> {
     let mut tasks = JoinSet::new();
     for sidecar in &sidecars {
         for _ in 0..3 {
-            let (sidecar, keys) = (Arc::clone(sidecar), keys.clone());
+            let sidecar = Arc::clone(sidecar);
+            let keys = keys.clone();
             tasks.spawn(run_application(
                 sidecar,
                 keys,

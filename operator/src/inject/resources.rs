@@ -93,7 +93,8 @@ pub(super) fn choose(
 pub(super) fn qos_warning(pod: RawPod<'_>, sidecar: &SidecarResources) -> Option<String> {
     let is_guaranteed = |resources: &Value| {
         ["cpu", "memory"].iter().all(|name| {
-            let (request, limit) = (&resources["requests"][name], &resources["limits"][name]);
+            let request = &resources["requests"][name];
+            let limit = &resources["limits"][name];
             limit.is_string() && (request.is_null() || request == limit)
         })
     };

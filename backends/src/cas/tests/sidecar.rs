@@ -186,7 +186,8 @@ async fn drive_slot(
         while let Some(action) = actions.pop() {
             match action {
                 SlotAction::Call { id, call, timeout } => {
-                    let (backend, process) = (Arc::clone(&backend), Arc::clone(&process));
+                    let backend = Arc::clone(&backend);
+                    let process = Arc::clone(&process);
                     calls.push(Box::pin(async move {
                         let response = execute_call(&*backend, call, timeout).await;
                         process.wait_until_running().await;

@@ -185,7 +185,7 @@ async fn the_api_server_rejects_the_edit(harness: &OperatorHarness) {
     let rejection = rejection.expect_err("the request is rejected").to_string();
     assert!(
         rejection.contains("spec.backend")
-            && rejection.contains("delete the policy and create it anew"),
+            && rejection.contains("delete the policy and create it again"),
         "{rejection}"
     );
 }

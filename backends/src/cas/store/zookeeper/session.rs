@@ -186,7 +186,7 @@ impl ZookeeperSession {
         reply: Option<Result<OpReply, ErrorCode>>,
     ) -> Result<ScopeNode, BackendError> {
         let Some((data, version)) = self.data_from_reply(path, reply)? else {
-            let message = format!("the node {path} was deleted, and is created anew");
+            let message = format!("the node {path} was deleted, and is created again");
             return Err(BackendError::not_applied(
                 ErrorCategory::Unavailable,
                 message,
