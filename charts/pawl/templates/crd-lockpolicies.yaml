@@ -53,7 +53,7 @@ spec:
         description: A LockPolicy says which backend keeps the locks of the pods that name it, how long leases live, how callers queue and which keys they may lock.
         properties:
           spec:
-            description: The backend that keeps the locks, how long leases live, and which keys may be locked.
+            description: Which backend stores the locks, how long leases last, and which keys may be locked.
             properties:
               acquire:
                 default:
@@ -69,14 +69,14 @@ spec:
                 properties:
                   maxWait:
                     default: 1m
-                    description: Longest wait that a caller without an event stream may ask for. 0s to 1h. Default 1m.
+                    description: Maximum wait that a caller may request without an event stream. 0s to 1h. Default 1m.
                     maxLength: 28
                     minLength: 2
                     pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                     type: string
                   order:
                     default: Fifo
-                    description: 'Which waiter gets the key next: Fifo (first come, first served, across all pods) or Any (fastest: waiters of the holding pod may pass others, up to 16 times in a row). redlock has no queue across its nodes and needs Any. Default Fifo.'
+                    description: 'Which waiter gets the key next. Fifo is first come, first served, across all pods. Any is the fastest: waiters in the pod that holds the key may overtake others, up to 16 times in a row. redlock has no queue across its nodes and requires Any. Default Fifo.'
                     enum:
                     - Fifo
                     - Any
@@ -87,32 +87,32 @@ spec:
                       initial: 50ms
                       jitter: Full
                       max: 2s
-                    description: Pauses between attempts of a waiter that the backend cannot wake, and after errors of the backend.
+                    description: Backoff between attempts. It applies after backend errors, and to waiters that the backend cannot notify.
                     properties:
                       factor:
                         default: 2
-                        description: Factor by which the upper bound grows each time. 1 to 10. Default 2.
+                        description: Factor by which the upper bound grows with each retry. 1 to 10. Default 2.
                         format: int64
                         maximum: 10
                         minimum: 1
                         type: integer
                       initial:
                         default: 50ms
-                        description: Upper bound of the first pause. 1ms to 1m, at most max. Default 50ms.
+                        description: Upper bound of the first delay. 1ms to 1m, and at most max. Default 50ms.
                         maxLength: 28
                         minLength: 2
                         pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                         type: string
                       jitter:
                         default: Full
-                        description: 'How a pause is randomized below its upper bound: Full (drawn evenly from 0 to the bound, so that callers that failed together do not retry together) or None (exactly the bound). redlock needs Full. Default Full.'
+                        description: How each delay is randomized. Full draws it uniformly between 0 and its upper bound, so that callers that failed together do not retry together. None uses exactly the upper bound. redlock requires Full. Default Full.
                         enum:
                         - Full
                         - None
                         type: string
                       max:
                         default: 2s
-                        description: Upper bound of every pause. 1ms to 1m. Default 2s.
+                        description: Upper bound of every delay. 1ms to 1m. Default 2s.
                         maxLength: 28
                         minLength: 2
                         pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -133,7 +133,7 @@ spec:
                       rule: duration(self.initial) <= duration(self.max)
                   wait:
                     default: 0s
-                    description: 'How long an acquire waits in the queue when the caller does not say. 0s to maxWait. Default 0s: it is answered at once.'
+                    description: How long an acquire waits in the queue if the caller does not specify a wait. With 0s, it returns immediately. 0s to maxWait. Default 0s.
                     maxLength: 28
                     minLength: 2
                     pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -153,16 +153,16 @@ spec:
                   reason: FieldValueInvalid
                   rule: duration(self.wait) <= duration(self.maxWait)
               backend:
-                description: The backend that keeps the locks. Exactly one field is set.
+                description: The backend that stores the locks. Exactly one field must be set.
                 properties:
                   bucket:
-                    description: 'A bucket of S3, Google Cloud Storage or Azure; there is no server to run. Class Safe, for coarse locks: needs lease.ttl of 5s or more, and waiters poll.'
+                    description: 'A bucket in S3, Google Cloud Storage or Azure, so there is no server to run. Class Safe. Suited to coarse-grained locks: it requires a lease.ttl of at least 5s, and waiters poll.'
                     properties:
                       credentialsSecretRef:
-                        description: 'Secret with the keys username and password: access key id and secret key (S3), service account and its JSON key (Google), storage account and its key (Azure). Absent: the pod''s own identity. Re-read when it changes.'
+                        description: Secret with the keys username and password. They contain the access key ID and the secret key for S3, the service account and its JSON key for Google, or the storage account and its key for Azure. Reloaded when it changes. If unset, the pod's own identity is used.
                         properties:
                           name:
-                            description: 'Name of the Secret, in the policy''s own namespace. 1 to 253 characters. Without a cluster the name is not used: the sidecar reads the files in its directory of secrets.'
+                            description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes the name is ignored, and the sidecar reads the files in its secrets directory instead.
                             maxLength: 253
                             minLength: 1
                             pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -171,24 +171,24 @@ spec:
                         - name
                         type: object
                       endpoint:
-                        description: 'The server, such as https://minio:9000. Absent: the cloud''s own; az:// needs that of the storage account. Up to 512 characters.'
+                        description: URL of the server, such as https://minio:9000. Up to 512 characters. If unset, the cloud provider's standard endpoint is used. Required with az://, where it is the storage account's endpoint.
                         maxLength: 512
                         minLength: 1
                         type: string
                       region:
-                        description: 'The region of an S3 bucket. Absent: that of the pod''s identity, or us-east-1. 1 to 63 characters.'
+                        description: Region of an S3 bucket. 1 to 63 characters. If unset, the region of the pod's identity is used, or else us-east-1.
                         maxLength: 63
                         minLength: 1
                         pattern: ^[A-Za-z0-9_-]+$
                         type: string
                       tls:
-                        description: 'TLS to the server. Absent: https:// verifies against the default authorities.'
+                        description: TLS settings for the server. If unset, an https:// server is verified against the default certificate authorities.
                         properties:
                           caSecretRef:
-                            description: 'Secret whose key ca.crt contains the trusted authorities (PEM, one or more certificates). Absent: the default authorities, which are the system''s, or else those of the public web. Reloaded when it changes.'
+                            description: 'Secret whose key ca.crt contains the trusted certificate authorities (one or more PEM certificates). Reloaded when it changes. If unset, the default authorities are used: the system''s, or the public web''s if the system has none.'
                             properties:
                               name:
-                                description: 'Name of the Secret, in the policy''s own namespace. 1 to 253 characters. Without a cluster the name is not used: the sidecar reads the files in its directory of secrets.'
+                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes the name is ignored, and the sidecar reads the files in its secrets directory instead.
                                 maxLength: 253
                                 minLength: 1
                                 pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -197,10 +197,10 @@ spec:
                             - name
                             type: object
                           clientCertSecretRef:
-                            description: 'Secret whose keys tls.crt and tls.key contain the client certificate and its key (PEM). Absent: no client certificate. Reloaded when it changes.'
+                            description: Secret whose keys tls.crt and tls.key contain the client certificate and its private key (PEM). Reloaded when it changes. If unset, no client certificate is presented.
                             properties:
                               name:
-                                description: 'Name of the Secret, in the policy''s own namespace. 1 to 253 characters. Without a cluster the name is not used: the sidecar reads the files in its directory of secrets.'
+                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes the name is ignored, and the sidecar reads the files in its secrets directory instead.
                                 maxLength: 253
                                 minLength: 1
                                 pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -209,14 +209,14 @@ spec:
                             - name
                             type: object
                           serverName:
-                            description: 'Name that the server''s certificate must be valid for. Absent: the host of the address. 1 to 253 characters.'
+                            description: Name that the server's certificate must be valid for. 1 to 253 characters. If unset, the host in the server's address is used.
                             maxLength: 253
                             minLength: 1
                             pattern: ^[A-Za-z0-9]([A-Za-z0-9-]*[A-Za-z0-9])?([.][A-Za-z0-9]([A-Za-z0-9-]*[A-Za-z0-9])?)*$
                             type: string
                         type: object
                       url:
-                        description: 'The bucket and an optional folder in it: s3://bucket/prefix, gs://bucket/prefix or az://container/prefix. Up to 512 characters.'
+                        description: 'The bucket and an optional path prefix: s3://bucket/prefix, gs://bucket/prefix or az://container/prefix. Up to 512 characters.'
                         maxLength: 512
                         minLength: 1
                         type: string
@@ -249,13 +249,13 @@ spec:
                       reason: FieldValueForbidden
                       rule: '!has(self.tls) || !has(self.endpoint) || self.endpoint.startsWith(''https://'')'
                   etcd:
-                    description: etcd 3.4 or newer. Class Safe. Needs lease.ttl of 1s or more, since each renewal waits for a majority's disks.
+                    description: etcd 3.4 or newer. Class Safe. Requires a lease.ttl of at least 1s, because each renewal waits until a majority of the members has written it to disk.
                     properties:
                       credentialsSecretRef:
-                        description: 'Secret whose keys username and password are used to log in. Absent: none. Re-read when it changes.'
+                        description: Secret with the keys username and password, used to authenticate. Reloaded when it changes. If unset, the sidecar does not authenticate.
                         properties:
                           name:
-                            description: 'Name of the Secret, in the policy''s own namespace. 1 to 253 characters. Without a cluster the name is not used: the sidecar reads the files in its directory of secrets.'
+                            description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes the name is ignored, and the sidecar reads the files in its secrets directory instead.
                             maxLength: 253
                             minLength: 1
                             pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -264,7 +264,7 @@ spec:
                         - name
                         type: object
                       endpoints:
-                        description: 'Client URLs of the members of one cluster: http://host:port, or https:// for TLS. Port 2379 when left out. 1 to 9, all different, up to 512 characters each.'
+                        description: 'Client URLs of the members of one cluster: http://host:port, or https://host:port for TLS. The port defaults to 2379. 1 to 9 distinct URLs of up to 512 characters each.'
                         items:
                           maxLength: 512
                           minLength: 1
@@ -274,13 +274,13 @@ spec:
                         type: array
                         x-kubernetes-list-type: set
                       tls:
-                        description: TLS to the members; it needs https:// endpoints. https:// without it verifies against the default authorities.
+                        description: TLS settings for the members. Requires https:// endpoints. If unset, https:// endpoints are verified against the default certificate authorities.
                         properties:
                           caSecretRef:
-                            description: 'Secret whose key ca.crt contains the trusted authorities (PEM, one or more certificates). Absent: the default authorities, which are the system''s, or else those of the public web. Reloaded when it changes.'
+                            description: 'Secret whose key ca.crt contains the trusted certificate authorities (one or more PEM certificates). Reloaded when it changes. If unset, the default authorities are used: the system''s, or the public web''s if the system has none.'
                             properties:
                               name:
-                                description: 'Name of the Secret, in the policy''s own namespace. 1 to 253 characters. Without a cluster the name is not used: the sidecar reads the files in its directory of secrets.'
+                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes the name is ignored, and the sidecar reads the files in its secrets directory instead.
                                 maxLength: 253
                                 minLength: 1
                                 pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -289,10 +289,10 @@ spec:
                             - name
                             type: object
                           clientCertSecretRef:
-                            description: 'Secret whose keys tls.crt and tls.key contain the client certificate and its key (PEM). Absent: no client certificate. Reloaded when it changes.'
+                            description: Secret whose keys tls.crt and tls.key contain the client certificate and its private key (PEM). Reloaded when it changes. If unset, no client certificate is presented.
                             properties:
                               name:
-                                description: 'Name of the Secret, in the policy''s own namespace. 1 to 253 characters. Without a cluster the name is not used: the sidecar reads the files in its directory of secrets.'
+                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes the name is ignored, and the sidecar reads the files in its secrets directory instead.
                                 maxLength: 253
                                 minLength: 1
                                 pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -301,7 +301,7 @@ spec:
                             - name
                             type: object
                           serverName:
-                            description: 'Name that the server''s certificate must be valid for. Absent: the host of the address. 1 to 253 characters.'
+                            description: Name that the server's certificate must be valid for. 1 to 253 characters. If unset, the host in the server's address is used.
                             maxLength: 253
                             minLength: 1
                             pattern: ^[A-Za-z0-9]([A-Za-z0-9-]*[A-Za-z0-9])?([.][A-Za-z0-9]([A-Za-z0-9-]*[A-Za-z0-9])?)*$
@@ -328,19 +328,19 @@ spec:
                       reason: FieldValueForbidden
                       rule: '!has(self.tls) || self.endpoints.all(x, x.startsWith(''https://''))'
                   kubernetes:
-                    description: 'Leases (coordination.k8s.io/v1) in the policy''s namespace; no other server is needed. Class Safe, for coarse locks: needs lease.ttl of 5s or more, so that renewals do not load the API server.'
+                    description: 'Lease objects (coordination.k8s.io/v1) in the policy''s namespace, so no additional server is needed. Class Safe. Suited to coarse-grained locks: it requires a lease.ttl of at least 5s, so that renewals do not overload the API server.'
                     type: object
                   memory:
-                    description: 'The memory of each sidecar. Class Local: it excludes only callers of the same sidecar; for development and tests.'
+                    description: 'Each sidecar''s own memory, for development and tests. Class Local: a lock excludes only other callers of the same sidecar.'
                     type: object
                   postgres:
-                    description: PostgreSQL. Class Safe.
+                    description: A PostgreSQL database. Class Safe.
                     properties:
                       credentialsSecretRef:
-                        description: 'Secret whose keys username (may be missing) and password are used to log in; its username wins over the URL''s. Absent: no password. Re-read when it changes.'
+                        description: Secret with the keys username (optional) and password, used to authenticate. Its user name takes precedence over the one in the URL. Reloaded when it changes. If unset, no password is sent.
                         properties:
                           name:
-                            description: 'Name of the Secret, in the policy''s own namespace. 1 to 253 characters. Without a cluster the name is not used: the sidecar reads the files in its directory of secrets.'
+                            description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes the name is ignored, and the sidecar reads the files in its secrets directory instead.
                             maxLength: 253
                             minLength: 1
                             pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -350,26 +350,26 @@ spec:
                         type: object
                       mode:
                         default: Advisory
-                        description: 'How a lock is kept: Advisory (a row, and an advisory lock of one pinned connection a sidecar; commits do not wait for the disk; needs a direct connection) or Row (a row alone, on the disk before it is answered; works behind a transaction pooler). Default Advisory.'
+                        description: How a lock is stored. Advisory uses a row plus an advisory lock on one pinned connection per sidecar. Its commits do not wait for the disk, and it requires a direct connection. Row uses only a row, which is flushed to disk before the lock is granted, and works behind a transaction pooler. Default Advisory.
                         enum:
                         - Advisory
                         - Row
                         type: string
                       schema:
                         default: pawl
-                        description: Schema of Pawl's tables; made on first use where the user may. 1 to 63 characters of lower-case letters, digits and _, not starting with a digit or pg_. Default pawl.
+                        description: Schema that contains Pawl's tables. It is created on first use if the user has permission. 1 to 63 lower-case letters, digits and underscores, not starting with a digit or pg_. Default pawl.
                         maxLength: 63
                         minLength: 1
                         pattern: ^[a-z_][a-z0-9_]*$
                         type: string
                       tls:
-                        description: 'TLS to the server, verified in full. Absent: plain text. Not with a Unix socket.'
+                        description: TLS settings for the server, whose certificate and name are both verified. Not allowed with a Unix socket. If unset, the connection is not encrypted.
                         properties:
                           caSecretRef:
-                            description: 'Secret whose key ca.crt contains the trusted authorities (PEM, one or more certificates). Absent: the default authorities, which are the system''s, or else those of the public web. Reloaded when it changes.'
+                            description: 'Secret whose key ca.crt contains the trusted certificate authorities (one or more PEM certificates). Reloaded when it changes. If unset, the default authorities are used: the system''s, or the public web''s if the system has none.'
                             properties:
                               name:
-                                description: 'Name of the Secret, in the policy''s own namespace. 1 to 253 characters. Without a cluster the name is not used: the sidecar reads the files in its directory of secrets.'
+                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes the name is ignored, and the sidecar reads the files in its secrets directory instead.
                                 maxLength: 253
                                 minLength: 1
                                 pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -378,10 +378,10 @@ spec:
                             - name
                             type: object
                           clientCertSecretRef:
-                            description: 'Secret whose keys tls.crt and tls.key contain the client certificate and its key (PEM). Absent: no client certificate. Reloaded when it changes.'
+                            description: Secret whose keys tls.crt and tls.key contain the client certificate and its private key (PEM). Reloaded when it changes. If unset, no client certificate is presented.
                             properties:
                               name:
-                                description: 'Name of the Secret, in the policy''s own namespace. 1 to 253 characters. Without a cluster the name is not used: the sidecar reads the files in its directory of secrets.'
+                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes the name is ignored, and the sidecar reads the files in its secrets directory instead.
                                 maxLength: 253
                                 minLength: 1
                                 pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -390,14 +390,14 @@ spec:
                             - name
                             type: object
                           serverName:
-                            description: 'Name that the server''s certificate must be valid for. Absent: the host of the address. 1 to 253 characters.'
+                            description: Name that the server's certificate must be valid for. 1 to 253 characters. If unset, the host in the server's address is used.
                             maxLength: 253
                             minLength: 1
                             pattern: ^[A-Za-z0-9]([A-Za-z0-9-]*[A-Za-z0-9])?([.][A-Za-z0-9]([A-Za-z0-9-]*[A-Za-z0-9])?)*$
                             type: string
                         type: object
                       url:
-                        description: 'The server and database: postgres://host:port/database. Port 5432 when left out. A user name may stand before the host, a password may not: it belongs into the Secret. Up to 8 servers of one cluster may be named, as in postgres://a:5432,b:5432/database: the primary serves, and servers that are not one cluster are refused. For a Unix socket on the sidecar''s machine: postgres:///database?host=/run/postgresql. No other parameters. Up to 512 characters.'
+                        description: 'The server and database: postgres://host:port/database. The port defaults to 5432. The URL may contain a user name, but no password: put that in the Secret. It may list up to 8 servers of one cluster, as in postgres://a:5432,b:5432/database. The sidecar then uses the primary, and refuses servers that do not form one cluster. For a Unix socket on the sidecar''s machine, use postgres:///database?host=/run/postgresql. Other parameters are not allowed. Up to 512 characters.'
                         maxLength: 512
                         minLength: 1
                         type: string
@@ -426,13 +426,13 @@ spec:
                       reason: FieldValueForbidden
                       rule: '!self.schema.startsWith(''pg_'')'
                   redis:
-                    description: 'One Redis or Valkey. Class BestEffort: a failover can forget a lock; safe with fencing at the resource.'
+                    description: 'One Redis or Valkey deployment. Class BestEffort: a failover can lose a lock, so it is safe only if the protected resource checks fencing tokens.'
                     properties:
                       cluster:
-                        description: A Redis Cluster. A lock lies on one of its nodes.
+                        description: A Redis Cluster. Each lock is stored on one of its nodes.
                         properties:
                           nodes:
-                            description: Nodes to ask first for the rest of the cluster, host:port each. 1 to 15, all different.
+                            description: Seed nodes from which the rest of the cluster is discovered, as host:port. 1 to 15 distinct addresses.
                             items:
                               maxLength: 512
                               minLength: 1
@@ -458,10 +458,10 @@ spec:
                           reason: FieldValueForbidden
                           rule: self.nodes.all(x, !x.matches('(?i)^([a-z]+://([^/@]*@)?([^/@]*,)?)?(169[.]254[.]|100[.]100[.]100[.]200([,:/]|$)|metadata[.]goog|instance-data[.]ec2[.]internal|\\[fe[89ab][0-9a-f]:|\\[fd00:ec2:|\\[64:ff9b:|\\[[0:]*:ffff:|\\[[0:]*:a9fe:)'))
                       credentialsSecretRef:
-                        description: 'Secret whose keys username (may be missing) and password are used to log in. Absent: no password. Re-read when it changes.'
+                        description: Secret with the keys username (optional) and password, used to authenticate. Reloaded when it changes. If unset, no password is sent.
                         properties:
                           name:
-                            description: 'Name of the Secret, in the policy''s own namespace. 1 to 253 characters. Without a cluster the name is not used: the sidecar reads the files in its directory of secrets.'
+                            description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes the name is ignored, and the sidecar reads the files in its secrets directory instead.
                             maxLength: 253
                             minLength: 1
                             pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -471,25 +471,25 @@ spec:
                         type: object
                       eviction:
                         default: Refuse
-                        description: 'What to do when the server may evict keys, and so forget locks (maxmemory-policy other than noeviction): Refuse (grant nothing and say so) or Allow (take the risk and say so). Default Refuse.'
+                        description: What to do if the server may evict keys, which would lose locks. This is the case unless maxmemory-policy is noeviction. Refuse grants no locks, and Allow accepts the risk. Both report the problem. Default Refuse.
                         enum:
                         - Refuse
                         - Allow
                         type: string
                       keepTokens:
-                        description: 'How long the last fencing token of a key is kept after the key''s last use. Tokens climb even if the server''s clock is set back by up to this much. A key that is not used any more takes about 200 bytes of the server''s memory for this long. 2h to 720h. Absent: 24h.'
+                        description: How long a key's last fencing token is kept after the key was last used. Tokens keep increasing even if the server's clock is set back by up to this much. For this long, each unused key occupies about 200 bytes of the server's memory. 2h to 720h. If unset, 24h.
                         maxLength: 28
                         minLength: 2
                         pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                         type: string
                       sentinel:
-                        description: A primary that Redis Sentinel finds and replaces.
+                        description: A primary that is discovered and failed over by Redis Sentinel.
                         properties:
                           credentialsSecretRef:
-                            description: 'Secret whose keys username (may be missing) and password are used to log in at the Sentinels. Absent: no password there.'
+                            description: Secret with the keys username (optional) and password, used to authenticate to the Sentinels. If unset, no password is sent to them.
                             properties:
                               name:
-                                description: 'Name of the Secret, in the policy''s own namespace. 1 to 253 characters. Without a cluster the name is not used: the sidecar reads the files in its directory of secrets.'
+                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes the name is ignored, and the sidecar reads the files in its secrets directory instead.
                                 maxLength: 253
                                 minLength: 1
                                 pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -499,19 +499,19 @@ spec:
                             type: object
                           database:
                             default: 0
-                            description: Number of the database at the primary. 0 to 99999. Default 0.
+                            description: Database number on the primary. 0 to 99999. Default 0.
                             format: int64
                             maximum: 99999
                             minimum: 0
                             type: integer
                           masterName:
-                            description: Name of the primary, as in the Sentinels' configuration. 1 to 128 characters of letters, digits, dot, underscore and hyphen.
+                            description: Name of the primary in the Sentinels' configuration. 1 to 128 letters, digits, dots, underscores and hyphens.
                             maxLength: 128
                             minLength: 1
                             pattern: ^[A-Za-z0-9._-]+$
                             type: string
                           nodes:
-                            description: The Sentinels, host:port each (usually port 26379). 1 to 15, all different.
+                            description: Addresses of the Sentinels, as host:port (usually port 26379). 1 to 15 distinct addresses.
                             items:
                               maxLength: 512
                               minLength: 1
@@ -538,13 +538,13 @@ spec:
                           reason: FieldValueForbidden
                           rule: self.nodes.all(x, !x.matches('(?i)^([a-z]+://([^/@]*@)?([^/@]*,)?)?(169[.]254[.]|100[.]100[.]100[.]200([,:/]|$)|metadata[.]goog|instance-data[.]ec2[.]internal|\\[fe[89ab][0-9a-f]:|\\[fd00:ec2:|\\[64:ff9b:|\\[[0:]*:ffff:|\\[[0:]*:a9fe:)'))
                       tls:
-                        description: TLS to the server. It needs a rediss:// URL; rediss:// without it verifies against the default authorities.
+                        description: TLS settings for the server. If url is set, it must start with rediss://. If tls is unset, a rediss:// server is verified against the default certificate authorities.
                         properties:
                           caSecretRef:
-                            description: 'Secret whose key ca.crt contains the trusted authorities (PEM, one or more certificates). Absent: the default authorities, which are the system''s, or else those of the public web. Reloaded when it changes.'
+                            description: 'Secret whose key ca.crt contains the trusted certificate authorities (one or more PEM certificates). Reloaded when it changes. If unset, the default authorities are used: the system''s, or the public web''s if the system has none.'
                             properties:
                               name:
-                                description: 'Name of the Secret, in the policy''s own namespace. 1 to 253 characters. Without a cluster the name is not used: the sidecar reads the files in its directory of secrets.'
+                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes the name is ignored, and the sidecar reads the files in its secrets directory instead.
                                 maxLength: 253
                                 minLength: 1
                                 pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -553,10 +553,10 @@ spec:
                             - name
                             type: object
                           clientCertSecretRef:
-                            description: 'Secret whose keys tls.crt and tls.key contain the client certificate and its key (PEM). Absent: no client certificate. Reloaded when it changes.'
+                            description: Secret whose keys tls.crt and tls.key contain the client certificate and its private key (PEM). Reloaded when it changes. If unset, no client certificate is presented.
                             properties:
                               name:
-                                description: 'Name of the Secret, in the policy''s own namespace. 1 to 253 characters. Without a cluster the name is not used: the sidecar reads the files in its directory of secrets.'
+                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes the name is ignored, and the sidecar reads the files in its secrets directory instead.
                                 maxLength: 253
                                 minLength: 1
                                 pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -565,20 +565,20 @@ spec:
                             - name
                             type: object
                           serverName:
-                            description: 'Name that the server''s certificate must be valid for. Absent: the host of the address. 1 to 253 characters.'
+                            description: Name that the server's certificate must be valid for. 1 to 253 characters. If unset, the host in the server's address is used.
                             maxLength: 253
                             minLength: 1
                             pattern: ^[A-Za-z0-9]([A-Za-z0-9-]*[A-Za-z0-9])?([.][A-Za-z0-9]([A-Za-z0-9-]*[A-Za-z0-9])?)*$
                             type: string
                         type: object
                       url:
-                        description: 'A standalone server: redis://host:port/database, or rediss:// for TLS. Port 6379 and database 0 when left out. A user name may stand before the host, a password may not: it belongs into the Secret. For a Unix socket on the sidecar''s machine: unix:///run/redis/redis.sock, with ?db=number for another database. Up to 512 characters.'
+                        description: 'A standalone server: redis://host:port/database, or rediss:// for TLS. The port defaults to 6379 and the database to 0. The URL may contain a user name, but no password: put that in the Secret. For a Unix socket on the sidecar''s machine, use unix:///run/redis/redis.sock, and append ?db=number to select another database. Up to 512 characters.'
                         maxLength: 512
                         minLength: 1
                         type: string
                       waitReplicas:
                         default: 0
-                        description: 'How many replicas must confirm a lock (WAIT) before it is granted; with fewer it is taken back and refused with 503. 0 to 5. Default 0: none, and a failover may forget locks.'
+                        description: Number of replicas that must confirm a lock (with WAIT) before it is granted. If fewer confirm, the lock is rolled back and the request fails with status 503. With 0, a failover may lose locks. 0 to 5. Default 0.
                         format: int64
                         maximum: 5
                         minimum: 0
@@ -609,13 +609,13 @@ spec:
                       reason: FieldValueInvalid
                       rule: '!has(self.keepTokens) || (duration(self.keepTokens) >= duration(''2h'') && duration(self.keepTokens) <= duration(''720h''))'
                   redlock:
-                    description: 'An odd number of independent Redis servers that decide by majority. Class BestEffort: safe with fencing at the resource. Needs acquire.order Any.'
+                    description: 'An odd number of independent Redis servers that grant locks by majority. Class BestEffort: it is safe only if the protected resource checks fencing tokens. Requires acquire.order to be Any.'
                     properties:
                       credentialsSecretRef:
-                        description: 'Secret whose keys username (may be missing) and password are used to log in, the same at every node. Absent: no password. Re-read when it changes.'
+                        description: Secret with the keys username (optional) and password, used to authenticate to every node. Reloaded when it changes. If unset, no password is sent.
                         properties:
                           name:
-                            description: 'Name of the Secret, in the policy''s own namespace. 1 to 253 characters. Without a cluster the name is not used: the sidecar reads the files in its directory of secrets.'
+                            description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes the name is ignored, and the sidecar reads the files in its secrets directory instead.
                             maxLength: 253
                             minLength: 1
                             pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -624,24 +624,24 @@ spec:
                         - name
                         type: object
                       keepTokens:
-                        description: 'How long each node keeps the last fencing token of a key after the key''s last use, as redis.keepTokens does. 2h to 720h. Absent: 24h.'
+                        description: How long each node keeps a key's last fencing token after the key was last used. See redis.keepTokens. 2h to 720h. If unset, 24h.
                         maxLength: 28
                         minLength: 2
                         pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                         type: string
                       nodeTimeout:
-                        description: 'How long one node may take to answer before it counts as down. 1ms to 10s, and at most a fifth of lease.ttl, since what is spent on waiting is missing from the lease. Absent: a twentieth of the ttl, between 5ms and 250ms.'
+                        description: How long to wait for a node's response before treating the node as down. 1ms to 10s, and at most a fifth of lease.ttl, because time spent waiting shortens the lease. If unset, a twentieth of the ttl, limited to between 5ms and 250ms.
                         maxLength: 28
                         minLength: 2
                         pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                         type: string
                       nodes:
-                        description: 'The servers: independent of each other, none a replica of another. 3 to 15, an odd number, all different.'
+                        description: 'The Redis servers. They must be independent: none may be a replica of another. An odd number of distinct servers, from 3 to 15.'
                         items:
-                          description: One of the servers.
+                          description: One of the independent Redis servers.
                           properties:
                             url:
-                              description: 'The server: redis://host:port/database, or rediss:// for TLS. Without user name, and with the port, so that the same server is not counted twice. Database 0 when left out. Up to 512 characters.'
+                              description: 'URL of the server: redis://host:port/database, or rediss:// for TLS. It must include the port and must not include a user name, so that the same server cannot be counted twice. The database defaults to 0. Up to 512 characters.'
                               maxLength: 512
                               minLength: 1
                               type: string
@@ -653,13 +653,13 @@ spec:
                         type: array
                         x-kubernetes-list-type: atomic
                       tls:
-                        description: TLS to every node; it needs rediss:// URLs. rediss:// without it verifies against the default authorities.
+                        description: TLS settings for all nodes. Requires rediss:// URLs. If unset, rediss:// nodes are verified against the default certificate authorities.
                         properties:
                           caSecretRef:
-                            description: 'Secret whose key ca.crt contains the trusted authorities (PEM, one or more certificates). Absent: the default authorities, which are the system''s, or else those of the public web. Reloaded when it changes.'
+                            description: 'Secret whose key ca.crt contains the trusted certificate authorities (one or more PEM certificates). Reloaded when it changes. If unset, the default authorities are used: the system''s, or the public web''s if the system has none.'
                             properties:
                               name:
-                                description: 'Name of the Secret, in the policy''s own namespace. 1 to 253 characters. Without a cluster the name is not used: the sidecar reads the files in its directory of secrets.'
+                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes the name is ignored, and the sidecar reads the files in its secrets directory instead.
                                 maxLength: 253
                                 minLength: 1
                                 pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -668,10 +668,10 @@ spec:
                             - name
                             type: object
                           clientCertSecretRef:
-                            description: 'Secret whose keys tls.crt and tls.key contain the client certificate and its key (PEM). Absent: no client certificate. Reloaded when it changes.'
+                            description: Secret whose keys tls.crt and tls.key contain the client certificate and its private key (PEM). Reloaded when it changes. If unset, no client certificate is presented.
                             properties:
                               name:
-                                description: 'Name of the Secret, in the policy''s own namespace. 1 to 253 characters. Without a cluster the name is not used: the sidecar reads the files in its directory of secrets.'
+                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes the name is ignored, and the sidecar reads the files in its secrets directory instead.
                                 maxLength: 253
                                 minLength: 1
                                 pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -680,7 +680,7 @@ spec:
                             - name
                             type: object
                           serverName:
-                            description: 'Name that the server''s certificate must be valid for. Absent: the host of the address. 1 to 253 characters.'
+                            description: Name that the server's certificate must be valid for. 1 to 253 characters. If unset, the host in the server's address is used.
                             maxLength: 253
                             minLength: 1
                             pattern: ^[A-Za-z0-9]([A-Za-z0-9-]*[A-Za-z0-9])?([.][A-Za-z0-9]([A-Za-z0-9-]*[A-Za-z0-9])?)*$
@@ -723,20 +723,20 @@ spec:
                       reason: FieldValueInvalid
                       rule: '!has(self.keepTokens) || (duration(self.keepTokens) >= duration(''2h'') && duration(self.keepTokens) <= duration(''720h''))'
                   zookeeper:
-                    description: ZooKeeper 3.5 or newer. Class Safe. Needs lease.ttl of 1s or more.
+                    description: ZooKeeper 3.5 or newer. Class Safe. Requires a lease.ttl of at least 1s.
                     properties:
                       chroot:
                         default: /pawl
-                        description: Path below which Pawl's nodes lie; made on first use. Starts with /, does not end with it, not below /zookeeper. 2 to 200 characters. Default /pawl.
+                        description: Path under which Pawl stores its znodes. It is created on first use. It must start with a slash, must not end with one, and must not be under /zookeeper. 2 to 200 characters. Default /pawl.
                         maxLength: 200
                         minLength: 2
                         pattern: ^(/[A-Za-z0-9._-]+)+$
                         type: string
                       credentialsSecretRef:
-                        description: 'Secret whose keys username and password are used to log in (digest). Absent: none. Re-read when it changes.'
+                        description: Secret with the keys username and password, used for digest authentication. Reloaded when it changes. If unset, the sidecar does not authenticate.
                         properties:
                           name:
-                            description: 'Name of the Secret, in the policy''s own namespace. 1 to 253 characters. Without a cluster the name is not used: the sidecar reads the files in its directory of secrets.'
+                            description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes the name is ignored, and the sidecar reads the files in its secrets directory instead.
                             maxLength: 253
                             minLength: 1
                             pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -745,7 +745,7 @@ spec:
                         - name
                         type: object
                       servers:
-                        description: Servers of one ensemble, host:port each (usually port 2181). 1 to 9, all different, up to 512 characters each.
+                        description: Servers of one ensemble, as host:port (usually port 2181). 1 to 9 distinct addresses of up to 512 characters each.
                         items:
                           maxLength: 512
                           minLength: 1
@@ -755,13 +755,13 @@ spec:
                         type: array
                         x-kubernetes-list-type: set
                       tls:
-                        description: 'TLS to the servers; their addresses then have the secureClientPort. Empty: it verifies against the default authorities. Absent: plain text.'
+                        description: TLS settings for the servers, whose addresses must then use the secureClientPort. An empty object enables TLS with the default certificate authorities. If unset, connections are not encrypted.
                         properties:
                           caSecretRef:
-                            description: 'Secret whose key ca.crt contains the trusted authorities (PEM, one or more certificates). Absent: the default authorities, which are the system''s, or else those of the public web. Reloaded when it changes.'
+                            description: 'Secret whose key ca.crt contains the trusted certificate authorities (one or more PEM certificates). Reloaded when it changes. If unset, the default authorities are used: the system''s, or the public web''s if the system has none.'
                             properties:
                               name:
-                                description: 'Name of the Secret, in the policy''s own namespace. 1 to 253 characters. Without a cluster the name is not used: the sidecar reads the files in its directory of secrets.'
+                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes the name is ignored, and the sidecar reads the files in its secrets directory instead.
                                 maxLength: 253
                                 minLength: 1
                                 pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -770,10 +770,10 @@ spec:
                             - name
                             type: object
                           clientCertSecretRef:
-                            description: 'Secret whose keys tls.crt and tls.key contain the client certificate and its key (PEM). Absent: no client certificate. Reloaded when it changes.'
+                            description: Secret whose keys tls.crt and tls.key contain the client certificate and its private key (PEM). Reloaded when it changes. If unset, no client certificate is presented.
                             properties:
                               name:
-                                description: 'Name of the Secret, in the policy''s own namespace. 1 to 253 characters. Without a cluster the name is not used: the sidecar reads the files in its directory of secrets.'
+                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes the name is ignored, and the sidecar reads the files in its secrets directory instead.
                                 maxLength: 253
                                 minLength: 1
                                 pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -782,7 +782,7 @@ spec:
                             - name
                             type: object
                           serverName:
-                            description: 'Name that the server''s certificate must be valid for. Absent: the host of the address. 1 to 253 characters.'
+                            description: Name that the server's certificate must be valid for. 1 to 253 characters. If unset, the host in the server's address is used.
                             maxLength: 253
                             minLength: 1
                             pattern: ^[A-Za-z0-9]([A-Za-z0-9-]*[A-Za-z0-9])?([.][A-Za-z0-9]([A-Za-z0-9-]*[A-Za-z0-9])?)*$
@@ -826,7 +826,7 @@ spec:
                   allow:
                     default:
                     - '**'
-                    description: 'Keys that may be locked; any other key is refused. Slashes separate segments. A * matches any characters within one segment, ** as the last segment matches one or more whole segments: account/* matches account/42, account/** also account/42/card. 1 to 64 patterns of 1 to 253 characters. Default: the one pattern **, every key.'
+                    description: 'Patterns of the keys that may be locked. Any other key is refused. Slashes separate segments. * matches any characters within one segment, and ** as the last segment matches one or more whole segments. For example, account/* matches account/42, and account/** also matches account/42/card. 1 to 64 patterns of 1 to 253 characters. Default: the single pattern **, which allows every key.'
                     items:
                       maxLength: 253
                       minLength: 1
@@ -837,28 +837,28 @@ spec:
                     x-kubernetes-list-type: set
                   maxHeld:
                     default: 10000
-                    description: Maximum number of keys that one sidecar holds at a time with this policy; above it an acquire is refused with 429. 1 to 100000. Default 10000.
+                    description: Maximum number of keys that one sidecar may hold at a time under this policy. Further acquires are refused with status 429. 1 to 100000. Default 10000.
                     format: int64
                     maximum: 100000
                     minimum: 1
                     type: integer
                   maxMarks:
                     default: 10000
-                    description: Maximum number of marks of finished runs that one sidecar has written and that still count; above it once is refused with 429. 1 to 100000. Default 10000.
+                    description: Maximum number of unexpired marks that one sidecar may have written. A mark records that a run of the once operation has succeeded. Further runs are refused with status 429. 1 to 100000. Default 10000.
                     format: int64
                     maximum: 100000
                     minimum: 1
                     type: integer
                   maxWaiters:
                     default: 10000
-                    description: Maximum number of callers that wait in one sidecar at a time with this policy; above it an acquire is refused with 429. 1 to 100000. Default 10000.
+                    description: Maximum number of callers that may wait in one sidecar at a time under this policy. Further acquires are refused with status 429. 1 to 100000. Default 10000.
                     format: int64
                     maximum: 100000
                     minimum: 1
                     type: integer
                   prefix:
                     default: ''
-                    description: 'Prefix of each key''s name at the backend. Default empty: the policy''s namespace and name, so that the keys of two policies are always separate. Policies with the same prefix share their keys and exclude each other. Up to 63 characters of letters, digits and ._:/@-, the first a letter, a digit or /.'
+                    description: Prefix of each key's name at the backend. Policies with the same prefix share their keys and exclude each other. Up to 63 letters, digits and characters from ._:/@-, starting with a letter, a digit or /. Default empty, which uses the policy's namespace and name, so that the keys of different policies never collide.
                     maxLength: 63
                     pattern: ^([A-Za-z0-9/][A-Za-z0-9._:/@-]*)?$
                     type: string
@@ -879,57 +879,57 @@ spec:
                   renew: Auto
                   retain: 1s
                   ttl: 10s
-                description: How long leases live and how they are renewed.
+                description: How long leases last and how they are renewed.
                 properties:
                   idle:
-                    description: 'A lease that the sidecar renews is no longer renewed when no call has named it for this long, because the application has probably died or hangs. Does not apply while an event stream of the lease is open, or the process that it is bound to runs. 1s to 24h, at most maxHold. Absent: 10m for a lease without maxHold, else no limit.'
+                    description: The sidecar stops renewing a lease when no request has referred to it for this long, because the application has probably died or hung. This does not apply while the lease has an open event stream, or is bound to a running process. 1s to 24h, and at most maxHold. If unset, the limit is 10m for a lease without maxHold, and other leases have no limit.
                     maxLength: 28
                     minLength: 2
                     pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                     type: string
                   lockDelay:
                     default: 0s
-                    description: 'Pause before a key is granted again after its holder was lost (not after a release), so that writes of the lost holder that are still in flight can arrive first. 0s to 10m. Default 0s: none.'
+                    description: Delay before a key is granted again after its holder was lost, so that the lost holder's in-flight writes can arrive first. It does not apply after a release. 0s to 10m. Default 0s (no delay).
                     maxLength: 28
                     minLength: 2
                     pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                     type: string
                   maxHold:
-                    description: 'Maximum lifetime of a lease, including renewals; then it ends even if it is in use or an event stream holds it. ttl to 24h. Absent: no limit.'
+                    description: Maximum lifetime of a lease, including renewals. After this time the lease expires, even if it is in use or has an open event stream. Between ttl and 24h. If unset, there is no limit.
                     maxLength: 28
                     minLength: 2
                     pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                     type: string
                   maxTtl:
                     default: 5m
-                    description: Longest time to live that a caller may ask for. ttl to 1h. Default 5m.
+                    description: Maximum time to live that a caller may request. Between ttl and 1h. Default 5m.
                     maxLength: 28
                     minLength: 2
                     pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                     type: string
                   minHold:
-                    description: 'Time after the grant of an exclusive lease for which its key stays closed, even after a release. It raises a shorter ttl. At most maxTtl. Absent: none.'
+                    description: Minimum time for which a key stays locked after an exclusive lease was granted, even if the lease is released earlier. A shorter ttl is raised to this value. At most maxTtl. If unset, there is no minimum.
                     maxLength: 28
                     minLength: 2
                     pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                     type: string
                   renew:
                     default: Auto
-                    description: 'Default for the renewal of a lease: Auto (the sidecar, every third of the ttl, until release, maxHold or idle) or Manual (the application). Default Auto.'
+                    description: Who renews a lease if the caller does not specify it. With Auto, the sidecar renews every third of the ttl, until the lease is released or reaches maxHold or idle. With Manual, the application renews. Default Auto.
                     enum:
                     - Auto
                     - Manual
                     type: string
                   retain:
                     default: 1s
-                    description: How long a sidecar keeps an idle key at the backend after its last lease has ended, so that the next lease of the key needs no round trip. It does so only for a key that it acquired again within this time, and only while no other sidecar wants the key. 0s to 1m. Default 1s.
+                    description: How long a sidecar keeps holding an idle key at the backend after the key's last lease has ended, so that the next lease needs no round trip. A sidecar retains a key only if it has reacquired it within this time, and only while no other sidecar wants it. 0s to 1m. Default 1s.
                     maxLength: 28
                     minLength: 2
                     pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                     type: string
                   ttl:
                     default: 10s
-                    description: 'Time to live of a lease when the caller does not say: after a crash of the holder the key is free again this long after the last renewal. 100ms to 1h, at most maxTtl. Some backends have a higher minimum: etcd and zookeeper 1s, kubernetes and bucket 5s. Default 10s.'
+                    description: 'Time to live of a lease if the caller does not specify one. If the holder crashes, the key becomes free this long after the last renewal. 100ms to 1h, and at most maxTtl. Some backends have a higher minimum: 1s for etcd and zookeeper, 5s for kubernetes and bucket. Default 10s.'
                     maxLength: 28
                     minLength: 2
                     pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -978,7 +978,7 @@ spec:
                   rule: '!has(self.idle) || !has(self.maxHold) || duration(self.idle) <= duration(self.maxHold)'
               purpose:
                 default: Efficiency
-                description: 'The cost of a second holder of a lock: Efficiency (work is done twice) or Correctness (data is damaged). Correctness needs a backend of class Safe: postgres, etcd, zookeeper, kubernetes or bucket. Default Efficiency.'
+                description: 'What is at stake if a lock ever has two holders: Efficiency (work is done twice) or Correctness (data is corrupted). Correctness requires a backend of class Safe: postgres, etcd, zookeeper, kubernetes or bucket. Default Efficiency.'
                 enum:
                 - Efficiency
                 - Correctness
@@ -986,23 +986,23 @@ spec:
               sidecar:
                 default:
                   auth: None
-                description: Settings of the sidecar beside the application.
+                description: Settings of the sidecar that runs next to the application.
                 properties:
                   auth:
                     default: None
-                    description: 'Which callers may use the lock API: None (every process of the pod) or Token (callers with the pod''s bearer token, which is mounted in memory into the application''s containers). Only calls for this policy need it. Default None.'
+                    description: Which callers may use the lock API. None allows every process in the pod. Token requires the pod's bearer token, which is mounted into the application's containers from an in-memory volume. The token is required only for requests that use this policy. Default None.
                     enum:
                     - None
                     - Token
                     type: string
                   resources:
-                    description: 'Resources of the sidecar''s container. Absent: the operator''s default. A pod that is bound to several policies gets the largest value of each amount; the pod''s own annotation takes precedence.'
+                    description: Compute resources of the sidecar container. If a pod is bound to several policies, it gets the largest value of each amount. The pod's own annotation takes precedence. If unset, the operator's defaults apply.
                     properties:
                       limits:
-                        description: Amounts that the container may not exceed. Renewals need processor time, so a low limit on cpu can cause lost leases.
+                        description: Amounts that the container may not exceed. Renewals need CPU time, so a low cpu limit can cause leases to be lost.
                         properties:
                           cpu:
-                            description: Processor time, as a Kubernetes quantity such as 10m or 0.5.
+                            description: CPU, as a Kubernetes quantity such as 10m or 0.5.
                             maxLength: 24
                             maximum: 999999999999
                             minimum: 0
@@ -1010,7 +1010,7 @@ spec:
                             pattern: ^[0-9]{1,12}([.][0-9]{1,3})?(m|k|M|G|Ki|Mi|Gi)?$
                             x-kubernetes-int-or-string: true
                           ephemeral-storage:
-                            description: Space on the node's disk, as a Kubernetes quantity such as 64Mi. The sidecar writes only its log there. A pod that exceeds its limit is evicted.
+                            description: Space on the node's disk, as a Kubernetes quantity such as 64Mi. The sidecar uses it only for its log. A pod that exceeds its limit is evicted.
                             maxLength: 24
                             maximum: 999999999999
                             minimum: 0
@@ -1030,7 +1030,7 @@ spec:
                         description: Amounts that the scheduler reserves.
                         properties:
                           cpu:
-                            description: Processor time, as a Kubernetes quantity such as 10m or 0.5.
+                            description: CPU, as a Kubernetes quantity such as 10m or 0.5.
                             maxLength: 24
                             maximum: 999999999999
                             minimum: 0
@@ -1038,7 +1038,7 @@ spec:
                             pattern: ^[0-9]{1,12}([.][0-9]{1,3})?(m|k|M|G|Ki|Mi|Gi)?$
                             x-kubernetes-int-or-string: true
                           ephemeral-storage:
-                            description: Space on the node's disk, as a Kubernetes quantity such as 64Mi. The sidecar writes only its log there. A pod that exceeds its limit is evicted.
+                            description: Space on the node's disk, as a Kubernetes quantity such as 64Mi. The sidecar uses it only for its log. A pod that exceeds its limit is evicted.
                             maxLength: 24
                             maximum: 999999999999
                             minimum: 0
@@ -1110,24 +1110,24 @@ spec:
               reason: FieldValueInvalid
               rule: '!has(self.backend.bucket) || duration(self.lease.ttl) >= duration(''5s'')'
             - fieldPath: .backend
-              message: 'must stay with the same server and schema with purpose Correctness, since sidecars read a change at different times and one key would have two holders: delete the policy and create it anew, then the operator waits until the leases of the old one have ended'
+              message: 'must stay with the same server and schema with purpose Correctness, since sidecars read a change at different times and one key would have two holders: delete the policy and create it again, then the operator waits until the leases of the old one have ended'
               reason: FieldValueForbidden
               rule: '(self.purpose != ''Correctness'' && oldSelf.purpose != ''Correctness'') || ((has(self.backend.postgres) && has(oldSelf.backend.postgres) && self.backend.postgres.url.find(''/[A-Za-z0-9_-]+([?].*)?$'') == oldSelf.backend.postgres.url.find(''/[A-Za-z0-9_-]+([?].*)?$'') && self.backend.postgres.url.find(''[^/@]*/[A-Za-z0-9_-]+([?].*)?$'').split(''/'')[0].split('','').exists(x, x in oldSelf.backend.postgres.url.find(''[^/@]*/[A-Za-z0-9_-]+([?].*)?$'').split(''/'')[0].split('','')) && self.backend.postgres.schema == oldSelf.backend.postgres.schema) || (has(self.backend.etcd) && has(oldSelf.backend.etcd) && self.backend.etcd.endpoints.exists(x, oldSelf.backend.etcd.endpoints.exists(y, x.find(''[^/]+$'') == y.find(''[^/]+$'')))) || (has(self.backend.zookeeper) && has(oldSelf.backend.zookeeper) && self.backend.zookeeper.chroot == oldSelf.backend.zookeeper.chroot && self.backend.zookeeper.servers.exists(x, x in oldSelf.backend.zookeeper.servers)) || (has(self.backend.kubernetes) && has(oldSelf.backend.kubernetes)) || (has(self.backend.bucket) && has(oldSelf.backend.bucket) && (has(self.backend.bucket.url) ? self.backend.bucket.url : '''') == (has(oldSelf.backend.bucket.url) ? oldSelf.backend.bucket.url : '''') && (has(self.backend.bucket.endpoint) ? self.backend.bucket.endpoint : '''') == (has(oldSelf.backend.bucket.endpoint) ? oldSelf.backend.bucket.endpoint : '''')))'
             - fieldPath: .keys.prefix
-              message: 'must stay as it is with purpose Correctness, since sidecars read a change at different times and one key would have two holders: delete the policy and create it anew, then the operator waits until the leases of the old one have ended'
+              message: 'must stay as it is with purpose Correctness, since sidecars read a change at different times and one key would have two holders: delete the policy and create it again, then the operator waits until the leases of the old one have ended'
               reason: FieldValueForbidden
               rule: (self.purpose != 'Correctness' && oldSelf.purpose != 'Correctness') || (self.keys.prefix == oldSelf.keys.prefix)
           status:
-            description: The operator's observations.
+            description: The state of the policy, as observed by the operator.
             nullable: true
             properties:
               backend:
-                description: 'The configured backend: redis, redlock, postgres, etcd, zookeeper, kubernetes, bucket or memory. Shown in the column BACKEND.'
+                description: 'The configured backend: redis, redlock, postgres, etcd, zookeeper, kubernetes, bucket or memory. Displayed in the BACKEND column.'
                 maxLength: 16
                 minLength: 1
                 type: string
               conditions:
-                description: Accepted, BackendReady, Propagated and Ready, each with a reason and a message.
+                description: The conditions Accepted, BackendReady, Propagated and Ready, each with a reason and a message.
                 items:
                   properties:
                     lastTransitionTime:
@@ -1135,7 +1135,7 @@ spec:
                       format: date-time
                       type: string
                     message:
-                      description: Details for people; may be empty.
+                      description: Human-readable details. May be empty.
                       maxLength: 32768
                       type: string
                     observedGeneration:
@@ -1144,7 +1144,7 @@ spec:
                       minimum: 0
                       type: integer
                     reason:
-                      description: The reason, as one word for programs.
+                      description: The reason for the status, as a machine-readable identifier.
                       maxLength: 1024
                       minLength: 1
                       pattern: ^[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?$
@@ -1179,25 +1179,25 @@ spec:
                 minimum: 0
                 type: integer
               pods:
-                description: The pods that are bound to the policy.
+                description: Counts of the pods that are bound to the policy.
                 properties:
                   bound:
                     default: 0
-                    description: Pods that name the policy. Shown in the column PODS.
+                    description: Number of pods that reference the policy. Displayed in the PODS column.
                     format: int64
                     maximum: 1000000
                     minimum: 0
                     type: integer
                   current:
                     default: 0
-                    description: Bound pods whose sidecar uses the newest generation.
+                    description: Number of bound pods whose sidecar uses the latest generation of the policy.
                     format: int64
                     maximum: 1000000
                     minimum: 0
                     type: integer
                   ready:
                     default: 0
-                    description: Bound pods whose sidecar can lock with the backend.
+                    description: Number of bound pods whose sidecar can acquire locks from the backend.
                     format: int64
                     maximum: 1000000
                     minimum: 0
