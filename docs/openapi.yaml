@@ -658,8 +658,8 @@ components:
           type: boolean
         confirmed:
           description: >-
-            Whether held is certain. False if the holder's sidecar did not answer within 100 ms whether it uses the key or only
-            keeps it after its last lease.
+            Whether held is certain. False if the holder is another sidecar that may only be retaining the key after its last
+            lease.
           type: boolean
         holders:
           description: One in exclusive mode, or several in shared mode. The first stands at the top too.
