@@ -17,8 +17,8 @@ use tokio::{sync::Semaphore, task::yield_now};
 /// Combines requests into batches, and hands each caller the response to its own request.
 pub(super) struct Batcher<Req, Resp> {
     max_batch_size: usize,
-    /// If set, only one call is in flight at a time. Requests that arrive during a call are
-    /// batched.
+    /// If set, the semaphore has one permit, so only one call is in flight at a time. Requests that
+    /// arrive during a call form the next batch.
     call_permits: Option<Arc<Semaphore>>,
     /// The latest batch. New requests join it until it is full or has been sent.
     open_batch: Mutex<Option<OpenBatch<Req, Resp>>>,
@@ -90,6 +90,7 @@ impl<Req: Send + 'static, Resp: Send + 'static> Batcher<Req, Resp> {
         let mut open_batch = self.open_batch.lock();
         if let Some(batch) = &*open_batch {
             let mut requests = batch.requests.lock();
+            // An empty batch has already been sent.
             if (1..self.max_batch_size).contains(&requests.len())
                 && let Some(responses) = batch.responses.upgrade()
             {

@@ -46,7 +46,7 @@ use tokio::{
 };
 
 use super::sink::EventSubscription;
-use cache::{Decision, DecisionContext, RecordCache, RecordSnapshot};
+use cache::{Decision, DecisionContext, OverdueClaim, RecordCache, RecordSnapshot};
 use store::{ConditionalWrite, RecordName, Store, StoredRecord, WriteResult};
 
 mod cache;
@@ -84,7 +84,7 @@ pub struct CasBackend<S> {
     /// One mutex per ttl, which serializes its beats. Renewals that wait for the mutex share the
     /// beat that is in flight.
     beat_mutexes: Mutex<HashMap<Duration, Arc<tokio::sync::Mutex<()>>>>,
-    /// When the next sweep is due. The mutex is held during a sweep. The time survives
+    /// When the next sweep is due. The mutex is held during a sweep. The due time survives
     /// [`Backend::disconnect`], because otherwise a sidecar that rarely takes a lock would never
     /// sweep.
     next_sweep: tokio::sync::Mutex<Option<tokio::time::Instant>>,
@@ -97,9 +97,10 @@ pub struct CasBackend<S> {
 impl<S: Store> CasBackend<S> {
     /// Creates a backend without contacting the store.
     pub(super) fn new(store: S, clock: Clock) -> Self {
+        let has_watches = !S::IS_LOCAL;
         Self {
             store,
-            cache: RecordCache::new(clock, !S::IS_LOCAL),
+            cache: RecordCache::new(clock, has_watches),
             call_permits: Semaphore::new(S::MAX_CALLS),
             beat_mutexes: Mutex::default(),
             next_sweep: tokio::sync::Mutex::default(),
@@ -151,8 +152,10 @@ impl<S: Store> CasBackend<S> {
         let name = RecordName::Lock(key.clone());
         let _permit = self.acquire_permit().await;
 
-        // A record that is not cached usually does not exist. If it does, the write conflicts.
+        // Start from the cached record. A record that is not cached usually does not exist, so try
+        // to create it without a read. If it does exist, the write conflicts.
         let mut snapshot = self.cache.latest(key);
+        // Whether `snapshot` was received from the server during this call.
         let mut is_fresh = false;
         let mut heartbeat_rounds = 0;
         if S::READS_FIRST && snapshot.is_none() {
@@ -213,6 +216,8 @@ impl<S: Store> CasBackend<S> {
                                 .store_snapshot(key, snapshot, self.now(), context.now);
                             return Ok((result, revision));
                         }
+                        // The first conflict usually means only that the cache was stale, so retry
+                        // at once with the record that the server returned.
                         WriteResult::ConflictWith(current) if tries == 0 => {
                             snapshot = self.cache_response(key, current, context.now)?;
                         }
@@ -268,8 +273,8 @@ impl<S: Store> CasBackend<S> {
         Ok(snapshot)
     }
 
-    /// Reads or stops another process's heartbeat, and writes a placeholder if its record is
-    /// missing.
+    /// Reads another process's heartbeat, or stops it if the query requires that. If its record is
+    /// missing, writes a placeholder. Stores the result in the cache.
     async fn resolve_query(&self, query: HeartbeatQuery) -> Result<(), BackendError> {
         let HeartbeatQuery { id, ttl, must_stop } = query;
         let name = RecordName::Heartbeat(id);
@@ -358,7 +363,12 @@ impl<S: Store> CasBackend<S> {
                 .lock()
                 .retain(|_, mutex| Arc::strong_count(mutex) > 1);
 
-            for (key, hold, may_have_heartbeat) in self.cache.overdue_claims() {
+            for claim in self.cache.overdue_claims() {
+                let OverdueClaim {
+                    key,
+                    hold,
+                    may_have_heartbeat,
+                } = claim;
                 if !may_have_heartbeat {
                     self.cache.forget_claim(&key, hold);
                     continue;
@@ -450,8 +460,10 @@ impl<S: Store> Backend for CasBackend<S> {
 
     async fn inspect(&self, key: &Key) -> Result<KeyInspection, BackendError> {
         self.store.admit().await?;
-        let reading = self.update_record(key, |update| Ok(update.inspect()));
-        Ok(reading.await?.0)
+        let (inspection, _revision) = self
+            .update_record(key, |update| Ok(update.inspect()))
+            .await?;
+        Ok(inspection)
     }
 
     async fn fence(&self, key: &Key, token: FencingToken) -> Result<FenceResult, BackendError> {
@@ -465,6 +477,7 @@ impl<S: Store> Backend for CasBackend<S> {
             let fence = latest.as_ref().map(|(fence, _)| fence);
             let (result, fence) =
                 FenceRecord::check_token(key, fence, token, self.store.wall_clock_ms());
+            // `check_token` returns a record only if the fence must be written.
             let Some(fence) = fence else {
                 return Ok(result);
             };
@@ -503,13 +516,15 @@ impl<S: Store> Backend for CasBackend<S> {
 
     async fn mark(&self, key: &Key, new: Option<NewMark>) -> Result<Option<Mark>, BackendError> {
         self.store.admit().await?;
+
         // Every `once` run leaves a record behind, and a job's sidecar may exit before its first
         // scheduled sweep, so sweep now.
         self.first_mark.call_once(|| self.sweep_now.notify_one());
-        Ok(self
+
+        let (mark, _revision) = self
             .update_record(key, |update| Ok(update.mark(new)))
-            .await?
-            .0)
+            .await?;
+        Ok(mark)
     }
 
     async fn check(&self) -> Result<Vec<Finding>, BackendError> {

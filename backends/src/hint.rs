@@ -6,7 +6,12 @@
 //! | `G <attempt> <sequence> <token> <x\|s\|-> <age in ms> <key>` | The key was handed over to this attempt's queue entry. The mode and age describe the waiter behind it. |
 //! | `W <x\|s> <age in ms> <key>` | A remote waiter wants the key. |
 //!
-//! The mode is `x` for exclusive, `s` for shared, or `-` if nobody is waiting.
+//! * `<attempt>` is the attempt's [`HoldId`] in hexadecimal.
+//! * `<sequence>` numbers the acquire calls of an attempt, and identifies the one that last wrote
+//!   the queue entry ([`QueueEntry::sequence`](pawl_lock::backend::QueueEntry::sequence)).
+//! * `<token>` is the token of the new hold.
+//! * The mode is `x` for exclusive, `s` for shared, or `-` if nobody is waiting.
+//! * The age is how long the waiter has been waiting.
 
 use std::time::Duration;
 
@@ -31,7 +36,7 @@ pub(super) fn parse(message: &[u8], decode_key: fn(&str) -> Option<Key>) -> Opti
             let hold = HoldId::from_bits(u128::from_str_radix(fields.next()?, 16).ok()?);
             let sequence = fields.next()?.parse().ok()?;
             let token = BackendToken::try_new(fields.next()?.parse().ok()?).ok()?;
-            let wanted = match fields.next()? {
+            let remote_waiter = match fields.next()? {
                 "-" => {
                     // Skip the age, which is meaningless without a waiter.
                     fields.next()?;
@@ -47,9 +52,10 @@ pub(super) fn parse(message: &[u8], decode_key: fn(&str) -> Option<Key>) -> Opti
                 granted: HoldGrant {
                     token,
                     previous: None,
+                    // A hint names no session.
                     session: 0,
                     valid_for: None,
-                    wanted,
+                    wanted: remote_waiter,
                 },
             })
         }
@@ -99,7 +105,7 @@ mod tests {
         );
         let hint = parse(b"W x 1 x 1 a/b");
 
-        assert!(matches!(hint, Some(BackendEvent::Wanted { key: wanted, .. }) if wanted == key));
+        assert!(matches!(hint, Some(BackendEvent::Wanted { key: parsed, .. }) if parsed == key));
     }
 
     #[test]
@@ -110,7 +116,7 @@ mod tests {
             Some(BackendEvent::MayBeFree { key: key.clone() })
         );
 
-        let wanted = RemoteWaiter {
+        let remote_waiter = RemoteWaiter {
             mode: LockMode::Shared,
             age: Duration::from_millis(250),
         };
@@ -118,11 +124,11 @@ mod tests {
             parse(b"W s 250 a/b:c"),
             Some(BackendEvent::Wanted {
                 key: key.clone(),
-                wanted,
+                wanted: remote_waiter,
             })
         );
 
-        let granted = |wanted| BackendEvent::Granted {
+        let granted = |remote_waiter| BackendEvent::Granted {
             key: key.clone(),
             hold: HoldId::from_bits(0x1f),
             sequence: 3,
@@ -131,12 +137,12 @@ mod tests {
                 previous: None,
                 session: 0,
                 valid_for: None,
-                wanted,
+                wanted: remote_waiter,
             },
         };
         let hint = |rest: &str| parse(format!("G {:032x} 3 77 {rest} a/b:c", 0x1f).as_bytes());
         assert_eq!(hint("- -1"), Some(granted(None)));
-        assert_eq!(hint("s 250"), Some(granted(Some(wanted))));
+        assert_eq!(hint("s 250"), Some(granted(Some(remote_waiter))));
 
         for noise in [
             "",

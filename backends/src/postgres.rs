@@ -22,9 +22,10 @@
 //! * A hold expires by the server's clock. The holder's local deadline comes earlier, unless the
 //!   server's clock is stepped forward by more than the remaining ttl.
 //! * No call shortens a hold.
-//! * An acquire carries the latest instant at which it may be granted, and abandoning an attempt
-//!   leaves a tombstone that outlasts that instant. An abandoned attempt is therefore settled
-//!   immediately, whichever connections its calls were sent on.
+//! * An acquire carries the latest instant at which it may be granted. Abandoning an attempt leaves
+//!   a tombstone, a row that rejects the attempt's later calls, and the tombstone outlasts that
+//!   instant. An abandoned attempt is therefore settled immediately, whichever connections its
+//!   calls were sent on.
 //!
 //! # Epochs
 //! Grants may be lost when a server crashes, a standby is promoted, or the tables are restored from
@@ -137,7 +138,8 @@ impl Postgres {
     /// and releases reach the server in order.
     fn holds(&self, key: &Key) -> &HoldClient {
         let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(key);
-        &self.holds[usize::from(hash.to_le_bytes()[0]) % self.holds.len()]
+        let [low_byte, ..] = hash.to_le_bytes();
+        &self.holds[usize::from(low_byte) % self.holds.len()]
     }
 }
 
@@ -185,6 +187,7 @@ impl Backend for Postgres {
     async fn check(&self) -> Result<Vec<Finding>, BackendError> {
         let context = &self.context;
         let connection = match self.main_connection().connection().await {
+            // A dial that refused an unsafe server is reported as a finding, not as an error.
             Err(error) if error.category() == ErrorCategory::Unsafe => {
                 let reason = error.reason().ok_or_else(|| error.clone())?;
                 let message = error.to_string();
@@ -219,7 +222,7 @@ impl Backend for Postgres {
         let connections: Vec<_> = self
             .holds
             .iter()
-            .filter_map(|holds| holds.manager.current())
+            .filter_map(|client| client.manager.current())
             .collect();
         findings.extend(cluster::check(context, &connections).await);
 
@@ -235,7 +238,7 @@ impl Backend for Postgres {
     fn disconnect(&self) -> bool {
         self.holds
             .iter()
-            .for_each(|holds| holds.manager.disconnect());
+            .for_each(|client| client.manager.disconnect());
         true
     }
 

@@ -3,9 +3,10 @@
 //! # Stored keys
 //! The *head* of a lock is the string `pawl:{<scope>|<key>}`. It stores the last token and the
 //! exclusive hold, outlives that hold, and is all that an uncontended lock needs. Shared holds,
-//! queue entries and tombstones are the *entries* of a sorted set with the suffix `:e`. The fence
-//! is a string with the suffix `:f`. All these names share a hash tag, so a cluster stores them in
-//! the same hash slot.
+//! queue entries and tombstones (which reject the late calls of abandoned attempts) are the
+//! *entries* of a sorted set with the suffix `:e`. The fence is a string with the suffix `:f`, and
+//! the mark is a string with the suffix `:d`. All these names share a hash tag, so a cluster stores
+//! them in the same hash slot.
 //!
 //! `scripts/prelude.lua` describes the formats. A value in any other format causes an error and is
 //! never overwritten.
@@ -60,7 +61,7 @@ use super::{
     Scope, hint,
     sink::{EventSink, EventSubscription},
 };
-use calls::{ScriptClient, ServerRole, hint_channel};
+use calls::{NO_PROPOSED_TOKEN, ScriptClient, ServerRole, hint_channel};
 pub use cluster::RedisClusterBackend;
 pub use config::{InvalidUrlError, RedisConfig, SentinelConfig};
 use connection::{
@@ -108,8 +109,9 @@ struct ReplicaConfirmation {
 }
 
 impl ReplicaConfirmation {
-    /// Returns whether enough replicas have received all writes that have completed on the
-    /// connection. Waits for at most about a quarter of `ttl`.
+    /// Waits for the replicas, for the configured timeout but at most about a quarter of `ttl`.
+    /// Returns whether enough of them have received all writes that have completed on the
+    /// connection.
     async fn wait(
         self,
         connection: &Arc<RedisConnection>,
@@ -235,8 +237,9 @@ impl RedisBackend {
         }
     }
 
-    /// Abandons a repeated attempt that was refused and not queued. Otherwise its first call, which
-    /// may still be in flight, could acquire the key for a caller that has already been refused.
+    /// Abandons an attempt whose call was sent twice, if it was refused and not queued. Otherwise
+    /// the other copy, which may still be in flight, could acquire the key for a caller that has
+    /// already been refused.
     async fn abandon_if_refused(
         &self,
         request: &AcquireRequest,
@@ -251,8 +254,8 @@ impl RedisBackend {
             .map(|_| ())
     }
 
-    /// Releases a hold and leaves a tombstone, so that a repeated call that is still in flight
-    /// cannot acquire the key again.
+    /// Releases a hold and leaves a tombstone, so that a copy of its acquire that is still in
+    /// flight cannot acquire the key again.
     async fn release_with_tombstone(
         &self,
         request: &ReleaseRequest,
@@ -283,9 +286,9 @@ impl RedisBackend {
 
     /// Fails if too few replicas confirm a grant in time.
     ///
-    /// The hold then stays on the server, and the slot retries or abandons the attempt. It must not
-    /// be released here, because a delayed release could end the hold after a retry has been
-    /// granted.
+    /// The hold then stays on the server, and the key's state machine retries or abandons the
+    /// attempt. The hold must not be released here, because a delayed release could end it after a
+    /// retry has been granted.
     async fn confirm_grant(
         &self,
         connection: &Arc<RedisConnection>,
@@ -361,7 +364,10 @@ impl Backend for RedisBackend {
 
         let call = self.manager_for_grants().call(|connection| async move {
             self.check_eviction(&connection)?;
-            let acquired = self.scripts.acquire(&connection, request, None).await?;
+            let acquired = self
+                .scripts
+                .acquire(&connection, request, NO_PROPOSED_TOKEN)
+                .await?;
             if let AcquireResponse::Granted(_) = acquired {
                 self.confirm_grant(&connection, request.ttl.as_duration())
                     .await?;
@@ -404,9 +410,9 @@ impl Backend for RedisBackend {
 
         let hold = (&request.key, request.hold);
         let Some(next) = &request.next else {
-            let call = self.manager.call(|connection| async move {
-                self.scripts.release(&connection, hold, None, None).await
-            });
+            let call = self
+                .manager
+                .call(|connection| async move { self.scripts.release(&connection, hold).await });
             return Ok(call.await?.response);
         };
 
@@ -415,14 +421,14 @@ impl Backend for RedisBackend {
         let call = self.manager_for_grants().call(|connection| async move {
             if self.check_eviction(&connection).is_err() {
                 // Release the hold anyway. The next attempt gets the error when it calls `acquire`.
-                let released = self.scripts.release(&connection, hold, None, None).await?;
+                let released = self.scripts.release(&connection, hold).await?;
                 let next = Some(AcquireResponse::Busy(BusyInfo::default()));
                 return Ok(ReleaseResponse { next, ..released });
             }
 
             let released = self
                 .scripts
-                .release(&connection, hold, Some(next), None)
+                .release_and_acquire(&connection, hold, Some(next), NO_PROPOSED_TOKEN)
                 .await?;
             if let Some(AcquireResponse::Granted(_)) = released.next {
                 self.confirm_grant(&connection, next.ttl.as_duration())

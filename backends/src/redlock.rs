@@ -8,14 +8,14 @@
 //!   that does not respond within [`RedlockConfig::timeout_for`] is treated as down. A bounded set
 //!   of background tasks finishes the calls to slow nodes. Each node has its own connection, so a
 //!   dead node does not delay the others.
-//! * **An acquire and a release each cost one command per node.** A second phase is needed only if
-//!   the nodes assigned different tokens.
+//! * **An acquire and a release each cost one command per node.** A second phase, in which the
+//!   nodes agree on one token, is needed only if no majority assigned the same token.
 //! * **A failed attempt is undone before the call returns**, on every node that granted it. Until a
 //!   node has confirmed that, it cannot vote on the same attempt again, because the delayed command
 //!   might undo a later grant.
 //! * **Restarts:** a node may vote only after it has been running for longer than the longest ttl.
 //! * **Hints:** each node notifies waiters independently, and one hint is enough. No hint is sent
-//!   after a split vote.
+//!   after a split vote, in which competing attempts each got only a minority.
 //!
 //! # Limits
 //! Waiters are not ordered. Queue entries exist only so that they receive hints, and
@@ -147,7 +147,8 @@ impl Backend for RedlockBackend {
 
     async fn acquire(&self, request: &AcquireRequest) -> Result<AcquireResponse, BackendError> {
         self.nodes.ensure_connected().await;
-        let response = run_attempt(&self.nodes, None, request).await?;
+        let release = None;
+        let response = run_attempt(&self.nodes, release, request).await?;
         Ok(response
             .next
             .unwrap_or(AcquireResponse::Busy(BusyInfo::default())))

@@ -7,6 +7,16 @@ use crate::duration;
 
 /// `EX_USAGE` in `sysexits.h`.
 pub(crate) const EXIT_USAGE: u8 = 64;
+/// `EX_UNAVAILABLE` in `sysexits.h`.
+const EXIT_UNAVAILABLE: u8 = 69;
+/// `EX_TEMPFAIL` in `sysexits.h`.
+const EXIT_BUSY: u8 = 75;
+/// `EX_PROTOCOL` in `sysexits.h`.
+const EXIT_LOST: u8 = 76;
+/// A shell's code for a command that cannot be executed.
+const EXIT_CANNOT_EXECUTE: u8 = 126;
+/// A shell's code for a command that is not found.
+const EXIT_NOT_FOUND: u8 = 127;
 
 /// Why the program exits with a code of its own, instead of the command's.
 #[derive(Debug, thiserror::Error)]
@@ -45,11 +55,11 @@ impl CliError {
         match self {
             Self::AlreadyDone { .. } => 0,
             Self::Usage(_) => EXIT_USAGE,
-            Self::Unavailable(_) => 69,
-            Self::Busy { .. } => 75,
-            Self::Lost(_) | Self::NotMarked(_) => 76,
-            Self::Exec { source, .. } if source.kind() == io::ErrorKind::NotFound => 127,
-            Self::Exec { .. } | Self::System(_) => 126,
+            Self::Unavailable(_) => EXIT_UNAVAILABLE,
+            Self::Busy { .. } => EXIT_BUSY,
+            Self::Lost(_) | Self::NotMarked(_) => EXIT_LOST,
+            Self::Exec { source, .. } if source.kind() == io::ErrorKind::NotFound => EXIT_NOT_FOUND,
+            Self::Exec { .. } | Self::System(_) => EXIT_CANNOT_EXECUTE,
             Self::Signal(signal) => signal_exit_code(*signal),
         }
     }

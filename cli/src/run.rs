@@ -42,6 +42,9 @@ mod supervise;
 mod terminal;
 mod wait;
 
+/// How many items a forwarding thread may queue before it blocks.
+const FORWARDER_CAPACITY: usize = 16;
+
 /// The options of `pawl run`.
 #[derive(Debug, clap::Args)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
@@ -101,8 +104,9 @@ pub(crate) struct RunOptions {
 }
 
 impl RunOptions {
-    /// Rejects options that conflict with `--once`, and expands the placeholders in the key. They
-    /// are expanded only once, so a caller that has to wait still runs the same occurrence.
+    /// Rejects options that conflict with `--once`, and expands placeholders such as `{day}` in the
+    /// key. They are expanded only once, so a caller that waits past midnight still uses the same
+    /// key.
     fn prepare_once(&mut self) -> Result<(), CliError> {
         let conflict = if self.shared {
             "--shared, because only one caller may run the command"
@@ -165,8 +169,8 @@ fn acquire_and_run(
 ) -> Result<u8, CliError> {
     let mut waiter = LeaseWaiter::new(options, sidecar, signals);
     loop {
-        // Leaving the scope closes the stream and so releases the lease. By then `supervise` has
-        // terminated the command.
+        // Leaving the scope closes the stream and so releases the lease. By then the command has
+        // exited, or has been killed.
         let result = waiter.send_acquire().and_then(|(socket, sent_at)| {
             thread::scope(|scope| {
                 let stream = EventStream::spawn(scope, sidecar, &socket)?;
@@ -194,7 +198,7 @@ fn spawn_forwarder<'scope, T: Send + 'scope>(
     scope: &'scope Scope<'scope, '_>,
     items: impl Iterator<Item = T> + Send + 'scope,
 ) -> io::Result<Receiver<T>> {
-    let (sender, receiver) = sync_channel(16);
+    let (sender, receiver) = sync_channel(FORWARDER_CAPACITY);
     let caller = thread::current();
 
     thread::Builder::new().spawn_scoped(scope, move || {

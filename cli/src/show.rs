@@ -31,7 +31,8 @@ enum OutputFormat {
 /// Prints the holders of a key and the number of its waiters.
 pub(crate) fn who(options: &ShowOptions, key: &Key) -> Result<(), CliError> {
     let sidecar = SidecarClient::new(&options.sidecar)?;
-    let state = call_with_retries(&sidecar, "GET", &sidecar.key_path("locks", key), "")?;
+    let path = sidecar.key_path("locks", key);
+    let state = with_retries(&sidecar, || sidecar.get(&path, READ_TIMEOUT))?;
 
     options.print(
         &state,
@@ -46,7 +47,8 @@ pub(crate) fn who(options: &ShowOptions, key: &Key) -> Result<(), CliError> {
 /// Prints a table of the sidecar's leases.
 pub(crate) fn list(options: &ShowOptions) -> Result<(), CliError> {
     let sidecar = SidecarClient::new(&options.sidecar)?;
-    let overview = call_with_retries(&sidecar, "GET", &sidecar.policy_path("locks"), "")?;
+    let path = sidecar.policy_path("locks");
+    let overview = with_retries(&sidecar, || sidecar.get(&path, READ_TIMEOUT))?;
 
     let mut rows = vec![["KEY", "OWNER", "MODE", "STATE", "TOKEN", "AGE"].map(String::from)];
     rows.extend(array_items(&overview["leases"]).map(|lease| {
@@ -77,7 +79,8 @@ pub(crate) fn list(options: &ShowOptions) -> Result<(), CliError> {
 pub(crate) fn fence(options: &ShowOptions, key: &Key, token: u64) -> Result<(), CliError> {
     let sidecar = SidecarClient::new(&options.sidecar)?;
     let body = json!({ "fencingToken": token }).to_string();
-    let response = call_with_retries(&sidecar, "POST", &sidecar.key_path("fences", key), &body)?;
+    let path = sidecar.key_path("fences", key);
+    let response = with_retries(&sidecar, || sidecar.post(&path, &body, READ_TIMEOUT))?;
 
     options.print(
         &response,
@@ -95,15 +98,13 @@ impl ShowOptions {
 }
 
 /// Sends a request, and retries it while the sidecar or its backend is unavailable.
-fn call_with_retries(
+fn with_retries(
     sidecar: &SidecarClient<'_>,
-    method: &str,
-    path: &str,
-    body: &str,
+    send_request: impl Fn() -> Result<Value, CliError>,
 ) -> Result<Value, CliError> {
     let mut backoff = sidecar.backoff();
     loop {
-        match sidecar.call(method, path, body, READ_TIMEOUT) {
+        match send_request() {
             Ok(response) => return Ok(response),
             Err(error) => thread::sleep(backoff.next_delay(error)?),
         }

@@ -18,6 +18,7 @@ use serde_json::Value;
 use crate::{clock, duration, error::CliError};
 
 const DEFAULT_URL: &str = "http://127.0.0.1:4600";
+const NO_BODY: &str = "";
 /// The maximum size of a response or an event. The largest list of leases is about 2 MB.
 const MAX_RESPONSE_BYTES: u64 = 8 << 20;
 /// How long the sidecar may send nothing before it is considered hung. This is two keep-alive
@@ -143,9 +144,26 @@ impl<'a> SidecarClient<'a> {
         }
     }
 
+    pub(crate) fn get(&self, path: &str, timeout: Duration) -> Result<Value, CliError> {
+        self.call("GET", path, NO_BODY, timeout)
+    }
+
+    pub(crate) fn post(
+        &self,
+        path: &str,
+        body: &str,
+        timeout: Duration,
+    ) -> Result<Value, CliError> {
+        self.call("POST", path, body, timeout)
+    }
+
+    pub(crate) fn delete(&self, path: &str, timeout: Duration) -> Result<Value, CliError> {
+        self.call("DELETE", path, NO_BODY, timeout)
+    }
+
     /// Sends a request, and returns the response body, or `null` if it is empty. `timeout` applies
     /// separately to connecting and to each read.
-    pub(crate) fn call(
+    fn call(
         &self,
         method: &str,
         path: &str,
@@ -208,7 +226,9 @@ impl<'a> SidecarClient<'a> {
         let mut reader = BufReader::new(socket);
         let head = self.read_block(&mut reader)?;
 
-        match head.split(' ').nth(1) {
+        // The head starts with a status line, such as `HTTP/1.0 200 OK`.
+        let status_code = head.split(' ').nth(1);
+        match status_code {
             Some("200" | "204") => Ok(reader),
             _ => Err(self.problem_to_error(&self.read_body(reader)?)),
         }
@@ -264,6 +284,7 @@ impl<'a> SidecarClient<'a> {
                 free_in: (problem["reason"] == "overdue")
                     .then(|| Duration::from_millis(number(&problem["retryAfterMs"]))),
             },
+            // 202 means that the backend has not confirmed a release yet, so it is retried too.
             202 | 408 | 429 | 500.. => CliError::Unavailable(detail.into()),
             _ => CliError::Usage(detail.into()),
         }
@@ -303,6 +324,7 @@ impl RetryBackoff {
             return Err(error);
         }
 
+        // The delay grows with the length of the outage.
         let delay = (outage / 4).clamp(Duration::from_millis(20), Duration::from_secs(1));
         Ok(delay.min(self.max_outage.saturating_sub(outage)))
     }

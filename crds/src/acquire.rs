@@ -69,7 +69,8 @@ pub(crate) fn rules() -> Vec<ValidationRule> {
     ]
 }
 
-/// Exponential backoff: the upper bound of the nth delay is `initial * factor^n`, capped at `max`.
+/// Exponential backoff: the upper bound of delay number `n`, counted from 0, is
+/// `initial * factor^n`, capped at `max`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct RetrySpec {

@@ -2,6 +2,9 @@
 //!
 //! A condition is updated only when the state that it describes changes. Reasons are part of the
 //! API, because dashboards and alerts match on them.
+//!
+//! A pod and its sidecar are *bound* to a policy if the pod lists it in the annotation
+//! [`crate::names::annotations::POLICIES`].
 
 /// The policy is valid and the operator has delivered it.
 pub const ACCEPTED: &str = "Accepted";
@@ -108,8 +111,8 @@ reasons! {
     REJECTED = "Rejected",
     /// `Propagated`: a backend change is waiting for the active leases to end.
     DRAINING = "Draining",
-    /// `Propagated`: the policy is waiting for the leases of an earlier policy to end, which had
-    /// the same name but used a different server.
+    /// `Propagated`: an earlier policy had the same name but used a different server, and this
+    /// policy is waiting for the earlier one's leases to end.
     HELD_BACK = "HeldBack",
 
     /// `Ready`: all other conditions are true.

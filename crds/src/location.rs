@@ -145,7 +145,8 @@ fn same_server_cel() -> String {
     .join(" || ")
 }
 
-/// Returns whether two backends store their keys in the same place.
+/// Returns whether two backends store their keys in the same location: the same server or cluster,
+/// and the same database, schema or path on it.
 fn is_same_server(old: &BackendSpec, new: &BackendSpec) -> bool {
     match (old.selected(), new.selected()) {
         (Some(SelectedBackend::Postgres(old)), Some(SelectedBackend::Postgres(new))) => {
@@ -179,7 +180,11 @@ fn is_same_database(old_url: &str, new_url: &str) -> bool {
     let (old_servers, old_database) = split_postgres_url(old_url);
     let (new_servers, new_database) = split_postgres_url(new_url);
 
-    let is_common = |server| new_servers.split(',').any(|new| new == server);
+    let is_common = |old_server| {
+        new_servers
+            .split(',')
+            .any(|new_server| new_server == old_server)
+    };
     old_database == new_database && old_servers.split(',').any(is_common)
 }
 

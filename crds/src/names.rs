@@ -20,8 +20,8 @@ pub const MAX_POLICY_NAME_LENGTH: usize = 63;
 pub mod labels {
     /// On a pod: `"true"` requests the sidecar. The webhook ignores all other pods.
     pub const INJECT: &str = "pawl.dev/inject";
-    /// On a rendered `ConfigMap`: the name of the policy that it contains. On a Lease of the
-    /// `kubernetes` backend: the policy that its key belongs to.
+    /// On the `ConfigMap` that the operator generates for a policy: that policy's name. On a Lease
+    /// of the `kubernetes` backend: the policy that its key belongs to.
     pub const POLICY: &str = "pawl.dev/policy";
     /// On all objects that the operator creates; the value is [`super::FIELD_MANAGER`].
     pub const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
@@ -30,7 +30,7 @@ pub mod labels {
 /// Annotations on pods.
 pub mod annotations {
     /// Set by the user: a comma-separated list of up to [`super::MAX_POLICIES_PER_POD`] policies
-    /// that the pod may use. They must be in the pod's namespace.
+    /// that the pod may use, which *binds* the pod to them. They must be in the pod's namespace.
     pub const POLICIES: &str = "pawl.dev/policies";
     /// Set by the user: port of the lock API on the loopback interface, 1024 to 65535. Default
     /// [`super::DEFAULT_PORT`].
@@ -80,8 +80,9 @@ pub mod env {
     pub const SOCKET: &str = "PAWL_SOCKET";
     /// Sidecar: the path to which it copies the `pawl` binary.
     pub const COPY_CLI: &str = "PAWL_COPY_CLI";
-    /// Sidecar: what happens to leases after SIGTERM. With `lapse` they expire, and with `release`
-    /// they can be released. Injected sidecars use `release`.
+    /// Sidecar: what happens to leases after SIGTERM. `lapse` lets them expire. `release` releases
+    /// those of `Efficiency` policies, unless their owners are known to be alive. Injected sidecars
+    /// use `release`.
     pub const ON_TERM: &str = "PAWL_ON_TERM";
     /// Sidecar: the holder's display name. Injected sidecars use the pod's name.
     pub const IDENTITY: &str = "PAWL_IDENTITY";

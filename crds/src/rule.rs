@@ -1,5 +1,6 @@
-//! Validation rules that go beyond the schema's bounds. Each rule exists as CEL for the API server,
-//! and as Rust for code that validates a policy without one.
+//! Validation rules that go beyond the schema's bounds. Each rule exists as CEL (Common Expression
+//! Language) for the API server, and as Rust for code that validates a policy without an API
+//! server.
 //!
 //! A rule is written once, from [conditions](condition) that provide both forms. There is no CEL
 //! interpreter, because it would make the sidecar too large
@@ -40,6 +41,7 @@ impl ValidationRule {
         message: impl Into<String>,
     ) -> Self {
         let RuleCondition { cel, evaluate } = condition;
+        // The only possible violation is on the field itself, whose position is the empty string.
         let find_violations =
             move |value: &Value| Vec::from_iter((!evaluate(value)).then(String::new));
         Self::with_finder(field, cel, message, find_violations)

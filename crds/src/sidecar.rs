@@ -58,7 +58,8 @@ pub(crate) fn rules() -> Vec<ValidationRule> {
     ]
 }
 
-/// Returns a rule that the request for `resource` does not exceed its limit.
+/// Returns a rule that the request for `resource` does not exceed its limit. A violation is
+/// reported on `field`, with `message_prefix` in front of the message.
 fn request_within_limit(
     field: &'static str,
     message_prefix: &str,

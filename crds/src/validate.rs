@@ -31,12 +31,17 @@ pub fn validate(document: &Value) -> Result<LockPolicy, Vec<Violation>> {
         }
     }
 
-    let metadata = parse_metadata(fields.remove("metadata"), &mut violations);
-    let metadata = metadata.map_err(|violation| violations.push(violation));
+    let metadata = match parse_metadata(fields.remove("metadata"), &mut violations) {
+        Ok(metadata) => Some(metadata),
+        Err(violation) => {
+            violations.push(violation);
+            None
+        }
+    };
 
     fields.remove("status");
     structure::check(&mut fields, &mut violations);
-    let (Ok(metadata), true) = (metadata, violations.is_empty()) else {
+    let Some(metadata) = metadata.filter(|_| violations.is_empty()) else {
         return Err(violations);
     };
 
@@ -100,6 +105,7 @@ fn parse_metadata(
         Some(false) => violations.push(Violation::new("metadata.name", INVALID_NAME_MESSAGE)),
         Some(true) => {}
     }
+    // A namespace is a DNS label, like the name of a policy.
     if !is_policy_name(metadata.namespace.get_or_insert(DEFAULT_NAMESPACE.into())) {
         violations.push(Violation::new("metadata.namespace", INVALID_NAME_MESSAGE));
     }

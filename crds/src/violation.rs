@@ -2,6 +2,9 @@
 
 use std::fmt;
 
+/// How many characters of an unknown field's name are reported.
+const MAX_REPORTED_NAME_CHARS: usize = 64;
+
 /// One validation error in a policy document.
 ///
 /// It never quotes the offending value, which could be a password that was put in the wrong field.
@@ -25,7 +28,11 @@ impl Violation {
     /// Reports an unknown field. Its name is untrusted input, so it is truncated and escaped to
     /// make it safe for a log line.
     pub(crate) fn unknown_field(prefix: &str, name: &str) -> Self {
-        let name: String = name.chars().take(64).flat_map(char::escape_debug).collect();
+        let name: String = name
+            .chars()
+            .take(MAX_REPORTED_NAME_CHARS)
+            .flat_map(char::escape_debug)
+            .collect();
         Self::new(format!("{prefix}{name}"), "is not a field")
     }
 }

@@ -56,7 +56,8 @@ fn emitted_reasons() -> BTreeSet<String> {
     let constant = Regex::new(r"reasons::([A-Z][A-Z_]+)").unwrap();
     let from_constants = constant.captures_iter(&text).map(|captures| {
         let declared = reasons::ALL.iter().find(|(name, _)| *name == &captures[1]);
-        declared.unwrap().1.to_owned()
+        let (_, reason) = declared.unwrap();
+        (*reason).to_owned()
     });
 
     let literal =
@@ -81,7 +82,8 @@ fn each_reason_is_declared_emitted_and_documented() {
         "a reason is declared twice"
     );
 
-    // `BestEffort` is a safety class, but its string literal looks like a reason to the search.
+    // `BestEffort` is a backend's safety class and not a reason, but it matches the pattern for
+    // string literals.
     let emitted: BTreeSet<_> = emitted_reasons()
         .into_iter()
         .filter(|reason| reason != "BestEffort")

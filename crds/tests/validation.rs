@@ -250,12 +250,17 @@ fn invalid_policies_report_their_field_and_both_validators_agree() {
         assert!(
             violations
                 .iter()
-                .any(|v| v.path == case.field && v.message.contains(&case.message)),
+                .any(|violation| violation.path == case.field
+                    && violation.message.contains(&case.message)),
             "{}: {violations:?}",
             case.name
         );
 
-        let has_unknown_field = violations.iter().any(|v| v.message == "is not a field");
+        // Strict validation is the stage that reports unknown fields. One case of another stage
+        // also has such a field.
+        let has_unknown_field = violations
+            .iter()
+            .any(|violation| violation.message == "is not a field");
         assert_eq!(
             has_unknown_field,
             case.by == ValidationStage::Strict || case.name == "misspelt labels",
@@ -297,7 +302,10 @@ fn both_validators_agree_on_each_update() {
         };
         let violations = location(&old).change_violations(&location(&new));
 
-        let fields: Vec<_> = violations.iter().map(|v| v.path.as_str()).collect();
+        let fields: Vec<_> = violations
+            .iter()
+            .map(|violation| violation.path.as_str())
+            .collect();
         let expected: Vec<_> = case.field.as_deref().into_iter().collect();
         assert_eq!(fields, expected, "{}", case.name);
 

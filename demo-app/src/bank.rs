@@ -43,7 +43,8 @@ struct Bank {
     fencing: bool,
     /// The sidecar client. It is present only in the `sidecar` lock mode.
     locks: Option<LockProvider>,
-    /// The pause between checking the balance and writing it.
+    /// The pause between reading the balance and writing it (`--think`). It stands in for an
+    /// application's work, and makes concurrent requests overlap.
     think_time: Duration,
     /// How long the `optimistic` lock mode keeps retrying.
     retry_timeout: Duration,
@@ -124,7 +125,7 @@ async fn open(options: &BankOptions) -> Result<(Arc<Bank>, TcpListener), Command
         retry_timeout: options.locks.lock_wait.max(Duration::from_secs(1)),
         replica,
         url: advertised.unwrap_or_else(|| format!("http://{address}")),
-        delayed: 0.into(),
+        delayed: AtomicU64::new(0),
         deductions: Mutex::default(),
     };
     Ok((Arc::new(bank), listener))

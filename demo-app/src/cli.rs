@@ -121,6 +121,7 @@ async fn run(command: &DemoCommand) -> Result<(), CommandError> {
     let listen = |kind| signal(kind).map_err(command_error("signals cannot be received"));
     let mut interrupt = listen(SignalKind::interrupt())?;
     let mut terminate = listen(SignalKind::terminate())?;
+    // Cancels `stop` on the first signal, and completes on the second.
     let signals = async {
         for _ in 0..2 {
             tokio::select! {

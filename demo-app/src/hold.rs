@@ -14,7 +14,7 @@ use crate::locks::{self, LockProvider};
 use crate::pawl::{AcquireOptions, LockStream, PawlError, StreamEvent};
 use crate::units::parse_duration;
 
-/// The maximum pause between two attempts.
+/// The maximum pause between two attempts, before jitter is applied.
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
 
 /// Acquires a lock, holds it for a while and releases it, printing each step to stdout.
@@ -136,7 +136,8 @@ impl LockHolder<'_> {
         })
     }
 
-    /// Sends one acquire request, and prints its position in the queue until the lock is granted.
+    /// Sends one acquire request, and prints each queue position that the sidecar reports until the
+    /// lock is granted.
     async fn acquire(&self, acquire_options: &AcquireOptions) -> Result<LockStream, PawlError> {
         let mut lock = self
             .locks

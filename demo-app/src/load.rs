@@ -167,7 +167,8 @@ async fn open_accounts(
                 .post("/api/balance/init", &body, RESPONSE_TIMEOUT)
                 .await
         };
-        let response = retry_with_timeout(options.connect_timeout, |_| true, open).await;
+        let is_transient = |_: &HttpError| true;
+        let response = retry_with_timeout(options.connect_timeout, is_transient, open).await;
         let response = response.map_err(command_error("the bank cannot be reached"))?;
 
         if !response.status().is_success() {

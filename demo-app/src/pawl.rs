@@ -28,9 +28,9 @@
 //! 3. Every write carries the fencing token, so that the store can reject a late write.
 //! 4. A 410 response to a release means that the lock had already been lost.
 //!
-//! Run the whole sequence in a task that is never cancelled. A lease that is not released stays in
-//! place until it reaches its idle limit or `maxHold`, or until its `ttl` expires if it is renewed
-//! manually.
+//! Run the whole sequence in a task that is never cancelled. If a lease is never released, the
+//! sidecar keeps renewing it until the owner has been inactive for the policy's `idle` time, or
+//! until `maxHold` has passed. A manually renewed lease expires after its `ttl`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -53,7 +53,9 @@ pub use stream::{LockStream, StreamEvent};
 
 /// How long to wait for a response, on top of the time that the request may spend in the queue.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The initial interval between backend checks while an acquire is waiting.
+/// How many times a release that gets no response is sent again.
+const MAX_RELEASE_RETRIES: u32 = 2;
+/// The initial interval at which a waiting acquire checks whether the backend is available.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// The interval doubles after each check that finds no outage, up to this maximum.
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -186,7 +188,7 @@ impl PawlClient {
             let head = head.header("idempotency-key", &idempotency_key);
             match self.http.send(head, &Value::Null, RESPONSE_TIMEOUT).await {
                 Ok(response) => return error::parse_response(&response).map(drop),
-                Err(error) if retries == 2 => return Err(error.into()),
+                Err(error) if retries == MAX_RELEASE_RETRIES => return Err(error.into()),
                 Err(_) => retries += 1,
             }
         }
@@ -212,6 +214,7 @@ impl PawlClient {
             return Ok(LockStream::new(response.into_body()));
         }
 
+        // An error response is returned as the error that it describes. Any other is unexpected.
         error::parse_response(&self.http.read_body(response).await?)?;
         Err(PawlError::InvalidResponse("a success without a stream"))
     }
@@ -256,7 +259,7 @@ impl PawlClient {
         error::parse_response(&self.http.send(head, body, wait + RESPONSE_TIMEOUT).await?)
     }
 
-    /// Starts building a request, and adds the pod's bearer token if there is one.
+    /// Starts building a request, and adds the bearer token if the token file can be read.
     fn request(&self, method: Method, path: &str) -> Builder {
         let head = self.http.request(method, path);
         match self.token_file.as_ref().map(std::fs::read_to_string) {

@@ -29,7 +29,7 @@ use round::RaceRound;
 /// Concurrent deductions per replica in the large round.
 const DEDUCTIONS_PER_REPLICA: usize = 4;
 /// How many times the unlocked mode is run before concluding that it loses no money. Each retry
-/// doubles the pause between the read and the write.
+/// doubles the think time, which is the pause between reading the balance and writing it.
 const MAX_UNLOCKED_ATTEMPTS: u32 = 4;
 
 /// Runs the race and reports its results. Fails if money is lost under a lock, or if none is lost
@@ -91,8 +91,8 @@ async fn run_all_modes(env: &RaceEnvironment<'_>) -> Result<Vec<RaceRound>, Comm
         let mut think = env.options.think;
         let mut rounds = run_rounds(env, mode, think).await?;
 
-        // Without a lock, updates are lost only if deductions overlap, so widen the window until
-        // they do.
+        // Without a lock, updates are lost only if deductions overlap, so lengthen the pause
+        // between the read and the write until they do.
         for _ in 1..MAX_UNLOCKED_ATTEMPTS {
             if mode != LockMode::None || rounds.iter().all(|round| round.lost_updates > 0) {
                 break;
@@ -116,7 +116,8 @@ async fn run_rounds(
     think: Duration,
 ) -> Result<Vec<RaceRound>, CommandError> {
     let replica_count = usize::from(env.options.replicas);
-    let banks = ReplicaGroup::start(env, mode, think, &vec![None; replica_count]).await?;
+    let any_free_ports = vec![None; replica_count];
+    let banks = ReplicaGroup::start(env, mode, think, &any_free_ports).await?;
 
     let mut rounds = Vec::new();
     for (replicas, operations) in [

@@ -119,7 +119,8 @@ impl BankStore {
     /// Reads rows without locking them.
     pub async fn read(&self, rows: &[RowId]) -> Result<RowSnapshot, StoreError> {
         let connection = self.readers.acquire().await?;
-        let snapshot = RowSnapshot::read(&connection, rows, "").await?;
+        let lock_clause = "";
+        let snapshot = RowSnapshot::read(&connection, rows, lock_clause).await?;
         connection.return_to_pool();
         Ok(snapshot)
     }

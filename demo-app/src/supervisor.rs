@@ -29,6 +29,8 @@ const READY_TIMEOUT: Duration = Duration::from_secs(20);
 const STOP_TIMEOUT: Duration = Duration::from_secs(12);
 /// The delay before a restart. It prevents a busy loop if a child keeps exiting immediately.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
+/// How many lines of a child's log an error message quotes.
+const LOG_TAIL_LINES: usize = 6;
 /// Prefixes of the environment variables that configure banks and sidecars. Children do not inherit
 /// these variables.
 const CONFIG_ENV_PREFIXES: [&str; 6] = ["BANK_", "LOCK_", "PAWL_", "USE_", "FENCING", "LOG_FORMAT"];
@@ -184,7 +186,7 @@ impl ProcessSpec {
         let log = fs::read(&self.log_file).unwrap_or_default();
         let log = String::from_utf8_lossy(&log);
         let lines: Vec<&str> = log.lines().collect();
-        let tail = lines[lines.len().saturating_sub(6)..].join("\n");
+        let tail = lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n");
         format!("--- last lines of {} ---\n{tail}", self.log_file.display())
     }
 }

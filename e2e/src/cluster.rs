@@ -9,9 +9,9 @@
 //! Only a directory and a few cgroups remain, which [`control::down`] or the next [`control::up`]
 //! removes.
 //!
-//! The host gets one interface, `pawl<slot>`, with routes to pods and services, so tests can
-//! connect directly to the API server, pods and services. The cluster has no access to other
-//! networks.
+//! The host gets one interface, `pawl<slot>`, where the slot is a number that distinguishes the
+//! clusters on a machine. It has routes to pods and services, so tests can connect directly to the
+//! API server, pods and services. The cluster has no access to other networks.
 //!
 //! No state survives a restart: etcd stores its data in memory, and each start creates a new
 //! cluster.

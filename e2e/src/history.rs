@@ -14,14 +14,18 @@ use serde_json::{Value, json};
 
 pub mod checker;
 
+/// The value of [`HistoryEntry::lease`] for an event that belongs to no acquire.
+pub const NO_LEASE: u32 = u32::MAX;
+
 /// An event in a history, with its time and origin.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct HistoryEntry {
     /// When the event was recorded, in microseconds since the start of the round.
     pub at: u64,
-    /// The index of the sidecar that the event was observed at.
+    /// The index of the sidecar that the event was observed at. If the event concerns no particular
+    /// sidecar, the value has no meaning and may be out of range.
     pub sidecar: usize,
-    /// The number of the acquire that the event belongs to, or `u32::MAX` if it belongs to none.
+    /// The number of the acquire that the event belongs to, or [`NO_LEASE`] if it belongs to none.
     pub lease: u32,
     /// What happened. In JSON, its fields appear next to those of the entry.
     #[serde(flatten)]
@@ -39,9 +43,10 @@ pub enum HistoryEvent {
         keys: Vec<String>,
         /// Whether the keys are requested in shared mode.
         is_shared: bool,
-        /// Whether this is a poller's try-lock. Only pollers use its key.
+        /// Whether this is the try-lock of a poller: a worker that sends only try-locks, for a key
+        /// that only pollers use.
         is_try: bool,
-        /// Whether the sidecar renews the lease.
+        /// Whether the sidecar renews the lease automatically, as opposed to the worker.
         is_renewed: bool,
     },
     /// The acquire was granted.

@@ -7,10 +7,9 @@
 //! * [`mod@nemesis`], [`history`]: workers under faults, and a check of what they observed.
 //! * [`http`], [`sidecar`]: sidecars as processes, and an HTTP client for them.
 //! * [`cluster`]: a one-node Kubernetes cluster on this machine.
-//! * [`programs`]: where the programs are that tests start.
-//! * [`server`]: real servers on free ports of the loopback interface. They always end with the
-//!   test process.
-//! * [`stalls`]: how busy the machine is.
+//! * [`programs`]: finds the programs that tests start.
+//! * [`server`]: real servers on free loopback ports, which never outlive the test process.
+//! * [`stalls`]: measures how long a busy machine keeps threads from running.
 //!
 //! This crate is not part of a release, so it may use any crate of the workspace.
 

@@ -7,8 +7,9 @@
 //! * `inject`, `failover`, `caller_faults`: the injection of faults.
 //! * `round`: the clock, the protected resources and the [`history`] of one round.
 //!
-//! Each key protects a counter, which a holder reads, and writes back incremented after a pause.
-//! Two concurrent holders therefore lose an update, unless the resource checks fencing tokens.
+//! Each key protects a *resource*: a counter that a holder reads, and writes back incremented after
+//! a pause. Two concurrent holders therefore lose an update, unless the resource checks fencing
+//! tokens.
 
 use std::{collections::BTreeMap, fmt, fs, path::Path, time::Duration};
 
@@ -22,7 +23,7 @@ use tokio::{
 
 use crate::{
     history::{
-        self, HistoryEntry, HistoryEvent, HistoryStats,
+        self, HistoryEntry, HistoryEvent, HistoryStats, NO_LEASE,
         checker::{GuaranteeLevel, Violation, count_free_try_locks, find_violations},
     },
     http::HttpConnection,
@@ -30,7 +31,7 @@ use crate::{
 };
 use harness::NemesisHarness;
 use operation::{MAX_HOLD, WorkerRole};
-use plan::{BackendSetup, RoundPlan, SIDECAR_COUNT};
+use plan::{BackendSetup, NO_SIDECAR, RoundPlan, SIDECAR_COUNT};
 use round::RoundContext;
 use worker::Worker;
 
@@ -190,8 +191,8 @@ impl Nemesis {
         while let Some(result) = acquires.join_next().await {
             if let Err((key, last_error)) = result.expect("the acquire task does not panic") {
                 context.record(
-                    SIDECAR_COUNT,
-                    u32::MAX,
+                    NO_SIDECAR,
+                    NO_LEASE,
                     HistoryEvent::Stuck { key, last_error },
                 );
             }
@@ -253,9 +254,9 @@ impl RoundReport {
     /// Returns whether the round tested enough for a pass to mean something.
     ///
     /// At least one acquire must have been granted, and at least one must have failed because of a
-    /// fault. Lossy rounds are short and need no more than that. In other rounds, a resource must
-    /// also have rejected a late write and, unless the machine stalled, there must have been enough
-    /// grants, writes and try-locks on free keys.
+    /// fault. A [lossy](RoundPlan::lossy) round is short and needs no more than that. In other
+    /// rounds, a resource must also have rejected a late write and, unless the machine stalled,
+    /// there must have been enough grants, writes and try-locks on free keys.
     pub fn is_meaningful(&self) -> bool {
         let HistoryStats {
             granted,

@@ -43,19 +43,24 @@ static METER_THREAD: LazyLock<thread::JoinHandle<()>> = LazyLock::new(|| {
 
 /// Adds up the machine's stalls from the moment the meter is started.
 #[derive(Clone, Copy, Debug)]
-pub struct StallMeter(u64);
+pub struct StallMeter {
+    /// The value of [`STALLED_US`] when the meter was started.
+    initial_us: u64,
+}
 
 impl StallMeter {
     /// Starts a measurement. The first call also spawns the measuring thread.
     pub fn start() -> Self {
         LazyLock::force(&METER_THREAD);
-        Self(STALLED_US.load(Ordering::Relaxed))
+        Self {
+            initial_us: STALLED_US.load(Ordering::Relaxed),
+        }
     }
 
     /// Returns the total duration of the stalls since [`Self::start`], and prints it unless it is
     /// zero.
     pub fn total(self) -> Duration {
-        let total = Duration::from_micros(STALLED_US.load(Ordering::Relaxed) - self.0);
+        let total = Duration::from_micros(STALLED_US.load(Ordering::Relaxed) - self.initial_us);
         if !total.is_zero() {
             println!("the machine is busy: it stalled for {total:?}");
         }

@@ -50,8 +50,8 @@ use resolver::CertificateResolver;
 /// The prefix of the common name of a replica's CA. The rest is the name of the replica's pod.
 pub const CA_NAME_PREFIX: &str = "pawl-operator/";
 
-/// A certificate that expires within this time is reported as a concern. The chart's alert uses the
-/// same threshold.
+/// A certificate that expires within this time is reported as a [`HealthConcern`]. The chart's
+/// alert uses the same threshold.
 const EXPIRY_WARNING_THRESHOLD: Duration = Duration::from_hours(1);
 
 /// Where the webhook's certificate comes from.
@@ -89,8 +89,9 @@ pub struct RotationTiming {
     /// The delay between publishing the first CA and serving its certificate. API servers learn of
     /// the new bundle through a watch, which takes a moment.
     pub startup_delay: Duration,
-    /// The corresponding delay during a rotation. It can be longer than the one at startup, because
-    /// the old certificate still works in the meantime.
+    /// The delay between observing a new CA in the bundle and serving its certificate during a
+    /// rotation, and again before the old CA is removed. It can be longer than `startup_delay`,
+    /// because the old certificate still works in the meantime.
     pub propagation_delay: Duration,
     /// How often the bundle is checked while the watch reports no change.
     pub check_interval: Duration,
@@ -176,6 +177,7 @@ impl CertificateManager {
 }
 
 /// Raises `concern` if the served certificate expires soon or has expired, and clears it otherwise.
+/// `not_after` is the expiry, as a Unix timestamp in seconds.
 fn report_expiry(not_after: i64, now: WallTime, concern: &HealthConcern) {
     let remaining = not_after.saturating_sub(now.unix_seconds());
     if remaining > i64::try_from(EXPIRY_WARNING_THRESHOLD.as_secs()).unwrap_or(i64::MAX) {

@@ -59,11 +59,16 @@ pub async fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Err(error) => Err(CheckError::Client(error)),
     };
 
-    match &result {
-        Ok(()) => println!("the webhook answers"),
-        Err(error) => eprintln!("pawl-operator: {error}"),
+    match result {
+        Ok(()) => {
+            println!("the webhook answers");
+            ExitCode::SUCCESS
+        }
+        Err(error) => {
+            eprintln!("pawl-operator: {error}");
+            ExitCode::FAILURE
+        }
     }
-    ExitCode::from(u8::from(result.is_err()))
 }
 
 /// Why the check failed.

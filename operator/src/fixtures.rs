@@ -18,6 +18,9 @@ use tower_test::mock::{self, Handle, SendResponse};
 type ApiResponse = Response<UnsyncBoxBody<Bytes, Infallible>>;
 type WatchSender = mpsc::UnboundedSender<Result<Frame<Bytes>, Infallible>>;
 
+/// Stands in for the status code of a call that got no response.
+const NO_RESPONSE: u16 = 0;
+
 /// How the fake API server handles calls.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) enum ApiBehavior {
@@ -42,7 +45,7 @@ pub(crate) struct RecordedCall {
     pub(crate) method: Method,
     pub(crate) path: String,
     pub(crate) body: Value,
-    /// The status code of the response, or 0 if no response was sent.
+    /// The status code of the response, or [`NO_RESPONSE`].
     pub(crate) code: u16,
 }
 
@@ -88,7 +91,9 @@ struct ResourceSelection {
 impl ResourceSelection {
     fn from_uri(uri: &Uri) -> Self {
         let parts: Vec<_> = uri.path().trim_matches('/').split('/').collect();
-        let (root, rest) = parts.split_at(if parts[0] == "api" { 2 } else { 3 });
+        // The core group has the root `api/<version>`, and the others `apis/<group>/<version>`.
+        let root_len = if parts[0] == "api" { 2 } else { 3 };
+        let (root, rest) = parts.split_at(root_len);
         let (namespace, rest) = match rest {
             ["namespaces", namespace, rest @ ..] if !rest.is_empty() => {
                 (Some((*namespace).to_owned()), rest)
@@ -210,10 +215,10 @@ impl FakeApi {
         self.state().racing_write = Some((path, object));
     }
 
-    /// Rejects calls whose path starts with the given prefix, using the given status code. `None`
-    /// stops rejecting them.
-    pub(crate) fn reject_path_prefix(&self, prefix_and_code: Option<(&'static str, u16)>) {
-        self.state().rejected_prefix = prefix_and_code;
+    /// Rejects calls whose path starts with `prefix` with the status `code`. This replaces any
+    /// earlier prefix.
+    pub(crate) fn reject_path_prefix(&self, prefix: &'static str, code: u16) {
+        self.state().rejected_prefix = Some((prefix, code));
     }
 
     /// Starts buffering watch events instead of delivering them.
@@ -302,7 +307,7 @@ impl FakeCluster {
         let result = match behavior {
             _ if let Some((_, code)) = rejection => Err(code),
             ApiBehavior::Rejects(code) => Err(code),
-            ApiBehavior::Unresponsive => Err(0),
+            ApiBehavior::Unresponsive => Err(NO_RESPONSE),
             ApiBehavior::Normal | ApiBehavior::DropsResponses | ApiBehavior::Slow(_) => {
                 if selection.is_watch {
                     return Some(self.watch(selection, uri));
@@ -324,7 +329,7 @@ impl FakeCluster {
             method: method.clone(),
             path: uri.path().to_owned(),
             body,
-            code: if is_lost { 0 } else { code },
+            code: if is_lost { NO_RESPONSE } else { code },
         });
 
         let full_body = Full::new(Bytes::from(payload.to_string()));
@@ -344,6 +349,7 @@ impl FakeCluster {
             .name
             .clone()
             .or_else(|| Some(body["metadata"]["name"].as_str()?.to_owned()));
+        // Only a list names no object, either in its path or in its body.
         let Some(name) = name else {
             return Ok(self.list(selection));
         };
@@ -353,6 +359,8 @@ impl FakeCluster {
             return existing.ok_or(404);
         }
 
+        // A deletion carries its preconditions in a field of that name, and other writes in the
+        // metadata.
         for field in ["resourceVersion", "uid"] {
             let preconditions = body.get("preconditions").unwrap_or(&body["metadata"]);
             let expected = &preconditions[field];

@@ -1,4 +1,5 @@
-//! The admission webhook that injects the sidecar into pods.
+//! The admission webhook that injects the sidecar into pods. A *review* is one call of the webhook
+//! for one pod. The API server calls it again if a later webhook has changed the pod.
 //!
 //! # Invariants
 //! - The pod is read as raw JSON and never serialized again, so that unknown fields are preserved.

@@ -36,7 +36,8 @@ const RENEW_DEADLINE: Duration = Duration::from_millis(14_850);
 /// deadline.
 const RENEW_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Tracks how long the Lease's spec has been unchanged.
+/// Tracks how long the Lease's spec has been unchanged. There is only one Lease, so the key is
+/// `()`.
 type LeaseObservations = Observations<(), LeaseSpec>;
 
 /// One replica's participation in the election.
@@ -110,8 +111,9 @@ impl LeaderElection {
         loop {
             let deadline = sent_at.saturating_add(RENEW_DEADLINE);
             let mut timer = pin!(self.clock.sleep_until(deadline));
-            // The timer fires late if the machine was suspended, so also check the clock whenever
-            // this task is polled, which happens before the leader's work is polled.
+            // The timer fires late if the machine was suspended, so also check the clock on every
+            // poll. `run` polls this future before the leader's work, which therefore never runs
+            // past the deadline.
             let expiry = poll_fn(|cx| match self.clock.now() {
                 now if now >= deadline => Poll::Ready(()),
                 _ => timer.as_mut().poll(cx),
@@ -124,15 +126,15 @@ impl LeaderElection {
                     .await
             };
 
-            let renewed = tokio::select! {
+            let renewal_sent_at = tokio::select! {
                 biased;
                 () = expiry => return "the Lease could not be renewed in time",
-                renewed = renewal => renewed,
+                renewal_sent_at = renewal => renewal_sent_at,
             };
-            let Some(renewed) = renewed else {
-                return "another replica holds the Lease";
-            };
-            sent_at = renewed;
+            match renewal_sent_at {
+                Some(instant) => sent_at = instant,
+                None => return "another replica holds the Lease",
+            }
         }
     }
 

@@ -5,8 +5,9 @@
 //!
 //! 1. [`dereference`] collects these objects from the watch caches.
 //! 2. [`validate`] checks the policy, and [`handover`] decides whether sidecars may receive it yet.
-//! 3. `deliver` plans the ConfigMaps (see [`render`] and [`record`]), and [`status`] builds the
-//!    status.
+//! 3. `deliver` plans two ConfigMaps: the one that sidecars mount (see [`render`]), and the
+//!    *location record*, which says where a `Correctness` policy stores its keys (see [`record`]).
+//!    [`status`] builds the status.
 //! 4. [`apply`] writes whatever has changed.
 //!
 //! The decisions in steps 2 and 3 are pure functions.
@@ -24,8 +25,8 @@
 //!   reconciled independently.
 //! - Secrets are never read.
 //! - There are no finalizers. A policy owns its ConfigMap, so the two are garbage-collected
-//!   together. Only the [`record`] of a `Correctness` policy has no owner, because it must outlive
-//!   the policy until the last lease has expired.
+//!   together. Only the location record has no owner, because it must outlive the policy until the
+//!   last lease has expired.
 
 pub mod apply;
 mod context;

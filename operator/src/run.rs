@@ -23,7 +23,7 @@ use crate::{
     leader::{self, LeaderElection},
     metrics::LeaderMetrics,
     policy::{ClusterLookup, ObservedPolicy, PolicyController},
-    watch::watch,
+    watch::{NO_SELECTOR, watch},
 };
 
 /// Extra time for the servers to finish after the linger period and the drain timeout have elapsed.
@@ -80,8 +80,9 @@ pub async fn run(config: OperatorConfig) -> Result<(), RunError> {
     })?;
     let metrics = LeaderMetrics::register(&registry)?;
 
-    // Admission reviews need policies and certificates, so those tasks outlive `drain`. They stop
-    // on `reviews_done`, which starts once the last review has finished.
+    // Admission reviews need policies and certificates, so the tasks that provide those outlive
+    // `drain`. They stop on a second signal, `reviews_done`, which is given once the last review
+    // has finished.
     let drain = Drain::new();
     let reviews_done = Drain::new();
     let mut tasks = TaskSet::new();
@@ -90,7 +91,7 @@ pub async fn run(config: OperatorConfig) -> Result<(), RunError> {
     let source = certificate_source(&config, client.clone());
     let certs = CertificateManager::new(source, clock.clone(), &readiness, &registry)?;
     let tls = inject::server_config(certs.resolver());
-    let injection = inject::WebhookConfig {
+    let webhook_config = inject::WebhookConfig {
         image: config.sidecar_image.clone(),
         pull_policy: config.sidecar_image_pull_policy,
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -101,21 +102,20 @@ pub async fn run(config: OperatorConfig) -> Result<(), RunError> {
         )),
         defaults: config.defaults.clone(),
     };
-    let webhook = WebhookServer::new(injection, &registry)?;
+    let webhook = WebhookServer::new(webhook_config, &registry)?;
     let listener = bind_webhook(config.webhook_listen)?;
 
     let status = status_handler(metrics.leader.clone(), policies);
-    let admin = AdminState::new(readiness.clone(), registry, status);
-    let admin = AdminServer::bind(config.admin, admin);
-    let admin = admin.map_err(|source| RunError::Bind {
+    let admin_state = AdminState::new(readiness.clone(), registry, status);
+    let admin = AdminServer::bind(config.admin, admin_state).map_err(|source| RunError::Bind {
         address: config.admin,
         source,
     })?;
     tracing::info!(address = %admin.local_addr(), "admin server listening");
 
     tasks.spawn_auxiliary("signals", signals.run(drain.clone()));
-    let certs = run_until(reviews_done.signal().draining(), certs.run());
-    tasks.spawn_essential("certificates", certs);
+    let certs_task = run_until(reviews_done.signal().draining(), certs.run());
+    tasks.spawn_essential("certificates", certs_task);
     tasks.spawn_essential("admin", admin.run(reviews_done.signal().draining()));
 
     let controller = PolicyController {
@@ -169,7 +169,8 @@ fn watch_policies(
 
     let start_watch = |namespace| {
         let trim = |policy: &mut ObservedPolicy| policy.status = Value::Null;
-        let (store, mut changes) = watch(scoped_api(client, namespace), "", trim, readiness);
+        let (store, mut changes) =
+            watch(scoped_api(client, namespace), NO_SELECTOR, trim, readiness);
 
         let mut latch = Some(Arc::clone(&latch));
         let poll_changes = async move {
@@ -208,7 +209,7 @@ async fn run_election(config: OperatorConfig, controller: PolicyController, drai
 /// Completes when the webhook should stop accepting new reviews.
 ///
 /// The pod becomes unready as soon as the drain begins, but API servers keep sending it reviews
-/// until they have noticed that.
+/// until they have noticed that. The webhook therefore keeps accepting reviews for `linger`.
 async fn linger_after_drain(drain: DrainSignal, readiness: Readiness, linger: Duration) {
     drain.draining().await;
     readiness.drain();

@@ -26,6 +26,9 @@ use tokio::time::timeout;
 /// shorter.
 const RECOVERY_PERIOD: Duration = Duration::from_mins(1);
 
+/// The label selector that matches every object.
+pub(crate) const NO_SELECTOR: &str = "";
+
 /// A stream of batches of objects that were created, changed or deleted. The first batch is the
 /// initial list.
 pub(crate) type ChangeStream<K> = BoxStream<'static, Vec<Arc<K>>>;
@@ -60,6 +63,9 @@ where
     });
     (store, changes.boxed())
 }
+
+/// The `trim` function for a [`watch`] that caches whole objects.
+pub(crate) fn keep_all_fields<K>(_: &mut K) {}
 
 /// Returns whether `object` is no longer in the cache, or was replaced by a new object with the
 /// same name.
@@ -115,8 +121,8 @@ impl<K: Resource<DynamicType = ()> + Clone> CachingWatch<K> {
             return Some(vec![Arc::new(object)]);
         }
 
-        // A list has completed. Report the objects that disappeared since the previous one,
-        // followed by all current objects.
+        // `before` is set only if a list has completed. In that case, report the objects that
+        // disappeared since the previous list, followed by all current objects.
         let deleted = before?.into_iter().filter(|old| is_deleted(&store, old));
         Some(deleted.chain(store.state()).collect())
     }

@@ -49,7 +49,11 @@ pub async fn run(config: SidecarConfig, scope: CheckScope) -> ExitCode {
 
     // If stdout is closed, the exit code still reports the result.
     let _ = io::stdout().write_all(text.as_bytes());
-    ExitCode::from(u8::from(!all_passed))
+    if all_passed {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    }
 }
 
 /// Loads the policies into an engine, and returns the document that `/status` would serve.
@@ -60,8 +64,9 @@ async fn collect_status(
 ) -> Result<Value, String> {
     let clock = Clock::system();
     let metrics = Metrics::register(&Registry::new()).map_err(|error| error.to_string())?;
-    // Secrets are not read until the first connection. A check of only the files never connects, so
-    // any directory will do as a placeholder.
+    // Opening a backend that uses secrets requires a secrets directory, but nothing in it is read
+    // before the first connection. A check of only the files never connects, so any directory will
+    // do as a placeholder.
     let secrets = config
         .secrets
         .or_else(|| (scope == CheckScope::Files).then(|| config.policies.clone()));

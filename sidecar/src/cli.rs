@@ -251,7 +251,7 @@ pub struct SidecarConfig {
     pub copy_cli: Option<PathBuf>,
     /// The address of the admin server.
     pub admin: SocketAddr,
-    /// How long leases stay valid after SIGTERM.
+    /// How long leases stay valid after SIGTERM. [`OnTerm::Release`] raises it to at least 3 s.
     pub drain_timeout: Duration,
     /// What happens to the leases that remain after `drain_timeout`.
     pub on_term: OnTerm,
@@ -295,7 +295,7 @@ impl TryFrom<Args> for SidecarConfig {
             secrets,
             check,
             connect,
-            identity: name,
+            identity,
             listen,
             socket,
             token_file,
@@ -327,7 +327,7 @@ impl TryFrom<Args> for SidecarConfig {
             secrets: secrets
                 .map(|dir| check_directory(SECRETS, dir))
                 .transpose()?,
-            identity: parse_identity(name.as_deref())?,
+            identity: parse_identity(identity.as_deref())?,
             listen: parse_listen_address(&listen)?,
             socket,
             token_file,

@@ -5,6 +5,13 @@
 //! to the slots and executes the actions that they return. It also owns everything that a single
 //! slot must not know about: secret lease ids, multi-key leases, limits, streams and metrics.
 //!
+//! # Terms
+//! * *Owner activity* is any request that refers to a lease.
+//! * The *idle limit* (`lease.idle`) is how long an automatically renewed lease may go without
+//!   owner activity before it is lost.
+//! * A lease is *attached* while its owner has an event stream open, which suspends the idle limit.
+//! * To *settle* is to deliver all queued events to the slots and execute the resulting actions.
+//!
 //! # Layout
 //! * [`operations`]: the methods of [`Engine`], grouped by operation.
 //! * [`state`]: the tables of slots, leases, waiters, timers and backend calls.
@@ -109,7 +116,7 @@ pub struct EngineConfig {
     pub opener: Box<dyn BackendOpener>,
     /// The metrics that the engine updates.
     pub metrics: Metrics,
-    /// Where the engine reports unhealthy policies and the start of the drain.
+    /// Where the engine reports unhealthy policies and the start of the drain, for `/readyz`.
     pub readiness: Readiness,
 }
 

@@ -15,10 +15,8 @@ use tokio::runtime::{Builder, LocalOptions};
 const WATCHDOG_TIMEOUT: Duration = Duration::from_secs(30);
 
 fn main() -> ExitCode {
-    if std::env::args_os()
-        .nth(1)
-        .is_some_and(|flag| flag == probe::FLAG)
-    {
+    let first_argument = std::env::args_os().nth(1);
+    if first_argument.is_some_and(|argument| argument == probe::FLAG) {
         return probe::main();
     }
 

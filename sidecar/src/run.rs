@@ -80,7 +80,7 @@ pub async fn run(config: SidecarConfig) -> Result<(), RunError> {
     config.copy_cli.as_deref().map_or(Ok(()), copy_cli::run)?;
 
     let readiness = Readiness::new();
-    let starting = readiness.latch("policies");
+    let not_ready_latch = readiness.latch("policies");
     let registry = registry(BuildInfo {
         component: "sidecar",
         version: env!("CARGO_PKG_VERSION"),
@@ -132,11 +132,13 @@ pub async fn run(config: SidecarConfig) -> Result<(), RunError> {
 
     let policies = PolicyDirectory::new(&config.policies);
     let reloader = PolicyReloader::new(policies, engine.clone(), metrics);
-    let (loading, loaded) = oneshot::channel::<Infallible>();
+    // The reloader drops the latch and the sender after the first load, which lets `/readyz`
+    // succeed and starts the lock API.
+    let (loaded_sender, loaded) = oneshot::channel::<Infallible>();
     let stop = drain.signal();
     tasks.spawn_essential_local("policies", async move {
         tokio::select! {
-            result = reloader.run(hangups, (starting, loading)) => result,
+            result = reloader.run(hangups, (not_ready_latch, loaded_sender)) => result,
             () = stop.draining() => Ok(()),
         }
     });
@@ -166,8 +168,8 @@ pub async fn run(config: SidecarConfig) -> Result<(), RunError> {
     Ok(())
 }
 
-/// Adds the lock API's addresses to the engine's status. With port 0, clients have no other way to
-/// query them.
+/// Adds the lock API's addresses to the engine's status. If the configured port is 0, this is how
+/// clients find the port that the system chose.
 fn with_addresses(engine: impl StatusSource, api: &api::ApiServer) -> impl StatusSource {
     let addresses: Vec<String> = api.addresses().iter().map(ToString::to_string).collect();
     move || {

@@ -23,7 +23,7 @@ use tokio::sync::Notify;
 
 use super::{
     store::{RecordName, StoreWatcher, StoredRecord, WatchCommand},
-    watches::{NEVER, WatchSchedule},
+    watches::{NEVER, WatchAction, WatchSchedule},
 };
 use crate::sink::EventSink;
 
@@ -31,10 +31,12 @@ mod state;
 
 /// How long the first hold of a key must last before its record is watched, so that keys that are
 /// used only once cost no watch. A reused key is watched immediately, because its hold may be
-/// retained while idle, and remote waiters ask for it through the watch.
+/// retained while idle, and only the watch reveals that a remote waiter needs the key.
 const FIRST_WATCH_DELAY: Duration = Duration::from_millis(20);
 /// How long a record stays watched after its last use.
 const WATCH_LINGER: Duration = Duration::from_secs(5);
+/// The revision of an [`OwnClaim`] whose first call is still in flight.
+const UNCONFIRMED_REVISION: u64 = 0;
 
 /// What this process knows about the records of one scope.
 pub(super) struct RecordCache {
@@ -56,8 +58,8 @@ struct CacheState {
     watches: WatchSchedule,
     /// How many entries had a claim of this process when `make_room` last counted them.
     in_use_count: usize,
-    /// The last session number that was assigned. Each hold has a session of its own, so that its
-    /// loss can be reported separately.
+    /// The last session number that was assigned. [`BackendEvent::SessionLost`] reports the loss of
+    /// all holds in a session, so each hold gets a session of its own.
     last_session: u64,
 }
 
@@ -87,8 +89,8 @@ struct CachedLock {
 struct OwnClaim {
     id: HoldId,
     role: ClaimRole,
-    /// The [`LockRecord::revision`] at which the claim was last confirmed, or 0 while its first
-    /// call is in flight.
+    /// The [`LockRecord::revision`] at which the claim was last confirmed, or
+    /// [`UNCONFIRMED_REVISION`].
     revision: u64,
     /// When the claim is cleaned up, unless the slot makes another call for it.
     overdue_at: Instant,
@@ -108,6 +110,15 @@ enum ClaimRole {
     },
     /// Lost or being released. Changes to the claim cause no more events.
     Released,
+}
+
+/// A claim of this process for which the slot has stopped making calls.
+#[derive(PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) struct OverdueClaim {
+    pub(super) key: Key,
+    pub(super) hold: HoldId,
+    /// Whether a heartbeat may be extending the claim.
+    pub(super) may_have_heartbeat: bool,
 }
 
 /// The inputs of a decision that come from the clocks and the store.
@@ -184,7 +195,7 @@ impl RecordCache {
         let RecordUpdate {
             mut record,
             is_grant,
-            written_claims: written,
+            written_claims,
             ..
         } = update;
         if record.claims.len() > MAX_CLAIMS {
@@ -193,7 +204,7 @@ impl RecordCache {
 
         key.as_str().clone_into(&mut record.key);
         record.written_ms = context.wall_ms;
-        let written = written.into_iter().map(|id| (id, record.revision));
+        let written = written_claims.into_iter().map(|id| (id, record.revision));
         lock.observations.record_writes(written, context.now);
 
         Ok(Decision::Write {
@@ -247,8 +258,11 @@ impl RecordCache {
         state.make_room(&request.key);
         let lock = state.locks.entry(request.key.clone()).or_default();
         if request.queue_entry.is_some() && lock.own_claim_mut(request.hold).is_none() {
-            lock.own_claims
-                .push(OwnClaim::queued(request, 0, self.clock.now()));
+            lock.own_claims.push(OwnClaim::queued(
+                request,
+                UNCONFIRMED_REVISION,
+                self.clock.now(),
+            ));
         }
     }
 
@@ -338,14 +352,18 @@ impl RecordCache {
         }
     }
 
-    /// Returns the claims that no longer get calls, each with whether a heartbeat may be extending
-    /// it. They are sorted, so that simulations are deterministic.
-    pub(super) fn overdue_claims(&self) -> Vec<(Key, HoldId, bool)> {
+    /// Returns the claims that no longer get calls. They are sorted, so that simulations are
+    /// deterministic.
+    pub(super) fn overdue_claims(&self) -> Vec<OverdueClaim> {
         let now = self.clock.now();
         let state = self.state();
         let claims = state.locks.iter().flat_map(|(key, lock)| {
             let overdue = lock.own_claims.iter().filter(|own| own.overdue_at <= now);
-            overdue.map(|own| (key.clone(), own.id, own.may_have_heartbeat))
+            overdue.map(|own| OverdueClaim {
+                key: key.clone(),
+                hold: own.id,
+                may_have_heartbeat: own.may_have_heartbeat,
+            })
         });
 
         let mut claims: Vec<_> = claims.collect();
@@ -403,6 +421,7 @@ impl RecordCache {
         }
 
         let update_context = context.to_update_context(&lock.observations, &state.heartbeats);
+        // The update is only inspected and never written, so it needs no random number.
         let update = RecordUpdate::new(record.clone(), update_context, 0);
         update.oldest_blocked_waiter(mode).map(|(_, wanted)| wanted)
     }
@@ -413,7 +432,7 @@ impl RecordCache {
     }
 
     /// Records another process's heartbeat. If the heartbeat has stopped, notifies the local
-    /// waiters for its keys so that they retry.
+    /// waiters for the keys that it was extending, so that they retry.
     pub(super) fn record_heartbeat(
         &self,
         id: HeartbeatId,
@@ -515,11 +534,11 @@ impl StoreWatcher for RecordCache {
             let next_due = {
                 let mut state = self.state();
                 match state.watches.pop_due(self.clock.now()) {
-                    Some((name, true)) => {
+                    Some((name, WatchAction::Start)) => {
                         let version = state.version(&name);
                         return WatchCommand::Start(name, version);
                     }
-                    Some((name, false)) => return WatchCommand::Stop(name),
+                    Some((name, WatchAction::Stop)) => return WatchCommand::Stop(name),
                     None => state.watches.next_due(),
                 }
             };
@@ -557,6 +576,7 @@ impl StoreWatcher for RecordCache {
         };
 
         let now = self.clock.now();
+        // Nothing is written here, so the floor and the write interval do not matter.
         let context = DecisionContext {
             now,
             wall_ms,

@@ -1,4 +1,5 @@
-//! The token floor, for servers that cannot compare two records in one write.
+//! The floor (the highest token of all deleted records), for servers that cannot compare two
+//! records in one write.
 //!
 //! Each process caches the floor for a limited time, counted from before it sent the read. A sweep
 //! raises the floor, waits for twice that time, and only then deletes records. So a process that
@@ -39,7 +40,9 @@ impl CachedFloor {
         if self.clock.now() < expires_at {
             return Ok(token);
         }
-        Ok(self.refresh(store).await?.0)
+
+        let (token, _version) = self.refresh(store).await?;
+        Ok(token)
     }
 
     /// Reads the floor and its version from the store. [`Store::check`] calls this often enough

@@ -1,5 +1,6 @@
 //! Renews holds. The first renewal writes the key's record, which attaches the hold to this
-//! process's heartbeat. Later renewals only need a beat.
+//! process's heartbeat. Later renewals usually need only a beat, which is one write of that
+//! heartbeat's record.
 
 use std::{sync::Arc, time::Duration};
 
@@ -40,10 +41,10 @@ impl<S: Store> CasBackend<S> {
                 && let Some(sent_at) = self.send_beat(ttl).await?
                 && self.cache.heartbeat_ttl(request).is_some()
             {
+                // The floor matters only to writes.
+                let context = self.decision_context(0);
                 return Ok(RenewResponse::Extended {
-                    wanted: self
-                        .cache
-                        .blocked_waiter(key, request.mode, self.decision_context(0)),
+                    wanted: self.cache.blocked_waiter(key, request.mode, context),
                     token: None,
                     valid_for: Some(ttl.saturating_sub(started_at.saturating_since(sent_at))),
                 });
@@ -67,9 +68,9 @@ impl<S: Store> CasBackend<S> {
         Ok(response)
     }
 
-    /// Reads the record if it has not been received from the server for three fifths of the ttl.
-    /// Somebody may have deleted it without the watch noticing. With a reliable watch, any cached
-    /// record is recent enough.
+    /// Reads the record if it has not been received from the server for three fifths of the ttl,
+    /// because somebody may have deleted it without the watch noticing. With a reliable watch, any
+    /// cached record is recent enough.
     async fn refresh_if_stale(&self, request: &RenewRequest) -> Result<(), BackendError> {
         let name = RecordName::Lock(request.key.clone());
         let since = if self.store.has_reliable_watch(&name) {

@@ -76,8 +76,8 @@ impl ServerClock {
         self.clock.now()
     }
 
-    /// Records the server's time from a response that has just arrived. `sent` is when its request
-    /// was sent.
+    /// Records the server's time from a response that has just arrived. `sent_at` is when its
+    /// request was sent.
     pub(crate) fn observe(&self, sent: Instant, time: ServerTime) {
         let measured = OffsetBounds {
             min: time.unix_ms.saturating_sub(millis(self.clock.now())),
@@ -112,7 +112,8 @@ impl ServerClock {
     }
 
     /// Returns whether the local wall clock disagrees with the server's. In that case a store whose
-    /// responses carry no time measures it again, because the estimate may have drifted.
+    /// responses carry no time measures the server's clock again, because the estimate may have
+    /// drifted.
     pub(crate) fn is_correcting(&self) -> bool {
         !self.correction().is_zero()
     }

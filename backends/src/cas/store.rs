@@ -186,7 +186,7 @@ pub trait StoreWatcher: Sync {
     /// Waits for the next watch to start or stop. Cancel safe.
     fn next_command(&self) -> impl Future<Output = WatchCommand> + Send;
 
-    /// Reports a record's new value, or `None` if it was deleted. `wall` is
+    /// Reports a record's new value, or `None` if it was deleted. `wall_ms` is the current
     /// [`Store::wall_clock_ms`].
     fn on_change(&self, name: &RecordName, stored: Option<StoredRecord>, wall_ms: i64);
 
@@ -207,7 +207,7 @@ pub trait StoreWatcher: Sync {
 /// records of one [`Scope`], and the `cas` module builds a [`pawl_lock::Backend`] on top of that.
 ///
 /// # Contract
-/// * [`BankStore::read`] is linearizable.
+/// * [`Store::read`] is linearizable.
 /// * A write that got no response may still take effect later, but only on the version that it
 ///   expected.
 /// * A record's version does not recur within an hour, even if the record is deleted in between. If
@@ -284,14 +284,14 @@ pub trait Store: Send + Sync + 'static {
         DEFAULT_QUEUE_WRITE_INTERVAL
     }
 
-    /// Applies the store's rate limit, if it has one. Called before every call that no existing
-    /// hold depends on.
+    /// Applies the store's rate limit, if it has one. Called before new work such as an acquire,
+    /// but not before renewals and plain releases, which existing holds depend on.
     fn admit(&self) -> impl Future<Output = Result<(), BackendError>> + Send {
         std::future::ready(Ok(()))
     }
 
-    /// Records that a hold with this ttl exists, so that a silent connection is replaced before the
-    /// hold expires.
+    /// Records that a hold with this ttl exists, so that a connection that stops responding is
+    /// replaced before the hold expires.
     fn record_ttl(&self, ttl: Duration) {
         let _ = ttl;
     }

@@ -31,8 +31,8 @@ const MARK_GRACE_MS: i64 = 60_000;
 const DELETE_BATCH_SIZE: usize = 10_000;
 
 impl<S: Store> CasBackend<S> {
-    /// Sweeps at intervals of half of [`Store::unused_after`], plus up to 50 % jitter. Never
-    /// returns.
+    /// Sweeps at intervals of half of [`Store::unused_after`], plus up to 50 % jitter, or earlier
+    /// if `sweep_now` is notified. Never returns.
     pub(super) async fn sweep_loop(&self) {
         loop {
             let interval = self.store.unused_after() / 2;

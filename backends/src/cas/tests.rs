@@ -42,7 +42,8 @@ mod scenarios;
 mod sidecar;
 mod world;
 
-/// The period in which an application relied on a lease, in true time.
+/// The period in which an application relied on a lease. It is in true time, which is the
+/// simulation's clock rather than the drifting clock of a process.
 #[derive(Clone, Debug)]
 struct LeasePeriod {
     key: usize,
@@ -118,7 +119,7 @@ fn new_waiter(id: u64, ttl_ms: u64, wait_until: pawl_lock::Instant) -> NewWaiter
     }
 }
 
-/// Simulates an application that takes one lease after another until `stop`.
+/// Simulates an application that takes one lease after another until `stop_at`.
 async fn run_application(
     sidecar: RestartableSidecar,
     keys: Vec<Key>,
@@ -297,6 +298,7 @@ async fn inject_faults(
     holders: HolderTasks,
     stop: Instant,
 ) {
+    // Replacement processes get numbers that no other process has.
     let mut process_number = 100;
     while Instant::now() < stop {
         sleep(millis(between(200, 3_000))).await;
@@ -355,6 +357,7 @@ fn start_sidecar(
 /// Runs a world for 40 simulated seconds, and then checks the invariants.
 async fn simulate(world_seed: u64, flaw: Flaw) -> Result<(), String> {
     reseed(world_seed);
+    // The seed selects the kind of world, so that consecutive seeds cover all combinations.
     let versions = [
         VersionScheme::Global,
         VersionScheme::PerRecord,

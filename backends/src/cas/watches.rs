@@ -36,6 +36,14 @@ struct ScheduledWatch {
     due_at: Instant,
 }
 
+/// What must happen to a watch that is due.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum WatchAction {
+    Start,
+    Stop,
+}
+
+/// An instant that is never reached.
 pub(super) const NEVER: Instant = Instant::from_nanos(u64::MAX);
 
 impl WatchSchedule {
@@ -80,9 +88,8 @@ impl WatchSchedule {
         self.due_queue.first().map(|(at, _)| *at)
     }
 
-    /// Pops a watch that is due at `now`. The flag is true if it must start, and false if it must
-    /// stop.
-    pub(super) fn pop_due(&mut self, now: Instant) -> Option<(RecordName, bool)> {
+    /// Pops a watch that must start or stop at `now`.
+    pub(super) fn pop_due(&mut self, now: Instant) -> Option<(RecordName, WatchAction)> {
         while self.next_due().is_some_and(|at| at <= now) {
             let (_, name) = self.due_queue.pop_first()?;
             let Some(watch) = self.scheduled.get_mut(&name) else {
@@ -90,17 +97,19 @@ impl WatchSchedule {
             };
 
             let was_watched = watch.is_watched;
-            let is_wanted = watch.until > now;
-            watch.is_watched = is_wanted;
+            let is_needed = watch.until > now;
+            watch.is_watched = is_needed;
             watch.due_at = watch.until;
-            if !is_wanted {
+            if !is_needed {
                 self.scheduled.remove(&name);
             } else if watch.until < NEVER {
                 self.due_queue.insert((watch.until, name.clone()));
             }
 
-            if was_watched != is_wanted {
-                return Some((name, is_wanted));
+            match (was_watched, is_needed) {
+                (false, true) => return Some((name, WatchAction::Start)),
+                (true, false) => return Some((name, WatchAction::Stop)),
+                _ => {}
             }
         }
         None
@@ -140,7 +149,7 @@ mod tests {
         // Repeated use starts the watch once, and postpones its end.
         for round in 0..3 {
             watches.schedule(&name, at(100), NEVER);
-            let started = (round == 0).then(|| (name.clone(), true));
+            let started = (round == 0).then(|| (name.clone(), WatchAction::Start));
             assert_eq!(watches.pop_due(at(100)), started);
             watches.schedule(&name, at(100), at(5_000 + round));
         }
@@ -148,8 +157,11 @@ mod tests {
         assert!(watches.is_watched(&name));
 
         watches.restart_all();
-        assert_eq!(watches.pop_due(at(4_000)), Some((name.clone(), true)));
-        assert_eq!(watches.pop_due(at(6_000)), Some((name, false)));
+        assert_eq!(
+            watches.pop_due(at(4_000)),
+            Some((name.clone(), WatchAction::Start))
+        );
+        assert_eq!(watches.pop_due(at(6_000)), Some((name, WatchAction::Stop)));
         assert_eq!((watches.scheduled.len(), watches.due_queue.len()), (0, 0));
     }
 }

@@ -37,8 +37,9 @@ pub(crate) fn delay_after_short_connection() -> Duration {
     jitter(SHORT_CONNECTION_DELAY)
 }
 
-/// Waits until the fingerprint of the policy's secret files differs from `tried`. The change may
-/// have fixed the error, and leases cannot wait for the rest of the backoff. Cancel safe.
+/// Waits until the fingerprint of the policy's secret files differs from `failed_fingerprint`, with
+/// which the last attempt failed. The change may have fixed the error, and leases could expire
+/// during the rest of the backoff. Cancel safe.
 pub(crate) async fn wait_for_new_secrets(
     fingerprint: impl Fn() -> Option<Fingerprint>,
     tried: Option<Fingerprint>,

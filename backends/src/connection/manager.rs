@@ -88,7 +88,8 @@ pub trait Dialer: Send + Sync + 'static {
         closed: &CancellationToken,
     ) -> impl Future<Output = Result<Self::Connection, BackendError>> + Send;
 
-    /// Makes a cheap call, and returns whether it succeeded.
+    /// Makes a cheap call, and returns whether it succeeded. The default makes no call and returns
+    /// false, so a connection that went silent is never put back into use.
     fn probe(_: &OpenConnection<Self::Connection>) -> impl Future<Output = bool> + Send {
         std::future::ready(false)
     }
@@ -130,9 +131,14 @@ enum ConnectionState<C> {
     Connecting,
     /// A connection was opened. It may have been discarded since.
     Connected(Arc<OpenConnection<C>>),
-    /// The last attempt failed. Holds the end of the backoff, the error that calls fail with, and
-    /// the fingerprint of the secret files that the attempt used.
-    BackingOff(Instant, BackendError, Option<Fingerprint>),
+    /// The last attempt failed.
+    BackingOff {
+        until: Instant,
+        /// The error that calls fail with.
+        error: BackendError,
+        /// The fingerprint of the secret files that the attempt used.
+        fingerprint: Option<Fingerprint>,
+    },
 }
 
 /// The response to a [`ConnectionManager::call`], and whether the call was repeated.
@@ -205,15 +211,18 @@ impl<D: Dialer> ConnectionManager<D> {
             match &*states.borrow_and_update() {
                 ConnectionState::Connected(connection) => return Ok(Arc::clone(connection)),
                 // The secret files have changed, so the backoff is about to end.
-                ConnectionState::BackingOff(_, error, fingerprint)
-                    if backoff::is_config_error(error.category())
-                        && self.dialer().secrets_fingerprint() != *fingerprint => {}
-                ConnectionState::BackingOff(until, error, _) if is_down || *until > wait_until => {
+                ConnectionState::BackingOff {
+                    error, fingerprint, ..
+                } if backoff::is_config_error(error.category())
+                    && self.dialer().secrets_fingerprint() != *fingerprint => {}
+                ConnectionState::BackingOff { until, error, .. }
+                    if is_down || *until > wait_until =>
+                {
                     return Err(error.clone());
                 }
                 ConnectionState::Disconnected
                 | ConnectionState::Connecting
-                | ConnectionState::BackingOff(..) => {}
+                | ConnectionState::BackingOff { .. } => {}
             }
 
             self.start_connecting();
@@ -261,7 +270,11 @@ impl<D: Dialer> ConnectionManager<D> {
     ) {
         connection.discard();
 
-        let needs_backoff = matches!(&*self.inner.state.borrow(), ConnectionState::Connected(latest) if !latest.is_in_use());
+        // Skip the backoff if the connection has been replaced, or is being replaced.
+        let needs_backoff = matches!(
+            &*self.inner.state.borrow(),
+            ConnectionState::Connected(latest) if !latest.is_in_use()
+        );
         if needs_backoff {
             let fingerprint = self.inner.dialer.secrets_fingerprint();
             self.spawn(Arc::clone(&self.inner).back_off(error.clone(), fingerprint));
@@ -288,7 +301,7 @@ impl<D: Dialer> ConnectionManager<D> {
 
             let mut states = self.inner.state.subscribe();
             let is_backoff_over =
-                |state: &ConnectionState<_>| !matches!(state, ConnectionState::BackingOff(..));
+                |state: &ConnectionState<_>| !matches!(state, ConnectionState::BackingOff { .. });
             drop(states.wait_for(is_backoff_over).await);
         }
     }
@@ -347,20 +360,13 @@ impl<D: Dialer> ConnectionManager<D> {
     where
         F: Future<Output = Result<T, BackendError>>,
     {
-        let to_result = |is_repeated| {
-            move |response| CallResult {
-                response,
-                is_repeated,
-            }
-        };
-
         let connection = self.connection().await?;
         let mut first = pin!(call(Arc::clone(&connection)));
         let first_error = tokio::select! {
             biased;
             response = &mut first => match response {
                 Err(error) if is_connection_broken(&error) || !connection.is_in_use() => Some(error),
-                response => return response.map(to_result(false)),
+                response => return response.map(|response| CallResult { response, is_repeated: false }),
             },
             () = connection.silent.cancelled() => None,
         };
@@ -376,12 +382,20 @@ impl<D: Dialer> ConnectionManager<D> {
         };
 
         let error = match sooner {
-            Ok(response) => return Ok(to_result(true)(response)),
+            Ok(response) => {
+                return Ok(CallResult {
+                    response,
+                    is_repeated: true,
+                });
+            }
             Err(error) => error,
         };
         match later.await {
-            Ok(response) => Ok(to_result(error.outcome() == CallOutcome::Unknown)(response)),
-            Err(later) if later.outcome() == CallOutcome::NotApplied => Err(error),
+            Ok(response) => Ok(CallResult {
+                response,
+                is_repeated: error.outcome() == CallOutcome::Unknown,
+            }),
+            Err(later_error) if later_error.outcome() == CallOutcome::NotApplied => Err(error),
             Err(_) => Err(error.with_outcome(CallOutcome::Unknown)),
         }
     }
@@ -459,11 +473,11 @@ impl<D: Dialer> ManagerInner<D> {
         };
 
         let error = error.with_outcome(CallOutcome::NotApplied);
-        self.state.send_replace(ConnectionState::BackingOff(
-            Instant::now() + delay,
+        self.state.send_replace(ConnectionState::BackingOff {
+            until: Instant::now() + delay,
             error,
             fingerprint,
-        ));
+        });
 
         async move {
             let slow = self.slow_connection.lock().clone();

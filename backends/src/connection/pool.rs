@@ -95,7 +95,7 @@ pub(crate) fn transport_error(
     explain_tls: fn(&str) -> &'static str,
 ) -> BackendError {
     let mut client_errors =
-        error_chain(error).filter_map(|root_cause| root_cause.downcast_ref::<legacy::Error>());
+        error_chain(error).filter_map(|cause| cause.downcast_ref::<legacy::Error>());
     let is_connect_error = client_errors.any(legacy::Error::is_connect);
     let outcome = if is_connect_error {
         CallOutcome::NotApplied

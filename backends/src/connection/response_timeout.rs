@@ -14,7 +14,7 @@ pub(crate) const MIN_TIMEOUT: Duration = Duration::from_millis(250);
 const TTL_DIVISOR: u32 = 6;
 /// Replaces [`TTL_DIVISOR`] for a while after a connection has gone silent.
 const TTL_DIVISOR_AFTER_SILENCE: u32 = 4;
-/// How long the timeout stays extended after a connection has gone silent.
+/// How long [`TTL_DIVISOR_AFTER_SILENCE`] applies, which makes the timeout longer.
 const EXTENSION_PERIOD: Duration = Duration::from_secs(10);
 
 /// The response timeout of a connection, derived from the shortest ttl of the current holds.

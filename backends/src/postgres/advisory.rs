@@ -1,8 +1,8 @@
 //! Mirrors holds as advisory locks in Advisory mode, so that administrators can see them in
 //! `pg_locks`.
 //!
-//! This runs in the background, and no response depends on it. No other task takes such locks on
-//! the session, so this one always knows which of them the session has.
+//! Mirroring runs in the background, and no response depends on it. No other task takes advisory
+//! locks on the session, so the mirroring task always knows which locks the session has.
 
 use std::{collections::HashMap, convert::Infallible, time::Duration};
 

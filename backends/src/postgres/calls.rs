@@ -22,8 +22,8 @@ use super::{
     own_holds::HeartbeatRowId,
 };
 
-/// A call to one of the SQL functions. The files in `schema/` document the parameters and
-/// responses.
+/// A call to one of the SQL functions. [`Self::sql`] gives the function's name, and the files in
+/// `schema/` document its parameters and response.
 #[derive(Clone, Copy)]
 pub(super) enum SqlCall {
     /// Tries the fast path for an uncontended key, and falls back to the general function.
@@ -54,6 +54,9 @@ impl SqlCall {
     /// transaction commits durably.
     pub(super) fn sql(self, mode: PostgresMode) -> (String, String) {
         const FAST_PATH_PARAMS: &str = "$1, $2, $3::uuid, $4, $5, $6, $7, $8";
+        const DURABLE: bool = true;
+        const NOT_DURABLE: bool = false;
+
         let acquire_any = format!("acquire_any({FAST_PATH_PARAMS}, $9, $10, $11, $12, $13)");
         let is_row_mode = mode == PostgresMode::Row;
 
@@ -68,26 +71,28 @@ impl SqlCall {
             ),
             Self::AcquireAny => (&*acquire_any, is_row_mode),
             Self::AcquireBatch => ("acquire_locks($1, $2::json, $3, $4)", is_row_mode),
-            Self::Release => ("release_lock($1, $2, $3::uuid)", false),
-            Self::ReleaseBatch => ("release_locks($1, $2::json)", false),
+            Self::Release => ("release_lock($1, $2, $3::uuid)", NOT_DURABLE),
+            Self::ReleaseBatch => ("release_locks($1, $2::json)", NOT_DURABLE),
             Self::ReleaseAndAcquire => (
                 &*format!(
                     "release_and_acquire({FAST_PATH_PARAMS}, $9, $10, $11, $12, $13, $14::uuid)"
                 ),
                 is_row_mode,
             ),
-            Self::ReleaseWithMinHold => ("rest_lock($1, $2, $3::uuid, $4)", false),
-            Self::Mark => ("mark_run($1, $2, $3::uuid, $4, $5)", true),
-            Self::Abandon => ("abandon_lock($1, $2, $3::uuid, $4)", true),
+            Self::ReleaseWithMinHold => ("rest_lock($1, $2, $3::uuid, $4)", NOT_DURABLE),
+            Self::Mark => ("mark_run($1, $2, $3::uuid, $4, $5)", DURABLE),
+            Self::Abandon => ("abandon_lock($1, $2, $3::uuid, $4)", DURABLE),
             Self::Beat => ("beat($1, $2, $3)", is_row_mode),
             Self::Renew => ("renew_locks($1, $2::json, $3)", is_row_mode),
-            Self::Fence => ("fence($1, $2, $3)", true),
-            Self::Inspect => ("inspect($1, $2)", false),
-            Self::MirrorHolds => ("show_holds($1, $2::json)", false),
-            Self::AllowTtl => ("allow_ttl($1, $2)", false),
-            Self::Purge => ("purge($1)", false),
+            Self::Fence => ("fence($1, $2, $3)", DURABLE),
+            Self::Inspect => ("inspect($1, $2)", NOT_DURABLE),
+            Self::MirrorHolds => ("show_holds($1, $2::json)", NOT_DURABLE),
+            Self::AllowTtl => ("allow_ttl($1, $2)", NOT_DURABLE),
+            Self::Purge => ("purge($1)", NOT_DURABLE),
         };
 
+        // `coalesce` only has a second argument for `Acquire`, where it runs the general function
+        // if the fast path returns NULL.
         (
             format!("coalesce(\"pawl\".{call})"),
             format!("\"pawl\".commit_as({is_durable})"),
@@ -131,14 +136,17 @@ pub(super) struct HoldResponse {
     pub(super) error: Option<RejectReason>,
     token: Option<u64>,
     /// The token of the key's previous grant, or 0 if there was none.
-    before: Option<u64>,
+    #[serde(rename = "before")]
+    previous_token: Option<u64>,
     /// The heartbeat that the hold is attached to after a renewal.
     pub(super) heartbeat: Option<HeartbeatRowId>,
     /// The oldest waiter that the hold blocks, as `(is_shared, age_ms)`.
-    wanted: Option<(bool, u64)>,
+    #[serde(rename = "wanted")]
+    oldest_waiter: Option<(bool, u64)>,
     holder: Option<EncodedHolder>,
     /// The number of queue entries ahead of this attempt.
     ahead: Option<u32>,
+    /// How long to wait before the next acquire, in milliseconds.
     retry_ms: Option<u64>,
     /// The server's clock during the call, in microseconds since the Unix epoch.
     now_us: Option<i64>,
@@ -169,8 +177,8 @@ impl HoldResponse {
         token.map_err(|_| PostgresError::Protocol("a token"))
     }
 
-    pub(super) fn wanted(&self) -> Option<RemoteWaiter> {
-        self.wanted.map(|(is_shared, age_ms)| RemoteWaiter {
+    pub(super) fn remote_waiter(&self) -> Option<RemoteWaiter> {
+        self.oldest_waiter.map(|(is_shared, age_ms)| RemoteWaiter {
             mode: lock_mode(is_shared),
             age: Duration::from_millis(age_ms),
         })
@@ -183,11 +191,11 @@ impl HoldResponse {
             (None, Some(token)) => AcquireResponse::Granted(HoldGrant {
                 token,
                 previous: self
-                    .before
+                    .previous_token
                     .and_then(|token| BackendToken::try_new(token).ok()),
                 session,
                 valid_for: None,
-                wanted: self.wanted(),
+                wanted: self.remote_waiter(),
             }),
             (None, None) => AcquireResponse::Busy(BusyInfo {
                 holder: self.holder.map(EncodedHolder::decode).transpose()?,
@@ -331,10 +339,11 @@ impl Connection {
         let presented = token.get().cast_signed();
         let extra_params: [SqlParam<'_>; 1] = [(&presented, Type::INT8)];
 
-        match FencingToken::try_new(
-            self.call_for_key(SqlCall::Fence, key, &extra_params)
-                .await?,
-        ) {
+        let highest = self
+            .call_for_key(SqlCall::Fence, key, &extra_params)
+            .await?;
+
+        match FencingToken::try_new(highest) {
             Ok(highest) if highest == token => Ok(FenceResult::Newest),
             Ok(highest) => Ok(FenceResult::Stale { highest }),
             Err(_) => Err(self
@@ -414,8 +423,8 @@ impl Connection {
             .await
     }
 
-    /// Sends an acquire. `released` is the hold that [`SqlCall::ReleaseAndAcquire`] releases first,
-    /// and must be `None` for the other calls.
+    /// Sends an acquire. `released_hold` is the hold that [`SqlCall::ReleaseAndAcquire`] releases
+    /// first, and must be `None` for the other calls.
     async fn send_acquire<T: DeserializeOwned>(
         &self,
         call: SqlCall,

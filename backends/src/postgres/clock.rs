@@ -39,15 +39,16 @@ impl ServerClock {
         *reference = (if keep_estimate { estimate } else { server_us }, now);
     }
 
-    /// Returns a time that the server's clock has reached by `instant`, unless it was set back
-    /// after the last fast response.
+    /// Returns a time that the server's clock has reached by `instant`. The estimate is too high if
+    /// that clock was set back and no response has revealed it yet.
     pub(super) fn estimate_at(&self, instant: Instant) -> i64 {
         extrapolate(*self.reference.lock(), instant)
     }
 }
 
 fn extrapolate((server_us, observed_at): (i64, Instant), instant: Instant) -> i64 {
-    // `instant` may lie on either side of `observed_at`. At least one of these is zero.
+    // `instant` may lie on either side of `observed_at`, so at least one of the two offsets is
+    // zero.
     let after = to_micros(instant.saturating_since(observed_at));
     let before = to_micros(observed_at.saturating_since(instant));
     server_us.saturating_add(after).saturating_sub(before)

@@ -56,7 +56,9 @@ pub(super) async fn connect(context: &BackendContext) -> Result<RawConnection, P
             Err(error) => first_error = first_error.or(Some(error)),
         }
     }
-    if let (true, Some(error)) = (reachable.is_empty(), first_error) {
+    if reachable.is_empty()
+        && let Some(error) = first_error
+    {
         return Err(error);
     }
 
@@ -175,7 +177,11 @@ pub(super) async fn check(
         Ok(_) | Err(ClusterError::PrimaryReplaced { .. }) => {}
         Err(ClusterError::NoPrimary) => return findings,
         Err(error) => {
-            findings.push(cluster_split_finding(true, error.to_string()));
+            findings.push(Finding {
+                reason: reasons::CLUSTER_SPLIT,
+                is_fatal: true,
+                message: error.to_string(),
+            });
             return findings;
         }
     }
@@ -198,16 +204,12 @@ pub(super) async fn check(
     {
         let message = "a former primary still accepts writes, and sidecars that cannot reach the new one get locks from it: stop \
                        it, or make it a standby of the new primary";
-        findings.push(cluster_split_finding(false, message.to_owned()));
+        findings.push(Finding {
+            reason: reasons::CLUSTER_SPLIT,
+            is_fatal: false,
+            message: message.to_owned(),
+        });
     }
 
     findings
-}
-
-fn cluster_split_finding(is_fatal: bool, message: String) -> Finding {
-    Finding {
-        reason: reasons::CLUSTER_SPLIT,
-        is_fatal,
-        message,
-    }
 }

@@ -8,7 +8,7 @@ use pawl_lock::Ttl;
 use super::Endpoint;
 use crate::{Scope, connection::backoff::FingerprintSource};
 
-/// The configuration of a [`Postgres`](super::Postgres) backend.
+/// The configuration of a [`PostgresBackend`](super::PostgresBackend).
 #[derive(Clone)]
 pub struct PostgresConfig {
     /// The database, and the server or cluster that hosts it.
@@ -21,11 +21,11 @@ pub struct PostgresConfig {
     pub scope: Scope,
     /// The sidecar's name, which appears in `pg_stat_activity` as `pawl/<identity>`.
     pub identity: String,
-    /// The policy's default ttl. An unresponsive connection is replaced after a fraction of this,
-    /// or of the shortest ttl in use if that is shorter.
+    /// The policy's default ttl. An unresponsive connection is replaced after a fraction of the
+    /// shortest ttl, which is this one unless a shorter one is in use.
     pub ttl: Ttl,
-    /// The policy's maximum ttl. It determines how long nothing is granted after a promotion or a
-    /// restore, in which the server may have lost holds.
+    /// The policy's maximum ttl. It determines the recovery pause: how long nothing is granted
+    /// after a crash, a promotion or a restore, in which the server may have lost holds.
     pub max_ttl: Ttl,
     /// Supplies the credentials. It is called for every connection, so that a rotated password
     /// takes effect.

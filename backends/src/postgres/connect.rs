@@ -17,6 +17,9 @@ use super::{
 };
 use crate::{hint, sink::EventSink};
 
+/// The first version with `idle_session_timeout`, in the format of `server_version_num`.
+const POSTGRES_14: i64 = 140_000;
+
 /// An authenticated connection whose session has not been set up yet.
 pub(super) struct RawConnection {
     pub(super) client: Client,
@@ -105,7 +108,7 @@ pub(super) fn session_settings_sql(server_version: i64, context: &BackendContext
          SET tcp_keepalives_count = 3;"
     );
 
-    if server_version >= 140_000 {
+    if server_version >= POSTGRES_14 {
         // A session that only holds advisory locks is idle on purpose, and must not be closed.
         sql.push_str(" SET idle_session_timeout = 0;");
     }

@@ -45,8 +45,7 @@ pub(super) struct PostgresSession {
     /// lock table.
     pub(super) max_locks: usize,
     pub(super) server_clock: ServerClock,
-    /// The session's current `current_lock_timeout_ms` in milliseconds, or 0 until a call has set
-    /// it.
+    /// The session's current `lock_timeout` setting in milliseconds, or 0 until a call has set it.
     current_lock_timeout_ms: AtomicU64,
     /// The prepared statements, indexed by [`SqlCall`].
     statements: Mutex<[Option<Statement>; SqlCall::COUNT]>,
@@ -182,11 +181,12 @@ impl PostgresSession {
         response.ok_or(PostgresError::Protocol("not the JSON of Pawl's functions"))
     }
 
+    /// Returns the value that the `lock_timeout` setting should have.
     fn lock_timeout_ms(&self) -> u64 {
         u64::try_from(self.context.lock_timeout().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Updates the session's `current_lock_timeout_ms` if it has changed. The statement is
+    /// Updates the session's `lock_timeout` setting if it is out of date. The statement is
     /// pipelined with the next call, so it costs no extra round trip.
     async fn sync_lock_timeout(&self) {
         let timeout_ms = self.lock_timeout_ms();
@@ -304,6 +304,7 @@ impl PostgresSession {
 
 impl Drop for PostgresSession {
     fn drop(&mut self) {
+        // Sessions in Row mode, and those that were never activated, have the id 0.
         if let session @ 1.. = self.id {
             self.context
                 .events

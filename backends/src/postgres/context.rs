@@ -89,8 +89,8 @@ impl BackendContext {
             .shortest_ttl(tokio::time::Instant::now())
     }
 
-    /// Returns how long a call may wait for a locked row. This is only a sixteenth of the shortest
-    /// ttl, because the call also blocks those behind it on the same connection.
+    /// Returns how long a call may wait for a locked row. This is at most a sixteenth of the
+    /// shortest ttl, because the call also blocks those behind it on the same connection.
     pub(super) fn lock_timeout(&self) -> Duration {
         (self.shortest_ttl() / 16).min(MAX_LOCK_TIMEOUT)
     }

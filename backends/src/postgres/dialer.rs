@@ -20,7 +20,7 @@ use super::{
     errors::PostgresError,
     probe, schema,
 };
-use crate::connection::{manager, manager::Dialer};
+use crate::connection::manager::{self, Dialer};
 
 /// The bounds on how long a dial may take. The timeout is the shortest ttl, clamped to this range.
 /// The upper bound applies while the schema may still have to be created.
@@ -89,7 +89,7 @@ impl PostgresDialer {
         if recovery_pause_ms > 0 {
             tracing::warn!(
                 server = %self.context.config.endpoint,
-                quiet_for_ms = recovery_pause_ms,
+                recovery_pause_ms,
                 "postgres recovered from a crash, or was promoted or restored: no lock is granted \
                  until all locks that it may have lost have expired"
             );

@@ -9,6 +9,8 @@ use tokio_postgres::{
 
 /// How long a TCP connect to one address may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The port of a server for which the URL gives none.
+const DEFAULT_PORT: u16 = 5432;
 
 /// A parsed database URL: `postgres://[user@]host[:port][,host[:port]…]/database`, or
 /// `postgres://[user@]/database?host=/directory[&port=port]` for a Unix socket.
@@ -69,7 +71,7 @@ impl Endpoint {
         let ports = config.get_ports();
         let to_server = |(index, host): (usize, &Host)| ServerAddress {
             host: host.clone(),
-            port: ports.get(index).copied().unwrap_or(5432),
+            port: ports.get(index).copied().unwrap_or(DEFAULT_PORT),
         };
         let servers: Vec<ServerAddress> = hosts.iter().enumerate().map(to_server).collect();
         if servers.is_empty() {

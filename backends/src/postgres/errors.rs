@@ -160,11 +160,11 @@ impl PostgresError {
         let message = format!("postgres {server}: {self}");
         let error = BackendError::new(self.category(), self.outcome(), message);
 
-        match self.reason() {
+        let error = match self.reason() {
             Some(reason) => error.with_reason(reason),
             None => error,
-        }
-        .with_source(self)
+        };
+        error.with_source(self)
     }
 
     /// Returns the reason for the policy's status condition, if the category is not specific
@@ -245,8 +245,8 @@ fn describe_error(error: &tokio_postgres::Error) -> String {
         .as_db_error()
         .map(DbError::message)
         .unwrap_or_default();
-    // Depending on its version, the server ends its message with one of these if it rejects an
-    // unencrypted connection.
+    // If the server rejects an unencrypted connection, its message ends with one of these phrases,
+    // depending on its version.
     let hint = if ["no encryption", "SSL off"]
         .iter()
         .any(|suffix| server_message.ends_with(suffix))

@@ -69,7 +69,12 @@ fn find_primary(
         ..known
     });
 
-    let writable = || members.iter().enumerate().filter(|(_, m)| m.is_writable);
+    let writable = || {
+        members
+            .iter()
+            .enumerate()
+            .filter(|(_, member)| member.is_writable)
+    };
     let (index, primary) = writable()
         .max_by_key(|(_, member)| member.timeline)
         .ok_or(ClusterError::NoPrimary)?;

@@ -74,22 +74,24 @@ impl HoldClient {
     ) -> Result<ReleaseResponse, BackendError> {
         let context = &self.manager.dialer().context;
 
-        let mut batched = None;
+        // Try a release with a tombstone first, then a batch, and then an individual call. `result`
+        // stays `None` until one of them has handled the request.
+        let mut result = None;
         let frees_key = request.remaining_min_hold.is_zero();
         if frees_key {
-            batched = self.release_with_tombstone(request).await;
+            result = self.release_with_tombstone(request).await;
         }
 
         let can_batch = frees_key && request.mode == LockMode::Exclusive && request.next.is_none();
-        if batched.is_none() && can_batch {
+        if result.is_none() && can_batch {
             let manager = self.manager.clone();
             let send = move |requests: Vec<_>| async move {
                 send_release_batch(&manager, &requests).await
             };
-            batched = self.releases.submit(request.clone(), send).await.flatten();
+            result = self.releases.submit(request.clone(), send).await.flatten();
         }
 
-        let ReleaseResponse { was_owner, next } = match batched {
+        let ReleaseResponse { was_owner, next } = match result {
             Some(result) => result?,
             None => send_release(&self.manager, request).await?,
         };
@@ -162,9 +164,9 @@ impl BackendContext {
 
     /// Records a grant, and accounts for a duplicate of the acquire that may still be granted.
     ///
-    /// While there is such a duplicate, only two results are reliable: a grant, and a queue entry,
-    /// which is eventually abandoned anyway. Any other result becomes an error with an unknown
-    /// outcome.
+    /// While there is such a duplicate, only two results are reliable: a grant, and a refusal that
+    /// queued the attempt, because a queued attempt ends in a release or an abandon anyway. Any
+    /// other result becomes an error with an unknown outcome.
     fn resolve_acquire(
         &self,
         request: &AcquireRequest,
@@ -248,8 +250,8 @@ async fn send_release_batch(
 
 /// Splits the result of a batch into one result for each request.
 ///
-/// An error for one key rolls back the whole batch. In that case no results are returned, so that
-/// every request is retried individually.
+/// An error for one key rolls back the whole batch. In that case the list is empty, so that every
+/// request is retried individually. An error with an unknown outcome is returned for every request.
 fn split_batch_result<A, T>(
     responses: Result<Vec<Option<A>>, BackendError>,
     request_count: usize,

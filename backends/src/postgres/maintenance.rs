@@ -37,7 +37,7 @@ impl Postgres {
             }
         };
 
-        let connections = join_all(self.holds.iter().map(|holds| holds.manager.maintain()));
+        let connections = join_all(self.holds.iter().map(|client| client.manager.maintain()));
         tokio::join!(connections, mirror, self.purge_loop());
     }
 
@@ -46,6 +46,7 @@ impl Postgres {
         let mut delay = PURGE_INTERVAL.mul_f64(rand::random::<f64>());
 
         loop {
+            // Wake up early if the maximum ttl was raised, so that the server learns of it.
             let _raised = timeout(delay, self.max_ttl_raised.notified()).await;
 
             let now = self.context.now();

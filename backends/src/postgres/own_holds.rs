@@ -13,8 +13,8 @@ use tokio::sync::Notify;
 /// The id of a row in the `heartbeats` table.
 pub(super) type HeartbeatRowId = i64;
 
-/// The holds that this sidecar has, as far as it knows. They determine which renewals a beat
-/// covers, and which advisory locks to take.
+/// The holds that this sidecar has, as far as it knows. They determine which holds a heartbeat
+/// extends, and which advisory locks to take.
 #[derive(Default)]
 pub(super) struct OwnHolds {
     table: Mutex<HoldTable>,
@@ -129,8 +129,8 @@ impl OwnHolds {
         std::mem::take(&mut self.table.lock().has_orphan)
     }
 
-    /// Returns the changes that bring the `mirrored` advisory locks up to date: first the locks to
-    /// release (`false`), then the locks to take (`true`).
+    /// Returns the changes that bring the `mirrored` advisory locks up to date, as
+    /// `(hold, lock, should_lock)`: first the locks to release, then the locks to take.
     ///
     /// Only holds that were granted no later than `granted_before` get a lock, and the total number
     /// of locks does not exceed `max_locks`.

@@ -14,6 +14,7 @@
 use std::{
     future::{Ready, ready},
     io,
+    ops::Range,
     pin::Pin,
     task::{Context, Poll},
 };
@@ -32,6 +33,10 @@ use super::{
 
 /// The oldest supported server version, in the format of `server_version_num`.
 const MIN_SERVER_VERSION: i64 = 120_000;
+/// The length of a cancel request, in bytes.
+const CANCEL_REQUEST_LEN: usize = 16;
+/// The bytes of a cancel request that contain the process id.
+const CANCEL_REQUEST_PID: Range<usize> = 8..12;
 
 /// The server's state and settings. They are read for each new connection and each health check.
 #[derive(Clone, Debug)]
@@ -47,7 +52,7 @@ pub(super) struct PostgresServerInfo {
     pub(super) server_us: i64,
     pub(super) is_read_only: bool,
     pub(super) has_tables: bool,
-    /// The setting `max_locks_per_transaction`.
+    /// The setting `max_locks_per_transaction`, which is one session's share of the lock table.
     pub(super) max_locks: usize,
     has_fsync: bool,
     has_full_page_writes: bool,
@@ -157,12 +162,12 @@ pub(super) async fn handshake_pid(token: &CancelToken) -> Result<i64, PostgresEr
     token.cancel_query_raw(&mut stream, PassthroughTls).await?;
 
     // A cancel request has four fields of four bytes each: length, request code, process id and
-    // secret key.
-    stream
-        .0
-        .rchunks(16)
+    // secret key. It is the last thing written, after any request for TLS.
+    let CaptureStream(written) = stream;
+    written
+        .rchunks(CANCEL_REQUEST_LEN)
         .next()
-        .and_then(|request| request.get(8..12)?.try_into().ok())
+        .and_then(|request| request.get(CANCEL_REQUEST_PID)?.try_into().ok())
         .map(|pid| i64::from(i32::from_be_bytes(pid)))
         .ok_or(PostgresError::Protocol("no cancel request"))
 }
@@ -227,6 +232,9 @@ impl<'a> TlsConnect<&'a mut CaptureStream> for PassthroughTls {
 mod tests {
     use super::*;
 
+    const DIRECT: bool = false;
+    const POOLED: bool = true;
+
     fn healthy_server() -> PostgresServerInfo {
         PostgresServerInfo {
             version: 150_000,
@@ -242,6 +250,7 @@ mod tests {
         }
     }
 
+    /// Returns each finding as `(reason, is_fatal)`.
     fn reasons(
         server: &PostgresServerInfo,
         is_pooled: bool,
@@ -256,14 +265,14 @@ mod tests {
     #[test]
     fn a_healthy_server_has_no_findings() {
         assert_eq!(
-            reasons(&healthy_server(), false, PostgresMode::Advisory),
+            reasons(&healthy_server(), DIRECT, PostgresMode::Advisory),
             []
         );
 
         let mut replicated = healthy_server();
         replicated.standby_count = 1;
         replicated.has_synchronous_standby = true;
-        assert_eq!(reasons(&replicated, false, PostgresMode::Row), []);
+        assert_eq!(reasons(&replicated, DIRECT, PostgresMode::Row), []);
     }
 
     #[test]
@@ -271,28 +280,28 @@ mod tests {
         let mut old = healthy_server();
         old.version = 110_022;
         assert_eq!(
-            reasons(&old, false, PostgresMode::Row),
+            reasons(&old, DIRECT, PostgresMode::Row),
             [("VersionUnsupported", true)]
         );
 
         let mut no_fsync = healthy_server();
         no_fsync.has_fsync = false;
         assert_eq!(
-            reasons(&no_fsync, false, PostgresMode::Row),
+            reasons(&no_fsync, DIRECT, PostgresMode::Row),
             [("DurabilityOff", false)]
         );
 
         let mut no_full_page_writes = healthy_server();
         no_full_page_writes.has_full_page_writes = false;
         assert_eq!(
-            reasons(&no_full_page_writes, false, PostgresMode::Row),
+            reasons(&no_full_page_writes, DIRECT, PostgresMode::Row),
             [("DurabilityOff", false)]
         );
 
         let mut replicated = healthy_server();
         replicated.standby_count = 1;
         assert_eq!(
-            reasons(&replicated, false, PostgresMode::Row),
+            reasons(&replicated, DIRECT, PostgresMode::Row),
             [("ReplicationAsynchronous", false)]
         );
     }
@@ -300,11 +309,11 @@ mod tests {
     #[test]
     fn a_pooler_is_only_fatal_in_advisory_mode() {
         assert_eq!(
-            reasons(&healthy_server(), true, PostgresMode::Advisory),
+            reasons(&healthy_server(), POOLED, PostgresMode::Advisory),
             [("PoolerDetected", true)]
         );
         assert_eq!(
-            reasons(&healthy_server(), true, PostgresMode::Row),
+            reasons(&healthy_server(), POOLED, PostgresMode::Row),
             [("PoolerDetected", false)]
         );
     }

@@ -1,8 +1,8 @@
 //! Renews holds.
 //!
 //! The first renewal of an exclusive hold updates its row, and attaches it to this sidecar's
-//! *heartbeat* for that ttl. From then on, a single beat extends all attached holds that are due at
-//! the same time.
+//! *heartbeat* for that ttl. From then on, one write of the heartbeat's row, a *beat*, extends all
+//! attached holds. Renewals that are due at the same time share one beat.
 //!
 //! A heartbeat that could not be extended never beats again. A new one replaces it, and each hold
 //! that has not expired moves to the new one at its next renewal. So neither a locked heartbeat row
@@ -84,11 +84,11 @@ impl RenewalClient {
         let send =
             move |ttls: Vec<_>| async move { send_beats(&manager, &heartbeats, &ttls).await };
         let beat = self.beats.submit(request.ttl, send).await;
-        let (heartbeat, wanted) = &*beat.ok_or_else(BackendError::timeout)??;
+        let (heartbeat, contended_holds) = &*beat.ok_or_else(BackendError::timeout)??;
 
-        let is_wanted = wanted
+        let may_have_waiter = contended_holds
             .as_ref()
-            .is_none_or(|wanted| !wanted.is_empty() && wanted.contains(&request.hold.to_string()));
+            .is_none_or(|holds| !holds.is_empty() && holds.contains(&request.hold.to_string()));
         let is_extended =
             context
                 .own_holds
@@ -100,7 +100,7 @@ impl RenewalClient {
         });
 
         match heartbeat_response {
-            Some(extended) if !is_wanted => Ok(extended),
+            Some(extended) if !may_have_waiter => Ok(extended),
             // Renew the row, which attaches the hold to the heartbeat and reports its waiter. If
             // that fails, for example because the row is locked, a successful beat is enough.
             _ => Box::pin(self.renew_row(request, Some(*heartbeat)))
@@ -152,7 +152,7 @@ impl RenewalClient {
                         token: response
                             .token()
                             .map_err(|error| context.backend_error(error))?,
-                        wanted: response.wanted(),
+                        wanted: response.remote_waiter(),
                         valid_for: None,
                     });
                 }
@@ -172,7 +172,8 @@ async fn send_beats(
     let mut heartbeats = heartbeats.lock().await;
     let context = &manager.dialer().context;
 
-    // Drop expired heartbeats. If a hold was orphaned, drop all of them so that it can expire.
+    // Drop expired heartbeats. If a hold was orphaned (lost without a release), drop all
+    // heartbeats, so that none of them keeps that hold alive at the server.
     let now = context.now();
     let has_orphan = context.own_holds.take_orphan_flag(now);
     heartbeats.retain(|_, (_, expires_at)| now < *expires_at && !has_orphan);
@@ -185,8 +186,11 @@ async fn send_beats(
     let beats: HashMap<_, _> = join_all(beats).await.into_iter().collect();
 
     for (ttl, beat) in &beats {
-        let expires_at = context.now().saturating_add(ttl.as_duration());
-        heartbeats.extend(beat.iter().map(|beat| (*ttl, (beat.0, expires_at))));
+        if let Ok(beat) = beat {
+            let (heartbeat, _) = **beat;
+            let expires_at = context.now().saturating_add(ttl.as_duration());
+            heartbeats.insert(*ttl, (heartbeat, expires_at));
+        }
     }
 
     ttls.iter().map(|ttl| beats[ttl].clone()).collect()

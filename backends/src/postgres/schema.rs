@@ -159,7 +159,7 @@ mod tests {
                 "cf97458185e20f025cf2b05d5c26bc904db193eb98c04a8a48fb7e3dcd6c2c3d"
             ),
             "the SQL has changed. Before the first release, just update the digest. After it, also \
-             raise VERSION and the versions in the SQL, and decide how to migrate existing schemas."
+             raise SCHEMA_VERSION and the versions in the SQL, and decide how to migrate existing schemas."
         );
     }
 

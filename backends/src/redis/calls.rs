@@ -27,10 +27,18 @@ use crate::Scope;
 /// How long a fence is kept after its last use.
 const FENCE_TTL: Duration = Duration::from_hours(30 * 24);
 
-/// The suffixes of a lock's head and entries, which the scripts receive as `KEYS`.
-const LOCK_SUFFIXES: [&str; 2] = ["", ":e"];
+// The suffixes of a lock's Redis keys.
+const HEAD_SUFFIX: &str = "";
+const ENTRIES_SUFFIX: &str = ":e";
 const FENCE_SUFFIX: &str = ":f";
 const MARK_SUFFIX: &str = ":d";
+
+/// The suffixes of the Redis keys that every lock script receives as `KEYS`.
+const LOCK_SUFFIXES: [&str; 2] = [HEAD_SUFFIX, ENTRIES_SUFFIX];
+
+/// Lets the server derive a new token from its own clock. Only Redlock proposes tokens, so that all
+/// its nodes assign the same one.
+pub(super) const NO_PROPOSED_TOKEN: Option<u64> = None;
 
 /// The key that the probe script uses. No real lock has an empty key.
 pub(super) const PROBE_KEY: &str = "";
@@ -87,11 +95,11 @@ impl ScriptClient {
 
     /// Returns the cluster hash slot that contains all Redis keys of a lock.
     pub(super) fn hash_slot(&self, key: &str) -> u16 {
-        hash_slot::for_key(&self.redis_key(key, "").to_string())
+        hash_slot::for_key(&self.redis_key(key, HEAD_SUFFIX).to_string())
     }
 
-    /// Starts an invocation with the Redis keys of the given locks, and with the first argument
-    /// that all lock scripts take.
+    /// Starts an invocation with the Redis keys of the given locks, and with `keep_tokens`, which
+    /// is the first argument of all lock scripts.
     fn invocation(&self, script: &'static Script, keys: &[&str]) -> ScriptInvocation {
         let mut invocation = ScriptInvocation::new(script, keys.len() * LOCK_SUFFIXES.len());
         for key in keys {
@@ -104,7 +112,8 @@ impl ScriptClient {
         invocation
     }
 
-    /// Formats a claim without its `IDLE` field (see `scripts/prelude.lua`).
+    /// Formats a *claim*, which describes an attempt to the scripts, without its leading `IDLE`
+    /// field (see `scripts/prelude.lua`).
     fn format_claim(&self, mode: LockMode, ttl: Ttl, hold: HoldId, owner: &Owner) -> impl Display {
         let mode = if mode == LockMode::Shared { 's' } else { 'x' };
         let ttl = ttl.as_millis();
@@ -192,18 +201,29 @@ impl ScriptClient {
         reply::decode(&value, |text| reply::parse_renewals(text, requests.len()))
     }
 
-    /// Releases a hold, and tries the attempt `next` in the same step.
+    /// Releases a hold.
     pub(crate) async fn release(
+        &self,
+        connection: &RedisConnection,
+        hold: (&Key, HoldId),
+    ) -> Result<ReleaseResponse, BackendError> {
+        let next = None;
+        self.release_and_acquire(connection, hold, next, NO_PROPOSED_TOKEN)
+            .await
+    }
+
+    /// Releases a hold, and tries the attempt `next`, if there is one, in the same step.
+    pub(crate) async fn release_and_acquire(
         &self,
         connection: &RedisConnection,
         (key, hold): (&Key, HoldId),
         next: Option<&AcquireRequest>,
-        proposed: Option<u64>,
+        proposed_token: Option<u64>,
     ) -> Result<ReleaseResponse, BackendError> {
         let mut script = self.invocation(&RELEASE, &[key.as_str()]);
         script.arg(hold);
         if let Some(next) = next {
-            self.add_attempt_args(&mut script, next, proposed);
+            self.add_attempt_args(&mut script, next, proposed_token);
         }
 
         let value = connection.invoke(&script).await?;
@@ -222,7 +242,8 @@ impl ScriptClient {
             .arg(millis(request.remaining_min_hold));
 
         let value = connection.invoke(&script).await?;
-        reply::decode(&value, |text| reply::parse_release(text, false))
+        let has_next = false;
+        reply::decode(&value, |text| reply::parse_release(text, has_next))
     }
 
     pub(crate) async fn mark(
@@ -330,10 +351,10 @@ mod tests {
         fn redis_key_names_of_different_locks_never_collide((one, other) in tricky_key_pairs()) {
             let team = Namespace::try_new("team").unwrap();
             let scope = Scope::for_policy(&team, &PolicyName::try_new("p").unwrap());
-            let calls = ScriptClient::new(&scope, 0, Duration::ZERO, ServerRole::Standalone);
+            let scripts = ScriptClient::new(&scope, 0, Duration::ZERO, ServerRole::Standalone);
             let names = |key| {
-                ["", LOCK_SUFFIXES[1], FENCE_SUFFIX, MARK_SUFFIX]
-                    .map(|suffix| calls.redis_key(key, suffix).to_string())
+                [HEAD_SUFFIX, ENTRIES_SUFFIX, FENCE_SUFFIX, MARK_SUFFIX]
+                    .map(|suffix| scripts.redis_key(key, suffix).to_string())
             };
 
             let others = [names(other.as_str()), names(PROBE_KEY)].concat();

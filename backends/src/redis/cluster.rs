@@ -51,7 +51,7 @@ use map::{HashSlotMap, parse_slot_ranges};
 mod errors;
 mod map;
 
-/// How long a call is retried while its slot is being migrated.
+/// How long a call is retried while its hash slot moves to another node.
 const MAX_RETRY_TIME: Duration = Duration::from_secs(1);
 /// The pause before the first retry. It doubles with each further retry.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(5);
@@ -156,8 +156,8 @@ impl RedisClusterBackend {
         })
     }
 
-    /// Returns the node that serves a slot. Refreshes the map first if it has no owner for the
-    /// slot.
+    /// Returns the node that serves a hash slot. If the map has no owner for the slot, it is
+    /// refreshed first.
     async fn slot_owner(&self, slot: u16) -> Result<Arc<RedisBackend>, BackendError> {
         if let Some(node) = self.map.lock().owner(slot) {
             return Ok(node);
@@ -216,8 +216,8 @@ impl RedisClusterBackend {
         }
     }
 
-    /// Records a slot's new owner. Other slots have probably moved too, which the next refresh will
-    /// show.
+    /// Records a hash slot's new owner. Other slots have probably moved too, which the next refresh
+    /// will show.
     fn reassign_slot(&self, slot: u16, address: &str) -> Result<(), BackendError> {
         let mut map = self.map.lock();
         let node = self.get_or_create_node(map.nodes(), address)?;
@@ -313,7 +313,8 @@ impl RedisClusterBackend {
         loop {
             let nodes = self.map.lock().nodes().clone();
 
-            // Stop the nodes that have left the map, and start the new ones.
+            // Stop the background work of the nodes that have left the map, and start it for the
+            // new ones.
             handles.retain(|address, handle| {
                 let is_in_map = nodes.contains_key(address);
                 if !is_in_map {

@@ -6,6 +6,9 @@ use super::connection::{
     CredentialsSource, RedisEndpoint, SentinelClient, ServerAddress, ServerKind, TlsSource,
 };
 
+/// The port of a server whose URL gives none.
+const DEFAULT_PORT: u16 = 6379;
+
 /// The configuration of a [`super::RedisBackend`].
 #[derive(Clone)]
 pub struct RedisConfig {
@@ -29,7 +32,7 @@ pub struct RedisConfig {
     pub allow_eviction: bool,
     /// How long a key's last token is kept after the key's last use. Tokens keep increasing even if
     /// the server's clock is set back by this much. The hold is stored together with the token, so
-    /// this must be longer than any ttl plus its lock delay.
+    /// the value must be longer than any ttl plus its lock delay.
     pub keep_tokens: Duration,
     /// The timeout for dialing, including TLS and authentication.
     pub connect_timeout: Duration,
@@ -160,7 +163,7 @@ fn parse_tcp_url(url: &str) -> Result<(ServerAddress, i64), InvalidUrlError> {
         .host()
         .trim_start_matches('[')
         .trim_end_matches(']');
-    let port = authority.port().map_or(6379, |port| port.as_u16());
+    let port = authority.port().map_or(DEFAULT_PORT, |port| port.as_u16());
     if host.is_empty() || port == 0 {
         return Err(InvalidUrlError::Malformed);
     }

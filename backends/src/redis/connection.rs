@@ -62,9 +62,9 @@ impl CredentialsSource {
         }
     }
 
-    /// Adds a function that returns the version of the policy's secret files, including those for
-    /// TLS. After a rejected login or an untrusted server certificate, a new version triggers the
-    /// next dial immediately.
+    /// Adds a function that returns a fingerprint of the policy's secret files, including those for
+    /// TLS. After a rejected login or an untrusted server certificate, a changed fingerprint
+    /// triggers the next dial immediately.
     #[must_use]
     pub fn with_version(
         self,

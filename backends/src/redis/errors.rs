@@ -18,7 +18,7 @@ pub struct RedisBackendError {
     /// Whether the call may have taken effect.
     pub outcome: CallOutcome,
     /// The message for users. It never quotes the server's error text, because an old server echoes
-    /// the password of `HELLO`.
+    /// the arguments of `HELLO`, which include the password.
     pub message: Cow<'static, str>,
     /// The reason for the policy's status condition, if the category does not imply it.
     pub reason: Option<&'static str>,
@@ -88,7 +88,7 @@ impl RedisBackendError {
         };
         let detail_contains = |part| error.detail().is_some_and(|detail| detail.contains(part));
 
-        let failure = if let Some(known) = Self::classify_known(error) {
+        let classified = if let Some(known) = Self::classify_known(error) {
             known
         } else if let Some(reason) = find_tls_reason(error) {
             Self::tls(server, reason)
@@ -110,7 +110,7 @@ impl RedisBackendError {
 
         Self {
             outcome: CallOutcome::NotApplied,
-            ..failure
+            ..classified
         }
     }
 
@@ -223,7 +223,7 @@ impl RedisBackendError {
                  version of Pawl in all sidecars that share the key, or stop the program that wrote it and delete it (\"Names\" \
                  in docs/backends/redis.md has them)",
             )
-            .map(|failure| failure.with_reason(reasons::VERSION_UNSUPPORTED)),
+            .map(|classified| classified.with_reason(reasons::VERSION_UNSUPPORTED)),
             // A script may fail on a forbidden command after earlier commands have taken effect.
             code if code == "NOPERM" || is_forbidden_in_script(error) => Some(Self::new(
                 Config,

@@ -31,7 +31,7 @@ mod tests {
             for_key("{user1000}.following"),
             for_key("{user1000}.followers")
         );
-        assert_eq!(for_key("foo{}{bar}"), for_key("foo{}{bar}"));
+        // The first tag is empty, so the whole key is hashed.
         assert_ne!(for_key("foo{}{bar}"), for_key("bar"));
         assert_eq!(for_key("foo{{bar}}zap"), for_key("{bar"));
         assert_eq!(for_key("foo{bar}{zap}"), for_key("bar"));

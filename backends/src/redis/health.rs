@@ -144,8 +144,11 @@ mod tests {
     #[test]
     fn primary_without_a_replica_is_reported_if_failover_is_expected() {
         let reasons_for = |info: &str, config: &RedisConfig| {
-            let found = server_findings(&ServerInfo::parse(info), config);
-            found.iter().map(|found| found.reason).collect::<Vec<_>>()
+            let findings = server_findings(&ServerInfo::parse(info), config);
+            findings
+                .iter()
+                .map(|finding| finding.reason)
+                .collect::<Vec<_>>()
         };
         let standalone = RedisConfig::new("redis://redis");
         let behind_sentinels = RedisConfig {

@@ -9,11 +9,11 @@ use pawl_lock::{
 
 use super::{
     ReplicaConfirmation,
-    calls::ScriptClient,
+    calls::{NO_PROPOSED_TOKEN, ScriptClient},
     connection::{RedisConnection, RedisConnectionManager},
     reply, unconfirmed_error,
 };
-use crate::{batcher, batcher::Batcher};
+use crate::batcher::{self, Batcher};
 
 /// The maximum number of holds in one command. A full batch blocks the server for about a
 /// millisecond.
@@ -106,7 +106,10 @@ impl RenewalSender {
         connection: &Arc<RedisConnection>,
         requests: &[RenewRequest],
     ) -> Result<Vec<Option<RenewResponse>>, BackendError> {
-        let renewed = self.scripts.renew_batch(connection, requests, None).await?;
+        let renewed = self
+            .scripts
+            .renew_batch(connection, requests, NO_PROPOSED_TOKEN)
+            .await?;
 
         let is_extended = |renewed: &Option<RenewResponse>| {
             matches!(renewed, Some(RenewResponse::Extended { .. }))

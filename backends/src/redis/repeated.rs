@@ -8,7 +8,8 @@ use tokio::time::Instant;
 
 use super::TOMBSTONE_MARGIN;
 
-/// The maximum number of attempts to track. Beyond it, every attempt is treated as repeated.
+/// The maximum number of attempts to track. While there are more, every attempt is treated as
+/// repeated, which is safe.
 const MAX_TRACKED_ATTEMPTS: usize = 10_000;
 
 /// The attempts whose call was sent on two connections, each with the time until which the first

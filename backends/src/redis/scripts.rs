@@ -2,9 +2,9 @@
 //! store.
 //!
 //! A server that is out of memory refuses the scripts that store something new (`acquire`, `fence`
-//! and `probe`). The scripts that release or extend a hold (`release`, `renew` and `abandon`) have
-//! the `allow-oom` flag and still run, so a full server does not cause the loss of a held lock. A
-//! release that includes the next attempt needs no more memory than it frees.
+//! and `probe`). The scripts that act on an existing hold or attempt, such as `release`, `renew`
+//! and `abandon`, have the `allow-oom` flag and still run, so a full server does not cause the loss
+//! of a held lock. A release that includes the next attempt needs no more memory than it frees.
 
 use std::sync::LazyLock;
 

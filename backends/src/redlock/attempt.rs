@@ -108,7 +108,8 @@ pub(super) async fn run_attempt(
         }
     };
 
-    // The nodes that did not respond may have been part of the released hold's majority.
+    // Count the nodes that did not report ownership as owners, because they may have been part of
+    // the released hold's majority.
     let unknown = nodes.quorum.nodes() - owners - non_owners;
     Ok(ReleaseResponse {
         was_owner: owners > 0 && nodes.quorum.is_majority(owners + unknown),
@@ -118,7 +119,9 @@ pub(super) async fn run_attempt(
 
 /// The reason why an attempt did not get a token.
 pub(super) enum AttemptError {
+    /// Another hold has the key, or other attempts kept the nodes from agreeing on a token.
     Busy,
+    /// Too few nodes could vote, or they responded too late.
     Backend(BackendError),
 }
 
@@ -159,7 +162,7 @@ async fn request_vote(
         (Some(release), vote_error) => {
             let next = vote_error.is_none().then_some(&*request);
             match scripts
-                .release(
+                .release_and_acquire(
                     &connection,
                     (&release.key, release.hold),
                     next,
@@ -183,8 +186,8 @@ async fn request_vote(
     (index, response)
 }
 
-/// Turns the votes into a token, running the second phase if necessary. Fails if the ttl has run
-/// out by then.
+/// Turns the votes into a token, with [`agree_on_token`] if no majority assigned the same one.
+/// Fails if the ttl has run out by then.
 async fn decide_token(
     nodes: &Arc<NodeSet>,
     start: Instant,
@@ -291,8 +294,9 @@ pub(super) async fn agree_on_token(
     Err(AttemptError::Busy)
 }
 
-/// After a majority has granted the hold, waits in the background for the remaining nodes. The
-/// nodes that time out are flagged, because the call may still take effect there later.
+/// After a majority has granted the hold, waits in the background for the remaining nodes. If
+/// one times out, that is recorded, because the call may still take effect there later and the
+/// release must then leave a tombstone.
 fn finish_in_background<F>(
     nodes: &Arc<NodeSet>,
     mut remaining: NodeResponses<F>,

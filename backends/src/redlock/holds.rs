@@ -97,8 +97,8 @@ pub(super) async fn renew(
     })
 }
 
-/// Derives a hold's new token from the tokens that the nodes assigned. Runs the second phase if no
-/// majority agrees.
+/// Derives a hold's new token from the tokens that the nodes assigned, with [`agree_on_token`] if
+/// no majority assigned the same one.
 async fn decide_new_token(
     nodes: &Arc<NodeSet>,
     request: &RenewRequest,
@@ -169,7 +169,8 @@ pub(super) async fn release(
         ));
     }
 
-    // The nodes that did not report ownership may have been part of the hold's majority.
+    // Count the nodes that did not report ownership as owners, because they may have been part of
+    // the hold's majority.
     let unknown = quorum.nodes() - owners - non_owners;
     Ok(ReleaseResponse {
         was_owner: owners > 0 && quorum.is_majority(owners + unknown),
@@ -177,10 +178,10 @@ pub(super) async fn release(
     })
 }
 
-/// Releases a hold on one node, and returns whether the node had it, if that is known.
+/// Releases a hold on one node, and returns whether the node had it.
 ///
-/// If a timed-out call may still take effect, this leaves a tombstone so that the hold cannot be
-/// granted again.
+/// If an earlier call may still take effect on the node, the hold is abandoned instead, which
+/// leaves a tombstone so that it cannot be granted again. The result is then `None`.
 async fn release_on_node(
     nodes: &NodeSet,
     index: usize,
@@ -209,7 +210,7 @@ async fn release_on_node(
     } else {
         let released = nodes
             .scripts
-            .release(&connection, (&request.key, request.hold), None, None)
+            .release(&connection, (&request.key, request.hold))
             .await?;
         Some(released.was_owner)
     };

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use pawl_lock::Ttl;
 use tokio::time::Instant;
 
-/// How much later than this sidecar the others may see a policy change.
+/// How long other sidecars may lag behind this one in seeing a policy change.
 const POLICY_PROPAGATION_DELAY: Duration = Duration::from_mins(5);
 
 /// The longest ttl that any lease may have, which is normally `lease.maxTtl`.
@@ -46,8 +46,8 @@ impl TtlHistory {
         self.current = max_ttl;
 
         if longest > max_ttl {
-            // If `longest` comes from an even earlier edit, this is later than necessary. That
-            // keeps restarted nodes from voting for longer, but is safe.
+            // If `longest` comes from an even earlier policy change, `until` is later than
+            // necessary. That keeps restarted nodes from voting for longer, but is safe.
             let until = now + longest.as_duration() + POLICY_PROPAGATION_DELAY;
             self.previous = Some((longest, until));
         }

@@ -16,8 +16,8 @@ use crate::redis::{
     health,
 };
 
-/// The maximum number of attempts with pending undos on one node. Beyond it, the node may not vote
-/// on any attempt.
+/// The maximum number of attempts with pending undos on one node. While there are more, the node
+/// may not vote on any attempt.
 const MAX_PENDING_UNDOS: usize = 10_000;
 
 /// One of the independent Redis servers.
@@ -38,7 +38,9 @@ struct LateCalls {
 
 /// The calls of one attempt that are still being undone.
 struct PendingUndo {
+    /// When the calls can no longer reach the node, so that the entry stops counting.
     until: Instant,
+    /// The number of calls whose undo has not been confirmed.
     calls: u32,
 }
 

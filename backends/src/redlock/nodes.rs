@@ -25,8 +25,8 @@ use tokio::{
 use super::{RedlockConfig, longest_ttl::LongestTtl, node::QuorumNode};
 use crate::redis::{calls::ScriptClient, connection::BACKGROUND_TIMEOUT};
 
-/// The maximum number of background tasks that finish calls. Beyond it, the rest of a call is
-/// dropped, although the commands that it has already queued are still sent.
+/// The maximum number of background tasks that finish calls. Further tasks are dropped, although
+/// the commands that they have already queued are still sent.
 const MAX_BACKGROUND_TASKS: usize = 256;
 
 /// All nodes of a backend, and the state that their calls share.
@@ -42,7 +42,8 @@ pub(super) struct NodeSet {
     is_disconnected: AtomicBool,
 }
 
-/// The nodes' responses to a call, in the order of arrival, each with the node's index.
+/// The nodes' responses to a call, in the order of arrival, each with the node's index. `F` is the
+/// future of one node's response.
 pub(super) struct NodeResponses<F> {
     pending: FuturesUnordered<F>,
     give_up_at: Instant,
@@ -76,8 +77,9 @@ impl NodeSet {
         }
     }
 
-    /// Closes all connections, and returns whether it did. They stay open if a node hides its
-    /// uptime, because the age of its connection is then the only evidence of that uptime.
+    /// Closes all connections, and returns whether it did. They stay open if a node does not report
+    /// its uptime, because the age of its connection is then the only evidence that it has run for
+    /// long enough to vote.
     pub(super) fn disconnect(&self) -> bool {
         let mut connections = self
             .members

@@ -123,8 +123,8 @@ pub(super) async fn mark(
 }
 
 /// Checks whether a token is the newest, which means that no node in a majority has seen a larger
-/// one. A larger token is written to a majority before it is returned, so that every later majority
-/// knows it.
+/// one. If a node has, that larger token is written to a majority before it is reported, so that
+/// every later majority knows it.
 pub(super) async fn fence(
     nodes: &Arc<NodeSet>,
     key: &Key,
@@ -170,7 +170,8 @@ async fn present_token(
             let call = async {
                 let connection = node.connection().await?;
                 let result = nodes.scripts.fence(&connection, &key, token).await?;
-                // A node that may not vote still gets the token, so that it knows it later.
+                // A node that may not vote still gets the token, so that it knows the token once it
+                // may vote again. Its response does not count.
                 match node.ineligibility(
                     &connection,
                     nodes.longest_ttl.get(),

@@ -7,10 +7,11 @@ fn create_backend(nodes: &[&str]) -> Result<RedlockBackend, InvalidNodesError> {
         &Namespace::try_new("a").unwrap(),
         &PolicyName::try_new("b").unwrap(),
     );
+    let sidecar_id = 1;
     RedlockBackend::new(
         RedlockConfig::new(nodes.iter().copied()),
         scope,
-        1,
+        sidecar_id,
         Clock::system(),
     )
 }
@@ -19,26 +20,18 @@ fn create_backend(nodes: &[&str]) -> Result<RedlockBackend, InvalidNodesError> {
 fn nodes_must_be_an_odd_number_of_distinct_servers() {
     let [a, b, c, d] = ["redis://a:1", "redis://b:1", "redis://a:2", "redis://d"];
     assert!(create_backend(&[a, b, c]).is_ok());
+    assert!(create_backend(&[a, b, d]).is_ok());
 
     for (nodes, expected) in [
         (&[a, b][..], "must be odd"),
         (&[a, b, c, d], "must be odd"),
         (&[a], "must be odd"),
         (&[a, b, "redis://A:1/3"], "named twice"),
-        (&[a, b, "redis://d"], ""),
         (&[d, b, "redis://d:6379"], "named twice"),
         (&[a, b, "redis://u:p@c"], "node 3"),
     ] {
-        match create_backend(nodes) {
-            Ok(_) => assert!(expected.is_empty(), "{nodes:?}"),
-            Err(error) => {
-                let message = error.to_string();
-                assert!(
-                    !expected.is_empty() && message.contains(expected),
-                    "{nodes:?}: {message}"
-                );
-                assert!(!message.contains("u:p"), "{message}");
-            }
-        }
+        let message = create_backend(nodes).unwrap_err().to_string();
+        assert!(message.contains(expected), "{nodes:?}: {message}");
+        assert!(!message.contains("u:p"), "{message}");
     }
 }

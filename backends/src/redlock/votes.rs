@@ -67,9 +67,7 @@ impl VoteCounter {
 
     /// Records a timeout for every node that has not responded, and returns their indices.
     pub fn time_out_pending(&mut self) -> Vec<usize> {
-        let timed_out: Vec<usize> = (0..self.has_responded.len())
-            .filter(|node| !self.has_responded[*node])
-            .collect();
+        let timed_out = self.pending_nodes();
         for node in &timed_out {
             self.record(*node, Err(BackendError::timeout()));
         }
@@ -194,7 +192,7 @@ mod tests {
     }
 
     /// Nodes disagree while a hold is being released or granted. If the refusal named no holder,
-    /// the caller would be refused immediately.
+    /// the engine could not see that the holder may be idle, and a try-lock would fail immediately.
     #[test]
     fn refusal_names_a_holder_even_if_the_nodes_disagree() {
         let mut votes = VoteCounter::new(Quorum::try_new(3).unwrap());

@@ -30,7 +30,7 @@ pub(super) struct ProcessGroup {
 
 impl ProcessGroup {
     /// Starts the command's process, which stops itself before `exec`, and then the guard. Both
-    /// inherit `socket`.
+    /// inherit `socket`, the connection that holds the lease.
     ///
     /// This must be called from the main thread, because the parent-death signal is sent when the
     /// spawning *thread* exits.

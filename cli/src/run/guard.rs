@@ -93,8 +93,8 @@ pub(super) fn run_guard(group: Pid) -> Result<u8, CliError> {
     let mut kill_at = NEVER;
 
     loop {
-        // Read the clock before the socket, so that an extension that has already arrived is never
-        // missed.
+        // Read the clock before the socket, so that a later kill time that has already arrived is
+        // never missed.
         let remaining = clock::time_until(kill_at);
         wrapper.set_read_timeout(Some(remaining.clamp(MIN_POLL_INTERVAL, POLL_INTERVAL)))?;
         let mut nanos = [0; 8];
@@ -107,13 +107,15 @@ pub(super) fn run_guard(group: Pid) -> Result<u8, CliError> {
 
         match read {
             Ok(()) => kill_at = Instant::from_nanos(u64::from_ne_bytes(nanos)),
+            // The read timed out, and the kill time has not been reached.
             Err(ErrorKind::WouldBlock) if !remaining.is_zero() => {}
+            // The kill time has been reached, or the wrapper has died.
             Err(_) => break,
         }
     }
 
-    // Report the kill first, so that the byte is there when the wrapper sees the group exit. An
-    // error means that the wrapper has died.
+    // Report the kill to the wrapper with one byte. Do that first, so that the byte is there when
+    // the wrapper sees the group exit. An error means that the wrapper has died.
     let _ = wrapper.write(&[0]);
     group::signal_group(group, Signal::KILL);
 

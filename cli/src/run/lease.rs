@@ -42,7 +42,7 @@ pub(super) struct HeldLease<'a> {
 }
 
 impl<'a> HeldLease<'a> {
-    /// `sent_at` is the instant just before the acquire request was sent.
+    /// Starts tracking a grant. `sent_at` is the instant just before the acquire request was sent.
     pub(super) fn new(
         sidecar: &'a SidecarClient<'a>,
         grant: GrantedPayload,
@@ -54,7 +54,8 @@ impl<'a> HeldLease<'a> {
         Self {
             sidecar,
             // A new grant has at least half of its ttl left, unless `maxHold` is shorter. Cap the
-            // ttl in that case, or TERM could be due before the command starts.
+            // ttl in that case, or SIGTERM (see `sigterm_at`) could be due before the command
+            // starts.
             ttl: Duration::from_millis(grant.ttl_ms).min(remaining.saturating_mul(2)),
             deadline: granted_at.saturating_add(remaining),
             refreshed_at: granted_at,
@@ -72,24 +73,25 @@ impl<'a> HeldLease<'a> {
         ]
     }
 
-    /// Returns when the command gets TERM. A renewal is due when two thirds of the ttl remain, so
-    /// by this time the sidecar has been retrying for one third.
+    /// Returns when the command gets SIGTERM: when a third of the ttl remains. The sidecar starts
+    /// to renew when two thirds remain, so by then it has been retrying for a third of the ttl.
     fn term_at(&self) -> Instant {
         self.deadline.saturating_sub(self.ttl / 3)
     }
 
-    /// Returns whether TERM is due, even after a final refresh.
+    /// Returns whether SIGTERM is due, which is only after a last refresh has failed to postpone
+    /// it.
     pub(super) fn is_term_due(&self) -> bool {
         self.refreshed_at >= self.term_at()
     }
 
-    /// Returns when the command gets KILL.
+    /// Returns when the command gets SIGKILL: when a tenth of the ttl remains.
     pub(super) fn kill_at(&self) -> Instant {
         self.deadline.saturating_sub(self.ttl / 10)
     }
 
-    /// Returns when to call [`Self::refresh`] next: at regular intervals, and one final time before
-    /// TERM.
+    /// Returns when to call [`Self::refresh`] next: at regular intervals, and one last time before
+    /// SIGTERM.
     pub(super) fn refresh_at(&self) -> Instant {
         self.refreshed_at
             .saturating_add(self.ttl / 10)
@@ -106,7 +108,7 @@ impl<'a> HeldLease<'a> {
     /// loss is reported through the event stream instead.
     pub(super) fn refresh(&mut self, timeout: Duration) {
         let sent_at = clock::now();
-        let response = self.sidecar.call("GET", &self.path(), "", timeout);
+        let response = self.sidecar.get(&self.path(), timeout);
 
         if let Some(remaining_ms) = response
             .ok()
@@ -121,9 +123,7 @@ impl<'a> HeldLease<'a> {
     /// Returns whether the sidecar responds to a request about the lease within
     /// [`Self::refresh_timeout`].
     pub(super) fn is_sidecar_responding(&self) -> bool {
-        let response = self
-            .sidecar
-            .call("GET", &self.path(), "", self.refresh_timeout());
+        let response = self.sidecar.get(&self.path(), self.refresh_timeout());
         matches!(response, Ok(_) | Err(CliError::Lost(_)))
     }
 
@@ -136,10 +136,7 @@ impl<'a> HeldLease<'a> {
     /// been valid until then.
     pub(super) fn release(self) -> Result<(), CliError> {
         let is_before_deadline = clock::now() < self.deadline;
-        match self
-            .sidecar
-            .call("DELETE", &self.path(), "", REQUEST_TIMEOUT)
-        {
+        match self.sidecar.delete(&self.path(), REQUEST_TIMEOUT) {
             Ok(_) => Ok(()),
             Err(lost @ CliError::Lost(_)) => Err(lost),
             Err(_) if is_before_deadline => Ok(()),
@@ -152,7 +149,7 @@ impl<'a> HeldLease<'a> {
     pub(super) fn release_and_mark_done(self) -> Result<(), CliError> {
         let path = format!("{}?done=true", self.path());
         loop {
-            match self.sidecar.call("DELETE", &path, "", REQUEST_TIMEOUT) {
+            match self.sidecar.delete(&path, REQUEST_TIMEOUT) {
                 Ok(_) => return Ok(()),
                 Err(CliError::Unavailable(_)) if clock::now() < self.deadline => {
                     thread::sleep(POLL_INTERVAL)

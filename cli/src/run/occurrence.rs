@@ -8,10 +8,15 @@ use crate::{clock, error::CliError};
 pub(super) fn expand_key(template: &Key) -> Result<Key, CliError> {
     // The format is RFC 3339, such as 2027-01-31T23:59:00Z.
     let now = clock::wall_time().to_string();
-    let key = (template.as_str())
-        .replace("{minute}", &format!("{}Z", &now[..16]))
-        .replace("{hour}", &format!("{}Z", &now[..13]))
-        .replace("{day}", &now[..10]);
+    let minute = &now[.."2027-01-31T23:59".len()];
+    let hour = &now[.."2027-01-31T23".len()];
+    let day = &now[.."2027-01-31".len()];
+
+    let key = template
+        .as_str()
+        .replace("{minute}", &format!("{minute}Z"))
+        .replace("{hour}", &format!("{hour}Z"))
+        .replace("{day}", day);
 
     // Reject misspelled placeholders. They would give all occurrences the same key, so the job
     // would be skipped silently.

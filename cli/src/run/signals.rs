@@ -8,8 +8,8 @@ use signal_hook::{iterator::Handle, low_level::emulate_default_handler};
 use super::spawn_forwarder;
 use crate::error::{CliError, signal_exit_code};
 
-/// The signals that are forwarded to the command. As PID 1, the wrapper would ignore them if it had
-/// no handler.
+/// The signals that are forwarded to the command. If the wrapper runs as PID 1, the kernel would
+/// discard them without a handler.
 const FORWARDED_SIGNALS: [Signal; 9] = [
     Signal::HUP,
     Signal::INT,
@@ -51,8 +51,9 @@ pub(super) fn with_handlers(
         };
         let result = work(&signals);
 
-        // A calling script continues after Ctrl-C unless its child was killed by SIGINT, so raise
-        // the signal again. PID 1 cannot be killed that way.
+        // A calling script continues after Ctrl-C unless its child was killed by SIGINT. So if the
+        // exit code reports that signal, raise it again instead of exiting. PID 1 cannot be killed
+        // that way.
         let sigint = Signal::INT.as_raw();
         let code = result
             .as_ref()
@@ -68,8 +69,8 @@ pub(super) fn with_handlers(
     })
 }
 
-/// Returns the bit mask of ignored signals. It is read from `/proc`, because `sigaction` would
-/// require unsafe code.
+/// Returns the bit mask of ignored signals, in which bit `n - 1` stands for signal `n`. It is read
+/// from `/proc`, because `sigaction` would require unsafe code.
 fn ignored_signal_mask() -> Option<u64> {
     let status = fs::read_to_string("/proc/self/status").ok()?;
     let mask = status

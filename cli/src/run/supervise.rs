@@ -26,8 +26,8 @@ struct CommandSupervisor<'a> {
     group: ProcessGroup,
     terminal: ControllingTerminal,
     state: CommandState,
-    /// Why the lock is considered lost. Once this is set, the command has been sent TERM or KILL,
-    /// or is about to get KILL.
+    /// Why the lock is considered lost. Once this is set, the command has been sent SIGTERM or
+    /// SIGKILL, or is about to get SIGKILL.
     loss_reason: Option<String>,
 }
 
@@ -140,10 +140,11 @@ impl CommandSupervisor<'_> {
         }
     }
 
-    /// Refreshes the deadline if that is due, and sends TERM or KILL as it approaches. This is the
-    /// only place that lets the command start or continue.
+    /// Refreshes the deadline if that is due, and sends SIGTERM or SIGKILL as the deadline
+    /// approaches. This is the only place that lets the command start or continue.
     fn enforce_deadline(&mut self) {
         if self.loss_reason.is_none() && clock::now() >= self.lease.refresh_at() {
+            // A slow refresh must not delay SIGKILL for a running command. A stopped one can wait.
             if self.state != CommandState::Running {
                 self.lease.refresh(lease::REQUEST_TIMEOUT);
             } else if clock::now() < self.lease.kill_at() {
@@ -171,7 +172,7 @@ impl CommandSupervisor<'_> {
     fn terminate(&mut self, reason: &str) {
         if self.loss_reason.is_none() {
             self.loss_reason = Some(reason.into());
-            // If it is already time for KILL, skip TERM so that none of the command's signal
+            // If it is already time for SIGKILL, skip SIGTERM so that none of the command's signal
             // handlers run.
             if clock::now() < self.lease.kill_at() {
                 self.group.signal(Signal::TERM);
@@ -186,8 +187,13 @@ impl CommandSupervisor<'_> {
             Signal::STOP if self.state == CommandState::Starting => {}
             // Whoever sent this signal is responsible for continuing the command.
             Signal::STOP => return Ok(()),
+            // The command tried to use the terminal from the background, and now has it.
             Signal::TTIN | Signal::TTOU if self.terminal.lend() => {}
-            _ => self.suspend(signal != Signal::TSTP || self.terminal.is_lent())?,
+            _ => {
+                // If the command does not have the terminal, a TSTP was forwarded by the wrapper.
+                let is_from_terminal = signal != Signal::TSTP || self.terminal.is_lent();
+                self.suspend(is_from_terminal)?;
+            }
         }
 
         self.state = CommandState::Stopped;

@@ -25,7 +25,8 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// The timeout for looking up the current holder. The lookup delays the handling of a grant or a
 /// signal by up to this long.
 const HOLDER_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
-/// The delay between two terms, which prevents a busy loop if each lease is lost immediately.
+/// The delay before `--standby` acquires a lost lock again. It prevents a busy loop if each lease
+/// is lost immediately.
 const STANDBY_DELAY: Duration = Duration::from_millis(100);
 /// How many times to wait for a holder that appears to be dead: once for its ttl, and once for the
 /// lock delay. There has to be a limit, because a wrong clock can make a live holder appear dead.
@@ -41,6 +42,7 @@ pub(super) struct LeaseWaiter<'a> {
     give_up_at: Option<Instant>,
     /// When the next progress message is due.
     report_at: Instant,
+    /// The number of waits so far for a holder that appears to be dead.
     overdue_waits: u8,
 }
 
@@ -74,11 +76,12 @@ impl<'a> LeaseWaiter<'a> {
             "owner": options.owner.as_ref().map(Owner::as_str),
             "ttl": options.ttl.map(duration::format),
             "renew": "auto",
-            // Ask for the longest notice, so that the key stays closed until the deadline. A
-            // shorter notice would count from an instant that a paused wrapper cannot know.
+            // Request the longest notice (the time for which the key stays closed after a `lost`
+            // event), so that it lasts until the deadline. A shorter notice would count from an
+            // instant that a paused wrapper cannot know.
             "notice": duration::format(Ttl::MAX.as_duration()),
             // The sidecar closes a stream whose buffer is full, and the command never reads from
-            // it. So ask for no events between the grant and the final one.
+            // its inherited socket. So request no events between the grant and the final one.
             "events": "last",
         });
         for (field, value) in [("keep", options.keep), ("minHold", options.min_hold)] {
@@ -155,8 +158,8 @@ impl<'a> LeaseWaiter<'a> {
         self.sleep(delay)
     }
 
-    /// Prepares for the next term after a loss. The configuration is now known to work, so from
-    /// here on an outage of any length is retried.
+    /// Prepares to acquire the lock again after a loss. The configuration is now known to work, so
+    /// from here on an outage of any length is retried.
     pub(super) fn enter_standby(&mut self) -> Result<(), CliError> {
         self.backoff.max_outage = Duration::MAX;
         self.backoff.reset();
@@ -197,7 +200,7 @@ impl<'a> LeaseWaiter<'a> {
 
     fn report_position(&mut self, position: u64) {
         let path = self.sidecar.key_path("locks", &self.options.key);
-        let state = self.sidecar.call("GET", &path, "", HOLDER_LOOKUP_TIMEOUT);
+        let state = self.sidecar.get(&path, HOLDER_LOOKUP_TIMEOUT);
         let holders = state.map_or_else(
             |error| format!("the holder is unknown: {error}"),
             |state| show::describe_holders(&state),

@@ -6,8 +6,8 @@ use std::process::Command;
 use rustix::process::{Signal, kill_process};
 
 use crate::support::{
-    CliFixture, PAWL_BINARY, TestProcess, WORK_SCRIPT, children, start_etcd, start_redis,
-    wait_until,
+    CliFixture, EXIT_BUSY, PAWL_BINARY, TestProcess, WORK_SCRIPT, children, start_etcd,
+    start_redis, wait_until,
 };
 
 /// A fixture whose sidecar runs with a wall clock that is `ahead_minutes` fast.
@@ -34,8 +34,8 @@ impl SkewedReplica {
         replica
     }
 
-    /// Starts the job as this replica's cron would when the true time is `minute` minutes past
-    /// noon.
+    /// Starts the shell command `line` as this replica's cron would, when the true time is `minute`
+    /// minutes past noon.
     fn start_job(&self, minute: usize, line: &str) -> TestProcess {
         let time = format!("@2027-01-31 12:{:02}:00", minute + self.ahead_minutes);
         let args = [PAWL_BINARY, "run", "--once", "report/{minute}", "-c", line];
@@ -83,10 +83,12 @@ fn key_placeholders_expand_to_the_time_in_utc() {
     assert_eq!(key, "2027-02-01/2027-02-01T03Z/2027-02-01T03:07Z/{42}\n");
 }
 
+/// Runs a job every minute on three replicas whose clocks differ, and asserts that it runs once for
+/// each minute that any of their clocks showed.
 fn assert_each_occurrence_runs_once(backend: &str) {
     let replicas = [0, 2, 4].map(|ahead| SkewedReplica::new(backend, ahead));
-    let log_dir = &replicas[0].fixture;
-    let line = format!("echo $PAWL_KEY >> {}", log_dir.path("runs").display());
+    let log_fixture = &replicas[0].fixture;
+    let line = format!("echo $PAWL_KEY >> {}", log_fixture.path("runs").display());
 
     for minute in 0..6 {
         for mut job in replicas
@@ -97,9 +99,10 @@ fn assert_each_occurrence_runs_once(backend: &str) {
         }
     }
 
-    let runs = log_dir.read("runs");
+    let runs = log_fixture.read("runs");
     let mut runs: Vec<&str> = runs.lines().collect();
     runs.sort_unstable();
+    // Six minutes pass, and the fastest clock is four minutes ahead.
     let occurrences = (0..10).map(|minute| format!("report/2027-01-31T12:0{minute}Z"));
     assert_eq!(runs, occurrences.collect::<Vec<_>>());
 }
@@ -136,7 +139,7 @@ fn a_try_lock_on_a_new_sidecar_respects_a_live_holder_and_takes_over_from_a_dead
         fixture.key_state()["heldForMs"].as_u64() > Some(2_300)
     });
     assert_eq!(
-        run_in_new_pod(&spec, "-n k", 75),
+        run_in_new_pod(&spec, "-n k", EXIT_BUSY),
         "pawl: the key k is held by ann\n"
     );
 
@@ -160,7 +163,7 @@ fn a_wrong_clock_does_not_make_a_live_holder_seem_dead() {
     let _sidecar = fixture.start_sidecar(&[]);
     let (mut holder, _) = fixture.start_holder("--ttl 2s k", "");
 
-    let output = skewed.fixture.run("-n k", "true").assert_exit(75);
+    let output = skewed.fixture.run("-n k", "true").assert_exit(EXIT_BUSY);
     assert!(!output.contains("seems dead"), "{output}");
 
     fixture.touch("go");
@@ -175,7 +178,7 @@ fn a_key_in_its_min_hold_does_not_seem_dead() {
         .each_ref()
         .map(|fixture| fixture.start_sidecar(&[]));
 
-    // After this, the remaining minHold is shorter than the time since the grant.
+    // When this command ends, the remaining `minHold` is shorter than the time since the grant.
     fixtures[0]
         .run("--min-hold 3s k", "sleep 1.6")
         .assert_exit(0);

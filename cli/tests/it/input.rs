@@ -2,12 +2,15 @@
 
 use std::{fs, time::Duration};
 
-use crate::support::{CliFixture, MEMORY_BACKEND, PAWL_BINARY, TestProcess, now};
+use crate::support::{
+    CliFixture, EXIT_UNAVAILABLE, EXIT_USAGE, MEMORY_BACKEND, PAWL_BINARY, TestProcess, now,
+};
 
 #[test]
 fn invalid_usage_exits_with_64_and_names_the_cause() {
     let (fixture, _sidecar) = CliFixture::with_sidecar();
-    let long_key = "k".repeat(254);
+    let max_key_bytes = 253;
+    let long_key = "k".repeat(max_key_bytes + 1);
 
     for (args, cause) in [
         ("k", "<COMMAND>"),
@@ -25,11 +28,13 @@ fn invalid_usage_exits_with_64_and_names_the_cause() {
             "cannot be used with --standby",
         ),
         ("--once k/{week} -- touch ran", "expected {minute}"),
+        // This key is too long only after the placeholder has been expanded.
         (
             &format!("--once {}{{minute}} -- touch ran", &long_key[10..]),
             "at most 253",
         ),
         ("--keep 1h k -- touch ran", "--once"),
+        // A mark can be kept for at most 30 days, which is 720 hours.
         ("--once --keep 721h k -- touch ran", "keep"),
         ("--min-hold 1h k -- touch ran", "minHold"),
         ("-E 256 k -- touch ran", "0..=255"),
@@ -44,7 +49,7 @@ fn invalid_usage_exits_with_64_and_names_the_cause() {
     ] {
         fixture
             .pawl(&format!("run {args}"))
-            .assert_exit_with(64, cause);
+            .assert_exit_with(EXIT_USAGE, cause);
     }
 
     assert!(!fixture.path("ran").exists());
@@ -73,11 +78,11 @@ fn a_missing_sidecar_is_retried_before_exiting_with_69_and_a_hint() {
     let start = now();
     fixture
         .pawl("run -q --connect 300ms k -- true")
-        .assert_exit_with(69, "start pawl-sidecar");
+        .assert_exit_with(EXIT_UNAVAILABLE, "start pawl-sidecar");
     assert!(now() >= start + Duration::from_millis(300));
     fixture
         .pawl("who --connect 0 k")
-        .assert_exit_with(69, "start pawl-sidecar");
+        .assert_exit_with(EXIT_UNAVAILABLE, "start pawl-sidecar");
 
     // A wrapper that starts before its sidecar succeeds once the sidecar is up.
     let mut wrapper = fixture.pawl("run --connect 1m k -- true");
@@ -93,10 +98,10 @@ fn an_unreachable_backend_exits_with_69_instead_of_reporting_busy() {
 
     fixture
         .pawl("run -n -E 0 --connect 200ms k -- true")
-        .assert_exit(69);
+        .assert_exit(EXIT_UNAVAILABLE);
     fixture
         .pawl("run -w 200ms -E 0 --connect 200ms k -- true")
-        .assert_exit(69);
+        .assert_exit(EXIT_UNAVAILABLE);
 }
 
 #[test]
@@ -118,5 +123,5 @@ fn the_bearer_token_is_sent_over_tcp() {
     assert_eq!(run("token").assert_exit(0).trim(), url);
 
     fs::write(fixture.path("wrong"), "wrong\n").unwrap();
-    run("wrong").assert_exit_with(64, "PAWL_TOKEN_FILE");
+    run("wrong").assert_exit_with(EXIT_USAGE, "PAWL_TOKEN_FILE");
 }

@@ -11,8 +11,8 @@ use std::{
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::support::{
-    CliFixture, MEMORY_BACKEND, TestProcess, WORK_SCRIPT, children, parse_pid, process_state,
-    start_redis, wait_until,
+    CliFixture, EXIT_BUSY, EXIT_LOST, MEMORY_BACKEND, TestProcess, WORK_SCRIPT, children,
+    parse_pid, process_state, start_redis, wait_until,
 };
 
 /// A script that records TERM in the file `term` and keeps running. It also locks the file
@@ -61,6 +61,8 @@ fn guard_pid(wrapper: &TestProcess, command: Pid) -> Pid {
         .unwrap()
 }
 
+/// Injects a fault while a command holds the lock. Asserts that the command gets TERM, and is
+/// killed before its successor starts.
 fn assert_term_then_kill_before_successor(inject_fault: impl FnOnce(&SidecarPair)) {
     let pair = SidecarPair::new();
     let (mut wrapper, _) = pair.local.start_holder("--ttl 2s k", IGNORE_TERM_SCRIPT);
@@ -69,7 +71,7 @@ fn assert_term_then_kill_before_successor(inject_fault: impl FnOnce(&SidecarPair
     inject_fault(&pair);
 
     successor.assert_exit(0);
-    wrapper.assert_exit_with(76, "lost the lock");
+    wrapper.assert_exit_with(EXIT_LOST, "lost the lock");
     assert!(pair.local.path("term").exists());
 }
 
@@ -106,7 +108,7 @@ fn max_hold_terminates_the_command_in_time_even_if_the_ttl_is_longer() {
     let (mut wrapper, _) = fixture.start_holder("--ttl 1m k", IGNORE_TERM_SCRIPT);
 
     fixture.run("k", "flock -n running true").assert_exit(0);
-    wrapper.assert_exit_with(76, "maxHold");
+    wrapper.assert_exit_with(EXIT_LOST, "maxHold");
     assert!(fixture.path("term").exists());
 }
 
@@ -116,6 +118,7 @@ fn the_command_gets_kill_without_term_if_the_backend_loses_the_lock() {
     let (mut wrapper, _) = pair.local.start_holder("--ttl 3s k", IGNORE_TERM_SCRIPT);
 
     let policy = pair.local.read("policies/p.yaml");
+    // The URL is the only quoted string in the policy.
     let url = policy.split('\'').nth(1).unwrap();
     TestProcess::start(
         pair.local
@@ -124,7 +127,7 @@ fn the_command_gets_kill_without_term_if_the_backend_loses_the_lock() {
     )
     .assert_exit(0);
 
-    wrapper.assert_exit(76);
+    wrapper.assert_exit(EXIT_LOST);
     assert!(!pair.local.path("term").exists());
 }
 
@@ -161,7 +164,7 @@ fn the_command_is_killed_immediately_if_the_stream_to_a_running_sidecar_breaks()
         .unwrap();
 
     // The lease's deadline is beyond the test's timeout, so only an immediate kill passes.
-    wrapper.assert_exit_with(76, "closed the connection");
+    wrapper.assert_exit_with(EXIT_LOST, "closed the connection");
 }
 
 #[test]
@@ -185,7 +188,7 @@ fn the_guard_enforces_the_deadline_while_the_wrapper_is_stopped() {
     successor.assert_exit(0);
 
     wrapper.signal(Signal::CONT);
-    wrapper.assert_exit(76);
+    wrapper.assert_exit(EXIT_LOST);
 }
 
 #[test]
@@ -198,7 +201,7 @@ fn the_wrapper_enforces_the_deadline_without_its_guard() {
     pair.sidecar.signal(Signal::KILL);
 
     successor.assert_exit(0);
-    wrapper.assert_exit(76);
+    wrapper.assert_exit(EXIT_LOST);
 }
 
 #[test]
@@ -227,7 +230,7 @@ fn without_wrapper_and_guard_the_command_dies_and_its_children_keep_the_key() {
     wrapper.signal(Signal::KILL);
 
     wait_until("the command dies", || process_state(command).is_none());
-    fixture.pawl("run -w 1.5 k -- true").assert_exit(75);
+    fixture.pawl("run -w 1.5 k -- true").assert_exit(EXIT_BUSY);
 
     fixture.touch("go");
     fixture.pawl("run k -- true").assert_exit(0);
@@ -235,11 +238,12 @@ fn without_wrapper_and_guard_the_command_dies_and_its_children_keep_the_key() {
 
 #[test]
 fn a_command_does_not_start_if_its_wrapper_has_already_died() {
-    // The helper's actual parent is this test, not the wrapper id that it is given.
-    let wrapper = i32::MAX;
+    // `pawl __exec` is the helper that starts the command. Its actual parent is this test, not the
+    // wrapper whose process id it is given.
+    let wrapper_pid = i32::MAX;
     CliFixture::new(MEMORY_BACKEND)
-        .pawl(&format!("__exec {wrapper} true"))
-        .assert_exit_with(76, "before the command started");
+        .pawl(&format!("__exec {wrapper_pid} true"))
+        .assert_exit_with(EXIT_LOST, "before the command started");
 }
 
 #[test]
@@ -258,22 +262,23 @@ fn a_grant_that_was_lost_during_a_pause_starts_no_command() {
 
     paused.signal(Signal::CONT);
 
-    paused.assert_exit(76);
+    paused.assert_exit(EXIT_LOST);
     assert!(!fixture.path("ran").exists());
 }
 
+/// A term is one period in which a `--standby` wrapper holds the lock.
 #[test]
 fn a_standby_starts_its_command_in_each_term() {
     let (fixture, sidecar) = CliFixture::with_sidecar();
-    let (mut wrapper, first) = fixture.start_holder("--standby --connect 0 k", "");
+    let (mut wrapper, first_command) = fixture.start_holder("--standby --connect 0 k", "");
 
     drop(sidecar);
     wrapper.wait_for_output("retrying");
-    assert_eq!(process_state(first), None);
+    assert_eq!(process_state(first_command), None);
 
     let _sidecar = fixture.start_sidecar(&[]);
     wait_until("the second term", || {
-        parse_pid(&fixture.wait_for_line("pid")) != first
+        parse_pid(&fixture.wait_for_line("pid")) != first_command
     });
 
     fixture.touch("go");

@@ -47,11 +47,12 @@ fn inject_faults(backend: &str, key: usize, rounds: usize) {
     let mut sidecars = fixtures
         .each_ref()
         .map(|fixture| Some(fixture.start_sidecar(&[])));
-    let log_dir = &fixtures[0];
+    let log_fixture = &fixtures[0];
+    // Each command appends its process id, its wrapper's process id and its token to `starts`.
     let line = format!(
         "trap '' TERM; cd {}; exec 9> running; flock -n 9 || echo $$ >> overlaps
          echo $$ $PPID $PAWL_FENCING_TOKEN >> starts; exec sleep 60",
-        log_dir.path("").display()
+        log_fixture.path("").display()
     );
 
     let start =
@@ -67,21 +68,27 @@ fn inject_faults(backend: &str, key: usize, rounds: usize) {
                     *wrapper = start(index);
                 }
             }
-            log_dir.read("starts").lines().nth(round).map(String::from)
+            log_fixture
+                .read("starts")
+                .lines()
+                .nth(round)
+                .map(String::from)
         });
 
         assert_eq!(
-            log_dir.read("overlaps"),
+            log_fixture.read("overlaps"),
             "",
             "two commands ran at once after {injected:?}"
         );
-        let fields: Vec<&str> = start_record.split(' ').collect();
-        let command = parse_pid(fields[0]);
-        let token = fields[2].parse().unwrap();
-        assert!(
-            std::mem::replace(&mut newest_token, token) < token,
-            "{injected:?}"
-        );
+        let [command_pid, wrapper_pid, token] = start_record.split(' ').collect::<Vec<_>>()[..]
+        else {
+            panic!("{start_record}");
+        };
+        let command = parse_pid(command_pid);
+        let token: u64 = token.parse().unwrap();
+        assert!(token > newest_token, "{injected:?}");
+        newest_token = token;
+
         if injected.len() == rounds {
             break;
         }
@@ -89,7 +96,7 @@ fn inject_faults(backend: &str, key: usize, rounds: usize) {
         // Continue any wrapper that the last round stopped, and occasionally kill a waiter.
         let holder = wrappers
             .iter()
-            .position(|wrapper| wrapper.id() == parse_pid(fields[1]));
+            .position(|wrapper| wrapper.id() == parse_pid(wrapper_pid));
         for (index, wrapper) in wrappers.iter().enumerate() {
             let is_victim = Some(index) != holder && random_range(0..8) == 0;
             wrapper.signal(if is_victim {
@@ -125,12 +132,14 @@ fn inject_faults(backend: &str, key: usize, rounds: usize) {
             fault,
             Fault::Sidecar | Fault::Pod | Fault::SidecarOfStoppedWrapper
         ) {
+            // Dropping the old sidecar kills it, which must happen before the new one starts.
             sidecars[index % 2] = None;
             sidecars[index % 2] = Some(fixtures[index % 2].start_sidecar(&[]));
         }
     }
 }
 
+/// Runs [`inject_faults`] on `keys` keys in parallel.
 fn assert_no_overlaps(backend: &str, keys: usize, rounds: usize) {
     thread::scope(|scope| {
         for key in 0..keys {
@@ -142,11 +151,15 @@ fn assert_no_overlaps(backend: &str, keys: usize, rounds: usize) {
 #[test]
 fn two_commands_never_run_at_once() {
     let (_redis, backend) = start_redis();
-    assert_no_overlaps(&backend, 5, 8);
+    let keys = 5;
+    let rounds = 8;
+    assert_no_overlaps(&backend, keys, rounds);
 }
 
 #[test]
 fn two_commands_never_run_at_once_in_a_thousand_faults_on_a_safe_backend() {
     let (_etcd, backend) = start_etcd();
-    assert_no_overlaps(&backend, 10, 100);
+    let keys = 10;
+    let rounds = 100;
+    assert_no_overlaps(&backend, keys, rounds);
 }

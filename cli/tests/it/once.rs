@@ -5,7 +5,8 @@ use std::time::Duration;
 use rustix::process::Signal;
 
 use crate::support::{
-    CliFixture, WORK_SCRIPT, now, parse_pid, process_state, start_redis, wait_until,
+    CliFixture, EXIT_BUSY, EXIT_LOST, WORK_SCRIPT, now, parse_pid, process_state, start_redis,
+    wait_until,
 };
 
 #[test]
@@ -43,7 +44,7 @@ fn a_waiter_runs_after_a_failure_and_skips_after_a_success() {
     let (mut failing, _) = local.start_holder("--once k", "trap 'exit 3' TERM");
     remote
         .run("--once -n k", "exit 1")
-        .assert_exit_with(75, "is held by");
+        .assert_exit_with(EXIT_BUSY, "is held by");
 
     let mut second = remote.run("--once k", WORK_SCRIPT);
     second.wait_for_output("waiting");
@@ -72,7 +73,9 @@ fn a_run_is_not_marked_until_the_whole_group_has_exited() {
     let leader = parse_pid(&fixture.wait_for_line("pid"));
     wait_until("the command ends", || process_state(leader).is_none());
 
-    fixture.run("--once -w 200ms k", "exit 1").assert_exit(75);
+    fixture
+        .run("--once -w 200ms k", "exit 1")
+        .assert_exit(EXIT_BUSY);
 
     wrapper.signal(Signal::KILL);
     fixture.run("--once k", "exit 4").assert_exit(4);
@@ -88,7 +91,7 @@ fn a_command_that_exits_with_0_after_a_loss_leaves_no_mark() {
     let (mut wrapper, _) = local.start_holder("--once --ttl 2s k", "trap 'exit 0' TERM");
 
     sidecar.signal(Signal::TERM);
-    wrapper.assert_exit_with(76, "lost the lock");
+    wrapper.assert_exit_with(EXIT_LOST, "lost the lock");
 
     remote.run("--once k", "exit 4").assert_exit(4);
 }
@@ -99,7 +102,7 @@ fn a_command_that_exits_with_0_after_term_leaves_no_mark() {
     let (mut wrapper, _) = fixture.start_holder("--once k", "trap 'exit 0' TERM");
 
     wrapper.signal(Signal::TERM);
-    wrapper.assert_exit_with(76, "a signal asked it to end");
+    wrapper.assert_exit_with(EXIT_LOST, "a signal asked it to end");
 
     fixture.run("--once k", "exit 4").assert_exit(4);
 }
@@ -111,9 +114,10 @@ fn a_success_that_is_not_marked_in_time_exits_with_76() {
     let _sidecar = fixture.start_sidecar(&[]);
 
     let line = format!("kill -STOP {}", redis.child.id());
-    fixture
-        .run("--once --ttl 2s k", &line)
-        .assert_exit_with(76, "the command succeeded, but was not marked as done");
+    fixture.run("--once --ttl 2s k", &line).assert_exit_with(
+        EXIT_LOST,
+        "the command succeeded, but was not marked as done",
+    );
 }
 
 #[test]
@@ -152,7 +156,7 @@ fn min_hold_keeps_the_key_locked_after_pawl_has_exited() {
     let (fixture, _sidecar) = CliFixture::with_sidecar();
 
     fixture.run("--min-hold 1m long", "true").assert_exit(0);
-    fixture.run("-n long", "true").assert_exit(75);
+    fixture.run("-n long", "true").assert_exit(EXIT_BUSY);
 
     let start = now();
     fixture.run("--min-hold 500ms short", "true").assert_exit(0);

@@ -5,8 +5,8 @@ use std::os::unix::process::ExitStatusExt;
 use rustix::process::Signal;
 
 use crate::support::{
-    CliFixture, MEMORY_BACKEND, PAWL_BINARY, TestProcess, WORK_SCRIPT, children, eventually,
-    parse_pid, process_state, wait_until,
+    CliFixture, EXIT_BUSY, MEMORY_BACKEND, PAWL_BINARY, TestProcess, WORK_SCRIPT, children,
+    eventually, parse_pid, process_state, wait_until,
 };
 
 #[test]
@@ -18,6 +18,7 @@ fn the_command_gets_its_arguments_and_environment_and_sets_the_exit_code() {
         "$HOME ; -n *\n"
     );
     fixture.run("-n k", "exit 7").assert_exit(7);
+    // A command that is killed by a signal gives 128 plus the signal's number.
     fixture.run("-n k", "kill -USR1 $$").assert_exit(138);
 
     let line = "echo $PAWL_POLICY \"$PAWL_KEY\" $PAWL_URL; echo $PAWL_FENCING_TOKEN; pawl who -o json \"$PAWL_KEY\"";
@@ -48,9 +49,14 @@ fn a_busy_key_exits_with_75_or_is_waited_for_beyond_max_wait() {
 
     fixture
         .pawl("run -n k -- true")
-        .assert_exit_with(75, "held by ann");
+        .assert_exit_with(EXIT_BUSY, "held by ann");
     fixture.pawl("run -n -E 0 k -- false").assert_exit(0);
-    assert_eq!(fixture.pawl("run -q -w 0.2 k -- true").assert_exit(75), "");
+    assert_eq!(
+        fixture
+            .pawl("run -q -w 0.2 k -- true")
+            .assert_exit(EXIT_BUSY),
+        ""
+    );
 
     fixture.touch("go");
     holder.assert_exit(0);
@@ -65,7 +71,7 @@ fn shared_holders_run_together() {
     let _holder = fixture.start_holder("-s k", "");
 
     fixture.pawl("run -n -s k -- true").assert_exit(0);
-    fixture.pawl("run -n k -- true").assert_exit(75);
+    fixture.pawl("run -n k -- true").assert_exit(EXIT_BUSY);
 }
 
 #[test]
@@ -78,6 +84,7 @@ fn signals_are_forwarded_to_the_command_and_terminate_a_waiter() {
         waiter.wait_for_output("waiting");
         waiter.signal(signal);
         let status = waiter.wait_for_exit();
+        // After INT, the waiter dies by that signal. After TERM, it exits with 128 + 15.
         let expected = if signal == Signal::INT {
             (None, Some(2))
         } else {
@@ -108,7 +115,9 @@ fn the_key_is_held_until_the_whole_group_has_exited() {
     let leader = parse_pid(&fixture.wait_for_line("pid"));
     wait_until("the command ends", || process_state(leader).is_none());
 
-    fixture.pawl("run -w 200ms k -- true").assert_exit(75);
+    fixture
+        .pawl("run -w 200ms k -- true")
+        .assert_exit(EXIT_BUSY);
 
     fixture.touch("go");
     wrapper.assert_exit(5);

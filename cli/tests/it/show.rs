@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::support::CliFixture;
+use crate::support::{CliFixture, EXIT_LOST, EXIT_USAGE};
 
 #[test]
 fn who_and_list_show_the_holder() {
@@ -57,10 +57,10 @@ fn fence_refuses_an_older_token_with_76() {
 
     fixture
         .pawl("fence k 42")
-        .assert_exit_with(76, "43 was presented before");
+        .assert_exit_with(EXIT_LOST, "43 was presented before");
     fixture
         .pawl("fence k 0")
-        .assert_exit_with(64, "fencingToken");
+        .assert_exit_with(EXIT_USAGE, "fencingToken");
 }
 
 #[test]
@@ -81,5 +81,5 @@ fn completions_and_man_pages_list_the_options() {
     assert!(fixture.read("pawl-run.1").contains("standby"));
     fixture
         .pawl("man none")
-        .assert_exit_with(64, "cannot write to none");
+        .assert_exit_with(EXIT_USAGE, "cannot write to none");
 }

@@ -21,6 +21,13 @@ pub(crate) const MEMORY_BACKEND: &str = "backend: {memory: {}}";
 /// How long to wait for a condition. This is longer than any step takes on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
+// The exit codes of `pawl` itself.
+pub(crate) const EXIT_USAGE: i32 = 64;
+pub(crate) const EXIT_UNAVAILABLE: i32 = 69;
+pub(crate) const EXIT_BUSY: i32 = 75;
+/// The lock was lost, or a fence has rejected the token.
+pub(crate) const EXIT_LOST: i32 = 76;
+
 /// A script that writes its process id to the file `pid`, and then runs until the file `go` appears
 /// or its directory is removed.
 pub(crate) const WORK_SCRIPT: &str =
@@ -51,7 +58,10 @@ pub(crate) fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
 /// Returns the state letter of a process as `ps` shows it, or `None` if it has exited.
 pub(crate) fn process_state(process: Pid) -> Option<char> {
     let stat = fs::read_to_string(format!("/proc/{}/stat", process.as_raw_nonzero())).ok()?;
-    let letter = stat.rsplit_once(") ")?.1.chars().next();
+    let (_, after_name) = stat.rsplit_once(") ")?;
+    let letter = after_name.chars().next();
+
+    // A zombie (`Z`) or a dead process (`X`) has already exited.
     letter.filter(|letter| !matches!(letter, 'Z' | 'X'))
 }
 
@@ -178,8 +188,8 @@ impl CliFixture {
     /// Builds a command that runs in this directory, with a clean environment, `pawl` on its
     /// `PATH`, and its own process group.
     pub(crate) fn command(&self, program: impl AsRef<Path>) -> Command {
-        // Reset all signals, because a test run in the background or under `nohup` would pass on
-        // its ignored ones.
+        // Reset all signal handlers. If the tests run in the background or under `nohup`, the
+        // command would otherwise inherit ignored signals.
         let mut command = Command::new("env");
         command.arg("--default-signal").arg(program.as_ref());
 

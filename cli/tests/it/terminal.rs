@@ -2,7 +2,7 @@
 
 use std::{io::Write, process::Stdio};
 
-use crate::support::{CliFixture, TestProcess, parse_pid, process_state, wait_until};
+use crate::support::{CliFixture, EXIT_BUSY, TestProcess, parse_pid, process_state, wait_until};
 
 /// Runs a command line on a new pseudo-terminal.
 fn spawn_terminal(fixture: &CliFixture, line: &str) -> TestProcess {
@@ -47,7 +47,8 @@ fn a_suspended_job_keeps_its_lock_and_continues_after_the_ttl() {
         // Ctrl-Z.
         send_keys(&mut terminal, "\x1a");
         terminal.wait_for_output("Stopped");
-        fixture.pawl("run -w 2.1 k -- true").assert_exit(75);
+        fixture.pawl("run -w 2.1 k -- true").assert_exit(EXIT_BUSY);
+        // `T` means stopped, and `S` below means sleeping.
         assert_eq!(process_state(command), Some('T'));
 
         send_keys(&mut terminal, "fg\n");

@@ -40,7 +40,7 @@ impl fmt::Debug for Clock {
     }
 }
 
-/// Advances a manual clock. Once the handle is dropped, the clock stops for good.
+/// Advances a manual clock. Once the handle is dropped, the clock stops permanently.
 #[derive(Debug)]
 pub struct ManualClockHandle(watch::Sender<u64>);
 

@@ -82,12 +82,9 @@ mod tests {
             let line = text
                 .lines()
                 .find(|line| line.starts_with(&format!("{name} ")));
-            line.unwrap_or_else(|| panic!("{name} in {text}"))
-                .split(' ')
-                .nth(1)
-                .unwrap()
-                .parse()
-                .unwrap()
+            let line = line.unwrap_or_else(|| panic!("{name} in {text}"));
+            let (_name, value) = line.split_once(' ').unwrap();
+            value.parse().unwrap()
         };
         assert!(value("process_resident_memory_bytes") > 1e6);
         assert!(value("process_virtual_memory_bytes") >= value("process_resident_memory_bytes"));

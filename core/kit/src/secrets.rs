@@ -1,5 +1,5 @@
-//! Reads secret files, which the webhook mounts as
-//! `DIR/<policy>/{username,password,ca.crt,tls.crt,tls.key}`.
+//! Reads the secret files that the webhook mounts as `DIR/<policy>/<file>`. [`SecretFile`] lists
+//! the file names.
 //!
 //! The contents are kept in a [`Secret`], which is never displayed and is zeroed when dropped.
 //! Errors name the file but never include its content. [`SecretBundle::fingerprint`] detects

@@ -24,7 +24,7 @@ use std::{
 /// The exit code of a process whose event loop is blocked: `EX_SOFTWARE` in `sysexits.h`.
 pub const EX_STUCK: u8 = 70;
 
-/// How many times the thread checks for progress within the limit.
+/// How many times the thread checks for progress within the `limit` of [`Watchdog::start`].
 const CHECKS_PER_LIMIT: u32 = 10;
 
 /// The timeout for writing the final log line. It is needed because logging may be what blocks the

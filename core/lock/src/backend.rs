@@ -51,8 +51,8 @@ pub trait Backend: Send + Sync + 'static {
     /// Otherwise the response is [`AcquireResponse::Busy`]. If [`AcquireRequest::queue_entry`] is
     /// set, the attempt is then queued; an existing entry is kept, or updated to the new age. The
     /// holder's sidecar receives [`BackendEvent::Wanted`], and this sidecar receives
-    /// [`BackendEvent::MayBeFree`] when it should retry. If it is not set, any existing queue entry
-    /// of the attempt is removed.
+    /// [`BackendEvent::MayBeFree`] when it should retry. If `queue_entry` is `None`, any existing
+    /// queue entry of the attempt is removed.
     ///
     /// The granted token is larger than all earlier tokens of this key, even across restarts,
     /// expiry and loss of the server's data (within the limits of the [`SafetyClass`]).
@@ -72,8 +72,9 @@ pub trait Backend: Send + Sync + 'static {
     ///
     /// [`AbandonResponse::Settled`] also guarantees that *no earlier call with this id can take
     /// effect later*. A backend can ensure this with a tombstone, through the ordering of one
-    /// connection, or by ending a session. If it cannot, it returns [`AbandonResponse::Unsettled`],
-    /// and the caller retries until any late effect must have expired.
+    /// connection, or by ending a session. A backend that cannot ensure it returns
+    /// [`AbandonResponse::Unsettled`], and the caller retries until any late effect must have
+    /// expired.
     async fn abandon(&self, request: &AbandonRequest) -> Result<AbandonResponse, BackendError>;
 
     /// Returns the holders of a key and the number of waiters, as known to the backend.
@@ -84,8 +85,8 @@ pub trait Backend: Send + Sync + 'static {
     /// the scope.
     async fn fence(&self, key: &Key, token: FencingToken) -> Result<FenceResult, BackendError>;
 
-    /// Returns the key's mark, unless it has none or the mark has expired. The result reflects
-    /// every earlier `mark` call that has completed.
+    /// Returns the key's [`Mark`], which records a successful `once` run, unless the key has none
+    /// or the mark has expired. The result reflects every earlier `mark` call that has completed.
     ///
     /// If `new` is given, that mark is written first, atomically with a check that
     /// [`NewMark::hold`] still holds the key. Therefore either the next holder sees the mark, or it
@@ -295,9 +296,9 @@ pub struct ReleaseRequest {
     /// An acquire for the next local waiter, to perform right after the release and in the same
     /// step. This lets that waiter take its turn in the queue without overtaking a remote one.
     pub next: Option<AcquireRequest>,
-    /// How long the key stays closed after the release, to complete a `minHold`. Other attempts see
-    /// a holder during that time. It cannot be renewed, and no lock delay follows it. Always zero
-    /// for a shared hold, or if `next` is set.
+    /// How long the key stays closed after the release, to complete a `minHold`. During that time
+    /// other attempts still see a holder, but the hold cannot be renewed, and no lock delay follows
+    /// it. Always zero for a shared hold, or if `next` is set.
     pub remaining_min_hold: Duration,
 }
 

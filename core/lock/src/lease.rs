@@ -50,7 +50,7 @@ pub enum QueueOrder {
     #[default]
     Fifo,
     /// Optimized for throughput: waiters at the sidecar that holds the key may overtake a remote
-    /// waiter up to [`MAX_LOCAL_PASSES`] times.
+    /// waiter up to [`MAX_OVERTAKES`] times.
     Any,
 }
 
@@ -60,7 +60,8 @@ pub const MAX_LOCAL_PASSES: u8 = 16;
 /// Who renews a lease.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub enum RenewMode {
-    /// The sidecar renews the lease until it is released, or reaches `maxHold` or the idle limit.
+    /// The sidecar renews the lease until it is released, reaches `maxHold`, or is no longer used
+    /// by its owner (see [`LossReason::Idle`]).
     #[default]
     Auto,
     /// The owner renews the lease. It ends one ttl after the grant or the last renewal.
@@ -76,7 +77,8 @@ pub enum LossReason {
     NotRenewed,
     /// The lease reached `maxHold`.
     MaxHold,
-    /// No request used the automatically renewed lease within the idle limit.
+    /// The lease is renewed automatically, and no request referred to it for the policy's idle
+    /// limit (`lease.idle`).
     Idle,
     /// The backend responded that the hold no longer exists or belongs to someone else.
     NotOwner,

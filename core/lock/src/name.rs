@@ -122,7 +122,9 @@ impl PolicyName {
     /// # Errors
     /// Fails if the name is empty or too long, or contains a byte that is not allowed.
     pub fn try_new(name: &str) -> Result<Self, InvalidNameError> {
-        check_kubernetes_name(name, 253, true).map(|()| Self(name.into()))
+        let max_len = 253;
+        let allow_dots = true;
+        check_kubernetes_name(name, max_len, allow_dots).map(|()| Self(name.into()))
     }
 
     /// Returns the name as a string.
@@ -142,7 +144,9 @@ impl Namespace {
     /// # Errors
     /// Fails if the name is empty or too long, or contains a byte that is not allowed.
     pub fn try_new(name: &str) -> Result<Self, InvalidNameError> {
-        check_kubernetes_name(name, 63, false).map(|()| Self(name.into()))
+        let max_len = 63;
+        let allow_dots = false;
+        check_kubernetes_name(name, max_len, allow_dots).map(|()| Self(name.into()))
     }
 
     /// Returns the namespace as a string.
@@ -388,7 +392,7 @@ mod tests {
     #[test]
     fn owner_names_must_be_short_and_printable() {
         assert!(Owner::try_new("worker 1 (blue)").is_ok());
-        for invalid in ["", "a\nb", "\u{7f}", &"o".repeat(129)] {
+        for invalid in ["", "a\nb", "\u{7f}", &"o".repeat(Owner::MAX_LEN + 1)] {
             assert!(Owner::try_new(invalid).is_err(), "{invalid:?}");
         }
     }

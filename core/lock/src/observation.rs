@@ -16,7 +16,9 @@ const MAX_WRITES: usize = 64;
 /// its current value `V`.
 #[derive(Clone, Debug)]
 pub struct Observations<K, V> {
+    /// The parts as they were last read.
     observed: Vec<Observation<K, V>>,
+    /// The values that this process wrote most recently, oldest first.
     written: VecDeque<Observation<K, V>>,
 }
 
@@ -54,9 +56,11 @@ impl<K: PartialEq, V: PartialEq> Observations<K, V> {
             if let Some(position) = position {
                 cursor = (cursor + position) % self.observed.len();
             }
-
-            let same = position.map(|_| &self.observed[cursor]);
-            let same = same.or_else(|| self.written.iter().find(is_same));
+            // A value that was not in the last observation may be one of this process's own writes.
+            let known = position
+                .map(|_| &self.observed[cursor])
+                .or_else(|| self.written.iter().find(is_same));
+            let since = known.map_or(now, |earlier| earlier.since);
             let since = same.map_or(now, |earlier| earlier.since);
             Observation { part, value, since }
         });

@@ -236,9 +236,9 @@ pub fn assign(last: u64, proposed: u64) -> u64 {
     proposed.max(last.saturating_add(1))
 }
 
-/// Returns the number that a node assigns to a hold that has the number `current` and requests
-/// `requested`. This is `requested` if it equals `current` or is above the node's `last` number,
-/// and otherwise the node's next number.
+/// Returns the number that a node assigns when a hold with the number `current` is to be raised to
+/// `requested` (see [`VoteResult::Raise`]). The result is `requested` if that equals `current` or
+/// is above the node's `last` number, and `last + 1` otherwise.
 pub fn raise(last: u64, current: u64, requested: u64) -> u64 {
     if requested == current {
         current

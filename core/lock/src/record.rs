@@ -48,6 +48,9 @@ pub const MAX_CLAIMS: usize = 500;
 /// owner names, and still fits into the annotations of a Kubernetes Lease.
 pub const MAX_RECORD_BYTES: usize = 260_000;
 
+/// The number of random low bits in a [`LockRecord::revision`].
+const REVISION_RANDOM_BITS: u32 = 20;
+
 /// The stored state of one key.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -58,7 +61,8 @@ pub struct LockRecord {
     pub key: String,
     /// Identifies the last write. The upper bits count the writes, and the lower 20 bits are
     /// random, so no two writes are identical and a larger revision is newer. The count starts
-    /// above the floor, so a new record's revision is larger than that of any deleted one.
+    /// above the [floor](FloorRecord), so a new record's revision is larger than that of any
+    /// deleted one.
     pub revision: u64,
     /// When the record was written, in milliseconds since the Unix epoch. Only the sweep reads
     /// this.
@@ -68,7 +72,7 @@ pub struct LockRecord {
     /// The holds, followed by the queue entries in queue order.
     pub claims: Vec<Claim>,
     /// The mark of the last successful `once` run.
-    #[serde(default, skip_serializing_if = "codec::is_default")]
+    #[serde(rename = "done", default, skip_serializing_if = "codec::is_default")]
     done: Option<StoredMark>,
     /// Fields written by a newer version of Pawl, which are preserved.
     #[serde(flatten)]
@@ -124,7 +128,7 @@ pub struct Claim {
     pub revision: u64,
     /// Whether the key was handed over to this claim, and its owner has not written it since. The
     /// owner may be dead, so until then the hold lasts no longer than a queue entry.
-    #[serde(default, skip_serializing_if = "codec::is_default")]
+    #[serde(rename = "isGiven", default, skip_serializing_if = "codec::is_default")]
     pub is_given: bool,
     /// Whether its sidecar may retain the hold without a lease.
     #[serde(default, skip_serializing_if = "codec::is_default")]
@@ -135,7 +139,11 @@ pub struct Claim {
     /// If the hold was released before its `minHold` was over, the end of that `minHold` in
     /// milliseconds since the Unix epoch. This uses the wall clock, because a process that makes a
     /// single try-lock cannot observe how long ago the release was.
-    #[serde(default, skip_serializing_if = "codec::is_default")]
+    #[serde(
+        rename = "restsUntilMs",
+        default,
+        skip_serializing_if = "codec::is_default"
+    )]
     pub rests_until_ms: Option<i64>,
     /// Fields written by a newer version of Pawl, which are preserved.
     #[serde(flatten)]
@@ -230,7 +238,7 @@ impl LockRecord {
     /// Returns the floor that must be stored before this record is deleted, so that the key's
     /// tokens and revisions keep increasing.
     pub fn floor(&self) -> u64 {
-        self.token.max(self.revision >> 20)
+        self.token.max(self.revision >> REVISION_RANDOM_BITS)
     }
 
     /// Returns the claim of the given attempt, if it has one.
@@ -320,7 +328,8 @@ impl FenceRecord {
     }
 }
 
-/// Records when the last sweep started, so that one process can sweep on behalf of all.
+/// Records when the last sweep (the deletion of unused records) started, so that one process can
+/// sweep on behalf of all.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct SweepRecord {

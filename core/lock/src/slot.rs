@@ -11,10 +11,14 @@
 //!
 //! # Rules
 //!
+//! Comments in this module cite these rules by name, as in "(rule: Retention)". Names such as
+//! `retain` and `lock_delay` are fields of [`SlotConfig`].
+//!
 //! * **Validity.** A lease is valid while `now` is before its deadline, which is the earliest of:
 //!   - the hold's [`Deadline`], counted from the start of the call that acquired or renewed it,
 //!   - the end of the lease's own ttl, if its owner renews it manually,
-//!   - the end of its idle limit,
+//!   - the end of its idle limit (the time that an owner may stay inactive, see
+//!     [`SlotConfig::idle_limit`]),
 //!   - the end of its `maxHold`.
 //! * **Expiry first.** Before the slot handles an event, it marks everything that has expired at
 //!   `now` as lost. A process that was suspended therefore reports `lost` before it does anything
@@ -29,26 +33,28 @@
 //! * **Cancellation.** A cancelled waiter never gets a lease, and its queue entry is given up
 //!   immediately. If the backend grants the hold anyway, the hold serves the next local waiter or
 //!   is released immediately. It is not retained, because no local caller has used it.
-//! * **FIFO order.** The hold serves a local waiter without a backend call only if no remote waiter
-//!   is older. Otherwise the slot releases the hold, and the same call creates a queue entry for
-//!   the oldest local waiter, backdated to that waiter's arrival.
-//! * **Any order.** The hold serves local waiters first, but they may overtake a remote waiter at
-//!   most [`MAX_LOCAL_PASSES`] times.
-//! * **Retention.** A hold without leases and waiters is normally released immediately. It is
-//!   retained only if this sidecar acquired it within `retain` of its previous use of the key, and
-//!   no other sidecar held or wanted the key in between. The acquire marks such a hold at the
-//!   backend as possibly idle. It is kept for `retain` or until another sidecar wants it, and is
-//!   not renewed beyond that time. The driver disables retention for new holds while it costs more
-//!   than it saves (see [`RetentionStats`]).
+//! * **Order under `QueueOrder::Fifo`.** The hold serves a local waiter without a backend call only
+//!   if no remote waiter is older. Otherwise the slot releases the hold, and the same call creates
+//!   a queue entry for the oldest local waiter, backdated to that waiter's arrival.
+//! * **Order under `QueueOrder::Any`.** The hold serves local waiters first, but they may overtake
+//!   a remote waiter at most [`MAX_OVERTAKES`] times.
+//! * **Retention.** A hold without leases and waiters is normally released immediately. The slot
+//!   retains the hold only if the key is used repeatedly: the key was acquired again within
+//!   `retain` after its last local lease ended, and no other sidecar held or wanted the key in
+//!   between. The acquire marks such a hold at the backend as possibly idle. An idle hold is kept
+//!   for `retain` or until another sidecar wants the key, and is not renewed beyond that time. The
+//!   driver disables retention for new holds while retention costs more calls than it saves (see
+//!   [`RetentionStats`]).
 //! * **Modes.** A hold serves only leases of its own mode. Shared waiters are served together, up
 //!   to the first exclusive waiter in the queue, whether local or remote.
 //! * **Lock delay.** After a lease has ended without a release, the hold serves no waiter for
 //!   `lock_delay`. The slot keeps renewing the hold during that time, so that remote waiters have
 //!   to wait too.
-//! * **Tokens.** The n-th lease of a hold gets the token `T * 1024 + n`. When all 1024 tokens are
-//!   used, the key is acquired again. A shared hold needs a new `T` before it serves a lease that
-//!   was requested after the current `T` was assigned, because other sidecars may have been granted
-//!   larger tokens since then.
+//! * **Tokens.** The backend assigns a token `T` to each hold. Lease number `n` of that hold,
+//!   counted from 0, gets the fencing token `T * 1024 + n`. After 1024 leases, the key is acquired
+//!   again. A shared hold needs a new `T` before it serves a lease that was requested after the
+//!   current `T` was assigned, because other sidecars may have been granted larger tokens since
+//!   then.
 //! * **Ttl.** A hold's ttl is at least the longest ttl of its leases. A waiter that requests a
 //!   longer ttl is served only after the hold has been renewed with that ttl. While a hold serves a
 //!   lease, it is renewed every third of its ttl. This includes manually renewed leases, so that
@@ -63,16 +69,17 @@
 //!   have lost the hold. The hold then serves no new lease until the backend has confirmed it. The
 //!   same applies after a release whose caller requested a confirmation.
 //! * **Try-lock grace period.** The previous holder's release may still be on its way to the
-//!   backend, so a try-lock that finds the key held is retried once after 10 ms (invariant: Prompt
-//!   release). If the conflicting hold may be idle, the try-lock instead waits in the backend's
-//!   queue for 50 ms, which makes the other sidecar release that hold as it would for any waiter.
+//!   backend, so a try-lock that finds the key held is retried once, after 10 ms or two round
+//!   trips, whichever is longer (invariant: Prompt release). If the conflicting hold may be idle,
+//!   the try-lock instead waits in the backend's queue for eight round trips (at least 50 ms, at
+//!   most 500 ms). The other sidecar then releases that hold as it would for any waiter.
 //! * **Sealed holds.** After [`Slot::seal`], a hold serves no further lease and is not retained.
 //!   Its release tells the backend to keep the key closed for the remainder of the lease's
 //!   `minHold`, so `minHold` is enforced even after this process has exited.
 //!
 //! [`Deadline`]: crate::Deadline
 //! [`HoldId`]: crate::HoldId
-//! [`MAX_LOCAL_PASSES`]: crate::lease::MAX_LOCAL_PASSES
+//! [`MAX_OVERTAKES`]: crate::lease::MAX_OVERTAKES
 
 use std::{sync::Arc, time::Duration};
 
@@ -179,7 +186,7 @@ mod view;
 ///     previous: None,
 ///     session: 0,
 ///     valid_for: None,
-///     wanted: None,
+///     remote_waiter: None,
 /// })));
 /// slot.handle(now, SlotEvent::CallFinished { call: id, response }, &mut actions);
 ///
@@ -224,7 +231,8 @@ pub struct Slot {
     try_lock_grace: Duration,
     /// When the last acquire request was sent.
     last_acquire_at: Instant,
-    /// When the last lease ended, or `None` if another sidecar has held or wanted the key since.
+    /// When the last lease was released. `None` before the first release, if another sidecar has
+    /// held or wanted the key since, or if a later lease expired or was revoked.
     last_used_at: Option<Instant>,
     /// The token of the hold that served the last lease.
     last_token: Option<BackendToken>,
@@ -243,7 +251,9 @@ pub struct Slot {
     lost_session: Option<u64>,
     /// The number of consecutive failed acquires.
     acquire_failures: u32,
+    /// The number of calls started so far, which provides the next [`CallId`].
     call_count: u64,
+    /// The number of leases granted so far, which provides the next [`LeaseRef`].
     lease_count: u64,
     /// The latest instant that was passed to [`Slot::handle`]. Earlier instants are raised to it,
     /// so that time never runs backwards.
@@ -338,11 +348,13 @@ impl Slot {
                     self.refuse_after_response(now, started_at, actions);
                 }
             }
-            SlotEvent::Wanted(wanted) => {
-                self.report_retention_ended(false, actions);
+            SlotEvent::Wanted(remote) => {
+                if self.is_retaining_idle_hold() {
+                    actions.push(SlotAction::RetentionEnded { is_reused: false });
+                }
                 self.record_remote_waiter(
                     now,
-                    RemoteWaiterState::new(now, wanted.mode, wanted.age),
+                    RemoteWaiterState::new(now, remote.mode, remote.age),
                 );
             }
             SlotEvent::MayBeFree => self.may_be_free = true,
@@ -383,7 +395,9 @@ impl Slot {
             && self.queue.is_empty()
             && let Admission::Granted(token) = self.check_admission(now, hold, &waiter)
         {
-            self.report_retention_ended(true, actions);
+            if self.is_retaining_idle_hold() {
+                actions.push(SlotAction::RetentionEnded { is_reused: true });
+            }
             self.grant(now, waiter, token, actions);
             return;
         }
@@ -428,12 +442,12 @@ impl Slot {
             return true;
         }
 
-        let has_no_waiters = self.queue.is_empty() || self.draining.is_some();
+        let has_waiters_to_serve = !self.queue.is_empty() && self.draining.is_none();
         match &self.phase {
             SlotPhase::Acquiring(_) | SlotPhase::Releasing { .. } => false,
             SlotPhase::Holding(_) => self.serve(now, actions),
             SlotPhase::Free { retry_at } => {
-                if !has_no_waiters
+                if has_waiters_to_serve
                     && self.call_in_flight.is_none()
                     && retry_at.is_none_or(|retry_at| retry_at <= now)
                     && self.needs_acquire(now)
@@ -455,8 +469,8 @@ impl Slot {
                     first.mode != attempt.mode
                         || is_backdated && first.arrived_at != attempt.arrived_at
                 });
-                if has_no_waiters || needs_new_attempt {
-                    self.phase = attempt.clone().abandon(now, None);
+                if !has_waiters_to_serve || needs_new_attempt {
+                    self.phase = attempt.clone().abandon_at(now);
                     return true;
                 }
 
@@ -511,8 +525,8 @@ impl Slot {
         )
     }
 
-    /// Returns whether the first waiter depends on the call in flight. Waiters do not time out
-    /// until such a call has finished.
+    /// Returns whether the response to the call in flight may let the slot serve the first waiter.
+    /// No waiter is refused for a timeout until such a call has finished.
     fn is_awaiting_response(&self) -> bool {
         let has_call = self.call_in_flight.is_some();
         match &self.phase {
@@ -597,8 +611,9 @@ impl Slot {
             && self.queue.is_empty()
     }
 
-    /// Returns whether the slot is unused and its last use is too old to matter for
-    /// [`SlotConfig::retain`]. Dropping such a slot loses nothing.
+    /// Returns whether the slot [has no work](Self::has_no_work), and also no use of the key to
+    /// remember that is recent enough to matter for [`SlotConfig::retain`]. Dropping such a slot
+    /// loses nothing.
     pub fn is_idle(&self) -> bool {
         self.is_unused() && !self.was_used_recently(self.latest_instant)
     }

@@ -15,8 +15,9 @@ pub struct BackendToken(u64);
 
 /// The token of a lease. It is larger for every later grant of the same key within a policy.
 ///
-/// The value is `T * 1024 + n`, where `T` is the hold's [`BackendToken`] and `n` counts the hold's
-/// leases. It is in the range `1..2^53`, so it stays exact when a JSON parser reads it as a double.
+/// The value is `T * 1024 + n`, where `T` is the hold's [`BackendToken`] and `n` numbers the hold's
+/// leases from 0. The value is in the range `1..2^53`, so it stays exact when a JSON parser reads
+/// it as a double.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FencingToken(u64);
 

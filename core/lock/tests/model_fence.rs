@@ -58,12 +58,14 @@ enum ClientStep {
     },
 }
 
+/// A step of the model. The number is the index of the client that takes it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum FenceAction {
     Acquire(usize),
     Read(usize),
     SendWrite(usize),
     ApplyWrite(usize),
+    /// The lease expires at the lock service.
     Expire,
 }
 
@@ -166,8 +168,7 @@ impl Model for FenceModel {
             Property::always("no update is lost", |_, state: &FenceState| {
                 state.value == state.accepted_writes
             }),
-            // The following states must be reachable, or the model would prove nothing. In
-            // particular, a write must be able to arrive after that of a later holder.
+            // The following states must be reachable, or the model would prove nothing.
             Property::sometimes("all leases are used", |_, state: &FenceState| {
                 state
                     .clients

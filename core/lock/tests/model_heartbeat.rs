@@ -2,8 +2,8 @@
 //! key, and a *contender* tries to take it over.
 //!
 //! Every write and every response may arrive at any later time, or never. Time is counted in ticks.
-//! Both sides read the same clock: differences between real clocks are covered by the margin of
-//! `Deadline`, which the backend's simulation tests.
+//! Both sides read the same clock. Differences between real clocks are covered by the margin of
+//! `Deadline`, which is tested by the backend's own simulation.
 //!
 //! To show that the model can detect bugs, each [`ModelFlaw`] removes one safeguard, and the
 //! checker must find the resulting violation.
@@ -16,6 +16,9 @@ use stateright::{Checker as _, HasDiscoveries, Model, Property};
 
 /// The ttl of the hold and of its heartbeat, in ticks.
 const TTL: u8 = 2;
+
+/// The beat count at which the holder stops sending beats, to keep the state space bounded.
+const MAX_BEATS: u8 = 3;
 
 /// A safeguard that is deliberately removed from the model.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -52,9 +55,11 @@ struct ProtocolState {
     may_delete: bool,
 }
 
+/// The key's lock record in the store.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 struct StoredKey {
     version: u8,
+    /// Whether the contender has taken the key over.
     is_taken: bool,
     /// The number of beats that the holder had sent when it wrote the hold, or `None` if the hold
     /// does not refer to a heartbeat.
@@ -152,7 +157,9 @@ struct HeartbeatModel {
     flaw: ModelFlaw,
     /// The tick at which time stops.
     last_tick: u8,
+    /// How many times the holder may renew the hold by writing the lock record.
     renewals: u8,
+    /// Whether the heartbeat record may be deleted, as a sweep would do.
     has_deletion: bool,
 }
 
@@ -214,7 +221,7 @@ impl Model for HeartbeatModel {
             if holder.remaining_renewals > 0 {
                 actions.push(ProtocolAction::Renew);
             }
-            if holder.beats_sent < 3 {
+            if holder.beats_sent < MAX_BEATS {
                 actions.push(ProtocolAction::Beat);
             }
         }
@@ -295,11 +302,13 @@ impl Model for HeartbeatModel {
                 }
             }
             ProtocolAction::Stop => {
-                let version = state.contender.heartbeat?.0.version;
+                let (heartbeat, _) = state.contender.heartbeat?;
+                let version = heartbeat.version;
                 state.in_flight.insert(StoreMessage::Stop { version });
             }
             ProtocolAction::Take => {
-                let version = state.contender.key?.0.version;
+                let (key, _) = state.contender.key?;
+                let version = key.version;
                 state.in_flight.insert(StoreMessage::Take {
                     version,
                     sent_at: time,
@@ -356,10 +365,12 @@ impl HeartbeatModel {
                 let is_stale = |(_, since)| time >= since + TTL;
                 has_own_ttl_passed && contender.heartbeat.is_some_and(is_stale)
             }
-            // If the stopped heartbeat had no beat after the hold was written, the hold lasts for
-            // its own ttl.
-            Some(sent) => contender.stopped_beats.is_some_and(|beats| {
-                beats > sent || has_own_ttl_passed || self.flaw == ModelFlaw::EndsAllAtOnce
+            // Once the heartbeat is stopped, the hold has expired if a beat was sent after the hold
+            // was written. Otherwise the hold lasts for its own ttl.
+            Some(beats_at_write) => contender.stopped_beats.is_some_and(|beats| {
+                beats > beats_at_write
+                    || has_own_ttl_passed
+                    || self.flaw == ModelFlaw::EndsAllAtOnce
             }),
         }
     }
@@ -478,20 +489,21 @@ impl HeartbeatModel {
     }
 }
 
-/// Explores the whole state space of the correct protocol, and asserts that all properties hold.
-fn assert_properties_hold(last_tick: u8, has_deletion: bool) {
-    let model = HeartbeatModel {
-        flaw: ModelFlaw::None,
-        last_tick,
-        renewals: 1,
-        has_deletion,
-    };
+const BASE_MODEL: HeartbeatModel = HeartbeatModel {
+    flaw: ModelFlaw::None,
+    last_tick: 3,
+    renewals: 1,
+    has_deletion: false,
+};
 
+/// Explores the whole state space, and asserts that all properties hold.
+fn assert_properties_hold(model: HeartbeatModel) {
     let checker = model.checker().threads(2).spawn_bfs().join();
     checker.assert_properties();
 }
 
-/// Asserts that the checker finds two simultaneous holders in a model with this flaw.
+/// Asserts that the checker finds two simultaneous holders by `last_tick`, in a model with this
+/// flaw.
 fn assert_violation_found(flaw: ModelFlaw, last_tick: u8) {
     let model = HeartbeatModel {
         flaw,
@@ -501,14 +513,18 @@ fn assert_violation_found(flaw: ModelFlaw, last_tick: u8) {
         has_deletion: flaw == ModelFlaw::TrustsMissingHeartbeat,
     };
 
-    let found = HasDiscoveries::AllOf(["mutual exclusion"].into());
-    let checker = model.checker().finish_when(found).spawn_bfs().join();
+    let stop_condition = HasDiscoveries::AllOf(["mutual exclusion"].into());
+    let checker = model
+        .checker()
+        .finish_when(stop_condition)
+        .spawn_bfs()
+        .join();
     checker.assert_any_discovery("mutual exclusion");
 }
 
 #[test]
 fn heartbeats_preserve_mutual_exclusion() {
-    assert_properties_hold(3, false);
+    assert_properties_hold(BASE_MODEL);
 }
 
 #[test]
@@ -533,16 +549,24 @@ fn treating_a_missing_heartbeat_as_stopped_breaks_mutual_exclusion() {
 
 /// Checks with larger state spaces, which take a minute or more.
 mod larger_bounds {
-    use super::{ModelFlaw, assert_properties_hold, assert_violation_found};
+    use super::{
+        BASE_MODEL, HeartbeatModel, ModelFlaw, assert_properties_hold, assert_violation_found,
+    };
 
     #[test]
     fn heartbeats_preserve_mutual_exclusion_over_more_ticks() {
-        assert_properties_hold(4, false);
+        assert_properties_hold(HeartbeatModel {
+            last_tick: 4,
+            ..BASE_MODEL
+        });
     }
 
     #[test]
     fn deleting_a_heartbeat_preserves_mutual_exclusion() {
-        assert_properties_hold(3, true);
+        assert_properties_hold(HeartbeatModel {
+            has_deletion: true,
+            ..BASE_MODEL
+        });
     }
 
     #[test]

@@ -30,6 +30,9 @@ const LAST_TICK: u8 = 14;
 const RESTARTING_NODE: usize = 2;
 /// The node whose clock jumps. It differs from the node that restarts.
 const JUMPING_NODE: usize = 0;
+/// The number that each client proposes as its token, which stands for its wall clock. The second
+/// client's clock is behind.
+const PROPOSED_NUMBERS: [u64; CLIENTS] = [4, 1];
 
 #[derive(Clone, Copy)]
 struct RedlockModel {
@@ -60,7 +63,8 @@ struct RedlockState {
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct RedisNode {
-    /// The current hold, as `(client, expiry tick, assigned number)`.
+    /// The current hold, as `(client, expiry tick, number)`. The number is the node's candidate for
+    /// the hold's token.
     held: Option<(usize, u8, u64)>,
     up_since: u8,
     /// The last number that the node has assigned.
@@ -161,8 +165,9 @@ impl RedlockState {
         self.clients[client] = ClientState::Done;
     }
 
-    /// Runs the second phase of an acquire, in which each node that granted the hold is requested
-    /// to assign the largest number. Returns the token if a majority then agrees on it.
+    /// Runs the second phase of an acquire, which is needed if the nodes assigned different
+    /// numbers. Each node that granted the hold is requested to raise its number to `requested`.
+    /// Returns the token if a majority then agrees on it.
     fn raise_token(&mut self, client: usize, requested: u64) -> Option<BackendToken> {
         let mut numbers = Vec::new();
         for node in &mut self.nodes {
@@ -179,8 +184,8 @@ impl RedlockState {
         quorum().agreed_token(&numbers)
     }
 
-    /// Finishes an acquire whose votes are decided. Unless it has won in time, the client releases
-    /// its holds.
+    /// Finishes an acquire whose votes are decided. The client becomes the holder if it has a
+    /// majority and its deadline has not passed. Otherwise it releases its holds.
     fn decide(&mut self, client: usize) {
         let ClientState::Acquiring { start, votes, .. } = self.clients[client].clone() else {
             return;
@@ -284,12 +289,11 @@ impl Model for RedlockModel {
         for (client, client_state) in state.clients.iter().enumerate() {
             match client_state {
                 // The first client starts only at the first tick, because all that matters is the
-                // delay between the two. The second client's wall clock is behind, so it proposes a
-                // smaller number.
+                // delay between the two clients.
                 ClientState::NotStarted if client == 1 || state.now == FIRST_TICK => {
                     actions.push(RedlockAction::StartAcquire {
                         client,
-                        proposed: [4, 1][client],
+                        proposed: PROPOSED_NUMBERS[client],
                     });
                 }
                 ClientState::Acquiring { votes, .. } => {
@@ -394,12 +398,14 @@ impl Model for RedlockModel {
             }
             RedlockAction::JumpBack { node } => {
                 state.jumps += 1;
+                // With its clock set back, the node keeps the hold for longer.
                 if let Some((_, until, _)) = &mut state.nodes[node].held {
                     *until += 1;
                 }
             }
             RedlockAction::JumpAhead { node } => {
                 state.jumps += 1;
+                // With its clock set ahead, the node considers the hold expired.
                 state.nodes[node].held = None;
             }
         }
@@ -471,8 +477,12 @@ fn counting_a_node_right_after_its_restart_breaks_mutual_exclusion() {
         ..BASE_MODEL
     };
 
-    let found = HasDiscoveries::AnyFailures;
-    let checker = model.checker().finish_when(found).spawn_bfs().join();
+    let stop_condition = HasDiscoveries::AnyFailures;
+    let checker = model
+        .checker()
+        .finish_when(stop_condition)
+        .spawn_bfs()
+        .join();
     checker.assert_any_discovery("mutual exclusion");
 }
 
@@ -485,7 +495,11 @@ fn clock_that_jumps_ahead_breaks_mutual_exclusion() {
         ..BASE_MODEL
     };
 
-    let found = HasDiscoveries::AnyFailures;
-    let checker = model.checker().finish_when(found).spawn_bfs().join();
+    let stop_condition = HasDiscoveries::AnyFailures;
+    let checker = model
+        .checker()
+        .finish_when(stop_condition)
+        .spawn_bfs()
+        .join();
     checker.assert_any_discovery("mutual exclusion");
 }

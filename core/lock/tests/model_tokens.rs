@@ -1,9 +1,9 @@
-//! A model check of fencing tokens. The n-th lease of a hold gets the token `T * 1024 + n`, where
-//! `T` is the backend's token for that hold.
+//! A model check of fencing tokens. The n-th lease of a hold, counting from 0, gets the token
+//! `backend_token * 1024 + n`, where `backend_token` is the backend's token for that hold.
 //!
-//! As long as `T` increases with each hold, the tokens are unique and increase in the order of
-//! their grants. If it does not, for example because the backend has lost both its data and its
-//! clock, a token can be repeated.
+//! As long as the backend token increases with each hold, the fencing tokens are unique and
+//! increase in the order of their grants. If it does not, for example because the backend has lost
+//! both its data and its clock, a fencing token can be repeated.
 
 #![allow(clippy::unwrap_used, clippy::panic, reason = "test code")]
 
@@ -14,6 +14,8 @@ use stateright::{Checker as _, Model, Property};
 const MAX_HOLDS: usize = 3;
 /// The maximum number of leases on one path through the model.
 const MAX_GRANTS: usize = 6;
+/// The backend's last token at the start, and again after it has lost its data.
+const INITIAL_BACKEND_TOKEN: u64 = 5;
 
 struct TokenModel {
     /// Whether the backend's tokens always increase.
@@ -22,10 +24,10 @@ struct TokenModel {
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct TokenState {
-    /// The last `T` that the backend assigned.
+    /// The last token that the backend assigned.
     last_backend_token: u64,
     hold_count: usize,
-    /// The `T` of the current hold, and the number of leases that it has served.
+    /// The backend token of the current hold, and the number of leases that the hold has served.
     hold: Option<(u64, u16)>,
     /// The tokens of all leases, in the order in which they were granted.
     granted: Vec<u64>,
@@ -33,7 +35,7 @@ struct TokenState {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum TokenAction {
-    /// Acquires a hold whose `T` exceeds the previous one by this amount.
+    /// Acquires a hold whose backend token exceeds the previous one by this amount.
     Acquire(u64),
     /// Grants a lease from the hold.
     GrantLease,
@@ -42,7 +44,7 @@ enum TokenAction {
     SkipTokens { remaining: u16 },
     /// Ends the hold.
     Release,
-    /// The backend loses its last `T`, and starts again from the initial value.
+    /// The backend loses its last token, and starts again from [`INITIAL_BACKEND_TOKEN`].
     LoseData,
 }
 
@@ -52,7 +54,7 @@ impl Model for TokenModel {
 
     fn init_states(&self) -> Vec<TokenState> {
         vec![TokenState {
-            last_backend_token: 5,
+            last_backend_token: INITIAL_BACKEND_TOKEN,
             hold_count: 0,
             hold: None,
             granted: Vec::new(),
@@ -63,7 +65,9 @@ impl Model for TokenModel {
         match state.hold {
             None if state.hold_count < MAX_HOLDS => {
                 actions.extend([TokenAction::Acquire(1), TokenAction::Acquire(3)]);
-                if !self.backend_tokens_increase && state.last_backend_token != 5 {
+                if !self.backend_tokens_increase
+                    && state.last_backend_token != INITIAL_BACKEND_TOKEN
+                {
                     actions.push(TokenAction::LoseData);
                 }
             }
@@ -91,11 +95,11 @@ impl Model for TokenModel {
             }
             TokenAction::GrantLease => {
                 let (token, served) = state.hold?;
-                let backend = BackendToken::try_new(token).ok()?;
-                // This returns `None` if the hold has run out of tokens, so the model must acquire
-                // a new hold.
-                let lease = backend.fencing_token(served)?;
-                state.granted.push(lease.get());
+                let backend_token = BackendToken::try_new(token).ok()?;
+                // If the hold has run out of tokens, this action is impossible, and the model must
+                // acquire a new hold.
+                let fencing_token = backend_token.fencing_token(served)?;
+                state.granted.push(fencing_token.get());
                 state.hold = Some((token, served + 1));
             }
             TokenAction::SkipTokens { remaining } => {
@@ -103,7 +107,7 @@ impl Model for TokenModel {
                 state.hold = Some((token, LEASES_PER_HOLD - remaining));
             }
             TokenAction::Release => state.hold = None,
-            TokenAction::LoseData => state.last_backend_token = 5,
+            TokenAction::LoseData => state.last_backend_token = INITIAL_BACKEND_TOKEN,
         }
 
         Some(state)

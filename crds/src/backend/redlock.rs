@@ -102,8 +102,9 @@ fn duplicate_nodes(redlock: &Value) -> Vec<String> {
     nodes(redlock)
         .enumerate()
         .filter_map(|(index, node)| {
-            let server = node["url"].as_str()?.split('/').nth(2)?;
-            (!seen.insert(server.to_ascii_lowercase())).then(|| format!("[{index}].url"))
+            // `redis://host:port/0` splits into the scheme, an empty string, and then `host:port`.
+            let host_port = node["url"].as_str()?.split('/').nth(2)?;
+            (!seen.insert(host_port.to_ascii_lowercase())).then(|| format!("[{index}].url"))
         })
         .collect()
 }

@@ -102,7 +102,7 @@ fn only_one_document_is_accepted() {
 fn oversized_and_deeply_nested_documents_are_rejected() {
     let long = format!(
         "{YAML}# {}\n",
-        "x".repeat(MAX_DOCUMENT_BYTES - YAML.len() - 3)
+        "x".repeat(MAX_DOCUMENT_BYTES - YAML.len() - "# \n".len())
     );
     assert_eq!(long.len(), MAX_DOCUMENT_BYTES);
     parse(&long).unwrap();

@@ -6,8 +6,8 @@ use std::path::Path;
 use pawl_crds::{LockPolicy, parse, validate};
 use pawl_lock::profile::BackendProfile;
 
-/// Every kind of deployment, as a tuple of the example's name, a suffix for the backend's name in
-/// tables, and the profile. The suffix is empty for a backend's basic topology.
+/// Every kind of deployment, as a tuple of its file name in `docs/examples`, a suffix for the
+/// backend's name in tables, and the profile. The suffix is empty for a backend's basic topology.
 const DEPLOYMENTS: [(&str, &str, BackendProfile); 10] = [
     ("postgres", "", BackendProfile::POSTGRES),
     ("etcd", "", BackendProfile::ETCD),

@@ -12,7 +12,8 @@ use kube::CustomResourceExt;
 use pawl_crds::LockPolicy;
 use serde_json::Value;
 
-/// Asserts that the golden file at `path`, relative to this crate, contains `generated`.
+/// Asserts that the content of the golden file at `path`, relative to this crate, equals
+/// `generated`.
 fn assert_golden(path: &str, generated: &str) {
     expect_test::expect_file![Path::new(env!("CARGO_MANIFEST_DIR")).join(path)]
         .assert_eq(generated);
@@ -179,6 +180,8 @@ fn every_default_is_in_the_description() {
     assert_eq!(errors, Vec::<String>::new());
 }
 
+/// Recursively checks that each field's description states its default, and claims none if the
+/// field has none.
 fn check_defaults(schema: &Value, path: &str, errors: &mut Vec<String>) {
     for (name, field) in schema["properties"].as_object().into_iter().flatten() {
         let path = format!("{path}.{name}");

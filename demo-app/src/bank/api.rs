@@ -8,10 +8,17 @@ use super::operation::{BankOperation, COMPLETED, CallerHeaders, PAID};
 use super::{Bank, problem::BankError};
 use crate::store::{Account, DEFAULT_AMOUNT, DEFAULT_BALANCE, Order, RowId};
 
+/// The minimum amount of a deduction or an order.
+const MIN_AMOUNT: i64 = 1;
+
 /// Opens an account, or resets an existing one. The fields `amount` and `balance` are synonyms.
 pub(super) async fn open_account(bank: &Bank, body: &RequestFields) -> Result<Value, BankError> {
     body.reject_unknown(&["userId", "amount", "balance"])?;
-    let balance = match (body.units("amount", 0)?, body.units("balance", 0)?) {
+    let min_balance = 0;
+    let balance = match (
+        body.units("amount", min_balance)?,
+        body.units("balance", min_balance)?,
+    ) {
         (Some(_), Some(_)) => {
             let message = "write either amount or balance: they are the same";
             return Err(BankError::Invalid(message.to_owned()));
@@ -67,7 +74,7 @@ pub(super) async fn pay(
     rows.extend(body.name("orderId")?.map(RowId::Order));
     let operation = BankOperation {
         rows,
-        amount: body.units("amount", 1)?,
+        amount: body.units("amount", MIN_AMOUNT)?,
         transition: PAID,
         caller,
     };
@@ -95,7 +102,7 @@ pub(super) async fn create_order(
     body.reject_unknown(&["userId", "amount"])?;
     let new_order = Order {
         user_id: body.user_id()?,
-        amount: body.units("amount", 1)?.unwrap_or(DEFAULT_AMOUNT),
+        amount: body.units("amount", MIN_AMOUNT)?.unwrap_or(DEFAULT_AMOUNT),
         ..Order::new(&check_name("the order's name", id)?)
     };
 

@@ -1,8 +1,9 @@
-//! Executes an operation (read, wait, write) in one of the four lock modes.
+//! Executes an operation (read, pause, write) in one of the four lock modes.
 //!
-//! The simulated delay is inserted where a garbage collection pause or an overloaded machine does
-//! the most damage: after the last check of the lease and before the write. No client-side check
-//! can close that gap, but fencing can.
+//! Every operation pauses for the *think time* (`--think`) between its read and its write. A caller
+//! can request a further delay with the header `X-Simulate-Delay`. That delay is inserted where a
+//! garbage collection pause or an overloaded machine does the most damage: after the last check of
+//! the lease and before the write. No client-side check can close that gap, but fencing can.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -94,8 +95,9 @@ impl Bank {
 
         let created = match &self.locks {
             Some(locks) if caller.token.is_none() => {
+                let simulated_delay = Duration::ZERO;
                 let lease =
-                    acquire(locks, &[RowId::Order(order.id.clone())], Duration::ZERO).await?;
+                    acquire(locks, &[RowId::Order(order.id.clone())], simulated_delay).await?;
                 if self.fencing {
                     order.last_token = lease.token().cast_signed();
                 }
@@ -231,8 +233,9 @@ impl Bank {
         }
     }
 
-    /// Reads and writes in separate transactions, so that other writers can interfere unless a
-    /// lease excludes them.
+    /// Reads, pauses and writes. The read and the write are separate transactions, so other writers
+    /// can interfere unless a lease excludes them. If a `lease` is given, it is checked before the
+    /// write.
     async fn read_think_write(
         &self,
         operation: &BankOperation,
@@ -254,8 +257,8 @@ impl Bank {
         self.write(self.store.begin().await?, &change, tokens).await
     }
 
-    /// Decides what to write, and then sleeps for the think time, which is what lets requests
-    /// overlap.
+    /// Decides what to write, and then sleeps for the think time. This pause between the read and
+    /// the write is what lets requests overlap.
     async fn think(
         &self,
         operation: &BankOperation,
@@ -335,8 +338,8 @@ fn lock_keys(rows: &[RowId]) -> Vec<String> {
 
 /// Acquires the locks for all rows.
 ///
-/// A non-zero `delay` simulates a process that is stopped after acquiring its lock. Its lease is
-/// therefore not renewed, unless `LOCK_RENEW` is set to do so.
+/// A non-zero `delay` simulates a process that is stopped after acquiring its lock. The lease is
+/// then not renewed, unless `LOCK_RENEW` is `auto`.
 async fn acquire(
     locks: &LockProvider,
     rows: &[RowId],

@@ -12,6 +12,7 @@ pub(super) type StatusTransition = (&'static str, Option<&'static str>);
 
 pub(super) const PAID: StatusTransition = ("paid", Some("pending"));
 pub(super) const COMPLETED: StatusTransition = ("completed", None);
+/// Every status that a caller may request.
 pub(super) const TRANSITIONS: [StatusTransition; 6] = [
     ("pending", None),
     ("processing", None),

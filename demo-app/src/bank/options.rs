@@ -97,7 +97,8 @@ pub struct BankOptions {
     #[command(flatten)]
     pub locks: locks::LockOptions,
 
-    /// The pause between checking the balance and writing it
+    /// Think time: the pause between reading the balance and writing it. The longer it is, the more
+    /// requests overlap
     #[arg(long, env = "THINK_TIME", value_parser = parse_duration, default_value = "20ms", value_name = "DURATION")]
     pub think: Duration,
 

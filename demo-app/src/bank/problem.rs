@@ -64,7 +64,8 @@ pub(super) enum BankError {
 impl BankError {
     /// Returns the stable problem code, which is also the `result` label of the deductions metric.
     pub(super) fn code(&self) -> &'static str {
-        self.status_and_code().1
+        let (_, code) = self.status_and_code();
+        code
     }
 
     /// Returns the HTTP status and the problem code. A 503 means that a retry may help.
@@ -100,9 +101,10 @@ impl BankError {
     /// Returns how long the caller should wait before retrying, or `None` if a retry would not
     /// help.
     fn retry_after(&self) -> Option<Duration> {
+        let (status, _) = self.status_and_code();
         match self {
             Self::Lock(error) => error.retry_after(),
-            _ if self.status_and_code().0 != StatusCode::SERVICE_UNAVAILABLE => None,
+            _ if status != StatusCode::SERVICE_UNAVAILABLE => None,
             Self::Store(_) => Some(Duration::from_secs(1)),
             _ => Some(Duration::from_millis(100)),
         }

@@ -26,6 +26,7 @@ pub(super) async fn handle_request(
 ) -> Response<String> {
     let method = request.method().clone();
     let path = request.uri().path().to_owned();
+    // The path starts with a slash, so its first segment is empty.
     let segments: Vec<&str> = path.split('/').skip(1).collect();
 
     let result = match allowed_methods(&segments) {
@@ -73,6 +74,7 @@ async fn handle_read(bank: &Bank, path: &[&str]) -> Result<Response<String>, Ban
         ["api", "overview"] => ok_json(&report::overview(bank).await?),
         ["livez"] => ok_json(&json!({"status": "ok"})),
         ["readyz"] => {
+            // The bank is ready if a query on its store succeeds.
             bank.store.totals().await?;
             ok_json(&json!({"status": "ok"}))
         }

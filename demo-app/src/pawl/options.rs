@@ -21,8 +21,8 @@ pub struct AcquireOptions {
 }
 
 impl AcquireOptions {
-    /// Builds the JSON body of an acquire request. Unset options are omitted, because the sidecar
-    /// rejects fields that it does not know.
+    /// Builds the JSON body of an acquire request, without the options that are unset. `keys` is
+    /// for a multi-key acquire. It is `None` for a single key, which is part of the request's path.
     pub(super) fn request_body(&self, keys: Option<&[&str]>) -> Value {
         let renew = |auto: bool| if auto { "auto" } else { "manual" };
 

@@ -61,7 +61,8 @@ pub(super) enum DeductionOutcome {
 
 impl ReplicaGroup {
     /// Starts one replica for each entry of `addresses`, and waits until all are ready. `None`
-    /// selects a free port.
+    /// selects a free port. `think_time` is each replica's pause between reading a balance and
+    /// writing it.
     pub(super) async fn start(
         env: &RaceEnvironment<'_>,
         mode: LockMode,

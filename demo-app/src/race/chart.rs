@@ -12,6 +12,10 @@ const LOST_UPDATES_LEFT: f64 = 270.0;
 /// The left edge of the bars for latencies.
 const LATENCY_LEFT: f64 = 590.0;
 const MAX_BAR_LENGTH: f64 = 230.0;
+/// The top edge of each bar, relative to its row.
+const LOST_UPDATES_TOP: u32 = 13;
+const P50_TOP: u32 = 6;
+const P99_TOP: u32 = 20;
 
 const STYLE: &str = "text { font: 13px system-ui, 'DejaVu Sans', sans-serif; fill: #1d2129 } \
     .title { font-size: 22px } .head { font-weight: 600 } .note { fill: #5c6370 } line { stroke: #e4e1d8 } \
@@ -39,21 +43,21 @@ pub(super) fn draw(report: &RaceReport) -> String {
         let bars = [
             draw_bar(
                 LOST_UPDATES_LEFT,
-                13,
+                LOST_UPDATES_TOP,
                 f64::from(lost) * pixels_per_update,
                 lost_class,
                 &lost.to_string(),
             ),
             draw_bar(
                 LATENCY_LEFT,
-                6,
+                P50_TOP,
                 p50 * pixels_per_ms,
                 "p50",
                 &format!("p50 {p50:.0}"),
             ),
             draw_bar(
                 LATENCY_LEFT,
-                20,
+                P99_TOP,
                 p99 * pixels_per_ms,
                 "p99",
                 &format!("p99 {p99:.0}"),

@@ -57,7 +57,8 @@ pub struct RaceOptions {
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u16).range(2..=50))]
     pub replicas: u16,
 
-    /// The pause between checking the balance and writing it
+    /// Think time: the pause between reading the balance and writing it. The longer it is, the more
+    /// deductions overlap
     #[arg(long, default_value = "20ms", value_parser = parse_duration, value_name = "DURATION")]
     pub think: Duration,
 

@@ -24,7 +24,9 @@ pub(super) struct RaceRound {
     pub(super) replicas: usize,
     pub(super) operations: usize,
     pub(super) applied: usize,
+    /// The number of deductions that were refused for insufficient funds.
     pub(super) declined: usize,
+    /// The number of deductions that were refused for a stale fencing token.
     pub(super) fenced: usize,
     pub(super) expected: i64,
     pub(super) actual: i64,
@@ -156,9 +158,11 @@ fn check_round(
     // Count how often one replica started to rely on the lock before the previous one had stopped.
     holds.sort_unstable();
     let overlaps = holds
-        .windows(2)
-        .filter(|pair| pair[1].0 < pair[0].1)
+        .iter()
+        .zip(holds.iter().skip(1))
+        .filter(|((_, previous_end), (next_start, _))| next_start < previous_end)
         .count();
+
     let stored = account.deductions;
     let possible = outcomes.len().min(AFFORDABLE_DEDUCTIONS);
 

@@ -14,7 +14,10 @@ use crate::error::CommandError;
 
 /// The initial balance of the two accounts.
 const INITIAL_BALANCE: i64 = 20_000;
-/// The minimum think time. It is long enough for the page to show a lock while it is held.
+/// An account is reset when its balance falls below this.
+const MIN_BALANCE: i64 = 1000;
+/// The minimum pause between a replica's read and its write (`--think`). It is long enough for the
+/// page to show a lock while it is held.
 const MIN_THINK_TIME: Duration = Duration::from_millis(200);
 /// The pause between two rounds of deductions.
 const ROUND_INTERVAL: Duration = Duration::from_millis(250);
@@ -66,7 +69,7 @@ async fn generate_traffic(banks: &ReplicaGroup, user: &str) -> Result<(), Comman
     let replicas = &banks.replicas;
     loop {
         replicas[0].open_account(user, INITIAL_BALANCE).await?;
-        while replicas[0].fetch_account(user).await?.balance >= 1000 {
+        while replicas[0].fetch_account(user).await?.balance >= MIN_BALANCE {
             let amount = || rand::random_range(20..=200);
             join_all(replicas.iter().map(|bank| bank.deduct(user, amount()))).await;
             tokio::time::sleep(ROUND_INTERVAL).await;

@@ -28,8 +28,8 @@ pub(super) struct SqlDialect {
 pub(super) trait DatabaseDriver: Send + Sync {
     fn dialect(&self) -> SqlDialect;
 
-    /// Returns the SQL batches that run the statements in `create_tables` while excluding other
-    /// replicas.
+    /// Returns the SQL batches that run the statements in `create_tables` under a lock, so that
+    /// replicas that start together do not conflict.
     fn setup_batches(&self, create_tables: &str) -> Vec<String>;
 
     async fn connect(&self) -> Result<Box<dyn DatabaseConnection>, StoreError>;

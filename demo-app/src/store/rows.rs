@@ -56,7 +56,7 @@ pub enum FencingToken {
     /// A token that the bank obtained itself, from its lock or from
     /// [`super::BankStore::issue_token`].
     Own(i64),
-    /// A token that the caller sent in `X-Fence-FencingToken`.
+    /// A token that the caller sent in `X-Fence-Token`.
     Caller(i64),
 }
 
@@ -136,7 +136,7 @@ pub struct Order {
     pub version: i64,
     /// The highest fencing token that the bank itself has presented.
     pub last_token: i64,
-    /// The highest token that a caller has sent in `X-Fence-FencingToken`.
+    /// The highest token that a caller has sent in `X-Fence-Token`.
     pub caller_token: i64,
 }
 

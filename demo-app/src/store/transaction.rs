@@ -124,7 +124,9 @@ impl<'a> Transaction<'a> {
             .await?;
 
             let order_id = change.order.as_ref().map(|(order, _)| &order.id);
-            let token = token.map(|token| token.column_and_value().1);
+            let token = token
+                .map(FencingToken::column_and_value)
+                .map(|(_, value)| value);
             let ledger_entry = json!([
                 account.user_id,
                 amount,
@@ -177,6 +179,7 @@ impl<'a> Transaction<'a> {
         } = statement;
         let (table, key, id) = row.location();
         let (fence, token) = token.map(FencingToken::column_and_value).unzip();
+        // Without a token, `$2` is null, so the statement neither checks nor changes this column.
         let fence = fence.unwrap_or("last_token");
 
         let sql = format!(

@@ -162,8 +162,8 @@ async fn no_child_outlives_the_race() {
                 .unwrap(),
         );
         let log = out.path().join("logs/bank-none-10.log");
-        wait_until("the banks are open", async || {
-            std::fs::read_to_string(&log).is_ok_and(|text| text.contains("open"))
+        wait_until("the banks have started", async || {
+            std::fs::read_to_string(&log).is_ok_and(|text| text.contains("the bank has started"))
         })
         .await;
 

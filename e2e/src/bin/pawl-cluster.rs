@@ -15,7 +15,7 @@ struct Arguments {
     #[arg(long, global = true)]
     dir: Option<PathBuf>,
     #[command(subcommand)]
-    action: ClusterCommand,
+    command: ClusterCommand,
 }
 
 #[derive(Subcommand)]
@@ -52,7 +52,7 @@ async fn main() -> ExitCode {
         None => ClusterLayout::for_checkout(),
     };
 
-    match execute(&layout, arguments.action).await {
+    match execute(&layout, arguments.command).await {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("error: {}", error.display_chain());
@@ -61,8 +61,8 @@ async fn main() -> ExitCode {
     }
 }
 
-async fn execute(layout: &ClusterLayout, action: ClusterCommand) -> Result<()> {
-    match action {
+async fn execute(layout: &ClusterLayout, command: ClusterCommand) -> Result<()> {
+    match command {
         ClusterCommand::Up { ipv6 } => {
             let family = if ipv6 { IpFamily::V6 } else { IpFamily::V4 };
             control::up(layout, family).await

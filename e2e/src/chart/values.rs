@@ -42,7 +42,7 @@ pub fn parse_fields(yaml: &str) -> Vec<ValuesField> {
             continue;
         }
 
-        if value_indent.is_some_and(|leaf| indent > leaf) {
+        if value_indent.is_some_and(|value_indent| indent > value_indent) {
             continue;
         }
         value_indent = None;

@@ -82,8 +82,8 @@ where
         + 'static,
 {
     let condition = move |object: Option<&K>| predicate(object);
-    let is_met = await_condition(api, name, condition.and(|_: Option<&K>| true));
-    match timeout(READY_TIMEOUT, is_met).await {
+    let until_met = await_condition(api, name, condition.and(|_: Option<&K>| true));
+    match timeout(READY_TIMEOUT, until_met).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(_)) | Err(_) => Err(timeout_error(name)),
     }

@@ -5,6 +5,7 @@
 use std::{
     fs,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use super::{
@@ -46,7 +47,7 @@ pub fn remove(network: ClusterNetwork) -> Result<()> {
     for hierarchy in hierarchies() {
         let group = group_path(&hierarchy, network);
         // A process leaves its cgroup shortly after it exits.
-        wait_until("removing the cgroups", 20, || {
+        wait_until("removing the cgroups", Duration::from_secs(20), || {
             remove_tree(&group);
             !group.exists()
         })?;

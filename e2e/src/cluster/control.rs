@@ -123,13 +123,13 @@ fn launch(layout: &ClusterLayout, family: IpFamily) -> Result<ClusterNetwork> {
 
     let output = File::create(&log).map_err(file_error(&log))?;
     spawn_node(layout, output, &log)?;
-    wait_until("starting the node", 10, || {
+    wait_until("starting the node", Duration::from_secs(10), || {
         processes::init_pid(layout).is_some()
     })?;
-    let node = processes::init_pid(layout)
+    let init_pid = processes::init_pid(layout)
         .ok_or_else(|| ClusterError::NotRunning(layout.home().to_owned()))?;
 
-    network.connect(node)?;
+    network.connect(init_pid)?;
     Ok(network)
 }
 
@@ -160,9 +160,16 @@ fn spawn_node(layout: &ClusterLayout, output: File, log: &Path) -> Result<()> {
 }
 
 fn wait_for_containerd(layout: &ClusterLayout) -> Result<()> {
-    let node = processes::init_pid(layout).unwrap_or_default().to_string();
-    wait_until("starting containerd", 60, || {
-        let nsenter_args = ["--target", &node, "--mount", "--pid", "ctr", "--address"];
+    let init_pid = processes::init_pid(layout).unwrap_or_default().to_string();
+    wait_until("starting containerd", Duration::from_mins(1), || {
+        let nsenter_args = [
+            "--target",
+            &init_pid,
+            "--mount",
+            "--pid",
+            "ctr",
+            "--address",
+        ];
         let mut version = command("nsenter", nsenter_args);
         let socket = format!("{}/containerd.sock", super::layout::NODE_STATE_DIR);
         run(version.args([&socket, "version"])).is_ok()

@@ -24,7 +24,8 @@ pub const NODE_NAME: &str = "pawl";
 /// The port on which the API server listens.
 pub const API_PORT: u16 = 6443;
 
-/// Creates the components' credentials in `run/credentials`, and the administrator's kubeconfig.
+/// Creates the administrator's kubeconfig, and the components' credentials in the subdirectory
+/// `credentials` of the state directory.
 pub fn create(layout: &ClusterLayout, network: ClusterNetwork) -> Result<()> {
     let dir = layout.state_dir().join("credentials");
     fs::create_dir_all(&dir).map_err(file_error(&dir))?;
@@ -37,24 +38,17 @@ pub fn create(layout: &ClusterLayout, network: ClusterNetwork) -> Result<()> {
 
     let node = network.node_ip().to_string();
     let api = network.api_service_ip().to_string();
-    let server = authority.issue(
-        &[
-            "kubernetes.default.svc",
-            "kubernetes.default",
-            "kubernetes",
-            "localhost",
-            "127.0.0.1",
-            &node,
-            &api,
-        ],
-        false,
-    );
+    let server = authority.issue(&[
+        "kubernetes.default.svc",
+        "kubernetes.default",
+        "kubernetes",
+        "localhost",
+        "127.0.0.1",
+        &node,
+        &api,
+    ]);
     write_identity(&dir, "api", &server)?;
-    write_identity(
-        &dir,
-        "kubelet",
-        &authority.issue(&[NODE_NAME, &node], false),
-    )?;
+    write_identity(&dir, "kubelet", &authority.issue(&[NODE_NAME, &node]))?;
     let to_kubelet = authority.issue_client("kube-apiserver", "system:masters");
     write_identity(&dir, "api-to-kubelet", &to_kubelet)?;
 

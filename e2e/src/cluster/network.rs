@@ -3,6 +3,7 @@
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
     path::Path,
+    time::Duration,
 };
 
 use super::{
@@ -12,6 +13,11 @@ use super::{
 
 /// Maximum number of clusters on one machine.
 const MAX_CLUSTERS: u8 = 16;
+
+// The numbers that distinguish a cluster's address ranges. See the table at `ClusterNetwork`.
+const POD_RANGE: u8 = 217;
+const SERVICE_RANGE: u8 = 218;
+const LINK_RANGE: u8 = 219;
 
 /// The address family of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,7 +34,7 @@ pub enum IpFamily {
 /// |---|---|---|
 /// | `10.217.<slot>.0/24` | `fd00:10:217:<slot>::/64` | pods |
 /// | `10.218.<slot>.0/24` | `fd00:10:218:<slot>::/112` | services |
-/// | `10.219.<slot>.0/30` | `fd00:10:219:<slot>::/126` | the link: host is 1, node is 2 |
+/// | `10.219.<slot>.0/30` | `fd00:10:219:<slot>::/126` | the link between host (1) and node (2) |
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClusterNetwork {
     slot: u8,
@@ -71,37 +77,37 @@ impl ClusterNetwork {
 
     /// The address range of pods, in CIDR notation.
     pub fn pod_cidr(self) -> String {
-        self.cidr(217, [24, 64])
+        self.cidr(POD_RANGE, [24, 64])
     }
 
     /// The address range of services, in CIDR notation.
     pub fn service_cidr(self) -> String {
-        self.cidr(218, [24, 112])
+        self.cidr(SERVICE_RANGE, [24, 112])
     }
 
     /// The host's address on the link.
     pub fn host_ip(self) -> IpAddr {
-        self.address(219, 1)
+        self.address(LINK_RANGE, 1)
     }
 
     /// The node's address on the link.
     pub fn node_ip(self) -> IpAddr {
-        self.address(219, 2)
+        self.address(LINK_RANGE, 2)
     }
 
     /// The cluster IP of the API server's service.
     pub fn api_service_ip(self) -> IpAddr {
-        self.address(218, 1)
+        self.address(SERVICE_RANGE, 1)
     }
 
     /// The cluster IP of the DNS service.
     pub fn dns_service_ip(self) -> IpAddr {
-        self.address(218, 10)
+        self.address(SERVICE_RANGE, 10)
     }
 
-    fn address(self, network: u8, host: u8) -> IpAddr {
+    fn address(self, range: u8, host: u8) -> IpAddr {
         match self.family {
-            IpFamily::V4 => Ipv4Addr::new(10, network, self.slot, host).into(),
+            IpFamily::V4 => Ipv4Addr::new(10, range, self.slot, host).into(),
             IpFamily::V6 => {
                 // Use the decimal digits as hex digits, so that a number looks the same in both
                 // families.
@@ -110,17 +116,22 @@ impl ClusterNetwork {
                         | u16::from(number / 10 % 10) << 4
                         | u16::from(number % 10)
                 };
-                let network = digits(network);
+                let range = digits(range);
                 let slot = digits(self.slot);
-                Ipv6Addr::new(0xfd00, 0x10, network, slot, 0, 0, 0, host.into()).into()
+                Ipv6Addr::new(0xfd00, 0x10, range, slot, 0, 0, 0, host.into()).into()
             }
         }
     }
 
-    /// Formats a range in CIDR notation. `bits` holds the prefix lengths for IPv4 and IPv6.
-    fn cidr(self, network: u8, bits: [u8; 2]) -> String {
-        let bits = bits[usize::from(self.family == IpFamily::V6)];
-        format!("{}/{bits}", self.address(network, 0))
+    /// Formats a range in CIDR notation. `prefix_lengths` holds the prefix lengths for IPv4 and
+    /// IPv6.
+    fn cidr(self, range: u8, prefix_lengths: [u8; 2]) -> String {
+        let [v4_length, v6_length] = prefix_lengths;
+        let length = match self.family {
+            IpFamily::V4 => v4_length,
+            IpFamily::V6 => v6_length,
+        };
+        format!("{}/{length}", self.address(range, 0))
     }
 
     /// Formats an address on the link for `ip address add`. Duplicate address detection is
@@ -159,7 +170,7 @@ impl ClusterNetwork {
     /// default route.
     pub fn configure_node(self) -> Result<()> {
         ip("link set lo up")?;
-        wait_until("the link to the machine", 20, || {
+        wait_until("the link to the machine", Duration::from_secs(20), || {
             ip("link show dev eth0").is_ok()
         })?;
 
@@ -179,7 +190,9 @@ impl ClusterNetwork {
             // The kernel may have removed it already.
             drop(ip(&format!("link delete {}", self.interface())));
         }
-        wait_until("removing the interface", 10, || !self.interface_exists())
+        wait_until("removing the interface", Duration::from_secs(10), || {
+            !self.interface_exists()
+        })
     }
 }
 

@@ -30,7 +30,7 @@ use crate::programs::kubernetes_dir;
 const MAX_RESTARTS: u32 = 50;
 
 /// Kernel settings that the kubelet requires, and would otherwise change for the whole machine.
-/// Inside the node, files with these values are mounted over them.
+/// Inside the node, files with these values are mounted over the real ones in `/proc/sys`.
 const SYSCTLS: [(&str, &str); 6] = [
     ("vm/overcommit_memory", "1"),
     ("vm/panic_on_oom", "0"),
@@ -146,11 +146,15 @@ fn start(layout: &ClusterLayout, component: &NodeComponent) -> Result<i32> {
 }
 
 fn wait_until_ready(component: &NodeComponent) -> Result<()> {
-    wait_until(component.name, 60, || match &component.readiness {
-        ReadinessCheck::Tcp(address) => TcpStream::connect(address).is_ok(),
-        ReadinessCheck::Socket(path) => UnixStream::connect(path).is_ok(),
-        ReadinessCheck::Skip => true,
-    })
+    wait_until(
+        component.name,
+        Duration::from_mins(1),
+        || match &component.readiness {
+            ReadinessCheck::Tcp(address) => TcpStream::connect(address).is_ok(),
+            ReadinessCheck::Socket(path) => UnixStream::connect(path).is_ok(),
+            ReadinessCheck::Skip => true,
+        },
+    )
 }
 
 fn supervise(layout: &ClusterLayout, running: &mut HashMap<i32, &NodeComponent>) -> Result<()> {

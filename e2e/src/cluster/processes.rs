@@ -1,10 +1,11 @@
 //! Finds and kills the processes of a cluster.
 //!
-//! They are identified by the environment variable [`MARKER_ENV`], which they all inherit. A
-//! process has it from the moment it starts, even if its parent is killed. Unlike a stored process
-//! id, the marker can never refer to an unrelated process.
+//! They are identified by the environment variable [`MARKER_ENV`], which the node's processes
+//! inherit from its init process. A process has the marker from the moment it starts, even if its
+//! parent is killed. Unlike a stored process id, the marker can never refer to an unrelated
+//! process.
 
-use std::{fs, os::unix::ffi::OsStrExt as _, path::Path};
+use std::{fs, os::unix::ffi::OsStrExt as _, path::Path, time::Duration};
 
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -56,13 +57,17 @@ pub fn component(layout: &ClusterLayout, name: &str) -> Option<i32> {
 /// Kills all processes of the cluster, and returns once they have exited. Killing the init process
 /// also kills everything else on the node.
 pub fn kill_all(layout: &ClusterLayout) -> Result<()> {
-    wait_until("killing the cluster's processes", 30, || {
-        let remaining = list(layout);
-        for id in &remaining {
-            signal(*id, Signal::KILL);
-        }
-        remaining.is_empty()
-    })
+    wait_until(
+        "killing the cluster's processes",
+        Duration::from_secs(30),
+        || {
+            let remaining = list(layout);
+            for id in &remaining {
+                signal(*id, Signal::KILL);
+            }
+            remaining.is_empty()
+        },
+    )
 }
 
 /// Sends a signal to a process. Does nothing if it has exited.
@@ -80,6 +85,6 @@ fn all_pids() -> impl Iterator<Item = i32> {
 fn parent_pid(id: i32) -> Option<i32> {
     let stat = fs::read_to_string(format!("/proc/{id}/stat")).ok()?;
     // The name in parentheses is followed by the state and the parent's id.
-    let rest = stat.rsplit_once(')')?.1;
-    rest.split_whitespace().nth(1)?.parse().ok()
+    let (_, after_name) = stat.rsplit_once(')')?;
+    after_name.split_whitespace().nth(1)?.parse().ok()
 }

@@ -67,20 +67,20 @@ fn command_line(command: &Command) -> String {
     words.join(" ")
 }
 
-/// Polls `condition` every 20 ms until it returns `true`, and fails after `seconds`.
+/// Polls `condition` every 20 ms until it returns `true`, and fails after `timeout`.
 pub(crate) fn wait_until(
     description: &str,
-    seconds: u64,
+    timeout: Duration,
     mut condition: impl FnMut() -> bool,
 ) -> Result<()> {
     let clock = Clock::system();
     let start = clock.now();
 
     while !condition() {
-        if clock.now().saturating_since(start) > Duration::from_secs(seconds) {
+        if clock.now().saturating_since(start) > timeout {
             return Err(ClusterError::Timeout {
                 operation: description.to_owned(),
-                seconds,
+                seconds: timeout.as_secs(),
                 hint: String::new(),
             });
         }

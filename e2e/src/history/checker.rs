@@ -23,7 +23,7 @@ use intervals::{KeyRequest, LeaseInterval, lease_intervals};
 pub enum GuaranteeLevel {
     /// Every key can be acquired again after the faults, and no resource accepts a lower token
     /// after a higher one. Nothing more is guaranteed while an `Efficiency` policy moves to another
-    /// backend.
+    /// backend or key prefix.
     Liveness,
     /// Tokens also increase. Nothing more is guaranteed if the servers lose data.
     Tokens,
@@ -41,7 +41,8 @@ const RECONNECT_TIME_US: u64 = 1_000_000;
 /// The time after a fault within which its leftovers have expired, including locks that a server
 /// may have lost.
 const LEFTOVER_LIFETIME_US: u64 = 8_000_000;
-/// The number of try-locks at which a sidecar's complete lack of grants is no longer a coincidence.
+/// A sidecar counts as starved if at least this many of its try-locks were all refused, while other
+/// sidecars were granted at least this many.
 const STARVATION_THRESHOLD: usize = 8;
 /// The reasons for a loss that indicate a failure, as opposed to a lease that reached one of its
 /// own limits.
@@ -112,12 +113,12 @@ fn check_exclusion(
     let mut violations = Vec::new();
     for (index, first) in intervals.iter().enumerate() {
         let later = intervals[index + 1..].iter();
-        for second in later.take_while(|second| second.granted_at < first.end) {
+        for second in later.take_while(|second| second.granted_at < first.ended_at) {
             if !(first.is_shared && second.is_shared) && first.lease != second.lease {
                 violations.push(Violation::OverlappingLeases {
                     key: key.to_owned(),
                     leases: (first.lease, second.lease),
-                    overlap: first.end - second.granted_at,
+                    overlap: first.ended_at - second.granted_at,
                     faults: faults_between(history, first.granted_at, second.granted_at),
                 });
             }
@@ -167,6 +168,7 @@ fn check_tokens(key: &str, intervals: &[&LeaseInterval<'_>]) -> Vec<Violation> {
 /// read.
 fn check_resources(history: &[HistoryEntry]) -> Vec<Violation> {
     let mut violations = Vec::new();
+    // For each key, the token and the value of the last applied write.
     let mut resources: BTreeMap<&str, (u64, i64)> = BTreeMap::new();
     for entry in history {
         if let HistoryEvent::Write {
@@ -246,7 +248,7 @@ fn faults_between(history: &[HistoryEntry], from: u64, to: u64) -> Vec<String> {
 
 /// Returns whether a fault that may cost leases overlaps the interval, counting `recovery_time`
 /// after its end as part of the fault. Considers only the faults that affect `sidecar`, or all
-/// faults if that is `None`.
+/// faults if `sidecar` is `None`.
 fn is_disturbed(
     history: &[HistoryEntry],
     sidecar: Option<usize>,
@@ -312,7 +314,7 @@ fn check_losses(
 /// fault (invariant: Prompt release).
 pub fn count_free_try_locks(history: &[HistoryEntry]) -> usize {
     let requests = intervals::key_requests(history);
-    filter_free_keys(&requests, &undisturbed_try_locks(history, &requests)).len()
+    try_locks_on_free_keys(&requests, &undisturbed_try_locks(history, &requests)).len()
 }
 
 /// Returns the try-locks that no recent fault can have affected.
@@ -333,7 +335,7 @@ fn undisturbed_try_locks<'a>(
 }
 
 /// Returns the try-locks that overlap no other request for the same key.
-fn filter_free_keys<'a>(
+fn try_locks_on_free_keys<'a>(
     requests: &[KeyRequest<'_>],
     try_locks: &[&'a KeyRequest<'a>],
 ) -> Vec<&'a KeyRequest<'a>> {
@@ -356,17 +358,17 @@ fn filter_free_keys<'a>(
 /// Checks that try-locks on free keys are granted, and that no sidecar withholds a key from the
 /// others (invariant: Prompt release).
 fn check_try_locks(history: &[HistoryEntry]) -> Vec<Violation> {
-    let uses = intervals::key_requests(history);
-    let undisturbed = undisturbed_try_locks(history, &uses);
-    let violation_for = |requests: &[&KeyRequest<'_>]| Violation::FreeKeyRefused {
-        refused: requests
+    let requests = intervals::key_requests(history);
+    let undisturbed = undisturbed_try_locks(history, &requests);
+    let violation_for = |try_locks: &[&KeyRequest<'_>]| Violation::FreeKeyRefused {
+        refused: try_locks
             .iter()
             .filter(|request| !request.is_granted)
             .count(),
-        total: requests.len(),
+        total: try_locks.len(),
     };
 
-    let free = filter_free_keys(&uses, &undisturbed);
+    let free = try_locks_on_free_keys(&requests, &undisturbed);
     let refused = free.iter().filter(|request| !request.is_granted).count();
     let mut violations = Vec::new();
     if refused > 1 && refused * TRY_LOCKS_PER_TOLERATED_REFUSAL > free.len() {

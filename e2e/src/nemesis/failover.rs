@@ -52,8 +52,8 @@ impl BackendServers {
     /// Returns each primary with its replica, or nothing if the servers are not replicated.
     fn pairs(&self) -> Vec<ReplicationPair<'_>> {
         match self {
-            Self::Sentinel(set) => vec![set.pair()],
-            Self::Cluster(set) => (0..SHARDS).map(|shard| set.pair(shard)).collect(),
+            Self::Sentinel(servers) => vec![servers.pair()],
+            Self::Cluster(servers) => (0..SHARDS).map(|shard| servers.pair(shard)).collect(),
             _ => Vec::new(),
         }
     }
@@ -81,9 +81,9 @@ impl BackendServers {
             (Fault::CrashServer, _) => pair.crash_primary(),
             (Fault::LoseWrites, _) => pair.fail_over_losing_writes(duration),
             (Fault::RestartServer, _) => pairs.iter().copied().for_each(ReplicationPair::restart),
-            (Fault::IsolateServer, Self::Sentinel(set)) => set.isolate_primary(duration),
-            (Fault::MoveSlots, Self::Cluster(set)) => {
-                set.migrate_used_slots(shard, (shard + 1) % SHARDS);
+            (Fault::IsolateServer, Self::Sentinel(servers)) => servers.isolate_primary(duration),
+            (Fault::MoveSlots, Self::Cluster(servers)) => {
+                servers.migrate_used_slots(shard, (shard + 1) % SHARDS);
             }
             _ => {}
         }

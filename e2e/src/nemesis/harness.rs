@@ -98,36 +98,43 @@ impl NemesisHarness {
 
 impl BackendServers {
     fn start(backend: BackendSetup) -> Self {
-        let options = |appendonly| RedisOptions {
-            appendonly,
+        let volatile = || RedisOptions {
             // The tests kill processes, not machines, so written data survives without an fsync.
             directives: vec!["appendfsync no".to_owned()],
             ..RedisOptions::default()
         };
-        let redis = |appendonly| RedisServer::start(options(appendonly));
+        let persistent = || RedisOptions {
+            appendonly: true,
+            ..volatile()
+        };
 
         match backend {
-            BackendSetup::Redis => Self::Redis(vec![redis(true)]),
+            BackendSetup::Redis => Self::Redis(vec![RedisServer::start(persistent())]),
             BackendSetup::Sentinel => Self::Sentinel(SentinelSet::start_with(SentinelOptions {
                 down_after: FAILOVER_TIMEOUT,
-                servers: options(true),
+                servers: persistent(),
                 ..SentinelOptions::default()
             })),
             BackendSetup::Cluster => {
-                Self::Cluster(RedisClusterSet::start_with(FAILOVER_TIMEOUT, options(true)))
+                Self::Cluster(RedisClusterSet::start_with(FAILOVER_TIMEOUT, persistent()))
             }
-            BackendSetup::Redlock => Self::Redis((0..3).map(|_| redis(false)).collect()),
+            BackendSetup::Redlock => {
+                Self::Redis((0..3).map(|_| RedisServer::start(volatile())).collect())
+            }
             BackendSetup::Advisory | BackendSetup::Row => {
                 Self::Postgres(PostgresServer::start(PostgresOptions::default()), None)
             }
             BackendSetup::Pooled => {
                 let server = PostgresServer::start(PostgresOptions::default());
-                let pooler = PgBouncer::start(&server, "transaction", 10);
+                let pool_size = 10;
+                let pooler = PgBouncer::start(&server, "transaction", pool_size);
                 Self::Postgres(server, Some(pooler))
             }
             BackendSetup::Etcd => Self::Etcd(EtcdCluster::start(3)),
             BackendSetup::Zookeeper => {
-                Self::Zookeeper(ZookeeperEnsemble::start(Duration::from_millis(500), 10))
+                let tick = Duration::from_millis(500);
+                let sync_limit = 10;
+                Self::Zookeeper(ZookeeperEnsemble::start(tick, sync_limit))
             }
             BackendSetup::Bucket => Self::Bucket(BucketServer::minio(None)),
             BackendSetup::Kubernetes => Self::Kubernetes(KubernetesServer::start()),
@@ -155,10 +162,10 @@ impl BackendServers {
 
 impl SimulatedPod {
     async fn start(backend: BackendSetup, servers: &BackendServers, number: usize) -> Self {
-        let mut links = Vec::new();
+        let mut proxies = Vec::new();
         let ports = servers.ports();
         for port in &ports {
-            links.push(TcpProxy::start(*port).await);
+            proxies.push(TcpProxy::start(*port).await);
         }
 
         if matches!(
@@ -167,17 +174,17 @@ impl SimulatedPod {
         ) {
             // These servers tell clients each other's addresses, so the proxies must replace the
             // ports in responses with those of the matching proxies.
-            for proxy in &links {
-                let proxy_ports = links.iter().map(TcpProxy::port);
+            for proxy in &proxies {
+                let proxy_ports = proxies.iter().map(TcpProxy::port);
                 proxy.rewrite_ports(ports.iter().copied().zip(proxy_ports));
             }
         }
 
         let mut environment = Vec::new();
         if !backend.is_best_effort() {
-            // The injector sets this too. Even so, SIGTERM must release no lease of a `Correctness`
-            // policy. `Efficiency` policies are left out: their leases may be released, which would
-            // be reported as a violation because the workers keep running.
+            // The injector also sets this variable, and SIGTERM must still release no lease of a
+            // `Correctness` policy. It is not set for `Efficiency` policies: their leases may then
+            // be released, which would be reported as a violation because the workers keep running.
             environment.push(("PAWL_ON_TERM", OsString::from("release")));
         }
         if backend == BackendSetup::Bucket {
@@ -188,14 +195,14 @@ impl SimulatedPod {
             let access =
                 AccountPermissions::default().allow("coordination.k8s.io", &["leases"], &verbs);
             let account = server.create_account("e2e", "app", &access).await;
-            let url = format!("https://127.0.0.1:{}", links[0].port());
+            let url = format!("https://127.0.0.1:{}", proxies[0].port());
             let path = OsString::from(server.kubeconfig_at(&account, &url));
             environment.push(("KUBECONFIG", path));
         }
 
         let policies =
             TempDir::with_prefix("pawl-policies-").expect("the directory can be created");
-        let backend_spec = build_backend_spec(backend, &links);
+        let backend_spec = build_backend_spec(backend, &proxies);
         for name in [PLAIN_POLICY, IDLE_POLICY] {
             write_policy(
                 policies.path(),
@@ -210,7 +217,7 @@ impl SimulatedPod {
         Self {
             sidecar: SidecarProcess::start_with_policy_dir(&environment, &name, policies.path())
                 .await,
-            proxies: links,
+            proxies,
             backend_spec,
             policies,
         }
@@ -294,6 +301,7 @@ fn build_backend_spec(backend: BackendSetup, proxies: &[TcpProxy]) -> Value {
         BackendSetup::Redis => json!({ "redis": redis(&proxies[0]) }),
         // There is only one replica, so every lock that it has acknowledged survives a failover.
         BackendSetup::Sentinel => {
+            // The first three proxies lead to the Sentinels, and the others to the servers.
             let sentinel =
                 json!({ "masterName": PRIMARY_NAME, "nodes": proxy_addresses(&proxies[..3]) });
             json!({ "redis": { "sentinel": sentinel, "waitReplicas": 1 } })

@@ -10,11 +10,11 @@ use tokio::{
 
 use super::{
     harness::{BackendServers, NemesisHarness, PolicyEdit, SimulatedPod},
-    plan::{BackendSetup, Fault, RoundPlan, SIDECAR_COUNT},
+    plan::{BackendSetup, Fault, NO_SIDECAR, RoundPlan, SIDECAR_COUNT},
     round::{LeakedLease, RoundContext, to_micros},
 };
 use crate::{
-    history::HistoryEvent,
+    history::{HistoryEvent, NO_LEASE},
     server::{
         etcd::EtcdServer,
         packets::{PacketDirection, PacketFilter},
@@ -53,7 +53,7 @@ impl NemesisHarness {
                 affected_sidecar,
                 is_harmless: fault.is_harmless(),
             };
-            context.record(sidecar, u32::MAX, event);
+            context.record(sidecar, NO_LEASE, event);
 
             sleep(PAUSE_BETWEEN_FAULTS).await;
             self.restart_exited_sidecars(context).await;
@@ -66,7 +66,7 @@ impl NemesisHarness {
             if pod.sidecar.has_exited() {
                 let log = pod.sidecar.log();
                 let log_tail = log.lines().rev().take(5).collect::<Vec<_>>().join(" | ");
-                context.record(sidecar, u32::MAX, HistoryEvent::Died { log_tail });
+                context.record(sidecar, NO_LEASE, HistoryEvent::Died { log_tail });
                 pod.sidecar.restart().await;
             }
         }
@@ -196,7 +196,7 @@ impl NemesisHarness {
         timeout(self.backend.ttl(), search).await.ok()
     }
 
-    /// Picks a leaked multi-key lease and deletes its first key from the Redis servers, twice. The
+    /// Twice, picks a leaked multi-key lease and deletes its first key from the Redis servers. The
     /// lease's other keys must stay locked.
     async fn delete_keys(&self, context: &RoundContext) {
         let mut deleted = Vec::new();
@@ -210,7 +210,7 @@ impl NemesisHarness {
 
             let key = leaked.keys[0].clone();
             let event = HistoryEvent::KeyDeleted { key: key.clone() };
-            context.record(SIDECAR_COUNT, u32::MAX, event);
+            context.record(NO_SIDECAR, NO_LEASE, event);
 
             block_in_place(|| {
                 for node in self.servers.primaries() {

@@ -9,7 +9,8 @@ use super::plan::BackendSetup;
 
 /// The name of the policy without an idle timeout. Its leases can last until `maxHold`.
 pub(super) const PLAIN_POLICY: &str = "plain";
-/// The name of the policy whose leases expire when no request has referred to them for a second.
+/// The name of the policy with an idle timeout: its leases expire when no request has referred to
+/// them for a second.
 pub(super) const IDLE_POLICY: &str = "idle";
 /// The `maxHold` of both policies, which limits the lifetime of every lease.
 pub(super) const MAX_HOLD: Duration = Duration::from_secs(8);

@@ -9,6 +9,9 @@ use crate::history::checker::GuaranteeLevel;
 /// The number of sidecars that share the servers.
 pub const SIDECAR_COUNT: usize = 3;
 
+/// An index that no sidecar has, for history entries that concern no particular sidecar.
+pub(super) const NO_SIDECAR: usize = SIDECAR_COUNT;
+
 /// The backend under test, with the topology of its servers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum BackendSetup {
@@ -121,8 +124,8 @@ impl RoundPlan {
     /// Generates a round in which the servers keep their data, so that all guarantees must hold. It
     /// has the faults that the backend must tolerate, in random order.
     pub fn strict(backend: BackendSetup, seed: u64) -> Self {
-        // With Kubernetes the ttl is five seconds, so each fault takes longer and a round has fewer
-        // of them.
+        // With Kubernetes the ttl is five seconds. Each fault therefore takes longer, so the round
+        // is limited to a few of them.
         let max_faults = if backend == BackendSetup::Kubernetes {
             5
         } else {

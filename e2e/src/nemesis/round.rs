@@ -16,10 +16,15 @@ use pawl_lock::Instant;
 use serde_json::Value;
 use tokio::{sync::watch, time::timeout};
 
-use crate::history::{BUSY_MACHINE_FAULT, HistoryEntry, HistoryEvent, ReportedExpiry};
+use crate::history::{BUSY_MACHINE_FAULT, HistoryEntry, HistoryEvent, NO_LEASE, ReportedExpiry};
 
-/// The protected resource of each key: its counter, and the highest token that it has seen.
-type Resources = BTreeMap<String, (i64, u64)>;
+/// The resource that a key protects.
+#[derive(Default)]
+struct ProtectedResource {
+    counter: i64,
+    /// The highest fencing token that the resource has seen.
+    highest_token: u64,
+}
 
 /// A lease that its holder never releases or refers to again, but relies on until the reported
 /// expiry.
@@ -40,7 +45,7 @@ struct RoundState {
     start: Instant,
     next_lease: AtomicU32,
     history: Mutex<Vec<HistoryEntry>>,
-    resources: Mutex<Resources>,
+    resources: Mutex<BTreeMap<String, ProtectedResource>>,
     leaked: Mutex<Vec<LeakedLease>>,
     /// Whether the resources reject writes with stale tokens.
     fencing_enabled: bool,
@@ -82,7 +87,7 @@ impl RoundContext {
                     affected_sidecar: None,
                     is_harmless: false,
                 };
-                self.record(0, u32::MAX, event);
+                self.record(0, NO_LEASE, event);
             }
         }
     }
@@ -156,23 +161,23 @@ impl RoundContext {
     /// that arrives between a newer holder's read and write.
     pub(super) fn read(&self, key: &str, token: u64) -> i64 {
         let mut resources = self.0.resources.lock();
-        let (value, highest_token) = resources.entry(key.to_owned()).or_default();
+        let resource = resources.entry(key.to_owned()).or_default();
         if self.0.fencing_enabled {
-            *highest_token = token.max(*highest_token);
+            resource.highest_token = token.max(resource.highest_token);
         }
-        *value
+        resource.counter
     }
 
     /// Sets a key's counter to `read + 1` unless the token is stale, and records the write. The
     /// check and the write are atomic, like a conditional `UPDATE` in a database.
     pub(super) fn write(&self, sidecar: usize, lease: u32, key: &str, token: u64, read: i64) {
         let mut resources = self.0.resources.lock();
-        let (value, highest_token) = resources.entry(key.to_owned()).or_default();
+        let resource = resources.entry(key.to_owned()).or_default();
 
-        let is_applied = !self.0.fencing_enabled || token >= *highest_token;
+        let is_applied = !self.0.fencing_enabled || token >= resource.highest_token;
         if is_applied {
-            *value = read + 1;
-            *highest_token = token.max(*highest_token);
+            resource.counter = read + 1;
+            resource.highest_token = token.max(resource.highest_token);
         }
 
         let event = HistoryEvent::Write {

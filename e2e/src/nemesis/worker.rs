@@ -26,8 +26,8 @@ use crate::{
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(6);
 /// The interval between two checks of a held lease, and the timeout of each check.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// How long after a lease's expiry a late write is sent, in microseconds. By then other workers
-/// have acquired the key.
+/// How long after a lease's expiry its former holder sends a *late write*, in microseconds. By then
+/// another worker has usually acquired the key, and the resource should reject the write.
 const LATE_WRITE_DELAY_US: u64 = 1_000_000;
 /// The pause between a poller's try-locks, in milliseconds. It is random, so that the pollers do
 /// not stay synchronized.
@@ -160,11 +160,8 @@ impl Worker {
             let first = connection.send_idempotent(Method::POST, &path, body.clone(), &key);
             // Half of the first requests are cancelled after 50 ms, possibly while they still wait.
             // The others run to completion, and their response is discarded.
-            let first = timeout(
-                Duration::from_millis(u64::from(lease % 2) * 9000 + 50),
-                first,
-            );
-            drop(first.await);
+            let first_timeout_ms = if lease.is_multiple_of(2) { 50 } else { 9050 };
+            drop(timeout(Duration::from_millis(first_timeout_ms), first).await);
 
             let mut retry_connection = HttpConnection::open(self.address).await?;
             sent_at = self.context.now();
@@ -200,6 +197,7 @@ impl Worker {
             .await
         {
             Ok(stream) => stream,
+            // The sidecar responded with an error status instead of opening the stream.
             Err(error) if error.to_string().starts_with("stream: ") => {
                 self.record_refusal(lease, StatusCode::LOCKED, &Value::Null);
                 return Ok(None);
@@ -305,17 +303,17 @@ impl Worker {
         let mut is_held = true;
         while is_held {
             if let Some(check) = operation.check {
+                // A check that times out does not show that the lease is lost.
                 is_held = timeout(CHECK_INTERVAL, self.check_lease(check, &mut held))
                     .await
                     .unwrap_or(true);
             }
 
             let remaining = Duration::from_micros(end.saturating_sub(self.context.now()));
-            if !self
+            let is_stopped = !self
                 .sleep_unless_stopped(remaining.min(CHECK_INTERVAL))
-                .await
-                || remaining.is_zero()
-            {
+                .await;
+            if is_stopped || remaining.is_zero() {
                 break;
             }
         }

@@ -47,6 +47,7 @@ impl BucketServer {
         let dir = create_temp_dir();
         let port = free_port();
         if let Some(identity) = identity {
+            // MinIO reads the certificate from `public.crt` and the key from `private.key`.
             identity.write(dir.path(), "public");
             identity.write(dir.path(), "private");
         }
@@ -108,6 +109,7 @@ impl BucketServer {
     /// Kills the server, restarts it with its data, and waits until the bucket accepts writes.
     pub fn crash_and_restart(&self) {
         let mut process = self.process.lock();
+        // Dropping the old process kills it.
         process.take();
 
         let settings = [
@@ -136,6 +138,7 @@ impl BucketServer {
         ));
 
         wait_until("the bucket accepts writes", || {
+            // Create the bucket, unless it exists.
             self.request("PUT", "", "");
             // SeaweedFS accepts the first write, but delays later ones until all its volumes exist.
             (0..3).all(|_| self.request("PUT", "/ready", "yes").is_some())

@@ -80,18 +80,20 @@ impl CertificateAuthority {
 
     /// Issues a server and client certificate for `names`. The first name is also the common name.
     ///
-    /// If `is_expired` is set, the certificate has already expired.
+    /// # Panics
+    /// If a name is invalid.
+    pub fn issue(&self, names: &[&str]) -> TlsIdentity {
+        let subject = names.first().copied().unwrap_or_default();
+        self.sign(subject, None, names, CertValidity::Long)
+    }
+
+    /// Like [`Self::issue`], but the certificate has already expired.
     ///
     /// # Panics
     /// If a name is invalid.
-    pub fn issue(&self, names: &[&str], is_expired: bool) -> TlsIdentity {
+    pub fn issue_expired(&self, names: &[&str]) -> TlsIdentity {
         let subject = names.first().copied().unwrap_or_default();
-        let validity = if is_expired {
-            CertValidity::Expired
-        } else {
-            CertValidity::Long
-        };
-        self.sign(subject, None, names, validity)
+        self.sign(subject, None, names, CertValidity::Expired)
     }
 
     /// Issues a certificate for `names` that expires after `lifetime`.

@@ -45,9 +45,10 @@ pub struct EtcdOptions {
     pub flags: Vec<String>,
     /// Whether clients must use TLS and present a certificate.
     pub tls: bool,
-    /// The advertised peer ports of all cluster members, and this member's index among them. The
-    /// list is empty for a standalone server.
-    pub members: (Vec<u16>, usize),
+    /// The advertised peer ports of all cluster members. Empty for a standalone server.
+    pub member_ports: Vec<u16>,
+    /// This server's index in `member_ports`.
+    pub member_index: usize,
     /// The port on which to listen for peers, if the advertised port belongs to a proxy.
     pub peer_port: Option<u16>,
 }
@@ -70,7 +71,7 @@ fn create_temp_dir(options: &EtcdOptions) -> std::io::Result<TempDir> {
     const PREFIX: &str = "pawl-etcd-";
 
     let memory_dir = std::env::var_os("PAWL_TEST_MEMORY").unwrap_or_else(|| "/dev/shm".into());
-    let in_memory = (options.members.0.len() > 1)
+    let in_memory = (options.member_ports.len() > 1)
         .then(|| TempDir::with_prefix_in(PREFIX, memory_dir).ok())
         .flatten();
     in_memory.map_or_else(|| TempDir::with_prefix(PREFIX), Ok)
@@ -106,13 +107,13 @@ impl EtcdServer {
             let dir = create_temp_dir(&options).expect("the directory can be created");
             let authority = CertificateAuthority::new("etcd");
             authority
-                .issue(&["localhost", "127.0.0.1"], false)
+                .issue(&["localhost", "127.0.0.1"])
                 .write(dir.path(), "server");
             std::fs::write(dir.path().join("ca.crt"), authority.certificate())
                 .expect("the directory is writable");
 
-            let (peers, member) = &options.members;
-            let listen_port = options.peer_port.or_else(|| peers.get(*member).copied());
+            let advertised_port = options.member_ports.get(options.member_index).copied();
+            let listen_port = options.peer_port.or(advertised_port);
             let server = Self {
                 port: free_port(),
                 peer_port: listen_port.unwrap_or_else(free_port),
@@ -407,13 +408,17 @@ impl EtcdServer {
         let path = |name: &str| self.dir.path().join(name).display().to_string();
         let name = |member: usize| format!("member-{member}");
 
-        let (members, member) = &self.options.members;
-        let member_urls: Vec<String> = members
+        let member_ports = &self.options.member_ports;
+        let member_index = self.options.member_index;
+        let member_urls: Vec<String> = member_ports
             .iter()
             .enumerate()
             .map(|(member, port)| format!("{}=http://127.0.0.1:{port}", name(member)))
             .collect();
-        let advertised_port = members.get(*member).copied().unwrap_or(self.peer_port);
+        let advertised_port = member_ports
+            .get(member_index)
+            .copied()
+            .unwrap_or(self.peer_port);
         let cluster = if member_urls.is_empty() {
             format!("{}={peer_url}", name(0))
         } else {
@@ -426,7 +431,7 @@ impl EtcdServer {
             format!("--advertise-client-urls={}", self.url()),
             format!("--listen-peer-urls={peer_url}"),
             format!("--initial-advertise-peer-urls=http://127.0.0.1:{advertised_port}"),
-            format!("--name={}", name(*member)),
+            format!("--name={}", name(member_index)),
             format!("--initial-cluster={cluster}"),
         ];
         if self.options.tls {

@@ -62,6 +62,7 @@ impl HolderProcess {
             field.parse::<u64>().expect("a valid number")
         };
 
+        // The lines are `granted TOKEN DEADLINE` and `renewed DEADLINE`.
         let granted = lines.iter().find(|line| line.starts_with("granted"));
         let token = parse_field(granted.expect("the key was granted"), 1);
 
@@ -69,11 +70,11 @@ impl HolderProcess {
             .iter()
             .rfind(|line| line.starts_with("granted") || line.starts_with("renewed"));
         let last = last.expect("the key was granted");
-        let index = if last.starts_with("granted") { 2 } else { 1 };
+        let deadline_index = if last.starts_with("granted") { 2 } else { 1 };
 
         HoldReport {
             token,
-            deadline: Instant::from_nanos(parse_field(last, index)),
+            deadline: Instant::from_nanos(parse_field(last, deadline_index)),
         }
     }
 

@@ -271,7 +271,7 @@ impl KubernetesServer {
 
         let authority = CertificateAuthority::new("kubernetes");
         let names = ["localhost", "127.0.0.1", "kubernetes.default.svc"];
-        let identity = authority.issue(&names, false);
+        let identity = authority.issue(&names);
         identity.write(dir.path(), "server");
 
         let signing_key = KeyPair::generate().expect("the key can be created");

@@ -305,7 +305,8 @@ impl PostgresServer {
             return Vec::new();
         };
 
-        // Signal the main process first, so that it cannot fork new ones in the meantime.
+        // The children are listed before any signal is sent, and the main process is signalled
+        // first.
         let mut processes = vec![main];
         processes.extend(child_pids(main));
 

@@ -172,10 +172,10 @@ fn spawn(command: Command) -> io::Result<Child> {
     });
 
     let (reply, child) = mpsc::channel();
-    let gone = |_| io::Error::other("the thread that starts processes is gone");
+    let spawner_gone = || io::Error::other("the thread that starts processes is gone");
     spawner
         .lock()
         .send((command, reply))
-        .map_err(|_| io::Error::other("the thread that starts processes is gone"))?;
-    child.recv().map_err(gone)?
+        .map_err(|_| spawner_gone())?;
+    child.recv().map_err(|_| spawner_gone())?
 }

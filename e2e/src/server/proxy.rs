@@ -51,6 +51,13 @@ pub struct TcpProxy {
     _tasks: JoinSet<()>,
 }
 
+/// The direction in which data flows through the proxy.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum DataDirection {
+    Request,
+    Response,
+}
+
 struct ProxyState {
     /// The current [`ProxyFault`], as its discriminant.
     fault: AtomicU8,
@@ -154,11 +161,10 @@ impl TcpProxy {
 
 impl ProxyState {
     /// Waits while data in this direction is delayed.
-    async fn wait_while_delayed(&self, is_response: bool) {
-        let one_way = if is_response {
-            ProxyFault::DelayResponses
-        } else {
-            ProxyFault::DelayRequests
+    async fn wait_while_delayed(&self, direction: DataDirection) {
+        let one_way = match direction {
+            DataDirection::Request => ProxyFault::DelayRequests,
+            DataDirection::Response => ProxyFault::DelayResponses,
         };
 
         loop {
@@ -195,9 +201,11 @@ async fn serve(client: TcpStream, server: TcpStream, shared: Arc<ProxyState>) {
     let (from_client, to_client) = client.into_split();
     let (from_server, to_server) = server.into_split();
 
+    let forward_data =
+        |from, to, direction| forward(from, to, &shared, initial_stalls, initial_delays, direction);
     tokio::select! {
-        () = forward(from_client, to_server, &shared, initial_stalls, initial_delays, false) => {}
-        () = forward(from_server, to_client, &shared, initial_stalls, initial_delays, true) => {}
+        () = forward_data(from_client, to_server, DataDirection::Request) => {}
+        () = forward_data(from_server, to_client, DataDirection::Response) => {}
         () = shared.close.notified() => {}
     }
 }
@@ -211,11 +219,12 @@ async fn forward(
     shared: &ProxyState,
     initial_stalls: usize,
     initial_delays: usize,
-    is_response: bool,
+    direction: DataDirection,
 ) {
+    let is_response = direction == DataDirection::Response;
     let mut buffer = vec![0; 16 * 1024];
     while let Ok(count) = from.read(&mut buffer).await {
-        shared.wait_while_delayed(is_response).await;
+        shared.wait_while_delayed(direction).await;
         let fault = shared.fault.load(Ordering::Relaxed);
         if count == 0 || (is_response && fault == ProxyFault::CloseOnResponse as u8) {
             return;
@@ -232,7 +241,7 @@ async fn forward(
             continue;
         }
 
-        if let (true, Some(ports)) = (is_response, shared.port_rewrites.get()) {
+        if is_response && let Some(ports) = shared.port_rewrites.get() {
             replace_ports(&mut buffer[..count], ports);
         }
         if to.write_all(&buffer[..count]).await.is_err() {

@@ -43,7 +43,7 @@ impl RedisClusterSet {
         let nodes: Vec<(RedisServer, u16)> = (0..6).map(|_| start_node(&options)).collect();
 
         // Split the slots among the first three nodes, and introduce every node to the first.
-        let first = &nodes[0].0;
+        let (first, _) = &nodes[0];
         let third = SLOT_COUNT / 3;
         for (index, (node, bus_port)) in (0..).zip(&nodes) {
             let _: String = node.run(&["CLUSTER", "SET-CONFIG-EPOCH", &(index + 1).to_string()]);
@@ -80,6 +80,8 @@ impl RedisClusterSet {
             primaries,
             replicas,
         };
+        // `CLUSTER SLOTS` must list three ranges of four fields each: the first slot, the last
+        // slot, the primary and the replica.
         wait_until("all nodes agree on the slots", || {
             set.primaries.iter().chain(&set.replicas).all(|node| {
                 node.run::<String>(&["CLUSTER", "INFO"])

@@ -91,10 +91,7 @@ impl SentinelSet {
     pub fn start_with(options: SentinelOptions) -> Self {
         let identity = options.authority.as_ref().map(|authority| {
             let client_ca = Some(authority.certificate());
-            (
-                client_ca,
-                authority.issue(&["127.0.0.1", "localhost"], false),
-            )
+            (client_ca, authority.issue(&["127.0.0.1", "localhost"]))
         });
         let mut servers = options.servers.clone();
         if identity.is_some() {
@@ -209,7 +206,7 @@ impl SentinelSet {
     }
 
     /// Forces a failover, but prevents the Sentinels from demoting the old primary for `duration`.
-    /// It keeps accepting writes during that time.
+    /// The old primary keeps accepting writes during that time.
     ///
     /// # Panics
     /// If the primary is not replaced.
@@ -294,6 +291,8 @@ impl SentinelProcess {
             format!("port {port}"),
             "bind 127.0.0.1".to_owned(),
             format!("dir {}", dir.display()),
+            // The last argument is the quorum: how many Sentinels must agree that the primary is
+            // down.
             format!("sentinel monitor {PRIMARY_NAME} 127.0.0.1 {primary_port} 2"),
             format!(
                 "sentinel down-after-milliseconds {PRIMARY_NAME} {}",

@@ -20,7 +20,7 @@ const IMAGE_TAGS: &str =
     "postgres.image.tag=1,redis.image.tag=1,etcd.image.tag=1,zookeeper.image.tag=1";
 
 /// Returns the chart values for a bank under load, in the format of `helm --set`.
-fn chart_values(mode: &str, replicas: u32) -> String {
+fn chart_values(lock_mode: &str, replicas: u32) -> String {
     let repository_of = |name: &str| {
         let (repository, _) = name.rsplit_once(':').unwrap();
         repository.to_owned()
@@ -29,9 +29,9 @@ fn chart_values(mode: &str, replicas: u32) -> String {
 
     // Without a lock, the rate must be high enough for deductions to overlap. With a lock, it must
     // not exceed the lock's throughput.
-    let rate = if mode == "none" { 100 } else { 20 };
+    let rate = if lock_mode == "none" { 100 } else { 20 };
     format!(
-        "bank.lockMode={mode},bank.replicas={replicas},load.enabled=true,load.rate={rate},\
+        "bank.lockMode={lock_mode},bank.replicas={replicas},load.enabled=true,load.rate={rate},\
          postgres.image.repository={postgres},\
          redis.image.repository={redis},etcd.image.repository={etcd},\
          zookeeper.image.repository={zookeeper}"
@@ -39,13 +39,13 @@ fn chart_values(mode: &str, replicas: u32) -> String {
 }
 
 /// Installs the bank with its database and a load generator that sends deductions continuously.
-pub(super) fn install(kube: &KubeCluster, mode: &str, replicas: u32) {
+pub(super) fn install(kube: &KubeCluster, lock_mode: &str, replicas: u32) {
     let chart = chart_dir("pawl-demo");
     kube.install_chart(
         "pawl-demo",
         &chart,
         NAMESPACE,
-        &chart_values(mode, replicas),
+        &chart_values(lock_mode, replicas),
         IMAGE_TAGS,
     );
 }
@@ -119,7 +119,7 @@ pub(super) fn nothing_is_lost_while_scaling_up_and_down(kube: &KubeCluster) {
 
     // The bank reads this metric from the shared store, so it does not matter which replica
     // responds.
-    let expected = || metric(kube, "bank_expected_balance");
+    let expected_balance = || metric(kube, "bank_expected_balance");
     for replicas in ["1", "5", "2"] {
         kube.run(&[
             "scale",
@@ -138,9 +138,9 @@ pub(super) fn nothing_is_lost_while_scaling_up_and_down(kube: &KubeCluster) {
             "--timeout=120s",
         ]);
 
-        let before = kube.wait_until("the bank responds", TIMEOUT_SECS, expected);
+        let before = kube.wait_until("the bank responds", TIMEOUT_SECS, expected_balance);
         kube.wait_until("deductions continue", TIMEOUT_SECS, || {
-            expected().filter(|now| (now - before).abs() > 0.5)
+            expected_balance().filter(|now| (now - before).abs() > 0.5)
         });
         let lost = kube.wait_until("the bank responds", TIMEOUT_SECS, || {
             metric(kube, "bank_lost_updates_total")

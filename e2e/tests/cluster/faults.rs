@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::{
     holders::allow_lease_access,
-    injection::{pod_manifest, policy_manifest},
+    injection::{pod_manifest, pod_without_injection, policy_manifest},
     install,
     kube::{KubeCluster, TIMEOUT_SECS},
     locks::{acquire, hold_with_stream, wait_for_grant},
@@ -35,7 +35,7 @@ pub(super) fn a_lease_is_lost_in_time_while_the_api_server_is_gone(kube: &KubeCl
     kube.apply(namespace, &pod_manifest("app", "'leases,local'", ""));
     kube.wait_for_pod(namespace, "app");
 
-    let first = wait_for_grant(kube, namespace, "app", "leases/probe", &json!({}));
+    let first_token = wait_for_grant(kube, namespace, "app", "leases/probe", &json!({}));
     hold_with_stream(
         kube,
         namespace,
@@ -59,6 +59,7 @@ echo "$EPOCHREALTIME local $code"; sleep 0.4; done >/proc/1/fd/1 2>&1 </dev/null
         kube.try_run(&["logs", "-n", namespace, "app", "-c", "app"], "")
             .ok()
     });
+    // Returns the Unix times, in seconds, of the log lines that contain `text`.
     let times = |text: &str| -> Vec<f64> {
         log.lines()
             .filter(|line| line.contains(text))
@@ -75,35 +76,39 @@ echo "$EPOCHREALTIME local $code"; sleep 0.4; done >/proc/1/fd/1 2>&1 </dev/null
     .concat();
     let last_renewal = renewals.into_iter().fold(0.0, f64::max);
     let delay = lost[0] - last_renewal;
-    // The deadline counts from before the request was sent, and is 1 % short of the ttl. The limit
-    // also allows for the time that the pod takes to read the event.
-    let limit = 10.5;
+    // The deadline counts from before the renewal was sent, and is 1 % short of the 10 s ttl. The
+    // bound also allows for the time that the pod takes to read the event.
+    let max_delay = 10.5;
     assert!(
-        delay < limit,
+        delay < max_delay,
         "the loss was reported {delay:.1} s after the last renewal:\n{log}"
     );
     assert!(times("leases/key event: uncertain").len() == 1, "{log}");
 
-    let cycles = times("local 200");
-    assert_eq!(cycles.len(), times(" local ").len(), "{log}");
-    let slowest = cycles
+    // Every acquire on the memory backend succeeded, and none was held up by the pause.
+    let grant_times = times("local 200");
+    assert_eq!(grant_times.len(), times(" local ").len(), "{log}");
+    let longest_gap = grant_times
         .windows(2)
         .map(|pair| pair[1] - pair[0])
         .fold(0.0, f64::max);
-    assert!(cycles.len() > 20 && slowest < 3.0, "{slowest} s:\n{log}");
+    assert!(
+        grant_times.len() > 20 && longest_gap < 3.0,
+        "{longest_gap} s:\n{log}"
+    );
     println!(
-        "the lease was lost {delay:.1} s after its last renewal; the other backend served {} locks meanwhile, {slowest:.1} s apart at most",
-        cycles.len()
+        "the lease was lost {delay:.1} s after its last renewal; the other backend served {} locks meanwhile, {longest_gap:.1} s apart at most",
+        grant_times.len()
     );
 
-    let next = wait_for_grant(
+    let next_token = wait_for_grant(
         kube,
         namespace,
         "app",
         "leases/key",
         &json!({"wait": "10s"}),
     );
-    assert!(next > first, "{next} after {first}");
+    assert!(next_token > first_token, "{next_token} after {first_token}");
 
     kube.run(&["delete", "namespace", namespace, "--wait=false"]);
 }
@@ -155,8 +160,8 @@ pub(super) fn a_paused_leader_writes_nothing_when_it_resumes(kube: &KubeCluster)
     wait_for_generation(1);
 
     // Pause the leader, so that only its successor can update the status of the changed policy.
-    let first = leader_identity(kube);
-    let pod = first.split(['_', '/']).next().unwrap();
+    let first_leader = leader_identity(kube);
+    let pod = first_leader.split(['_', '/']).next().unwrap();
     let process = find_operator_pid(pod);
     processes::signal(process, Signal::STOP);
     kube.apply(
@@ -164,13 +169,13 @@ pub(super) fn a_paused_leader_writes_nothing_when_it_resumes(kube: &KubeCluster)
         &policy_manifest("local", "{memory: {}}", "lease: {ttl: 7s}"),
     );
     let policy = wait_for_generation(2);
-    let second = leader_identity(kube);
-    assert_ne!(first, second);
+    let second_leader = leader_identity(kube);
+    assert_ne!(first_leader, second_leader);
 
     // Resume the former leader, and give it time to write.
     processes::signal(process, Signal::CONT);
     sleep(Duration::from_secs(5));
-    assert_eq!(leader_identity(kube), second);
+    assert_eq!(leader_identity(kube), second_leader);
     let current = kube.get(&["lockpolicy", "-n", namespace, "local"]);
     assert_eq!(
         current["metadata"]["resourceVersion"], policy["metadata"]["resourceVersion"],
@@ -279,10 +284,7 @@ pub(super) fn locks_go_on_without_the_operator(kube: &KubeCluster) {
         )
         .expect_err("a pod with the label is refused");
     assert!(refusal.contains("failed calling webhook"), "{refusal}");
-    kube.apply(
-        namespace,
-        &pod_manifest("plain", "local", "").replace("'true'", "'false'"),
-    );
+    kube.apply(namespace, &pod_without_injection("plain", "local"));
     kube.wait_for_pod(namespace, "plain");
 
     scale("2");

@@ -94,13 +94,14 @@ fn check_handover(kube: &KubeCluster, namespace: &str, terminate: impl Fn(&KubeC
 }
 
 /// Acquires a lock in pod `one`, queues pod `two` for it, and calls `terminate`. Checks that pod
-/// `two` gets the lock 3 to 4 s after the sidecar of pod `one` starts draining.
+/// `two` gets the lock 3 to 4 s after the sidecar of pod `one` starts draining. The sidecar gives
+/// its application those 3 s to finish before it releases the lock.
 pub(super) fn assert_handover(
     kube: &KubeCluster,
     namespace: &str,
     terminate: impl Fn(&KubeCluster, &str),
 ) {
-    let first = wait_for_grant(
+    let first_token = wait_for_grant(
         kube,
         namespace,
         "one",
@@ -115,8 +116,11 @@ pub(super) fn assert_handover(
     let stalls = StallMeter::start();
     terminate(kube, namespace);
 
-    let (granted_at, second) = wait_for_successor(kube, namespace, "-/the-key");
-    assert!(second > first, "{second} after {first}");
+    let (granted_at, second_token) = wait_for_successor(kube, namespace, "-/the-key");
+    assert!(
+        second_token > first_token,
+        "{second_token} after {first_token}"
+    );
 
     let lines = read_log_to_end(log);
     let (sigterm_at, _) = lines
@@ -133,9 +137,12 @@ pub(super) fn assert_handover(
     // The lower bound is just under 3 s, because the container runtime timestamps the sidecar's log
     // line a moment after SIGTERM.
     let stalled = stalls.total().as_secs_f64();
-    let free_after = 2.9 - stalled..4.0 + stalled;
-    assert!(free_after.contains(&(granted_at - sigterm_at)), "{lines:?}");
-    assert!(exited_at - sigterm_at < free_after.end, "{lines:?}");
+    let expected_delay = 2.9 - stalled..4.0 + stalled;
+    assert!(
+        expected_delay.contains(&(granted_at - sigterm_at)),
+        "{lines:?}"
+    );
+    assert!(exited_at - sigterm_at < expected_delay.end, "{lines:?}");
 }
 
 /// Starts a streaming acquire in the background of pod `two`, and waits until it is queued.
@@ -186,6 +193,7 @@ pub(super) fn an_application_that_ignores_sigterm_keeps_its_key(kube: &KubeClust
     kube.wait_for_pod(namespace, "two");
 
     let pods = ["deleted", "signalled"];
+    let [deleted_pod, signalled_pod] = pods;
     for name in pods {
         kube.apply(namespace, &sigterm_ignoring_pod(name));
     }
@@ -199,8 +207,9 @@ pub(super) fn an_application_that_ignores_sigterm_keeps_its_key(kube: &KubeClust
         kube.follow_log(namespace, name, "app")
     });
 
-    // The keys to check, as pod index and policy. The first pod keeps both, because the kubelet
-    // kills its sidecar before it releases anything, whatever the policy's purpose.
+    // The keys that must stay held, as an index into `pods` and a policy. The deleted pod keeps
+    // both its keys, because the kubelet kills its sidecar before it releases anything. The
+    // signalled pod keeps only the key of the `Correctness` policy.
     let held = [(0, "data"), (0, "work"), (1, "data")];
     let lock = |(pod, policy): (usize, &str)| format!("{policy}/{}", pods[pod]);
     for key in held {
@@ -211,17 +220,21 @@ pub(super) fn an_application_that_ignores_sigterm_keeps_its_key(kube: &KubeClust
         let flags = ["--grace-period=1", "--wait=false"];
         kube.run(&[&["delete", "pod", "-n", namespace, name][..], &flags].concat());
     };
-    delete(pods[0]);
+    delete(deleted_pod);
     let script = r#"for process in /proc/[0-9]*; do
   if [ "$(<"$process/comm")" = pawl-sidecar ]; then kill -TERM "${process#/proc/}"; fi
 done"#;
-    kube.exec(namespace, pods[1], script).unwrap();
-    let grant_times = held.map(|key| wait_for_successor(kube, namespace, &lock(key)).0);
-    delete(pods[1]);
+    kube.exec(namespace, signalled_pod, script).unwrap();
+    let grant_times = held.map(|key| {
+        let (granted_at, _) = wait_for_successor(kube, namespace, &lock(key));
+        granted_at
+    });
+    delete(signalled_pod);
 
     let logs = logs.map(read_log_to_end);
     for (key, granted_at) in held.into_iter().zip(grant_times) {
-        let expiry = latest_expiry(&logs[key.0], key.1);
+        let (pod, policy) = key;
+        let expiry = latest_expiry(&logs[pod], policy);
         let margin = granted_at - expiry;
         println!(
             "{}: free {margin:.1} s after the last expiry that its owner received",
@@ -288,10 +301,10 @@ pub(super) fn a_holder_that_dies_or_hangs_loses_its_lock(kube: &KubeCluster) {
     );
     start_two_pods(kube, namespace, "leases");
 
-    let wait = json!({"wait": "45s"});
+    let long_wait = json!({"wait": "45s"});
     let mut last_token = 0;
-    for (name, limit) in [("KILL", 10), ("STOP", 15 + 10)] {
-        let holder = hold_with_stream(
+    for (signal, limit_secs) in [("KILL", 10), ("STOP", 15 + 10)] {
+        let holder_pid = hold_with_stream(
             kube,
             namespace,
             "one",
@@ -302,19 +315,19 @@ pub(super) fn a_holder_that_dies_or_hangs_loses_its_lock(kube: &KubeCluster) {
         assert_eq!(refused["status"], 423, "{refused}");
 
         let start = kube.now();
-        send_signal(kube, namespace, "one", name, holder);
-        let grant = acquire(kube, namespace, "two", "-/key", &wait);
+        send_signal(kube, namespace, "one", signal, holder_pid);
+        let grant = acquire(kube, namespace, "two", "-/key", &long_wait);
         let elapsed = kube.now().saturating_since(start);
 
         let token = grant["fencingToken"].as_u64();
-        let token = token.unwrap_or_else(|| panic!("after SIG{name}: {grant}"));
+        let token = token.unwrap_or_else(|| panic!("after SIG{signal}: {grant}"));
         println!(
-            "after SIG{name} of the holder the next pod had the lock in {:.1} s",
+            "after SIG{signal} of the holder the next pod had the lock in {:.1} s",
             elapsed.as_secs_f64()
         );
         assert!(
-            elapsed < Duration::from_secs(limit),
-            "after SIG{name}: {elapsed:?}"
+            elapsed < Duration::from_secs(limit_secs),
+            "after SIG{signal}: {elapsed:?}"
         );
         assert!(token > last_token, "{token} after {last_token}");
         last_token = token;
@@ -322,8 +335,8 @@ pub(super) fn a_holder_that_dies_or_hangs_loses_its_lock(kube: &KubeCluster) {
         let lease = grant["leaseId"].as_str().unwrap();
         let release = format!("curl -sS -X DELETE $PAWL_URL/v1/leases/{lease}?confirm=true");
         kube.exec(namespace, "two", &release).unwrap();
-        if name == "STOP" {
-            send_signal(kube, namespace, "one", "CONT", holder);
+        if signal == "STOP" {
+            send_signal(kube, namespace, "one", "CONT", holder_pid);
             kube.wait_until("the holder sees its loss", TIMEOUT_SECS, || {
                 let log = kube.log(namespace, "one");
                 log.contains("-/key event: lost").then_some(())
@@ -354,8 +367,8 @@ pub(super) fn a_crashed_application_reacquires_its_key_after_a_ttl(kube: &KubeCl
     kube.wait_for_pod(namespace, "app");
 
     wait_for_grant(kube, namespace, "app", "-/job", &json!({}));
-    // Wait for longer than the ttl plus one second, which is the resolution of the kubelet's
-    // timestamps.
+    // Show that the lease outlasts its ttl while the application runs. The extra second covers the
+    // resolution of the kubelet's timestamps.
     std::thread::sleep(Duration::from_secs(6));
     let refused = acquire(kube, namespace, "app", "-/job", &json!({}));
     assert_eq!(refused["status"], 423, "{refused}");
@@ -386,9 +399,9 @@ pub(super) fn a_crashed_application_reacquires_its_key_after_a_ttl(kube: &KubeCl
 pub(super) fn existing_leases_survive_policy_changes(kube: &KubeCluster) {
     let namespace = "terms";
     kube.create_namespace(namespace);
-    let first =
+    let first_policy =
         |ttl: &str| policy_manifest("first", "{memory: {}}", &format!("lease: {{ttl: {ttl}}}"));
-    kube.apply(namespace, &first("10s"));
+    kube.apply(namespace, &first_policy("10s"));
     kube.apply(namespace, &policy_manifest("second", "{memory: {}}", ""));
     kube.apply(namespace, &pod_manifest("app", "'first,second'", ""));
     kube.wait_for_pod(namespace, "app");
@@ -404,7 +417,7 @@ pub(super) fn existing_leases_survive_policy_changes(kube: &KubeCluster) {
     let manual = json!({"renew": "manual"});
     let old = acquire(kube, namespace, "app", "first/edited", &manual);
     wait_for_grant(kube, namespace, "app", "second/key", &json!({}));
-    kube.apply(namespace, &first("30s"));
+    kube.apply(namespace, &first_policy("30s"));
     kube.wait_until("the change is live", TIMEOUT_SECS, || {
         let new = acquire(kube, namespace, "app", "first/new", &manual);
         let lease = new["leaseId"].as_str().unwrap_or("none");
@@ -413,7 +426,7 @@ pub(super) fn existing_leases_survive_policy_changes(kube: &KubeCluster) {
         (new["ttlMs"] == 30_000).then_some(())
     });
 
-    let lease = |kube: &KubeCluster, grant: &Value| {
+    let get_lease = |kube: &KubeCluster, grant: &Value| {
         let id = grant["leaseId"].as_str().unwrap();
         super::locks::run_json(
             kube,
@@ -422,7 +435,7 @@ pub(super) fn existing_leases_survive_policy_changes(kube: &KubeCluster) {
             &format!("curl -sS $PAWL_URL/v1/leases/{id}"),
         )
     };
-    let current = lease(kube, &old);
+    let current = get_lease(kube, &old);
     assert!(
         current["ttlMs"] == 10_000 || current["reason"] == "not_renewed",
         "the lease no longer has the ttl that it was granted with: {current}"
@@ -442,7 +455,7 @@ pub(super) fn existing_leases_survive_policy_changes(kube: &KubeCluster) {
         let refused = acquire(kube, namespace, "app", "first/other", &json!({}));
         refused["status"].as_u64().filter(|status| *status >= 400)
     });
-    let current = lease(kube, &held);
+    let current = get_lease(kube, &held);
     assert_eq!(
         current["state"], "held",
         "the lease outlives its policy: {current}"

@@ -8,7 +8,8 @@ use super::kube::{KubeCluster, TIMEOUT_SECS, has_condition};
 
 /// Returns the manifest of a LockPolicy. `backend` and `extra_spec` are each one line of YAML.
 pub(super) fn policy_manifest(name: &str, backend: &str, extra_spec: &str) -> String {
-    // `Correctness` requires a backend that cannot lose locks in a failover.
+    // `Correctness` requires a backend that cannot lose locks in a failover. Of the backends that
+    // these tests pass here, only `kubernetes` qualifies.
     let purpose = if backend.contains("kubernetes") {
         "Correctness"
     } else {
@@ -62,6 +63,11 @@ fn indent(text: &str, width: usize) -> String {
 pub(super) fn pod_manifest(name: &str, policy: &str, annotation: &str) -> String {
     let script = "trap 'exit 0' TERM; while :; do sleep 1 & wait; done";
     pod_with_script(name, policy, annotation, script)
+}
+
+/// Like [`pod_manifest`], but the injection label is `false`, so the pod gets no sidecar.
+pub(super) fn pod_without_injection(name: &str, policy: &str) -> String {
+    pod_manifest(name, policy, "").replace("'true'", "'false'")
 }
 
 /// Like [`pod_manifest`], but the application runs the given script.
@@ -119,10 +125,7 @@ pub(super) fn a_pod_without_the_label_gets_no_sidecar(kube: &KubeCluster) {
     let namespace = "plain";
     kube.create_namespace(namespace);
 
-    kube.apply(
-        namespace,
-        &pod_manifest("plain", "none", "").replace("'true'", "'false'"),
-    );
+    kube.apply(namespace, &pod_without_injection("plain", "none"));
     kube.wait_for_pod(namespace, "plain");
 
     let pod = kube.get(&["pod", "-n", namespace, "plain"]);
@@ -152,12 +155,12 @@ pub(super) fn a_job_locks_with_its_first_request_and_completes(kube: &KubeCluste
 
     let script = r#"set -euo pipefail
 url=$PAWL_URL/v1/locks/once
-answer() { curl -sS -o /dev/null -w '%{http_code}' "$@"; }
+status() { curl -sS -o /dev/null -w '%{http_code}' "$@"; }
 token="Authorization: Bearer $(cat $PAWL_TOKEN_FILE)"
-[ "$(answer -X POST -H "$token" $url/first)" = 200 ] || { echo "the first request has no lock"; exit 3; }
-[ "$(answer -X POST $url/second)" = 401 ] || { echo "no token is needed"; exit 4; }
-[ "$(answer -X POST -H "$token" --unix-socket $PAWL_SOCKET http://localhost/v1/locks/once/third)" = 200 ] || { echo "no socket"; exit 5; }
-[ "$(answer -X POST -H "$token" $url/first)" = 423 ] || { echo "two holders"; exit 6; }
+[ "$(status -X POST -H "$token" $url/first)" = 200 ] || { echo "the first request has no lock"; exit 3; }
+[ "$(status -X POST $url/second)" = 401 ] || { echo "no token is needed"; exit 4; }
+[ "$(status -X POST -H "$token" --unix-socket $PAWL_SOCKET http://localhost/v1/locks/once/third)" = 200 ] || { echo "no socket"; exit 5; }
+[ "$(status -X POST -H "$token" $url/first)" = 423 ] || { echo "two holders"; exit 6; }
 [ ! -e /etc/pawl/secrets ] || { echo "secrets are mounted"; exit 7; }
 [ "$(pawl run -n --policy once fourth -c 'echo $PAWL_KEY')" = fourth ] || { echo "pawl does not run"; exit 8; }
 [[ $(cat /proc/mounts) = *"/usr/local/bin/pawl tmpfs ro,"* ]] || { echo "pawl is not read-only"; exit 9; }
@@ -200,16 +203,16 @@ echo "the application ends""#;
     );
 
     let exit_code = |status: &Value| status["state"]["terminated"]["exitCode"].clone();
-    let app = exit_code(&pod["status"]["containerStatuses"][0]);
-    let sidecar = exit_code(&pod["status"]["initContainerStatuses"][0]);
-    assert_eq!((app, sidecar), (0.into(), 0.into()), "{pod}");
+    let app_code = exit_code(&pod["status"]["containerStatuses"][0]);
+    let sidecar_code = exit_code(&pod["status"]["initContainerStatuses"][0]);
+    assert_eq!((app_code, sidecar_code), (0.into(), 0.into()), "{pod}");
 
     let name = pod["metadata"]["name"].as_str().unwrap();
-    let app = first_log_time(kube, (namespace, name, "app"), "the application ends");
-    let sidecar = first_log_time(kube, (namespace, name, "pawl-sidecar"), "draining");
+    let app_exited_at = first_log_time(kube, (namespace, name, "app"), "the application ends");
+    let draining_at = first_log_time(kube, (namespace, name, "pawl-sidecar"), "draining");
     assert!(
-        sidecar > app,
-        "the sidecar started draining at {sidecar}, the application exited at {app}"
+        draining_at > app_exited_at,
+        "the sidecar started draining at {draining_at}, the application exited at {app_exited_at}"
     );
 
     kube.run(&["delete", "namespace", namespace, "--wait=false"]);

@@ -42,12 +42,18 @@ pub(super) fn documented_migration_cron_job_and_leader_election_work(kube: &Kube
     apply_page(kube, "leader", RECORD_RUN);
     let job = start_job_with_two_pods(kube);
 
-    kill_runner(kube, "migrate/v42", "app=shop", 4);
-    kill_runner(kube, "leader", "app=worker", 1);
+    // The documented Deployments have five and two replicas. In each, one pod runs the command
+    // while the others wait.
+    let migration_waiters = 4;
+    let leader_waiters = 1;
+    kill_runner(kube, "migrate/v42", "app=shop", migration_waiters);
+    kill_runner(kube, "leader", "app=worker", leader_waiters);
 
     let key = format!("cron/{job}");
-    let pods = format!("batch.kubernetes.io/job-name={job}");
-    wait_for_run(kube, &key, 1, &pods, 1);
+    let job_selector = format!("batch.kubernetes.io/job-name={job}");
+    let run_count = 1;
+    let job_waiters = 1;
+    wait_for_run(kube, &key, run_count, &job_selector, job_waiters);
 
     // Let the cron job and the migration finish.
     sql(kube, &format!("INSERT INTO gates VALUES ('{key}')"));
@@ -63,7 +69,10 @@ pub(super) fn documented_migration_cron_job_and_leader_election_work(kube: &Kube
 
     let counts = [&key, "migrate/v42", "leader"].map(|key| runners(kube, key).len());
     assert_eq!(counts, [1, 2, 2], "runs of cron job, migration and leader");
-    assert_eq!(pods_that_logged(kube, &pods, "already done").len(), 1);
+    assert_eq!(
+        pods_that_logged(kube, &job_selector, "already done").len(),
+        1
+    );
     assert_eq!(pods_that_logged(kube, "app=shop", "already done").len(), 4);
     let valid = "SELECT indisvalid FROM pg_index WHERE indexrelid = 'by_id'::regclass";
     assert_eq!(sql(kube, valid).trim(), "t");

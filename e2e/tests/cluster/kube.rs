@@ -187,7 +187,7 @@ impl KubeCluster {
     pub(super) fn wait_until<T>(
         &self,
         description: &str,
-        seconds: u64,
+        timeout_secs: u64,
         mut check: impl FnMut() -> Option<T>,
     ) -> T {
         let start = self.clock.now();
@@ -198,8 +198,8 @@ impl KubeCluster {
 
             let waited = self.clock.now().saturating_since(start);
             assert!(
-                waited < Duration::from_secs(seconds),
-                "timed out after {seconds} s waiting until {description}"
+                waited < Duration::from_secs(timeout_secs),
+                "timed out after {timeout_secs} s waiting until {description}"
             );
             sleep(Duration::from_millis(250));
         }

@@ -4,7 +4,8 @@ use serde_json::Value;
 
 use super::kube::KubeCluster;
 
-/// Sends an acquire request and returns the sidecar's response. `lock` has the form `POLICY/KEY`.
+/// Sends an acquire request and returns the sidecar's response. `lock` has the form `POLICY/KEY`,
+/// where `-` stands for the pod's only policy.
 pub(super) fn acquire(
     kube: &KubeCluster,
     namespace: &str,
@@ -63,8 +64,8 @@ echo $!"#
 }
 
 /// Sends a signal to a process in the pod's `app` container.
-pub(super) fn send_signal(kube: &KubeCluster, namespace: &str, pod: &str, name: &str, pid: u32) {
-    run(kube, namespace, pod, &format!("kill -{name} {pid}"));
+pub(super) fn send_signal(kube: &KubeCluster, namespace: &str, pod: &str, signal: &str, pid: u32) {
+    run(kube, namespace, pod, &format!("kill -{signal} {pid}"));
 }
 
 /// Runs a script in the pod's `app` container and parses its output as JSON.

@@ -35,7 +35,7 @@ pub(super) fn locks_work_in_a_mesh_from_pod_startup_to_shutdown(kube: &KubeClust
     let injector = MeshInjector::start(cluster.network().unwrap().host_ip());
     kube.apply("default", &injector.configuration());
 
-    for (namespace, is_native, order) in [
+    for (namespace, is_native, init_order) in [
         (
             "mesh-native",
             true,
@@ -71,7 +71,7 @@ pub(super) fn locks_work_in_a_mesh_from_pod_startup_to_shutdown(kube: &KubeClust
             .iter()
             .filter_map(|entry| entry["name"].as_str())
             .collect();
-        assert_eq!(names, order, "{namespace}");
+        assert_eq!(names, init_order, "{namespace}");
         kube.wait_until("the status counts both pods", TIMEOUT_SECS, || {
             let policy = kube.get(&["lockpolicy", "-n", namespace, "locks"]);
             (policy["status"]["pods"]["current"] == 2).then_some(())

@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 
 use super::{
     bank,
-    injection::{pod_manifest, policy_manifest, server_manifest},
+    injection::{pod_manifest, pod_without_injection, policy_manifest, server_manifest},
     install,
     kube::{KubeCluster, TIMEOUT_SECS, has_condition},
     locks::{acquire, hold_with_stream, run_json, wait_for_grant},
@@ -28,7 +28,10 @@ use super::{
 const NAMESPACE: &str = "monitoring";
 
 /// The namespaces in which sidecars are discovered.
-const WATCHED_NAMESPACES: [&str; 5] = ["bank", "alerts", "tls", "alone", REAL_TIME_NS];
+const WATCHED_NAMESPACES: [&str; 5] = ["bank", FAULTS_NS, "tls", "alone", REAL_TIME_NS];
+
+/// The namespace in which faults are injected.
+const FAULTS_NS: &str = "alerts";
 
 /// The factor by which the durations in the alert rules are shortened.
 const SPEEDUP: u32 = 20;
@@ -124,7 +127,8 @@ pub(super) fn install(kube: &KubeCluster) {
     jobs.extend(
         WATCHED_NAMESPACES.map(|namespace| scrape_job("sidecars", "sidecars", namespace, 4601)),
     );
-    // Pods with a manually added sidecar lack Pawl's label.
+    // A pod with a manually added sidecar lacks Pawl's label, so it needs a Service and a scrape
+    // job of its own.
     kube.apply(
         FAULTS_NS,
         &headless_service("own", &json!({"watched": "true"})),
@@ -146,7 +150,7 @@ pub(super) fn install(kube: &KubeCluster) {
     });
     kube.apply(NAMESPACE, &files.to_string());
 
-    let extra = json!({
+    let spec = json!({
         "volumes": [
             {"name": "files", "configMap": {"name": "prometheus"}},
             {"name": "data", "emptyDir": {}},
@@ -163,7 +167,7 @@ pub(super) fn install(kube: &KubeCluster) {
     });
     kube.apply(
         NAMESPACE,
-        &server_manifest("prometheus", PROMETHEUS, 9090, &container, &extra),
+        &server_manifest("prometheus", PROMETHEUS, 9090, &container, &spec),
     );
     kube.wait_for_pod(NAMESPACE, "prometheus");
 
@@ -186,7 +190,7 @@ pub(super) fn query(kube: &KubeCluster, expression: &str) -> Vec<Value> {
         .unwrap_or_default()
 }
 
-/// Returns the value of a query that has a single result.
+/// Returns the value of the first series in a query's result, or `None` if the result is empty.
 pub(super) fn query_value(kube: &KubeCluster, expression: &str) -> Option<f64> {
     let result = query(kube, expression);
     result.first()?["value"][1].as_str()?.parse().ok()
@@ -223,6 +227,7 @@ pub(super) fn wait_for_alert(kube: &KubeCluster, selector: &str) {
 pub(super) fn prometheus_finds_both_operators(kube: &KubeCluster) {
     install(kube);
     wait_for_value(kube, "sum(up{job=\"operators\"})", |up| up > 1.5);
+    // Prometheus returns floats, so the tests compare counts with a tolerance of 0.5.
     wait_for_value(kube, "sum(pawl_operator_leader)", |leaders| {
         (leaders - 1.0).abs() < 0.5
     });
@@ -325,9 +330,7 @@ fn scrape(kube: &KubeCluster, kind: &str, target: &Value, port: &str, path: &str
     kube.run(&["get", "--raw", &path])
 }
 
-/// The namespace in which faults are injected.
-const FAULTS_NS: &str = "alerts";
-
+/// Returns the label selector for the alert `name` in [`FAULTS_NS`].
 fn alert_selector(name: &str) -> String {
     format!("namespace=\"{FAULTS_NS}\",alertname=\"{name}\"")
 }
@@ -438,7 +441,7 @@ fn inject_application_faults(kube: &KubeCluster) {
 
 /// Adds the injection label to a pod after its creation, so the pod has no sidecar.
 fn inject_missing_sidecar(kube: &KubeCluster) {
-    let late = pod_manifest("late", "jobs", "").replace("'true'", "'false'");
+    let late = pod_without_injection("late", "jobs");
     kube.apply(FAULTS_NS, &late);
     kube.run(&[
         "label",
@@ -505,10 +508,10 @@ fn inject_stale_policy(kube: &KubeCluster) {
     let volume = json!({
         "volumes": [{"name": "policy", "configMap": {"name": "pawl-policy-old"}}],
     });
-    let manual = server_manifest("by-hand", image.unwrap(), 4601, &container, &volume);
-    let mut manual: Value = serde_json::from_str(&manual).unwrap();
-    manual["items"][0]["metadata"]["labels"]["watched"] = "true".into();
-    kube.apply(FAULTS_NS, &manual.to_string());
+    let manifest = server_manifest("by-hand", image.unwrap(), 4601, &container, &volume);
+    let mut manifest: Value = serde_json::from_str(&manifest).unwrap();
+    manifest["items"][0]["metadata"]["labels"]["watched"] = "true".into();
+    kube.apply(FAULTS_NS, &manifest.to_string());
     kube.apply(FAULTS_NS, &pod_manifest("in-sync", "old", ""));
     kube.wait_for_pod(FAULTS_NS, "by-hand");
     kube.wait_for_pod(FAULTS_NS, "in-sync");
@@ -545,7 +548,8 @@ fn inject_expiring_certificate(kube: &KubeCluster) {
         "--wait",
         "--timeout",
         "3m",
-        // Until now, the operator has owned the webhook's `caBundle` field.
+        // The operator has been the field manager of the webhook's `caBundle`, and Helm must take
+        // it over.
         "--force-conflicts",
         "--set",
         values,

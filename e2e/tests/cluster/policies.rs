@@ -48,6 +48,7 @@ struct RefusalCase {
     set: BTreeMap<String, Value>,
     field: String,
     message: String,
+    /// The check that refuses the policy: `rule` (CEL), `schema`, `strict` or `metadata`.
     by: String,
 }
 
@@ -124,8 +125,8 @@ fn check_refusal(case: &RefusalCase, output: &str, mismatches: &mut Vec<String>)
     };
 
     // A CEL rule in the CRD can name a list, but not one of its entries.
-    let list = case.field.split('[').next().unwrap_or_default();
-    let field_name = list.rsplit('.').next().unwrap_or_default();
+    let list_path = case.field.split('[').next().unwrap_or_default();
+    let field_name = list_path.rsplit('.').next().unwrap_or_default();
     if !has_message || !output.contains(field_name) {
         mismatches.push(format!("{}: {output}", case.name));
     }

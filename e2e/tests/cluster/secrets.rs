@@ -67,6 +67,7 @@ pub(super) fn a_rotated_password_is_used_without_a_restart(kube: &KubeCluster) {
     kube.wait_for_pod(namespace, "app");
     hold_with_stream(kube, namespace, "app", "-/held", &json!({"renew": "auto"}));
 
+    // In an ACL rule, `>` adds a password and `<` removes one.
     redis_command(kube, namespace, "one", "ACL SETUSER default >two");
     kube.apply(namespace, &secret_manifest("redis", &[("password", "two")]));
     let mut attempts = 0;
@@ -135,7 +136,7 @@ fn start_tls_redis(kube: &KubeCluster, namespace: &str, identity: &TlsIdentity) 
         ],
         "volumeMounts": [{"name": "tls", "mountPath": "/tls"}],
     });
-    let extra = json!({"volumes": [{"name": "tls", "secret": {"secretName": "redis-tls"}}]});
+    let spec = json!({"volumes": [{"name": "tls", "secret": {"secretName": "redis-tls"}}]});
 
     kube.wait_until("the old pod is gone", TIMEOUT_SECS, || {
         kube.get(&["pod", "-n", namespace, "redis"])
@@ -144,7 +145,7 @@ fn start_tls_redis(kube: &KubeCluster, namespace: &str, identity: &TlsIdentity) 
     });
     kube.apply(
         namespace,
-        &server_manifest("redis", REDIS, 6379, &container, &extra),
+        &server_manifest("redis", REDIS, 6379, &container, &spec),
     );
     kube.wait_for_pod(namespace, "redis");
 }
@@ -158,13 +159,13 @@ pub(super) fn a_bad_certificate_is_refused_and_a_new_authority_trusted_without_a
     let namespace = "tls";
     let name = "redis";
     kube.create_namespace(namespace);
-    let first = CertificateAuthority::new("first");
-    let second = CertificateAuthority::new("second");
+    let first_ca = CertificateAuthority::new("first");
+    let second_ca = CertificateAuthority::new("second");
     kube.apply(
         namespace,
-        &secret_manifest("authority", &[("ca.crt", &first.certificate())]),
+        &secret_manifest("authority", &[("ca.crt", &first_ca.certificate())]),
     );
-    start_tls_redis(kube, namespace, &first.issue(&[name], false));
+    start_tls_redis(kube, namespace, &first_ca.issue(&[name]));
 
     let backend = "{redis: {url: 'rediss://redis:6379/0', tls: {caSecretRef: {name: authority}}}}";
     kube.apply(
@@ -189,11 +190,11 @@ pub(super) fn a_bad_certificate_is_refused_and_a_new_authority_trusted_without_a
         println!("{what}: {}", response["detail"]);
     };
 
-    start_tls_redis(kube, namespace, &first.issue(&[name], true));
+    start_tls_redis(kube, namespace, &first_ca.issue_expired(&[name]));
     expect_refusal("an expired certificate is refused", "certificate_expired");
-    start_tls_redis(kube, namespace, &first.issue(&["another.example"], false));
+    start_tls_redis(kube, namespace, &first_ca.issue(&["another.example"]));
     expect_refusal("a certificate for another name is refused", "name_mismatch");
-    start_tls_redis(kube, namespace, &second.issue(&[name], false));
+    start_tls_redis(kube, namespace, &second_ca.issue(&[name]));
     expect_refusal(
         "a certificate of another authority is refused",
         "unknown_ca",
@@ -208,7 +209,7 @@ pub(super) fn a_bad_certificate_is_refused_and_a_new_authority_trusted_without_a
 
     kube.apply(
         namespace,
-        &secret_manifest("authority", &[("ca.crt", &second.certificate())]),
+        &secret_manifest("authority", &[("ca.crt", &second_ca.certificate())]),
     );
     wait_for_grant(kube, namespace, "app", "-/key", &short_lease);
     assert_no_restart(kube, namespace);

@@ -127,16 +127,19 @@ async fn each_query_of_the_dashboard_returns_data_after_some_locks() {
             .unwrap_or(f64::NAN)
     };
 
-    let sidecars = query_number("count(pawl_build_info{component=\"sidecar\"})").await;
-    assert!((sidecars - 2.0).abs() < f64::EPSILON, "{sidecars}");
+    let sidecar_count = query_number("count(pawl_build_info{component=\"sidecar\"})").await;
+    assert!(
+        (sidecar_count - 2.0).abs() < f64::EPSILON,
+        "{sidecar_count}"
+    );
     assert!(query_number("sum(pawl_lock_acquires_total{result=\"granted\"})").await >= 2.0);
     assert!(query_number("sum(pawl_fence_rejections_total)").await >= 1.0);
     assert!(query_number("sum(pawl_leases_lost_total)").await >= 1.0);
     assert!(query_number("sum(pawl_backend_errors_total)").await >= 1.0);
 }
 
-/// No operator runs here, unlike in the cluster tests. So this test only checks that the queries
-/// are valid and that their metrics are documented.
+/// Checks only that the queries are valid and that their metrics are documented. They return no
+/// data, because no operator runs here.
 #[tokio::test]
 async fn each_query_about_the_operator_is_valid() {
     let prometheus = PrometheusServer::start(&[]).await;

@@ -10,7 +10,8 @@ fn help(command: &str) -> String {
     let mut words = command.split(' ');
     let program = programs::find(words.next().unwrap()).expect("build the workspace's programs");
 
-    // The help text includes the values of environment variables that are set.
+    // Clear the environment, because the help text would show the value of each variable that is
+    // set.
     let output = Command::new(program)
         .env_clear()
         .args(words)

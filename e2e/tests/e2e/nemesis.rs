@@ -75,7 +75,10 @@ async fn run_rounds(backend: BackendSetup, packets: Option<PacketFilter>) -> u32
         ];
         for plan in plans {
             let Some(plan) = plan else { continue };
-            let report = nemesis.run_round(plan, true, &history_directory()).await;
+            let fencing_enabled = true;
+            let report = nemesis
+                .run_round(plan, fencing_enabled, &history_directory())
+                .await;
             eprintln!("{backend}: {report}");
             failed += u32::from(!report.violations.is_empty() || !report.is_meaningful());
         }
@@ -91,8 +94,8 @@ async fn run_rounds(backend: BackendSetup, packets: Option<PacketFilter>) -> u32
 /// Runs the nemesis on each backend, and asserts that no round fails. The backends run
 /// concurrently, because they mostly wait.
 ///
-/// `test` must be the full name of the calling test, which is run again in its own network
-/// namespace.
+/// `test` must be the full name of the calling test. The test binary uses it to run that test again
+/// in a network namespace of its own.
 fn run_nemesis(test: &str, backends: &[BackendSetup]) {
     in_network_namespace(test, |packets| {
         let runtime = runtime::Builder::new_multi_thread()
@@ -133,9 +136,9 @@ fn redis_and_etcd_keep_their_guarantees_under_faults() {
 #[test]
 #[ignore = "make nemesis runs it"]
 fn chosen_backends_keep_their_guarantees_under_faults() {
-    let only: Option<BackendSetup> = parse_env("PAWL_NEMESIS_BACKEND");
+    let chosen: Option<BackendSetup> = parse_env("PAWL_NEMESIS_BACKEND");
     let mut backends = BackendSetup::ALL.to_vec();
-    backends.retain(|&backend| only.map_or(!backend.is_optional(), |only| only == backend));
+    backends.retain(|&backend| chosen.map_or(!backend.is_optional(), |chosen| chosen == backend));
     run_nemesis(
         concat!(
             module_path!(),
@@ -171,8 +174,9 @@ async fn the_checker_detects_lost_updates_without_fencing() {
     plan.faults.truncate(2);
 
     let mut nemesis = Nemesis::start(BackendSetup::Redis, None).await;
+    let fencing_enabled = false;
     let report = nemesis
-        .run_round(plan, false, &history_directory().join("unfenced"))
+        .run_round(plan, fencing_enabled, &history_directory().join("unfenced"))
         .await;
 
     let is_lost_update = |violation: &Violation| {

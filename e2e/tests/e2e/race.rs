@@ -72,16 +72,15 @@ impl RaceProcess {
         fs::read_to_string(self.output_dir.path().join("output")).unwrap_or_default()
     }
 
-    /// Waits until the large round that uses the sidecars' locks is in progress. Some deductions
-    /// are then complete, and at least six will still follow, one after another.
+    /// Waits until the round with ten replicas that use the sidecars' locks is in progress. Some
+    /// deductions are then complete, and at least six will still follow, one after another.
     fn wait_for_locked_round(&self) {
         let log = self.output_dir.path().join("logs/bank-sidecar-1.log");
         wait_for("the round under locks", || {
             let log = fs::read_to_string(&log).unwrap_or_default();
             let bank = log
-                .split("url=\"http://")
-                .nth(1)
-                .and_then(|rest| rest.split('"').next());
+                .split_once("url=\"http://")
+                .and_then(|(_, rest)| rest.split('"').next());
 
             let overview = bank
                 .and_then(|bank| get_json(bank, "/api/overview"))
@@ -161,7 +160,8 @@ fn get_json(bank: &str, path: &str) -> Option<Value> {
 
     let mut response = String::new();
     socket.read_to_string(&mut response).ok()?;
-    serde_json::from_str(response.split_once("\r\n\r\n")?.1).ok()
+    let (_, body) = response.split_once("\r\n\r\n")?;
+    serde_json::from_str(body).ok()
 }
 
 fn path_str(path: &Path) -> &str {
@@ -171,6 +171,7 @@ fn path_str(path: &Path) -> &str {
 /// Returns the path of a program that was built along with this test.
 fn workspace_binary(name: &str) -> PathBuf {
     let test = std::env::current_exe().unwrap();
+    // Test binaries are in `deps`, one level below the programs.
     let binary = test.ancestors().nth(2).unwrap().join(name);
     assert!(
         binary.is_file(),
@@ -198,6 +199,9 @@ fn memory() {
 
 mod on_real_servers {
     use super::*;
+
+    /// A failure timeout that is so long that no failover happens during a race.
+    const NO_FAILOVER: Duration = Duration::from_hours(1);
 
     #[test]
     fn redis() {
@@ -237,31 +241,32 @@ mod on_real_servers {
 
     #[test]
     fn zookeeper() {
-        let server = ZookeeperServer::start(Duration::from_millis(500));
+        let tick = Duration::from_millis(500);
+        let server = ZookeeperServer::start(tick);
         let url = format!("zookeeper://127.0.0.1:{}", server.port());
         assert_race_passes(&url, "zookeeper");
     }
 
     #[test]
     fn redis_behind_sentinels() {
-        let set = SentinelSet::start(Duration::from_hours(1), None);
+        let set = SentinelSet::start(NO_FAILOVER, None);
         let backend = format!("sentinel:{PRIMARY_NAME}@{}", set.addresses().join(","));
         assert_race_passes(&backend, "redis");
     }
 
     #[test]
     fn redis_cluster() {
-        let set = RedisClusterSet::start(Duration::from_hours(1));
+        let set = RedisClusterSet::start(NO_FAILOVER);
         let backend = format!("cluster:{}", set.addresses().join(","));
         assert_race_passes(&backend, "redis");
     }
 
     /// Injects a fault while deductions are running under locks. Asserts that no update is lost,
     /// and that every deduction that the balance covers is paid.
-    fn assert_no_money_lost(backend: &str, fault: impl FnOnce(&RaceProcess)) {
+    fn assert_no_money_lost(backend: &str, inject_fault: impl FnOnce(&RaceProcess)) {
         let race = RaceProcess::start(backend, &["--think", "60ms"]);
         race.wait_for_locked_round();
-        fault(&race);
+        inject_fault(&race);
 
         let (code, report, output) = race.wait();
         assert_eq!(code, 0, "{output}");
@@ -278,11 +283,14 @@ mod on_real_servers {
 
         // Check that the fault had an effect: some deduction had to wait for a ttl or for the
         // server.
-        let slowest = locked
+        let slowest_ms = locked
             .iter()
             .filter_map(|row| row["p99Ms"].as_f64())
             .fold(0.0, f64::max);
-        assert!(slowest > 3000.0, "the fault delayed no deduction: {output}");
+        assert!(
+            slowest_ms > 3000.0,
+            "the fault delayed no deduction: {output}"
+        );
     }
 
     #[test]

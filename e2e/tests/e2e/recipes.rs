@@ -37,7 +37,8 @@ macro_rules! in_each_language {
 }
 in_each_language!(python => Python, javascript => JavaScript, go => Go, java => Java);
 
-/// Defines a module for each language, with the tests of its client file.
+/// Defines a module for each language, with the tests of its client file: the source file through
+/// which that language's recipes call the sidecar.
 macro_rules! with_each_client_file {
     ($($language:ident => $variant:ident),*) => {
         mod client_file {

@@ -50,6 +50,7 @@ impl CertificateAuthority {
             DnType::CommonName,
             format!("{CA_NAME_PREFIX}{}", config.pod),
         );
+        // The CA may sign serving certificates, but no intermediate CAs.
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
         let not_after = set_validity(&mut params, config, now);

@@ -54,8 +54,9 @@ pub(super) fn has_garbage(bundle: &[u8]) -> bool {
 /// overwriting each other's ordering.
 ///
 /// Foreign certificates are kept, and so are the unexpired CAs of other replicas whose pods still
-/// exist. A CA that has this pod's name but is not in `own` is removed, because it belonged to an
-/// earlier process and its key is lost.
+/// exist, up to [`MAX_FOREIGN_CERTIFICATES`] and [`MAX_CERTIFICATES`]. A CA that has this pod's
+/// name but is not in `input.own` is removed, because it was rotated out or belonged to an earlier
+/// process.
 pub(super) fn merge(bundle: &[u8], input: &MergeInput<'_>) -> Vec<u8> {
     let mut foreign = Vec::new();
     let mut others = Vec::new();
@@ -65,18 +66,22 @@ pub(super) fn merge(bundle: &[u8], input: &MergeInput<'_>) -> Vec<u8> {
             Some(authority) if should_keep(&authority, input) => {
                 others.push((authority.not_after, certificate));
             }
+            // A duplicate of a foreign certificate, or a CA that is no longer needed.
             None | Some(_) => {}
         }
     }
 
     // Sort by expiry, so that the CAs that expire first are dropped if the bundle is full.
-    others.sort_by(|(a, one), (b, other)| a.cmp(b).then_with(|| one.as_ref().cmp(other.as_ref())));
+    others.sort_by(|(a_expiry, a), (b_expiry, b)| {
+        a_expiry
+            .cmp(b_expiry)
+            .then_with(|| a.as_ref().cmp(b.as_ref()))
+    });
     others.dedup();
-    let capacity = MAX_CERTIFICATES.saturating_sub(input.own.len());
+
     foreign.truncate(MAX_FOREIGN_CERTIFICATES);
-    let excess = others
-        .len()
-        .saturating_sub(capacity.saturating_sub(foreign.len()));
+    let max_others = MAX_CERTIFICATES.saturating_sub(input.own.len() + foreign.len());
+    let excess = others.len().saturating_sub(max_others);
 
     let mut own_and_others: Vec<_> = others
         .drain(excess..)

@@ -131,28 +131,19 @@ pub(super) async fn run_scenario<F: Future<Output = ()>>(
     });
 
     harness.set_bundles(&[]);
-    for pod in ["a", "b"] {
-        add_pod(&harness.api, pod);
+    for (name, path) in [
+        ("a", "/api/v1/namespaces/pawl-system/pods/a"),
+        ("b", "/api/v1/namespaces/pawl-system/pods/b"),
+        // A pod in another namespace is not a replica.
+        ("gone", "/api/v1/namespaces/shop/pods/gone"),
+    ] {
+        harness.api.put(path, json!({"metadata": {"name": name}}));
     }
 
     tokio::select! {
         _ = async { tokio::join!(api_server, advance_in_step(&harness.clock_handle, CLOCK_STEP)) } => {}
         () = scenario(Rc::clone(&harness)) => {}
     }
-}
-
-fn add_pod(api: &FakeApi, name: &str) {
-    let path = match name {
-        "a" => "/api/v1/namespaces/pawl-system/pods/a",
-        _ => "/api/v1/namespaces/pawl-system/pods/b",
-    };
-    api.put(path, json!({"metadata": {"name": name}}));
-
-    // A pod in another namespace is not a replica.
-    api.put(
-        "/api/v1/namespaces/shop/pods/gone",
-        json!({"metadata": {"name": "gone"}}),
-    );
 }
 
 /// Returns whether an API server that trusts the CAs in `trusted` accepts the certificate

@@ -56,8 +56,8 @@ impl PublisherHandle {
     pub(super) async fn publish(&mut self, authorities: Vec<CertificateDer<'static>>) {
         self.desired.send_replace(authorities.clone());
 
-        let is_published = self.observed.wait_for(|observed| *observed == authorities);
-        if is_published.await.map(drop).is_err() {
+        let published = self.observed.wait_for(|observed| *observed == authorities);
+        if published.await.map(drop).is_err() {
             // The publisher has stopped, so the CAs will never be published.
             std::future::pending::<()>().await;
         }
@@ -86,6 +86,7 @@ impl CaPublisher {
         let mut changes = pin!(changes);
 
         let mut failures = 0;
+        // Wait until the watch delivers the configuration, or `None` if that does not exist.
         let mut current = loop {
             match changes.next().await {
                 Some(Ok(object)) => break object,
@@ -257,7 +258,8 @@ fn ca_bundle(webhook: &MutatingWebhook) -> &[u8] {
     bundle.map_or(&[], |bundle| bundle.0.as_slice())
 }
 
-/// Returns the delay before the next retry, using exponential backoff with full jitter.
+/// Returns the delay before the next retry: a random time below a ceiling that doubles with each
+/// failure, but at least [`MIN_BACKOFF`].
 fn backoff(failures: u32) -> Duration {
     let ceiling = MIN_BACKOFF
         .saturating_mul(1 << failures.min(10))

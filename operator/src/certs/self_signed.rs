@@ -19,6 +19,9 @@ use super::{
 /// necessary.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
+/// How many times the expiry is checked during a certificate's lifetime.
+const POLLS_PER_LIFETIME: u32 = 50;
+
 /// Publishes, rotates and monitors the certificates forever.
 pub(super) async fn run(
     config: SelfSignedConfig,
@@ -81,7 +84,7 @@ async fn rotate(
 }
 
 /// Reports a concern while the certificate is about to expire. Rotation starts a third of the
-/// lifetime before the expiry, so this means that it has been failing since then.
+/// lifetime before the expiry, so the concern means that the rotation has been failing.
 async fn monitor_expiry(
     timing: &RotationTiming,
     clock: &Clock,
@@ -92,7 +95,7 @@ async fn monitor_expiry(
         if let Some(not_after) = resolver.not_after() {
             report_expiry(not_after, clock.wall(), concern);
         }
-        clock.sleep(timing.lifetime / 50).await;
+        clock.sleep(timing.lifetime / POLLS_PER_LIFETIME).await;
     }
 }
 
@@ -112,7 +115,7 @@ async fn generate_with_retry(config: &SelfSignedConfig, clock: &Clock) -> Certif
 /// clocks.
 async fn wait_until_due(clock: &Clock, timing: &RotationTiming, not_after: i64) {
     while !is_due(clock.wall(), timing, not_after) {
-        clock.sleep(timing.lifetime / 50).await;
+        clock.sleep(timing.lifetime / POLLS_PER_LIFETIME).await;
     }
 }
 

@@ -4,7 +4,8 @@ use super::*;
 fn an_imminent_expiry_is_reported_until_the_certificate_is_replaced() {
     let readiness = Readiness::new();
     let concern = readiness.concern("certificate");
-    let now = Clock::manual().0.wall();
+    let (clock, _) = Clock::manual();
+    let now = clock.wall();
     let in_seconds = |seconds: i64| now.unix_seconds() + seconds;
     let is_reported = || format!("{readiness:?}").contains("expires in");
 

@@ -5,7 +5,7 @@
 use k8s_openapi::api::core::v1::EnvVar;
 use pawl_kit::config::{ConfigError, SettingName};
 
-use crate::inject::{self, Annotations, DEFAULT_RESOURCES, SidecarDefaults};
+use crate::inject::{self, DEFAULT_RESOURCES, SidecarDefaults};
 
 /// The unvalidated command-line form of [`SidecarDefaults`].
 #[derive(clap::Args, Debug)]
@@ -136,7 +136,7 @@ fn parse_user(text: &str) -> Result<Option<u32>, ConfigError> {
 }
 
 /// Parses one `ANNOTATION=PORTS` value of `--mesh-ports` into the annotation's name and value.
-fn parse_mesh_ports(text: &str) -> Result<<Annotations as IntoIterator>::Item, ConfigError> {
+fn parse_mesh_ports(text: &str) -> Result<(String, String), ConfigError> {
     let invalid = |problem: &str| {
         let problem = format!("`{}` {problem}", text.escape_debug());
         let remedy =

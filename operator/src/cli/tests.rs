@@ -52,7 +52,9 @@ fn injection_defaults_can_be_overridden() {
     assert_eq!(defaults.resources, pawl_crds::SidecarResources::default());
     assert_eq!(defaults.env[0].name, "PAWL_LOG_LEVEL");
     assert_eq!(defaults.pull_secrets, ["mirror"]);
-    assert_eq!((defaults.user, defaults.bypass_mesh), (None, true));
+    assert_eq!(defaults.user, None);
+    assert!(defaults.bypass_mesh);
+    // Linkerd's two default lists are kept next to the one for Istio.
     let ports: Vec<_> = defaults.mesh_ports.values().collect();
     assert_eq!(ports, ["4567,4568", "4567,4568", "9000,9001"]);
 }
@@ -65,7 +67,7 @@ fn watched_namespaces_are_sorted_and_deduplicated() {
 
 #[test]
 fn errors_name_the_setting_and_the_remedy() {
-    let too_long = format!("--release={}", "a".repeat(54));
+    let too_long = format!("--release={}", "a".repeat(MAX_RELEASE_LEN + 1));
     for (argument, expected) in [
         (
             "--release=Pawl",

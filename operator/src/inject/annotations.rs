@@ -37,6 +37,8 @@ const USER_ANNOTATIONS: [&str; 8] = [
 const OPERATOR_ANNOTATIONS: [&str; 2] = [INJECTED, POLICY_CHECKSUM];
 /// The maximum length of an image reference.
 const MAX_IMAGE_BYTES: usize = 512;
+/// The lowest port that a process may bind without privileges.
+const MIN_UNPRIVILEGED_PORT: u16 = 1024;
 
 /// The sidecar settings that a pod's annotations specify.
 #[derive(Clone, PartialEq, Debug)]
@@ -184,7 +186,7 @@ fn parse_policy_names(text: Option<&str>) -> Result<Vec<String>, PodRefusal> {
 fn parse_port(name: &str, text: &str) -> Result<u16, PodRefusal> {
     let is_all_digits = text.bytes().all(|byte| byte.is_ascii_digit());
     match text.parse::<u16>() {
-        Ok(port) if is_all_digits && port >= 1024 => Ok(port),
+        Ok(port) if is_all_digits && port >= MIN_UNPRIVILEGED_PORT => Ok(port),
         _ => Err(PodRefusal::new(
             name,
             format!("{} is not a usable port", quote(text)),

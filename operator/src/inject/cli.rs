@@ -64,8 +64,8 @@ pub(super) fn conflicts(pod: RawPod<'_>, container: RawContainer<'_>) -> Vec<Pod
             return starts_early.then(|| PodRefusal::new(&location, problem, remedy));
         }
 
-        // The mount point cannot be created in a read-only volume, and would be left behind in a
-        // writable one.
+        // The binary's mount point cannot be created inside the user's volume if that is read-only,
+        // and would be left behind in it otherwise.
         let path = mount["mountPath"].as_str()?;
         let overlaps =
             Path::new(MOUNT_PATH).starts_with(path) || Path::new(path).starts_with(MOUNT_PATH);

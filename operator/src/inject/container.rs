@@ -48,10 +48,10 @@ pub(super) struct RequiredVolumes {
 /// starts before the containers that follow it and stops after the application's containers.
 ///
 /// By the time the sidecar receives SIGTERM, the application has therefore usually exited, and the
-/// sidecar releases the leases of `Efficiency` policies. This is why there is no liveness probe:
-/// the kubelet also sends SIGTERM to a container that fails that probe, even though the application
-/// is still running. Instead, a sidecar whose event loop hangs terminates itself without releasing
-/// anything.
+/// sidecar releases the leases of `Efficiency` policies. A liveness probe would make that release
+/// unsafe, so there is none: the kubelet also sends SIGTERM to a container that fails that probe,
+/// even though the application is still running. Instead, a sidecar whose event loop hangs
+/// terminates itself without releasing anything.
 ///
 /// The startup probe runs a command in the container, because a service mesh may reject the
 /// kubelet's connections, either because its proxy is not running yet or because they have no
@@ -132,15 +132,15 @@ fn environment(extra: &[EnvVar], settings: &PodSettings, required: RequiredVolum
 
 fn mounts(required: RequiredVolumes) -> Vec<Value> {
     [
-        (true, POLICIES.mount(true)),
-        (required.secrets, SECRETS.mount(true)),
-        (required.token, TOKEN.mount(false)),
-        (required.socket, SOCKET.mount(false)),
-        (required.cli, CLI.mount(false)),
-        (required.api_access, API_ACCESS.mount(true)),
+        Some(POLICIES.read_only_mount()),
+        required.secrets.then(|| SECRETS.read_only_mount()),
+        required.token.then(|| TOKEN.writable_mount()),
+        required.socket.then(|| SOCKET.writable_mount()),
+        required.cli.then(|| CLI.writable_mount()),
+        required.api_access.then(|| API_ACCESS.read_only_mount()),
     ]
     .into_iter()
-    .filter_map(|(needed, mount)| needed.then_some(mount))
+    .flatten()
     .collect()
 }
 

@@ -84,8 +84,8 @@ pub(super) struct ExcludedPorts {
 /// new values.
 ///
 /// `defaults` holds the lists that apply without an annotation, and `namespace` the annotations of
-/// the pod's namespace. If the latter are unknown, a list that the pod might inherit is left alone,
-/// because an annotation on the pod would replace it.
+/// the pod's namespace. If `namespace` is `None` because it could not be read, a list that the pod
+/// might inherit is left alone, because an annotation on the pod would replace that list.
 pub(super) fn port_list_updates(
     pod: RawPod<'_>,
     excluded: &ExcludedPorts,
@@ -257,7 +257,8 @@ pub(super) struct LaterProxy {
     /// The proxy's index among the init containers.
     pub(super) index: usize,
     /// The names of the containers between the sidecar and the proxy that may take locks. If there
-    /// are any, the sidecar cannot move after the proxy, because they depend on it.
+    /// are any, the sidecar cannot move after the proxy, because they need the sidecar to be
+    /// running.
     pub(super) containers_between: Vec<String>,
 }
 

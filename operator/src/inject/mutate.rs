@@ -61,31 +61,31 @@ pub(super) async fn mutate(
     }
 
     let policies = find_policies(config, namespace, &settings.policies);
-    let (policies, inherited) =
+    let (policies, namespace_annotations) =
         join(policies, config.policies.namespace_annotations(namespace)).await;
     Ok(inject(
         config,
         pod,
         &settings,
         &policies?,
-        inherited.as_ref(),
+        namespace_annotations.as_ref(),
     ))
 }
 
-/// Injects the sidecar into a pod that has none yet. `inherited` holds the annotations of the pod's
-/// namespace, if they are known.
+/// Injects the sidecar into a pod that has none yet. `namespace_annotations` is `None` if the
+/// annotations of the pod's namespace could not be read.
 fn inject(
     config: &WebhookConfig,
     pod: RawPod<'_>,
     settings: &PodSettings,
     policies: &[Arc<LockPolicy>],
-    inherited: Option<&Annotations>,
+    namespace_annotations: Option<&Annotations>,
 ) -> PodMutation {
     let mut builder = PatchBuilder::default();
     let mut warnings = shared_process_warnings(pod);
 
     let secrets = volumes::secrets(policies);
-    let backend =
+    let backend_kind =
         |policy: &Arc<LockPolicy>| policy.spec.backend.selected().map(SelectedBackend::kind);
     let required = RequiredVolumes {
         token: policies
@@ -96,7 +96,7 @@ fn inject(
         secrets: secrets.is_some(),
         api_access: policies
             .iter()
-            .any(|policy| backend(policy) == Some(BackendKind::Kubernetes)),
+            .any(|policy| backend_kind(policy) == Some(BackendKind::Kubernetes)),
     };
     warnings.extend(
         builder
@@ -125,7 +125,9 @@ fn inject(
             mesh::HTTPS_PORT
         ));
     }
-    for (name, list) in mesh::port_list_updates(pod, &excluded, &defaults.mesh_ports, inherited) {
+    for (name, list) in
+        mesh::port_list_updates(pod, &excluded, &defaults.mesh_ports, namespace_annotations)
+    {
         let existing = pod.annotations().and_then(|all| all.get(name));
         builder.set(&["metadata", "annotations", name], existing, list.into());
     }
@@ -149,7 +151,7 @@ fn inject(
     let version = config.version.as_str();
     builder.add(&["metadata", "annotations", INJECTED], version.into());
 
-    let patch = Patch(builder.0);
+    let patch = builder.build();
     PodMutation { patch, warnings }
 }
 
@@ -177,7 +179,7 @@ fn update_injected_pod(
         None => {}
     }
 
-    let patch = Patch(builder.0);
+    let patch = builder.build();
     PodMutation { patch, warnings }
 }
 
@@ -211,8 +213,9 @@ fn excluded_ports(
 
 /// Looks up all policies of a pod, or returns a refusal for each one that is missing.
 ///
-/// The pod cannot be admitted without a policy, because the volumes that the policy needs could not
-/// be mounted later. Controllers such as a ReplicaSet retry soon.
+/// The pod cannot be admitted while one of its policies is missing, because the volumes that the
+/// policy needs could not be mounted later. A controller such as a ReplicaSet soon retries creating
+/// the pod.
 async fn find_policies(
     config: &WebhookConfig,
     namespace: &str,
@@ -268,12 +271,18 @@ fn shared_process_warnings(pod: RawPod<'_>) -> Vec<String> {
 
 /// Builds the operations of a patch.
 #[derive(Default)]
-struct PatchBuilder(Vec<PatchOperation>);
+struct PatchBuilder {
+    operations: Vec<PatchOperation>,
+}
 
 impl PatchBuilder {
+    fn build(self) -> Patch {
+        Patch(self.operations)
+    }
+
     fn add(&mut self, path: &[&str], value: Value) {
         let path = PointerBuf::from_tokens(path.iter().copied());
-        self.0
+        self.operations
             .push(PatchOperation::Add(AddOperation { path, value }));
     }
 
@@ -285,7 +294,7 @@ impl PatchBuilder {
 
         let path = PointerBuf::from_tokens(path.iter().copied());
         let replace = ReplaceOperation { path, value };
-        self.0.push(PatchOperation::Replace(replace));
+        self.operations.push(PatchOperation::Replace(replace));
     }
 
     /// Moves the sidecar directly after the later init container that is currently at `index`.
@@ -295,11 +304,12 @@ impl PatchBuilder {
         let from = pointer(sidecar.index);
         let path = pointer(index);
 
-        self.0
+        self.operations
             .push(PatchOperation::Move(MoveOperation { from, path }));
     }
 
-    /// Inserts `items` at `index`, preserving their order. Creates the list if it does not exist.
+    /// Inserts `items` at `index` into the list at the path `list`, preserving their order.
+    /// `existing` is the list's current value. Creates the list if it does not exist.
     fn insert(&mut self, index: usize, list: &[&str], existing: &Value, items: Vec<Value>) {
         if existing.is_array() {
             let index = index.to_string();
@@ -312,7 +322,7 @@ impl PatchBuilder {
         }
     }
 
-    /// Appends `items` to a list. Creates the list if it does not exist.
+    /// Like [`Self::insert`], but adds `items` at the end of the list.
     fn append(&mut self, list: &[&str], existing: &Value, items: Vec<Value>) {
         if existing.is_array() {
             let path = [list, &["-"]].concat();
@@ -342,7 +352,7 @@ impl PatchBuilder {
             let index = container.index.to_string();
             let path = |field| ["spec", container.list, &index, field];
 
-            // The proxy update refers to variables by index, so it comes before any insertion.
+            // The `NO_PROXY` update refers to variables by index, so it comes before any insertion.
             let update = no_proxy::plan_update(container, additions.url());
             warnings.extend(update.warning);
             for (position, list) in update.extended {
@@ -375,7 +385,9 @@ impl PatchBuilder {
                 .iter()
                 .filter(|volume| !has_mount(volume.mount_path));
             let cli_mount = cli::missing_mount(pod, container).filter(|_| additions.cli);
-            let mounts = missing.map(|volume| volume.mount(true)).chain(cli_mount);
+            let mounts = missing
+                .map(|volume| volume.read_only_mount())
+                .chain(cli_mount);
             let existing = &container.value["volumeMounts"];
             self.append(&path("volumeMounts"), existing, mounts.collect());
         }

@@ -56,11 +56,11 @@ pub(super) fn plan_update(container: RawContainer<'_>, url: &str) -> NoProxyUpda
 
     // Explicit variables take precedence over imported ones, so imports only matter if one of the
     // two spellings is missing.
-    let may_be_imported = !missing.is_empty()
-        && (has_proxy_settings && !imports.is_empty()
-            || imports
-                .iter()
-                .any(|name| name.to_ascii_lowercase().contains("proxy")));
+    let has_suspicious_import = (has_proxy_settings && !imports.is_empty())
+        || imports
+            .iter()
+            .any(|name| name.to_ascii_lowercase().contains("proxy"));
+    let may_be_imported = !missing.is_empty() && has_suspicious_import;
     if may_be_imported || lists.iter().any(|list| list.value.is_none()) {
         let location = container.field_path();
         return NoProxyUpdate {

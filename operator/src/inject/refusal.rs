@@ -63,9 +63,10 @@ mod tests {
     #[test]
     fn a_refusal_has_a_bounded_length() {
         assert_eq!(quote("a\nb"), "`a b`");
+        // The two backticks and the ellipsis add three characters.
         assert_eq!(quote(&"x".repeat(99)).chars().count(), MAX_QUOTED_CHARS + 3);
 
-        let many = vec![PodRefusal::new("a", "b", "c"); 23];
+        let many = vec![PodRefusal::new("a", "b", "c"); MAX_REASONS + 3];
         assert!(format_refusals(&many).ends_with("| and 3 more"));
     }
 }

@@ -100,13 +100,13 @@ pub(super) fn qos_warning(pod: RawPod<'_>, sidecar: &SidecarResources) -> Option
     };
 
     // If the pod sets pod-level resources, those of its containers do not affect the class.
-    let is_lost = pod.spec()["resources"].is_null()
+    let loses_class = pod.spec()["resources"].is_null()
         && pod
             .containers()
             .all(|container| is_guaranteed(&container.value["resources"]))
         && !is_guaranteed(&json!(sidecar));
 
-    is_lost.then(|| {
+    loses_class.then(|| {
         format!("the sidecar's requests differ from its limits, so the pod's QoS class is Burstable, not Guaranteed; set {RESOURCES}, for example to {GUARANTEED_RESOURCES}")
     })
 }

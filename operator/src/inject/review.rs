@@ -161,7 +161,7 @@ fn add_mutation(response: &mut Value, mutation: PodMutation) -> ReviewOutcome {
         response["warnings"] = warnings.into();
     }
 
-    if patch.0.is_empty() {
+    if patch.is_empty() {
         return ReviewOutcome::Unchanged;
     }
 

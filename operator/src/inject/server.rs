@@ -1,9 +1,9 @@
 //! The HTTPS server of the webhook.
 //!
 //! # Limits
-//! - At most [`MAX_CONNECTIONS`] connections are open. If none of them closes while a new one is
-//!   waiting, all of them are closed after their pending reviews, so that idle clients cannot lock
-//!   out the API server.
+//! - At most [`MAX_CONNECTIONS`] connections are open. If a new one has waited for a second and
+//!   none has closed, all of them are closed after their pending reviews, so that idle clients
+//!   cannot lock out the API server.
 //! - A TLS handshake and a request body may each take [`READ_TIMEOUT`].
 //! - A body has at most [`MAX_BODY_BYTES`].
 //! - A connection has at most [`MAX_STREAMS`] concurrent requests.

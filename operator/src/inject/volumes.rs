@@ -67,18 +67,20 @@ pub(super) struct SidecarVolume {
 }
 
 impl SidecarVolume {
-    /// Builds an entry for a container's `volumeMounts`. `readOnly` is omitted unless it is true.
-    pub(super) fn mount(self, read_only: bool) -> Value {
-        let mut mount = json!({"name": self.name, "mountPath": self.mount_path});
-        if read_only {
-            mount["readOnly"] = true.into();
-        }
-        mount
+    /// Builds an entry for a container's `volumeMounts` through which the container can write.
+    pub(super) fn writable_mount(self) -> Value {
+        json!({"name": self.name, "mountPath": self.mount_path})
+    }
+
+    /// Builds a read-only entry for a container's `volumeMounts`.
+    pub(super) fn read_only_mount(self) -> Value {
+        json!({"name": self.name, "mountPath": self.mount_path, "readOnly": true})
     }
 }
 
-/// Builds the volume that projects the rendered policies and the pod's restart annotation. Each
-/// ConfigMap is optional, because the operator may create it after the pod.
+/// Builds the volume that projects the rendered policies, and the annotation with which the
+/// operator tells the sidecar that the application has restarted. Each ConfigMap is optional,
+/// because the operator may create it after the pod.
 pub(super) fn policies(names: &[String]) -> Value {
     let field_path = format!("metadata.annotations['{}']", annotations::RESTARTED);
     let restarted =
@@ -107,6 +109,7 @@ pub(super) fn secrets(policies: &[Arc<LockPolicy>]) -> Option<Value> {
 /// named after the policy.
 fn secret_sources(policy: &LockPolicy) -> Vec<Value> {
     let name = policy.metadata.name.as_deref().unwrap_or_default();
+    // Each item of `files` pairs a key of the Secret with the name of its file.
     let source = |secret: &SecretRef, files: &[(&str, &str)]| {
         let items: Vec<Value> = files
             .iter()

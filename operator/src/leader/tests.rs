@@ -180,7 +180,8 @@ fn a_restarted_process_has_a_new_identity() {
 fn a_leader_stops_before_a_follower_can_take_over() {
     assert_eq!(RENEW_DEADLINE, LEASE_DURATION.mul_f64(0.99));
 
-    let renewal_with_retry = RENEW_INTERVAL + CALL_TIMEOUT + Duration::from_secs(2) + CALL_TIMEOUT;
+    let max_retry_delay = Duration::from_secs(2);
+    let renewal_with_retry = RENEW_INTERVAL + CALL_TIMEOUT + max_retry_delay + CALL_TIMEOUT;
     assert!(
         renewal_with_retry < RENEW_DEADLINE,
         "there must be time to retry a renewal"
@@ -308,6 +309,7 @@ async fn a_leader_renews_every_five_seconds() {
         assert!(harness.is_leader());
 
         let writes = harness.api.take_writes();
+        // One write creates the Lease, and twelve renew it.
         assert_eq!(writes.len(), 13);
         assert!(writes.iter().all(|call| call.code == 200));
 

@@ -9,9 +9,10 @@
 //!   object has changed since.
 //! - A create cannot carry such a precondition, so a missing ConfigMap is first created empty and
 //!   then updated.
-//! - A ConfigMap's version does not reveal that its policy was replaced, so the policy is read
-//!   again after that version is known and before the write. If the policy is replaced later still,
-//!   its successor is delivered through the same ConfigMap, and one of the two writes conflicts.
+//! - A ConfigMap's `resourceVersion` does not reveal that its policy was replaced. The policy is
+//!   therefore read again after the ConfigMap was read, just before the write. If the policy is
+//!   replaced after that check, its successor is delivered through the same ConfigMap, so one of
+//!   the two writes conflicts.
 
 use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use kube::{
@@ -38,10 +39,30 @@ pub(super) struct ApiWriter {
 /// policy.
 #[derive(Clone, Copy)]
 pub(super) struct ExpectedPolicy<'a> {
-    pub(super) namespace: &'a str,
-    pub(super) name: &'a str,
+    namespace: &'a str,
+    name: &'a str,
     /// The cached policy, or `None` if the policy was deleted.
-    pub(super) cached: Option<&'a ObservedPolicy>,
+    cached: Option<&'a ObservedPolicy>,
+}
+
+impl<'a> ExpectedPolicy<'a> {
+    /// Expects that the policy still has the uid and generation of `cached`.
+    pub(super) fn unchanged(cached: &'a ObservedPolicy) -> Self {
+        Self {
+            namespace: cached.namespace(),
+            name: cached.name(),
+            cached: Some(cached),
+        }
+    }
+
+    /// Expects that no policy with this name exists.
+    pub(super) fn deleted(namespace: &'a str, name: &'a str) -> Self {
+        Self {
+            namespace,
+            name,
+            cached: None,
+        }
+    }
 }
 
 /// The reason why a write failed.

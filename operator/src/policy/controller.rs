@@ -34,7 +34,7 @@ use super::{
 use crate::{
     api::scoped_api,
     metrics::LeaderMetrics,
-    watch::{is_deleted, watch},
+    watch::{NO_SELECTOR, is_deleted, keep_all_fields, watch},
 };
 
 /// The maximum number of policies that are reconciled concurrently.
@@ -54,7 +54,7 @@ pub struct PolicyController {
     pub client: Client,
     /// The name of this replica, which appears in events.
     pub instance: String,
-    /// The clock for measuring handover waits and for the timestamps in statuses.
+    /// The clock for the timestamps in statuses, and for measuring how long policies are held back.
     pub clock: Clock,
     /// The metrics that the controllers update.
     pub metrics: LeaderMetrics,
@@ -71,12 +71,16 @@ impl PolicyController {
         let map_selector = render::label_selector();
         let pod_selector = pod::label_selector();
 
-        let (policies, mut policy_changes) =
-            watch(scoped_api(client, namespace), "", |_| {}, readiness);
+        let (policies, mut policy_changes) = watch(
+            scoped_api(client, namespace),
+            NO_SELECTOR,
+            keep_all_fields,
+            readiness,
+        );
         let (maps, mut map_changes) = watch(
             scoped_api(client, namespace),
             &map_selector,
-            |_| {},
+            keep_all_fields,
             readiness,
         );
         let (pods, mut pod_changes) = watch(
@@ -110,8 +114,8 @@ impl PolicyController {
         // When a pod changes, record the change and sync the pod.
         let shared = Arc::clone(&context);
         let pod_changes = pod_changes.then(move |pods| {
-            // Record the change before anything is awaited, because a reconcile must see each pod
-            // either in the cache or as terminated.
+            // Record the change before anything is awaited. A deleted pod has already left the
+            // cache, so a reconcile in between would overlook that the pod may still hold leases.
             let mut sidecars = shared.sidecars.lock();
             let now = shared.clock.now();
             for pod in &pods {
@@ -140,6 +144,7 @@ impl PolicyController {
             .with_config(Config::default().concurrency(MAX_CONCURRENT_SYNCS))
             .run(
                 sync_pod,
+                // `sync_pod` cannot fail.
                 |_, error, _| match *error {},
                 Arc::clone(&context),
             );
@@ -177,7 +182,8 @@ impl PolicyController {
     }
 }
 
-/// Queues `pods` for a sync, and then returns `changes`, which are the changes that triggered it.
+/// Queues `pods` for a sync, and then passes `changes` through, so that this can be a step in a
+/// stream of changes.
 async fn queue_sync<T>(
     mut sync_tx: mpsc::Sender<Vec<Arc<Pod>>>,
     pods: Vec<Arc<Pod>>,
@@ -204,7 +210,7 @@ fn batch_changes<T>(changes: impl Stream<Item = Vec<T>>) -> impl Stream<Item = T
 
 /// Returns references to the policies that `pod` uses.
 fn referenced_policies(pod: &Pod) -> Vec<ObjectRef<ObservedPolicy>> {
-    let (namespace, _) = pod::namespace_and_name(pod);
+    let namespace = pod::namespace(pod);
     pod::policy_names(pod)
         .into_iter()
         .map(|policy| ObjectRef::new(policy).within(namespace))

@@ -17,14 +17,15 @@ use super::{
     status::DeliveryOutcome,
 };
 
-/// A policy's two ConfigMaps: its location record, followed by the ConfigMap that sidecars mount.
+/// A policy's two ConfigMaps: its location record (see [`record`]), followed by the ConfigMap that
+/// sidecars mount.
 ///
-/// They are written in this order, so that the record exists before any sidecar can read the
-/// policy, even if this process exits between the two writes.
+/// They are written in this order, so that the location record exists before any sidecar can read
+/// the policy, even if this process exits between the two writes.
 type PolicyConfigMaps = [Option<Arc<ConfigMap>>; 2];
 
-/// Brings the ConfigMaps of a valid policy up to date, and returns whether the policy was
-/// delivered.
+/// Brings the ConfigMaps of a valid policy up to date. The outcome says whether the policy was
+/// delivered, and if not, why.
 pub(super) async fn deliver(
     policy: &ObservedPolicy,
     parsed: &LockPolicy,
@@ -44,8 +45,9 @@ pub(super) async fn deliver(
         return Ok(delivery);
     }
 
-    // Read the ConfigMaps from the API server and plan again. The cache may be missing a record
-    // that was just written, and it never contains ConfigMaps that the operator did not create.
+    // Read the ConfigMaps from the API server and plan again. The cache may be missing a location
+    // record that was just written, and it never contains ConfigMaps that the operator did not
+    // create.
     for (stored, name) in stored.iter_mut().zip(&names) {
         *stored = context
             .writer
@@ -55,11 +57,7 @@ pub(super) async fn deliver(
     }
     let (delivery, desired) = plan(policy, parsed, &stored, holders);
 
-    let expected = ExpectedPolicy {
-        namespace,
-        name,
-        cached: Some(policy),
-    };
+    let expected = ExpectedPolicy::unchanged(policy);
     for pair in stored.iter().zip(&desired) {
         match pair {
             _ if is_up_to_date(pair) => {}
@@ -90,39 +88,43 @@ fn plan(
         return (DeliveryOutcome::NameConflict { config_map }, stored.clone());
     }
 
-    let [recorded, rendered] = stored;
-    // A new pod can read the ConfigMap for as long as it exists, so the wait for a handover starts
-    // only once the ConfigMap has been deleted.
-    if rendered.is_some() {
+    let [record_map, mounted_map] = stored;
+    // A new pod can read the mounted ConfigMap for as long as it exists, so the wait for old leases
+    // starts only once that ConfigMap has been deleted.
+    if mounted_map.is_some() {
         holders.since_last_exit = Duration::ZERO;
     }
 
     let uid = policy.metadata.uid.as_deref().unwrap_or_default();
-    let record = recorded
+    let stored_record = record_map
         .as_deref()
         .and_then(LocationRecord::from_config_map);
-    let mounted = rendered.as_deref().and_then(LocationRecord::from_rendered);
-    // Prefer a record that belongs to a different policy (another uid). Otherwise, prefer the
-    // stored record to the one derived from the mounted ConfigMap.
-    let earlier = record
+    let derived_record = mounted_map
+        .as_deref()
+        .and_then(LocationRecord::from_rendered);
+    // Prefer a location record that belongs to a different policy (another uid), which `min_by_key`
+    // does because `false` sorts first. In a tie, the stored record wins.
+    let earlier = stored_record
         .iter()
-        .chain(&mounted)
+        .chain(&derived_record)
         .min_by_key(|earlier| earlier.uid == uid);
 
     let to_map =
         |record: &LocationRecord| Arc::new(record.to_config_map(policy.namespace(), policy.name()));
     match decide(uid, &parsed.spec.storage_location(), earlier, &holders) {
         HandoverDecision::Forbidden(reason) => (DeliveryOutcome::Invalid(reason), stored.clone()),
-        HandoverDecision::Wait(wait) if earlier == record.as_ref() => {
-            (DeliveryOutcome::HeldBack(wait), [recorded.clone(), None])
+        // Keep the location record, and delete the mounted ConfigMap so that sidecars stop using
+        // the earlier policy.
+        HandoverDecision::Wait(wait) if earlier == stored_record.as_ref() => {
+            (DeliveryOutcome::HeldBack(wait), [record_map.clone(), None])
         }
-        // The mounted ConfigMap is the only trace of the earlier policy, so write a record before
-        // deleting it.
+        // The mounted ConfigMap is the only trace of the earlier policy, so write a location record
+        // before deleting that ConfigMap.
         HandoverDecision::Wait(wait) => {
             (DeliveryOutcome::HeldBack(wait), [earlier.map(to_map), None])
         }
         HandoverDecision::Allowed => {
-            let record = LocationRecord::for_policy(policy, parsed, record.as_ref());
+            let record = LocationRecord::for_policy(policy, parsed, stored_record.as_ref());
             let rendered = Arc::new(render::config_map(policy));
             let maps = [record.as_ref().map(to_map), Some(rendered)];
             (DeliveryOutcome::Rendered, maps)

@@ -15,7 +15,8 @@ use super::{
     report::PolicyReport,
 };
 
-/// A pod that references the policy being reconciled.
+/// A pod that is *bound* to the policy being reconciled, which means that the pod's annotation
+/// names the policy.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BoundPod {
     /// The pod's name, without its namespace.
@@ -35,9 +36,8 @@ impl ReconcileContext {
 
     /// Returns the pods that reference a policy, sorted by name.
     pub(super) fn pods_referencing(&self, namespace: &str, policy: &str) -> Vec<Arc<Pod>> {
-        let is_bound = |pod: &Pod| {
-            pod::namespace_and_name(pod).0 == namespace && pod::policy_names(pod).contains(policy)
-        };
+        let is_bound =
+            |pod: &Pod| pod::namespace(pod) == namespace && pod::policy_names(pod).contains(policy);
         let mut pods = self.pods.state_filter(is_bound);
         pods.sort_by(|a, b| a.metadata.name.cmp(&b.metadata.name));
         pods
@@ -52,7 +52,7 @@ impl ReconcileContext {
 
     /// Returns the pods that count towards a policy's status, and whether reports are still
     /// missing. A report is missing if a sidecar was already running when this replica became the
-    /// leader, and has not been polled conclusively since.
+    /// leader, and has since neither responded nor failed two polls.
     pub(super) fn bound_pods(&self, policy: &ObservedPolicy) -> (Vec<BoundPod>, bool) {
         let sidecars = self.sidecars.lock();
         let mut pods = Vec::new();
@@ -87,6 +87,7 @@ impl ReconcileContext {
                 Some(sidecar) if sidecar.policy_report(policy).is_some() => {
                     holders.using_policy.push(pod.name_any());
                 }
+                // The sidecar is up to date and does not know the policy, so it holds no leases.
                 Some(sidecar) if sidecar.is_in_sync() => {}
                 // A sidecar that is behind may have read the policy since it was last polled, so it
                 // is treated like one that does not respond.

@@ -21,11 +21,11 @@ pub(super) fn for_status_change(before: &LockPolicyStatus, after: &LockPolicySta
             .conditions
             .iter()
             .find(|previous| previous.type_ == condition.type_);
-        let is_new = previous.is_none_or(|previous| {
+        let has_changed = previous.is_none_or(|previous| {
             previous.status != condition.status
                 || (condition.status == "False" && previous.reason != condition.reason)
         });
-        is_new
+        has_changed
             && condition.type_ != READY
             && !TRANSIENT_REASONS.contains(&condition.reason.as_str())
     };

@@ -1,6 +1,9 @@
 //! Decides whether a policy can be delivered to sidecars now, or has to wait because an earlier
 //! policy with the same name may still be in use on another server (invariant: One backend for each
 //! key).
+//!
+//! In the operator, a *handover* is this transition from a policy to its successor, not the
+//! handover of a key to a waiter. A policy that has to wait is *held back*.
 
 use std::time::Duration;
 
@@ -46,8 +49,8 @@ pub struct PossibleHolders {
 }
 
 impl PossibleHolders {
-    /// Returns what has to be waited for until no lease of the earlier policy can exist, or `None`
-    /// if that is already the case.
+    /// Returns the pods and the time to wait for before every lease of the earlier policy has
+    /// ended, or `None` if no such lease can exist any more.
     pub fn required_wait(&self, max_ttl: ApiDuration) -> Option<HandoverWait> {
         let mut pods = [self.using_policy.as_slice(), &self.unresponsive].concat();
         pods.sort();
@@ -70,7 +73,8 @@ pub fn decide(
     holders: &PossibleHolders,
 ) -> HandoverDecision {
     let Some(earlier) = earlier else {
-        // `Efficiency` policies leave no record, but sidecars that still use one report it.
+        // `Efficiency` policies leave no location record, so only the reports of the sidecars can
+        // reveal that such a policy is still in use.
         return if location.purpose == Purpose::Correctness && !holders.using_policy.is_empty() {
             HandoverDecision::Wait(HandoverWait {
                 pods: holders.using_policy.clone(),
@@ -82,7 +86,8 @@ pub fn decide(
         };
     };
 
-    // This is `None` if the earlier location is unreadable.
+    // An empty list means that the policy may move from the earlier location to this one. `None`
+    // means that the earlier location is unreadable.
     let violations = earlier
         .location
         .as_ref()
@@ -91,7 +96,8 @@ pub fn decide(
         return HandoverDecision::Allowed;
     }
 
-    // The policy was edited rather than recreated, so waiting would not help.
+    // The policy was edited rather than recreated, so waiting would not help. An unreadable
+    // location gives no violation to report, so the edit is then allowed.
     if earlier.uid == uid {
         let messages = violations.iter().flatten().map(ToString::to_string);
         let message = messages.collect::<Vec<_>>().join("; ");

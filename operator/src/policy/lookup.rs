@@ -24,7 +24,7 @@ const READ_TIMEOUT: Duration = Duration::from_millis(1500);
 const NAMESPACE_CACHE_TTL: Duration = Duration::from_mins(1);
 
 /// Looks up policies in the watch caches, and falls back to the API server for those that a watch
-/// has not delivered yet.
+/// has not delivered yet. Also reads and caches the annotations of namespaces.
 pub struct ClusterLookup {
     client: Client,
     policy_caches: Vec<Store<ObservedPolicy>>,

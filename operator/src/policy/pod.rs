@@ -157,10 +157,15 @@ pub fn max_runtime_after_deletion(pod: &Pod) -> Duration {
     grace_period.saturating_add(KUBELET_DELAY)
 }
 
+/// Returns the pod's namespace, which is never empty for a pod from the API server.
+pub fn namespace(pod: &Pod) -> &str {
+    pod.metadata.namespace.as_deref().unwrap_or_default()
+}
+
 /// Returns the pod's namespace and name, which are never empty for a pod from the API server.
 pub fn namespace_and_name(pod: &Pod) -> (&str, &str) {
-    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    (namespace, pod.metadata.name.as_deref().unwrap_or_default())
+    let name = pod.metadata.name.as_deref().unwrap_or_default();
+    (namespace(pod), name)
 }
 
 /// Returns the pod's uid, which changes when a pod is recreated with the same name.
@@ -178,8 +183,8 @@ pub fn trim(pod: &mut Pod) {
     ];
     pod.metadata.labels = None;
     pod.metadata.owner_references = None;
-    if let Some(kept) = &mut pod.metadata.annotations {
-        kept.retain(|name, _| needed_annotations.contains(&name.as_str()));
+    if let Some(pod_annotations) = &mut pod.metadata.annotations {
+        pod_annotations.retain(|name, _| needed_annotations.contains(&name.as_str()));
     }
 
     pod.spec = pod.spec.take().map(|spec| {

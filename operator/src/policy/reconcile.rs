@@ -31,12 +31,12 @@ pub(super) async fn reconcile(
     let label = result.as_ref().map_or_else(ApplyError::category, |_| "ok");
     context.metrics.record_reconcile(label, elapsed);
 
-    let requeue_after = result?.unwrap_or(RESYNC_INTERVAL);
+    let remaining_wait = result?.unwrap_or(RESYNC_INTERVAL);
     let reference = ObjectRef::from_obj(&*policy);
     context.backoffs.lock().remove(&reference);
 
     let resync = RESYNC_INTERVAL.mul_f64(rand::rng().random_range(0.9..=1.0));
-    Ok(Action::requeue(requeue_after.min(resync)))
+    Ok(Action::requeue(remaining_wait.min(resync)))
 }
 
 /// Returns when to retry a failed reconcile. After a conflict, the watch delivers the newer version

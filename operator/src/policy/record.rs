@@ -1,24 +1,26 @@
-//! Records where a `Correctness` policy stores its keys, in a form that outlives the policy.
+//! The *location record*: a ConfigMap that says where a `Correctness` policy stores its keys, and
+//! that outlives the policy. It is unrelated to the lock records of the backends.
 //!
 //! A policy can be deleted and recreated with a different server while sidecars still hold leases
 //! on the first one. To detect this, the operator must know where the deleted policy stored its
 //! keys. The ConfigMap that sidecars mount is no help, because it is garbage-collected with the
 //! policy.
 //!
-//! The operator therefore keeps a second, small ConfigMap that has no owner, and deletes it once no
-//! lease of the policy can exist. A finalizer on the policy would achieve the same, but it would
-//! block the deletion of a namespace whenever the operator is not running.
+//! The location record is therefore a second, small ConfigMap that has no owner. The operator
+//! deletes it once no lease of the policy can exist. A finalizer on the policy would achieve the
+//! same, but would block the deletion of a namespace whenever the operator is not running.
 
 use k8s_openapi::api::core::v1::ConfigMap;
 use pawl_crds::{ApiDuration, LockPolicy, Purpose, StorageLocation, names::labels};
 
 use super::{ObservedPolicy, render};
 
-/// The suffix of a record's name. Policy names cannot contain a dot, so a record never collides
-/// with the ConfigMap of another policy.
+/// The suffix of a location record's name. Policy names cannot contain a dot, so the name never
+/// collides with that of another policy's ConfigMap.
 const NAME_SUFFIX: &str = ".place";
 
-/// Describes the last policy with a given name that was delivered to sidecars.
+/// The content of a location record. It describes the last policy with a given name that was
+/// delivered to sidecars.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LocationRecord {
     /// The policy's uid, which changes when a policy is recreated with the same name.
@@ -30,20 +32,21 @@ pub struct LocationRecord {
     pub max_ttl: ApiDuration,
 }
 
-/// Returns the name of the ConfigMap that stores a policy's record.
+/// Returns the name of a policy's location record.
 pub fn config_map_name(policy: &str) -> String {
     format!("{}{NAME_SUFFIX}", render::config_map_name(policy))
 }
 
-/// Returns the name of the policy that `map` is the record of, or `None` if `map` is not a record.
+/// Returns the name of the policy whose location record is `map`, or `None` if `map` is some other
+/// ConfigMap.
 pub fn policy_name(map: &ConfigMap) -> Option<&str> {
     let policy = map.metadata.labels.as_ref()?.get(labels::POLICY)?;
     (map.metadata.name.as_deref() == Some(config_map_name(policy).as_str())).then_some(policy)
 }
 
 impl LocationRecord {
-    /// Builds the record for a policy that is being delivered. Returns `None` unless its purpose is
-    /// `Correctness`.
+    /// Builds the location record for a policy that is being delivered. Returns `None` unless the
+    /// policy's purpose is `Correctness`.
     ///
     /// `previous` is the existing record. If it belongs to the same policy and has a longer maximum
     /// ttl, that ttl is kept, because existing leases may still use it.
@@ -68,8 +71,9 @@ impl LocationRecord {
         })
     }
 
-    /// Derives a record from the ConfigMap that sidecars mount. This covers the policies that have
-    /// no stored record, because their purpose was `Efficiency` or an older operator rendered them.
+    /// Derives the same information from the ConfigMap that sidecars mount. This covers the
+    /// policies that have no stored location record, because their purpose was `Efficiency` or an
+    /// older operator rendered them.
     pub fn from_rendered(map: &ConfigMap) -> Option<Self> {
         let policy = pawl_crds::parse(map.data.as_ref()?.values().next()?).ok()?;
         Some(Self {
@@ -79,7 +83,7 @@ impl LocationRecord {
         })
     }
 
-    /// Parses a stored record. Returns `None` if the uid or the maximum ttl is missing or
+    /// Parses a stored location record. Returns `None` if the uid or the maximum ttl is missing or
     /// malformed.
     pub fn from_config_map(map: &ConfigMap) -> Option<Self> {
         let field = |name: &str| map.data.as_ref()?.get(name).map(String::as_str);

@@ -30,8 +30,8 @@ pub struct SidecarReport {
 pub struct PolicyReport {
     /// The newest generation that the sidecar has read.
     pub read_generation: Option<i64>,
-    /// The generation that the sidecar is serving. It differs from the one that was read if the
-    /// sidecar has not applied that one.
+    /// The generation that the sidecar is serving. It lags behind `read_generation` if the sidecar
+    /// has refused the newest generation.
     pub served_generation: Option<i64>,
     /// Whether the sidecar is serving the policy, and if not, why.
     pub state: ServingState,
@@ -93,7 +93,9 @@ struct StatusDocument {
 struct PolicyEntry {
     name: String,
     namespace: String,
+    /// The newest generation that the sidecar has read.
     generation: Option<i64>,
+    /// The generation that the sidecar is serving.
     observed_generation: Option<i64>,
     state: ServingState,
     #[serde(default)]
@@ -140,7 +142,7 @@ impl From<PolicyEntry> for PolicyReport {
                 .iter()
                 .find(|condition| condition.r#type == r#type);
             found.map_or_else(
-                || ConditionState::new(None, reasons::UNKNOWN, ""),
+                || ConditionState::unknown(""),
                 ConditionState::from_reported,
             )
         };
@@ -156,7 +158,22 @@ impl From<PolicyEntry> for PolicyReport {
 }
 
 impl ConditionState {
-    pub(super) fn new(is_true: Option<bool>, reason: &str, message: impl Into<String>) -> Self {
+    /// Creates a state with the status `True`.
+    pub(super) fn new_true(reason: &str, message: impl Into<String>) -> Self {
+        Self::new(Some(true), reason, message)
+    }
+
+    /// Creates a state with the status `False`.
+    pub(super) fn new_false(reason: &str, message: impl Into<String>) -> Self {
+        Self::new(Some(false), reason, message)
+    }
+
+    /// Creates a state whose status and reason are both `Unknown`.
+    pub(super) fn unknown(message: impl Into<String>) -> Self {
+        Self::new(None, reasons::UNKNOWN, message)
+    }
+
+    fn new(is_true: Option<bool>, reason: &str, message: impl Into<String>) -> Self {
         Self {
             is_true,
             reason: reason.to_owned(),

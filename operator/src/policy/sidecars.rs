@@ -88,18 +88,20 @@ impl SidecarTracker {
     fn record_termination(&mut self, pod: &Pod, now: Instant) {
         let sidecar = self.by_uid.remove(pod::uid(pod)).unwrap_or_default();
         let may_hold = |policy: &&str| match (&sidecar.report, sidecar.failed_polls) {
-            // The sidecar was never polled, so it counts unless the pod never got far enough to run
-            // it.
+            // The sidecar was never polled, so the pod counts unless it never got far enough to run
+            // the sidecar.
             (None, 0) => pod::may_hold_leases(pod),
             (Some(report), 0) => report.policies.contains_key(*policy),
+            // The last poll failed, so the sidecar may have read the policy in the meantime.
             _ => true,
         };
 
+        // Forget exits that are so long ago that every lease has expired.
         self.last_exits
             .retain(|_, at| now.saturating_since(*at) < MAX_TTL);
 
         for policy in pod::policy_names(pod).into_iter().filter(may_hold) {
-            let key = (pod::namespace_and_name(pod).0.to_owned(), policy.to_owned());
+            let key = (pod::namespace(pod).to_owned(), policy.to_owned());
             let exit_time = self.last_exits.entry(key).or_insert(now);
             *exit_time = now
                 .saturating_add(pod::max_runtime_after_deletion(pod))
@@ -149,6 +151,7 @@ impl SidecarState {
             Some(_) => 0,
             None => self.failed_polls.saturating_add(1),
         };
+
         // Tolerate a single failed poll by keeping the previous report.
         if self.failed_polls == 1 {
             return false;

@@ -73,8 +73,8 @@ pub fn build(
 }
 
 /// Returns whether two statuses are equal apart from their messages, which may contain a port or a
-/// time that changes with every attempt. The message of `HeldBack` is compared too, because it
-/// lists pods that a user may have to delete.
+/// time that changes with every attempt. The exception is the message of `HeldBack`, which is
+/// compared because it lists pods that a user may have to delete.
 pub fn is_equivalent(a: &LockPolicyStatus, b: &LockPolicyStatus) -> bool {
     let significant_parts = |status: &LockPolicyStatus| -> Vec<_> {
         let summarize = |condition: &Condition| {
@@ -102,24 +102,24 @@ fn accepted_condition(
     generation: i64,
 ) -> ConditionState {
     if let DeliveryOutcome::Invalid(reason) = delivery {
-        return ConditionState::new(Some(false), reasons::INVALID, reason);
+        return ConditionState::new_false(reasons::INVALID, reason);
     }
 
     if let DeliveryOutcome::NameConflict { config_map } = delivery {
         let message = format!(
             "the ConfigMap {config_map} was not made by the operator, which does not overwrite it: rename or delete it"
         );
-        return ConditionState::new(Some(false), reasons::CONFLICT, message);
+        return ConditionState::new_false(reasons::CONFLICT, message);
     }
 
-    // A sidecar that lacks the policy's Secrets can never accept this version, so this makes
-    // `Accepted` false in addition to `Propagated`.
+    // A sidecar that lacks the policy's Secrets can never accept this version, so a missing Secret
+    // makes `Accepted` false in addition to `Propagated`.
     let lacks_secret = |report: &&PolicyReport| {
         report.read_generation == Some(generation)
             && report.accepted.reason == reasons::SECRET_MISSING
     };
     most_common_failure(pods, |report| &report.accepted, lacks_secret)
-        .unwrap_or_else(|| ConditionState::new(Some(true), reasons::VALID, ""))
+        .unwrap_or_else(|| ConditionState::new_true(reasons::VALID, ""))
 }
 
 fn backend_ready_condition(pods: &[BoundPod]) -> ConditionState {
@@ -130,10 +130,11 @@ fn backend_ready_condition(pods: &[BoundPod]) -> ConditionState {
         } else {
             "no sidecar has reported yet"
         };
-        return ConditionState::new(None, reasons::UNKNOWN, message);
+        return ConditionState::unknown(message);
     }
 
-    if let Some(state) = most_common_failure(pods, |report| &report.backend_ready, |_| true) {
+    let any_report = |_: &&PolicyReport| true;
+    if let Some(state) = most_common_failure(pods, |report| &report.backend_ready, any_report) {
         return state;
     }
 
@@ -141,15 +142,10 @@ fn backend_ready_condition(pods: &[BoundPod]) -> ConditionState {
         .iter()
         .any(|(_, report)| report.backend_ready.is_true.is_none())
     {
-        return ConditionState::new(
-            None,
-            reasons::UNKNOWN,
-            "a sidecar has not tried the backend yet",
-        );
+        return ConditionState::unknown("a sidecar has not tried the backend yet");
     }
 
-    ConditionState::new(
-        Some(true),
+    ConditionState::new_true(
         reasons::CONNECTED,
         "all sidecars that report can use the backend",
     )
@@ -162,7 +158,7 @@ fn propagated_condition(
 ) -> ConditionState {
     let generation = policy.generation();
     if let DeliveryOutcome::HeldBack(wait) = delivery {
-        return ConditionState::new(Some(false), reasons::HELD_BACK, held_back_message(wait));
+        return ConditionState::new_false(reasons::HELD_BACK, held_back_message(wait));
     }
 
     let pod_names_where = |predicate: &dyn Fn(&BoundPod) -> bool| -> Vec<&str> {
@@ -171,7 +167,7 @@ fn propagated_condition(
     };
 
     if pods.is_empty() {
-        return ConditionState::new(Some(true), reasons::NO_PODS, "no pod names this policy");
+        return ConditionState::new_true(reasons::NO_PODS, "no pod names this policy");
     }
 
     let missing = pod_names_where(&|pod| pod.state == PodState::NoSidecar);
@@ -180,7 +176,7 @@ fn propagated_condition(
             "pods without a sidecar: {}. They were created while the webhook did not see them: delete them, so that new ones get a sidecar",
             format_names(&missing)
         );
-        return ConditionState::new(Some(false), reasons::SIDECAR_MISSING, message);
+        return ConditionState::new_false(reasons::SIDECAR_MISSING, message);
     }
 
     let rejected = most_common_failure(
@@ -192,7 +188,7 @@ fn propagated_condition(
         },
     );
     if let Some(ConditionState { message, .. }) = rejected {
-        return ConditionState::new(Some(false), reasons::REJECTED, message);
+        return ConditionState::new_false(reasons::REJECTED, message);
     }
 
     let switching = pod_names_where(&|pod| {
@@ -210,16 +206,12 @@ fn propagated_condition(
                 "; until all sidecars have switched, a key can have two holders, one at each server",
             );
         }
-        return ConditionState::new(Some(false), reasons::DRAINING, message);
+        return ConditionState::new_false(reasons::DRAINING, message);
     }
 
     let behind = pod_names_where(&|pod| !serves_generation(pod, generation));
     if behind.is_empty() {
-        return ConditionState::new(
-            Some(true),
-            reasons::UP_TO_DATE,
-            "all bound pods serve this version",
-        );
+        return ConditionState::new_true(reasons::UP_TO_DATE, "all bound pods serve this version");
     }
 
     let message = match delivery {
@@ -231,7 +223,7 @@ fn propagated_condition(
                 .to_owned()
         }
     };
-    ConditionState::new(Some(false), reasons::PENDING, message)
+    ConditionState::new_false(reasons::PENDING, message)
 }
 
 fn held_back_message(wait: &HandoverWait) -> String {
@@ -265,9 +257,9 @@ fn ready_condition(parts: &[(&str, ConditionState)]) -> ConditionState {
     };
 
     match (first_with(Some(false)), first_with(None)) {
-        (Some(part), _) => ConditionState::new(Some(false), reasons::NOT_READY, summary(part)),
-        (None, Some(part)) => ConditionState::new(None, reasons::UNKNOWN, summary(part)),
-        (None, None) => ConditionState::new(Some(true), reasons::READY, ""),
+        (Some(part), _) => ConditionState::new_false(reasons::NOT_READY, summary(part)),
+        (None, Some(part)) => ConditionState::unknown(summary(part)),
+        (None, None) => ConditionState::new_true(reasons::READY, ""),
     }
 }
 
@@ -330,7 +322,8 @@ fn most_common_failure<'a>(
         }
     }
 
-    // Break ties alphabetically, so that the condition does not flap.
+    // Break ties alphabetically, so that the condition does not flap. `max_by_key` returns the last
+    // maximum, hence the `rev`.
     let (reason, failures) = failures_by_reason
         .into_iter()
         .rev()
@@ -339,15 +332,15 @@ fn most_common_failure<'a>(
     let names: Vec<_> = failures.iter().map(|(pod, _)| *pod).collect();
     let (_, message) = failures.first()?;
     let message = format!("{}: {message}", format_names(&names));
-    Some(ConditionState::new(Some(false), reason, message))
+    Some(ConditionState::new_false(reason, message))
 }
 
 /// Formats a list of pod names for a message, such as `a, b, c and 2 more`.
 fn format_names(names: &[&str]) -> String {
-    let first = names.get(..MAX_LISTED_PODS).unwrap_or(names).join(", ");
+    let listed = names.get(..MAX_LISTED_PODS).unwrap_or(names).join(", ");
     match names.len().saturating_sub(MAX_LISTED_PODS) {
-        0 => first,
-        more => format!("{first} and {more} more"),
+        0 => listed,
+        more => format!("{listed} and {more} more"),
     }
 }
 

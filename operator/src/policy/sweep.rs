@@ -16,17 +16,27 @@ use super::{
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 
 /// One controller's contribution to a gauge that the controllers of all watched namespaces share.
-/// The amount is subtracted again on drop.
-struct GaugeShare<'a>(&'a IntGauge, i64);
+/// The amount counts towards the gauge until this value is dropped.
+struct GaugeContribution<'a> {
+    gauge: &'a IntGauge,
+    amount: i64,
+}
 
-impl Drop for GaugeShare<'_> {
-    fn drop(&mut self) {
-        self.0.sub(self.1);
+impl<'a> GaugeContribution<'a> {
+    fn new(gauge: &'a IntGauge, amount: i64) -> Self {
+        gauge.add(amount);
+        Self { gauge, amount }
     }
 }
 
-/// Periodically counts the pods without a sidecar, and cleans up the backoffs and records of
-/// deleted policies. Never returns.
+impl Drop for GaugeContribution<'_> {
+    fn drop(&mut self) {
+        self.gauge.sub(self.amount);
+    }
+}
+
+/// Periodically counts the pods without a sidecar, and cleans up what deleted policies leave
+/// behind: their retry backoffs and their location records (see [`record`]). Never returns.
 pub(super) async fn sweep(context: &ReconcileContext) {
     let lacks_sidecar =
         |pod: &Pod| pod::state(pod) == PodState::NoSidecar && !pod::policy_names(pod).is_empty();
@@ -34,11 +44,11 @@ pub(super) async fn sweep(context: &ReconcileContext) {
 
     loop {
         let count = context.pods.state_filter(lacks_sidecar).len();
-        let share = GaugeShare(gauge, count.try_into().unwrap_or_default());
-        gauge.add(share.1);
+        // Dropped after the sleep, just before the next count replaces it.
+        let _contribution = GaugeContribution::new(gauge, count.try_into().unwrap_or_default());
 
-        let exists = |policy: &_, _: &mut _| context.policies.get(policy).is_some();
-        context.backoffs.lock().retain(exists);
+        let policy_exists = |policy: &_, _: &mut _| context.policies.get(policy).is_some();
+        context.backoffs.lock().retain(policy_exists);
         for map in context.config_maps.state() {
             remove_record_if_unused(&map, context).await;
         }
@@ -47,33 +57,33 @@ pub(super) async fn sweep(context: &ReconcileContext) {
     }
 }
 
-/// Deletes `map` if it is the record of a deleted policy and no lease of that policy can still
-/// exist.
+/// Deletes `map` if it is the location record of a deleted policy and no lease of that policy can
+/// still exist.
 async fn remove_record_if_unused(map: &ConfigMap, context: &ReconcileContext) {
     let (Some(name), Some(namespace)) = (record::policy_name(map), &map.metadata.namespace) else {
         return;
     };
 
     let policy = ObjectRef::new(name).within(namespace);
-    // A record is empty if the operator exited right after creating it.
-    let max_ttl = || LocationRecord::from_config_map(map).map(|record| record.max_ttl);
-    let wait = || {
-        context
-            .possible_holders(namespace, name)
-            .required_wait(max_ttl().unwrap_or_default())
-    };
-    if context.policies.get(&policy).is_some() || wait().is_some() {
+    if context.policies.get(&policy).is_some() {
         return;
     }
 
-    let expected = ExpectedPolicy {
-        namespace,
-        name,
-        cached: None,
-    };
+    // The ConfigMap has no data if the operator exited between creating and filling it. The policy
+    // was then never delivered, so there are no leases to wait for and a ttl of zero applies.
+    let max_ttl = LocationRecord::from_config_map(map)
+        .map(|record| record.max_ttl)
+        .unwrap_or_default();
+    let holders = context.possible_holders(namespace, name);
+    let leases_may_exist = holders.required_wait(max_ttl).is_some();
+    if leases_may_exist {
+        return;
+    }
+
+    let expected = ExpectedPolicy::deleted(namespace, name);
     if let Err(error) = context.writer.delete_config_map(expected, map).await
         && !error.is_stale()
     {
-        tracing::warn!(namespace, policy = name, %error, "failed to remove the record of a deleted policy");
+        tracing::warn!(namespace, policy = name, %error, "failed to remove the location record of a deleted policy");
     }
 }

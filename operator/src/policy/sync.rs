@@ -21,7 +21,8 @@ use super::{
     report::{ServingState, SidecarReport},
 };
 
-/// How often a sidecar that is in sync is polled. Jitter shortens each interval by up to 10%.
+/// How often a sidecar that is in sync is polled. Jitter shortens each interval by up to 10%. This
+/// is also the maximum interval for a sidecar that is behind.
 const IN_SYNC_POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// The maximum interval between polls of an unresponsive sidecar.
 const MAX_UNRESPONSIVE_POLL_INTERVAL: Duration = Duration::from_mins(1);
@@ -141,6 +142,7 @@ fn sync_state(
                     || reported.state == ServingState::Removed
             }
             (Some(_), None) => true,
+            // The policy was deleted, so the sidecar is behind until it has noticed that.
             (None, Some(reported)) => reported.state != ServingState::Removed,
             (None, None) => false,
         }
@@ -155,7 +157,8 @@ fn sync_state(
 
 /// Returns the next value of the `pawl.dev/policy-sum` annotation, or `None` if no touch is due.
 ///
-/// The value is `<checksum>` for the first touch, and `<checksum>.<n>` for the nth repeat.
+/// `checksum` identifies the ConfigMaps that the sidecar should have read. It is the value of the
+/// first touch, and the nth repeat appends `.<n>` to it, so that the annotation changes each time.
 fn next_touch_value(
     pod: &Pod,
     sync_state: SyncState,
@@ -172,12 +175,11 @@ fn next_touch_value(
     };
 
     let current = pod::annotation(pod, annotations::POLICY_CHECKSUM).unwrap_or_default();
-    let (current_checksum, repeats) = current.split_once('.').unwrap_or((current, "0"));
-    if current_checksum == checksum
-        && repeats
-            .parse()
-            .is_ok_and(|repeats: usize| repeats >= repeats_due)
-    {
+    let (current_checksum, repeats_done) = current.split_once('.').unwrap_or((current, "0"));
+    let has_due_repeats = repeats_done
+        .parse()
+        .is_ok_and(|repeats_done: usize| repeats_done >= repeats_due);
+    if current_checksum == checksum && has_due_repeats {
         return None;
     }
 

@@ -102,12 +102,12 @@ pub(super) fn start(
         }
         (false, Some(idempotency_key)) => {
             let engine = api.engine.clone();
+            // The result of the work is the lease id, which is cached for retries, and a guard that
+            // releases the lease if no caller receives the grant.
             let work = |cache_entry| async move {
                 let id = engine.acquire(&policy, keys, options).await?.lease_id;
-                Ok((
-                    id,
-                    Some(GrantDelivery::new(&engine, id, process, Some(cache_entry))),
-                ))
+                let delivery = GrantDelivery::new(&engine, id, process, Some(cache_entry));
+                Ok((id, Some(delivery)))
             };
 
             delivery::run_idempotent(
@@ -117,6 +117,7 @@ pub(super) fn start(
                 NextStep::Cancellable,
                 move |api, id, delivery| {
                     let lease = api.engine.get_lease(&id)?;
+                    // The guard is gone if an earlier request has already delivered the grant.
                     let delivery =
                         delivery.unwrap_or_else(|| GrantDelivery::for_replay(&api.engine, id));
                     Ok(context.grant_response(api, &lease, delivery))

@@ -14,6 +14,9 @@ use serde_json::Value;
 use super::route::ApiVerb;
 use crate::engine::AcquireOptions;
 
+/// How many characters of an unknown field's name an error message quotes.
+const MAX_QUOTED_NAME_CHARS: usize = 64;
+
 /// The parsed body of a request. It has the fields of all verbs, but only those of the request's
 /// verb can be set.
 #[derive(PartialEq, Eq, Debug, Default)]
@@ -35,7 +38,8 @@ pub struct RequestBody {
 pub struct StreamOptions {
     /// `notice`: how long the key stays closed after a `lost` event.
     pub notice: Option<Duration>,
-    /// `events`: whether the grant is followed only by the final event.
+    /// `events`: whether the value is `last`, which omits `renewed` and `uncertain` events, so that
+    /// only the final event follows the grant.
     pub is_quiet: bool,
 }
 
@@ -73,7 +77,7 @@ pub enum BodyError {
     /// The body has a field, but the verb accepts none.
     #[error("this call takes no body")]
     UnexpectedBody,
-    /// The body has a field that the verb does not accept.
+    /// The body has a field that the verb does not accept. Holds the field's name and the verb.
     #[error("{0:?} is not known; known are {known}", known = .1.fields().join(", "))]
     UnknownField(String, ApiVerb),
     /// A field appears twice.
@@ -112,7 +116,7 @@ impl RequestBody {
                 None if verb.fields().is_empty() => return Err(BodyError::UnexpectedBody),
                 None => {
                     return Err(BodyError::UnknownField(
-                        name.chars().take(64).collect(),
+                        name.chars().take(MAX_QUOTED_NAME_CHARS).collect(),
                         verb,
                     ));
                 }
@@ -127,6 +131,7 @@ impl RequestBody {
                     .map_err(|problem| BodyError::InvalidField(field, problem))?;
             }
         }
+
         Ok(body)
     }
 
@@ -168,6 +173,7 @@ impl RequestBody {
             "fencingToken" => self.fencing_token = Some(parse_token(value)?),
             _ => unreachable!("every field of every verb is handled above"),
         }
+
         Ok(())
     }
 }

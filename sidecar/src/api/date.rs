@@ -8,15 +8,23 @@ use pawl_kit::clock::Clock;
 #[derive(Debug)]
 pub(super) struct DateCache {
     clock: Clock,
-    /// The Unix time in seconds and its formatted form.
-    cached: RefCell<(i64, String)>,
+    cached: RefCell<FormattedDate>,
+}
+
+#[derive(Debug)]
+struct FormattedDate {
+    unix_seconds: i64,
+    text: String,
 }
 
 impl DateCache {
     pub(super) const fn new(clock: Clock) -> Self {
         Self {
             clock,
-            cached: RefCell::new((i64::MIN, String::new())),
+            cached: RefCell::new(FormattedDate {
+                unix_seconds: i64::MIN,
+                text: String::new(),
+            }),
         }
     }
 
@@ -24,10 +32,11 @@ impl DateCache {
     pub(super) fn with_current<T>(&self, f: impl FnOnce(&str) -> T) -> T {
         let wall = self.clock.wall();
         let mut cached = self.cached.borrow_mut();
-        if cached.0 != wall.unix_seconds() {
-            *cached = (wall.unix_seconds(), wall.to_http_date());
+        if cached.unix_seconds != wall.unix_seconds() {
+            cached.unix_seconds = wall.unix_seconds();
+            cached.text = wall.to_http_date();
         }
 
-        f(&cached.1)
+        f(&cached.text)
     }
 }

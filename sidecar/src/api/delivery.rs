@@ -81,8 +81,10 @@ impl Drop for GrantDelivery {
 
 /// Runs `work` only once for all requests that have the same idempotency key.
 ///
-/// `into_step` determines how this caller waits for the work. `respond` builds a separate response
-/// for each caller, so that it shows the lease's current state (invariant: Local deadlines).
+/// `into_step` is [`NextStep::Cancellable`] or [`NextStep::Uncancellable`], and determines whether
+/// this caller stops waiting for the work when it disconnects. `respond` builds a separate response
+/// for each caller, so that every response shows the lease's current state (invariant: Local
+/// deadlines).
 pub(super) fn run_idempotent<W: Future<Output = WorkResult<LeaseId, GrantDelivery>> + 'static>(
     api: &Rc<ApiState>,
     key: &IdempotencyKey<'_>,

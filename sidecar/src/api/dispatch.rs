@@ -45,8 +45,8 @@ fn call_handler(
         .ok_or_else(|| ApiError::MethodNotAllowed(route.allowed_methods()))?;
     let query = parse_query(request.query, verb)?;
 
-    // For a verb that has body fields, token and key errors take precedence over body errors, so
-    // the body error is deferred.
+    // For a verb that has body fields, an error in the bearer token or the key takes precedence
+    // over an error in the body, so the body error is deferred.
     let body = match RequestBody::parse(request.headers.content_type, &request.body, verb) {
         Err(error) if verb.fields().is_empty() => return Err(error.into()),
         body => body,

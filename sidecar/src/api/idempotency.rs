@@ -6,8 +6,8 @@
 //!   a retry with the lease's current state, so they never overstate how long it is valid
 //!   (invariant: Local deadlines).
 //! * Failures are not cached, because a retry may succeed: the failed request either had no effect
-//!   or is being rolled back. Requests that all their callers abandoned are not cached either.
-//!   Neither kind evicts a successful result.
+//!   or is being rolled back. A request is not cached either if all its callers disconnected before
+//!   it completed. Neither kind evicts a successful result.
 
 use std::{
     cell::RefCell,
@@ -70,8 +70,9 @@ impl<'a> IdempotencyKey<'a> {
     }
 }
 
-/// The result that each caller of a request receives: a value `T`, and an optional guard `G`. The
-/// cache holds only a weak reference to the guard, so the callers alone keep it alive.
+/// The result that each caller of a request receives: the value `T`, which is cached for retries,
+/// and an optional guard `G`, such as one that releases an undelivered lease when it is dropped.
+/// The cache holds only a weak reference to the guard, so the callers alone keep it alive.
 pub(super) type WorkResult<T, G> = Result<(T, Option<Rc<G>>), ApiError>;
 type WorkFuture<T, G> = LocalBoxFuture<'static, WorkResult<T, G>>;
 
@@ -85,7 +86,8 @@ pub(super) enum RequestState<T, G> {
     Completed(T, Option<Rc<G>>),
 }
 
-/// The in-flight requests and the cached results, by idempotency key.
+/// The in-flight requests and the cached results, by idempotency key. See [`WorkResult`] for `T`
+/// and `G`.
 #[derive(Debug)]
 pub(super) struct IdempotencyCache<T, G> {
     clock: Clock,
@@ -143,7 +145,7 @@ impl<T: Clone + 'static, G: 'static> IdempotencyCache<T, G> {
     /// `start` to create the work.
     ///
     /// # Errors
-    /// Returns [`ApiError::IdempotencyMismatch`] if the key belongs to a different request.
+    /// Returns [`ApiError::IdempotencyMismatch`] if the key was used for a different request.
     pub(super) fn start_or_join<W>(
         self: &Rc<Self>,
         request: &IdempotencyKey<'_>,

@@ -77,8 +77,8 @@ impl ReleaseQuery {
     }
 }
 
-/// `DELETE`: releases a lease. With `done=true` it first writes the run's mark, which also confirms
-/// that the lease was held until now.
+/// `DELETE`: releases a lease. With `done=true`, it first writes the mark of the lease's `once`
+/// run. A successful write also confirms that the lease was held until then.
 pub(super) fn release(
     api: &Rc<ApiState>,
     idempotency_key: Option<IdempotencyKey<'_>>,
@@ -121,6 +121,7 @@ pub(super) fn release(
     )
 }
 
+/// Returns a step that awaits `work` and then responds with `204 No Content`.
 fn no_content_after(work: impl Future<Output = Result<(), EngineError>> + 'static) -> NextStep {
     NextStep::Uncancellable(Box::pin(async move {
         work.await?;

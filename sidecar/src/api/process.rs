@@ -14,6 +14,9 @@ use crate::transport::Socket;
 /// descriptor, so a low file limit reduces this number.
 const MAX_BOUND_LEASES: usize = 4_096;
 
+/// Watches may use at most the file limit divided by this number.
+const FILE_LIMIT_DIVISOR: usize = 8;
+
 /// A future that completes when the watched process exits.
 pub(super) type ProcessExit = LocalBoxFuture<'static, ()>;
 
@@ -30,7 +33,7 @@ impl ProcessWatcher {
     /// whichever is less.
     pub(super) fn new(file_limit: usize) -> Self {
         Self {
-            max_watches: MAX_BOUND_LEASES.min(file_limit / 8),
+            max_watches: MAX_BOUND_LEASES.min(file_limit / FILE_LIMIT_DIVISOR),
             watch_count: Rc::default(),
         }
     }
@@ -40,6 +43,7 @@ impl ProcessWatcher {
     /// The process is identified by a pidfd, which works across PID namespaces and never refers to
     /// a later process that reuses the PID.
     pub(super) fn watch(&self, socket: &Socket) -> Result<ProcessExit, ApiError> {
+        // `Socket::Right` is a Unix stream.
         let Socket::Right(socket) = socket else {
             return Err(ApiError::CannotBind(
                 "is for requests on the Unix socket: a TCP connection does not show its process",
@@ -65,8 +69,8 @@ impl ProcessWatcher {
 
         let count_guard = Rc::clone(&self.watch_count);
         let exit = async move {
-            // An error here would release the lease early, but the event loop reports none for an
-            // open file.
+            // A pidfd becomes readable when its process exits. An error would release the lease
+            // early, but the event loop reports none for an open file.
             let _ = pidfd.readable().await;
             drop(count_guard);
         };

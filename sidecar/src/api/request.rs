@@ -56,8 +56,8 @@ pub struct Request<'a> {
 pub struct ResponseFormat {
     /// Whether the method is HEAD, in which case the response has no body.
     pub is_head: bool,
-    /// Whether the request uses HTTP/1.0, in which case an event stream is not chunked. The recipes
-    /// in the documentation rely on this.
+    /// Whether the request uses HTTP/1.0, in which case an event stream is not chunked. The client
+    /// examples in the documentation rely on getting the events without chunk framing.
     pub is_http10: bool,
     /// Whether the connection stays open after the response.
     pub keep_alive: bool,
@@ -107,7 +107,7 @@ impl<'a> Request<'a> {
     /// Returns a [`RequestError`] for the first problem found, even if the request is still
     /// incomplete.
     pub fn parse(bytes: &'a [u8], port: Option<u16>) -> Result<ParseStatus<'a>, RequestError> {
-        // httparse would skip any number of empty lines.
+        // Reject leading empty lines here, because httparse would skip any number of them.
         if matches!(bytes, [b'\r' | b'\n', ..]) {
             return Err(RequestError::NotHttp);
         }
@@ -144,6 +144,7 @@ impl<'a> Request<'a> {
         }
         check_host(headers.host, port)?;
 
+        // httparse reports only the minor version.
         let is_http10 = head.version == Some(0);
         let Some((body, body_len)) = headers.parse_body(&bytes[head_len..], is_http10)? else {
             return Ok(
@@ -248,11 +249,11 @@ impl<'a> RequestHeaders<'a> {
     }
 }
 
-/// Checks that all `lines` lines that httparse has parsed end with CR LF. httparse accepts a bare
-/// LF but no stray CR, so it is enough to count the CRs.
+/// Checks that every line in `bytes` ends with CR LF, given that httparse found `line_count` lines.
+/// httparse accepts a bare LF but no stray CR, so it is enough to count the CRs.
 #[expect(clippy::naive_bytecount, reason = "a head is short")]
-fn check_line_ends(bytes: &[u8], lines: usize) -> Result<(), RequestError> {
-    if bytes.iter().filter(|byte| **byte == b'\r').count() == lines {
+fn check_line_ends(bytes: &[u8], line_count: usize) -> Result<(), RequestError> {
+    if bytes.iter().filter(|byte| **byte == b'\r').count() == line_count {
         return Ok(());
     }
     Err(RequestError::Malformed("a line ends with LF alone"))
@@ -272,7 +273,7 @@ fn split_target(target: &str) -> Result<(&str, &str), RequestError> {
 
 /// Checks that `Host` is `localhost`, `[::1]` or an IPv4 loopback address, with either the
 /// listener's port or no port. This defeats DNS rebinding, because the browser would send the
-/// attacker's host name.
+/// attacker's host name. On a Unix socket, where `port` is `None`, any well-formed host passes.
 fn check_host(host: Option<&[u8]>, port: Option<u16>) -> Result<(), RequestError> {
     let is_allowed = |byte: &u8| byte.is_ascii_alphanumeric() || b".:-_[]".contains(byte);
     let host = host
@@ -287,6 +288,7 @@ fn check_host(host: Option<&[u8]>, port: Option<u16>) -> Result<(), RequestError
     let is_loopback = name.eq_ignore_ascii_case("localhost")
         || matches!(name, "127.0.0.1" | "[::1]")
         || name.parse().is_ok_and(|name: Ipv4Addr| name.is_loopback());
+
     if port.is_none() || (is_loopback && host_port == port) {
         return Ok(());
     }

@@ -114,13 +114,16 @@ mod tests {
 
     #[test]
     fn content_length_is_sent_except_for_204() {
+        let keep_alive = true;
         assert_eq!(
-            serialize(&Response::json(b"{}".to_vec()), true),
+            serialize(&Response::json(b"{}".to_vec()), keep_alive),
             "HTTP/1.1 200 OK\r\ncache-control: no-store\r\ndate: DATE\r\ncontent-type: application/json\r\n\
              content-length: 2\r\n\r\n{}"
         );
+
+        let keep_alive = false;
         assert_eq!(
-            serialize(&Response::no_content(), false),
+            serialize(&Response::no_content(), keep_alive),
             "HTTP/1.1 204 No Content\r\ncache-control: no-store\r\ndate: DATE\r\nconnection: close\r\n\r\n"
         );
     }

@@ -36,7 +36,8 @@ pub enum ApiVerb {
 /// A request path that matched one of the API's patterns, split into its parts.
 #[derive(Clone, Copy, Debug)]
 pub struct Route<'a> {
-    /// The pattern that matched, such as `/v1/locks/{policy}`. Spans use it instead of the path.
+    /// The pattern that matched, such as `/v1/locks/{policy}`. Tracing spans record it instead of
+    /// the path.
     pub pattern: &'static str,
     /// The policy name or the lease id, exactly as it appears in the path.
     pub name: &'a str,
@@ -69,7 +70,8 @@ pub enum PathKeyError {
 impl ApiVerb {
     /// Returns the fields that this verb accepts in the request body.
     pub fn fields(self) -> &'static [&'static str] {
-        // The first field is only for multi-key acquires, and the last one only for `once`.
+        // The slices below omit the first field, `keys`, unless the acquire has multiple keys, and
+        // the last one, `keep`, unless the verb is `Once`.
         const ACQUIRE_FIELDS: &[&str] = &[
             "keys", "ttl", "wait", "owner", "mode", "renew", "maxHold", "minHold", "bind",
             "notice", "events", "keep",
@@ -146,9 +148,8 @@ impl<'a> Route<'a> {
 /// Returns a [`PathKeyError`] if `path` has an empty segment, cannot be decoded, or does not decode
 /// to a valid key.
 pub fn decode_key(path: &str) -> Result<Key, PathKeyError> {
-    let has_no_empty_segment =
-        path.is_empty() || path.split('/').all(|segment| !segment.is_empty());
-    if !has_no_empty_segment {
+    let has_empty_segment = !path.is_empty() && path.split('/').any(str::is_empty);
+    if has_empty_segment {
         return Err(PathKeyError::EmptySegment);
     }
 
@@ -252,7 +253,8 @@ mod tests {
             );
         }
 
-        assert!(decode_key(&"x".repeat(253)).is_ok());
-        assert!(decode_key(&"x".repeat(254)).is_err());
+        let longest = "x".repeat(253);
+        assert!(decode_key(&longest).is_ok());
+        assert!(decode_key(&format!("{longest}x")).is_err());
     }
 }

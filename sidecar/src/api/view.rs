@@ -159,9 +159,12 @@ fn put_expiry(json: &mut JsonWriter, remaining: Duration, valid_until: WallTime)
 /// Writes JSON with object members in call order. Member names are not escaped.
 struct JsonWriter(Vec<u8>);
 
+/// The initial buffer size for a JSON object, in bytes.
+const INITIAL_CAPACITY: usize = 320;
+
 /// Returns a JSON object whose members are written by `fill`.
 fn write_object(fill: impl FnOnce(&mut JsonWriter)) -> Vec<u8> {
-    let mut json = JsonWriter(Vec::with_capacity(320));
+    let mut json = JsonWriter(Vec::with_capacity(INITIAL_CAPACITY));
     json.nest(*b"{}", fill);
     json.0
 }

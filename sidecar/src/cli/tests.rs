@@ -43,6 +43,7 @@ fn errors_name_the_invalid_setting() {
             ["--max-waiters", "1000001"],
             "--max-waiters (PAWL_MAX_WAITERS)",
         ),
+        // An empty expectation means that the value may be accepted.
         (["--secrets", "/dev/null/x"], ""),
         (["--secrets", file!()], ""),
     ] {
@@ -101,13 +102,8 @@ fn help_has_all_sections_and_a_valid_example() {
     }
 
     // The policy in the first example must be valid.
-    let example = EXAMPLES
-        .split_once("<<END\n")
-        .unwrap()
-        .1
-        .split_once("END\n")
-        .unwrap()
-        .0;
+    let (_, after_start) = EXAMPLES.split_once("<<END\n").unwrap();
+    let (example, _) = after_start.split_once("END\n").unwrap();
     let example: String = example
         .lines()
         .map(|line| line.trim().to_owned() + "\n")

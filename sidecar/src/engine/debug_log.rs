@@ -114,7 +114,7 @@ pub(super) fn action(entry: &SlotEntry, now: Instant, action: &SlotAction) {
             }
         },
 
-        // A call is logged when it finishes, and the others only report a call's result.
+        // A call is logged when it finishes. The other actions only report a result.
         SlotAction::Call { .. }
         | SlotAction::RenewFinished { .. }
         | SlotAction::Confirmed { .. }

@@ -39,14 +39,14 @@ type SleepFuture = LocalBoxFuture<'static, ()>;
 pub struct EngineTaskError(#[from] tokio::task::JoinError);
 
 impl Engine {
-    /// Runs the engine until it has drained. It must be polled in a
-    /// [`tokio::runtime::LocalRuntime`] or a [`tokio::task::LocalSet`]. This is an essential task:
-    /// all backend calls and timers depend on it, so no lease is renewed without it.
+    /// Runs the engine until it has drained. The future must be polled in a
+    /// [`tokio::runtime::LocalRuntime`] or a [`tokio::task::LocalSet`]. It drives all backend calls
+    /// and timers, so no lease is renewed while it is not polled.
     ///
     /// Once `drain` fires, new acquires are refused and waiting ones fail. Existing leases stay
-    /// valid for at most the grace period, and are then lost with the reason `draining`. Depending
-    /// on [`OnTerm`], their holds are either released at the backends within 5 s or left to expire
-    /// there.
+    /// valid for at most [`ShutdownOptions::grace`], and are then lost with the reason `draining`.
+    /// Depending on [`OnTerm`], their holds are either released at the backends within 5 s or left
+    /// to expire there.
     ///
     /// # Errors
     /// Returns [`EngineTaskError`] if a task panicked. That is a bug, and the process must exit.
@@ -88,8 +88,9 @@ impl Engine {
         );
 
         state.lifecycle = EngineLifecycle::Draining(on_term);
-        state.fail_waiters(None, &EngineError::Draining);
-        state.drain_unused_slots(None, LossReason::Draining);
+        let only_backend = None;
+        state.fail_waiters(only_backend, &EngineError::Draining);
+        state.drain_unused_slots(only_backend, LossReason::Draining);
 
         let grace_end = now.saturating_add(grace);
         state.timers.set(grace_end, TimerKind::GraceExpired);
@@ -229,7 +230,8 @@ impl EngineState {
     }
 
     /// Shuts down every slot, which ends the leases that are still active after the grace period. A
-    /// hold is released only if [`OnTerm::Release`] allows it.
+    /// slot is told to release its hold only under [`OnTerm::Release`], and only if its policy is
+    /// for `Efficiency` and none of its owners is known to be alive.
     pub(crate) fn shut_down_slots(&mut self) {
         let is_releasing = self.lifecycle == EngineLifecycle::Draining(OnTerm::Release);
         let live_owner_slots = self.slots_with_live_owners();

@@ -70,7 +70,8 @@ pub enum EngineError {
         holder: Option<Holder>,
         /// The longest delay that is worth waiting before a retry, if known.
         retry_after: Option<Duration>,
-        /// See [`pawl_lock::backend::BusyInfo::is_overdue`].
+        /// Whether the holder has expired by the wall clock, so that the key will probably be free
+        /// after `retry_after`. See [`pawl_lock::backend::BusyInfo::is_overdue`].
         is_overdue: bool,
     },
     /// The `once` run with this key has already completed.
@@ -217,8 +218,8 @@ impl LimitKind {
     }
 }
 
-/// The retry delay suggested to a caller that reached a limit, or lost a key while acquiring
-/// others.
+/// The retry delay suggested to a caller that reached a limit other than [`LimitKind::Renewals`],
+/// or lost a key while waiting for others.
 pub(super) const DEFAULT_RETRY_AFTER: Duration = Duration::from_secs(1);
 
 impl EngineError {

@@ -15,8 +15,8 @@ pub struct KeyInfo {
     /// Whether a lease of this sidecar holds the key. If not, the view comes from the backend and
     /// is suitable for display only.
     pub is_local: bool,
-    /// Whether the view is certain: either the key is free, or the holder's sidecar has confirmed
-    /// that the key is in use.
+    /// Whether the view is certain. It is not if another sidecar holds the key and may only be
+    /// retaining it, without a lease.
     pub is_confirmed: bool,
 }
 
@@ -38,10 +38,13 @@ pub struct HolderInfo {
 
 impl From<Holder> for HolderInfo {
     fn from(holder: Holder) -> Self {
+        let first_lease = 0;
         Self {
             owner: holder.owner,
             mode: holder.mode,
-            token: holder.token.and_then(|token| token.fencing_token(0)),
+            token: holder
+                .token
+                .and_then(|token| token.fencing_token(first_lease)),
             held_for: holder.held_for,
             expires_in: holder.expires_in,
         }

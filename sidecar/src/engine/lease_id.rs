@@ -43,7 +43,7 @@ impl LeaseId {
         let mut text = String::with_capacity(Self::HEX_LEN);
         for byte in self.0 {
             text.push(char::from(HEX_DIGITS[usize::from(byte >> 4)]));
-            text.push(char::from(HEX_DIGITS[usize::from(byte & 15)]));
+            text.push(char::from(HEX_DIGITS[usize::from(byte & 0x0f)]));
         }
         text
     }

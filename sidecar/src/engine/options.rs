@@ -31,15 +31,16 @@ pub struct AcquireOptions {
     /// The maximum lifetime of the lease, including renewals. If the policy sets `lease.maxHold`,
     /// that is both the default and the upper limit.
     pub max_hold: Option<Duration>,
-    /// How long the key stays closed after the grant, even if the lease is released earlier.
-    /// Defaults to `lease.minHold`, and must not exceed `lease.maxTtl`. The ttl is raised to at
-    /// least this value, so that the key also stays closed if the sidecar dies.
+    /// How long the key stays closed after the grant, even if the lease is released earlier. Only
+    /// for exclusive leases. Defaults to `lease.minHold`, and must not exceed `lease.maxTtl`. The
+    /// ttl is raised to at least this value, so that the key also stays closed if the sidecar dies.
     pub min_hold: Option<Duration>,
-    /// Makes this the acquire of a `once` run, and sets how long the run's mark stays valid. Must
-    /// be between one second and 30 days.
+    /// The request field `keep`. Setting it makes this the acquire of a `once` run, whose mark
+    /// stays valid for this long. Must be between one second and 30 days.
     pub keep: Option<Duration>,
     /// Whether the caller keeps a stream open after the grant, which proves that the owner is
-    /// alive. Such a lease has no idle limit, so the stream must call
+    /// alive. Such a lease is exempt from the idle limit (`lease.idle`), which ends a lease that no
+    /// request has referred to for a while. The stream must therefore call
     /// [`super::Engine::release_now`] when it closes.
     pub is_attached: bool,
 }
@@ -124,8 +125,8 @@ impl From<Vec<Key>> for AcquireKeys {
     }
 }
 
-/// Validates a requested ttl against the policy's maximum and the backend's minimum. The policy's
-/// default ttl is allowed even if it is below that minimum.
+/// Validates a requested ttl against the policy's maximum and the backend's minimum. If the
+/// policy's default ttl is below the backend's minimum, the default is the lower bound instead.
 pub(super) fn check_ttl(ttl: Duration, backend: &PolicyBackend) -> Result<Ttl, EngineError> {
     let settings = backend.settings.borrow();
     let backend_min = backend.opened.profile.min_ttl.max(Ttl::MIN);

@@ -65,8 +65,8 @@ pub struct BackendConfig {
     pub scope: Scope,
     /// The policy's `lease.ttl`. Some backends derive their own timeouts from it.
     pub ttl: Ttl,
-    /// The policy's `lease.maxTtl`. A server that has lost its data may grant locks again after
-    /// this time.
+    /// The policy's `lease.maxTtl`. A server that has lost its data must wait this long before it
+    /// grants locks again.
     pub max_ttl: Ttl,
 }
 

@@ -2,8 +2,8 @@
 //! each of which maintains its own counters.
 //!
 //! The tables do not refer to each other. Logic that spans several of them lives in
-//! [`operations`](super::operations) and [`driver`](super::driver), and [`EngineState::settle`]
-//! delivers the queued events to the slots.
+//! [`operations`](super::operations) and [`driver`](super::driver). That logic queues events for
+//! the slots, and then calls [`EngineState::settle`] to deliver them.
 
 use std::{collections::BTreeMap, rc::Rc, sync::Arc};
 

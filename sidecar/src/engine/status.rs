@@ -53,6 +53,7 @@ struct StatusReport {
     version: &'static str,
     is_draining: bool,
     policies: Vec<PolicyReport>,
+    /// The policy files that were refused.
     faults: Vec<PolicyFileError>,
 }
 
@@ -126,7 +127,7 @@ pub(super) struct StatusReporter {
     file_errors: Vec<PolicyFileError>,
     /// The reason why no policy can be read, if that is the case.
     unreadable_reason: Option<String>,
-    /// The entry in `/readyz` that reports that reason.
+    /// The entry in `/readyz` that reports `unreadable_reason`.
     unreadable_concern: HealthConcern,
 }
 

@@ -209,17 +209,17 @@ impl PolicyMetrics {
         self.is_closed.set(true);
 
         let metrics = &self.metrics;
-        let policy = [self.policy.as_str(), self.backend];
+        let policy_labels = [self.policy.as_str(), self.backend];
         let labels_with = |last: &'static str| [self.policy.as_str(), self.backend, last];
 
         // Removal fails only if the series does not exist.
         for vec in [&metrics.acquire_seconds, &metrics.hold_seconds] {
-            let _ = vec.remove_label_values(&policy);
+            let _ = vec.remove_label_values(&policy_labels);
         }
         for vec in [&metrics.held, &metrics.waiters] {
-            let _ = vec.remove_label_values(&policy);
+            let _ = vec.remove_label_values(&policy_labels);
         }
-        let _ = metrics.fence_rejections.remove_label_values(&policy);
+        let _ = metrics.fence_rejections.remove_label_values(&policy_labels);
 
         for result in ACQUIRE_RESULTS {
             let _ = metrics.acquires.remove_label_values(&labels_with(result));
@@ -239,7 +239,12 @@ impl PolicyMetrics {
                 .request_seconds
                 .remove_label_values(&labels_with(operation));
             for category in ErrorCategory::ALL {
-                let labels = [policy[0], policy[1], operation, category.as_str()];
+                let labels = [
+                    self.policy.as_str(),
+                    self.backend,
+                    operation,
+                    category.as_str(),
+                ];
                 let _ = metrics.errors.remove_label_values(&labels);
             }
         }

@@ -95,8 +95,8 @@ impl PolicyDirectory {
         &self.0
     }
 
-    /// Returns the start time of the application's oldest process, as recorded in the file
-    /// [`RESTARTED_FILE`]. Returns `None` if that file is missing or invalid.
+    /// Returns the start time of the application's oldest process, which the operator writes to the
+    /// file [`RESTARTED_FILE`] after a restart. Returns `None` if that file is missing or invalid.
     pub fn restarted_at(&self) -> Option<WallTime> {
         let bytes = read_bytes(&self.0.join(RESTARTED_FILE)).ok()?;
         std::str::from_utf8(&bytes).ok()?.trim().parse().ok()

@@ -80,7 +80,7 @@ impl DirectoryReader {
                 // The thread has recovered. Read again, to clear the timeout that was reported.
                 Ok(Some(None)) if was_hung => self.request_read(),
                 Ok(Some(None)) => {}
-                // The channel is closed only if the thread panicked.
+                // The thread has timed out, or has panicked and closed the channel.
                 Ok(None) | Err(_) => {
                     let problem = "its file system does not answer";
                     return DirectorySnapshot {

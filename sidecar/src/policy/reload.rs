@@ -20,7 +20,8 @@ use served::ServedPolicies;
 mod restarts;
 mod served;
 
-/// How often to retry a policy that is waiting for the leases of its predecessor to end.
+/// How often to retry a policy that is waiting for the leases of a removed policy with the same
+/// name to end.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Applies the files in the policy directory to the engine, at startup and after each change.
@@ -63,19 +64,20 @@ impl PolicyReloader {
         }
     }
 
-    /// Applies the directory, then applies it again after each change and each SIGHUP. `loading` is
-    /// dropped once the first read has been applied.
+    /// Applies the directory, then applies it again after each change and each SIGHUP.
+    /// `startup_guard` is dropped once the first read has been applied, which lets the caller wait
+    /// for that.
     ///
     /// Never returns after a successful start. Cancel safe.
     ///
     /// # Errors
     /// Fails if the reader thread cannot be started.
-    pub async fn run<T>(mut self, mut hangups: HangupListener, loading: T) -> io::Result<()> {
+    pub async fn run<T>(mut self, mut hangups: HangupListener, startup_guard: T) -> io::Result<()> {
         let mut reader = DirectoryReader::start(self.directory.clone())?;
         let snapshot = reader.next().await;
         self.apply(snapshot.files);
         self.restarts.observe(&self.engine, snapshot.restarted_at);
-        drop(loading);
+        drop(startup_guard);
 
         loop {
             let recheck = async {
@@ -157,6 +159,8 @@ impl PolicyReloader {
             let previous = self.files.remove(&name);
             let is_unchanged = previous
                 .as_ref()
+                // An empty hash means that the file could not be read, which always counts as a
+                // change.
                 .is_some_and(|cached| cached.hash == hash && !hash.is_empty());
             if !is_unchanged {
                 changed.push(name.clone());
@@ -190,6 +194,7 @@ impl PolicyReloader {
             };
             self.files.insert(name, cached);
         }
+
         changed
     }
 
@@ -225,6 +230,7 @@ impl PolicyReloader {
                 }
             }
         }
+
         (selected, errors)
     }
 
@@ -264,6 +270,7 @@ impl PolicyReloader {
                 },
             ))
         };
+
         applied.into_iter().filter_map(to_file_error).collect()
     }
 

@@ -155,7 +155,7 @@ impl BufferedSocket {
         error
     }
 
-    /// Writes all of `bytes`, then returns the buffer to the pool. After an error, the caller
+    /// Writes all of `bytes`, then returns the buffer to the pool. After an error, the client
     /// cannot have received all of them.
     ///
     /// # Errors

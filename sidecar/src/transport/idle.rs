@@ -154,7 +154,7 @@ mod tests {
     #[test]
     fn connections_are_evicted_on_timeout_and_on_close() {
         let (clock, time) = Clock::manual();
-        let set = IdleConnections::new(clock, 9);
+        let set = IdleConnections::new(clock, usize::MAX);
         let first = set.register();
         time.advance(IDLE_TIMEOUT / 2);
         let second = set.register();

@@ -92,6 +92,7 @@ pub(crate) fn listen_tcp(address: SocketAddr) -> Result<Vec<Listener>, BindError
                 tracing::info!(%error, "the API listens on 127.0.0.1 only: this machine has no IPv6");
                 return Ok(vec![v4]);
             }
+            // The ephemeral port is taken on IPv6, so try another.
             Err(_) if address.port() == 0 && attempts < MAX_PORT_ATTEMPTS => attempts += 1,
             Err(error) => return Err(bind_error(v6)(error)),
         }

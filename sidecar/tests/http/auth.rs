@@ -1,6 +1,6 @@
 //! Bearer token authentication, which a policy enables with `sidecar.auth: Token`.
 
-use crate::sidecar::{DEFAULT_POLICY, TestSidecar};
+use crate::sidecar::{DEFAULT_POLICY, TestSidecar, policy_dir_argument};
 
 /// Starts a sidecar with the policy `guarded`, which requires a token, and the policy `open`, which
 /// does not. Also returns the token.
@@ -9,8 +9,7 @@ fn start_with_token() -> (TestSidecar, String) {
     let sidecar = TestSidecar::start_with(
         &[("guarded", &guarded), ("open", DEFAULT_POLICY)],
         |command| {
-            let path = std::path::PathBuf::from(command.get_args().nth(1).unwrap())
-                .with_file_name("token");
+            let path = policy_dir_argument(command).with_file_name("token");
             command.arg("--token-file").arg(path);
         },
     );
@@ -52,6 +51,7 @@ fn lock_and_fence_calls_require_the_token() {
             assert!(!response.body.contains(&token));
         }
 
+        // The scheme is case-insensitive. An earlier iteration may already hold the key (423).
         let header = format!("Authorization: bearer {token}\r\n");
         let response = sidecar
             .connect()
@@ -108,12 +108,12 @@ fn lease_calls_require_the_token() {
         204
     );
 
-    let open = sidecar.acquire("open/k", "");
+    let open_grant = sidecar.acquire("open/k", "");
     assert_eq!(
         sidecar
             .call(
                 "DELETE",
-                &format!("/v1/leases/{}", open["leaseId"].as_str().unwrap()),
+                &format!("/v1/leases/{}", open_grant["leaseId"].as_str().unwrap()),
                 ""
             )
             .status,

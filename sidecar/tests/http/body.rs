@@ -8,6 +8,8 @@ use crate::{
 };
 
 const PATH: &str = "/v1/locks/p/k";
+const MAX_BODY_BYTES: usize = 32 * 1024;
+const MAX_OWNER_BYTES: usize = 128;
 
 /// Sends an acquire with a raw body. `content_type` is a complete header line, or empty for none.
 fn send_body(sidecar: &TestSidecar, content_type: &str, body: &[u8]) -> HttpResponse {
@@ -46,6 +48,7 @@ fn missing_or_unsupported_content_type_is_415() {
         );
     }
 
+    // The first accepted request acquires the key, so the later ones find it held (423).
     for line in [
         "Content-Type: application/json\r\n",
         "Content-Type: Application/JSON; charset=UTF-8\r\n",
@@ -119,10 +122,12 @@ fn non_object_and_deeply_nested_bodies_are_4xx() {
         (422, "invalid_field".into())
     );
 
-    let nested = "[".repeat(2_000) + &"]".repeat(2_000);
-    assert!(matches!(send_invalid_json(&sidecar, nested).0, 400 | 422));
-    let nested = "{\"ttl\":".repeat(500) + "1" + &"}".repeat(500);
-    assert!(matches!(send_invalid_json(&sidecar, nested).0, 400 | 422));
+    let nested_lists = "[".repeat(2_000) + &"]".repeat(2_000);
+    let nested_objects = "{\"ttl\":".repeat(500) + "1" + &"}".repeat(500);
+    for nested in [nested_lists, nested_objects] {
+        let (status, _) = send_invalid_json(&sidecar, nested);
+        assert!(matches!(status, 400 | 422));
+    }
 }
 
 #[test]
@@ -201,8 +206,8 @@ fn invalid_owner_mode_and_renew_are_422() {
         assert_eq!(response.json()["field"], field);
     }
 
-    let long = format!("{{\"owner\":\"{}\"}}", "x".repeat(129));
-    assert_eq!(sidecar.call("POST", PATH, &long).status, 422);
+    let long_owner = format!("{{\"owner\":\"{}\"}}", "x".repeat(MAX_OWNER_BYTES + 1));
+    assert_eq!(sidecar.call("POST", PATH, &long_owner).status, 422);
 }
 
 #[test]
@@ -246,7 +251,8 @@ fn a_body_over_32_kib_is_413_before_it_is_read() {
     connection.shutdown_write().assert_closed();
 
     // The limit is exact.
-    let largest = format!("{{\"owner\":\"a\"{}}}", " ".repeat(32768 - 13));
+    let padding = " ".repeat(MAX_BODY_BYTES - "{\"owner\":\"a\"}".len());
+    let largest = format!("{{\"owner\":\"a\"{padding}}}");
     assert_eq!(sidecar.call("POST", PATH, &largest).status, 200);
     let response = sidecar.call("POST", PATH, &(largest + " "));
     assert_eq!(response.status, 413);
@@ -257,7 +263,7 @@ fn a_body_over_32_kib_is_413_before_it_is_read() {
 #[test]
 fn largest_multi_key_request_fits_the_body_limit() {
     let sidecar = TestSidecar::start();
-    let path = PATH.rsplit_once('/').unwrap().0;
+    let path = "/v1/locks/p";
     let keys: Vec<String> = (0..64)
         .map(|n| format!("{n:02}{}", "\\u00e9".repeat(60) + &"k".repeat(131)))
         .collect();
@@ -279,6 +285,7 @@ fn endless_chunked_body_is_413_and_closes_the_connection() {
     while connection.try_send(&chunk) {
         sent += chunk.len();
         assert!(sent < 64 << 20, "the sidecar never stops reading");
+        // After 600 chunks of 64 bytes, the body is over the limit.
         if sent == 600 * chunk.len() {
             let response = connection.read_response();
             assert_eq!(

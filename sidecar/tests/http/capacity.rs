@@ -10,8 +10,11 @@ use crate::{
 
 /// Returns the sidecar's resident memory in bytes.
 fn resident_bytes(sidecar: &TestSidecar) -> usize {
-    let pages = std::fs::read_to_string(format!("/proc/{}/statm", sidecar.process.id())).unwrap();
-    pages.split(' ').nth(1).unwrap().parse::<usize>().unwrap() * 4096
+    const PAGE_BYTES: usize = 4096;
+
+    let statm = std::fs::read_to_string(format!("/proc/{}/statm", sidecar.process.id())).unwrap();
+    let resident_pages: usize = statm.split(' ').nth(1).unwrap().parse().unwrap();
+    resident_pages * PAGE_BYTES
 }
 
 fn open_file_count(sidecar: &TestSidecar) -> usize {
@@ -67,6 +70,7 @@ fn oldest_idle_connections_are_closed_to_make_room() {
         "the oldest connections are closed first"
     );
 
+    // The newest connection is still open, and gets a response.
     let newest = idle.last().unwrap();
     std::io::Write::write_all(
         &mut &*newest,
@@ -119,13 +123,14 @@ fn connections_beyond_the_file_limit_are_refused_until_there_is_room() {
         command.arg("--nofile=64:64").arg(program).args(args);
     });
     sidecar.acquire("p/k", "");
-    let wait = format_request("POST", "/v1/locks/p/k", "", "{\"wait\":\"1m\"}");
+    let wait_request = format_request("POST", "/v1/locks/p/k", "", "{\"wait\":\"1m\"}");
 
     let mut waiting: Vec<RawConnection> = Vec::new();
     let mut refused = 0;
     for _ in 0..100 {
         let mut connection = sidecar.connect();
-        if connection.try_send(&wait) && connection.is_silent_for(Duration::from_millis(30)) {
+        if connection.try_send(&wait_request) && connection.is_silent_for(Duration::from_millis(30))
+        {
             waiting.push(connection);
         } else {
             refused += 1;
@@ -153,7 +158,7 @@ fn connections_beyond_the_file_limit_are_refused_until_there_is_room() {
                 .is_some_and(|response| response.status == 200)
     });
 
-    // The sum of `utime` and `stime`, in clock ticks.
+    // Returns the sidecar's CPU time (`utime` plus `stime`), in clock ticks of 10 ms.
     let cpu_ticks = || {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", sidecar.process.id())).unwrap();
         let fields: Vec<u64> = stat
@@ -222,7 +227,7 @@ fn a_waiter_costs_less_than_12_kb() {
     raise_file_limit(8_192);
     let sidecar = TestSidecar::start();
     sidecar.acquire("p/k", "{\"ttl\":\"5m\"}");
-    let wait = format_request(
+    let wait_request = format_request(
         "POST",
         "/v1/locks/p/k",
         "User-Agent: test\r\nAccept: */*\r\n",
@@ -233,7 +238,7 @@ fn a_waiter_costs_less_than_12_kb() {
     let waiting: Vec<RawConnection> = (0..1_000)
         .map(|_| {
             let mut connection = sidecar.connect();
-            connection.send(&wait);
+            connection.send(&wait_request);
             connection
         })
         .collect();
@@ -262,6 +267,7 @@ fn many_distinct_keys_leave_nothing_behind() {
             .lines()
             .count()
     };
+    // Acquires and releases 50,000 keys, in pipelined batches of 500.
     let cycle = |first_key: u32| {
         let mut connection = sidecar.connect();
         for n in (first_key..first_key + 50_000).step_by(500) {
@@ -290,11 +296,11 @@ fn many_distinct_keys_leave_nothing_behind() {
 
     // The first cycle warms up the allocator and the metrics.
     cycle(0);
-    let memory = resident_bytes(&sidecar);
-    let lines = count_series();
+    let bytes_before = resident_bytes(&sidecar);
+    let series_before = count_series();
 
     cycle(50_000);
-    let growth = resident_bytes(&sidecar).saturating_sub(memory);
+    let growth = resident_bytes(&sidecar).saturating_sub(bytes_before);
     assert!(growth < 16 << 20, "memory grew by {growth} B");
-    assert_eq!(count_series(), lines);
+    assert_eq!(count_series(), series_before);
 }

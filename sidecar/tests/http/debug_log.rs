@@ -17,6 +17,7 @@ fn debug_log_follows_a_key_without_showing_lease_ids() {
     let second_id = second["leaseId"].as_str().unwrap();
     sidecar.call("DELETE", &format!("/v1/leases/{second_id}"), "");
 
+    // Each entry lists the parts of one log line. The lines must appear in this order.
     let expected: [&[&str]; 10] = [
         &["acquire requested", "owner=ann", "ttl=1s"],
         &[

@@ -35,7 +35,7 @@ fn parse_examples(text: &str) -> Vec<(&str, String)> {
 
 /// Replaces the parts of a command's output that differ between runs.
 fn normalize_output(output: &str) -> String {
-    let line = |line: &str| {
+    let normalize_line = |line: &str| {
         let (prefix, json) = line
             .strip_prefix("data: ")
             .map_or(("", line), |json| ("data: ", json));
@@ -48,7 +48,7 @@ fn normalize_output(output: &str) -> String {
         }
     };
 
-    output.trim().lines().map(line).collect()
+    output.trim().lines().map(normalize_line).collect()
 }
 
 #[test]
@@ -85,5 +85,6 @@ fn examples_in_the_api_reference_match_the_real_output() {
             "{command}"
         );
     }
+    // The last separator is followed by an empty part.
     assert_eq!(actual.len(), examples.len() + 1);
 }

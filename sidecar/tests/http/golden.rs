@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::{
     raw::{HttpResponse, format_request},
-    sidecar::{DEFAULT_POLICY, TestSidecar},
+    sidecar::{DEFAULT_POLICY, TestSidecar, policy_dir_argument},
 };
 
 /// Replaces the times, tokens and ids in a JSON value, because they differ between runs.
@@ -17,6 +17,7 @@ pub(crate) fn normalize_json(value: &mut Value) {
             for (name, value) in fields.iter_mut() {
                 match &**name {
                     "leaseId" => *value = "LEASE".into(),
+                    // Small tokens are chosen by the test, and are the same in every run.
                     "fencingToken" | "highest" if value.as_u64() > Some(1_000) => *value = 1.into(),
                     "validUntil" | "since" | "grantedAt" => *value = "TIME".into(),
                     name if name.ends_with("Ms") && name != "ttlMs" => *value = 1.into(),
@@ -65,8 +66,7 @@ fn responses_match_the_golden_file() {
             ("narrow", &narrow),
         ],
         |command| {
-            let path = std::path::PathBuf::from(command.get_args().nth(1).unwrap())
-                .with_file_name("token");
+            let path = policy_dir_argument(command).with_file_name("token");
             command.arg("--token-file").arg(path);
         },
     );
@@ -94,15 +94,21 @@ fn record_lease_lifecycle(
     )
     .json();
     let lease = format!("/v1/leases/{}", grant["leaseId"].as_str().unwrap());
-    let several = record(
+    let multi_key_grant = record(
         "acquire several",
         sidecar.call("POST", "/v1/locks/p", "{\"keys\":[\"b\",\"a\"]}"),
     )
     .json();
-    let several = format!("/v1/leases/{}", several["leaseId"].as_str().unwrap());
+    let multi_key_lease = format!(
+        "/v1/leases/{}",
+        multi_key_grant["leaseId"].as_str().unwrap()
+    );
 
     record("lease", sidecar.call("GET", &lease, ""));
-    record("lease of several", sidecar.call("GET", &several, ""));
+    record(
+        "lease of several",
+        sidecar.call("GET", &multi_key_lease, ""),
+    );
     record("renew", sidecar.call("POST", &format!("{lease}/renew"), ""));
     record("key", sidecar.call("GET", "/v1/locks/p/k", ""));
     record("list", sidecar.call("GET", "/v1/locks/p", ""));
@@ -139,15 +145,18 @@ fn record_lease_lifecycle(
             .call_with_headers("POST", "/v1/locks/p/j", "Idempotency-Key: i\r\n", ""),
     );
 
-    record("release", sidecar.call("DELETE", &several, ""));
-    record("lease_released", sidecar.call("DELETE", &several, ""));
+    record("release", sidecar.call("DELETE", &multi_key_lease, ""));
+    record(
+        "lease_released",
+        sidecar.call("DELETE", &multi_key_lease, ""),
+    );
 
-    let short = sidecar.acquire("p/s", "{\"ttl\":\"200ms\",\"renew\":\"manual\"}");
-    let short = format!("/v1/leases/{}", short["leaseId"].as_str().unwrap());
+    let short_grant = sidecar.acquire("p/s", "{\"ttl\":\"200ms\",\"renew\":\"manual\"}");
+    let short_lease = format!("/v1/leases/{}", short_grant["leaseId"].as_str().unwrap());
     sidecar.eventually("the lease is lost", |sidecar| {
-        sidecar.call("GET", &short, "").status == 410
+        sidecar.call("GET", &short_lease, "").status == 410
     });
-    record("lease_lost", sidecar.call("GET", &short, ""));
+    record("lease_lost", sidecar.call("GET", &short_lease, ""));
 }
 
 /// Records the errors for well-formed HTTP requests that the API rejects.

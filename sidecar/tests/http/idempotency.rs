@@ -8,6 +8,7 @@ use crate::{
 };
 
 const PATH: &str = "/v1/locks/p/k";
+const MAX_IDEMPOTENCY_KEY_LENGTH: usize = 128;
 
 /// Sends a request with the given idempotency key on a new connection.
 fn call_with_key(
@@ -63,7 +64,7 @@ fn each_caller_gets_its_own_waiting_time() {
     let holder = sidecar.acquire("p/k", "");
     let clock = pawl_kit::clock::Clock::system();
     let body = "{\"wait\":\"1m\",\"ttl\":\"20s\",\"renew\":\"manual\"}";
-    let wait = format_request("POST", PATH, "Idempotency-Key: a\r\n", body);
+    let wait_request = format_request("POST", PATH, "Idempotency-Key: a\r\n", body);
 
     // Two callers send the same request, 400 ms apart.
     let mut callers = Vec::new();
@@ -71,7 +72,7 @@ fn each_caller_gets_its_own_waiting_time() {
         let mut caller = sidecar.connect();
         let sent_at = clock.now();
         let is_waiting = caller
-            .send(&wait)
+            .send(&wait_request)
             .is_silent_for(std::time::Duration::from_millis(400));
         callers.push((sent_at, is_waiting, caller));
     }
@@ -90,7 +91,8 @@ fn each_caller_gets_its_own_waiting_time() {
         call_with_key(&sidecar, "a", "POST", PATH, body).json(),
     ));
 
-    let current = sidecar.call("GET", &lease_path(&responses[0].1), "").json();
+    let (_, grant) = &responses[0];
+    let current = sidecar.call("GET", &lease_path(grant), "").json();
     let millis = |response: &Value, name: &str| response[name].as_u64().unwrap();
     let to_duration = |millis| std::time::Duration::from_millis(millis);
     let real_expiry = clock
@@ -192,6 +194,7 @@ fn renew_and_release_are_replayed() {
         "a different idempotency key makes it a new release"
     );
 
+    // Now that the lease is released, the renewal is no longer replayed.
     assert_eq!(
         call_with_key(
             &sidecar,
@@ -219,17 +222,17 @@ fn a_failure_is_not_replayed() {
 fn concurrent_duplicates_share_a_waiter_that_outlives_the_first_caller() {
     let sidecar = TestSidecar::start();
     let holder = sidecar.acquire("p/k", "");
-    let wait = format_request("POST", PATH, "Idempotency-Key: a\r\n", "{\"wait\":\"1m\"}");
+    let wait_request = format_request("POST", PATH, "Idempotency-Key: a\r\n", "{\"wait\":\"1m\"}");
     let mut first = sidecar.connect();
     let mut second = sidecar.connect();
     let mut third = sidecar.connect();
 
-    first.send(&wait);
+    first.send(&wait_request);
     sidecar.eventually("the caller is queued", |sidecar| {
         sidecar.waiter_count("p") == 1
     });
-    second.send(&wait);
-    third.send(&wait);
+    second.send(&wait_request);
+    third.send(&wait_request);
 
     // Once a later request on another connection has its response, the sidecar has read both
     // duplicates.
@@ -263,9 +266,9 @@ fn concurrent_duplicates_share_a_waiter_that_outlives_the_first_caller() {
 fn waiter_is_removed_when_all_its_callers_disconnect() {
     let sidecar = TestSidecar::start();
     sidecar.acquire("p/k", "");
-    let wait = format_request("POST", PATH, "Idempotency-Key: a\r\n", "{\"wait\":\"1m\"}");
+    let wait_request = format_request("POST", PATH, "Idempotency-Key: a\r\n", "{\"wait\":\"1m\"}");
     let mut caller = sidecar.connect();
-    caller.send(&wait);
+    caller.send(&wait_request);
     sidecar.eventually("the caller is queued", |sidecar| {
         sidecar.waiter_count("p") == 1
     });
@@ -279,7 +282,7 @@ fn waiter_is_removed_when_all_its_callers_disconnect() {
 #[test]
 fn idempotency_key_must_be_1_to_128_printable_ascii_characters() {
     let sidecar = TestSidecar::start();
-    for key in ["", &"x".repeat(129), "\u{e4}"] {
+    for key in ["", &"x".repeat(MAX_IDEMPOTENCY_KEY_LENGTH + 1), "\u{e4}"] {
         let response = call_with_key(&sidecar, key, "POST", PATH, "");
         assert_eq!(
             (response.status, &*response.problem_code()),
@@ -297,7 +300,14 @@ fn idempotency_key_must_be_1_to_128_printable_ascii_characters() {
     assert_eq!(duplicate_header.status, 400);
 
     assert_eq!(
-        call_with_key(&sidecar, &"x".repeat(128), "POST", PATH, "").status,
+        call_with_key(
+            &sidecar,
+            &"x".repeat(MAX_IDEMPOTENCY_KEY_LENGTH),
+            "POST",
+            PATH,
+            ""
+        )
+        .status,
         200
     );
 }

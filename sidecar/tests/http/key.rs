@@ -5,6 +5,8 @@ use crate::{
     sidecar::{DEFAULT_POLICY, TestSidecar},
 };
 
+const MAX_KEY_BYTES: usize = 253;
+
 #[test]
 fn different_encodings_name_the_same_key() {
     let sidecar = TestSidecar::start();
@@ -30,7 +32,7 @@ fn different_encodings_name_the_same_key() {
 #[test]
 fn invalid_key_is_400() {
     let sidecar = TestSidecar::start();
-    let too_long = "x".repeat(254);
+    let too_long = "x".repeat(MAX_KEY_BYTES + 1);
 
     for key in [
         "",
@@ -79,7 +81,7 @@ fn invalid_key_is_400() {
 
     // A key of the maximum length is accepted.
     assert_eq!(
-        sidecar.acquire(&format!("p/{}", "x".repeat(253)), "")["fencingToken"]
+        sidecar.acquire(&format!("p/{}", "x".repeat(MAX_KEY_BYTES)), "")["fencingToken"]
             .as_u64()
             .map(|token| token > 0),
         Some(true)
@@ -146,8 +148,8 @@ fn double_slash_is_rejected_with_a_hint() {
 fn owner_may_contain_unicode_but_no_control_characters() {
     let sidecar = TestSidecar::start();
     sidecar.acquire("p/k", "{\"owner\":\"J\u{f6}rg \u{1f512}\"}");
-    let holder = sidecar.call("POST", "/v1/locks/p/k", "").json();
-    assert_eq!(holder["holder"]["owner"], "J\u{f6}rg \u{1f512}");
+    let problem = sidecar.call("POST", "/v1/locks/p/k", "").json();
+    assert_eq!(problem["holder"]["owner"], "J\u{f6}rg \u{1f512}");
 
     let response = sidecar.call("POST", "/v1/locks/p/x", "{\"owner\":\"a\\nb\"}");
     assert_eq!(

@@ -9,7 +9,7 @@ use std::{
 use crate::{
     golden::assert_golden,
     raw::RawConnection,
-    sidecar::{DEFAULT_POLICY, TestSidecar},
+    sidecar::{DEFAULT_POLICY, TestSidecar, policy_dir_argument},
 };
 
 /// A policy whose server is unreachable. Some metrics appear only after the first backend error.
@@ -39,8 +39,10 @@ fn summarize_metrics(text: &str) -> String {
         let family_labels = labels.entry(family.unwrap_or(name)).or_default();
 
         if let Some((_, rest)) = line.split_once('{') {
-            let pairs = rest.split_once('}').unwrap().0.split("\",");
+            let (label_text, _) = rest.split_once('}').unwrap();
+            let pairs = label_text.split("\",");
             family_labels.extend(pairs.map(|pair| pair.split('=').next().unwrap()));
+            // `le` is the bound of a histogram's bucket, not a label of the metric.
             family_labels.remove("le");
         }
     }
@@ -56,12 +58,8 @@ fn summarize_metrics(text: &str) -> String {
 #[test]
 fn golden_metrics() {
     let sidecar = TestSidecar::start_with(&[("p", DEFAULT_POLICY)], |command| {
-        let policies = command.get_args().nth(1).unwrap();
-        std::fs::write(
-            std::path::Path::new(policies).join("away.yaml"),
-            UNREACHABLE_POLICY,
-        )
-        .unwrap();
+        let path = policy_dir_argument(command).join("away.yaml");
+        std::fs::write(path, UNREACHABLE_POLICY).unwrap();
     });
     let scrape = || {
         let mut admin = RawConnection::connect(sidecar.admin);

@@ -49,6 +49,7 @@ fn specification_lists_exactly_the_problem_codes() {
 #[test]
 fn error_page_lists_exactly_the_problem_codes_with_their_statuses() {
     let text = fs::read_to_string(workspace_root().join("docs/errors.md")).unwrap();
+    // The page has one line for each code, of the form: - **STATUS** `CODE`: TEXT
     let documented: BTreeMap<&str, u16> = text
         .lines()
         .filter_map(|line| line.strip_prefix("- **")?.split_once("`: "))
@@ -74,12 +75,12 @@ fn the_specification_has_the_paths_and_methods_of_the_server() {
             .filter(|key| *key != "parameters");
         let specified: BTreeSet<String> = methods.map(|method| method.to_uppercase()).collect();
 
-        // A 405 response lists the supported methods in its `Allow` header.
         let path = path
             .replace("{policy}", "p")
             .replace("{key}", "a/b")
             .replace("{leaseId}", "x");
 
+        // A 405 response lists the supported methods in its `Allow` header.
         let response = sidecar.call("OPTIONS", &path, "");
         assert_eq!(response.status, 405, "{path}");
         let served = response

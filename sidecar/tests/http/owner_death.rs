@@ -1,4 +1,7 @@
 //! What happens to a lease when its owner dies, depending on how the lease was requested.
+//!
+//! A lease is *orphaned* if the connection was reset before its grant was read. The sidecar then
+//! stops renewing it, until the owner uses it again.
 
 use std::{
     io::{BufRead, BufReader, Write},
@@ -12,7 +15,7 @@ use serde_json::Value;
 
 use crate::{
     raw::{RawConnection, format_request},
-    sidecar::{TEST_TIMEOUT, TestSidecar},
+    sidecar::{TEST_TIMEOUT, TestSidecar, policy_dir_argument},
 };
 
 const SHORT_TTL_BODY: &str = "{\"ttl\":\"1s\"}";
@@ -36,12 +39,12 @@ fn acquire_without_reading(sidecar: &TestSidecar, key: &str, headers: &str) -> (
     (socket, responses[0].clone())
 }
 
-/// Sends pipelined requests, and waits for `expected` responses. Returns their bodies, but only
-/// peeks at them, so they stay unread in the socket.
+/// Sends pipelined requests, and waits for `response_count` responses. Returns their bodies, but
+/// only peeks at them, so they stay unread in the socket.
 fn send_without_reading(
     sidecar: &TestSidecar,
     requests: &[String],
-    expected: usize,
+    response_count: usize,
 ) -> (TcpStream, Vec<Value>) {
     let mut socket = TcpStream::connect(sidecar.address).unwrap();
     socket.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
@@ -56,7 +59,7 @@ fn send_without_reading(
         let responses: Vec<Value> = bodies
             .filter_map(|body| serde_json::from_str(body).ok())
             .collect();
-        if responses.len() == expected {
+        if responses.len() == response_count {
             return (socket, responses);
         }
     }
@@ -173,9 +176,9 @@ fn pipelined_request_does_not_prove_that_an_earlier_grant_was_read() {
 
     // The same applies if the second request is still waiting when the caller dies.
     sidecar.acquire("p/held", "");
-    let wait = format_request("POST", "/v1/locks/p/held", "", "{\"wait\":\"1m\"}");
-    let three = format_request("POST", "/v1/locks/p/three", "", SHORT_TTL_BODY);
-    let (socket, _) = send_without_reading(&sidecar, &[three, wait], 1);
+    let wait_request = format_request("POST", "/v1/locks/p/held", "", "{\"wait\":\"1m\"}");
+    let granted_request = format_request("POST", "/v1/locks/p/three", "", SHORT_TTL_BODY);
+    let (socket, _) = send_without_reading(&sidecar, &[granted_request, wait_request], 1);
     sidecar.eventually("the caller is queued", |sidecar| {
         sidecar.waiter_count("p") == 1
     });
@@ -208,7 +211,7 @@ fn lease_survives_a_disconnect_after_its_grant_was_read() {
 
 fn start_with_unix_socket() -> TestSidecar {
     TestSidecar::start_with(&[("p", crate::sidecar::DEFAULT_POLICY)], |command| {
-        let policies = std::path::PathBuf::from(command.get_args().nth(1).unwrap());
+        let policies = policy_dir_argument(command);
         command
             .arg("--socket")
             .arg(policies.with_file_name("pawl.sock"));
@@ -265,21 +268,23 @@ fn lease_bound_to_a_process_ends_when_the_process_exits() {
 #[test]
 fn binding_to_a_process_requires_the_unix_socket() {
     let sidecar = start_with_unix_socket();
-    let bound = "{\"bind\":\"process\"}";
+    let bound_body = "{\"bind\":\"process\"}";
 
-    let refused = sidecar.call("POST", "/v1/locks/p/k", bound);
+    let refused = sidecar.call("POST", "/v1/locks/p/k", bound_body);
     assert_eq!(
         (refused.status, &*refused.problem_code()),
         (422, "invalid_field")
     );
     assert_eq!(refused.json()["field"], "bind");
 
-    let mut unix = RawConnection::connect_unix(&sidecar.socket_path());
-    let grant = unix.call("POST", "/v1/locks/p/k", bound).json();
-    let unknown = unix.call("POST", "/v1/locks/p/k", "{\"bind\":\"thread\"}");
+    let mut unix_connection = RawConnection::connect_unix(&sidecar.socket_path());
+    let grant = unix_connection
+        .call("POST", "/v1/locks/p/k", bound_body)
+        .json();
+    let unknown = unix_connection.call("POST", "/v1/locks/p/k", "{\"bind\":\"thread\"}");
     assert_eq!(unknown.status, 422);
 
-    drop(unix);
+    drop(unix_connection);
     let lease = format!("/v1/leases/{}", grant["leaseId"].as_str().unwrap());
     assert_eq!(
         sidecar.call("GET", &lease, "").status,

@@ -220,8 +220,8 @@ fn fence_rejects_stale_and_invalid_tokens() {
         );
     }
 
-    // This token was never granted. If it were accepted, the fence would reject the tokens of all
-    // later grants.
+    // This is the largest valid token (2^53 - 1), which was never granted. If it were accepted, the
+    // fence would reject the tokens of all later grants.
     let never_granted = fence("9007199254740991");
     assert_eq!(
         (never_granted.status, &*never_granted.problem_code()),
@@ -229,15 +229,15 @@ fn fence_rejects_stale_and_invalid_tokens() {
     );
     assert_eq!(fence("101").status, 200);
 
-    let grant = sidecar.acquire("p/other", "")["fencingToken"]
+    let granted_token = sidecar.acquire("p/other", "")["fencingToken"]
         .as_u64()
         .unwrap();
-    let fresh = sidecar.call(
+    let response = sidecar.call(
         "POST",
         "/v1/fences/p/other",
-        &format!("{{\"fencingToken\":{grant}}}"),
+        &format!("{{\"fencingToken\":{granted_token}}}"),
     );
-    assert_eq!(fresh.status, 200);
+    assert_eq!(response.status, 200);
 }
 
 #[test]

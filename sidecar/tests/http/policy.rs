@@ -43,7 +43,8 @@ fn invalid_policy_is_503_with_the_reason() {
         }
     }
 
-    // `-` is ambiguous while there are two policies, even though both are invalid.
+    // `-` stands for the only policy, so it is ambiguous while there are two, even though both are
+    // invalid.
     assert_eq!(sidecar.call("GET", "/v1/locks/-", "").status, 404);
     assert_eq!(sidecar.call("GET", "/v1/locks/other", "").status, 404);
 

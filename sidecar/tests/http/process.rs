@@ -67,8 +67,14 @@ impl SidecarProcess {
         stream.read_to_string(&mut response).unwrap();
 
         let status = response.split(' ').nth(1).unwrap().parse().unwrap();
-        let body = response.split_once("\r\n\r\n").unwrap().1.to_owned();
-        (status, body)
+        let (_, body) = response.split_once("\r\n\r\n").unwrap();
+        (status, body.to_owned())
+    }
+
+    /// Like [`Self::get`], but returns only the status.
+    fn get_status(&self, path: &str) -> u16 {
+        let (status, _) = self.get(path);
+        status
     }
 
     fn signal(&self, name: &str) {
@@ -124,7 +130,7 @@ fn sigterm_causes_a_clean_exit() {
     let dir = policy_dir(&[("p.yaml", MEMORY_POLICY)]);
     let mut sidecar = SidecarProcess::start(sidecar_command(dir.path()));
     wait_for_log(&sidecar.log, "policy loaded");
-    assert_eq!(sidecar.get("/livez").0, 200);
+    assert_eq!(sidecar.get_status("/livez"), 200);
 
     sidecar.signal("TERM");
     assert_eq!(sidecar.child.wait().unwrap().code(), Some(0));
@@ -216,7 +222,7 @@ fn sighup_reloads_the_policies_and_user_signals_are_ignored() {
     wait_for_log(&sidecar.log, "policy loaded");
     wait_for_log(&sidecar.log, "the policies were read again");
 
-    assert_eq!(sidecar.get("/livez").0, 200);
+    assert_eq!(sidecar.get_status("/livez"), 200);
     sidecar.signal("TERM");
     assert_eq!(sidecar.child.wait().unwrap().code(), Some(0));
 }
@@ -277,7 +283,7 @@ fn hanging_file_system_delays_neither_readiness_nor_shutdown() {
 
     sidecar.signal("HUP");
     wait_for_log(&sidecar.log, "policies stay as they are");
-    assert_eq!(sidecar.get("/readyz").0, 200);
+    assert_eq!(sidecar.get_status("/readyz"), 200);
 
     let clock = pawl_kit::clock::Clock::system();
     let start = clock.now();
@@ -333,7 +339,8 @@ fn check_prints_one_line_per_file_and_sets_the_exit_code() {
         "{text}"
     );
     std::fs::remove_file(dir.path().join("r.yaml")).unwrap();
-    assert_eq!(run_check(dir.path(), &["--connect"]).0, Some(0));
+    let (code, text) = run_check(dir.path(), &["--connect"]);
+    assert_eq!(code, Some(0), "{text}");
 
     // An invalid policy and a duplicate name both fail the check.
     let nodes =
@@ -349,11 +356,14 @@ fn check_prints_one_line_per_file_and_sets_the_exit_code() {
     assert!(text.contains("\nq.yaml: refused (Conflict): "), "{text}");
 
     // So do an empty directory and a missing one.
-    assert_eq!(run_check(policy_dir(&[]).path(), &[]).0, Some(1));
-    assert_eq!(run_check(&dir.path().join("nowhere"), &[]).0, Some(1));
+    let (code, text) = run_check(policy_dir(&[]).path(), &[]);
+    assert_eq!(code, Some(1), "{text}");
+    let (code, text) = run_check(&dir.path().join("nowhere"), &[]);
+    assert_eq!(code, Some(1), "{text}");
 }
 
-/// The host name is too long for a DNS query, so the lookup fails without needing a name server.
+/// A DNS label has at most 63 bytes, so the lookup of this host fails without needing a name
+/// server.
 #[test]
 fn check_reports_a_failed_dns_lookup() {
     let host = "x".repeat(64);
@@ -432,7 +442,7 @@ fn an_empty_variable_counts_as_unset() {
 
     let sidecar = SidecarProcess::start(command);
     wait_for_log(&sidecar.log, "policy loaded");
-    assert_eq!(sidecar.get("/readyz").0, 200);
+    assert_eq!(sidecar.get_status("/readyz"), 200);
 }
 
 /// A misspelled level would otherwise be parsed as a filter for a module of that name, which would
@@ -500,11 +510,11 @@ fn spawn_probe(admin: &str) -> Child {
 #[test]
 fn probe_waits_for_the_sidecar_and_explains_why_it_is_not_ready() {
     let dir = policy_dir(&[("p.yaml", MEMORY_POLICY)]);
-    // The address is unspecified, as it is in a pod, so the probe has to choose the loopback
-    // address itself.
-    let free =
+    // The admin address is the wildcard `[::]`, as it is in a pod, so the probe has to choose the
+    // loopback address itself.
+    let free_address =
         std::net::TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr());
-    let admin = format!("[::]:{}", free.unwrap().port());
+    let admin = format!("[::]:{}", free_address.unwrap().port());
 
     // A probe that starts before the sidecar waits for it.
     let early = spawn_probe(&admin);

@@ -130,7 +130,7 @@ fn unknown_query_parameters_are_400() {
 #[test]
 fn missing_duplicate_and_foreign_hosts_are_rejected() {
     let sidecar = TestSidecar::start();
-    let host = |headers: &str| {
+    let send_with_headers = |headers: &str| {
         send_rejected(
             &sidecar,
             &format!("GET /v1/locks/p HTTP/1.1\r\n{headers}\r\n"),
@@ -138,9 +138,12 @@ fn missing_duplicate_and_foreign_hosts_are_rejected() {
     };
 
     let malformed = (400, "malformed_request".to_owned());
-    assert_eq!(host(""), malformed);
-    assert_eq!(host("Host: localhost\r\nHost: localhost\r\n"), malformed);
-    assert_eq!(host("Host: local host\r\n"), malformed);
+    assert_eq!(send_with_headers(""), malformed);
+    assert_eq!(
+        send_with_headers("Host: localhost\r\nHost: localhost\r\n"),
+        malformed
+    );
+    assert_eq!(send_with_headers("Host: local host\r\n"), malformed);
 
     let port = sidecar.address.port();
     for foreign in [
@@ -150,7 +153,7 @@ fn missing_duplicate_and_foreign_hosts_are_rejected() {
         format!("10.0.0.1:{port}"),
     ] {
         assert_eq!(
-            host(&format!("Host: {foreign}\r\n")),
+            send_with_headers(&format!("Host: {foreign}\r\n")),
             (421, "misdirected_request".into()),
             "{foreign}"
         );
@@ -380,6 +383,7 @@ fn a_thousand_pipelined_requests_are_answered_in_order() {
                 writer.send(piece);
             }
             for _ in 0..1_000 {
+                // The two connections compete for the keys, so either may find a key held (423).
                 assert!(matches!(writer.read_response().status, 200 | 423));
             }
         });

@@ -1,12 +1,16 @@
-"""What the schemas of the specification cannot say: keys, owners and whole bodies are bounded in bytes, and JSON Schema counts characters."""
+"""Filters out generated values that exceed a limit in bytes.
+
+Keys, owners and whole bodies are limited in bytes. The specification cannot express that, because
+JSON Schema counts characters.
+"""
 
 import json
 
 import schemathesis
 
 
-def fits(text, most):
-    return not isinstance(text, str) or len(text.encode("utf-8", "surrogatepass")) <= most
+def fits(text, max_bytes):
+    return not isinstance(text, str) or len(text.encode("utf-8", "surrogatepass")) <= max_bytes
 
 
 @schemathesis.hook

@@ -54,8 +54,8 @@ impl TestSidecar {
     /// Starts a sidecar with the given `(name, spec)` policies, and waits until their backends are
     /// ready.
     ///
-    /// `configure` may modify the command before it is spawned. The command's second argument is
-    /// the path of the policy directory.
+    /// `configure` may modify the command before it is spawned. It can find the policy directory
+    /// with [`policy_dir_argument`].
     pub(crate) fn start_with(
         policies: &[(&str, &str)],
         configure: impl FnOnce(&mut Command),
@@ -163,6 +163,12 @@ impl TestSidecar {
     pub(crate) fn socket_path(&self) -> PathBuf {
         self.temp_dir.path().join("pawl.sock")
     }
+}
+
+/// Returns the policy directory of a command that [`TestSidecar::start_with`] has prepared.
+pub(crate) fn policy_dir_argument(command: &Command) -> PathBuf {
+    // The arguments start with `--policies DIRECTORY`.
+    PathBuf::from(command.get_args().nth(1).unwrap())
 }
 
 fn parse_address(text: Option<&str>) -> SocketAddr {

@@ -50,6 +50,13 @@ fn read_event(connection: &mut RawConnection) -> (String, Value) {
     }
 }
 
+/// Like [`read_event`], but returns only the name.
+fn read_event_name(connection: &mut RawConnection) -> String {
+    let (name, _) = read_event(connection);
+    name
+}
+
+/// Releases a grant's lease, and returns the status of the response.
 fn release(sidecar: &TestSidecar, grant: &Value) -> u16 {
     sidecar
         .call(
@@ -80,6 +87,7 @@ fn a_lease_lives_as_long_as_its_stream() {
     for _ in 0..3 {
         let (name, data) = read_event(&mut connection);
         assert_eq!(name, "renewed");
+        // The deadline is the ttl minus 1 % and 2 ms.
         assert!(data["expiresInMs"].as_u64().unwrap() <= 988 && data["validUntil"].is_string());
     }
     assert!(
@@ -98,14 +106,14 @@ fn a_lease_lives_as_long_as_its_stream() {
 fn queue_position_is_sent_immediately_and_whenever_it_changes() {
     let sidecar = TestSidecar::start();
     let first = sidecar.acquire("p/k", "");
-    let wait = "{\"wait\":\"1m\"}";
+    let wait_body = "{\"wait\":\"1m\"}";
 
-    let mut second = open_stream(&sidecar, "/v1/locks/p/k", wait);
+    let mut second = open_stream(&sidecar, "/v1/locks/p/k", wait_body);
     assert_eq!(
         read_event(&mut second),
         ("queued".into(), json!({"position": 1}))
     );
-    let mut third = open_stream(&sidecar, "/v1/locks/p/k", wait);
+    let mut third = open_stream(&sidecar, "/v1/locks/p/k", wait_body);
     assert_eq!(
         read_event(&mut third),
         ("queued".into(), json!({"position": 2}))
@@ -130,7 +138,7 @@ fn closing_a_waiting_stream_removes_its_waiter() {
     let sidecar = TestSidecar::start();
     sidecar.acquire("p/k", "");
     let mut connection = open_stream(&sidecar, "/v1/locks/p/k", "{\"wait\":\"1m\"}");
-    assert_eq!(read_event(&mut connection).0, "queued");
+    assert_eq!(read_event_name(&mut connection), "queued");
     assert_eq!(sidecar.waiter_count("p"), 1);
 
     drop(connection);
@@ -192,7 +200,7 @@ fn a_wait_that_times_out_ends_the_stream_with_the_problem() {
     let sidecar = TestSidecar::start();
     sidecar.acquire("p/k", "{\"owner\":\"me\"}");
     let mut connection = open_stream(&sidecar, "/v1/locks/p/k", "{\"wait\":\"300ms\"}");
-    assert_eq!(read_event(&mut connection).0, "queued");
+    assert_eq!(read_event_name(&mut connection), "queued");
 
     let (name, problem) = read_event(&mut connection);
     assert_eq!(
@@ -200,7 +208,7 @@ fn a_wait_that_times_out_ends_the_stream_with_the_problem() {
         ("failed", &json!("held"), &json!("me"))
     );
 
-    assert_eq!(read_event(&mut connection).0, "end");
+    assert_eq!(read_event_name(&mut connection), "end");
     connection.read_until(b"\r\n");
     connection.assert_closed();
 }
@@ -209,12 +217,12 @@ fn a_wait_that_times_out_ends_the_stream_with_the_problem() {
 fn lost_is_the_last_event() {
     let sidecar = TestSidecar::start();
     let mut connection = open_stream(&sidecar, "/v1/locks/p/k", "{\"maxHold\":\"400ms\"}");
-    assert_eq!(read_event(&mut connection).0, "granted");
+    assert_eq!(read_event_name(&mut connection), "granted");
 
     let (name, data) = read_event(&mut connection);
     assert_eq!((&*name, &data["reason"]), ("lost", &json!("max_hold")));
 
-    assert_eq!(read_event(&mut connection).0, "end");
+    assert_eq!(read_event_name(&mut connection), "end");
     connection.read_until(b"\r\n");
     connection.assert_closed();
 }
@@ -225,7 +233,7 @@ fn events_last_sends_only_the_grant_and_the_final_event() {
     let body = "{\"ttl\":\"1s\",\"maxHold\":\"1200ms\",\"events\":\"last\"}";
     let mut connection = open_stream(&sidecar, "/v1/locks/p/k", body);
 
-    assert_eq!(read_event(&mut connection).0, "granted");
+    assert_eq!(read_event_name(&mut connection), "granted");
     let (name, data) = read_event(&mut connection);
     assert_eq!((&*name, &data["reason"]), ("lost", &json!("max_hold")));
 }
@@ -253,9 +261,9 @@ fn long_waits_and_stream_options_require_a_stream() {
 
         let holder = sidecar.acquire(&key, "");
         let mut connection = open_stream(&sidecar, &path, &body);
-        assert_eq!(read_event(&mut connection).0, "queued");
+        assert_eq!(read_event_name(&mut connection), "queued");
         release(&sidecar, &holder);
-        assert_eq!(read_event(&mut connection).0, "granted");
+        assert_eq!(read_event_name(&mut connection), "granted");
     }
 }
 
@@ -285,7 +293,7 @@ fn a_stream_with_manual_renewal_ends_when_its_owner_stops_renewing() {
     };
 
     assert_eq!((renewals, reason), (5, json!("not_renewed")));
-    assert_eq!(read_event(&mut connection).0, "end");
+    assert_eq!(read_event_name(&mut connection), "end");
     sidecar.eventually("the key is free", |sidecar| !is_held(sidecar, "k"));
 }
 
@@ -314,7 +322,7 @@ fn releasing_the_lease_by_id_ends_its_stream() {
 
     assert_eq!(release(&sidecar, &grant), 204);
     assert_eq!(read_event(&mut connection), ("released".into(), json!({})));
-    assert_eq!(read_event(&mut connection).0, "end");
+    assert_eq!(read_event_name(&mut connection), "end");
 }
 
 #[test]
@@ -327,37 +335,37 @@ fn the_changes_of_a_lease_can_be_watched() {
     connection.send(format_request("GET", &path, "", ""));
     expect_stream_head(&mut connection);
     assert_eq!(
-        read_event(&mut connection).0,
+        read_event_name(&mut connection),
         "renewed",
         "the first event is the current state"
     );
-    assert_eq!(read_event(&mut connection).0, "renewed");
+    assert_eq!(read_event_name(&mut connection), "renewed");
 
     let mut other = sidecar.connect();
     other.send(format_request("GET", &path, ACCEPT_STREAM, ""));
     expect_stream_head(&mut other);
     drop(other);
-    assert_eq!(read_event(&mut connection).0, "renewed");
+    assert_eq!(read_event_name(&mut connection), "renewed");
     assert!(
         is_held(&sidecar, "k"),
         "closing a watch must not release the lease"
     );
 
     assert_eq!(release(&sidecar, &grant), 204);
-    while read_event(&mut connection).0 != "released" {}
-    assert_eq!(read_event(&mut connection).0, "end");
+    while read_event_name(&mut connection) != "released" {}
+    assert_eq!(read_event_name(&mut connection), "end");
 }
 
 #[test]
 fn a_drain_sends_lost() {
     let mut sidecar = TestSidecar::start();
     let mut connection = open_stream(&sidecar, "/v1/locks/p/k", "");
-    assert_eq!(read_event(&mut connection).0, "granted");
+    assert_eq!(read_event_name(&mut connection), "granted");
 
     sidecar.signal("TERM");
     let (name, data) = read_event(&mut connection);
     assert_eq!((&*name, &data["reason"]), ("lost", &json!("draining")));
-    assert_eq!(read_event(&mut connection).0, "end");
+    assert_eq!(read_event_name(&mut connection), "end");
 
     assert_eq!(sidecar.process.wait().unwrap().code(), Some(0));
 }
@@ -381,15 +389,15 @@ fn http_1_0_gets_its_events_without_chunks() {
     );
 }
 
-/// The sidecar renews a lease only while its owner shows activity, and an open stream counts as
-/// activity.
+/// With `lease.idle`, the sidecar renews a lease only while its owner shows activity. An open
+/// stream counts as activity.
 #[test]
 fn idle_limit_does_not_apply_while_a_stream_is_open() {
     let policy = DEFAULT_POLICY.replace("maxTtl: 5m", "maxTtl: 5m, idle: 1s");
     let sidecar = TestSidecar::start_with(&[("p", &policy)], |_| ());
 
     let mut held = open_stream(&sidecar, "/v1/locks/p/stream", "{\"ttl\":\"500ms\"}");
-    assert_eq!(read_event(&mut held).0, "granted");
+    assert_eq!(read_event_name(&mut held), "granted");
     let grant = sidecar.acquire("p/forgotten", "{\"ttl\":\"500ms\"}");
     let path = format!("/v1/leases/{}", grant["leaseId"].as_str().unwrap());
 

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use crate::{
     raw::{RawConnection, format_request},
-    sidecar::{DEFAULT_POLICY, TestSidecar},
+    sidecar::{DEFAULT_POLICY, TestSidecar, policy_dir_argument},
 };
 
 const WAIT_BODY: &str = "{\"wait\":\"1m\"}";
@@ -76,6 +76,7 @@ fn a_held_key_is_423_with_its_holder() {
         assert_eq!(problem["holder"]["owner"], "me");
         assert_eq!(problem["holder"]["mode"], "exclusive");
         assert_eq!(problem["key"], "k");
+        // The backend knows only the hold's token, which is the fencing token divided by 1,024.
         assert_eq!(
             problem["holder"]["fencingToken"]
                 .as_u64()
@@ -177,14 +178,14 @@ fn multi_key_acquire_is_all_or_nothing() {
     assert_eq!(one["grants"].as_array().unwrap().len(), 1);
 
     // The list must contain from 1 to 64 distinct, valid keys.
-    let many: Vec<String> = (0..65).map(|n| format!("\"k{n}\"")).collect();
+    let too_many_keys: Vec<String> = (0..65).map(|n| format!("\"k{n}\"")).collect();
     for (keys, status) in [
         ("[]", 422),
         ("[\"a\",\"a\"]", 422),
         ("[\"..\"]", 422),
         ("[1]", 422),
         ("\"a\"", 422),
-        (&*format!("[{}]", many.join(",")), 422),
+        (&*format!("[{}]", too_many_keys.join(",")), 422),
     ] {
         let response = sidecar.call("POST", "/v1/locks/p", &format!("{{\"keys\":{keys}}}"));
         assert_eq!(
@@ -362,8 +363,7 @@ fn grant_that_races_with_a_disconnect_is_released() {
 #[test]
 fn unix_socket_serves_the_api_for_any_valid_host() {
     let sidecar = TestSidecar::start_with(&[("p", DEFAULT_POLICY)], |command| {
-        let path = std::path::PathBuf::from(command.get_args().nth(1).unwrap())
-            .with_file_name("pawl.sock");
+        let path = policy_dir_argument(command).with_file_name("pawl.sock");
         command.arg("--socket").arg(path);
     });
 
@@ -410,6 +410,7 @@ fn ipv6_uses_the_same_port_and_status_lists_both_addresses() {
     let port = sidecar.address.port();
     assert_eq!(status["addresses"][0], format!("http://127.0.0.1:{port}"));
 
+    // The machine may have no IPv6.
     if std::net::TcpListener::bind("[::1]:0").is_ok() {
         assert_eq!(status["addresses"][1], format!("http://[::1]:{port}"));
         let v6 = format!("[::1]:{port}").parse().unwrap();

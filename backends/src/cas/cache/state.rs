@@ -8,6 +8,7 @@ use pawl_lock::{
 
 use super::{
     CacheState, CachedLock, ClaimRole, DecisionContext, OwnClaim, RecordName, RecordSnapshot,
+    UNCONFIRMED_REVISION,
 };
 
 /// The maximum number of cached records in which this process has no claim.
@@ -69,6 +70,7 @@ impl CacheState {
 
         let record = record.unwrap_or_default();
         let revision = record.revision;
+        // The update is only inspected and never written, so it needs no random number.
         let update = RecordUpdate::new(
             record,
             context.to_update_context(&lock.observations, heartbeats),
@@ -76,14 +78,16 @@ impl CacheState {
         );
 
         let mut events = Vec::new();
-        let mut wanted = None;
+        let mut blocked_waiter = None;
         for own in &mut lock.own_claims {
             let claim = update.record.claim(own.id);
             match &own.role {
                 ClaimRole::Queued(request) => {
                     // A late event may show a handover that had already expired when the last
                     // response arrived, so only accept newer revisions.
-                    let is_new = |claim: &Claim| own.revision > 0 && claim.revision > own.revision;
+                    let is_new = |claim: &Claim| {
+                        own.revision != UNCONFIRMED_REVISION && claim.revision > own.revision
+                    };
                     let handed_over = claim.filter(|claim| claim.is_held() && is_new(claim));
                     let token =
                         handed_over.and_then(|claim| BackendToken::try_new(claim.token).ok());
@@ -98,7 +102,7 @@ impl CacheState {
                             valid_for: Some(claim.lifetime()),
                             wanted: update
                                 .oldest_blocked_waiter(claim.mode)
-                                .map(|(_, wanted)| wanted),
+                                .map(|(_, remote_waiter)| remote_waiter),
                         };
                         events.push(BackendEvent::Granted {
                             key: key.clone(),
@@ -121,18 +125,24 @@ impl CacheState {
                         events.push(BackendEvent::SessionLost { session: *session });
                     }
                 }
-                ClaimRole::Held { mode, .. } => wanted = update.oldest_blocked_waiter(*mode),
+                ClaimRole::Held { mode, .. } => {
+                    blocked_waiter = update.oldest_blocked_waiter(*mode);
+                }
                 ClaimRole::Released => {}
             }
         }
 
         // Report each remote waiter only once.
-        let waiter = wanted.map(|(waiter, _)| waiter);
-        if let Some((_, wanted)) = wanted.filter(|_| lock.reported_waiter != waiter) {
-            let key = key.clone();
-            events.push(BackendEvent::Wanted { key, wanted });
+        let waiter_id = blocked_waiter.map(|(id, _)| id);
+        if let Some((_, remote_waiter)) = blocked_waiter
+            && lock.reported_waiter != waiter_id
+        {
+            events.push(BackendEvent::Wanted {
+                key: key.clone(),
+                wanted: remote_waiter,
+            });
         }
-        lock.reported_waiter = waiter;
+        lock.reported_waiter = waiter_id;
         events
     }
 }

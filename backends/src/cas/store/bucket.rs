@@ -52,8 +52,8 @@ pub struct BucketConfig {
     pub login: ValueSource<Option<Login>>,
     /// The TLS settings, which are read again whenever the connection pool is replaced.
     pub tls: ValueSource<Arc<rustls::ClientConfig>>,
-    /// Returns the version of the policy's secret files. When it changes, the credentials are read
-    /// again.
+    /// Returns a fingerprint of the policy's secret files. When it changes, the credentials are
+    /// read again.
     pub files: FingerprintSource,
     /// The scope that separates the keys of this policy from those of others.
     pub scope: Scope,
@@ -82,6 +82,7 @@ impl Bucket {
     /// Creates the backend. It does not connect until its first call.
     pub fn open(config: BucketConfig) -> Self {
         let clock = config.clock.clone();
+        // The URL splits into the scheme, an empty part, the bucket and the prefix.
         let prefix = config.url.splitn(4, '/').nth(3).unwrap_or_default();
         // Make the scope a single path segment, so that listing one scope never includes another.
         // This is unambiguous, because no scope contains a comma.
@@ -244,6 +245,7 @@ impl Store for BucketStore {
                 }));
         }
 
+        // Only a full page may have a successor, which starts after this page's last path.
         page.next_cursor = paths.get(PAGE_SIZE - 1).map(Path::to_string);
         Ok(page)
     }

@@ -2,8 +2,8 @@
 //!
 //! * **Each record is one etcd key** ([`keys`]). Its version combines the revision that last wrote
 //!   the key with the [`EtcdSession`] that read it, because a restored cluster reuses revisions.
-//! * **Each write is one transaction.** The transaction also compares the scope's base key
-//!   ([`scope_state`]), which changes before unused records are deleted.
+//! * **Each write is one transaction.** The transaction also compares the scope's *base key*
+//!   ([`scope_state`]), which stores the floor and so changes before unused records are deleted.
 //! * **A restore starts a recovery pause**, in which nothing is granted for the policy's maximum
 //!   ttl ([`restore`], [`scope_state`]).
 //! * **Fencing tokens** are never lower than the server's wall clock.
@@ -193,7 +193,7 @@ impl EtcdStore {
             }
 
             self.reject_legacy_keys(connection).await?;
-            let mut writes = vec![state.put_base_key(header.cluster_id, 0)];
+            let mut writes = vec![state.put_base_key(header.cluster_id, state.floor())];
             if is_restored {
                 let ttl = self.max_ttl();
                 writes.push(state.put_pause_marker(ttl, self.grant_lease(connection, ttl).await?));
@@ -366,7 +366,7 @@ impl Store for EtcdStore {
         let key = keys::record_key(&self.config.scope, name);
 
         let result = self
-            .read_range(&session.connection, RangeRequest::new((key, Vec::new())))
+            .read_range(&session.connection, RangeRequest::for_key(key))
             .await;
         let response = result.map_err(|error| error.with_outcome(CallOutcome::NotApplied))?;
 
@@ -389,7 +389,8 @@ impl Store for EtcdStore {
             return Ok(WriteResult::Conflict);
         }
 
-        // A key that does not exist has revision 0.
+        // A key that does not exist has revision 0. A version from an earlier session has no valid
+        // revision, and counts as a conflict.
         let expected_revision = write
             .version
             .map_or(Some(0), |version| session.revision(version));
@@ -413,7 +414,7 @@ impl Store for EtcdStore {
             value: write.value,
             lease: 0,
         });
-        let read_record = RangeRequest::new((key.clone(), Vec::new()));
+        let read_record = RangeRequest::for_key(key.clone());
         let on_conflict = vec![Op::Range(read_record), Op::Range(state.read_request())];
         let request = transaction(compare, vec![put], on_conflict);
 
@@ -493,12 +494,10 @@ impl Store for EtcdStore {
                 vec![state.put_base_key(header.cluster_id, floor)],
                 Vec::new(),
             );
-            if !self
+            let (_, response) = self
                 .run_transaction(&session.connection, raise_floor)
-                .await?
-                .1
-                .succeeded
-            {
+                .await?;
+            if !response.succeeded {
                 // Another sidecar changed the base key first, so the floor was not raised.
                 return Ok(());
             }

@@ -121,7 +121,8 @@ impl Store for KubernetesStore {
 
     async fn list(&self, from: Option<String>) -> Result<RecordPage, BackendError> {
         self.admit().await?;
-        Ok(self.list_page(&self.lease_mapper.selector(), from).await?.0)
+        let (page, _version) = self.list_page(&self.lease_mapper.selector(), from).await?;
+        Ok(page)
     }
 
     async fn delete(

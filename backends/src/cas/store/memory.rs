@@ -1,7 +1,7 @@
 //! The `memory` backend, which keeps its records in this process. It is meant for development, for
 //! tests, and for pods that need locks only among their own processes.
 //!
-//! * **Exclusion** is limited to one sidecar process (safety class *Local*).
+//! * **Exclusion** is limited to one sidecar process.
 //! * **Tokens** are at least the current time in milliseconds since 1970: the wall clock when the
 //!   backend was created, plus the boot time that has elapsed since. So they keep increasing across
 //!   restarts, unless the wall clock was set back in between.
@@ -97,7 +97,7 @@ impl MemoryStore {
         let records = scopes.entry(scope.clone()).or_insert_with(|| {
             Arc::new(SharedRecords {
                 state: Mutex::default(),
-                changes: broadcast::channel(CHANGE_BUFFER_SIZE).0,
+                changes: broadcast::Sender::new(CHANGE_BUFFER_SIZE),
             })
         });
 

@@ -59,8 +59,8 @@ pub struct ZookeeperConfig {
     pub login: ValueSource<Option<Login>>,
     /// The TLS settings, which are read again for each connection. `None` disables TLS.
     pub tls: Option<ValueSource<Arc<rustls::ClientConfig>>>,
-    /// Returns the version of the policy's secret files. While the server rejects the credentials
-    /// or a certificate, a new version triggers an immediate reconnect.
+    /// Returns a fingerprint of the policy's secret files. While the server rejects the credentials
+    /// or a certificate, a change of the fingerprint triggers an immediate reconnect.
     pub files: FingerprintSource,
     /// The scope that separates the keys of this policy from those of others.
     pub scope: Scope,
@@ -240,6 +240,8 @@ impl Store for ZookeeperStore {
         let path = self.record_path(write.name);
         let data = write.value;
 
+        // `None` if the record must not exist yet, and `Some(None)` if its version is no longer
+        // valid.
         let node_version = write
             .version
             .map(|version| session.node_version(scope_node, version));
@@ -383,7 +385,9 @@ impl Store for ZookeeperStore {
             }));
 
             let replies = self.call(&session, vec![Op::Multi(ops)]).await?;
-            scope_version = scope_version.wrapping_add(replies[0].is_ok().into());
+            if replies[0].is_ok() {
+                scope_version = scope_version.wrapping_add(1);
+            }
         }
         Ok(())
     }

@@ -42,7 +42,8 @@ fn request_lease(
 
 /// Creates a world without faults, whose store has the given queue write interval.
 pub(super) fn fault_free_world(queue_write_interval: Duration) -> Arc<World> {
-    let world = World::new(VersionScheme::Global, Flaw::None, false);
+    let is_slow = false;
+    let world = World::new(VersionScheme::Global, Flaw::None, is_slow);
     *world.queue_write_interval.lock() = queue_write_interval;
     world
 }
@@ -70,6 +71,7 @@ async fn holds_of_all_ages_share_their_beats() {
     sleep(millis(5_000)).await;
 
     let (writes, _) = measure_load(&world).await;
+    // At least one beat in each third of the ttl of 10 s, and at most one in each tenth.
     assert!((18..=61).contains(&writes), "{writes} writes in a minute");
 }
 

@@ -98,16 +98,12 @@ impl CasBackend<SimulatedStore> {
         start.elapsed()
     }
 
+    /// Renews a hold, and asserts that it was still held.
     async fn extend(&self, request: &AcquireRequest) {
-        self.renew_hold(request, false).await;
+        self.assert_renews(renewal_for(request)).await;
     }
 
-    /// Renews a hold, and asserts that it was still held.
-    async fn renew_hold(&self, request: &AcquireRequest, is_confirming: bool) {
-        let request = RenewRequest {
-            is_confirming,
-            ..renewal_for(request)
-        };
+    async fn assert_renews(&self, request: RenewRequest) {
         let renewed = self.renew(&request).await.unwrap();
         assert_ne!(renewed, RenewResponse::NotOwner);
     }
@@ -290,7 +286,11 @@ async fn a_confirming_renewal_attaches_no_claim_to_a_silent_heartbeat() {
 
     let hold = short_ttl_request();
     assert!(a.try_acquire(&hold).await);
-    a.renew_hold(&hold, true).await;
+    a.assert_renews(RenewRequest {
+        is_confirming: true,
+        ..renewal_for(&hold)
+    })
+    .await;
 
     let record = a.read_record(&hold.key).await.unwrap();
     assert_eq!(record.claim(hold.hold).unwrap().heartbeat, None);
@@ -355,6 +355,7 @@ async fn revisions_increase_across_a_deletion_whatever_the_clocks_say() {
     let [a, behind] = backends();
     behind.store.process.set_wall_clock(-DAY_MS);
     let key = short_ttl_request().key;
+    // Raise the revision. Abandoning an attempt writes the record even if it has no claim.
     for _ in 0..100 {
         a.remove_claim(&key, short_ttl_request().hold)
             .await
@@ -393,6 +394,7 @@ async fn a_second_handover_after_a_restore_does_not_revive_the_first_grant() {
     let waiting = short_ttl_request();
     assert!(a.try_acquire(&first).await && !b.try_acquire(&waiting).await);
 
+    // The key is handed over to `b` after a backup is taken, and the restore undoes that.
     let handover = async {
         a.release_hold(&first).await;
         b.acquire(&waiting).await.unwrap()
@@ -402,6 +404,7 @@ async fn a_second_handover_after_a_restore_does_not_revive_the_first_grant() {
         panic!("{granted:?}");
     };
 
+    // The restored record shows `a` as the holder, so this hands the key over a second time.
     a.release_hold(&first).await;
 
     let renewal = RenewRequest {

@@ -163,7 +163,7 @@ impl World {
             queue_write_interval: Mutex::default(),
             has_lost_field: AtomicBool::new(false),
             state: Mutex::default(),
-            changes: broadcast::channel(100_000).0,
+            changes: broadcast::Sender::new(100_000),
             messages: Mutex::default(),
         })
     }

@@ -15,8 +15,8 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::connection::{backoff, response_timeout, response_timeout::ResponseTimeout};
 
-/// An established connection, which may have been discarded since. Dereferences to the driver's
-/// connection.
+/// An established connection, which may have been discarded since. Dereferences to the connection
+/// that the dialer returned.
 pub struct OpenConnection<C> {
     connection: Arc<C>,
     opened_at: Instant,

@@ -9,12 +9,14 @@ use crate::redis::hash_slot::SLOT_COUNT;
 /// Inclusive ranges of hash slots, each with the address of the primary that serves it.
 pub(super) type SlotRanges = Vec<((u16, u16), String)>;
 
-/// Maps each hash slot to the node that serves it.
+/// Maps each hash slot to the node that serves it. `T` is the handle of a node.
 pub(super) struct HashSlotMap<T> {
     /// For each slot, the index of its owner in `indexed_nodes`, if known.
     owners: Vec<Option<u16>>,
-    /// A node that has lost all its slots stays here until the map is replaced.
+    /// The nodes that `owners` refers to. A node may appear more than once, and stays here until
+    /// the map is replaced, even if it has lost all its slots.
     indexed_nodes: Vec<T>,
+    /// The nodes by address.
     nodes: HashMap<String, T>,
 }
 
@@ -29,7 +31,7 @@ impl<T> Default for HashSlotMap<T> {
 }
 
 impl<T: Clone> HashSlotMap<T> {
-    /// Builds a map from a `CLUSTER SLOT_COUNT` response. `nodes` should contain every address in
+    /// Builds a map from a `CLUSTER SLOTS` response. `nodes` should contain every address in
     /// `ranges`.
     pub(super) fn new(ranges: &SlotRanges, nodes: HashMap<String, T>) -> Self {
         let mut map = Self {
@@ -78,7 +80,7 @@ impl<T: Clone> HashSlotMap<T> {
     }
 }
 
-/// Parses the response to `CLUSTER SLOT_COUNT`. A node that does not know its own address reports
+/// Parses the response to `CLUSTER SLOTS`. A node that does not know its own address reports
 /// no host, so the host of `queried_address` is used instead.
 pub(super) fn parse_slot_ranges(response: &Value, queried_address: &str) -> Option<SlotRanges> {
     let Value::Array(ranges) = response else {
@@ -158,8 +160,8 @@ mod tests {
         for unknown in [bulk_string(""), bulk_string("?"), Value::Nil] {
             let response = Value::Array(vec![range(0, 16383, unknown, 7000)]);
             assert_eq!(
-                parse_slot_ranges(&response, "seed:1").unwrap()[0].1,
-                "seed:7000"
+                parse_slot_ranges(&response, "seed:1").unwrap(),
+                [((0, 16383), "seed:7000".to_owned())]
             );
         }
 

@@ -43,6 +43,10 @@ const KEEPALIVE_PROBES: u32 = 3;
 const COMMAND_QUEUE_SIZE: usize = 256;
 /// How long a port may take to reveal whether it speaks TLS.
 const TLS_DETECTION_TIMEOUT: Duration = Duration::from_millis(500);
+/// The oldest supported Redis version, as `(major, minor)`.
+const MIN_SERVER_VERSION: (u32, u32) = (7, 0);
+/// The version of a server that does not report one.
+const UNKNOWN_VERSION: (u32, u32) = (0, 0);
 
 /// Connects with RESP3, and falls back to RESP2 if the server does not support it. A RESP2
 /// connection cannot receive the subscription's messages.
@@ -59,6 +63,7 @@ pub(super) async fn connect(
             connect_with_protocol(endpoint, None, ProtocolVersion::RESP2, closed)
                 .await
                 .map(|mut connection| {
+                    // The flag is only false if hints were requested and cannot arrive.
                     connection.receives_hints = subscription.is_none();
                     connection
                 })
@@ -146,7 +151,8 @@ async fn tls_handshake(
     address: (&str, u16),
     stream: TcpStream,
 ) -> Result<TlsStream<TcpStream>, RedisBackendError> {
-    let name = rustls::pki_types::ServerName::try_from(address.0.to_owned())
+    let (host, _) = address;
+    let name = rustls::pki_types::ServerName::try_from(host.to_owned())
         .map_err(|_| RedisBackendError::tls(&endpoint.name(), "name_mismatch"))?;
 
     let handshake = async {
@@ -201,7 +207,8 @@ async fn speaks_tls(address: (&str, u16)) -> bool {
     let config = builder
         .with_root_certificates(rustls::RootCertStore::empty())
         .with_no_client_auth();
-    let Ok(name) = rustls::pki_types::ServerName::try_from(address.0.to_owned()) else {
+    let (host, _) = address;
+    let Ok(name) = rustls::pki_types::ServerName::try_from(host.to_owned()) else {
         return false;
     };
 
@@ -222,7 +229,7 @@ async fn speaks_tls(address: (&str, u16)) -> bool {
 ///
 /// With TLS 1.3, a server rejects a certificate only after the handshake, by sending an alert and
 /// closing the connection. The driver would fail on a write before it read the alert, so this
-/// function reads it.
+/// function reads the alert first.
 async fn check_client_cert_accepted<S: AsyncRead + AsyncWrite + Unpin>(
     mut stream: S,
 ) -> std::io::Result<S> {
@@ -365,8 +372,7 @@ fn incompatibility_error(
         _ => {}
     }
 
-    // The version is (0, 0) if the server does not report it.
-    if server.version < (7, 0) && server.version != (0, 0) {
+    if server.version < MIN_SERVER_VERSION && server.version != UNKNOWN_VERSION {
         return Some(RedisBackendError::unsupported_version(&name));
     }
     missing.map(RedisBackendError::missing_command)

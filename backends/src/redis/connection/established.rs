@@ -9,8 +9,7 @@ use tokio::task::JoinSet;
 
 use super::{ScriptInvocation, ServerInfo};
 use crate::{
-    batcher,
-    batcher::Batcher,
+    batcher::{self, Batcher},
     connection::manager::OpenConnection,
     redis::{
         errors::{RedisBackendError, unknown_command},
@@ -51,9 +50,9 @@ impl RedisConnection {
 
     /// Returns how long the server has been running.
     ///
-    /// This is the uptime that it reported first plus the age of the connection, which cannot
-    /// outlive the server. Later reports are ignored, because they are too high after the server's
-    /// clock has been set forward.
+    /// This is the uptime that the server reported when the connection was dialed, plus the age of
+    /// the connection, which cannot outlive the server. Later reports are ignored, because they are
+    /// too high after the server's clock has been set forward.
     pub fn uptime(&self) -> Duration {
         self.initial_uptime + self.age()
     }

@@ -19,7 +19,7 @@ use super::{
     ServerAddress, SubscriptionEvent, dial::connect,
 };
 use crate::{
-    connection::{manager, manager::Dialer},
+    connection::manager::{self, Dialer},
     redis::errors::RedisBackendError,
 };
 

@@ -1,9 +1,10 @@
 //! Looks up the current primary at a set of Sentinels.
 //!
-//! All Sentinels are queried before each new connection to the primary. The response with the
-//! newest configuration epoch wins, because a Sentinel that was partitioned during a failover still
-//! reports the old primary. An epoch older than one seen before is accepted only if a majority of
-//! the configured Sentinels has responded, which means that an administrator has reset them.
+//! All Sentinels are queried before each new connection to the primary. Each reports a
+//! *configuration epoch*, a number that increases with every failover. The response with the newest
+//! epoch wins, because a Sentinel that was partitioned during a failover still reports the old
+//! primary. An epoch older than one seen before is accepted only if a majority of the configured
+//! Sentinels has responded, which means that an administrator has reset them.
 //!
 //! In addition, [`SentinelClient::follow_failovers`] subscribes to the announcements of one
 //! Sentinel, so that a failover is noticed even while the old primary still responds.
@@ -208,8 +209,8 @@ impl SentinelClient {
         }
     }
 
-    /// Stays subscribed to the failover announcements of one Sentinel, and moves on to the next
-    /// Sentinel when the connection fails.
+    /// Stays subscribed to the failover announcements of one Sentinel, and notifies `announced` of
+    /// each. Moves on to the next Sentinel when the connection fails.
     pub(super) async fn subscribe(&self, announced: &Arc<Notify>) {
         let notify = Arc::clone(announced);
         let subscription = ChannelSubscription {

@@ -84,8 +84,8 @@ impl Readiness {
         }
     }
 
-    /// Registers a component called `name`. It appears in the report only while it has raised a
-    /// problem.
+    /// Registers a component called `name`. It appears in the report only from
+    /// [`HealthConcern::raise`] until [`HealthConcern::clear`].
     pub fn concern(&self, name: impl Into<String>) -> HealthConcern {
         let id = self.state().allocate_id();
         HealthConcern {

@@ -61,7 +61,8 @@ impl TestServer {
 }
 
 fn body(response: &str) -> &str {
-    response.split_once("\r\n\r\n").unwrap().1
+    let (_head, body) = response.split_once("\r\n\r\n").unwrap();
+    body
 }
 
 #[tokio::test]

@@ -147,9 +147,9 @@ impl TaskSet {
         self.spawn(name, TaskKind::Background, future);
     }
 
-    /// Spawns a task that has no work to finish at shutdown. The drain does not wait for it, and
-    /// aborts it at the end. An example is [`super::ShutdownSignals::run`], which waits for a
-    /// second signal that usually never comes.
+    /// Spawns a task that has no work to finish at shutdown. [`TaskSet::run`] does not wait for
+    /// such a task, and aborts it at the end of the drain. An example is
+    /// [`super::ShutdownSignals::run`], which waits for a second signal that usually never comes.
     pub fn spawn_auxiliary<F>(&mut self, name: &'static str, future: F)
     where
         F: Future<Output: TaskOutput> + Send + 'static,
@@ -203,7 +203,8 @@ impl TaskSet {
         loop {
             match self.set.join_next_with_id().await {
                 Some(joined) => {
-                    if let Some(failure) = self.handle_exit(joined, true) {
+                    let is_before_drain = true;
+                    if let Some(failure) = self.handle_exit(joined, is_before_drain) {
                         return failure;
                     }
                 }
@@ -222,7 +223,8 @@ impl TaskSet {
             .any(|task| task.kind != TaskKind::Auxiliary)
             && let Some(joined) = self.set.join_next_with_id().await
         {
-            let failure = self.handle_exit(joined, false);
+            let is_before_drain = false;
+            let failure = self.handle_exit(joined, is_before_drain);
             if let Some(failure) = &failure {
                 tracing::warn!(category = failure.category(), error = %failure, "a task failed while draining");
             }

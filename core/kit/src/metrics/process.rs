@@ -65,11 +65,13 @@ impl ProcessStat {
     fn parse(text: &str) -> Option<Self> {
         // The fields start after the program's name, which is in parentheses and may itself contain
         // spaces and parentheses.
-        let fields: Vec<&str> = text.rsplit_once(')')?.1.split_whitespace().collect();
+        let (_pid_and_name, rest) = text.rsplit_once(')')?;
+        let fields: Vec<&str> = rest.split_whitespace().collect();
         // The manual page counts fields from 1, and the first two (pid and name) were skipped.
         let field = |n: usize| fields.get(n - 3)?.parse::<u64>().ok();
 
         Some(Self {
+            // The sum of `utime` and `stime`.
             cpu_ticks: field(14)?.checked_add(field(15)?)?,
             threads: field(20)?,
             start_ticks: field(22)?,
@@ -116,6 +118,7 @@ impl Collector for ProcessCollector {
         let text = fs::read_to_string("/proc/self/stat").unwrap_or_default();
         if let Some(stat) = ProcessStat::parse(&text) {
             let cpu = stat.cpu_ticks as f64 / clock_ticks_per_second() as f64;
+            // A counter cannot be set, so add the time that was used since the last scrape.
             self.cpu.inc_by((cpu - self.cpu.get()).max(0.0));
             for (gauge, read) in &self.gauges {
                 gauge.set(read(&stat).map_or(gauge.get(), |value| value as f64));

@@ -15,7 +15,8 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
-use opentelemetry_proto::tonic::trace::v1::Span as Exported;
+use opentelemetry_proto::tonic::trace::v1::Span as ExportedSpan;
+use opentelemetry_proto::tonic::trace::v1::span::SpanKind;
 use opentelemetry_proto::tonic::trace::v1::status::StatusCode as SpanStatus;
 use parking_lot::Mutex;
 use prost::Message;
@@ -64,8 +65,9 @@ impl Write for LogBuffer {
 fn capture_logs(format: LogFormat, filter: &str, work: impl FnOnce()) -> String {
     let lines = LogBuffer::default();
     let writer = lines.clone();
+    let ansi = false;
     let (subscriber, telemetry) =
-        build_subscriber(&options(format, filter), move || writer.clone(), false).unwrap();
+        build_subscriber(&options(format, filter), move || writer.clone(), ansi).unwrap();
     assert!(telemetry.0.is_none());
 
     tracing::subscriber::with_default(subscriber, work);
@@ -180,6 +182,7 @@ fn child() {
         .unwrap();
     runtime.block_on(async {
         let telemetry = init(&options(LogFormat::Json, "info")).unwrap();
+        // With this variable the request has no trace headers, so its span starts a new trace.
         let headers = if std::env::var_os("PAWL_TEST_ROOT").is_some() {
             HeaderMap::new()
         } else {
@@ -283,7 +286,7 @@ async fn run_child(env: &[(&str, &str)]) -> (Output, Vec<serde_json::Value>) {
     (output, lines)
 }
 
-fn only_span(request: &ExportTraceServiceRequest) -> Exported {
+fn only_span(request: &ExportTraceServiceRequest) -> ExportedSpan {
     let spans: Vec<_> = request
         .resource_spans
         .iter()
@@ -354,7 +357,7 @@ async fn a_collector_gets_the_span_under_the_callers_trace() {
     assert_eq!(span.trace_state, "vendor=1");
     assert_eq!(
         (span.name.as_str(), span.kind),
-        ("POST /v1/locks/{policy}/{key}", 2)
+        ("POST /v1/locks/{policy}/{key}", SpanKind::Server as i32)
     );
     assert_eq!(span.status.unwrap().code, SpanStatus::Error as i32);
 

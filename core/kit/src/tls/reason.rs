@@ -77,8 +77,8 @@ fn certificate_reason(error: &CertificateError) -> &'static str {
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
             "name_mismatch"
         }
-        // A bad signature is what results if a new certificate authority has the same name as the
-        // trusted one.
+        // The signature is bad if the issuer is a different certificate authority that has the same
+        // name as the trusted one.
         CertificateError::UnknownIssuer | CertificateError::BadSignature => "unknown_ca",
         CertificateError::Revoked => "certificate_revoked",
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {

@@ -153,6 +153,7 @@ async fn only_a_valid_certificate_of_our_authority_for_that_name_is_accepted() {
             issue_pair(&new_authority("theirs"), "redis.example"),
             "unknown_ca",
         ),
+        // This authority has the name of the trusted one, but a different key.
         (
             issue_pair(&new_authority("ours"), "redis.example"),
             "unknown_ca",
@@ -427,7 +428,8 @@ async fn a_system_without_authorities_trusts_the_bundled_roots() {
     let dir = tempfile::tempdir().unwrap();
     build_material(dir.path(), &ClientTls::default()).unwrap();
 
-    let store = root_store_from(CertificateResult::default(), false).unwrap();
+    let is_location_explicit = false;
+    let store = root_store_from(CertificateResult::default(), is_location_explicit).unwrap();
     assert!(store.len() > 50, "{}", store.len());
 
     let trusted = Vec::new();
@@ -438,7 +440,8 @@ async fn a_system_without_authorities_trusts_the_bundled_roots() {
         Err("unknown_ca")
     );
 
-    let error = root_store_from(CertificateResult::default(), true).unwrap_err();
+    let is_location_explicit = true;
+    let error = root_store_from(CertificateResult::default(), is_location_explicit).unwrap_err();
     assert_eq!(error.category(), "no_system_authorities");
 }
 

@@ -24,6 +24,13 @@ const POLLING_TIMING: WatchTiming = WatchTiming {
     ..INOTIFY_TIMING
 };
 
+/// How a watch learns of changes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum WatchMode {
+    Inotify,
+    Polling,
+}
+
 /// A watched directory, standing in for `/etc/pawl/policies`, inside a temporary directory.
 struct WatchFixture {
     root: TempDir,
@@ -31,21 +38,18 @@ struct WatchFixture {
 }
 
 impl WatchFixture {
-    fn new(prepare: impl FnOnce(&Path), hints: bool) -> Self {
+    fn new(prepare: impl FnOnce(&Path), mode: WatchMode) -> Self {
         let root = tempfile::tempdir().unwrap();
         let dir = root.path().join("policies");
         prepare(&dir);
 
-        let mut watch = DirectoryWatch::with_timing(
-            &dir,
-            if hints {
-                INOTIFY_TIMING
-            } else {
-                POLLING_TIMING
-            },
-        );
+        let timing = match mode {
+            WatchMode::Inotify => INOTIFY_TIMING,
+            WatchMode::Polling => POLLING_TIMING,
+        };
+        let mut watch = DirectoryWatch::with_timing(&dir, timing);
         assert!(watch.watcher.is_some());
-        if !hints {
+        if mode == WatchMode::Polling {
             watch.watcher = None;
             watch.next_poll = Instant::now();
         }
@@ -72,8 +76,8 @@ impl WatchFixture {
 
 /// Asserts that `change` is reported, both with and without inotify.
 async fn assert_detected(what: &str, prepare: impl Fn(&Path), change: impl Fn(&Path)) {
-    for hints in [true, false] {
-        let mut fixture = WatchFixture::new(&prepare, hints);
+    for mode in [WatchMode::Inotify, WatchMode::Polling] {
+        let mut fixture = WatchFixture::new(&prepare, mode);
         assert!(
             !fixture.is_reported_within(Duration::from_millis(100)).await,
             "{what}: reported before it happened"
@@ -82,7 +86,7 @@ async fn assert_detected(what: &str, prepare: impl Fn(&Path), change: impl Fn(&P
         change(&fixture.dir());
         assert!(
             fixture.is_reported().await,
-            "{what}: not reported, hints {hints}"
+            "{what}: not reported, {mode:?}"
         );
     }
 }
@@ -179,25 +183,25 @@ async fn a_directory_that_is_created_later_is_detected() {
 
 #[tokio::test]
 async fn a_directory_that_is_deleted_and_created_again_stays_watched() {
-    for hints in [true, false] {
-        let mut fixture = WatchFixture::new(create_plain_dir, hints);
+    for mode in [WatchMode::Inotify, WatchMode::Polling] {
+        let mut fixture = WatchFixture::new(create_plain_dir, mode);
         for round in 0..3 {
             fs::remove_dir_all(fixture.dir()).unwrap();
             assert!(
                 fixture.is_reported().await,
-                "removed, round {round}, hints {hints}"
+                "removed, round {round}, {mode:?}"
             );
 
             create_plain_dir(&fixture.dir());
             assert!(
                 fixture.is_reported().await,
-                "recreated, round {round}, hints {hints}"
+                "recreated, round {round}, {mode:?}"
             );
 
             fs::write(fixture.dir().join("a.yaml"), "two").unwrap();
             assert!(
                 fixture.is_reported().await,
-                "edited, round {round}, hints {hints}"
+                "edited, round {round}, {mode:?}"
             );
 
             // Delete and recreate the directory within one debounce period. It may get the same
@@ -206,13 +210,13 @@ async fn a_directory_that_is_deleted_and_created_again_stays_watched() {
             create_plain_dir(&fixture.dir());
             assert!(
                 fixture.is_reported().await,
-                "replaced, round {round}, hints {hints}"
+                "replaced, round {round}, {mode:?}"
             );
 
             fs::write(fixture.dir().join("a.yaml"), "three").unwrap();
             assert!(
                 fixture.is_reported().await,
-                "edited after that, round {round}, hints {hints}"
+                "edited after that, round {round}, {mode:?}"
             );
         }
     }
@@ -234,7 +238,7 @@ async fn swapping_a_symlink_to_the_directory_is_detected() {
 
 #[tokio::test]
 async fn a_later_subdirectory_is_watched_too() {
-    let mut fixture = WatchFixture::new(create_plain_dir, true);
+    let mut fixture = WatchFixture::new(create_plain_dir, WatchMode::Inotify);
     fs::create_dir(fixture.dir().join("orders")).unwrap();
     assert!(fixture.is_reported().await);
 
@@ -247,7 +251,7 @@ async fn a_later_subdirectory_is_watched_too() {
 
 #[tokio::test]
 async fn reading_and_changes_beside_the_directory_are_ignored() {
-    let mut fixture = WatchFixture::new(create_plain_dir, true);
+    let mut fixture = WatchFixture::new(create_plain_dir, WatchMode::Inotify);
     fs::read(fixture.dir().join("a.yaml")).unwrap();
     fs::write(fixture.root.path().join("neighbour"), "x").unwrap();
     assert!(!fixture.is_reported_within(Duration::from_millis(200)).await);
@@ -255,7 +259,7 @@ async fn reading_and_changes_beside_the_directory_are_ignored() {
 
 #[tokio::test]
 async fn a_burst_is_reported_once_and_within_the_maximum_delay() {
-    let mut fixture = WatchFixture::new(create_plain_dir, true);
+    let mut fixture = WatchFixture::new(create_plain_dir, WatchMode::Inotify);
     // The debounce must be longer than any gap between the writes below on a busy machine.
     fixture.watch.timing.debounce = Duration::from_millis(400);
 
@@ -290,7 +294,7 @@ async fn a_burst_is_reported_once_and_within_the_maximum_delay() {
 
 #[tokio::test]
 async fn a_cancelled_call_does_not_lose_a_change() {
-    let mut fixture = WatchFixture::new(create_plain_dir, true);
+    let mut fixture = WatchFixture::new(create_plain_dir, WatchMode::Inotify);
     fs::write(fixture.dir().join("a.yaml"), "two").unwrap();
     for _ in 0..20 {
         // The timeout is shorter than the debounce, so the call that receives the hint is dropped

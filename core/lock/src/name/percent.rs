@@ -50,12 +50,12 @@ pub fn decode(text: &str) -> Result<Cow<'_, str>, PercentDecodeError> {
             .as_bytes()
             .split_first_chunk::<2>()
             .ok_or(PercentDecodeError::InvalidEscape)?;
-        let digit = |digit: u8| {
-            char::from(digit)
+        let hex_value = |byte: u8| {
+            char::from(byte)
                 .to_digit(16)
                 .ok_or(PercentDecodeError::InvalidEscape)
         };
-        let byte = digit(digits[0])? << 4 | digit(digits[1])?;
+        let byte = hex_value(digits[0])? << 4 | hex_value(digits[1])?;
         decoded.push(u8::try_from(byte).unwrap_or_default());
         decoded.extend_from_slice(rest);
     }

@@ -103,6 +103,7 @@ fn a_grant_is_not_valid_at_its_deadline() {
     let after = |millis| start.saturating_add(Duration::from_millis(millis));
 
     assert!(is_still_valid(start, after(987), ttl));
+    // The deadline is the ttl minus 1 % and 2 ms, which is 988 ms after the start.
     assert!(!is_still_valid(start, after(988), ttl));
 }
 
@@ -142,6 +143,8 @@ proptest! {
     /// agree on are unique, and a later attempt gets a larger number than all of them.
     #[test]
     fn tokens_are_unique_and_increase(
+        // For each attempt: its proposal, the round in which it reaches each of the 5 nodes, and
+        // which of its requests to raise are delivered (4 steps for each node).
         attempts in vec((1..40_u64, vec(0..3_usize, 5), vec(any::<bool>(), 20)), 2..6),
     ) {
         let quorum = quorum(5);

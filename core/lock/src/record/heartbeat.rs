@@ -24,6 +24,9 @@ use crate::Instant;
 /// The id of a heartbeat: a random number below 2^53 that is never reused.
 pub type HeartbeatId = u64;
 
+/// The number of bits in a [`HeartbeatId`], so that it stays exact as a JSON number.
+const HEARTBEAT_ID_BITS: u32 = 53;
+
 /// How long a heartbeat stays in the [`HeartbeatTable`] after its last use.
 const EVICT_AFTER: Duration = Duration::from_hours(2);
 
@@ -316,7 +319,7 @@ impl HeartbeatTable {
                     .is_none_or(|at| now.saturating_since(at) < EVICT_AFTER)
             });
             self.own.push(OwnHeartbeat {
-                id: random >> 11,
+                id: random >> (u64::BITS - HEARTBEAT_ID_BITS),
                 ttl,
                 sent: 0,
                 acknowledged: 0,
@@ -333,8 +336,9 @@ impl HeartbeatTable {
             return None;
         }
 
-        // Count the beat before it is sent, because it may reach the store before a claim that is
-        // written now.
+        // Count the beat before it is sent. A claim that is written from now on must include this
+        // beat in its [`HeartbeatRef::beats`], because the beat may reach the store before the
+        // claim does.
         own.sent += 1;
         let record = HeartbeatRecord {
             format: FORMAT_VERSION,
@@ -368,9 +372,9 @@ impl HeartbeatTable {
     /// Handles a beat that failed because the store had another version, `found`. Returns whether
     /// the heartbeat can continue.
     ///
-    /// It can if the conflict was caused by an earlier beat whose response was lost. Otherwise the
-    /// record was stopped or deleted, or the store has lost an acknowledged beat, and the heartbeat
-    /// is retired.
+    /// The heartbeat can continue if the conflict was caused by an earlier beat whose response was
+    /// lost. Otherwise the record was stopped or deleted, or the store has lost an acknowledged
+    /// beat, and the heartbeat is retired.
     pub fn handle_conflict(
         &mut self,
         write: &HeartbeatWrite,

@@ -5,7 +5,7 @@
 use std::{cell::RefCell, time::Duration};
 
 use super::{
-    CapacityError, Claim, LockRecord, StoredMark,
+    CapacityError, Claim, LockRecord, REVISION_RANDOM_BITS, StoredMark,
     heartbeat::{HeartbeatId, HeartbeatState, HeartbeatTable},
 };
 use crate::{
@@ -93,13 +93,14 @@ impl UpdateContext<'_> {
 impl<'a> RecordUpdate<'a> {
     /// Starts an update of `record`, and assigns the next revision. `random` makes that revision
     /// unique.
-    pub fn new(record: LockRecord, context: UpdateContext<'a>, random: u64) -> Self {
-        let mut record = record;
-        let write_count = match record.revision >> 20 {
+    pub fn new(mut record: LockRecord, context: UpdateContext<'a>, random: u64) -> Self {
+        let write_count = match record.revision >> REVISION_RANDOM_BITS {
+            // A new record starts above the revisions of all deleted ones.
             0 => context.clock_token().max(context.floor),
             count => count,
         };
-        record.revision = (write_count + 1) << 20 | random & 0xf_ffff;
+        let random_bits = random & ((1 << REVISION_RANDOM_BITS) - 1);
+        record.revision = (write_count + 1) << REVISION_RANDOM_BITS | random_bits;
 
         Self {
             record,
@@ -128,7 +129,8 @@ impl<'a> RecordUpdate<'a> {
             claim.raise_ttl(request.ttl);
             claim.owner = request.owner.clone();
             self.mark_written(index);
-            return self.grant_response(index, None);
+            let previous_token = None;
+            return self.grant_response(index, previous_token);
         }
 
         if let Some(until) = self.request_blocked_until(request) {
@@ -140,15 +142,17 @@ impl<'a> RecordUpdate<'a> {
         self.remove_claims(|claim| claim.id == request.hold);
         self.prune_expired(Duration::ZERO);
 
-        let previous = BackendToken::try_new(self.record.token).ok();
+        let previous_token = BackendToken::try_new(self.record.token).ok();
         self.record.token = self.next_token()?;
         let mut claim = Claim::new(request, self.context.wall_ms);
         claim.token = self.record.token;
-        // Holds are listed before queue entries.
-        self.record.claims.insert(0, claim);
-        self.mark_written(0);
 
-        self.grant_response(0, previous)
+        // Holds are listed before queue entries.
+        let index = 0;
+        self.record.claims.insert(index, claim);
+        self.mark_written(index);
+
+        self.grant_response(index, previous_token)
     }
 
     /// Builds the response for the hold at `index`, and marks the update as a grant.
@@ -166,7 +170,7 @@ impl<'a> RecordUpdate<'a> {
             valid_for: None,
             wanted: self
                 .oldest_blocked_waiter(claim.mode)
-                .map(|(_, wanted)| wanted),
+                .map(|(_, waiter)| waiter),
         };
         self.is_grant = true;
         Ok(AcquireResponse::Granted(granted))
@@ -263,7 +267,8 @@ impl<'a> RecordUpdate<'a> {
             .queue_entry_ttl
             .max(self.context.queue_write_interval * 2 * queue_len);
 
-        let mut entries = entries.filter(|other| other.id == entry.id && other.mode == entry.mode);
+        let mut own_entries =
+            entries.filter(|other| other.id == entry.id && other.mode == entry.mode);
         let is_fresh = |old: &Claim| {
             let remaining = self.remaining(old);
             // The age is measured on the boot clock, whose rate may differ from the wall clock's by
@@ -274,7 +279,7 @@ impl<'a> RecordUpdate<'a> {
             remaining > old.queue_entry_ttl.min(entry.queue_entry_ttl) / 2
                 && old.since_ms <= since_ms + tolerance_ms
         };
-        if entries.next().is_some_and(is_fresh) {
+        if own_entries.next().is_some_and(is_fresh) {
             return;
         }
 
@@ -331,7 +336,7 @@ impl<'a> RecordUpdate<'a> {
         Ok(RenewResponse::Extended {
             wanted: self
                 .oldest_blocked_waiter(request.mode)
-                .map(|(_, wanted)| wanted),
+                .map(|(_, waiter)| waiter),
             token: new_token.and_then(|token| BackendToken::try_new(token).ok()),
             valid_for: None,
         })
@@ -426,7 +431,7 @@ impl<'a> RecordUpdate<'a> {
     }
 
     /// If the key was handed over to a waiter that turned out to be dead, hands it over to the next
-    /// one. Should that one be dead too, it then delays the others by at most one ttl, instead of
+    /// waiter. If the next waiter is dead too, it delays the others by at most one ttl, instead of
     /// the full lifetime of its queue entry.
     fn skip_dead_waiter(&mut self, lock_delay: Duration) -> Result<(), CapacityError> {
         let first = self.record.claims.first();
@@ -453,6 +458,7 @@ impl<'a> RecordUpdate<'a> {
     /// a query to stop each heartbeat that keeps an otherwise expired claim alive.
     pub fn remove_expired(&mut self) {
         for claim in &self.record.claims {
+            // Called only for the query that it may queue.
             self.blocks_until(claim);
         }
         self.prune_expired(MAX_LOCK_DELAY);
@@ -489,11 +495,11 @@ impl<'a> RecordUpdate<'a> {
         let entries = self.record.claims.iter().filter(|claim| !claim.is_held());
         let mut blocked = entries.filter(|entry| !entry.mode.is_compatible(mode));
         let entry = blocked.find(|entry| self.is_valid(entry))?;
-        let wanted = RemoteWaiter {
+        let waiter = RemoteWaiter {
             mode: entry.mode,
             age: self.age(entry.since_ms),
         };
-        Some((entry.id, wanted))
+        Some((entry.id, waiter))
     }
 
     /// Returns whether the request would be granted now.
@@ -524,8 +530,8 @@ impl<'a> RecordUpdate<'a> {
         let claim = &mut self.record.claims[index];
         claim.revision = self.record.revision;
         claim.is_given = false;
-        // Update the beat count: only a beat that is sent after this write can prove that the claim
-        // has expired.
+        // Update the claim's beat count. Once the heartbeat is stopped, the claim counts as expired
+        // right away only if the last beat was sent after this write (see `expiry`).
         claim.heartbeat = claim.heartbeat.and_then(|reference| {
             self.context
                 .heartbeats
@@ -583,7 +589,8 @@ impl<'a> RecordUpdate<'a> {
         match self.expiry(claim) {
             ClaimExpiry::ValidUntil(end) => Some(end),
             ClaimExpiry::NeedsHeartbeatStop(end) => {
-                self.add_query(claim, true);
+                let must_stop = true;
+                self.add_query(claim, must_stop);
                 Some(end)
             }
             ClaimExpiry::Expired(_) => None,
@@ -623,7 +630,8 @@ impl<'a> RecordUpdate<'a> {
             return classify(claim_end);
         };
         if heartbeats.needs_read(reference.id, now) {
-            self.add_query(claim, false);
+            let must_stop = false;
+            self.add_query(claim, must_stop);
         }
 
         match heartbeats.state(reference.id) {

@@ -114,7 +114,8 @@ impl Slot {
 
     /// Starts a new attempt for the first waiter.
     pub(super) fn start_acquire(&mut self, now: Instant, actions: &mut Vec<SlotAction>) {
-        if let Some((attempt, request)) = self.new_attempt(now, false) {
+        let is_yielding = false;
+        if let Some((attempt, request)) = self.new_attempt(now, is_yielding) {
             let ttl = attempt.ttl;
             self.phase = SlotPhase::Acquiring(attempt);
             self.remote_waiter = None;
@@ -197,8 +198,8 @@ impl Slot {
             (SlotPhase::Holding(hold), CallResponse::Renew(result)) => {
                 self.on_renew_response(now, hold, started_at, result, actions)
             }
-            (SlotPhase::Releasing { hold, next }, CallResponse::Release(result)) => {
-                self.on_release_response(now, hold, next, result)
+            (SlotPhase::Releasing { attempt, next }, CallResponse::Release(result)) => {
+                self.on_release_response(now, attempt, next, result)
             }
             (
                 SlotPhase::Abandoning {
@@ -282,7 +283,7 @@ impl Slot {
 
                 if hold.deadline.has_passed(now) {
                     // The response arrived too late for the hold to be used.
-                    return hold.attempt.abandon(now, None);
+                    return hold.attempt.abandon_at(now);
                 }
                 if self.is_session_lost(&hold) {
                     hold.mark_unconfirmed(now);
@@ -309,8 +310,8 @@ impl Slot {
     fn update_remote_waiter(&mut self, now: Instant, attempt: &AttemptState, granted: HoldGrant) {
         let started_at = attempt.last_call_at;
         self.remote_waiter = match granted.wanted {
-            Some(wanted) => {
-                let remote = RemoteWaiterState::from_response(now, started_at, wanted);
+            Some(reported) => {
+                let remote = RemoteWaiterState::from_response(now, started_at, reported);
                 // The backend granted the key to this attempt first, so the remote waiter cannot be
                 // older than the local one.
                 let arrived_at = remote.arrived_at.max(attempt.arrived_at);
@@ -359,6 +360,7 @@ impl Slot {
                 .backoff_delay(self.config.retry, failures)
                 .min(self.config.poll_interval),
         };
+        // The backend's hint can shorten the delay, but not to less than the initial backoff.
         let next_call_at = now.saturating_add(
             busy.retry_in
                 .map_or(delay, |hint| delay.min(hint.max(self.config.retry.initial))),
@@ -369,7 +371,7 @@ impl Slot {
             // The attempt has left nothing at the backend, unless one of its earlier acquires is
             // still in flight.
             return if attempt.has_unanswered_acquire {
-                attempt.abandon(now, None)
+                attempt.abandon_at(now)
             } else {
                 SlotPhase::Free { retry_at: None }
             };
@@ -443,17 +445,16 @@ impl Slot {
             }) => {
                 self.last_error = None;
                 hold.apply_renewal(started_at, token, valid_for);
-                match wanted {
-                    Some(wanted) => {
-                        self.remote_waiter =
-                            Some(RemoteWaiterState::from_response(now, started_at, wanted))
+                self.remote_waiter = match wanted {
+                    Some(reported) => {
+                        Some(RemoteWaiterState::from_response(now, started_at, reported))
                     }
-                    None => {
-                        self.remote_waiter = self
-                            .remote_waiter
-                            .filter(|remote| remote.learned_at >= started_at)
-                    }
-                }
+                    // A remote waiter that was reported during the call may be newer than the
+                    // response.
+                    None => self
+                        .remote_waiter
+                        .filter(|remote| remote.learned_at >= started_at),
+                };
 
                 for lease in self.leases.iter() {
                     let deadline = lease.deadline(now, hold.deadline);
@@ -488,7 +489,7 @@ impl Slot {
                     // owner, so the attempt must be abandoned. Delay that until no owner relies on
                     // its lease: some nodes of a quorum may still have the hold, which keeps other
                     // sidecars from reaching a majority.
-                    hold.attempt.abandon_at(reserved_until, None)
+                    hold.attempt.abandon_at(reserved_until)
                 } else {
                     SlotPhase::Free { retry_at: None }
                 }
@@ -525,7 +526,7 @@ impl Slot {
     fn on_release_response(
         &mut self,
         now: Instant,
-        hold: AttemptState,
+        released: AttemptState,
         next: Option<AttemptState>,
         result: Result<ReleaseResponse, BackendError>,
     ) -> SlotPhase {
@@ -552,7 +553,7 @@ impl Slot {
                 self.last_error = Some(Arc::new(error));
 
                 // The release may not have taken effect, so abandon the hold.
-                hold.abandon(now, next)
+                released.abandon_and_resume(now, next)
             }
         }
     }

@@ -24,8 +24,8 @@ impl Slot {
             return;
         };
 
-        // A lease keeps its own loss reason only if it ended by the hold's deadline. The others are
-        // lost with the hold.
+        // A lease that ended no later than the hold's deadline is lost for its own reason. If that
+        // deadline has passed, the remaining leases are lost with the hold.
         let hold_deadline = hold.deadline;
         while let Some((lease, reason)) = self.leases.pop_ended(now.min(hold_deadline.instant())) {
             self.end_lease(now, &lease, reason, actions);
@@ -41,13 +41,15 @@ impl Slot {
             return;
         };
 
-        let delay = self
+        let lock_delay = self
             .leases
             .iter()
             .map(ActiveLease::lock_delay)
             .max()
             .unwrap_or_default();
-        let delay_end = self.lock_delay_until.max(Some(now.saturating_add(delay)));
+        let delay_end = self
+            .lock_delay_until
+            .max(Some(now.saturating_add(lock_delay)));
 
         if let Some(delay_end) = delay_end.filter(|delay_end| now < *delay_end) {
             // Let the hold expire at the backend, which applies the lock delay after an expiry but
@@ -58,16 +60,17 @@ impl Slot {
                 || hold.unanswered_renewals > 0
                 || hold.attempt.has_unanswered_acquire
             {
-                hold.attempt.clone().abandon_at(delay_end, None)
+                hold.attempt.clone().abandon_at(delay_end)
             } else {
                 SlotPhase::Free { retry_at: None }
             };
         } else if self.call_in_flight.is_some() || self.queue.is_empty() {
             // Abandon the hold, because a renewal in flight may still extend it.
-            self.phase = hold.attempt.clone().abandon(now, None);
+            self.phase = hold.attempt.clone().abandon_at(now);
         } else {
-            // The local waiters have no queue entry at the backend yet. A release creates one
-            // before other sidecars are notified.
+            // The local waiters have no queue entry at the backend yet. Release the hold instead of
+            // abandoning it, because the release call also queues them before other sidecars are
+            // notified.
             self.release_hold(now, actions);
         }
 
@@ -236,7 +239,7 @@ impl Slot {
                 .iter()
                 .any(|lease| !lease.lock_delay().is_zero());
         if mode == ShutdownMode::Release && !has_lock_delay {
-            // Clearing the reservation makes the next step release the hold.
+            // `lose_all_leases` clears the reservation, so the next step releases the hold.
             self.start_draining(reason, actions);
             self.lose_all_leases(reason, actions);
             return;
@@ -341,22 +344,22 @@ impl Slot {
         refusal: &RenewRefusal,
         actions: &mut Vec<SlotAction>,
     ) {
-        self.pending_renewals.retain(|(id, renewed, _)| {
-            if *renewed == lease {
+        self.pending_renewals.retain(|(id, renewed_lease, _)| {
+            if *renewed_lease == lease {
                 actions.push(SlotAction::RenewFinished {
                     id: *id,
                     result: Err(refusal.clone()),
                 });
             }
-            *renewed != lease
+            *renewed_lease != lease
         });
     }
 
     /// Refuses waiters after an acquire that started at `started_at` did not get the key.
     ///
-    /// After a permanent error, all waiters are refused. Otherwise only those are refused that had
-    /// already timed out when the call started, because the response may be outdated for the
-    /// others. This includes try-locks whose grace period was over.
+    /// After a permanent error, all waiters are refused. Otherwise only the waiters (and try-locks)
+    /// whose time was already up when the call started are refused. For the others, the response
+    /// may be outdated.
     pub(super) fn refuse_after_response(
         &mut self,
         now: Instant,

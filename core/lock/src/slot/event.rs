@@ -76,7 +76,8 @@ pub struct NewWaiter {
     pub renew: RenewMode,
     /// The maximum lifetime of the lease, or [`Duration::MAX`] for no limit.
     pub max_hold: Duration,
-    /// Whether the owner has a stream open. The idle limit does not apply while it does.
+    /// Whether the owner has an event stream open, during which [`SlotConfig::idle_limit`] does not
+    /// apply.
     pub is_attached: bool,
     /// The owner's display name.
     pub owner: Owner,
@@ -128,7 +129,8 @@ pub enum SlotEvent {
         /// [`super::SlotAction::Confirmed`].
         confirm: bool,
     },
-    /// The driver ends a lease early, for example because a sibling key was lost.
+    /// The driver ends a lease early, for example because the lease covers several keys and another
+    /// one of them was lost.
     Revoke {
         /// The lease to end.
         lease: LeaseRef,

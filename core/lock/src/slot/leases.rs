@@ -14,7 +14,8 @@ use crate::{
 /// react. An owner may request a longer notice.
 const DEFAULT_NOTICE: Duration = Duration::from_millis(100);
 
-/// The idle limit of a lease that has no `maxHold`, if the policy sets no idle limit either.
+/// How long an owner may stay inactive before its lease ends, if the policy sets neither an idle
+/// limit nor `maxHold`.
 const DEFAULT_IDLE_LIMIT: Duration = Duration::from_mins(10);
 
 /// A lease that has been granted and has not ended yet.
@@ -126,7 +127,8 @@ impl ActiveLease {
 
     /// Returns when the lease will end, assuming that the hold lasts that long.
     pub(super) fn ends_at(&self) -> Instant {
-        self.end_with_reason().0
+        let (end, _reason) = self.end_with_reason();
+        end
     }
 
     /// Returns the instant until which the owner may rely on the lease, as known at `now`.
@@ -147,7 +149,7 @@ impl ActiveLease {
         self.reported_expiry = self.reported_expiry.max(until);
     }
 
-    /// Returns how long the key must stay reserved if the sidecar ends this lease at `now`. An
+    /// Returns until when the key must stay reserved if the sidecar ends this lease at `now`. An
     /// owner with an open stream is notified, and needs only its notice. Any other owner relies on
     /// the reported expiry.
     pub(super) fn reserved_until(&self, now: Instant) -> Instant {

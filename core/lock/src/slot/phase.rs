@@ -34,7 +34,7 @@ pub(super) enum SlotPhase {
     /// A release is in flight.
     Releasing {
         /// The attempt whose hold is being released.
-        hold: AttemptState,
+        attempt: AttemptState,
         /// The attempt for the next local waiter, if the same call includes its acquire.
         next: Option<AttemptState>,
     },
@@ -53,16 +53,17 @@ pub(super) enum SlotPhase {
     },
 }
 
-/// How long a try-lock waits for a conflicting hold, whose release may not have reached the server
-/// yet. If two round trips take longer than this, it waits that long instead.
+/// The minimum time that a try-lock waits for a conflicting hold, whose release may not have
+/// reached the server yet. On a slow connection, the try-lock waits for two round trips instead.
 pub(super) const TRY_LOCK_GRACE: Duration = Duration::from_millis(10);
 
 /// The minimum time that a try-lock waits for a conflicting hold that may be idle, so that the
-/// other sidecar can release it. The Prompt release invariant allows twice this time.
+/// other sidecar can release it. This is half of the delay that is allowed (invariant: Prompt
+/// release).
 pub(super) const IDLE_HOLD_GRACE: Duration = Duration::from_millis(50);
 
 /// How many round trips a try-lock waits for a hold that may be idle, if that is longer than
-/// [`IDLE_HOLD_GRACE`]. The handover itself takes five.
+/// [`IDLE_HOLD_GRACE`]. The handover itself takes five round trips.
 pub(super) const HANDOVER_ROUND_TRIPS: u32 = 8;
 
 /// The maximum time that a try-lock waits for a hold that may be idle.
@@ -116,16 +117,20 @@ impl AttemptState {
             .saturating_add(ttl.max(self.queue_entry_ttl) + ttl)
     }
 
-    /// Returns the phase that abandons this attempt immediately, and then resumes `next`.
-    pub(super) fn abandon(self, now: Instant, next: Option<Self>) -> SlotPhase {
-        self.abandon_at(now, next)
+    /// Returns the phase that abandons this attempt. The first abandon call is sent at
+    /// `first_call_at` or at the end of `minHold`, whichever is later.
+    pub(super) fn abandon_at(self, first_call_at: Instant) -> SlotPhase {
+        self.abandon_and_resume(first_call_at, None)
     }
 
-    /// Returns the phase that abandons this attempt, and then resumes `next`. The first call is
-    /// sent at `next_call_at` or at the end of `minHold`, whichever is later.
-    pub(super) fn abandon_at(self, next_call_at: Instant, next: Option<Self>) -> SlotPhase {
+    /// Like [`Self::abandon_at`], but the slot continues with the attempt `next` afterwards.
+    pub(super) fn abandon_and_resume(
+        self,
+        first_call_at: Instant,
+        next: Option<Self>,
+    ) -> SlotPhase {
         let give_up_at = self.effects_expire_at();
-        let next_call_at = next_call_at.max(self.min_hold_until);
+        let next_call_at = first_call_at.max(self.min_hold_until);
         SlotPhase::Abandoning {
             attempt: self,
             give_up_at,
@@ -149,14 +154,15 @@ pub(super) struct Hold {
     /// How long the server keeps the hold after that call. This is `ttl`, unless the server
     /// reported a shorter time.
     pub(super) server_ttl: Duration,
-    /// The number of leases that were granted under the current token.
+    /// The number of leases that were granted under the current token. Sealing the hold sets it to
+    /// the maximum, so that no further lease is granted.
     pub(super) leases_served: u16,
-    /// The number of leases granted while a remote waiter was waiting.
+    /// The number of consecutive leases that were granted while a remote waiter was waiting.
     pub(super) local_passes: u8,
     /// Whether the leases are reported as uncertain, because a renewal failed or the session ended.
     pub(super) is_uncertain: bool,
-    /// The time of the last event after which the backend may have lost the hold. A successful
-    /// renewal that started no earlier clears it.
+    /// The time of the last event after which the backend may have lost the hold. It is cleared by
+    /// a successful renewal that started at or after that time.
     pub(super) unconfirmed_since: Option<Instant>,
     /// The start of the earliest call that may have assigned the token. A shared lease that was
     /// requested later needs a new token, because other sidecars may have been granted larger ones
@@ -330,10 +336,10 @@ impl RemoteWaiterState {
     /// The backend measured the waiter's age at some point during the call. This assumes the
     /// earliest such point, because a later one could let younger local waiters overtake. If the
     /// order is unclear, the slot thus yields and lets the backend decide.
-    pub(super) fn from_response(now: Instant, started_at: Instant, wanted: RemoteWaiter) -> Self {
+    pub(super) fn from_response(now: Instant, started_at: Instant, remote: RemoteWaiter) -> Self {
         Self {
             learned_at: now,
-            ..Self::new(started_at, wanted.mode, wanted.age)
+            ..Self::new(started_at, remote.mode, remote.age)
         }
     }
 }

@@ -177,12 +177,12 @@ mod tests {
         assert!(size_of::<LocalWaiter>() + overhead <= 128);
     }
 
-    fn waiter(id: u64, end: u64) -> LocalWaiter {
+    fn waiter(id: u64, wait_until_nanos: u64) -> LocalWaiter {
         let request = NewWaiter {
             waiter: WaiterId(id),
             mode: LockMode::Exclusive,
             ttl: Ttl::MIN,
-            wait_until: Instant::from_nanos(end),
+            wait_until: Instant::from_nanos(wait_until_nanos),
             renew: RenewMode::Auto,
             max_hold: Duration::from_secs(1),
             is_attached: false,
@@ -195,8 +195,8 @@ mod tests {
     #[test]
     fn keeps_the_order_of_arrival_and_finds_waiters_that_timed_out() {
         let mut queue = WaiterQueue::default();
-        for (id, end) in [(1, 50), (2, 10), (5, 30)] {
-            queue.push(waiter(id, end));
+        for (id, wait_until_nanos) in [(1, 50), (2, 10), (5, 30)] {
+            queue.push(waiter(id, wait_until_nanos));
         }
 
         assert_eq!(queue.position(WaiterId(5)), Some(2));

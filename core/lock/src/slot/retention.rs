@@ -34,8 +34,8 @@ impl RetentionStats {
             .min(2 * LOSS_THRESHOLD);
     }
 
-    /// Counts an acquire, and returns the value for its
-    /// [`may_retain`](super::NewWaiter::may_retain).
+    /// Counts an acquire, and returns whether its hold may be retained
+    /// ([`super::NewWaiter::may_retain`]).
     pub fn should_retain(&mut self) -> bool {
         self.acquires = (self.acquires + 1) % SAMPLE_INTERVAL;
         self.net_losses < LOSS_THRESHOLD || self.acquires == 0

@@ -135,8 +135,8 @@ impl Slot {
 
         // The backend granted the key to this attempt first, so the remote waiter cannot be older
         // than the local one.
-        self.remote_waiter = granted.wanted.map(|wanted| {
-            let remote = RemoteWaiterState::new(now, wanted.mode, wanted.age);
+        self.remote_waiter = granted.wanted.map(|reported| {
+            let remote = RemoteWaiterState::new(now, reported.mode, reported.age);
             let arrived_at = remote.arrived_at.max(attempt.arrived_at);
             RemoteWaiterState {
                 arrived_at,
@@ -193,10 +193,10 @@ impl Slot {
         hold.attempt.owner = waiter.owner.clone();
 
         self.lease_count += 1;
-        let lease = LeaseRef(self.lease_count);
-        let id = waiter.id;
+        let lease_ref = LeaseRef(self.lease_count);
+        let waiter_id = waiter.id;
         let waited = now.saturating_since(waiter.arrived_at);
-        let mut lease = ActiveLease::new(now, lease, token, waiter, Arc::clone(&self.config));
+        let mut lease = ActiveLease::new(now, lease_ref, token, waiter, Arc::clone(&self.config));
         let grant = LeaseGrant {
             lease: lease.id,
             token,
@@ -208,7 +208,10 @@ impl Slot {
 
         lease.record_reported_expiry(grant.deadline.instant());
         self.leases.push(lease);
-        actions.push(SlotAction::Grant { waiter: id, grant });
+        actions.push(SlotAction::Grant {
+            waiter: waiter_id,
+            grant,
+        });
     }
 
     /// Takes one step while the slot has a hold: grants a lease, releases the hold, or renews it.
@@ -244,12 +247,12 @@ impl Slot {
             return true;
         }
 
-        let is_requested = matches!(admission, Some(Admission::NeedsRenewal))
+        let is_renewal_requested = matches!(admission, Some(Admission::NeedsRenewal))
             || !self.pending_renewals.is_empty()
             || self.is_confirming();
-        let is_due = self.renewal_due_at().is_some_and(|due| due <= now);
+        let is_renewal_due = self.renewal_due_at().is_some_and(|due| due <= now);
         // After a failed renewal, even a requested one waits for the backoff.
-        if is_due || (is_requested && hold.renew_failures == 0) {
+        if is_renewal_due || (is_renewal_requested && hold.renew_failures == 0) {
             self.renew_hold(now, actions);
         }
         false
@@ -278,12 +281,10 @@ impl Slot {
             || now >= self.retained_until(hold)
     }
 
-    /// Emits [`SlotAction::RetentionEnded`] if the hold is currently retained without a lease.
-    pub(super) fn report_retention_ended(&self, is_reused: bool, actions: &mut Vec<SlotAction>) {
-        if matches!(&self.phase, SlotPhase::Holding(hold) if hold.is_retained && self.leases.is_empty())
-        {
-            actions.push(SlotAction::RetentionEnded { is_reused });
-        }
+    /// Returns whether the slot has a retained hold that currently serves no lease.
+    pub(super) fn is_retaining_idle_hold(&self) -> bool {
+        matches!(&self.phase, SlotPhase::Holding(hold) if hold.is_retained)
+            && self.leases.is_empty()
     }
 
     /// Returns whether this sidecar used the key within the last `retain`, and no other sidecar is
@@ -299,7 +300,7 @@ impl Slot {
     }
 
     /// Returns when the retention of an idle hold ends: `retain` after it became idle, rounded up
-    /// to [`RETENTION_GRANULARITY`] unless `retain` is short.
+    /// to [`RETENTION_GRANULARITY`] if that adds at most a tenth to `retain`.
     pub(super) fn retained_until(&self, hold: &Hold) -> Instant {
         let until = hold.idle_since.saturating_add(self.config.retain);
         if self.config.retain < 10 * RETENTION_GRANULARITY {
@@ -325,11 +326,11 @@ impl Slot {
             return None;
         };
 
-        let is_requested =
+        let is_renewal_requested =
             !self.pending_renewals.is_empty() || (self.leases.is_empty() && !self.queue.is_empty());
         // A renewal also verifies that the hold still exists, so it is sent even if all leases end
         // before the hold's deadline.
-        let is_needed = is_requested
+        let is_needed = is_renewal_requested
             || !self.leases.is_empty()
             || !self.confirmations.is_empty()
             || self.needed_until(hold) > hold.deadline.instant();
@@ -388,7 +389,7 @@ impl Slot {
         if let SlotPhase::Holding(hold) = &self.phase
             && hold.attempt.has_unanswered_acquire
         {
-            self.phase = hold.attempt.clone().abandon(now, None);
+            self.phase = hold.attempt.clone().abandon_at(now);
             self.remote_waiter = None;
             return;
         }
@@ -401,8 +402,8 @@ impl Slot {
         // Skip the next acquire if the key stays closed for the rest of a `minHold`.
         let next = remaining_min_hold
             .is_zero()
-            .then(|| self.new_attempt(now, is_yielding));
-        let next = next.flatten();
+            .then(|| self.new_attempt(now, is_yielding))
+            .flatten();
 
         let SlotPhase::Holding(hold) = &mut self.phase else {
             return;
@@ -417,10 +418,10 @@ impl Slot {
         };
 
         let ttl = hold.attempt.ttl;
-        let hold = hold.attempt.clone();
+        let attempt = hold.attempt.clone();
         self.phase = SlotPhase::Releasing {
-            hold,
-            next: next.map(|(attempt, _)| attempt),
+            attempt,
+            next: next.map(|(next_attempt, _)| next_attempt),
         };
         self.remote_waiter = None;
         self.start_call(now, BackendCall::Release(request), ttl, actions);

@@ -72,9 +72,10 @@ impl Slot {
         hold.is_retained = false;
 
         if !min_hold.is_zero() {
-            // The hold's ttl counts from its last backend call. If the hold has served earlier
-            // leases, that call may be too old for the ttl to cover `min_hold`, so renew now.
-            if hold.token.fencing_token(0) != Some(lease.token) {
+            // The hold's ttl counts from its last backend call. Unless this is the hold's first
+            // lease, that call may be too old for the ttl to cover `min_hold`, so renew now.
+            let first_token = hold.token.fencing_token(0);
+            if first_token != Some(lease.token) {
                 hold.renew_at = lease.granted_at;
             }
 
@@ -90,19 +91,14 @@ impl Slot {
     pub fn view(&self, now: Instant) -> SlotView {
         let now = self.latest_instant.max(now);
         let (leases, is_held) = match &self.phase {
-            SlotPhase::Holding(hold_deadline) => {
+            SlotPhase::Holding(hold) => {
                 let leases = self.leases.iter().map(|lease| {
                     (
                         lease.id,
-                        lease_view(
-                            now,
-                            lease,
-                            hold_deadline.deadline,
-                            hold_deadline.is_uncertain,
-                        ),
+                        lease_view(now, lease, hold.deadline, hold.is_uncertain),
                     )
                 });
-                (leases.collect(), !hold_deadline.deadline.has_passed(now))
+                (leases.collect(), !hold.deadline.has_passed(now))
             }
             _ => (Vec::new(), false),
         };

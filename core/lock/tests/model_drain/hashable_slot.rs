@@ -20,7 +20,7 @@ use crate::TTL;
 #[derive(Clone)]
 pub(crate) struct HashableSlot {
     pub(crate) inner: Slot,
-    /// The `Debug` output of `slot`. It must be updated after every event.
+    /// The `Debug` output of `inner`. It must be updated after every event.
     pub(crate) debug_output: String,
 }
 

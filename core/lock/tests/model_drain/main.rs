@@ -27,8 +27,9 @@ use stateright::{Checker as _, HasDiscoveries, Model, Property};
 /// The ttl of all holds, in ticks.
 const TTL: u8 = 3;
 
-/// The maximum duration of a drain in ticks, whatever the backend does. It is twice the ttl,
-/// because a request may arrive up to one ttl late, plus the timeout of the last call.
+/// The maximum duration of a drain in ticks, whatever the backend does. A request may arrive up to
+/// one ttl late, the hold that it creates lasts another ttl, and the last call takes one tick to
+/// time out.
 const MAX_DRAIN_TICKS: u8 = 2 * TTL + 1;
 
 /// A safeguard that is deliberately removed from the model.
@@ -69,6 +70,7 @@ struct DrainState {
     slot: HashableSlot,
     /// The last lease that the slot granted.
     lease: Option<u64>,
+    /// The number of callers that have requested the lock so far.
     callers: u64,
     /// The tick at which the drain started.
     drain_started_at: Option<u8>,
@@ -88,7 +90,7 @@ struct DrainState {
     seen: ObservedEvents,
 }
 
-/// The events that have occurred on the path to a state.
+/// Records which notable situations have occurred on the path to a state.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 #[expect(
     clippy::struct_excessive_bools,
@@ -216,6 +218,7 @@ impl DrainState {
         self.is_drained() && self.requests.is_empty() && self.server.slot_hold().is_none()
     }
 
+    /// Returns whether the slot has finished draining. Its requests may still be in flight.
     fn is_drained(&self) -> bool {
         self.drain_started_at.is_some() && self.slot.inner.is_idle()
     }
@@ -431,9 +434,13 @@ fn assert_properties_hold(model: DrainModel) {
 
 /// Asserts that the checker finds a violation of `property` in a model with this flaw.
 fn assert_violation_found(flaw: ModelFlaw, property: &'static str) {
-    let found = HasDiscoveries::AnyOf([property].into());
+    let stop_condition = HasDiscoveries::AnyOf([property].into());
     let model = DrainModel { flaw, ..ONE_CALLER };
-    let checker = model.checker().finish_when(found).spawn_bfs().join();
+    let checker = model
+        .checker()
+        .finish_when(stop_condition)
+        .spawn_bfs()
+        .join();
     checker.assert_any_discovery(property);
 }
 

@@ -18,6 +18,7 @@ use crate::{ModelFlaw, TTL};
 pub(crate) struct ModelServer {
     /// The owner of the current hold, and the tick at which it expires.
     pub(crate) held: Option<(HoldOwner, u8)>,
+    /// The last token that was assigned.
     pub(crate) token: u64,
     /// The holds that have been released or abandoned.
     pub(crate) ended: Vec<HoldId>,
@@ -57,8 +58,12 @@ pub(crate) struct AcquireResult(pub(crate) Option<u64>);
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum ModelResponse {
     Acquired(AcquireResult),
+    /// Whether the hold was extended.
     Renewed(bool),
-    Released { next: Option<AcquireResult> },
+    Released {
+        next: Option<AcquireResult>,
+    },
+    /// The response to an abandon call.
     Settled,
 }
 
@@ -120,7 +125,7 @@ impl ModelRequest {
 impl ModelResponse {
     pub(crate) fn into_call_response(self) -> CallResponse {
         match self {
-            Self::Acquired(token) => CallResponse::Acquire(Ok(acquire_response(token))),
+            Self::Acquired(result) => CallResponse::Acquire(Ok(acquire_response(result))),
             Self::Renewed(true) => CallResponse::Renew(Ok(RenewResponse::Extended {
                 wanted: None,
                 token: None,

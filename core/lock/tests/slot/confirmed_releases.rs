@@ -114,6 +114,7 @@ fn shared_hold_is_renewed_to_confirm_the_release_of_one_lease() {
 
 #[test]
 fn confirmation_stays_unknown_until_the_backend_responds_or_the_hold_expires() {
+    // `None` means that the backend never responds.
     for last_response in [Some(EXTENDED), Some(RenewResponse::NotOwner), None] {
         let (mut harness, lease) = SlotHarness::with_lease(7);
         harness.advance_ms(10).release_with_confirmation(lease);

@@ -57,8 +57,9 @@ impl SlotHarness {
 
     /// Adds a waiter that times out after `wait_ms`, or a try-lock if that is 0.
     ///
-    /// It requests a ttl of 10 s, so the deadline of its lease is 9,898 ms after the start of the
-    /// backend call.
+    /// The waiter requests a ttl of 10 s. Its hold is therefore due for renewal after about a third
+    /// of that time, and the deadline is 9,898 ms (the ttl minus 1 % and 2 ms) after the start of
+    /// the backend call.
     pub(crate) fn acquire(&mut self, mode: LockMode, wait_ms: u64, renew: RenewMode) -> WaiterId {
         self.waiter_count += 1;
         let waiter = WaiterId(self.waiter_count);
@@ -89,6 +90,12 @@ impl SlotHarness {
             Ok([SlotAction::Call { id, call, .. }]) => (id, call),
             other => panic!("expected exactly one call, found {other:?}"),
         }
+    }
+
+    /// Like [`Self::take_call`], for a call that the test will not respond to.
+    pub(crate) fn take_backend_call(&mut self) -> BackendCall {
+        let (_, backend_call) = self.take_call();
+        backend_call
     }
 
     pub(crate) fn assert_no_call(&self) {
@@ -163,7 +170,8 @@ impl SlotHarness {
     }
 }
 
-/// Returns a response that grants a hold, and optionally reports a remote waiter.
+/// Returns a response that grants a hold with the backend token `token`, and optionally reports a
+/// remote waiter. The hold's leases get the fencing tokens from `token * 1024` upwards.
 pub(crate) fn grant_response(token: u64, wanted: Option<RemoteWaiter>) -> CallResponse {
     let token = BackendToken::try_new(token).unwrap();
     CallResponse::Acquire(Ok(AcquireResponse::Granted(HoldGrant {

@@ -27,15 +27,15 @@ fn retained_hold_grants_increasing_tokens_without_backend_calls() {
 
     harness.advance_ms(1_000).handle(SlotEvent::Tick);
     assert!(
-        matches!(harness.take_call().1, BackendCall::Release(_)),
+        matches!(harness.take_backend_call(), BackendCall::Release(_)),
         "the hold is released when its retention ends"
     );
 }
 
 #[test]
 fn holds_whose_retention_ends_at_about_the_same_time_are_released_together() {
-    // The holds become idle between 1.001 s and 1.007 s, and are retained for 1 s. All of them are
-    // released at 2.008 s, which is the next multiple of 8 ms.
+    // The holds become idle between 1.001 s and 1.007 s, and are retained for 1 s. The slot rounds
+    // the end of a retention up to a multiple of 8 ms, so all of them are released at 2.008 s.
     for idle_since in 1..8 {
         let (mut harness, lease) = SlotHarness::with_retainable_hold(7);
         harness.advance_ms(idle_since).release(lease);
@@ -47,7 +47,7 @@ fn holds_whose_retention_ends_at_about_the_same_time_are_released_together() {
 
         harness.advance_ms(1).handle(SlotEvent::Tick);
         assert!(
-            matches!(harness.take_call().1, BackendCall::Release(_)),
+            matches!(harness.take_backend_call(), BackendCall::Release(_)),
             "{idle_since}"
         );
     }
@@ -60,13 +60,14 @@ fn retained_hold_is_released_immediately_when_another_sidecar_wants_it() {
 
     harness.handle(SlotEvent::Wanted(remote_waiter(5)));
     assert!(
-        matches!(harness.take_call().1, BackendCall::Release(request) if request.next.is_none())
+        matches!(harness.take_backend_call(), BackendCall::Release(request) if request.next.is_none())
     );
 }
 
 #[test]
 fn key_is_reacquired_when_the_hold_runs_out_of_tokens() {
     let (mut harness, mut lease) = SlotHarness::with_retainable_hold(7);
+    // Use up the 1,024 tokens of the hold. The first lease has already been granted.
     for _ in 1..1024 {
         harness.release(lease);
         harness.acquire(LockMode::Exclusive, 0, RenewMode::Auto);
@@ -123,7 +124,7 @@ fn hold_granted_in_a_lost_session_is_reacquired_before_use() {
         harness.actions
     );
     assert!(
-        matches!(harness.take_call().1, BackendCall::Release(request) if request.next.is_some())
+        matches!(harness.take_backend_call(), BackendCall::Release(request) if request.next.is_some())
     );
 }
 
@@ -142,7 +143,7 @@ fn idle_hold_is_reacquired_before_use_after_a_reconnect() {
             .any(|action| matches!(action, SlotAction::Grant { .. }))
     );
     assert!(
-        matches!(harness.take_call().1, BackendCall::Release(request) if request.next.is_some())
+        matches!(harness.take_backend_call(), BackendCall::Release(request) if request.next.is_some())
     );
 }
 
@@ -151,7 +152,7 @@ fn hold_is_not_retained_if_the_key_was_used_once_or_wanted_elsewhere() {
     let (mut harness, lease) = SlotHarness::with_lease(7);
     harness.release(lease);
     assert!(
-        matches!(harness.take_call().1, BackendCall::Release(_)),
+        matches!(harness.take_backend_call(), BackendCall::Release(_)),
         "a key that was used only once is not retained"
     );
 
@@ -177,7 +178,7 @@ fn hold_is_not_retained_if_the_key_was_used_once_or_wanted_elsewhere() {
     let lease = harness.take_grant().lease;
     harness.release(lease);
     assert!(
-        matches!(harness.take_call().1, BackendCall::Release(_)),
+        matches!(harness.take_backend_call(), BackendCall::Release(_)),
         "a key that another sidecar wanted is not retained"
     );
 }
@@ -230,7 +231,8 @@ fn hold_is_not_retained_if_another_sidecar_held_the_key_in_between() {
     }
 }
 
-/// The slot decides this without the previous token, which a handover does not include.
+/// A handover does not include the previous token, so the busy response alone must rule out
+/// retention.
 #[test]
 fn hold_is_not_retained_if_the_key_was_busy() {
     let (mut harness, call_id) = reacquiring_slot();
@@ -265,9 +267,10 @@ fn hold_is_not_retained_after_its_lease_expired() {
     };
     harness.respond(call_id, CallResponse::Renew(Ok(renewed)));
 
+    // The lease expires 9,898 ms after its grant, although its hold was renewed.
     harness.advance_ms(898).handle(SlotEvent::Tick);
     assert!(matches!(
-        harness.take_call().1,
+        harness.take_backend_call(),
         BackendCall::Release(_) | BackendCall::Abandon(_)
     ));
 }
@@ -322,13 +325,14 @@ fn deadline_respects_the_validity_that_the_server_reports() {
 
     let deadline = |harness: &SlotHarness| harness.slot.lease(harness.now, lease).unwrap().deadline;
     let after = |start: Instant, millis| start.saturating_add(Duration::from_millis(millis));
+    // The deadline is the reported validity minus 1 % and 2 ms.
     assert_eq!(
         deadline(&harness).instant(),
         after(started_at, 6_000 - 60 - 2)
     );
 
-    // The hold is renewed within a third of that time. A renewal may again be valid for less than
-    // the ttl, but the slot never relies on more than the ttl.
+    // The hold is renewed within a third of its validity. A renewal may again be valid for less
+    // than the ttl. If it is valid for longer, the slot relies only on the ttl.
     for (valid_for_secs, expected_ms) in [(8, 8_000 - 80 - 2), (60, 10_000 - 100 - 2)] {
         let (call_id, backend_call) = harness
             .advance_ms(3_400)

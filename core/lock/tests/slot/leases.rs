@@ -184,6 +184,7 @@ fn orphaned_lease_expires_after_one_ttl_unless_it_is_used() {
             LeaseState::Held,
             "the lease lasts until its reported expiry"
         );
+        // The deadline is 9,898 ms after the lease was orphaned, of which 9,700 ms have passed.
         assert!(view.deadline.remaining(harness.now) <= Duration::from_millis(198));
 
         if is_alive {
@@ -261,7 +262,7 @@ fn max_hold_ends_a_lease_despite_renewals() {
 
 #[test]
 fn lease_of_a_lost_session_is_uncertain_until_a_renewal_confirms_it() {
-    for (response, expected) in [
+    for (response, expected_loss) in [
         (
             RenewResponse::Extended {
                 wanted: None,
@@ -308,18 +309,18 @@ fn lease_of_a_lost_session_is_uncertain_until_a_renewal_confirms_it() {
             .advance_ms(2)
             .respond(call_id, CallResponse::Renew(Ok(response)));
 
-        let lost = harness.actions.iter().find_map(|action| match action {
+        let loss_reason = harness.actions.iter().find_map(|action| match action {
             SlotAction::LeaseChanged {
                 change: LeaseChange::Lost(reason),
                 ..
             } => Some(*reason),
             _ => None,
         });
-        assert_eq!(lost, expected);
+        assert_eq!(loss_reason, expected_loss);
         let view = harness.slot.lease(harness.now, lease);
         assert_eq!(
             view.is_some_and(|view| view.state == LeaseState::Held),
-            expected.is_none()
+            expected_loss.is_none()
         );
     }
 }
@@ -352,7 +353,8 @@ fn reported_expiry_survives_a_shorter_renewal_and_a_closed_stream() {
         .map(|view| view.state);
     assert_eq!(state, Some(LeaseState::Held));
 
-    // A stream closes, so that the shorter idle limit starts to apply.
+    // A stream closes. From then on, the lease is subject to the limit on its owner's inactivity,
+    // which is shorter than the time until the reported expiry.
     let config = SlotConfig {
         idle_limit: Some(Duration::from_secs(2)),
         ..slot_config(Duration::ZERO)
@@ -382,8 +384,8 @@ fn reported_expiry_survives_a_shorter_renewal_and_a_closed_stream() {
     );
 }
 
-/// Without these renewals, the owner would learn that the backend has lost the key only when one of
-/// its own renewals needs a backend call.
+/// If the slot did not renew the hold by itself, the owner would learn that the backend has lost
+/// the key only when one of the owner's renewals needs a backend call.
 #[test]
 fn hold_of_a_manually_renewed_lease_is_renewed_every_third_of_the_ttl() {
     let mut harness = SlotHarness::new(QueueOrder::Fifo);

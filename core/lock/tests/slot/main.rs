@@ -1,7 +1,8 @@
 //! Scripted scenarios for a single slot.
 //!
 //! Each scenario tests a rule that depends on exact timing, which the random simulation in
-//! `world.rs` would reach only by chance.
+//! `tests/world` would reach only by chance. Citations such as "(rule: Retention)" refer to the
+//! list in the documentation of `pawl_lock::slot`.
 
 #![allow(missing_docs, clippy::unwrap_used, clippy::panic, reason = "test code")]
 

@@ -26,7 +26,7 @@ fn local_waiters_of_a_lost_hold_are_queued_before_other_sidecars_are_notified() 
     // The hold expires. The release includes a queue entry, backdated to the waiter's arrival.
     harness.advance_ms(8_898).handle(SlotEvent::Tick);
 
-    let BackendCall::Release(release) = harness.take_call().1 else {
+    let BackendCall::Release(release) = harness.take_backend_call() else {
         panic!("expected a release call")
     };
     let entry = release
@@ -51,7 +51,7 @@ fn hold_about_to_expire_is_reacquired_instead_of_renewed() {
     // the waiter would still have no queue entry.
     harness.advance_ms(8_800).release(lease);
 
-    let BackendCall::Release(release) = harness.take_call().1 else {
+    let BackendCall::Release(release) = harness.take_backend_call() else {
         panic!("expected a release call")
     };
     let entry = release
@@ -75,7 +75,7 @@ fn queue_entry_is_dated_to_the_first_waiter_that_has_not_timed_out() {
     harness.handle(SlotEvent::Wanted(remote_waiter(200)));
     harness.advance_ms(400).release(lease);
 
-    let BackendCall::Release(release) = harness.take_call().1 else {
+    let BackendCall::Release(release) = harness.take_backend_call() else {
         panic!("expected a release call")
     };
     let entry = release
@@ -107,7 +107,7 @@ fn cancelled_waiter_gets_no_lease_and_the_hold_is_released_immediately() {
             .any(|action| matches!(action, SlotAction::Grant { .. }))
     );
     assert!(
-        matches!(harness.take_call().1, BackendCall::Release(_)),
+        matches!(harness.take_backend_call(), BackendCall::Release(_)),
         "a hold that no local caller used must not be retained"
     );
 }
@@ -123,7 +123,10 @@ fn cancelled_waiter_gives_up_its_queue_entry() {
     );
 
     harness.handle(SlotEvent::Cancel(waiter));
-    assert!(matches!(harness.take_call().1, BackendCall::Abandon(_)));
+    assert!(matches!(
+        harness.take_backend_call(),
+        BackendCall::Abandon(_)
+    ));
 }
 
 #[test]
@@ -206,15 +209,16 @@ fn slow_response_does_not_let_a_later_local_waiter_overtake_a_remote_one() {
         .advance_ms(20)
         .acquire(LockMode::Exclusive, 60_000, RenewMode::Auto);
 
-    // The backend granted the key 5 ms after the call started, when the remote waiter was 1 ms old.
-    // The response arrives 95 ms later.
+    // Suppose that the backend granted the key 5 ms after the call started, when the remote waiter
+    // was 1 ms old, and that the response took another 95 ms. The remote waiter then arrived before
+    // the second local one, although its reported age is lower.
     harness
         .advance_ms(80)
         .respond(call_id, grant_response(7, Some(remote_waiter(1))));
     let lease = harness.take_grant().lease;
     harness.release(lease);
 
-    let BackendCall::Release(release) = harness.take_call().1 else {
+    let BackendCall::Release(release) = harness.take_backend_call() else {
         panic!("expected a release call")
     };
     let next = release
@@ -282,8 +286,8 @@ fn handover_grants_a_lease_without_a_backend_call() {
 
 #[test]
 fn stale_handover_is_confirmed_by_another_acquire() {
-    // The handover refers to an earlier request than the one in flight, so that hold may already
-    // have ended.
+    // The handover refers to an earlier request than the one in flight, so the hold that it created
+    // may already have ended.
     let (mut harness, first_request) = queued_waiter();
     harness.advance_ms(1_000).handle(SlotEvent::MayBeFree);
     let (call_id, BackendCall::Acquire(retry)) = harness.take_call() else {
@@ -307,7 +311,7 @@ fn stale_handover_is_confirmed_by_another_acquire() {
     // The same applies if the slot is between two requests.
     harness.handle(handover_event(first_request.hold, 1));
     assert!(
-        matches!(harness.take_call().1, BackendCall::Acquire(request) if request.hold == first_request.hold)
+        matches!(harness.take_backend_call(), BackendCall::Acquire(request) if request.hold == first_request.hold)
     );
 
     // More than half of the ttl has passed since the request, so the slot acquires again before it
@@ -317,7 +321,7 @@ fn stale_handover_is_confirmed_by_another_acquire() {
         .advance_ms(5_500)
         .handle(handover_event(first_request.hold, 0));
     assert!(
-        matches!(harness.take_call().1, BackendCall::Acquire(request) if request.hold == first_request.hold)
+        matches!(harness.take_backend_call(), BackendCall::Acquire(request) if request.hold == first_request.hold)
     );
     assert!(
         !harness

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use pawl_lock::{
     LossReason,
-    lease::{LockMode, QueueOrder, RenewMode},
+    lease::{LeaseRef, LockMode, QueueOrder, RenewMode},
     slot::{BackendCall, ShutdownMode, SlotAction, SlotEvent},
 };
 
@@ -13,21 +13,17 @@ use crate::harness::{SlotHarness, grant_response, remote_waiter, slot_config};
 
 #[test]
 fn revoked_lease_keeps_the_key_locked_until_the_reported_expiry() {
-    let ending_events = |lease| {
-        [
-            SlotEvent::Revoke {
-                lease,
-                reason: LossReason::Sibling,
-            },
-            SlotEvent::Drain(LossReason::PolicyRemoved),
-        ]
-    };
+    let ending_events: [fn(LeaseRef) -> SlotEvent; 2] = [
+        |lease| SlotEvent::Revoke {
+            lease,
+            reason: LossReason::Sibling,
+        },
+        |_| SlotEvent::Drain(LossReason::PolicyRemoved),
+    ];
 
-    for index in 0..2 {
+    for ending_event in ending_events {
         let (mut harness, lease) = SlotHarness::with_lease(7);
-        harness
-            .advance_ms(500)
-            .handle(ending_events(lease).into_iter().nth(index).unwrap());
+        harness.advance_ms(500).handle(ending_event(lease));
 
         harness
             .advance_ms(9_397)
@@ -37,7 +33,7 @@ fn revoked_lease_keeps_the_key_locked_until_the_reported_expiry() {
 
         harness.advance_ms(1).handle(SlotEvent::Tick);
         assert!(
-            matches!(harness.take_call().1, BackendCall::Abandon(_)),
+            matches!(harness.take_backend_call(), BackendCall::Abandon(_)),
             "the reported expiry is 9.898 s after the grant"
         );
     }
@@ -61,14 +57,18 @@ fn owner_with_a_stream_gets_the_default_notice() {
         .handle(SlotEvent::Tick)
         .assert_no_call();
     harness.advance_ms(1).handle(SlotEvent::Tick);
-    assert!(matches!(harness.take_call().1, BackendCall::Release(_)));
+    assert!(matches!(
+        harness.take_backend_call(),
+        BackendCall::Release(_)
+    ));
 }
 
 #[test]
 fn notice_keeps_the_key_locked_but_not_beyond_the_reported_expiry() {
     let with_notice = |millis| {
         let (mut harness, lease) = SlotHarness::with_lease(7);
-        harness.slot.attach(harness.now, lease, true);
+        let is_attached = true;
+        harness.slot.attach(harness.now, lease, is_attached);
         harness
             .slot
             .extend_notice(lease, Duration::from_millis(millis));
@@ -88,7 +88,7 @@ fn notice_keeps_the_key_locked_but_not_beyond_the_reported_expiry() {
             .assert_no_call();
         harness.advance_ms(1).handle(SlotEvent::Tick);
         assert!(matches!(
-            harness.take_call().1,
+            harness.take_backend_call(),
             BackendCall::Release(_) | BackendCall::Abandon(_)
         ));
     }
@@ -127,14 +127,17 @@ fn shutdown_releases_a_hold_only_if_no_owner_relies_on_it() {
         .assert_no_call();
     harness.advance_ms(100).handle(SlotEvent::Tick);
     assert!(
-        matches!(harness.take_call().1, BackendCall::Release(_)),
+        matches!(harness.take_backend_call(), BackendCall::Release(_)),
         "the owner's notice has passed"
     );
 
     // The owner has exited.
     let (mut harness, _) = SlotHarness::with_lease(7);
     harness.handle(SlotEvent::Shutdown(ShutdownMode::Release));
-    assert!(matches!(harness.take_call().1, BackendCall::Release(_)));
+    assert!(matches!(
+        harness.take_backend_call(),
+        BackendCall::Release(_)
+    ));
 }
 
 #[test]

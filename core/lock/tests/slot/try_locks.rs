@@ -9,8 +9,19 @@ use pawl_lock::{
 
 use crate::harness::{SlotHarness, grant_response, remote_waiter};
 
-/// Returns a response that says that another sidecar holds the key.
-fn busy_response(may_be_idle: bool) -> CallResponse {
+/// Returns a response that says that another sidecar holds the key and is using it.
+fn busy_response() -> CallResponse {
+    let may_be_idle = false;
+    held_response(may_be_idle)
+}
+
+/// Returns a response that says that another sidecar holds the key, but may only be retaining it.
+fn possibly_idle_response() -> CallResponse {
+    let may_be_idle = true;
+    held_response(may_be_idle)
+}
+
+fn held_response(may_be_idle: bool) -> CallResponse {
     CallResponse::Acquire(Ok(AcquireResponse::Busy(BusyInfo {
         holder: Some(Holder {
             owner: Owner::try_new("another").unwrap(),
@@ -51,7 +62,7 @@ fn try_lock_is_retried_once_because_a_release_may_be_in_flight() {
         // The key is held. The slot waits until 10 ms after the request before it retries.
         harness
             .advance_ms(1)
-            .respond(call_id, busy_response(false))
+            .respond(call_id, busy_response())
             .assert_no_call();
         harness
             .advance_ms(8)
@@ -72,7 +83,7 @@ fn try_lock_is_retried_once_because_a_release_may_be_in_flight() {
         } else {
             harness
                 .advance_ms(1)
-                .respond(call_id, busy_response(false))
+                .respond(call_id, busy_response())
                 .assert_no_call();
             assert_eq!(take_refused_waiters(&mut harness), [waiter]);
         }
@@ -88,7 +99,7 @@ fn grace_period_lasts_at_least_two_round_trips() {
     // The round trip takes 30 ms, so the retry is sent 60 ms after the request.
     harness
         .advance_ms(30)
-        .respond(call_id, busy_response(false))
+        .respond(call_id, busy_response())
         .assert_no_call();
     harness
         .advance_ms(29)
@@ -105,7 +116,7 @@ fn try_lock_queues_for_a_hold_that_may_be_idle() {
 
         let (call_id, backend_call) = harness
             .advance_ms(1)
-            .respond(call_id, busy_response(true))
+            .respond(call_id, possibly_idle_response())
             .take_call();
         let BackendCall::Acquire(request) = backend_call else {
             panic!("expected an acquire call")
@@ -114,7 +125,7 @@ fn try_lock_queues_for_a_hold_that_may_be_idle() {
 
         harness
             .advance_ms(1)
-            .respond(call_id, busy_response(true))
+            .respond(call_id, possibly_idle_response())
             .assert_no_call();
         waiter
     };
@@ -146,18 +157,18 @@ fn try_lock_queues_for_a_hold_that_may_be_idle() {
 #[test]
 fn slow_calls_extend_the_grace_period_for_an_idle_hold() {
     // The grace period is eight round trips, up to 500 ms. Even so, a try-lock always waits for the
-    // response to its call.
+    // responses to its calls, which take 6 s in the second case.
     for (round_trip_ms, wait_ms) in [(20, 160), (3_000, 6_000)] {
         let mut harness = SlotHarness::new(QueueOrder::Fifo);
         let waiter = harness.acquire(LockMode::Exclusive, 0, RenewMode::Auto);
         let (call_id, _) = harness.take_call();
         let (call_id, _) = harness
             .advance_ms(round_trip_ms)
-            .respond(call_id, busy_response(true))
+            .respond(call_id, possibly_idle_response())
             .take_call();
         harness
             .advance_ms(round_trip_ms)
-            .respond(call_id, busy_response(true));
+            .respond(call_id, possibly_idle_response());
 
         if round_trip_ms * 2 < wait_ms {
             harness
@@ -195,12 +206,18 @@ fn try_lock_is_refused_immediately_if_the_free_key_is_reserved() {
 fn only_a_marked_hold_is_retained_and_only_until_it_is_wanted() {
     let (mut harness, lease) = SlotHarness::with_lease(7);
     harness.release(lease);
-    assert!(matches!(harness.take_call().1, BackendCall::Release(_)));
+    assert!(matches!(
+        harness.take_backend_call(),
+        BackendCall::Release(_)
+    ));
 
     let (mut harness, lease) = SlotHarness::with_retainable_hold(7);
     harness.release(lease).assert_no_call();
     harness.handle(SlotEvent::Wanted(remote_waiter(0)));
-    assert!(matches!(harness.take_call().1, BackendCall::Release(_)));
+    assert!(matches!(
+        harness.take_backend_call(),
+        BackendCall::Release(_)
+    ));
 }
 
 #[test]
@@ -212,13 +229,13 @@ fn waiter_behind_a_try_lock_queues_without_waiting_for_the_grace_period() {
 
     let (call_id, backend_call) = harness
         .advance_ms(2)
-        .respond(call_id, busy_response(false))
+        .respond(call_id, busy_response())
         .take_call();
     assert!(matches!(backend_call, BackendCall::Acquire(request) if request.queue_entry.is_some()));
 
     harness
         .advance_ms(1)
-        .respond(call_id, busy_response(false))
+        .respond(call_id, busy_response())
         .assert_no_call();
     harness.advance_ms(7).handle(SlotEvent::Tick);
     assert_eq!(take_refused_waiters(&mut harness), [try_lock]);

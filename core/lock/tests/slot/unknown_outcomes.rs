@@ -115,7 +115,8 @@ fn timed_out_acquire_grants_nothing_and_is_abandoned() {
     };
     assert_eq!(abandoned.hold, acquire.hold);
 
-    // The slot retries at least every 500 ms until the backend responds with `Settled`.
+    // The slot retries the abandon call at least every 500 ms, until the backend responds with
+    // `Settled`.
     harness.respond(call_id, CallResponse::Abandon(Err(BackendError::timeout())));
     harness.assert_no_call();
 
@@ -182,7 +183,7 @@ fn hold_with_unanswered_acquire_is_abandoned_instead_of_released() {
         .advance_ms(1_008)
         .handle(SlotEvent::Tick);
     assert!(
-        matches!(harness.take_call().1, BackendCall::Abandon(abandoned) if abandoned.hold == acquire.hold),
+        matches!(harness.take_backend_call(), BackendCall::Abandon(abandoned) if abandoned.hold == acquire.hold),
         "the hold must be abandoned, not released"
     );
 }
@@ -210,7 +211,8 @@ fn attempt_with_unanswered_acquire_keeps_its_id_after_a_rejected_retry() {
     let (call_id, backend_call) = harness.take_call();
     assert!(matches!(backend_call, BackendCall::Acquire(request) if request.hold == next));
 
-    // The retry certainly has no effect, but the attempt must keep its id.
+    // The retry is rejected without any effect. The attempt must still keep its id, because the
+    // outcome of its first call is unknown.
     let error = BackendError::new(
         ErrorCategory::Unavailable,
         CallOutcome::NotApplied,
@@ -263,7 +265,10 @@ fn missing_hold_is_abandoned_only_after_the_reported_expiry() {
     );
 
     harness.respond(call_id, CallResponse::Abandon(Ok(AbandonResponse::Settled)));
-    assert!(matches!(harness.take_call().1, BackendCall::Acquire(_)));
+    assert!(matches!(
+        harness.take_backend_call(),
+        BackendCall::Acquire(_)
+    ));
 }
 
 #[test]
@@ -340,6 +345,6 @@ fn cancellation_abandons_a_queue_entry_that_outlasts_the_ttl() {
         .advance_ms(500)
         .handle(SlotEvent::Cancel(WaiterId(1)));
     assert!(
-        matches!(harness.take_call().1, BackendCall::Abandon(request) if request.hold == acquire.hold)
+        matches!(harness.take_backend_call(), BackendCall::Abandon(request) if request.hold == acquire.hold)
     );
 }

@@ -104,8 +104,9 @@ impl World {
         }
     }
 
-    /// Returns since when a waiter can have had a queue entry at the backend. Returns `None` while
-    /// it is behind an older try-lock of the same sidecar, which gets its response first.
+    /// Returns the earliest time from which a waiter can have had a queue entry at the backend.
+    /// Returns `None` while the waiter is behind an older try-lock of the same sidecar, because the
+    /// slot finishes the try-lock first.
     fn queued_since(&self, caller: &WaitingCaller) -> Option<Instant> {
         let is_behind = self.waiters.values().any(|other| {
             !other.can_wait
@@ -151,8 +152,9 @@ impl World {
         }
 
         if !self.lock_delay.is_zero() {
-            // The slot lets the hold expire at the server, which starts the lock delay only then.
-            // That is slightly later than the end of the lease.
+            // The slot lets the hold expire at the server, and the server starts the lock delay
+            // only then. The key is therefore unavailable for slightly longer than the lease's end
+            // suggests.
             self.last_used_at = self.last_used_at.max(self.server.latest_lock_delay_end());
         }
 
@@ -161,8 +163,9 @@ impl World {
         self.lock_delays.push((index, expiry.mode, until));
     }
 
-    /// Checks that a refusal is justified. A try-lock may be refused only if the key has been in
-    /// use or requested since the try-lock arrived (invariant: Prompt release).
+    /// Checks that a refusal is justified. A caller must not be told that the key is held before
+    /// its timeout. In a world without faults, it may be refused only if the key has been in use or
+    /// requested since the caller arrived (invariant: Prompt release).
     pub(crate) fn check_refusal(&self, caller: Option<&WaitingCaller>, refusal: &AcquireRefusal) {
         if let (Some(caller), AcquireRefusal::Held { .. }) = (caller, refusal) {
             assert!(
@@ -191,6 +194,7 @@ impl World {
     /// know about. While callers are waiting, the slot must resolve this within its backoff,
     /// instead of waiting for the ttl to pass.
     pub(crate) fn check_unknown_holds(&mut self) {
+        // The 700 ms cover the maximum backoff of 500 ms, with a margin.
         let limit = Duration::from_millis(700) + self.poll_interval + self.lock_delay;
 
         for index in 0..self.sidecars.len() {

@@ -1,8 +1,9 @@
 //! A deterministic simulation that runs slots against a reference lock and checks the invariants.
 //!
 //! In the simulated world, requests and responses are lost or delayed, sidecars are suspended, and
-//! callers arrive, disconnect, or never release their leases. Each run generates 12,000 random
-//! plans. If a plan fails, proptest shrinks it, prints it, and saves its seed in `world/seeds.txt`.
+//! callers arrive, disconnect, or never release their leases. Each test run generates 12,000 random
+//! *plans*, which are timed lists of such steps. If a plan fails, proptest shrinks it, prints it,
+//! and saves its seed in `seeds.txt`.
 
 #![allow(
     missing_docs,
@@ -39,17 +40,16 @@ fn seed_file() -> Option<Box<dyn FailurePersistence>> {
 
 /// Generates an acquire, which is shared with the given probability.
 fn acquire_step(shared_probability: f64) -> impl Strategy<Value = PlanStep> {
-    let times = (
-        100_u64..4_000,
-        prop_oneof![Just(0_u64), 1_u64..5_000],
-        300_u64..20_000,
-    );
+    let ttl_ms = 100_u64..4_000;
+    let wait_ms = prop_oneof![Just(0_u64), 1_u64..5_000];
+    let max_hold_ms = 300_u64..20_000;
+    let manual_probability = 0.3;
 
     (
         0..SIDECARS,
         prop::bool::weighted(shared_probability),
-        prop::bool::weighted(0.3),
-        times,
+        prop::bool::weighted(manual_probability),
+        (ttl_ms, wait_ms, max_hold_ms),
     )
         .prop_map(
             |(sidecar, shared, manual, (ttl_ms, wait_ms, max_hold_ms))| PlanStep::Acquire {
@@ -63,7 +63,8 @@ fn acquire_step(shared_probability: f64) -> impl Strategy<Value = PlanStep> {
         )
 }
 
-/// Generates an ordinary action of a caller.
+/// Generates an ordinary action of a caller. If it is an acquire, it is shared with the given
+/// probability.
 fn caller_step(shared_probability: f64) -> impl Strategy<Value = PlanStep> {
     prop_oneof![
         5 => acquire_step(shared_probability),
@@ -127,11 +128,11 @@ proptest! {
     fn invariants_hold_under_any_faults(
         plan in any_plan(prop_oneof![3 => caller_step(0.3), 1 => fault_step()]),
         order in any_order(),
-        (lock_delay, retain) in any_delays(),
+        (lock_delay_ms, retain_ms) in any_delays(),
         poll_ms in 100_u64..1_000,
         supports_handover: bool,
     ) {
-        let mut world = World::new(SIDECARS, slot_config(order, lock_delay, retain, poll_ms));
+        let mut world = World::new(SIDECARS, slot_config(order, lock_delay_ms, retain_ms, poll_ms));
         world.server.supports_handover = supports_handover;
 
         world.run_plan(plan);
@@ -145,10 +146,12 @@ proptest! {
     fn waiters_are_served_in_order_without_faults(
         plan in any_plan(caller_step(0.0)),
         order in any_order(),
-        (_, retain) in any_delays(),
+        (_, retain_ms) in any_delays(),
         supports_handover: bool,
     ) {
-        let mut world = World::new(SIDECARS, slot_config(order, 0, retain, 400));
+let lock_delay_ms = 0;
+let poll_ms = 400;
+let mut world = World::new(SIDECARS, slot_config(order, lock_delay_ms, retain_ms, poll_ms));
         world.server.supports_handover = supports_handover;
 
         world.run_plan(plan);

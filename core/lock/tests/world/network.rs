@@ -43,10 +43,10 @@ impl World {
             let (hold, event) = match notification {
                 Notification::Wanted(hold, wanted) => (hold, SlotEvent::Wanted(wanted)),
                 Notification::MayBeFree(hold) => (hold, SlotEvent::MayBeFree),
-                Notification::Granted(hold, request, granted) => {
+                Notification::Granted(hold, sequence, granted) => {
                     let event = SlotEvent::Granted {
                         hold,
-                        sequence: request,
+                        sequence,
                         granted,
                     };
                     (hold, event)
@@ -132,7 +132,8 @@ impl World {
 
                 self.check_refusal(caller.as_ref(), &refusal);
 
-                // Its queue entry remains until an abandon call, sent now, reaches the server.
+                // The waiter's queue entry remains until an abandon call, sent now, reaches the
+                // server.
                 self.last_used_at = self.last_used_at.max(self.now.saturating_add(LATENCY));
 
                 let is_known = caller.is_some() || self.racing_cancellations.remove(&waiter);

@@ -147,8 +147,9 @@ impl World {
                         .sidecar;
                     self.sidecars[sidecar].waiter_left_at = self.now;
 
-                    // Its queue entry may remain until the call in flight has finished and an
-                    // abandon call has reached the server.
+                    // The waiter's queue entry may remain until the call in flight has finished and
+                    // an abandon call has reached the server, which takes up to three one-way
+                    // trips.
                     self.last_used_at = self.last_used_at.max(self.now.saturating_add(LATENCY * 3));
 
                     // A grant can race with the disconnect only while the sidecar is suspended,

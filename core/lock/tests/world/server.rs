@@ -37,6 +37,7 @@ struct StoredHold {
     token: u64,
     expires_at: Instant,
     lock_delay: Duration,
+    /// Whether the sidecar may retain the hold without a lease.
     may_idle: bool,
 }
 

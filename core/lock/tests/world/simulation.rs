@@ -72,7 +72,7 @@ pub(crate) struct SimulatedSidecar {
     /// The lease renewals that have no response yet.
     pub(crate) renewals: BTreeMap<RenewId, LeaseRef>,
     pub(crate) is_draining: bool,
-    /// When one of its waiters last disconnected or was refused.
+    /// When one of the sidecar's waiters last disconnected or was refused.
     pub(crate) waiter_left_at: Instant,
     /// Since when the sidecar has had waiters while the server has a hold that the slot does not
     /// know about. A failed call resets this.
@@ -122,6 +122,7 @@ pub(crate) struct World {
     pub(crate) event_queue: BinaryHeap<Reverse<(Instant, u64)>>,
     /// The scheduled events, by sequence number.
     pub(crate) pending_events: BTreeMap<u64, WorldEvent>,
+    /// The sequence number of the last scheduled event.
     pub(crate) sequence: u64,
     pub(crate) waiters: BTreeMap<WaiterId, WaitingCaller>,
     /// The callers that disconnected while their sidecar was suspended. If such a caller is granted
@@ -221,7 +222,8 @@ impl World {
         self.pending_events.insert(self.sequence, event);
     }
 
-    /// Runs a plan while checking the invariants, and then checks that the world comes to rest.
+    /// Runs a plan while checking the invariants. Afterwards, checks that all slots become idle and
+    /// that nothing is left at the server.
     pub(crate) fn run_plan(&mut self, plan: Vec<(u64, PlanStep)>) {
         self.is_order_strict = plan.iter().all(|(_, step)| {
             !matches!(
@@ -238,8 +240,8 @@ impl World {
         });
 
         let mut offset = Duration::ZERO;
-        for (ms, step) in plan {
-            offset += Duration::from_millis(ms);
+        for (delay_ms, step) in plan {
+            offset += Duration::from_millis(delay_ms);
             self.schedule(offset, WorldEvent::Step(step));
         }
         let end = self.now.saturating_add(offset);
@@ -404,7 +406,7 @@ impl World {
         if matches!(event, SlotEvent::Shutdown(ShutdownMode::Release)) {
             // The sidecar's applications have exited, so no owner relies on a lease any more.
             self.reported_expiries
-                .retain(|(owner, _), _| *owner != index);
+                .retain(|(owner_sidecar, _), _| *owner_sidecar != index);
         }
 
         let mut actions = Vec::new();

@@ -1,5 +1,5 @@
 "use strict";
-// Asks this replica once a second what all of them know, and shows it. Text is only ever set as text.
+// Fetches the overview of all replicas from this replica every second, and displays it. Data is inserted as text, never as HTML.
 const SVG = "http://www.w3.org/2000/svg";
 const $ = (id) => document.getElementById(id);
 const number = new Intl.NumberFormat("en");
@@ -11,10 +11,11 @@ function element(name, text, className) {
   return e;
 }
 
+// Builds a table row. Each cell is [content, CSS class], where the class "n" marks a number.
 function row(cells, className) {
   const tr = element("tr", null, className);
-  for (const [content, name] of cells) {
-    const td = element("td", null, name);
+  for (const [content, cellClass] of cells) {
+    const td = element("td", null, cellClass);
     td.append(content instanceof Node ? content : String(content));
     tr.append(td);
   }
@@ -25,10 +26,10 @@ function tag(text, kind) {
   return element("span", text, `tag ${kind}`);
 }
 
-// A bar of what is there; what is there but should not be is red, and a line marks what is expected.
+// Draws the balance as a bar. A line marks the expected balance, and any excess over it is red.
 function bar(account) {
-  const whole = Math.max(account.initial, account.balance, account.expected, 1);
-  const x = (value) => Math.max(0, Math.min(100, (100 * value) / whole));
+  const fullScale = Math.max(account.initial, account.balance, account.expected, 1);
+  const x = (value) => Math.max(0, Math.min(100, (100 * value) / fullScale));
   const svg = document.createElementNS(SVG, "svg");
   svg.setAttribute("class", "bar");
   svg.setAttribute("viewBox", "0 0 100 8");
@@ -46,7 +47,7 @@ function bar(account) {
   return svg;
 }
 
-function showSums(data) {
+function showTotals(data) {
   const lost = data.totals.lostUpdates;
   $("balance").textContent = number.format(data.totals.balance);
   $("expected").textContent = number.format(data.totals.expected);
@@ -85,7 +86,7 @@ function showReplicas(replicas) {
   }));
 }
 
-// Replicas may share a sidecar, so the same lease can be told more than once.
+// Replicas may share a sidecar, so the same lease can be reported more than once.
 function showLocks(replicas) {
   const leases = new Map();
   let waiters = 0;
@@ -102,25 +103,25 @@ function showLocks(replicas) {
   }));
 }
 
-function link(text, kind) {
+function showConnection(text, kind) {
   if ($("link").textContent !== text) $("link").textContent = text;
   $("link").className = `pill ${kind}`;
 }
 
 async function refresh() {
   try {
-    const answer = await fetch("/api/overview", { cache: "no-store", signal: AbortSignal.timeout(5000) });
-    if (!answer.ok) throw new Error(String(answer.status));
-    const data = await answer.json();
-    showSums(data);
+    const response = await fetch("/api/overview", { cache: "no-store", signal: AbortSignal.timeout(5000) });
+    if (!response.ok) throw new Error(String(response.status));
+    const data = await response.json();
+    showTotals(data);
     showAccounts(data.accounts);
     showReplicas(data.replicas);
     showLocks(data.replicas);
     $("replica").textContent = data.replica;
     document.body.dataset.ready = "true";
-    link("live", "good");
+    showConnection("live", "good");
   } catch {
-    link("no answer, trying again", "bad");
+    showConnection("no answer, trying again", "bad");
   }
   setTimeout(refresh, document.hidden ? 5000 : 1000);
 }

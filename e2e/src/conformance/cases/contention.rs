@@ -28,10 +28,10 @@ pub async fn exclusive_holds_under_load(cx: &CaseContext) {
     run_load(cx, |_| LockMode::Exclusive).await;
 }
 
-/// Four sidecars contend for two keys, and two thirds of their attempts are shared.
+/// Four sidecars contend for two keys, and two thirds of their attempts are in shared mode.
 pub async fn shared_and_exclusive_holds_under_load(cx: &CaseContext) {
-    run_load(cx, |n| {
-        if n.is_multiple_of(3) {
+    run_load(cx, |roll| {
+        if roll.is_multiple_of(3) {
             LockMode::Exclusive
         } else {
             LockMode::Shared
@@ -77,6 +77,7 @@ async fn try_lock_worker(
 ) -> Vec<HoldInterval> {
     let mut history = Vec::new();
     while !is_done() {
+        // One random number selects the key, the mode, the pauses, and how the hold ends.
         let roll: u32 = rand::rng().random_range(0..1000);
         let key_index = roll as usize % keys.len();
         let request = cx
@@ -125,11 +126,12 @@ pub async fn all_waiters_are_served_under_load(cx: &CaseContext) {
     let keys = [cx.new_key(), cx.new_key()];
     let rounds = 10;
     let workers = (0..8).map(|worker| {
+        let key_index = worker / 4;
         queueing_worker(
             cx,
             &sidecars[worker % 4],
-            &keys[worker / 4],
-            worker / 4,
+            &keys[key_index],
+            key_index,
             rounds,
         )
     });

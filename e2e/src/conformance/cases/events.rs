@@ -58,6 +58,7 @@ pub async fn a_release_wakes_the_first_waiter(cx: &CaseContext) {
     b.expect_released(&waiting, granted.token).await;
 
     if a.profile().has_queue {
+        // The order of tied callers can vary from run to run, so repeat the check.
         for _ in 0..20 {
             assert_tied_waiter_is_woken(cx, &a, &b).await;
         }
@@ -70,7 +71,7 @@ async fn assert_tied_waiter_is_woken(cx: &CaseContext, a: &BackendHandle, b: &Ba
     let (key, hold, token) = cx.hold_new_key(a).await;
     let arrived = Instant::now();
     let age = Duration::from_secs(1);
-    // The waiter has the larger id.
+    // The waiter is created second, so it has the larger id.
     let next = cx.attempt(&key, &a.profile());
     let waiting = cx.waiter(&key, &b.profile(), age);
     b.expect_busy(&waiting).await;
@@ -114,7 +115,7 @@ pub async fn abandoning_the_first_waiter_wakes_the_second(cx: &CaseContext) {
     require_queue(&a.profile());
 
     let (key, hold, token) = cx.hold_new_key(&a).await;
-    let waiting = |age| cx.waiter(&key, &a.profile(), Duration::from_millis(age));
+    let waiting = |age_ms| cx.waiter(&key, &a.profile(), Duration::from_millis(age_ms));
     let first = waiting(500);
     let second = waiting(0);
     b.expect_busy(&first).await;
@@ -172,7 +173,8 @@ pub async fn a_holder_is_notified_of_a_waiter(cx: &CaseContext) {
     }
 }
 
-/// Grants and renewals report the oldest waiter that they block, in case the event was lost.
+/// Grants and renewals report the oldest waiter that the hold blocks, in case the event about that
+/// waiter was lost.
 pub async fn responses_report_the_oldest_waiter(cx: &CaseContext) {
     let [a, b, c] = cx.sidecars().await;
     let profile = a.profile();

@@ -157,8 +157,8 @@ pub async fn a_call_cancelled_during_a_pause_never_holds(cx: &CaseContext) {
     );
 }
 
-/// Connections are cut repeatedly while two sidecars contend for a key. They read back lost
-/// outcomes, and never hold the key at the same time.
+/// Connections are cut repeatedly while two sidecars contend for a key. They repeat each acquire
+/// whose outcome is unknown, and never hold the key at the same time.
 pub async fn connections_cut_under_load(cx: &CaseContext) {
     if !cx.capabilities().can_cut_connections {
         skip_case("connections to its server cannot be cut");

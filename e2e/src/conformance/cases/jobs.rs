@@ -14,10 +14,13 @@ use crate::{
 };
 
 fn new_mark(hold: &AcquireRequest, token: BackendToken, keep: Duration) -> NewMark {
+    // Any lease of the hold will do.
+    let lease_number = 7;
+
     NewMark {
         hold: hold.hold,
         token: token
-            .fencing_token(7)
+            .fencing_token(lease_number)
             .expect("a hold has room for this many leases"),
         keep,
     }
@@ -34,18 +37,24 @@ async fn call_mark(
     Some(mark.token)
 }
 
+/// Returns the token of the key's current mark, without writing one.
+async fn read_mark(sidecar: &BackendHandle, key: &Key) -> Option<FencingToken> {
+    call_mark(sidecar, key, None).await
+}
+
 /// Other sidecars see a mark immediately, and also after the release. A mark belongs to one key and
 /// does not block acquires.
 pub async fn a_mark_outlasts_its_hold_and_plain_locks_ignore_it(cx: &CaseContext) {
     let [a, b] = cx.sidecars().await;
     let (key, hold, token) = cx.hold_new_key(&a).await;
     let new = new_mark(&hold, token, LONG_TTL);
-    assert_eq!(call_mark(&b, &key, None).await, None);
+    assert_eq!(read_mark(&b, &key).await, None);
 
+    // Writing the mark again changes nothing.
     for _ in 0..2 {
         assert_eq!(call_mark(&a, &key, Some(new)).await, Some(new.token));
     }
-    assert_eq!(call_mark(&b, &key, None).await, Some(new.token));
+    assert_eq!(read_mark(&b, &key).await, Some(new.token));
 
     a.expect_released(&hold, token).await;
     drop(a);
@@ -54,11 +63,8 @@ pub async fn a_mark_outlasts_its_hold_and_plain_locks_ignore_it(cx: &CaseContext
     let granted = b.acquire_when_free(&plain, TIMEOUT).await;
     b.expect_released(&plain, granted.token).await;
 
-    assert_eq!(
-        call_mark(&cx.sidecar().await, &key, None).await,
-        Some(new.token)
-    );
-    assert_eq!(call_mark(&b, &cx.new_key(), None).await, None);
+    assert_eq!(read_mark(&cx.sidecar().await, &key).await, Some(new.token));
+    assert_eq!(read_mark(&b, &cx.new_key()).await, None);
 }
 
 /// A mark that arrives after its hold has ended is not written, whether the key is free or has a
@@ -74,10 +80,10 @@ pub async fn only_the_holder_writes_a_mark(cx: &CaseContext) {
     b.acquire_when_free(&cx.attempt(&key, &b.profile()), TIMEOUT)
         .await;
     assert_eq!(call_mark(&a, &key, late_mark).await, None);
-    assert_eq!(call_mark(&b, &key, None).await, None);
+    assert_eq!(read_mark(&b, &key).await, None);
 }
 
-/// A mark expires after its `keep` duration, and no earlier.
+/// A mark expires after the time for which it is to be kept, and no earlier.
 pub async fn a_mark_expires(cx: &CaseContext) {
     let [a, b] = cx.sidecars().await;
     let (key, hold, token) = cx.hold_new_key(&a).await;
@@ -89,14 +95,15 @@ pub async fn a_mark_expires(cx: &CaseContext) {
     wait_for("the mark to expire")
         .within(SHORT_TTL + TIMEOUT)
         .every(Duration::from_millis(50))
-        .until(async || call_mark(&b, &key, None).await.is_none())
+        .until(async || read_mark(&b, &key).await.is_none())
         .await;
     assert!(requested_at.elapsed() + Deadline::GRANULARITY >= SHORT_TTL);
 }
 
 /// After an early release, the key stays closed for the remaining `minHold` rather than for the
-/// ttl, even without its sidecar. That time cannot be renewed, and no lock delay follows it.
-/// Afterwards a single try-lock gets the key, even from a sidecar that has never seen it.
+/// ttl, even if the releasing sidecar is gone. A renewal does not extend that time, and no lock
+/// delay follows it. Afterwards a single try-lock gets the key, even from a sidecar that has never
+/// seen that key.
 pub async fn a_key_stays_closed_for_its_remaining_min_hold(cx: &CaseContext) {
     let [a, b] = cx.sidecars().await;
     let release_early = async |hold: &AcquireRequest, token| {

@@ -19,6 +19,7 @@ pub async fn fifo_serves_in_the_order_of_arrival(cx: &CaseContext) {
     let sidecars = cx.sidecars::<3>().await;
     let profile = sidecars[0].profile();
     require_queue(&profile);
+
     let key = cx.new_key();
     let mut held = cx.attempt(&key, &profile);
     let mut token = sidecars[0].expect_granted(&held).await.token;
@@ -38,6 +39,7 @@ pub async fn fifo_serves_in_the_order_of_arrival(cx: &CaseContext) {
 
     while !waiters.is_empty() {
         sidecars[holder].expect_released(&held, token).await;
+        // The later waiters retry first, in reverse order, and must not get the key.
         for (sidecar, late) in waiters.iter().skip(1).rev() {
             sidecars[*sidecar].expect_busy(late).await;
         }

@@ -174,6 +174,7 @@ pub async fn no_call_takes_effect_after_an_abandon_has_settled(cx: &CaseContext)
         let key = cx.new_key();
         let attempt = cx.attempt(&key, &a.profile());
 
+        // Cancel the acquire after its first poll, or after a random delay.
         {
             let mut call = a.backend.acquire(&attempt);
             let cancel_after = Duration::from_micros(rand::rng().random_range(0..600));

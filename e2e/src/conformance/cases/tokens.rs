@@ -11,7 +11,7 @@ use crate::{
     harness::{AcquireRequestExt as _, BackendHandle, TIMEOUT, renew_request},
 };
 
-/// A repeated acquire returns the original token, so a lost response can be read back.
+/// A repeated acquire returns the original token, so a sidecar can recover from a lost response.
 pub async fn a_repeated_acquire_returns_the_same_token(cx: &CaseContext) {
     let [a, b] = cx.sidecars().await;
     for mode in [LockMode::Exclusive, LockMode::Shared] {

@@ -19,7 +19,7 @@ pub(super) struct LeaseInterval<'a> {
     /// When the worker received the grant.
     pub(super) granted_at: u64,
     /// When the worker stopped relying on the key.
-    pub(super) end: u64,
+    pub(super) ended_at: u64,
     /// The latest reported expiry.
     pub(super) reported_expiry: u64,
     /// Whether the sidecar renewed the lease.
@@ -55,7 +55,8 @@ fn effective_expiry(expiry: ReportedExpiry) -> u64 {
 
 /// Returns an interval for each key of each granted lease, sorted by grant time.
 pub(super) fn lease_intervals(history: &[HistoryEntry]) -> Vec<LeaseInterval<'_>> {
-    let mut asked = BTreeMap::new();
+    // For each acquire: when it was sent, whether it is shared, and whether it is auto-renewed.
+    let mut acquires = BTreeMap::new();
     let mut intervals: Vec<LeaseInterval<'_>> = Vec::new();
     // For each lease that is still in use, the range of its entries in `intervals`.
     let mut open: BTreeMap<u32, std::ops::Range<usize>> = BTreeMap::new();
@@ -70,19 +71,19 @@ pub(super) fn lease_intervals(history: &[HistoryEntry]) -> Vec<LeaseInterval<'_>
                 is_renewed,
                 ..
             } => {
-                asked.insert(*lease, (*at, *is_shared, *is_renewed));
+                acquires.insert(*lease, (*at, *is_shared, *is_renewed));
             }
             HistoryEvent::Granted { tokens, expiry } => {
-                let acquire = asked.get(lease).copied();
-                let (asked, is_shared, is_renewed) = acquire.unwrap_or((*at, false, false));
+                let acquire = acquires.get(lease).copied();
+                let (requested_at, is_shared, is_renewed) = acquire.unwrap_or((*at, false, false));
                 let start = intervals.len();
                 intervals.extend(tokens.iter().map(|(key, token)| LeaseInterval {
                     lease: *lease,
                     key,
                     is_shared,
-                    requested_at: asked,
+                    requested_at,
                     granted_at: *at,
-                    end: effective_expiry(*expiry),
+                    ended_at: effective_expiry(*expiry),
                     reported_expiry: effective_expiry(*expiry),
                     is_renewed,
                     token: *token,
@@ -90,15 +91,16 @@ pub(super) fn lease_intervals(history: &[HistoryEntry]) -> Vec<LeaseInterval<'_>
                 open.insert(*lease, start..intervals.len());
             }
             HistoryEvent::ExpiryReported(expiry) => {
-                for claim in open.get(lease).cloned().into_iter().flatten() {
-                    let claim = &mut intervals[claim];
-                    claim.reported_expiry = claim.reported_expiry.max(effective_expiry(*expiry));
-                    claim.end = claim.reported_expiry;
+                for index in open.get(lease).cloned().into_iter().flatten() {
+                    let interval = &mut intervals[index];
+                    interval.reported_expiry =
+                        interval.reported_expiry.max(effective_expiry(*expiry));
+                    interval.ended_at = interval.reported_expiry;
                 }
             }
             HistoryEvent::Release | HistoryEvent::Lost { .. } | HistoryEvent::StreamClosed => {
-                for claim in open.remove(lease).into_iter().flatten() {
-                    intervals[claim].end = intervals[claim].end.min(*at);
+                for index in open.remove(lease).into_iter().flatten() {
+                    intervals[index].ended_at = intervals[index].ended_at.min(*at);
                 }
             }
             _ => {}
@@ -111,6 +113,7 @@ pub(super) fn lease_intervals(history: &[HistoryEntry]) -> Vec<LeaseInterval<'_>
 /// Returns a request for each key of each acquire.
 pub(super) fn key_requests(history: &[HistoryEntry]) -> Vec<KeyRequest<'_>> {
     let mut requests: Vec<KeyRequest<'_>> = Vec::new();
+    // For each acquire, the range of its entries in `requests`.
     let mut open: BTreeMap<u32, std::ops::Range<usize>> = BTreeMap::new();
 
     for HistoryEntry {
@@ -136,8 +139,8 @@ pub(super) fn key_requests(history: &[HistoryEntry]) -> Vec<KeyRequest<'_>> {
             continue;
         }
 
-        for request in open.get(lease).cloned().into_iter().flatten() {
-            let request = &mut requests[request];
+        for index in open.get(lease).cloned().into_iter().flatten() {
+            let request = &mut requests[index];
             match event {
                 HistoryEvent::Granted { .. } => {
                     request.responded_at = *at;

@@ -1,7 +1,9 @@
 //! Tests the checker with handwritten histories: valid ones must pass, and each invalid one must
-//! produce the expected violation. The helpers take times in milliseconds.
+//! produce the expected violation. The helpers take times in milliseconds. Most of them start with
+//! the time of the entry and the number of the lease.
 
 use super::*;
+use crate::history::NO_LEASE;
 
 const MS: u64 = 1000;
 
@@ -32,6 +34,7 @@ fn expiry_at(until: u64) -> ReportedExpiry {
     }
 }
 
+/// A grant of the key `k` with `token`, whose reported expiry is `until`.
 fn granted(at: u64, lease: u32, token: u64, until: u64) -> HistoryEntry {
     let tokens = vec![("k".to_owned(), token)];
     let event = HistoryEvent::Granted {
@@ -41,6 +44,7 @@ fn granted(at: u64, lease: u32, token: u64, until: u64) -> HistoryEntry {
     entry(at, lease, event)
 }
 
+/// An accepted write with `token`, by a worker that had read the value `read`.
 fn applied_write(at: u64, lease: u32, token: u64, read: i64) -> HistoryEntry {
     let event = HistoryEvent::Write {
         key: "k".to_owned(),
@@ -64,7 +68,17 @@ fn fault(began: u64, ended: u64, is_harmless: bool) -> HistoryEntry {
         affected_sidecar: None,
         is_harmless,
     };
-    entry(ended, u32::MAX, event)
+    entry(ended, NO_LEASE, event)
+}
+
+fn harmless_fault(began: u64, ended: u64) -> HistoryEntry {
+    let is_harmless = true;
+    fault(began, ended, is_harmless)
+}
+
+fn harmful_fault(began: u64, ended: u64) -> HistoryEntry {
+    let is_harmless = false;
+    fault(began, ended, is_harmless)
 }
 
 fn assert_violation(history: &[HistoryEntry], expected: Violation) {
@@ -86,7 +100,7 @@ fn a_valid_history_passes() {
         entry(4, 1, HistoryEvent::Release),
         granted(5, 2, 6, 1000),
         applied_write(6, 2, 6, 1),
-        fault(6, 7, false),
+        harmful_fault(6, 7),
         lost(7, 2, "expired"),
         acquire(7, 3),
         granted(8, 3, 7, 1000),
@@ -229,7 +243,7 @@ fn leases_that_are_lost_without_a_cause_are_rejected() {
     let unjustified = [
         acquire(0, 1),
         granted(1, 1, 5, 100),
-        fault(2, 3, true),
+        harmless_fault(2, 3),
         lost(90, 1, "expired"),
     ];
     let faults = vec!["a fault".to_owned()];

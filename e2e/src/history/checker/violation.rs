@@ -41,7 +41,7 @@ pub enum Violation {
     StaleWrite {
         /// The key that protects the resource.
         key: String,
-        /// The highest token so far, and the accepted one.
+        /// The token of the previous write, and the lower one that was accepted after it.
         tokens: (u64, u64),
     },
     /// A write was accepted although its writer had not read the latest value.

@@ -46,7 +46,8 @@ impl EtcdCluster {
         let peers: Vec<u16> = std::iter::once(proxy.port()).chain(others).collect();
         let members = (0..size).map(|member| {
             EtcdServer::start_with(EtcdOptions {
-                members: (peers.clone(), member),
+                member_ports: peers.clone(),
+                member_index: member,
                 peer_port: (member == 0).then_some(first_peer_port),
                 ..EtcdOptions::default()
             })
@@ -64,8 +65,9 @@ impl EtcdCluster {
         &self.members
     }
 
-    /// Starts or stops delaying everything that the first member sends to the others. While
-    /// isolated, it cannot lead, vote or acknowledge anything.
+    /// Starts or stops delaying everything that the first member sends to the others, which etcd
+    /// streams over the connections that they open to it. While isolated, the member cannot lead,
+    /// vote or acknowledge anything.
     pub fn isolate_first(&self, is_isolated: bool) {
         self.proxy.set_fault(if is_isolated {
             ProxyFault::DelayAll

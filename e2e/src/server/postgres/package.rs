@@ -113,6 +113,7 @@ pub(in crate::server) fn server_user() -> Option<(u32, u32)> {
 
         let users = fs::read_to_string("/etc/passwd").expect("/etc/passwd can be read");
         let line = users.lines().find(|line| line.starts_with("postgres:"));
+        // The fields of a line are the name, the password, the uid and the gid.
         let mut fields = line
             .unwrap_or_else(|| panic_missing("postgres", &"there is no user postgres"))
             .split(':')
@@ -151,13 +152,8 @@ pub(super) fn child_pids(parent_pid: i32) -> Vec<i32> {
             let process: i32 = entry.file_name().to_str()?.parse().ok()?;
             let stat = fs::read_to_string(entry.path().join("stat")).ok()?;
             // The name in parentheses is followed by the state and the parent's id.
-            let parent: i32 = stat
-                .rsplit_once(')')?
-                .1
-                .split_whitespace()
-                .nth(1)?
-                .parse()
-                .ok()?;
+            let (_, after_name) = stat.rsplit_once(')')?;
+            let parent: i32 = after_name.split_whitespace().nth(1)?.parse().ok()?;
             (parent == parent_pid).then_some(process)
         })
         .collect()

@@ -54,6 +54,8 @@ impl ZookeeperEnsemble {
                 format!("syncLimit={sync_limit}"),
             ];
             for (peer, (port, election)) in ports.iter().enumerate() {
+                // The first member uses proxies. There is none for that member itself, so the proxy
+                // of a peer is at the index before the peer's.
                 let port = match peer.checked_sub(1) {
                     Some(index) if member == 0 => proxies[index].port(),
                     _ => *port,

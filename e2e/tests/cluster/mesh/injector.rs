@@ -48,7 +48,7 @@ impl MeshInjector {
     /// reach.
     pub(super) fn start(ip: IpAddr) -> Self {
         let authority = CertificateAuthority::new("mesh");
-        let tls = server_config(&authority.issue(&[&ip.to_string()], false));
+        let tls = server_config(&authority.issue(&[&ip.to_string()]));
         let listener = TcpListener::bind((ip, 0)).unwrap();
         let address = listener.local_addr().unwrap();
 
@@ -97,7 +97,7 @@ impl MeshInjector {
 impl Drop for MeshInjector {
     fn drop(&mut self) {
         self.is_stopping.store(true, Ordering::Relaxed);
-        // Wake the thread, which is blocked in `accept`. The connection fails if it has already
+        // Wake the thread, which is blocked in `accept`. Connecting fails if the thread has already
         // exited.
         let _ = TcpStream::connect(self.address);
         if let Some(thread) = self.thread.take() {
@@ -177,8 +177,8 @@ fn mesh_patch(pod: &Value) -> Value {
 
     // The validation container holds up the pod until the iptables rules are installed, which it
     // detects by no longer reaching the API server.
-    let check = "while (exec 3<>/dev/tcp/$KUBERNETES_SERVICE_HOST/$KUBERNETES_SERVICE_PORT) 2>/dev/null; do sleep 0.1; done";
-    let check = container("istio-validation", PROXY_USER + 1, check);
+    let wait_for_rules = "while (exec 3<>/dev/tcp/$KUBERNETES_SERVICE_HOST/$KUBERNETES_SERVICE_PORT) 2>/dev/null; do sleep 0.1; done";
+    let validation = container("istio-validation", PROXY_USER + 1, wait_for_rules);
     let forward = format!("exec socat TCP-LISTEN:{PROXY_PORT},fork,reuseaddr TCP:redis:6379");
     let mut proxy = container("istio-proxy", PROXY_USER, &forward);
 
@@ -187,8 +187,8 @@ fn mesh_patch(pod: &Value) -> Value {
         let probe = format!("exec 3<>/dev/tcp/127.0.0.1/{PROXY_PORT}");
         proxy["startupProbe"] =
             json!({"exec": {"command": ["/bin/bash", "-c", probe]}, "periodSeconds": 1});
-        json!([prepend(&proxy), prepend(&check)])
+        json!([prepend(&proxy), prepend(&validation)])
     } else {
-        json!([prepend(&check), {"op": "add", "path": "/spec/containers/-", "value": proxy}])
+        json!([prepend(&validation), {"op": "add", "path": "/spec/containers/-", "value": proxy}])
     }
 }

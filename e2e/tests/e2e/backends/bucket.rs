@@ -56,14 +56,15 @@ async fn assert_refused(config: BucketConfig, category: ErrorCategory, expected:
 #[tokio::test]
 async fn a_cycle_takes_two_round_trips_and_three_for_a_new_key() {
     let server = BucketServer::minio(None);
-    let distance = LatencyProxy::start(server.port()).await;
-    let a = spawn_backend(config(distance.port()));
+    let latency_proxy = LatencyProxy::start(server.port()).await;
+    let a = spawn_backend(config(latency_proxy.port()));
     let cycle = async |number: u32| {
         let hold = acquire_request(&format!("key/{number}"));
         let granted = a.expect_granted(&hold).await;
         a.expect_released(&hold, granted.token).await;
     };
 
+    // Both measurements use the same keys, so the keys are new only in the first.
     assert_eq!(count_round_trips(cycle).await, 3);
     assert_eq!(
         count_round_trips(cycle).await,
@@ -74,11 +75,11 @@ async fn a_cycle_takes_two_round_trips_and_three_for_a_new_key() {
 #[tokio::test]
 async fn config_errors_are_explained_and_a_new_secret_is_used_immediately() {
     let authority = CertificateAuthority::new("Test");
-    let server = BucketServer::minio(Some(&authority.issue(&["127.0.0.1"], false)));
+    let server = BucketServer::minio(Some(&authority.issue(&["127.0.0.1"])));
     let endpoint = Some(format!("https://127.0.0.1:{}", server.port()));
     let mut valid = BucketConfig {
         endpoint,
-        ..config(0)
+        ..config(server.port())
     };
     let tls = authority.client_config(None);
     valid.tls = Arc::new(move || Ok(Arc::clone(&tls)));
@@ -134,7 +135,8 @@ async fn config_errors_are_explained_and_a_new_secret_is_used_immediately() {
 
     let a = spawn_backend(valid);
     a.expect_error(&acquire_request(KEY)).await;
-    *secret_file.lock() = bucket::CREDENTIALS_ENV[1].1;
+    let [_key_id, (_, correct_secret)] = bucket::CREDENTIALS_ENV;
+    *secret_file.lock() = correct_secret;
     a.backend.check().await.unwrap();
     a.expect_granted(&acquire_request(KEY)).await;
 }
@@ -258,7 +260,8 @@ async fn unused_objects_are_deleted_only_if_the_server_supports_conditional_dele
         .request("GET", "/pawl/team%2Cjobs/floor", "")
         .unwrap();
     let floor = FloorRecord::parse(floor.as_bytes()).unwrap();
-    assert!(floor.token >= sidecars[1].1.get(), "{floor:?}");
+    let (_, seaweed_token) = &sidecars[1];
+    assert!(floor.token >= seaweed_token.get(), "{floor:?}");
 
     for (a, token) in sidecars {
         assert!(a.expect_granted(&acquire_request("free")).await.token > token);

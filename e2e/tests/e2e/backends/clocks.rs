@@ -32,7 +32,8 @@ const SKEW_DAYS: i64 = 40;
 const UNUSED_AFTER: Duration = Duration::from_secs(2);
 const MINUTE: Duration = Duration::from_mins(1);
 
-/// Returns a clock that runs at the correct rate, but whose wall time is `days` ahead.
+/// Returns a clock that runs at the correct rate, but whose wall time is `days` ahead, or behind if
+/// `days` is negative.
 fn skewed_clock(days: i64) -> Clock {
     let system = Clock::system();
     let boot_ms = system.boot_time().unix_millis() + days * 24 * 3_600 * 1_000;
@@ -108,14 +109,14 @@ fn assert_token_is_current(token: BackendToken) {
 }
 
 async fn assert_wrong_clocks_are_harmless<B: Backend>(open: impl Fn(Clock) -> B) {
-    let start = |days| BackendHandle::spawn(Arc::new(open(skewed_clock(days))));
+    let start = |skew_days| BackendHandle::spawn(Arc::new(open(skewed_clock(skew_days))));
     let correct = start(0);
     let behind = start(-SKEW_DAYS);
     let ahead = start(SKEW_DAYS);
 
     tokio::join!(
         assert_records_survive("behind", &behind, &correct),
-        assert_records_survive("right", &correct, &ahead),
+        assert_records_survive("correct", &correct, &ahead),
         assert_records_survive("ahead", &ahead, &behind),
     );
 

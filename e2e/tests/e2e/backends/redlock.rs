@@ -20,7 +20,9 @@ use pawl_lock::{
 };
 use tokio::time::{Instant, sleep};
 
-use self::fixture::{NODE_TIMEOUT, attempt, has_hold, open_backend_at, scope, set_token};
+use self::fixture::{
+    NODE_TIMEOUT, SHORT_MAX_TTL, attempt, has_hold, open_backend_at, scope, set_token,
+};
 
 mod clocks;
 mod contenders;
@@ -38,8 +40,8 @@ fn unreachable_url() -> String {
 #[tokio::test]
 async fn two_of_five_nodes_down_have_no_effect() {
     let nodes = RedisNodes::start(5);
-    let a = open_backend_at(nodes.urls(), Duration::from_millis(100)).await;
-    let b = open_backend_at(nodes.urls(), Duration::from_millis(100)).await;
+    let a = open_backend_at(nodes.urls(), SHORT_MAX_TTL).await;
+    let b = open_backend_at(nodes.urls(), SHORT_MAX_TTL).await;
     nodes[1].kill();
     nodes[4].pause();
 
@@ -92,8 +94,9 @@ async fn a_late_grant_is_released() {
         node_timeout: Some(TIMEOUT),
         ..RedlockConfig::new(nodes.urls())
     };
+    let sidecar_id = 1;
     let a = BackendHandle::new(Arc::new(
-        RedlockBackend::new(config, scope(), 1, clock).unwrap(),
+        RedlockBackend::new(config, scope(), sidecar_id, clock).unwrap(),
     ));
     drop(a.backend.check().await);
 
@@ -114,7 +117,7 @@ async fn a_late_grant_is_released() {
 #[tokio::test]
 async fn three_of_five_nodes_down_fail_a_call_promptly() {
     let nodes = RedisNodes::start(5);
-    let a = open_backend_at(nodes.urls(), Duration::from_millis(100)).await;
+    let a = open_backend_at(nodes.urls(), SHORT_MAX_TTL).await;
     nodes[0].kill();
     nodes[1].pause();
     nodes[2].pause();
@@ -148,7 +151,7 @@ async fn three_of_five_nodes_down_fail_a_call_promptly() {
 #[tokio::test]
 async fn an_attempt_on_hanging_nodes_is_settled_by_a_majority() {
     let nodes = RedisNodes::start(5);
-    let a = open_backend_at(nodes.urls(), Duration::from_millis(100)).await;
+    let a = open_backend_at(nodes.urls(), SHORT_MAX_TTL).await;
     for node in &nodes[..3] {
         node.pause();
     }
@@ -169,12 +172,13 @@ async fn an_attempt_on_hanging_nodes_is_settled_by_a_majority() {
 
     nodes[1].resume();
     nodes[2].resume();
-    let b = open_backend_at(nodes.urls(), Duration::from_millis(100)).await;
+    let b = open_backend_at(nodes.urls(), SHORT_MAX_TTL).await;
     b.expect_granted(&attempt(LONG_TTL)).await;
 }
 
-/// A holds the key on nodes {1,2,3}, and node 3 restarts without its data. B reaches only {3,4,5},
-/// and is refused until node 3 has been up for `maxTtl`. By then A's hold has expired.
+/// Sidecar `a` holds the key on nodes 0, 1 and 2, and node 2 restarts without its data. Sidecar `b`
+/// reaches only nodes 2, 3 and 4, and is refused until node 2 has been up for `maxTtl`. By then the
+/// hold of `a` has expired.
 #[tokio::test]
 async fn a_node_that_restarted_empty_does_not_count_at_first() {
     let max_ttl = Duration::from_secs(4);
@@ -241,7 +245,7 @@ async fn differing_tokens_are_raised_to_a_common_one() {
     set_token(&nodes[0], ahead);
     set_token(&nodes[1], ahead + 7);
     let urls = nodes.urls();
-    let a = open_backend_at(urls.clone(), Duration::from_millis(100)).await;
+    let a = open_backend_at(urls.clone(), SHORT_MAX_TTL).await;
 
     let mut last = 0;
     for round in 0..6 {
@@ -264,13 +268,14 @@ async fn differing_tokens_are_raised_to_a_common_one() {
 #[tokio::test]
 async fn a_cold_cycle_takes_two_commands_per_node() {
     let nodes = RedisNodes::start(5);
-    let a = open_backend_at(nodes.urls(), Duration::from_millis(100)).await;
+    let a = open_backend_at(nodes.urls(), SHORT_MAX_TTL).await;
     let warm_up = attempt(LONG_TTL);
     let granted = a.expect_granted(&warm_up).await;
     a.release(&warm_up, granted.token).await;
 
     // The first call of each script fails and is retried with the script's text. On a slow node
-    // that may happen after the cycle. The third script is that of the check.
+    // that may happen after the cycle. The three scripts are those of the check, the acquire and
+    // the release.
     wait_for("every node to have the three scripts")
         .until(async || nodes.iter().all(|node| node.call_count("eval") >= 3))
         .await;

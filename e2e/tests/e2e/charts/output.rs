@@ -107,22 +107,22 @@ fn helm_lint_passes() {
     let helm = Helm::new();
     for chart in ALL_CHARTS {
         let path = chart_dir(chart).display().to_string();
-        for (_, arguments) in value_sets(chart) {
+        for (values_file, _) in value_sets(chart) {
+            let values_file = values_file.display().to_string();
             let lint_arguments = [
                 "lint",
                 "--strict",
                 "--kube-version",
                 "1.34.0",
                 "--values",
-                &arguments[1],
+                &values_file,
                 &path,
             ];
 
             let result = helm.run(lint_arguments);
             assert!(
                 result.is_ok(),
-                "{chart} {}: {}",
-                arguments[1],
+                "{chart} {values_file}: {}",
                 result.unwrap_err()
             );
         }
@@ -150,13 +150,13 @@ fn objects_carry_the_recommended_labels_and_restricted_security_contexts() {
                     assert!(labels[&label].is_string(), "{name} has no {label}");
                 }
 
-                let template = match object["kind"].as_str() {
+                let pod_spec = match object["kind"].as_str() {
                     Some("Pod") => &object["spec"],
                     _ => &object["spec"]["template"]["spec"],
                 };
-                for container in template["containers"].as_array().into_iter().flatten() {
+                for container in pod_spec["containers"].as_array().into_iter().flatten() {
                     containers += 1;
-                    assert_restricted(&name, template, container);
+                    assert_restricted(&name, pod_spec, container);
                 }
             }
         }
@@ -192,13 +192,15 @@ fn assert_restricted(name: &str, pod: &Value, container: &Value) {
     );
 }
 
-/// The startup check creates a pod in a dry run. If the webhook does not cover the pod's namespace,
-/// the check fails, and so does `helm install`.
+/// The startup check creates a pod in a dry run, and would fail `helm install` if the webhook did
+/// not cover that pod's namespace. With a namespace selector, the chart therefore renders the check
+/// only if `startupCheck.namespace` is set.
 #[test]
 fn the_startup_check_needs_a_namespace_that_the_webhook_reviews() {
     let helm = Helm::new();
     let selector = "webhook.namespaceSelector.matchLabels.locks=yes";
-    let check_arguments = |values: &str| {
+    // Returns the `--namespace` argument of each rendered Job.
+    let namespace_arguments = |values: &str| {
         let objects = helm.objects("pawl", &["--set", values]);
         let jobs = objects.iter().filter(|object| object["kind"] == "Job");
         let arguments =
@@ -206,8 +208,8 @@ fn the_startup_check_needs_a_namespace_that_the_webhook_reviews() {
         arguments.collect::<Vec<_>>()
     };
 
-    assert_eq!(check_arguments(selector), Vec::<Value>::new());
+    assert_eq!(namespace_arguments(selector), Vec::<Value>::new());
 
     let with_namespace = format!("{selector},startupCheck.namespace=shop");
-    assert_eq!(check_arguments(&with_namespace), ["--namespace=shop"]);
+    assert_eq!(namespace_arguments(&with_namespace), ["--namespace=shop"]);
 }

@@ -70,7 +70,8 @@ impl TestServer for EtcdFixture {
     fn capabilities(&self) -> ServerCapabilities {
         ServerCapabilities {
             holds_expire: true,
-            // Allows for the heartbeat and the holder's record to expire after the ttl.
+            // Another sidecar must see the hold unchanged for a whole ttl, counted from its first
+            // read and not from the last renewal. The 4 s leave room for that later start.
             max_expiry_delay: Duration::from_secs(4),
             can_pause: true,
             can_restart: true,

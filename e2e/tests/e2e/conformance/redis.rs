@@ -22,7 +22,8 @@ struct RedisFixture {
 }
 
 fn start() -> Arc<dyn TestServer> {
-    start_fixture(false)
+    let appendonly = false;
+    start_fixture(appendonly)
 }
 
 fn start_fixture(appendonly: bool) -> Arc<dyn TestServer> {
@@ -78,7 +79,8 @@ mod appendonly {
     use super::{Arc, TestServer, start_fixture};
 
     fn start() -> Arc<dyn TestServer> {
-        start_fixture(true)
+        let appendonly = true;
+        start_fixture(appendonly)
     }
 
     pawl_e2e::conformance!(@dedicated start;

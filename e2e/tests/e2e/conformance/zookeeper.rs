@@ -16,6 +16,7 @@ use pawl_lock::Backend;
 
 use crate::backends::zookeeper::fixture::config;
 
+/// The `tickTime` of the servers.
 const TICK: Duration = Duration::from_millis(500);
 
 enum Deployment {
@@ -90,6 +91,8 @@ impl TestServer for ZookeeperFixture {
     fn capabilities(&self) -> ServerCapabilities {
         ServerCapabilities {
             holds_expire: true,
+            // Another sidecar must see the hold unchanged for a whole ttl, counted from its first
+            // read and not from the last renewal. The 4 s leave room for that later start.
             max_expiry_delay: Duration::from_secs(4),
             can_pause: true,
             can_restart: true,
@@ -138,7 +141,9 @@ mod on_an_ensemble {
     use super::*;
 
     fn start() -> Arc<dyn TestServer> {
-        ZookeeperFixture::start(Deployment::Ensemble(ZookeeperEnsemble::start(TICK, 10)))
+        let sync_limit_ticks = 10;
+        let ensemble = ZookeeperEnsemble::start(TICK, sync_limit_ticks);
+        ZookeeperFixture::start(Deployment::Ensemble(ensemble))
     }
 
     pawl_e2e::conformance!(@shared start;

@@ -36,8 +36,8 @@ async fn a_lease_survives_killed_connections() {
     let (event, _) = stream.next().await.unwrap().unwrap();
     assert_eq!(event, "granted");
 
-    let mut holding = JoinSet::new();
-    holding.spawn(async move {
+    let mut stream_reader = JoinSet::new();
+    stream_reader.spawn(async move {
         let start = Instant::now();
         let mut renewals = 0_u32;
         while start.elapsed() < TEST_DURATION {
@@ -73,7 +73,7 @@ async fn a_lease_survives_killed_connections() {
         max_sockets = max_sockets.max(sidecar_clients.count());
     }
 
-    let (renewals, stream) = holding.join_next().await.unwrap().unwrap();
+    let (renewals, stream) = stream_reader.join_next().await.unwrap().unwrap();
     eprintln!(
         "{kills} kills, {renewals} renewals, {refusals} refusals, {failures} failures, {max_sockets} sockets at most"
     );

@@ -117,25 +117,32 @@ async fn late_writes_of_a_former_leader_do_not_bring_the_old_server_back() {
         json!(map.and_then(|map| map.data)).to_string()
     };
 
-    let front = ApiProxy::start(&harness.server).await;
-    let first = harness.start_operator_at("pawl-operator-a", &front.url());
+    let proxy = ApiProxy::start(&harness.server).await;
+    let first = harness.start_operator_at("pawl-operator-a", &proxy.url());
     harness
         .apply_policy("shop", "payments", &postgres_spec(1, "2s"))
         .await;
+    // The port in the policy's URL, 1 or 2, identifies the server.
     wait_until("delivered", async || data(CONFIG_MAP).await.contains(":1/")).await;
     let _second = harness.start_operator("pawl-operator-b");
 
     // The proxy withholds two writes of the first leader: an update of the ConfigMap, and then its
     // creation.
-    front.withhold_writes("configmaps");
+    proxy.withhold_writes("configmaps");
     harness
         .apply_policy("shop", "payments", &postgres_spec(1, "3s"))
         .await;
-    wait_until("updated", async || !front.withheld_writes().is_empty()).await;
+    wait_until("withheld the update", async || {
+        !proxy.withheld_writes().is_empty()
+    })
+    .await;
     let delete_params = DeleteParams::default();
     maps.delete(CONFIG_MAP, &delete_params).await.unwrap();
-    let sent = front.withheld_writes().len();
-    wait_until("created", async || front.withheld_writes().len() > sent).await;
+    let withheld_before = proxy.withheld_writes().len();
+    wait_until("withheld the creation", async || {
+        proxy.withheld_writes().len() > withheld_before
+    })
+    .await;
 
     // The second operator takes over, and the policy moves to another server.
     first.process.signal(Signal::TERM);
@@ -147,7 +154,7 @@ async fn late_writes_of_a_former_leader_do_not_bring_the_old_server_back() {
     wait_until("moved", async || data(CONFIG_MAP).await.contains(":2/")).await;
 
     // The withheld writes arrive now, and both conflict.
-    for request in front.withheld_writes() {
+    for request in proxy.withheld_writes() {
         let request_line = format!("{} {}", request.method(), request.uri());
         let result = harness.client.request_text(request).await;
         let is_conflict = matches!(&result, Err(kube::Error::Api(status)) if status.code == 409);
@@ -156,11 +163,12 @@ async fn late_writes_of_a_former_leader_do_not_bring_the_old_server_back() {
     assert!(data(CONFIG_MAP).await.contains(":2/"));
 
     // Once the ConfigMap is gone, the late creation succeeds, although the second server may still
-    // have leases. It must not deliver the old policy, so the ConfigMap that it creates is empty.
+    // have leases. The operator creates ConfigMaps empty, so this write does not deliver the old
+    // policy.
     policies.delete("payments", &delete_params).await.unwrap();
     maps.delete(CONFIG_MAP, &delete_params).await.unwrap();
     let mut accepted = 0;
-    for request in front.withheld_writes() {
+    for request in proxy.withheld_writes() {
         accepted += u32::from(harness.client.request_text(request).await.is_ok());
     }
     assert_eq!((accepted, data(CONFIG_MAP).await.as_str()), (1, "null"));
@@ -176,11 +184,12 @@ async fn wait_until(description: &str, predicate: impl AsyncFn() -> bool) {
 }
 
 async fn the_api_server_rejects_the_edit(harness: &OperatorHarness) {
-    let moved = json!({"spec": postgres_spec(2, "2s")});
+    let edit = json!({"spec": postgres_spec(2, "2s")});
     let policies = harness.policies("shop");
     let params = PatchParams::default();
-    let moved = Patch::Merge(moved);
-    let rejection = policies.patch("payments", &params, &moved).await;
+    let rejection = policies
+        .patch("payments", &params, &Patch::Merge(edit))
+        .await;
 
     let rejection = rejection.expect_err("the request is rejected").to_string();
     assert!(
@@ -190,8 +199,8 @@ async fn the_api_server_rejects_the_edit(harness: &OperatorHarness) {
     );
 }
 
-/// The operator keeps a record of a policy's storage location. It deletes the record once the
-/// policy is gone and no lease can be left.
+/// The operator remembers where a policy stores its locks in a second ConfigMap, the location
+/// record. It deletes that record once the policy is gone and no lease can be left.
 async fn the_location_record_is_deleted_after_the_last_lease(harness: &OperatorHarness) {
     let maps: Api<ConfigMap> = Api::namespaced(harness.client.clone(), "shop");
     let record = "pawl-policy-payments.place";

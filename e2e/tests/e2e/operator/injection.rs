@@ -157,8 +157,8 @@ async fn labelled_pods_are_rejected_while_the_webhook_is_down(
     operator.process.signal(Signal::CONT);
 }
 
-/// A terminating operator reports that it is not ready, but keeps serving reviews for the linger
-/// time, even on new connections. This gives all nodes time to remove it from the Service.
+/// A terminating operator reports that it is not ready, but keeps serving reviews for the duration
+/// of `--linger`, even on new connections. This gives all nodes time to remove it from the Service.
 #[tokio::test]
 async fn a_terminating_operator_serves_reviews_while_it_lingers() {
     /// The default of `--linger`.
@@ -171,10 +171,10 @@ async fn a_terminating_operator_serves_reviews_while_it_lingers() {
     harness.server.create_namespace("shop").await;
     let memory = json!({"backend": {"memory": {}}});
     harness.apply_policy("shop", "payments", &memory).await;
-    let policies = json!({"pawl.dev/policies": "payments"});
+    let annotations = json!({"pawl.dev/policies": "payments"});
     let pods = harness.pods("shop");
     let dry_run = dry_run();
-    let late = pod("late", &policies);
+    let late = pod("late", &annotations);
 
     let start = tokio::time::Instant::now();
     operator.process.signal(Signal::TERM);

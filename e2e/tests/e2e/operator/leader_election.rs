@@ -47,9 +47,9 @@ async fn a_paused_leader_is_replaced_and_stops_writing() {
 
     // The second operator takes over from a paused leader, but only after the Lease has expired.
     first.process.signal(Signal::STOP);
-    let paused = Instant::now();
+    let paused_at = Instant::now();
     second.wait_until_leader().await;
-    let waited = paused.elapsed();
+    let waited = paused_at.elapsed();
     assert!(
         waited > Duration::from_secs(8),
         "the takeover happened after {waited:?}"

@@ -74,7 +74,8 @@ impl SimulatedNode {
         });
     }
 
-    /// Creates only the pod object, and marks it as running with its admin server at `admin`.
+    /// Creates only the pod object, and marks it as running with its admin server at `admin`, by
+    /// default `127.0.0.1:4601`.
     pub(super) async fn create_pod(
         &self,
         name: &str,

@@ -92,14 +92,14 @@ async fn the_operator_recovers_from_api_server_failures() {
     let harness = OperatorHarness::new().await;
     harness.server.create_namespace("shop").await;
 
-    let front = ApiProxy::start(&harness.server).await;
-    let operator = harness.start_operator_at("pawl-operator-a", &front.url());
+    let proxy = ApiProxy::start(&harness.server).await;
+    let operator = harness.start_operator_at("pawl-operator-a", &proxy.url());
     operator.wait_until_ready().await;
     operator.wait_until_leader().await;
 
     let spec = json!({"backend": {"memory": {}}});
     for (n, status) in [500, 429, 410, 503].into_iter().enumerate() {
-        front.set_error(Some(InjectedError {
+        proxy.set_error(Some(InjectedError {
             status,
             retry_after: Some(1),
             is_applied: false,
@@ -109,7 +109,7 @@ async fn the_operator_recovers_from_api_server_failures() {
         sleep(Duration::from_secs(2)).await;
         assert!(!operator.process.has_exited(), "{}", operator.process.log());
 
-        front.set_error(None);
+        proxy.set_error(None);
         harness
             .wait_for_status("shop", &name, "accepted", |status| {
                 condition(status, "Accepted") == "True/Valid"

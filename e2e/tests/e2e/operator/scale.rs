@@ -81,6 +81,7 @@ async fn many_policies_and_pods() {
     );
 
     let start = Instant::now();
+    // The first pods all use `policy-0`, and each of the others has a policy of its own.
     for n in 0..POD_COUNT {
         let policy = if n < AFFECTED_PODS { 0 } else { n };
         node.run_pod(&format!("app-{n}"), &format!("policy-{policy}"))
@@ -88,9 +89,9 @@ async fn many_policies_and_pods() {
     }
     println!("{POD_COUNT} pods created after {:?}", start.elapsed());
 
-    let ready_on_pods = |bound: usize| {
+    let ready_on_pods = |pod_count: usize| {
         move |status: &serde_json::Value| {
-            condition(status, "Ready") == "True/Ready" && status["pods"]["current"] == bound
+            condition(status, "Ready") == "True/Ready" && status["pods"]["current"] == pod_count
         }
     };
     harness

@@ -13,9 +13,12 @@ use super::{
     scenarios::{RunningRecipe, TIMEOUT, recipe_command},
 };
 
-/// A client has two thirds of the ttl to notice the first renewal. The ttl is long, because Java
-/// starts slowly on a busy machine.
+/// The ttl of the job's lease. A client has two thirds of it to notice the first renewal, so it is
+/// long enough for Java to start on a busy machine.
 const TTL_MS: u64 = 4_000;
+
+/// The exit code with which the cron recipe reports a lost lock.
+const EXIT_LOCK_LOST: i32 = 75;
 
 /// Runs a long job with the cron recipe, and stops the sidecar with `signal`. The recipe must
 /// terminate the job and report the lost lock through its exit code.
@@ -82,7 +85,11 @@ pub(crate) async fn reports_a_loss(language: Language, signal: Signal) {
     };
     let status = tokio::time::timeout(time_limit, exit).await;
     let status = status.expect("the program stops the job when the lock is lost");
-    assert_eq!(status.code(), Some(75), "the program reports the loss");
+    assert_eq!(
+        status.code(),
+        Some(EXIT_LOCK_LOST),
+        "the program reports the loss"
+    );
 }
 
 /// Runs two rounds of a multi-threaded counter, over TCP and over a Unix socket. The sidecar
@@ -94,19 +101,19 @@ pub(crate) async fn serves_several_callers(language: Language) {
     let spec = json!({ "backend": { "memory": {} } });
     let mut sidecar = SidecarProcess::start_with_env(&environment, "sidecar", &spec).await;
 
-    let start = |is_tcp: bool| {
-        let mut command = recipe_command(language, Recipe::Counter, &sidecar, &[]);
-        if !is_tcp {
-            // Nothing listens at this URL, so the client must use the socket.
-            command
-                .env("PAWL_SOCKET", &socket)
-                .env("PAWL_URL", "http://127.0.0.1:1");
-        }
+    let over_tcp = recipe_command(language, Recipe::Counter, &sidecar, &[]);
+    let mut over_socket = recipe_command(language, Recipe::Counter, &sidecar, &[]);
+    // Nothing listens at this URL, so the client must use the socket.
+    over_socket
+        .env("PAWL_SOCKET", &socket)
+        .env("PAWL_URL", "http://127.0.0.1:1");
+    let mut programs = [over_tcp, over_socket].map(|mut command| {
         command.stdin(Stdio::piped());
         RunningRecipe::start_with_input(command)
-    };
-    let mut programs = [start(true), start(false)];
+    });
 
+    // Each line on stdin starts a round of 200 increments, after which the program prints its
+    // total.
     for count in ["200", "400"] {
         for program in &mut programs {
             let input = program.child.stdin.as_mut().expect("stdin is piped");

@@ -21,7 +21,11 @@ use tempfile::TempDir;
 
 use super::program::{Language, Recipe};
 
+/// The timeout for a recipe to print a line or to exit. It is generous, for busy machines.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The exit code with which the fenced-write recipe reports a rejected write.
+const EXIT_STALE_WRITE: i32 = 3;
 
 async fn start_sidecar() -> SidecarProcess {
     SidecarProcess::start(&json!({ "backend": { "memory": {} } })).await
@@ -147,7 +151,7 @@ pub(crate) async fn cron_singleton(language: Language) {
     let short_job = write_script(directory.path(), "again", "echo ran")
         .display()
         .to_string();
-    let start = |job: &str| {
+    let cron_command = |job: &str| {
         recipe_command(
             language,
             Recipe::CronSingleton,
@@ -156,7 +160,7 @@ pub(crate) async fn cron_singleton(language: Language) {
         )
     };
 
-    let mut first = RunningRecipe::start(start(&job));
+    let mut first = RunningRecipe::start(cron_command(&job));
     for _ in 0..1_200 {
         if started_marker.exists() {
             break;
@@ -165,7 +169,7 @@ pub(crate) async fn cron_singleton(language: Language) {
     }
     assert!(started_marker.exists(), "the first run starts");
 
-    let second = run(start(&short_job));
+    let second = run(cron_command(&short_job));
     assert!(second.status.success(), "{}", describe_output(&second));
     assert!(
         describe_output(&second).contains("skipped"),
@@ -184,7 +188,7 @@ pub(crate) async fn cron_singleton(language: Language) {
         "the first run completes"
     );
 
-    let third = run(start(&short_job));
+    let third = run(cron_command(&short_job));
     assert!(
         third.status.success() && describe_output(&third).contains("ran"),
         "{}",
@@ -272,7 +276,9 @@ pub(crate) async fn fenced_write(language: Language) {
          INSERT INTO account VALUES (42, 1000);",
     );
 
-    let start = |think_seconds: &str| {
+    // The recipe deducts 100 from account 42, and pauses for `think_seconds` between its read and
+    // its write.
+    let deduct_command = |think_seconds: &str| {
         let mut command = recipe_command(language, Recipe::FencedWrite, &sidecar, &["42", "-100"]);
         let url = format!("postgres://postgres@127.0.0.1:{}/postgres", database.port());
         let jdbc = format!(
@@ -286,7 +292,7 @@ pub(crate) async fn fenced_write(language: Language) {
         command
     };
 
-    let quick = run(start("0"));
+    let quick = run(deduct_command("0"));
     assert!(
         quick.status.success() && describe_output(&quick).contains("balance 900"),
         "{}",
@@ -296,7 +302,7 @@ pub(crate) async fn fenced_write(language: Language) {
     // The slow program reads 900 and then sleeps past its ttl. Meanwhile, another one acquires the
     // lock and writes.
     let slow = thread::spawn({
-        let command = start("12");
+        let command = deduct_command("12");
         move || run(command)
     });
     let mut connection = sidecar.connect().await.expect("the sidecar is listening");
@@ -312,7 +318,7 @@ pub(crate) async fn fenced_write(language: Language) {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 
-    let second = run(start("0"));
+    let second = run(deduct_command("0"));
     assert!(
         second.status.success() && describe_output(&second).contains("balance 800"),
         "{}",
@@ -322,7 +328,7 @@ pub(crate) async fn fenced_write(language: Language) {
     let slow = slow.join().expect("the thread does not panic");
     assert_eq!(
         slow.status.code(),
-        Some(3),
+        Some(EXIT_STALE_WRITE),
         "the stale write is rejected: {}",
         describe_output(&slow)
     );

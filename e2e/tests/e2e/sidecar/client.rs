@@ -62,7 +62,7 @@ impl PendingRequest {
         let text = self.read_text().await;
         let (head, body) = text.split_once("\r\n\r\n")?;
         Some(HttpResponse {
-            status: head[9..12].parse().unwrap(),
+            status: head["HTTP/1.1 ".len()..][..3].parse().unwrap(),
             head: head.to_ascii_lowercase(),
             body: serde_json::from_str(body).unwrap_or_default(),
         })

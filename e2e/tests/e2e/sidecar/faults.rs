@@ -74,12 +74,12 @@ async fn a_holder_is_notified_of_the_loss_by_its_deadline() {
             },
         ),
     ];
-    for (key, inject, remove) in faults {
+    for (key, inject_fault, remove_fault) in faults {
         let mut stream = open_stream(&sidecar, key).await;
         let (name, grant) = next_event(&mut stream).await;
         assert_eq!(name, "granted");
 
-        inject();
+        inject_fault();
         let stalls = StallMeter::start();
         let (loss, late) = wait_for_loss(&mut stream).await;
         assert_eq!(loss["reason"], "expired", "{key}");
@@ -94,23 +94,24 @@ async fn a_holder_is_notified_of_the_loss_by_its_deadline() {
             "no grant on an unknown outcome: {meanwhile:?}"
         );
 
-        remove();
+        remove_fault();
         let next =
             retry_until_status(&sidecar, ("POST", &SidecarProcess::lock_path(key), ""), 200).await;
-        let old = &grant["fencingToken"];
-        let new = &next.body["fencingToken"];
-        assert!(new.as_u64() > old.as_u64(), "{key}");
+        let old_token = &grant["fencingToken"];
+        let new_token = &next.body["fencingToken"];
+        assert!(new_token.as_u64() > old_token.as_u64(), "{key}");
 
+        // A fence accepts the new token, and then rejects the old one.
         let fence = format!("/v1/fences/{}/{key}", pawl_e2e::sidecar::POLICY_NAME);
         let fence_body = |token: &Value| format!("{{\"fencingToken\":{token}}}");
         assert_eq!(
-            call(&sidecar, "POST", &fence, &fence_body(new))
+            call(&sidecar, "POST", &fence, &fence_body(new_token))
                 .await
                 .status,
             200
         );
         assert_eq!(
-            call(&sidecar, "POST", &fence, &fence_body(old))
+            call(&sidecar, "POST", &fence, &fence_body(old_token))
                 .await
                 .status,
             409
@@ -126,7 +127,7 @@ async fn a_confirmed_release_reports_that_the_lock_was_lost() {
     let one = SidecarProcess::start(&redis_spec(&server.url())).await;
     let two = SidecarProcess::start(&redis_spec(&server.url())).await;
     let (lease, _) = acquire(&one, "job", "{\"ttl\":\"30s\"}").await;
-    let next = send_request(
+    let local_waiter = send_request(
         one.api,
         "POST",
         &SidecarProcess::lock_path("job"),
@@ -135,7 +136,7 @@ async fn a_confirmed_release_reports_that_the_lock_was_lost() {
 
     let delete = "for _, key in ipairs(redis.call('KEYS', '*job*')) do redis.call('DEL', key) end";
     let _: () = server.run(&["EVAL", delete, "0"]);
-    let (other, _) = acquire(&two, "job", "{\"ttl\":\"5s\"}").await;
+    let (other_lease, _) = acquire(&two, "job", "{\"ttl\":\"5s\"}").await;
 
     let release = format!("{lease}?confirm=true");
     for _ in 0..2 {
@@ -147,13 +148,13 @@ async fn a_confirmed_release_reports_that_the_lock_was_lost() {
         );
     }
 
-    let inspection = call(&two, "GET", &other, "").await;
+    let inspection = call(&two, "GET", &other_lease, "").await;
     assert_eq!(
         inspection.status, 200,
         "the second sidecar still has the lock: {inspection:?}"
     );
-    assert_eq!(call(&two, "DELETE", &other, "").await.status, 204);
-    let next = next.response().await;
+    assert_eq!(call(&two, "DELETE", &other_lease, "").await.status, 204);
+    let next = local_waiter.response().await;
     assert_eq!(next.status, 200, "{next:?}");
 }
 
@@ -206,12 +207,13 @@ async fn a_restarted_sidecar_adopts_no_leases() {
         );
     }
 
-    let (_, next) = acquire(&sidecar, "k", "{\"wait\":\"20s\"}").await;
-    assert!(next > token);
-    let after = requested_at.elapsed();
+    let (_, next_token) = acquire(&sidecar, "k", "{\"wait\":\"20s\"}").await;
+    assert!(next_token > token);
+    // The reported expiry is slightly earlier than the ttl of 4 s.
+    let elapsed = requested_at.elapsed();
     assert!(
-        after >= Duration::from_millis(3_900),
-        "granted after {after:?}, before the reported expiry"
+        elapsed >= Duration::from_millis(3_900),
+        "granted after {elapsed:?}, before the reported expiry"
     );
 }
 
@@ -223,7 +225,8 @@ async fn a_resumed_sidecar_reports_expired_leases_as_lost() {
     let sidecar = SidecarProcess::start(&redis_spec(&server.url())).await;
     let (lease, _) = acquire(&sidecar, "k", "").await;
     let mut stream = open_stream(&sidecar, "s").await;
-    assert_eq!(next_event(&mut stream).await.0, "granted");
+    let (event, _) = next_event(&mut stream).await;
+    assert_eq!(event, "granted");
 
     sidecar.signal(Signal::STOP);
     let requests: Vec<_> = [
@@ -244,16 +247,17 @@ async fn a_resumed_sidecar_reports_expired_leases_as_lost() {
         );
     }
 
-    let mut next = next_event(&mut stream).await;
-    while next.0 == "renewed" {
+    let (mut event, _) = next_event(&mut stream).await;
+    while event == "renewed" {
         // This event was sent before the pause, but is read only now.
-        next = next_event(&mut stream).await;
+        (event, _) = next_event(&mut stream).await;
     }
-    assert_eq!(next.0, "lost");
+    assert_eq!(event, "lost");
 }
 
-/// Waits until `/readyz` lists exactly these concerns, each given as `[name, reason]`. Asserts that
-/// the sidecar stays ready the whole time.
+/// Waits until `/readyz` lists exactly these concerns, which are problems that do not affect
+/// readiness. Each is given as `[name, reason]`. Asserts that the sidecar stays ready the whole
+/// time.
 async fn wait_for_concerns(sidecar: &SidecarProcess, concerns: &[Value]) {
     let start = Instant::now();
     loop {

@@ -46,13 +46,9 @@ async fn released_holds_are_not_renewed() {
 
                 // Release most leases almost immediately, and a few around the time of their first
                 // renewal.
-                let delay = rand::rng().random_range(0..40);
-                sleep(Duration::from_millis(if delay > 35 {
-                    delay
-                } else {
-                    delay / 20
-                }))
-                .await;
+                let roll = rand::rng().random_range(0..40);
+                let hold_ms = if roll > 35 { roll } else { roll / 20 };
+                sleep(Duration::from_millis(hold_ms)).await;
 
                 let released = connection.release(&lease.id).await;
                 if let Err(error) = released
@@ -68,7 +64,7 @@ async fn released_holds_are_not_renewed() {
         result.unwrap().unwrap();
     }
 
-    // Wait longer than `retain`, so that the last holds have been released.
+    // Wait longer than the policy's `lease.retain`, so that the last idle holds have been released.
     sleep(Duration::from_secs(2)).await;
     let renewals = metric(&sidecar, "pawl_lease_renewals_total").await;
     let other = SidecarProcess::start(&redis_spec(&server.url())).await;
@@ -116,13 +112,13 @@ async fn a_starved_sidecar_never_overstates_an_expiry() {
         }
     });
 
-    let mut idle = Vec::new();
+    let mut idle_connections = Vec::new();
     let mut last_token = 0;
     let start = Instant::now();
     let mut grants = 0;
     while start.elapsed() < Duration::from_secs(12) {
         // Pile up idle connections, to exhaust the sidecar's file descriptors.
-        idle.extend(std::net::TcpStream::connect(sidecar.api));
+        idle_connections.extend(std::net::TcpStream::connect(sidecar.api));
 
         let requested_at = Instant::now();
         let path = SidecarProcess::lock_path("k");
@@ -169,7 +165,7 @@ async fn a_starved_sidecar_never_overstates_an_expiry() {
     quota.join().unwrap();
     assert!(grants > 3, "only {grants} grants");
 
-    drop(idle);
+    drop(idle_connections);
     let (lease, token) = acquire(&sidecar, "after", "").await;
     assert!(token > 0 && !sidecar.log().contains("panicked"));
     assert_eq!(call(&sidecar, "DELETE", &lease, "").await.status, 204);

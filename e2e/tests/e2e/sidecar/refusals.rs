@@ -35,6 +35,7 @@ fn normalize(value: &mut Value, port: &str) {
 }
 
 /// Asserts that the response is the problem `code`, and formats it as a section of the golden file.
+/// `port` is the backend server's port, which is masked in the output.
 fn render_problem(code: &str, port: u16, mut response: HttpResponse) -> String {
     let status = if code == "unconfirmed" { 202 } else { 503 };
     assert_eq!(
@@ -127,14 +128,14 @@ async fn misconfigured_server_problems() -> String {
     let sidecar = SidecarProcess::start(&redis_spec(&evicting.url())).await;
     text += &render_problem("backend_unsafe", evicting.port(), try_lock(&sidecar).await);
 
-    let identity = CertificateAuthority::new("untrusted").issue(&["localhost"], false);
+    let identity = CertificateAuthority::new("untrusted").issue(&["localhost"]);
     let encrypted = RedisServer::start(RedisOptions {
         tls: Some((None, identity)),
         ..RedisOptions::default()
     });
     let sidecar = SidecarProcess::start(&redis_spec(&encrypted.tls_url())).await;
-    let port = encrypted.tls_url();
-    let port = port.rsplit(':').next().unwrap().parse().unwrap();
+    let url = encrypted.tls_url();
+    let port = url.rsplit(':').next().unwrap().parse().unwrap();
     text + &render_problem("backend_tls", port, try_lock(&sidecar).await)
 }
 
@@ -148,11 +149,12 @@ async fn lost_while_acquiring_problem() -> String {
     acquire(&sidecar, "b", "").await;
 
     let body = r#"{"keys":["a","b"],"wait":"20s","maxHold":"300ms"}"#;
-    let list = SidecarProcess::lock_path("");
-    let response = call(&sidecar, "POST", list.trim_end_matches('/'), body).await;
+    let multi_key_path = SidecarProcess::lock_path("");
+    let response = call(&sidecar, "POST", multi_key_path.trim_end_matches('/'), body).await;
 
-    let free = ("POST", &*SidecarProcess::lock_path("a"), "");
-    retry_until_status(&sidecar, free, 200).await;
+    // The failed acquire must not keep the key that it already had.
+    let acquire_first_key = ("POST", &*SidecarProcess::lock_path("a"), "");
+    retry_until_status(&sidecar, acquire_first_key, 200).await;
 
     render_problem("lost_while_acquiring", 0, response)
 }
@@ -161,7 +163,7 @@ async fn lost_while_acquiring_problem() -> String {
 /// certificates built in. It must report an unknown CA even if the system has no trust store.
 #[test]
 fn an_unknown_ca_is_reported_without_a_system_trust_store() {
-    let identity = CertificateAuthority::new("untrusted").issue(&["localhost"], false);
+    let identity = CertificateAuthority::new("untrusted").issue(&["localhost"]);
     let server = RedisServer::start(RedisOptions {
         tls: Some((None, identity)),
         ..RedisOptions::default()
@@ -200,8 +202,9 @@ async fn golden_bodies_of_each_503() {
     expect_test::expect_file![path].assert_eq(&text);
 }
 
-/// A Redlock node that has just started does not count towards the quorum for minutes. The response
-/// says so, and asks for a longer retry delay than the usual two seconds.
+/// A Redlock node that has just started does not count towards the quorum until `maxTtl` has
+/// passed, which is five minutes here. The response says so, and its `Retry-After` is longer than
+/// the usual two seconds.
 #[tokio::test]
 async fn redlock_reports_nodes_that_are_not_eligible_yet() {
     let nodes = [(); 3].map(|()| start_redis(&[]));

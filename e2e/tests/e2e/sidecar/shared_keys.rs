@@ -41,7 +41,8 @@ fn servers() -> &'static SharedServers {
 /// Starts ZooKeeper separately, because only the tests of `make test-all` need it.
 fn zookeeper() -> &'static ZookeeperServer {
     static SERVER: OnceLock<ZookeeperServer> = OnceLock::new();
-    SERVER.get_or_init(|| ZookeeperServer::start(Duration::from_millis(500)))
+    let tick = Duration::from_millis(500);
+    SERVER.get_or_init(|| ZookeeperServer::start(tick))
 }
 
 /// Returns the spec of a policy for one of the shared servers. `advisory` and `row` are the two
@@ -138,7 +139,7 @@ async fn a_try_lock_succeeds_after_a_release(backend: &str) {
     let path = lock_path(backend, "released");
 
     let mut refused = Vec::new();
-    let mut since_release = StallMeter::start();
+    let mut stalls_since_release = StallMeter::start();
     for round in 0..50 {
         let caller = &mut callers[round % 2];
         // Acquire twice, so that the sidecar retains the second hold.
@@ -146,14 +147,15 @@ async fn a_try_lock_succeeds_after_a_release(backend: &str) {
             let requested_at = Instant::now();
             match caller.acquire(&path, "").await {
                 Ok(lease) => {
-                    since_release = StallMeter::start();
+                    stalls_since_release = StallMeter::start();
                     caller.release(&lease.id).await.unwrap();
                 }
-                // A try-lock waits for 50 ms. If it took longer, the machine is busy, and the other
-                // sidecar may be late too.
+                // A try-lock waits about 50 ms for another sidecar to give up an idle hold. If this
+                // one took longer, or the machine stalled, the other sidecar may have been late
+                // too.
                 Err(error)
                     if requested_at.elapsed() > SLOW_TRY_THRESHOLD
-                        || !since_release.total().is_zero() =>
+                        || !stalls_since_release.total().is_zero() =>
                 {
                     println!("{backend}: {error}");
                 }
@@ -162,13 +164,13 @@ async fn a_try_lock_succeeds_after_a_release(backend: &str) {
         }
     }
 
-    // A try-lock waits 10 ms for a release that is in flight. A busy machine delays a few releases
-    // for longer than that, which the invariant allows.
+    // A try-lock waits only about 10 ms for a release that is in flight. A busy machine delays a
+    // few releases for longer than that, which the invariant allows.
     assert!(refused.len() <= 3, "{backend}: {refused:#?}");
 }
 
-/// A sidecar does not retain a key that another sidecar has held since its own last use. Postgres
-/// is left out, because it does not report that.
+/// A sidecar does not retain a key if another sidecar has held it since this one last did. Postgres
+/// is left out, because it does not report whether that happened.
 #[tokio::test]
 async fn sidecars_that_take_turns_retain_nothing() {
     for backend in ["redis", "redlock", "etcd"] {
@@ -176,7 +178,7 @@ async fn sidecars_that_take_turns_retain_nothing() {
         let path = lock_path(backend, "in-turns");
 
         // Only the first lease of a hold has a token that is a multiple of `LEASES_PER_HOLD`.
-        let is_from_retained = async |sidecar: &SidecarProcess| {
+        let reuses_retained_hold = async |sidecar: &SidecarProcess| {
             let lease = acquire_with_wait(sidecar, &path).await;
             let mut caller = sidecar.connect().await.unwrap();
             caller.release(&lease.id).await.unwrap();
@@ -187,11 +189,11 @@ async fn sidecars_that_take_turns_retain_nothing() {
         };
 
         for sidecar in [&one, &other, &one, &other, &one, &one] {
-            assert!(!is_from_retained(sidecar).await, "{backend}");
+            assert!(!reuses_retained_hold(sidecar).await, "{backend}");
         }
 
         let mut leases = 0;
-        while !is_from_retained(&one).await {
+        while !reuses_retained_hold(&one).await {
             leases += 1;
             assert!(leases < 10, "{backend}: an uncontended key is not retained");
         }
@@ -225,7 +227,8 @@ async fn a_stream_without_a_wait_is_a_try_lock(backend: &str) {
         .acquire_stream(&path, "")
         .await;
     let first = stream.unwrap().next().await.unwrap();
-    assert_eq!(first.expect("the stream is open").0, "granted", "{backend}");
+    let (event, _) = first.expect("the stream is open");
+    assert_eq!(event, "granted", "{backend}");
 }
 
 /// Two pods each try the key every 250 ms, offset by half an interval, and hold it for 10 ms.
@@ -235,9 +238,9 @@ async fn pollers_share_a_key(backend: &str) {
 
     let sidecars = start_two_sidecars(backend).await;
 
-    let poll = async |sidecar: &SidecarProcess, offset| {
+    let poll = async |sidecar: &SidecarProcess, offset_ms| {
         let mut caller = sidecar.connect().await.unwrap();
-        sleep(Duration::from_millis(offset)).await;
+        sleep(Duration::from_millis(offset_ms)).await;
         let mut ticks = interval(Duration::from_millis(250));
         // Skip missed ticks, to keep the offset.
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
@@ -274,8 +277,8 @@ async fn pollers_share_a_key(backend: &str) {
         };
         let alone: Vec<_> = own.iter().filter(|one| !overlaps(one)).collect();
         let granted = alone.iter().filter(|one| one.is_granted_or_stalled).count();
-        // An idle machine grants 95 % of them. With so few samples, allow one more failure for a
-        // busy machine.
+        // On an idle machine, 95 % of them are granted, so one refusal is expected. Allow a second
+        // one for a busy machine.
         assert!(
             granted + 2 >= alone.len() && !alone.is_empty(),
             "{backend}: {granted} of {} non-overlapping try-locks were granted",
@@ -365,7 +368,7 @@ async fn an_application_that_outlives_sigterm_keeps_its_key(backend: &str) {
         .await
         .unwrap();
 
-    let terminated = clock.now();
+    let terminated_at = clock.now();
     let stalls = StallMeter::start();
     one.signal(Signal::TERM);
     let application = async {
@@ -387,17 +390,17 @@ async fn an_application_that_outlives_sigterm_keeps_its_key(backend: &str) {
         let next = acquire_with_wait(&other, &path).await;
         (clock.now(), next.token)
     };
-    let (reported_expiry, (granted, token)) = tokio::join!(application, next);
+    let (reported_expiry, (granted_at, token)) = tokio::join!(application, next);
 
-    let waited = granted.saturating_since(terminated);
+    let waited = granted_at.saturating_since(terminated_at);
     if is_correctness {
         assert!(
-            granted >= reported_expiry,
+            granted_at >= reported_expiry,
             "{backend}: granted to a second holder after {waited:?}"
         );
     } else {
-        let free_after = Duration::from_secs(3)..Duration::from_secs(4) + stalls.total();
-        assert!(free_after.contains(&waited), "{backend}: {waited:?}");
+        let expected_wait = Duration::from_secs(3)..Duration::from_secs(4) + stalls.total();
+        assert!(expected_wait.contains(&waited), "{backend}: {waited:?}");
     }
     assert!(token > lease.token);
 }
@@ -521,7 +524,7 @@ async fn idle_sidecars_disconnect() {
                 .unwrap();
             assert!(after.token > before.token, "{backend}");
 
-            let released = async {
+            let release_later = async {
                 sleep(Duration::from_millis(200)).await;
                 // This release fails if the holder lost its lease in the meantime.
                 holder
@@ -532,7 +535,7 @@ async fn idle_sidecars_disconnect() {
                     .await
                     .unwrap();
             };
-            tokio::join!(acquire_with_wait(&idle, &held), released);
+            tokio::join!(acquire_with_wait(&idle, &held), release_later);
         });
 
     futures::future::join_all(scenarios).await;

@@ -40,9 +40,9 @@ async fn serve_certificate(listener: TcpListener, identity: &TlsIdentity, backen
             drop(stream.write_u8(b'S').await);
         }
 
-        let mut first = [HANDSHAKE];
-        drop(stream.peek(&mut first).await);
-        assert_eq!(first, [HANDSHAKE], "{backend} sends plaintext");
+        let mut first_byte = [HANDSHAKE];
+        drop(stream.peek(&mut first_byte).await);
+        assert_eq!(first_byte, [HANDSHAKE], "{backend} sends plaintext");
         assert!(
             acceptor.accept(stream).await.is_err(),
             "{backend} accepts the certificate"
@@ -79,12 +79,12 @@ async fn no_backend_uses_a_server_that_cannot_be_trusted() {
 
     for (identity, reason) in [
         (
-            CertificateAuthority::new("untrusted").issue(&["127.0.0.1"], false),
+            CertificateAuthority::new("untrusted").issue(&["127.0.0.1"]),
             "unknown_ca",
         ),
-        (trusted_ca.issue(&["127.0.0.2"], false), "name_mismatch"),
+        (trusted_ca.issue(&["127.0.0.2"]), "name_mismatch"),
         (
-            trusted_ca.issue(&["127.0.0.1"], true),
+            trusted_ca.issue_expired(&["127.0.0.1"]),
             "certificate_expired",
         ),
     ] {

@@ -7,20 +7,29 @@ use tempfile::TempDir;
 
 use super::*;
 
-/// Returns a certificate and its key in PEM. `not_after` is the expiry, as a Unix timestamp in
-/// seconds.
-fn generate_pem_pair(not_after: u64) -> (String, String) {
+/// The contents of `tls.crt` and `tls.key`.
+struct PemPair {
+    certificate: String,
+    key: String,
+}
+
+/// Generates a certificate and its key. `not_after` is the expiry, as a Unix timestamp in seconds.
+fn generate_pem_pair(not_after: u64) -> PemPair {
     let mut params =
         CertificateParams::new(vec!["pawl-webhook.pawl-system.svc".to_owned()]).unwrap();
     params.not_after = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(not_after);
     let key = KeyPair::generate().unwrap();
-    (params.self_signed(&key).unwrap().pem(), key.serialize_pem())
+
+    PemPair {
+        certificate: params.self_signed(&key).unwrap().pem(),
+        key: key.serialize_pem(),
+    }
 }
 
 const FAR_FUTURE: u64 = 4_000_000_000;
 
 /// Updates both files as the kubelet does: it writes a new directory and swaps a symlink.
-fn swap_files(directory: &Path, version: &str, (certificate, key): &(String, String)) {
+fn swap_files(directory: &Path, version: &str, PemPair { certificate, key }: &PemPair) {
     let data = directory.join(version);
     fs::create_dir(&data).unwrap();
     fs::write(data.join("tls.crt"), certificate).unwrap();
@@ -73,16 +82,16 @@ async fn the_last_good_certificate_is_served_while_newer_ones_are_unusable() {
 
         // None of these is usable: a mismatched key, text that is not a certificate, and an expired
         // certificate.
-        swap_files(
-            directory.path(),
-            "v2",
-            &(generate_pem_pair(FAR_FUTURE + 1).0, first.1.clone()),
-        );
-        swap_files(
-            directory.path(),
-            "v3",
-            &("garbage".to_owned(), first.1.clone()),
-        );
+        let mismatched = PemPair {
+            key: first.key.clone(),
+            ..generate_pem_pair(FAR_FUTURE + 1)
+        };
+        let garbage = PemPair {
+            certificate: "garbage".to_owned(),
+            key: first.key.clone(),
+        };
+        swap_files(directory.path(), "v2", &mismatched);
+        swap_files(directory.path(), "v3", &garbage);
         swap_files(directory.path(), "v4", &generate_pem_pair(1_000_000_000));
         tokio::time::sleep(Duration::from_millis(300)).await;
         assert_eq!(gauge.get(), i64::try_from(FAR_FUTURE).unwrap());
@@ -103,16 +112,15 @@ async fn the_last_good_certificate_is_served_while_newer_ones_are_unusable() {
 
 #[test]
 fn each_load_error_has_its_own_message() {
+    let now = 2_000_000_000;
     let directory = TempDir::new().unwrap();
     let load_error = |certificate: &str, key: &str| {
         fs::write(directory.path().join("tls.crt"), certificate).unwrap();
         fs::write(directory.path().join("tls.key"), key).unwrap();
-        load(directory.path(), 2_000_000_000)
-            .unwrap_err()
-            .to_string()
+        load(directory.path(), now).unwrap_err().to_string()
     };
     let valid = generate_pem_pair(FAR_FUTURE);
-    let expired = generate_pem_pair(1_999_999_999);
+    let expired = generate_pem_pair(u64::try_from(now - 1).unwrap());
 
     assert!(
         load(directory.path(), 0)
@@ -122,24 +130,26 @@ fn each_load_error_has_its_own_message() {
     );
 
     assert_eq!(
-        load_error("", &valid.1),
+        load_error("", &valid.key),
         "tls.crt holds no certificate in PEM"
     );
     assert_eq!(
-        load_error(&valid.0, ""),
+        load_error(&valid.certificate, ""),
         "tls.key holds no private key in PEM that is not encrypted"
     );
 
     let garbled = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
     assert_eq!(
-        load_error(garbled, &valid.1),
+        load_error(garbled, &valid.key),
         "tls.crt holds a malformed certificate"
     );
-    assert!(load_error(&valid.0, &expired.1).starts_with("tls.key is not the private key"));
+    assert!(
+        load_error(&valid.certificate, &expired.key).starts_with("tls.key is not the private key")
+    );
     assert_eq!(
-        load_error(&expired.0, &expired.1),
+        load_error(&expired.certificate, &expired.key),
         "the certificate in tls.crt expired 1 s ago"
     );
-    let key_in_both = load_error(&valid.1, &valid.1);
+    let key_in_both = load_error(&valid.key, &valid.key);
     assert_eq!(key_in_both, "tls.crt holds no certificate in PEM");
 }

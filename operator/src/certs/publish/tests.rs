@@ -127,7 +127,7 @@ async fn a_single_replica_does_not_list_pods() {
 #[tokio::test(start_paused = true)]
 async fn cas_of_other_replicas_are_kept_if_pods_cannot_be_listed() {
     with_publisher(|harness, mut handle, _| async move {
-        harness.api.reject_path_prefix(Some(("/api/v1/", 403)));
+        harness.api.reject_path_prefix("/api/v1/", 403);
         let a = harness.replica_ca("a", 600);
         let b = harness.replica_ca("b", 600);
         harness.set_bundles(&[&b]);
@@ -218,7 +218,11 @@ async fn a_ca_that_others_remove_is_restored_at_once() {
         }
 
         assert_eq!(harness.bundle(0), [company, a]);
-        assert_eq!(harness.api.take_writes().len(), 4);
+        assert_eq!(
+            harness.api.take_writes().len(),
+            4,
+            "the first write and three repairs"
+        );
     })
     .await;
 }
@@ -233,6 +237,7 @@ async fn missing_pods_and_expired_cas_are_removed_at_the_next_check() {
         publish_within(1, &mut handle, &[&a]).await;
         assert_eq!(harness.bundle(0).len(), 3);
 
+        // Sleep for just over the check interval.
         harness.sleep_secs(601).await;
         assert_eq!(sorted(harness.bundle(0)), sorted(vec![a.clone(), b]));
 

@@ -92,6 +92,9 @@ async fn a_certificate_is_served_only_after_api_servers_trust_its_ca() {
     .await;
 }
 
+/// How many seconds [`RecentHistory`] covers: the propagation delay, minus some slack.
+const HISTORY_SECS: usize = 58;
+
 /// The bundles and served certificates of the last minute. API servers may still use any of these
 /// bundles, and connections any of these certificates.
 struct RecentHistory {
@@ -121,7 +124,7 @@ impl RecentHistory {
 
         self.bundles.push_back(bundle);
         self.certificates.push_back(certificate);
-        if self.bundles.len() > 58 {
+        if self.bundles.len() > HISTORY_SECS {
             self.bundles.pop_front();
             self.certificates.pop_front();
         }
@@ -140,6 +143,7 @@ async fn api_servers_accept_the_certificate_through_all_rotations() {
         let mut secs_with_single_ca = 0;
         harness.api.take_calls();
 
+        // Observe three lifetimes of 30 minutes, which contain four rotations.
         for _ in 0..5_400 {
             harness.sleep_secs(1).await;
             history.record_and_check(&harness, &replica);

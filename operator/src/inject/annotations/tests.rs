@@ -36,18 +36,21 @@ fn missing_annotations_have_their_defaults() {
     };
     assert_eq!(settings, expected);
 
-    assert_eq!(parse_with(POLICIES, " a , b").0.policies, ["a", "b"]);
-    assert_eq!(parse_with(POLICY_CHECKSUM, "0123").1, "");
+    let (settings, _) = parse_with(POLICIES, " a , b");
+    assert_eq!(settings.policies, ["a", "b"]);
+
+    let (_, message) = parse_with(POLICY_CHECKSUM, "0123");
+    assert_eq!(message, "");
 }
 
 #[test]
 #[expect(clippy::too_many_lines, reason = "a table")]
 fn invalid_annotations_are_refused_with_the_remedy() {
-    let many = (0..17)
+    let many = (0..=MAX_POLICIES_PER_POD)
         .map(|n| format!("p{n}"))
         .collect::<Vec<_>>()
         .join(",");
-    let long = "p".repeat(64);
+    let long = "p".repeat(MAX_POLICY_NAME_LENGTH + 1);
 
     for (name, value, expected) in [
         (
@@ -136,16 +139,11 @@ fn invalid_annotations_are_refused_with_the_remedy() {
         assert!(!message.contains(" | "), "one reason: {message}");
     }
 
-    assert!(
-        parse_with(PORT, 4700)
-            .1
-            .contains("pawl.dev/port: is not a string; put it in quotes")
-    );
-    assert!(
-        parse_annotations(json!({}))
-            .1
-            .contains("pawl.dev/policies: is missing")
-    );
+    let (_, message) = parse_with(PORT, 4700);
+    assert!(message.contains("pawl.dev/port: is not a string; put it in quotes"));
+
+    let (_, message) = parse_annotations(json!({}));
+    assert!(message.contains("pawl.dev/policies: is missing"));
 }
 
 #[test]
@@ -161,11 +159,7 @@ fn common_image_references_are_accepted() {
         &digest,
         &tag_and_digest,
     ] {
-        assert_eq!(
-            parse_with(IMAGE, image).0.image.as_deref(),
-            Some(image),
-            "{}",
-            parse_with(IMAGE, image).1
-        );
+        let (settings, message) = parse_with(IMAGE, image);
+        assert_eq!(settings.image.as_deref(), Some(image), "{message}");
     }
 }

@@ -6,8 +6,8 @@ use crate::inject::fixtures::policy;
 const ISTIO: &str = "traffic.sidecar.istio.io/excludeInboundPorts";
 const LINKERD: &str = "config.linkerd.io/skip-inbound-ports";
 
-/// Returns the annotation updates that exclude the admin port, for a pod with the annotations
-/// `own`.
+/// Returns the annotation updates that exclude the admin port. `own` holds the pod's annotations,
+/// and `namespace` those of its namespace, or `None` if they could not be read.
 fn inbound_updates(
     own: &Value,
     defaults: &[(&str, &str)],

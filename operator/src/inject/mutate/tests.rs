@@ -258,13 +258,8 @@ fn a_container_that_is_added_later_gets_only_what_it_lacks() {
     assert_eq!(pod["spec"]["volumes"], injected["spec"]["volumes"]);
 
     // A third review changes nothing.
-    assert!(
-        mutate(&config(), NAMESPACE, &pod)
-            .unwrap()
-            .patch
-            .0
-            .is_empty()
-    );
+    let mutation = mutate(&config(), NAMESPACE, &pod).unwrap();
+    assert!(mutation.patch.is_empty());
 }
 
 #[test]

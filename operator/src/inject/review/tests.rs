@@ -71,7 +71,8 @@ fn the_response_echoes_the_uid_that_kube_parses_from_the_request() {
         serde_json::from_value(admission_review(&pod)).unwrap();
     let parsed: AdmissionRequest<DynamicObject> = parsed.try_into().unwrap();
 
-    assert_eq!(submit(&admission_review(&pod)).0["uid"], parsed.uid);
+    let (response, _) = submit(&admission_review(&pod));
+    assert_eq!(response["uid"], parsed.uid);
 }
 
 #[test]

@@ -14,6 +14,7 @@ use tokio_rustls::Accept;
 use super::{DRAIN_TIMEOUT, MAX_STREAMS, READ_TIMEOUT, WebhookServer};
 
 const MAX_HEADERS: usize = 64;
+/// The maximum size of a request line and its headers.
 const MAX_HEAD_BYTES: u32 = 16 * 1024;
 /// How often an idle HTTP/2 connection is pinged.
 const PING_INTERVAL: Duration = Duration::from_secs(20);
@@ -35,6 +36,7 @@ impl ConnectionSet {
     /// Waits until fewer than `max_connections` are open. If none closes within
     /// [`CAPACITY_TIMEOUT`], closes all of them.
     pub(super) async fn ensure_capacity(&mut self, max_connections: usize) {
+        // Remove the tasks of connections that have already closed.
         while self.tasks.try_join_next().is_some() {}
 
         let is_full = self.tasks.len() >= max_connections;
@@ -62,7 +64,9 @@ impl ConnectionSet {
                 Err(_) => return tracing::debug!("TLS handshake timed out"),
             };
 
-            let builder = connection_builder(stream.get_ref().1.alpn_protocol() == Some(b"h2"));
+            let (_, tls) = stream.get_ref();
+            let is_h2 = tls.alpn_protocol() == Some(b"h2");
+            let builder = connection_builder(is_h2);
             let service = service_fn(move |request| {
                 let webhook = Arc::clone(&webhook);
                 async move { Ok::<_, Infallible>(webhook.handle_request(request).await) }

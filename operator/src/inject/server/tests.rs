@@ -21,6 +21,8 @@ use super::*;
 use crate::inject::fixtures::{admission_review, config, minimal_pod};
 
 const SERVER_NAME: &str = "pawl-webhook.pawl.svc";
+/// A connection limit that the tests do not reach.
+const AMPLE_CONNECTIONS: usize = 8;
 
 /// A running webhook server, and what a client needs to connect to it.
 struct TestServer {
@@ -143,7 +145,7 @@ async fn is_closed(stream: &mut TlsStream<TcpStream>) -> bool {
 
 #[tokio::test]
 async fn reviews_are_handled_and_counted() {
-    let mut server = TestServer::start(8).await;
+    let mut server = TestServer::start(AMPLE_CONNECTIONS).await;
 
     let (status, body) = server.call(POST_HEAD, &valid_review()).await;
     assert_eq!((status, &body["response"]["allowed"]), (200, &json!(true)));
@@ -166,7 +168,7 @@ async fn reviews_are_handled_and_counted() {
 
 #[tokio::test]
 async fn invalid_requests_get_a_problem_response() {
-    let mut server = TestServer::start(8).await;
+    let mut server = TestServer::start(AMPLE_CONNECTIONS).await;
     let large = vec![b' '; MAX_BODY_BYTES + 1];
     let plain_text_head = "POST /inject HTTP/1.1\r\nContent-Type: text/plain";
 
@@ -193,13 +195,14 @@ async fn invalid_requests_get_a_problem_response() {
         );
     }
 
+    // Requests with the wrong path or method are not counted.
     assert_eq!(server.review_count("invalid"), 5);
     server.shut_down().await;
 }
 
 #[tokio::test]
 async fn an_endless_body_is_refused_at_the_maximum_size() {
-    let mut server = TestServer::start(8).await;
+    let mut server = TestServer::start(AMPLE_CONNECTIONS).await;
     let mut stream = server.connect().await;
     let head = format!("{POST_HEAD}\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n");
     stream.write_all(head.as_bytes()).await.unwrap();
@@ -222,9 +225,10 @@ async fn an_endless_body_is_refused_at_the_maximum_size() {
 
 #[tokio::test]
 async fn http2_is_used_if_it_is_negotiated() {
-    let mut server = TestServer::start(8).await;
+    let mut server = TestServer::start(AMPLE_CONNECTIONS).await;
     let stream = server.connect_with(&[b"h2", b"http/1.1"]).await;
-    assert_eq!(stream.get_ref().1.alpn_protocol(), Some(&b"h2"[..]));
+    let (_, tls) = stream.get_ref();
+    assert_eq!(tls.alpn_protocol(), Some(&b"h2"[..]));
 
     let io = hyper_util::rt::TokioIo::new(stream);
     let executor = hyper_util::rt::TokioExecutor::new();
@@ -250,7 +254,7 @@ async fn http2_is_used_if_it_is_negotiated() {
 
 #[tokio::test]
 async fn slow_clients_get_a_timeout_or_are_disconnected() {
-    let mut server = TestServer::start(8).await;
+    let mut server = TestServer::start(AMPLE_CONNECTIONS).await;
     let mut slow = server.connect().await;
     let mut silent = TcpStream::connect(server.address).await.unwrap();
     let mut buffer = [0; 1];
@@ -272,7 +276,7 @@ async fn slow_clients_get_a_timeout_or_are_disconnected() {
 /// closes the connection.
 #[tokio::test]
 async fn idle_connections_stay_open_for_as_long_as_api_servers_keep_them() {
-    let mut server = TestServer::start(8).await;
+    let mut server = TestServer::start(AMPLE_CONNECTIONS).await;
     let mut stream = server.connect().await;
 
     for _ in 0..2 {
@@ -292,7 +296,8 @@ async fn idle_connections_stay_open_for_as_long_as_api_servers_keep_them() {
 
 #[tokio::test]
 async fn at_the_limit_idle_connections_are_closed_and_pending_reviews_complete() {
-    let mut server = TestServer::start(2).await;
+    let max_connections = 2;
+    let mut server = TestServer::start(max_connections).await;
     let mut busy = server.connect().await;
     let review = valid_review();
     let head = format!(
@@ -310,27 +315,29 @@ async fn at_the_limit_idle_connections_are_closed_and_pending_reviews_complete()
         read_response(&mut busy).await
     };
     let both = async { tokio::join!(server.call(POST_HEAD, &review), others) };
-    let (third, pending) = timeout(READ_TIMEOUT, both).await.unwrap();
+    let ((third_status, _), (pending_status, _)) = timeout(READ_TIMEOUT, both).await.unwrap();
 
-    assert_eq!((third.0, pending.0), (200, 200));
+    assert_eq!((third_status, pending_status), (200, 200));
     server.shut_down().await;
 }
 
 #[tokio::test]
 async fn an_incomplete_request_head_does_not_lock_out_other_clients() {
-    let mut server = TestServer::start(1).await;
+    let max_connections = 1;
+    let mut server = TestServer::start(max_connections).await;
     let mut stuck = server.connect().await;
     stuck.write_all(b"POST /inject HTTP/1.1\r\n").await.unwrap();
 
     let response = timeout(DRAIN_TIMEOUT * 2, server.call(POST_HEAD, &valid_review())).await;
-    assert_eq!(response.unwrap().0, 200);
+    let (status, _) = response.unwrap();
+    assert_eq!(status, 200);
     assert!(is_closed(&mut stuck).await);
     server.shut_down().await;
 }
 
 #[tokio::test]
 async fn pending_reviews_complete_during_shutdown() {
-    let mut server = TestServer::start(8).await;
+    let mut server = TestServer::start(AMPLE_CONNECTIONS).await;
     let mut idle = server.connect().await;
     let mut busy = server.connect().await;
     let review = valid_review();
@@ -343,8 +350,10 @@ async fn pending_reviews_complete_during_shutdown() {
 
     // A response on a later connection shows that the server has processed everything that was sent
     // before.
-    assert_eq!(server.call(POST_HEAD, &review).await.0, 200);
+    let (status, _) = server.call(POST_HEAD, &review).await;
+    assert_eq!(status, 200);
 
+    // Dropping the sender starts the shutdown.
     server.stop.take();
     assert!(is_closed(&mut idle).await);
     while TcpStream::connect(server.address).await.is_ok() {
@@ -362,7 +371,7 @@ async fn pending_reviews_complete_during_shutdown() {
 
 #[tokio::test]
 async fn a_stalled_review_does_not_block_shutdown() {
-    let mut server = TestServer::start(8).await;
+    let mut server = TestServer::start(AMPLE_CONNECTIONS).await;
     let mut stuck = server.connect().await;
     let head = format!("{POST_HEAD}\r\nHost: x\r\nContent-Length: 100\r\n\r\n{{");
     stuck.write_all(head.as_bytes()).await.unwrap();

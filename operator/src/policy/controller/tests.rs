@@ -17,7 +17,7 @@ mod takeover;
 
 const POLICY_PATH: &str = "/apis/pawl.dev/v1alpha1/namespaces/shop/lockpolicies/payments";
 const CONFIG_MAP_PATH: &str = "/api/v1/namespaces/shop/configmaps/pawl-policy-payments";
-const RECORD_PATH: &str = "/api/v1/namespaces/shop/configmaps/pawl-policy-payments.place";
+const LOCATION_RECORD_PATH: &str = "/api/v1/namespaces/shop/configmaps/pawl-policy-payments.place";
 const POD_PATH: &str = "/api/v1/namespaces/shop/pods/app-1";
 
 struct ControllerHarness {
@@ -46,10 +46,16 @@ impl ControllerHarness {
         self.api.take_writes().into_iter().map(summarize).collect()
     }
 
-    /// Returns the reason of the policy's condition at `index`: 0 is `Accepted`, 1 is
-    /// `BackendReady`, 2 is `Propagated` and 3 is `Ready`.
-    fn condition_reason(&self, index: usize) -> Value {
-        self.api.get(POLICY_PATH).unwrap()["status"]["conditions"][index]["reason"].clone()
+    /// Returns the reason of the policy's condition of this type, or null if there is none.
+    fn condition_reason(&self, condition_type: &str) -> Value {
+        let policy = self.api.get(POLICY_PATH).unwrap();
+        let conditions = policy["status"]["conditions"].as_array();
+
+        conditions
+            .into_iter()
+            .flatten()
+            .find(|condition| condition["type"] == condition_type)
+            .map_or(Value::Null, |condition| condition["reason"].clone())
     }
 
     /// Returns the policy document that sidecars mount, or an empty string if there is none.
@@ -129,7 +135,7 @@ async fn a_policy_is_written_only_when_it_changes() {
                 "POST events",
             ];
             assert_eq!(harness.take_writes(), initial_writes);
-            assert_eq!(harness.condition_reason(0), "Valid");
+            assert_eq!(harness.condition_reason("Accepted"), "Valid");
 
             // An unchanged policy causes no calls, even across a periodic resync.
             sleep_secs(15 * 60).await;
@@ -177,7 +183,10 @@ async fn invalid_and_deleted_policies_are_not_rendered() {
 
             harness.run_as_leader(sleep_secs(1)).await;
             assert_eq!(harness.take_writes(), writes, "{patch}");
-            assert_eq!(harness.condition_reason(0) == "Invalid", !writes.is_empty());
+            assert_eq!(
+                harness.condition_reason("Accepted") == "Invalid",
+                !writes.is_empty()
+            );
         })
         .await;
     }
@@ -185,14 +194,14 @@ async fn invalid_and_deleted_policies_are_not_rendered() {
 
 #[tokio::test(start_paused = true)]
 async fn a_foreign_config_map_is_not_overwritten() {
-    for path in [CONFIG_MAP_PATH, RECORD_PATH] {
+    for path in [CONFIG_MAP_PATH, LOCATION_RECORD_PATH] {
         with_harness(|harness| async move {
             harness.api.put(path, json!({"data": {"mine": "yes"}}));
             harness.api.put(POLICY_PATH, postgres_policy("a"));
 
             harness.run_as_leader(sleep_secs(1)).await;
             assert_eq!(harness.take_writes(), ["PATCH status", "POST events"]);
-            assert_eq!(harness.condition_reason(0), "Conflict");
+            assert_eq!(harness.condition_reason("Accepted"), "Conflict");
         })
         .await;
     }
@@ -202,9 +211,7 @@ async fn a_foreign_config_map_is_not_overwritten() {
 async fn a_failed_reconcile_is_retried_with_backoff_but_a_rejected_event_is_not() {
     with_harness(|harness| async move {
         harness.api.put(POLICY_PATH, memory_policy());
-        harness
-            .api
-            .reject_path_prefix(Some(("/api/v1/namespaces/", 403)));
+        harness.api.reject_path_prefix("/api/v1/namespaces/", 403);
 
         let scenario = async {
             sleep_secs(60).await;
@@ -212,11 +219,9 @@ async fn a_failed_reconcile_is_retried_with_backoff_but_a_rejected_event_is_not(
             let attempts = calls.iter().filter(|call| call.code == 403).count();
             assert!((5..=9).contains(&attempts), "{attempts} attempts");
 
-            harness
-                .api
-                .reject_path_prefix(Some(("/apis/events.k8s.io/", 500)));
+            harness.api.reject_path_prefix("/apis/events.k8s.io/", 500);
             sleep_secs(120).await;
-            assert_eq!(harness.condition_reason(0), "Valid");
+            assert_eq!(harness.condition_reason("Accepted"), "Valid");
             assert_eq!(harness.take_writes()[2..], ["PATCH status", "POST events"]);
         };
         harness.run_as_leader(scenario).await;
@@ -248,10 +253,10 @@ async fn a_record_is_written_before_delivery_and_deleted_after_the_leases_expire
                 harness.api.delete(path);
             }
 
-            // The record is kept for 45 s: the pod's grace period, plus the kubelet's delay, plus
-            // `maxTtl`.
+            // The location record is kept for 45 s: the pod's grace period (30 s), plus the
+            // kubelet's delay (10 s), plus `maxTtl` (5 s).
             sleep_secs(44).await;
-            assert!(harness.api.get(RECORD_PATH).is_some());
+            assert!(harness.api.get(LOCATION_RECORD_PATH).is_some());
             sleep_secs(12).await;
             assert_eq!(harness.take_writes(), ["DELETE payments.place"]);
         };
@@ -260,8 +265,8 @@ async fn a_record_is_written_before_delivery_and_deleted_after_the_leases_expire
     .await;
 }
 
-/// Deleting the ConfigMap makes sidecars stop using the old policy. The record must be written
-/// first, because the ConfigMap is the only trace of the old storage location.
+/// Deleting the mounted ConfigMap makes sidecars stop using the old policy. The location record
+/// must be written first, because that ConfigMap is the only trace of the old storage location.
 #[tokio::test(start_paused = true)]
 async fn a_policy_that_is_recreated_on_another_server_is_held_back() {
     with_harness(|harness| async move {
@@ -275,14 +280,18 @@ async fn a_policy_that_is_recreated_on_another_server_is_held_back() {
             sleep_secs(4).await;
             let config_map_writes = ["POST configmaps", "PUT payments.place", "DELETE payments"];
             assert_eq!(harness.take_writes()[..3], config_map_writes);
-            assert_eq!(harness.api.get(RECORD_PATH).unwrap()["data"]["uid"], "a");
-            assert_eq!(harness.condition_reason(2), "HeldBack");
+            assert_eq!(
+                harness.api.get(LOCATION_RECORD_PATH).unwrap()["data"]["uid"],
+                "a"
+            );
+            assert_eq!(harness.condition_reason("Propagated"), "HeldBack");
             assert_eq!(harness.mounted_document(), "");
 
             sleep_secs(3).await;
             assert!(harness.mounted_document().contains("//b:"));
 
-            // No pod has used policy `b`, but a new pod could until the ConfigMap is deleted.
+            // No pod has used policy `b`, so `c` need not wait for leases. A new pod could still
+            // read `b` until its ConfigMap is deleted, so that deletion comes first.
             harness.take_writes();
             harness.api.put(POLICY_PATH, postgres_policy("c"));
             sleep_secs(1).await;
@@ -300,6 +309,8 @@ async fn a_policy_is_reconciled_while_its_pods_change_continuously() {
         harness.api.put(POLICY_PATH, memory_policy());
 
         let scenario = async {
+            // The pod changes more often than once per batch period. Meanwhile the policy is
+            // edited, and later the pod loses its sidecar.
             for round in 0..60 {
                 let mut pod = pod(&json!({}));
                 if round == 30 {
@@ -315,7 +326,7 @@ async fn a_policy_is_reconciled_while_its_pods_change_continuously() {
             }
 
             assert!(harness.mounted_document().contains("generation: 5"));
-            assert_eq!(harness.condition_reason(2), "SidecarMissing");
+            assert_eq!(harness.condition_reason("Propagated"), "SidecarMissing");
         };
         harness.run_as_leader(scenario).await;
     })

@@ -17,12 +17,12 @@ fn earlier_record(purpose: &str, server: &str) -> LocationRecord {
     }
 }
 
-fn holders(using: &[&str], unresponsive: &[&str], quiet_secs: u64) -> PossibleHolders {
+fn holders(using: &[&str], unresponsive: &[&str], secs_since_last_exit: u64) -> PossibleHolders {
     let owned = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
     PossibleHolders {
         using_policy: owned(using),
         unresponsive: owned(unresponsive),
-        since_last_exit: Duration::from_secs(quiet_secs),
+        since_last_exit: Duration::from_secs(secs_since_last_exit),
     }
 }
 

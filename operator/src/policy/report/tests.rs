@@ -80,10 +80,10 @@ proptest! {
 
         let state = ConditionState::from_reported(&condition);
 
-        prop_assert!(!state.reason.is_empty() && state.reason.len() <= 64);
+        prop_assert!(!state.reason.is_empty() && state.reason.len() <= MAX_REASON_BYTES);
         prop_assert!(state.reason.bytes().all(|byte| byte.is_ascii_alphanumeric()));
         prop_assert!(state.reason.as_bytes()[0].is_ascii_alphabetic());
-        prop_assert!(state.message.chars().count() <= 256);
+        prop_assert!(state.message.chars().count() <= MAX_MESSAGE_CHARS);
         prop_assert!(!state.message.contains(char::is_control));
     }
 }

@@ -3,6 +3,14 @@ use serde_json::json;
 use super::*;
 use crate::policy::report;
 
+// Values for the `is_in_sync` parameter of `record_poll`.
+const IN_SYNC: bool = true;
+const OUT_OF_SYNC: bool = false;
+
+// Values for the `is_deleted` parameter of `record_pod_change`.
+const DELETED: bool = true;
+const NOT_DELETED: bool = false;
+
 /// Returns a running pod whose containers may keep running for 15 s after its deletion.
 fn pod(name: &str, policies: &str) -> Pod {
     serde_json::from_value(json!({
@@ -27,25 +35,25 @@ fn report() -> Option<SidecarReport> {
 #[test]
 fn a_report_survives_one_failed_poll() {
     let mut sidecar = SidecarState::default();
-    assert!(sidecar.record_poll(report(), true, at_secs(0)));
-    assert!(!sidecar.record_poll(report(), true, at_secs(0)));
+    assert!(sidecar.record_poll(report(), IN_SYNC, at_secs(0)));
+    assert!(!sidecar.record_poll(report(), IN_SYNC, at_secs(0)));
 
     for _ in 0..3 {
-        assert!(!sidecar.record_poll(None, false, at_secs(0)));
+        assert!(!sidecar.record_poll(None, OUT_OF_SYNC, at_secs(0)));
         assert!(sidecar.policy_report("payments").is_some() && !sidecar.is_in_sync());
         assert!(
-            sidecar.record_poll(report(), true, at_secs(0)),
+            sidecar.record_poll(report(), IN_SYNC, at_secs(0)),
             "it has caught up"
         );
     }
 
-    assert!(!sidecar.record_poll(None, false, at_secs(1)));
+    assert!(!sidecar.record_poll(None, OUT_OF_SYNC, at_secs(1)));
     assert!(
-        sidecar.record_poll(None, false, at_secs(2)),
+        sidecar.record_poll(None, OUT_OF_SYNC, at_secs(2)),
         "the second consecutive failure"
     );
     assert!(sidecar.policy_report("payments").is_none());
-    assert!(!sidecar.record_poll(None, false, at_secs(3)));
+    assert!(!sidecar.record_poll(None, OUT_OF_SYNC, at_secs(3)));
     assert_eq!(sidecar.out_of_sync_since, Some(at_secs(1)));
 }
 
@@ -57,9 +65,12 @@ fn a_new_leader_polls_an_unresponsive_sidecar_twice_before_giving_up() {
     let mut sidecars = SidecarTracker::new([&pod].into_iter(), at_secs(0));
     let sidecar = sidecars.get_mut(&pod).unwrap();
 
-    for is_decided in [false, true] {
-        assert_eq!(sidecar.record_poll(None, false, at_secs(0)), is_decided);
-        assert_eq!(sidecar.is_inherited, !is_decided);
+    for has_given_up in [false, true] {
+        assert_eq!(
+            sidecar.record_poll(None, OUT_OF_SYNC, at_secs(0)),
+            has_given_up
+        );
+        assert_eq!(sidecar.is_inherited, !has_given_up);
     }
 }
 
@@ -79,14 +90,14 @@ fn the_wait_counts_from_the_exit_of_the_last_possible_holder() {
         sidecars
             .get_mut(pod)
             .unwrap()
-            .record_poll(report(), true, at_secs(15));
+            .record_poll(report(), IN_SYNC, at_secs(15));
     }
 
     // The first pod's containers may run until 30 s. The second pod terminates at 18 s, which must
     // not move that time back.
-    sidecars.record_pod_change(&a, true, at_secs(15));
+    sidecars.record_pod_change(&a, DELETED, at_secs(15));
     b.status.as_mut().unwrap().phase = Some("Failed".to_owned());
-    sidecars.record_pod_change(&b, false, at_secs(18));
+    sidecars.record_pod_change(&b, NOT_DELETED, at_secs(18));
 
     let elapsed = |policy, now| {
         sidecars
@@ -107,10 +118,10 @@ fn a_pod_deleted_without_a_current_report_may_hold_leases_of_all_its_policies() 
             sidecars
                 .get_mut(&pod)
                 .unwrap()
-                .record_poll(result, false, at_secs(1));
+                .record_poll(result, OUT_OF_SYNC, at_secs(1));
         }
 
-        sidecars.record_pod_change(&pod, true, at_secs(100));
+        sidecars.record_pod_change(&pod, DELETED, at_secs(100));
         assert_eq!(
             sidecars
                 .time_since_last_exit("shop", "orders", at_secs(116))
@@ -125,8 +136,9 @@ fn exit_times_older_than_the_maximum_ttl_are_dropped() {
     let mut sidecars = SidecarTracker::new([].into_iter(), at_secs(0));
     for n in 0..100 {
         let pod = pod(&format!("pod-{n}"), &format!("policy-{n}"));
-        sidecars.record_pod_change(&pod, true, at_secs(n * 600));
+        sidecars.record_pod_change(&pod, DELETED, at_secs(n * 600));
     }
 
+    // Only the exits of the last hour remain, which are ten minutes apart.
     assert_eq!(sidecars.last_exits.len(), 7);
 }

@@ -6,6 +6,12 @@ use super::*;
 
 const GENERATION: i64 = 4;
 
+// The position of each condition in a status.
+const ACCEPTED_INDEX: usize = 0;
+const BACKEND_READY_INDEX: usize = 1;
+const PROPAGATED_INDEX: usize = 2;
+const READY_INDEX: usize = 3;
+
 fn policy() -> ObservedPolicy {
     serde_json::from_value(json!({
         "metadata": {"name": "payments", "namespace": "shop", "generation": GENERATION},
@@ -14,7 +20,8 @@ fn policy() -> ObservedPolicy {
 }
 
 fn now() -> WallTime {
-    pawl_kit::clock::Clock::manual().0.wall()
+    let (clock, _) = pawl_kit::clock::Clock::manual();
+    clock.wall()
 }
 
 const REDIS: Option<BackendKind> = Some(BackendKind::Redis);
@@ -92,10 +99,7 @@ fn each_problem_has_its_condition_and_reason() {
     let pods_with = |change: fn(&mut PolicyReport)| {
         let mut report = healthy_report();
         change(&mut report);
-        vec![
-            pod("a", Some(report)),
-            pod("b", Some(self::healthy_report())),
-        ]
+        vec![pod("a", Some(report)), pod("b", Some(healthy_report()))]
     };
     let foreign = DeliveryOutcome::NameConflict {
         config_map: "pawl-policy-payments".to_owned(),
@@ -254,12 +258,16 @@ fn an_invalid_policy_shows_why_and_keeps_its_backend() {
 
     assert_eq!(status.backend.as_deref(), Some("redis"));
     assert_eq!(
-        status.conditions[0].message,
+        status.conditions[ACCEPTED_INDEX].message,
         "spec.lease.ttl: must be at least 100ms"
     );
-    assert_eq!(status.conditions[0].reason, "Invalid");
-    assert_eq!(status.conditions[2].reason, "Pending");
-    assert!(status.conditions[2].message.contains("see Accepted"));
+    assert_eq!(status.conditions[ACCEPTED_INDEX].reason, "Invalid");
+    assert_eq!(status.conditions[PROPAGATED_INDEX].reason, "Pending");
+    assert!(
+        status.conditions[PROPAGATED_INDEX]
+            .message
+            .contains("see Accepted")
+    );
 }
 
 #[test]
@@ -274,7 +282,7 @@ fn the_most_frequent_reason_is_shown_with_pod_names() {
         .collect();
     pods.push(pod("q", failing("Unreachable")));
 
-    let condition = &status(&DeliveryOutcome::Rendered, &pods).conditions[1];
+    let condition = &status(&DeliveryOutcome::Rendered, &pods).conditions[BACKEND_READY_INDEX];
     assert_eq!(condition.reason, "AuthFailed");
     assert_eq!(
         condition.message,
@@ -286,7 +294,7 @@ fn the_most_frequent_reason_is_shown_with_pod_names() {
         pod("b", failing("AuthFailed")),
     ];
     assert_eq!(
-        status(&DeliveryOutcome::Rendered, &tied).conditions[1].reason,
+        status(&DeliveryOutcome::Rendered, &tied).conditions[BACKEND_READY_INDEX].reason,
         "AuthFailed"
     );
 }
@@ -298,8 +306,8 @@ fn a_removed_policy_with_leases_does_not_count_as_served() {
 
     let status = status(&DeliveryOutcome::Rendered, &[pod("a", Some(removed))]);
 
-    assert_eq!(status.conditions[1].reason, "Unknown");
-    assert_eq!(status.conditions[2].reason, "Pending");
+    assert_eq!(status.conditions[BACKEND_READY_INDEX].reason, "Unknown");
+    assert_eq!(status.conditions[PROPAGATED_INDEX].reason, "Pending");
     assert_eq!(status.pods.unwrap().ready, 0);
 }
 
@@ -347,11 +355,12 @@ fn only_a_transition_changes_the_transition_time() {
     };
     let before_times = times(&first);
     let after_times = times(&after);
-    assert_eq!(
-        (&before_times[0], &before_times[2]),
-        (&after_times[0], &after_times[2])
-    );
-    assert!(before_times[1].0 < after_times[1].0 && before_times[3].0 < after_times[3].0);
+    for unchanged in [ACCEPTED_INDEX, PROPAGATED_INDEX] {
+        assert_eq!(before_times[unchanged], after_times[unchanged]);
+    }
+    for changed in [BACKEND_READY_INDEX, READY_INDEX] {
+        assert!(before_times[changed] < after_times[changed]);
+    }
     assert!(!is_equivalent(&first, &after));
 }
 
@@ -387,7 +396,7 @@ fn held_back_names_the_pods_and_is_written_when_they_change() {
     let one_pod = held_back(&["b"]);
     let no_pods = held_back(&[]);
 
-    let condition = &two_pods.conditions[2];
+    let condition = &two_pods.conditions[PROPAGATED_INDEX];
     assert_eq!(
         (&*condition.status, &*condition.reason),
         ("False", "HeldBack")
@@ -400,7 +409,7 @@ fn held_back_names_the_pods_and_is_written_when_they_change() {
     assert!(!is_equivalent(&two_pods, &one_pod));
     assert!(is_equivalent(&one_pod, &held_back(&["b"])));
 
-    let message = &no_pods.conditions[2].message;
+    let message = &no_pods.conditions[PROPAGATED_INDEX].message;
     assert!(message.contains("delivered 1m after the last"), "{message}");
 }
 
@@ -414,7 +423,7 @@ fn a_backend_change_of_an_efficiency_policy_warns_of_two_holders() {
         let mut policy = policy();
         policy.spec = json!({"purpose": purpose});
         let status = build(&policy, REDIS, &DeliveryOutcome::Rendered, &pods, now());
-        let message = &status.conditions[2].message;
+        let message = &status.conditions[PROPAGATED_INDEX].message;
         assert_eq!(
             message.contains("a key can have two holders"),
             has_warning,

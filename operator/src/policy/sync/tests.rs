@@ -17,15 +17,15 @@ fn rendered_map(generation: i64) -> Arc<ConfigMap> {
     Arc::new(render::config_map(&policy))
 }
 
-fn report(read: i64, served: i64, state: ServingState) -> SidecarReport {
+fn report(read_generation: i64, served_generation: i64, state: ServingState) -> SidecarReport {
     let condition = ConditionState {
         is_true: Some(true),
         reason: "Valid".to_owned(),
         message: String::new(),
     };
     let report = PolicyReport {
-        read_generation: Some(read),
-        served_generation: Some(served),
+        read_generation: Some(read_generation),
+        served_generation: Some(served_generation),
         state,
         accepted: condition.clone(),
         backend_ready: condition,

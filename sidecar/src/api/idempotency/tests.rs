@@ -119,10 +119,10 @@ fn cached_results_are_limited_in_number_and_age() {
             .now_or_never();
     }
 
-    let state = cache.table.borrow();
-    let sizes = (state.entries.len(), state.completed.len());
-    assert_eq!(sizes, (MAX_RESULTS, MAX_RESULTS));
-    drop(state);
+    let table = cache.table.borrow();
+    assert_eq!(table.entries.len(), MAX_RESULTS);
+    assert_eq!(table.completed.len(), MAX_RESULTS);
+    drop(table);
 
     time.advance(MAX_AGE + Duration::from_nanos(1));
     let last = (2 * MAX_RESULTS - 1).to_string();
@@ -177,7 +177,7 @@ fn the_age_of_a_result_counts_from_its_completion() {
 #[test]
 fn keys_must_be_short_and_printable() {
     assert!(IdempotencyKey::try_new(b"a b~", [0; 32]).is_ok());
-    for invalid in [&b""[..], b"\xc3\xa4", b"a\tb", &[b'x'; 129]] {
+    for invalid in [&b""[..], b"\xc3\xa4", b"a\tb", &[b'x'; MAX_KEY_LEN + 1]] {
         let result = IdempotencyKey::try_new(invalid, [0; 32]);
         assert!(matches!(result, Err(ApiError::InvalidParameter(_))));
     }

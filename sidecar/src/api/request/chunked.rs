@@ -7,6 +7,7 @@ use super::{FramedBody, MAX_BODY_BYTES, MAX_HEADERS, RequestError, check_line_en
 /// The maximum size of a body including its framing. It fits the largest body in chunks of 10
 /// bytes.
 const MAX_FRAMED_BYTES: usize = MAX_BODY_BYTES + MAX_BODY_BYTES / 2;
+const CRLF_LEN: usize = b"\r\n".len();
 const MALFORMED_CHUNKS: RequestError = RequestError::Malformed("the chunks are not well-formed");
 
 /// Parses the chunked body at the start of `bytes`.
@@ -20,6 +21,7 @@ pub(super) fn parse(bytes: &[u8]) -> Result<FramedBody<'_>, RequestError> {
     }
 }
 
+/// Concatenates the chunks in `bytes`. Returns `None` if the body is incomplete.
 fn decode(bytes: &[u8]) -> Result<FramedBody<'_>, RequestError> {
     let mut body = Vec::new();
     let mut offset = 0;
@@ -34,7 +36,9 @@ fn decode(bytes: &[u8]) -> Result<FramedBody<'_>, RequestError> {
         // extension.
         let is_control = |byte: &u8| byte.is_ascii_control() && *byte != b'\t';
         if !bytes[offset].is_ascii_hexdigit()
-            || bytes[offset..offset + consumed - 2].iter().any(is_control)
+            || bytes[offset..offset + consumed - CRLF_LEN]
+                .iter()
+                .any(is_control)
         {
             return Err(MALFORMED_CHUNKS);
         }
@@ -47,11 +51,11 @@ fn decode(bytes: &[u8]) -> Result<FramedBody<'_>, RequestError> {
             return Err(RequestError::BodyTooLarge);
         }
 
-        let Some(chunk) = bytes.get(offset..offset + size + 2) else {
+        let Some(chunk) = bytes.get(offset..offset + size + CRLF_LEN) else {
             return Ok(None);
         };
         body.extend_from_slice(chunk.strip_suffix(b"\r\n").ok_or(MALFORMED_CHUNKS)?);
-        offset += size + 2;
+        offset += size + CRLF_LEN;
     }
 
     let mut trailers = [EMPTY_HEADER; MAX_HEADERS];
@@ -60,6 +64,7 @@ fn decode(bytes: &[u8]) -> Result<FramedBody<'_>, RequestError> {
     let Status::Complete((consumed, trailers)) = parsed else {
         return Ok(None);
     };
+    // There is one line for each trailer, plus the empty line.
     check_line_ends(&bytes[offset..offset + consumed], trailers.len() + 1)?;
 
     Ok(Some((body.into(), offset + consumed)))

@@ -268,23 +268,21 @@ fn other_protocols_are_recognized() {
         );
     }
 
-    let http10 = |lines: &str| {
+    let http10_format = |lines: &str| {
         let bytes = format!("GET / HTTP/1.0\r\nHost: localhost\r\n{lines}\r\n");
-        parse(&bytes).map(|head| {
-            head.map(|head| {
-                (
-                    head.response_format.is_http10,
-                    head.response_format.keep_alive,
-                )
-            })
-        })
+        parse(&bytes).map(|request| request.map(|request| request.response_format))
     };
-    assert_eq!(http10(""), Ok(Some((true, false))));
+    let expected = ResponseFormat {
+        is_head: false,
+        is_http10: true,
+        keep_alive: false,
+    };
+    assert_eq!(http10_format(""), Ok(Some(expected)));
     assert_eq!(
-        http10("Connection: Keep-Alive\r\n"),
-        Ok(Some((true, false)))
+        http10_format("Connection: Keep-Alive\r\n"),
+        Ok(Some(expected))
     );
-    assert!(http10("Transfer-Encoding: chunked\r\n").is_err());
+    assert!(http10_format("Transfer-Encoding: chunked\r\n").is_err());
 }
 
 #[test]
@@ -320,7 +318,7 @@ fn the_head_is_bounded_in_bytes_and_fields() {
 fn only_loopback_hosts_are_accepted_over_tcp() {
     let host = |line: &str| {
         let bytes = format!("GET / HTTP/1.1\r\n{line}\r\n");
-        parse(&bytes).map(|head| head.is_some())
+        parse(&bytes).map(|request| request.is_some())
     };
 
     for local in [

@@ -97,8 +97,9 @@ impl EngineState {
             debug_log::call(backend, key, call.operation, elapsed, result);
         }
 
-        // Request a health check if the result contradicts the last one. The supervisor then logs
-        // the cause once, instead of every failed call logging it.
+        // Request a health check if this call contradicts the backend's known health: it failed on
+        // a ready backend, or succeeded on an unready one. The supervisor then logs the cause once,
+        // instead of every failed call logging it.
         let was_ready = backend.health.borrow().is_ready() != Some(false);
         if error.is_some() == was_ready {
             backend.check_now.notify_one();

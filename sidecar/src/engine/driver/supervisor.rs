@@ -64,7 +64,8 @@ pub(crate) async fn supervise(engine: Engine, backend: Rc<PolicyBackend>) {
 }
 
 /// Waits until the backend has had no slots or calls for [`IDLE_TIMEOUT`], disconnects it, and
-/// returns. An unhealthy backend stays connected, so that its recovery is noticed.
+/// returns. If the backend declines to disconnect, this keeps trying. An unhealthy backend stays
+/// connected, so that its recovery is noticed.
 async fn disconnect_when_idle(clock: &Clock, backend: &PolicyBackend) {
     let mut idle_polls = 0;
     while idle_polls < IDLE_POLLS || !backend.opened.client.disconnect() {
@@ -147,7 +148,8 @@ async fn check_health(engine: &Engine, backend: &PolicyBackend) -> bool {
         engine.mark_status_stale();
     }
 
-    // Retention depends on hints, so reconfigure the slots when hints start or stop working.
+    // Retaining idle holds works only with hints, so reconfigure the slots when hints start or stop
+    // working.
     if delivered_hints != backend.health.borrow().delivers_hints() {
         let mut state = engine.state();
         state.reconfigure_slots(backend);
@@ -177,16 +179,16 @@ async fn probe(clock: &Clock, backend: &PolicyBackend) -> BackendHealth {
     BackendHealth::from_check(result)
 }
 
-/// Returns the delay until the next health check, minus the [`MIN_BACKOFF`] that the caller always
-/// waits. The backoff uses full jitter, so that the sidecars of a cluster do not all reconnect to a
-/// server at once.
+/// Returns the delay until the next health check after `failures` consecutive failed ones, minus
+/// the [`MIN_BACKOFF`] that the caller always waits. The backoff uses full jitter, so that the
+/// sidecars of a cluster do not all reconnect to a server at once.
 fn next_check_delay(failures: u32) -> Duration {
     if failures == 0 {
         return CHECK_INTERVAL.saturating_sub(MIN_BACKOFF);
     }
 
-    let doubled = MIN_BACKOFF.saturating_mul(2_u32.saturating_pow(failures.min(8)));
-    let max_delay = doubled.min(MAX_BACKOFF).saturating_sub(MIN_BACKOFF);
+    let backoff = MIN_BACKOFF.saturating_mul(2_u32.saturating_pow(failures.min(8)));
+    let max_delay = backoff.min(MAX_BACKOFF).saturating_sub(MIN_BACKOFF);
     rand::rng().random_range(Duration::ZERO..=max_delay)
 }
 

@@ -41,8 +41,8 @@ impl Engine {
 
         let result = options.resolve_durations(&backend).and_then(|durations| {
             match (keys.into(), options.keep) {
-                (AcquireKeys::One(key), Some(keep)) => {
-                    self.begin_once(policy, key, options, durations, keep)
+                (AcquireKeys::One(key), Some(keep_mark_for)) => {
+                    self.begin_once(policy, key, options, durations, keep_mark_for)
                 }
                 (keys, _) => self.enqueue(&backend, keys, options, durations),
             }
@@ -136,6 +136,7 @@ impl EngineState {
         Ok(id)
     }
 
+    /// Fails if the policy or the sidecar has no room for another waiter or lease.
     fn check_limits(&self, backend: &PolicyBackend) -> Result<(), EngineError> {
         let max_waiters = backend.settings.borrow().max_waiters as usize;
 
@@ -220,8 +221,8 @@ impl EngineState {
         }
     }
 
-    /// Cleans up after a caller that has left. Removes its waiter from the queue, or releases the
-    /// lease if one was granted but not yet taken.
+    /// Cleans up after a caller that has cancelled its acquire. Removes its waiter from the queue,
+    /// or releases the lease if one was granted but not yet taken.
     pub(crate) fn cancel_waiter(&mut self, now: Instant, id: WaiterId) {
         if let Some(result) = self.waiters.take_result(id) {
             if let Ok(granted) = result {
@@ -238,8 +239,8 @@ impl EngineState {
         self.settle(now);
     }
 
-    /// Returns the number of waiters ahead of this one, or `None` for a try-lock, which does not
-    /// queue.
+    /// Returns the number of waiters ahead of this one. Returns `None` for a try-lock, which does
+    /// not queue, and if the position is not known.
     pub(crate) fn waiters_ahead(&self, id: WaiterId) -> Option<u32> {
         let waiter = self.waiters.get(id)?;
         if waiter.wait_until <= waiter.started_at {
@@ -250,7 +251,8 @@ impl EngineState {
         entry.slot.waiters_ahead(waiter.queued_as)
     }
 
-    /// Fails all waiters with `error`. If `only` is set, fails just the waiters of that backend.
+    /// Fails all waiters with `error`. If `only_backend` is set, fails just the waiters of that
+    /// backend.
     pub(crate) fn fail_waiters(&mut self, only: Option<&Rc<PolicyBackend>>, error: &EngineError) {
         // Fail the newest first. Otherwise, removing an older waiter could let a newer one be
         // granted.

@@ -98,6 +98,8 @@ impl Engine {
 }
 
 impl EngineState {
+    /// Applies one policy: opens its backend if it has none, updates the open one, or switches to a
+    /// new one.
     fn apply_policy(
         &mut self,
         now: Instant,
@@ -180,6 +182,8 @@ impl EngineState {
         ApplyResult::Switching
     }
 
+    /// Removes a policy. If it has a backend, it stays in the table, hidden from callers, until
+    /// that backend is closed.
     fn remove_policy(&mut self, policy: &Rc<Policy>) {
         let Some(backend) = policy.backend() else {
             self.policies.remove(policy.name());
@@ -206,19 +210,19 @@ impl EngineState {
         self.slots.queue_close_if_empty(backend);
     }
 
-    /// Drains all slots that have no leases. If `only` is set, drains just the slots of that
-    /// backend.
+    /// Drains all slots that have no leases. If `only_backend` is set, drains just the slots of
+    /// that backend.
     pub(crate) fn drain_unused_slots(
         &mut self,
-        only: Option<&Rc<PolicyBackend>>,
+        only_backend: Option<&Rc<PolicyBackend>>,
         reason: LossReason,
     ) {
         for id in self.slots.ids() {
-            let is_unused = self.slots.get(id).is_some_and(|entry| {
+            let should_drain = self.slots.get(id).is_some_and(|entry| {
                 entry.usage.leases() == 0
-                    && only.is_none_or(|only| Rc::ptr_eq(only, &entry.backend))
+                    && only_backend.is_none_or(|backend| Rc::ptr_eq(backend, &entry.backend))
             });
-            if is_unused {
+            if should_drain {
                 self.slots.push(id, SlotEvent::Drain(reason));
             }
         }
@@ -227,8 +231,8 @@ impl EngineState {
     /// Applies new settings to a backend that stays open.
     fn update_settings(&mut self, backend: &PolicyBackend, settings: &Rc<PolicySettings>) {
         let old = backend.settings.replace(Rc::clone(settings));
-        // Count the change as a use, so that even an idle sidecar checks the changed policy
-        // immediately.
+        // Count the change as a use, so that a backend that was disconnected while idle reconnects
+        // and gets a health check immediately.
         backend.record_use();
 
         if (old.ttl, old.max_ttl) != (settings.ttl, settings.max_ttl) {

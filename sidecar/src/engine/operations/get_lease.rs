@@ -1,5 +1,5 @@
-//! Reports the state of a lease to its owner. Each of these operations counts as owner activity for
-//! the idle limit.
+//! Reports the state of a lease to its owner. Each of these operations counts as owner activity,
+//! and so restarts the lease's idle limit (`lease.idle`).
 
 use pawl_kit::clock::Clock;
 use pawl_lock::{Instant, LeaseRef, LossReason, slot::SlotEvent};
@@ -42,7 +42,8 @@ impl Engine {
     /// Returns the same errors as [`Engine::get_lease`].
     pub fn attach_stream(&self, id: &LeaseId) -> Result<AttachGuard, EngineError> {
         let now = self.clock().now();
-        self.state().update_attachment(now, id, true)?;
+        let is_opened = true;
+        self.state().update_attachment(now, id, is_opened)?;
         Ok(AttachGuard::new(self.clone(), *id))
     }
 }
@@ -105,12 +106,13 @@ impl EngineState {
         now: Instant,
         id: &LeaseId,
     ) -> Result<LeaseInfo, EngineError> {
-        let reason = LossReason::Expired;
         let info = self
             .leases
             .get(id)?
             .report_to_owner(now, *id, &mut self.slots, &self.clock);
-        info.ok_or(EngineError::Lost { reason })
+        info.ok_or(EngineError::Lost {
+            reason: LossReason::Expired,
+        })
     }
 
     /// Sends the current state of a lease to its subscribers.

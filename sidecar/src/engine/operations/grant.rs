@@ -98,8 +98,7 @@ impl EngineState {
             keys,
             connections: Vec::new(),
             is_acknowledged: false,
-            // The acquiring stream counts as one. Event streams that open and close later are
-            // counted on top of it.
+            // If the acquire came with an event stream, that stream is the first attached one.
             attached_streams: u32::from(waiter.is_attached),
             is_bound: false,
             renewal_counter: None,
@@ -134,8 +133,8 @@ impl EngineState {
         Ok(granted)
     }
 
-    /// Revalidates a grant when its caller takes it, which may be long after it was issued. Fails
-    /// if the lease has ended in the meantime.
+    /// Revalidates a grant when its caller takes it from the `WaiterHandle`, which may be long
+    /// after the slot issued it. Fails if the lease has ended in the meantime.
     ///
     /// `min_hold` is applied only at this point, so that a grant that nobody takes does not keep
     /// the key closed.
@@ -159,8 +158,9 @@ impl EngineState {
             })
     }
 
-    /// Calls [`Slot::seal`](pawl_lock::slot::Slot::seal) for each key of a lease, and returns the
-    /// hold id of the last key.
+    /// Makes a lease the last one that each of its holds serves, and keeps its keys closed until
+    /// `min_hold` after the grant. Returns the hold id of the last key. See
+    /// [`Slot::seal`](pawl_lock::slot::Slot::seal).
     pub(crate) fn seal(&mut self, id: &LeaseId, min_hold: Duration) -> Option<HoldId> {
         let keys = &self.leases.get(id).ok()?.keys;
 

@@ -116,7 +116,8 @@ impl fmt::Debug for WaiterHandle {
     }
 }
 
-/// Suspends the idle limit of a lease until it is dropped. See [`Engine::attach_stream`].
+/// Represents an open event stream of a lease. Until the guard is dropped, the lease is not lost
+/// for lack of owner activity. See [`Engine::attach_stream`].
 #[derive(Debug)]
 #[must_use = "dropping the guard detaches the stream"]
 pub struct AttachGuard {
@@ -133,10 +134,11 @@ impl AttachGuard {
 impl Drop for AttachGuard {
     fn drop(&mut self) {
         let now = self.engine.clock().now();
+        let is_opened = false;
         // An error only means that the lease has already ended.
         let _ = self
             .engine
             .state()
-            .update_attachment(now, &self.lease, false);
+            .update_attachment(now, &self.lease, is_opened);
     }
 }

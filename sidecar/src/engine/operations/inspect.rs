@@ -146,8 +146,9 @@ impl Engine {
         Ok(result)
     }
 
-    /// Returns an upper bound for the tokens that other sidecars can have been granted. Backends
-    /// derive their tokens from the wall-clock time in milliseconds.
+    /// Returns an upper bound for the fencing tokens that other sidecars can have been granted.
+    /// Backends derive the token of a hold from the wall-clock time in milliseconds, so the bound
+    /// is the token of the last lease of a hold that is granted [`MAX_CLOCK_SKEW_MS`] from now.
     fn max_remote_token(&self) -> FencingToken {
         let latest = self.clock().wall().unix_millis() + MAX_CLOCK_SKEW_MS;
         let token = u64::try_from(latest).ok().map(BackendToken::try_new);
@@ -212,8 +213,8 @@ impl EngineState {
         })
     }
 
-    /// Returns whether this sidecar retains a key, which means that it holds the key at the backend
-    /// without a lease.
+    /// Returns whether this sidecar retains a key: it holds the key at the backend without a lease,
+    /// and is not keeping it closed for an earlier owner.
     fn is_retained(&self, now: Instant, backend: &PolicyBackend, key: &Key) -> bool {
         let slot = backend.slots.borrow().get(key).copied();
         let entry = slot.and_then(|slot| self.slots.get(slot));

@@ -48,10 +48,11 @@ impl EngineState {
         let is_attached = waiter.is_attached;
         let keys = LeasedKeys::Multiple(multi_key.acquired.into());
         if !is_attached {
-            // The keys were attached during the wait. Detach them before the grant is built,
-            // because its reported expiry must respect the idle limit that applies from now on.
+            // The keys counted as attached during the wait, which suspended their idle limit.
+            // Detach them before the grant is built, because its reported expiry must respect the
+            // idle limit that applies from now on.
             self.slots
-                .update_slots(&keys, |slot, lease| slot.attach(now, lease, false));
+                .update_slots(&keys, |slot, lease| slot.attach(now, lease, is_attached));
         }
         self.complete_acquire(now, id, keys);
     }
@@ -66,7 +67,6 @@ impl EngineState {
         self.slots.remove_holder(slot, lease);
 
         let waiter = self.waiters.get_mut(id);
-
         let multi_key = waiter.and_then(|waiter| waiter.multi_key.as_mut());
         let lost = multi_key.and_then(|multi_key| {
             let is_lost = |leased: &LeasedKey| leased.slot == slot && leased.lease == lease;

@@ -1,10 +1,11 @@
 //! Runs that must happen only once. A run combines an ordinary lease with a mark at the backend,
 //! which records that the run is done.
 //!
-//! The runner writes the mark before it releases the lease, and the backend accepts the mark only
-//! while the runner's hold is valid. Each caller reads the mark after it has acquired the lease, so
-//! it sees any mark that an earlier runner wrote. The hold is sealed, so that a delayed mark cannot
-//! be accepted while the same hold serves the next runner.
+//! The *runner*, which is the owner of the lease, writes the mark before it releases the lease, and
+//! the backend accepts the mark only while the runner's hold is valid. Each caller reads the mark
+//! after it has acquired the lease, so it sees any mark that an earlier runner wrote. The hold is
+//! sealed, which means that it serves no later lease. Otherwise a delayed mark could be accepted
+//! while the same hold serves the next runner.
 
 use std::{cell::Cell, cmp::Reverse, rc::Rc, time::Duration};
 
@@ -62,18 +63,25 @@ impl Engine {
         key: Key,
         options: AcquireOptions,
         durations: AcquireDurations,
-        keep: Duration,
+        keep_mark_for: Duration,
     ) -> Result<WaiterHandle, EngineError> {
-        check_range("keep", keep, MIN_KEEP, MAX_KEEP)?;
+        check_range("keep", keep_mark_for, MIN_KEEP, MAX_KEEP)?;
         policy.settings().check_key_allowed(&key)?;
 
         let engine = self.clone();
         let policy = Rc::clone(policy);
-        let waiter = Rc::<Cell<_>>::default();
-        let waiter_id = Rc::clone(&waiter);
+        let waiter_id = Rc::<Cell<_>>::default();
+        let shared_waiter_id = Rc::clone(&waiter_id);
         let steps = async move {
             engine
-                .acquire_once(&policy, key, options, durations, keep, &waiter)
+                .acquire_once(
+                    &policy,
+                    key,
+                    options,
+                    durations,
+                    keep_mark_for,
+                    &shared_waiter_id,
+                )
                 .await
         };
 
@@ -91,7 +99,7 @@ impl Engine {
         key: Key,
         options: AcquireOptions,
         durations: AcquireDurations,
-        keep: Duration,
+        keep_mark_for: Duration,
         waiter_id: &Cell<Option<WaiterId>>,
     ) -> AcquireResult {
         let started = self.clock().now();
@@ -104,11 +112,13 @@ impl Engine {
         // Check for a mark first. Otherwise the callers of a completed run would take the lease one
         // after another, and try-locks would be told that the run is in progress. An error is
         // ignored here, because the acquire below waits for the backend or reports its own error.
-        let mark = self.call_mark(&backend, &key, None, started).await;
+        let mark = self.read_mark(&backend, &key, started).await;
+        // The policy may have changed during the call.
         let backend = self.state().serving_backend(policy)?;
         let waiter = match mark {
             Ok(Some(mark)) => Err(done_error(mark)),
             _ => backend.check_mark_limit(started).and_then(|()| {
+                // `minHold` is applied below, once it is certain that this caller gets the run.
                 let min_hold = Duration::ZERO;
                 self.enqueue(
                     &backend,
@@ -129,7 +139,7 @@ impl Engine {
             // The run may have completed in the meantime, with its `minHold` or an ordinary lock
             // still keeping the key closed.
             Err(held @ EngineError::Held { .. }) if !durations.wait.is_zero() => {
-                let mark = self.call_mark(&backend, &key, None, started).await;
+                let mark = self.read_mark(&backend, &key, started).await;
                 return Err(mark.ok().flatten().map_or(held, done_error));
             }
             granted => granted?,
@@ -143,19 +153,25 @@ impl Engine {
             lease_id: Some(id),
         };
         let hold = self.state().seal(&id, Duration::ZERO);
-        let until = granted
+        let retry_until = granted
             .deadline
             .instant()
             .min(started.saturating_add(durations.wait));
-        if let Some(mark) = self.call_mark(&backend, &key, None, until).await? {
+        if let Some(mark) = self.read_mark(&backend, &key, retry_until).await? {
             return Err(done_error(mark));
         }
 
+        // Deliver the lease, and remember the mark that `mark_done` has to write.
         let now = self.clock().now();
         let granted = self.state().claim_grant(now, granted, durations.min_hold)?;
         let token = granted.grants[0].token;
-        self.state().leases.get_mut(&id)?.mark =
-            hold.map(|hold| Box::new(NewMark { hold, token, keep }));
+        self.state().leases.get_mut(&id)?.mark = hold.map(|hold| {
+            Box::new(NewMark {
+                hold,
+                token,
+                keep: keep_mark_for,
+            })
+        });
 
         undelivered.lease_id = None;
         Ok(granted)
@@ -189,12 +205,15 @@ impl Engine {
         };
 
         let key = &lease.grants[0].key;
-        let until = lease.deadline.instant();
-        let mark = self.call_mark(&backend, key, Some(new_mark), until).await?;
+        let retry_until = lease.deadline.instant();
+        let mark = self
+            .call_mark(&backend, key, Some(new_mark), retry_until)
+            .await?;
 
         // An error only means that the lease has ended in the meantime. The backend's response to
         // the mark decides the result.
-        let _ = self.release(id, false).await;
+        let confirm = false;
+        let _ = self.release(id, confirm).await;
 
         let now = self.clock().now();
         let ended = &mut self.state().leases.ended;
@@ -214,14 +233,24 @@ impl Engine {
         ended.ensure_ended_as(id, LeaseEnd::Done)
     }
 
-    /// Calls [`pawl_lock::Backend::mark`], and retries transient errors with a backoff as long as
-    /// the next attempt would start before `until`.
+    /// Reads the mark of a run. Transient errors are retried as in [`Self::call_mark`].
+    async fn read_mark(
+        &self,
+        backend: &PolicyBackend,
+        key: &Key,
+        retry_until: Instant,
+    ) -> Result<Option<Mark>, EngineError> {
+        self.call_mark(backend, key, None, retry_until).await
+    }
+
+    /// Tries to write `new_mark` if there is one, and returns the key's mark. Retries transient
+    /// errors with a backoff as long as the next call would start before `retry_until`.
     async fn call_mark(
         &self,
         backend: &PolicyBackend,
         key: &Key,
         new_mark: Option<NewMark>,
-        until: Instant,
+        retry_until: Instant,
     ) -> Result<Option<Mark>, EngineError> {
         let mut backoff = INITIAL_BACKOFF;
         loop {
@@ -232,7 +261,7 @@ impl Engine {
             {
                 Err(EngineError::Backend { error, .. })
                     if error.retry() == RetryAdvice::Backoff
-                        && self.clock().now().saturating_add(backoff) < until => {}
+                        && self.clock().now().saturating_add(backoff) < retry_until => {}
                 result => return result,
             }
 

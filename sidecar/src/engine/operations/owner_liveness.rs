@@ -75,7 +75,7 @@ impl Engine {
         }
     }
 
-    /// Records that the application has restarted, so that none of its processes started before
+    /// Records that the application has restarted, and that its oldest running process started at
     /// `since`.
     ///
     /// An auto-renewed lease that no request has used since then expires after its ttl. This does
@@ -95,8 +95,8 @@ impl Engine {
         state.settle(now);
     }
 
-    /// Records how long the owner of a lease needs to stop its work after receiving `lost`. Does
-    /// nothing if the lease has ended.
+    /// Records how long the owner of a lease needs to stop its work after receiving `lost`. The
+    /// keys stay closed for that long. Does nothing if the lease has ended.
     pub fn extend_notice(&self, id: &LeaseId, notice: Duration) {
         let state = &mut *self.state();
         if let Ok(lease) = state.leases.get(id) {

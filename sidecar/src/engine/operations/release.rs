@@ -46,6 +46,8 @@ impl Engine {
         let now = self.clock().now();
         let mut state = self.state();
 
+        // There is nothing to wait for unless the release starts a backend call or needs a
+        // confirmation.
         let calls_before = state.calls.len();
         let confirmations = state.release(now, id, confirm)?;
         if state.calls.len() == calls_before && confirmations.is_none() {
@@ -101,6 +103,7 @@ impl EngineState {
         } else {
             None
         };
+        // This repeats a confirmed release, so the slots have already been told.
         if confirm && !self.leases.contains(id) {
             return Ok(confirmations);
         }
@@ -121,8 +124,9 @@ impl EngineState {
 
     /// Releases a lease whose owner is gone, without confirmation.
     pub(crate) fn release_now(&mut self, now: Instant, id: &LeaseId) {
+        let confirm = false;
         // An error only means that the lease has already ended.
-        let _ = self.release(now, id, false);
+        let _ = self.release(now, id, confirm);
     }
 
     /// Ends a lease because one of its keys was lost, and revokes its other keys.

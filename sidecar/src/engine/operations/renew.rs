@@ -25,11 +25,16 @@ impl Engine {
             let backend = &state.leases.get(id)?.backend;
             let ttl = ttl.map(|ttl| check_ttl(ttl, backend)).transpose()?;
 
-            let receivers = state.leases.begin_renewals(id, |leased, id| {
+            let receivers = state.leases.begin_renewals(id, |leased, renew_id| {
                 let lease = leased.lease;
-                state
-                    .slots
-                    .push(leased.slot, SlotEvent::Renew { lease, id, ttl });
+                state.slots.push(
+                    leased.slot,
+                    SlotEvent::Renew {
+                        lease,
+                        id: renew_id,
+                        ttl,
+                    },
+                );
             })?;
             state.settle(self.clock().now());
             (receivers, ttl)

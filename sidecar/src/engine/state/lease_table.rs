@@ -36,7 +36,9 @@ pub(crate) struct ActiveLease {
     pub(crate) mode: LockMode,
     pub(crate) renew: RenewMode,
     pub(crate) ttl: Ttl,
+    /// The time of the grant on the boot clock.
     pub(crate) granted_instant: Instant,
+    /// The time of the grant on the wall clock.
     pub(crate) granted_at: WallTime,
     pub(crate) keys: LeasedKeys,
     /// The connections that the grant was written to, except those that were reset.
@@ -48,8 +50,8 @@ pub(crate) struct ActiveLease {
     /// Whether the lease is bound to a process. The lease is released when that process exits, so
     /// the process of an active lease is running.
     pub(crate) is_bound: bool,
-    /// Counts the pending renewals of individual keys through its reference count, because each of
-    /// them holds a clone. Created by the first renewal.
+    /// Each pending renewal of one key holds a clone of this `Rc`, so its reference count limits
+    /// the renewals. Created by the first renewal.
     pub(crate) renewal_counter: Option<Rc<()>>,
     /// Sends events to the subscribers. Created by the first subscription.
     pub(crate) events: Option<watch::Sender<Option<LeaseEvent>>>,
@@ -62,6 +64,7 @@ pub(crate) struct ActiveLease {
 #[derive(Clone, Debug)]
 pub(crate) struct LeasedKey {
     pub(crate) slot: SlotId,
+    /// The id of the lease within that slot.
     pub(crate) lease: LeaseRef,
     pub(crate) key: Key,
     pub(crate) token: FencingToken,
@@ -209,13 +212,13 @@ impl LeaseTable {
         Ok(lease)
     }
 
-    /// Registers a renewal for every key of a lease and calls `push` for each. Returns one receiver
-    /// for each key. A renewal counts towards [`MAX_RENEWALS`] until [`Self::finish_renewal`]
-    /// delivers its result.
+    /// Registers a renewal for every key of a lease, and calls `send_to_slot` for each. Returns one
+    /// receiver for each key. A renewal counts towards [`MAX_RENEWALS`] until
+    /// [`Self::finish_renewal`] delivers its result.
     pub(crate) fn begin_renewals(
         &mut self,
         id: &LeaseId,
-        mut push: impl FnMut(&LeasedKey, RenewId),
+        mut send_to_slot: impl FnMut(&LeasedKey, RenewId),
     ) -> Result<Vec<oneshot::Receiver<RenewResult>>, EngineError> {
         let lease = self
             .active
@@ -232,15 +235,15 @@ impl LeaseTable {
             });
         }
 
-        let begin = |leased| {
+        let begin_renewal = |leased| {
             self.last_renew_id += 1;
             let renew_id = RenewId(self.last_renew_id);
             let (sender, receiver) = oneshot::channel();
             self.renewals.insert(renew_id, (sender, Rc::clone(counter)));
-            push(leased, renew_id);
+            send_to_slot(leased, renew_id);
             receiver
         };
-        Ok(keys.iter().map(begin).collect())
+        Ok(keys.iter().map(begin_renewal).collect())
     }
 
     /// Allocates an id for a renewal that no caller waits for.

@@ -14,8 +14,8 @@ use pawl_lock::backend::{BackendEvent, EventHandler};
 
 use super::calls::CallKey;
 
-/// The maximum number of hints in a mailbox. On overflow, all hints are replaced by a single
-/// resync, which makes every slot call its backend again.
+/// The maximum number of hints (events that may be lost without harm) in a mailbox. On overflow,
+/// all hints are replaced by a single resync, which makes every slot call its backend again.
 const MAX_HINTS: usize = 1024;
 
 /// A bounded event queue from a backend, which may run on another thread, to the engine.

@@ -29,6 +29,12 @@ use crate::{
 /// The retry delay suggested to callers when a quick retry cannot succeed.
 const LONG_RETRY_AFTER: Duration = Duration::from_secs(30);
 
+/// The lower bound of a retry delay that is derived from the policy's backoff.
+const MIN_RETRY_AFTER: Duration = Duration::from_millis(100);
+
+/// The upper bound of a retry delay that is derived from the policy's backoff.
+const MAX_RETRY_AFTER: Duration = Duration::from_mins(1);
+
 /// The open backend of a policy, with its slots, health and counters. A policy has at most one at a
 /// time.
 #[derive(Debug)]
@@ -39,6 +45,7 @@ pub(crate) struct PolicyBackend {
     /// The most recent settings. Active leases keep the settings that they were granted with.
     pub(crate) settings: RefCell<Rc<PolicySettings>>,
     pub(crate) health: RefCell<BackendHealth>,
+    /// How often retained holds were reused, which decides whether holds are retained.
     pub(crate) retention: RefCell<RetentionStats>,
     /// The highest fencing token that this backend has granted to this sidecar.
     pub(crate) highest_token: Cell<FencingToken>,
@@ -49,8 +56,8 @@ pub(crate) struct PolicyBackend {
     /// Wakes [`Self::wait_for_use`].
     used: Notify,
     pub(crate) slots: RefCell<HashMap<Key, SlotId>>,
-    /// The slots whose last user has left, oldest first. These are the candidates for eviction. An
-    /// entry may be stale if its slot is in use again or has been dropped.
+    /// The slots whose last lease or waiter has left, oldest first. These are the candidates for
+    /// eviction. An entry may be stale if its slot is in use again or has been dropped.
     pub(crate) spare_slots: RefCell<VecDeque<SlotId>>,
     /// The number of slots that have a lease or a waiter.
     pub(crate) active_slots: Cell<usize>,
@@ -123,8 +130,8 @@ impl PolicyBackend {
         }
     }
 
-    /// Returns whether the backend has been used since the last call. A backend that has slots now
-    /// also counts as used for the next call.
+    /// Returns whether the backend has been used since this method was last called, and clears the
+    /// flag. The flag stays set while the backend has slots.
     pub(crate) fn take_was_used(&self) -> bool {
         self.was_used.replace(!self.slots.borrow().is_empty())
     }
@@ -174,7 +181,7 @@ impl PolicyBackend {
                 .slot_config
                 .retry
                 .max
-                .clamp(Duration::from_millis(100), Duration::from_mins(1)),
+                .clamp(MIN_RETRY_AFTER, MAX_RETRY_AFTER),
             RetryAdvice::Rarely => LONG_RETRY_AFTER,
         }
     }

@@ -1,5 +1,5 @@
-//! The table of slots, which holds the state machine of each key along with its users and queued
-//! events.
+//! The table of slots, which holds the state machine of each key along with its queued events and
+//! its *users*: the leases and waiters of the key.
 
 use std::{collections::VecDeque, rc::Rc, sync::Arc, time::Duration};
 
@@ -21,6 +21,10 @@ use super::{
 };
 use crate::engine::{EngineError, IdMap, LeaseId, LimitKind, SlotId, debug_log};
 
+/// How many ids the spare list may have beyond twice the number of slots before stale ids are
+/// purged. This keeps short lists from being purged constantly.
+const SPARE_LIST_SLACK: usize = 16;
+
 /// A slot and the engine's bookkeeping for it.
 #[derive(Debug)]
 pub(crate) struct SlotEntry {
@@ -34,7 +38,7 @@ pub(crate) struct SlotEntry {
     /// Whether the slot had no users at its last cleanup. It ensures that
     /// [`SlotTable::handle_unused`] runs only once each time the last user leaves.
     was_unused: bool,
-    /// Whether the slot is listed in [`PolicyBackend::spare_slots`].
+    /// Whether the slot is listed in [`PolicyBackend::spare_slots`] as a candidate for eviction.
     is_spare: bool,
 }
 
@@ -311,7 +315,7 @@ impl SlotTable {
     }
 
     /// Handles a slot whose last user has left. The slot is drained if the sidecar is shutting down
-    /// or its backend is retiring, and becomes spare otherwise.
+    /// or its backend is retiring. Otherwise it becomes *spare*, a candidate for eviction.
     fn handle_unused(&mut self, id: SlotId, is_draining: bool) {
         let Some(entry) = self.entries.get_mut(id) else {
             return;
@@ -352,11 +356,11 @@ impl SlotTable {
             } else {
                 // A slot releases a retained hold immediately when another sidecar wants the key,
                 // so simulate that event.
-                let wanted = RemoteWaiter {
+                let remote_waiter = RemoteWaiter {
                     mode: LockMode::Exclusive,
                     age: Duration::ZERO,
                 };
-                self.push(id, SlotEvent::Wanted(wanted));
+                self.push(id, SlotEvent::Wanted(remote_waiter));
             }
             return;
         }
@@ -397,8 +401,8 @@ impl SlotTable {
             return;
         };
 
-        // A tick that is scheduled too early can stay. Its only effect is to schedule the right
-        // one.
+        // Keep a tick that is scheduled earlier than needed. When it fires, the slot is cleaned up
+        // again, which schedules the next tick.
         if entry
             .next_tick
             .is_some_and(|scheduled| scheduled <= wake_at)
@@ -428,7 +432,7 @@ impl SlotTable {
         // list.
         if entry.is_spare {
             let mut spare = backend.spare_slots.borrow_mut();
-            if spare.len() > 2 * backend.slots.borrow().len() + 16 {
+            if spare.len() > 2 * backend.slots.borrow().len() + SPARE_LIST_SLACK {
                 spare.retain(|id| self.entries.contains_key(*id));
             }
         }

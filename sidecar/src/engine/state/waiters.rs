@@ -22,6 +22,7 @@ pub(crate) struct Waiter {
     pub(crate) owner: Owner,
     pub(crate) mode: LockMode,
     pub(crate) renew: RenewMode,
+    /// Whether the caller keeps an event stream open.
     pub(crate) is_attached: bool,
     pub(crate) ttl: Ttl,
     pub(crate) started_at: Instant,
@@ -65,8 +66,8 @@ impl Waiter {
             wait_until: self.wait_until,
             renew: self.renew,
             max_hold: self.max_hold,
-            // Keys that are already acquired must not hit the idle limit while the waiter waits for
-            // the rest.
+            // A multi-key waiter counts as attached. Otherwise the keys that it has acquired could
+            // be lost for lack of owner activity while it waits for the rest.
             is_attached: self.is_attached || self.multi_key.is_some(),
             owner: self.owner.clone(),
             may_retain,
@@ -183,8 +184,8 @@ impl WaiterTable {
         }
     }
 
-    /// Returns the waiters that have no result yet, newest first. If `only` is set, the list is
-    /// limited to the waiters of that backend.
+    /// Returns the waiters that have no result yet, newest first. If `only_backend` is set, the
+    /// list is limited to the waiters of that backend.
     pub(crate) fn pending_ids(&self, only: Option<&Rc<PolicyBackend>>) -> Vec<WaiterId> {
         let is_selected = |waiter: &Waiter| {
             waiter.is_waiting() && only.is_none_or(|backend| Rc::ptr_eq(backend, &waiter.backend))

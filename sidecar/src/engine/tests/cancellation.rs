@@ -62,7 +62,7 @@ fn a_cancelled_waiter_leaves_the_queue() {
         drop(cancelled);
         assert_eq!(next.ahead(), Some(0));
 
-        harness.engine.release(&held.lease_id, false).await.unwrap();
+        harness.release(&held.lease_id).await.unwrap();
         assert!(poll_once(&mut next).unwrap().is_ok());
     });
 }
@@ -99,7 +99,7 @@ fn a_grant_that_is_never_fetched_is_released() {
 
         let held = harness.grant("a");
         let cancelled = harness.begin("a", wait_secs(10)).unwrap();
-        harness.engine.release(&held.lease_id, false).await.unwrap();
+        harness.release(&held.lease_id).await.unwrap();
         run_tasks().await;
         assert_eq!(
             harness.engine.state().leases.len(),
@@ -131,18 +131,14 @@ fn ten_thousand_waiters_leave_no_state_behind() {
             "a waiter has no timer of its own"
         );
 
-        harness.engine.release(&held.lease_id, false).await.unwrap();
+        harness.release(&held.lease_id).await.unwrap();
         let first = poll_once(&mut waiters.remove(0))
             .expect("the first is served")
             .unwrap();
 
         waiters.truncate(1);
         assert_eq!(harness.engine.overview(&harness.policy()).waiter_count, 1);
-        harness
-            .engine
-            .release(&first.lease_id, false)
-            .await
-            .unwrap();
+        harness.release(&first.lease_id).await.unwrap();
         assert!(
             poll_once(&mut waiters[0])
                 .expect("the second is served")
@@ -182,7 +178,7 @@ fn a_release_wakes_one_of_ten_thousand_waiters() {
         }
 
         for releases in 1..=100 {
-            harness.engine.release(&held.lease_id, false).await.unwrap();
+            harness.release(&held.lease_id).await.unwrap();
             run_tasks().await;
             assert_eq!(wakes.0.load(Ordering::Relaxed), releases);
             held = poll_once(&mut waiters.pop_front().unwrap())

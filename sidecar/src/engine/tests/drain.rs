@@ -43,11 +43,7 @@ fn a_drain_releases_every_hold_and_fails_every_waiter() {
         let held = harness.grant("a");
         let mut events = harness.engine.subscribe(&held.lease_id).unwrap();
         let retained = harness.grant("b");
-        harness
-            .engine
-            .release(&retained.lease_id, false)
-            .await
-            .unwrap();
+        harness.release(&retained.lease_id).await.unwrap();
         let mut waiter = harness.begin("a", wait_secs(9)).unwrap();
         run_tasks().await;
 
@@ -66,7 +62,7 @@ fn a_drain_releases_every_hold_and_fails_every_waiter() {
         engine.await.unwrap().unwrap();
         let reason = LossReason::Draining;
         assert_eq!(events.next().await, Some(LeaseEvent::Lost { reason }));
-        let result = harness.engine.release(&held.lease_id, false).await;
+        let result = harness.release(&held.lease_id).await;
         assert!(
             matches!(
                 result,
@@ -97,7 +93,7 @@ fn a_lapsing_lease_is_valid_until_its_reported_expiry_unless_it_has_a_stream() {
             let attached = harness.engine.attach_stream(&streamed.lease_id).unwrap();
             let mut events = harness.engine.subscribe(&streamed.lease_id).unwrap();
             let retained = harness.grant("retained").lease_id;
-            harness.engine.release(&retained, false).await.unwrap();
+            harness.release(&retained).await.unwrap();
 
             harness.drain.start();
             run_tasks().await;
@@ -136,6 +132,8 @@ fn on_term_release_frees_leases_without_a_live_owner_after_three_seconds() {
         &harness_with_shutdown(Duration::ZERO, OnTerm::Release),
         async |harness| {
             let engine = harness.start();
+            // The owner of `ended` has closed its connection. The owner of `connected` has not, and
+            // `bound` is tied to a process that is still running.
             let [ended, connected, bound, released] =
                 ["ended", "connected", "bound", "released"].map(|key| harness.grant(key));
             let connection = ConnectionGuard::default();
@@ -155,11 +153,7 @@ fn on_term_release_frees_leases_without_a_live_owner_after_three_seconds() {
             harness.drain.start();
             run_tasks().await;
 
-            harness
-                .engine
-                .release(&released.lease_id, false)
-                .await
-                .unwrap();
+            harness.release(&released.lease_id).await.unwrap();
             run_tasks().await;
             assert_eq!(
                 harness.holder_count("released").await,
@@ -236,11 +230,7 @@ fn leases_stay_valid_during_the_grace_period() {
             ));
 
             harness.advance_secs(4).await;
-            harness
-                .engine
-                .release(&quick.lease_id, false)
-                .await
-                .unwrap();
+            harness.release(&quick.lease_id).await.unwrap();
             run_tasks().await;
             assert_eq!(
                 harness.holder_count("quick").await,
@@ -274,7 +264,7 @@ fn the_engine_exits_as_soon_as_the_last_lease_is_released() {
             run_tasks().await;
             assert!(!engine.is_finished());
 
-            harness.engine.release(&lease, false).await.unwrap();
+            harness.release(&lease).await.unwrap();
             run_tasks().await;
             assert!(engine.is_finished());
         },

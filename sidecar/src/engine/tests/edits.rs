@@ -186,6 +186,7 @@ proptest! {
             for step in &steps {
                 callers.execute(&harness, step);
                 run_tasks().await;
+                // `execute` is not async, so the clock is advanced here.
                 if let ScenarioStep::AdvanceClock(millis) = step {
                     harness.advance(Duration::from_millis(*millis)).await;
                 }

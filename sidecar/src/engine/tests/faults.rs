@@ -71,7 +71,7 @@ fn a_lease_on_an_unresponsive_backend_is_lost_exactly_at_its_deadline() {
             "{lost:?}"
         );
 
-        let released = harness.engine.release(&granted.lease_id, false).await;
+        let released = harness.release(&granted.lease_id).await;
         assert!(
             matches!(released, Err(EngineError::Lost { .. })),
             "the release must report the loss"
@@ -103,7 +103,7 @@ fn every_call_reports_the_loss_after_a_suspension() {
         assert!(is_lost(
             harness.engine.renew(&renewed, None).await.map(drop)
         ));
-        assert!(is_lost(harness.engine.release(&released, false).await));
+        assert!(is_lost(harness.release(&released).await));
         assert!(is_lost(harness.engine.get_lease(&queried).map(drop)));
 
         run_tasks().await;
@@ -144,13 +144,16 @@ fn a_failing_backend_is_logged_once_and_retried_with_a_backoff_until_it_recovers
 
         let before = harness.script.calls(BackendOperation::Check);
         harness.advance_secs(2).await;
-        let condition = |index: usize| harness.status()["policies"][0]["conditions"][index].clone();
-        assert_eq!(condition(1)["type"], "BackendReady");
+        let conditions = || harness.status()["policies"][0]["conditions"].clone();
+        let backend_ready = || conditions()[1].clone();
+        assert_eq!(backend_ready()["type"], "BackendReady");
+        assert_eq!(backend_ready()["status"], "False");
+        assert_eq!(backend_ready()["reason"], "Unreachable");
         assert_eq!(
-            (&condition(1)["status"], &condition(1)["reason"]),
-            (&"False".into(), &"Unreachable".into())
+            conditions()[0]["status"],
+            "True",
+            "the policy's first condition is unaffected"
         );
-        assert_eq!(condition(0)["status"], "True");
         assert!(
             harness.readiness.is_ready(),
             "the pod stays ready while its backend is down"
@@ -170,7 +173,7 @@ fn a_failing_backend_is_logged_once_and_retried_with_a_backoff_until_it_recovers
         harness.grant("a");
         harness.advance_secs(2).await;
         assert_eq!(
-            condition(1)["status"],
+            backend_ready()["status"],
             "True",
             "a successful call triggers a health check"
         );

@@ -35,7 +35,7 @@ use tokio::{sync::Notify, task::LocalSet};
 use crate::{
     engine::{
         AcquireOptions, ApplyResult, BackendConfig, BackendOpener, Engine, EngineConfig,
-        EngineError, EngineLimits, EngineTaskError, LeaseInfo, OnTerm, OpenError, Policy,
+        EngineError, EngineLimits, EngineTaskError, LeaseId, LeaseInfo, OnTerm, OpenError, Policy,
         PolicyOrigin, PolicySettings, ShutdownOptions, WaiterHandle,
     },
     metrics::{BackendOperation, Metrics},
@@ -378,14 +378,17 @@ impl Harness {
             .set(ShutdownOptions::new(grace, on_term));
     }
 
+    /// Replaces the engine's policies, and returns the result for each of them.
     pub(super) fn apply(&self, policies: Vec<PolicySettings>) -> Vec<ApplyResult> {
         self.engine.apply_policies(policies).into_values().collect()
     }
 
+    /// Returns the policy `p`, on which the other methods acquire their keys.
     pub(super) fn policy(&self) -> Rc<Policy> {
         self.engine.find_policy("p").unwrap()
     }
 
+    /// Starts an acquire of the key `name`, and returns the handle that yields its result.
     pub(super) fn begin(
         &self,
         name: &str,
@@ -395,6 +398,7 @@ impl Harness {
             .begin_acquire(&self.policy(), key(name), options)
     }
 
+    /// Starts an acquire of all keys in `names` as one lease.
     pub(super) fn begin_multi_key(
         &self,
         names: &[&str],
@@ -417,6 +421,18 @@ impl Harness {
     ) -> Result<LeaseInfo, EngineError> {
         poll_once(&mut self.begin(name, options)?)
             .expect("the result should be ready on the first poll")
+    }
+
+    /// Releases a lease without waiting for the backend to confirm the release.
+    pub(super) async fn release(&self, lease: &LeaseId) -> Result<(), EngineError> {
+        let confirm = false;
+        self.engine.release(lease, confirm).await
+    }
+
+    /// Releases a lease, and waits for the backend to confirm the release.
+    pub(super) async fn release_confirmed(&self, lease: &LeaseId) -> Result<(), EngineError> {
+        let confirm = true;
+        self.engine.release(lease, confirm).await
     }
 
     /// Advances the clock in steps that are shorter than the timers of the tests, and runs all

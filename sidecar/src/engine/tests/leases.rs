@@ -21,6 +21,9 @@ use crate::{
 
 const SPEC: &str = "{backend: {memory: {}}, lease: {ttl: 3s, maxTtl: 9s, retain: 1s}}";
 
+/// The engine's limit on the concurrent renewals of one lease.
+const MAX_RENEWALS: usize = 64;
+
 #[test]
 fn a_free_key_is_granted_on_the_first_poll_and_a_reused_key_needs_no_backend_call() {
     with_harness(SPEC, async |harness| {
@@ -28,9 +31,7 @@ fn a_free_key_is_granted_on_the_first_poll_and_a_reused_key_needs_no_backend_cal
         assert_eq!(first.grants[0].key, key("a"));
         assert_eq!(first.ttl.as_millis(), 3_000);
 
-        let released = poll_once(&mut Box::pin(
-            harness.engine.release(&first.lease_id, false),
-        ));
+        let released = poll_once(&mut Box::pin(harness.release(&first.lease_id)));
         assert!(matches!(released, Some(Ok(()))), "{released:?}");
         assert_eq!(
             harness.holder_count("a").await,
@@ -40,14 +41,10 @@ fn a_free_key_is_granted_on_the_first_poll_and_a_reused_key_needs_no_backend_cal
 
         let second = harness.grant("a");
         assert!(second.grants[0].token > first.grants[0].token);
-        harness
-            .engine
-            .release(&second.lease_id, false)
-            .await
-            .unwrap();
+        harness.release(&second.lease_id).await.unwrap();
         for _ in 0..3 {
             let lease = harness.grant("a").lease_id;
-            harness.engine.release(&lease, false).await.unwrap();
+            harness.release(&lease).await.unwrap();
         }
 
         let calls = [BackendOperation::Acquire, BackendOperation::Release]
@@ -59,6 +56,7 @@ fn a_free_key_is_granted_on_the_first_poll_and_a_reused_key_needs_no_backend_cal
 #[test]
 fn no_hold_is_retained_without_notifications() {
     let harness = Harness::new(EngineLimits::default());
+    // Behind a connection pooler, a backend receives no notifications.
     harness.script.findings.lock().unwrap().push(Finding {
         reason: reasons::POOLER_DETECTED,
         is_fatal: false,
@@ -71,7 +69,7 @@ fn no_hold_is_retained_without_notifications() {
 
         for _ in 0..3 {
             let lease = harness.grant("a").lease_id;
-            harness.engine.release(&lease, false).await.unwrap();
+            harness.release(&lease).await.unwrap();
             assert_eq!(harness.holder_count("a").await, 0);
         }
     });
@@ -91,11 +89,7 @@ fn a_held_key_refuses_a_try_lock_and_goes_to_the_waiter_on_release() {
         assert_eq!(waiter.ahead(), Some(0));
 
         harness.advance_secs(1).await;
-        harness
-            .engine
-            .release(&first.lease_id, false)
-            .await
-            .unwrap();
+        harness.release(&first.lease_id).await.unwrap();
         let second = waiter.await.unwrap();
         assert!(second.grants[0].token > first.grants[0].token);
 
@@ -172,6 +166,7 @@ fn a_renewal_accepts_a_new_ttl_within_the_policy_limits() {
             info.deadline
         );
 
+        // One ttl is below the minimum, and the other is above the policy's `maxTtl`.
         for seconds in [0, 10] {
             let refused = harness
                 .engine
@@ -214,7 +209,7 @@ fn concurrent_renewals_are_bounded() {
             .set(BackendOperation::Renew, ScriptedResponse::Hang);
 
         let longer = Some(Duration::from_secs(9));
-        let mut renewals: Vec<_> = (0..64)
+        let mut renewals: Vec<_> = (0..MAX_RENEWALS)
             .map(|_| Box::pin(harness.engine.renew(&lease, longer)))
             .collect();
         for renewal in &mut renewals {
@@ -239,7 +234,7 @@ fn concurrent_renewals_are_bounded() {
 #[test]
 fn a_lease_over_many_keys_allows_several_concurrent_renewals() {
     with_harness(SPEC, async |harness| {
-        let names: Vec<String> = (0..64).map(|n| format!("k/{n}")).collect();
+        let names: Vec<String> = (0..MAX_RENEWALS).map(|n| format!("k/{n}")).collect();
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
         let lease = poll_once(
             &mut harness
@@ -262,9 +257,9 @@ fn a_lease_over_many_keys_allows_several_concurrent_renewals() {
 fn the_end_of_a_lease_is_remembered() {
     with_harness(SPEC, async |harness| {
         let lease = harness.grant("a").lease_id;
-        harness.engine.release(&lease, false).await.unwrap();
+        harness.release(&lease).await.unwrap();
 
-        let twice = harness.engine.release(&lease, false).await;
+        let twice = harness.release(&lease).await;
         assert!(matches!(twice, Err(EngineError::Released)), "{twice:?}");
         assert!(matches!(
             harness.engine.get_lease(&lease),
@@ -285,7 +280,7 @@ fn the_end_of_a_lease_is_remembered() {
             Err(EngineError::UnknownLease)
         ));
         assert!(matches!(
-            harness.engine.release(&forged, true).await,
+            harness.release_confirmed(&forged).await,
             Err(EngineError::UnknownLease)
         ));
     });
@@ -379,9 +374,12 @@ fn an_idle_lease_expires_unless_a_stream_is_open() {
 /// steps.
 const UNLIMITED_SPEC: &str = "{backend: {memory: {}}, lease: {ttl: 1m}}";
 
+/// Advances the clock in larger steps than [`Harness::advance`], to keep long scenarios fast.
 async fn advance_mins(harness: &Harness, minutes: u64) {
-    for _ in 0..12 * minutes {
-        harness.jump_clock(Duration::from_secs(5));
+    const STEP: Duration = Duration::from_secs(5);
+
+    for _ in 0..minutes * 60 / STEP.as_secs() {
+        harness.jump_clock(STEP);
         run_tasks().await;
     }
 }
@@ -489,7 +487,7 @@ fn a_release_reaches_the_backend_before_it_returns() {
     with_harness(SPEC, async |harness| {
         let lease = harness.grant("a").lease_id;
 
-        harness.engine.release(&lease, false).await.unwrap();
+        harness.release(&lease).await.unwrap();
         assert_eq!(harness.script.calls(BackendOperation::Release), 1);
     });
 }
@@ -506,7 +504,7 @@ fn a_confirmed_release_waits_for_the_backend() {
             );
             let lease = harness.grant("a").lease_id;
 
-            let mut release = Box::pin(harness.engine.release(&lease, true));
+            let mut release = Box::pin(harness.release_confirmed(&lease));
             assert!(poll_once(&mut release).is_none());
             run_tasks().await;
             assert!(poll_once(&mut release).is_none());
@@ -531,14 +529,13 @@ fn an_unconfirmed_release_can_be_retried_until_it_is_confirmed() {
             CallOutcome::Unknown,
         ));
 
-        let unconfirmed = harness.engine.release(&lease, true).await;
+        let unconfirmed = harness.release_confirmed(&lease).await;
         assert!(
             matches!(unconfirmed, Err(EngineError::Unconfirmed { .. })),
             "{unconfirmed:?}"
         );
 
-        let engine = harness.engine.clone();
-        let mut retry = Box::pin(async move { engine.release(&lease, true).await });
+        let mut retry = Box::pin(harness.release_confirmed(&lease));
         assert!(
             poll_once(&mut retry).is_none(),
             "the retry waits for the next response"
@@ -548,8 +545,8 @@ fn an_unconfirmed_release_can_be_retried_until_it_is_confirmed() {
         harness.advance_secs(1).await;
         retry.await.unwrap();
 
-        harness.engine.release(&lease, true).await.unwrap();
-        let plain = harness.engine.release(&lease, false).await;
+        harness.release_confirmed(&lease).await.unwrap();
+        let plain = harness.release(&lease).await;
         assert!(matches!(plain, Err(EngineError::Released)), "{plain:?}");
     });
 }
@@ -587,7 +584,7 @@ fn a_fence_accepts_the_newest_token_and_rejects_an_older_one() {
     with_harness(SPEC, async |harness| {
         let policy = harness.policy();
         let old = harness.grant("a");
-        harness.engine.release(&old.lease_id, false).await.unwrap();
+        harness.release(&old.lease_id).await.unwrap();
         let new = harness.grant("a");
 
         let fence = async |token| {

@@ -17,8 +17,9 @@ fn held_keys_are_bounded_and_retained_holds_are_evicted() {
     with_harness(
         "{backend: {memory: {}}, keys: {maxHeld: 2}}",
         async |harness| {
+            // Use the key once, because a hold is retained only from the second use of its key.
             let used = harness.grant("a").lease_id;
-            harness.engine.release(&used, false).await.unwrap();
+            harness.release(&used).await.unwrap();
             let first = harness.grant("a");
             let _second = harness.grant("b");
 
@@ -31,11 +32,7 @@ fn held_keys_are_bounded_and_retained_holds_are_evicted() {
                 Err(EngineError::Held { .. })
             ));
 
-            harness
-                .engine
-                .release(&first.lease_id, false)
-                .await
-                .unwrap();
+            harness.release(&first.lease_id).await.unwrap();
             assert_eq!(harness.holder_count("a").await, 1, "the hold is retained");
 
             harness.grant("c");
@@ -123,7 +120,7 @@ fn short_lived_keys_do_not_leak_memory() {
             collection_sizes(&harness)
         };
 
-        // Use more keys than the engine remembers releases, so that every collection reaches its
+        // Release more keys than the engine can remember, so that every collection reaches its
         // maximum size.
         let first = sizes_after(10_000);
         for _ in 0..3 {
@@ -304,11 +301,7 @@ fn released_keys_do_not_count_towards_the_key_limit() {
     harness.run(async |harness| {
         for n in 0..100 {
             let granted = harness.grant(&format!("k{n}"));
-            harness
-                .engine
-                .release(&granted.lease_id, false)
-                .await
-                .unwrap();
+            harness.release(&granted.lease_id).await.unwrap();
             run_tasks().await;
         }
     });

@@ -40,11 +40,7 @@ fn all_keys_are_granted_as_one_lease_in_bytewise_order() {
             granted.grants
         );
 
-        harness
-            .engine
-            .release(&granted.lease_id, true)
-            .await
-            .unwrap();
+        harness.release_confirmed(&granted.lease_id).await.unwrap();
         assert_eq!(harness.slot_count(), 0);
     });
 }
@@ -85,7 +81,7 @@ fn a_partial_acquire_that_is_cancelled_releases_its_keys() {
         run_tasks().await;
         assert_eq!(harness.holder_count("a").await, 0);
 
-        harness.engine.release(&b.lease_id, false).await.unwrap();
+        harness.release(&b.lease_id).await.unwrap();
         run_tasks().await;
         assert_eq!(harness.slot_count(), 0);
         let state = harness.engine.state();
@@ -102,7 +98,7 @@ fn the_wait_time_covers_all_keys_together() {
         let mut waiter = harness.begin_multi_key(&["a", "b"], wait_secs(2)).unwrap();
 
         harness.advance(Duration::from_millis(1_500)).await;
-        harness.engine.release(&a.lease_id, false).await.unwrap();
+        harness.release(&a.lease_id).await.unwrap();
         harness.advance(Duration::from_millis(400)).await;
         assert!(
             poll_once(&mut waiter).is_none(),
@@ -130,7 +126,7 @@ fn acquired_keys_are_renewed_while_a_manually_renewing_owner_waits() {
         harness.advance_secs(10).await;
         assert!(poll_once(&mut waiter).is_none());
 
-        harness.engine.release(&b.lease_id, false).await.unwrap();
+        harness.release(&b.lease_id).await.unwrap();
         let granted = poll_once(&mut waiter).unwrap().unwrap();
         let remaining = granted.deadline.remaining(harness.engine.clock().now());
         assert!(remaining > Duration::from_millis(1_900), "{remaining:?}");
@@ -182,7 +178,7 @@ fn the_loss_of_one_key_is_the_loss_of_all() {
                 reason: LossReason::NotOwner
             })
         );
-        let lost = harness.engine.release(&granted.lease_id, false).await;
+        let lost = harness.release(&granted.lease_id).await;
         assert!(
             matches!(
                 lost,
@@ -258,11 +254,7 @@ fn callers_that_list_keys_in_opposite_orders_do_not_deadlock() {
                     .await
                     .unwrap();
                 tokio::task::yield_now().await;
-                harness
-                    .engine
-                    .release(&granted.lease_id, false)
-                    .await
-                    .unwrap();
+                harness.release(&granted.lease_id).await.unwrap();
             }
         };
 

@@ -15,10 +15,11 @@ fn a_retained_hold_goes_to_the_sidecar_that_wants_it_without_delay() {
         let driver = two.start();
         run_tasks().await;
 
+        // A hold is retained only from the second use of its key.
         let used = one.grant("a").lease_id;
-        one.engine.release(&used, false).await.unwrap();
+        one.release(&used).await.unwrap();
         let first = one.grant("a");
-        one.engine.release(&first.lease_id, false).await.unwrap();
+        one.release(&first.lease_id).await.unwrap();
         assert_eq!(one.holder_count("a").await, 1, "the hold is retained");
 
         let mut waiter = two.begin("a", wait_secs(9)).unwrap();
@@ -39,7 +40,7 @@ async fn acquire_and_check_retained(harness: &Harness, name: &str) -> bool {
         .expect("the grant should not need the clock to advance")
         .unwrap()
         .lease_id;
-    harness.engine.release(&lease, false).await.unwrap();
+    harness.release(&lease).await.unwrap();
     run_tasks().await;
     harness.holder_count(name).await == 1
 }
@@ -98,7 +99,7 @@ fn waiters_of_two_sidecars_are_served_in_arrival_order() {
         }
 
         for n in 0..6 {
-            holder.engine.release(&held, false).await.unwrap();
+            holder.release(&held).await.unwrap();
             run_tasks().await;
             let ready = |(index, _, waiter): &mut (i32, _, crate::engine::WaiterHandle)| {
                 poll_once(waiter).map(|granted| (*index, granted.unwrap().lease_id))
@@ -177,12 +178,14 @@ fn a_possibly_idle_hold_is_unconfirmed_and_inspecting_takes_no_lock() {
         let driver = two.start();
         run_tasks().await;
 
+        // The second hold on the key may be retained without a lease, so another sidecar cannot
+        // confirm that the key is in use.
         for is_confirmed in [true, false] {
             let granted = two.grant("a");
             let info = one.engine.inspect(&one.policy(), &key("a")).await.unwrap();
             assert_eq!((info.holders.len(), info.is_confirmed), (1, is_confirmed));
             assert_eq!(info.holders[0].token, Some(granted.grants[0].token));
-            two.engine.release(&granted.lease_id, false).await.unwrap();
+            two.release(&granted.lease_id).await.unwrap();
         }
 
         run_tasks().await;

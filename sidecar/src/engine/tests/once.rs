@@ -20,14 +20,23 @@ use crate::{
 const SPEC: &str = "{backend: {memory: {}}, lease: {ttl: 10s, retain: 60s}}";
 const TEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Returns the options for a run that waits up to `seconds`, and whose mark lasts 20 s.
-fn once(seconds: u64) -> AcquireOptions {
+/// How long the mark of a successful run lasts.
+const MARK_TTL: Duration = Duration::from_secs(20);
+
+/// Returns the options for a `once` run that waits up to `seconds` for its key.
+fn once_waiting_secs(seconds: u64) -> AcquireOptions {
     AcquireOptions {
-        keep: Some(Duration::from_secs(20)),
+        keep: Some(MARK_TTL),
         ..wait_secs(seconds)
     }
 }
 
+/// Returns the options for a `once` run that does not wait for its key.
+fn try_once() -> AcquireOptions {
+    once_waiting_secs(0)
+}
+
+/// Returns the options for an acquire whose key stays closed for at least `seconds`.
 fn min_hold(seconds: u64) -> AcquireOptions {
     AcquireOptions {
         min_hold: Some(Duration::from_secs(seconds)),
@@ -59,12 +68,13 @@ fn local_and_remote_waiters_find_the_run_done_until_its_mark_expires() {
         let (two, _task) = start_second_sidecar(&one, SPEC);
         run_tasks().await;
 
-        let run = one.acquire_now("a", once(0)).unwrap();
+        let run = one.acquire_now("a", try_once()).unwrap();
         assert!(matches!(
-            one.acquire_now("a", once(0)),
+            one.acquire_now("a", try_once()),
             Err(EngineError::Held { .. })
         ));
-        let mut waiters = [&one, &two, &one].map(|sidecar| sidecar.begin("a", once(9)).unwrap());
+        let mut waiters =
+            [&one, &two, &one].map(|sidecar| sidecar.begin("a", once_waiting_secs(9)).unwrap());
         assert!(waiters.iter_mut().all(|waiter| poll_once(waiter).is_none()));
         assert_eq!(waiters[2].ahead(), Some(1));
 
@@ -87,19 +97,20 @@ fn local_and_remote_waiters_find_the_run_done_until_its_mark_expires() {
         let plain = two.begin("a", AcquireOptions::default()).unwrap();
         let plain = timeout(TEST_TIMEOUT, plain).await.unwrap().unwrap();
         assert!(matches!(
-            one.acquire_now("a", once(0)),
+            one.acquire_now("a", try_once()),
             Err(EngineError::Done { .. })
         ));
         assert!(matches!(
             two.engine.mark_done(&plain.lease_id).await,
             Err(EngineError::NotOnce)
         ));
-        two.engine.release(&plain.lease_id, false).await.unwrap();
+        two.release(&plain.lease_id).await.unwrap();
 
         one.advance_secs(19).await;
-        // The backend retries a write to a stale record after a delay, so the result is not
-        // immediate.
-        let again = one.begin("a", once(0)).unwrap();
+        // The second sidecar has changed the lock record since the first one cached it. The next
+        // write of the first sidecar therefore conflicts and may be retried after a backoff, so the
+        // grant has to be awaited.
+        let again = one.begin("a", try_once()).unwrap();
         timeout(TEST_TIMEOUT, again).await.unwrap().unwrap();
     });
 }
@@ -107,11 +118,11 @@ fn local_and_remote_waiters_find_the_run_done_until_its_mark_expires() {
 #[test]
 fn a_run_that_is_released_or_lost_is_free_again() {
     with_harness(SPEC, async |harness| {
-        let failed = harness.acquire_now("a", once(0)).unwrap().lease_id;
-        let mut next = harness.begin("a", once(9)).unwrap();
+        let failed = harness.acquire_now("a", try_once()).unwrap().lease_id;
+        let mut next = harness.begin("a", once_waiting_secs(9)).unwrap();
         assert!(poll_once(&mut next).is_none());
 
-        harness.engine.release(&failed, true).await.unwrap();
+        harness.release_confirmed(&failed).await.unwrap();
         assert!(matches!(
             harness.engine.mark_done(&failed).await,
             Err(EngineError::Released)
@@ -123,15 +134,19 @@ fn a_run_that_is_released_or_lost_is_free_again() {
             harness.engine.mark_done(&lost).await,
             Err(EngineError::Lost { .. })
         ));
-        harness.begin("a", once(9)).unwrap().await.unwrap();
+        harness
+            .begin("a", once_waiting_secs(9))
+            .unwrap()
+            .await
+            .unwrap();
     });
 }
 
 #[test]
 fn a_late_mark_is_rejected_while_the_next_runner_holds_the_key() {
     with_harness(SPEC, async |harness| {
-        let first = harness.acquire_now("a", once(0)).unwrap().lease_id;
-        let mut next = harness.begin("a", once(9)).unwrap();
+        let first = harness.acquire_now("a", try_once()).unwrap().lease_id;
+        let mut next = harness.begin("a", once_waiting_secs(9)).unwrap();
         assert!(poll_once(&mut next).is_none());
 
         let gate = Arc::new(Gate::default());
@@ -139,8 +154,8 @@ fn a_late_mark_is_rejected_while_the_next_runner_holds_the_key() {
             BackendOperation::Mark,
             ScriptedResponse::Delay(Arc::clone(&gate)),
         );
-        let mut finish = pin!(harness.engine.mark_done(&first));
-        assert!(poll_once(&mut finish).is_none());
+        let mut marking = pin!(harness.engine.mark_done(&first));
+        assert!(poll_once(&mut marking).is_none());
         harness
             .script
             .set(BackendOperation::Mark, ScriptedResponse::Forward);
@@ -152,7 +167,7 @@ fn a_late_mark_is_rejected_while_the_next_runner_holds_the_key() {
         gate.open();
         let reason = LossReason::NotOwner;
         assert!(
-            matches!(finish.await, Err(EngineError::Lost { reason: actual }) if actual == reason)
+            matches!(marking.await, Err(EngineError::Lost { reason: actual }) if actual == reason)
         );
         harness.engine.mark_done(&second).await.unwrap();
     });
@@ -161,28 +176,28 @@ fn a_late_mark_is_rejected_while_the_next_runner_holds_the_key() {
 #[test]
 fn a_mark_is_retried_until_it_succeeds_or_the_deadline_is_near() {
     with_harness(SPEC, async |harness| {
-        let run = harness.acquire_now("a", once(0)).unwrap().lease_id;
+        let run = harness.acquire_now("a", try_once()).unwrap().lease_id;
         harness
             .script
             .set(BackendOperation::Mark, ScriptedResponse::DropResponse);
         let engine = harness.engine.clone();
-        let mut finish = tokio::task::spawn_local(async move { engine.mark_done(&run).await });
+        let mut marking = tokio::task::spawn_local(async move { engine.mark_done(&run).await });
 
         harness.advance_secs(5).await;
-        assert!(poll_once(&mut finish).is_none());
+        assert!(poll_once(&mut marking).is_none());
         harness.advance_secs(8).await;
-        let unknown = poll_once(&mut finish).unwrap().unwrap();
+        let unknown = poll_once(&mut marking).unwrap().unwrap();
         assert!(matches!(unknown, Err(EngineError::Backend { .. })));
 
-        let mut finish = pin!(harness.engine.mark_done(&run));
-        assert!(poll_once(&mut finish).is_none());
+        let mut marking = pin!(harness.engine.mark_done(&run));
+        assert!(poll_once(&mut marking).is_none());
         harness
             .script
             .set(BackendOperation::Mark, ScriptedResponse::Forward);
         harness.advance_secs(2).await;
-        assert!(poll_once(&mut finish).is_none());
+        assert!(poll_once(&mut marking).is_none());
         harness.advance_secs(1).await;
-        finish.await.unwrap();
+        marking.await.unwrap();
     });
 }
 
@@ -192,11 +207,11 @@ fn a_caller_that_leaves_or_cannot_read_the_mark_keeps_no_lease() {
         let failure = ScriptedResponse::Fail(ErrorCategory::Unavailable, CallOutcome::NotApplied);
         harness.script.set(BackendOperation::Mark, failure);
         assert!(matches!(
-            harness.acquire_now("a", once(0)),
+            harness.acquire_now("a", try_once()),
             Err(EngineError::Backend { .. })
         ));
 
-        let mut cancelled = harness.begin("b", once(9)).unwrap();
+        let mut cancelled = harness.begin("b", once_waiting_secs(9)).unwrap();
         assert!(poll_once(&mut cancelled).is_none());
         assert_eq!(harness.holder_count("b").await, 1);
 
@@ -214,20 +229,20 @@ fn unexpired_marks_are_bounded() {
     with_harness(
         "{backend: {memory: {}}, keys: {maxMarks: 1}}",
         async |harness| {
-            let run = harness.acquire_now("a", once(0)).unwrap();
+            let run = harness.acquire_now("a", try_once()).unwrap();
             harness.engine.mark_done(&run.lease_id).await.unwrap();
 
             let limit = LimitKind::MaxMarks;
             assert!(
-                matches!(harness.acquire_now("b", once(0)), Err(EngineError::LimitReached { limit: reached, .. }) if reached == limit)
+                matches!(harness.acquire_now("b", try_once()), Err(EngineError::LimitReached { limit: reached, .. }) if reached == limit)
             );
             assert!(matches!(
-                harness.acquire_now("a", once(0)),
+                harness.acquire_now("a", try_once()),
                 Err(EngineError::Done { .. })
             ));
 
-            harness.jump_clock(Duration::from_secs(20));
-            harness.acquire_now("b", once(0)).unwrap();
+            harness.jump_clock(MARK_TTL);
+            harness.acquire_now("b", try_once()).unwrap();
         },
     );
 }
@@ -235,10 +250,13 @@ fn unexpired_marks_are_bounded() {
 #[test]
 fn invalid_durations_and_the_shared_mode_are_refused() {
     with_harness(SPEC, async |harness| {
-        let keep = Some(Duration::from_hours(721));
+        // `keep` is limited to 30 days, and `minHold` to the policy's `maxTtl`.
+        let max_keep = Duration::from_hours(30 * 24);
+        let max_ttl = settings("p", SPEC).max_ttl.as_duration();
+        let keep = Some(max_keep + Duration::from_hours(1));
         for (options, invalid_field) in [
-            (AcquireOptions { keep, ..once(0) }, "keep"),
-            (min_hold(301), "minHold"),
+            (AcquireOptions { keep, ..try_once() }, "keep"),
+            (min_hold(max_ttl.as_secs() + 1), "minHold"),
         ] {
             let refused = harness.begin("a", options);
             assert!(
@@ -246,7 +264,7 @@ fn invalid_durations_and_the_shared_mode_are_refused() {
             );
         }
 
-        for options in [once(0), min_hold(1)] {
+        for options in [try_once(), min_hold(1)] {
             let mode = LockMode::Shared;
             let refused = harness.begin("a", AcquireOptions { mode, ..options });
             assert!(matches!(refused, Err(EngineError::NotExclusive)));
@@ -262,7 +280,7 @@ fn min_hold_also_blocks_local_waiters() {
         let mut next = harness.begin("a", wait_secs(30)).unwrap();
 
         harness.advance_secs(7).await;
-        harness.engine.release(&job.lease_id, false).await.unwrap();
+        harness.release(&job.lease_id).await.unwrap();
         harness.advance_secs(8).await;
         assert!(poll_once(&mut next).is_none());
 
@@ -277,7 +295,7 @@ fn the_min_hold_of_a_policy_outlasts_its_sidecar_and_no_lock_delay_follows() {
     with_harness(spec, async |one| {
         let (two, task) = start_second_sidecar(&one, spec);
         let job = two.grant("a").lease_id;
-        two.engine.release(&job, false).await.unwrap();
+        two.release(&job).await.unwrap();
         task.abort();
 
         one.advance_secs(3).await;
@@ -300,7 +318,7 @@ fn a_release_that_fails_does_not_end_the_min_hold() {
         let failure = ScriptedResponse::Fail(ErrorCategory::Connection, CallOutcome::Unknown);
         harness.script.set(BackendOperation::Release, failure);
 
-        harness.engine.release(&job, false).await.unwrap();
+        harness.release(&job).await.unwrap();
         assert!(is_held(&harness, "a").await);
 
         harness.advance(Duration::from_millis(3_900)).await;
@@ -326,7 +344,7 @@ fn the_min_hold_of_a_reused_hold_outlasts_the_death_of_its_sidecar() {
             .unwrap();
 
         harness.advance_secs(2).await;
-        harness.engine.release(&first, false).await.unwrap();
+        harness.release(&first).await.unwrap();
         let _job = next.await.unwrap();
 
         harness.script.set_all(&ScriptedResponse::Hang);
@@ -338,7 +356,7 @@ fn the_min_hold_of_a_reused_hold_outlasts_the_death_of_its_sidecar() {
 #[test]
 fn a_waiter_that_times_out_during_the_min_hold_finds_the_run_done() {
     with_harness(SPEC, async |harness| {
-        let keep = once(0).keep;
+        let keep = Some(MARK_TTL);
         let run = harness
             .acquire_now(
                 "a",
@@ -348,7 +366,7 @@ fn a_waiter_that_times_out_during_the_min_hold_finds_the_run_done() {
                 },
             )
             .unwrap();
-        let mut waiter = harness.begin("a", once(2)).unwrap();
+        let mut waiter = harness.begin("a", once_waiting_secs(2)).unwrap();
         assert!(poll_once(&mut waiter).is_none());
 
         harness.engine.mark_done(&run.lease_id).await.unwrap();

@@ -52,11 +52,7 @@ fn a_removed_policy_is_unknown_immediately_and_its_leases_stay_valid() {
         let policy = harness.policy();
         let held = harness.grant("a");
         let retained = harness.grant("b");
-        harness
-            .engine
-            .release(&retained.lease_id, false)
-            .await
-            .unwrap();
+        harness.release(&retained.lease_id).await.unwrap();
         let mut waiter = harness.begin("a", wait_secs(9)).unwrap();
 
         harness.apply(vec![]);
@@ -82,7 +78,7 @@ fn a_removed_policy_is_unknown_immediately_and_its_leases_stay_valid() {
         assert_eq!(harness.status()["policies"][0]["state"], "Removed");
         assert!(!harness.metric_lines("pawl_lock").is_empty());
 
-        harness.engine.release(&held.lease_id, false).await.unwrap();
+        harness.release(&held.lease_id).await.unwrap();
         run_tasks().await;
         assert_eq!(harness.status()["policies"].as_array().unwrap().len(), 0);
         let mut policy_series = harness.metric_lines("pawl_");
@@ -107,7 +103,7 @@ fn a_restored_policy_keeps_its_leases() {
         );
 
         assert!(harness.engine.get_lease(&held.lease_id).is_ok());
-        harness.engine.release(&held.lease_id, false).await.unwrap();
+        harness.release(&held.lease_id).await.unwrap();
         harness.grant("a");
     });
 }
@@ -157,7 +153,7 @@ fn a_new_backend_is_used_after_the_old_one_has_drained() {
         assert!(harness.engine.get_lease(&held.lease_id).is_ok());
         assert_eq!(harness.holder_count("a").await, 1);
 
-        harness.engine.release(&held.lease_id, false).await.unwrap();
+        harness.release(&held.lease_id).await.unwrap();
         run_tasks().await;
         assert_eq!(harness.holder_count("a").await, 0);
         assert_eq!(harness.status()["policies"][0]["state"], "Serving");
@@ -291,6 +287,7 @@ fn the_switch_timeout_restarts_after_a_reverted_switch() {
         harness.apply(vec![settings("p", MEMORY_SPEC)]);
         harness.apply(vec![settings("p", OTHER_BACKEND_SPEC)]);
 
+        // The timeout of the first switch would have expired by now, but not that of the second.
         harness.advance_secs(40).await;
         assert!(harness.engine.get_lease(&held.lease_id).is_ok());
 

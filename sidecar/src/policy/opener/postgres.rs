@@ -34,9 +34,9 @@ pub(super) fn open(
     };
 
     // The driver defaults to the user name in the URL. A user name in the Secret overrides it.
-    let login = secrets.login_source(LOGIN_FILES, credentials_secret_ref.as_ref(), None)?;
+    let read_login = secrets.login_source(LOGIN_FILES, credentials_secret_ref.as_ref(), None)?;
     let credentials: CredentialsSource = Arc::new(move || {
-        let login = login()?;
+        let login = read_login()?;
         Ok(Credentials {
             username: login.username,
             password: login.password.map(|password| password.expose().to_owned()),

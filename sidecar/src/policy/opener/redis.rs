@@ -35,6 +35,7 @@ pub(super) fn open(
         keep_tokens,
     } = redis;
 
+    // Only a standalone server has a URL. Sentinels and clusters list their nodes instead.
     let (url, sentinel) = match redis.topology() {
         Some(RedisTopology::Standalone(url)) => (url, None),
         Some(RedisTopology::Sentinel(sentinel)) => ("", Some(sentinel_config(sentinel, secrets)?)),
@@ -104,13 +105,13 @@ fn sentinel_config(
 /// Returns a source that reads the credentials from the policy's secret files.
 pub(super) fn credentials_source(
     secrets: &PolicySecrets,
-    login: LoginFiles,
+    files: LoginFiles,
     secret_ref: Option<&SecretRef>,
     user: Option<String>,
 ) -> Result<CredentialsSource, OpenError> {
-    let login = secrets.login_source(login, secret_ref, user)?;
+    let read_login = secrets.login_source(files, secret_ref, user)?;
     let source = CredentialsSource::new(move || {
-        let login = login().map_err(|error| setup_error(ErrorCategory::Config, &error))?;
+        let login = read_login().map_err(|error| setup_error(ErrorCategory::Config, &error))?;
         Ok(RedisCredentials {
             username: login.username,
             password: login.password,
@@ -130,8 +131,8 @@ pub(super) fn tls_source(
     }))
 }
 
-/// Builds the error for a connection that could not be set up, so that nothing was sent to the
-/// server.
+/// Builds the error for a connection that could not be set up. Its outcome is "not applied",
+/// because nothing was sent to the server.
 fn setup_error(category: ErrorCategory, error: &dyn std::error::Error) -> RedisBackendError {
     RedisBackendError::new(category, CallOutcome::NotApplied, error.to_string())
 }

@@ -50,7 +50,8 @@ pub(super) fn open(
         ..defaults
     };
 
-    RedlockBackend::new(redlock, config.scope.clone(), rand::random(), clock.clone())
+    let process_id = rand::random();
+    RedlockBackend::new(redlock, config.scope.clone(), process_id, clock.clone())
         .map(|backend| Arc::new(backend) as _)
         .map_err(|error| OpenError {
             reason: reasons::INVALID,

@@ -94,6 +94,7 @@ impl PolicySecrets {
         let dir = if needs_files {
             self.dir()?
         } else {
+            // No file is read in this case, so any path will do.
             self.dir
                 .clone()
                 .unwrap_or_else(|| SecretDir::new("/nonexistent"))

@@ -1,8 +1,9 @@
 //! Tells the engine when the application has restarted.
 //!
-//! The sidecar renews a lease until its owner releases it, so a crashed application would keep its
-//! key until the policy's idle limit. The kubelet knows when containers start, and the operator
-//! forwards that time to the sidecar.
+//! The sidecar renews a lease until its owner releases it. A crashed application would therefore
+//! keep its key until the idle limit (`lease.idle`), which ends a lease that no request has
+//! referred to for a while. The kubelet knows when containers start, and the operator forwards that
+//! time to the sidecar.
 
 use std::time::Duration;
 
@@ -59,6 +60,7 @@ impl RestartTracker {
         let adjustment = boot
             .max(self.boot_time)
             .saturating_since(boot.min(self.boot_time));
+
         let since_boot = started
             .saturating_since(boot)
             .saturating_sub(CLOCK_TOLERANCE);
@@ -73,7 +75,7 @@ mod tests {
 
     #[test]
     fn a_restart_in_the_future_or_after_a_clock_adjustment_is_ignored() {
-        let clock = Clock::manual().0;
+        let (clock, _) = Clock::manual();
         let second = Duration::from_secs(1);
         let mut restarts = RestartTracker::new(&clock);
 

@@ -1,5 +1,5 @@
-//! Tracks where each served policy stores its keys, and prevents a `Correctness` policy from moving
-//! while it may still have leases.
+//! Tracks where each served policy stores its keys, and prevents a `Correctness` policy from
+//! *moving* to another server or scope while it may still have leases.
 //!
 //! Other sidecars read the same change at a different time. If a policy moved immediately, one key
 //! could have two holders, one at each server (invariant: One backend for each key).
@@ -12,6 +12,7 @@ use pawl_lock::PolicyName;
 use super::LoadedPolicy;
 use crate::engine::{ApplyResult, PolicyFileError};
 
+/// Tells the user of a sidecar without an operator how to move a policy safely.
 const STANDALONE_HINT: &str =
     "without an operator, take the file away until no sidecar shows the policy in /status";
 
@@ -37,17 +38,18 @@ impl ServedPolicies {
         !self.waiting.is_empty()
     }
 
-    /// Forgets removed policies that no longer have any lease, hold or backend call.
+    /// Forgets removed policies that have drained. `is_known` returns whether the engine still has
+    /// a policy, which it does as long as the policy has a lease, a hold or a backend call.
     pub(super) fn forget_drained(&mut self, is_known: impl Fn(&PolicyName) -> bool) {
         self.policies
             .retain(|name, served| !served.is_removed || is_known(name));
     }
 
-    /// Undoes forbidden moves in `chosen`, and returns an error for each by file name.
+    /// Undoes forbidden moves in `selected`, and returns an error for each by file name.
     ///
     /// A policy that would move is replaced by its served version. If that version has already been
-    /// removed, the new policy is left out and has to wait. Files that no longer wait are added to
-    /// `changed`.
+    /// removed, the new policy is left out and has to wait until the removed one has drained. Files
+    /// that no longer wait are added to `changed`.
     pub(super) fn block_moves(
         &mut self,
         selected: &mut BTreeMap<PolicyName, LoadedPolicy>,

@@ -337,7 +337,7 @@ fn a_correctness_policy_cannot_move_its_keys() {
         etcd_policy(2, "Correctness", "a").replace("name: p,", "name: p, namespace: other,"),
         etcd_policy(2, "Correctness", "a").replace("backend:", "keys: {prefix: x}, backend:"),
     ];
-    for (errors, text) in (1..).zip(moved) {
+    for (error_count, text) in (1..).zip(moved) {
         sidecar.write("p.yaml", &text);
         reloader.reload();
         assert_eq!(sidecar.served(), [("p".to_owned(), 1)], "{text}");
@@ -345,7 +345,7 @@ fn a_correctness_policy_cannot_move_its_keys() {
             sidecar.file_errors(),
             owned_pairs(&[("p.yaml", "BackendMoved")])
         );
-        assert_eq!(sidecar.reloads("error"), errors);
+        assert_eq!(sidecar.reloads("error"), error_count);
     }
 
     let row = sidecar.engine.status_board().status()["policies"][0].clone();

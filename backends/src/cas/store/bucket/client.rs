@@ -23,7 +23,7 @@ type SharedObjectStore = Arc<dyn ObjectStore>;
 pub(super) struct BucketClient {
     pub(super) config: BucketConfig,
     pub(super) server_clock: Arc<ServerClock>,
-    /// The current client, and the version of the secret files that it was built from.
+    /// The current client, and the fingerprint of the secret files that it was built from.
     cached: Mutex<Option<(Option<Fingerprint>, SharedObjectStore)>>,
 }
 
@@ -116,6 +116,7 @@ impl BucketClient {
             }
             "az" => {
                 let endpoint = endpoint.clone().unwrap_or_default();
+                // The endpoint has the form `https://<account>.blob.core.windows.net`.
                 let account = endpoint.split(['/', '.']).nth(2).unwrap_or_default();
                 let mut builder = match login {
                     None => MicrosoftAzureBuilder::from_env().with_account(account),

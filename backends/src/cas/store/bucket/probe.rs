@@ -40,13 +40,14 @@ impl BucketStore {
     pub(super) async fn ensure_conditional_writes(&self) -> Result<(), BackendError> {
         let probe = || async {
             let path = self.scope_path.clone().join("probe");
+            // With no expected version, a write may only create the object.
             let creates_twice =
                 self.accepts_write(&path, None).await? && self.accepts_write(&path, None).await?;
-            if !creates_twice
-                && !self
+            let ignores_preconditions = creates_twice
+                || self
                     .accepts_write(&path, Some(&nonexistent_version()))
-                    .await?
-            {
+                    .await?;
+            if !ignores_preconditions {
                 return self.ensure_updates_accepted(&path).await;
             }
 
@@ -93,6 +94,8 @@ impl BucketStore {
             self.delete_object(&path, None).await?;
             let version = self.put_object(&path, b"{}".into(), None).await?;
 
+            // A deletion with a wrong version must fail, one with the right version must succeed,
+            // and a write that expects the deleted version must fail.
             let checks = async {
                 Ok(!self
                     .delete_object(&path, Some(&nonexistent_version()))
@@ -116,8 +119,8 @@ impl BucketStore {
         // Only S3 qualifies. On Azure, `object_store` deletes in batch requests, whose parts cannot
         // carry a precondition. Google Cloud Storage rejects the probe's rapid changes to one
         // object.
-        Ok(self.client.scheme_and_bucket().0 == "s3"
-            && *self.can_delete.get_or_try_init(probe_if_permitted).await?)
+        let (scheme, _) = self.client.scheme_and_bucket();
+        Ok(scheme == "s3" && *self.can_delete.get_or_try_init(probe_if_permitted).await?)
     }
 
     /// Writes a placeholder object on condition of `version`, and returns whether the server

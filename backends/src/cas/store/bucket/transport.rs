@@ -62,7 +62,8 @@ impl Dialer for BucketDialer {
     type Connection = PooledClient;
 
     async fn dial(&self, _: usize, _: &CancellationToken) -> Result<PooledClient, BackendError> {
-        Ok(pool::client_builder(IDLE_TIMEOUT).build((pool::tcp_connector(), self.0()?).into()))
+        let Self(tls) = self;
+        Ok(pool::client_builder(IDLE_TIMEOUT).build((pool::tcp_connector(), tls()?).into()))
     }
 }
 
@@ -134,7 +135,7 @@ async fn send_request(
 }
 
 /// Returns the error for a response, or `None` if it reports success, a missing object or a failed
-/// precondition.
+/// precondition. `is_bucket` is false if the response comes from an identity service.
 fn classify_response(
     server: &str,
     is_bucket: bool,

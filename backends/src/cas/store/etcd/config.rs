@@ -16,8 +16,8 @@ pub struct EtcdConfig {
     pub login: ValueSource<Option<Login>>,
     /// The TLS settings for `https://` endpoints, which are read again for each connection.
     pub tls: Option<ValueSource<Arc<rustls::ClientConfig>>>,
-    /// Returns the version of the policy's secret files. While the server rejects the credentials
-    /// or a certificate, a new version triggers an immediate reconnect.
+    /// Returns a fingerprint of the policy's secret files. While the server rejects the credentials
+    /// or a certificate, a change of the fingerprint triggers an immediate reconnect.
     pub files: FingerprintSource,
     /// The scope that separates the keys of this policy from those of others.
     pub scope: Scope,

@@ -175,7 +175,9 @@ impl EtcdEndpoint {
             return self.closed_error("expects TLS (then write https://) or is not etcd");
         }
 
-        if response.starts_with(b"HTTP/1.") && response.get(9) == Some(&b'5') {
+        let is_5xx =
+            response.starts_with(b"HTTP/1.") && response.get("HTTP/1.x ".len()) == Some(&b'5');
+        if is_5xx {
             let message = format!("etcd at {} cannot serve now", self.address());
             return connect_error(ErrorCategory::Unavailable, message);
         }

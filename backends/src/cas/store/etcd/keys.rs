@@ -1,5 +1,6 @@
 //! Maps record names to etcd keys: `pawl/lock/<scope>|<key>`, `pawl/fence/<scope>|<key>` and
-//! `pawl/heartbeat/<scope>|<id>`.
+//! `pawl/heartbeat/<scope>|<id>`. The floor is stored in `pawl/base/<scope>|`, and the time of the
+//! last sweep in `pawl/sweep/<scope>`.
 
 use pawl_lock::Key;
 
@@ -84,8 +85,8 @@ mod tests {
         let key = Key::try_new("a|b/c").unwrap();
         let names = [
             RecordName::Fence(key.clone()),
-            RecordName::Lock(key),
             RecordName::Heartbeat(0x1f),
+            RecordName::Lock(key),
         ];
 
         let mut last = None;

@@ -49,6 +49,7 @@ pub(super) struct PutRequest {
     pub(super) key: Vec<u8>,
     #[prost(bytes = "vec", tag = "2")]
     pub(super) value: Vec<u8>,
+    /// The id of the etcd lease with which the key expires, or 0 for none.
     #[prost(int64, tag = "3")]
     pub(super) lease: i64,
 }
@@ -215,6 +216,7 @@ pub(super) struct Event {
 
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(super) struct LeaseGrantRequest {
+    /// In seconds.
     #[prost(int64, tag = "1")]
     pub(super) ttl: i64,
 }
@@ -267,13 +269,17 @@ pub(super) struct AuthenticateResponse {
 }
 
 impl RangeRequest {
-    /// Builds a request for all keys from `key` up to, but not including, `range_end`. An empty
-    /// `range_end` selects only `key`.
+    /// Builds a request for all keys from `key` up to, but not including, `range_end`.
     pub(super) fn new((key, range_end): (Vec<u8>, Vec<u8>)) -> Self {
         Self {
             key,
             range_end,
             ..Self::default()
         }
+    }
+
+    /// Builds a request for a single key, which etcd expresses as an empty `range_end`.
+    pub(super) fn for_key(key: Vec<u8>) -> Self {
+        Self::new((key, Vec::new()))
     }
 }

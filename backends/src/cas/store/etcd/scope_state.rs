@@ -5,8 +5,9 @@
 //! | base key | `pawl/base/<scope>\|` | none | a [`BaseValue`] as JSON |
 //! | pause marker | `pawl/base/<scope>\|quiet/<ttl>` | that ttl | empty |
 //!
-//! Every write compares the revision of the base key, which changes before unused records are
-//! deleted. Pause markers are written after a restore, and no grant succeeds while one exists.
+//! Every write compares the revision of the base key, which changes when a sweep raises the floor
+//! before it deletes unused records. Pause markers are written after a restore, and no grant
+//! succeeds while one exists.
 
 use std::time::Duration;
 

@@ -30,13 +30,19 @@ const WATCH_METHOD: &str = "/etcdserverpb.Watch/Watch";
 /// The maximum number of concurrent reads of watched records. After a reconnect, every record in
 /// use has to be read.
 const MAX_CONCURRENT_READS: usize = 100;
+/// The id of the watch on the scope's base key, which is the first one on each stream.
+const BASE_KEY_WATCH_ID: i64 = 1;
+/// The start revision that makes a watch begin at the cluster's current revision.
+const CURRENT_REVISION: i64 = 0;
+/// The kind of an event that reports a deletion.
+const DELETE_EVENT: i32 = 1;
 
 /// The watches on one gRPC stream.
 struct WatchStream {
     requests: mpsc::UnboundedSender<WatchRequest>,
     /// The id of the most recently created watch. Ids start at 1.
     last_id: i64,
-    /// The id of each record's watch. Watch 1 is on the scope's base key, and is not listed here.
+    /// The id of each record's watch. [`BASE_KEY_WATCH_ID`] is not listed here.
     ids: HashMap<RecordName, i64>,
 }
 
@@ -51,24 +57,30 @@ impl WatchStream {
             ..WatchCreateRequest::default()
         };
 
-        self.send(Some(create), None);
+        self.send(WatchRequest {
+            create: Some(create),
+            cancel: None,
+        });
         self.ids.extend(name.map(|name| (name, self.last_id)));
     }
 
     /// Returns whether the watch with this id has been started and not cancelled by this process.
     fn is_active(&self, watch_id: i64) -> bool {
-        watch_id == 1 || self.ids.values().any(|id| *id == watch_id)
+        watch_id == BASE_KEY_WATCH_ID || self.ids.values().any(|id| *id == watch_id)
     }
 
     fn cancel(&mut self, name: &RecordName) {
         if let Some(watch_id) = self.ids.remove(name) {
-            self.send(None, Some(WatchCancelRequest { watch_id }));
+            self.send(WatchRequest {
+                create: None,
+                cancel: Some(WatchCancelRequest { watch_id }),
+            });
         }
     }
 
-    fn send(&self, create: Option<WatchCreateRequest>, cancel: Option<WatchCancelRequest>) {
-        // If the stream has closed, the code that reads its responses reports that.
-        let _ = self.requests.send(WatchRequest { create, cancel });
+    fn send(&self, request: WatchRequest) {
+        // A closed stream is detected and reported where its responses are read.
+        let _ = self.requests.send(request);
     }
 }
 
@@ -105,7 +117,7 @@ impl EtcdStore {
 
         // The server does not accept the stream until it receives the first watch request, so start
         // one on the base key.
-        watches.start(None, self.scope_state.lock().base_key(), 0);
+        watches.start(None, self.scope_state.lock().base_key(), CURRENT_REVISION);
         let requests = stream::poll_fn(move |context| receiver.poll_recv(context));
         let token = connection.token();
         let mut responses = tokio::select! {
@@ -115,6 +127,7 @@ impl EtcdStore {
             () = connection.discarded() => return Err(errors::connect_timeout(&connection.address())),
         };
 
+        // The stream has no watches on records yet, so make the watcher request them all again.
         watcher.on_watches_lost();
         let mut reads = FuturesUnordered::new();
 
@@ -172,7 +185,7 @@ impl EtcdStore {
         response: WatchResponse,
     ) {
         for event in response.events {
-            let is_deletion = event.kind == 1;
+            let is_deletion = event.kind == DELETE_EVENT;
             let Some(kv) = event.kv else {
                 continue;
             };

@@ -11,7 +11,7 @@ use pawl_lock::{BackendError, Instant, backend::ErrorCategory};
 
 /// The sustained interval between two attempts of a sidecar, which allows 25 per second.
 const ATTEMPT_INTERVAL: Duration = Duration::from_millis(40);
-/// The maximum number of attempts in a burst after an idle period.
+/// How many attempts may run ahead of the sustained rate after an idle period.
 const MAX_BURST: u32 = 100;
 /// The maximum time for which a `Retry-After` header blocks renewals and releases.
 pub(super) const MAX_RENEWAL_DELAY: Duration = Duration::from_secs(1);
@@ -93,7 +93,7 @@ mod tests {
         };
 
         clock_handle.advance(Duration::from_hours(1));
-        assert_eq!(count_admitted(), 101);
+        assert_eq!(count_admitted(), MAX_BURST as usize + 1);
 
         clock_handle.advance(Duration::from_secs(1));
         assert_eq!(count_admitted(), 25);

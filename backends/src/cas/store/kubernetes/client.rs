@@ -60,6 +60,9 @@ impl KubernetesStore {
     ) -> Result<Option<T>, BackendError> {
         let budget = &self.config.budget;
         let clock = &self.config.clock;
+
+        // Every request obeys this short delay. New attempts have also passed the longer one in
+        // `RequestBudget::admit`.
         budget.check_retry_after(clock.now(), MAX_RENEWAL_DELAY)?;
 
         let namespace = self.config.namespace.as_str();

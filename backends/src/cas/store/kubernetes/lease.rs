@@ -23,8 +23,8 @@ const SCOPE_LABEL: &str = "pawl.dev/scope";
 /// Maps the records of one scope to Leases named `pawl.<policy>.<name>`, and back.
 pub(super) struct LeaseMapper {
     scope: Scope,
-    /// The policy's name or, if several policies share the scope through a prefix, a hash of that
-    /// prefix.
+    /// The `<policy>` part of the Lease names: the policy's name or, if several policies share the
+    /// scope through a prefix, a hash of that prefix.
     policy: String,
 }
 

@@ -27,16 +27,16 @@ use crate::cas::{
 
 /// The maximum number of records that are watched individually.
 const MAX_WATCHES: usize = 16;
-/// The server closes a watch after the requested 290 s. One that lasts this long must be on a dead
-/// connection.
+/// The maximum duration of a watch. The request asks the server to close it after 290 s, so a watch
+/// that lasts longer must be on a dead connection.
 const WATCH_TIMEOUT: Duration = Duration::from_mins(5);
 
 impl KubernetesStore {
     /// Starts and stops watches as `watcher` requests, and reports their changes to it. Never
     /// returns.
     pub(super) async fn watch_loop(&self, watcher: &impl StoreWatcher) {
+        // In both collections, `None` stands for the watch on the whole scope.
         let mut names = HashSet::new();
-        // The key `None` stands for the watch on the whole scope.
         let mut running: HashMap<Option<RecordName>, AbortHandle> = HashMap::new();
         let mut watches = FuturesUnordered::new();
 
@@ -174,8 +174,8 @@ impl KubernetesStore {
 
     /// Periodically lists the records whose holds this process's heartbeats extend. Never returns.
     ///
-    /// A renewal has to read its record if it has not been seen for 3/5 of the ttl. Listing every
-    /// 2/5 of the ttl avoids those reads.
+    /// A renewal has to read its record if the record has not been received for 3/5 of the ttl.
+    /// Listing every 2/5 of the ttl avoids those reads.
     async fn refresh_holds_loop(&self, watcher: &impl StoreWatcher) {
         let mut next_list_at: HashMap<HeartbeatId, Instant> = HashMap::new();
         loop {

@@ -23,7 +23,7 @@ pub(super) async fn check_ensemble(store: &ZookeeperStore) -> Result<Vec<Finding
 
     let mut findings = Vec::new();
     // If the server denies access to the member list, the check is skipped.
-    if let Some(Ok(OpReply::Data(members, _))) = replies.get(1)
+    if let [_sync, Ok(OpReply::Data(members, _))] = replies.as_slice()
         && has_single_voter(members)
     {
         findings.push(Finding {

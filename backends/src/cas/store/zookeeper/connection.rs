@@ -50,7 +50,8 @@ struct PendingCall {
     reply_tx: oneshot::Sender<Replies>,
 }
 
-/// The calls that are waiting for replies, oldest first, each with the xid of its next reply.
+/// The calls that are waiting for replies, oldest first, each with the xid (ZooKeeper's request id)
+/// of its next reply.
 type InFlightCalls = Mutex<VecDeque<(i32, PendingCall)>>;
 
 impl ZookeeperConnection {
@@ -202,7 +203,7 @@ fn dispatch_reply(
     *expected_xid += 1;
 
     let reply = match code {
-        ErrorCode(0) => call
+        ErrorCode::OK => call
             .ops
             .get(call.replies.len())?
             .read_reply(&mut body)

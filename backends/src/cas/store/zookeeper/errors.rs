@@ -6,11 +6,12 @@ use pawl_lock::{
     backend::{CallOutcome, ErrorCategory},
 };
 
-/// A ZooKeeper error code (`KeeperException.ErrorCode`).
+/// A ZooKeeper error code (`KeeperException.Code`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct ErrorCode(pub(super) i32);
 
 impl ErrorCode {
+    pub(super) const OK: Self = Self(0);
     pub(super) const NO_NODE: Self = Self(-101);
     pub(super) const NO_AUTH: Self = Self(-102);
     pub(super) const BAD_VERSION: Self = Self(-103);

@@ -21,7 +21,7 @@ use super::{
     connection::ZookeeperConnection,
     dial,
     errors::ErrorCode,
-    wire::{Op, OpReply},
+    wire::{ANY_VERSION, Op, OpReply},
 };
 use crate::{
     cas::{
@@ -111,7 +111,7 @@ impl ZookeeperDialer {
         let touch = Op::SetData {
             path: format!("{}/0", self.scope_path),
             data: Vec::new(),
-            version: -1,
+            version: ANY_VERSION,
         };
 
         let sent_at = self.server_clock.start_request();
@@ -136,8 +136,11 @@ impl ZookeeperDialer {
             .call(vec![Op::GetChildren(scope_path.clone()), read()])
             .await?;
 
-        if !matches!(&replies[0], Ok(OpReply::Children(shards)) if shards.len() >= SHARD_COUNT as usize)
-        {
+        let has_all_shards = matches!(
+            &replies[0],
+            Ok(OpReply::Children(shards)) if shards.len() >= SHARD_COUNT as usize
+        );
+        if !has_all_shards {
             let ancestors = scope_path
                 .match_indices('/')
                 .skip(1)
@@ -149,6 +152,7 @@ impl ZookeeperDialer {
                 } else {
                     Vec::new()
                 },
+                // Other scopes may need to create their nodes under the same ancestors.
                 is_shared: path.len() < scope_path.len(),
                 path,
             };
@@ -250,8 +254,8 @@ impl ZookeeperSession {
         version: &RecordVersion,
     ) -> Option<i32> {
         let node_version = version.0.rsplit('/').next()?.parse().ok()?;
-        // After 2^32 writes the version wraps around to -1, which would match any version.
-        (node_version != -1 && self.record_version(scope_node, node_version) == *version)
+        // After 2^32 writes the version wraps around to -1, which is `ANY_VERSION`.
+        (node_version != ANY_VERSION && self.record_version(scope_node, node_version) == *version)
             .then_some(node_version)
     }
 }

@@ -1,7 +1,8 @@
 //! Encodes the requests and decodes the replies of ZooKeeper's client protocol.
 //!
 //! Packets are length-prefixed and big-endian, as defined by `zookeeper.jute` in ZooKeeper 3.5.
-//! Only the operations that locks need are implemented.
+//! Only the operations that locks need are implemented. An *xid* is the id that matches a reply to
+//! its request, and a *zxid* is the id of a transaction in the ensemble.
 //!
 //! The `zookeeper-client` crate is not suitable: its connection is a detached task with an
 //! unbounded queue, it sends requests that their callers have cancelled, and it stays connected to
@@ -22,6 +23,13 @@ pub(super) const PING_XID: i32 = -2;
 /// The xid of an authentication request.
 pub(super) const AUTH_XID: i32 = -4;
 
+/// The expected version that matches any version of a node.
+pub(super) const ANY_VERSION: i32 = -1;
+
+/// Takes the place of an opcode within an [`Op::Multi`], in its terminating header and in the
+/// header of an error.
+const NO_OPCODE: i32 = -1;
+
 /// The ACL that new nodes get.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum NodeAcl {
@@ -31,7 +39,7 @@ pub(super) enum NodeAcl {
     Creator,
 }
 
-/// An operation on a node. A `version` of -1 matches any version.
+/// An operation on a node. A `version` is the one that the node must have, or [`ANY_VERSION`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Op {
     Create {
@@ -101,11 +109,11 @@ impl Op {
             Self::Create {
                 path,
                 data,
-                is_shared: is_common,
+                is_shared,
             } => {
                 write_string(out, path);
                 write_buffer(out, data);
-                write_acl(out, acl, *is_common);
+                write_acl(out, acl, *is_shared);
                 // The flags: 0 creates a persistent node.
                 write_int(out, 0);
             }
@@ -130,10 +138,10 @@ impl Op {
             Self::Sync(path) => write_string(out, path),
             Self::Multi(ops) => {
                 for op in ops {
-                    write_multi_header(out, op.opcode(), false);
+                    write_multi_header(out, op.opcode());
                     op.write_body(out, acl);
                 }
-                write_multi_header(out, -1, true);
+                write_multi_end(out);
             }
         }
     }
@@ -180,7 +188,7 @@ fn read_multi_reply(
         // Skip the rest of the header: the `done` flag and a copy of the error code.
         take_bytes(input, 5)?;
 
-        if opcode == -1 {
+        if opcode == NO_OPCODE {
             let error = take_int(input)?;
             if error != 0 && error != SKIPPED {
                 first_error = first_error.or(Some(ErrorCode(error)));
@@ -274,6 +282,7 @@ pub(super) fn read_notification(input: &mut &[u8]) -> Result<String, DecodeError
 /// Appends whatever `write_body` writes, prefixed with its length.
 fn write_packet(out: &mut Vec<u8>, write_body: impl FnOnce(&mut Vec<u8>)) {
     let start = out.len();
+    // A placeholder for the length, which is filled in below.
     write_int(out, 0);
     write_body(out);
 
@@ -306,9 +315,19 @@ fn write_acl(out: &mut Vec<u8>, acl: NodeAcl, is_shared: bool) {
     }
 }
 
-fn write_multi_header(out: &mut Vec<u8>, opcode: i32, is_done: bool) {
+/// Appends the header of one operation within an [`Op::Multi`].
+fn write_multi_header(out: &mut Vec<u8>, opcode: i32) {
     write_int(out, opcode);
-    out.push(u8::from(is_done));
+    // The `done` flag, and an error code that requests do not use.
+    out.push(0);
+    write_int(out, -1);
+}
+
+/// Appends the header that terminates an [`Op::Multi`].
+fn write_multi_end(out: &mut Vec<u8>) {
+    write_int(out, NO_OPCODE);
+    // The `done` flag, and an error code that requests do not use.
+    out.push(1);
     write_int(out, -1);
 }
 
@@ -357,7 +376,9 @@ struct Stat {
 }
 
 fn take_stat(input: &mut &[u8]) -> Result<Stat, DecodeError> {
-    let mut fields = take_bytes(input, 68)?;
+    const STAT_BYTES: usize = 68;
+
+    let mut fields = take_bytes(input, STAT_BYTES)?;
     // Skip czxid, mzxid and ctime.
     fields.advance(24);
     Ok(Stat {

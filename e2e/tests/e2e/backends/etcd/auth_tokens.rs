@@ -13,7 +13,8 @@ use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
 use super::fixture::{
-    attempt, config, enable_auth, login, queued_attempt, spawn_backend, start_server,
+    attempt_with_ttl_secs, config, enable_auth, login, queued_attempt_with_ttl_secs, spawn_backend,
+    start_server,
 };
 
 /// How long an auth token is valid. It cannot be much shorter, because a login takes more than a
@@ -32,12 +33,12 @@ async fn assert_token_expiry_is_harmless(server: &EtcdServer) {
     let b = spawn_with_login();
     b.expect_event(|event| *event == BackendEvent::Resync).await;
 
-    let hold = attempt(30);
-    let next = queued_attempt(30);
+    let hold = attempt_with_ttl_secs(30);
+    let next = queued_attempt_with_ttl_secs(30);
     let granted = a.expect_granted(&hold).await;
     b.expect_busy(&next).await;
     let others: Vec<_> = (0..30)
-        .map(|number| attempt(30).with_key(&format!("other/{number}")))
+        .map(|number| attempt_with_ttl_secs(30).with_key(&format!("other/{number}")))
         .collect();
     let grants = join_all(others.iter().map(|hold| a.expect_granted(hold))).await;
 
@@ -46,8 +47,9 @@ async fn assert_token_expiry_is_harmless(server: &EtcdServer) {
         // One of these calls logs in while the others are in flight.
         let renewals = others.iter().zip(&grants);
         let renewals = renewals.map(|(hold, granted)| a.renew(hold, granted.token));
-        let (renewed, others) = tokio::join!(a.renew(&hold, granted.token), join_all(renewals));
-        for renewed in others.into_iter().chain([renewed]) {
+        let (renewed, others_renewed) =
+            tokio::join!(a.renew(&hold, granted.token), join_all(renewals));
+        for renewed in others_renewed.into_iter().chain([renewed]) {
             assert_extended(renewed);
         }
         b.expect_busy(&next).await;
@@ -62,14 +64,15 @@ async fn assert_token_expiry_is_harmless(server: &EtcdServer) {
     b.expect_granted(&next).await;
 }
 
-/// A simple token expires when it has not been used for a while.
+/// etcd's default kind of auth token, the simple token, expires when it has not been used for a
+/// while.
 #[tokio::test]
 async fn holds_and_queue_entries_survive_an_expired_simple_token() {
     assert_token_expiry_is_harmless(&start_server(&["--auth-token-ttl=4"])).await;
 }
 
 /// Starts a server whose tokens expire after `token_ttl`, however often they are used. The returned
-/// directory contains its signing key.
+/// directory contains the server's signing key.
 fn start_server_with_jwt(token_ttl: Duration) -> (EtcdServer, TempDir) {
     let dir = tempfile::tempdir().unwrap();
     let key = dir.path().join("key");
@@ -104,7 +107,7 @@ async fn calls_with_an_expired_token_share_one_login() {
 
     let mut holds = Vec::new();
     for number in 0..HOLDS {
-        let hold = attempt(60).with_key(&format!("held/{number}"));
+        let hold = attempt_with_ttl_secs(60).with_key(&format!("held/{number}"));
         let granted = a.expect_granted(&hold).await;
         holds.push((hold, granted));
     }
@@ -137,7 +140,7 @@ async fn a_wrong_password_is_rarely_retried() {
     let before = count_logins(&server).await;
     let start = Instant::now();
     while start.elapsed() < TOKEN_TTL {
-        let error = a.expect_error(&attempt(30)).await;
+        let error = a.expect_error(&attempt_with_ttl_secs(30)).await;
         assert_eq!(error.category(), ErrorCategory::Config, "{error}");
         sleep(Duration::from_millis(20)).await;
     }

@@ -10,7 +10,7 @@ use pawl_e2e::{
 use pawl_lock::{backend::BackendEvent, profile::BackendProfile};
 use tokio::time::sleep;
 
-use super::fixture::{attempt, spawn_backend_at};
+use super::fixture::{attempt_with_ttl_secs, spawn_backend_at};
 
 /// Returns the number of key-value calls that the server has handled.
 async fn count_calls(server: &EtcdServer) -> usize {
@@ -29,11 +29,12 @@ async fn a_cold_cycle_takes_two_calls() {
     let server = EtcdServer::start();
     let sidecar = spawn_backend_at(server.url());
     let cycle = async |number: usize| {
-        let hold = attempt(60).with_key(&format!("fresh/{number}"));
+        let hold = attempt_with_ttl_secs(60).with_key(&format!("fresh/{number}"));
         let granted = sidecar.expect_granted(&hold).await;
         sidecar.expect_released(&hold, granted.token).await;
     };
 
+    // The first cycle also connects, so it is not counted.
     cycle(0).await;
     let before = count_calls(&server).await;
     for number in 1..=CYCLES {
@@ -41,7 +42,8 @@ async fn a_cold_cycle_takes_two_calls() {
     }
     let counted = count_calls(&server).await - before;
 
-    // A cycle that takes longer than 20 ms starts a watch, which may read the record.
+    // A cycle that takes longer than 20 ms starts a watch, which may read the record. The division
+    // rounds those few extra calls away.
     assert_eq!(
         counted / CYCLES,
         BackendProfile::ETCD.round_trips,
@@ -59,7 +61,7 @@ async fn renewing_many_holds_takes_few_calls() {
 
     let mut holds = Vec::new();
     for number in 0..HOLDS {
-        let hold = attempt(60).with_key(&format!("held/{number}"));
+        let hold = attempt_with_ttl_secs(60).with_key(&format!("held/{number}"));
         let granted = a.expect_granted(&hold).await;
         holds.push((hold, granted));
     }
@@ -92,7 +94,9 @@ async fn a_sidecar_receives_no_events_for_the_locks_of_others() {
             .await;
         // Each sidecar holds a lock of its own.
         sidecar
-            .expect_granted(&attempt(60).with_key(&format!("{}", rand::random::<u64>())))
+            .expect_granted(
+                &attempt_with_ttl_secs(60).with_key(&format!("{}", rand::random::<u64>())),
+            )
             .await;
     }
 
@@ -102,7 +106,7 @@ async fn a_sidecar_receives_no_events_for_the_locks_of_others() {
     let count_events = async || server.counter("etcd_debugging_mvcc_events_total").await;
     let before = count_events().await;
     for number in 0..100 {
-        let hold = attempt(60).with_key(&format!("fresh/{number}"));
+        let hold = attempt_with_ttl_secs(60).with_key(&format!("fresh/{number}"));
         let granted = sidecars[0].expect_granted(&hold).await;
         sidecars[0].expect_released(&hold, granted.token).await;
     }

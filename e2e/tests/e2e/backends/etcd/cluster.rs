@@ -10,7 +10,7 @@ use pawl_e2e::{
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::fixture::{assert_hold_survives, attempt, config, spawn_backend};
+use super::fixture::{assert_hold_survives, attempt_with_ttl_secs, config, spawn_backend};
 
 /// How long it may take until another member serves requests, including a leader election.
 const MAX_FAILOVER_TIME: Duration = Duration::from_secs(5);
@@ -26,7 +26,7 @@ async fn another_member_takes_over_within_seconds_and_holds_survive() {
     config.endpoints = members.iter().map(EtcdServer::url).collect();
     let a = spawn_backend(config);
 
-    let hold = attempt(10);
+    let hold = attempt_with_ttl_secs(10);
     let granted = a.acquire_until_granted(&hold).await;
     let findings = a.backend.check().await.unwrap();
     assert!(
@@ -68,6 +68,9 @@ async fn wait_until_serving(member: &EtcdServer) {
     let read = json!({"key": "YQ=="});
     wait_for("the member to serve reads")
         .every(Duration::from_millis(50))
-        .until(async || member.try_call("kv/range", &read).await.0 == 200)
+        .until(async || {
+            let (status, _) = member.try_call("kv/range", &read).await;
+            status == 200
+        })
         .await;
 }

@@ -20,7 +20,9 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::fixture::{attempt, config, enable_auth, login, spawn_backend, spawn_backend_at};
+use super::fixture::{
+    attempt_with_ttl_secs, config, enable_auth, login, spawn_backend, spawn_backend_at,
+};
 
 /// The error says that the server is not etcd, and the backend does not flood the server with
 /// connections.
@@ -51,7 +53,7 @@ async fn a_server_that_is_not_etcd_is_reported() {
 
         let start = Instant::now();
         while start.elapsed() < Duration::from_secs(1) {
-            let error = sidecar.expect_error(&attempt(10)).await;
+            let error = sidecar.expect_error(&attempt_with_ttl_secs(10)).await;
             assert_eq!(
                 (error.reason(), error.category(), error.outcome()),
                 (reason, category, CallOutcome::NotApplied),
@@ -70,7 +72,7 @@ async fn a_server_that_is_not_etcd_is_reported() {
     }
 
     let closed = spawn_backend_at(format!("http://127.0.0.1:{}", free_port()));
-    let error = closed.expect_error(&attempt(10)).await;
+    let error = closed.expect_error(&attempt_with_ttl_secs(10)).await;
     assert_eq!(
         (error.category(), error.outcome()),
         (ErrorCategory::Connection, CallOutcome::NotApplied)
@@ -86,7 +88,7 @@ async fn the_next_endpoint_is_used_if_the_first_is_down() {
 
     // The server may still be electing its leader.
     spawn_backend(config)
-        .acquire_until_granted(&attempt(10))
+        .acquire_until_granted(&attempt_with_ttl_secs(10))
         .await;
 }
 
@@ -109,20 +111,20 @@ async fn a_wrong_login_is_refused_with_its_reason() {
         (Some(login("other", "o")), "refuses the user"),
     ] {
         let error = spawn_with_login(invalid_login)
-            .expect_error(&attempt(10))
+            .expect_error(&attempt_with_ttl_secs(10))
             .await;
         assert_eq!(error.category(), ErrorCategory::Config, "{error}");
         assert!(error.to_string().contains(expected), "{error}");
     }
 
     let app = spawn_with_login(Some(login("app", "a")));
-    let hold = attempt(10);
+    let hold = attempt_with_ttl_secs(10);
     let granted = app.expect_granted(&hold).await;
 
     // Changing the roles invalidates the auth token, so the backend has to log in again.
     add_role(&server).await;
     app.expect_released(&hold, granted.token).await;
-    app.expect_granted(&attempt(10)).await;
+    app.expect_granted(&attempt_with_ttl_secs(10)).await;
 }
 
 /// Adds a role as the administrator, which changes the revision of the auth store.
@@ -156,7 +158,7 @@ async fn tls_needs_the_right_certificates() {
     };
 
     let trusted = spawn_with_tls(server.authority().client_config(Some(&identity)));
-    trusted.expect_granted(&attempt(10)).await;
+    trusted.expect_granted(&attempt_with_ttl_secs(10)).await;
 
     let unknown_ca = CertificateAuthority::new("stranger").client_config(Some(&identity));
     let plain = EtcdServer::start();
@@ -177,7 +179,7 @@ async fn tls_needs_the_right_certificates() {
             "not_tls",
         ),
     ] {
-        let error = sidecar.expect_error(&attempt(10)).await;
+        let error = sidecar.expect_error(&attempt_with_ttl_secs(10)).await;
         assert!(error.to_string().contains(reason), "{reason}: {error}");
     }
 }
@@ -203,6 +205,8 @@ async fn a_changed_authority_is_tried_immediately() {
         ..EtcdOptions::default()
     });
     let identity = server.issue_client_identity("app");
+    // Stands in for the secret files: a version number for their fingerprint, and their TLS
+    // configuration.
     let files = Arc::new(parking_lot::Mutex::new((
         1,
         CertificateAuthority::new("old").client_config(Some(&identity)),
@@ -210,12 +214,18 @@ async fn a_changed_authority_is_tried_immediately() {
     let files_for_tls = Arc::clone(&files);
     let files_for_fingerprint = Arc::clone(&files);
     let sidecar = spawn_backend(EtcdConfig {
-        tls: Some(Arc::new(move || Ok(Arc::clone(&files_for_tls.lock().1)))),
-        files: Arc::new(move || Some(Fingerprint::from_content(&files_for_fingerprint.lock().0))),
+        tls: Some(Arc::new(move || {
+            let (_, tls) = &*files_for_tls.lock();
+            Ok(Arc::clone(tls))
+        })),
+        files: Arc::new(move || {
+            let (version, _) = &*files_for_fingerprint.lock();
+            Some(Fingerprint::from_content(version))
+        }),
         ..config(server.url())
     });
 
-    sidecar.expect_error(&attempt(10)).await;
+    sidecar.expect_error(&attempt_with_ttl_secs(10)).await;
     *files.lock() = (2, server.authority().client_config(Some(&identity)));
-    sidecar.expect_granted(&attempt(10)).await;
+    sidecar.expect_granted(&attempt_with_ttl_secs(10)).await;
 }

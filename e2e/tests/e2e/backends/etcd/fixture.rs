@@ -40,6 +40,7 @@ pub(super) async fn enable_auth(server: &EtcdServer) {
         (
             "auth/role/grant",
             json!({"name": "pawl", "perm": {
+                // `0` is the character after `/`, so this range covers the prefix `pawl/`.
                 "permType": "READWRITE", "key": key("pawl/"), "range_end": key("pawl0"),
             }}),
         ),
@@ -74,13 +75,14 @@ pub(super) fn spawn_backend_at(url: impl Into<String>) -> BackendHandle {
 }
 
 /// Builds an exclusive try-lock for `key/a`.
-pub(super) fn attempt(ttl_secs: u64) -> AcquireRequest {
+pub(super) fn attempt_with_ttl_secs(ttl_secs: u64) -> AcquireRequest {
     acquire_request("key/a").with_ttl(Duration::from_secs(ttl_secs))
 }
 
-/// Builds an attempt for `key/a` that joins the queue. Its queue entry expires after 3 s.
-pub(super) fn queued_attempt(ttl_secs: u64) -> AcquireRequest {
-    attempt(ttl_secs).queued_with_ttl(Duration::from_secs(3))
+/// Builds an attempt for `key/a` that joins the queue. `ttl_secs` applies to the hold, and the
+/// queue entry expires after 3 s.
+pub(super) fn queued_attempt_with_ttl_secs(ttl_secs: u64) -> AcquireRequest {
+    attempt_with_ttl_secs(ttl_secs).queued_with_ttl(Duration::from_secs(3))
 }
 
 /// Renews a hold until the cluster responds again after a failure, and asserts that the hold has

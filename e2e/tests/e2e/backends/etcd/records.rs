@@ -15,7 +15,7 @@ use pawl_lock::backend::{AbandonResponse, AcquireResponse, ErrorCategory, RenewR
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use super::fixture::{attempt, config, spawn_backend, spawn_backend_at};
+use super::fixture::{attempt_with_ttl_secs, config, spawn_backend, spawn_backend_at};
 
 const RECORD_KEY: &str = "pawl/lock/=faults|key/a";
 
@@ -34,19 +34,19 @@ async fn a_grant_whose_response_was_lost_is_abandoned() {
     let proxy = TcpProxy::start(server.port()).await;
     let a = spawn_backend_at(format!("http://127.0.0.1:{}", proxy.port()));
     let b = spawn_backend_at(server.url());
-    let warm_up = attempt(30);
+    let warm_up = attempt_with_ttl_secs(30);
     let granted = a.expect_granted(&warm_up).await;
     a.expect_released(&warm_up, granted.token).await;
 
     proxy.set_fault(ProxyFault::DelayResponses);
-    let lost = attempt(30);
+    let lost = attempt_with_ttl_secs(30);
     let result = timeout(Duration::from_millis(500), a.backend.acquire(&lost)).await;
     assert!(result.is_err(), "{result:?}");
-    b.expect_busy(&attempt(30)).await;
+    b.expect_busy(&attempt_with_ttl_secs(30)).await;
 
     proxy.set_fault(ProxyFault::None);
     assert_eq!(a.abandon(&lost).await, AbandonResponse::Settled);
-    b.expect_granted(&attempt(30)).await;
+    b.expect_granted(&attempt_with_ttl_secs(30)).await;
 }
 
 /// An attempt whose response was lost and that is never abandoned expires after its ttl. A renewed
@@ -57,14 +57,18 @@ async fn a_forgotten_attempt_expires_while_a_renewed_hold_survives() {
     let proxy = TcpProxy::start(server.port()).await;
     let a = spawn_backend_at(format!("http://127.0.0.1:{}", proxy.port()));
     let b = spawn_backend_at(server.url());
-    let kept = attempt(2).with_key("kept");
+    let kept = attempt_with_ttl_secs(2).with_key("kept");
     let granted = a.expect_granted(&kept).await;
 
     proxy.set_fault(ProxyFault::DelayResponses);
-    let result = timeout(Duration::from_millis(500), a.backend.acquire(&attempt(2))).await;
+    let result = timeout(
+        Duration::from_millis(500),
+        a.backend.acquire(&attempt_with_ttl_secs(2)),
+    )
+    .await;
     assert!(result.is_err(), "{result:?}");
     proxy.set_fault(ProxyFault::None);
-    b.expect_busy(&attempt(2)).await;
+    b.expect_busy(&attempt_with_ttl_secs(2)).await;
 
     wait_for("the forgotten attempt to expire")
         .within(TIMEOUT * 2)
@@ -72,13 +76,14 @@ async fn a_forgotten_attempt_expires_while_a_renewed_hold_survives() {
         .until(async || {
             assert_extended(a.renew(&kept, granted.token).await);
             matches!(
-                b.backend.acquire(&attempt(2)).await,
+                b.backend.acquire(&attempt_with_ttl_secs(2)).await,
                 Ok(AcquireResponse::Granted(_))
             )
         })
         .await;
 
-    b.expect_busy(&attempt(2).with_key("kept")).await;
+    b.expect_busy(&attempt_with_ttl_secs(2).with_key("kept"))
+        .await;
 }
 
 /// A record is human-readable JSON. Unknown fields are preserved, and a newer format or a value
@@ -88,7 +93,7 @@ async fn records_are_json_and_unknown_fields_are_preserved() {
     let server = EtcdServer::start();
     let a = spawn_backend_at(server.url());
     let b = spawn_backend_at(server.url());
-    let hold = attempt(60);
+    let hold = attempt_with_ttl_secs(60);
     let granted = a.expect_granted(&hold).await;
 
     let read_record = async || {
@@ -114,7 +119,7 @@ async fn records_are_json_and_unknown_fields_are_preserved() {
     ] {
         put_record(&server, value.as_bytes()).await;
         for sidecar in [&a, &b] {
-            let error = sidecar.expect_error(&attempt(60)).await;
+            let error = sidecar.expect_error(&attempt_with_ttl_secs(60)).await;
             assert_eq!(error.category(), ErrorCategory::Config);
             assert!(error.to_string().contains(expected), "{error}");
         }
@@ -127,7 +132,7 @@ async fn records_are_json_and_unknown_fields_are_preserved() {
 async fn a_deleted_record_is_noticed_within_a_ttl() {
     let server = EtcdServer::start();
     let a = spawn_backend_at(server.url());
-    let hold = attempt(3);
+    let hold = attempt_with_ttl_secs(3);
     let granted = a.expect_granted(&hold).await;
     assert_extended(a.renew(&hold, granted.token).await);
 
@@ -152,13 +157,13 @@ async fn unused_keys_leave_nothing_behind() {
 
     let mut last = None;
     for number in 0..KEYS {
-        let hold = attempt(60).with_key(&format!("fresh/{number}"));
+        let hold = attempt_with_ttl_secs(60).with_key(&format!("fresh/{number}"));
         let granted = a.expect_granted(&hold).await;
         a.expect_released(&hold, granted.token).await;
         last = Some(granted.token);
     }
 
-    let held = attempt(60);
+    let held = attempt_with_ttl_secs(60);
     a.expect_granted(&held).await;
     wait_for("the unused records to be deleted")
         .within(TIMEOUT * 2)
@@ -166,10 +171,12 @@ async fn unused_keys_leave_nothing_behind() {
         .until(async || server.versions("pawl/lock/").await.len() <= 1)
         .await;
 
-    let again = a.expect_granted(&attempt(60).with_key("fresh/0")).await;
+    let again = a
+        .expect_granted(&attempt_with_ttl_secs(60).with_key("fresh/0"))
+        .await;
     assert!(Some(again.token) > last);
     spawn_backend_at(server.url())
-        .expect_busy(&attempt(60))
+        .expect_busy(&attempt_with_ttl_secs(60))
         .await;
 }
 
@@ -180,12 +187,12 @@ async fn keys_in_the_old_format_are_refused_with_the_command_that_removes_them()
     server.call("kv/put", &key).await;
 
     let a = spawn_backend_at(server.url());
-    let error = a.expect_error(&attempt(60)).await.to_string();
+    let error = a.expect_error(&attempt_with_ttl_secs(60)).await.to_string();
     assert!(
         error.contains("etcdctl del --prefix 'pawl/=faults|'"),
         "{error}"
     );
 
     server.call("kv/deleterange", &key).await;
-    a.expect_granted(&attempt(60)).await;
+    a.expect_granted(&attempt_with_ttl_secs(60)).await;
 }

@@ -16,8 +16,8 @@ use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::fixture::{
-    assert_hold_survives, attempt, config, queued_attempt, spawn_backend, spawn_backend_at,
-    start_server,
+    assert_hold_survives, attempt_with_ttl_secs, config, queued_attempt_with_ttl_secs,
+    spawn_backend, spawn_backend_at, start_server,
 };
 
 /// The server is paused for longer than the ttl. The hold expires, and only then is the key granted
@@ -27,11 +27,11 @@ async fn a_pause_longer_than_the_ttl_causes_no_second_holder() {
     let server = EtcdServer::start();
     let a = spawn_backend_at(server.url());
     let b = spawn_backend_at(server.url());
-    let hold = attempt(3);
+    let hold = attempt_with_ttl_secs(3);
     let requested_at = Instant::now();
     let granted = a.expect_granted(&hold).await;
     let deadline = requested_at + Deadline::validity(hold.ttl);
-    b.expect_busy(&attempt(3)).await;
+    b.expect_busy(&attempt_with_ttl_secs(3)).await;
 
     server.pause();
     let renewal = renew_request(&hold, granted.token);
@@ -40,7 +40,7 @@ async fn a_pause_longer_than_the_ttl_causes_no_second_holder() {
     sleep(Duration::from_secs(4)).await;
     server.resume();
 
-    let next = b.acquire_until_granted(&attempt(3)).await;
+    let next = b.acquire_until_granted(&attempt_with_ttl_secs(3)).await;
     assert!(Instant::now() >= deadline);
     assert!(next.token > granted.token);
     assert_eq!(a.renew(&hold, granted.token).await, RenewResponse::NotOwner);
@@ -52,15 +52,15 @@ async fn holds_survive_a_server_crash() {
     let server = EtcdServer::start();
     let a = spawn_backend_at(server.url());
     let b = spawn_backend_at(server.url());
-    let hold = attempt(30);
+    let hold = attempt_with_ttl_secs(30);
     let granted = a.expect_granted(&hold).await;
 
     tokio::task::block_in_place(|| server.crash_and_restart());
     assert_hold_survives(&a, &hold, granted.token).await;
 
-    b.expect_busy(&attempt(30)).await;
+    b.expect_busy(&attempt_with_ttl_secs(30)).await;
     a.expect_released(&hold, granted.token).await;
-    assert!(b.expect_granted(&attempt(30)).await.token > granted.token);
+    assert!(b.expect_granted(&attempt_with_ttl_secs(30)).await.token > granted.token);
 }
 
 /// A cluster that has lost its data grants nothing until all earlier holds have expired. After that
@@ -74,14 +74,14 @@ async fn a_replaced_cluster_grants_nothing_for_the_longest_ttl() {
     };
     let a = spawn_backend(config.clone());
     let b = spawn_backend(config.clone());
-    let hold = attempt(5);
+    let hold = attempt_with_ttl_secs(5);
     let granted = a.expect_granted(&hold).await;
-    b.expect_busy(&attempt(5)).await;
+    b.expect_busy(&attempt_with_ttl_secs(5)).await;
 
     tokio::task::block_in_place(|| server.restart_empty());
     let error = wait_for("the backend to detect the replacement")
         .until_ok(async || {
-            let error = b.expect_error(&attempt(5)).await;
+            let error = b.expect_error(&attempt_with_ttl_secs(5)).await;
             if error.reason() == Some("EtcdRestored") {
                 Ok(error)
             } else {
@@ -95,10 +95,10 @@ async fn a_replaced_cluster_grants_nothing_for_the_longest_ttl() {
     // A sidecar that never knew the old cluster learns of the replacement from the one that
     // detected it.
     let fresh = spawn_backend(config);
-    let error = fresh.expect_error(&attempt(5)).await;
+    let error = fresh.expect_error(&attempt_with_ttl_secs(5)).await;
     assert_eq!(error.reason(), Some("EtcdRestored"), "{error}");
 
-    let next = b.acquire_until_granted(&attempt(5)).await;
+    let next = b.acquire_until_granted(&attempt_with_ttl_secs(5)).await;
     assert!(
         noticed.elapsed() > Duration::from_secs(4),
         "the key was granted too early"
@@ -117,7 +117,7 @@ async fn a_revision_cached_before_a_restore_is_not_trusted() {
         tokio::task::block_in_place(|| server.back_up());
 
         // The acquire and the release are two writes.
-        let hold = attempt(30);
+        let hold = attempt_with_ttl_secs(30);
         let granted = b.acquire_until_granted(&hold).await;
         b.expect_released(&hold, granted.token).await;
         if is_idle {
@@ -132,10 +132,10 @@ async fn a_revision_cached_before_a_restore_is_not_trusted() {
         tokio::task::block_in_place(|| server.restore());
         let a = spawn_backend_at(server.url());
         a.abandon(&hold).await;
-        a.expect_granted(&attempt(30)).await;
+        a.expect_granted(&attempt_with_ttl_secs(30)).await;
 
         let acquired = wait_for("an acquire to succeed")
-            .until_ok(async || b.backend.acquire(&attempt(30)).await)
+            .until_ok(async || b.backend.acquire(&attempt_with_ttl_secs(30)).await)
             .await;
         assert_busy(acquired);
     }
@@ -148,14 +148,17 @@ async fn a_cluster_without_space_changes_no_record() {
     let server = start_server(&["--quota-backend-bytes=200000"]);
     let a = spawn_backend_at(server.url());
     let b = spawn_backend_at(server.url());
-    let hold = attempt(60);
+    let hold = attempt_with_ttl_secs(60);
     let granted = a.expect_granted(&hold).await;
-    b.expect_busy(&queued_attempt(60)).await;
+    b.expect_busy(&queued_attempt_with_ttl_secs(60)).await;
 
     let value = BASE64_STANDARD.encode(vec![b'x'; 60_000]);
     let put = json!({"key": BASE64_STANDARD.encode("other"), "value": value});
     wait_for("the server to run out of space")
-        .until(async || server.try_call("kv/put", &put).await.0 != 200)
+        .until(async || {
+            let (status, _) = server.try_call("kv/put", &put).await;
+            status != 200
+        })
         .await;
 
     let findings = a.backend.check().await.unwrap();
@@ -168,7 +171,7 @@ async fn a_cluster_without_space_changes_no_record() {
         .await
         .unwrap_err();
     assert_eq!(error.category(), ErrorCategory::Full, "{error}");
-    let other = attempt(60).with_key("other");
+    let other = attempt_with_ttl_secs(60).with_key("other");
     let error = a.expect_error(&other).await;
     assert_eq!(
         (error.category(), error.outcome()),

@@ -17,7 +17,8 @@ use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::fixture::{
-    assert_hold_survives, attempt, config, queued_attempt, spawn_backend, spawn_backend_at,
+    assert_hold_survives, attempt_with_ttl_secs, config, queued_attempt_with_ttl_secs,
+    spawn_backend, spawn_backend_at,
 };
 
 /// When the holder's process is killed, a waiter at another sidecar gets the key one ttl after the
@@ -41,8 +42,8 @@ async fn the_key_of_a_killed_sidecar_is_free_for_a_waiter_after_one_ttl() {
         .await;
     let held = held.unwrap();
 
-    let mut other = waiter.connect().await.unwrap();
-    let acquire = other.acquire(&path, r#"{"wait": "1m"}"#);
+    let mut waiter_connection = waiter.connect().await.unwrap();
+    let acquire = waiter_connection.acquire(&path, r#"{"wait": "1m"}"#);
     let kill_holder = async {
         // Wait for longer than one ttl, so that the hold depends on its renewals.
         sleep(TTL + Duration::from_secs(1)).await;
@@ -73,9 +74,9 @@ async fn a_compaction_while_disconnected_loses_no_wakeup_and_no_hold() {
     let a = spawn_backend_at(server.url());
     let b = spawn_backend_at(format!("http://127.0.0.1:{}", proxy.port()));
     b.expect_event(|event| *event == BackendEvent::Resync).await;
-    let hold = attempt(20);
-    let next = queued_attempt(20);
-    let kept = attempt(20).with_key("kept");
+    let hold = attempt_with_ttl_secs(20);
+    let next = queued_attempt_with_ttl_secs(20);
+    let kept = attempt_with_ttl_secs(20).with_key("kept");
     let granted = a.expect_granted(&hold).await;
     let kept_grant = b.expect_granted(&kept).await;
     b.expect_busy(&next).await;
@@ -91,7 +92,8 @@ async fn a_compaction_while_disconnected_loses_no_wakeup_and_no_hold() {
     b.expect_granted(&next).await;
     let renewed = b.renew(&kept, kept_grant.token).await;
     assert_extended(renewed);
-    a.expect_busy(&attempt(20).with_key("kept")).await;
+    a.expect_busy(&attempt_with_ttl_secs(20).with_key("kept"))
+        .await;
 }
 
 /// The watch lags because of a slow network, and the changes that it has not read yet are
@@ -103,9 +105,9 @@ async fn a_compaction_ahead_of_a_lagging_watch_loses_no_wakeup_and_no_hold() {
     let a = spawn_backend_at(server.url());
     let b = spawn_backend_at(format!("http://127.0.0.1:{}", proxy.port()));
     b.expect_event(|event| *event == BackendEvent::Resync).await;
-    let hold = attempt(60);
-    let next = queued_attempt(60);
-    let kept = attempt(60).with_key("kept");
+    let hold = attempt_with_ttl_secs(60);
+    let next = queued_attempt_with_ttl_secs(60);
+    let kept = attempt_with_ttl_secs(60).with_key("kept");
     let granted = a.expect_granted(&hold).await;
     let kept_grant = b.expect_granted(&kept).await;
     b.expect_busy(&next).await;
@@ -180,8 +182,8 @@ async fn waiters_are_served_after_the_leader_dies() {
     let mut config = config(cluster.members()[0].url());
     config.endpoints = cluster.members().iter().map(EtcdServer::url).collect();
     let [a, b, c] = [(); 3].map(|()| spawn_backend(config.clone()));
-    let hold = attempt(10);
-    let next = queued_attempt(4);
+    let hold = attempt_with_ttl_secs(10);
+    let next = queued_attempt_with_ttl_secs(4);
     let granted = a.acquire_until_granted(&hold).await;
     b.expect_busy(&next).await;
 
@@ -197,7 +199,7 @@ async fn waiters_are_served_after_the_leader_dies() {
     assert!(requested_at.elapsed() < Duration::from_secs(5));
     tokio::task::block_in_place(|| old_leader.crash_and_restart());
 
-    let last = queued_attempt(4);
+    let last = queued_attempt_with_ttl_secs(4);
     c.expect_busy(&last).await;
     let deadline = requested_at + Deadline::validity(next.ttl);
     drop(b);

@@ -74,22 +74,23 @@ async fn a_paused_server_ends_a_lease_in_time() {
 /// The API server fails every request for longer than the ttl.
 #[tokio::test]
 async fn a_failing_server_ends_a_lease_in_time() {
+    const LONG_RETRY_AFTER_SECS: u32 = 600;
     for (status, retry_after) in [
         (429, Some(1)),
-        (429, Some(600)),
+        (429, Some(LONG_RETRY_AFTER_SECS)),
         (500, None),
         (503, Some(2)),
     ] {
         let server = shared_server();
-        let front = ApiProxy::start(server).await;
-        let sidecar = start_sidecar(server, &front.url(), MIN_TTL).await;
+        let api_proxy = ApiProxy::start(server).await;
+        let sidecar = start_sidecar(server, &api_proxy.url(), MIN_TTL).await;
 
         let key = format!("outage/{status}/{retry_after:?}").replace(['(', ')'], "-");
         let (mut stream, token) = hold_with_stream(&sidecar, &key).await;
         next_stream_event(&mut stream, "renewed", TIMEOUT).await;
 
         let started = Instant::now();
-        front.set_error(Some(InjectedError {
+        api_proxy.set_error(Some(InjectedError {
             status,
             retry_after,
             is_applied: false,
@@ -101,8 +102,9 @@ async fn a_failing_server_ends_a_lease_in_time() {
             started.elapsed()
         );
 
-        front.set_error(None);
-        if retry_after != Some(600) {
+        api_proxy.set_error(None);
+        // Acquires obey `Retry-After`, so a long one keeps them failing for the rest of the test.
+        if retry_after != Some(LONG_RETRY_AFTER_SECS) {
             let next = reacquire(&sidecar, &key).await;
             assert!(next > token, "{status}: {next} after {token}");
         }
@@ -113,19 +115,19 @@ async fn a_failing_server_ends_a_lease_in_time() {
 #[tokio::test]
 async fn a_lease_survives_a_short_outage() {
     let server = shared_server();
-    let front = ApiProxy::start(server).await;
-    let sidecar = start_sidecar(server, &front.url(), MIN_TTL).await;
+    let api_proxy = ApiProxy::start(server).await;
+    let sidecar = start_sidecar(server, &api_proxy.url(), MIN_TTL).await;
     let (mut stream, _) = hold_with_stream(&sidecar, "short").await;
     next_stream_event(&mut stream, "renewed", TIMEOUT).await;
 
-    front.set_error(Some(InjectedError {
+    api_proxy.set_error(Some(InjectedError {
         status: 503,
         retry_after: None,
         is_applied: false,
     }));
     next_stream_event(&mut stream, "uncertain", MIN_TTL).await;
 
-    front.set_error(None);
+    api_proxy.set_error(None);
     next_stream_event(&mut stream, "renewed", MIN_TTL).await;
 }
 
@@ -177,8 +179,8 @@ async fn a_lease_survives_silent_connections() {
 #[tokio::test]
 async fn an_outcome_that_was_lost_is_read_back() {
     let namespace = TestNamespace::new(shared_server()).await;
-    let front = ApiProxy::start(namespace.server).await;
-    let a = namespace.spawn_backend_behind(&front);
+    let api_proxy = ApiProxy::start(namespace.server).await;
+    let a = namespace.spawn_backend_behind(&api_proxy);
     let hold = attempt(MIN_TTL);
     // Writes reach the server, but their responses are replaced with errors. The test's own reads
     // bypass the proxy, so it can also check the stored object.
@@ -191,21 +193,21 @@ async fn an_outcome_that_was_lost_is_read_back() {
     let first = attempt(MIN_TTL);
     let token = a.expect_granted(&first).await.token;
 
-    front.set_error(Some(lost_response));
+    api_proxy.set_error(Some(lost_response));
     let error = a
         .backend
         .renew(&renew_request(&first, token))
         .await
         .unwrap_err();
     assert_eq!(error.outcome(), CallOutcome::Unknown, "{error}");
-    front.set_error(None);
+    api_proxy.set_error(None);
     assert_extended(a.renew(&first, token).await);
     a.release(&first, token).await;
 
-    front.set_error(Some(lost_response));
+    api_proxy.set_error(Some(lost_response));
     let error = a.expect_error(&hold).await;
     assert_eq!(error.outcome(), CallOutcome::Unknown, "{error}");
-    front.set_error(None);
+    api_proxy.set_error(None);
 
     let b = namespace.spawn_backend();
     b.expect_busy(&attempt(MIN_TTL)).await;
@@ -223,12 +225,12 @@ async fn an_outcome_that_was_lost_is_read_back() {
 #[tokio::test]
 async fn retry_after_is_honoured() {
     let namespace = TestNamespace::new(shared_server()).await;
-    let front = ApiProxy::start(namespace.server).await;
-    let a = namespace.spawn_backend_behind(&front);
+    let api_proxy = ApiProxy::start(namespace.server).await;
+    let a = namespace.spawn_backend_behind(&api_proxy);
     let hold = attempt(Duration::from_secs(20));
     let token = a.expect_granted(&hold).await.token;
 
-    front.set_error(Some(InjectedError {
+    api_proxy.set_error(Some(InjectedError {
         status: 429,
         retry_after: Some(3),
         is_applied: false,
@@ -240,21 +242,22 @@ async fn retry_after_is_honoured() {
     );
 
     let throttled_at = Instant::now();
-    // The hold's watch may have sent a request before this response arrived.
+    // The hold's watch may have sent a request before the 429 arrived. Let that request finish,
+    // then reset the counts.
     tokio::time::sleep(Duration::from_millis(900)).await;
-    front.take_counts();
+    api_proxy.take_counts();
     while throttled_at.elapsed() < Duration::from_millis(2_500) {
         let error = a.expect_error(&attempt(MIN_TTL)).await;
         assert!(error.to_string().contains("Retry-After"), "{error}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    let requests = front.take_counts();
+    let requests = api_proxy.take_counts();
     assert!(
         !requests.contains_key("GET") && !requests.contains_key("PUT"),
         "{requests:?}"
     );
 
-    front.set_error(None);
+    api_proxy.set_error(None);
     assert_extended(a.renew(&hold, token).await);
     let acquired = wait_for("Retry-After to pass")
         .every(Duration::from_millis(50))

@@ -100,10 +100,10 @@ impl<'a> TestNamespace<'a> {
 
     pub(super) async fn with_permissions(
         server: &'a KubernetesServer,
-        access: &AccountPermissions,
+        permissions: &AccountPermissions,
     ) -> Self {
         let name = format!("team-{:x}", rand::random::<u64>());
-        let account = server.create_account(&name, "app", access).await;
+        let account = server.create_account(&name, "app", permissions).await;
         Self {
             server,
             account,
@@ -127,10 +127,10 @@ impl<'a> TestNamespace<'a> {
         spawn_backend(self.config())
     }
 
-    /// Spawns a backend that reaches the server through the proxy `front`.
-    pub(super) fn spawn_backend_behind(&self, front: &ApiProxy) -> BackendHandle {
+    /// Spawns a backend that reaches the server through `api_proxy`.
+    pub(super) fn spawn_backend_behind(&self, api_proxy: &ApiProxy) -> BackendHandle {
         let mut access = self.server.config_for(&self.account);
-        access.cluster_url = front.url().parse().unwrap();
+        access.cluster_url = api_proxy.url().parse().unwrap();
         spawn_backend(KubernetesConfig {
             access: ApiAccess::Explicit(Box::new(access)),
             ..self.config()

@@ -30,74 +30,47 @@ fn sum_requests(counts: &BTreeMap<String, u32>, methods: &[&str]) -> u32 {
 #[tokio::test]
 async fn idle_holding_and_waiting_sidecars_send_few_requests() {
     let server = shared_server();
-    let fronts = [
-        ApiProxy::start(server).await,
-        ApiProxy::start(server).await,
-        ApiProxy::start(server).await,
-    ];
-    let [idle, holder, waiter] = &fronts;
-    let sidecars = [
-        start_sidecar(server, &idle.url(), MIN_TTL).await,
-        start_sidecar(server, &holder.url(), MIN_TTL).await,
-        start_sidecar(server, &waiter.url(), MIN_TTL).await,
-    ];
+    let idle_proxy = ApiProxy::start(server).await;
+    let holder_proxy = ApiProxy::start(server).await;
+    let waiter_proxy = ApiProxy::start(server).await;
+    let proxies = [&idle_proxy, &holder_proxy, &waiter_proxy];
+    let _idle = start_sidecar(server, &idle_proxy.url(), MIN_TTL).await;
+    let holder = start_sidecar(server, &holder_proxy.url(), MIN_TTL).await;
+    let waiter = start_sidecar(server, &waiter_proxy.url(), MIN_TTL).await;
 
     let path = SidecarProcess::lock_path("load");
-    let holder_stream = sidecars[1]
-        .connect()
-        .await
-        .unwrap()
-        .acquire_stream(&path, "{}")
-        .await
-        .unwrap();
+    let connection = holder.connect().await.unwrap();
+    let holder_stream = connection.acquire_stream(&path, "{}").await.unwrap();
     let body = r#"{"wait": "1m"}"#;
-    let waiter_stream = sidecars[2]
-        .connect()
-        .await
-        .unwrap()
-        .acquire_stream(&path, body)
-        .await
-        .unwrap();
+    let connection = waiter.connect().await.unwrap();
+    let waiter_stream = connection.acquire_stream(&path, body).await.unwrap();
 
     // Wait until the initial checks and connections are complete, then reset the counts.
     sleep(Duration::from_secs(8)).await;
-    for front in &fronts {
-        front.take_counts();
+    for proxy in proxies {
+        proxy.take_counts();
     }
     sleep(MEASUREMENT_PERIOD).await;
-    let counts: Vec<_> = fronts.iter().map(ApiProxy::take_counts).collect();
+    let [idle_counts, holder_counts, waiter_counts] = proxies.map(ApiProxy::take_counts);
     eprintln!(
-        "in {MEASUREMENT_PERIOD:?}: idle {:?}, holder {:?}, waiter {:?}",
-        counts[0], counts[1], counts[2]
+        "in {MEASUREMENT_PERIOD:?}: idle {idle_counts:?}, holder {holder_counts:?}, waiter {waiter_counts:?}"
     );
     drop((holder_stream, waiter_stream));
 
-    assert!(
-        sum_requests(&counts[0], &["GET", "PUT", "POST", "WATCH"]) <= 2,
-        "idle: {:?}",
-        counts[0]
-    );
+    let requests = sum_requests(&idle_counts, &["GET", "PUT", "POST", "WATCH"]);
+    assert!(requests <= 2, "idle: {idle_counts:?}");
 
-    // The heartbeat is written three times in each ttl of 5 s. The range allows for conflicts
-    // between the two writers.
-    let writes = sum_requests(&counts[1], &["PUT"]);
-    assert!((15..=24).contains(&writes), "holder: {:?}", counts[1]);
-    assert!(
-        sum_requests(&counts[1], &["GET", "WATCH"]) <= 14,
-        "holder: {:?}",
-        counts[1]
-    );
+    // The heartbeat is written three times in each ttl of 5 s, which is 18 writes in the period.
+    // The range allows for conflicts between the holder and the waiter.
+    let writes = sum_requests(&holder_counts, &["PUT"]);
+    let reads = sum_requests(&holder_counts, &["GET", "WATCH"]);
+    assert!((15..=24).contains(&writes), "holder: {holder_counts:?}");
+    assert!(reads <= 14, "holder: {holder_counts:?}");
 
-    assert!(
-        sum_requests(&counts[2], &["PUT"]) <= 8,
-        "waiter: {:?}",
-        counts[2]
-    );
-    assert!(
-        sum_requests(&counts[2], &["GET", "WATCH"]) <= 24,
-        "waiter: {:?}",
-        counts[2]
-    );
+    let writes = sum_requests(&waiter_counts, &["PUT"]);
+    let reads = sum_requests(&waiter_counts, &["GET", "WATCH"]);
+    assert!(writes <= 8, "waiter: {waiter_counts:?}");
+    assert!(reads <= 24, "waiter: {waiter_counts:?}");
 }
 
 /// Locking a key costs what `docs/development/servers.md` states.
@@ -106,8 +79,8 @@ async fn a_cycle_takes_two_requests() {
     const CYCLES: usize = 10;
     let server = shared_server();
     let namespace = TestNamespace::new(server).await;
-    let front = ApiProxy::start(server).await;
-    let a = namespace.spawn_backend_behind(&front);
+    let api_proxy = ApiProxy::start(server).await;
+    let a = namespace.spawn_backend_behind(&api_proxy);
     let cycle = async || {
         let hold = attempt(MIN_TTL);
         let token = a.expect_granted(&hold).await.token;
@@ -115,12 +88,12 @@ async fn a_cycle_takes_two_requests() {
     };
 
     cycle().await;
-    front.take_counts();
+    api_proxy.take_counts();
     for _ in 0..CYCLES {
         cycle().await;
     }
 
-    let counts = front.take_counts();
+    let counts = api_proxy.take_counts();
     let requests = sum_requests(&counts, &["GET", "PUT", "POST"]) as usize;
     // The sidecar's health checks may add a few requests.
     let expected = CYCLES * BackendProfile::KUBERNETES.round_trips;
@@ -134,8 +107,8 @@ async fn a_cycle_takes_two_requests() {
 #[tokio::test]
 async fn many_holds_cost_few_requests() {
     let namespace = TestNamespace::new(shared_server()).await;
-    let front = ApiProxy::start(namespace.server).await;
-    let a = namespace.spawn_backend_behind(&front);
+    let api_proxy = ApiProxy::start(namespace.server).await;
+    let a = namespace.spawn_backend_behind(&api_proxy);
     let ttl = Duration::from_secs(15);
     let acquire_key = async |number: u32| {
         let hold = attempt(ttl).with_key(&format!("key/{number}"));
@@ -148,13 +121,14 @@ async fn many_holds_cost_few_requests() {
         for renewed in join_all(renewals).await {
             assert_extended(renewed);
         }
+        // The first renewal of each hold writes its record, so the first round is not counted.
         if round == 0 {
-            front.take_counts();
+            api_proxy.take_counts();
         }
         sleep(ttl / 5).await;
     }
 
-    let counts = front.take_counts();
+    let counts = api_proxy.take_counts();
     assert_eq!(sum_requests(&counts, &["PUT", "POST"]), 4, "{counts:?}");
     assert!(sum_requests(&counts, &["GET", "WATCH"]) <= 6, "{counts:?}");
 }

@@ -14,8 +14,9 @@ use serde_json::json;
 async fn the_test_server_enforces_permissions_and_persists_objects() {
     let server = KubernetesServer::start();
     server.install_crds().await;
-    let access = AccountPermissions::default().allow("coordination.k8s.io", &["leases"], &["list"]);
-    let account = server.create_account("team-a", "app", &access).await;
+    let permissions =
+        AccountPermissions::default().allow("coordination.k8s.io", &["leases"], &["list"]);
+    let account = server.create_account("team-a", "app", &permissions).await;
     let client = server.client_for(&account);
 
     let leases: Api<Lease> = Api::namespaced(client.clone(), "team-a");

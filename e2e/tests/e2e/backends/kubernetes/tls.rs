@@ -77,16 +77,16 @@ async fn listen_with_certificate(identity: &TlsIdentity) -> (u16, JoinSet<()>) {
 #[tokio::test]
 async fn plain_text_and_tls_are_distinguished() {
     let authority = CertificateAuthority::new("ours").certificate();
-    let (plain, _tasks) = listen(|mut stream| async move {
+    let (plain_port, _tasks) = listen(|mut stream| async move {
         let _ = stream.read_u8().await;
         let _ = stream.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n").await;
     })
     .await;
-    let error = expect_tls_error(&format!("https://127.0.0.1:{plain}"), &authority).await;
+    let error = expect_tls_error(&format!("https://127.0.0.1:{plain_port}"), &authority).await;
     assert!(error.to_string().contains("does not speak TLS"), "{error}");
 
-    let encrypted = format!("http://127.0.0.1:{}", shared_server().port());
-    let error = expect_tls_error(&encrypted, &authority).await;
+    let http_url_of_tls_port = format!("http://127.0.0.1:{}", shared_server().port());
+    let error = expect_tls_error(&http_url_of_tls_port, &authority).await;
     assert!(error.to_string().contains("write https://"), "{error}");
 }
 
@@ -97,7 +97,7 @@ async fn an_untrusted_certificate_is_explained() {
     let self_signed = CertificateAuthority::self_signed(&["127.0.0.1"]);
     for (identity, trusted, expected) in [
         (
-            other_authority.issue(&["127.0.0.1"], false),
+            other_authority.issue(&["127.0.0.1"]),
             authority.certificate(),
             "(unknown_ca)",
         ),
@@ -108,7 +108,7 @@ async fn an_untrusted_certificate_is_explained() {
             "self-signed",
         ),
         (
-            authority.issue(&["127.0.0.2"], false),
+            authority.issue(&["127.0.0.2"]),
             authority.certificate(),
             "tls-server-name",
         ),

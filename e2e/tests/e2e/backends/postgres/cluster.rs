@@ -141,9 +141,9 @@ async fn holds_survive_a_switchover() {
     }
 }
 
-/// The next check finds a newer primary, even if it is behind the only host name in the URL, and
-/// closes the connection to the former primary. It reports that the former primary still accepts
-/// writes.
+/// The next check finds a newer primary, even if the URL has only one host name, which now points
+/// to that primary. The check closes the connection to the former primary, and reports that this
+/// server still accepts writes.
 #[tokio::test]
 async fn a_check_finds_the_new_primary() {
     const COUNT_SESSIONS: &str =

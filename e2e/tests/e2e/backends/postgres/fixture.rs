@@ -62,8 +62,8 @@ pub(super) fn spawn_backend_at(server: &PostgresServer, mode: PostgresMode) -> B
     spawn_backend(config_at(&server.url(), mode))
 }
 
-/// Spawns a backend whose calls outwait [`lock_row`]. Its timeouts are long because they derive
-/// from the policy's ttl.
+/// Spawns a backend whose calls wait longer than [`lock_row`] keeps a row locked. The backend's
+/// timeouts derive from the policy's ttl, so this sets the ttl to its maximum.
 pub(super) fn spawn_backend_with_long_timeouts(
     server: &PostgresServer,
     mode: PostgresMode,
@@ -148,13 +148,16 @@ pub(super) async fn lock_row(
     locker
 }
 
-/// Returns the SQL with which a sidecar acquires an exclusive hold. It selects `granted`, `busy`,
-/// or the error.
+/// The `age` that makes [`acquire_sql`] a try-lock.
+pub(super) const TRY_LOCK: &str = "NULL";
+
+/// Returns the SQL with which a sidecar acquires an exclusive hold. The SQL selects `granted`,
+/// `busy`, or the error.
 ///
-/// `age` is the age of the queue entry in milliseconds, or `NULL` for a try-lock.
-pub(super) fn acquire_sql(key: &str, hold: u32, age: &str) -> String {
+/// `age` is the age of the queue entry in milliseconds, or [`TRY_LOCK`].
+pub(super) fn acquire_sql(key: &str, hold_id: u32, age: &str) -> String {
     let arguments =
-        format!("'s', '{key}', '{hold:032}', 60000, false, 'me', 'c', 9000000000000000");
+        format!("'s', '{key}', '{hold_id:032}', 60000, false, 'me', 'c', 9000000000000000");
     format!(
         "SELECT FROM pawl.enter_epoch(60000) OFFSET 1; \
          SELECT coalesce(a ->> 'error', CASE WHEN a -> 'token' IS NULL THEN 'busy' ELSE 'granted' END) FROM (SELECT \
@@ -169,11 +172,11 @@ pub(super) fn run_during_transaction(
     change: &str,
     call: &str,
 ) -> Vec<String> {
-    let wait = "DO $$ BEGIN FOR n IN 1..1000 LOOP EXIT WHEN EXISTS (SELECT FROM pg_locks WHERE NOT granted); \
+    let wait_for_call = "DO $$ BEGIN FOR n IN 1..1000 LOOP EXIT WHEN EXISTS (SELECT FROM pg_locks WHERE NOT granted); \
                 PERFORM set_config('application_name', 'changed', true), pg_sleep(0.01); END LOOP; END $$;";
 
     thread::scope(|scope| {
-        scope.spawn(|| server.sql(&format!("BEGIN; {change} {wait} COMMIT")));
+        scope.spawn(|| server.sql(&format!("BEGIN; {change} {wait_for_call} COMMIT")));
 
         // The transaction changes its application name to signal that it has made the change.
         let changed = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'changed'";

@@ -13,7 +13,9 @@ use pawl_e2e::{
 use pawl_lock::backend::{AcquireRequest, HoldGrant, RenewResponse};
 use tokio::time::{Instant, sleep};
 
-use super::fixture::{EXTENDED, MODES, acquire_sql, run_during_transaction, spawn_backend_at};
+use super::fixture::{
+    EXTENDED, MODES, TRY_LOCK, acquire_sql, run_during_transaction, spawn_backend_at,
+};
 
 /// A ttl that leaves time for several runs of `psql` on a busy machine.
 const TTL: Duration = Duration::from_secs(5);
@@ -32,7 +34,7 @@ async fn acquire_on_heartbeat(
     });
     let held = join_all(held).await;
 
-    renew_for(sidecar, &held, Duration::ZERO).await;
+    renew_once(sidecar, &held).await;
     held
 }
 
@@ -40,19 +42,20 @@ fn numbered_keys(count: usize) -> impl Iterator<Item = String> {
     (0..count).map(|number| format!("k{number}"))
 }
 
-/// Renews the holds at least once, and keeps renewing them until `duration` has passed.
+/// Renews each hold, and asserts that all renewals succeed.
+async fn renew_once(sidecar: &BackendHandle, held: &[HeldKey]) {
+    let renewals = held
+        .iter()
+        .map(|(hold, granted)| sidecar.renew_until_response(hold, granted.token));
+    let responses = join_all(renewals).await;
+    assert!(responses.iter().all(|renewed| *renewed == EXTENDED));
+}
+
+/// Keeps renewing the holds until `duration` has passed.
 async fn renew_for(sidecar: &BackendHandle, held: &[HeldKey], duration: Duration) {
     let start = Instant::now();
     loop {
-        let renewals = held
-            .iter()
-            .map(|(hold, granted)| sidecar.renew_until_response(hold, granted.token));
-        assert!(
-            join_all(renewals)
-                .await
-                .iter()
-                .all(|renewed| *renewed == EXTENDED)
-        );
+        renew_once(sidecar, held).await;
 
         if start.elapsed() >= duration {
             return;
@@ -78,7 +81,7 @@ async fn renewals_write_no_lock_rows_and_holds_expire_once_renewals_stop() {
         assert_eq!(server.sql("SELECT pawl.purge(1000)"), ["0"]);
 
         let renewed_at = Instant::now();
-        renew_for(&a, &held, Duration::ZERO).await;
+        renew_once(&a, &held).await;
         assert_eq!(server.sql("SELECT count(*) FROM pawl.holds"), ["300"]);
         let next = b.acquire_until_granted(&acquire_request("k7")).await;
         assert!(
@@ -86,10 +89,13 @@ async fn renewals_write_no_lock_rows_and_holds_expire_once_renewals_stop() {
             "{mode:?}: {:?}",
             renewed_at.elapsed()
         );
-        assert!(next.token > held[7].1.token);
+        let (_, taken_grant) = &held[7];
+        assert!(next.token > taken_grant.token);
 
+        // The holds of the other keys have expired too.
+        let (other_hold, other_grant) = &held[8];
         assert_eq!(
-            a.renew_until_response(&held[8].0, held[8].1.token).await,
+            a.renew_until_response(other_hold, other_grant.token).await,
             RenewResponse::NotOwner
         );
     }
@@ -120,8 +126,8 @@ async fn holds_survive_a_locked_heartbeat_row() {
     );
 }
 
-/// A slot drops a hold without releasing it once its deadline has passed, for example because its
-/// row was locked. The heartbeat must not keep such a hold alive.
+/// If a hold cannot be renewed before its deadline, for example because its row is locked, the slot
+/// drops it without a release. The heartbeat must not keep such a hold alive.
 #[tokio::test]
 async fn a_hold_that_is_not_renewed_expires_while_others_are_renewed() {
     let server = PostgresServer::start(PostgresOptions::default());
@@ -159,6 +165,8 @@ async fn a_hold_that_is_gone_is_lost_at_its_next_renewal() {
     ] {
         let held =
             acquire_on_heartbeat(&a, [name.to_owned(), format!("{name}/other")].into_iter()).await;
+        let (hold, granted) = &held[0];
+        let (other_hold, other_grant) = &held[1];
 
         server.sql(change);
         if name == "taken" {
@@ -166,12 +174,12 @@ async fn a_hold_that_is_gone_is_lost_at_its_next_renewal() {
         }
 
         assert_eq!(
-            a.renew_until_response(&held[0].0, held[0].1.token).await,
+            a.renew_until_response(hold, granted.token).await,
             RenewResponse::NotOwner,
             "{name}"
         );
         assert_eq!(
-            a.renew_until_response(&held[1].0, held[1].1.token).await == EXTENDED,
+            a.renew_until_response(other_hold, other_grant.token).await == EXTENDED,
             others_survive,
             "{name}"
         );
@@ -180,31 +188,34 @@ async fn a_hold_that_is_gone_is_lost_at_its_next_renewal() {
         // heartbeat.
         drop(
             a.backend
-                .release(&release_request(&held[1].0, held[1].1.token))
+                .release(&release_request(other_hold, other_grant.token))
                 .await,
         );
     }
 }
 
-/// The renewal before a confirmed release reads the row, because a beat alone does not notice this
-/// change.
+/// The renewal before a confirmed release reads the hold's row, because a beat alone does not
+/// notice that the hold was removed from it.
 #[tokio::test]
 async fn a_confirmation_does_not_rely_on_the_heartbeat() {
     let server = PostgresServer::start(PostgresOptions::default());
     let a = spawn_backend_at(&server, PostgresMode::Row);
     let held = acquire_on_heartbeat(&a, numbered_keys(1)).await;
+    let (hold, granted) = &held[0];
 
     server.sql("UPDATE pawl.locks SET hold = NULL");
-    let mut confirming = renew_request(&held[0].0, held[0].1.token);
+    let mut confirming = renew_request(hold, granted.token);
     confirming.is_confirming = true;
     let renewed = a.backend.renew(&confirming).await;
     assert_eq!(renewed.unwrap(), RenewResponse::NotOwner);
 }
 
+/// All digits of a hold id but the last.
 const HOLD_ID_PREFIX: &str = "00000000-0000-0000-0000-00000000000";
 
-/// Returns the SQL that renews the hold of `k` and moves it between two heartbeats. It selects the
-/// heartbeat that the hold ends up on.
+/// Returns the SQL that renews hold 1 of the key `k`, and moves it from the heartbeat `from`
+/// (`null` if it has none) to the heartbeat `to`. The SQL selects the heartbeat that the hold ends
+/// up on.
 fn renewal_sql(from: &str, to: u32) -> String {
     format!(
         r#"SELECT pawl.renew_locks('s', '[{{"key":"k","hold":"{HOLD_ID_PREFIX}1","shared":false,"ttl_ms":1,"owner":"me","heartbeat":{from},"next_heartbeat":{to}}}]', 1)::json -> 0 ->> 'heartbeat'"#
@@ -216,7 +227,7 @@ fn start_server_with_hold() -> PostgresServer {
     let server = PostgresServer::start(PostgresOptions::default());
     server.sql(&schema_sql(&SchemaName::default()));
     server.sql("SELECT pawl.beat(NULL, 1, 60000), pawl.beat(NULL, 2, 60000)");
-    assert_eq!(server.sql(&acquire_sql("k", 1, "NULL")), ["granted"]);
+    assert_eq!(server.sql(&acquire_sql("k", 1, TRY_LOCK)), ["granted"]);
     assert_eq!(server.sql(&renewal_sql("null", 1)), ["1"]);
     server
 }
@@ -237,12 +248,13 @@ fn a_takeover_waits_for_a_beat_in_flight_and_then_stops_the_heartbeat() {
 
     let beat = "UPDATE pawl.heartbeats SET expires_at = clock_timestamp() + interval '1 s'; COMMIT; BEGIN; \
                 SELECT pawl.beat(1, 3, 60000); SELECT pg_sleep(1.1);";
-    let result = run_during_transaction(&server, beat, &acquire_sql("k", 2, "NULL"));
+    let result = run_during_transaction(&server, beat, &acquire_sql("k", 2, TRY_LOCK));
     assert_eq!(result, ["busy"]);
 
     server.sql("UPDATE pawl.heartbeats SET expires_at = clock_timestamp()");
-    assert_eq!(server.sql(&acquire_sql("k", 2, "NULL")), ["granted"]);
-    // Simulate that the server's clock was set back.
+    assert_eq!(server.sql(&acquire_sql("k", 2, TRY_LOCK)), ["granted"]);
+    // Simulate that the server's clock was set back. Heartbeat 1 stays stopped, so its beat starts
+    // the new heartbeat 4 instead.
     server.sql("UPDATE pawl.heartbeats SET expires_at = clock_timestamp() + interval '1 min'");
     assert_eq!(
         server.sql("SELECT pawl.beat(1, 4, 60000)::json -> 0"),

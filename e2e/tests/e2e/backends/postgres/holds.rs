@@ -22,8 +22,8 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::fixture::{
-    EXTENDED, MODES, acquire_sql, config_at, lock_row, run_during_transaction, spawn_backend,
-    spawn_backend_at, spawn_backend_with_long_timeouts,
+    EXTENDED, MODES, TRY_LOCK, acquire_sql, config_at, lock_row, run_during_transaction,
+    spawn_backend, spawn_backend_at, spawn_backend_with_long_timeouts,
 };
 
 /// A renewal can request a new token for a shared hold. That token is higher than all tokens
@@ -81,6 +81,8 @@ async fn a_renewal_can_request_a_new_token() {
 #[tokio::test]
 async fn concurrent_renewals_share_a_statement() {
     const HOLDS: usize = 200;
+    const RELEASED_INDEX: usize = 7;
+    const LOCKED_INDEX: usize = 8;
     let server = Arc::new(PostgresServer::start(PostgresOptions::default()));
     server.sql("ALTER SYSTEM SET log_statement = 'all'");
     server.sql("SELECT pg_reload_conf()");
@@ -95,10 +97,11 @@ async fn concurrent_renewals_share_a_statement() {
         let keys = (0..HOLDS).map(|n| format!("{mode:?}/{n}"));
         let holds: Vec<_> = keys.map(|key| acquire_request(&key)).collect();
         let granted = join_all(holds.iter().map(|hold| a.acquire_until_granted(hold))).await;
-        a.expect_released(&holds[7], granted[7].token).await;
+        a.expect_released(&holds[RELEASED_INDEX], granted[RELEASED_INDEX].token)
+            .await;
 
         let before = count_statements("renew_locks(");
-        let locker = lock_row(&server, &holds[8].key).await;
+        let locker = lock_row(&server, &holds[LOCKED_INDEX].key).await;
         let completed = Cell::new(0);
         let renewals = holds.iter().zip(&granted).map(|(hold, granted)| {
             let a = &a;
@@ -119,10 +122,16 @@ async fn concurrent_renewals_share_a_statement() {
 
         for (n, (renewed, _)) in renewed.iter().enumerate() {
             let is_extended = matches!(renewed, RenewResponse::Extended { .. });
-            assert_eq!(is_extended, n != 7, "{mode:?}: hold {n}: {renewed:?}");
+            assert_eq!(
+                is_extended,
+                n != RELEASED_INDEX,
+                "{mode:?}: hold {n}: {renewed:?}"
+            );
         }
+        // The renewal of the locked row must be the last one to complete.
+        let (_, completion_rank) = &renewed[LOCKED_INDEX];
         assert_eq!(
-            renewed[8].1, HOLDS,
+            *completion_rank, HOLDS,
             "{mode:?}: other renewals waited for the locked row"
         );
 
@@ -147,13 +156,14 @@ async fn a_locked_row_delays_no_other_key() {
         let busy = try_acquire_all(&b, mode, BUSY_KEYS).await;
         assert_eq!(busy.len(), BUSY_KEYS);
 
-        let wanted: Vec<_> = (0..KEYS)
+        let requests: Vec<_> = (0..KEYS)
             .map(|n| acquire_request(&format!("{mode:?}/{n}")))
             .collect();
-        let locker = lock_row(&server, &wanted[LOCKED_INDEX].key).await;
-        let tries = wanted.iter().map(async |hold| {
+        let locker = lock_row(&server, &requests[LOCKED_INDEX].key).await;
+        let tries = requests.iter().map(async |hold| {
             let acquired = a.acquire(hold).await;
-            (acquired, !locker.is_finished())
+            let is_prompt = !locker.is_finished();
+            (acquired, is_prompt)
         });
         let renewals = async {
             sleep(Duration::from_millis(100)).await;
@@ -167,7 +177,7 @@ async fn a_locked_row_delays_no_other_key() {
         let (results, ()) = tokio::join!(join_all(tries), renewals);
 
         let mut held = Vec::new();
-        for (n, (hold, (acquired, is_prompt))) in wanted.iter().zip(results).enumerate() {
+        for (n, (hold, (acquired, is_prompt))) in requests.iter().zip(results).enumerate() {
             let AcquireResponse::Granted(granted) = acquired else {
                 assert!(n < BUSY_KEYS, "{mode:?}: key {n}: {acquired:?}");
                 continue;
@@ -181,10 +191,10 @@ async fn a_locked_row_delays_no_other_key() {
         }
         locker.join().expect("the row should be unlocked");
 
-        let locker = lock_row(&server, &wanted[LOCKED_INDEX].key).await;
+        let locker = lock_row(&server, &requests[LOCKED_INDEX].key).await;
         let releases = held.iter().map(async |(hold, granted)| {
             a.expect_released(hold, granted.token).await;
-            if hold.key != wanted[LOCKED_INDEX].key {
+            if hold.key != requests[LOCKED_INDEX].key {
                 b.acquire_until_granted(&acquire_request(hold.key.as_str()))
                     .await;
                 assert!(!locker.is_finished(), "{mode:?}: {} waited", hold.key);
@@ -234,11 +244,11 @@ async fn other_holds_survive_a_row_that_stays_locked() {
         let acquire_locked = async {
             while !locker.is_finished() {
                 let key = locked.key.clone();
-                let wanted = AcquireRequest {
+                let request = AcquireRequest {
                     key,
                     ..short_attempt("wanted")
                 };
-                drop(sidecars[1].backend.acquire(&wanted).await);
+                drop(sidecars[1].backend.acquire(&request).await);
                 sleep(Duration::from_millis(5)).await;
             }
         };
@@ -318,16 +328,22 @@ async fn concurrent_callers_share_statements() {
 
         for round in 0..10 {
             let [a, b] = &sidecars;
-            let (a, b) = tokio::join!(
+            let (held_by_a, held_by_b) = tokio::join!(
                 try_acquire_all(a, mode, KEYS),
                 try_acquire_all(b, mode, KEYS)
             );
-            assert_eq!(a.len() + b.len(), KEYS, "{mode:?}: round {round}");
-            for (hold, _) in &a {
-                assert!(b.iter().all(|(other, _)| other.key != hold.key), "{hold:?}");
+            assert_eq!(
+                held_by_a.len() + held_by_b.len(),
+                KEYS,
+                "{mode:?}: round {round}"
+            );
+            for (hold, _) in &held_by_a {
+                assert!(
+                    held_by_b.iter().all(|(other, _)| other.key != hold.key),
+                    "{hold:?}"
+                );
             }
-            let [first, second] = &sidecars;
-            tokio::join!(release_all(first, a), release_all(second, b));
+            tokio::join!(release_all(a, held_by_a), release_all(b, held_by_b));
         }
 
         let locks = "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory'";
@@ -373,16 +389,15 @@ fn an_acquire_decides_after_it_has_waited_for_the_row() {
 
     for key in ["new", "used"] {
         if key == "used" {
-            assert_eq!(server.sql(&acquire_sql(key, 1, "NULL")), ["granted"]);
+            assert_eq!(server.sql(&acquire_sql(key, 1, TRY_LOCK)), ["granted"]);
             assert_eq!(server.sql(&release_sql(key, 1)), ["true"]);
         }
 
-        let abandoned = format!(
-            "SELECT pawl.abandon_lock('s', '{key}', '{:032}', 60000);",
-            2
-        );
+        let abandoned_hold = 2;
+        let abandoned =
+            format!("SELECT pawl.abandon_lock('s', '{key}', '{abandoned_hold:032}', 60000);");
         let queued = [
-            acquire_sql(key, 3, "NULL"),
+            acquire_sql(key, 3, TRY_LOCK),
             acquire_sql(key, 4, "1000"),
             release_sql(key, 3),
         ]
@@ -390,9 +405,9 @@ fn an_acquire_decides_after_it_has_waited_for_the_row() {
 
         // The concurrent transaction either abandons the attempt, or leaves a free key with a queue
         // entry.
-        for (change, hold, expected) in [(abandoned, 2, "late"), (queued, 5, "busy")] {
+        for (change, hold, expected) in [(abandoned, abandoned_hold, "late"), (queued, 5, "busy")] {
             assert_eq!(
-                run_during_transaction(&server, &change, &acquire_sql(key, hold, "NULL")),
+                run_during_transaction(&server, &change, &acquire_sql(key, hold, TRY_LOCK)),
                 [expected],
                 "{key}"
             );
@@ -441,9 +456,9 @@ fn a_batch_of_renewals_reads_only_its_own_rows() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cold_cycle_takes_two_round_trips() {
     let server = PostgresServer::start(PostgresOptions::default());
-    let distance = LatencyProxy::start(server.port()).await;
+    let latency_proxy = LatencyProxy::start(server.port()).await;
     for mode in MODES {
-        let url = format!("postgres://127.0.0.1:{}/postgres", distance.port());
+        let url = format!("postgres://127.0.0.1:{}/postgres", latency_proxy.port());
         let a = spawn_backend(config_at(&url, mode));
         let cycle = async |number| {
             let hold = acquire_request(&format!("{mode:?}/{number}"));

@@ -49,6 +49,7 @@ async fn holds_survive_when_the_server_runs_out_of_connections() {
         (ErrorCategory::Unavailable, CallOutcome::NotApplied),
         "{error}"
     );
+    // 53300 is the SQLSTATE `too_many_connections`.
     assert!(error.to_string().contains("53300"), "{error}");
 
     let renewed = a.renew(&request, granted.token).await;

@@ -23,13 +23,13 @@ const TTL: Duration = Duration::from_secs(3);
 /// there.
 const FORMER_PRIMARY_WINDOW: Duration = Duration::from_secs(45);
 
-fn queued_attempt(name: &str, duration: Duration) -> AcquireRequest {
-    acquire_request(name).queued().with_ttl(duration)
+fn queued_attempt(name: &str, ttl: Duration) -> AcquireRequest {
+    acquire_request(name).queued().with_ttl(ttl)
 }
 
-/// One process of the server is killed, or all of them. In Advisory mode the last commits are lost.
-/// Their holder may still rely on its lease, so the key is not granted before its deadline. Durable
-/// holds are renewed throughout.
+/// One process of the server is killed, or all of them. In Advisory mode the last commits are lost,
+/// and with them a hold. Its holder may still rely on it, so the key is not granted before that
+/// holder's deadline. Durable holds are renewed throughout.
 #[tokio::test]
 async fn a_crash_grants_nothing_that_may_be_held() {
     let crashes: [fn(&PostgresServer); 2] = [
@@ -53,6 +53,8 @@ async fn a_crash_grants_nothing_that_may_be_held() {
         let kept_grant = a.acquire_until_granted(&kept).await;
         assert!(b.is_busy(&acquire_request("kept")).await);
 
+        // Reset the longest ttl that this epoch has served, and persist that. Later asynchronous
+        // commits stay in memory, because the WAL writer is paused.
         server.sql("UPDATE pawl.epochs SET served_ms = 0");
         server.sql("CHECKPOINT");
         server.pause_wal_writer();
@@ -320,7 +322,7 @@ async fn dropped_tables_grant_nothing_that_may_be_held() {
 }
 
 /// If another program recreates the tables, the recovery pause starts as soon as a sidecar that
-/// used the old tables connects.
+/// used the old tables reconnects.
 #[tokio::test]
 async fn new_tables_pause_when_a_user_of_the_old_ones_connects() {
     let server = PostgresServer::start(PostgresOptions::default());

@@ -205,18 +205,18 @@ fn a_silent_partition_frees_keys_after_the_deadline() {
 }
 
 fn assert_partition_frees_key(ttl: Duration) {
-    let wire = VethLink::create();
+    let link = VethLink::create();
     let server = PostgresServer::start(PostgresOptions {
-        address: wire.host_address(),
+        address: link.host_address(),
         ..PostgresOptions::default()
     });
-    let holder = start_holder_behind(&wire, &server, "k", ttl);
+    let holder = start_holder_behind(&link, &server, "k", ttl);
     while holder.renewal_count() == 0 {
         thread::sleep(Duration::from_millis(5));
     }
     assert_eq!(count_advisory_locks(&server), 1);
 
-    wire.cut();
+    link.cut();
     // There is no other caller, so only the server's keepalive can close the session.
     while count_advisory_locks(&server) == 1 {
         thread::sleep(Duration::from_millis(20));

@@ -160,6 +160,7 @@ async fn sidecars_that_start_together_create_one_schema() {
     let sessions =
         "SELECT count(*) FROM pg_stat_activity WHERE application_name LIKE 'pawl/test-%'";
     wait_for("each backend to open its connections")
+        // Three sidecars in Advisory mode have one connection each, and three in Row mode have two.
         .until(async || server.sql(sessions) == [(3 + 3 * 2).to_string()])
         .await;
 
@@ -225,6 +226,7 @@ async fn an_unprivileged_role_works_once_the_schema_is_created_for_it() {
     );
 
     let sql = schema_sql(&schema);
+    // The script can be run repeatedly.
     for _ in 0..2 {
         server.sql(&sql);
     }

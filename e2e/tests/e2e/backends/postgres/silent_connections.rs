@@ -185,9 +185,9 @@ async fn a_busy_response_after_an_interrupted_call_is_not_final() {
         assert!(a.is_busy(&tried).await);
 
         // Terminate the session of whichever call waits for the row.
-        let terminator = Arc::clone(&server);
+        let server_for_thread = Arc::clone(&server);
         let terminator = thread::spawn(move || {
-            terminator.sql(
+            server_for_thread.sql(
                 "DO $$ BEGIN LOOP \
                  EXIT WHEN (SELECT bool_or(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE wait_event_type = 'Lock'); \
                  PERFORM pg_sleep(0.01), pg_stat_clear_snapshot(); END LOOP; END $$",

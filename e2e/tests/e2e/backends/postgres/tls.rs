@@ -119,7 +119,7 @@ fn start_tls_server(
 
 fn authority_and_server_identity() -> (CertificateAuthority, TlsIdentity) {
     let authority = CertificateAuthority::new("Test");
-    let server = authority.issue(&["127.0.0.1"], false);
+    let server = authority.issue(&["127.0.0.1"]);
     (authority, server)
 }
 
@@ -157,7 +157,7 @@ async fn tls_works_with_passwords_and_certificates() {
     for statement in grants_sql(&SchemaName::default(), "robot").lines() {
         server.sql(statement);
     }
-    let robot = authority.client_config(Some(&authority.issue(&["robot"], false)));
+    let robot = authority.client_config(Some(&authority.issue(&["robot"])));
     assert_locking_works(with_tls(
         as_user(config_at(&url, PostgresMode::Advisory), "robot", ""),
         robot,
@@ -234,6 +234,7 @@ async fn a_replaced_authority_is_read_again() {
     let error = sidecar.expect_error(&acquire_request("k")).await;
     assert_eq!(error.category(), ErrorCategory::Tls, "{error}");
 
+    // Let the backoff grow.
     sleep(Duration::from_secs(10)).await;
     *file.lock().unwrap() = authority.client_config(None);
     std::fs::write(dir.path().join("p/ca.crt"), "another").unwrap();

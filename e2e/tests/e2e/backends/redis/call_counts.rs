@@ -37,7 +37,7 @@ async fn a_cold_cycle_takes_two_commands_and_publishes_nothing() {
         a.release(&hold, granted.token).await;
     }
 
-    // Each cycle has one renewal in addition.
+    // Each cycle has one renewal in addition to its acquire and its release.
     let expected = 50 * (BackendProfile::REDIS.round_trips + 1);
     assert_eq!(count_script_calls(&server), expected as u64);
     assert_eq!(server.call_count("publish"), 0);
@@ -46,6 +46,8 @@ async fn a_cold_cycle_takes_two_commands_and_publishes_nothing() {
 /// Concurrent renewals share commands. A renewal that fails does not affect the others.
 #[tokio::test]
 async fn a_thousand_renewals_take_a_few_commands() {
+    const RELEASED_INDEX: usize = 7;
+    const CORRUPTED_INDEX: usize = 8;
     let server = start_server(&[]);
     let a = open_backend_at(server.url());
     let holds: Vec<_> = (0..1_000)
@@ -60,8 +62,10 @@ async fn a_thousand_renewals_take_a_few_commands() {
         .await;
     assert!(matches!(first, Ok(RenewResponse::Extended { .. })));
 
-    a.release(&holds[7], granted[7].token).await;
-    let head_keys: Vec<String> = server.run(&["KEYS", "pawl:{*held/8}"]);
+    a.release(&holds[RELEASED_INDEX], granted[RELEASED_INDEX].token)
+        .await;
+    let pattern = format!("pawl:{{*held/{CORRUPTED_INDEX}}}");
+    let head_keys: Vec<String> = server.run(&["KEYS", &pattern]);
     let _: String = server.run(&["SET", &head_keys[0], "not a head"]);
 
     let _: String = server.run(&["CONFIG", "RESETSTAT"]);
@@ -77,8 +81,11 @@ async fn a_thousand_renewals_take_a_few_commands() {
 
     for (n, renewed) in renewed.into_iter().enumerate() {
         match (n, renewed) {
-            (8, Err(error)) => assert!(error.to_string().contains("unknown format"), "{error}"),
-            (7, Ok(RenewResponse::NotOwner)) | (_, Ok(RenewResponse::Extended { .. })) => {}
+            (CORRUPTED_INDEX, Err(error)) => {
+                assert!(error.to_string().contains("unknown format"), "{error}");
+            }
+            (RELEASED_INDEX, Ok(RenewResponse::NotOwner))
+            | (_, Ok(RenewResponse::Extended { .. })) => {}
             (_, renewed) => panic!("hold {n}: {renewed:?}"),
         }
     }
@@ -136,8 +143,9 @@ async fn a_contended_cycle_takes_at_most_three_commands() {
 /// Uses a backend the way a slot does: one call at a time, one queue entry, and each release also
 /// acquires for the next local waiter. Returns the token and the number of each waiter.
 ///
-/// Waiter `n` is backdated to `n` seconds after one hour before `base`. So the waiters of all
-/// sidecars alternate in the queue, at intervals that are longer than a request takes.
+/// Waiter `n` is backdated as if it had arrived at `base` minus one hour plus `n` seconds. So the
+/// waiters of all sidecars alternate in the queue, at intervals that are longer than a request
+/// takes.
 async fn serve_waiters(
     sidecar: &BackendHandle,
     base: Instant,

@@ -1,5 +1,5 @@
-//! Tests with a Redis Cluster: keys spread over all nodes, slots that migrate while a key is held,
-//! and failing nodes.
+//! Tests with a Redis Cluster: keys spread over all nodes, hash slots that migrate while a key is
+//! held, and failing nodes. In this file, a slot is always a hash slot.
 
 use std::{
     pin::pin,
@@ -88,7 +88,8 @@ async fn a_hold_survives_the_migration_of_its_slot() {
 
     set.finish_migration(slot, from, to);
     assert_extended(renewal.await);
-    assert_eq!(set.locate_key(HEAD_KEY).0, to);
+    let (owner, _) = set.locate_key(HEAD_KEY);
+    assert_eq!(owner, to);
 
     b.expect_busy(&attempt()).await;
     a.release(&hold, granted.token).await;
@@ -166,12 +167,18 @@ async fn confusing_a_standalone_server_with_a_cluster_is_reported() {
     }
 }
 
+/// What the workers of a load test have observed for one key.
+#[derive(Default)]
+struct KeyState {
+    is_held: bool,
+    last_token: u64,
+}
+
 /// The state that the workers of a load test share.
 struct LoadState {
     is_done: AtomicBool,
     grants: AtomicU64,
-    /// For each key, whether it is held, and its last token.
-    keys: [Mutex<(bool, u64)>; 24],
+    keys: [Mutex<KeyState>; 24],
 }
 
 impl LoadState {
@@ -197,11 +204,21 @@ impl LoadState {
             };
 
             let token = granted.token.get();
-            let (was_held, last) =
-                std::mem::replace(&mut *self.keys[number].lock().unwrap(), (true, token));
-            assert!(!was_held && token > last, "{token} after {last}");
+            let held = KeyState {
+                is_held: true,
+                last_token: token,
+            };
+            let KeyState {
+                is_held: was_held,
+                last_token,
+            } = std::mem::replace(&mut *self.keys[number].lock().unwrap(), held);
+            assert!(
+                !was_held && token > last_token,
+                "{token} after {last_token}"
+            );
+
             sleep(Duration::from_millis(1)).await;
-            self.keys[number].lock().unwrap().0 = false;
+            self.keys[number].lock().unwrap().is_held = false;
 
             sidecar.expect_released(&request, granted.token).await;
             self.grants.fetch_add(1, Ordering::Relaxed);
@@ -209,7 +226,8 @@ impl LoadState {
     }
 }
 
-/// A new node takes over the locks of another node, and is then removed again.
+/// A new node takes over the locks of another node, and is then removed again while the workers
+/// keep locking.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_call_fails_while_a_node_is_added_and_another_removed() {
     let mut set = RedisClusterSet::start(Duration::from_mins(1));

@@ -129,8 +129,9 @@ async fn killed_connections_are_replaced_without_leaking_sockets() {
     eprintln!(
         "{kills} kills, {renewals} renewals, {refusals} refusals, {failures} failures, {max_sockets} sockets at most"
     );
+    // Up to five kills per second are possible. More than two must have happened.
     assert!(
-        kills > 4 * seconds / 2 && renewals > 10 && refusals > 10,
+        kills > 2 * seconds && renewals > 10 && refusals > 10,
         "too few kills or calls to prove anything"
     );
     assert!(max_sockets <= 4, "{max_sockets} sockets");

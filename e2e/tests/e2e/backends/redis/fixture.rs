@@ -24,7 +24,8 @@ use pawl_lock::{Namespace, PolicyName, backend::AcquireRequest};
 /// The key that [`attempt`] locks.
 pub(super) const KEY: &str = "key/a";
 
-/// The Redis key that stores the head of the lock for [`KEY`].
+/// The Redis key that stores the head of the lock for [`KEY`]: its last token and its exclusive
+/// hold.
 pub(super) const HEAD_KEY: &str = "pawl:{faults/redis|key/a}";
 
 /// The Redis key that stores the shared holds, queue entries and tombstones of [`KEY`].

@@ -10,9 +10,20 @@ use tokio::time::{Instant, sleep};
 
 use super::fixture::{ENTRIES_KEY, attempt, open_backend_at, start_server};
 
-/// Returns the members of the sorted set that order the queue.
+/// Returns the members of the sorted set that are queue entries, in the order of the queue.
 fn queue_members(server: &RedisServer) -> Vec<String> {
+    // Queue entries start with "q", so they sort between "q" and "r". "(" makes a bound exclusive.
     server.run(&["ZRANGE", ENTRIES_KEY, "(q", "(r", "BYLEX"])
+}
+
+/// Returns the channel on which the sidecar of a queue entry receives hints.
+fn hint_channel(member: &str) -> String {
+    // `backends/src/redis/scripts/prelude.lua` describes the fields of an entry.
+    let fields: Vec<_> = member.split(' ').collect();
+    let [.., channel_id, _owner] = fields.as_slice() else {
+        panic!("not a queue entry: {member}");
+    };
+    format!("pawl:ch:{channel_id}")
 }
 
 /// A queue entry that is not refreshed expires even if there are no further calls for the key, and
@@ -59,7 +70,8 @@ async fn a_release_grants_the_key_to_a_waiter_that_is_connected() {
         b.expect_busy(&waiting).await;
 
         let member = queue_members(&server).pop().unwrap();
-        let channel = format!("pawl:ch:{}", member.rsplit(' ').nth(1).unwrap());
+        let channel = hint_channel(&member);
+        // Dropping the waiter's backend closes its connection.
         let b = is_connected.then_some(b);
         wait_for("the subscription to match the state of the waiter")
             .until(async || {
@@ -76,6 +88,7 @@ async fn a_release_grants_the_key_to_a_waiter_that_is_connected() {
             let granted = b.expect_granted(&waiting).await;
             b.release(&waiting, granted.token).await;
         } else {
+            // Let the queue entry expire before the next round.
             sleep(Duration::from_secs(1)).await;
         }
     }

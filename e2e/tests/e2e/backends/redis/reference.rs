@@ -114,8 +114,8 @@ impl ReferenceModel {
         if self.tombstones.contains_key(&request.hold) {
             return Err(());
         }
-        if let Ok(wanted) = self.renew(request) {
-            return Ok(wanted);
+        if let Ok(waiter_mode) = self.renew(request) {
+            return Ok(waiter_mode);
         }
 
         let was_queued = remove(&mut self.queue, request.hold).is_some();
@@ -145,6 +145,7 @@ impl ReferenceModel {
         Err(())
     }
 
+    /// Returns whether the attempt `id` held the key, and the decision for the `next` attempt.
     fn release(&mut self, id: HoldId, next: Option<&AcquireRequest>) -> (bool, Option<Decision>) {
         let is_late = |lost: &mut ModelEntry| {
             lost.request.hold == id && lost.request.mode == LockMode::Exclusive
@@ -241,17 +242,18 @@ impl<'a> Comparison<'a> {
         if Some(granted.token) > self.last_token {
             assert_eq!(granted.previous, self.last_token, "{}", self.trace);
         }
-        Ok(granted.wanted.map(|wanted| wanted.mode))
+        Ok(granted.wanted.map(|waiter| waiter.mode))
     }
 
     async fn random_call(&mut self) {
         let request = self.random_request();
         let next = self.random_request();
-        let kind = [
+        // A kind that is listed more often is more likely. "next" is a release with a next attempt.
+        let kinds = [
             "acquire", "acquire", "acquire", "renew", "renew", "release", "release", "next",
             "abandon",
         ];
-        let kind = kind[self.random.random_range(0..kind.len())];
+        let kind = kinds[self.random.random_range(0..kinds.len())];
         let now = self.model.now;
         let owner = &request.owner;
         let other = &next.owner;
@@ -268,7 +270,7 @@ impl<'a> Comparison<'a> {
             }
             "renew" => {
                 let decision = match self.sidecar.renew(&request, token).await {
-                    RenewResponse::Extended { wanted, .. } => Ok(wanted.map(|wanted| wanted.mode)),
+                    RenewResponse::Extended { wanted, .. } => Ok(wanted.map(|waiter| waiter.mode)),
                     RenewResponse::NotOwner => Err(()),
                 };
                 assert_eq!(decision, self.model.renew(&request), "{}", self.trace);

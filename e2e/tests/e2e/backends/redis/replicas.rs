@@ -132,15 +132,16 @@ async fn an_unconfirmed_grant_stays_until_it_is_repeated_or_abandoned() {
     assert!(later.token > granted.token);
 }
 
-/// The replica is far away, and hundreds of callers acquire more keys per second than there is time
-/// for round trips to it.
+/// The replica is far away, and hundreds of callers acquire keys faster than sequential round trips
+/// to the replica could confirm them. Existing leases are still renewed in time.
 #[tokio::test]
 async fn held_leases_survive_a_load_of_acquires() {
     const CALLERS: u32 = 200;
     const PAUSE: Duration = Duration::from_secs(2);
     let primary = start_server(&[]);
-    let distance = LatencyProxy::start_with_delay(primary.port(), Duration::from_millis(40)).await;
-    let _replica = start_replica(&primary, distance.port()).await;
+    let latency_proxy =
+        LatencyProxy::start_with_delay(primary.port(), Duration::from_millis(40)).await;
+    let _replica = start_replica(&primary, latency_proxy.port()).await;
     let spec = json!({
         "backend": { "redis": { "url": primary.url(), "waitReplicas": 1 } },
         "lease": { "ttl": "4s" },

@@ -12,6 +12,10 @@ use super::fixture::start_server;
 /// How far a time in a reply may be from the expected one.
 const TOLERANCE_MS: i64 = 5_000;
 
+/// The first argument of every script: how long the head or the fence is kept, here one day.
+const KEEP_TOKENS_MS: &str = "86400000";
+
+/// The suffixes of a lock's two Redis keys: its head and its entries.
 const LOCK_SUFFIXES: [&str; 2] = ["", ":e"];
 
 /// Returns the script that has this name in [`CASES`], and the suffixes of its Redis keys.
@@ -31,12 +35,13 @@ fn find_script(name: &str) -> (&'static LazyLock<Script>, &'static [&'static str
 }
 
 /// Named sequences of calls. Each call is written as `SCRIPT ARGUMENTS = REPLY`, without the first
-/// argument, which is always the same. The notation uses:
+/// argument, which is always [`KEEP_TOKENS_MS`]. The notation uses:
 /// - `,` for a space within an argument, and `/` for a line break in the reply,
 /// - `@` for the server's clock in milliseconds, optionally with an offset as in `@+60000`,
 /// - `~N` for a time that may differ from N by [`TOLERANCE_MS`].
 ///
-/// An attempt is `IDLE,MODE,TTL,ID,CHANNEL,OWNER ORDER,DELAY[,AGE,KEEP,REQUEST] [PROPOSED]`.
+/// An attempt is `IDLE,MODE,TTL,ID,CHANNEL,OWNER ORDER,DELAY[,AGE,ENTRY_TTL,SEQUENCE] [PROPOSED]`.
+/// The scripts in `backends/src/redis/scripts` describe these fields and their replies.
 const CASES: &[(&str, &[&str])] = &[
     (
         "an exclusive hold",
@@ -201,7 +206,7 @@ fn each_script_replies_as_documented() {
                     .iter()
                     .map(|suffix| format!("pawl:{{table|{number}}}{suffix}")),
             );
-            command.push("86400000".to_owned());
+            command.push(KEEP_TOKENS_MS.to_owned());
             command.extend(words.map(|word| {
                 parse_time(word, now).map_or(word.replace(',', " "), |time| time.to_string())
             }));
@@ -219,5 +224,9 @@ fn each_script_replies_as_documented() {
         }
     }
 
-    assert_eq!(tested.len(), 9, "{tested:?}");
+    assert_eq!(
+        tested.len(),
+        9,
+        "each script of `find_script` needs a case: {tested:?}"
+    );
 }

@@ -64,7 +64,7 @@ async fn assert_tls_error(sidecar: &BackendHandle, reason: &str) {
 #[tokio::test]
 async fn tls_and_plain_text_are_distinguished() {
     let authority = CertificateAuthority::new("ours");
-    let server = start_tls_server(None, authority.issue(&["localhost"], false));
+    let server = start_tls_server(None, authority.issue(&["localhost"]));
     open_with_tls(server.tls_url(), authority.client_config(None))
         .expect_granted(&attempt())
         .await;
@@ -121,9 +121,9 @@ async fn a_version_1_certificate_is_refused_with_the_fix() {
 #[tokio::test]
 async fn a_server_may_require_a_client_certificate() {
     let authority = CertificateAuthority::new("ours");
-    let server = start_tls_server(Some(&authority), authority.issue(&["localhost"], false));
+    let server = start_tls_server(Some(&authority), authority.issue(&["localhost"]));
 
-    let client_identity = authority.issue(&["sidecar"], false);
+    let client_identity = authority.issue(&["sidecar"]);
     let hold = attempt();
     let a = open_with_tls(
         server.tls_url(),
@@ -138,7 +138,7 @@ async fn a_server_may_require_a_client_certificate() {
     )
     .await;
 
-    let foreign = CertificateAuthority::new("another").issue(&["sidecar"], false);
+    let foreign = CertificateAuthority::new("another").issue(&["sidecar"]);
     let error = open_with_tls(server.tls_url(), authority.client_config(Some(&foreign)))
         .expect_error(&attempt())
         .await;
@@ -151,7 +151,7 @@ async fn a_server_may_require_a_client_certificate() {
 async fn leases_survive_a_change_of_authority() {
     let old = CertificateAuthority::new("old");
     let new = CertificateAuthority::new("new");
-    let server = start_tls_server(None, old.issue(&["localhost"], false));
+    let server = start_tls_server(None, old.issue(&["localhost"]));
     let secrets = TempDir::new().unwrap();
     let trusted = secrets.path().join(POLICY_NAME).join("ca.crt");
     std::fs::create_dir(secrets.path().join(POLICY_NAME)).unwrap();
@@ -169,8 +169,7 @@ async fn leases_survive_a_change_of_authority() {
         .await
         .unwrap();
 
-    new.issue(&["localhost"], false)
-        .write(secrets.path(), "server");
+    new.issue(&["localhost"]).write(secrets.path(), "server");
     let path = |name| secrets.path().join(name).display().to_string();
     let certificate = path("server.crt");
     let key = path("server.key");

@@ -19,6 +19,9 @@ use super::fixture::{
     attempt, documented_acl_rules, login, open_backend, sentinel_config, start_server,
 };
 
+/// A failure detection timeout that no test reaches, so that only a forced failover happens.
+const LONG_DOWN_AFTER: Duration = Duration::from_mins(1);
+
 fn open_via_sentinels(sentinel: SentinelConfig) -> BackendHandle {
     let mut config = RedisConfig::new("");
     config.sentinel = Some(sentinel);
@@ -29,7 +32,7 @@ fn open_via_sentinels(sentinel: SentinelConfig) -> BackendHandle {
 /// reveals the failover. A sidecar follows it even without a call in flight.
 #[tokio::test]
 async fn an_announced_failover_is_followed_without_a_call() {
-    let set = SentinelSet::start(Duration::from_secs(60), None);
+    let set = SentinelSet::start(LONG_DOWN_AFTER, None);
     let mut sidecar = open_via_sentinels(sentinel_config(&set));
     sidecar.start_background_task();
     let hold = attempt();
@@ -66,7 +69,7 @@ async fn an_announced_failover_is_followed_without_a_call() {
 /// the old primary refuses a write, and retries that write on the new primary.
 #[tokio::test]
 async fn a_failover_is_followed_when_the_demoted_primary_refuses_a_write() {
-    let set = SentinelSet::start(Duration::from_secs(60), None);
+    let set = SentinelSet::start(LONG_DOWN_AFTER, None);
     let sidecar = open_via_sentinels(sentinel_config(&set));
     let hold = attempt();
     let granted = sidecar.expect_granted(&hold).await;
@@ -122,7 +125,7 @@ async fn a_dead_or_silent_primary_is_replaced() {
 /// A Sentinel that missed the failover still reports the old primary, but the other two outvote it.
 #[tokio::test]
 async fn a_sentinel_that_missed_the_failover_is_outvoted() {
-    let set = SentinelSet::start(Duration::from_secs(60), None);
+    let set = SentinelSet::start(LONG_DOWN_AFTER, None);
     set.sentinel(2).signal(rustix::process::Signal::STOP);
     set.fail_over();
     set.sentinel(2).signal(rustix::process::Signal::CONT);
@@ -136,7 +139,7 @@ async fn a_sentinel_that_missed_the_failover_is_outvoted() {
 
 #[tokio::test]
 async fn each_sentinel_config_error_is_explained() {
-    let set = SentinelSet::start(Duration::from_secs(60), Some("watch"));
+    let set = SentinelSet::start(LONG_DOWN_AFTER, Some("watch"));
     let valid = SentinelConfig {
         credentials: login(None, "watch"),
         ..sentinel_config(&set)
@@ -187,7 +190,7 @@ async fn each_sentinel_config_error_is_explained() {
 
 #[tokio::test]
 async fn without_a_sentinel_an_acquire_fails_with_the_reason() {
-    let set = SentinelSet::start(Duration::from_secs(60), None);
+    let set = SentinelSet::start(LONG_DOWN_AFTER, None);
     let nodes = set.addresses();
     for index in 0..3 {
         set.sentinel(index).kill();
@@ -203,14 +206,14 @@ async fn without_a_sentinel_an_acquire_fails_with_the_reason() {
     );
 }
 
-/// The servers and the Sentinels require client certificates, and each have their own user with the
-/// documented permissions.
+/// The servers and the Sentinels require client certificates. They have separate users, each with
+/// the documented permissions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn sentinels_may_have_tls_and_users_of_their_own() {
     let authority = Arc::new(CertificateAuthority::new("ours"));
     let user = |name, rules| format!("user {name} on >{name}-secret {rules}");
     let set = SentinelSet::start_with(SentinelOptions {
-        down_after: Duration::from_mins(1),
+        down_after: LONG_DOWN_AFTER,
         directives: vec![
             user("watcher", documented_acl_rules("+sentinel|master")),
             user("blind", "&* +ping +hello +client|setname"),
@@ -222,7 +225,7 @@ async fn sentinels_may_have_tls_and_users_of_their_own() {
         authority: Some(Arc::clone(&authority)),
         ..SentinelOptions::default()
     });
-    let client = authority.client_config(Some(&authority.issue(&["sidecar"], false)));
+    let client = authority.client_config(Some(&authority.issue(&["sidecar"])));
     let connect = |credentials| {
         let client = Arc::clone(&client);
         let mut config = RedisConfig::new("");

@@ -13,7 +13,12 @@ use tokio::time::{Instant, sleep, timeout};
 use super::fixture::{attempt, open_backend, open_backend_at, start_replica, start_server};
 
 /// Opens a backend that reaches its server through `proxy`, and connects it.
-async fn connect_through(proxy: &TcpProxy, wait_replicas: u32) -> BackendHandle {
+async fn connect_through(proxy: &TcpProxy) -> BackendHandle {
+    connect_with_wait_replicas(proxy, 0).await
+}
+
+/// Like [`connect_through`], but each write waits for `wait_replicas` replicas to confirm it.
+async fn connect_with_wait_replicas(proxy: &TcpProxy, wait_replicas: u32) -> BackendHandle {
     let mut config = RedisConfig::new(format!("redis://127.0.0.1:{}", proxy.port()));
     config.wait_replicas = wait_replicas;
     let sidecar = open_backend(config);
@@ -27,10 +32,10 @@ async fn connect_through(proxy: &TcpProxy, wait_replicas: u32) -> BackendHandle 
 async fn a_renewal_survives_a_silent_connection() {
     let server = start_server(&[]);
     let _replica = start_replica(&server, server.port()).await;
-    for (seconds, replicas) in [(2, 0), (10, 0), (2, 1)] {
-        let ttl = Duration::from_secs(seconds);
+    for (ttl_secs, wait_replicas) in [(2, 0), (10, 0), (2, 1)] {
+        let ttl = Duration::from_secs(ttl_secs);
         let proxy = TcpProxy::start(server.port()).await;
-        let a = connect_through(&proxy, replicas).await;
+        let a = connect_with_wait_replicas(&proxy, wait_replicas).await;
         let connections = proxy.accepted_count();
         let hold = attempt().with_ttl(ttl);
         let granted = a.expect_granted(&hold).await;
@@ -57,7 +62,7 @@ async fn a_renewal_survives_a_silent_connection() {
 async fn a_silent_connection_is_replaced_before_it_is_needed() {
     let server = start_server(&[]);
     let proxy = TcpProxy::start(server.port()).await;
-    let mut a = connect_through(&proxy, 0).await;
+    let mut a = connect_through(&proxy).await;
     a.start_background_task();
 
     proxy.set_fault(ProxyFault::StallExisting);
@@ -72,7 +77,7 @@ async fn a_silent_connection_is_replaced_before_it_is_needed() {
 async fn a_delayed_call_acquires_nothing_after_its_retry() {
     let server = start_server(&[]);
     let proxy = TcpProxy::start(server.port()).await;
-    let a = connect_through(&proxy, 0).await;
+    let a = connect_through(&proxy).await;
     let b = open_backend_at(server.url());
 
     // The delayed attempt is granted and released in the first round, and finds the key busy in the

@@ -8,7 +8,7 @@ use pawl_lock::{Ttl, backend::AcquireRequest, lease::LockMode};
 use serde_json::json;
 use tempfile::TempDir;
 
-use super::fixture::{attempt, open_backend, open_backend_at, start_server};
+use super::fixture::{ENTRIES_KEY, HEAD_KEY, attempt, open_backend, open_backend_at, start_server};
 
 const HOUR: Duration = Duration::from_hours(1);
 
@@ -83,13 +83,9 @@ async fn the_shortest_keep_tokens_outlasts_a_hold() {
         .await;
     open_backend(config).expect_granted(&shared(Ttl::MIN)).await;
 
-    for suffix in ["", ":e"] {
-        let name = format!("pawl:{{faults/redis|key/a}}{suffix}");
-        let remaining: u64 = server.run(&["PTTL", &name]);
+    for name in [HEAD_KEY, ENTRIES_KEY] {
+        let remaining: u64 = server.run(&["PTTL", name]);
         let remaining = Duration::from_millis(remaining);
-        assert!(
-            remaining > Ttl::MAX.as_duration(),
-            "{suffix}: {remaining:?}"
-        );
+        assert!(remaining > Ttl::MAX.as_duration(), "{name}: {remaining:?}");
     }
 }

@@ -107,6 +107,7 @@ async fn an_acquire_that_arrives_after_its_abandon_has_no_effect() {
     );
     b.expect_granted(&attempt()).await;
 
+    // The tombstone lasts for the ttl of one minute, plus a margin of one minute.
     let remaining: i64 = server.run(&["PTTL", ENTRIES_KEY]);
     assert!((100_000..=120_000).contains(&remaining), "{remaining}");
 }
@@ -184,7 +185,10 @@ async fn a_clock_jump_expires_holds_early_and_tokens_still_increase() {
         environment: clock.environment(),
         ..RedisOptions::default()
     });
-    let server_time = || server.run::<(i64, i64)>(&["TIME"]).0;
+    let server_time = || {
+        let (seconds, _micros): (i64, i64) = server.run(&["TIME"]);
+        seconds
+    };
     let a = open_backend_at(server.url());
     let hold = attempt().with_ttl(Duration::from_secs(30));
     let granted = a.expect_granted(&hold).await;

@@ -11,7 +11,7 @@ use pawl_e2e::{
 use pawl_kit::clock::Clock;
 use pawl_lock::Ttl;
 
-use super::fixture::{HEAD_KEY, attempt, open_backend_at, scope, set_token};
+use super::fixture::{HEAD_KEY, SHORT_MAX_TTL, attempt, open_backend_at, scope, set_token};
 
 const YEAR: Duration = Duration::from_hours(365 * 24);
 /// How far a token may be from the true time: the accepted deviation of a caller's clock, plus the
@@ -42,7 +42,7 @@ fn open_with_wrong_clock(nodes: &RedisNodes, ahead: Duration) -> BackendHandle {
 #[tokio::test]
 async fn a_sidecar_with_a_wrong_clock_harms_no_other() {
     let nodes = RedisNodes::start(3);
-    let correct = open_backend_at(nodes.urls(), Duration::from_millis(100)).await;
+    let correct = open_backend_at(nodes.urls(), SHORT_MAX_TTL).await;
     let minute = Duration::from_mins(1);
 
     let mut last = 0;
@@ -69,7 +69,7 @@ async fn a_sidecar_with_a_wrong_clock_harms_no_other() {
 #[tokio::test]
 async fn tokens_ahead_of_the_clock_are_kept_for_longer() {
     let nodes = RedisNodes::start(3);
-    let a = open_backend_at(nodes.urls(), Duration::from_millis(100)).await;
+    let a = open_backend_at(nodes.urls(), SHORT_MAX_TTL).await;
     let hour = Duration::from_hours(1);
     let ahead = now_ms() + u64::try_from(hour.as_millis()).unwrap();
     for node in nodes.iter() {
@@ -83,6 +83,7 @@ async fn tokens_ahead_of_the_clock_are_kept_for_longer() {
                 .until_ok(async || u64::try_from(node.run::<i64>(&["PTTL", HEAD_KEY])))
                 .await;
             let remaining = Duration::from_millis(remaining_ms);
+            // The head is kept for 24 hours by default, plus the hour by which its token is ahead.
             assert!(
                 remaining + Duration::from_secs(30) > 25 * hour,
                 "{remaining:?} after {after}"

@@ -59,16 +59,19 @@ async fn contenders_that_split_the_vote_are_all_served() {
             let path = SidecarProcess::lock_path("contended");
             let lease = connection.acquire(&path, r#"{"wait": "30s"}"#).await;
             let lease = lease.unwrap_or_else(|error| panic!("{error}: {}", sidecar.log()));
-            let granted = start.elapsed();
-            let release_start = Instant::now();
+            let granted_after = start.elapsed();
             connection.release(&lease.id).await.unwrap();
+            let released_after = start.elapsed();
             // Keep the sidecar running, so that its exit cannot be what frees the key.
-            (granted, granted + release_start.elapsed(), sidecar)
+            (granted_after, released_after, sidecar)
         });
     let mut served = join_all(served).await;
 
-    served.sort_by_key(|(granted, ..)| *granted);
-    let times: Vec<_> = served.iter().map(|(granted, ..)| *granted).collect();
+    served.sort_by_key(|(granted_after, ..)| *granted_after);
+    let times: Vec<_> = served
+        .iter()
+        .map(|(granted_after, ..)| *granted_after)
+        .collect();
     let calls: u64 = nodes
         .iter()
         .map(|node| node.call_count("evalsha") + node.call_count("eval"))
@@ -81,7 +84,9 @@ async fn contenders_that_split_the_vote_are_all_served() {
 
     assert!(times[0] <= MAX_FREE_TIME, "{times:?}");
     for pair in served.windows(2) {
-        let free_for = pair[1].0.saturating_sub(pair[0].1);
+        let (_, released_after, _) = &pair[0];
+        let (next_granted_after, ..) = &pair[1];
+        let free_for = next_granted_after.saturating_sub(*released_after);
         assert!(
             free_for <= MAX_FREE_TIME,
             "free for {free_for:?}: {times:?}"

@@ -16,6 +16,9 @@ use pawl_lock::{Namespace, PolicyName, backend::AcquireRequest, lease::QueueOrde
 /// How long a backend waits for one node.
 pub(super) const NODE_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// A `max_ttl` that is so short that new nodes count towards the quorum almost immediately.
+pub(super) const SHORT_MAX_TTL: Duration = Duration::from_millis(100);
+
 /// The Redis key under which each node stores the lock that [`attempt`] requests.
 pub(super) const HEAD_KEY: &str = "pawl:redlock:{faults/redlock|key/a}";
 
@@ -39,7 +42,8 @@ pub(super) async fn open_backend(config: RedlockConfig) -> BackendHandle {
     handle
 }
 
-/// Like [`open_backend`]. A node counts towards the quorum only after it has been up for `max_ttl`.
+/// Like [`open_backend`], for the nodes at `urls`. A node counts towards the quorum only after it
+/// has been up for `max_ttl`.
 pub(super) async fn open_backend_at(urls: Vec<String>, max_ttl: Duration) -> BackendHandle {
     open_backend(RedlockConfig {
         max_ttl: ttl(max_ttl),
@@ -59,6 +63,7 @@ pub(super) fn attempt(ttl: Duration) -> AcquireRequest {
 /// Returns whether the node stores a hold of an [`attempt`].
 pub(super) fn has_hold(node: &RedisServer) -> bool {
     let head: Option<String> = node.run(&["GET", HEAD_KEY]);
+    // The head ends with the owner of its hold, and `somebody` is the default owner of a request.
     head.is_some_and(|head| head.ends_with("somebody"))
 }
 

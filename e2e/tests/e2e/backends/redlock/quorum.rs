@@ -20,7 +20,7 @@ use pawl_lock::{
 };
 use tokio::time::{Instant, sleep};
 
-use super::fixture::{attempt, open_backend, open_backend_at};
+use super::fixture::{SHORT_MAX_TTL, attempt, open_backend, open_backend_at};
 
 /// Returns whether the check reports that there is no quorum.
 async fn is_quorum_lost(sidecar: &BackendHandle) -> bool {
@@ -74,7 +74,7 @@ async fn a_hold_survives_silent_connections() {
     let urls = proxies
         .iter()
         .map(|proxy| format!("redis://127.0.0.1:{}", proxy.port()));
-    let a = open_backend_at(urls.collect(), Duration::from_millis(100)).await;
+    let a = open_backend_at(urls.collect(), SHORT_MAX_TTL).await;
 
     let hold = attempt(Duration::from_secs(2));
     let start = Instant::now();
@@ -132,7 +132,7 @@ async fn a_port_for_the_other_protocol_is_reported() {
     let authority = CertificateAuthority::new("ours");
     let nodes = [(); 3].map(|()| {
         RedisServer::start(RedisOptions {
-            tls: Some((None, authority.issue(&["localhost"], false))),
+            tls: Some((None, authority.issue(&["localhost"]))),
             ..RedisOptions::default()
         })
     });

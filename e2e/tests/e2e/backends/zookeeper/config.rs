@@ -67,7 +67,8 @@ async fn a_server_that_is_not_zookeeper_is_reported() {
         );
     }
 
-    let error = spawn_backend_at(1, &unique_scope())
+    let closed_port = 1;
+    let error = spawn_backend_at(closed_port, &unique_scope())
         .expect_error(&attempt())
         .await;
     assert_eq!(error.category(), ErrorCategory::Connection, "{error}");

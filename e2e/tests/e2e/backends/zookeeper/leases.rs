@@ -64,21 +64,21 @@ async fn a_paused_sidecar_loses_its_lease_and_reports_it() {
         }},
         "lease": {"ttl": "6s"},
     });
-    let (one, other) = tokio::join!(
+    let (holder_sidecar, other) = tokio::join!(
         SidecarProcess::start_with_identity("one", &spec),
         SidecarProcess::start_with_identity("other", &spec)
     );
 
-    let mut owner = one.connect().await.unwrap();
+    let mut owner = holder_sidecar.connect().await.unwrap();
     let path = SidecarProcess::lock_path("stopped");
     let lease = owner.acquire(&path, "").await.unwrap();
 
-    one.signal(Signal::STOP);
+    holder_sidecar.signal(Signal::STOP);
     let mut waiter = other.connect().await.unwrap();
     let next = waiter.acquire(&path, r#"{"wait":"20s"}"#).await.unwrap();
     assert!(next.token > lease.token);
 
-    one.signal(Signal::CONT);
+    holder_sidecar.signal(Signal::CONT);
     let error = owner
         .release(&lease.id)
         .await

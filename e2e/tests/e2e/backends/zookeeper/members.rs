@@ -20,7 +20,8 @@ use super::fixture::{TICK, TTL, attempt, config, spawn_backend, unique_scope};
 /// A hold survives the death of a follower and of the leader, and stays exclusive throughout.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_hold_survives_killed_members() {
-    let ensemble = block_in_place(|| ZookeeperEnsemble::start(TICK, 10));
+    let sync_limit_ticks = 10;
+    let ensemble = block_in_place(|| ZookeeperEnsemble::start(TICK, sync_limit_ticks));
     let scope = unique_scope();
     let a = spawn_backend(config(&ensemble.ports(), &scope));
     let b = spawn_backend(config(&ensemble.ports(), &scope));
@@ -82,7 +83,7 @@ async fn a_partitioned_member_extends_no_hold() {
     let ports = ensemble.ports();
 
     // `bound` knows only the first member. `mobile` knows all of them, but initially reaches only
-    // the first.
+    // the first. `other` knows all but the first.
     let mut proxies = Vec::new();
     for port in &ports {
         proxies.push(TcpProxy::start(*port).await);

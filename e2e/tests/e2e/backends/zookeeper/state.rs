@@ -149,7 +149,7 @@ async fn many_distinct_keys_leave_nothing_behind() {
     let sweeper = spawn_backend(sweeper_config);
     sweeper.backend.check().await.unwrap();
     let start = Instant::now();
-    // The sweep adds one node of its own.
+    // The records of all used keys disappear, and the sweep adds one node for the floor.
     let max_nodes = before + 1 - last_key as usize;
     wait_for(&format!("{before} nodes to shrink to {max_nodes}"))
         .within(TIMEOUT + usage_time)
@@ -219,10 +219,12 @@ async fn tokens_increase_across_a_deletion_and_a_restore() {
         assert!(token > last, "{token} after {last}");
         last = token;
 
+        // The first round backs the data up, and the second restores it.
         if round < 2 {
+            let is_restore = round == 1;
             block_in_place(|| {
                 server.kill();
-                server.copy_data(backup.path(), round == 1);
+                server.copy_data(backup.path(), is_restore);
                 server.crash_and_restart();
             });
         }
@@ -238,9 +240,9 @@ async fn tokens_increase_across_a_deletion_and_a_restore() {
 #[tokio::test]
 async fn a_cycle_costs_a_few_round_trips() {
     let scope = unique_scope();
-    let server = LatencyProxy::start(shared_server().port()).await;
-    let sidecar = spawn_backend_at(server.port(), &scope);
-    let other = spawn_backend_at(server.port(), &scope);
+    let latency_proxy = LatencyProxy::start(shared_server().port()).await;
+    let sidecar = spawn_backend_at(latency_proxy.port(), &scope);
+    let other = spawn_backend_at(latency_proxy.port(), &scope);
     let cycle = async |sidecar: &BackendHandle, number: u32| {
         let hold = attempt().with_key(&format!("key/{number}"));
         let token = sidecar.expect_granted(&hold).await.token;
@@ -248,9 +250,12 @@ async fn a_cycle_costs_a_few_round_trips() {
     };
 
     // The rounds use new keys, cached keys, and keys that only another sidecar has used.
-    for (sidecar, extra) in [(&sidecar, 0), (&sidecar, 0), (&other, 1)] {
+    for (sidecar, extra_round_trips) in [(&sidecar, 0), (&sidecar, 0), (&other, 1)] {
         let counted = count_round_trips(async |number| cycle(sidecar, number).await).await;
-        assert_eq!(counted, BackendProfile::ZOOKEEPER.round_trips + extra);
+        assert_eq!(
+            counted,
+            BackendProfile::ZOOKEEPER.round_trips + extra_round_trips
+        );
     }
 }
 

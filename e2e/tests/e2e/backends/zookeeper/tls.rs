@@ -20,9 +20,9 @@ fn tls_config(port: u16, tls: Arc<rustls::ClientConfig>) -> ZookeeperConfig {
 #[tokio::test]
 async fn mutual_tls_works_and_mismatches_are_explained() {
     let authority = CertificateAuthority::new("Test");
-    let identity = authority.issue(&["127.0.0.1"], false);
+    let identity = authority.issue(&["127.0.0.1"]);
     let (server, port) = ZookeeperServer::start_with_tls(TICK, &identity, &authority.certificate());
-    let client = authority.issue(&["sidecar"], false);
+    let client = authority.issue(&["sidecar"]);
     let trusted = authority.client_config(Some(&client));
 
     let sidecar = spawn_backend(tls_config(port, Arc::clone(&trusted)));

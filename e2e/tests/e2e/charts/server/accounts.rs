@@ -104,7 +104,7 @@ async fn the_operator_may_only_annotate_labelled_pods(harness: &ChartHarness) {
 
     let pods: Api<Pod> = Api::namespaced(harness.client_as(OPERATOR_ACCOUNT), "shop");
     let annotate = |name: &str, value: Value| json!({"metadata": {"annotations": {name: value}}});
-    let only_annotation = "may change no annotation of a pod but pawl.dev/policy-sum";
+    let other_annotation_error = "may change no annotation of a pod but pawl.dev/policy-sum";
 
     // Use a new value for each attempt, in case one is accepted before the policy is enforced.
     let attempts = std::cell::Cell::new(0);
@@ -113,7 +113,7 @@ async fn the_operator_may_only_annotate_labelled_pods(harness: &ChartHarness) {
         let value = json!(attempts.get().to_string());
         merge_patch(&pods, "bound", annotate("other", value))
     };
-    retry_until_rejected(try_forbidden_patch, only_annotation).await;
+    retry_until_rejected(try_forbidden_patch, other_annotation_error).await;
 
     merge_patch(&pods, "bound", annotate("pawl.dev/policy-sum", json!("1")))
         .await
@@ -130,44 +130,52 @@ async fn the_operator_may_only_annotate_labelled_pods(harness: &ChartHarness) {
         .await
         .expect("the annotation can be removed");
 
-    let nothing_else = "may change nothing of a pod but the annotation";
+    let other_field_error = "may change nothing of a pod but the annotation";
     for (name, patch, expected) in [
-        ("bound", annotate("keep", json!("changed")), only_annotation),
-        ("bound", annotate("keep", Value::Null), only_annotation),
+        (
+            "bound",
+            annotate("keep", json!("changed")),
+            other_annotation_error,
+        ),
+        (
+            "bound",
+            annotate("keep", Value::Null),
+            other_annotation_error,
+        ),
         (
             "bound",
             annotate("pawl.dev/image", json!("evil:1")),
-            only_annotation,
+            other_annotation_error,
         ),
         (
             "bound",
             json!({"metadata": {"labels": {"app": "x"}}}),
-            nothing_else,
+            other_field_error,
         ),
         (
             "bound",
             json!({"metadata": {"labels": {"pawl.dev/inject": null}}}),
-            nothing_else,
+            other_field_error,
         ),
         (
             "bound",
             json!({"metadata": {"finalizers": ["x.example/y"]}}),
-            nothing_else,
+            other_field_error,
         ),
         (
             "bound",
             json!({"metadata": {"ownerReferences": [{"apiVersion": "v1", "kind": "Pod", "name": "other", "uid": "1"}]}}),
-            nothing_else,
+            other_field_error,
         ),
         (
             "bound",
             json!({"spec": {"activeDeadlineSeconds": 1}}),
-            nothing_else,
+            other_field_error,
         ),
         (
             "bound",
             json!({"spec": {"containers": [{"name": "app", "image": "evil:1"}]}}),
-            nothing_else,
+            other_field_error,
         ),
         (
             "other",
@@ -324,7 +332,7 @@ async fn the_operator_may_use_its_own_lease_and_read_no_secret(harness: &ChartHa
     let result = others.list(&ListParams::default()).await;
     assert!(
         result
-            .expect_err("the object belongs to another owner")
+            .expect_err("the operator may not list Leases in other namespaces")
             .to_string()
             .contains("forbidden")
     );

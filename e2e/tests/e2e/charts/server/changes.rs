@@ -78,6 +78,7 @@ async fn an_edit_cannot_move_the_keys_of_a_correctness_policy() {
             .await
             .unwrap_or_else(|error| panic!("{}: {error}", case.name));
 
+        // Send the edit as a merge patch, in a dry run.
         set_fields(&mut document, &case.to);
         let mut patch = json!({"apiVersion": document["apiVersion"], "kind": document["kind"], "spec": document["spec"]});
         set_nulls(&mut patch, &case.to);

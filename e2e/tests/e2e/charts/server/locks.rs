@@ -134,7 +134,8 @@ pub(super) async fn lock_accounts_may_write_only_prefixed_leases(harness: &Chart
         .await
         .expect("heartbeats of nodes are not checked");
 
-    // The policy does not restrict exempt names, accounts that take no locks, or administrators.
+    // The admission policy does not restrict exempt names, accounts that take no locks, or
+    // administrators.
     create("leader", "my-leader").await.expect("exempt name");
     create("leader", "pawl.jobs.other")
         .await

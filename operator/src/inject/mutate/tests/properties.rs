@@ -237,7 +237,7 @@ proptest! {
         }
 
         prop_assert_eq!(&after["spec"]["initContainers"][0]["name"], "pawl-sidecar");
-        prop_assert!(mutate(&config(), NAMESPACE, &after).unwrap().patch.0.is_empty());
+        prop_assert!(mutate(&config(), NAMESPACE, &after).unwrap().patch.is_empty());
 
         let mut reverted = after;
         undo_injection(&mut reverted, &before);

@@ -8,10 +8,10 @@ use crate::policy::apply::{ApplyError, ExpectedPolicy};
 
 /// Returns the context of a leader whose caches stay empty.
 fn outdated_context(harness: &ControllerHarness) -> Arc<ReconcileContext> {
-    let pods = reflector::store().0;
-    let policies = reflector::store().0;
-    let maps = reflector::store().0;
-    let report_tx = mpsc::channel(1).0;
+    let (pods, _) = reflector::store();
+    let (policies, _) = reflector::store();
+    let (maps, _) = reflector::store();
+    let (report_tx, _) = mpsc::channel(1);
     let context = harness
         .controller
         .create_context(policies, maps, pods, report_tx);
@@ -38,20 +38,23 @@ async fn a_policy_that_was_replaced_is_not_delivered_again() {
         assert_eq!(harness.take_writes(), [""; 0]);
 
         // If no ConfigMap exists, there is no `resourceVersion` that could make the write conflict.
-        for path in [POLICY_PATH, CONFIG_MAP_PATH, RECORD_PATH] {
+        for path in [POLICY_PATH, CONFIG_MAP_PATH, LOCATION_RECORD_PATH] {
             harness.api.delete(path);
         }
         reconcile_once(postgres_policy("a"), &context)
             .await
             .unwrap_err();
-        assert_eq!(harness.api.get(RECORD_PATH).unwrap()["data"], Value::Null);
+        assert_eq!(
+            harness.api.get(LOCATION_RECORD_PATH).unwrap()["data"],
+            Value::Null
+        );
         assert_eq!(harness.mounted_document(), "");
 
         harness.run_as_leader(sleep_secs(11)).await;
         assert_eq!(
-            harness.api.get(RECORD_PATH),
+            harness.api.get(LOCATION_RECORD_PATH),
             None,
-            "the empty record is removed"
+            "the empty location record is removed"
         );
     })
     .await;
@@ -70,7 +73,7 @@ async fn a_record_takes_effect_before_the_watch_has_delivered_it() {
         harness.api.put(POLICY_PATH, memory_policy());
         reconcile_once(memory_policy(), &context).await.unwrap();
 
-        assert_eq!(harness.condition_reason(2), "HeldBack");
+        assert_eq!(harness.condition_reason("Propagated"), "HeldBack");
         assert_eq!(harness.mounted_document(), "");
     })
     .await;
@@ -85,20 +88,16 @@ async fn a_record_that_has_changed_is_neither_deleted_nor_overwritten() {
             .await
             .unwrap();
         let stored: ConfigMap =
-            serde_json::from_value(harness.api.get(RECORD_PATH).unwrap()).unwrap();
+            serde_json::from_value(harness.api.get(LOCATION_RECORD_PATH).unwrap()).unwrap();
         let desired = LocationRecord::from_config_map(&stored)
             .unwrap()
             .to_config_map("shop", "payments");
 
         harness
             .api
-            .patch(RECORD_PATH, &json!({"data": {"uid": "b"}}));
+            .patch(LOCATION_RECORD_PATH, &json!({"data": {"uid": "b"}}));
         harness.api.delete(POLICY_PATH);
-        let expected = ExpectedPolicy {
-            namespace: "shop",
-            name: "payments",
-            cached: None,
-        };
+        let expected = ExpectedPolicy::deleted("shop", "payments");
 
         let delete_result = context.writer.delete_config_map(expected, &stored).await;
         let write_result = context
@@ -109,7 +108,10 @@ async fn a_record_that_has_changed_is_neither_deleted_nor_overwritten() {
         for error in [delete_result, write_result].map(Result::unwrap_err) {
             assert_eq!(error.category(), "conflict", "{error}");
         }
-        assert_eq!(harness.api.get(RECORD_PATH).unwrap()["data"]["uid"], "b");
+        assert_eq!(
+            harness.api.get(LOCATION_RECORD_PATH).unwrap()["data"]["uid"],
+            "b"
+        );
     })
     .await;
 }

@@ -54,7 +54,7 @@ async fn a_new_leader_writes_nothing_if_nothing_has_changed() {
         let responses = Cell::new(0);
         let leaders = async {
             harness
-                .run_as_leader(wait_until(|| harness.condition_reason(3) == "Ready"))
+                .run_as_leader(wait_until(|| harness.condition_reason("Ready") == "Ready"))
                 .await;
 
             // Calls from the first leader may still be in flight.

@@ -48,15 +48,16 @@ fn multi_with_reply() -> (Op, Vec<u8>) {
         data: Vec::new(),
         version: 4,
     };
+    let create = create_op("/a/b");
 
     let mut out = Vec::new();
-    write_multi_header(&mut out, 5, false);
+    write_multi_header(&mut out, write.opcode());
     out.extend(stat_bytes(5));
-    write_multi_header(&mut out, 1, false);
+    write_multi_header(&mut out, create.opcode());
     write_string(&mut out, "/a/b1");
-    write_multi_header(&mut out, -1, true);
+    write_multi_end(&mut out);
 
-    (Op::Multi(vec![write, create_op("/a/b")]), out)
+    (Op::Multi(vec![write, create]), out)
 }
 
 #[test]
@@ -86,13 +87,14 @@ fn truncated_reply_is_rejected() {
 #[test]
 fn multi_reports_the_code_of_the_failed_operation() {
     let (op, _) = multi_with_reply();
+    // An operation before the failed one has the code 0, and one after it has -2.
     for (codes, expected) in [
-        ([-103, -2], ErrorCode::BAD_VERSION),
-        ([0, -101], ErrorCode::NO_NODE),
+        ([ErrorCode::BAD_VERSION.0, -2], ErrorCode::BAD_VERSION),
+        ([0, ErrorCode::NO_NODE.0], ErrorCode::NO_NODE),
     ] {
         let mut out = Vec::new();
         for code in codes {
-            write_multi_header(&mut out, -1, false);
+            write_multi_header(&mut out, NO_OPCODE);
             write_int(&mut out, code);
         }
         assert_eq!(op.read_reply(&mut out.as_slice()), Ok(Err(expected)));
