@@ -290,7 +290,7 @@ impl<S: Store> CasBackend<S> {
             None => self.store.read(&name).await?,
         };
         if current.is_none() {
-            let placeholder = HeartbeatTable::placeholder(id, ttl, wall_ms, random);
+            let placeholder = HeartbeatTable::prepare_placeholder(id, ttl, wall_ms, random);
             current = self.overwrite_heartbeat(placeholder).await?;
         }
 

@@ -55,7 +55,7 @@ pub(super) fn parse(message: &[u8], decode_key: fn(&str) -> Option<Key>) -> Opti
                     // A hint names no session.
                     session: 0,
                     valid_for: None,
-                    wanted: remote_waiter,
+                    remote_waiter,
                 },
             })
         }
@@ -64,7 +64,7 @@ pub(super) fn parse(message: &[u8], decode_key: fn(&str) -> Option<Key>) -> Opti
             let (age, key) = rest.split_once(' ')?;
             Some(BackendEvent::Wanted {
                 key: decode_key(key)?,
-                wanted: parse_waiter(mode, age)?,
+                remote_waiter: parse_waiter(mode, age)?,
             })
         }
         _ => None,
@@ -124,7 +124,7 @@ mod tests {
             parse(b"W s 250 a/b:c"),
             Some(BackendEvent::Wanted {
                 key: key.clone(),
-                wanted: remote_waiter,
+                remote_waiter,
             })
         );
 
@@ -137,7 +137,7 @@ mod tests {
                 previous: None,
                 session: 0,
                 valid_for: None,
-                wanted: remote_waiter,
+                remote_waiter,
             },
         };
         let hint = |rest: &str| parse(format!("G {:032x} 3 77 {rest} a/b:c", 0x1f).as_bytes());

@@ -90,7 +90,7 @@ mod schema;
 const ROW_CONNECTIONS: usize = 2;
 
 /// The Postgres backend for one scope. Dropping it closes its connections.
-pub struct Postgres {
+pub struct PostgresBackend {
     context: Arc<BackendContext>,
     /// One client for each connection. Keys are distributed over them by hash.
     holds: Vec<HoldClient>,
@@ -99,7 +99,7 @@ pub struct Postgres {
     max_ttl_raised: Notify,
 }
 
-impl Postgres {
+impl PostgresBackend {
     /// Creates a backend. It does not connect until its first call.
     pub fn new(config: PostgresConfig) -> Self {
         let connection_count = match config.mode {
@@ -144,7 +144,7 @@ impl Postgres {
 }
 
 #[async_trait]
-impl Backend for Postgres {
+impl Backend for PostgresBackend {
     fn profile(&self) -> BackendProfile {
         BackendProfile::POSTGRES
     }

@@ -97,7 +97,7 @@ pub struct RedisBackend {
     grant_manager: Option<RedisConnectionManager>,
     confirmation: ReplicaConfirmation,
     renewals: RenewalBatcher,
-    repeated: RepeatedAttempts,
+    repeated_attempts: RepeatedAttempts,
     sink: Arc<EventSink>,
 }
 
@@ -112,7 +112,7 @@ impl ReplicaConfirmation {
     /// Waits for the replicas, for the configured timeout but at most about a quarter of `ttl`.
     /// Returns whether enough of them have received all writes that have completed on the
     /// connection.
-    async fn wait(
+    async fn wait_for_replicas(
         self,
         connection: &Arc<RedisConnection>,
         ttl: Duration,
@@ -214,7 +214,7 @@ impl RedisBackend {
             manager,
             grant_manager,
             confirmation,
-            repeated: RepeatedAttempts::default(),
+            repeated_attempts: RepeatedAttempts::default(),
             sink,
             config,
         })
@@ -296,7 +296,7 @@ impl RedisBackend {
     ) -> Result<(), BackendError> {
         // Boxed, like the other rare paths, to keep the future of every call small.
         if self.confirmation.replicas == 0
-            || Box::pin(self.confirmation.wait(connection, ttl)).await?
+            || Box::pin(self.confirmation.wait_for_replicas(connection, ttl)).await?
         {
             return Ok(());
         }
@@ -380,7 +380,7 @@ impl Backend for RedisBackend {
         } = call.await?;
 
         if is_repeated {
-            self.repeated.insert(request.hold);
+            self.repeated_attempts.insert(request.hold);
             Box::pin(self.abandon_if_refused(request, &response)).await?;
         }
 
@@ -404,7 +404,7 @@ impl Backend for RedisBackend {
                 .response);
         }
 
-        if self.repeated.contains(request.hold) {
+        if self.repeated_attempts.contains(request.hold) {
             return Box::pin(self.release_with_tombstone(request)).await;
         }
 
@@ -442,7 +442,7 @@ impl Backend for RedisBackend {
         } = call.await?;
 
         if is_repeated && let Some(acquired) = &response.next {
-            self.repeated.insert(next.hold);
+            self.repeated_attempts.insert(next.hold);
             Box::pin(self.abandon_if_refused(next, acquired)).await?;
         }
 
@@ -455,7 +455,7 @@ impl Backend for RedisBackend {
             .call(|connection| async move { self.scripts.abandon(&connection, request).await });
         let abandoned = call.await?.response;
 
-        self.repeated.remove(request.hold);
+        self.repeated_attempts.remove(request.hold);
         Ok(abandoned)
     }
 
@@ -481,7 +481,7 @@ impl Backend for RedisBackend {
         let call = self.manager_for_grants().call(|connection| async move {
             let mark = self.scripts.mark(&connection, key, new_mark).await?;
             if let Some(new_mark) = new_mark {
-                self.confirm_grant(&connection, new_mark.keep).await?;
+                self.confirm_grant(&connection, new_mark.keep_for).await?;
             }
             Ok(mark)
         });

@@ -88,8 +88,8 @@ async fn run_all_modes(env: &RaceEnvironment<'_>) -> Result<Vec<RaceRound>, Comm
 
     let mut all_rounds = Vec::new();
     for mode in LockMode::ALL {
-        let mut think = env.options.think;
-        let mut rounds = run_rounds(env, mode, think).await?;
+        let mut think_time = env.options.think;
+        let mut rounds = run_rounds(env, mode, think_time).await?;
 
         // Without a lock, updates are lost only if deductions overlap, so lengthen the pause
         // between the read and the write until they do.
@@ -98,9 +98,11 @@ async fn run_all_modes(env: &RaceEnvironment<'_>) -> Result<Vec<RaceRound>, Comm
                 break;
             }
 
-            think = think.max(Duration::from_millis(5)) * 2;
-            env.print_progress(&format!("no update was lost; again with --think {think:?}"));
-            rounds = run_rounds(env, mode, think).await?;
+            think_time = think_time.max(Duration::from_millis(5)) * 2;
+            env.print_progress(&format!(
+                "no update was lost; again with --think {think_time:?}"
+            ));
+            rounds = run_rounds(env, mode, think_time).await?;
         }
 
         all_rounds.extend(rounds);
@@ -113,11 +115,11 @@ async fn run_all_modes(env: &RaceEnvironment<'_>) -> Result<Vec<RaceRound>, Comm
 async fn run_rounds(
     env: &RaceEnvironment<'_>,
     mode: LockMode,
-    think: Duration,
+    think_time: Duration,
 ) -> Result<Vec<RaceRound>, CommandError> {
     let replica_count = usize::from(env.options.replicas);
     let any_free_ports = vec![None; replica_count];
-    let banks = ReplicaGroup::start(env, mode, think, &any_free_ports).await?;
+    let banks = ReplicaGroup::start(env, mode, think_time, &any_free_ports).await?;
 
     let mut rounds = Vec::new();
     for (replicas, operations) in [
@@ -125,7 +127,7 @@ async fn run_rounds(
         (replica_count, replica_count * DEDUCTIONS_PER_REPLICA),
     ] {
         // Each run and round gets its own account, because they may share a store.
-        let user = format!("{}-{}-{replicas}-{think:?}", env.name, mode.name());
+        let user = format!("{}-{}-{replicas}-{think_time:?}", env.name, mode.name());
         let round = RaceRound::run(&banks.replicas[..replicas], mode, operations, &user).await?;
         env.print_progress(&round.to_string());
         rounds.push(round);

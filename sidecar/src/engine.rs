@@ -48,7 +48,7 @@ pub use lease_info::{KeyGrant, LeaseEvent, LeaseEvents, LeaseInfo};
 pub use operations::{
     apply_policy::{ApplyResult, SWITCH_TIMEOUT},
     handle::{AttachGuard, WaiterHandle},
-    once::DEFAULT_KEEP,
+    once::DEFAULT_MARK_LIFETIME,
     owner_liveness::ConnectionGuard,
 };
 pub use options::{AcquireKeys, AcquireOptions, MAX_KEYS};

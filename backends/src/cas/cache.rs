@@ -423,7 +423,9 @@ impl RecordCache {
         let update_context = context.to_update_context(&lock.observations, &state.heartbeats);
         // The update is only inspected and never written, so it needs no random number.
         let update = RecordUpdate::new(record.clone(), update_context, 0);
-        update.oldest_blocked_waiter(mode).map(|(_, wanted)| wanted)
+        update
+            .oldest_blocked_waiter(mode)
+            .map(|(_, remote_waiter)| remote_waiter)
     }
 
     /// Runs `f` on the heartbeat table while the cache is locked.
@@ -460,12 +462,12 @@ impl RecordCache {
                 && heartbeats.any(|heartbeat| heartbeat.id == id)
         };
         let locks = state.locks.iter();
-        let waiting = locks.filter(|(_, lock)| waits_for_heartbeat(lock));
-        let mut waiting: Vec<Key> = waiting.map(|(key, _)| key.clone()).collect();
-        waiting.sort_unstable();
+        let waiting_keys = locks.filter(|(_, lock)| waits_for_heartbeat(lock));
+        let mut waiting_keys: Vec<Key> = waiting_keys.map(|(key, _)| key.clone()).collect();
+        waiting_keys.sort_unstable();
         drop(state);
 
-        for key in waiting {
+        for key in waiting_keys {
             self.sink.send(BackendEvent::MayBeFree { key });
         }
         Ok(())

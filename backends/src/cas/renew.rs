@@ -44,7 +44,7 @@ impl<S: Store> CasBackend<S> {
                 // The floor matters only to writes.
                 let context = self.decision_context(0);
                 return Ok(RenewResponse::Extended {
-                    wanted: self.cache.blocked_waiter(key, request.mode, context),
+                    remote_waiter: self.cache.blocked_waiter(key, request.mode, context),
                     token: None,
                     valid_for: Some(ttl.saturating_sub(started_at.saturating_since(sent_at))),
                 });
@@ -92,14 +92,14 @@ impl<S: Store> CasBackend<S> {
     /// Returns `None` if the heartbeat was silent for too long or was stopped. Its holds must then
     /// be written one by one.
     async fn send_beat(&self, ttl: Duration) -> Result<Option<Instant>, BackendError> {
-        let recently = self.now().saturating_sub(ttl / MAX_BEATS_PER_TTL);
+        let reusable_since = self.now().saturating_sub(ttl / MAX_BEATS_PER_TTL);
         let mutex = Arc::clone(self.beat_mutexes.lock().entry(ttl).or_default());
         let _guard = mutex.lock().await;
 
         let last_beat = self
             .cache
-            .with_heartbeats(|heartbeats| heartbeats.last_beat(ttl));
-        if last_beat >= Some(recently) {
+            .with_heartbeats(|heartbeats| heartbeats.last_beat_at(ttl));
+        if last_beat >= Some(reusable_since) {
             return Ok(last_beat);
         }
 
@@ -108,26 +108,27 @@ impl<S: Store> CasBackend<S> {
             let now = self.now();
             let wall_ms = self.store.wall_clock_ms();
             let random = (self.cache.random)();
-            let next = self
+            let beat_write = self
                 .cache
                 .with_heartbeats(|heartbeats| heartbeats.prepare_beat(ttl, now, wall_ms, random));
-            let Some(next) = next else {
+            let Some(beat_write) = beat_write else {
                 return Ok(None);
             };
 
-            let name = RecordName::Heartbeat(next.id);
+            let name = RecordName::Heartbeat(beat_write.id);
             let write = ConditionalWrite {
                 name: &name,
-                value: next.record.encode(),
-                version: next.version.as_ref(),
+                value: beat_write.record.encode(),
+                version: beat_write.version.as_ref(),
                 floor: self.store.floor().await?,
                 is_grant: true,
                 lock: None,
             };
             let current = match self.store.write(write).await? {
                 WriteResult::Applied(version) => {
-                    self.cache
-                        .with_heartbeats(|heartbeats| heartbeats.record_beat(&next, version, now));
+                    self.cache.with_heartbeats(|heartbeats| {
+                        heartbeats.record_beat(&beat_write, version, now)
+                    });
                     return Ok(Some(now));
                 }
                 WriteResult::ConflictWith(current) => current,
@@ -141,7 +142,7 @@ impl<S: Store> CasBackend<S> {
             });
             is_alive = self
                 .cache
-                .with_heartbeats(|heartbeats| heartbeats.handle_conflict(&next, found, now));
+                .with_heartbeats(|heartbeats| heartbeats.handle_conflict(&beat_write, found, now));
         }
         Ok(None)
     }

@@ -78,12 +78,12 @@ impl ServerClock {
 
     /// Records the server's time from a response that has just arrived. `sent_at` is when its
     /// request was sent.
-    pub(crate) fn observe(&self, sent: Instant, time: ServerTime) {
+    pub(crate) fn observe(&self, sent_at: Instant, time: ServerTime) {
         let measured = OffsetBounds {
             min: time.unix_ms.saturating_sub(millis(self.clock.now())),
             max: time
                 .unix_ms
-                .saturating_sub(millis(sent) - time.resolution_ms),
+                .saturating_sub(millis(sent_at) - time.resolution_ms),
         };
 
         // A reading that agrees with the bounds narrows them, so one slow response costs no
@@ -95,10 +95,10 @@ impl ServerClock {
     }
 
     /// Like [`Self::observe`], for the `Date` header of a response if it has one.
-    pub(crate) fn observe_date(&self, sent: Instant, headers: &http::HeaderMap) {
+    pub(crate) fn observe_date(&self, sent_at: Instant, headers: &http::HeaderMap) {
         let date = headers.get(http::header::DATE);
         if let Some(time) = date.and_then(|date| ServerTime::from_http_date(date.as_bytes())) {
-            self.observe(sent, time);
+            self.observe(sent_at, time);
         }
     }
 
@@ -214,10 +214,10 @@ mod tests {
         let estimate = ServerClock::new(clock.clone());
         estimate.observe(clock.now(), reading(&clock, HOUR_MS));
 
-        let sent = clock.now();
+        let sent_at = clock.now();
         let time = reading(&clock, HOUR_MS);
         clock_handle.advance(Duration::from_mins(10));
-        estimate.observe(sent, time);
+        estimate.observe(sent_at, time);
 
         assert!(error_ms(&estimate, HOUR_MS) <= TOLERANCE_MS);
     }

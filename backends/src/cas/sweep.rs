@@ -42,8 +42,8 @@ impl<S: Store> CasBackend<S> {
             let _is_early = timeout_at(due, self.sweep_now.notified()).await;
 
             // Holding the mutex tells `disconnect` that a sweep is in progress.
-            let mut sweeping = self.next_sweep.lock().await;
-            *sweeping = None;
+            let mut next_sweep = self.next_sweep.lock().await;
+            *next_sweep = None;
             if let Err(error) = self.sweep_if_due().await {
                 tracing::debug!(%error, "failed to sweep unused records; will retry");
             }
@@ -52,19 +52,20 @@ impl<S: Store> CasBackend<S> {
 
     /// Sweeps, unless another sidecar has done so recently.
     async fn sweep_if_due(&self) -> Result<(), BackendError> {
-        let last = self.store.read(&RecordName::Sweep).await?;
+        let last_sweep = self.store.read(&RecordName::Sweep).await?;
 
         // If the sweep record cannot be parsed, leave it alone and do not sweep.
-        let is_due = |last: &StoredRecord| {
-            SweepRecord::parse(&last.value).is_ok_and(|last| {
+        let is_due = |last_sweep: &StoredRecord| {
+            SweepRecord::parse(&last_sweep.value).is_ok_and(|last_sweep| {
                 // A time far in the future also makes a sweep due. Otherwise one wrong clock could
                 // stop all sweeps.
-                let distance =
-                    Duration::from_millis(self.store.wall_clock_ms().abs_diff(last.written_ms));
+                let distance = Duration::from_millis(
+                    self.store.wall_clock_ms().abs_diff(last_sweep.written_ms),
+                );
                 distance > self.store.unused_after() / 2
             })
         };
-        if !last.as_ref().is_none_or(is_due) {
+        if !last_sweep.as_ref().is_none_or(is_due) {
             return Ok(());
         }
 
@@ -73,7 +74,7 @@ impl<S: Store> CasBackend<S> {
         let write = ConditionalWrite::new(
             &RecordName::Sweep,
             SweepRecord::new(self.store.wall_clock_ms()).encode(),
-            last.as_ref().map(|last| &last.version),
+            last_sweep.as_ref().map(|last_sweep| &last_sweep.version),
             floor,
         );
         if let WriteResult::Applied(_) = self.store.write(write).await? {

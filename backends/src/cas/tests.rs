@@ -46,7 +46,7 @@ mod world;
 /// simulation's clock rather than the drifting clock of a process.
 #[derive(Clone, Debug)]
 struct LeasePeriod {
-    key: usize,
+    key_index: usize,
     mode: LockMode,
     token: u64,
     requested_at: Instant,
@@ -59,7 +59,7 @@ struct LeasePeriod {
 
 /// A token that passed the fence check of a key.
 struct AcceptedToken {
-    key: usize,
+    key_index: usize,
     token: u64,
     presented_at: Instant,
     accepted_at: Instant,
@@ -125,13 +125,13 @@ async fn run_application(
     keys: Vec<Key>,
     history: Arc<WorldHistory>,
     is_slow: bool,
-    stop: Instant,
+    stop_at: Instant,
 ) {
-    while Instant::now() < stop {
+    while Instant::now() < stop_at {
         sleep(millis(between(0, 300))).await;
 
         // Build a random request.
-        let key = usize::try_from(between(0, keys.len() as u64 - 1)).unwrap();
+        let key_index = usize::try_from(between(0, keys.len() as u64 - 1)).unwrap();
         let sidecar = Arc::clone(&sidecar.lock());
         let process = Arc::clone(&sidecar.process);
         let wait_ms = if chance(25) { 0 } else { between(100, 12_000) };
@@ -149,7 +149,7 @@ async fn run_application(
         let requested_at = Instant::now();
         let mode = waiter.mode;
         let (reply, response) = oneshot::channel();
-        sidecar.send(&keys[key], SlotMessage::Acquire(waiter, reply));
+        sidecar.send(&keys[key_index], SlotMessage::Acquire(waiter, reply));
         let timeout_ms = if chance(10) {
             between(0, 300)
         } else {
@@ -160,13 +160,13 @@ async fn run_application(
             Ok(_) => continue,
             Err(_) => {
                 let cancel = SlotEvent::Cancel(WaiterId(id));
-                sidecar.send(&keys[key], SlotMessage::Event(cancel));
+                sidecar.send(&keys[key_index], SlotMessage::Event(cancel));
                 continue;
             }
         };
 
         let period = LeasePeriod {
-            key,
+            key_index,
             mode,
             token: grant.token.get(),
             requested_at,
@@ -184,12 +184,21 @@ async fn run_application(
         let is_short = chance(if is_slow { 20 } else { 70 });
         let end = Instant::now() + millis(between(0, if is_short { 50 } else { 3_000 }));
         // Only one key is fenced, so that the record of the other one can be deleted.
-        let is_fenced = key == 0 && chance(30);
-        let check_fence = || present_token(&sidecar, &keys[key], key, grant.token, &history);
+        let is_fenced = key_index == 0 && chance(30);
+        let check_fence =
+            || present_token(&sidecar, &keys[key_index], key_index, grant.token, &history);
         if is_fenced {
             check_fence().await;
         }
-        poll_lease(&sidecar, &keys[key], grant.lease, end, &history, index).await;
+        poll_lease(
+            &sidecar,
+            &keys[key_index],
+            grant.lease,
+            end,
+            &history,
+            index,
+        )
+        .await;
         if is_fenced {
             // The lease may be lost by now, which is the case that fencing exists for.
             check_fence().await;
@@ -202,7 +211,7 @@ async fn run_application(
                 lease: grant.lease,
                 confirm: chance(30),
             };
-            sidecar.send(&keys[key], SlotMessage::Event(release));
+            sidecar.send(&keys[key_index], SlotMessage::Event(release));
         }
     }
 }
@@ -247,7 +256,7 @@ async fn present_token(
     let result = timeout(millis(800), sidecar.backend.fence(key, token)).await;
     if let Ok(Ok(FenceResult::Newest)) = result {
         let accepted = AcceptedToken {
-            key: key_index,
+            key_index,
             token: token.get(),
             presented_at,
             accepted_at: Instant::now(),
@@ -296,11 +305,11 @@ async fn inject_faults(
     keys: Vec<Key>,
     config: SlotConfig,
     holders: HolderTasks,
-    stop: Instant,
+    stop_at: Instant,
 ) {
     // Replacement processes get numbers that no other process has.
     let mut process_number = 100;
-    while Instant::now() < stop {
+    while Instant::now() < stop_at {
         sleep(millis(between(200, 3_000))).await;
 
         let victim = usize::try_from(between(0, sidecars.len() as u64 - 1)).unwrap();
@@ -308,7 +317,7 @@ async fn inject_faults(
         match between(0, 10) {
             0..2 => sidecar.process.partition(millis(between(100, 6_000))),
             2..6 => sidecar.process.freeze(millis(between(50, 2_500))),
-            6..8 => sidecar.process.set_wall_clock(random_skew()),
+            6..8 => sidecar.process.set_wall_clock_skew(random_skew()),
             8 => world.delete_heartbeats(),
             _ => {
                 sidecar.process.is_dead.store(true, Ordering::Relaxed);
@@ -379,7 +388,7 @@ async fn simulate(world_seed: u64, flaw: Flaw) -> Result<(), String> {
         )))
     };
     let sidecars: Vec<_> = (0..3).map(start_restartable).collect();
-    let stop = Instant::now() + Duration::from_secs(40);
+    let stop_at = Instant::now() + Duration::from_secs(40);
 
     // Run three applications per sidecar while faults are injected.
     world.is_faulty.store(true, Ordering::Relaxed);
@@ -393,7 +402,7 @@ async fn simulate(world_seed: u64, flaw: Flaw) -> Result<(), String> {
                 keys,
                 Arc::clone(&history),
                 is_slow,
-                stop,
+                stop_at,
             ));
         }
     }
@@ -403,13 +412,13 @@ async fn simulate(world_seed: u64, flaw: Flaw) -> Result<(), String> {
         keys.clone(),
         config.clone(),
         Arc::clone(&holders),
-        stop,
+        stop_at,
     ));
 
     let is_restored = world_seed % 5 == 4;
     if is_restored {
         sleep(Duration::from_secs(5)).await;
-        world.restore(Duration::from_secs(5)).await;
+        world.back_up_and_restore(Duration::from_secs(5)).await;
     }
     let restored_at = Instant::now();
 
@@ -417,7 +426,7 @@ async fn simulate(world_seed: u64, flaw: Flaw) -> Result<(), String> {
     while tasks.join_next().await.is_some() {}
     world.is_faulty.store(false, Ordering::Relaxed);
     for sidecar in &sidecars {
-        sidecar.lock().process.set_wall_clock(0);
+        sidecar.lock().process.set_wall_clock_skew(0);
     }
 
     if world.has_lost_field.load(Ordering::Relaxed) {
@@ -446,7 +455,10 @@ async fn simulate(world_seed: u64, flaw: Flaw) -> Result<(), String> {
 /// have larger tokens (invariant: Increasing tokens).
 fn check_exclusion_and_token_order(leases: &[LeasePeriod]) -> Result<(), String> {
     for (index, one) in leases.iter().enumerate() {
-        for other in leases[..index].iter().filter(|other| other.key == one.key) {
+        for other in leases[..index]
+            .iter()
+            .filter(|other| other.key_index == one.key_index)
+        {
             let violation = |what: &str| Err(format!("{what}:\n  {other:?}\n  {one:?}"));
 
             if one.token == other.token {
@@ -473,7 +485,9 @@ fn check_exclusion_and_token_order(leases: &[LeasePeriod]) -> Result<(), String>
 fn check_fences(accepted: &[AcceptedToken]) -> Result<(), String> {
     for one in accepted {
         let supersedes = |other: &&AcceptedToken| {
-            other.key == one.key && other.token > one.token && other.accepted_at < one.presented_at
+            other.key_index == one.key_index
+                && other.token > one.token
+                && other.accepted_at < one.presented_at
         };
         if let Some(newer) = accepted.iter().find(supersedes) {
             return Err(format!(
@@ -509,7 +523,7 @@ async fn check_keys_are_free(
             return Err(format!("a free key is not granted: {}", record()));
         };
 
-        let key_leases = leases.iter().filter(|lease| lease.key == index);
+        let key_leases = leases.iter().filter(|lease| lease.key_index == index);
         let highest = key_leases.map(|lease| lease.token).max();
         if highest >= Some(grant.token.get()) {
             return Err(format!(

@@ -42,9 +42,9 @@ pub(crate) fn delay_after_short_connection() -> Duration {
 /// during the rest of the backoff. Cancel safe.
 pub(crate) async fn wait_for_new_secrets(
     fingerprint: impl Fn() -> Option<Fingerprint>,
-    tried: Option<Fingerprint>,
+    failed_fingerprint: Option<Fingerprint>,
 ) {
-    while fingerprint() == tried {
+    while fingerprint() == failed_fingerprint {
         sleep(SECRETS_POLL_INTERVAL).await;
     }
 }

@@ -373,7 +373,7 @@ impl<D: Dialer> ConnectionManager<D> {
 
         // Repeat the call. If the connection is only silent, the two copies race.
         let second = Box::pin(async { call(self.connection().await?).await });
-        let (sooner, later) = match first_error {
+        let (earlier_result, later) = match first_error {
             Some(error) => {
                 connection.discard();
                 (Err(error), Either::Left(second))
@@ -381,7 +381,7 @@ impl<D: Dialer> ConnectionManager<D> {
             None => future::select(first, second).await.factor_first(),
         };
 
-        let error = match sooner {
+        let error = match earlier_result {
             Ok(response) => {
                 return Ok(CallResult {
                     response,

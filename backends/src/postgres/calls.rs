@@ -195,7 +195,7 @@ impl HoldResponse {
                     .and_then(|token| BackendToken::try_new(token).ok()),
                 session,
                 valid_for: None,
-                wanted: self.remote_waiter(),
+                remote_waiter: self.remote_waiter(),
             }),
             (None, None) => AcquireResponse::Busy(BusyInfo {
                 holder: self.holder.map(EncodedHolder::decode).transpose()?,
@@ -355,12 +355,21 @@ impl Connection {
     pub(super) async fn mark(
         &self,
         key: &Key,
-        new: Option<NewMark>,
+        new_mark: Option<NewMark>,
     ) -> Result<Option<Mark>, BackendError> {
         let extra_params: [SqlParam<'_>; 3] = [
-            (&new.map(|new| new.hold.to_string()), Type::TEXT),
-            (&new.map(|new| new.token.get().cast_signed()), Type::INT8),
-            (&new.map(|new| to_millis(new.keep)), Type::INT8),
+            (
+                &new_mark.map(|new_mark| new_mark.hold.to_string()),
+                Type::TEXT,
+            ),
+            (
+                &new_mark.map(|new_mark| new_mark.token.get().cast_signed()),
+                Type::INT8,
+            ),
+            (
+                &new_mark.map(|new_mark| to_millis(new_mark.keep_for)),
+                Type::INT8,
+            ),
         ];
         let Some((token, age_ms)): Option<(u64, u64)> =
             self.call_for_key(SqlCall::Mark, key, &extra_params).await?
@@ -429,7 +438,7 @@ impl Connection {
         &self,
         call: SqlCall,
         TimedAcquire { request, not_after }: &TimedAcquire,
-        released: Option<&str>,
+        released_hold: Option<&str>,
     ) -> Result<T, BackendError> {
         let all_params: [SqlParam<'_>; 12] = [
             (&request.hold.to_string(), Type::TEXT),
@@ -449,11 +458,11 @@ impl Connection {
                 Type::INT8,
             ),
             (&to_millis(request.lock_delay), Type::INT8),
-            (&released, Type::TEXT),
+            (&released_hold, Type::TEXT),
         ];
 
         // The last parameter exists only if there is a hold to release.
-        let params = &all_params[..all_params.len() - usize::from(released.is_none())];
+        let params = &all_params[..all_params.len() - usize::from(released_hold.is_none())];
         self.call_for_key(call, &request.key, params).await
     }
 

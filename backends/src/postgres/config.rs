@@ -35,7 +35,7 @@ pub struct PostgresConfig {
     pub tls: Option<TlsSource>,
     /// Returns a fingerprint of the policy's secret files. While the server rejects the login or a
     /// certificate, a change to these files triggers an immediate reconnect.
-    pub files_version: FingerprintSource,
+    pub secrets_fingerprint: FingerprintSource,
     /// The clock on which local deadlines are measured.
     pub clock: Clock,
 }

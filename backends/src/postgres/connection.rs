@@ -283,8 +283,8 @@ impl PostgresSession {
         let rows = receiver
             .await
             .map_err(|_| PostgresError::ConnectionClosed)??;
-        let is_ours = |row: &Row| row.try_get(1).is_ok_and(|echoed: i64| echoed == nonce);
-        if rows.iter().all(is_ours) {
+        let has_our_nonce = |row: &Row| row.try_get(1).is_ok_and(|echoed: i64| echoed == nonce);
+        if rows.iter().all(has_our_nonce) {
             Ok(rows)
         } else {
             Err(PostgresError::Protocol(

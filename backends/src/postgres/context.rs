@@ -31,10 +31,10 @@ pub(super) struct BackendContext {
     pub(super) events: Arc<EventSink>,
     pub(super) response_timeout: Arc<ResponseTimeout>,
     /// The policy's maximum ttl, in milliseconds.
-    max_ttl: AtomicU32,
+    max_ttl_ms: AtomicU32,
     pub(super) history: ClusterHistory,
     /// Whether this process has used the schema.
-    pub(super) has_schema: AtomicBool,
+    pub(super) has_used_schema: AtomicBool,
     /// When the tables that this process last used were created, in microseconds since the Unix
     /// epoch. If the server reports a different time, they were dropped and recreated.
     pub(super) schema_created_us: Mutex<Option<i64>>,
@@ -55,9 +55,9 @@ impl BackendContext {
             channel: format!("pawl_{:032x}", rand::random::<u128>()),
             events: Arc::default(),
             response_timeout: Arc::new(ResponseTimeout::with_max(MAX_RESPONSE_TIMEOUT)),
-            max_ttl: AtomicU32::new(0),
+            max_ttl_ms: AtomicU32::new(0),
             history: ClusterHistory::default(),
-            has_schema: AtomicBool::new(false),
+            has_used_schema: AtomicBool::new(false),
             schema_created_us: Mutex::default(),
             session_count: AtomicU64::new(0),
             own_holds: OwnHolds::default(),
@@ -72,11 +72,11 @@ impl BackendContext {
     /// Applies the policy's default and maximum ttl. Returns whether the maximum has increased.
     pub(super) fn set_ttls(&self, ttl: Ttl, max_ttl: Ttl) -> bool {
         self.response_timeout.set_policy_ttl(ttl.as_duration());
-        self.max_ttl.swap(max_ttl.as_millis(), Ordering::Relaxed) < max_ttl.as_millis()
+        self.max_ttl_ms.swap(max_ttl.as_millis(), Ordering::Relaxed) < max_ttl.as_millis()
     }
 
     pub(super) fn max_ttl_ms(&self) -> i64 {
-        self.max_ttl.load(Ordering::Relaxed).into()
+        self.max_ttl_ms.load(Ordering::Relaxed).into()
     }
 
     pub(super) fn now(&self) -> Instant {

@@ -41,7 +41,7 @@ impl Dialer for PostgresDialer {
     type Connection = PostgresSession;
 
     fn secrets_fingerprint(&self) -> Option<Fingerprint> {
-        (self.context.config.files_version)()
+        (self.context.config.secrets_fingerprint)()
     }
 
     async fn dial(
@@ -50,7 +50,7 @@ impl Dialer for PostgresDialer {
         closed: &CancellationToken,
     ) -> Result<PostgresSession, BackendError> {
         let context = &self.context;
-        let dial_timeout = if context.has_schema.load(Ordering::Relaxed) {
+        let dial_timeout = if context.has_used_schema.load(Ordering::Relaxed) {
             context
                 .shortest_ttl()
                 .clamp(*DIAL_TIMEOUT_RANGE.start(), *DIAL_TIMEOUT_RANGE.end())
@@ -133,10 +133,10 @@ impl PostgresDialer {
             client.batch_execute(&settings).await?;
         }
 
-        let was_used = context.has_schema.load(Ordering::Relaxed);
+        let was_used = context.has_used_schema.load(Ordering::Relaxed);
         if !(server.has_tables && was_used) {
             schema::ensure_installed(client, &config.schema, server.has_tables, was_used).await?;
-            context.has_schema.store(true, Ordering::Relaxed);
+            context.has_used_schema.store(true, Ordering::Relaxed);
         }
 
         let context = Arc::clone(context);

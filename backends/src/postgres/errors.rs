@@ -52,7 +52,7 @@ pub(super) enum PostgresError {
     },
     /// The installed schema has a version that this sidecar does not support.
     #[error(
-        "the schema \"{schema}\" has version {version}, and this sidecar knows version {known} alone: give the sidecar the \
+        "the schema \"{schema}\" has version {version}, and this sidecar knows version {supported} alone: give the sidecar the \
          image of the release that made the schema, or name another schema in the policy (backend.postgres.schema)"
     )]
     SchemaVersionMismatch {
@@ -60,7 +60,7 @@ pub(super) enum PostgresError {
         /// The version that is installed.
         version: i32,
         /// The version that this sidecar supports.
-        known: i32,
+        supported: i32,
     },
     /// The server's configuration is unsafe for locking.
     #[error("{}", .0.message)]

@@ -8,7 +8,7 @@ use pawl_lock::backend::EventHandler;
 use tokio::time::timeout;
 use tokio_postgres::types::Type;
 
-use super::{Postgres, PostgresMode, advisory::mirror_holds, calls::SqlCall};
+use super::{PostgresBackend, PostgresMode, advisory::mirror_holds, calls::SqlCall};
 use crate::sink::EventSubscription;
 
 /// How often expired rows are deleted.
@@ -19,7 +19,7 @@ const MAX_PURGED_ROWS: i64 = 500;
 /// The shorter interval between purges while there are more rows to delete.
 const BACKLOG_PURGE_INTERVAL: Duration = Duration::from_secs(1);
 
-impl Postgres {
+impl PostgresBackend {
     /// Runs all background tasks of the backend. Never returns, and is safe to cancel at any time.
     pub(super) async fn run_maintenance(&self, events: Arc<dyn EventHandler>) {
         let _subscription = EventSubscription::new(Arc::clone(&self.context.events), events);

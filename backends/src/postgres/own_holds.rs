@@ -39,7 +39,7 @@ struct TrackedHold {
     /// Whether a renewal was sent that may have attached the hold to a heartbeat.
     may_have_heartbeat: bool,
     /// The hold's heartbeat and owner, as confirmed by the last renewal of its row.
-    confirmed: Option<(HeartbeatRowId, Owner)>,
+    confirmed_heartbeat: Option<(HeartbeatRowId, Owner)>,
 }
 
 /// The key and mode of an advisory lock that mirrors a hold in `pg_locks`.
@@ -70,7 +70,7 @@ impl OwnHolds {
         let mut holds = self.table.lock();
         let is_attached = |hold: &&mut TrackedHold| {
             matches!(
-                &hold.confirmed,
+                &hold.confirmed_heartbeat,
                 Some((id, owner)) if *id == heartbeat && *owner == request.owner
             )
         };
@@ -89,7 +89,9 @@ impl OwnHolds {
         let mut holds = self.table.lock();
         let hold = holds.get_or_insert(request.hold, &request.key, request.mode, now);
         hold.may_have_heartbeat = request.mode == LockMode::Exclusive;
-        hold.confirmed.as_ref().map(|(heartbeat, _)| *heartbeat)
+        hold.confirmed_heartbeat
+            .as_ref()
+            .map(|(heartbeat, _)| *heartbeat)
     }
 
     /// Records that a renewal extended the hold, and that the hold is now attached to `heartbeat`.
@@ -102,7 +104,7 @@ impl OwnHolds {
         let mut holds = self.table.lock();
         let hold = holds.get_or_insert(request.hold, &request.key, request.mode, now);
         hold.may_have_heartbeat = request.mode == LockMode::Exclusive;
-        hold.confirmed = heartbeat.map(|heartbeat| (heartbeat, request.owner.clone()));
+        hold.confirmed_heartbeat = heartbeat.map(|heartbeat| (heartbeat, request.owner.clone()));
         hold.extend(request.ttl, now);
     }
 
@@ -172,7 +174,7 @@ impl HoldTable {
             granted_at: now,
             expires_at: now,
             may_have_heartbeat: false,
-            confirmed: None,
+            confirmed_heartbeat: None,
         })
     }
 }

@@ -53,7 +53,7 @@ pub(super) struct RenewalClient {
     manager: SessionManager,
     heartbeats: Arc<HeartbeatsByTtl>,
     beats: Batcher<Ttl, Result<BeatResponse, BackendError>>,
-    rows: Batcher<(Ttl, Value), Result<HoldResponse, BackendError>>,
+    row_renewals: Batcher<(Ttl, Value), Result<HoldResponse, BackendError>>,
 }
 
 impl RenewalClient {
@@ -62,7 +62,7 @@ impl RenewalClient {
             manager,
             heartbeats: Arc::default(),
             beats: Batcher::new(usize::MAX),
-            rows: Batcher::new(MAX_BATCH_SIZE),
+            row_renewals: Batcher::new(MAX_BATCH_SIZE),
         }
     }
 
@@ -95,7 +95,7 @@ impl RenewalClient {
                 .try_extend_by_heartbeat(*heartbeat, request, context.now());
         let heartbeat_response = is_extended.then_some(RenewResponse::Extended {
             token: None,
-            wanted: None,
+            remote_waiter: None,
             valid_for: None,
         });
 
@@ -133,7 +133,10 @@ impl RenewalClient {
         for _ in 0..MAX_LOCKED_ROW_TRIES {
             let manager = self.manager.clone();
             let send = move |rows| async move { renew_rows(&manager, rows).await };
-            let response = self.rows.submit((request.ttl, row.clone()), send).await;
+            let response = self
+                .row_renewals
+                .submit((request.ttl, row.clone()), send)
+                .await;
             let response = response.ok_or_else(BackendError::timeout)??;
 
             match response.error {
@@ -152,7 +155,7 @@ impl RenewalClient {
                         token: response
                             .token()
                             .map_err(|error| context.backend_error(error))?,
-                        wanted: response.remote_waiter(),
+                        remote_waiter: response.remote_waiter(),
                         valid_for: None,
                     });
                 }

@@ -119,7 +119,7 @@ async fn is_installed(client: &Client, schema: &SchemaName) -> Result<bool, Post
         Some(version) => Err(PostgresError::SchemaVersionMismatch {
             schema: schema.as_str().to_owned(),
             version,
-            known: SCHEMA_VERSION,
+            supported: SCHEMA_VERSION,
         }),
     }
 }

@@ -126,7 +126,7 @@ impl ScriptClient {
         &self,
         script: &mut ScriptInvocation,
         request: &AcquireRequest,
-        proposed: Option<u64>,
+        proposed_token: Option<u64>,
     ) {
         let claim = self.format_claim(request.mode, request.ttl, request.hold, &request.owner);
         script.arg(format_args!("{} {claim}", u8::from(request.may_idle)));
@@ -145,8 +145,8 @@ impl ScriptClient {
             None => script.arg(format_args!("{order} {delay}")),
         };
 
-        if let Some(proposed) = proposed {
-            script.arg(proposed);
+        if let Some(proposed_token) = proposed_token {
+            script.arg(proposed_token);
         }
     }
 
@@ -154,10 +154,10 @@ impl ScriptClient {
         &self,
         connection: &RedisConnection,
         request: &AcquireRequest,
-        proposed: Option<u64>,
+        proposed_token: Option<u64>,
     ) -> Result<AcquireResponse, BackendError> {
         let mut script = self.invocation(&ACQUIRE, &[request.key.as_str()]);
-        self.add_attempt_args(&mut script, request, proposed);
+        self.add_attempt_args(&mut script, request, proposed_token);
         reply::decode(&connection.invoke(&script).await?, reply::parse_acquire)
     }
 
@@ -165,10 +165,12 @@ impl ScriptClient {
         &self,
         connection: &RedisConnection,
         request: &RenewRequest,
-        proposed: Option<u64>,
+        proposed_token: Option<u64>,
     ) -> Result<RenewResponse, BackendError> {
         let requests = std::slice::from_ref(request);
-        let mut renewed = self.renew_batch(connection, requests, proposed).await?;
+        let mut renewed = self
+            .renew_batch(connection, requests, proposed_token)
+            .await?;
         renewed.pop().flatten().ok_or_else(reply::unexpected_reply)
     }
 
@@ -180,7 +182,7 @@ impl ScriptClient {
         &self,
         connection: &RedisConnection,
         requests: &[RenewRequest],
-        proposed: Option<u64>,
+        proposed_token: Option<u64>,
     ) -> Result<Vec<Option<RenewResponse>>, BackendError> {
         let keys: Vec<&str> = requests
             .iter()
@@ -190,9 +192,9 @@ impl ScriptClient {
 
         for request in requests {
             let claim = self.format_claim(request.mode, request.ttl, request.hold, &request.owner);
-            match proposed {
+            match proposed_token {
                 _ if !request.needs_new_token => script.arg(claim),
-                Some(proposed) => script.arg(format_args!("{proposed} {claim}")),
+                Some(proposed_token) => script.arg(format_args!("{proposed_token} {claim}")),
                 None => script.arg(format_args!("clock {claim}")),
             };
         }
@@ -258,7 +260,12 @@ impl ScriptClient {
         }
 
         script.arg(self.keep_tokens_millis);
-        if let Some(NewMark { hold, token, keep }) = new_mark {
+        if let Some(NewMark {
+            hold,
+            token,
+            keep_for: keep,
+        }) = new_mark
+        {
             script.arg(hold).arg(token).arg(millis(keep));
         }
 
@@ -281,10 +288,10 @@ impl ScriptClient {
         &self,
         connection: &RedisConnection,
         (key, hold): (&Key, HoldId),
-        requested: BackendToken,
+        requested_token: BackendToken,
     ) -> Result<Option<BackendToken>, BackendError> {
         let mut script = self.invocation(&RAISE_TOKEN, &[key.as_str()]);
-        script.arg(hold).arg(requested);
+        script.arg(hold).arg(requested_token);
         reply::decode(&connection.invoke(&script).await?, reply::parse_raise)
     }
 

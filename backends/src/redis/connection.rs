@@ -43,7 +43,7 @@ type SourceFn<T> = dyn Fn() -> Result<T, RedisBackendError> + Send + Sync;
 #[derive(Clone)]
 pub struct CredentialsSource {
     read: Arc<SourceFn<RedisCredentials>>,
-    version: Arc<dyn Fn() -> Option<Fingerprint> + Send + Sync>,
+    secrets_fingerprint: Arc<dyn Fn() -> Option<Fingerprint> + Send + Sync>,
 }
 
 /// Provides the current TLS configuration each time a connection is dialed.
@@ -58,7 +58,7 @@ impl CredentialsSource {
     ) -> Self {
         Self {
             read: Arc::new(source),
-            version: Arc::new(|| None),
+            secrets_fingerprint: Arc::new(|| None),
         }
     }
 
@@ -66,12 +66,12 @@ impl CredentialsSource {
     /// TLS. After a rejected login or an untrusted server certificate, a changed fingerprint
     /// triggers the next dial immediately.
     #[must_use]
-    pub fn with_version(
+    pub fn with_secrets_fingerprint(
         self,
-        version: impl Fn() -> Option<Fingerprint> + Send + Sync + 'static,
+        secrets_fingerprint: impl Fn() -> Option<Fingerprint> + Send + Sync + 'static,
     ) -> Self {
         Self {
-            version: Arc::new(version),
+            secrets_fingerprint: Arc::new(secrets_fingerprint),
             ..self
         }
     }

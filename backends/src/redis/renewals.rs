@@ -120,7 +120,11 @@ impl RenewalSender {
                 .map(|request| request.ttl.as_duration())
                 .min();
             let shortest_ttl = shortest_ttl.unwrap_or(Duration::ZERO);
-            if !self.confirmation.wait(connection, shortest_ttl).await? {
+            if !self
+                .confirmation
+                .wait_for_replicas(connection, shortest_ttl)
+                .await?
+            {
                 return Err(unconfirmed_error());
             }
         }

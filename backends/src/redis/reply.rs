@@ -97,7 +97,7 @@ pub fn parse_acquire(text: &str) -> Option<AcquireResponse> {
             previous: parse_token(previous),
             session: 0,
             valid_for: None,
-            wanted: parse_waiter(waiter),
+            remote_waiter: parse_waiter(waiter),
         })),
         ["busy", ahead, retry_in, holder] => Some(AcquireResponse::Busy(BusyInfo {
             ahead: ahead.parse().ok(),
@@ -115,7 +115,7 @@ pub fn parse_renewals(text: &str, expected_count: usize) -> Option<Vec<Option<Re
     let responses = text.lines().map(|line| match split_fields(line) {
         ["extended", token, waiter] => Some(Some(RenewResponse::Extended {
             token: parse_token(token),
-            wanted: parse_waiter(waiter),
+            remote_waiter: parse_waiter(waiter),
             valid_for: None,
         })),
         ["ended", ..] => Some(Some(RenewResponse::NotOwner)),

@@ -44,14 +44,20 @@ pub(super) async fn run_attempt(
     request: &AcquireRequest,
 ) -> Result<ReleaseResponse, BackendError> {
     let start = nodes.clock.now();
-    let proposed = nodes.propose_token();
+    let proposed_token = nodes.propose_token();
     nodes.record_ttl(request.ttl);
     let node_timeout = nodes.config.timeout_for(request.ttl);
 
     let request = Arc::new(request.clone());
     let release = release.map(Arc::new);
     let mut responses = nodes.broadcast(node_timeout, |nodes, node| {
-        request_vote(nodes, node, release.clone(), Arc::clone(&request), proposed)
+        request_vote(
+            nodes,
+            node,
+            release.clone(),
+            Arc::clone(&request),
+            proposed_token,
+        )
     });
 
     let mut votes = VoteCounter::new(nodes.quorum);
@@ -83,10 +89,10 @@ pub(super) async fn run_attempt(
             finish_in_background(nodes, responses, &votes, &request);
             AcquireResponse::Granted(HoldGrant {
                 token,
-                previous: votes.previous,
+                previous: votes.previous_token,
                 session: 0,
                 valid_for: None,
-                wanted: votes.oldest_waiter(),
+                remote_waiter: votes.oldest_waiter(),
             })
         }
         Err(failure) => {
@@ -132,7 +138,7 @@ async fn request_vote(
     index: usize,
     release: Option<Arc<ReleaseRequest>>,
     request: Arc<AcquireRequest>,
-    proposed: u64,
+    proposed_token: u64,
 ) -> (usize, NodeVote) {
     let node = nodes.node(index);
     let failed_vote = |error| NodeVote {
@@ -157,7 +163,9 @@ async fn request_vote(
         (None, Some(error)) => failed_vote(error),
         (None, None) => NodeVote {
             was_owner: None,
-            vote: scripts.acquire(&connection, &request, Some(proposed)).await,
+            vote: scripts
+                .acquire(&connection, &request, Some(proposed_token))
+                .await,
         },
         (Some(release), vote_error) => {
             let next = vote_error.is_none().then_some(&*request);
@@ -166,7 +174,7 @@ async fn request_vote(
                     &connection,
                     (&release.key, release.hold),
                     next,
-                    Some(proposed),
+                    Some(proposed_token),
                 )
                 .await
             {
@@ -197,7 +205,7 @@ async fn decide_token(
     let token = match votes.result() {
         VoteResult::Granted(token) => token,
         VoteResult::Raise(largest) => {
-            let granted = votes.granted.iter().map(|(node, _)| *node).collect();
+            let granted = votes.grants.iter().map(|(node, _)| *node).collect();
             agree_on_token(nodes, &PendingHold::from_request(request), granted, largest).await?
         }
         VoteResult::Busy => return Err(AttemptError::Busy),
@@ -241,9 +249,9 @@ pub(super) async fn agree_on_token(
     nodes: &Arc<NodeSet>,
     pending_hold: &PendingHold,
     granting_nodes: Vec<usize>,
-    largest: BackendToken,
+    largest_token: BackendToken,
 ) -> Result<BackendToken, AttemptError> {
-    let mut requested = largest;
+    let mut requested_token = largest_token;
     for _ in 0..MAX_AGREEMENT_ROUNDS {
         let node_timeout = nodes.config.timeout_for(pending_hold.ttl);
         let mut responses = nodes.send_to(
@@ -257,7 +265,7 @@ pub(super) async fn agree_on_token(
                         let hold = (&pending_hold.key, pending_hold.hold);
                         nodes
                             .scripts
-                            .raise_token(&connection, hold, requested)
+                            .raise_token(&connection, hold, requested_token)
                             .await
                     };
                     (index, raised.await)
@@ -288,7 +296,7 @@ pub(super) async fn agree_on_token(
         }
 
         // Some nodes had already used this token. Retry with the largest one that they assigned.
-        requested = tokens.into_iter().max().unwrap_or(requested);
+        requested_token = tokens.into_iter().max().unwrap_or(requested_token);
     }
 
     Err(AttemptError::Busy)
@@ -345,7 +353,7 @@ async fn undo_grants<F>(
 where
     F: Future<Output = (usize, NodeVote)> + Send + 'static,
 {
-    let granted: Vec<usize> = votes.granted.iter().map(|(node, _)| *node).collect();
+    let granted: Vec<usize> = votes.grants.iter().map(|(node, _)| *node).collect();
     if granted.is_empty() && remaining.pending_count() == 0 {
         return true;
     }

@@ -27,7 +27,7 @@ pub(super) async fn renew(
     nodes.record_ttl(request.ttl);
 
     let request = Arc::new(request.clone());
-    let proposed = Some(nodes.propose_token());
+    let proposed_token = Some(nodes.propose_token());
     let mut responses = nodes.broadcast(nodes.config.timeout_for(request.ttl), |nodes, index| {
         let request = Arc::clone(&request);
         async move {
@@ -37,7 +37,10 @@ pub(super) async fn renew(
                 if node.has_pending_undo(request.hold) {
                     return Err(BackendError::timeout());
                 }
-                nodes.scripts.renew(&connection, &request, proposed).await
+                nodes
+                    .scripts
+                    .renew(&connection, &request, proposed_token)
+                    .await
             };
             (index, renewed.await)
         }
@@ -47,13 +50,17 @@ pub(super) async fn renew(
     let mut non_owners = 0;
     let mut errors = Vec::new();
     let mut oldest_waiter = None;
-    let mut assigned = Vec::new();
+    let mut assigned_tokens = Vec::new();
     while let Some((node, response)) = responses.next().await {
         match response {
-            Ok(RenewResponse::Extended { wanted, token, .. }) => {
+            Ok(RenewResponse::Extended {
+                remote_waiter,
+                token,
+                ..
+            }) => {
                 extended += 1;
-                assigned.extend(token.map(|token| (node, token)));
-                oldest_waiter = older_waiter(oldest_waiter, wanted);
+                assigned_tokens.extend(token.map(|token| (node, token)));
+                oldest_waiter = older_waiter(oldest_waiter, remote_waiter);
             }
             Ok(RenewResponse::NotOwner) => non_owners += 1,
             Err(error) => errors.push(error),
@@ -86,12 +93,12 @@ pub(super) async fn renew(
     }
 
     let token = if request.needs_new_token {
-        Some(decide_new_token(nodes, &request, assigned).await?)
+        Some(decide_new_token(nodes, &request, assigned_tokens).await?)
     } else {
         None
     };
     Ok(RenewResponse::Extended {
-        wanted: oldest_waiter,
+        remote_waiter: oldest_waiter,
         token,
         valid_for: None,
     })
@@ -102,9 +109,9 @@ pub(super) async fn renew(
 async fn decide_new_token(
     nodes: &Arc<NodeSet>,
     request: &RenewRequest,
-    assigned: Vec<(usize, BackendToken)>,
+    assigned_tokens: Vec<(usize, BackendToken)>,
 ) -> Result<BackendToken, BackendError> {
-    let tokens: Vec<BackendToken> = assigned.iter().map(|(_, token)| *token).collect();
+    let tokens: Vec<BackendToken> = assigned_tokens.iter().map(|(_, token)| *token).collect();
     if let Some(agreed) = nodes.quorum.agreed_token(&tokens) {
         return Ok(agreed);
     }
@@ -115,7 +122,7 @@ async fn decide_new_token(
         hold: request.hold,
         ttl: request.ttl,
     };
-    let granting_nodes = assigned.into_iter().map(|(node, _)| node).collect();
+    let granting_nodes = assigned_tokens.into_iter().map(|(node, _)| node).collect();
     agree_on_token(nodes, &pending_hold, granting_nodes, largest)
         .await
         .map_err(|failure| match failure {

@@ -23,7 +23,7 @@ const MAX_PENDING_UNDOS: usize = 10_000;
 /// One of the independent Redis servers.
 pub(super) struct QuorumNode {
     manager: RedisConnectionManager,
-    state: Mutex<LateCalls>,
+    late_calls: Mutex<LateCalls>,
 }
 
 /// Tracks the commands that may still reach a node after their call has returned.
@@ -48,7 +48,7 @@ impl QuorumNode {
     pub(super) fn new(manager: RedisConnectionManager) -> Self {
         Self {
             manager,
-            state: Mutex::default(),
+            late_calls: Mutex::default(),
         }
     }
 
@@ -67,7 +67,7 @@ impl QuorumNode {
 
     /// Returns the reason why this node may not vote, if there is one. `longest_ttl` is the longest
     /// ttl that any lease may have.
-    pub(super) fn ineligibility(
+    pub(super) fn ineligibility_finding(
         &self,
         connection: &RedisConnection,
         longest_ttl: Ttl,
@@ -98,7 +98,7 @@ impl QuorumNode {
         allow_eviction: bool,
         hold: HoldId,
     ) -> Option<BackendError> {
-        if let Some(finding) = self.ineligibility(connection, longest_ttl, allow_eviction) {
+        if let Some(finding) = self.ineligibility_finding(connection, longest_ttl, allow_eviction) {
             let category = match finding.reason {
                 "NodeRestarted" => ErrorCategory::Unavailable,
                 _ => ErrorCategory::Unsafe,
@@ -123,7 +123,7 @@ impl QuorumNode {
     /// a [`Self::finish_undo`], or until [`Self::clear_pending_undos`] is called.
     pub(super) fn begin_undo(&self, hold: HoldId) {
         let now = Instant::now();
-        let mut state = self.state();
+        let mut state = self.late_calls();
         if state.pending_undos.len() >= MAX_PENDING_UNDOS {
             state.pending_undos.retain(|_, undo| undo.until > now);
         }
@@ -139,7 +139,7 @@ impl QuorumNode {
     /// Records that one call of the attempt was undone or had no effect. Others may still be
     /// pending.
     pub(super) fn finish_undo(&self, hold: HoldId) {
-        let mut state = self.state();
+        let mut state = self.late_calls();
         if let Some(undo) = state.pending_undos.get_mut(&hold) {
             undo.calls = undo.calls.saturating_sub(1);
             if undo.calls == 0 {
@@ -151,11 +151,11 @@ impl QuorumNode {
     /// Forgets all pending undos of an attempt that has been released or abandoned. Where needed, a
     /// tombstone keeps its earlier calls from taking effect.
     pub(super) fn clear_pending_undos(&self, hold: HoldId) {
-        self.state().pending_undos.remove(&hold);
+        self.late_calls().pending_undos.remove(&hold);
     }
 
     pub(super) fn has_pending_undo(&self, hold: HoldId) -> bool {
-        let state = self.state();
+        let state = self.late_calls();
         if state.pending_undos.is_empty() {
             return false;
         }
@@ -170,20 +170,20 @@ impl QuorumNode {
     /// Records that a call timed out. It may still take effect for `ttl` plus [`TOMBSTONE_MARGIN`].
     pub(super) fn record_timed_out_call(&self, ttl: Duration) {
         let until = Some(Instant::now() + ttl + TOMBSTONE_MARGIN);
-        let mut state = self.state();
+        let mut state = self.late_calls();
         // An earlier call with a longer ttl may have timed out too.
         state.late_until = state.late_until.max(until);
     }
 
     /// Returns whether a timed-out call may still take effect.
     pub(super) fn may_receive_late_call(&self) -> bool {
-        self.state()
+        self.late_calls()
             .late_until
             .is_some_and(|until| until > Instant::now())
     }
 
-    fn state(&self) -> MutexGuard<'_, LateCalls> {
-        self.state.lock()
+    fn late_calls(&self) -> MutexGuard<'_, LateCalls> {
+        self.late_calls.lock()
     }
 }
 
@@ -201,10 +201,10 @@ mod tests {
         ));
 
         node.record_timed_out_call(Duration::from_hours(1));
-        let until = node.state().late_until;
+        let until = node.late_calls().late_until;
 
         node.record_timed_out_call(Duration::ZERO);
-        assert_eq!(node.state().late_until, until);
+        assert_eq!(node.late_calls().late_until, until);
     }
 
     #[tokio::test]

@@ -172,7 +172,7 @@ async fn present_token(
                 let result = nodes.scripts.fence(&connection, &key, token).await?;
                 // A node that may not vote still gets the token, so that it knows the token once it
                 // may vote again. Its response does not count.
-                match node.ineligibility(
+                match node.ineligibility_finding(
                     &connection,
                     nodes.longest_ttl.get(),
                     nodes.config.allow_eviction,
@@ -301,7 +301,7 @@ async fn check_node(nodes: &NodeSet, index: usize) -> Result<(bool, Vec<Finding>
     } = nodes.scripts.probe(&connection).await?;
 
     let server = connection.server_info();
-    let ineligibility = node.ineligibility(
+    let ineligibility = node.ineligibility_finding(
         &connection,
         nodes.longest_ttl.get(),
         nodes.config.allow_eviction,

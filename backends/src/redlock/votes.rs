@@ -14,10 +14,10 @@ pub struct VoteCounter {
     quorum: Quorum,
     ballot: Ballot,
     /// The indices of the nodes that granted the attempt, with the tokens that they assigned.
-    pub granted: Vec<(usize, BackendToken)>,
+    pub grants: Vec<(usize, BackendToken)>,
     /// The largest token that those nodes had assigned before. Every majority includes a node that
     /// knows the previous hold.
-    pub previous: Option<BackendToken>,
+    pub previous_token: Option<BackendToken>,
     refusals: Vec<BusyInfo>,
     /// The errors of the nodes that did not vote, including timeouts.
     pub errors: Vec<BackendError>,
@@ -31,8 +31,8 @@ impl VoteCounter {
         Self {
             quorum,
             ballot: Ballot::new(quorum),
-            granted: Vec::new(),
-            previous: None,
+            grants: Vec::new(),
+            previous_token: None,
             refusals: Vec::new(),
             errors: Vec::new(),
             has_responded: vec![false; quorum.nodes()],
@@ -47,9 +47,9 @@ impl VoteCounter {
 
         let vote = match response {
             Ok(AcquireResponse::Granted(granted)) => {
-                self.granted.push((node, granted.token));
-                self.previous = self.previous.max(granted.previous);
-                self.oldest_waiter = older_waiter(self.oldest_waiter, granted.wanted);
+                self.grants.push((node, granted.token));
+                self.previous_token = self.previous_token.max(granted.previous);
+                self.oldest_waiter = older_waiter(self.oldest_waiter, granted.remote_waiter);
                 Vote::Granted(granted.token)
             }
             Ok(AcquireResponse::Busy(busy)) => {
@@ -88,7 +88,7 @@ impl VoteCounter {
 
     /// Returns the number of nodes that granted or refused the attempt.
     pub fn vote_count(&self) -> usize {
-        self.granted.len() + self.refusals.len()
+        self.grants.len() + self.refusals.len()
     }
 
     /// Returns the oldest waiter that any node reported.
@@ -215,7 +215,7 @@ mod tests {
             previous: None,
             session: 0,
             valid_for: None,
-            wanted: Some(RemoteWaiter {
+            remote_waiter: Some(RemoteWaiter {
                 mode: LockMode::Shared,
                 age: Duration::from_secs(4),
             }),
@@ -227,6 +227,6 @@ mod tests {
         assert_eq!(votes.time_out_pending(), [0, 2]);
         assert_eq!(votes.result(), VoteResult::Unreachable);
         assert_eq!((votes.vote_count(), votes.errors.len()), (1, 2));
-        assert_eq!(votes.oldest_waiter(), granted.wanted);
+        assert_eq!(votes.oldest_waiter(), granted.remote_waiter);
     }
 }

@@ -58,8 +58,8 @@ impl ProcessGroup {
         })
     }
 
-    pub(super) fn signal(&self, kind: Signal) {
-        signal_group(self.id, kind);
+    pub(super) fn signal(&self, signal: Signal) {
+        signal_group(self.id, signal);
     }
 
     /// Reaps all children that have exited. If the command has been stopped, returns the signal

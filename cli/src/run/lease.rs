@@ -75,14 +75,14 @@ impl<'a> HeldLease<'a> {
 
     /// Returns when the command gets SIGTERM: when a third of the ttl remains. The sidecar starts
     /// to renew when two thirds remain, so by then it has been retrying for a third of the ttl.
-    fn term_at(&self) -> Instant {
+    fn sigterm_at(&self) -> Instant {
         self.deadline.saturating_sub(self.ttl / 3)
     }
 
     /// Returns whether SIGTERM is due, which is only after a last refresh has failed to postpone
     /// it.
-    pub(super) fn is_term_due(&self) -> bool {
-        self.refreshed_at >= self.term_at()
+    pub(super) fn is_sigterm_due(&self) -> bool {
+        self.refreshed_at >= self.sigterm_at()
     }
 
     /// Returns when the command gets SIGKILL: when a tenth of the ttl remains.
@@ -95,7 +95,7 @@ impl<'a> HeldLease<'a> {
     pub(super) fn refresh_at(&self) -> Instant {
         self.refreshed_at
             .saturating_add(self.ttl / 10)
-            .min(self.term_at())
+            .min(self.sigterm_at())
     }
 
     /// Returns how long [`Self::refresh`] may block the wrapper while the command is running.

@@ -158,7 +158,7 @@ impl CommandSupervisor<'_> {
         if clock::now() >= self.lease.kill_at() {
             self.group.signal(Signal::KILL);
             self.loss_reason.get_or_insert_with(|| PAUSED_REASON.into());
-        } else if self.lease.is_term_due() {
+        } else if self.lease.is_sigterm_due() {
             self.terminate(NOT_RENEWED_REASON);
         }
 

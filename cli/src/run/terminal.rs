@@ -27,11 +27,11 @@ pub(super) struct ControllingTerminal {
 }
 
 impl ControllingTerminal {
-    pub(super) fn new(command: Pid) -> Self {
+    pub(super) fn new(command_group: Pid) -> Self {
         let file = File::open(TTY_PATH).ok();
         Self {
             file,
-            command_group: command,
+            command_group,
         }
     }
 

@@ -182,14 +182,14 @@ impl DirectoryWatch {
             return;
         };
 
-        let wanted = scan::directories_to_watch(&self.dir);
-        for removed in self.watched.difference(&wanted) {
+        let current_dirs = scan::directories_to_watch(&self.dir);
+        for removed in self.watched.difference(&current_dirs) {
             // The kernel removed the watch along with the directory. This only clears the watcher's
             // own record of it.
             let _ = watcher.unwatch(removed);
         }
 
-        self.watched = wanted;
+        self.watched = current_dirs;
         for dir in &self.watched {
             if let Err(error) = watcher.watch(dir, RecursiveMode::NonRecursive) {
                 tracing::debug!(dir = %dir.display(), %error, "failed to watch the directory; the next poll will find its changes");

@@ -194,7 +194,7 @@ pub struct HoldGrant {
     /// example because it depends on a heartbeat that is older than the request.
     pub valid_for: Option<Duration>,
     /// The oldest remote waiter that this hold blocks.
-    pub wanted: Option<RemoteWaiter>,
+    pub remote_waiter: Option<RemoteWaiter>,
 }
 
 /// Why a key is unavailable, and when to retry.
@@ -272,7 +272,7 @@ pub enum RenewResponse {
     /// The hold was extended. Its ttl counts from just before the request was sent.
     Extended {
         /// The oldest remote waiter that this hold blocks.
-        wanted: Option<RemoteWaiter>,
+        remote_waiter: Option<RemoteWaiter>,
         /// The new token, if [`RenewRequest::needs_new_token`] was set.
         token: Option<BackendToken>,
         /// See [`HoldGrant::valid_for`].
@@ -365,7 +365,7 @@ pub struct NewMark {
     /// The fencing token of the run.
     pub token: FencingToken,
     /// How long the mark is kept.
-    pub keep: Duration,
+    pub keep_for: Duration,
 }
 
 /// The backend's record that the `once` run for a key has succeeded.
@@ -399,7 +399,7 @@ pub enum BackendEvent {
         /// The contended key.
         key: Key,
         /// The other sidecar's waiter.
-        wanted: RemoteWaiter,
+        remote_waiter: RemoteWaiter,
     },
     /// A key that this sidecar is queued for may be free now, so its acquire should be retried.
     MayBeFree {

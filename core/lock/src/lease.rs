@@ -55,7 +55,7 @@ pub enum QueueOrder {
 }
 
 /// How many times local waiters may overtake a remote waiter under [`QueueOrder::Any`].
-pub const MAX_LOCAL_PASSES: u8 = 16;
+pub const MAX_OVERTAKES: u8 = 16;
 
 /// Who renews a lease.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]

@@ -61,7 +61,6 @@ impl<K: PartialEq, V: PartialEq> Observations<K, V> {
                 .map(|_| &self.observed[cursor])
                 .or_else(|| self.written.iter().find(is_same));
             let since = known.map_or(now, |earlier| earlier.since);
-            let since = same.map_or(now, |earlier| earlier.since);
             Observation { part, value, since }
         });
 

@@ -73,7 +73,7 @@ pub struct LockRecord {
     pub claims: Vec<Claim>,
     /// The mark of the last successful `once` run.
     #[serde(rename = "done", default, skip_serializing_if = "codec::is_default")]
-    done: Option<StoredMark>,
+    mark: Option<StoredMark>,
     /// Fields written by a newer version of Pawl, which are preserved.
     #[serde(flatten)]
     unknown: Map<String, Value>,
@@ -129,7 +129,7 @@ pub struct Claim {
     /// Whether the key was handed over to this claim, and its owner has not written it since. The
     /// owner may be dead, so until then the hold lasts no longer than a queue entry.
     #[serde(rename = "isGiven", default, skip_serializing_if = "codec::is_default")]
-    pub is_given: bool,
+    pub is_handed_over: bool,
     /// Whether its sidecar may retain the hold without a lease.
     #[serde(default, skip_serializing_if = "codec::is_default")]
     pub may_idle: bool,
@@ -144,7 +144,7 @@ pub struct Claim {
         default,
         skip_serializing_if = "codec::is_default"
     )]
-    pub rests_until_ms: Option<i64>,
+    pub min_hold_until_ms: Option<i64>,
     /// Fields written by a newer version of Pawl, which are preserved.
     #[serde(flatten)]
     unknown: Map<String, Value>,
@@ -208,7 +208,7 @@ impl Default for LockRecord {
             written_ms: 0,
             token: 0,
             claims: Vec::new(),
-            done: None,
+            mark: None,
             unknown: Map::new(),
         }
     }
@@ -232,7 +232,7 @@ impl LockRecord {
     /// Returns whether the record has a mark that is still valid at `wall_ms`, in milliseconds
     /// since the Unix epoch.
     pub fn has_mark(&self, wall_ms: i64) -> bool {
-        self.done.is_some_and(|mark| wall_ms < mark.until_ms)
+        self.mark.is_some_and(|mark| wall_ms < mark.until_ms)
     }
 
     /// Returns the floor that must be stored before this record is deleted, so that the key's
@@ -260,10 +260,10 @@ impl Claim {
                 .queue_entry
                 .map_or(Duration::ZERO, |entry| entry.ttl),
             revision: 0,
-            is_given: false,
+            is_handed_over: false,
             may_idle: request.may_idle,
             heartbeat: None,
-            rests_until_ms: None,
+            min_hold_until_ms: None,
             unknown: Map::new(),
         }
     }
@@ -280,7 +280,7 @@ impl Claim {
 
     /// Returns how long the claim lasts after it was written, not counting any heartbeat.
     pub fn lifetime(&self) -> Duration {
-        match (self.is_held(), self.is_given) {
+        match (self.is_held(), self.is_handed_over) {
             (true, false) => self.ttl,
             (true, true) => self.ttl.min(self.queue_entry_ttl),
             (false, _) => self.queue_entry_ttl,

@@ -239,7 +239,7 @@ pub struct Slot {
     /// The most recent waiter's [`NewWaiter::may_retain`].
     may_retain: bool,
     /// Set once the slot is draining, to the reason that it reports to waiters and leases.
-    draining: Option<LossReason>,
+    drain_reason: Option<LossReason>,
     /// The last busy response since the last grant. Refusals take their details from it.
     last_busy: Option<BusyInfo>,
     /// The error of the last call, or `None` if that call succeeded.
@@ -299,7 +299,7 @@ impl Slot {
             last_used_at: None,
             last_token: None,
             may_retain: false,
-            draining: None,
+            drain_reason: None,
             last_busy: None,
             last_error: None,
             is_permanent_error: false,
@@ -377,13 +377,13 @@ impl Slot {
         }
 
         self.advance(now, actions);
-        self.finish_confirmations(self.draining.unwrap_or(LossReason::Expired), actions);
+        self.finish_confirmations(self.drain_reason.unwrap_or(LossReason::Expired), actions);
     }
 
     /// Grants a new waiter a lease immediately if the hold can serve it, and queues it otherwise. A
     /// draining slot refuses it.
     fn add_waiter(&mut self, now: Instant, waiter: LocalWaiter, actions: &mut Vec<SlotAction>) {
-        if let Some(reason) = self.draining {
+        if let Some(reason) = self.drain_reason {
             actions.push(SlotAction::Refuse {
                 waiter: waiter.id,
                 refusal: AcquireRefusal::Draining(reason),
@@ -424,7 +424,7 @@ impl Slot {
         while self.step(now, actions) {}
 
         // Refusing a waiter changes the queue, which may allow further steps.
-        if !self.is_awaiting_response() && self.refuse_timed_out(now, actions) {
+        if !self.first_waiter_depends_on_call() && self.refuse_timed_out(now, actions) {
             while self.step(now, actions) {}
         }
     }
@@ -442,7 +442,7 @@ impl Slot {
             return true;
         }
 
-        let has_waiters_to_serve = !self.queue.is_empty() && self.draining.is_none();
+        let has_waiters_to_serve = !self.queue.is_empty() && self.drain_reason.is_none();
         match &self.phase {
             SlotPhase::Acquiring(_) | SlotPhase::Releasing { .. } => false,
             SlotPhase::Holding(_) => self.serve(now, actions),
@@ -527,7 +527,7 @@ impl Slot {
 
     /// Returns whether the response to the call in flight may let the slot serve the first waiter.
     /// No waiter is refused for a timeout until such a call has finished.
-    fn is_awaiting_response(&self) -> bool {
+    fn first_waiter_depends_on_call(&self) -> bool {
         let has_call = self.call_in_flight.is_some();
         match &self.phase {
             SlotPhase::Acquiring(_) | SlotPhase::Releasing { .. } => true,
@@ -554,7 +554,7 @@ impl Slot {
         let waiter_timeout = self
             .queue
             .next_timeout(self.current_grace())
-            .filter(|_| !self.is_awaiting_response());
+            .filter(|_| !self.first_waiter_depends_on_call());
 
         let can_call = self.call_in_flight.is_none();
         let phase_wake = match &self.phase {
@@ -605,7 +605,7 @@ impl Slot {
 
     /// Returns whether the slot has no waiter, no hold and no call in flight. The driver may drop
     /// such a slot to make room for another.
-    pub fn is_unused(&self) -> bool {
+    pub fn has_no_work(&self) -> bool {
         matches!(self.phase, SlotPhase::Free { .. })
             && self.call_in_flight.is_none()
             && self.queue.is_empty()
@@ -614,7 +614,7 @@ impl Slot {
     /// Returns whether the slot [has no work](Self::has_no_work), and also no use of the key to
     /// remember that is recent enough to matter for [`SlotConfig::retain`]. Dropping such a slot
     /// loses nothing.
-    pub fn is_idle(&self) -> bool {
-        self.is_unused() && !self.was_used_recently(self.latest_instant)
+    pub fn has_no_state(&self) -> bool {
+        self.has_no_work() && !self.was_used_recently(self.latest_instant)
     }
 }

@@ -158,9 +158,9 @@ struct HeartbeatModel {
     /// The tick at which time stops.
     last_tick: u8,
     /// How many times the holder may renew the hold by writing the lock record.
-    renewals: u8,
+    max_renewals: u8,
     /// Whether the heartbeat record may be deleted, as a sweep would do.
-    has_deletion: bool,
+    allows_deletion: bool,
 }
 
 impl Model for HeartbeatModel {
@@ -181,7 +181,7 @@ impl Model for HeartbeatModel {
                 is_stopped: false,
                 is_missing: false,
             },
-            may_delete: self.has_deletion,
+            may_delete: self.allows_deletion,
             in_flight: BTreeSet::new(),
             holder: HolderState {
                 valid_until: TTL,
@@ -190,7 +190,7 @@ impl Model for HeartbeatModel {
                 heartbeat_version: 1,
                 beats_sent: 1,
                 beats_acknowledged: 1,
-                remaining_renewals: self.renewals,
+                remaining_renewals: self.max_renewals,
             },
             contender: ContenderState {
                 key: None,
@@ -492,8 +492,8 @@ impl HeartbeatModel {
 const BASE_MODEL: HeartbeatModel = HeartbeatModel {
     flaw: ModelFlaw::None,
     last_tick: 3,
-    renewals: 1,
-    has_deletion: false,
+    max_renewals: 1,
+    allows_deletion: false,
 };
 
 /// Explores the whole state space, and asserts that all properties hold.
@@ -509,8 +509,8 @@ fn assert_violation_found(flaw: ModelFlaw, last_tick: u8) {
         flaw,
         last_tick,
         // A stale beat count requires that the hold is written twice.
-        renewals: 1 + u8::from(flaw == ModelFlaw::KeepsOldBeatCount),
-        has_deletion: flaw == ModelFlaw::TrustsMissingHeartbeat,
+        max_renewals: 1 + u8::from(flaw == ModelFlaw::KeepsOldBeatCount),
+        allows_deletion: flaw == ModelFlaw::TrustsMissingHeartbeat,
     };
 
     let stop_condition = HasDiscoveries::AllOf(["mutual exclusion"].into());
@@ -564,7 +564,7 @@ mod larger_bounds {
     #[test]
     fn deleting_a_heartbeat_preserves_mutual_exclusion() {
         assert_properties_hold(HeartbeatModel {
-            has_deletion: true,
+            allows_deletion: true,
             ..BASE_MODEL
         });
     }

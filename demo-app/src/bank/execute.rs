@@ -74,7 +74,7 @@ impl Bank {
             (LockMode::Row, _) => self.execute_with_row_lock(operation, tokens).await,
             (LockMode::Optimistic, _) => self.execute_optimistically(operation, tokens).await,
             // A caller that sends its own token already holds the lock.
-            _ if token.is_some() => self.read_think_write(operation, tokens, delay, None).await,
+            _ if token.is_some() => self.read_pause_write(operation, tokens, delay, None).await,
             (_, Some(locks)) => self.execute_with_sidecar_lock(locks, operation).await,
             (_, None) => self.execute_unlocked(operation).await,
         };
@@ -130,7 +130,7 @@ impl Bank {
         }
 
         let delay = operation.caller.delay;
-        self.read_think_write(operation, &tokens, delay, None).await
+        self.read_pause_write(operation, &tokens, delay, None).await
     }
 
     /// The `sidecar` lock mode: acquires the lock, does the work, and releases the lock whether or
@@ -147,7 +147,7 @@ impl Bank {
         let tokens: Vec<FencingToken> =
             tokens.map(|t| FencingToken::Own(t.cast_signed())).collect();
         let result = self
-            .read_think_write(operation, &tokens, delay, Some(&lease))
+            .read_pause_write(operation, &tokens, delay, Some(&lease))
             .await;
 
         let lock = LockDetails {
@@ -176,7 +176,7 @@ impl Bank {
         let snapshot = transaction.lock(&operation.rows).await?;
         let waited_ms = started_at.elapsed().as_millis();
 
-        let change = match self.think(operation, snapshot).await {
+        let change = match self.decide_and_pause(operation, snapshot).await {
             Ok(change) => change,
             Err(refusal) => {
                 transaction.roll_back().await;
@@ -205,7 +205,7 @@ impl Bank {
 
         loop {
             let waited_ms = started_at.elapsed().as_millis();
-            match self.read_think_write(operation, tokens, delay, None).await {
+            match self.read_pause_write(operation, tokens, delay, None).await {
                 Err(BankError::Store(StoreError::ConcurrentChange)) => {}
                 result => {
                     return Ok(WriteReceipt {
@@ -236,7 +236,7 @@ impl Bank {
     /// Reads, pauses and writes. The read and the write are separate transactions, so other writers
     /// can interfere unless a lease excludes them. If a `lease` is given, it is checked before the
     /// write.
-    async fn read_think_write(
+    async fn read_pause_write(
         &self,
         operation: &BankOperation,
         tokens: &[FencingToken],
@@ -248,7 +248,7 @@ impl Bank {
         }
 
         let snapshot = self.store.read(&operation.rows).await?;
-        let change = self.think(operation, snapshot).await?;
+        let change = self.decide_and_pause(operation, snapshot).await?;
 
         if lease.is_some_and(|lease| !lease.is_held()) {
             return Err(BankError::LockLost);
@@ -259,7 +259,7 @@ impl Bank {
 
     /// Decides what to write, and then sleeps for the think time. This pause between the read and
     /// the write is what lets requests overlap.
-    async fn think(
+    async fn decide_and_pause(
         &self,
         operation: &BankOperation,
         snapshot: RowSnapshot,

@@ -79,11 +79,11 @@ fn summarize_locks(locks: &Value) -> Value {
             "expiresInMs": lease["expiresInMs"],
         })
     });
-    json!({ "leases": displayed.collect::<Vec<_>>(), "waiters": count(&locks["waiters"]) })
+    json!({ "leases": displayed.collect::<Vec<_>>(), "waiters": number_or_length(&locks["waiters"]) })
 }
 
 /// Returns a number as it is, or the length of an array. Anything else counts as zero.
-fn count(value: &Value) -> u64 {
+fn number_or_length(value: &Value) -> u64 {
     let length = value
         .as_array()
         .and_then(|list| u64::try_from(list.len()).ok());

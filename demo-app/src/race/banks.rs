@@ -66,7 +66,7 @@ impl ReplicaGroup {
     pub(super) async fn start(
         env: &RaceEnvironment<'_>,
         mode: LockMode,
-        think: Duration,
+        think_time: Duration,
         addresses: &[Option<SocketAddr>],
     ) -> Result<Self, CommandError> {
         let path =
@@ -97,7 +97,7 @@ impl ReplicaGroup {
                     ("LOCK_WAIT", "30s".to_owned()),
                     ("PAWL_URL", sidecar.clone()),
                     ("PAWL_POLICY", POLICY_NAME.to_owned()),
-                    ("THINK_TIME", format_duration(think)),
+                    ("THINK_TIME", format_duration(think_time)),
                 ],
             });
         }

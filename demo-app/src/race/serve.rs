@@ -40,15 +40,15 @@ pub(super) async fn run(
     page_address: SocketAddr,
     stop: &CancellationToken,
 ) -> Result<(), CommandError> {
-    let think = env.options.think.max(MIN_THINK_TIME);
+    let think_time = env.options.think.max(MIN_THINK_TIME);
     let unlocked = ReplicaGroup::start(
         env,
         LockMode::None,
-        think,
+        think_time,
         &[Some(page_address), None, None],
     )
     .await?;
-    let locked = ReplicaGroup::start(env, LockMode::Sidecar, think, &[None; 3]).await?;
+    let locked = ReplicaGroup::start(env, LockMode::Sidecar, think_time, &[None; 3]).await?;
     env.print_progress(&format!(
         "the live page is at http://{page_address}/ until Ctrl-C"
     ));

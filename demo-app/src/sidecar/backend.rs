@@ -60,7 +60,7 @@ impl BackendConfig {
             _ => return Err(unknown()),
         };
 
-        Ok(backend.finish("--backend", kind, spec))
+        Ok(backend.with_parsed_spec("--backend", kind, spec))
     }
 
     /// Parses the value of `REDIS_URL`: either one Redis server, or a comma-separated list of
@@ -72,11 +72,11 @@ impl BackendConfig {
         } else {
             ("redis", backend.parse_redis(text))
         };
-        backend.finish("REDIS_URL", kind, spec)
+        backend.with_parsed_spec("REDIS_URL", kind, spec)
     }
 
     /// Fills in the remaining fields, and adds a Secret reference if parsing found credentials.
-    fn finish(mut self, option: &'static str, kind: &'static str, spec: Value) -> Self {
+    fn with_parsed_spec(mut self, option: &'static str, kind: &'static str, spec: Value) -> Self {
         self.option = option;
         self.kind = kind;
         self.spec = spec;

@@ -120,9 +120,9 @@ async fn run_blocking<T: Send + 'static>(
 /// SQLite's default handler backs off to 100 ms, which would let replicas that have only just
 /// started waiting starve one that has waited for a long time.
 fn wait_while_busy(tries: i32) -> bool {
-    let mean = Duration::from_millis(5);
-    std::thread::sleep(mean.mul_f64(rand::random_range(0.4..1.6)));
-    mean.saturating_mul(tries.unsigned_abs()) < BUSY_TIMEOUT
+    let mean_sleep = Duration::from_millis(5);
+    std::thread::sleep(mean_sleep.mul_f64(rand::random_range(0.4..1.6)));
+    mean_sleep.saturating_mul(tries.unsigned_abs()) < BUSY_TIMEOUT
 }
 
 impl From<rusqlite::Error> for StoreError {

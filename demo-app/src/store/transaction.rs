@@ -57,7 +57,7 @@ impl<'a> Transaction<'a> {
         context: WriteContext<'_>,
     ) -> Result<(), StoreError> {
         let written = self.write(change, context).await;
-        self.finish(written).await
+        self.commit_or_roll_back(written).await
     }
 
     /// Discards the transaction's writes. Unlike dropping the transaction, this keeps the
@@ -76,12 +76,12 @@ impl<'a> Transaction<'a> {
         let sql = "DELETE FROM ledger WHERE user_id = $1";
         self.0.query::<Value>(sql, json!([id])).await?;
 
-        self.finish(opened.ok_or(StoreError::ConcurrentChange))
+        self.commit_or_roll_back(opened.ok_or(StoreError::ConcurrentChange))
             .await
     }
 
     /// Commits if `result` is `Ok`, and rolls back otherwise.
-    async fn finish<T>(self, result: Result<T, StoreError>) -> Result<T, StoreError> {
+    async fn commit_or_roll_back<T>(self, result: Result<T, StoreError>) -> Result<T, StoreError> {
         if result.is_err() {
             self.roll_back().await;
             return result;

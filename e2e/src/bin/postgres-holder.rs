@@ -17,7 +17,7 @@ use std::{io::Write as _, sync::Arc, time::Duration};
 
 use pawl_backends::{
     Scope,
-    postgres::{Postgres, PostgresMode},
+    postgres::{PostgresBackend, PostgresMode},
 };
 use pawl_e2e::server::postgres::{boot_clock_now, config};
 use pawl_lock::{
@@ -69,7 +69,7 @@ async fn main() {
         &Scope::with_prefix(scope).expect("a valid prefix"),
     );
     config.ttl = ttl;
-    let backend = Arc::new(Postgres::new(config));
+    let backend = Arc::new(PostgresBackend::new(config));
     let session_lost = Arc::new(SessionLossSignal::default());
     let mut tasks = JoinSet::new();
     tasks.spawn(backend.clone().run(session_lost.clone()));

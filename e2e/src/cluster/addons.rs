@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use super::{
     credentials::NODE_NAME,
     error::{ClusterError, Result, file_error},
-    images::DNS,
+    images::DNS_IMAGE,
     layout::ClusterLayout,
     network::ClusterNetwork,
 };
@@ -59,7 +59,7 @@ pub async fn install(client: &Client, network: ClusterNetwork) -> Result<()> {
     let file = ClusterLayout::checkout().join("e2e/cluster/coredns.yaml");
     let text = fs::read_to_string(&file).map_err(file_error(&file))?;
     let text = text
-        .replace("$(IMAGE)", DNS)
+        .replace("$(IMAGE)", DNS_IMAGE)
         .replace("$(ADDRESS)", &network.dns_service_ip().to_string());
     objects::apply(client, &text).await;
 

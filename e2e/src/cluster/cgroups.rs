@@ -17,7 +17,7 @@ use super::{
 const ROOT: &str = "/sys/fs/cgroup";
 
 /// The path of the cluster's parent cgroup, as used for the kubelet's `cgroupRoot`.
-pub fn name(network: ClusterNetwork) -> String {
+pub fn parent_cgroup(network: ClusterNetwork) -> String {
     format!("/pawl-cluster-{}", network.slot())
 }
 
@@ -63,7 +63,7 @@ pub fn exists(network: ClusterNetwork) -> bool {
 }
 
 fn group_path(hierarchy: &Path, network: ClusterNetwork) -> PathBuf {
-    hierarchy.join(name(network).trim_start_matches('/'))
+    hierarchy.join(parent_cgroup(network).trim_start_matches('/'))
 }
 
 /// Returns whether the machine uses cgroup v2.

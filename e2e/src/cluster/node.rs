@@ -64,7 +64,7 @@ pub fn serve(layout: &ClusterLayout) -> Result<()> {
     let components = components::all(network)?;
     let mut running = HashMap::new();
     for component in &components {
-        running.insert(start(layout, component)?, component);
+        running.insert(start_component(layout, component)?, component);
         wait_until_ready(component)?;
     }
 
@@ -116,7 +116,7 @@ fn fake_sysctls() -> Result<()> {
 }
 
 /// Starts a component and returns its process id.
-fn start(layout: &ClusterLayout, component: &NodeComponent) -> Result<i32> {
+fn start_component(layout: &ClusterLayout, component: &NodeComponent) -> Result<i32> {
     let path = Path::new(NODE_STATE_DIR).join(format!("log/{}.log", component.name));
     let log = File::options()
         .create(true)
@@ -162,7 +162,7 @@ fn supervise(layout: &ClusterLayout, running: &mut HashMap<i32, &NodeComponent>)
         let component = wait_for_exit(running);
         print_progress(&format!("{} exited and will be restarted", component.name));
         thread::sleep(Duration::from_secs(1));
-        running.insert(start(layout, component)?, component);
+        running.insert(start_component(layout, component)?, component);
     }
 
     Err(ClusterError::Timeout {

@@ -41,7 +41,7 @@ pub fn init_pid(layout: &ClusterLayout) -> Option<i32> {
 }
 
 /// Finds the process of a running component, such as `kube-apiserver` or `etcd`.
-pub fn component(layout: &ClusterLayout, name: &str) -> Option<i32> {
+pub fn component_pid(layout: &ClusterLayout, name: &str) -> Option<i32> {
     let init = init_pid(layout)?;
     list(layout).into_iter().find(|id| {
         let cmdline = fs::read(format!("/proc/{id}/cmdline")).unwrap_or_default();

@@ -260,9 +260,9 @@ impl BackendServers {
     /// of etcd's leases.
     async fn inject_member_fault(&self, fault: Fault, duration: Duration) {
         if fault == Fault::IsolateServer {
-            self.isolate_first(true);
+            self.set_first_isolated(true);
             sleep(duration).await;
-            return self.isolate_first(false);
+            return self.set_first_isolated(false);
         }
 
         let Self::Etcd(cluster) = self else {
@@ -337,10 +337,10 @@ impl BackendServers {
     }
 
     /// Isolates the first member of a cluster from the others, or reconnects it.
-    fn isolate_first(&self, is_isolated: bool) {
+    fn set_first_isolated(&self, is_isolated: bool) {
         match self {
-            Self::Etcd(cluster) => cluster.isolate_first(is_isolated),
-            Self::Zookeeper(ensemble) => ensemble.isolate_first(is_isolated),
+            Self::Etcd(cluster) => cluster.set_first_isolated(is_isolated),
+            Self::Zookeeper(ensemble) => ensemble.set_first_isolated(is_isolated),
             _ => {}
         }
     }

@@ -73,7 +73,7 @@ pub(super) struct LockOperation {
     pub(super) hold_time: Duration,
     pub(super) ending: LeaseEnding,
     /// How long the acquire may wait.
-    pub(super) wait: Duration,
+    pub(super) max_wait: Duration,
     ttl: Option<Duration>,
     max_hold: Option<Duration>,
     /// Whether the worker renews the lease instead of the sidecar.
@@ -96,7 +96,7 @@ impl LockOperation {
             check: None,
             hold_time: Duration::from_millis(10),
             ending: LeaseEnding::Release,
-            wait: Duration::ZERO,
+            max_wait: Duration::ZERO,
             ttl: None,
             max_hold: None,
             renews_manually: false,
@@ -112,7 +112,7 @@ impl LockOperation {
                     .unwrap_or(&AcquireMethod::Plain),
                 check: Some(LeaseCheck::Get),
                 hold_time: Duration::from_millis(rng.random_range(3000..6000)),
-                wait: Duration::from_secs(5),
+                max_wait: Duration::from_secs(5),
                 ..try_lock
             },
         }
@@ -168,7 +168,7 @@ impl LockOperation {
             check,
             hold_time: Duration::from_millis(rng.random_range(5..400)),
             ending,
-            wait: Duration::from_millis(rng.random_range(500..6000)),
+            max_wait: Duration::from_millis(rng.random_range(500..6000)),
             ttl: rng.random_bool(0.5).then(|| backend.max_ttl()),
             // Limits how long a leaked lease blocks its key, since the sidecar keeps renewing it.
             max_hold: (ending == LeaseEnding::Leak && !renews_manually).then(|| backend.max_ttl()),
@@ -188,7 +188,7 @@ impl LockOperation {
     pub(super) fn body(&self) -> String {
         let format_millis = |duration: Duration| format!("{}ms", duration.as_millis());
 
-        let mut body = json!({ "wait": format_millis(self.wait) });
+        let mut body = json!({ "wait": format_millis(self.max_wait) });
         if self.keys.len() > 1 {
             body["keys"] = json!(self.keys);
         }

@@ -123,7 +123,7 @@ impl Worker {
 
         let mut stop = self.stop.clone();
         let response = tokio::select! {
-            response = timeout(operation.wait + RESPONSE_TIMEOUT, self.acquire(operation, lease)) => {
+            response = timeout(operation.max_wait + RESPONSE_TIMEOUT, self.acquire(operation, lease)) => {
                 response.ok().and_then(Result::ok)
             }
             _ = stop.wait_for(|stop| *stop) => None,

@@ -225,7 +225,7 @@ pub fn config(port: u16, scope: &Scope) -> BucketConfig {
         region: Some(REGION.to_owned()),
         login: Arc::new(move || Ok(Some(login.clone()))),
         tls: Arc::new(move || Ok(Arc::clone(&tls))),
-        files: Arc::new(|| None),
+        secrets_fingerprint: Arc::new(|| None),
         scope: scope.clone(),
         unused_after: Duration::from_hours(1),
         clock: Clock::system(),

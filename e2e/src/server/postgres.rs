@@ -363,7 +363,7 @@ pub fn config(url: &str, mode: PostgresMode, scope: &Scope) -> PostgresConfig {
             })
         }),
         tls: None,
-        files_version: Arc::new(|| None),
+        secrets_fingerprint: Arc::new(|| None),
         clock: Clock::system(),
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{fs, thread::sleep, time::Duration};
 
-use pawl_e2e::cluster::processes::{self, component};
+use pawl_e2e::cluster::processes::{self, component_pid};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -50,7 +50,7 @@ code=$(curl -sS -m 3 -o /dev/null -w '%{http_code}' -X POST $PAWL_URL/v1/locks/l
 echo "$EPOCHREALTIME local $code"; sleep 0.4; done >/proc/1/fd/1 2>&1 </dev/null &"#;
     kube.exec(namespace, "app", script).unwrap();
 
-    let server = component(&cluster, "kube-apiserver").unwrap();
+    let server = component_pid(&cluster, "kube-apiserver").unwrap();
     processes::signal(server, Signal::STOP);
     sleep(Duration::from_secs(20));
     processes::signal(server, Signal::CONT);

@@ -28,17 +28,23 @@ use super::{
 const NAMESPACE: &str = "monitoring";
 
 /// The namespaces in which sidecars are discovered.
-const WATCHED_NAMESPACES: [&str; 5] = ["bank", FAULTS_NS, "tls", "alone", REAL_TIME_NS];
+const WATCHED_NAMESPACES: [&str; 5] = [
+    "bank",
+    FAULTS_NAMESPACE,
+    "tls",
+    "alone",
+    REAL_TIME_NAMESPACE,
+];
 
 /// The namespace in which faults are injected.
-const FAULTS_NS: &str = "alerts";
+const FAULTS_NAMESPACE: &str = "alerts";
 
 /// The factor by which the durations in the alert rules are shortened.
 const SPEEDUP: u32 = 20;
 
 /// The namespace with an unreachable backend, for the one alert rule that is tested with its
 /// original durations.
-const REAL_TIME_NS: &str = "uncut";
+const REAL_TIME_NAMESPACE: &str = "uncut";
 
 /// Returns the manifest of a headless Service, whose name resolves to the addresses of its pods.
 /// Prometheus finds the pods through DNS, because Debian's build lacks Kubernetes service
@@ -130,10 +136,10 @@ pub(super) fn install(kube: &KubeCluster) {
     // A pod with a manually added sidecar lacks Pawl's label, so it needs a Service and a scrape
     // job of its own.
     kube.apply(
-        FAULTS_NS,
+        FAULTS_NAMESPACE,
         &headless_service("own", &json!({"watched": "true"})),
     );
-    jobs.push(scrape_job("own", "own", FAULTS_NS, 4601));
+    jobs.push(scrape_job("own", "own", FAULTS_NAMESPACE, 4601));
 
     let config = json!({
         "global": {"scrape_interval": "1s", "scrape_timeout": "1s", "evaluation_interval": "1s"},
@@ -173,8 +179,8 @@ pub(super) fn install(kube: &KubeCluster) {
 
     // Start the long-lasting fault for the rule with its original durations.
     let backend = "{redis: {url: 'redis://nowhere:6379/0'}}";
-    kube.apply(REAL_TIME_NS, &policy_manifest("down", backend, ""));
-    kube.apply(REAL_TIME_NS, &pod_manifest("app", "down", ""));
+    kube.apply(REAL_TIME_NAMESPACE, &policy_manifest("down", backend, ""));
+    kube.apply(REAL_TIME_NAMESPACE, &pod_manifest("app", "down", ""));
 }
 
 /// Returns the current result of a query: a list of series, each with its labels (`metric`) and its
@@ -232,7 +238,7 @@ pub(super) fn prometheus_finds_both_operators(kube: &KubeCluster) {
         (leaders - 1.0).abs() < 0.5
     });
 
-    kube.wait_for_pod(REAL_TIME_NS, "app");
+    kube.wait_for_pod(REAL_TIME_NAMESPACE, "app");
     let values = "metrics.serviceMonitor.enabled=true,metrics.podMonitor.enabled=true";
     let found = scrape_monitors(kube, "pawl", values, "pawl_build_info");
     assert!(
@@ -330,31 +336,31 @@ fn scrape(kube: &KubeCluster, kind: &str, target: &Value, port: &str, path: &str
     kube.run(&["get", "--raw", &path])
 }
 
-/// Returns the label selector for the alert `name` in [`FAULTS_NS`].
+/// Returns the label selector for the alert `name` in [`FAULTS_NAMESPACE`].
 fn alert_selector(name: &str) -> String {
-    format!("namespace=\"{FAULTS_NS}\",alertname=\"{name}\"")
+    format!("namespace=\"{FAULTS_NAMESPACE}\",alertname=\"{name}\"")
 }
 
 fn start_redis(kube: &KubeCluster, name: &str) {
     let container = json!({"args": ["--save", "", "--protected-mode", "no"]});
     let redis = server_manifest(name, REDIS, 6379, &container, &json!({}));
-    kube.apply(FAULTS_NS, &redis);
-    kube.wait_for_pod(FAULTS_NS, name);
+    kube.apply(FAULTS_NAMESPACE, &redis);
+    kube.wait_for_pod(FAULTS_NAMESPACE, name);
 }
 
 /// Injects each fault and waits for its alert. Faults of the operator are covered in the module
 /// `faults`, and bad certificates of a backend in `secrets`.
 pub(super) fn each_fault_fires_its_alert(kube: &KubeCluster) {
     install(kube);
-    kube.create_namespace(FAULTS_NS);
+    kube.create_namespace(FAULTS_NAMESPACE);
     start_redis(kube, "redis");
     let backend = "{redis: {url: 'redis://redis:6379/0'}}";
     kube.apply(
-        FAULTS_NS,
+        FAULTS_NAMESPACE,
         &policy_manifest("jobs", backend, "lease: {ttl: 5s}"),
     );
-    kube.apply(FAULTS_NS, &pod_manifest("one", "jobs", ""));
-    kube.apply(FAULTS_NS, &pod_manifest("two", "jobs", ""));
+    kube.apply(FAULTS_NAMESPACE, &pod_manifest("one", "jobs", ""));
+    kube.apply(FAULTS_NAMESPACE, &pod_manifest("two", "jobs", ""));
 
     // Prometheus does not count the first sample of a counter as an increase, so a scrape must
     // precede the faults.
@@ -378,10 +384,12 @@ pub(super) fn each_fault_fires_its_alert(kube: &KubeCluster) {
 
     wait_for_alert(
         kube,
-        &format!("namespace=\"{REAL_TIME_NS}\",times=\"uncut\",alertname=\"PawlBackendDown\""),
+        &format!(
+            "namespace=\"{REAL_TIME_NAMESPACE}\",times=\"uncut\",alertname=\"PawlBackendDown\""
+        ),
     );
 
-    for namespace in [FAULTS_NS, REAL_TIME_NS] {
+    for namespace in [FAULTS_NAMESPACE, REAL_TIME_NAMESPACE] {
         kube.run(&["delete", "namespace", namespace, "--wait=false"]);
     }
 }
@@ -391,8 +399,8 @@ pub(super) fn each_fault_fires_its_alert(kube: &KubeCluster) {
 fn inject_application_faults(kube: &KubeCluster) {
     let manual = json!({"renew": "manual"});
     for name in ["one", "two"] {
-        kube.wait_for_pod(FAULTS_NS, name);
-        wait_for_grant(kube, FAULTS_NS, name, &format!("-/{name}"), &manual);
+        kube.wait_for_pod(FAULTS_NAMESPACE, name);
+        wait_for_grant(kube, FAULTS_NAMESPACE, name, &format!("-/{name}"), &manual);
     }
     // These leases are neither renewed nor released.
     wait_for_alert(kube, &alert_selector("PawlLeasesOverrun"));
@@ -406,30 +414,42 @@ fn inject_application_faults(kube: &KubeCluster) {
         let script = format!(
             "curl -sS -X POST -H 'Content-Type: application/json' -d '{{\"fencingToken\":{token}}}' $PAWL_URL/v1/fences/jobs/guarded"
         );
-        run_json(kube, FAULTS_NS, "one", &script)
+        run_json(kube, FAULTS_NAMESPACE, "one", &script)
     };
     assert_eq!(fence(42)["highest"], 42);
     assert_eq!(fence(41)["status"], 409);
     wait_for_alert(kube, &alert_selector("PawlStaleWritesRefused"));
 
-    hold_with_stream(kube, FAULTS_NS, "one", "-/key", &json!({"renew": "auto"}));
+    hold_with_stream(
+        kube,
+        FAULTS_NAMESPACE,
+        "one",
+        "-/key",
+        &json!({"renew": "auto"}),
+    );
     // Each background waiter starts before the previous one gives up, so that there is always a
     // waiter while pod `one` holds the lock.
     let waiters = "for late in 0 40 80; do (sleep $late; curl -sS -m 50 -o /dev/null -X POST -H 'Content-Type: application/json' \
                    -d '{\"wait\":\"1m\"}' $PAWL_URL/v1/locks/-/key) >/dev/null 2>&1 </dev/null & done";
-    kube.exec(FAULTS_NS, "two", waiters).unwrap();
+    kube.exec(FAULTS_NAMESPACE, "two", waiters).unwrap();
     wait_for_alert(kube, &alert_selector("PawlWaitersStuck"));
 
     let backend = "{memory: {}}";
     kube.apply(
-        FAULTS_NS,
+        FAULTS_NAMESPACE,
         &policy_manifest("narrow", backend, "keys: {maxHeld: 1}"),
     );
-    kube.apply(FAULTS_NS, &pod_manifest("three", "narrow", ""));
-    kube.wait_for_pod(FAULTS_NS, "three");
-    hold_with_stream(kube, FAULTS_NS, "three", "-/key", &json!({"renew": "auto"}));
+    kube.apply(FAULTS_NAMESPACE, &pod_manifest("three", "narrow", ""));
+    kube.wait_for_pod(FAULTS_NAMESPACE, "three");
+    hold_with_stream(
+        kube,
+        FAULTS_NAMESPACE,
+        "three",
+        "-/key",
+        &json!({"renew": "auto"}),
+    );
     kube.wait_until("PawlLimitReached", TIMEOUT_SECS, || {
-        let refused = acquire(kube, FAULTS_NS, "three", "-/other", &json!({}));
+        let refused = acquire(kube, FAULTS_NAMESPACE, "three", "-/other", &json!({}));
         assert_eq!(refused["status"], 429, "{refused}");
         query_value(
             kube,
@@ -442,12 +462,12 @@ fn inject_application_faults(kube: &KubeCluster) {
 /// Adds the injection label to a pod after its creation, so the pod has no sidecar.
 fn inject_missing_sidecar(kube: &KubeCluster) {
     let late = pod_without_injection("late", "jobs");
-    kube.apply(FAULTS_NS, &late);
+    kube.apply(FAULTS_NAMESPACE, &late);
     kube.run(&[
         "label",
         "pod",
         "-n",
-        FAULTS_NS,
+        FAULTS_NAMESPACE,
         "late",
         "--overwrite",
         "pawl.dev/inject=true",
@@ -460,25 +480,25 @@ fn inject_slow_backend(kube: &KubeCluster) {
     start_redis(kube, "slow");
     let backend = "{redis: {url: 'redis://slow:6379/0'}}";
     kube.apply(
-        FAULTS_NS,
+        FAULTS_NAMESPACE,
         &policy_manifest("slow", backend, "lease: {ttl: 30s}"),
     );
-    kube.apply(FAULTS_NS, &pod_manifest("patient", "slow", ""));
-    kube.wait_for_pod(FAULTS_NS, "patient");
+    kube.apply(FAULTS_NAMESPACE, &pod_manifest("patient", "slow", ""));
+    kube.wait_for_pod(FAULTS_NAMESPACE, "patient");
 
     let pauses = "exec 3<>/dev/tcp/slow/6379; for _ in $(seq 60); do printf 'CLIENT PAUSE 1800 ALL\\r\\n' >&3; sleep 2; done";
     // Only one or two calls fit between two pauses, so most calls are slow.
     let callers = "for n in $(seq 400); do curl -sS -m 5 -o /dev/null -X POST $PAWL_URL/v1/locks/slow/$n; sleep 0.1; done";
     let both =
         format!("({pauses}) >/dev/null 2>&1 </dev/null & ({callers}) >/dev/null 2>&1 </dev/null &");
-    kube.exec(FAULTS_NS, "patient", &both).unwrap();
+    kube.exec(FAULTS_NAMESPACE, "patient", &both).unwrap();
 
     wait_for_alert(kube, &alert_selector("PawlBackendSlow"));
     kube.run(&[
         "delete",
         "pod",
         "-n",
-        FAULTS_NS,
+        FAULTS_NAMESPACE,
         "patient",
         "--grace-period=0",
         "--force",
@@ -488,16 +508,16 @@ fn inject_slow_backend(kube: &KubeCluster) {
 /// Adds a sidecar to a pod manually and mounts the policy file with `subPath`, which the kubelet
 /// never updates.
 fn inject_stale_policy(kube: &KubeCluster) {
-    let injected = kube.get(&["pod", "-n", FAULTS_NS, "one"]);
+    let injected = kube.get(&["pod", "-n", FAULTS_NAMESPACE, "one"]);
     let image = injected["spec"]["initContainers"][0]["image"].as_str();
     let backend = "{redis: {url: 'redis://redis:6379/0'}}";
     kube.apply(
-        FAULTS_NS,
+        FAULTS_NAMESPACE,
         &policy_manifest("old", backend, "lease: {ttl: 5s}"),
     );
 
     let map = kube.wait_until("the policy is rendered", TIMEOUT_SECS, || {
-        let map = kube.get(&["configmap", "-n", FAULTS_NS, "pawl-policy-old"]);
+        let map = kube.get(&["configmap", "-n", FAULTS_NAMESPACE, "pawl-policy-old"]);
         map["data"].is_object().then_some(map)
     });
     let file = map["data"].as_object().unwrap().keys().next().unwrap();
@@ -511,17 +531,17 @@ fn inject_stale_policy(kube: &KubeCluster) {
     let manifest = server_manifest("by-hand", image.unwrap(), 4601, &container, &volume);
     let mut manifest: Value = serde_json::from_str(&manifest).unwrap();
     manifest["items"][0]["metadata"]["labels"]["watched"] = "true".into();
-    kube.apply(FAULTS_NS, &manifest.to_string());
-    kube.apply(FAULTS_NS, &pod_manifest("in-sync", "old", ""));
-    kube.wait_for_pod(FAULTS_NS, "by-hand");
-    kube.wait_for_pod(FAULTS_NS, "in-sync");
+    kube.apply(FAULTS_NAMESPACE, &manifest.to_string());
+    kube.apply(FAULTS_NAMESPACE, &pod_manifest("in-sync", "old", ""));
+    kube.wait_for_pod(FAULTS_NAMESPACE, "by-hand");
+    kube.wait_for_pod(FAULTS_NAMESPACE, "in-sync");
 
     kube.apply(
-        FAULTS_NS,
+        FAULTS_NAMESPACE,
         &policy_manifest("old", backend, "lease: {ttl: 6s}"),
     );
     wait_for_alert(kube, &alert_selector("PawlPolicyNotPropagated"));
-    kube.run(&["delete", "pod", "-n", FAULTS_NS, "by-hand"]);
+    kube.run(&["delete", "pod", "-n", FAULTS_NAMESPACE, "by-hand"]);
 }
 
 /// Gives the webhook a short-lived certificate from a Secret that nothing rotates.
@@ -575,7 +595,7 @@ fn inject_backend_outage(kube: &KubeCluster) {
         "delete",
         "pod",
         "-n",
-        FAULTS_NS,
+        FAULTS_NAMESPACE,
         "redis",
         "--grace-period=0",
         "--force",
@@ -583,7 +603,7 @@ fn inject_backend_outage(kube: &KubeCluster) {
 
     for name in ["PawlLeasesLost", "PawlBackendFailing", "PawlBackendDown"] {
         kube.wait_until(name, TIMEOUT_SECS, || {
-            acquire(kube, FAULTS_NS, "two", "-/other", &json!({}));
+            acquire(kube, FAULTS_NAMESPACE, "two", "-/other", &json!({}));
             query_value(kube, &recent_alerts_query(&alert_selector(name)))
                 .filter(|count| *count > 0.0)
         });
@@ -593,7 +613,7 @@ fn inject_backend_outage(kube: &KubeCluster) {
     start_redis(kube, "redis");
     wait_for_grant(
         kube,
-        FAULTS_NS,
+        FAULTS_NAMESPACE,
         "one",
         "-/after",
         &json!({"renew": "manual"}),

@@ -56,7 +56,7 @@ pub fn reply(input: &[u8]) {
         VoteResult::Undecided => panic!("the vote is undecided although no node is outstanding"),
         VoteResult::Granted(token) | VoteResult::Raise(token) => {
             assert!(quorum.is_majority(grants));
-            assert!(votes.granted.iter().any(|(_, proposed)| *proposed == token));
+            assert!(votes.grants.iter().any(|(_, proposed)| *proposed == token));
         }
         VoteResult::Busy => assert!(quorum.is_majority(votes.vote_count())),
         VoteResult::Unreachable => assert!(!quorum.is_majority(votes.vote_count())),

@@ -93,20 +93,20 @@ pub(super) fn parse(pod: RawPod<'_>, refusals: &mut Vec<PodRefusal>) -> PodSetti
     ] = USER_ANNOTATIONS.map(&mut get_string);
 
     let settings = PodSettings {
-        policies: ok_or_record(Some(parse_policy_names(policies)), refusals).unwrap_or_default(),
-        port: ok_or_record(port.map(|text| parse_port(PORT, text)), refusals)
+        policies: value_or_refuse(Some(parse_policy_names(policies)), refusals).unwrap_or_default(),
+        port: value_or_refuse(port.map(|text| parse_port(PORT, text)), refusals)
             .unwrap_or(DEFAULT_PORT),
-        admin_port: ok_or_record(
+        admin_port: value_or_refuse(
             admin_port.map(|text| parse_port(ADMIN_PORT, text)),
             refusals,
         )
         .unwrap_or(DEFAULT_ADMIN_PORT),
-        image: ok_or_record(image.map(parse_image), refusals),
-        resources: ok_or_record(resources.map(resources::parse_annotation), refusals),
-        socket: ok_or_record(socket.map(|text| parse_bool(SOCKET, text)), refusals)
+        image: value_or_refuse(image.map(parse_image), refusals),
+        resources: value_or_refuse(resources.map(resources::parse_annotation), refusals),
+        socket: value_or_refuse(socket.map(|text| parse_bool(SOCKET, text)), refusals)
             .unwrap_or(false),
-        cli: ok_or_record(cli.map(|text| parse_bool(CLI, text)), refusals).unwrap_or(false),
-        bypass_mesh: ok_or_record(bypass.map(|text| parse_bool(BYPASS_MESH, text)), refusals),
+        cli: value_or_refuse(cli.map(|text| parse_bool(CLI, text)), refusals).unwrap_or(false),
+        bypass_mesh: value_or_refuse(bypass.map(|text| parse_bool(BYPASS_MESH, text)), refusals),
     };
 
     if settings.port == settings.admin_port {
@@ -123,7 +123,7 @@ pub(super) fn parse(pod: RawPod<'_>, refusals: &mut Vec<PodRefusal>) -> PodSetti
 
 /// Returns the parsed value of an annotation. Returns `None` if the annotation is not set, or if it
 /// is invalid, in which case the error is added to `refusals`.
-fn ok_or_record<T>(
+fn value_or_refuse<T>(
     parsed: Option<Result<T, PodRefusal>>,
     refusals: &mut Vec<PodRefusal>,
 ) -> Option<T> {

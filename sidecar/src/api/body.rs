@@ -144,7 +144,7 @@ impl RequestBody {
             "wait" => options.wait = Some(parse_duration(value)?),
             "maxHold" => options.max_hold = Some(parse_duration(value)?),
             "minHold" => options.min_hold = Some(parse_duration(value)?),
-            "keep" => options.keep = Some(parse_duration(value)?),
+            "keep" => options.keep_mark_for = Some(parse_duration(value)?),
             "owner" => {
                 options.owner = Some(Owner::try_new(parse_string(value)?).map_err(invalid_value)?)
             }

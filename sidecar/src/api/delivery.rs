@@ -41,7 +41,7 @@ impl GrantDelivery {
     ) -> Rc<Self> {
         if let Some(exit) = process {
             // An error means that the lease has already ended.
-            let _ = engine.release_when(&lease, exit);
+            let _ = engine.release_on_exit(&lease, exit);
         }
 
         Rc::new(Self {

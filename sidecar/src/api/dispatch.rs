@@ -14,7 +14,7 @@ use super::{
     step::NextStep,
     trace::OptionalTrace,
 };
-use crate::{engine::DEFAULT_KEEP, transport::Socket};
+use crate::{engine::DEFAULT_MARK_LIFETIME, transport::Socket};
 
 /// Calls the handler for a request. Returns the next step, which is an error response if the
 /// request is invalid, and the request's trace.
@@ -68,7 +68,9 @@ fn call_handler(
             let policy = policy()?;
             let key = key()?;
             let mut body = body?;
-            body.options.keep.get_or_insert(DEFAULT_KEEP);
+            body.options
+                .keep_mark_for
+                .get_or_insert(DEFAULT_MARK_LIFETIME);
             acquire::start(api, policy, Some(key), body, request, socket)
         }
         ApiVerb::Inspect => Ok(lock::inspect(api, policy()?, key()?)),

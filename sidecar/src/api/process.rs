@@ -25,7 +25,7 @@ pub(super) type ProcessExit = LocalBoxFuture<'static, ()>;
 pub(super) struct ProcessWatcher {
     pub(super) max_watches: usize,
     /// Each active watch holds a clone, so the strong count is the number of watches plus one.
-    watch_count: Rc<()>,
+    watch_counter: Rc<()>,
 }
 
 impl ProcessWatcher {
@@ -34,7 +34,7 @@ impl ProcessWatcher {
     pub(super) fn new(file_limit: usize) -> Self {
         Self {
             max_watches: MAX_BOUND_LEASES.min(file_limit / FILE_LIMIT_DIVISOR),
-            watch_count: Rc::default(),
+            watch_counter: Rc::default(),
         }
     }
 
@@ -49,7 +49,7 @@ impl ProcessWatcher {
                 "is for requests on the Unix socket: a TCP connection does not show its process",
             ));
         };
-        if Rc::strong_count(&self.watch_count) > self.max_watches {
+        if Rc::strong_count(&self.watch_counter) > self.max_watches {
             return Err(ApiError::LimitReached("bound_leases", self.max_watches));
         }
 
@@ -67,7 +67,7 @@ impl ProcessWatcher {
         let pidfd = AsyncFd::with_interest(pidfd, Interest::READABLE)
             .map_err(|_| ApiError::CannotBind("cannot watch the process"))?;
 
-        let count_guard = Rc::clone(&self.watch_count);
+        let count_guard = Rc::clone(&self.watch_counter);
         let exit = async move {
             // A pidfd becomes readable when its process exits. An error would release the lease
             // early, but the event loop reports none for an open file.

@@ -90,7 +90,7 @@ impl Engine {
         state.lifecycle = EngineLifecycle::Draining(on_term);
         let only_backend = None;
         state.fail_waiters(only_backend, &EngineError::Draining);
-        state.drain_unused_slots(only_backend, LossReason::Draining);
+        state.drain_slots_without_leases(only_backend, LossReason::Draining);
 
         let grace_end = now.saturating_add(grace);
         state.timers.set(grace_end, TimerKind::GraceExpired);
@@ -201,7 +201,7 @@ impl EngineState {
     /// key.
     fn route_backend_event(&mut self, backend: &PolicyBackend, event: BackendEvent) {
         let (key, event) = match event {
-            BackendEvent::Wanted { key, wanted } => (key, SlotEvent::Wanted(wanted)),
+            BackendEvent::Wanted { key, remote_waiter } => (key, SlotEvent::Wanted(remote_waiter)),
             BackendEvent::MayBeFree { key } => (key, SlotEvent::MayBeFree),
             BackendEvent::Granted {
                 key,

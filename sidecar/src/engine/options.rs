@@ -37,7 +37,7 @@ pub struct AcquireOptions {
     pub min_hold: Option<Duration>,
     /// The request field `keep`. Setting it makes this the acquire of a `once` run, whose mark
     /// stays valid for this long. Must be between one second and 30 days.
-    pub keep: Option<Duration>,
+    pub keep_mark_for: Option<Duration>,
     /// Whether the caller keeps a stream open after the grant, which proves that the owner is
     /// alive. Such a lease is exempt from the idle limit (`lease.idle`), which ends a lease that no
     /// request has referred to for a while. The stream must therefore call
@@ -90,7 +90,7 @@ impl AcquireOptions {
                 Duration::ZERO,
                 settings.max_ttl.as_duration(),
             )?,
-            (LockMode::Shared, None) if self.keep.is_none() => Duration::ZERO,
+            (LockMode::Shared, None) if self.keep_mark_for.is_none() => Duration::ZERO,
             (LockMode::Shared, _) => return Err(EngineError::NotExclusive),
         };
 

@@ -81,7 +81,7 @@ impl PolicyReloader {
 
         loop {
             let recheck = async {
-                if self.served.is_waiting() {
+                if self.served.has_waiting_files() {
                     tokio::time::sleep(RECHECK_INTERVAL).await;
                 } else {
                     std::future::pending::<()>().await;
@@ -144,7 +144,7 @@ impl PolicyReloader {
         let applied = self.engine.apply_policies(settings.collect());
         self.served.record_applied(selected, &applied);
 
-        for (name, error) in self.apply_errors(applied) {
+        for (name, error) in self.errors_from_apply_results(applied) {
             errors.insert(name, error);
         }
         self.report(&changed, errors);
@@ -235,7 +235,7 @@ impl PolicyReloader {
     }
 
     /// Returns an error, with its file name, for each policy that the engine did not accept.
-    fn apply_errors(
+    fn errors_from_apply_results(
         &self,
         applied: BTreeMap<PolicyName, ApplyResult>,
     ) -> Vec<(String, PolicyFileError)> {

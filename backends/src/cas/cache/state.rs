@@ -100,7 +100,7 @@ impl CacheState {
                             previous: None,
                             session: *last_session,
                             valid_for: Some(claim.lifetime()),
-                            wanted: update
+                            remote_waiter: update
                                 .oldest_blocked_waiter(claim.mode)
                                 .map(|(_, remote_waiter)| remote_waiter),
                         };
@@ -139,7 +139,7 @@ impl CacheState {
         {
             events.push(BackendEvent::Wanted {
                 key: key.clone(),
-                wanted: remote_waiter,
+                remote_waiter,
             });
         }
         lock.reported_waiter = waiter_id;

@@ -54,7 +54,7 @@ pub struct BucketConfig {
     pub tls: ValueSource<Arc<rustls::ClientConfig>>,
     /// Returns a fingerprint of the policy's secret files. When it changes, the credentials are
     /// read again.
-    pub files: FingerprintSource,
+    pub secrets_fingerprint: FingerprintSource,
     /// The scope that separates the keys of this policy from those of others.
     pub scope: Scope,
     /// The minimum time for which the record of an unused key is kept.
@@ -214,7 +214,7 @@ impl Store for BucketStore {
         }
     }
 
-    async fn list(&self, from: Option<String>) -> Result<RecordPage, BackendError> {
+    async fn list(&self, cursor: Option<String>) -> Result<RecordPage, BackendError> {
         let mut page = RecordPage::default();
         // Only the sweep lists records, and it has nothing to do if they cannot be deleted.
         if !self.can_delete().await? {
@@ -222,8 +222,8 @@ impl Store for BucketStore {
         }
 
         let store = self.client.object_store()?;
-        let listing = match from {
-            Some(from) => store.list_with_offset(Some(&self.scope_path), &from.into()),
+        let listing = match cursor {
+            Some(cursor) => store.list_with_offset(Some(&self.scope_path), &cursor.into()),
             None => store.list(Some(&self.scope_path)),
         };
         let paths = listing

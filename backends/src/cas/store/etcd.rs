@@ -370,7 +370,11 @@ impl Store for EtcdStore {
             .await;
         let response = result.map_err(|error| error.with_outcome(CallOutcome::NotApplied))?;
 
-        Ok(response.kvs.into_iter().next().map(|kv| session.record(kv)))
+        Ok(response
+            .kvs
+            .into_iter()
+            .next()
+            .map(|kv| session.to_stored_record(kv)))
     }
 
     async fn write(&self, write: ConditionalWrite<'_>) -> Result<WriteResult, BackendError> {
@@ -429,9 +433,11 @@ impl Store for EtcdStore {
             self.update_scope_state(kvs)?;
         }
         Ok(match range_result(response.responses.pop()) {
-            Some(kvs) => {
-                WriteResult::ConflictWith(kvs.into_iter().next().map(|kv| session.record(kv)))
-            }
+            Some(kvs) => WriteResult::ConflictWith(
+                kvs.into_iter()
+                    .next()
+                    .map(|kv| session.to_stored_record(kv)),
+            ),
             None => WriteResult::Conflict,
         })
     }
@@ -449,9 +455,9 @@ impl Store for EtcdStore {
         self.watch_loop(watcher).await;
     }
 
-    async fn list(&self, from: Option<String>) -> Result<RecordPage, BackendError> {
+    async fn list(&self, cursor: Option<String>) -> Result<RecordPage, BackendError> {
         let after =
-            from.and_then(|from| keys::parse_record_key(&self.config.scope, from.as_bytes()));
+            cursor.and_then(|cursor| keys::parse_record_key(&self.config.scope, cursor.as_bytes()));
         let session = self.session().await?;
 
         // A page comes from the first range that still has records.
@@ -464,14 +470,15 @@ impl Store for EtcdStore {
 
             let records = response.kvs.into_iter().filter_map(|kv| {
                 let name = keys::parse_record_key(&self.config.scope, &kv.key)?;
-                Some((name, session.record(kv)))
+                Some((name, session.to_stored_record(kv)))
             });
             let records: Vec<_> = records.collect();
             if let Some((last, _)) = records.last() {
-                let next = String::from_utf8(keys::record_key(&self.config.scope, last)).ok();
+                let next_cursor =
+                    String::from_utf8(keys::record_key(&self.config.scope, last)).ok();
                 return Ok(RecordPage {
                     records,
-                    next_cursor: next,
+                    next_cursor,
                 });
             }
         }

@@ -119,9 +119,11 @@ impl Store for KubernetesStore {
         self.watch_loop(watcher).await;
     }
 
-    async fn list(&self, from: Option<String>) -> Result<RecordPage, BackendError> {
+    async fn list(&self, cursor: Option<String>) -> Result<RecordPage, BackendError> {
         self.admit().await?;
-        let (page, _version) = self.list_page(&self.lease_mapper.selector(), from).await?;
+        let (page, _version) = self
+            .list_page(&self.lease_mapper.selector(), cursor)
+            .await?;
         Ok(page)
     }
 

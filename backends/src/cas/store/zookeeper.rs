@@ -61,7 +61,7 @@ pub struct ZookeeperConfig {
     pub tls: Option<ValueSource<Arc<rustls::ClientConfig>>>,
     /// Returns a fingerprint of the policy's secret files. While the server rejects the credentials
     /// or a certificate, a change of the fingerprint triggers an immediate reconnect.
-    pub files: FingerprintSource,
+    pub secrets_fingerprint: FingerprintSource,
     /// The scope that separates the keys of this policy from those of others.
     pub scope: Scope,
     /// The minimum time for which the record of an unused key is kept.
@@ -319,10 +319,10 @@ impl Store for ZookeeperStore {
         }
     }
 
-    async fn list(&self, from: Option<String>) -> Result<RecordPage, BackendError> {
+    async fn list(&self, cursor: Option<String>) -> Result<RecordPage, BackendError> {
         let session = self.connections.connection().await?;
         // Each shard is one page.
-        let shard: u32 = from.and_then(|from| from.parse().ok()).unwrap_or(0);
+        let shard: u32 = cursor.and_then(|cursor| cursor.parse().ok()).unwrap_or(0);
         let shard_path = format!("{}/{shard:x}", self.scope_path());
 
         let ops = vec![
@@ -353,10 +353,10 @@ impl Store for ZookeeperStore {
             }
         }
 
-        let next = (shard + 1 < SHARD_COUNT).then(|| (shard + 1).to_string());
+        let next_cursor = (shard + 1 < SHARD_COUNT).then(|| (shard + 1).to_string());
         Ok(RecordPage {
             records,
-            next_cursor: next,
+            next_cursor,
         })
     }
 

@@ -197,11 +197,11 @@ async fn each_dead_waiter_delays_the_others_for_a_ttl() {
 async fn a_hold_whose_release_is_lost_ends_after_its_ttl_and_its_lock_delay() {
     let [a, b] = backends();
     let _running = run_in_background(&a, Arc::default());
-    let delayed = || AcquireRequest {
+    let request_with_lock_delay = || AcquireRequest {
         lock_delay: millis(5_000),
         ..short_ttl_request()
     };
-    let lost = delayed();
+    let lost = request_with_lock_delay();
     let kept = AcquireRequest {
         key: Key::try_new("b").unwrap(),
         ..short_ttl_request()
@@ -220,7 +220,7 @@ async fn a_hold_whose_release_is_lost_ends_after_its_ttl_and_its_lock_delay() {
         }
     }]);
 
-    let waited = b.time_to_acquire(&delayed()).await;
+    let waited = b.time_to_acquire(&request_with_lock_delay()).await;
     assert!(
         (millis(5_800)..millis(7_000)).contains(&waited),
         "{waited:?}"
@@ -253,7 +253,7 @@ async fn a_record_is_kept_until_its_mark_expires_and_the_next_job_sweeps_it() {
     let mark = NewMark {
         hold: job.hold,
         token: pawl_lock::FencingToken::MIN,
-        keep: Duration::from_hours(24),
+        keep_for: Duration::from_hours(24),
     };
     a.mark(&job.key, Some(mark)).await.unwrap();
     a.release_hold(&job).await;
@@ -334,7 +334,7 @@ async fn a_hold_survives_the_deletion_of_its_heartbeat() {
 #[tokio::test(start_paused = true)]
 async fn a_sweeper_whose_clock_is_ahead_does_not_stop_the_others() {
     let [ahead, b] = backends();
-    ahead.store.process.set_wall_clock(400 * DAY_MS);
+    ahead.store.process.set_wall_clock_skew(400 * DAY_MS);
     let sweeping = run_in_background(&ahead, Arc::default());
     sleep(Duration::from_hours(1)).await;
     drop(sweeping);
@@ -353,7 +353,7 @@ async fn a_sweeper_whose_clock_is_ahead_does_not_stop_the_others() {
 #[tokio::test(start_paused = true)]
 async fn revisions_increase_across_a_deletion_whatever_the_clocks_say() {
     let [a, behind] = backends();
-    behind.store.process.set_wall_clock(-DAY_MS);
+    behind.store.process.set_wall_clock_skew(-DAY_MS);
     let key = short_ttl_request().key;
     // Raise the revision. Abandoning an attempt writes the record even if it has no claim.
     for _ in 0..100 {
@@ -399,7 +399,7 @@ async fn a_second_handover_after_a_restore_does_not_revive_the_first_grant() {
         a.release_hold(&first).await;
         b.acquire(&waiting).await.unwrap()
     };
-    let ((), granted) = tokio::join!(a.store.world.restore(millis(200)), handover);
+    let ((), granted) = tokio::join!(a.store.world.back_up_and_restore(millis(200)), handover);
     let AcquireResponse::Granted(granted) = granted else {
         panic!("{granted:?}");
     };

@@ -53,7 +53,9 @@ impl EventHandler for EventForwarder {
         };
 
         match event {
-            BackendEvent::Wanted { key, wanted } => send(&key, SlotEvent::Wanted(wanted)),
+            BackendEvent::Wanted { key, remote_waiter } => {
+                send(&key, SlotEvent::Wanted(remote_waiter))
+            }
             BackendEvent::MayBeFree { key } => send(&key, SlotEvent::MayBeFree),
             BackendEvent::Granted {
                 key,

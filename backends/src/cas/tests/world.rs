@@ -193,7 +193,7 @@ impl World {
 
     /// Takes a backup, and restores it after a delay. As on the real servers, a version is never
     /// reused for different content.
-    pub(super) async fn restore(&self, delay: Duration) {
+    pub(super) async fn back_up_and_restore(&self, delay: Duration) {
         let backup = {
             let state = self.state.lock();
             (state.records.clone(), state.floor)
@@ -349,7 +349,7 @@ impl SimulatedProcess {
     }
 
     /// Sets the process's wall clock `skew_ms` ahead of the true time.
-    pub(super) fn set_wall_clock(&self, skew_ms: i64) {
+    pub(super) fn set_wall_clock_skew(&self, skew_ms: i64) {
         *self.skew_ms.lock() = skew_ms;
     }
 

@@ -331,8 +331,8 @@ where
         return Err(to_dial_error(error));
     }
 
-    let (server, missing) = server.map_err(to_dial_error)?;
-    if let Some(failure) = incompatibility_error(endpoint, &server, missing) {
+    let (server, missing_command) = server.map_err(to_dial_error)?;
+    if let Some(failure) = incompatibility_error(endpoint, &server, missing_command) {
         return Err(failure.into());
     }
 
@@ -361,7 +361,7 @@ where
 fn incompatibility_error(
     endpoint: &RedisEndpoint,
     server: &ServerInfo,
-    missing: Option<&str>,
+    missing_command: Option<&str>,
 ) -> Option<RedisBackendError> {
     let name = endpoint.name();
     match (endpoint.kind, server.kind) {
@@ -375,7 +375,7 @@ fn incompatibility_error(
     if server.version < MIN_SERVER_VERSION && server.version != UNKNOWN_VERSION {
         return Some(RedisBackendError::unsupported_version(&name));
     }
-    missing.map(RedisBackendError::missing_command)
+    missing_command.map(RedisBackendError::missing_command)
 }
 
 /// Returns whether an error means that RESP3 is unsupported. Servers and proxies report this in

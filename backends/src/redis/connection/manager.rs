@@ -54,7 +54,7 @@ impl Dialer for RedisDialer {
     type Connection = RedisSocket;
 
     fn secrets_fingerprint(&self) -> Option<Fingerprint> {
-        (self.endpoint.credentials.version)()
+        (self.endpoint.credentials.secrets_fingerprint)()
     }
 
     async fn dial(

@@ -265,9 +265,9 @@ fn choose_primary(
     sentinel_count: usize,
     last_epoch: u64,
 ) -> Option<&PrimaryReport> {
-    let best = reports.iter().max_by_key(|primary| primary.epoch)?;
+    let newest = reports.iter().max_by_key(|primary| primary.epoch)?;
     let is_majority = reports.len() > sentinel_count / 2;
-    (best.epoch >= last_epoch || is_majority).then_some(best)
+    (newest.epoch >= last_epoch || is_majority).then_some(newest)
 }
 
 /// Parses the response to `SENTINEL MASTER`, which is either a map or a flat list of names and

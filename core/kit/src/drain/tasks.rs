@@ -216,7 +216,7 @@ impl TaskSet {
     /// Waits until only auxiliary tasks are left, and returns the first error of any task that
     /// exits in the meantime. Not cancel safe: an error that it has already seen is lost.
     async fn wait_for_tasks(&mut self) -> Option<TaskError> {
-        let mut first = None;
+        let mut first_error = None;
         while self
             .running
             .values()
@@ -228,10 +228,10 @@ impl TaskSet {
             if let Some(failure) = &failure {
                 tracing::warn!(category = failure.category(), error = %failure, "a task failed while draining");
             }
-            first = first.or(failure);
+            first_error = first_error.or(failure);
         }
 
-        first
+        first_error
     }
 
     /// Removes a task that has exited from `running`, and returns the error that its exit amounts

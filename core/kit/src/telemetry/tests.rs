@@ -488,7 +488,7 @@ async fn no_exporter_is_started_when_it_is_disabled() {
     let mut collector = Collector::start(StatusCode::OK).await;
     let endpoint = ("OTEL_EXPORTER_OTLP_ENDPOINT", collector.endpoint.as_str());
 
-    let threads = |lines: &[serde_json::Value]| {
+    let exports_and_threads = |lines: &[serde_json::Value]| {
         let ending = lines
             .iter()
             .find(|line| line["message"] == "ending")
@@ -500,14 +500,14 @@ async fn no_exporter_is_started_when_it_is_disabled() {
     };
 
     let (_, lines) = run_child(&[endpoint, ("OTEL_SDK_DISABLED", "true")]).await;
-    let (exports, without) = threads(&lines);
+    let (exports, threads_without_exporter) = exports_and_threads(&lines);
     assert!(!exports);
     assert!(collector.received.try_recv().is_err());
 
     let (_, lines) = run_child(&[endpoint]).await;
     assert_eq!(
-        threads(&lines),
-        (true, without + 1),
+        exports_and_threads(&lines),
+        (true, threads_without_exporter + 1),
         "only an exporter has a thread"
     );
 }

@@ -203,9 +203,9 @@ mod tests {
 
     #[tokio::test]
     async fn https_to_an_untrusted_server_is_refused() {
-        let (port, _theirs, _serving) = start_tls_server().await;
-        let (_, ours, _) = start_tls_server().await;
-        let transport = transport_trusting(ours.path());
+        let (port, _server_authority, _serving) = start_tls_server().await;
+        let (_, unrelated_authority, _) = start_tls_server().await;
+        let transport = transport_trusting(unrelated_authority.path());
         let error = transport
             .send(request(&format!("https://localhost:{port}/")))
             .await

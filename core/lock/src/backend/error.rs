@@ -126,7 +126,7 @@ impl BackendError {
     }
 
     /// Returns how soon the call is worth retrying, which depends on the category.
-    pub const fn retry(&self) -> RetryAdvice {
+    pub const fn retry_advice(&self) -> RetryAdvice {
         match self.category {
             ErrorCategory::Config | ErrorCategory::Tls | ErrorCategory::Unsafe => {
                 RetryAdvice::Rarely

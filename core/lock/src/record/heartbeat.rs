@@ -11,7 +11,7 @@
 //!
 //! A missing heartbeat record does not prove that any time has passed, because it may have been
 //! deleted right after a beat. A process that finds it missing writes a
-//! [placeholder](HeartbeatTable::placeholder), which must then stay unchanged for the ttl like any
+//! [placeholder](HeartbeatTable::prepare_placeholder), which must then stay unchanged for the ttl like any
 //! other heartbeat. The owner's next beat fails, and the owner moves its holds to a new heartbeat.
 
 use std::{collections::HashMap, time::Duration};
@@ -237,7 +237,7 @@ impl HeartbeatTable {
     /// Returns the write that replaces a missing heartbeat for holds with this ttl. The write
     /// succeeds only if the record is really missing, which a read from a lagging replica cannot
     /// prove.
-    pub fn placeholder(
+    pub fn prepare_placeholder(
         id: HeartbeatId,
         ttl: Duration,
         wall_ms: i64,
@@ -280,7 +280,7 @@ impl HeartbeatTable {
     }
 
     /// Returns when the last acknowledged beat for holds with this ttl was sent.
-    pub fn last_beat(&self, ttl: Duration) -> Option<Instant> {
+    pub fn last_beat_at(&self, ttl: Duration) -> Option<Instant> {
         self.own
             .iter()
             .find(|own| own.serves_ttl(ttl))?

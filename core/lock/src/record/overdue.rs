@@ -22,7 +22,7 @@ pub(super) fn is_overdue(
     record.claims.iter().filter(conflicts).all(|claim| {
         // A hold that was released within its `minHold` is inactive by design. It must not count as
         // overdue before that time ends, or a try-lock would wait for it.
-        if let Some(until_ms) = claim.rests_until_ms {
+        if let Some(until_ms) = claim.min_hold_until_ms {
             return until_ms <= context.wall_ms;
         }
 

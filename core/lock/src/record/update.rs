@@ -168,7 +168,7 @@ impl<'a> RecordUpdate<'a> {
             previous,
             session: 0,
             valid_for: None,
-            wanted: self
+            remote_waiter: self
                 .oldest_blocked_waiter(claim.mode)
                 .map(|(_, waiter)| waiter),
         };
@@ -207,7 +207,7 @@ impl<'a> RecordUpdate<'a> {
         // `minHold`.
         let lock_delay_end = || {
             holders
-                .filter(|claim| claim.rests_until_ms.is_none())
+                .filter(|claim| claim.min_hold_until_ms.is_none())
                 .filter_map(|claim| match self.expiry(claim) {
                     ClaimExpiry::Expired(end) => Some(end.saturating_add(request.lock_delay)),
                     ClaimExpiry::ValidUntil(_) | ClaimExpiry::NeedsHeartbeatStop(_) => None,
@@ -270,7 +270,7 @@ impl<'a> RecordUpdate<'a> {
         let mut own_entries =
             entries.filter(|other| other.id == entry.id && other.mode == entry.mode);
         let is_fresh = |old: &Claim| {
-            let remaining = self.remaining(old);
+            let remaining = self.remaining_lifetime(old);
             // The age is measured on the boot clock, whose rate may differ from the wall clock's by
             // 1 %.
             let tolerance_ms = CLOCK_TOLERANCE_MS + (self.context.wall_ms - since_ms) / 100;
@@ -310,7 +310,7 @@ impl<'a> RecordUpdate<'a> {
         // A restored backup can bring back the queue entry of this hold, which is then handed the
         // key a second time. Others may have held it in between, so the first grant stays lost.
         let claim = &self.record.claims[index];
-        if claim.is_given && claim.token != request.token.get() {
+        if claim.is_handed_over && claim.token != request.token.get() {
             return Ok(RenewResponse::NotOwner);
         }
 
@@ -334,7 +334,7 @@ impl<'a> RecordUpdate<'a> {
         }
 
         Ok(RenewResponse::Extended {
-            wanted: self
+            remote_waiter: self
                 .oldest_blocked_waiter(request.mode)
                 .map(|(_, waiter)| waiter),
             token: new_token.and_then(|token| BackendToken::try_new(token).ok()),
@@ -362,11 +362,11 @@ impl<'a> RecordUpdate<'a> {
 
         let until_ms = self.wall_ms_after(remaining);
         let claim = &mut self.record.claims[index];
-        claim.rests_until_ms = Some(until_ms);
+        claim.min_hold_until_ms = Some(until_ms);
         claim.ttl = remaining;
         claim.revision = self.record.revision;
         claim.heartbeat = None;
-        claim.is_given = false;
+        claim.is_handed_over = false;
         claim.may_idle = false;
 
         self.is_changed = true;
@@ -376,17 +376,17 @@ impl<'a> RecordUpdate<'a> {
     /// Applies [`crate::Backend::mark`] to the record.
     pub fn mark(&mut self, new: Option<NewMark>) -> Option<Mark> {
         if let Some(new) = new.filter(|new| self.find_hold(new.hold).is_some()) {
-            self.record.done = Some(StoredMark {
+            self.record.mark = Some(StoredMark {
                 token: new.token.get(),
                 since_ms: self.context.wall_ms,
-                until_ms: self.wall_ms_after(new.keep),
+                until_ms: self.wall_ms_after(new.keep_for),
             });
             self.is_changed = true;
         }
 
         let mark = self
             .record
-            .done
+            .mark
             .filter(|_| self.record.has_mark(self.context.wall_ms))?;
         Some(Mark {
             token: FencingToken::try_new(mark.token).ok()?,
@@ -421,7 +421,7 @@ impl<'a> RecordUpdate<'a> {
         claim.token = token;
         claim.since_ms = self.context.wall_ms;
         claim.revision = self.record.revision;
-        claim.is_given = true;
+        claim.is_handed_over = true;
         self.record.claims.insert(0, claim);
 
         self.record.token = token;
@@ -435,7 +435,7 @@ impl<'a> RecordUpdate<'a> {
     /// the full lifetime of its queue entry.
     fn skip_dead_waiter(&mut self, lock_delay: Duration) -> Result<(), CapacityError> {
         let first = self.record.claims.first();
-        if first.is_some_and(|claim| claim.is_given && self.has_expired(claim, lock_delay)) {
+        if first.is_some_and(|claim| claim.is_handed_over && self.has_expired(claim, lock_delay)) {
             self.prune_expired(lock_delay);
             self.hand_over()?;
         }
@@ -513,7 +513,7 @@ impl<'a> RecordUpdate<'a> {
             mode: claim.mode,
             token: BackendToken::try_new(claim.token).ok(),
             held_for: Some(self.age(claim.since_ms)),
-            expires_in: Some(self.remaining(claim)),
+            expires_in: Some(self.remaining_lifetime(claim)),
             may_be_idle: claim.may_idle,
         }
     }
@@ -529,7 +529,7 @@ impl<'a> RecordUpdate<'a> {
     fn mark_written(&mut self, index: usize) {
         let claim = &mut self.record.claims[index];
         claim.revision = self.record.revision;
-        claim.is_given = false;
+        claim.is_handed_over = false;
         // Update the claim's beat count. Once the heartbeat is stopped, the claim counts as expired
         // right away only if the last beat was sent after this write (see `expiry`).
         claim.heartbeat = claim.heartbeat.and_then(|reference| {
@@ -544,7 +544,7 @@ impl<'a> RecordUpdate<'a> {
 
     /// Returns the index of the attempt's hold, unless it has expired or was released.
     fn find_hold(&self, id: HoldId) -> Option<usize> {
-        let is_held = |claim: &Claim| claim.is_held() && claim.rests_until_ms.is_none();
+        let is_held = |claim: &Claim| claim.is_held() && claim.min_hold_until_ms.is_none();
         let is_match = |claim: &Claim| claim.id == id && is_held(claim) && self.is_valid(claim);
         self.record.claims.iter().position(is_match)
     }
@@ -572,7 +572,7 @@ impl<'a> RecordUpdate<'a> {
         self.context.wall_ms.saturating_add(millis)
     }
 
-    fn remaining(&self, claim: &Claim) -> Duration {
+    fn remaining_lifetime(&self, claim: &Claim) -> Duration {
         match self.expiry(claim) {
             ClaimExpiry::ValidUntil(end) => end.saturating_since(self.context.now),
             ClaimExpiry::NeedsHeartbeatStop(_) | ClaimExpiry::Expired(_) => Duration::ZERO,
@@ -619,7 +619,7 @@ impl<'a> RecordUpdate<'a> {
 
         // A released hold lasts until its `minHold` ends. Convert that wall time, which may be in
         // the past, to the boot clock.
-        if let Some(until) = claim.rests_until_ms {
+        if let Some(until) = claim.min_hold_until_ms {
             let remaining_ms =
                 u64::try_from(until.saturating_sub(self.context.wall_ms)).unwrap_or(0);
             let end = now.saturating_add(Duration::from_millis(remaining_ms));

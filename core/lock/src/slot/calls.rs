@@ -55,7 +55,7 @@ impl Slot {
         now: Instant,
         is_yielding: bool,
     ) -> Option<(AttemptState, AcquireRequest)> {
-        if self.draining.is_some() {
+        if self.drain_reason.is_some() {
             return None;
         }
 
@@ -309,7 +309,7 @@ impl Slot {
     /// Updates the oldest known remote waiter from the response that granted a hold.
     fn update_remote_waiter(&mut self, now: Instant, attempt: &AttemptState, granted: HoldGrant) {
         let started_at = attempt.last_call_at;
-        self.remote_waiter = match granted.wanted {
+        self.remote_waiter = match granted.remote_waiter {
             Some(reported) => {
                 let remote = RemoteWaiterState::from_response(now, started_at, reported);
                 // The backend granted the key to this attempt first, so the remote waiter cannot be
@@ -399,10 +399,10 @@ impl Slot {
         error: BackendError,
     ) -> SlotPhase {
         let outcome = error.outcome();
-        let retry = error.retry();
+        let retry_advice = error.retry_advice();
         self.last_error = Some(Arc::new(error));
         self.try_lock_grace = Duration::ZERO;
-        self.is_permanent_error = retry == RetryAdvice::Rarely;
+        self.is_permanent_error = retry_advice == RetryAdvice::Rarely;
 
         attempt.failures = attempt.failures.saturating_add(1);
         attempt.has_unanswered_acquire |= outcome == CallOutcome::Unknown;
@@ -439,13 +439,13 @@ impl Slot {
     ) -> SlotPhase {
         match result {
             Ok(RenewResponse::Extended {
-                wanted,
+                remote_waiter,
                 token,
                 valid_for,
             }) => {
                 self.last_error = None;
                 hold.apply_renewal(started_at, token, valid_for);
-                self.remote_waiter = match wanted {
+                self.remote_waiter = match remote_waiter {
                     Some(reported) => {
                         Some(RemoteWaiterState::from_response(now, started_at, reported))
                     }

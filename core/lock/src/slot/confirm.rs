@@ -29,7 +29,7 @@ impl Slot {
     /// Returns whether a released lease is still waiting for a renewal to confirm the hold. Always
     /// false during a drain, which waits only for a renewal that is already in flight.
     pub(super) fn is_confirming(&self) -> bool {
-        self.draining.is_none()
+        self.drain_reason.is_none()
             && self
                 .confirmations
                 .iter()

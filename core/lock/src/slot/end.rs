@@ -262,7 +262,7 @@ impl Slot {
 
     /// Puts the slot into the draining state, and refuses all queued waiters.
     fn start_draining(&mut self, reason: LossReason, actions: &mut Vec<SlotAction>) {
-        self.draining = Some(reason);
+        self.drain_reason = Some(reason);
         while let Some(waiter) = self.queue.pop() {
             actions.push(SlotAction::Refuse {
                 waiter: waiter.id,

@@ -99,7 +99,7 @@ impl ActiveLease {
             end = deadline.instant();
             reason = LossReason::NotRenewed;
         }
-        if let Some(idle_end) = self.idle_limit_at()
+        if let Some(idle_end) = self.idle_limit_reached_at()
             && idle_end < end
         {
             end = idle_end;
@@ -110,7 +110,7 @@ impl ActiveLease {
     }
 
     /// Returns when the lease reaches its idle limit, or `None` if no idle limit applies.
-    fn idle_limit_at(&self) -> Option<Instant> {
+    fn idle_limit_reached_at(&self) -> Option<Instant> {
         if self.manual_deadline.is_some() || self.is_attached || self.is_process_watched {
             return None;
         }

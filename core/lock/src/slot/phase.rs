@@ -158,7 +158,7 @@ pub(super) struct Hold {
     /// the maximum, so that no further lease is granted.
     pub(super) leases_served: u16,
     /// The number of consecutive leases that were granted while a remote waiter was waiting.
-    pub(super) local_passes: u8,
+    pub(super) overtakes: u8,
     /// Whether the leases are reported as uncertain, because a renewal failed or the session ended.
     pub(super) is_uncertain: bool,
     /// The time of the last event after which the backend may have lost the hold. It is cleared by
@@ -188,7 +188,7 @@ impl Hold {
             previous: _,
             session,
             valid_for,
-            wanted: _,
+            remote_waiter: _,
         } = granted;
 
         Self {
@@ -205,7 +205,7 @@ impl Hold {
             token,
             session,
             leases_served: 0,
-            local_passes: 0,
+            overtakes: 0,
             is_uncertain: false,
             unconfirmed_since: None,
             is_awaiting_token: false,

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     backend::{HoldGrant, ReleaseRequest, RenewRequest},
-    lease::{LeaseGrant, LeaseRef, MAX_LOCAL_PASSES, QueueOrder},
+    lease::{LeaseGrant, LeaseRef, MAX_OVERTAKES, QueueOrder},
     name::HoldId,
     time::{Instant, Ttl},
     token::FencingToken,
@@ -43,7 +43,7 @@ impl Slot {
         hold: &Hold,
         waiter: &LocalWaiter,
     ) -> Admission {
-        if self.draining.is_some()
+        if self.drain_reason.is_some()
             || self
                 .lock_delay_until
                 .is_some_and(|delay_end| now < delay_end)
@@ -135,7 +135,7 @@ impl Slot {
 
         // The backend granted the key to this attempt first, so the remote waiter cannot be older
         // than the local one.
-        self.remote_waiter = granted.wanted.map(|reported| {
+        self.remote_waiter = granted.remote_waiter.map(|reported| {
             let remote = RemoteWaiterState::new(now, reported.mode, reported.age);
             let arrived_at = remote.arrived_at.max(attempt.arrived_at);
             RemoteWaiterState {
@@ -156,7 +156,7 @@ impl Slot {
         self.blocked_remote_since(hold)
             .is_some_and(|since| match self.config.order {
                 QueueOrder::Fifo => since < waiter.arrived_at,
-                QueueOrder::Any => hold.local_passes >= MAX_LOCAL_PASSES,
+                QueueOrder::Any => hold.overtakes >= MAX_OVERTAKES,
             })
     }
 
@@ -185,8 +185,8 @@ impl Slot {
         hold.leases_served += 1;
         self.last_token = Some(hold.token);
         hold.is_retained = is_reuse && hold.attempt.may_idle;
-        hold.local_passes = if overtakes_remote {
-            hold.local_passes.saturating_add(1)
+        hold.overtakes = if overtakes_remote {
+            hold.overtakes.saturating_add(1)
         } else {
             0
         };
@@ -267,7 +267,7 @@ impl Slot {
         {
             return false;
         }
-        if self.draining.is_some() {
+        if self.drain_reason.is_some() {
             return true;
         }
         if !self.queue.is_empty() {
@@ -295,7 +295,7 @@ impl Slot {
 
     /// Returns when the last use of the key stops counting as recent.
     pub(super) fn recent_use_ends_at(&self) -> Option<Instant> {
-        let used_at = self.last_used_at.filter(|_| self.draining.is_none())?;
+        let used_at = self.last_used_at.filter(|_| self.drain_reason.is_none())?;
         Some(used_at.saturating_add(self.config.retain))
     }
 

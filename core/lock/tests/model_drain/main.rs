@@ -71,7 +71,7 @@ struct DrainState {
     /// The last lease that the slot granted.
     lease: Option<u64>,
     /// The number of callers that have requested the lock so far.
-    callers: u64,
+    caller_count: u64,
     /// The tick at which the drain started.
     drain_started_at: Option<u8>,
     /// For each hold, the tick of the last call that could acquire or renew it.
@@ -130,7 +130,7 @@ enum DrainAction {
 
 impl DrainState {
     /// Passes an event to the slot, and sends the resulting calls to the server.
-    fn send(&mut self, event: SlotEvent) {
+    fn send_event(&mut self, event: SlotEvent) {
         let mut actions = Vec::new();
         self.slot
             .inner
@@ -198,12 +198,12 @@ impl DrainState {
             self.seen.lost_release |= was_applied && matches!(call.kind, RequestKind::Release(_));
 
             let response = call.timeout_response(flaw);
-            self.send(SlotEvent::CallFinished {
+            self.send_event(SlotEvent::CallFinished {
                 call: CallId(call.call_id),
                 response,
             });
         }
-        self.send(SlotEvent::Tick);
+        self.send_event(SlotEvent::Tick);
 
         let is_late = |request: &&ModelRequest| self.pending_call != Some(**request);
         if self.requests.iter().filter(is_late).count() > max_late_requests {
@@ -220,7 +220,7 @@ impl DrainState {
 
     /// Returns whether the slot has finished draining. Its requests may still be in flight.
     fn is_drained(&self) -> bool {
-        self.drain_started_at.is_some() && self.slot.inner.is_idle()
+        self.drain_started_at.is_some() && self.slot.inner.has_no_state()
     }
 }
 
@@ -233,7 +233,7 @@ impl Model for DrainModel {
             now: 0,
             slot: HashableSlot::new(),
             lease: None,
-            callers: 0,
+            caller_count: 0,
             drain_started_at: None,
             last_requested_at: BTreeMap::new(),
             pending_call: None,
@@ -269,13 +269,13 @@ impl Model for DrainModel {
 
         // A caller that arrives during the drain is refused immediately, which adds no interesting
         // states.
-        if state.callers < self.max_callers && state.drain_started_at.is_none() {
+        if state.caller_count < self.max_callers && state.drain_started_at.is_none() {
             actions.push(DrainAction::Acquire);
         }
         if state.is_lease_valid() {
             actions.push(DrainAction::Release);
         }
-        if state.callers > 0 && state.drain_started_at.is_none() {
+        if state.caller_count > 0 && state.drain_started_at.is_none() {
             actions.push(DrainAction::Drain);
         }
 
@@ -293,25 +293,25 @@ impl Model for DrainModel {
 
         match action {
             DrainAction::Acquire => {
-                state.callers += 1;
-                state.send(acquire_event(state.callers));
+                state.caller_count += 1;
+                state.send_event(acquire_event(state.caller_count));
             }
             DrainAction::Release => {
                 let lease = LeaseRef(state.lease.take()?);
-                state.send(SlotEvent::Release {
+                state.send_event(SlotEvent::Release {
                     lease,
                     confirm: true,
                 });
             }
             DrainAction::Drain => {
                 state.drain_started_at = Some(state.now);
-                state.send(SlotEvent::Shutdown(ShutdownMode::Release));
+                state.send_event(SlotEvent::Shutdown(ShutdownMode::Release));
             }
             DrainAction::DeliverRequest(index) => state.deliver_request(self.flaw, index),
             DrainAction::DeliverResponse => {
                 let call = CallId(state.pending_call.take()?.call_id);
                 let response = state.response.take()?.into_call_response();
-                state.send(SlotEvent::CallFinished { call, response });
+                state.send_event(SlotEvent::CallFinished { call, response });
             }
             DrainAction::OtherAcquires => {
                 state.has_other_acquired = true;
@@ -355,7 +355,7 @@ impl Model for DrainModel {
                 "a drain finishes in bounded time",
                 |_, state: &DrainState| {
                     state.drain_started_at.is_none_or(|since| {
-                        state.now < since + MAX_DRAIN_TICKS || state.slot.inner.is_idle()
+                        state.now < since + MAX_DRAIN_TICKS || state.slot.inner.has_no_state()
                     })
                 },
             ),
@@ -363,7 +363,7 @@ impl Model for DrainModel {
                 "without a fault a drain releases immediately",
                 |_, state: &DrainState| {
                     let may_wait = state.seen.timeout || state.pending_call.is_some();
-                    state.drain_started_at.is_none() || may_wait || state.slot.inner.is_idle()
+                    state.drain_started_at.is_none() || may_wait || state.slot.inner.has_no_state()
                 },
             ),
             Property::sometimes(
@@ -381,7 +381,7 @@ impl Model for DrainModel {
                 },
             ),
             Property::sometimes("the last caller is served", |model, state: &DrainState| {
-                state.callers == model.max_callers
+                state.caller_count == model.max_callers
                     && state.server.token >= model.max_callers
                     && state.is_lease_valid()
             }),

@@ -109,7 +109,7 @@ impl ModelRequest {
             }
             RequestKind::Renew if flaw == ModelFlaw::TimeoutIsSuccess => {
                 CallResponse::Renew(Ok(RenewResponse::Extended {
-                    wanted: None,
+                    remote_waiter: None,
                     token: None,
                     valid_for: None,
                 }))
@@ -127,7 +127,7 @@ impl ModelResponse {
         match self {
             Self::Acquired(result) => CallResponse::Acquire(Ok(acquire_response(result))),
             Self::Renewed(true) => CallResponse::Renew(Ok(RenewResponse::Extended {
-                wanted: None,
+                remote_waiter: None,
                 token: None,
                 valid_for: None,
             })),
@@ -147,7 +147,7 @@ pub(crate) fn acquire_response(AcquireResult(token): AcquireResult) -> AcquireRe
             token: BackendToken::try_new(token).unwrap(),
             previous: None,
             session: 0,
-            wanted: None,
+            remote_waiter: None,
             valid_for: None,
         }),
         None => AcquireResponse::Busy(BusyInfo::default()),

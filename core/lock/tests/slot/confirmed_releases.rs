@@ -10,7 +10,7 @@ use pawl_lock::{
 use crate::harness::{SlotHarness, grant_response};
 
 const EXTENDED: RenewResponse = RenewResponse::Extended {
-    wanted: None,
+    remote_waiter: None,
     token: None,
     valid_for: None,
 };

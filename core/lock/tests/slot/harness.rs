@@ -172,14 +172,14 @@ impl SlotHarness {
 
 /// Returns a response that grants a hold with the backend token `token`, and optionally reports a
 /// remote waiter. The hold's leases get the fencing tokens from `token * 1024` upwards.
-pub(crate) fn grant_response(token: u64, wanted: Option<RemoteWaiter>) -> CallResponse {
+pub(crate) fn grant_response(token: u64, remote_waiter: Option<RemoteWaiter>) -> CallResponse {
     let token = BackendToken::try_new(token).unwrap();
     CallResponse::Acquire(Ok(AcquireResponse::Granted(HoldGrant {
         token,
         previous: None,
         session: 0,
         valid_for: None,
-        wanted,
+        remote_waiter,
     })))
 }
 

@@ -84,7 +84,7 @@ fn key_is_reacquired_when_the_hold_runs_out_of_tokens() {
         token,
         previous: None,
         session: 0,
-        wanted: None,
+        remote_waiter: None,
         valid_for: None,
     }));
     harness.respond(
@@ -109,7 +109,7 @@ fn hold_granted_in_a_lost_session_is_reacquired_before_use() {
         token: BackendToken::MIN,
         previous: None,
         session: 4,
-        wanted: None,
+        remote_waiter: None,
         valid_for: None,
     };
     harness.respond(
@@ -164,11 +164,14 @@ fn hold_is_not_retained_if_the_key_was_used_once_or_wanted_elsewhere() {
         next: None,
     };
     harness.respond(call_id, CallResponse::Release(Ok(released)));
-    assert!(!harness.slot.is_idle(), "the slot remembers the recent use");
+    assert!(
+        !harness.slot.has_no_state(),
+        "the slot remembers the recent use"
+    );
 
     harness.handle(SlotEvent::Wanted(remote_waiter(0)));
     assert!(
-        harness.slot.is_idle(),
+        harness.slot.has_no_state(),
         "a remote waiter makes the slot forget the use"
     );
 
@@ -216,7 +219,7 @@ fn hold_is_not_retained_if_another_sidecar_held_the_key_in_between() {
             previous: BackendToken::try_new(previous).ok(),
             session: 0,
             valid_for: None,
-            wanted: None,
+            remote_waiter: None,
         };
         harness.respond(
             call_id,
@@ -261,7 +264,7 @@ fn hold_is_not_retained_after_its_lease_expired() {
         .handle(SlotEvent::Tick)
         .take_call();
     let renewed = RenewResponse::Extended {
-        wanted: None,
+        remote_waiter: None,
         token: None,
         valid_for: None,
     };
@@ -293,7 +296,7 @@ fn later_shared_lease_gets_a_new_backend_token() {
 
     let token = Some(BackendToken::try_new(9).unwrap());
     let renewed = RenewResponse::Extended {
-        wanted: None,
+        remote_waiter: None,
         token,
         valid_for: None,
     };
@@ -315,7 +318,7 @@ fn deadline_respects_the_validity_that_the_server_reports() {
         previous: None,
         session: 0,
         valid_for: Some(Duration::from_secs(6)),
-        wanted: None,
+        remote_waiter: None,
     };
     harness.respond(
         call_id,
@@ -345,7 +348,7 @@ fn deadline_respects_the_validity_that_the_server_reports() {
         let started_at = harness.now;
 
         let extended = RenewResponse::Extended {
-            wanted: None,
+            remote_waiter: None,
             token: None,
             valid_for: Some(Duration::from_secs(valid_for_secs)),
         };
@@ -366,7 +369,7 @@ fn short_lived_hold_retries_a_renewal_in_time_without_renewing_in_a_loop() {
         previous: None,
         session: 0,
         valid_for,
-        wanted: None,
+        remote_waiter: None,
     };
     harness.respond(
         call_id,
@@ -391,7 +394,7 @@ fn short_lived_hold_retries_a_renewal_in_time_without_renewing_in_a_loop() {
         "{backend_call:?}"
     );
     let extended = RenewResponse::Extended {
-        wanted: None,
+        remote_waiter: None,
         token: None,
         valid_for,
     };

@@ -82,7 +82,7 @@ fn lease_is_lost_when_a_renewal_returns_not_owner() {
         action,
         SlotAction::LeaseChanged { change: LeaseChange::Lost(LossReason::NotOwner), lease: lost } if *lost == lease
     )));
-    assert!(harness.slot.is_idle());
+    assert!(harness.slot.has_no_state());
 }
 
 #[test]
@@ -109,7 +109,7 @@ fn lease_is_uncertain_after_a_renewal_timeout_until_a_renewal_succeeds() {
     harness.respond(
         call_id,
         CallResponse::Renew(Ok(RenewResponse::Extended {
-            wanted: None,
+            remote_waiter: None,
             token: None,
             valid_for: None,
         })),
@@ -159,7 +159,7 @@ fn advance_with_renewals(harness: &mut SlotHarness, millis: u64) {
             } = action
             {
                 let extended = RenewResponse::Extended {
-                    wanted: None,
+                    remote_waiter: None,
                     token: None,
                     valid_for: None,
                 };
@@ -243,7 +243,7 @@ fn max_hold_ends_a_lease_despite_renewals() {
             harness.respond(
                 id,
                 CallResponse::Renew(Ok(RenewResponse::Extended {
-                    wanted: None,
+                    remote_waiter: None,
                     token: None,
                     valid_for: None,
                 })),
@@ -265,7 +265,7 @@ fn lease_of_a_lost_session_is_uncertain_until_a_renewal_confirms_it() {
     for (response, expected_loss) in [
         (
             RenewResponse::Extended {
-                wanted: None,
+                remote_waiter: None,
                 token: None,
                 valid_for: None,
             },
@@ -280,7 +280,7 @@ fn lease_of_a_lost_session_is_uncertain_until_a_renewal_confirms_it() {
             token: BackendToken::MIN,
             previous: None,
             session: 4,
-            wanted: None,
+            remote_waiter: None,
             valid_for: None,
         };
         harness.respond(

@@ -99,7 +99,7 @@ fn notice_keeps_the_key_locked_but_not_beyond_the_reported_expiry() {
         .handle(SlotEvent::Shutdown(ShutdownMode::Expire))
         .assert_no_call();
     assert!(
-        harness.slot.is_idle(),
+        harness.slot.has_no_state(),
         "the hold is left to expire at the backend"
     );
 }
@@ -112,7 +112,7 @@ fn shutdown_releases_a_hold_only_if_no_owner_relies_on_it() {
         .handle(SlotEvent::Shutdown(ShutdownMode::Expire))
         .assert_no_call();
     assert!(
-        harness.slot.is_idle(),
+        harness.slot.has_no_state(),
         "the hold is left to expire at the backend"
     );
 

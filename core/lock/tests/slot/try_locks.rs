@@ -203,7 +203,7 @@ fn try_lock_is_refused_immediately_if_the_free_key_is_reserved() {
 }
 
 #[test]
-fn only_a_marked_hold_is_retained_and_only_until_it_is_wanted() {
+fn only_a_retainable_hold_is_retained_and_only_until_it_is_wanted() {
     let (mut harness, lease) = SlotHarness::with_lease(7);
     harness.release(lease);
     assert!(matches!(

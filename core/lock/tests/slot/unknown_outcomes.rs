@@ -41,7 +41,7 @@ fn lost_hold_is_abandoned_because_a_renewal_may_arrive_late() {
         "{backend_call:?}"
     );
     harness.respond(call_id, CallResponse::Abandon(Ok(AbandonResponse::Settled)));
-    assert!(harness.slot.is_idle());
+    assert!(harness.slot.has_no_state());
 }
 
 #[test]
@@ -71,7 +71,7 @@ fn expired_hold_with_unanswered_renewal_is_abandoned_after_the_lock_delay() {
         .handle(SlotEvent::Tick)
         .take_call();
     let extended = RenewResponse::Extended {
-        wanted: None,
+        remote_waiter: None,
         token: None,
         valid_for: None,
     };
@@ -125,11 +125,11 @@ fn timed_out_acquire_grants_nothing_and_is_abandoned() {
         call_id,
         CallResponse::Abandon(Ok(AbandonResponse::Unsettled)),
     );
-    assert!(!harness.slot.is_idle());
+    assert!(!harness.slot.has_no_state());
 
     let (call_id, _) = harness.advance_ms(450).handle(SlotEvent::Tick).take_call();
     harness.respond(call_id, CallResponse::Abandon(Ok(AbandonResponse::Settled)));
-    assert!(harness.slot.is_idle());
+    assert!(harness.slot.has_no_state());
 }
 
 #[test]

@@ -41,7 +41,9 @@ impl World {
 
         for notification in notifications {
             let (hold, event) = match notification {
-                Notification::Wanted(hold, wanted) => (hold, SlotEvent::Wanted(wanted)),
+                Notification::Wanted(hold, remote_waiter) => {
+                    (hold, SlotEvent::Wanted(remote_waiter))
+                }
                 Notification::MayBeFree(hold) => (hold, SlotEvent::MayBeFree),
                 Notification::Granted(hold, sequence, granted) => {
                     let event = SlotEvent::Granted {

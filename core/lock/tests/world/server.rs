@@ -173,7 +173,8 @@ impl ReferenceLock {
                 id != hold
                     && arrived_at
                         .is_none_or(|arrived_at| (other.arrived_at, id) < (arrived_at, hold))
-                    && !(other.mode.is_compatible(*mode) && is_head_shared(&self.queue, other))
+                    && !(other.mode.is_compatible(*mode)
+                        && is_queue_shared_up_to(&self.queue, other))
             });
 
         if !is_held && !is_behind && now >= self.lock_delay_until {
@@ -216,14 +217,14 @@ impl ReferenceLock {
                     },
                 );
 
-                let wanted = RemoteWaiter {
+                let remote_waiter = RemoteWaiter {
                     mode: *mode,
                     age: entry.age,
                 };
                 notifications.extend(
                     self.holds
                         .keys()
-                        .map(|holder| Notification::Wanted(*holder, wanted)),
+                        .map(|holder| Notification::Wanted(*holder, remote_waiter)),
                 );
             }
         }
@@ -260,7 +261,7 @@ impl ReferenceLock {
             previous: BackendToken::try_new(token.get() - 1).ok(),
             session: 0,
             valid_for: None,
-            wanted: self.oldest_blocked_waiter(now, hold, mode),
+            remote_waiter: self.oldest_blocked_waiter(now, hold, mode),
         })
     }
 
@@ -300,7 +301,7 @@ impl ReferenceLock {
                 RenewResponse::Extended {
                     token,
                     valid_for: None,
-                    wanted: self.oldest_blocked_waiter(now, request.hold, mode),
+                    remote_waiter: self.oldest_blocked_waiter(now, request.hold, mode),
                 }
             }
         }
@@ -384,7 +385,10 @@ impl ReferenceLock {
 
 /// Returns whether `entry` and all entries ahead of it are shared. If so, another shared request
 /// does not have to wait for it.
-fn is_head_shared(queue: &BTreeMap<HoldId, StoredQueueEntry>, entry: &StoredQueueEntry) -> bool {
+fn is_queue_shared_up_to(
+    queue: &BTreeMap<HoldId, StoredQueueEntry>,
+    entry: &StoredQueueEntry,
+) -> bool {
     queue
         .values()
         .filter(|other| other.arrived_at <= entry.arrived_at)

@@ -275,7 +275,7 @@ impl World {
         );
         for (index, sidecar) in self.sidecars.iter().enumerate() {
             assert!(
-                sidecar.slot.is_idle(),
+                sidecar.slot.has_no_state(),
                 "sidecar {index} must be idle at the end: {:?}",
                 sidecar.slot
             );

@@ -19,7 +19,7 @@ fn remote_waiter(event: &BackendEvent, key: &Key) -> Option<RemoteWaiter> {
     match event {
         BackendEvent::Wanted {
             key: wanted_key,
-            wanted,
+            remote_waiter: wanted,
             ..
         } if wanted_key == key => Some(*wanted),
         _ => None,
@@ -140,7 +140,7 @@ pub async fn abandoning_the_first_waiter_wakes_the_second(cx: &CaseContext) {
 /// The holder is notified of a waiter at another sidecar, including its mode and age.
 pub async fn a_holder_is_notified_of_a_waiter(cx: &CaseContext) {
     let [a, b] = cx.subscribed_sidecars().await;
-    for (held_mode, wanted_mode) in [
+    for (held_mode, waiter_mode) in [
         (LockMode::Exclusive, LockMode::Exclusive),
         (LockMode::Exclusive, LockMode::Shared),
         (LockMode::Shared, LockMode::Exclusive),
@@ -158,17 +158,17 @@ pub async fn a_holder_is_notified_of_a_waiter(cx: &CaseContext) {
 
         let waiting = cx
             .attempt(&key, &b.profile())
-            .with_mode(wanted_mode)
+            .with_mode(waiter_mode)
             .queued_with_age(Duration::from_secs(3));
         b.expect_busy(&waiting).await;
         let reports_waiter = |event: &BackendEvent| {
-            remote_waiter(event, &key).is_some_and(|wanted| {
-                wanted.mode == wanted_mode && wanted.age >= Duration::from_millis(2_900)
+            remote_waiter(event, &key).is_some_and(|waiter| {
+                waiter.mode == waiter_mode && waiter.age >= Duration::from_millis(2_900)
             })
         };
         assert!(
             a.receives_event(TIMEOUT, reports_waiter).await,
-            "the {held_mode} holder was not notified of the {wanted_mode} waiter"
+            "the {held_mode} holder was not notified of the {waiter_mode} waiter"
         );
     }
 }
@@ -185,14 +185,14 @@ pub async fn responses_report_the_oldest_waiter(cx: &CaseContext) {
     // the ttl.
     let hold = cx.attempt(&key, &profile).with_ttl(Duration::from_secs(10));
     let granted = a.expect_granted(&hold).await;
-    assert_eq!(granted.wanted, None);
+    assert_eq!(granted.remote_waiter, None);
 
     let renewed = a.renew(&hold, granted.token).await;
     assert!(
         matches!(
             renewed,
             RenewResponse::Extended {
-                wanted: None,
+                remote_waiter: None,
                 token: None,
                 ..
             }
@@ -210,28 +210,35 @@ pub async fn responses_report_the_oldest_waiter(cx: &CaseContext) {
     b.expect_busy(&older).await;
     c.expect_busy(&younger).await;
 
-    let assert_waiter = |wanted: Option<RemoteWaiter>, mode, seconds| {
-        let wanted = wanted.expect("a waiter should be reported");
-        assert_eq!(wanted.mode, mode);
+    let assert_waiter = |waiter: Option<RemoteWaiter>, mode, seconds| {
+        let waiter = waiter.expect("a waiter should be reported");
+        assert_eq!(waiter.mode, mode);
         // The sidecars read their wall clocks in milliseconds, at different times.
-        let age = wanted.age + Duration::from_millis(100);
-        assert!(age >= Duration::from_secs(seconds), "{wanted:?}");
+        let age = waiter.age + Duration::from_millis(100);
+        assert!(age >= Duration::from_secs(seconds), "{waiter:?}");
     };
 
     // The notification that the record has changed may still be on its way to the sidecar.
-    let wanted = wait_for("a renewal to report a waiter")
+    let waiter = wait_for("a renewal to report a waiter")
         .until_ok(async || match a.renew(&hold, granted.token).await {
-            RenewResponse::Extended { wanted, .. } => wanted.ok_or("no waiter"),
+            RenewResponse::Extended {
+                remote_waiter: waiter,
+                ..
+            } => waiter.ok_or("no waiter"),
             RenewResponse::NotOwner => panic!("the hold was lost"),
         })
         .await;
-    assert_waiter(Some(wanted), LockMode::Shared, 40);
-    assert_waiter(a.expect_granted(&hold).await.wanted, LockMode::Shared, 40);
+    assert_waiter(Some(waiter), LockMode::Shared, 40);
+    assert_waiter(
+        a.expect_granted(&hold).await.remote_waiter,
+        LockMode::Shared,
+        40,
+    );
 
     // The next hold is shared and blocks only the exclusive waiter.
     a.expect_released(&hold, granted.token).await;
     assert_waiter(
-        b.expect_granted(&older).await.wanted,
+        b.expect_granted(&older).await.remote_waiter,
         LockMode::Exclusive,
         10,
     );

@@ -13,7 +13,7 @@ use crate::{
     harness::{BackendHandle, LONG_TTL, TIMEOUT, expect_response, release_request, wait_for},
 };
 
-fn new_mark(hold: &AcquireRequest, token: BackendToken, keep: Duration) -> NewMark {
+fn new_mark(hold: &AcquireRequest, token: BackendToken, keep_for: Duration) -> NewMark {
     // Any lease of the hold will do.
     let lease_number = 7;
 
@@ -22,7 +22,7 @@ fn new_mark(hold: &AcquireRequest, token: BackendToken, keep: Duration) -> NewMa
         token: token
             .fencing_token(lease_number)
             .expect("a hold has room for this many leases"),
-        keep,
+        keep_for,
     }
 }
 

@@ -68,7 +68,7 @@ impl EtcdCluster {
     /// Starts or stops delaying everything that the first member sends to the others, which etcd
     /// streams over the connections that they open to it. While isolated, the member cannot lead,
     /// vote or acknowledge anything.
-    pub fn isolate_first(&self, is_isolated: bool) {
+    pub fn set_first_isolated(&self, is_isolated: bool) {
         self.proxy.set_fault(if is_isolated {
             ProxyFault::DelayAll
         } else {

@@ -113,7 +113,7 @@ impl ZookeeperEnsemble {
     }
 
     /// Isolates the first member from the others, or reconnects it.
-    pub fn isolate_first(&self, is_isolated: bool) {
+    pub fn set_first_isolated(&self, is_isolated: bool) {
         for proxy in &self.proxies {
             proxy.set_fault(if is_isolated {
                 ProxyFault::DelayAll

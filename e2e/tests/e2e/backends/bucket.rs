@@ -125,7 +125,8 @@ async fn config_errors_are_explained_and_a_new_secret_is_used_immediately() {
             password: Secret::new(file_for_login.lock().to_owned()),
         }))
     });
-    valid.files = Arc::new(move || Some(Fingerprint::from_content(&*file_for_fingerprint.lock())));
+    valid.secrets_fingerprint =
+        Arc::new(move || Some(Fingerprint::from_content(&*file_for_fingerprint.lock())));
     assert_refused(
         valid.clone(),
         ErrorCategory::Config,

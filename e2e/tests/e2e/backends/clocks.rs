@@ -58,7 +58,7 @@ async fn assert_records_survive(name: &str, writer: &BackendHandle, reader: &Bac
     let mark = NewMark {
         hold: job.hold,
         token: highest,
-        keep: MINUTE,
+        keep_for: MINUTE,
     };
     writer.backend.mark(&job.key, Some(mark)).await.unwrap();
     writer.expect_released(&job, granted.token).await;

@@ -50,7 +50,7 @@ impl ChartHarness {
     /// Hooks are disabled, because they would never finish on a server without controllers.
     pub(super) fn helm(&self, verb: &str, chart: &str, arguments: &[&str]) {
         let path = chart_dir(chart).display().to_string();
-        self.run_helm(
+        self.run_helm_on_release(
             verb,
             chart,
             &[&[path.as_str(), "--no-hooks"], arguments].concat(),
@@ -58,10 +58,10 @@ impl ChartHarness {
     }
 
     pub(super) fn uninstall(&self, chart: &str) {
-        self.run_helm("uninstall", chart, &["--no-hooks"]);
+        self.run_helm_on_release("uninstall", chart, &["--no-hooks"]);
     }
 
-    fn run_helm(&self, verb: &str, chart: &str, arguments: &[&str]) {
+    fn run_helm_on_release(&self, verb: &str, chart: &str, arguments: &[&str]) {
         let kubeconfig = self.server.kubeconfig(self.server.admin());
         let kubeconfig = kubeconfig.display().to_string();
         let namespace = if chart == "pawl" { NAMESPACE } else { "bank" };

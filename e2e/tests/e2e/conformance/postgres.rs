@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use futures::future::BoxFuture;
 use pawl_backends::{
     Scope,
-    postgres::{Postgres, PostgresMode},
+    postgres::{PostgresBackend, PostgresMode},
 };
 use pawl_e2e::{
     conformance::{ServerCapabilities, TestServer},
@@ -50,7 +50,7 @@ impl TestServer for PostgresFixture {
             .as_ref()
             .map_or(self.server.url(), PgBouncer::url);
         let config = config(&url, self.mode, scope);
-        Box::pin(async { Arc::new(Postgres::new(config)) as Arc<dyn Backend> })
+        Box::pin(async { Arc::new(PostgresBackend::new(config)) as Arc<dyn Backend> })
     }
 
     fn capabilities(&self) -> ServerCapabilities {

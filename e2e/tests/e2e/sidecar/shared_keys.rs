@@ -257,7 +257,7 @@ async fn pollers_share_a_key(backend: &str) {
                 caller.release(&lease.id).await.unwrap();
             }
 
-            tries.push(TryLockRecord {
+            tries.push(TryLockSample {
                 started_at,
                 finished_at: Instant::now(),
                 is_granted_or_stalled,
@@ -269,8 +269,8 @@ async fn pollers_share_a_key(backend: &str) {
 
     // On a busy machine, two try-locks can still overlap, and one of them is then rightly refused.
     // Count only those that overlap no other.
-    let assert_mostly_granted = |own: &[TryLockRecord], others: &[TryLockRecord]| {
-        let overlaps = |one: &&TryLockRecord| {
+    let assert_mostly_granted = |own: &[TryLockSample], others: &[TryLockSample]| {
+        let overlaps = |one: &&TryLockSample| {
             others.iter().any(|other| {
                 other.started_at < one.finished_at && one.started_at < other.finished_at
             })
@@ -291,7 +291,7 @@ async fn pollers_share_a_key(backend: &str) {
 }
 
 /// The timing and the result of one try-lock.
-struct TryLockRecord {
+struct TryLockSample {
     started_at: Instant,
     /// When the try-lock was refused, or its lease was released.
     finished_at: Instant,

@@ -106,7 +106,7 @@ fn reviews_of_other_objects_are_denied_with_their_uid() {
 }
 
 #[test]
-fn pods_without_the_label_are_allowed() {
+fn updates_deletions_and_pods_without_the_label_are_skipped() {
     let mut unlabelled = minimal_pod();
     unlabelled["metadata"]["labels"] = json!({"pawl.dev/inject": "false"});
     unlabelled["metadata"]["annotations"]["pawl.dev/port"] = "bad".into();

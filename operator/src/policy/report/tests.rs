@@ -40,7 +40,7 @@ fn the_status_of_a_sidecar_is_parsed() {
 }
 
 #[test]
-fn reports_of_other_pods_and_namespaces_are_ignored() {
+fn another_pods_report_is_an_error_and_other_namespaces_are_ignored() {
     assert!(matches!(
         parse(&status_body(json!({})), "shop", "app-2"),
         Err(ReportError::WrongPod)

@@ -40,7 +40,7 @@ impl Engine {
         let backend = self.state().serving_backend(policy)?;
 
         let result = options.resolve_durations(&backend).and_then(|durations| {
-            match (keys.into(), options.keep) {
+            match (keys.into(), options.keep_mark_for) {
                 (AcquireKeys::One(key), Some(keep_mark_for)) => {
                     self.begin_once(policy, key, options, durations, keep_mark_for)
                 }
@@ -253,10 +253,14 @@ impl EngineState {
 
     /// Fails all waiters with `error`. If `only_backend` is set, fails just the waiters of that
     /// backend.
-    pub(crate) fn fail_waiters(&mut self, only: Option<&Rc<PolicyBackend>>, error: &EngineError) {
+    pub(crate) fn fail_waiters(
+        &mut self,
+        only_backend: Option<&Rc<PolicyBackend>>,
+        error: &EngineError,
+    ) {
         // Fail the newest first. Otherwise, removing an older waiter could let a newer one be
         // granted.
-        for id in self.waiters.pending_ids(only) {
+        for id in self.waiters.pending_ids(only_backend) {
             self.fail_waiter(id, error.clone());
         }
     }

@@ -206,13 +206,13 @@ impl EngineState {
         }
 
         self.fail_waiters(Some(backend), error);
-        self.drain_unused_slots(Some(backend), LossReason::PolicyRemoved);
+        self.drain_slots_without_leases(Some(backend), LossReason::PolicyRemoved);
         self.slots.queue_close_if_empty(backend);
     }
 
     /// Drains all slots that have no leases. If `only_backend` is set, drains just the slots of
     /// that backend.
-    pub(crate) fn drain_unused_slots(
+    pub(crate) fn drain_slots_without_leases(
         &mut self,
         only_backend: Option<&Rc<PolicyBackend>>,
         reason: LossReason,

@@ -71,7 +71,7 @@ impl WaiterHandle {
     /// known. For a multi-key acquire, this refers to the key that it is currently waiting for.
     ///
     /// Returns `None` for a try-lock, and while it is not yet known whether the key is free.
-    pub fn ahead(&self) -> Option<u32> {
+    pub fn waiters_ahead(&self) -> Option<u32> {
         self.engine.state().waiters_ahead(self.id()?)
     }
 }

@@ -26,13 +26,13 @@ use crate::{
 };
 
 /// How long a mark stays valid if the caller does not set `keep`.
-pub const DEFAULT_KEEP: Duration = Duration::from_hours(24);
+pub const DEFAULT_MARK_LIFETIME: Duration = Duration::from_hours(24);
 
 /// The shortest `keep` that a caller may request.
-const MIN_KEEP: Duration = Duration::from_secs(1);
+const MIN_MARK_LIFETIME: Duration = Duration::from_secs(1);
 
 /// The longest `keep` that a caller may request.
-const MAX_KEEP: Duration = Duration::from_hours(30 * 24);
+const MAX_MARK_LIFETIME: Duration = Duration::from_hours(30 * 24);
 
 /// The delay before the first retry of a failed mark call.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(50);
@@ -65,7 +65,7 @@ impl Engine {
         durations: AcquireDurations,
         keep_mark_for: Duration,
     ) -> Result<WaiterHandle, EngineError> {
-        check_range("keep", keep_mark_for, MIN_KEEP, MAX_KEEP)?;
+        check_range("keep", keep_mark_for, MIN_MARK_LIFETIME, MAX_MARK_LIFETIME)?;
         policy.settings().check_key_allowed(&key)?;
 
         let engine = self.clone();
@@ -169,7 +169,7 @@ impl Engine {
             Box::new(NewMark {
                 hold,
                 token,
-                keep: keep_mark_for,
+                keep_for: keep_mark_for,
             })
         });
 
@@ -223,7 +223,7 @@ impl Engine {
         }
 
         let end = if mark.is_some_and(|mark| mark.token == new_mark.token) {
-            let expires_at = now.saturating_add(new_mark.keep);
+            let expires_at = now.saturating_add(new_mark.keep_for);
             backend.mark_expiries.borrow_mut().push(Reverse(expires_at));
             LeaseEnd::Done
         } else {
@@ -260,7 +260,7 @@ impl Engine {
                 .await
             {
                 Err(EngineError::Backend { error, .. })
-                    if error.retry() == RetryAdvice::Backoff
+                    if error.retry_advice() == RetryAdvice::Backoff
                         && self.clock().now().saturating_add(backoff) < retry_until => {}
                 result => return result,
             }

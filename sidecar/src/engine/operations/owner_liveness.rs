@@ -111,7 +111,7 @@ impl Engine {
     ///
     /// # Errors
     /// Returns the same errors as [`Engine::get_lease`].
-    pub fn release_when(
+    pub fn release_on_exit(
         &self,
         id: &LeaseId,
         exited: impl Future<Output = ()> + 'static,

@@ -171,7 +171,7 @@ impl PolicyBackend {
     /// policy's maximum backoff. It is longer if the error needs a configuration change or takes
     /// minutes to clear.
     pub(crate) fn retry_after(&self, error: &BackendError) -> Duration {
-        match error.retry() {
+        match error.retry_advice() {
             RetryAdvice::Backoff if error.reason() == Some(reasons::NODE_RESTARTED) => {
                 LONG_RETRY_AFTER
             }

@@ -43,7 +43,7 @@ impl SlotUsage {
         self.waiters.get()
     }
 
-    pub(crate) fn is_unused(&self) -> bool {
+    pub(crate) fn has_no_users(&self) -> bool {
         self.leases() + self.waiters() == 0
     }
 
@@ -68,7 +68,7 @@ impl SlotUsage {
     /// Counts the slot as active if it is getting its first user. Must be called before the user is
     /// added.
     fn activate_if_unused(&self) {
-        if self.is_unused() {
+        if self.has_no_users() {
             let active = &self.backend.active_slots;
             active.set(active.get() + 1);
         }
@@ -77,7 +77,7 @@ impl SlotUsage {
     /// Stops counting the slot as active if its last user is gone. Must be called after the user is
     /// removed.
     fn deactivate_if_unused(&self) {
-        if self.is_unused() {
+        if self.has_no_users() {
             let active = &self.backend.active_slots;
             active.set(active.get() - 1);
         }

@@ -37,7 +37,7 @@ pub(crate) struct SlotEntry {
     next_tick: Option<Instant>,
     /// Whether the slot had no users at its last cleanup. It ensures that
     /// [`SlotTable::handle_unused`] runs only once each time the last user leaves.
-    was_unused: bool,
+    had_no_users: bool,
     /// Whether the slot is listed in [`PolicyBackend::spare_slots`] as a candidate for eviction.
     is_spare: bool,
 }
@@ -70,7 +70,7 @@ pub(crate) struct SlotTable {
     /// Slots that a lease or a waiter has left, and that may therefore be unused.
     needs_cleanup: Vec<SlotId>,
     /// The policies whose retiring backend has no slots left and must be closed.
-    emptied: Vec<PolicyName>,
+    emptied_policies: Vec<PolicyName>,
     /// A random id, so that two processes never generate the same hold id.
     process_id: u64,
     /// The number of the most recent [`HoldIdGenerator`]. Each slot gets its own.
@@ -109,7 +109,7 @@ impl SlotTable {
             holders: IdMap::default(),
             events: VecDeque::new(),
             needs_cleanup: Vec::new(),
-            emptied: Vec::new(),
+            emptied_policies: Vec::new(),
             process_id: rand::random(),
             last_generator_id: 0,
             max_slots,
@@ -144,7 +144,7 @@ impl SlotTable {
         let existing = backend.slots.borrow().get(&key).copied();
         let is_active = existing
             .and_then(|id| self.get(id))
-            .is_some_and(|entry| !entry.usage.is_unused());
+            .is_some_and(|entry| !entry.usage.has_no_users());
         let max_held = backend.settings.borrow().max_held as usize;
         if !is_active && backend.active_slots.get() >= max_held {
             return Err(EngineError::limit_reached(LimitKind::MaxHeld, max_held));
@@ -175,7 +175,7 @@ impl SlotTable {
             backend: Rc::clone(backend),
             usage: SlotUsage::new(Rc::clone(backend)),
             next_tick: None,
-            was_unused: false,
+            had_no_users: false,
             is_spare: false,
         });
 
@@ -345,11 +345,11 @@ impl SlotTable {
             };
 
             entry.is_spare = false;
-            if !entry.usage.is_unused() {
+            if !entry.usage.has_no_users() {
                 continue;
             }
 
-            if entry.slot.is_unused() {
+            if entry.slot.has_no_work() {
                 // The slot has no hold or pending call. It only remembers that the key was used
                 // recently.
                 self.drop_slot(id, timers);
@@ -383,14 +383,14 @@ impl SlotTable {
             return;
         };
 
-        let is_unused = entry.usage.is_unused();
-        if is_unused && entry.slot.is_idle() {
+        let has_no_users = entry.usage.has_no_users();
+        if has_no_users && entry.slot.has_no_state() {
             self.drop_slot(id, timers);
             return;
         }
 
-        let was_unused = std::mem::replace(&mut entry.was_unused, is_unused);
-        if is_unused && !was_unused {
+        let had_no_users = std::mem::replace(&mut entry.had_no_users, has_no_users);
+        if has_no_users && !had_no_users {
             self.handle_unused(id, is_draining);
         }
 
@@ -443,14 +443,14 @@ impl SlotTable {
     /// Queues a backend for [`Self::take_emptied`] if it is retiring and has no slots left.
     pub(crate) fn queue_close_if_empty(&mut self, backend: &PolicyBackend) {
         if backend.is_retiring.get() && backend.slots.borrow().is_empty() {
-            self.emptied.push(backend.settings().name.clone());
+            self.emptied_policies.push(backend.settings().name.clone());
             self.wakeups.driver.wake();
         }
     }
 
     /// Takes the names of the policies whose backend is retiring and has no slots left.
     pub(crate) fn take_emptied(&mut self) -> Vec<PolicyName> {
-        std::mem::take(&mut self.emptied)
+        std::mem::take(&mut self.emptied_policies)
     }
 }
 

@@ -186,9 +186,10 @@ impl WaiterTable {
 
     /// Returns the waiters that have no result yet, newest first. If `only_backend` is set, the
     /// list is limited to the waiters of that backend.
-    pub(crate) fn pending_ids(&self, only: Option<&Rc<PolicyBackend>>) -> Vec<WaiterId> {
+    pub(crate) fn pending_ids(&self, only_backend: Option<&Rc<PolicyBackend>>) -> Vec<WaiterId> {
         let is_selected = |waiter: &Waiter| {
-            waiter.is_waiting() && only.is_none_or(|backend| Rc::ptr_eq(backend, &waiter.backend))
+            waiter.is_waiting()
+                && only_backend.is_none_or(|backend| Rc::ptr_eq(backend, &waiter.backend))
         };
 
         let mut ids: Vec<WaiterId> = self

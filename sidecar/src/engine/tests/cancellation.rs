@@ -24,29 +24,34 @@ fn waiters_for_a_held_key_have_a_queue_position() {
         let gate = Arc::new(Gate::default());
         let delay = ScriptedResponse::Delay(Arc::clone(&gate));
         harness.script.set(BackendOperation::Acquire, delay);
-        let mut first = harness.begin("a", wait_secs(9)).unwrap();
-        let second = harness.begin("a", wait_secs(9)).unwrap();
-        let mut try_lock = harness.begin("b", AcquireOptions::default()).unwrap();
+        let mut first = harness.begin_acquire("a", wait_secs(9)).unwrap();
+        let second = harness.begin_acquire("a", wait_secs(9)).unwrap();
+        let mut try_lock = harness
+            .begin_acquire("b", AcquireOptions::default())
+            .unwrap();
 
         run_tasks().await;
-        assert_eq!(first.ahead(), None, "the key may be free");
-        assert_eq!((second.ahead(), try_lock.ahead()), (Some(1), None));
+        assert_eq!(first.waiters_ahead(), None, "the key may be free");
+        assert_eq!(
+            (second.waiters_ahead(), try_lock.waiters_ahead()),
+            (Some(1), None)
+        );
 
         gate.open();
         run_tasks().await;
         assert!(
             poll_once(&mut first).unwrap().is_ok() && poll_once(&mut try_lock).unwrap().is_ok()
         );
-        assert_eq!(second.ahead(), Some(0));
+        assert_eq!(second.waiters_ahead(), Some(0));
 
         let other = harness.another_sidecar();
-        other.apply(vec![settings("p", "{backend: {memory: {}}}")]);
-        let engine = other.start();
-        let remote_waiter = other.begin("a", wait_secs(9)).unwrap();
-        let remote_try_lock = other.begin("a", AcquireOptions::default()).unwrap();
+        other.apply_policies(vec![settings("p", "{backend: {memory: {}}}")]);
+        let engine = other.start_engine();
+        let remote_waiter = other.begin_acquire("a", wait_secs(9)).unwrap();
+        let remote_try_lock = other.begin_acquire("a", AcquireOptions::default()).unwrap();
         run_tasks().await;
-        assert!(remote_waiter.ahead().is_some());
-        assert_eq!(remote_try_lock.ahead(), None);
+        assert!(remote_waiter.waiters_ahead().is_some());
+        assert_eq!(remote_try_lock.waiters_ahead(), None);
         engine.abort();
     });
 }
@@ -55,12 +60,15 @@ fn waiters_for_a_held_key_have_a_queue_position() {
 fn a_cancelled_waiter_leaves_the_queue() {
     with_harness(SPEC, async |harness| {
         let held = harness.grant("a");
-        let cancelled = harness.begin("a", wait_secs(10)).unwrap();
-        let mut next = harness.begin("a", wait_secs(10)).unwrap();
-        assert_eq!((cancelled.ahead(), next.ahead()), (Some(0), Some(1)));
+        let cancelled = harness.begin_acquire("a", wait_secs(10)).unwrap();
+        let mut next = harness.begin_acquire("a", wait_secs(10)).unwrap();
+        assert_eq!(
+            (cancelled.waiters_ahead(), next.waiters_ahead()),
+            (Some(0), Some(1))
+        );
 
         drop(cancelled);
-        assert_eq!(next.ahead(), Some(0));
+        assert_eq!(next.waiters_ahead(), Some(0));
 
         harness.release(&held.lease_id).await.unwrap();
         assert!(poll_once(&mut next).unwrap().is_ok());
@@ -75,7 +83,7 @@ fn a_grant_that_races_with_cancellation_is_released() {
             BackendOperation::Acquire,
             ScriptedResponse::Delay(Arc::clone(&gate)),
         );
-        let mut cancelled = harness.begin("a", wait_secs(10)).unwrap();
+        let mut cancelled = harness.begin_acquire("a", wait_secs(10)).unwrap();
         assert!(poll_once(&mut cancelled).is_none());
         run_tasks().await;
 
@@ -93,12 +101,16 @@ fn a_grant_that_races_with_cancellation_is_released() {
 #[test]
 fn a_grant_that_is_never_fetched_is_released() {
     with_harness(SPEC, async |harness| {
-        drop(harness.begin("a", AcquireOptions::default()).unwrap());
+        drop(
+            harness
+                .begin_acquire("a", AcquireOptions::default())
+                .unwrap(),
+        );
         run_tasks().await;
         assert_eq!(harness.holder_count("a").await, 0);
 
         let held = harness.grant("a");
-        let cancelled = harness.begin("a", wait_secs(10)).unwrap();
+        let cancelled = harness.begin_acquire("a", wait_secs(10)).unwrap();
         harness.release(&held.lease_id).await.unwrap();
         run_tasks().await;
         assert_eq!(
@@ -119,13 +131,13 @@ fn ten_thousand_waiters_leave_no_state_behind() {
     with_harness(SPEC, async |harness| {
         let held = harness.grant("a");
         let mut waiters: Vec<_> = (0..10_000)
-            .map(|_| harness.begin("a", wait_secs(60)).unwrap())
+            .map(|_| harness.begin_acquire("a", wait_secs(60)).unwrap())
             .collect();
         assert_eq!(
             harness.engine.overview(&harness.policy()).waiter_count,
             10_000
         );
-        assert_eq!(waiters[9_999].ahead(), Some(9_999));
+        assert_eq!(waiters[9_999].waiters_ahead(), Some(9_999));
         assert!(
             harness.engine.state().timers.len() < 10,
             "a waiter has no timer of its own"
@@ -170,7 +182,7 @@ fn a_release_wakes_one_of_ten_thousand_waiters() {
         let wakes = Arc::<WakeCounter>::default();
         let waker = Waker::from(Arc::clone(&wakes));
         let mut waiters: VecDeque<_> = (0..10_000)
-            .map(|_| harness.begin("a", wait_secs(60)).unwrap())
+            .map(|_| harness.begin_acquire("a", wait_secs(60)).unwrap())
             .collect();
         for waiter in &mut waiters {
             let polled = Pin::new(waiter).poll(&mut Context::from_waker(&waker));

@@ -20,7 +20,7 @@ fn releasing_harness(grace: Duration) -> Harness {
 fn harness_with_shutdown(grace: Duration, on_term: OnTerm) -> Harness {
     let harness = Harness::new(EngineLimits::default());
     harness.set_shutdown_options(grace, on_term);
-    harness.apply(vec![settings(
+    harness.apply_policies(vec![settings(
         "p",
         "{backend: {memory: {}}, lease: {ttl: 30s}}",
     )]);
@@ -39,12 +39,12 @@ fn run_unstarted<T: Future<Output = ()>>(harness: &Harness, test: impl FnOnce(Ha
 #[test]
 fn a_drain_releases_every_hold_and_fails_every_waiter() {
     run_unstarted(&releasing_harness(Duration::ZERO), async |harness| {
-        let engine = harness.start();
+        let engine = harness.start_engine();
         let held = harness.grant("a");
         let mut events = harness.engine.subscribe(&held.lease_id).unwrap();
         let retained = harness.grant("b");
         harness.release(&retained.lease_id).await.unwrap();
-        let mut waiter = harness.begin("a", wait_secs(9)).unwrap();
+        let mut waiter = harness.begin_acquire("a", wait_secs(9)).unwrap();
         run_tasks().await;
 
         harness.drain.start();
@@ -54,7 +54,7 @@ fn a_drain_releases_every_hold_and_fails_every_waiter() {
             Some(Err(EngineError::Draining))
         ));
         assert!(matches!(
-            harness.begin("c", AcquireOptions::default()),
+            harness.begin_acquire("c", AcquireOptions::default()),
             Err(EngineError::Draining)
         ));
 
@@ -87,7 +87,7 @@ fn a_lapsing_lease_is_valid_until_its_reported_expiry_unless_it_has_a_stream() {
     run_unstarted(
         &harness_with_shutdown(Duration::ZERO, OnTerm::Lapse),
         async |harness| {
-            let engine = harness.start();
+            let engine = harness.start_engine();
             let plain = harness.grant("plain");
             let streamed = harness.grant("streamed");
             let attached = harness.engine.attach_stream(&streamed.lease_id).unwrap();
@@ -131,7 +131,7 @@ fn on_term_release_frees_leases_without_a_live_owner_after_three_seconds() {
     run_unstarted(
         &harness_with_shutdown(Duration::ZERO, OnTerm::Release),
         async |harness| {
-            let engine = harness.start();
+            let engine = harness.start_engine();
             // The owner of `ended` has closed its connection. The owner of `connected` has not, and
             // `bound` is tied to a process that is still running.
             let [ended, connected, bound, released] =
@@ -146,7 +146,7 @@ fn on_term_release_frees_leases_without_a_live_owner_after_three_seconds() {
             let process = std::future::pending();
             harness
                 .engine
-                .release_when(&bound.lease_id, process)
+                .release_on_exit(&bound.lease_id, process)
                 .unwrap();
             run_tasks().await;
 
@@ -185,10 +185,10 @@ fn the_drain_does_not_release_leases_of_a_correctness_policy() {
     let mut policy = settings("p", "{backend: {memory: {}}, lease: {ttl: 30s}}");
     // Set the purpose directly, because validation rejects it for the memory backend.
     policy.purpose = pawl_crds::Purpose::Correctness;
-    harness.apply(vec![policy]);
+    harness.apply_policies(vec![policy]);
 
     run_unstarted(&harness, async |harness| {
-        let engine = harness.start();
+        let engine = harness.start_engine();
         let plain = harness.grant("plain");
 
         harness.drain.start();
@@ -213,10 +213,10 @@ fn leases_stay_valid_during_the_grace_period() {
     run_unstarted(
         &releasing_harness(Duration::from_secs(5)),
         async |harness| {
-            let engine = harness.start();
+            let engine = harness.start_engine();
             let quick = harness.grant("quick");
             let slow = harness.grant("slow");
-            let mut waiter = harness.begin("slow", wait_secs(9)).unwrap();
+            let mut waiter = harness.begin_acquire("slow", wait_secs(9)).unwrap();
 
             harness.drain.start();
             run_tasks().await;
@@ -225,7 +225,7 @@ fn leases_stay_valid_during_the_grace_period() {
                 Some(Err(EngineError::Draining))
             ));
             assert!(matches!(
-                harness.begin("c", AcquireOptions::default()),
+                harness.begin_acquire("c", AcquireOptions::default()),
                 Err(EngineError::Draining)
             ));
 
@@ -257,7 +257,7 @@ fn the_engine_exits_as_soon_as_the_last_lease_is_released() {
     run_unstarted(
         &releasing_harness(Duration::from_hours(1)),
         async |harness| {
-            let engine = harness.start();
+            let engine = harness.start_engine();
             let lease = harness.grant("a").lease_id;
 
             harness.drain.start();
@@ -274,7 +274,7 @@ fn the_engine_exits_as_soon_as_the_last_lease_is_released() {
 #[test]
 fn an_unresponsive_backend_delays_the_exit_by_five_seconds() {
     run_unstarted(&releasing_harness(Duration::ZERO), async |harness| {
-        let engine = harness.start();
+        let engine = harness.start_engine();
         let _held = harness.grant("a");
         harness.script.set_all(&ScriptedResponse::Hang);
 

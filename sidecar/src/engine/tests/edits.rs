@@ -34,7 +34,7 @@ enum ScenarioStep {
     /// Release the lease with this index.
     Release(usize),
     /// Apply the spec with this index, or remove the policy.
-    Apply(Option<usize>),
+    ApplySpec(Option<usize>),
     /// Advance the clock by this many milliseconds.
     AdvanceClock(u64),
 }
@@ -62,7 +62,7 @@ fn arbitrary_step() -> impl Strategy<Value = ScenarioStep> {
         6 => acquire,
         1 => any::<usize>().prop_map(ScenarioStep::Cancel),
         2 => any::<usize>().prop_map(ScenarioStep::Release),
-        2 => proptest::option::weighted(0.7, 0..SPECS.len()).prop_map(ScenarioStep::Apply),
+        2 => proptest::option::weighted(0.7, 0..SPECS.len()).prop_map(ScenarioStep::ApplySpec),
         1 => (50..1_500_u64).prop_map(ScenarioStep::AdvanceClock),
     ]
 }
@@ -113,9 +113,9 @@ impl Callers {
                     return;
                 }
                 let result = if is_multi_key {
-                    harness.begin_multi_key(&KEYS[key..], options)
+                    harness.begin_multi_key_acquire(&KEYS[key..], options)
                 } else {
-                    harness.begin(KEYS[key], options)
+                    harness.begin_acquire(KEYS[key], options)
                 };
                 self.waiting.extend(result);
             }
@@ -130,9 +130,9 @@ impl Callers {
                     harness.engine.release_now(&granted.lease_id);
                 }
             }
-            ScenarioStep::Apply(spec) => {
+            ScenarioStep::ApplySpec(spec) => {
                 let before = harness.status()["policies"][0]["state"].clone();
-                harness.apply(
+                harness.apply_policies(
                     spec.map(|spec| settings("p", SPECS[spec]))
                         .into_iter()
                         .collect(),
@@ -169,7 +169,9 @@ impl Callers {
             };
             let slots = backend.slots.borrow();
             let entries = || slots.values().filter_map(|slot| state.slots.get(*slot));
-            let active = entries().filter(|entry| !entry.usage.is_unused()).count();
+            let active = entries()
+                .filter(|entry| !entry.usage.has_no_users())
+                .count();
             assert_eq!(backend.active_slots.get(), active);
             assert_eq!(backend.waiter_count.get(), self.waiting.len());
         }
@@ -198,7 +200,7 @@ proptest! {
             for granted in callers.granted.drain(..) {
                 harness.engine.release_now(&granted.lease_id);
             }
-            harness.apply(vec![settings("p", SPECS[0])]);
+            harness.apply_policies(vec![settings("p", SPECS[0])]);
             run_tasks().await;
             callers.assert_counters(&harness);
             harness.grant("another");
@@ -221,15 +223,17 @@ fn a_waiter_behind_another_is_not_served_by_a_removed_policy() {
             .acquire_now("a", options(LockMode::Shared, 10))
             .unwrap();
         let mut first = harness
-            .begin("a", options(LockMode::Exclusive, 10))
+            .begin_acquire("a", options(LockMode::Exclusive, 10))
             .unwrap();
-        let mut second = harness.begin("a", options(LockMode::Shared, 10)).unwrap();
+        let mut second = harness
+            .begin_acquire("a", options(LockMode::Shared, 10))
+            .unwrap();
 
-        harness.apply(vec![]);
+        harness.apply_policies(vec![]);
         assert!(poll_once(&mut first).unwrap().is_err());
         assert!(poll_once(&mut second).unwrap().is_err());
 
-        harness.apply(vec![settings("p", SPECS[0])]);
+        harness.apply_policies(vec![settings("p", SPECS[0])]);
         assert!(harness.engine.get_lease(&held.lease_id).is_ok());
         harness.grant("b");
     });

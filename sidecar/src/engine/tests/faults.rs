@@ -22,7 +22,9 @@ fn an_acquire_without_a_response_grants_nothing_and_is_abandoned() {
             .script
             .set(BackendOperation::Acquire, ScriptedResponse::DropResponse);
 
-        let mut waiter = harness.begin("a", AcquireOptions::default()).unwrap();
+        let mut waiter = harness
+            .begin_acquire("a", AcquireOptions::default())
+            .unwrap();
         harness.advance(Duration::from_millis(1_100)).await;
         let Some(Err(EngineError::Backend { error, .. })) = poll_once(&mut waiter) else {
             panic!("the acquire should have timed out");
@@ -117,7 +119,9 @@ fn every_call_reports_the_loss_after_a_suspension() {
 #[test]
 fn a_grant_that_is_fetched_after_its_deadline_fails() {
     with_harness(SPEC, async |harness| {
-        let mut waiter = harness.begin("a", AcquireOptions::default()).unwrap();
+        let mut waiter = harness
+            .begin_acquire("a", AcquireOptions::default())
+            .unwrap();
         harness.jump_clock(Duration::from_hours(1));
 
         let result = poll_once(&mut waiter).unwrap();
@@ -215,12 +219,12 @@ fn a_response_that_is_ready_at_the_timeout_is_accepted() {
             BackendOperation::Acquire,
             ScriptedResponse::Delay(Arc::clone(&gate)),
         );
-        let begin = |n| {
+        let begin_acquire = |n| {
             harness
-                .begin(&format!("k{n}"), AcquireOptions::default())
+                .begin_acquire(&format!("k{n}"), AcquireOptions::default())
                 .unwrap()
         };
-        let waiters: Vec<_> = (0..300).map(begin).collect();
+        let waiters: Vec<_> = (0..300).map(begin_acquire).collect();
         run_tasks().await;
 
         gate.open();

@@ -294,7 +294,7 @@ pub(super) async fn run_tasks() {
 /// Runs a test against a running engine that has one policy, named `p`, with the given spec.
 pub(super) fn with_harness<T: Future<Output = ()>>(spec: &str, test: impl FnOnce(Harness) -> T) {
     let harness = Harness::new(EngineLimits::default());
-    harness.apply(vec![settings("p", spec)]);
+    harness.apply_policies(vec![settings("p", spec)]);
     harness.run(test);
 }
 
@@ -357,7 +357,7 @@ impl Harness {
             .unwrap();
 
         runtime.block_on(LocalSet::new().run_until(async {
-            let engine = self.start();
+            let engine = self.start_engine();
             run_tasks().await;
             test(self.clone()).await;
             engine.abort();
@@ -365,21 +365,21 @@ impl Harness {
     }
 
     /// Spawns the engine's driver.
-    pub(super) fn start(&self) -> tokio::task::JoinHandle<Result<(), EngineTaskError>> {
+    pub(super) fn start_engine(&self) -> tokio::task::JoinHandle<Result<(), EngineTaskError>> {
         let engine = self.engine.clone();
         let drain = self.drain.signal();
         let options = self.shutdown_options.get();
         tokio::task::spawn_local(async move { engine.run(drain, options).await })
     }
 
-    /// Sets how the engine shuts down. Must be called before [`Self::start`].
+    /// Sets how the engine shuts down. Must be called before [`Self::start_engine`].
     pub(super) fn set_shutdown_options(&self, grace: Duration, on_term: OnTerm) {
         self.shutdown_options
             .set(ShutdownOptions::new(grace, on_term));
     }
 
     /// Replaces the engine's policies, and returns the result for each of them.
-    pub(super) fn apply(&self, policies: Vec<PolicySettings>) -> Vec<ApplyResult> {
+    pub(super) fn apply_policies(&self, policies: Vec<PolicySettings>) -> Vec<ApplyResult> {
         self.engine.apply_policies(policies).into_values().collect()
     }
 
@@ -389,7 +389,7 @@ impl Harness {
     }
 
     /// Starts an acquire of the key `name`, and returns the handle that yields its result.
-    pub(super) fn begin(
+    pub(super) fn begin_acquire(
         &self,
         name: &str,
         options: AcquireOptions,
@@ -399,7 +399,7 @@ impl Harness {
     }
 
     /// Starts an acquire of all keys in `names` as one lease.
-    pub(super) fn begin_multi_key(
+    pub(super) fn begin_multi_key_acquire(
         &self,
         names: &[&str],
         options: AcquireOptions,
@@ -419,7 +419,7 @@ impl Harness {
         name: &str,
         options: AcquireOptions,
     ) -> Result<LeaseInfo, EngineError> {
-        poll_once(&mut self.begin(name, options)?)
+        poll_once(&mut self.begin_acquire(name, options)?)
             .expect("the result should be ready on the first poll")
     }
 

@@ -63,7 +63,7 @@ fn no_hold_is_retained_without_notifications() {
         message: String::new(),
     });
 
-    harness.apply(vec![settings("p", SPEC)]);
+    harness.apply_policies(vec![settings("p", SPEC)]);
     harness.run(async |harness| {
         run_tasks().await;
 
@@ -84,9 +84,9 @@ fn a_held_key_refuses_a_try_lock_and_goes_to_the_waiter_on_release() {
             .unwrap_err();
         assert!(matches!(refused, EngineError::Held { .. }), "{refused}");
 
-        let mut waiter = harness.begin("a", wait_secs(5)).unwrap();
+        let mut waiter = harness.begin_acquire("a", wait_secs(5)).unwrap();
         assert!(poll_once(&mut waiter).is_none());
-        assert_eq!(waiter.ahead(), Some(0));
+        assert_eq!(waiter.waiters_ahead(), Some(0));
 
         harness.advance_secs(1).await;
         harness.release(&first.lease_id).await.unwrap();
@@ -102,7 +102,7 @@ fn a_held_key_refuses_a_try_lock_and_goes_to_the_waiter_on_release() {
 fn a_wait_that_times_out_reports_the_key_as_held() {
     with_harness(SPEC, async |harness| {
         let _held = harness.grant("a");
-        let mut waiter = harness.begin("a", wait_secs(2)).unwrap();
+        let mut waiter = harness.begin_acquire("a", wait_secs(2)).unwrap();
 
         harness.advance(Duration::from_millis(1_900)).await;
         assert!(poll_once(&mut waiter).is_none());
@@ -238,7 +238,7 @@ fn a_lease_over_many_keys_allows_several_concurrent_renewals() {
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
         let lease = poll_once(
             &mut harness
-                .begin_multi_key(&names, AcquireOptions::default())
+                .begin_multi_key_acquire(&names, AcquireOptions::default())
                 .unwrap(),
         );
         let lease = lease.unwrap().unwrap().lease_id;
@@ -393,7 +393,7 @@ fn only_a_lease_without_owner_activity_expires_after_ten_minutes() {
         let used = harness.grant("used").lease_id;
         let bound = harness.grant("bound").lease_id;
         let never_exits = std::future::pending();
-        harness.engine.release_when(&bound, never_exits).unwrap();
+        harness.engine.release_on_exit(&bound, never_exits).unwrap();
         let options = AcquireOptions {
             is_attached: true,
             ..AcquireOptions::default()

@@ -49,14 +49,14 @@ fn waiters_are_bounded_by_the_policy() {
         "{backend: {memory: {}}, keys: {maxWaiters: 2}}",
         async |harness| {
             let _held = harness.grant("a");
-            let first = harness.begin("a", wait_secs(9)).unwrap();
-            let _second = harness.begin("a", wait_secs(9)).unwrap();
+            let first = harness.begin_acquire("a", wait_secs(9)).unwrap();
+            let _second = harness.begin_acquire("a", wait_secs(9)).unwrap();
 
-            let refused = harness.begin("a", wait_secs(9)).unwrap_err();
+            let refused = harness.begin_acquire("a", wait_secs(9)).unwrap_err();
             assert_eq!(reached_limit(refused), (LimitKind::MaxWaiters, 2));
 
             drop(first);
-            assert!(harness.begin("a", wait_secs(9)).is_ok());
+            assert!(harness.begin_acquire("a", wait_secs(9)).is_ok());
 
             let results = harness.metric_lines("pawl_lock_acquires_total");
             let line = |result: &str, count: u64| {
@@ -78,7 +78,7 @@ fn the_sidecar_enforces_its_own_limits() {
         leases: 2,
         waiters: 1,
     });
-    harness.apply(vec![settings("p", "{backend: {memory: {}}}")]);
+    harness.apply_policies(vec![settings("p", "{backend: {memory: {}}}")]);
 
     harness.run(async |harness| {
         let _first = harness.grant("a");
@@ -89,7 +89,7 @@ fn the_sidecar_enforces_its_own_limits() {
         assert_eq!(reached_limit(refused), (LimitKind::Leases, 2));
 
         harness.engine.release_now(&second.lease_id);
-        let _waiting = harness.begin("a", wait_secs(9)).unwrap();
+        let _waiting = harness.begin_acquire("a", wait_secs(9)).unwrap();
         let refused = harness
             .acquire_now("c", AcquireOptions::default())
             .unwrap_err();
@@ -104,7 +104,7 @@ fn short_lived_keys_do_not_leak_memory() {
         keys: 50,
         ..EngineLimits::default()
     });
-    harness.apply(vec![settings(
+    harness.apply_policies(vec![settings(
         "p",
         "{backend: {memory: {}}, keys: {maxHeld: 20}}",
     )]);
@@ -168,7 +168,7 @@ fn the_policy_bounds_the_options_of_an_acquire() {
     let spec = "{backend: {memory: {}}, lease: {ttl: 1s, maxTtl: 5s, maxHold: 8s}, acquire: {wait: 1s, maxWait: 3s}}";
     with_harness(spec, async |harness| {
         let seconds = Duration::from_secs;
-        let problem = |options: AcquireOptions| match harness.begin("a", options) {
+        let problem = |options: AcquireOptions| match harness.begin_acquire("a", options) {
             Err(EngineError::Invalid { field, problem }) => (field, problem),
             other => panic!("{other:?}"),
         };
@@ -221,7 +221,9 @@ fn keys_outside_of_the_policy_are_refused_with_its_patterns() {
     with_harness(
         "{backend: {memory: {}}, keys: {allow: [\"a/*\", \"b/**\"]}}",
         async |harness| {
-            let refused = harness.begin("c", AcquireOptions::default()).unwrap_err();
+            let refused = harness
+                .begin_acquire("c", AcquireOptions::default())
+                .unwrap_err();
             let EngineError::KeyNotAllowed { allowed, .. } = &refused else {
                 panic!("{refused}");
             };
@@ -257,7 +259,7 @@ fn the_only_policy_needs_no_name() {
             assert_eq!(known.len(), 1);
         }
 
-        harness.apply(vec![
+        harness.apply_policies(vec![
             settings("p", "{backend: {memory: {}}}"),
             settings("q", "{backend: {memory: {}}}"),
         ]);
@@ -265,7 +267,7 @@ fn the_only_policy_needs_no_name() {
             matches!(find("-"), Err(EngineError::AmbiguousPolicy { known }) if known.len() == 2)
         );
 
-        harness.apply(vec![]);
+        harness.apply_policies(vec![]);
         assert!(
             matches!(find("-"), Err(EngineError::AmbiguousPolicy { known }) if known.is_empty())
         );
@@ -275,9 +277,11 @@ fn the_only_policy_needs_no_name() {
 #[test]
 fn dropping_a_finished_handle_keeps_the_lease() {
     with_harness("{backend: {memory: {}}}", async |harness| {
-        let mut waiter = harness.begin("a", AcquireOptions::default()).unwrap();
+        let mut waiter = harness
+            .begin_acquire("a", AcquireOptions::default())
+            .unwrap();
         assert!(poll_once(&mut waiter).unwrap().is_ok());
-        assert_eq!(waiter.ahead(), None);
+        assert_eq!(waiter.waiters_ahead(), None);
 
         drop(waiter);
         assert_eq!(
@@ -296,7 +300,7 @@ fn released_keys_do_not_count_towards_the_key_limit() {
         keys: 10,
         ..EngineLimits::default()
     });
-    harness.apply(vec![settings("p", "{backend: {memory: {}}}")]);
+    harness.apply_policies(vec![settings("p", "{backend: {memory: {}}}")]);
 
     harness.run(async |harness| {
         for n in 0..100 {

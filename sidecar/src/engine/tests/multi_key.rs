@@ -14,7 +14,7 @@ fn all_keys_are_granted_as_one_lease_in_bytewise_order() {
     with_harness(SPEC, async |harness| {
         let granted = poll_once(
             &mut harness
-                .begin_multi_key(&["b", "a/1", "a"], AcquireOptions::default())
+                .begin_multi_key_acquire(&["b", "a/1", "a"], AcquireOptions::default())
                 .unwrap(),
         );
         let granted = granted.unwrap().unwrap();
@@ -52,7 +52,7 @@ fn no_key_is_kept_when_one_is_refused() {
 
         let refused = poll_once(
             &mut harness
-                .begin_multi_key(&["c", "a", "b"], AcquireOptions::default())
+                .begin_multi_key_acquire(&["c", "a", "b"], AcquireOptions::default())
                 .unwrap(),
         );
         let Some(Err(EngineError::Held { key: held, .. })) = refused else {
@@ -72,7 +72,7 @@ fn a_partial_acquire_that_is_cancelled_releases_its_keys() {
     with_harness(SPEC, async |harness| {
         let b = harness.grant("b");
         let mut partial = harness
-            .begin_multi_key(&["a", "b", "c"], wait_secs(10))
+            .begin_multi_key_acquire(&["a", "b", "c"], wait_secs(10))
             .unwrap();
         assert!(poll_once(&mut partial).is_none());
         assert_eq!(harness.holder_count("a").await, 1);
@@ -95,7 +95,9 @@ fn the_wait_time_covers_all_keys_together() {
     with_harness(SPEC, async |harness| {
         let a = harness.grant("a");
         let _b = harness.grant("b");
-        let mut waiter = harness.begin_multi_key(&["a", "b"], wait_secs(2)).unwrap();
+        let mut waiter = harness
+            .begin_multi_key_acquire(&["a", "b"], wait_secs(2))
+            .unwrap();
 
         harness.advance(Duration::from_millis(1_500)).await;
         harness.release(&a.lease_id).await.unwrap();
@@ -121,7 +123,9 @@ fn acquired_keys_are_renewed_while_a_manually_renewing_owner_waits() {
             renew: Some(RenewMode::Manual),
             ..wait_secs(20)
         };
-        let mut waiter = harness.begin_multi_key(&["a", "b"], options).unwrap();
+        let mut waiter = harness
+            .begin_multi_key_acquire(&["a", "b"], options)
+            .unwrap();
 
         harness.advance_secs(10).await;
         assert!(poll_once(&mut waiter).is_none());
@@ -150,7 +154,7 @@ fn the_loss_of_one_key_is_the_loss_of_all() {
     with_harness(SPEC, async |harness| {
         let granted = poll_once(
             &mut harness
-                .begin_multi_key(&["a", "b"], AcquireOptions::default())
+                .begin_multi_key_acquire(&["a", "b"], AcquireOptions::default())
                 .unwrap(),
         );
         let granted = granted.unwrap().unwrap();
@@ -209,10 +213,12 @@ fn the_loss_of_one_key_is_the_loss_of_all() {
 fn removing_the_policy_fails_a_partial_acquire() {
     with_harness(SPEC, async |harness| {
         let _b = harness.grant("b");
-        let mut partial = harness.begin_multi_key(&["a", "b"], wait_secs(10)).unwrap();
+        let mut partial = harness
+            .begin_multi_key_acquire(&["a", "b"], wait_secs(10))
+            .unwrap();
         assert_eq!(harness.holder_count("a").await, 1);
 
-        harness.apply(vec![]);
+        harness.apply_policies(vec![]);
         assert!(matches!(
             poll_once(&mut partial),
             Some(Err(EngineError::UnknownPolicy { .. }))
@@ -229,7 +235,7 @@ fn reaching_a_limit_releases_the_keys_acquired_so_far() {
     with_harness(spec, async |harness| {
         let result = poll_once(
             &mut harness
-                .begin_multi_key(&["a", "b", "c"], wait_secs(9))
+                .begin_multi_key_acquire(&["a", "b", "c"], wait_secs(9))
                 .unwrap(),
         );
         assert!(
@@ -249,7 +255,7 @@ fn callers_that_list_keys_in_opposite_orders_do_not_deadlock() {
         let caller = |harness: Harness, names: [&'static str; 3]| async move {
             for _ in 0..rounds {
                 let granted = harness
-                    .begin_multi_key(&names, wait_secs(30))
+                    .begin_multi_key_acquire(&names, wait_secs(30))
                     .unwrap()
                     .await
                     .unwrap();
@@ -283,7 +289,7 @@ fn keys_are_validated_before_any_is_acquired() {
         async |harness| {
             let begin_error = |names: &[&str]| {
                 harness
-                    .begin_multi_key(names, AcquireOptions::default())
+                    .begin_multi_key_acquire(names, AcquireOptions::default())
                     .unwrap_err()
             };
             let problem = |error: EngineError| match error {
@@ -310,7 +316,7 @@ fn keys_are_validated_before_any_is_acquired() {
 
             let largest = poll_once(
                 &mut harness
-                    .begin_multi_key(&many[1..], AcquireOptions::default())
+                    .begin_multi_key_acquire(&many[1..], AcquireOptions::default())
                     .unwrap(),
             );
             assert_eq!(largest.unwrap().unwrap().grants.len(), MAX_KEYS);

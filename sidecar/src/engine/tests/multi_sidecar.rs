@@ -11,8 +11,8 @@ const SPEC: &str = "{backend: {memory: {}}, lease: {ttl: 10s, retain: 60s}}";
 fn a_retained_hold_goes_to_the_sidecar_that_wants_it_without_delay() {
     with_harness(SPEC, async |one| {
         let two = one.another_sidecar();
-        two.apply(vec![settings("p", SPEC)]);
-        let driver = two.start();
+        two.apply_policies(vec![settings("p", SPEC)]);
+        let driver = two.start_engine();
         run_tasks().await;
 
         // A hold is retained only from the second use of its key.
@@ -22,7 +22,7 @@ fn a_retained_hold_goes_to_the_sidecar_that_wants_it_without_delay() {
         one.release(&first.lease_id).await.unwrap();
         assert_eq!(one.holder_count("a").await, 1, "the hold is retained");
 
-        let mut waiter = two.begin("a", wait_secs(9)).unwrap();
+        let mut waiter = two.begin_acquire("a", wait_secs(9)).unwrap();
         run_tasks().await;
         let granted = poll_once(&mut waiter)
             .expect("the grant should not need the clock to advance")
@@ -34,7 +34,7 @@ fn a_retained_hold_goes_to_the_sidecar_that_wants_it_without_delay() {
 
 /// Acquires and releases a key, and returns whether its hold is retained afterwards.
 async fn acquire_and_check_retained(harness: &Harness, name: &str) -> bool {
-    let mut waiter = harness.begin(name, wait_secs(9)).unwrap();
+    let mut waiter = harness.begin_acquire(name, wait_secs(9)).unwrap();
     run_tasks().await;
     let lease = poll_once(&mut waiter)
         .expect("the grant should not need the clock to advance")
@@ -49,8 +49,8 @@ async fn acquire_and_check_retained(harness: &Harness, name: &str) -> bool {
 fn retention_pauses_while_other_sidecars_want_most_retained_holds() {
     with_harness(SPEC, async |one| {
         let two = one.another_sidecar();
-        two.apply(vec![settings("p", SPEC)]);
-        let driver = two.start();
+        two.apply_policies(vec![settings("p", SPEC)]);
+        let driver = two.start_engine();
         run_tasks().await;
 
         let mut retained = Vec::new();
@@ -85,8 +85,8 @@ fn retention_pauses_while_other_sidecars_want_most_retained_holds() {
 fn waiters_of_two_sidecars_are_served_in_arrival_order() {
     with_harness(SPEC, async |one| {
         let two = one.another_sidecar();
-        two.apply(vec![settings("p", SPEC)]);
-        let driver = two.start();
+        two.apply_policies(vec![settings("p", SPEC)]);
+        let driver = two.start_engine();
         run_tasks().await;
 
         let mut held = one.grant("a").lease_id;
@@ -94,7 +94,11 @@ fn waiters_of_two_sidecars_are_served_in_arrival_order() {
         let mut waiters = Vec::new();
         for n in 0..6 {
             let harness = if n % 2 == 0 { &two } else { &one };
-            waiters.push((n, harness, harness.begin("a", wait_secs(50)).unwrap()));
+            waiters.push((
+                n,
+                harness,
+                harness.begin_acquire("a", wait_secs(50)).unwrap(),
+            ));
             one.advance(Duration::from_millis(100)).await;
         }
 
@@ -121,8 +125,8 @@ fn waiters_of_two_sidecars_are_served_in_arrival_order() {
 fn a_key_held_by_another_sidecar_is_inspected_at_the_backend() {
     with_harness(SPEC, async |one| {
         let two = one.another_sidecar();
-        two.apply(vec![settings("p", SPEC)]);
-        let driver = two.start();
+        two.apply_policies(vec![settings("p", SPEC)]);
+        let driver = two.start_engine();
         run_tasks().await;
         let granted = one.grant("a");
 
@@ -133,7 +137,7 @@ fn a_key_held_by_another_sidecar_is_inspected_at_the_backend() {
         assert_eq!(info.holders[0].token, Some(granted.grants[0].token));
         assert!(info.is_confirmed, "the holder's sidecar confirms the use");
 
-        let mut waiter = two.begin("a", AcquireOptions::default()).unwrap();
+        let mut waiter = two.begin_acquire("a", AcquireOptions::default()).unwrap();
         one.advance(Duration::from_millis(20)).await;
         let Some(Err(EngineError::Held { holder, .. })) = poll_once(&mut waiter) else {
             panic!("the key should be held");
@@ -153,13 +157,13 @@ fn a_key_with_waiters_is_confirmed_to_be_in_use() {
         let three = one.another_sidecar();
         let mut drivers = Vec::new();
         for harness in [&two, &three] {
-            harness.apply(vec![settings("p", SPEC)]);
-            drivers.push(harness.start());
+            harness.apply_policies(vec![settings("p", SPEC)]);
+            drivers.push(harness.start_engine());
         }
         run_tasks().await;
 
         let _granted = one.grant("a");
-        let _waiting = two.begin("a", wait_secs(50)).unwrap();
+        let _waiting = two.begin_acquire("a", wait_secs(50)).unwrap();
         run_tasks().await;
 
         let policy = three.policy();
@@ -174,8 +178,8 @@ fn a_key_with_waiters_is_confirmed_to_be_in_use() {
 fn a_possibly_idle_hold_is_unconfirmed_and_inspecting_takes_no_lock() {
     with_harness(SPEC, async |one| {
         let two = one.another_sidecar();
-        two.apply(vec![settings("p", SPEC)]);
-        let driver = two.start();
+        two.apply_policies(vec![settings("p", SPEC)]);
+        let driver = two.start_engine();
         run_tasks().await;
 
         // The second hold on the key may be retained without a lease, so another sidecar cannot

@@ -26,7 +26,7 @@ const MARK_TTL: Duration = Duration::from_secs(20);
 /// Returns the options for a `once` run that waits up to `seconds` for its key.
 fn once_waiting_secs(seconds: u64) -> AcquireOptions {
     AcquireOptions {
-        keep: Some(MARK_TTL),
+        keep_mark_for: Some(MARK_TTL),
         ..wait_secs(seconds)
     }
 }
@@ -37,7 +37,7 @@ fn try_once() -> AcquireOptions {
 }
 
 /// Returns the options for an acquire whose key stays closed for at least `seconds`.
-fn min_hold(seconds: u64) -> AcquireOptions {
+fn min_hold_secs(seconds: u64) -> AcquireOptions {
     AcquireOptions {
         min_hold: Some(Duration::from_secs(seconds)),
         ..AcquireOptions::default()
@@ -47,14 +47,16 @@ fn min_hold(seconds: u64) -> AcquireOptions {
 /// Starts a second sidecar on the same store.
 fn start_second_sidecar(one: &Harness, spec: &str) -> (Harness, tokio::task::AbortHandle) {
     let two = one.another_sidecar();
-    two.apply(vec![settings("p", spec)]);
-    let task = two.start().abort_handle();
+    two.apply_policies(vec![settings("p", spec)]);
+    let task = two.start_engine().abort_handle();
     (two, task)
 }
 
 /// Returns whether a try-lock finds the key held.
 async fn is_held(harness: &Harness, name: &str) -> bool {
-    let mut waiter = harness.begin(name, AcquireOptions::default()).unwrap();
+    let mut waiter = harness
+        .begin_acquire(name, AcquireOptions::default())
+        .unwrap();
     harness.advance(Duration::from_millis(100)).await;
     match poll_once(&mut waiter).unwrap() {
         Err(EngineError::Held { .. }) => true,
@@ -73,10 +75,10 @@ fn local_and_remote_waiters_find_the_run_done_until_its_mark_expires() {
             one.acquire_now("a", try_once()),
             Err(EngineError::Held { .. })
         ));
-        let mut waiters =
-            [&one, &two, &one].map(|sidecar| sidecar.begin("a", once_waiting_secs(9)).unwrap());
+        let mut waiters = [&one, &two, &one]
+            .map(|sidecar| sidecar.begin_acquire("a", once_waiting_secs(9)).unwrap());
         assert!(waiters.iter_mut().all(|waiter| poll_once(waiter).is_none()));
-        assert_eq!(waiters[2].ahead(), Some(1));
+        assert_eq!(waiters[2].waiters_ahead(), Some(1));
 
         one.engine.mark_done(&run.lease_id).await.unwrap();
         one.engine
@@ -94,7 +96,7 @@ fn local_and_remote_waiters_find_the_run_done_until_its_mark_expires() {
         assert_eq!(one.holder_count("a").await, 0, "the key is not retained");
 
         one.jump_clock(Duration::from_secs(1));
-        let plain = two.begin("a", AcquireOptions::default()).unwrap();
+        let plain = two.begin_acquire("a", AcquireOptions::default()).unwrap();
         let plain = timeout(TEST_TIMEOUT, plain).await.unwrap().unwrap();
         assert!(matches!(
             one.acquire_now("a", try_once()),
@@ -110,7 +112,7 @@ fn local_and_remote_waiters_find_the_run_done_until_its_mark_expires() {
         // The second sidecar has changed the lock record since the first one cached it. The next
         // write of the first sidecar therefore conflicts and may be retried after a backoff, so the
         // grant has to be awaited.
-        let again = one.begin("a", try_once()).unwrap();
+        let again = one.begin_acquire("a", try_once()).unwrap();
         timeout(TEST_TIMEOUT, again).await.unwrap().unwrap();
     });
 }
@@ -119,7 +121,7 @@ fn local_and_remote_waiters_find_the_run_done_until_its_mark_expires() {
 fn a_run_that_is_released_or_lost_is_free_again() {
     with_harness(SPEC, async |harness| {
         let failed = harness.acquire_now("a", try_once()).unwrap().lease_id;
-        let mut next = harness.begin("a", once_waiting_secs(9)).unwrap();
+        let mut next = harness.begin_acquire("a", once_waiting_secs(9)).unwrap();
         assert!(poll_once(&mut next).is_none());
 
         harness.release_confirmed(&failed).await.unwrap();
@@ -135,7 +137,7 @@ fn a_run_that_is_released_or_lost_is_free_again() {
             Err(EngineError::Lost { .. })
         ));
         harness
-            .begin("a", once_waiting_secs(9))
+            .begin_acquire("a", once_waiting_secs(9))
             .unwrap()
             .await
             .unwrap();
@@ -146,7 +148,7 @@ fn a_run_that_is_released_or_lost_is_free_again() {
 fn a_late_mark_is_rejected_while_the_next_runner_holds_the_key() {
     with_harness(SPEC, async |harness| {
         let first = harness.acquire_now("a", try_once()).unwrap().lease_id;
-        let mut next = harness.begin("a", once_waiting_secs(9)).unwrap();
+        let mut next = harness.begin_acquire("a", once_waiting_secs(9)).unwrap();
         assert!(poll_once(&mut next).is_none());
 
         let gate = Arc::new(Gate::default());
@@ -211,7 +213,7 @@ fn a_caller_that_leaves_or_cannot_read_the_mark_keeps_no_lease() {
             Err(EngineError::Backend { .. })
         ));
 
-        let mut cancelled = harness.begin("b", once_waiting_secs(9)).unwrap();
+        let mut cancelled = harness.begin_acquire("b", once_waiting_secs(9)).unwrap();
         assert!(poll_once(&mut cancelled).is_none());
         assert_eq!(harness.holder_count("b").await, 1);
 
@@ -255,18 +257,24 @@ fn invalid_durations_and_the_shared_mode_are_refused() {
         let max_ttl = settings("p", SPEC).max_ttl.as_duration();
         let keep = Some(max_keep + Duration::from_hours(1));
         for (options, invalid_field) in [
-            (AcquireOptions { keep, ..try_once() }, "keep"),
-            (min_hold(max_ttl.as_secs() + 1), "minHold"),
+            (
+                AcquireOptions {
+                    keep_mark_for: keep,
+                    ..try_once()
+                },
+                "keep",
+            ),
+            (min_hold_secs(max_ttl.as_secs() + 1), "minHold"),
         ] {
-            let refused = harness.begin("a", options);
+            let refused = harness.begin_acquire("a", options);
             assert!(
                 matches!(refused, Err(EngineError::Invalid { field, .. }) if field == invalid_field)
             );
         }
 
-        for options in [try_once(), min_hold(1)] {
+        for options in [try_once(), min_hold_secs(1)] {
             let mode = LockMode::Shared;
-            let refused = harness.begin("a", AcquireOptions { mode, ..options });
+            let refused = harness.begin_acquire("a", AcquireOptions { mode, ..options });
             assert!(matches!(refused, Err(EngineError::NotExclusive)));
         }
     });
@@ -275,9 +283,9 @@ fn invalid_durations_and_the_shared_mode_are_refused() {
 #[test]
 fn min_hold_also_blocks_local_waiters() {
     with_harness(SPEC, async |harness| {
-        let job = harness.acquire_now("a", min_hold(15)).unwrap();
+        let job = harness.acquire_now("a", min_hold_secs(15)).unwrap();
         assert_eq!(job.ttl.as_duration(), Duration::from_secs(15));
-        let mut next = harness.begin("a", wait_secs(30)).unwrap();
+        let mut next = harness.begin_acquire("a", wait_secs(30)).unwrap();
 
         harness.advance_secs(7).await;
         harness.release(&job.lease_id).await.unwrap();
@@ -303,7 +311,7 @@ fn the_min_hold_of_a_policy_outlasts_its_sidecar_and_no_lock_delay_follows() {
         one.advance_secs(1).await;
         assert!(!is_held(&one, "a").await);
 
-        drop(one.begin("b", AcquireOptions::default()).unwrap());
+        drop(one.begin_acquire("b", AcquireOptions::default()).unwrap());
         assert!(
             !is_held(&one, "b").await,
             "minHold does not apply to a grant that was never taken"
@@ -314,7 +322,7 @@ fn the_min_hold_of_a_policy_outlasts_its_sidecar_and_no_lock_delay_follows() {
 #[test]
 fn a_release_that_fails_does_not_end_the_min_hold() {
     with_harness(SPEC, async |harness| {
-        let job = harness.acquire_now("a", min_hold(4)).unwrap().lease_id;
+        let job = harness.acquire_now("a", min_hold_secs(4)).unwrap().lease_id;
         let failure = ScriptedResponse::Fail(ErrorCategory::Connection, CallOutcome::Unknown);
         harness.script.set(BackendOperation::Release, failure);
 
@@ -334,11 +342,11 @@ fn the_min_hold_of_a_reused_hold_outlasts_the_death_of_its_sidecar() {
         let first = harness.grant("a").lease_id;
         let wait = Some(Duration::from_secs(9));
         let next = harness
-            .begin(
+            .begin_acquire(
                 "a",
                 AcquireOptions {
                     wait,
-                    ..min_hold(10)
+                    ..min_hold_secs(10)
                 },
             )
             .unwrap();
@@ -361,12 +369,12 @@ fn a_waiter_that_times_out_during_the_min_hold_finds_the_run_done() {
             .acquire_now(
                 "a",
                 AcquireOptions {
-                    keep,
-                    ..min_hold(9)
+                    keep_mark_for: keep,
+                    ..min_hold_secs(9)
                 },
             )
             .unwrap();
-        let mut waiter = harness.begin("a", once_waiting_secs(2)).unwrap();
+        let mut waiter = harness.begin_acquire("a", once_waiting_secs(2)).unwrap();
         assert!(poll_once(&mut waiter).is_none());
 
         harness.engine.mark_done(&run.lease_id).await.unwrap();

@@ -21,13 +21,13 @@ fn new_settings_apply_to_later_grants() {
         let shorter =
             "{backend: {memory: {}}, lease: {ttl: 10s, maxHold: 10s}, keys: {allow: [\"b\"]}}";
         assert_eq!(
-            harness.apply(vec![settings("p", shorter)]),
+            harness.apply_policies(vec![settings("p", shorter)]),
             [ApplyResult::Serving]
         );
 
         assert!(harness.engine.get_lease(&old.lease_id).is_ok());
         assert!(matches!(
-            harness.begin("a", AcquireOptions::default()),
+            harness.begin_acquire("a", AcquireOptions::default()),
             Err(EngineError::KeyNotAllowed { .. })
         ));
 
@@ -53,9 +53,9 @@ fn a_removed_policy_is_unknown_immediately_and_its_leases_stay_valid() {
         let held = harness.grant("a");
         let retained = harness.grant("b");
         harness.release(&retained.lease_id).await.unwrap();
-        let mut waiter = harness.begin("a", wait_secs(9)).unwrap();
+        let mut waiter = harness.begin_acquire("a", wait_secs(9)).unwrap();
 
-        harness.apply(vec![]);
+        harness.apply_policies(vec![]);
         assert!(matches!(
             poll_once(&mut waiter),
             Some(Err(EngineError::UnknownPolicy { .. }))
@@ -96,9 +96,9 @@ fn a_restored_policy_keeps_its_leases() {
     with_harness(MEMORY_SPEC, async |harness| {
         let held = harness.grant("a");
 
-        harness.apply(vec![]);
+        harness.apply_policies(vec![]);
         assert_eq!(
-            harness.apply(vec![settings("p", MEMORY_SPEC)]),
+            harness.apply_policies(vec![settings("p", MEMORY_SPEC)]),
             [ApplyResult::Serving]
         );
 
@@ -117,7 +117,7 @@ fn a_new_ttl_applies_without_waiting_for_active_leases() {
 
         let longer = "{backend: {memory: {}}, lease: {ttl: 25s, maxTtl: 9m}}";
         assert_eq!(
-            harness.apply(vec![settings("p", longer)]),
+            harness.apply_policies(vec![settings("p", longer)]),
             [ApplyResult::Serving]
         );
 
@@ -132,10 +132,10 @@ fn a_new_ttl_applies_without_waiting_for_active_leases() {
 fn a_new_backend_is_used_after_the_old_one_has_drained() {
     with_harness(MEMORY_SPEC, async |harness| {
         let held = harness.grant("a");
-        let mut waiter = harness.begin("a", wait_secs(9)).unwrap();
+        let mut waiter = harness.begin_acquire("a", wait_secs(9)).unwrap();
 
         assert_eq!(
-            harness.apply(vec![settings("p", OTHER_BACKEND_SPEC)]),
+            harness.apply_policies(vec![settings("p", OTHER_BACKEND_SPEC)]),
             [ApplyResult::Switching]
         );
 
@@ -144,7 +144,7 @@ fn a_new_backend_is_used_after_the_old_one_has_drained() {
             Some(Err(EngineError::PolicyDraining { .. }))
         ));
         assert!(matches!(
-            harness.begin("b", AcquireOptions::default()),
+            harness.begin_acquire("b", AcquireOptions::default()),
             Err(EngineError::PolicyDraining { .. })
         ));
         assert_eq!(harness.status()["policies"][0]["state"], "Switching");
@@ -175,7 +175,7 @@ fn a_new_backend_is_used_after_the_old_one_has_drained() {
 fn leases_on_the_old_backend_are_revoked_after_the_switch_timeout() {
     with_harness(MEMORY_SPEC, async |harness| {
         let held = harness.grant("a");
-        harness.apply(vec![settings("p", OTHER_BACKEND_SPEC)]);
+        harness.apply_policies(vec![settings("p", OTHER_BACKEND_SPEC)]);
 
         harness
             .advance(SWITCH_TIMEOUT.saturating_sub(Duration::from_secs(1)))
@@ -210,9 +210,9 @@ fn leases_on_the_old_backend_are_revoked_after_the_switch_timeout() {
 fn a_reverted_backend_switch_has_no_effect() {
     with_harness(MEMORY_SPEC, async |harness| {
         let held = harness.grant("a");
-        harness.apply(vec![settings("p", OTHER_BACKEND_SPEC)]);
+        harness.apply_policies(vec![settings("p", OTHER_BACKEND_SPEC)]);
         assert_eq!(
-            harness.apply(vec![settings("p", MEMORY_SPEC)]),
+            harness.apply_policies(vec![settings("p", MEMORY_SPEC)]),
             [ApplyResult::Serving]
         );
 
@@ -229,7 +229,7 @@ fn a_reverted_backend_switch_has_no_effect() {
 fn an_open_error_refuses_a_new_policy_and_keeps_an_existing_one() {
     const ZOOKEEPER_SPEC: &str = "{backend: {zookeeper: {servers: [\"zk:2181\"]}}}";
     with_harness(MEMORY_SPEC, async |harness| {
-        let applied = harness.apply(vec![
+        let applied = harness.apply_policies(vec![
             settings("p", ZOOKEEPER_SPEC),
             settings("q", ZOOKEEPER_SPEC),
         ]);
@@ -270,7 +270,7 @@ fn an_open_error_refuses_a_new_policy_and_keeps_an_existing_one() {
         assert_eq!(status["backend"], "zookeeper");
 
         assert_eq!(
-            harness.apply(vec![settings("q", MEMORY_SPEC)]),
+            harness.apply_policies(vec![settings("q", MEMORY_SPEC)]),
             [ApplyResult::Serving],
             "a corrected policy is served"
         );
@@ -281,11 +281,11 @@ fn an_open_error_refuses_a_new_policy_and_keeps_an_existing_one() {
 fn the_switch_timeout_restarts_after_a_reverted_switch() {
     with_harness(MEMORY_SPEC, async |harness| {
         let held = harness.grant("a");
-        harness.apply(vec![settings("p", OTHER_BACKEND_SPEC)]);
+        harness.apply_policies(vec![settings("p", OTHER_BACKEND_SPEC)]);
         harness.advance_secs(30).await;
 
-        harness.apply(vec![settings("p", MEMORY_SPEC)]);
-        harness.apply(vec![settings("p", OTHER_BACKEND_SPEC)]);
+        harness.apply_policies(vec![settings("p", MEMORY_SPEC)]);
+        harness.apply_policies(vec![settings("p", OTHER_BACKEND_SPEC)]);
 
         // The timeout of the first switch would have expired by now, but not that of the second.
         harness.advance_secs(40).await;

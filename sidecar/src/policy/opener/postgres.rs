@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use pawl_backends::postgres::{
-    Credentials, CredentialsSource, Endpoint, Postgres, PostgresConfig, PostgresMode, SchemaName,
-    TlsSource,
+    Credentials, CredentialsSource, Endpoint, PostgresBackend, PostgresConfig, PostgresMode,
+    SchemaName, TlsSource,
 };
 use pawl_crds::conditions::reasons;
 use pawl_kit::clock::Clock;
@@ -52,7 +52,7 @@ pub(super) fn open(
         }
     };
 
-    Ok(Arc::new(Postgres::new(PostgresConfig {
+    Ok(Arc::new(PostgresBackend::new(PostgresConfig {
         endpoint: Endpoint::try_new(url).map_err(|error| invalid("url", &error))?,
         mode: match mode {
             pawl_crds::PostgresMode::Advisory => PostgresMode::Advisory,
@@ -65,7 +65,7 @@ pub(super) fn open(
         max_ttl: config.max_ttl,
         credentials,
         tls,
-        files_version: Arc::new(secrets.fingerprint_source()),
+        secrets_fingerprint: Arc::new(secrets.fingerprint_source()),
         clock: clock.clone(),
     })))
 }

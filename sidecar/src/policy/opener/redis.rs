@@ -117,7 +117,7 @@ pub(super) fn credentials_source(
             password: login.password,
         })
     });
-    Ok(source.with_version(secrets.fingerprint_source()))
+    Ok(source.with_secrets_fingerprint(secrets.fingerprint_source()))
 }
 
 /// Returns a source of the TLS configuration for connections to Redis.

@@ -36,7 +36,7 @@ pub(super) fn open_etcd(
         tls: has_tls
             .then(|| tls_source(secrets, tls.as_ref()))
             .transpose()?,
-        files: Arc::new(secrets.fingerprint_source()),
+        secrets_fingerprint: Arc::new(secrets.fingerprint_source()),
         max_ttl: config.max_ttl,
         ..EtcdConfig::new(endpoints.clone(), config.scope.clone(), clock.clone())
     });
@@ -68,7 +68,7 @@ pub(super) fn open_zookeeper(
             .as_ref()
             .map(|tls| tls_source(secrets, Some(tls)))
             .transpose()?,
-        files: Arc::new(secrets.fingerprint_source()),
+        secrets_fingerprint: Arc::new(secrets.fingerprint_source()),
         scope: config.scope.clone(),
         unused_after: Duration::from_mins(2),
         clock: clock.clone(),
@@ -111,7 +111,7 @@ pub(super) fn open_bucket(
         region: region.clone(),
         login: login_source(secrets, credentials_secret_ref.as_ref())?,
         tls: tls_source(secrets, tls.as_ref())?,
-        files: Arc::new(secrets.fingerprint_source()),
+        secrets_fingerprint: Arc::new(secrets.fingerprint_source()),
         scope: config.scope.clone(),
         unused_after: Duration::from_hours(1),
         clock: clock.clone(),

@@ -22,7 +22,7 @@ pub(super) struct ServedPolicies {
     policies: BTreeMap<PolicyName, ServedPolicy>,
     /// The files whose policy is waiting for a removed policy with the same name to finish
     /// draining.
-    waiting: BTreeSet<String>,
+    waiting_files: BTreeSet<String>,
 }
 
 #[derive(Debug)]
@@ -34,8 +34,8 @@ struct ServedPolicy {
 
 impl ServedPolicies {
     /// Returns whether any policy is waiting for its predecessor to finish draining.
-    pub(super) fn is_waiting(&self) -> bool {
-        !self.waiting.is_empty()
+    pub(super) fn has_waiting_files(&self) -> bool {
+        !self.waiting_files.is_empty()
     }
 
     /// Forgets removed policies that have drained. `is_known` returns whether the engine still has
@@ -88,8 +88,8 @@ impl ServedPolicies {
             !last.is_removed
         });
 
-        changed.extend(self.waiting.difference(&waiting).cloned());
-        self.waiting = waiting;
+        changed.extend(self.waiting_files.difference(&waiting).cloned());
+        self.waiting_files = waiting;
         errors
     }
 

@@ -49,7 +49,7 @@ impl BucketClient {
             return Ok(Arc::clone(store));
         }
 
-        let files_version = (self.config.files)();
+        let fingerprint = (self.config.secrets_fingerprint)();
         // The library's error is dropped, because its message may quote the credentials.
         let store = self.build((self.config.login)()?).map_err(|_| {
             let message = "the credentials of the bucket cannot be used: gs:// needs the JSON key of a service account as the password, \
@@ -57,17 +57,17 @@ impl BucketClient {
             BackendError::not_applied(ErrorCategory::Config, message)
         })?;
 
-        *cached = Some((files_version, Arc::clone(&store)));
+        *cached = Some((fingerprint, Arc::clone(&store)));
         Ok(store)
     }
 
     /// Drops the cached client if the secret files have changed, so that the next request uses the
     /// new ones.
     pub(super) fn reload_if_changed(&self) {
-        let files_version = (self.config.files)();
+        let fingerprint = (self.config.secrets_fingerprint)();
         self.cached
             .lock()
-            .take_if(|(built_from, _)| *built_from != files_version);
+            .take_if(|(built_from, _)| *built_from != fingerprint);
     }
 
     /// Converts the error of a request, and checks for new credentials in case they caused it.

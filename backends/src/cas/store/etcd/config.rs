@@ -18,7 +18,7 @@ pub struct EtcdConfig {
     pub tls: Option<ValueSource<Arc<rustls::ClientConfig>>>,
     /// Returns a fingerprint of the policy's secret files. While the server rejects the credentials
     /// or a certificate, a change of the fingerprint triggers an immediate reconnect.
-    pub files: FingerprintSource,
+    pub secrets_fingerprint: FingerprintSource,
     /// The scope that separates the keys of this policy from those of others.
     pub scope: Scope,
     /// The maximum ttl that the policy allows. After the cluster is restored, nothing is granted
@@ -37,7 +37,7 @@ impl EtcdConfig {
             endpoints,
             login: Arc::new(|| Ok(None)),
             tls: None,
-            files: Arc::new(|| None),
+            secrets_fingerprint: Arc::new(|| None),
             scope,
             max_ttl: Ttl::MAX,
             unused_after: Duration::from_mins(2),

@@ -78,7 +78,7 @@ impl Dialer for EtcdDialer {
     }
 
     fn secrets_fingerprint(&self) -> Option<Fingerprint> {
-        (self.config.files)()
+        (self.config.secrets_fingerprint)()
     }
 
     async fn dial(

@@ -231,11 +231,11 @@ impl EtcdEndpoint {
 
     /// Builds the error for a TLS failure. `reason` comes from [`find_tls_reason`].
     fn tls_error(&self, reason: &str) -> BackendError {
-        let name = self.address();
+        let address = self.address();
         let explanation = tls_explanation(reason);
         connect_error(
             ErrorCategory::Tls,
-            format!("etcd at {name} {explanation} ({reason})"),
+            format!("etcd at {address} {explanation} ({reason})"),
         )
     }
 
@@ -348,10 +348,10 @@ mod tests {
 
     #[test]
     fn endpoints_must_be_http_or_https_urls() {
-        let name = |url| EtcdEndpoint::parse(url).map(|endpoint| endpoint.address());
-        assert_eq!(name("http://etcd").as_deref(), Some("etcd:2379"));
-        assert_eq!(name("https://[::1]:1/").as_deref(), Some("[::1]:1"));
-        assert_eq!(name("redis://etcd"), None);
-        assert_eq!(name("etcd:2379"), None);
+        let address = |url| EtcdEndpoint::parse(url).map(|endpoint| endpoint.address());
+        assert_eq!(address("http://etcd").as_deref(), Some("etcd:2379"));
+        assert_eq!(address("https://[::1]:1/").as_deref(), Some("[::1]:1"));
+        assert_eq!(address("redis://etcd"), None);
+        assert_eq!(address("etcd:2379"), None);
     }
 }

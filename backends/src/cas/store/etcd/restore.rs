@@ -132,36 +132,40 @@ mod tests {
     #[test]
     fn restore_pauses_grants_for_the_max_ttl() {
         for restored in [header(1, 5), header(2, 500)] {
-            let trust = RestoreDetector::default();
+            let detector = RestoreDetector::default();
             assert_eq!(
-                trust.check_response(header(1, 10), 0, at(1), HOUR).unwrap(),
+                detector
+                    .check_response(header(1, 10), 0, at(1), HOUR)
+                    .unwrap(),
                 10
             );
 
             // A response that was overtaken by a later one has an older revision. That does not
             // indicate a restore.
             assert_eq!(
-                trust.check_response(header(1, 9), 8, at(1), HOUR).unwrap(),
+                detector
+                    .check_response(header(1, 9), 8, at(1), HOUR)
+                    .unwrap(),
                 9
             );
-            assert!(trust.ensure_may_grant(at(1)).is_ok());
+            assert!(detector.ensure_may_grant(at(1)).is_ok());
 
-            let min_revision = trust.highest_revision();
+            let min_revision = detector.highest_revision();
             assert_eq!(min_revision, 10);
             assert!(
-                trust
+                detector
                     .check_response(restored, min_revision, at(2), HOUR)
                     .is_err()
             );
 
-            let refused = trust.ensure_may_grant(at(3_601)).unwrap_err();
+            let refused = detector.ensure_may_grant(at(3_601)).unwrap_err();
             assert_eq!(refused.reason(), Some("EtcdRestored"));
-            assert!(trust.ensure_may_grant(at(3_602)).is_ok());
+            assert!(detector.ensure_may_grant(at(3_602)).is_ok());
 
             // The restored cluster is the new baseline.
             assert!(
-                trust
-                    .check_response(restored, trust.highest_revision(), at(3), HOUR)
+                detector
+                    .check_response(restored, detector.highest_revision(), at(3), HOUR)
                     .is_ok()
             );
         }

@@ -38,7 +38,7 @@ impl EtcdSession {
     }
 
     /// Converts a key-value pair that was read in this session to a record.
-    pub(super) fn record(&self, kv: KeyValue) -> StoredRecord {
+    pub(super) fn to_stored_record(&self, kv: KeyValue) -> StoredRecord {
         StoredRecord::new(kv.value, self.version(kv.mod_revision))
     }
 }

@@ -190,7 +190,7 @@ impl EtcdStore {
                 continue;
             };
             if let Some(name) = keys::parse_record_key(&self.config.scope, &kv.key) {
-                let stored = (!is_deletion).then(|| session.record(kv));
+                let stored = (!is_deletion).then(|| session.to_stored_record(kv));
                 watcher.on_change(&name, stored, self.wall_clock_ms());
             }
         }

@@ -25,7 +25,7 @@ pub(super) struct LeaseMapper {
     scope: Scope,
     /// The `<policy>` part of the Lease names: the policy's name or, if several policies share the
     /// scope through a prefix, a hash of that prefix.
-    policy: String,
+    policy_segment: String,
 }
 
 impl LeaseMapper {
@@ -35,11 +35,18 @@ impl LeaseMapper {
         } else {
             policy.to_string()
         };
-        Self { scope, policy }
+        Self {
+            scope,
+            policy_segment: policy,
+        }
     }
 
     pub(super) fn lease_name(&self, name: &RecordName) -> String {
-        format!("pawl.{}.{}", self.policy, name.short_name(&self.scope))
+        format!(
+            "pawl.{}.{}",
+            self.policy_segment,
+            name.short_name(&self.scope)
+        )
     }
 
     /// Returns the query parameter that selects all Leases of the scope.
@@ -54,7 +61,7 @@ impl LeaseMapper {
     /// fence or heartbeat of this scope.
     pub(super) fn named_record(&self, lease: Lease) -> Option<(RecordName, StoredRecord)> {
         let lease_name = lease.metadata.name.clone()?;
-        let short_name = lease_name.strip_prefix(&format!("pawl.{}.", self.policy))?;
+        let short_name = lease_name.strip_prefix(&format!("pawl.{}.", self.policy_segment))?;
 
         let stored = extract_record(lease);
         Some((
@@ -71,7 +78,7 @@ impl LeaseMapper {
             json!({ RECORD_ANNOTATION: String::from_utf8_lossy(&write.value) });
         metadata["labels"] = json!({
             SCOPE_LABEL: short_hash(self.scope.as_str()),
-            "pawl.dev/policy": self.policy,
+            "pawl.dev/policy": self.policy_segment,
             "app.kubernetes.io/managed-by": "pawl-sidecar",
         });
 

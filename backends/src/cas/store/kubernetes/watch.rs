@@ -36,15 +36,15 @@ impl KubernetesStore {
     /// returns.
     pub(super) async fn watch_loop(&self, watcher: &impl StoreWatcher) {
         // In both collections, `None` stands for the watch on the whole scope.
-        let mut names = HashSet::new();
+        let mut requested_watches = HashSet::new();
         let mut running: HashMap<Option<RecordName>, AbortHandle> = HashMap::new();
         let mut watches = FuturesUnordered::new();
 
         loop {
             tokio::select! {
                 command = watcher.next_command() => match command {
-                    WatchCommand::Start(name, _) => names.insert(Some(name)),
-                    WatchCommand::Stop(name) => names.remove(&Some(name)),
+                    WatchCommand::Start(name, _) => requested_watches.insert(Some(name)),
+                    WatchCommand::Stop(name) => requested_watches.remove(&Some(name)),
                 },
                 Some(_) = watches.next() => continue,
             };
@@ -57,16 +57,16 @@ impl KubernetesStore {
                 MAX_WATCHES
             };
             let whole_scope = HashSet::from([None]);
-            let wanted = if names.len() > max_watches {
+            let desired_watches = if requested_watches.len() > max_watches {
                 &whole_scope
             } else {
-                &names
+                &requested_watches
             };
 
-            for (_, handle) in running.extract_if(|name, _| !wanted.contains(name)) {
+            for (_, handle) in running.extract_if(|name, _| !desired_watches.contains(name)) {
                 handle.abort();
             }
-            for name in wanted {
+            for name in desired_watches {
                 running.entry(name.clone()).or_insert_with(|| {
                     let (watch, handle) = abortable(self.run_watch(watcher, name.clone()));
                     watches.push(watch);

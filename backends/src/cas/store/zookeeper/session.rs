@@ -66,7 +66,7 @@ impl Dialer for ZookeeperDialer {
     }
 
     fn secrets_fingerprint(&self) -> Option<Fingerprint> {
-        (self.config.files)()
+        (self.config.secrets_fingerprint)()
     }
 
     async fn dial(

@@ -218,7 +218,7 @@ async fn a_changed_authority_is_tried_immediately() {
             let (_, tls) = &*files_for_tls.lock();
             Ok(Arc::clone(tls))
         })),
-        files: Arc::new(move || {
+        secrets_fingerprint: Arc::new(move || {
             let (version, _) = &*files_for_fingerprint.lock();
             Some(Fingerprint::from_content(version))
         }),

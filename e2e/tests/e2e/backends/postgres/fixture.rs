@@ -4,7 +4,7 @@ use std::{sync::Arc, thread, time::Duration};
 
 use pawl_backends::{
     Scope,
-    postgres::{Credentials, Postgres, PostgresConfig, PostgresMode},
+    postgres::{Credentials, PostgresBackend, PostgresConfig, PostgresMode},
 };
 use pawl_e2e::{
     harness::{BackendHandle, acquire_request, wait_for},
@@ -24,7 +24,7 @@ pub(super) const SCOPE: &str = "test";
 
 /// The response to a successful renewal of a hold that blocks no waiter.
 pub(super) const EXTENDED: RenewResponse = RenewResponse::Extended {
-    wanted: None,
+    remote_waiter: None,
     token: None,
     valid_for: None,
 };
@@ -50,12 +50,12 @@ pub(super) fn as_user(
 
 /// Creates a backend without starting its background task.
 pub(super) fn open_backend(config: PostgresConfig) -> BackendHandle {
-    BackendHandle::new(Arc::new(Postgres::new(config)))
+    BackendHandle::new(Arc::new(PostgresBackend::new(config)))
 }
 
 /// Creates a backend and starts its background task.
 pub(super) fn spawn_backend(config: PostgresConfig) -> BackendHandle {
-    BackendHandle::spawn(Arc::new(Postgres::new(config)))
+    BackendHandle::spawn(Arc::new(PostgresBackend::new(config)))
 }
 
 pub(super) fn spawn_backend_at(server: &PostgresServer, mode: PostgresMode) -> BackendHandle {

@@ -228,7 +228,7 @@ async fn a_replaced_authority_is_read_again() {
     let dir = tempfile::tempdir().unwrap();
     let secrets = SecretDir::new(dir.path());
     std::fs::create_dir(dir.path().join("p")).unwrap();
-    config.files_version = Arc::new(move || Some(secrets.load("p").ok()?.fingerprint()));
+    config.secrets_fingerprint = Arc::new(move || Some(secrets.load("p").ok()?.fingerprint()));
     let sidecar = open_backend(config);
 
     let error = sidecar.expect_error(&acquire_request("k")).await;

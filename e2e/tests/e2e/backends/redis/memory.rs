@@ -91,7 +91,7 @@ async fn a_full_server_refuses_new_locks_and_keeps_existing_ones() {
     assert!(matches!(
         a.renew(&hold, granted.token).await,
         RenewResponse::Extended {
-            wanted: Some(_),
+            remote_waiter: Some(_),
             ..
         }
     ));

@@ -242,7 +242,7 @@ impl<'a> Comparison<'a> {
         if Some(granted.token) > self.last_token {
             assert_eq!(granted.previous, self.last_token, "{}", self.trace);
         }
-        Ok(granted.wanted.map(|waiter| waiter.mode))
+        Ok(granted.remote_waiter.map(|waiter| waiter.mode))
     }
 
     async fn random_call(&mut self) {
@@ -270,7 +270,10 @@ impl<'a> Comparison<'a> {
             }
             "renew" => {
                 let decision = match self.sidecar.renew(&request, token).await {
-                    RenewResponse::Extended { wanted, .. } => Ok(wanted.map(|waiter| waiter.mode)),
+                    RenewResponse::Extended {
+                        remote_waiter: wanted,
+                        ..
+                    } => Ok(wanted.map(|waiter| waiter.mode)),
                     RenewResponse::NotOwner => Err(()),
                 };
                 assert_eq!(decision, self.model.renew(&request), "{}", self.trace);

@@ -135,7 +135,7 @@ async fn a_restart_loses_only_what_was_not_persisted() {
             assert_eq!(
                 renewed,
                 RenewResponse::Extended {
-                    wanted: None,
+                    remote_waiter: None,
                     token: None,
                     valid_for: None,
                 }
@@ -162,7 +162,7 @@ async fn flushed_scripts_are_sent_again() {
         assert_eq!(
             a.renew(&hold, granted.token).await,
             RenewResponse::Extended {
-                wanted: None,
+                remote_waiter: None,
                 token: None,
                 valid_for: None,
             }

@@ -43,7 +43,7 @@ pub(crate) fn config(ports: &[u16], scope: &Scope) -> ZookeeperConfig {
         chroot: "/pawl/tests".to_owned(),
         login: Arc::new(|| Ok(None)),
         tls: None,
-        files: Arc::new(|| None),
+        secrets_fingerprint: Arc::new(|| None),
         scope: scope.clone(),
         unused_after: Duration::from_mins(2),
         clock: Clock::system(),

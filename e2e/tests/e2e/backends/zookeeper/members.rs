@@ -107,7 +107,7 @@ async fn a_partitioned_member_extends_no_hold() {
     let granted = bound.expect_granted(&bound_hold).await;
     let deadline = requested_at + granted.valid_for.unwrap_or(TTL);
 
-    ensemble.isolate_first(true);
+    ensemble.set_first_isolated(true);
     let partitioned_at = Instant::now();
     let successor = async {
         let next = other
@@ -120,7 +120,7 @@ async fn a_partitioned_member_extends_no_hold() {
             .await;
         assert_extended(renewed);
         other.expect_busy(&attempt().with_key("mobile")).await;
-        ensemble.isolate_first(false);
+        ensemble.set_first_isolated(false);
         taken_over_at
     };
 

@@ -44,10 +44,10 @@ async fn renewals_cost_one_write_for_all_holds() {
             .iter()
             .map(|(hold, granted)| a.renew_until_response(hold, granted.token));
         for renewed in join_all(renewals).await {
-            let RenewResponse::Extended { wanted, .. } = renewed else {
+            let RenewResponse::Extended { remote_waiter, .. } = renewed else {
                 panic!("{renewed:?}");
             };
-            assert_eq!(wanted, None);
+            assert_eq!(remote_waiter, None);
         }
         sleep(TTL / 10).await;
     }
@@ -71,7 +71,8 @@ async fn renewals_cost_one_write_for_all_holds() {
         .until_ok(
             async || match a.renew_until_response(hold, granted.token).await {
                 RenewResponse::Extended {
-                    wanted: Some(_), ..
+                    remote_waiter: Some(_),
+                    ..
                 } => Ok(()),
                 other => Err(other),
             },

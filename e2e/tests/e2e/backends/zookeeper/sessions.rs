@@ -91,10 +91,10 @@ async fn a_killed_server_remembers_holder_and_queue() {
 
     server.crash_and_restart();
     let renewed = a.renew_until_response(&hold, granted.token).await;
-    let RenewResponse::Extended { wanted, .. } = renewed else {
+    let RenewResponse::Extended { remote_waiter, .. } = renewed else {
         panic!("{renewed:?}");
     };
-    assert!(wanted.is_some(), "the waiter was forgotten");
+    assert!(remote_waiter.is_some(), "the waiter was forgotten");
 }
 
 /// A connection that goes silent is replaced before the hold expires.
