@@ -98,7 +98,7 @@ async fn run(arguments: Arguments) -> Result<bool, Error> {
         Some(BenchCommand::Publish { docs }) => results::publish(&out, &docs)?,
         Some(BenchCommand::Delay { server }) => delay::serve(server).await?,
         Some(BenchCommand::Callgrind { folder, arguments }) => {
-            callgrind::exec(&folder, &arguments)?
+            callgrind::exec(&folder, &arguments)?;
         }
     }
     Ok(true)

@@ -132,7 +132,7 @@ impl LockHolder<'_> {
 
         let last_attempt = self.acquire(&acquire_options).await;
         last_attempt.inspect_err(|cause| {
-            self.print_step(&format!("try {}: {cause}; gives up", retries + 1))
+            self.print_step(&format!("try {}: {cause}; gives up", retries + 1));
         })
     }
 

@@ -127,7 +127,7 @@ impl<S: Store> CasBackend<S> {
             let current = match self.store.write(write).await? {
                 WriteResult::Applied(version) => {
                     self.cache.with_heartbeats(|heartbeats| {
-                        heartbeats.record_beat(&beat_write, version, now)
+                        heartbeats.record_beat(&beat_write, version, now);
                     });
                     return Ok(Some(now));
                 }

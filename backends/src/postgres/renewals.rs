@@ -141,7 +141,7 @@ impl RenewalClient {
 
             match response.error {
                 Some(RejectReason::Locked) => {
-                    sleep(context.lock_timeout() / MAX_LOCKED_ROW_TRIES).await
+                    sleep(context.lock_timeout() / MAX_LOCKED_ROW_TRIES).await;
                 }
                 Some(_) => {
                     context.own_holds.record_loss(request.hold);

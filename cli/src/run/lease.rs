@@ -152,7 +152,7 @@ impl<'a> HeldLease<'a> {
             match self.sidecar.delete(&path, REQUEST_TIMEOUT) {
                 Ok(_) => return Ok(()),
                 Err(CliError::Unavailable(_)) if clock::now() < self.deadline => {
-                    thread::sleep(POLL_INTERVAL)
+                    thread::sleep(POLL_INTERVAL);
                 }
                 Err(error) => return Err(CliError::NotMarked(error.to_string())),
             }

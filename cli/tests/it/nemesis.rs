@@ -116,13 +116,7 @@ fn inject_faults(backend: &str, key: usize, rounds: usize) {
         match fault {
             Fault::Wrapper => wrappers[index].signal(Signal::KILL),
             Fault::WrapperAndGuard | Fault::Pod => {
-                for guard in children(wrappers[index].id())
-                    .into_iter()
-                    .filter(|child| *child != command)
-                {
-                    let _ = kill_process(guard, Signal::KILL);
-                }
-                wrappers[index].signal(Signal::KILL);
+                kill_wrapper_and_guard(&wrappers[index], command);
             }
             Fault::Command => drop(kill_process_group(command, Signal::KILL)),
             Fault::SidecarOfStoppedWrapper => wrappers[index].signal(Signal::STOP),
@@ -137,6 +131,16 @@ fn inject_faults(backend: &str, key: usize, rounds: usize) {
             sidecars[index % 2] = Some(fixtures[index % 2].start_sidecar(&[]));
         }
     }
+}
+
+/// Kills a wrapper and its guard, but not its command.
+fn kill_wrapper_and_guard(wrapper: &TestProcess, command: rustix::process::Pid) {
+    for child in children(wrapper.id()) {
+        if child != command {
+            let _ = kill_process(child, Signal::KILL);
+        }
+    }
+    wrapper.signal(Signal::KILL);
 }
 
 /// Runs [`inject_faults`] on `keys` keys in parallel.

@@ -369,7 +369,7 @@ impl Model for RedlockModel {
                 };
             }
             RedlockAction::RequestVote { client, node } => {
-                self.request_vote(&mut state, client, node)
+                self.request_vote(&mut state, client, node);
             }
             RedlockAction::Decide { client } => state.decide(client),
             RedlockAction::StartRenewal { client } => {

@@ -14,11 +14,11 @@ fn collect_pointers(value: &Value, pointer: &str, pointers: &mut Vec<String>) {
     pointers.push(pointer.to_owned());
     match value {
         Value::Object(fields) => fields.iter().for_each(|(name, value)| {
-            collect_pointers(value, &format!("{pointer}/{name}"), pointers)
+            collect_pointers(value, &format!("{pointer}/{name}"), pointers);
         }),
         Value::Array(items) => {
             items.iter().enumerate().for_each(|(index, value)| {
-                collect_pointers(value, &format!("{pointer}/{index}"), pointers)
+                collect_pointers(value, &format!("{pointer}/{index}"), pointers);
             });
         }
         _ => {}

@@ -180,7 +180,7 @@ impl RowSnapshot {
                     snapshot.account = connection.query(&sql, json!([id])).await?.pop();
                 }
                 RowId::Order(_) => {
-                    snapshot.order = connection.query(&sql, json!([id])).await?.pop()
+                    snapshot.order = connection.query(&sql, json!([id])).await?.pop();
                 }
             }
         }

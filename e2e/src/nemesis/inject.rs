@@ -92,27 +92,27 @@ impl NemesisHarness {
             }
             Fault::DelayTraffic => {
                 pod.inject_proxy_fault(ProxyFault::DelayAll, beyond_ttl)
-                    .await
+                    .await;
             }
             Fault::DelayRequests => {
                 pod.inject_proxy_fault(ProxyFault::DelayRequests, beyond_ttl)
-                    .await
+                    .await;
             }
             Fault::DelayResponses => {
                 pod.inject_proxy_fault(ProxyFault::DelayResponses, beyond_ttl)
-                    .await
+                    .await;
             }
             Fault::DropTraffic => {
                 pod.drop_packets(self.packets, PacketDirection::Both, beyond_ttl)
-                    .await
+                    .await;
             }
             Fault::DropRequests => {
                 pod.drop_packets(self.packets, PacketDirection::Requests, beyond_ttl)
-                    .await
+                    .await;
             }
             Fault::DropResponses => {
                 pod.drop_packets(self.packets, PacketDirection::Responses, beyond_ttl)
-                    .await
+                    .await;
             }
             Fault::PauseServer => {
                 self.servers.pause();
@@ -132,37 +132,46 @@ impl NemesisHarness {
             Fault::DelayReplica => self.delay_replica(sidecar, beyond_ttl).await,
             // `inject_faults` handles these, directly or through `try_inject_failover`.
             Fault::DeleteKey | Fault::ResetCaller | Fault::MoveSlots | Fault::LoseWrites => {}
-            Fault::ChangeTtl => {
-                let longer_ttl = PolicyEdit {
-                    ttl: Some(self.backend.max_ttl()),
-                    ..PolicyEdit::default()
-                };
-                self.edit_policies(longer_ttl, Duration::ZERO).await;
-                sleep(self.backend.ttl()).await;
-                self.edit_policies(PolicyEdit::default(), Duration::ZERO)
-                    .await;
-            }
-            Fault::RemovePolicy => {
-                let removal = PolicyEdit {
-                    is_removed: true,
-                    ..PolicyEdit::default()
-                };
-                self.edit_policies(removal, Duration::ZERO).await;
-                sleep(Duration::from_millis(500)).await;
-                self.edit_policies(PolicyEdit::default(), Duration::ZERO)
-                    .await;
-            }
-            Fault::MovePolicy => {
-                let new_prefix = PolicyEdit {
-                    prefix: Some("moved"),
-                    ..PolicyEdit::default()
-                };
-                // The sidecars receive the change one after another.
-                self.edit_policies(new_prefix, self.backend.ttl() / 3).await;
-                self.edit_policies(PolicyEdit::default(), self.backend.ttl() / 2)
-                    .await;
-            }
+            Fault::ChangeTtl => self.change_ttl().await,
+            Fault::RemovePolicy => self.remove_policies().await,
+            Fault::MovePolicy => self.move_policies().await,
         }
+    }
+
+    /// Raises the ttl of all policies for a while.
+    async fn change_ttl(&self) {
+        let longer_ttl = PolicyEdit {
+            ttl: Some(self.backend.max_ttl()),
+            ..PolicyEdit::default()
+        };
+        self.edit_policies(longer_ttl, Duration::ZERO).await;
+        sleep(self.backend.ttl()).await;
+        self.edit_policies(PolicyEdit::default(), Duration::ZERO)
+            .await;
+    }
+
+    /// Removes all policies for a moment.
+    async fn remove_policies(&self) {
+        let removal = PolicyEdit {
+            is_removed: true,
+            ..PolicyEdit::default()
+        };
+        self.edit_policies(removal, Duration::ZERO).await;
+        sleep(Duration::from_millis(500)).await;
+        self.edit_policies(PolicyEdit::default(), Duration::ZERO)
+            .await;
+    }
+
+    /// Moves all policies to another prefix, and back.
+    async fn move_policies(&self) {
+        let new_prefix = PolicyEdit {
+            prefix: Some("moved"),
+            ..PolicyEdit::default()
+        };
+        // The sidecars receive the change one after another.
+        self.edit_policies(new_prefix, self.backend.ttl() / 3).await;
+        self.edit_policies(PolicyEdit::default(), self.backend.ttl() / 2)
+            .await;
     }
 
     /// Applies `edit` to the policies of each sidecar in turn, and sleeps for `interval` after

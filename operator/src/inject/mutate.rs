@@ -173,7 +173,7 @@ fn update_injected_pod(
 
     match mesh::find_later_proxy(pod, sidecar.index + 1) {
         Some(proxy) if proxy.containers_between.is_empty() => {
-            builder.move_sidecar(sidecar, proxy.index)
+            builder.move_sidecar(sidecar, proxy.index);
         }
         Some(proxy) => warnings.push(proxy.warning()),
         None => {}

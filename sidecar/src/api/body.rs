@@ -146,7 +146,7 @@ impl RequestBody {
             "minHold" => options.min_hold = Some(parse_duration(value)?),
             "keep" => options.keep_mark_for = Some(parse_duration(value)?),
             "owner" => {
-                options.owner = Some(Owner::try_new(parse_string(value)?).map_err(invalid_value)?)
+                options.owner = Some(Owner::try_new(parse_string(value)?).map_err(invalid_value)?);
             }
             "mode" => {
                 options.mode = parse_choice(
@@ -167,7 +167,7 @@ impl RequestBody {
             "notice" => self.stream_options.notice = Some(parse_duration(value)?),
             "events" => {
                 self.stream_options.is_quiet =
-                    parse_choice(value, &[("all", false), ("last", true)])?
+                    parse_choice(value, &[("all", false), ("last", true)])?;
             }
             "keys" => self.keys = Some(parse_keys(value)?),
             "fencingToken" => self.fencing_token = Some(parse_token(value)?),

@@ -206,11 +206,11 @@ impl<'a> RequestHeaders<'a> {
             12 if name_is("content-type") => set_once(&mut self.content_type, "Content-Type")?,
             13 if name_is("authorization") => set_once(&mut self.authorization, "Authorization")?,
             14 if name_is("content-length") => {
-                set_once(&mut self.content_length, "Content-Length")?
+                set_once(&mut self.content_length, "Content-Length")?;
             }
             14 if name_is("sec-fetch-site") => return Err(RequestError::Browser("Sec-Fetch-Site")),
             15 if name_is("idempotency-key") => {
-                set_once(&mut self.idempotency_key, "Idempotency-Key")?
+                set_once(&mut self.idempotency_key, "Idempotency-Key")?;
             }
             16 if name_is("content-encoding") && !value.eq_ignore_ascii_case(b"identity") => {
                 return Err(RequestError::ContentEncoding);

@@ -206,7 +206,7 @@ impl EtcdStore {
                 .await
             {
                 Ok(TxnResponse { succeeded, .. }) if succeeded => {
-                    self.restore_detector.mark_published()
+                    self.restore_detector.mark_published();
                 }
                 Ok(_) => {}
                 // Reads and the health check still work while etcd is out of space.

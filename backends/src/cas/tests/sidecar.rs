@@ -54,7 +54,7 @@ impl EventHandler for EventForwarder {
 
         match event {
             BackendEvent::Wanted { key, remote_waiter } => {
-                send(&key, SlotEvent::Wanted(remote_waiter))
+                send(&key, SlotEvent::Wanted(remote_waiter));
             }
             BackendEvent::MayBeFree { key } => send(&key, SlotEvent::MayBeFree),
             BackendEvent::Granted {

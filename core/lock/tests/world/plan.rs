@@ -200,10 +200,10 @@ impl World {
                 self.schedule(Duration::from_millis(ms), WorldEvent::Resume { sidecar });
             }
             PlanStep::InjectFault { sidecar, fault } => {
-                self.sidecars[sidecar].next_fault = Some(fault)
+                self.sidecars[sidecar].next_fault = Some(fault);
             }
             PlanStep::SetDelivery { sidecar, delivery } => {
-                self.sidecars[sidecar].delivery = delivery
+                self.sidecars[sidecar].delivery = delivery;
             }
             PlanStep::Drain { sidecar } => {
                 self.send_event(sidecar, SlotEvent::Drain(LossReason::PolicyRemoved));

@@ -42,7 +42,7 @@ impl EngineState {
             SlotAction::Refuse { waiter, refusal } => self.handle_refusal(slot, waiter, refusal),
             SlotAction::RenewFinished { id, result } => self.leases.finish_renewal(id, result),
             SlotAction::LeaseChanged { lease, change } => {
-                self.handle_lease_change(now, slot, lease, change)
+                self.handle_lease_change(now, slot, lease, change);
             }
             SlotAction::Confirmed { lease, result } => {
                 self.leases.record_confirmation(now, (slot, lease), result);

@@ -297,7 +297,7 @@ impl SlotTable {
     /// Reported expiries are binding).
     pub(crate) fn record_reported_expiry(&mut self, keys: &LeasedKeys, expiry: Deadline) {
         self.update_slots(keys, |slot, lease| {
-            slot.record_reported_expiry(lease, expiry)
+            slot.record_reported_expiry(lease, expiry);
         });
     }
 

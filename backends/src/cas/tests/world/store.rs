@@ -93,7 +93,7 @@ impl Store for SimulatedStore {
             match world.flaw {
                 Flaw::OverestimatesAge => stored.age = millis(400),
                 Flaw::StopsEarly if matches!(name, RecordName::Heartbeat(_)) => {
-                    stored.age = millis(900)
+                    stored.age = millis(900);
                 }
                 Flaw::TrustsWallClocks => {
                     let json: Value = serde_json::from_slice(&stored.value).unwrap();
