@@ -8,6 +8,7 @@
 //! two forms agree.
 
 pub(crate) mod condition;
+mod cross_section;
 pub(crate) mod registry;
 
 use std::ops::RangeInclusive;

@@ -2,16 +2,16 @@
 
 use serde_json::Value;
 
-use super::{ValidationRule, condition::value_at};
+use super::{ValidationRule, condition::value_at, cross_section};
 use crate::backend::{self, bucket, etcd, postgres, redis, redlock, zookeeper};
-use crate::{Violation, acquire, keys, lease, policy, sidecar};
+use crate::{Violation, acquire, keys, lease, sidecar};
 
 /// Builds the rules of one object.
 type RuleFactory = fn() -> Vec<ValidationRule>;
 
 /// Every object that has rules, by its path relative to `spec`.
 pub(crate) const RULES: [(&str, RuleFactory); 15] = [
-    ("", policy::rules),
+    ("", cross_section::rules),
     ("backend", backend::rules),
     ("backend.redis", redis::rules),
     ("backend.redis.sentinel", redis::node_rules),
