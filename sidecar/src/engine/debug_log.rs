@@ -11,15 +11,19 @@ use pawl_lock::{
     backend::{AbandonResponse, AcquireResponse, RenewResponse},
     slot::{AcquireRefusal, CallResponse, LeaseChange, SlotAction, SlotEvent, WaiterId},
 };
-use tracing::{Level, field::display};
+use tracing::Level;
 
-use super::state::{policy_backend::PolicyBackend, slots::SlotEntry};
+use super::{
+    EngineError,
+    options::AcquireKeys,
+    state::{policy_backend::PolicyBackend, slots::SlotEntry},
+};
 use crate::metrics::BackendOperation;
 
 /// Logs a debug event with the policy and key of a [`SlotEntry`].
 macro_rules! slot_debug {
     ($entry:expr, $($fields:tt)+) => {
-        tracing::debug!(policy = %$entry.backend.settings().name, key = %$entry.key, $($fields)+)
+        tracing::debug!(policy = %$entry.backend.settings().name, key = $entry.key.as_str(), $($fields)+)
     };
 }
 
@@ -30,13 +34,26 @@ pub(super) fn is_enabled() -> bool {
     tracing::enabled!(Level::DEBUG)
 }
 
+/// Logs an acquire that was rejected before it reached a slot, once for each of its keys.
+pub(super) fn rejection(backend: &PolicyBackend, keys: &AcquireKeys, error: &EngineError) {
+    let keys = match keys {
+        AcquireKeys::One(key) => std::slice::from_ref(key),
+        AcquireKeys::Multiple(keys) => keys,
+    };
+
+    for key in keys {
+        let policy = &backend.settings().name;
+        tracing::debug!(%policy, key = key.as_str(), %error, "acquire rejected");
+    }
+}
+
 /// Logs an event that a slot is about to handle.
 pub(super) fn event(entry: &SlotEntry, now: Instant, event: &SlotEvent) {
     match event {
         SlotEvent::Acquire(request) => slot_debug!(
             entry,
             waiter = request.waiter.0,
-            owner = %request.owner,
+            owner = request.owner.as_str(),
             mode = %request.mode,
             ttl = ?request.ttl.as_duration(),
             wait = ?request.wait_until.saturating_since(now),
@@ -131,7 +148,7 @@ pub(super) fn call(
     result: Result<&str, &BackendError>,
 ) {
     let operation = operation.as_str();
-    let key = key.map(display);
+    let key = key.map(Key::as_str);
 
     match result {
         Ok(result) => tracing::debug!(

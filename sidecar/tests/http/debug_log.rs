@@ -8,6 +8,9 @@ fn debug_log_follows_a_key_without_showing_lease_ids() {
         command.args(["--log-level", "debug"]);
     });
 
+    let too_long = sidecar.call("POST", "/v1/locks/p/k", r#"{"ttl":"1h"}"#);
+    assert_eq!(too_long.status, 422);
+
     // The first lease is renewed once and then expires. The second waits for it, and is released.
     let first = sidecar.acquire("p/k", r#"{"ttl":"1s","renew":"manual","owner":"ann"}"#);
     let first_id = first["leaseId"].as_str().unwrap();
@@ -18,15 +21,16 @@ fn debug_log_follows_a_key_without_showing_lease_ids() {
     sidecar.call("DELETE", &format!("/v1/leases/{second_id}"), "");
 
     // Each entry lists the parts of one log line. The lines must appear in this order.
-    let expected: [&[&str]; 10] = [
-        &["acquire requested", "owner=ann", "ttl=1s"],
+    let expected: [&[&str]; 11] = [
+        &["acquire rejected", "ttl"],
+        &["acquire requested", r#"owner="ann""#, "ttl=1s"],
         &[
             "backend call finished",
             r#"operation="acquire" result="granted" elapsed="#,
         ],
         &["lease granted", &format!("token={}", first["fencingToken"])],
         &["renewal requested"],
-        &["acquire requested", "owner=bob"],
+        &["acquire requested", r#"owner="bob""#],
         &["acquire queued", "ahead=0"],
         &["lease lost", r#"reason="not_renewed""#],
         &[
@@ -41,7 +45,8 @@ fn debug_log_follows_a_key_without_showing_lease_ids() {
         loop {
             let line = sidecar.wait_for_log("");
             log += &line;
-            if line.contains("policy=p key=k") && parts.iter().all(|part| line.contains(part)) {
+            if line.contains(r#"policy=p key="k""#) && parts.iter().all(|part| line.contains(part))
+            {
                 break;
             }
         }

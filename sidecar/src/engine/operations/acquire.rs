@@ -11,7 +11,7 @@ use pawl_lock::{
 use super::handle::HandleState;
 use crate::engine::{
     AcquireKeys, AcquireOptions, Engine, EngineError, LeaseInfo, LimitKind, Policy, SlotId,
-    WaiterHandle,
+    WaiterHandle, debug_log,
     options::AcquireDurations,
     state::{
         EngineState,
@@ -38,16 +38,23 @@ impl Engine {
         options: AcquireOptions,
     ) -> Result<WaiterHandle, EngineError> {
         let backend = self.state().serving_backend(policy)?;
+        let keys = keys.into();
+        let keys_to_log = debug_log::is_enabled().then(|| keys.clone());
 
         let result = options.resolve_durations(&backend).and_then(|durations| {
-            match (keys.into(), options.keep_mark_for) {
+            match (keys, options.keep_mark_for) {
                 (AcquireKeys::One(key), Some(keep_mark_for)) => {
                     self.begin_once(policy, key, options, durations, keep_mark_for)
                 }
                 (keys, _) => self.enqueue(&backend, keys, options, durations),
             }
         });
-        result.inspect_err(|error| backend.metrics.record_refusal(error.result_label()))
+        result.inspect_err(|error| {
+            backend.metrics.record_refusal(error.result_label());
+            if let Some(keys) = &keys_to_log {
+                debug_log::rejection(&backend, keys, error);
+            }
+        })
     }
 
     /// Queues an acquire whose options have already been validated.

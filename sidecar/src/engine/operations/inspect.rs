@@ -41,7 +41,7 @@ impl Engine {
         let is_retained = self.state().is_retained(now, &backend, key);
         let call = backend.opened.client.inspect(key);
         let mut inspection = self
-            .call_with_timeout(&backend, key, BackendOperation::Inspect, call)
+            .call_with_timeout(&backend, key, BackendOperation::Inspect, call, |_| "ok")
             .await?;
 
         // Report a key that this sidecar only retains as free, because the next caller would get it
@@ -136,8 +136,13 @@ impl Engine {
         }
 
         let call = backend.opened.client.fence(key, token);
-        let result = self
-            .call_with_timeout(&backend, key, BackendOperation::Fence, call)
+        let result =
+            self.call_with_timeout(&backend, key, BackendOperation::Fence, call, |result| {
+                match result {
+                    FenceResult::Newest => "newest",
+                    FenceResult::Stale { .. } => "stale",
+                }
+            })
             .await?;
         if matches!(result, FenceResult::Stale { .. }) {
             backend.metrics.record_stale_token();
@@ -159,13 +164,14 @@ impl Engine {
     }
 
     /// Runs a backend call that does not belong to a slot. Applies the policy's call timeout and
-    /// records the call in the metrics.
+    /// records the call in the metrics. `summarize` names the response for the debug log.
     pub(crate) async fn call_with_timeout<T>(
         &self,
         backend: &PolicyBackend,
         key: &Key,
         operation: BackendOperation,
         call: impl Future<Output = Result<T, BackendError>>,
+        summarize: impl FnOnce(&T) -> &'static str,
     ) -> Result<T, EngineError> {
         backend.record_use();
 
@@ -182,7 +188,7 @@ impl Engine {
         backend
             .metrics
             .record_backend_call(operation, elapsed, error);
-        let summary = result.as_ref().map(|_| "ok");
+        let summary = result.as_ref().map(summarize);
         debug_log::call(backend, Some(key), operation, elapsed, summary);
 
         result.map_err(|error| backend.wrap_error(error.into()))

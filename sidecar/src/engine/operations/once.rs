@@ -253,10 +253,16 @@ impl Engine {
         retry_until: Instant,
     ) -> Result<Option<Mark>, EngineError> {
         let mut backoff = INITIAL_BACKOFF;
+        let summarize = |mark: &Option<Mark>| match (mark, new_mark) {
+            (None, _) => "not_done",
+            (Some(mark), Some(new_mark)) if mark.token == new_mark.token => "written",
+            (Some(_), _) => "done",
+        };
+
         loop {
             let call = backend.opened.client.mark(key, new_mark);
             match self
-                .call_with_timeout(backend, key, BackendOperation::Mark, call)
+                .call_with_timeout(backend, key, BackendOperation::Mark, call, summarize)
                 .await
             {
                 Err(EngineError::Backend { error, .. })
