@@ -156,7 +156,7 @@ mod tests {
             (SCHEMA_VERSION, &*digest),
             (
                 1,
-                "cf97458185e20f025cf2b05d5c26bc904db193eb98c04a8a48fb7e3dcd6c2c3d"
+                "ff653cfe08f4fc5d9c52460fc9dffdbd27fed2cfeee3231bd02b51391743cf7e"
             ),
             "the SQL has changed. Before the first release, just update the digest. After it, also \
              raise SCHEMA_VERSION and the versions in the SQL, and decide how to migrate existing schemas."

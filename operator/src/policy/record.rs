@@ -17,7 +17,7 @@ use super::{ObservedPolicy, render};
 
 /// The suffix of a location record's name. Policy names cannot contain a dot, so the name never
 /// collides with that of another policy's ConfigMap.
-const NAME_SUFFIX: &str = ".place";
+const NAME_SUFFIX: &str = ".location";
 
 /// The content of a location record. It describes the last policy with a given name that was
 /// delivered to sidecars.
@@ -89,7 +89,7 @@ impl LocationRecord {
         let field = |name: &str| map.data.as_ref()?.get(name).map(String::as_str);
         Some(Self {
             uid: field("uid")?.to_owned(),
-            location: field("place").and_then(|json| serde_json::from_str(json).ok()),
+            location: field("location").and_then(|json| serde_json::from_str(json).ok()),
             max_ttl: field("maxTtl")?.parse().ok()?,
         })
     }
@@ -100,7 +100,7 @@ impl LocationRecord {
             .expect("a storage location always serializes to JSON");
         let data = [
             ("uid".to_owned(), self.uid.clone()),
-            ("place".to_owned(), location),
+            ("location".to_owned(), location),
             ("maxTtl".to_owned(), self.max_ttl.to_string()),
         ];
         render::labeled_config_map(config_map_name(policy), namespace, policy, data.into())

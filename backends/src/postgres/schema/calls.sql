@@ -23,14 +23,14 @@ CREATE OR REPLACE FUNCTION "pawl".acquire_free(
 DECLARE
   v_now CONSTANT timestamptz := clock_timestamp();
   v_now_us CONSTANT bigint := "pawl".microseconds(v_now);
-  v_answer text;
+  v_response text;
 BEGIN
   INSERT INTO "pawl".locks AS l (id, scope, key, token, epoch, hold, owner, channel, since, expires_at, may_idle)
   SELECT "pawl".hash_key(p_scope, p_key), p_scope, p_key, "pawl".next_token(0, 1, e.number, v_now_us), e.number, p_hold,
          p_owner, p_channel, v_now, v_now + p_ttl_ms * interval '1 millisecond', p_idle
   FROM "pawl".epochs e
   WHERE e.canary = (SELECT m.xmin FROM "pawl".canaries m WHERE m.system = current_setting('pawl.system', true) LIMIT 1)
-    AND e.quiet_until <= v_now AND e.replaced_at <= v_now - interval '61 minutes' AND e.served_ms >= p_ttl_ms
+    AND e.paused_until <= v_now AND e.replaced_at <= v_now - interval '61 minutes' AND e.served_ms >= p_ttl_ms
     AND v_now_us <= p_not_after_us
   ON CONFLICT (id) DO UPDATE
   SET token = "pawl".next_token(l.token, l.epoch, excluded.epoch, v_now_us), token_before = l.token, epoch = excluded.epoch,
@@ -38,8 +38,8 @@ BEGIN
       expires_at = excluded.expires_at, may_idle = excluded.may_idle, used_on = excluded.used_on
   WHERE l.hold IS NULL AND l.heartbeat IS NULL AND NOT l.has_others AND l.abandoned_until <= excluded.since
     AND l.key = excluded.key AND l.scope = excluded.scope
-  RETURNING format('{"token":%s,"before":%s,"now_us":%s}', l.token, coalesce(l.token_before, 0), v_now_us) INTO v_answer;
-  RETURN v_answer;
+  RETURNING format('{"token":%s,"before":%s,"now_us":%s}', l.token, coalesce(l.token_before, 0), v_now_us) INTO v_response;
+  RETURN v_response;
 END
 $$;
 
@@ -47,7 +47,7 @@ $$;
 --
 -- An expired hold is kept, because the lock delay counts from its expiry. It is detached from its
 -- heartbeat, though, because a beat in flight may still extend that.
-CREATE OR REPLACE FUNCTION "pawl".let_go(p_id bigint, p_hold uuid) RETURNS boolean
+CREATE OR REPLACE FUNCTION "pawl".release_hold(p_id bigint, p_hold uuid) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
   v_now CONSTANT timestamptz := clock_timestamp();
@@ -90,7 +90,7 @@ DECLARE
   v_holder "pawl".sharers;
   v_token bigint;
   v_lost_at timestamptz;
-  v_quiet_until timestamptz;
+  v_paused_until timestamptz;
   v_until timestamptz;
   v_since timestamptz := v_now - coalesce(p_age_ms, 0) * c_ms;
   v_kept timestamptz;
@@ -162,8 +162,8 @@ BEGIN
 
   -- The key stays closed during the epoch's recovery pause, and during the lock delay after a
   -- holder was lost.
-  v_quiet_until := greatest(v_epoch.quiet_until, v_lost_at + p_lock_delay_ms * c_ms);
-  v_until := greatest(v_holder.expires_at, CASE WHEN v_quiet_until > v_now THEN v_quiet_until END);
+  v_paused_until := greatest(v_epoch.paused_until, v_lost_at + p_lock_delay_ms * c_ms);
+  v_until := greatest(v_holder.expires_at, CASE WHEN v_paused_until > v_now THEN v_paused_until END);
 
   -- Check the queue. A repeated request can make its entry older but never younger, because network
   -- delay makes the reported age too low.
@@ -210,7 +210,7 @@ BEGIN
     ON CONFLICT (lock_id, hold) DO UPDATE
     SET is_shared = excluded.is_shared, channel = excluded.channel, since = excluded.since, keep_until = excluded.keep_until;
     IF v_kept IS NULL AND v_holder.hold IS NOT NULL THEN
-      PERFORM "pawl".ask_holders(v_lock, p_shared, p_age_ms, p_channel, v_now);
+      PERFORM "pawl".notify_holders(v_lock, p_shared, p_age_ms, p_channel, v_now);
     END IF;
   ELSIF v_kept IS NOT NULL THEN
     PERFORM "pawl".wake(v_lock.id, v_now);
@@ -235,21 +235,21 @@ $$;
 CREATE OR REPLACE FUNCTION "pawl".acquire_locks(p_scope text, p_requests json, p_channel text, p_not_after_us bigint) RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
-  v_answers text[] := array_fill(NULL::text, ARRAY[json_array_length(p_requests)]);
+  v_responses text[] := array_fill(NULL::text, ARRAY[json_array_length(p_requests)]);
   r record;
 BEGIN
   FOR r IN
-    SELECT DISTINCT ON (1) "pawl".hash_key(p_scope, x.key) AS id, x.ordinality AS place, x.key, x.hold, x.ttl_ms, x.idle, x.owner
+    SELECT DISTINCT ON (1) "pawl".hash_key(p_scope, x.key) AS id, x.ordinality AS ordinal, x.key, x.hold, x.ttl_ms, x.idle, x.owner
     FROM ROWS FROM (json_to_recordset(p_requests) AS (key text, hold uuid, ttl_ms bigint, idle boolean, owner text))
       WITH ORDINALITY x ORDER BY 1, 2
   LOOP
     PERFORM WHERE NOT EXISTS (SELECT FROM "pawl".locks l WHERE l.id = r.id)
       OR EXISTS (SELECT FROM "pawl".locks l WHERE l.id = r.id AND l.hold IS NULL AND NOT l.has_others FOR UPDATE SKIP LOCKED);
     CONTINUE WHEN NOT FOUND;
-    v_answers[r.place] := "pawl".acquire_free(p_scope, r.key, r.hold, r.ttl_ms, r.idle, r.owner, p_channel, p_not_after_us);
+    v_responses[r.ordinal] := "pawl".acquire_free(p_scope, r.key, r.hold, r.ttl_ms, r.idle, r.owner, p_channel, p_not_after_us);
   END LOOP;
 
-  RETURN '[' || array_to_string(v_answers, ',', 'null') || ']';
+  RETURN '[' || array_to_string(v_responses, ',', 'null') || ']';
 END
 $$;
 
@@ -267,7 +267,7 @@ BEGIN
 
   IF NOT FOUND THEN
     SELECT l.has_others INTO v_has_others FROM "pawl".locks l WHERE l.id = v_id FOR UPDATE;
-    v_was_owner := "pawl".let_go(v_id, p_hold);
+    v_was_owner := "pawl".release_hold(v_id, p_hold);
   END IF;
 
   IF v_has_others THEN
@@ -283,14 +283,14 @@ $$;
 CREATE OR REPLACE FUNCTION "pawl".release_locks(p_scope text, p_requests json) RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
-  v_answers text[];
+  v_responses text[];
   r record;
 BEGIN
   FOR r IN SELECT x.* FROM json_to_recordset(p_requests) x (key text, hold uuid) LOOP
     PERFORM FROM "pawl".locks l WHERE l.id = "pawl".hash_key(p_scope, r.key) AND l.hold = r.hold FOR UPDATE SKIP LOCKED;
-    v_answers := v_answers || CASE WHEN FOUND THEN "pawl".release_lock(p_scope, r.key, r.hold) END;
+    v_responses := v_responses || CASE WHEN FOUND THEN "pawl".release_lock(p_scope, r.key, r.hold) END;
   END LOOP;
-  RETURN '[' || array_to_string(v_answers, ',', 'null') || ']';
+  RETURN '[' || array_to_string(v_responses, ',', 'null') || ']';
 END
 $$;
 
@@ -303,19 +303,19 @@ CREATE OR REPLACE FUNCTION "pawl".release_and_acquire(
 DECLARE
   v_id bigint;
   v_was_owner boolean;
-  v_answer text;
+  v_response text;
 BEGIN
   -- Enter the epoch before locking the key's row, as acquire_any does.
   PERFORM "pawl".enter_epoch(p_ttl_ms);
 
   v_id := ("pawl".lock_row(p_scope, p_key)).id;
-  v_was_owner := "pawl".let_go(v_id, p_released);
+  v_was_owner := "pawl".release_hold(v_id, p_released);
 
-  v_answer := "pawl".acquire_any(p_scope, p_key, p_hold, p_ttl_ms, p_idle, p_owner, p_channel, p_not_after_us,
+  v_response := "pawl".acquire_any(p_scope, p_key, p_hold, p_ttl_ms, p_idle, p_owner, p_channel, p_not_after_us,
                                  p_shared, p_fifo, p_age_ms, p_keep_ms, p_lock_delay_ms);
 
   PERFORM "pawl".wake(v_id, clock_timestamp());
-  RETURN format('[%s,%s]', v_was_owner::text, v_answer);
+  RETURN format('[%s,%s]', v_was_owner::text, v_response);
 END
 $$;
 
@@ -375,7 +375,7 @@ BEGIN
   ON CONFLICT (hold) DO UPDATE SET keep_until = excluded.keep_until;
 
   DELETE FROM "pawl".waiters w WHERE w.lock_id = v_lock.id AND w.hold = p_hold;
-  PERFORM "pawl".let_go(v_lock.id, p_hold);
+  PERFORM "pawl".release_hold(v_lock.id, p_hold);
   PERFORM "pawl".wake(v_lock.id, v_now);
   RETURN 'null';
 END
@@ -425,7 +425,7 @@ CREATE OR REPLACE FUNCTION "pawl".renew_locks(p_scope text, p_requests json, p_l
 LANGUAGE plpgsql AS $$
 DECLARE
   v_epoch CONSTANT "pawl".epochs := "pawl".enter_epoch(p_longest_ms);
-  v_answers text[];
+  v_responses text[];
   v_now timestamptz;
   v_token bigint;
   v_heartbeat bigint;
@@ -443,7 +443,7 @@ BEGIN
       OR (r.shared AND NOT EXISTS (SELECT FROM "pawl".sharers s WHERE (s.lock_id, s.hold) = (r.id, r.hold) FOR UPDATE SKIP LOCKED)
           AND EXISTS (SELECT FROM "pawl".sharers s WHERE (s.lock_id, s.hold) = (r.id, r.hold)));
     IF FOUND THEN
-      v_answers := v_answers || '{"error":"locked"}'::text;
+      v_responses := v_responses || '{"error":"locked"}'::text;
       CONTINUE;
     END IF;
 
@@ -459,7 +459,7 @@ BEGIN
       RETURNING l.heartbeat, l.has_others INTO v_heartbeat, v_has_others;
     END IF;
     IF NOT FOUND THEN
-      v_answers := v_answers || '{"error":"ended"}'::text;
+      v_responses := v_responses || '{"error":"ended"}'::text;
       CONTINUE;
     END IF;
 
@@ -471,12 +471,12 @@ BEGIN
       UPDATE "pawl".sharers s SET token = v_token WHERE s.lock_id = r.id AND s.hold = r.hold;
     END IF;
 
-    v_answers := v_answers || json_build_object(
+    v_responses := v_responses || json_build_object(
       'token', v_token, 'heartbeat', v_heartbeat,
       'wanted', CASE WHEN v_has_others THEN "pawl".wanted(r.id, r.hold, r.shared, v_now) END)::text;
   END LOOP;
 
-  RETURN '[' || array_to_string(v_answers, ',') || ']';
+  RETURN '[' || array_to_string(v_responses, ',') || ']';
 END
 $$;
 

@@ -87,8 +87,8 @@ BEGIN
     END IF;
     v_epoch.number := v_epoch.number + 1;
     v_epoch.history := v_history;
-    v_epoch.quiet_until := greatest(
-      v_epoch.quiet_until, "pawl".lost_until(v_epoch.replaced_at, 0),
+    v_epoch.paused_until := greatest(
+      v_epoch.paused_until, "pawl".lost_until(v_epoch.replaced_at, 0),
       v_now + greatest(v_epoch.served_ms, v_epoch.served_before_ms) * interval '1 millisecond');
     DELETE FROM "pawl".canaries;
     INSERT INTO "pawl".canaries (system) VALUES (v_system) RETURNING xmin INTO v_epoch.canary;
@@ -96,13 +96,13 @@ BEGIN
 
   v_epoch.served_ms := greatest(v_epoch.served_ms, p_ttl_ms);
   v_epoch.allowed_ms := greatest(v_epoch.allowed_ms, p_allowed_ms);
-  IF v_epoch.quiet_until > v_now THEN
-    v_epoch.quiet_until := greatest(v_epoch.quiet_until, "pawl".lost_until(v_epoch.replaced_at, greatest(
+  IF v_epoch.paused_until > v_now THEN
+    v_epoch.paused_until := greatest(v_epoch.paused_until, "pawl".lost_until(v_epoch.replaced_at, greatest(
       v_epoch.served_ms, v_epoch.served_before_ms, v_epoch.allowed_ms, v_epoch.allowed_before_ms)));
   END IF;
 
   UPDATE "pawl".epochs e
-  SET canary = v_epoch.canary, number = v_epoch.number, history = v_epoch.history, quiet_until = v_epoch.quiet_until,
+  SET canary = v_epoch.canary, number = v_epoch.number, history = v_epoch.history, paused_until = v_epoch.paused_until,
       replaced_at = v_epoch.replaced_at, served_ms = v_epoch.served_ms, allowed_ms = v_epoch.allowed_ms
   WHERE e.* IS DISTINCT FROM v_epoch;
   RETURN v_epoch;
@@ -135,7 +135,7 @@ BEGIN
     v_epoch := "pawl".change_epoch(p_ttl_ms, 0);
   END IF;
 
-  v_epoch.quiet_until := greatest(v_epoch.quiet_until, "pawl".lost_until(
+  v_epoch.paused_until := greatest(v_epoch.paused_until, "pawl".lost_until(
     v_epoch.replaced_at, nullif(current_setting('pawl.max_ttl', true), '')::bigint));
   RETURN v_epoch;
 END

@@ -99,7 +99,7 @@ END
 $$;
 
 -- Notifies the sidecars whose holds block a new waiter that their key is wanted.
-CREATE OR REPLACE FUNCTION "pawl".ask_holders(
+CREATE OR REPLACE FUNCTION "pawl".notify_holders(
   p_lock "pawl".locks, p_shared boolean, p_age_ms bigint, p_channel text, p_now timestamptz
 ) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN

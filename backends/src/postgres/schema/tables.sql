@@ -144,16 +144,16 @@ CREATE TABLE IF NOT EXISTS "pawl".epochs (
   -- history).
   history text NOT NULL,
   -- The end of the recovery pause, during which nothing is granted.
-  quiet_until timestamptz NOT NULL,
+  paused_until timestamptz NOT NULL,
   -- When the last promotion or restore was detected.
   replaced_at timestamptz NOT NULL DEFAULT '-infinity',
   -- The longest ttl that was requested (served) and the longest that any policy allows (allowed),
-  -- both since turned_at and in the period before it.
+  -- both since rotated_at and in the period before it.
   served_ms bigint NOT NULL DEFAULT 0,
   served_before_ms bigint NOT NULL DEFAULT 0,
   allowed_ms bigint NOT NULL DEFAULT 0,
   allowed_before_ms bigint NOT NULL DEFAULT 0,
-  turned_at timestamptz NOT NULL DEFAULT clock_timestamp()
+  rotated_at timestamptz NOT NULL DEFAULT clock_timestamp()
 );
 
 -- The canary of the current epoch. The table is unlogged, so crash recovery and promotion empty it,

@@ -20,7 +20,7 @@ BEGIN
     v_epoch := "pawl".change_epoch(0, p_max_ttl_ms);
   END IF;
 
-  RETURN json_build_array("pawl".milliseconds(v_epoch.quiet_until - clock_timestamp()), "pawl".microseconds(v_made_at))::text;
+  RETURN json_build_array("pawl".milliseconds(v_epoch.paused_until - clock_timestamp()), "pawl".microseconds(v_made_at))::text;
 END
 $$;
 
@@ -55,12 +55,12 @@ BEGIN
 END
 $$;
 
--- Deletes at most p_most unused rows from each table. Returns the largest number of rows deleted
+-- Deletes at most p_max_rows unused rows from each table. Returns the largest number of rows deleted
 -- from any one table.
 --
 -- A key's row can be deleted if it was last used before yesterday and the server's clock has passed
 -- its token. Tokens still increase after that, because a new token is never below the clock.
-CREATE OR REPLACE FUNCTION "pawl".purge(p_most bigint) RETURNS text
+CREATE OR REPLACE FUNCTION "pawl".purge(p_max_rows bigint) RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
   v_deleted bigint;
@@ -72,22 +72,22 @@ BEGIN
   -- hour does not prolong recovery pauses forever. As in change_epoch, the epoch's row is locked
   -- first. All other rows are skipped if they are locked.
   UPDATE "pawl".epochs e
-  SET served_before_ms = e.served_ms, served_ms = 0, allowed_before_ms = e.allowed_ms, allowed_ms = 0, turned_at = v_now
-  WHERE e.turned_at < v_now - interval '1 day';
+  SET served_before_ms = e.served_ms, served_ms = 0, allowed_before_ms = e.allowed_ms, allowed_ms = 0, rotated_at = v_now
+  WHERE e.rotated_at < v_now - interval '1 day';
 
   DELETE FROM "pawl".waiters WHERE ctid = ANY (ARRAY(
-    SELECT w.ctid FROM "pawl".waiters w WHERE w.keep_until <= v_now LIMIT p_most FOR UPDATE SKIP LOCKED));
+    SELECT w.ctid FROM "pawl".waiters w WHERE w.keep_until <= v_now LIMIT p_max_rows FOR UPDATE SKIP LOCKED));
   GET DIAGNOSTICS v_deleted = ROW_COUNT;
 
   DELETE FROM "pawl".abandoned WHERE ctid = ANY (ARRAY(
-    SELECT a.ctid FROM "pawl".abandoned a WHERE a.keep_until <= v_now LIMIT p_most FOR UPDATE SKIP LOCKED));
+    SELECT a.ctid FROM "pawl".abandoned a WHERE a.keep_until <= v_now LIMIT p_max_rows FOR UPDATE SKIP LOCKED));
   GET DIAGNOSTICS v_rows = ROW_COUNT;
   v_deleted := greatest(v_deleted, v_rows);
 
   -- The lock delay counts from a heartbeat's expiry, so an expired heartbeat is kept for longer
   -- than the maximum lock delay.
   DELETE FROM "pawl".heartbeats WHERE ctid = ANY (ARRAY(
-    SELECT p.ctid FROM "pawl".heartbeats p WHERE p.expires_at <= v_now - interval '15 minutes' LIMIT p_most FOR UPDATE SKIP LOCKED));
+    SELECT p.ctid FROM "pawl".heartbeats p WHERE p.expires_at <= v_now - interval '15 minutes' LIMIT p_max_rows FOR UPDATE SKIP LOCKED));
   GET DIAGNOSTICS v_rows = ROW_COUNT;
   v_deleted := greatest(v_deleted, v_rows);
 
@@ -96,7 +96,7 @@ BEGIN
   DELETE FROM "pawl".sharers WHERE ctid = ANY (ARRAY(
     SELECT s.ctid FROM "pawl".locks l JOIN "pawl".sharers s ON s.lock_id = l.id
     WHERE l.used_on < v_today - 1 AND s.expires_at <= v_now - interval '1 day'
-    LIMIT p_most FOR UPDATE OF s SKIP LOCKED));
+    LIMIT p_max_rows FOR UPDATE OF s SKIP LOCKED));
   GET DIAGNOSTICS v_rows = ROW_COUNT;
   v_deleted := greatest(v_deleted, v_rows);
 
@@ -106,17 +106,17 @@ BEGIN
       AND (l.hold IS NULL OR "pawl".ends_at(l.expires_at, l.heartbeat) <= v_now - interval '1 day')
       AND NOT EXISTS (SELECT FROM "pawl".sharers s WHERE s.lock_id = l.id)
       AND NOT EXISTS (SELECT FROM "pawl".waiters w WHERE w.lock_id = l.id)
-    LIMIT p_most FOR UPDATE SKIP LOCKED));
+    LIMIT p_max_rows FOR UPDATE SKIP LOCKED));
   GET DIAGNOSTICS v_rows = ROW_COUNT;
   v_deleted := greatest(v_deleted, v_rows);
 
   DELETE FROM "pawl".runs WHERE ctid = ANY (ARRAY(
-    SELECT r.ctid FROM "pawl".runs r WHERE r.keep_until <= v_now LIMIT p_most FOR UPDATE SKIP LOCKED));
+    SELECT r.ctid FROM "pawl".runs r WHERE r.keep_until <= v_now LIMIT p_max_rows FOR UPDATE SKIP LOCKED));
   GET DIAGNOSTICS v_rows = ROW_COUNT;
   v_deleted := greatest(v_deleted, v_rows);
 
   DELETE FROM "pawl".fences WHERE ctid = ANY (ARRAY(
-    SELECT f.ctid FROM "pawl".fences f WHERE f.used_on < v_today - 30 LIMIT p_most FOR UPDATE SKIP LOCKED));
+    SELECT f.ctid FROM "pawl".fences f WHERE f.used_on < v_today - 30 LIMIT p_max_rows FOR UPDATE SKIP LOCKED));
   GET DIAGNOSTICS v_rows = ROW_COUNT;
 
   RETURN greatest(v_deleted, v_rows)::text;
@@ -139,6 +139,6 @@ WITH canary AS (
     WHERE l.locktype = 'advisory' AND l.objsubid = 2 AND l.classid = hashtext('"pawl"')::oid AND d.datname = current_database()
   ) AS dropped
 )
-INSERT INTO "pawl".epochs (canary, number, history, quiet_until)
+INSERT INTO "pawl".epochs (canary, number, history, paused_until)
 SELECT CASE WHEN was.dropped THEN '0' ELSE canary.xmin END, 1, CASE WHEN was.dropped THEN 'dropped' ELSE "pawl".history() END, 'epoch'
 FROM canary, was;

@@ -126,7 +126,7 @@ impl PostgresServer {
     /// # Panics
     /// If the server cannot be reached.
     pub fn end_recovery_pause(&self) {
-        self.sql("UPDATE pawl.epochs SET quiet_until = now(), replaced_at = '-infinity'");
+        self.sql("UPDATE pawl.epochs SET paused_until = now(), replaced_at = '-infinity'");
     }
 
     /// Starts a standby that has the server's current data, but receives no further changes. The

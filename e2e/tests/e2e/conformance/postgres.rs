@@ -86,7 +86,7 @@ impl TestServer for PostgresFixture {
 
             // Skip the recovery pause, which has its own tests in `backends/postgres/recovery.rs`.
             server.sql("SELECT pawl.enter_epoch(0)");
-            server.sql("UPDATE pawl.epochs SET quiet_until = clock_timestamp()");
+            server.sql("UPDATE pawl.epochs SET paused_until = clock_timestamp()");
         })
     }
 

@@ -57,7 +57,7 @@ async fn a_policy_recreated_on_another_server_waits_until_all_sidecars_drop_the_
 
     let is_held_back = |status: &Value| {
         condition(status, "Propagated") == "False/HeldBack"
-            && status.to_string().contains("do not answer: app-1.")
+            && status.to_string().contains("do not respond: app-1.")
     };
     harness
         .wait_for_status("shop", "payments", "held back", is_held_back)
@@ -203,7 +203,7 @@ async fn the_api_server_rejects_the_edit(harness: &OperatorHarness) {
 /// record. It deletes that record once the policy is gone and no lease can be left.
 async fn the_location_record_is_deleted_after_the_last_lease(harness: &OperatorHarness) {
     let maps: Api<ConfigMap> = Api::namespaced(harness.client.clone(), "shop");
-    let record = "pawl-policy-payments.place";
+    let record = "pawl-policy-payments.location";
     assert!(maps.get_opt(record).await.unwrap().is_some());
 
     let delete_params = DeleteParams::default();

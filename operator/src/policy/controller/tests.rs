@@ -17,7 +17,8 @@ mod takeover;
 
 const POLICY_PATH: &str = "/apis/pawl.dev/v1alpha1/namespaces/shop/lockpolicies/payments";
 const CONFIG_MAP_PATH: &str = "/api/v1/namespaces/shop/configmaps/pawl-policy-payments";
-const LOCATION_RECORD_PATH: &str = "/api/v1/namespaces/shop/configmaps/pawl-policy-payments.place";
+const LOCATION_RECORD_PATH: &str =
+    "/api/v1/namespaces/shop/configmaps/pawl-policy-payments.location";
 const POD_PATH: &str = "/api/v1/namespaces/shop/pods/app-1";
 
 struct ControllerHarness {
@@ -243,7 +244,7 @@ async fn a_record_is_written_before_delivery_and_deleted_after_the_leases_expire
             sleep_secs(1).await;
             let config_map_writes = [
                 "POST configmaps",
-                "PUT payments.place",
+                "PUT payments.location",
                 "POST configmaps",
                 "PUT payments",
             ];
@@ -258,7 +259,7 @@ async fn a_record_is_written_before_delivery_and_deleted_after_the_leases_expire
             sleep_secs(44).await;
             assert!(harness.api.get(LOCATION_RECORD_PATH).is_some());
             sleep_secs(12).await;
-            assert_eq!(harness.take_writes(), ["DELETE payments.place"]);
+            assert_eq!(harness.take_writes(), ["DELETE payments.location"]);
         };
         harness.run_as_leader(scenario).await;
     })
@@ -278,7 +279,11 @@ async fn a_policy_that_is_recreated_on_another_server_is_held_back() {
 
         let scenario = async {
             sleep_secs(4).await;
-            let config_map_writes = ["POST configmaps", "PUT payments.place", "DELETE payments"];
+            let config_map_writes = [
+                "POST configmaps",
+                "PUT payments.location",
+                "DELETE payments",
+            ];
             assert_eq!(harness.take_writes()[..3], config_map_writes);
             assert_eq!(
                 harness.api.get(LOCATION_RECORD_PATH).unwrap()["data"]["uid"],

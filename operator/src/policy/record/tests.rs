@@ -34,7 +34,7 @@ fn a_record_round_trips() {
 
     assert_eq!(
         map.metadata.name.as_deref(),
-        Some("pawl-policy-payments.place")
+        Some("pawl-policy-payments.location")
     );
     assert_eq!(
         map.metadata.owner_references, None,
@@ -47,7 +47,7 @@ fn a_record_round_trips() {
     // A newer operator may write a location in a format that this one cannot read.
     let mut newer = map;
     let data = newer.data.as_mut().unwrap();
-    data.insert("place".to_owned(), json!({"quorum": 3}).to_string());
+    data.insert("location".to_owned(), json!({"quorum": 3}).to_string());
 
     let expected = LocationRecord {
         location: None,

@@ -76,7 +76,7 @@ async fn only_the_current_primary_is_used() {
         assert_eq!(second.sql("SELECT pg_promote()"), ["t"]);
         wait_for("the backend to use the new primary")
             .until(async || {
-                second.sql("SELECT quiet_until > clock_timestamp() FROM pawl.epochs") == ["t"]
+                second.sql("SELECT paused_until > clock_timestamp() FROM pawl.epochs") == ["t"]
             })
             .await;
         // Skip the recovery pause, which has its own tests in `recovery.rs`.

@@ -180,9 +180,11 @@ pub(super) fn run_during_transaction(
 
         // The transaction changes its application name to signal that it has made the change.
         let changed = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'changed'";
-        while server.sql(changed) != ["1"] {
+        let has_changed = (0..2_000).any(|_| {
             thread::sleep(Duration::from_millis(10));
-        }
+            server.sql(changed) == ["1"]
+        });
+        assert!(has_changed, "the transaction did not make its change");
 
         server.sql(call)
     })

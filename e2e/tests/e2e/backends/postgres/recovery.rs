@@ -157,7 +157,7 @@ async fn a_promoted_standby_waits_for_grants_that_it_missed() {
         let b = spawn_at(&standby);
         assert!(b.is_busy(&acquire_request("k")).await, "{mode:?}");
         let pause = standby.sql(&format!(
-            "SELECT quiet_until > clock_timestamp() + interval '{} s' FROM pawl.epochs",
+            "SELECT paused_until > clock_timestamp() + interval '{} s' FROM pawl.epochs",
             (FORMER_PRIMARY_WINDOW + TTL).as_secs()
         ));
         assert_eq!(
@@ -283,7 +283,7 @@ async fn a_restore_grants_nothing_that_may_be_held() {
         // The pause covers the longest ttl that the policy allows, plus the time in which a former
         // server may still be used.
         let pause = server
-            .sql("SELECT quiet_until > clock_timestamp() + interval '100 s' FROM pawl.epochs");
+            .sql("SELECT paused_until > clock_timestamp() + interval '100 s' FROM pawl.epochs");
         assert_eq!(pause, ["t"], "{method:?}");
 
         server.end_recovery_pause();
@@ -333,7 +333,7 @@ async fn new_tables_pause_when_a_user_of_the_old_ones_connects() {
     server.sql(&schema_sql(&SchemaName::default()));
     server.terminate_sessions();
 
-    let is_paused = "SELECT quiet_until > clock_timestamp() + interval '100 s' FROM pawl.epochs";
+    let is_paused = "SELECT paused_until > clock_timestamp() + interval '100 s' FROM pawl.epochs";
     wait_for("the recovery pause to start")
         .until(async || server.sql(is_paused) == ["t"])
         .await;
@@ -351,7 +351,7 @@ async fn a_policy_waits_for_its_own_longest_ttl_after_a_restore() {
 
     let long_ago = FORMER_PRIMARY_WINDOW + TTL * 2;
     server.sql(&format!(
-        "UPDATE pawl.epochs SET quiet_until = clock_timestamp(), replaced_at = clock_timestamp() - interval '{} s'",
+        "UPDATE pawl.epochs SET paused_until = clock_timestamp(), replaced_at = clock_timestamp() - interval '{} s'",
         long_ago.as_secs()
     ));
 
