@@ -265,7 +265,7 @@ impl<'a> SidecarClient<'a> {
     pub(crate) fn problem_to_error(&self, problem: &Value) -> CliError {
         let (Some(status), Some(detail)) = (problem["status"].as_u64(), problem["detail"].as_str())
         else {
-            return self.unreachable_error(io::Error::other("the answer is not one of Pawl"));
+            return self.unreachable_error(io::Error::other("the response is not one of Pawl"));
         };
 
         let number = |value: &Value| value.as_u64().unwrap_or_default();
@@ -299,7 +299,7 @@ impl<'a> SidecarClient<'a> {
         };
 
         CliError::Unavailable(format!(
-            "no answer from a sidecar at {}: {cause}; start pawl-sidecar, give the pod the label pawl.dev/inject, \
+            "no response from a sidecar at {}: {cause}; start pawl-sidecar, give the pod the label pawl.dev/inject, \
              or set PAWL_URL",
             self.url
         ))

@@ -39,7 +39,7 @@ pub enum HttpError {
     Connect(String, String),
     /// The request may have been sent, but no complete response arrived, so its outcome is unknown.
     /// The fields are the address and the cause.
-    #[error("no answer from {0}: {1}")]
+    #[error("no response from {0}: {1}")]
     NoResponse(String, String),
 }
 

@@ -203,7 +203,7 @@ async fn send_deduction(
             Err(format!("{} {code}", response.status().as_u16()))
         }
         Err(HttpError::Connect(..)) => Err("cannot connect".to_owned()),
-        Err(_) => Err("no answer".to_owned()),
+        Err(_) => Err("no response".to_owned()),
     }
 }
 
@@ -253,7 +253,7 @@ fn print_report(options: &LoadOptions, stats: &LoadStats, elapsed: Duration) {
     }
 
     println!("operations  {issued} issued, {done} done in {seconds:.1} s");
-    println!("rate        {rate} a second of {} asked for", options.rate);
+    println!("rate        {rate} a second of {} requested", options.rate);
     println!(
         "latency     p50 {p50} ms, p90 {p90} ms, p99 {p99} ms, max {max} ms (from when it was due)"
     );

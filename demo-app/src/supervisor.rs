@@ -141,7 +141,7 @@ impl ProcessSpec {
         loop {
             let last_error = match client.get("/readyz", Duration::from_secs(2)).await {
                 Ok(response) if response.status().is_success() => return Ok(()),
-                Ok(response) => format!("it answers {}", response.status()),
+                Ok(response) => format!("it responds with {}", response.status()),
                 Err(error) => error.to_string(),
             };
 

@@ -19,7 +19,7 @@ pub(crate) enum CallError {
     #[error("{0}")]
     Failed(#[from] kube::Error),
     /// No response arrived in time. The request may still have been applied.
-    #[error("the API server did not answer within {} s", CALL_TIMEOUT.as_secs())]
+    #[error("the API server did not respond within {} s", CALL_TIMEOUT.as_secs())]
     Timeout,
 }
 

@@ -61,7 +61,7 @@ pub async fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
 
     match result {
         Ok(()) => {
-            println!("the webhook answers");
+            println!("the webhook responds");
             ExitCode::SUCCESS
         }
         Err(error) => {
@@ -78,7 +78,7 @@ pub enum CheckError {
     #[error("the API server cannot be reached: {0}")]
     Client(#[source] kube::Error),
     /// The webhook did not respond before the timeout.
-    #[error("the webhook does not answer within {timeout:?}: {last_error}")]
+    #[error("the webhook does not respond within {timeout:?}: {last_error}")]
     Timeout {
         /// How long the check retried.
         timeout: Duration,

@@ -288,7 +288,7 @@ impl PostgresSession {
             Ok(rows)
         } else {
             Err(PostgresError::Protocol(
-                "the answer to another client's call",
+                "the response to another client's call",
             ))
         }
     }

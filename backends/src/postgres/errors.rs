@@ -77,7 +77,7 @@ pub(super) enum PostgresError {
     )]
     HashCollision,
     /// The response cannot be parsed, or does not belong to the call.
-    #[error("it sent an unexpected answer: {0}")]
+    #[error("it sent an unexpected response: {0}")]
     Protocol(&'static str),
 }
 
@@ -99,7 +99,7 @@ pub(super) enum ClusterError {
     )]
     TwoPrimaries,
     #[error(
-        "none of its servers that answer accepts writes: they are standbys, read-only or in recovery"
+        "none of its servers that respond accepts writes: they are standbys, read-only or in recovery"
     )]
     NoPrimary,
 }
@@ -204,7 +204,7 @@ fn describe_error(error: &tokio_postgres::Error) -> String {
                 None => format!("the TLS handshake failed: {}", root_cause(error)),
             },
             ErrorCategory::Config => "the configuration was refused".to_owned(),
-            ErrorCategory::Protocol => format!("it sent an unexpected answer: {error}"),
+            ErrorCategory::Protocol => format!("it sent an unexpected response: {error}"),
             _ if error.is_closed() => "the connection ended".to_owned(),
             _ => format!("no connection: {}", root_cause(error)),
         };

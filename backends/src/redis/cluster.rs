@@ -299,7 +299,7 @@ impl RedisClusterBackend {
                 Err(BackendError::new(
                     ErrorCategory::Connection,
                     CallOutcome::NotApplied,
-                    format!("the node {address} of the Redis Cluster does not answer"),
+                    format!("the node {address} of the Redis Cluster does not respond"),
                 ))
             })?;
 

@@ -65,7 +65,7 @@ pub enum InvalidUrlError {
     #[error("the URL contains a user or a password: use credentialsSecretRef")]
     ContainsCredentials,
     /// The scheme is `rediss`, but there is no TLS configuration.
-    #[error("the URL asks for TLS, which is not configured")]
+    #[error("the URL requires TLS, which is not configured")]
     TlsNotConfigured,
 }
 

@@ -65,14 +65,14 @@ impl RedisBackendError {
                 ErrorCategory::Protocol,
                 CallOutcome::Unknown,
                 format!(
-                    "the Redis server answered {}",
+                    "the Redis server responded with {}",
                     error.code().unwrap_or("an error")
                 ),
             ),
             _ => Self::new(
                 ErrorCategory::Protocol,
                 CallOutcome::Unknown,
-                "the Redis server sent an unexpected answer",
+                "the Redis server sent an unexpected response",
             ),
         }
     }

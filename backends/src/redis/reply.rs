@@ -42,7 +42,7 @@ pub(super) fn unexpected_reply() -> BackendError {
     BackendError::new(
         ErrorCategory::Protocol,
         CallOutcome::Unknown,
-        "the Redis server answered something that is not understood",
+        "the Redis server responded with something that is not understood",
     )
 }
 

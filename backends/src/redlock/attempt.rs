@@ -221,7 +221,7 @@ async fn decide_token(
     Err(AttemptError::Backend(BackendError::new(
         ErrorCategory::Timeout,
         CallOutcome::NotApplied,
-        "the Redis servers answered too late: nothing of the ttl is left",
+        "the Redis servers responded too late: nothing of the ttl is left",
     )))
 }
 

@@ -204,7 +204,7 @@ impl NodeSet {
             CallOutcome::NotApplied
         };
 
-        let detail = cause.map_or("no answer in time".to_owned(), ToString::to_string);
+        let detail = cause.map_or("no response in time".to_owned(), ToString::to_string);
         BackendError::new(
             category,
             outcome,

@@ -254,7 +254,7 @@ pub(super) async fn check(nodes: &Arc<NodeSet>) -> Result<Vec<Finding>, BackendE
             reason: "NodesDown",
             is_fatal: false,
             message: format!(
-                "{} of {} Redis servers do not answer: {}",
+                "{} of {} Redis servers do not respond: {}",
                 down.len(),
                 nodes.quorum.nodes(),
                 down.join(", ")

@@ -18,7 +18,7 @@ use crate::{
 };
 
 // Reasons for losing the lock, as they are shown to the user.
-const NOT_RENEWED_REASON: &str = "it was not renewed in time, because the sidecar or its backend does not answer, or `maxHold` is reached";
+const NOT_RENEWED_REASON: &str = "it was not renewed in time, because the sidecar or its backend does not respond, or `maxHold` is reached";
 const PAUSED_REASON: &str = "pawl was stopped or blocked until the deadline";
 
 struct CommandSupervisor<'a> {
@@ -77,7 +77,7 @@ pub(super) fn supervise(
     supervisor.lease.release()?;
     if is_done {
         // Many programs exit with 0 even if a signal made them stop early.
-        return Err(CliError::NotMarked("a signal asked it to end".into()));
+        return Err(CliError::NotMarked("a signal told it to end".into()));
     }
     Ok(code)
 }

@@ -102,7 +102,7 @@ fn a_command_that_exits_with_0_after_term_leaves_no_mark() {
     let (mut wrapper, _) = fixture.start_holder("--once k", "trap 'exit 0' TERM");
 
     wrapper.signal(Signal::TERM);
-    wrapper.assert_exit_with(EXIT_LOST, "a signal asked it to end");
+    wrapper.assert_exit_with(EXIT_LOST, "a signal told it to end");
 
     fixture.run("--once k", "exit 4").assert_exit(4);
 }

@@ -192,7 +192,7 @@ pub enum RecordParseError {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum CapacityError {
     /// The record would exceed [`MAX_CLAIMS`].
-    #[error("{MAX_CLAIMS} sidecars hold the key or wait for it: ask again later, or use more keys")]
+    #[error("{MAX_CLAIMS} sidecars hold the key or wait for it: retry later, or use more keys")]
     TooManyClaims,
     /// The key has reached the largest possible token.
     #[error("its tokens are used up")]

@@ -47,7 +47,7 @@ pub enum PawlError {
     #[error(transparent)]
     NoResponse(#[from] HttpError),
     /// The response does not conform to the API. The caller must not treat it as a grant.
-    #[error("the sidecar's answer makes no sense: {0}")]
+    #[error("the sidecar's response makes no sense: {0}")]
     InvalidResponse(&'static str),
 }
 

@@ -178,8 +178,8 @@ fn parse_account(
     response: Result<Response<Bytes>, HttpError>,
 ) -> Result<AccountSummary, CommandError> {
     let body = response
-        .map_err(command_error("a bank did not answer"))?
+        .map_err(command_error("a bank did not respond"))?
         .into_body();
     let account = serde_json::from_slice(&body).map_err(|_| String::from_utf8_lossy(&body));
-    account.map_err(command_error("a bank did not answer with an account"))
+    account.map_err(command_error("a bank did not respond with an account"))
 }

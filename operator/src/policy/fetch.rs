@@ -28,11 +28,11 @@ pub(super) struct StatusClient(Client<HttpConnector, Empty<Bytes>>);
 pub(super) enum FetchError {
     #[error("cannot be reached: {0}")]
     Unreachable(#[source] hyper_util::client::legacy::Error),
-    #[error("answers with {0}")]
+    #[error("responds with {0}")]
     Status(http::StatusCode),
-    #[error("the answer is incomplete or too long: {0}")]
+    #[error("the response is incomplete or too long: {0}")]
     Body(#[source] Box<dyn std::error::Error + Send + Sync>),
-    #[error("does not answer within {} s", REQUEST_TIMEOUT.as_secs())]
+    #[error("does not respond within {} s", REQUEST_TIMEOUT.as_secs())]
     Timeout,
     #[error(transparent)]
     Report(#[from] ReportError),

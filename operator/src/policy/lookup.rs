@@ -111,7 +111,7 @@ impl inject::PolicySource for ClusterLookup {
 async fn read_with_timeout<T>(request: impl Future<Output = kube::Result<T>>) -> Result<T, String> {
     match tokio::time::timeout(READ_TIMEOUT, request).await {
         Ok(result) => result.map_err(|error| error.to_string()),
-        Err(_) => Err("the API server did not answer in time".to_owned()),
+        Err(_) => Err("the API server did not respond in time".to_owned()),
     }
 }
 

@@ -238,7 +238,7 @@ fn held_back_message(wait: &HandoverWait) -> String {
         message.push_str(&details);
     } else {
         let details = format!(
-            "Waiting for pods that still use the earlier policy or do not answer: {}. Delete pods that will never answer",
+            "Waiting for pods that still use the earlier policy or do not respond: {}. Delete pods that will never respond",
             format_names(&pods)
         );
         message.push_str(&details);

@@ -104,7 +104,7 @@ codes! {
     /// The backend is unavailable, and the call did not take effect.
     BackendUnavailable = SERVICE_UNAVAILABLE "backend_unavailable" "The backend cannot be used now",
     /// A backend call got no usable response, so it may or may not have taken effect.
-    BackendNoAnswer = SERVICE_UNAVAILABLE "backend_no_answer" "The backend did not answer: it is not known whether the call had its effect",
+    BackendNoAnswer = SERVICE_UNAVAILABLE "backend_no_answer" "The backend did not respond: it is not known whether the call had its effect",
     /// The backend is out of capacity.
     BackendFull = SERVICE_UNAVAILABLE "backend_full" "The backend has no room for more",
     /// The key's lock record has no room for another sidecar.

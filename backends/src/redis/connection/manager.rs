@@ -76,7 +76,7 @@ impl Dialer for RedisDialer {
             }
         };
         let timeout_error = |_| {
-            let message = format!("the Redis server {} does not answer", endpoint.name());
+            let message = format!("the Redis server {} does not respond", endpoint.name());
             BackendError::not_applied(ErrorCategory::Connection, message)
         };
         let dialed = timeout(endpoint.connect_timeout, dialed).await;

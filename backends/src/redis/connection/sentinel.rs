@@ -131,8 +131,8 @@ impl SentinelClient {
         let Some(primary) = choose_primary(&reports, self.nodes.len(), last_epoch) else {
             return Err(match best_error {
                 Some(best_error) if reports.is_empty() => best_error,
-                _ if reports.is_empty() => self.lookup_error("no Sentinel answers"),
-                _ => self.lookup_error("the Sentinels that answer are behind the last failover"),
+                _ if reports.is_empty() => self.lookup_error("no Sentinel responds"),
+                _ => self.lookup_error("the Sentinels that respond are behind the last failover"),
             });
         };
 
@@ -163,7 +163,7 @@ impl SentinelClient {
                 Err(RedisBackendError::new(
                     ErrorCategory::Connection,
                     CallOutcome::NotApplied,
-                    format!("the Sentinel {} does not answer", node.name()),
+                    format!("the Sentinel {} does not respond", node.name()),
                 ))
             })?;
 
@@ -172,7 +172,7 @@ impl SentinelClient {
                 ErrorCategory::Protocol,
                 CallOutcome::NotApplied,
                 format!(
-                    "the Sentinel {} gives an answer that is not understood",
+                    "the Sentinel {} sent a response that is not understood",
                     node.name()
                 ),
             )

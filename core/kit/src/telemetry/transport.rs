@@ -63,7 +63,7 @@ impl OtlpTransport {
         request: Request<Bytes>,
     ) -> Result<Response<Bytes>, HttpError> {
         let result = tokio::time::timeout(self.timeout, self.send(request)).await;
-        result.map_err(|_| format!("no answer within {:?}", self.timeout))?
+        result.map_err(|_| format!("no response within {:?}", self.timeout))?
     }
 
     fn tls(&self) -> Result<Arc<ClientConfig>, HttpError> {
@@ -90,7 +90,10 @@ impl HttpClient for OtlpTransport {
         // Log only when the outcome differs from that of the previous export.
         let failure = match &result {
             Ok(response) if response.status().is_success() => None,
-            Ok(response) => Some(format!("the collector answered {}", response.status())),
+            Ok(response) => Some(format!(
+                "the collector responded with {}",
+                response.status()
+            )),
             Err(error) => Some(root_cause(error.as_ref())),
         };
         if std::mem::replace(&mut *self.last_failure.lock(), failure.clone()) != failure {
@@ -236,7 +239,7 @@ mod tests {
             .send_with_timeout(request(&uri))
             .await
             .unwrap_err();
-        assert_eq!(error.to_string(), "no answer within 50ms");
+        assert_eq!(error.to_string(), "no response within 50ms");
         drop(listener.accept().await.unwrap());
 
         transport.timeout = TEST_TIMEOUT;

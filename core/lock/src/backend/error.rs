@@ -83,7 +83,7 @@ impl BackendError {
         Self::new(
             ErrorCategory::Timeout,
             CallOutcome::Unknown,
-            "the backend did not answer in time",
+            "the backend did not respond in time",
         )
     }
 

@@ -121,7 +121,7 @@ async function refresh() {
     document.body.dataset.ready = "true";
     showConnection("live", "good");
   } catch {
-    showConnection("no answer, trying again", "bad");
+    showConnection("no response, trying again", "bad");
   }
   setTimeout(refresh, document.hidden ? 5000 : 1000);
 }

@@ -11,7 +11,7 @@ fn status_body(patch: Value) -> Vec<u8> {
             "backend": "redis", "class": "BestEffort",
             "conditions": [
                 {"type": "Accepted", "status": "False", "reason": "Invalid", "message": "spec.x: is not a field"},
-                {"type": "BackendReady", "status": "True", "reason": "Connected", "message": "the backend answers"},
+                {"type": "BackendReady", "status": "True", "reason": "Connected", "message": "the backend responds"},
             ],
             "findings": [], "held": 3, "waiters": 0,
         }],

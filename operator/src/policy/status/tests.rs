@@ -402,7 +402,7 @@ fn held_back_names_the_pods_and_is_written_when_they_change() {
         ("False", "HeldBack")
     );
     assert!(
-        condition.message.contains("do not answer: a, b."),
+        condition.message.contains("do not respond: a, b."),
         "{condition:?}"
     );
 

@@ -79,7 +79,7 @@ impl BucketClient {
             error_chain(error).find_map(|cause| cause.downcast_ref::<BackendError>());
         transport_error.cloned().unwrap_or_else(|| {
             let message = format!(
-                "{} does not answer as a bucket does: check endpoint and credentials ({error})",
+                "{} does not respond as a bucket does: check endpoint and credentials ({error})",
                 self.config.url
             );
             BackendError::new(ErrorCategory::Config, CallOutcome::Unknown, message)

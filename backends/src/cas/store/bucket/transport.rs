@@ -100,7 +100,7 @@ impl BucketTransport {
         let server = if is_bucket {
             format!("the bucket {bucket} at {host}")
         } else {
-            format!("{host}, which is asked for the pod's identity (or set credentialsSecretRef),")
+            format!("{host}, which provides the pod's identity (or set credentialsSecretRef),")
         };
 
         let client = self.connections.connection().await?;
@@ -208,7 +208,7 @@ fn classify_response(
         ),
         _ => (
             reasons::VERSION_UNSUPPORTED,
-            "does not answer as a bucket with conditional writes does: check endpoint",
+            "does not respond as a bucket with conditional writes does: check endpoint",
         ),
     };
 

@@ -183,7 +183,7 @@ impl EtcdEndpoint {
         }
 
         let message = format!(
-            "{} is not a client URL of etcd 3.4 or newer: GET /version does not answer as etcd does",
+            "{} is not a client URL of etcd 3.4 or newer: GET /version does not respond as etcd does",
             self.url
         );
         connect_error(ErrorCategory::Config, message).with_reason("VersionUnsupported")

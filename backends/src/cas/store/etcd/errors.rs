@@ -26,7 +26,7 @@ pub(super) fn needs_new_token(status: &Status) -> bool {
 /// The status that stands in for the response of an unresponsive member. The call may have taken
 /// effect.
 pub(super) fn unresponsive_status() -> Status {
-    Status::unavailable("the member does not answer")
+    Status::unavailable("the member does not respond")
 }
 
 /// Converts the status of a failed call, which comes from either etcd or the connection.
@@ -112,7 +112,7 @@ pub(super) fn connect_error(category: ErrorCategory, message: String) -> Backend
 
 /// Builds the error for a member that did not respond in time while a connection was being set up.
 pub(super) fn connect_timeout(server: &str) -> BackendError {
-    let message = format!("etcd at {server} does not answer");
+    let message = format!("etcd at {server} does not respond");
     connect_error(ErrorCategory::Timeout, message)
 }
 

@@ -41,7 +41,7 @@ impl ReadBatcher {
         let pending = self.0.submit(range, |ranges| async move {
             read_batch(&connections, &connection, ranges).await
         });
-        let missing = || Err(errors::protocol_error("etcd did not answer a read"));
+        let missing = || Err(errors::protocol_error("etcd did not respond to a read"));
         pending.await.unwrap_or_else(missing)
     }
 }
@@ -85,7 +85,7 @@ async fn read_in_transaction(
 
     let results = response.responses.into_iter().map(|op| match op.response {
         Some(OpResponse::Range(range)) => Ok((response.header, range)),
-        _ => Err(errors::protocol_error("etcd did not answer a read")),
+        _ => Err(errors::protocol_error("etcd did not respond to a read")),
     });
     Ok(results.collect())
 }

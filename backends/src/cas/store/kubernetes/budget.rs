@@ -62,7 +62,7 @@ impl RequestBudget {
         }
 
         let message = format!(
-            "the API server is overloaded and asked for a pause of {remaining:.1?} (Retry-After)"
+            "the API server is overloaded and requested a pause of {remaining:.1?} (Retry-After)"
         );
         Err(BackendError::not_applied(
             ErrorCategory::Unavailable,

@@ -70,7 +70,7 @@ impl ErrorCode {
             Self(code) => BackendError::new(
                 ErrorCategory::Protocol,
                 CallOutcome::Unknown,
-                format!("the ZooKeeper server {server} answered with error {code} at {path}"),
+                format!("the ZooKeeper server {server} responded with error {code} at {path}"),
             ),
         }
     }

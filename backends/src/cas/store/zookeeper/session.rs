@@ -76,7 +76,7 @@ impl Dialer for ZookeeperDialer {
     ) -> Result<ZookeeperSession, BackendError> {
         let step_timeout = manager::dial_step_timeout(self.member_count());
         let server = &self.config.servers[member];
-        let timed_out = |_| dial::connect_error(server, ErrorCategory::Timeout, "does not answer");
+        let timed_out = |_| dial::connect_error(server, ErrorCategory::Timeout, "does not respond");
 
         // Opening a session is a write to the ensemble, so afterwards this server has caught up
         // with everything that this process wrote earlier.

@@ -86,7 +86,7 @@ pub(super) enum OpReply {
 
 /// The received bytes do not follow the protocol.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("an answer ends early or has a wrong length")]
+#[error("a response ends early or has a wrong length")]
 pub(super) struct DecodeError;
 
 impl Op {
