@@ -4,8 +4,8 @@
 //! * The command's process group has exited before the lease's deadline, as measured on the boot
 //!   clock (see [`run`]).
 //! * The lease is only released after that group has exited, even if this program is killed.
-//! * A run is only marked as done after that group has exited with code 0, under a lease that was
-//!   never lost.
+//! * With `--once`, a run is only marked as done after that group has exited with code 0, under a
+//!   lease that was never lost.
 //!
 //! # Must not depend on
 //! An async runtime, or the sidecar's code. The program is small, starts in a millisecond, and only

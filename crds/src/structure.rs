@@ -53,7 +53,6 @@ fn check_object(
 }
 
 fn check_value(schema: &Value, value: &mut Value, path: &str, violations: &mut Vec<Violation>) {
-    // Only `x-kubernetes-int-or-string` has no type.
     let schema_type = schema["type"].as_str();
     let errors = match (schema_type, value) {
         (Some("object"), Value::Object(object)) => {
@@ -63,6 +62,8 @@ fn check_value(schema: &Value, value: &mut Value, path: &str, violations: &mut V
             check_items(schema, list, path, violations);
             vec![size_error(schema, "Items", list.len(), "items")]
         }
+        // A schema without a type is `x-kubernetes-int-or-string`, so `None` matches both this arm
+        // and the next.
         (Some("string") | None, Value::String(text)) => vec![
             enum_error(schema, text),
             size_error(schema, "Length", text.chars().count(), "characters"),

@@ -77,7 +77,8 @@ pub enum HistoryEvent {
         /// The fencing token that was sent with the write.
         token: u64,
         /// The value that the worker had read.
-        read: i64,
+        #[serde(rename = "read")]
+        value_read: i64,
         /// The value that the worker wrote.
         value: i64,
         /// Whether the resource accepted the write.
@@ -140,7 +141,7 @@ pub struct ReportedExpiry {
     /// The expiry according to the formula in `docs/api.md`: the worker's time before it sent the
     /// request, plus `waitedMs` and `expiresInMs`.
     #[serde(rename = "until")]
-    pub computed: u64,
+    pub from_expires_in: u64,
     /// The response's `validUntil`, converted from wall time to the history's clock.
     #[serde(rename = "valid")]
     pub valid_until: u64,

@@ -28,8 +28,8 @@ const MAX_AGREEMENT_ROUNDS: u32 = 8;
 
 /// One node's response to an attempt.
 struct NodeVote {
-    /// Whether the node had the hold to be released. `None` if there was no release, or if it
-    /// failed.
+    /// Whether the released hold existed on this node. `None` if the attempt included no release,
+    /// or if the release failed.
     was_owner: Option<bool>,
     /// The node's vote on the attempt.
     vote: Result<AcquireResponse, BackendError>,
@@ -61,14 +61,14 @@ pub(super) async fn run_attempt(
     });
 
     let mut votes = VoteCounter::new(nodes.quorum);
-    let mut owners = 0;
-    let mut non_owners = 0;
-    let mut timed_out = Vec::new();
+    let mut nodes_with_hold = 0;
+    let mut nodes_without_hold = 0;
+    let mut pending_nodes = Vec::new();
     while votes.result() == VoteResult::Undecided {
         let Some((node, response)) = responses.next().await else {
             // The remaining nodes have timed out, but the call may still reach them.
-            timed_out = votes.time_out_pending();
-            for node in &timed_out {
+            pending_nodes = votes.time_out_pending();
+            for node in &pending_nodes {
                 nodes
                     .node(*node)
                     .record_timed_out_call(request.ttl.as_duration());
@@ -77,8 +77,8 @@ pub(super) async fn run_attempt(
         };
 
         match response.was_owner {
-            Some(true) => owners += 1,
-            Some(false) => non_owners += 1,
+            Some(true) => nodes_with_hold += 1,
+            Some(false) => nodes_without_hold += 1,
             None => {}
         }
         votes.record(node, response.vote);
@@ -96,9 +96,16 @@ pub(super) async fn run_attempt(
             })
         }
         Err(failure) => {
-            timed_out.extend(votes.pending_nodes());
-            let is_undone =
-                undo_grants(nodes, &request, &votes, timed_out, responses, node_timeout).await;
+            pending_nodes.extend(votes.pending_nodes());
+            let is_undone = undo_grants(
+                nodes,
+                &request,
+                &votes,
+                pending_nodes,
+                responses,
+                node_timeout,
+            )
+            .await;
             match failure {
                 AttemptError::Busy if is_undone => AcquireResponse::Busy(votes.busy_info()),
                 AttemptError::Busy => return Err(unconfirmed_undo_error()),
@@ -114,11 +121,11 @@ pub(super) async fn run_attempt(
         }
     };
 
-    // Count the nodes that did not report ownership as owners, because they may have been part of
-    // the released hold's majority.
-    let unknown = nodes.quorum.nodes() - owners - non_owners;
+    // A node that did not say whether it had the hold may have been part of the hold's majority, so
+    // assume that it had the hold.
+    let unknown = nodes.quorum.nodes() - nodes_with_hold - nodes_without_hold;
     Ok(ReleaseResponse {
-        was_owner: owners > 0 && nodes.quorum.is_majority(owners + unknown),
+        was_owner: nodes_with_hold > 0 && nodes.quorum.is_majority(nodes_with_hold + unknown),
         next: Some(next),
     })
 }
@@ -151,7 +158,7 @@ async fn request_vote(
         Err(error) => return (index, failed_vote(error)),
     };
 
-    let vote_error = node.vote_error(
+    let ineligibility = node.ineligibility(
         &connection,
         nodes.longest_ttl.get(),
         nodes.config.allow_eviction,
@@ -159,7 +166,7 @@ async fn request_vote(
     );
 
     let scripts = &nodes.scripts;
-    let response = match (release, vote_error) {
+    let response = match (release, ineligibility) {
         (None, Some(error)) => failed_vote(error),
         (None, None) => NodeVote {
             was_owner: None,
@@ -167,8 +174,8 @@ async fn request_vote(
                 .acquire(&connection, &request, Some(proposed_token))
                 .await,
         },
-        (Some(release), vote_error) => {
-            let next = vote_error.is_none().then_some(&*request);
+        (Some(release), ineligibility) => {
+            let next = ineligibility.is_none().then_some(&*request);
             match scripts
                 .release_and_acquire(
                     &connection,
@@ -181,7 +188,7 @@ async fn request_vote(
                 Err(error) => failed_vote(error),
                 Ok(ReleaseResponse { was_owner, next }) => NodeVote {
                     was_owner: Some(was_owner),
-                    vote: match (next, vote_error) {
+                    vote: match (next, ineligibility) {
                         (Some(acquired), _) => Ok(acquired),
                         (None, Some(error)) => Err(error),
                         (None, None) => Err(BackendError::timeout()),
@@ -204,7 +211,7 @@ async fn decide_token(
 ) -> Result<BackendToken, AttemptError> {
     let token = match votes.result() {
         VoteResult::Granted(token) => token,
-        VoteResult::Raise(largest) => {
+        VoteResult::TokensDiffer(largest) => {
             let granted = votes.grants.iter().map(|(node, _)| *node).collect();
             agree_on_token(nodes, &PendingHold::from_request(request), granted, largest).await?
         }
@@ -340,13 +347,13 @@ fn finish_in_background<F>(
 /// Undoes the grants of a failed attempt: immediately on the nodes that have granted it, and in the
 /// background on slow nodes that grant it later.
 ///
-/// Returns whether all nodes in the first group confirmed this within `node_timeout`. A node cannot
-/// vote on the attempt again until it has confirmed.
+/// Returns whether all nodes that had already granted the attempt confirmed the undo within
+/// `node_timeout`. A node cannot vote on the attempt again until it has confirmed.
 async fn undo_grants<F>(
     nodes: &Arc<NodeSet>,
     request: &Arc<AcquireRequest>,
     votes: &VoteCounter,
-    unresponsive: Vec<usize>,
+    pending_nodes: Vec<usize>,
     mut remaining: NodeResponses<F>,
     node_timeout: Duration,
 ) -> bool
@@ -358,7 +365,7 @@ where
         return true;
     }
 
-    for node in granted.iter().chain(&unresponsive) {
+    for node in granted.iter().chain(&pending_nodes) {
         nodes.node(*node).begin_undo(request.hold);
     }
 
@@ -388,8 +395,8 @@ where
                             {
                                 undos.push(undo_on_node(&nodes, node, &request));
                             }
-                            // The node did not grant the attempt, so no undo is sent that could
-                            // affect a later grant.
+                            // The node reported no grant, so it gets no undo. It may vote again,
+                            // because there is no undo in flight that could remove a later grant.
                             Some((node, _)) => nodes.node(node).finish_undo(request.hold),
                         },
                         _ = undos.next(), if !undos.is_empty() => {}

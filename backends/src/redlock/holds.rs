@@ -47,7 +47,7 @@ pub(super) async fn renew(
     });
 
     let mut extended = 0;
-    let mut non_owners = 0;
+    let mut nodes_without_hold = 0;
     let mut errors = Vec::new();
     let mut oldest_waiter = None;
     let mut assigned_tokens = Vec::new();
@@ -62,26 +62,27 @@ pub(super) async fn renew(
                 assigned_tokens.extend(token.map(|token| (node, token)));
                 oldest_waiter = older_waiter(oldest_waiter, remote_waiter);
             }
-            Ok(RenewResponse::NotOwner) => non_owners += 1,
+            Ok(RenewResponse::NotOwner) => nodes_without_hold += 1,
             Err(error) => errors.push(error),
         }
 
         // Stop as soon as one outcome has a majority, or neither can still reach one.
         let pending = responses.pending_count();
         if quorum.is_majority(extended)
-            || quorum.is_majority(non_owners)
-            || !quorum.is_majority(extended + pending) && !quorum.is_majority(non_owners + pending)
+            || quorum.is_majority(nodes_without_hold)
+            || !quorum.is_majority(extended + pending)
+                && !quorum.is_majority(nodes_without_hold + pending)
         {
             break;
         }
     }
     nodes.read_in_background(responses);
 
-    if quorum.is_majority(non_owners) {
+    if quorum.is_majority(nodes_without_hold) {
         return Ok(RenewResponse::NotOwner);
     }
     if !quorum.is_majority(extended) {
-        let error = nodes.quorum_error(extended + non_owners, &errors);
+        let error = nodes.quorum_error(extended + nodes_without_hold, &errors);
         return Err(BackendError::new(
             error.category(),
             CallOutcome::Unknown,
@@ -148,25 +149,25 @@ pub(super) async fn release(
         async move { (index, release_on_node(&nodes, index, &request).await) }
     });
 
-    let mut owners = 0;
-    let mut non_owners = 0;
+    let mut nodes_with_hold = 0;
+    let mut nodes_without_hold = 0;
     let mut abandoned = 0;
     let mut errors = Vec::new();
     while let Some((_, response)) = responses.next().await {
         match response {
-            Ok(Some(true)) => owners += 1,
-            Ok(Some(false)) => non_owners += 1,
+            Ok(Some(true)) => nodes_with_hold += 1,
+            Ok(Some(false)) => nodes_without_hold += 1,
             Ok(None) => abandoned += 1,
             Err(error) => errors.push(error),
         }
 
-        if quorum.is_majority(owners) || quorum.is_majority(non_owners) {
+        if quorum.is_majority(nodes_with_hold) || quorum.is_majority(nodes_without_hold) {
             break;
         }
     }
     nodes.read_in_background(responses);
 
-    let responded = owners + non_owners + abandoned;
+    let responded = nodes_with_hold + nodes_without_hold + abandoned;
     if !quorum.is_majority(responded) {
         let error = nodes.quorum_error(responded, &errors);
         return Err(BackendError::new(
@@ -176,11 +177,11 @@ pub(super) async fn release(
         ));
     }
 
-    // Count the nodes that did not report ownership as owners, because they may have been part of
-    // the hold's majority.
-    let unknown = quorum.nodes() - owners - non_owners;
+    // A node that did not say whether it had the hold may have been part of the hold's majority, so
+    // assume that it had the hold.
+    let unknown = quorum.nodes() - nodes_with_hold - nodes_without_hold;
     Ok(ReleaseResponse {
-        was_owner: owners > 0 && quorum.is_majority(owners + unknown),
+        was_owner: nodes_with_hold > 0 && quorum.is_majority(nodes_with_hold + unknown),
         next: None,
     })
 }

@@ -89,9 +89,9 @@ impl QuorumNode {
             .filter(|finding| finding.is_fatal)
     }
 
-    /// Returns an error if this node may not vote on the attempt, either because the node is
-    /// ineligible or because an undo of the attempt is pending.
-    pub(super) fn vote_error(
+    /// Returns the reason why this node may not vote on the attempt, if there is one: a finding
+    /// makes it ineligible, or an undo of the attempt is pending.
+    pub(super) fn ineligibility(
         &self,
         connection: &RedisConnection,
         longest_ttl: Ttl,

@@ -67,11 +67,11 @@ impl VoteCounter {
 
     /// Records a timeout for every node that has not responded, and returns their indices.
     pub fn time_out_pending(&mut self) -> Vec<usize> {
-        let timed_out = self.pending_nodes();
-        for node in &timed_out {
+        let pending_nodes = self.pending_nodes();
+        for node in &pending_nodes {
             self.record(*node, Err(BackendError::timeout()));
         }
-        timed_out
+        pending_nodes
     }
 
     /// Returns the result of the votes so far.

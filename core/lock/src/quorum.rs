@@ -13,8 +13,8 @@
 //!   hold's token is a number that a *majority* assigned to it, so two holds cannot have the same
 //!   token. The majority of a later hold shares a node with that of every earlier hold, and that
 //!   node has moved on to larger numbers by then. If the first responses disagree, the caller
-//!   requests that the nodes assign the largest of their numbers ([`VoteResult::Raise`]) until a
-//!   majority agrees.
+//!   requests that the nodes assign the largest of their numbers ([`VoteResult::TokensDiffer`])
+//!   until a majority agrees.
 //! * **Validity.** A grant is valid only for the part of the ttl that remains when the responses
 //!   arrive ([`is_still_valid`]).
 //!
@@ -65,7 +65,7 @@ pub enum VoteResult {
     Granted(BackendToken),
     /// A majority granted the hold, but disagrees on its token. The caller must request that the
     /// nodes assign this number, which is the largest so far.
-    Raise(BackendToken),
+    TokensDiffer(BackendToken),
     /// A majority of nodes responded, but the attempt can no longer win: the key is held, or the
     /// vote was split.
     Busy,
@@ -171,7 +171,7 @@ impl Ballot {
                 return VoteResult::Granted(token);
             }
             if let Some(largest) = granted.iter().max() {
-                return VoteResult::Raise(*largest);
+                return VoteResult::TokensDiffer(*largest);
             }
         }
 
@@ -237,8 +237,8 @@ pub fn assign(last: u64, proposed: u64) -> u64 {
 }
 
 /// Returns the number that a node assigns when a hold with the number `current` is to be raised to
-/// `requested` (see [`VoteResult::Raise`]). The result is `requested` if that equals `current` or
-/// is above the node's `last` number, and `last + 1` otherwise.
+/// `requested` (see [`VoteResult::TokensDiffer`]). The result is `requested` if that equals
+/// `current` or is above the node's `last` number, and `last + 1` otherwise.
 pub fn raise(last: u64, current: u64, requested: u64) -> u64 {
     if requested == current {
         current

@@ -193,7 +193,7 @@ impl RedlockState {
 
         let token = match vote_result(&votes) {
             VoteResult::Granted(token) => Some(token),
-            VoteResult::Raise(largest) => self.raise_token(client, largest.get()),
+            VoteResult::TokensDiffer(largest) => self.raise_token(client, largest.get()),
             _ => None,
         };
 

@@ -174,7 +174,7 @@ fn check_resources(history: &[HistoryEntry]) -> Vec<Violation> {
         if let HistoryEvent::Write {
             key,
             token,
-            read,
+            value_read,
             value,
             is_applied: true,
         } = &entry.event
@@ -186,10 +186,10 @@ fn check_resources(history: &[HistoryEntry]) -> Vec<Violation> {
                     tokens: (*last_token, *token),
                 });
             }
-            if read != current {
+            if value_read != current {
                 violations.push(Violation::LostUpdate {
                     key: key.clone(),
-                    values: (*current, *read),
+                    values: (*current, *value_read),
                 });
             }
 
@@ -211,7 +211,7 @@ fn check_expiries(history: &[HistoryEntry]) -> Vec<Violation> {
             continue;
         };
         let ReportedExpiry {
-            computed,
+            from_expires_in,
             valid_until,
         } = *expiry;
         let lease = entry.lease;
@@ -225,10 +225,10 @@ fn check_expiries(history: &[HistoryEntry]) -> Vec<Violation> {
         }
         *last = valid_until.max(*last);
 
-        if valid_until + EXPIRY_TOLERANCE_US < computed {
+        if valid_until + EXPIRY_TOLERANCE_US < from_expires_in {
             violations.push(Violation::ExpiryMismatch {
                 lease,
-                excess: computed - valid_until,
+                excess: from_expires_in - valid_until,
             });
         }
     }

@@ -128,7 +128,7 @@ impl RoundContext {
         let valid_for_ms = millis("expiresInMs")? + millis("waitedMs").unwrap_or(0);
 
         Some(ReportedExpiry {
-            computed: sent_at + valid_for_ms * 1000,
+            from_expires_in: sent_at + valid_for_ms * 1000,
             valid_until: self.parse_valid_until(response)?,
         })
     }
@@ -138,7 +138,7 @@ impl RoundContext {
     pub(super) fn expiry_from_event(&self, event: &Value) -> Option<ReportedExpiry> {
         let valid_until = self.parse_valid_until(event)?;
         Some(ReportedExpiry {
-            computed: valid_until,
+            from_expires_in: valid_until,
             valid_until,
         })
     }
@@ -168,23 +168,23 @@ impl RoundContext {
         resource.counter
     }
 
-    /// Sets a key's counter to `read + 1` unless the token is stale, and records the write. The
-    /// check and the write are atomic, like a conditional `UPDATE` in a database.
-    pub(super) fn write(&self, sidecar: usize, lease: u32, key: &str, token: u64, read: i64) {
+    /// Sets a key's counter to `value_read + 1` unless the token is stale, and records the write.
+    /// The check and the write are atomic, like a conditional `UPDATE` in a database.
+    pub(super) fn write(&self, sidecar: usize, lease: u32, key: &str, token: u64, value_read: i64) {
         let mut resources = self.0.resources.lock();
         let resource = resources.entry(key.to_owned()).or_default();
 
         let is_applied = !self.0.fencing_enabled || token >= resource.highest_token;
         if is_applied {
-            resource.counter = read + 1;
+            resource.counter = value_read + 1;
             resource.highest_token = token.max(resource.highest_token);
         }
 
         let event = HistoryEvent::Write {
             key: key.to_owned(),
             token,
-            read,
-            value: read + 1,
+            value_read,
+            value: value_read + 1,
             is_applied,
         };
         self.record(sidecar, lease, event);

@@ -275,14 +275,14 @@ impl Worker {
             tokens
         };
         let keys = keys.into_iter().map(|(key, token)| {
-            let read = self.context.read(&key, token);
-            (key, token, read)
+            let value_read = self.context.read(&key, token);
+            (key, token, value_read)
         });
         Ok(HeldLease {
             lease,
             id,
             keys: keys.collect(),
-            expiry: expiry.computed,
+            expiry: expiry.from_expires_in,
             connection,
             stream: None,
         })
@@ -290,9 +290,9 @@ impl Worker {
 
     /// Writes to the resource of each key, whether or not the lease is still valid.
     fn write_resources(&self, held: &HeldLease) {
-        for (key, token, read) in &held.keys {
+        for (key, token, value_read) in &held.keys {
             self.context
-                .write(self.sidecar, held.lease, key, *token, *read);
+                .write(self.sidecar, held.lease, key, *token, *value_read);
         }
     }
 
@@ -365,7 +365,7 @@ impl Worker {
         match response {
             Ok((StatusCode::OK, status)) => {
                 if let Some(expiry) = self.context.expiry_from_response(sent_at, &status) {
-                    held.expiry = held.expiry.max(expiry.computed);
+                    held.expiry = held.expiry.max(expiry.from_expires_in);
                     self.record(held.lease, HistoryEvent::ExpiryReported(expiry));
                 }
                 true

@@ -54,7 +54,7 @@ pub fn reply(input: &[u8]) {
 
     match votes.result() {
         VoteResult::Undecided => panic!("the vote is undecided although no node is outstanding"),
-        VoteResult::Granted(token) | VoteResult::Raise(token) => {
+        VoteResult::Granted(token) | VoteResult::TokensDiffer(token) => {
             assert!(quorum.is_majority(grants));
             assert!(votes.grants.iter().any(|(_, proposed)| *proposed == token));
         }

@@ -15,13 +15,13 @@ use super::{
     report::PolicyReport,
 };
 
-/// A pod that is *bound* to the policy being reconciled, which means that the pod's annotation
-/// names the policy.
+/// A pod whose annotation references the policy being reconciled. The policy's status counts these
+/// pods in `pods.bound`.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct BoundPod {
+pub struct PolicyPod {
     /// The pod's name, without its namespace.
     pub name: String,
-    /// The pod's state, which is never [`PodState::Terminated`].
+    /// The pod's state, which is never [`PodState::TerminatingOrTerminated`].
     pub state: PodState,
     /// The sidecar's latest report on the policy, if there is one.
     pub report: Option<PolicyReport>,
@@ -36,9 +36,9 @@ impl ReconcileContext {
 
     /// Returns the pods that reference a policy, sorted by name.
     pub(super) fn pods_referencing(&self, namespace: &str, policy: &str) -> Vec<Arc<Pod>> {
-        let is_bound =
+        let references_policy =
             |pod: &Pod| pod::namespace(pod) == namespace && pod::policy_names(pod).contains(policy);
-        let mut pods = self.pods.state_filter(is_bound);
+        let mut pods = self.pods.state_filter(references_policy);
         pods.sort_by(|a, b| a.metadata.name.cmp(&b.metadata.name));
         pods
     }
@@ -53,16 +53,19 @@ impl ReconcileContext {
     /// Returns the pods that count towards a policy's status, and whether reports are still
     /// missing. A report is missing if a sidecar was already running when this replica became the
     /// leader, and has since neither responded nor failed two polls.
-    pub(super) fn bound_pods(&self, policy: &ObservedPolicy) -> (Vec<BoundPod>, bool) {
+    pub(super) fn pods_for_status(&self, policy: &ObservedPolicy) -> (Vec<PolicyPod>, bool) {
         let sidecars = self.sidecars.lock();
         let mut pods = Vec::new();
         let mut lacks_reports = false;
 
         for pod in self.pods_referencing(policy.namespace(), policy.name()) {
             let state = pod::state(&pod);
-            if let Some(sidecar) = sidecars.get(&pod).filter(|_| state != PodState::Terminated) {
-                lacks_reports |= sidecar.is_inherited;
-                pods.push(BoundPod {
+            if let Some(sidecar) = sidecars
+                .get(&pod)
+                .filter(|_| state != PodState::TerminatingOrTerminated)
+            {
+                lacks_reports |= sidecar.awaits_first_report;
+                pods.push(PolicyPod {
                     name: pod.name_any(),
                     state,
                     report: sidecar.policy_report(policy.name()).cloned(),

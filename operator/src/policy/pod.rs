@@ -33,7 +33,7 @@ pub enum PodState {
     Running(SocketAddr),
     /// The pod's containers have terminated, or the pod is being deleted. It no longer counts
     /// towards the status of its policies.
-    Terminated,
+    TerminatingOrTerminated,
 }
 
 /// Returns the label selector for the pods that opt in to injection.
@@ -56,7 +56,7 @@ pub fn policy_names(pod: &Pod) -> BTreeSet<&str> {
 /// Derives a pod's state from its deletion timestamp, phase, containers and IP address.
 pub fn state(pod: &Pod) -> PodState {
     if pod.metadata.deletion_timestamp.is_some() || has_terminated(pod) {
-        return PodState::Terminated;
+        return PodState::TerminatingOrTerminated;
     }
     if !has_sidecar(pod) {
         return PodState::NoSidecar;

@@ -77,7 +77,7 @@ async fn update_objects(
         Err(reason) => (None, DeliveryOutcome::Invalid(reason)),
     };
 
-    let (pods, lacks_reports) = context.bound_pods(policy);
+    let (pods, lacks_reports) = context.pods_for_status(policy);
     let before = policy.status();
     let after = status::build(policy, backend, &delivery, &pods, context.clock.wall());
 

@@ -38,14 +38,14 @@ pub(super) struct SidecarState {
     pub(super) out_of_sync_since: Option<Instant>,
     /// Whether the sidecar was already running when this replica became the leader, and has since
     /// neither responded nor failed two polls.
-    pub(super) is_inherited: bool,
+    pub(super) awaits_first_report: bool,
 }
 
 impl SidecarTracker {
     /// Creates a tracker from the initial list of pods.
     pub(super) fn new<'a>(pods: impl Iterator<Item = &'a Pod>, listed_at: Instant) -> Self {
         let initial_state = |pod: &Pod| SidecarState {
-            is_inherited: matches!(pod::state(pod), PodState::Running(_)),
+            awaits_first_report: matches!(pod::state(pod), PodState::Running(_)),
             ..SidecarState::default()
         };
         let by_uid = pods
@@ -157,7 +157,7 @@ impl SidecarState {
             return false;
         }
 
-        let is_new = std::mem::take(&mut self.is_inherited) || self.report != report;
+        let is_new = std::mem::take(&mut self.awaits_first_report) || self.report != report;
         self.report = report;
         is_new || has_caught_up
     }

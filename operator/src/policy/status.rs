@@ -14,7 +14,7 @@ use pawl_kit::clock::WallTime;
 
 use super::{
     ObservedPolicy,
-    dereference::BoundPod,
+    dereference::PolicyPod,
     handover::HandoverWait,
     pod::PodState,
     report::{ConditionState, PolicyReport, ServingState},
@@ -46,7 +46,7 @@ pub fn build(
     policy: &ObservedPolicy,
     kind: Option<BackendKind>,
     delivery: &DeliveryOutcome,
-    pods: &[BoundPod],
+    pods: &[PolicyPod],
     now: WallTime,
 ) -> LockPolicyStatus {
     let generation = policy.generation();
@@ -98,7 +98,7 @@ pub fn is_equivalent(a: &LockPolicyStatus, b: &LockPolicyStatus) -> bool {
 
 fn accepted_condition(
     delivery: &DeliveryOutcome,
-    pods: &[BoundPod],
+    pods: &[PolicyPod],
     generation: i64,
 ) -> ConditionState {
     if let DeliveryOutcome::Invalid(reason) = delivery {
@@ -122,7 +122,7 @@ fn accepted_condition(
         .unwrap_or_else(|| ConditionState::new_true(reasons::VALID, ""))
 }
 
-fn backend_ready_condition(pods: &[BoundPod]) -> ConditionState {
+fn backend_ready_condition(pods: &[PolicyPod]) -> ConditionState {
     let reports: Vec<_> = active_reports(pods).collect();
     if reports.is_empty() {
         let message = if pods.is_empty() {
@@ -154,14 +154,14 @@ fn backend_ready_condition(pods: &[BoundPod]) -> ConditionState {
 fn propagated_condition(
     policy: &ObservedPolicy,
     delivery: &DeliveryOutcome,
-    pods: &[BoundPod],
+    pods: &[PolicyPod],
 ) -> ConditionState {
     let generation = policy.generation();
     if let DeliveryOutcome::HeldBack(wait) = delivery {
         return ConditionState::new_false(reasons::HELD_BACK, held_back_message(wait));
     }
 
-    let pod_names_where = |predicate: &dyn Fn(&BoundPod) -> bool| -> Vec<&str> {
+    let pod_names_where = |predicate: &dyn Fn(&PolicyPod) -> bool| -> Vec<&str> {
         let pods = pods.iter().filter(|pod| predicate(pod));
         pods.map(|pod| pod.name.as_str()).collect()
     };
@@ -263,8 +263,8 @@ fn ready_condition(parts: &[(&str, ConditionState)]) -> ConditionState {
     }
 }
 
-fn count_pods(pods: &[BoundPod], generation: i64) -> PodCounts {
-    let count = |predicate: &dyn Fn(&BoundPod) -> bool| {
+fn count_pods(pods: &[PolicyPod], generation: i64) -> PodCounts {
+    let count = |predicate: &dyn Fn(&PolicyPod) -> bool| {
         u32::try_from(pods.iter().filter(|pod| predicate(pod)).count()).unwrap_or(u32::MAX)
     };
 
@@ -282,7 +282,7 @@ fn count_pods(pods: &[BoundPod], generation: i64) -> PodCounts {
 }
 
 /// Returns whether the pod's sidecar has read `generation` and is serving it.
-fn serves_generation(pod: &BoundPod, generation: i64) -> bool {
+fn serves_generation(pod: &PolicyPod, generation: i64) -> bool {
     let report = pod.report.as_ref();
     report.is_some_and(|report| {
         report.served_generation == Some(generation)
@@ -292,7 +292,7 @@ fn serves_generation(pod: &BoundPod, generation: i64) -> bool {
 }
 
 /// Returns each pod's name and report, skipping sidecars that report the policy as removed.
-fn active_reports(pods: &[BoundPod]) -> impl Iterator<Item = (&str, &PolicyReport)> {
+fn active_reports(pods: &[PolicyPod]) -> impl Iterator<Item = (&str, &PolicyReport)> {
     pods.iter().filter_map(|pod| {
         let report = pod.report.as_ref()?;
         (report.state != ServingState::Removed).then_some((pod.name.as_str(), report))
@@ -306,7 +306,7 @@ fn active_reports(pods: &[BoundPod]) -> impl Iterator<Item = (&str, &PolicyRepor
 /// are considered. The resulting message lists the affected pods and quotes the message of the
 /// first one.
 fn most_common_failure<'a>(
-    pods: &'a [BoundPod],
+    pods: &'a [PolicyPod],
     select_condition: impl Fn(&'a PolicyReport) -> &'a ConditionState,
     filter: impl Fn(&&PolicyReport) -> bool,
 ) -> Option<ConditionState> {

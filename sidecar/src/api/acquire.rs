@@ -74,8 +74,8 @@ pub(super) fn start(
         .map(AcquireKeys::One)
         .or(body.keys.map(AcquireKeys::Multiple));
     let keys = keys.ok_or_else(|| BodyError::missing("keys"))?;
-    let process = body
-        .is_bound
+    let process_exit = body
+        .binds_to_process
         .then(|| api.process_watcher.watch(socket))
         .transpose()?;
 
@@ -88,13 +88,13 @@ pub(super) fn start(
     match (options.is_attached, IdempotencyKey::from_request(request)?) {
         (false, None) => {
             let waiter = api.engine.begin_acquire(&policy, keys, options)?;
-            Ok(NextStep::Acquire(waiter, context, process))
+            Ok(NextStep::Acquire(waiter, context, process_exit))
         }
         // There is no need to watch the process: its exit closes the connection, which releases the
         // lease.
         (true, None) => {
             let waiter = api.engine.begin_acquire(&policy, keys, options)?;
-            Ok(NextStep::Stream(Box::new(EventStream::Hold(
+            Ok(NextStep::Stream(Box::new(EventStream::Acquire(
                 waiter,
                 context,
                 body.stream_options,
@@ -106,7 +106,7 @@ pub(super) fn start(
             // releases the lease if no caller receives the grant.
             let work = |cache_entry| async move {
                 let id = engine.acquire(&policy, keys, options).await?.lease_id;
-                let delivery = GrantDelivery::new(&engine, id, process, Some(cache_entry));
+                let delivery = GrantDelivery::new(&engine, id, process_exit, Some(cache_entry));
                 Ok((id, Some(delivery)))
             };
 

@@ -24,7 +24,7 @@ pub struct RequestBody {
     /// `ttl`, `wait`, `owner`, `mode`, `renew`, `maxHold`, `minHold` and `keep`.
     pub options: AcquireOptions,
     /// `bind`: whether the lease is released when the caller's process exits.
-    pub is_bound: bool,
+    pub binds_to_process: bool,
     /// `notice` and `events`.
     pub stream_options: StreamOptions,
     /// `keys`: the keys of a multi-key acquire.
@@ -163,7 +163,7 @@ impl RequestBody {
                     &[("auto", RenewMode::Auto), ("manual", RenewMode::Manual)],
                 )?);
             }
-            "bind" => self.is_bound = parse_choice(value, &[("process", true)])?,
+            "bind" => self.binds_to_process = parse_choice(value, &[("process", true)])?,
             "notice" => self.stream_options.notice = Some(parse_duration(value)?),
             "events" => {
                 self.stream_options.is_quiet =

@@ -31,15 +31,15 @@ pub(super) struct GrantDelivery {
 }
 
 impl GrantDelivery {
-    /// Creates the guard for a new grant. If `process` is given, the lease is released when that
-    /// process exits.
+    /// Creates the guard for a new grant. If `process_exit` is given, the lease is released when
+    /// the watched process exits.
     pub(super) fn new(
         engine: &Engine,
         lease: LeaseId,
-        process: Option<ProcessExit>,
+        process_exit: Option<ProcessExit>,
         cache_entry: Option<EntryHandle>,
     ) -> Rc<Self> {
-        if let Some(exit) = process {
+        if let Some(exit) = process_exit {
             // An error means that the lease has already ended.
             let _ = engine.release_on_exit(&lease, exit);
         }

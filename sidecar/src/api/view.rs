@@ -78,7 +78,7 @@ pub(super) fn render_key(policy: &PolicyName, key: &Key, info: &KeyInfo, now: Wa
         }
         json.put("waiters", info.waiters);
         json.put("local", info.is_local);
-        json.put("confirmed", info.is_confirmed);
+        json.put("confirmed", info.is_certain);
         json.put_list("holders", &info.holders, put_holder);
     })
 }

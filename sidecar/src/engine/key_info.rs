@@ -17,7 +17,7 @@ pub struct KeyInfo {
     pub is_local: bool,
     /// Whether the view is certain. It is not if another sidecar holds the key and may only be
     /// retaining it, without a lease.
-    pub is_confirmed: bool,
+    pub is_certain: bool,
 }
 
 /// One holder of a key, at this sidecar or another.

@@ -40,7 +40,7 @@ fn result_is_decided_as_early_as_possible() {
             &[low, Silent, low, Silent, low],
             VoteResult::Granted(token(7)),
         ),
-        (&[low, high, low], VoteResult::Raise(token(9))),
+        (&[low, high, low], VoteResult::TokensDiffer(token(9))),
         (&[high, low, low, low], VoteResult::Granted(token(7))),
         (&[Refused, Refused], VoteResult::Undecided),
         (&[Refused, Refused, Refused], VoteResult::Busy),
@@ -130,7 +130,7 @@ proptest! {
             match last {
                 VoteResult::Undecided => {}
                 // Later votes can only turn a disagreement into an agreement.
-                VoteResult::Raise(_) => prop_assert!(matches!(result, VoteResult::Raise(_) | VoteResult::Granted(_))),
+                VoteResult::TokensDiffer(_) => prop_assert!(matches!(result, VoteResult::TokensDiffer(_) | VoteResult::Granted(_))),
                 _ => prop_assert_eq!(result, last),
             }
             last = result;

@@ -49,7 +49,7 @@ pub(super) struct KeyRequest<'a> {
 /// result is capped so that the same bug is not also reported as overlapping leases.
 fn effective_expiry(expiry: ReportedExpiry) -> u64 {
     expiry
-        .computed
+        .from_expires_in
         .min(expiry.valid_until + EXPIRY_TOLERANCE_US)
 }
 

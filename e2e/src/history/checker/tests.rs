@@ -29,7 +29,7 @@ fn acquire(at: u64, lease: u32) -> HistoryEntry {
 
 fn expiry_at(until: u64) -> ReportedExpiry {
     ReportedExpiry {
-        computed: until * MS,
+        from_expires_in: until * MS,
         valid_until: until * MS,
     }
 }
@@ -44,13 +44,13 @@ fn granted(at: u64, lease: u32, token: u64, until: u64) -> HistoryEntry {
     entry(at, lease, event)
 }
 
-/// An accepted write with `token`, by a worker that had read the value `read`.
-fn applied_write(at: u64, lease: u32, token: u64, read: i64) -> HistoryEntry {
+/// An accepted write with `token`, by a worker that had read `value_read`.
+fn applied_write(at: u64, lease: u32, token: u64, value_read: i64) -> HistoryEntry {
     let event = HistoryEvent::Write {
         key: "k".to_owned(),
         token,
-        read,
-        value: read + 1,
+        value_read,
+        value: value_read + 1,
         is_applied: true,
     };
     entry(at, lease, event)
@@ -228,7 +228,7 @@ fn decreasing_or_mismatched_expiries_are_rejected() {
     );
 
     let expiry = ReportedExpiry {
-        computed: 500 * MS,
+        from_expires_in: 500 * MS,
         valid_until: 100 * MS,
     };
     let tokens = vec![("k".to_owned(), 5)];

@@ -35,7 +35,8 @@ pub struct InjectedError {
     pub is_applied: bool,
 }
 
-/// A proxy in front of an API server that presents the same certificate. It stops when dropped.
+/// A proxy in front of an API server. The proxy presents the server's own certificate, and stops
+/// when it is dropped.
 pub struct ApiProxy {
     port: u16,
     shared: Arc<ProxyContext>,

@@ -44,7 +44,7 @@ impl SimulatedNode {
         }
     }
 
-    /// Creates a pod that is bound to the comma-separated `policies`, and starts a sidecar process
+    /// Creates a pod that references the comma-separated `policies`, and starts a sidecar process
     /// and a simulated kubelet for it. Asserts that the webhook injected the sidecar container.
     pub(super) async fn run_pod(&mut self, name: &str, policies: &str) {
         let directory = TempDir::with_prefix("pawl-node-").expect("the directory can be created");

@@ -36,7 +36,7 @@ fn the_policies_annotation_tolerates_spaces_and_duplicates() {
 }
 
 #[test]
-fn the_state_follows_from_sidecar_address_and_phase() {
+fn pod_state_depends_on_the_sidecar_container_the_ip_and_the_phase() {
     let running = |address: &str| PodState::Running(address.parse().unwrap());
     assert_eq!(state(&pod(json!({}))), running("10.0.0.7:4601"));
 
@@ -50,12 +50,15 @@ fn the_state_follows_from_sidecar_address_and_phase() {
         (json!({"status": null}), PodState::Starting),
         (
             json!({"status": {"phase": "Succeeded"}}),
-            PodState::Terminated,
+            PodState::TerminatingOrTerminated,
         ),
-        (json!({"status": {"phase": "Failed"}}), PodState::Terminated),
+        (
+            json!({"status": {"phase": "Failed"}}),
+            PodState::TerminatingOrTerminated,
+        ),
         (
             json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}}),
-            PodState::Terminated,
+            PodState::TerminatingOrTerminated,
         ),
         (
             json!({"spec": {"initContainers": null}}),
@@ -73,7 +76,12 @@ fn the_state_follows_from_sidecar_address_and_phase() {
 #[test]
 fn trimming_keeps_the_fields_that_are_read() {
     let original = pod(json!({"metadata": {
-        "annotations": {"pawl.dev/admin-port": "9000", "pawl.dev/policy-sum": "s", "other": "x"}
+        "annotations": {
+            "pawl.dev/admin-port": "9000",
+            "pawl.dev/policy-sum": "s",
+            "kubectl.kubernetes.io/last-applied-configuration": "{}",
+            "other": "x",
+        }
     }}));
     let mut trimmed = original.clone();
     trim(&mut trimmed);

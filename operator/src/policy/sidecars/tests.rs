@@ -70,7 +70,7 @@ fn a_new_leader_polls_an_unresponsive_sidecar_twice_before_giving_up() {
             sidecar.record_poll(None, OUT_OF_SYNC, at_secs(0)),
             has_given_up
         );
-        assert_eq!(sidecar.is_inherited, !has_given_up);
+        assert_eq!(sidecar.awaits_first_report, !has_given_up);
     }
 }
 

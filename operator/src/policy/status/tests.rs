@@ -44,15 +44,15 @@ fn healthy_report() -> PolicyReport {
     }
 }
 
-fn pod(name: &str, report: Option<PolicyReport>) -> BoundPod {
-    BoundPod {
+fn pod(name: &str, report: Option<PolicyReport>) -> PolicyPod {
+    PolicyPod {
         name: name.to_owned(),
         state: PodState::Running(SocketAddr::from(([10, 0, 0, 1], 4601))),
         report,
     }
 }
 
-fn status(delivery: &DeliveryOutcome, pods: &[BoundPod]) -> LockPolicyStatus {
+fn status(delivery: &DeliveryOutcome, pods: &[PolicyPod]) -> LockPolicyStatus {
     build(&policy(), REDIS, delivery, pods, now())
 }
 
@@ -104,7 +104,7 @@ fn each_problem_has_its_condition_and_reason() {
     let foreign = DeliveryOutcome::NameConflict {
         config_map: "pawl-policy-payments".to_owned(),
     };
-    let without_sidecar = BoundPod {
+    let without_sidecar = PolicyPod {
         state: PodState::NoSidecar,
         ..pod("a", None)
     };

@@ -185,7 +185,7 @@ impl EngineState {
         queued_as: WaiterId,
         refusal: AcquireRefusal,
     ) {
-        let id = self.waiters.resolve_alias(queued_as);
+        let id = self.waiters.take_original_id(queued_as);
         let guard = self
             .waiters
             .get_mut(id)

@@ -27,7 +27,7 @@ impl EngineState {
         queued_as: WaiterId,
         grant: &LeaseGrant,
     ) {
-        let id = self.waiters.resolve_alias(queued_as);
+        let id = self.waiters.take_original_id(queued_as);
         let lease = grant.lease;
         let token = grant.token;
 

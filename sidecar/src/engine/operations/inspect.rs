@@ -50,9 +50,9 @@ impl Engine {
             inspection.holders.clear();
         }
 
-        // Another sidecar may be retaining its hold without a lease, so that the key is not really
-        // in use.
-        let is_confirmed = !inspection.holders.iter().any(|holder| holder.may_be_idle);
+        // If a holder may be idle, it is not certain that the key is in use: that sidecar may only
+        // be retaining its hold, without a lease.
+        let is_certain = !inspection.holders.iter().any(|holder| holder.may_be_idle);
         Ok(KeyInfo {
             holders: inspection
                 .holders
@@ -61,7 +61,7 @@ impl Engine {
                 .collect(),
             waiters: inspection.waiters,
             is_local: false,
-            is_confirmed,
+            is_certain,
         })
     }
 
@@ -152,8 +152,9 @@ impl Engine {
     }
 
     /// Returns an upper bound for the fencing tokens that other sidecars can have been granted.
-    /// Backends derive the token of a hold from the wall-clock time in milliseconds, so the bound
-    /// is the token of the last lease of a hold that is granted [`MAX_CLOCK_SKEW_MS`] from now.
+    /// Backends derive a hold's token from the wall-clock time in milliseconds. The bound assumes a
+    /// hold that is granted [`MAX_CLOCK_SKEW_MS`] from now, and is the highest fencing token that
+    /// this hold could issue.
     fn max_remote_token(&self) -> FencingToken {
         let latest = self.clock().wall().unix_millis() + MAX_CLOCK_SKEW_MS;
         let token = u64::try_from(latest).ok().map(BackendToken::try_new);
@@ -215,7 +216,7 @@ impl EngineState {
             holders,
             waiters: entry.usage.waiters(),
             is_local: true,
-            is_confirmed: true,
+            is_certain: true,
         })
     }
 

@@ -64,10 +64,10 @@ impl BackendHealth {
         }
     }
 
-    /// Returns whether the backend delivers hints, the notifications through which other sidecars
-    /// request an idle hold from this one. Hints do not work through a connection pooler, or
-    /// without permission to publish and subscribe. They are assumed to work unless a finding says
-    /// otherwise.
+    /// Returns whether the backend delivers hints. Among other things, hints tell this sidecar that
+    /// another one is waiting for a key that it retains. Hints do not work through a connection
+    /// pooler, or without permission to publish and subscribe. They are assumed to work unless a
+    /// finding says otherwise.
     pub(crate) fn delivers_hints(&self) -> bool {
         let no_hint_reasons = [reasons::HINTS_FORBIDDEN, reasons::POOLER_DETECTED];
         !self

@@ -336,9 +336,10 @@ impl LeaseTable {
         }
     }
 
-    /// Returns the sizes of all collections, for tests that check for leaks.
+    /// Returns the capacity of each collection, for tests that check for leaks. For `ended`, it
+    /// returns the length instead.
     #[cfg(test)]
-    pub(crate) fn sizes(&self) -> Vec<usize> {
+    pub(crate) fn capacities(&self) -> Vec<usize> {
         vec![
             self.active.capacity(),
             self.ended.len(),

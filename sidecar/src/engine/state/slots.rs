@@ -461,8 +461,8 @@ impl SlotTable {
         self.holders.len()
     }
 
-    /// Returns the sizes of all collections, for tests that check for leaks.
-    pub(crate) fn sizes(&self) -> Vec<usize> {
+    /// Returns the capacity of each collection, for tests that check for leaks.
+    pub(crate) fn capacities(&self) -> Vec<usize> {
         vec![
             self.entries.capacity(),
             self.holders.capacity(),

@@ -33,7 +33,8 @@ pub(crate) struct Waiter {
     /// The id under which that slot knows the waiter. A multi-key waiter gets a new one for each
     /// key.
     pub(crate) queued_as: WaiterId,
-    /// Set until the slot grants or refuses the waiter, or the waiter leaves.
+    /// Keeps the waiter in the waiter counts of its slot and its backend, and in the metrics. It is
+    /// `Some` until the slot grants or refuses the waiter, or the waiter leaves.
     pub(crate) queue_guard: Option<WaiterGuard>,
     /// The other keys, if the waiter requested more than one.
     pub(crate) multi_key: Option<Box<MultiKeyProgress>>,
@@ -130,7 +131,7 @@ impl WaiterTable {
 
     /// Returns the original id of the waiter that a slot knows as `queued_as`. Call this once the
     /// slot has granted or refused the waiter, because it removes the alias.
-    pub(crate) fn resolve_alias(&mut self, queued_as: WaiterId) -> WaiterId {
+    pub(crate) fn take_original_id(&mut self, queued_as: WaiterId) -> WaiterId {
         if self.aliases.is_empty() {
             return queued_as;
         }
@@ -201,9 +202,9 @@ impl WaiterTable {
         ids
     }
 
-    /// Returns the sizes of all collections, for tests that check for leaks.
+    /// Returns the capacity of each collection, for tests that check for leaks.
     #[cfg(test)]
-    pub(crate) fn sizes(&self) -> Vec<usize> {
+    pub(crate) fn capacities(&self) -> Vec<usize> {
         vec![self.entries.capacity(), self.aliases.capacity()]
     }
 

@@ -155,9 +155,9 @@ fn collection_sizes(harness: &Harness) -> Vec<usize> {
         spare.capacity(),
     ];
     [
-        state.waiters.sizes(),
-        state.leases.sizes(),
-        state.slots.sizes(),
+        state.waiters.capacities(),
+        state.leases.capacities(),
+        state.slots.capacities(),
         others.to_vec(),
     ]
     .concat()

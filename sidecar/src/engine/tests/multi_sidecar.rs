@@ -135,7 +135,7 @@ fn a_key_held_by_another_sidecar_is_inspected_at_the_backend() {
         assert!(!info.is_local);
         assert_eq!(info.holders.len(), 1);
         assert_eq!(info.holders[0].token, Some(granted.grants[0].token));
-        assert!(info.is_confirmed, "the holder's sidecar confirms the use");
+        assert!(info.is_certain, "the holder's sidecar confirms the use");
 
         let mut waiter = two.begin_acquire("a", AcquireOptions::default()).unwrap();
         one.advance(Duration::from_millis(20)).await;
@@ -151,7 +151,7 @@ fn a_key_held_by_another_sidecar_is_inspected_at_the_backend() {
 }
 
 #[test]
-fn a_key_with_waiters_is_confirmed_to_be_in_use() {
+fn a_key_with_waiters_is_certain_to_be_in_use() {
     with_harness(SPEC, async |one| {
         let two = one.another_sidecar();
         let three = one.another_sidecar();
@@ -169,7 +169,7 @@ fn a_key_with_waiters_is_confirmed_to_be_in_use() {
         let policy = three.policy();
         let info = three.engine.inspect(&policy, &key("a")).await.unwrap();
         assert_eq!((info.holders.len(), info.waiters), (1, 1));
-        assert!(info.is_confirmed);
+        assert!(info.is_certain);
         drivers.iter().for_each(tokio::task::JoinHandle::abort);
     });
 }
@@ -184,10 +184,10 @@ fn a_possibly_idle_hold_is_unconfirmed_and_inspecting_takes_no_lock() {
 
         // The second hold on the key may be retained without a lease, so another sidecar cannot
         // confirm that the key is in use.
-        for is_confirmed in [true, false] {
+        for is_certain in [true, false] {
             let granted = two.grant("a");
             let info = one.engine.inspect(&one.policy(), &key("a")).await.unwrap();
-            assert_eq!((info.holders.len(), info.is_confirmed), (1, is_confirmed));
+            assert_eq!((info.holders.len(), info.is_certain), (1, is_certain));
             assert_eq!(info.holders[0].token, Some(granted.grants[0].token));
             two.release(&granted.lease_id).await.unwrap();
         }

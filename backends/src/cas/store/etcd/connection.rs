@@ -46,7 +46,7 @@ pub(super) struct EtcdConnection {
     channel: GrpcChannel,
     endpoint: EtcdEndpoint,
     /// The auth token from the last login, if there was one.
-    token: Mutex<Option<AsciiMetadataValue>>,
+    auth_token: Mutex<Option<AsciiMetadataValue>>,
     /// Held during a repeated login, so that only one runs at a time.
     login_lock: tokio::sync::Mutex<()>,
     _driver: JoinSet<()>,
@@ -96,7 +96,7 @@ impl Dialer for EtcdDialer {
         let connection = EtcdConnection {
             channel: GrpcChannel(sender),
             endpoint,
-            token: Mutex::default(),
+            auth_token: Mutex::default(),
             login_lock: tokio::sync::Mutex::default(),
             _driver: driver,
         };
@@ -141,16 +141,16 @@ impl EtcdConnectionManager {
         let call = |message| {
             self.wait_for_response(
                 connection,
-                connection.unary(connection.token(), method, message),
+                connection.unary(connection.auth_token(), method, message),
             )
         };
 
-        let token = connection.token();
+        let auth_token = connection.auth_token();
         let mut result = call(message.clone()).await;
         if let Some(Err(status)) = &result
-            && errors::needs_new_token(status)
+            && errors::needs_login(status)
         {
-            self.reauthenticate(connection, token).await?;
+            self.reauthenticate(connection, auth_token).await?;
             result = call(message).await;
         }
 
@@ -169,17 +169,17 @@ impl EtcdConnectionManager {
         })
     }
 
-    /// Logs in again to replace `rejected_token`, unless another call has already replaced it.
+    /// Logs in again to replace `rejected_auth_token`, unless another call has already replaced it.
     ///
-    /// The server takes about 100 ms to check a password, so concurrent calls whose token was
+    /// The server takes about 100 ms to check a password, so concurrent calls whose auth token was
     /// rejected must share one login.
     pub(super) async fn reauthenticate(
         &self,
         connection: &OpenEtcdConnection,
-        rejected_token: Option<AsciiMetadataValue>,
+        rejected_auth_token: Option<AsciiMetadataValue>,
     ) -> Result<(), BackendError> {
         let _guard = connection.login_lock.lock().await;
-        if connection.token() != rejected_token {
+        if connection.auth_token() != rejected_auth_token {
             return Ok(());
         }
 
@@ -214,10 +214,11 @@ impl EtcdConnection {
         let result = timeout(step_timeout, call).await;
 
         match result.map_err(|_| errors::connect_timeout(&self.address()))? {
-            Ok(AuthenticateResponse { token, .. }) => {
-                let token = AsciiMetadataValue::try_from(token.as_str());
-                *self.token.lock() =
-                    Some(token.map_err(|_| errors::protocol_error("etcd's token is no header"))?);
+            Ok(AuthenticateResponse { auth_token, .. }) => {
+                let auth_token = AsciiMetadataValue::try_from(auth_token.as_str());
+                *self.auth_token.lock() = Some(
+                    auth_token.map_err(|_| errors::protocol_error("etcd's token is no header"))?,
+                );
                 Ok(())
             }
             Err(status) if status.message().contains("authentication is not enabled") => Ok(()),
@@ -227,7 +228,7 @@ impl EtcdConnection {
 
     async fn unary<M, R>(
         &self,
-        token: Option<AsciiMetadataValue>,
+        auth_token: Option<AsciiMetadataValue>,
         method: &'static str,
         message: M,
     ) -> Result<R, Status>
@@ -238,7 +239,11 @@ impl EtcdConnection {
         let mut grpc = self.ready_client().await?;
         let path = PathAndQuery::from_static(method);
         let response = grpc
-            .unary(grpc_request(message, token), path, ProstCodec::default())
+            .unary(
+                grpc_request(message, auth_token),
+                path,
+                ProstCodec::default(),
+            )
             .await?;
         Ok(response.into_inner())
     }
@@ -257,7 +262,7 @@ impl EtcdConnection {
         let path = PathAndQuery::from_static(method);
         let response = grpc
             .streaming(
-                grpc_request(messages, self.token()),
+                grpc_request(messages, self.auth_token()),
                 path,
                 ProstCodec::default(),
             )
@@ -274,8 +279,8 @@ impl EtcdConnection {
     }
 
     /// Returns the auth token from the last login.
-    pub(super) fn token(&self) -> Option<AsciiMetadataValue> {
-        self.token.lock().clone()
+    pub(super) fn auth_token(&self) -> Option<AsciiMetadataValue> {
+        self.auth_token.lock().clone()
     }
 
     /// Returns the member's `host:port`, for error messages.
@@ -285,15 +290,15 @@ impl EtcdConnection {
 }
 
 /// Wraps a message in a request with the metadata that etcd expects.
-fn grpc_request<T>(message: T, token: Option<AsciiMetadataValue>) -> Request<T> {
+fn grpc_request<T>(message: T, auth_token: Option<AsciiMetadataValue>) -> Request<T> {
     let mut request = Request::new(message);
     let metadata = request.metadata_mut();
 
     // With this header, a member without a leader rejects the call at once, instead of blocking it
     // for several seconds.
     metadata.insert("hasleader", AsciiMetadataValue::from_static("true"));
-    if let Some(token) = token {
-        metadata.insert("token", token);
+    if let Some(auth_token) = auth_token {
+        metadata.insert("token", auth_token);
     }
 
     request

@@ -12,13 +12,13 @@ const NO_SPACE_MESSAGE: &str = "etcdserver: mvcc: database space exceeded";
 /// The error message of a member that rejects a call because it has no leader.
 const NO_LEADER_MESSAGE: &str = "etcdserver: no leader";
 /// Part of etcd's error message for a call without an auth token.
-const NO_TOKEN_MESSAGE: &str = "user name is empty";
+const NO_AUTH_TOKEN_MESSAGE: &str = "user name is empty";
 
-/// Returns whether the client must log in again: its token has expired, roles have changed since
-/// the token was issued, or authentication was enabled after the connection was opened.
-pub(super) fn needs_new_token(status: &Status) -> bool {
+/// Returns whether the client must log in again: its auth token has expired, roles have changed
+/// since the token was issued, or authentication was enabled after the connection was opened.
+pub(super) fn needs_login(status: &Status) -> bool {
     status.code() == Code::Unauthenticated
-        || status.message().contains(NO_TOKEN_MESSAGE)
+        || status.message().contains(NO_AUTH_TOKEN_MESSAGE)
         || status.message().contains("revision of auth store is old")
         || status.message().contains("revision in header is old")
 }
@@ -58,7 +58,7 @@ pub(super) fn from_status(server: &str, status: &Status) -> BackendError {
             CallOutcome::NotApplied,
             "refuses the login",
         ),
-        Code::InvalidArgument if text.contains(NO_TOKEN_MESSAGE) => error(
+        Code::InvalidArgument if text.contains(NO_AUTH_TOKEN_MESSAGE) => error(
             ErrorCategory::Config,
             CallOutcome::NotApplied,
             "needs a login: set credentialsSecretRef",

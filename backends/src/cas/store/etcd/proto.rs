@@ -265,7 +265,7 @@ pub(super) struct AuthenticateRequest {
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct AuthenticateResponse {
     #[prost(string, tag = "2")]
-    pub(super) token: String,
+    pub(super) auth_token: String,
 }
 
 impl RangeRequest {

@@ -119,7 +119,7 @@ impl EtcdStore {
         // one on the base key.
         watches.start(None, self.scope_state.lock().base_key(), CURRENT_REVISION);
         let requests = stream::poll_fn(move |context| receiver.poll_recv(context));
-        let token = connection.token();
+        let auth_token = connection.auth_token();
         let mut responses = tokio::select! {
             responses = connection.streaming(WATCH_METHOD, requests) => {
                 responses.map_err(|status| errors::from_status(&connection.address(), &status))?
@@ -146,7 +146,7 @@ impl EtcdStore {
                             // A pending read may hold the login lock. It would not be polled during
                             // the login below, so drop all reads first.
                             reads.clear();
-                            self.connections.reauthenticate(connection, token).await?;
+                            self.connections.reauthenticate(connection, auth_token).await?;
                         }
                         let message = format!("etcd ended the watch: {}", response.cancel_reason);
                         return Err(errors::protocol_error(&message));

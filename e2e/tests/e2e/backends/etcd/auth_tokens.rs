@@ -19,9 +19,9 @@ use super::fixture::{
 
 /// How long an auth token is valid. It cannot be much shorter, because a login takes more than a
 /// second on a busy machine.
-const TOKEN_TTL: Duration = Duration::from_secs(4);
+const AUTH_TOKEN_TTL: Duration = Duration::from_secs(4);
 
-async fn assert_token_expiry_is_harmless(server: &EtcdServer) {
+async fn assert_auth_token_expiry_is_harmless(server: &EtcdServer) {
     enable_auth(server).await;
     let spawn_with_login = || {
         spawn_backend(EtcdConfig {
@@ -43,7 +43,7 @@ async fn assert_token_expiry_is_harmless(server: &EtcdServer) {
     let grants = join_all(others.iter().map(|hold| a.expect_granted(hold))).await;
 
     for _ in 0..2 {
-        sleep(TOKEN_TTL * 2).await;
+        sleep(AUTH_TOKEN_TTL * 2).await;
         // One of these calls logs in while the others are in flight.
         let renewals = others.iter().zip(&grants);
         let renewals = renewals.map(|(hold, granted)| a.renew(hold, granted.token));
@@ -55,8 +55,8 @@ async fn assert_token_expiry_is_harmless(server: &EtcdServer) {
         b.expect_busy(&next).await;
     }
 
-    sleep(TOKEN_TTL * 2).await;
-    // The watch was started with the first token, and must still wake the waiter.
+    sleep(AUTH_TOKEN_TTL * 2).await;
+    // The watch was started with the first auth token, and must still wake the waiter.
     b.clear_events();
     a.expect_released(&hold, granted.token).await;
     b.expect_event(|event| matches!(event, BackendEvent::MayBeFree { .. }))
@@ -68,25 +68,25 @@ async fn assert_token_expiry_is_harmless(server: &EtcdServer) {
 /// while.
 #[tokio::test]
 async fn holds_and_queue_entries_survive_an_expired_simple_token() {
-    assert_token_expiry_is_harmless(&start_server(&["--auth-token-ttl=4"])).await;
+    assert_auth_token_expiry_is_harmless(&start_server(&["--auth-token-ttl=4"])).await;
 }
 
-/// Starts a server whose tokens expire after `token_ttl`, however often they are used. The returned
-/// directory contains the server's signing key.
-fn start_server_with_jwt(token_ttl: Duration) -> (EtcdServer, TempDir) {
+/// Starts a server whose auth tokens expire after `auth_token_ttl`, however often they are used.
+/// The returned directory contains the server's signing key.
+fn start_server_with_jwt(auth_token_ttl: Duration) -> (EtcdServer, TempDir) {
     let dir = tempfile::tempdir().unwrap();
     let key = dir.path().join("key");
     std::fs::write(&key, "a key that only this test uses").unwrap();
     let key = key.display();
-    let seconds = token_ttl.as_secs();
+    let seconds = auth_token_ttl.as_secs();
     let flag = format!("--auth-token=jwt,priv-key={key},sign-method=HS256,ttl={seconds}s");
     (start_server(&[&flag]), dir)
 }
 
 #[tokio::test]
 async fn holds_and_queue_entries_survive_an_expired_jwt() {
-    let (server, _key_dir) = start_server_with_jwt(TOKEN_TTL);
-    assert_token_expiry_is_harmless(&server).await;
+    let (server, _key_dir) = start_server_with_jwt(AUTH_TOKEN_TTL);
+    assert_auth_token_expiry_is_harmless(&server).await;
 }
 
 async fn count_logins(server: &EtcdServer) -> u64 {
@@ -94,11 +94,12 @@ async fn count_logins(server: &EtcdServer) -> u64 {
     server.counter(metric).await
 }
 
-/// Many concurrent renewals find that the token has expired. One of them logs in, and none fails.
+/// Many concurrent renewals find that the auth token has expired. One of them logs in, and none
+/// fails.
 #[tokio::test]
-async fn calls_with_an_expired_token_share_one_login() {
+async fn calls_with_an_expired_auth_token_share_one_login() {
     const HOLDS: usize = 200;
-    let (server, _key_dir) = start_server_with_jwt(TOKEN_TTL);
+    let (server, _key_dir) = start_server_with_jwt(AUTH_TOKEN_TTL);
     enable_auth(&server).await;
     let a = spawn_backend(EtcdConfig {
         login: Arc::new(|| Ok(Some(login("app", "a")))),
@@ -112,7 +113,7 @@ async fn calls_with_an_expired_token_share_one_login() {
         holds.push((hold, granted));
     }
 
-    sleep(TOKEN_TTL * 2).await;
+    sleep(AUTH_TOKEN_TTL * 2).await;
     let before = count_logins(&server).await;
     assert!(before > 0, "the server does not count logins");
     let renewals = holds
@@ -139,7 +140,7 @@ async fn a_wrong_password_is_rarely_retried() {
 
     let before = count_logins(&server).await;
     let start = Instant::now();
-    while start.elapsed() < TOKEN_TTL {
+    while start.elapsed() < AUTH_TOKEN_TTL {
         let error = a.expect_error(&attempt_with_ttl_secs(30)).await;
         assert_eq!(error.category(), ErrorCategory::Config, "{error}");
         sleep(Duration::from_millis(20)).await;

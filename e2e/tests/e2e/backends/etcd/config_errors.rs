@@ -130,12 +130,12 @@ async fn a_wrong_login_is_refused_with_its_reason() {
 /// Adds a role as the administrator, which changes the revision of the auth store.
 async fn add_role(server: &EtcdServer) {
     let login = json!({"name": "root", "password": "r"});
-    let token = server.call("auth/authenticate", &login).await;
-    let token = token["token"].as_str().unwrap();
+    let response = server.call("auth/authenticate", &login).await;
+    let auth_token = response["token"].as_str().unwrap();
     let url = format!("{}/v3/auth/role/add", server.url());
 
     let added = std::process::Command::new("curl")
-        .args(["-sf", "-H", &format!("Authorization: {token}")])
+        .args(["-sf", "-H", &format!("Authorization: {auth_token}")])
         .args(["-d", r#"{"name":"late"}"#, &url])
         .status();
     assert!(added.unwrap().success());
