@@ -46,7 +46,7 @@ use tokio::{
 };
 
 use super::sink::EventSubscription;
-use cache::{Decision, DecisionContext, OverdueClaim, RecordCache, RecordSnapshot};
+use cache::{DecisionContext, OverdueClaim, RecordCache, RecordSnapshot, UpdateDecision};
 use store::{ConditionalWrite, RecordName, Store, StoredRecord, WriteResult};
 
 mod cache;
@@ -175,24 +175,24 @@ impl<S: Store> CasBackend<S> {
             })?;
 
             match decision {
-                Decision::Query(_) if heartbeat_rounds == MAX_HEARTBEAT_ROUNDS => break,
-                Decision::Query(queries) => {
+                UpdateDecision::Query(_) if heartbeat_rounds == MAX_HEARTBEAT_ROUNDS => break,
+                UpdateDecision::Query(queries) => {
                     heartbeat_rounds += 1;
                     try_join_all(queries.into_iter().map(|query| self.resolve_query(query)))
                         .await?;
                 }
-                Decision::NoWrite(result) if is_fresh => {
+                UpdateDecision::NoWrite(result) if is_fresh => {
                     return Ok((
                         result,
                         snapshot.map_or(0, |snapshot| snapshot.record.revision),
                     ));
                 }
                 // A response without a write must not rely on a cached record.
-                Decision::NoWrite(_) => {
+                UpdateDecision::NoWrite(_) => {
                     snapshot = self.read_snapshot(key, &name).await?;
                     is_fresh = true;
                 }
-                Decision::Write {
+                UpdateDecision::Write {
                     result,
                     record,
                     is_grant,

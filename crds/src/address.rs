@@ -23,8 +23,8 @@ const PORT: &str =
 /// more specific message.
 const USER_INFO: &str = "([^/?#@ ]*@)?";
 const URL_WITH_PASSWORD: &str = "^[a-z]+://[^/@]*:[^/@]*@";
-/// Matches link-local addresses, cloud metadata services and IPv4 addresses in IPv6 notation, at
-/// any position in a list of hosts.
+/// Matches link-local addresses, cloud metadata services, IPv4-mapped and NAT64 addresses, and
+/// 169.254.x.x written in IPv6 (`a9fe`), at any position in a list of hosts.
 const FORBIDDEN_HOST: &str = "(?i)^([a-z]+://([^/@]*@)?([^/@]*,)?)?(169[.]254[.]|100[.]100[.]100[.]200([,:/]|$)|metadata[.]goog|instance-data[.]ec2[.]internal|\\[fe[89ab][0-9a-f]:|\\[fd00:ec2:|\\[64:ff9b:|\\[[0:]*:ffff:|\\[[0:]*:a9fe:)";
 
 /// Whether an address must include a port.
@@ -82,19 +82,19 @@ fn authority_pattern(port: PortRequirement) -> String {
 }
 
 /// Returns the rules that apply to every address: it must match `grammar`, must not contain a
-/// password, and must not point to a forbidden host. `format_message` is reported if it does not
+/// password, and must not point to a forbidden host. `mismatch_message` is reported if it does not
 /// match `grammar`.
 pub(crate) fn rules(
     field: StringField,
     grammar: String,
-    format_message: &str,
+    mismatch_message: &str,
 ) -> Vec<ValidationRule> {
     let password_message =
         "must not contain a password: put it into the Secret named by credentialsSecretRef";
     let forbidden_host_message = "must not be a link-local address or a metadata service";
 
     vec![
-        ValidationRule::all_strings(field, Matches(grammar), format_message),
+        ValidationRule::all_strings(field, Matches(grammar), mismatch_message),
         ValidationRule::all_strings(field, !Matches(URL_WITH_PASSWORD.into()), password_message)
             .forbidden(),
         ValidationRule::all_strings(

@@ -6,7 +6,10 @@
 //! case:
 //!
 //! ```ignore
-//! fn start() -> Arc<dyn TestServer> { Arc::new(RedisFixture::start()) }
+//! fn start() -> Arc<dyn TestServer> {
+//!     // Start the server, and return its `TestServer` implementation.
+//! }
+//!
 //! pawl_e2e::conformance!(start);
 //! ```
 //!
@@ -17,11 +20,14 @@
 //! The test file lists such a case with the reason, and the test is reported as ignored:
 //!
 //! ```ignore
-//! pawl_e2e::conformance!(start, except "it has no queue": [queue::order_any_lets_newcomers_overtake]);
+//! pawl_e2e::conformance!(
+//!     start,
+//!     except "it has no queue": [queue::fifo_serves_in_the_order_of_arrival],
+//! );
 //! ```
 //!
-//! If a listed case does apply, the test `exceptions_do_not_apply` fails. If an unlisted case does
-//! not apply, its own test fails.
+//! If a listed case does apply, the test `ignored_cases_skip_themselves` fails. If an unlisted case
+//! does not apply, its own test fails.
 //!
 //! [`BackendProfile`]: pawl_lock::backend::BackendProfile
 
@@ -86,8 +92,8 @@ pub struct ServerCapabilities {
     /// Whether a hold that is not renewed expires after its ttl even while its sidecar runs. If
     /// not, the hold lasts as long as the sidecar.
     pub holds_expire: bool,
-    /// How long past its ttl a short hold may remain after its sidecar has died, that is, after its
-    /// backend was dropped.
+    /// How long past its ttl a hold may remain after its sidecar has died, that is, after its
+    /// backend was dropped. The value only has to cover the short ttls that the cases use.
     pub max_expiry_delay: Duration,
     /// Whether [`TestServer::pause`] is supported.
     pub can_pause: bool,
@@ -169,7 +175,7 @@ pub fn assert_does_not_apply<F>(
 macro_rules! conformance {
     ($start:path $(, except $reason:literal: [$($group:ident::$case:ident),* $(,)?])* $(,)?) => {
         #[test]
-        fn exceptions_do_not_apply() {
+        fn ignored_cases_skip_themselves() {
             $($(
                 $crate::conformance::assert_does_not_apply(
                     stringify!($case), $reason, &SHARED, $start, $crate::conformance::cases::$group::$case,
@@ -177,12 +183,12 @@ macro_rules! conformance {
             )*)*
         }
 
-        $crate::conformance!(@with ($) $start; $([$reason $($group $case)*])*; @@all);
+        $crate::conformance!(@define_test_macro ($) $start; $([$reason $($group $case)*])*; @@all);
     };
     // Defines the macro `conformance_test!`, then expands `$then`, which uses it. That macro
     // generates the test of one case, and marks it as ignored if it is an exception. `$d` stands
     // for a dollar sign, which a nested macro definition cannot write directly.
-    (@with ($d:tt) $start:path; $([$reason:literal $($group:ident $case:ident)*])*; $($then:tt)*) => {
+    (@define_test_macro ($d:tt) $start:path; $([$reason:literal $($group:ident $case:ident)*])*; $($then:tt)*) => {
         macro_rules! conformance_test {
             $($(
                 ($d sharing:expr, $group $case) => {
@@ -203,6 +209,8 @@ macro_rules! conformance {
 
         $crate::conformance!($($then)*);
     };
+    // Rules that start with `@@` are internal, and need `conformance_test!` to be defined. This one
+    // lists every case of the suite.
     (@@all) => {
         $crate::conformance!(@@shared
             exclusion::exclusive_holds_exclude_each_other,
@@ -240,7 +248,7 @@ macro_rules! conformance {
             queue::fifo_serves_in_the_order_of_arrival,
             queue::fifo_backdates_queue_entries,
             queue::fifo_keeps_newcomers_behind_waiters,
-            queue::order_any_lets_newcomers_overtake,
+            queue::an_unordered_queue_lets_newcomers_overtake,
             queue::a_dead_waiter_does_not_block_the_queue,
             queue::a_try_lock_removes_the_queue_entry,
             queue::shared_newcomers_do_not_starve_an_exclusive_waiter,
@@ -253,7 +261,7 @@ macro_rules! conformance {
             events::responses_report_the_oldest_waiter,
             inspection::inspect_shows_holders_and_waiters,
             inspection::renewal_shows_the_new_owner,
-            inspection::busy_shows_the_holder,
+            inspection::a_busy_response_shows_the_holder,
             inspection::a_fence_remembers_the_highest_token,
             inspection::a_fence_is_shared_by_all_sidecars,
             inspection::a_healthy_server_has_no_fatal_finding,
@@ -265,20 +273,23 @@ macro_rules! conformance {
             faults::tokens_increase_across_a_restart,
             faults::a_hold_survives_a_restart_or_is_reported_lost,
             faults::calls_work_again_after_a_pause,
-            faults::a_call_cancelled_during_a_pause_never_holds,
+            faults::a_call_cancelled_during_a_pause_leaves_no_hold,
             faults::connections_cut_under_load,
             faults::hints_resume_after_connections_are_cut,
         );
     };
-    // A list of cases without exceptions.
+    // The public forms `@shared` and `@dedicated`, which take a list of cases without exceptions.
+    // They continue with `@@shared` and `@@dedicated` respectively.
     (@$sharing:ident $start:path; $($group:ident::$case:ident),* $(,)?) => {
-        $crate::conformance!(@with ($) $start; ; @@$sharing $($group::$case,)*);
+        $crate::conformance!(@define_test_macro ($) $start; ; @@$sharing $($group::$case,)*);
     };
+    // Generates tests that all use one server.
     (@@shared $($group:ident::$case:ident,)*) => {
         static SHARED: std::sync::OnceLock<std::sync::Arc<dyn $crate::conformance::TestServer>> =
             std::sync::OnceLock::new();
         $(conformance_test!($crate::conformance::ServerSharing::Shared(&SHARED), $group $case);)*
     };
+    // Generates tests that each start their own server.
     (@@dedicated $($group:ident::$case:ident,)*) => {
         $(conformance_test!($crate::conformance::ServerSharing::Dedicated, $group $case);)*
     };

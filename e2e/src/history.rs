@@ -47,7 +47,8 @@ pub enum HistoryEvent {
         /// that only pollers use.
         is_try: bool,
         /// Whether the sidecar renews the lease automatically, as opposed to the worker.
-        is_renewed: bool,
+        #[serde(rename = "isRenewed")]
+        is_auto_renewed: bool,
     },
     /// The acquire was granted.
     Granted {

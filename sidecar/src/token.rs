@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shared_token_is_world_readable_but_not_writable() {
+    fn a_token_for_everyone_is_world_readable_but_not_world_writable() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("token");
         BearerToken::load_or_create(&path, FileAccess::Everyone).unwrap();

@@ -131,7 +131,7 @@ pub(super) struct DecisionContext {
 }
 
 /// The result of applying a call to a record.
-pub(super) enum Decision<T> {
+pub(super) enum UpdateDecision<T> {
     /// The decision must be repeated after these queries are resolved.
     Query(Vec<HeartbeatQuery>),
     /// The call has a result, and leaves the record unchanged.
@@ -170,7 +170,7 @@ impl RecordCache {
         snapshot: Option<&RecordSnapshot>,
         context: DecisionContext,
         apply: &mut impl FnMut(&mut RecordUpdate<'_>) -> Result<T, CapacityError>,
-    ) -> Result<Decision<T>, CapacityError> {
+    ) -> Result<UpdateDecision<T>, CapacityError> {
         let mut state = self.state();
         state.make_room(key);
         let CacheState {
@@ -186,10 +186,10 @@ impl RecordCache {
 
         let queries = update.take_queries();
         if !queries.is_empty() {
-            return Ok(Decision::Query(queries));
+            return Ok(UpdateDecision::Query(queries));
         }
         if !update.is_changed {
-            return Ok(Decision::NoWrite(result));
+            return Ok(UpdateDecision::NoWrite(result));
         }
 
         let RecordUpdate {
@@ -207,7 +207,7 @@ impl RecordCache {
         let written = written_claims.into_iter().map(|id| (id, record.revision));
         lock.observations.record_writes(written, context.now);
 
-        Ok(Decision::Write {
+        Ok(UpdateDecision::Write {
             result,
             record,
             is_grant,

@@ -99,7 +99,7 @@ impl Endpoint {
         server: &ServerAddress,
         identity: &str,
         has_tls: bool,
-        ttl: Duration,
+        shortest_ttl: Duration,
     ) -> Config {
         let mut config = Config::new();
         match &server.host {
@@ -107,7 +107,7 @@ impl Endpoint {
             Host::Unix(directory) => config.host_path(directory),
         };
 
-        let tcp_timeout = tcp_user_timeout(ttl);
+        let tcp_timeout = tcp_user_timeout(shortest_ttl);
         config
             .port(server.port)
             .dbname(&self.database)
@@ -190,11 +190,11 @@ impl fmt::Debug for Endpoint {
 }
 
 /// Returns how long a TCP connection may be unresponsive before either end closes it. This is the
-/// ttl, but at least 2 s so that TCP's normal delays do not trigger it.
+/// shortest ttl in use, but at least 2 s so that TCP's normal delays do not trigger it.
 ///
 /// It is only a fallback: the connection manager replaces an unresponsive connection sooner.
-pub(super) fn tcp_user_timeout(ttl: Duration) -> Duration {
-    ttl.max(Duration::from_secs(2))
+pub(super) fn tcp_user_timeout(shortest_ttl: Duration) -> Duration {
+    shortest_ttl.max(Duration::from_secs(2))
 }
 
 #[cfg(test)]

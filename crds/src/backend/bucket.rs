@@ -52,8 +52,8 @@ pub(crate) fn rules() -> Vec<ValidationRule> {
         PortRequirement::Optional,
         "(/[A-Za-z0-9_-]+)*",
     );
-    let format_message = "must be http://host:port or https://host:port";
-    let mut rules = address::rules(endpoint, grammar, format_message);
+    let mismatch_message = "must be http://host:port or https://host:port";
+    let mut rules = address::rules(endpoint, grammar, mismatch_message);
 
     let tls_uses_https = !has("tls") | endpoint.all(StartsWith("https://"));
     rules.extend([

@@ -34,8 +34,8 @@ pub(crate) fn rules() -> Vec<ValidationRule> {
     let endpoints = StringField::List("endpoints");
     let grammar =
         address::url_pattern("https?", UserInfo::Forbidden, PortRequirement::Optional, "");
-    let format_message = "must be http://host:port or https://host:port each";
-    let mut rules = address::rules(endpoints, grammar, format_message);
+    let mismatch_message = "must be http://host:port or https://host:port each";
+    let mut rules = address::rules(endpoints, grammar, mismatch_message);
 
     let tls_uses_https = !has("tls") | endpoints.all(StartsWith("https://"));
     rules.push(ValidationRule::new("tls", tls_uses_https, "needs https:// endpoints").forbidden());

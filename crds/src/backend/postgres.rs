@@ -71,12 +71,12 @@ fn default_schema() -> String {
 
 pub(crate) fn rules() -> Vec<ValidationRule> {
     let tcp_url = address::cluster_url_pattern("postgres(ql)?", MAX_SERVERS, DATABASE_PATTERN);
-    let format_message = "must be postgres://host:port/database, with up to 8 servers host:port,host:port and without parameters, or \
+    let mismatch_message = "must be postgres://host:port/database, with up to 8 servers host:port,host:port and without parameters, or \
                  postgres:///database?host=/directory for a Unix socket";
     let mut rules = address::rules(
         StringField::Required("url"),
         format!("{tcp_url}|{SOCKET_URL_PATTERN}"),
-        format_message,
+        mismatch_message,
     );
 
     let tls_uses_tcp = !has("tls") | StringField::Required("url").all(!Contains("?host=/"));

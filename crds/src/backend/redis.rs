@@ -163,11 +163,11 @@ pub(crate) fn rules() -> Vec<ValidationRule> {
         PortRequirement::Optional,
         DATABASE_PATTERN,
     );
-    let format_message = "must be redis://host:port/database, rediss://host:port/database or unix:///path/of/the.sock";
+    let mismatch_message = "must be redis://host:port/database, rediss://host:port/database or unix:///path/of/the.sock";
     rules.extend(address::rules(
         url,
         format!("{tcp_url}|{SOCKET_URL_PATTERN}"),
-        format_message,
+        mismatch_message,
     ));
 
     let tls_uses_rediss = !has("tls") | url.all(StartsWith("rediss://"));
@@ -186,10 +186,10 @@ pub(crate) fn rules() -> Vec<ValidationRule> {
 
 /// Returns the rules for the `nodes` list of `sentinel` and `cluster`.
 pub(crate) fn node_rules() -> Vec<ValidationRule> {
-    let format_message = "must be host:port each";
+    let mismatch_message = "must be host:port each";
     address::rules(
         StringField::List("nodes"),
         address::host_port_pattern(),
-        format_message,
+        mismatch_message,
     )
 }

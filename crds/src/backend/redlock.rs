@@ -78,9 +78,9 @@ pub(crate) fn rules() -> Vec<ValidationRule> {
         PortRequirement::Required,
         DATABASE_PATTERN,
     );
-    let format_message =
+    let mismatch_message =
         "must be redis://host:port or rediss://host:port each, without user name and with the port";
-    rules.extend(address::rules(urls, grammar, format_message));
+    rules.extend(address::rules(urls, grammar, mismatch_message));
 
     let tls_uses_rediss = !has("tls") | urls.all(StartsWith("rediss://"));
     rules.extend([

@@ -42,11 +42,11 @@ fn default_chroot() -> String {
 }
 
 pub(crate) fn rules() -> Vec<ValidationRule> {
-    let format_message = "must be host:port each";
+    let mismatch_message = "must be host:port each";
     let mut rules = address::rules(
         StringField::List("servers"),
         address::host_port_pattern(),
-        format_message,
+        mismatch_message,
     );
 
     rules.push(ValidationRule::all_strings(

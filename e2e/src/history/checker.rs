@@ -292,7 +292,7 @@ fn check_losses(
         let is_excused = deleted_keys.contains(first.key)
             || same_lease.any(|interval| deleted_keys.contains(interval.key))
             || !FAILURE_REASONS.contains(&reason.as_str())
-            || !first.is_renewed && entry.at >= first.reported_expiry
+            || !first.is_auto_renewed && entry.at >= first.reported_expiry
             || is_disturbed(
                 history,
                 Some(entry.sidecar),

@@ -38,7 +38,7 @@ impl NemesisHarness {
             keys: vec![key.clone()],
             is_shared: false,
             is_try: false,
-            is_renewed: true,
+            is_auto_renewed: true,
         };
         context.record(sidecar, lease, acquire);
 

@@ -117,7 +117,7 @@ impl Worker {
             keys: operation.keys.clone(),
             is_shared: operation.is_shared,
             is_try: self.role == WorkerRole::Poller,
-            is_renewed: !operation.renews_manually,
+            is_auto_renewed: !operation.renews_manually,
         };
         self.record(lease, acquire);
 

@@ -63,7 +63,7 @@ fn check_accepted_request(request: &Request<'_>) {
     }
 
     if let Some(route) = Route::parse(request.method, request.path)
-        && let Ok(key) = route::decode_key(route.key)
+        && let Ok(key) = route::decode_key(route.tail)
     {
         assert_eq!(Key::try_new(key.as_str()), Ok(key));
     }

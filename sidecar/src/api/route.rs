@@ -15,7 +15,8 @@ pub enum ApiVerb {
     Acquire,
     /// Acquire all the keys in the body.
     AcquireMultiple,
-    /// Acquire the key in the path, unless its run has already been marked as done.
+    /// Acquire the key in the path, unless the job that the key stands for is already marked as
+    /// done.
     Once,
     /// Get the holders of a key.
     Inspect,
@@ -40,10 +41,10 @@ pub struct Route<'a> {
     /// the path.
     pub pattern: &'static str,
     /// The policy name or the lease id, exactly as it appears in the path.
-    pub name: &'a str,
+    pub policy_or_lease_id: &'a str,
     /// The rest of the path. In routes that have a key, this is the percent-encoded key: see
     /// [`decode_key`].
-    pub key: &'a str,
+    pub tail: &'a str,
     /// The verb that the request's method selects, or `None` if the path does not allow that
     /// method.
     pub verb: Option<ApiVerb>,
@@ -70,8 +71,8 @@ pub enum PathKeyError {
 impl ApiVerb {
     /// Returns the fields that this verb accepts in the request body.
     pub fn fields(self) -> &'static [&'static str] {
-        // The slices below omit the first field, `keys`, unless the acquire has multiple keys, and
-        // the last one, `keep`, unless the verb is `Once`.
+        // Only `AcquireMultiple` accepts the first field, `keys`. Only `Once` accepts the last one,
+        // `keep`.
         const ACQUIRE_FIELDS: &[&str] = &[
             "keys", "ttl", "wait", "owner", "mode", "renew", "maxHold", "minHold", "bind",
             "notice", "events", "keep",
@@ -100,7 +101,7 @@ impl<'a> Route<'a> {
 
         let mut segments = path.strip_prefix("/v1/")?.splitn(3, '/');
         let kind = segments.next()?;
-        let name = segments.next()?;
+        let policy_or_lease_id = segments.next()?;
         let rest = segments.next();
 
         let (pattern, verbs): (_, &[_]) = match (kind, rest) {
@@ -123,12 +124,12 @@ impl<'a> Route<'a> {
             _ => return None,
         };
 
-        let key = rest.unwrap_or_default();
+        let tail = rest.unwrap_or_default();
         let verb = verbs.iter().find(|(known, _)| *known == method);
         Some(Self {
             pattern,
-            name,
-            key,
+            policy_or_lease_id,
+            tail,
             verb: verb.map(|(_, verb)| *verb),
             verbs,
         })
@@ -161,8 +162,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_matches_at_most_one_route() {
-        for (method, path, verb, name, key) in [
+    fn known_paths_are_split_into_their_parts_and_others_are_rejected() {
+        for (method, path, verb, policy_or_lease_id, tail) in [
             ("GET", "/v1/locks/p", ApiVerb::Overview, "p", ""),
             ("GET", "/v1/locks/", ApiVerb::Overview, "", ""),
             ("POST", "/v1/locks/p/a/b", ApiVerb::Acquire, "p", "a/b"),
@@ -179,8 +180,8 @@ mod tests {
             ("POST", "/v1/fences/p/renew", ApiVerb::Fence, "p", "renew"),
         ] {
             let route = Route::parse(method, path).unwrap();
-            let found = (route.verb, route.name, route.key);
-            assert_eq!(found, (Some(verb), name, key), "{path}");
+            let found = (route.verb, route.policy_or_lease_id, route.tail);
+            assert_eq!(found, (Some(verb), policy_or_lease_id, tail), "{path}");
         }
 
         for path in [

@@ -134,7 +134,7 @@ pub(super) fn action(entry: &SlotEntry, now: Instant, action: &SlotAction) {
         // A call is logged when it finishes. The other actions only report a result.
         SlotAction::Call { .. }
         | SlotAction::RenewFinished { .. }
-        | SlotAction::Confirmed { .. }
+        | SlotAction::ReleaseConfirmed { .. }
         | SlotAction::RetentionEnded { .. } => {}
     }
 }

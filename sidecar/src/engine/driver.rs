@@ -93,11 +93,11 @@ impl Engine {
         state.drain_slots_without_leases(only_backend, LossReason::Draining);
 
         let grace_end = now.saturating_add(grace);
-        state.timers.set(grace_end, TimerKind::GraceExpired);
+        state.timers.set(grace_end, TimerKind::DrainGraceExpired);
         let release_deadline = grace_end.saturating_add(RELEASE_TIMEOUT);
         state
             .timers
-            .set(release_deadline, TimerKind::ReleaseTimeout);
+            .set(release_deadline, TimerKind::DrainReleaseTimeout);
 
         state.settle(now);
         self.inner.is_status_stale.set(true);

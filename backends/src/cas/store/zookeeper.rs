@@ -36,7 +36,7 @@ use crate::{
 use connection::Replies;
 use errors::ErrorCode;
 use session::{SHARD_COUNT, ScopeNode, ZookeeperDialer, ZookeeperSession};
-use wire::{Op, OpReply};
+use wire::{OpReply, ZookeeperOp};
 
 mod check;
 mod connection;
@@ -131,7 +131,7 @@ impl ZookeeperStore {
     async fn call(
         &self,
         session: &OpenConnection<ZookeeperSession>,
-        ops: Vec<Op>,
+        ops: Vec<ZookeeperOp>,
     ) -> Result<Replies, BackendError> {
         let result = self
             .connections
@@ -144,13 +144,13 @@ impl ZookeeperStore {
     async fn read_after(
         &self,
         session: &OpenConnection<ZookeeperSession>,
-        first_op: fn(String) -> Op,
+        first_op: fn(String) -> ZookeeperOp,
         name: &RecordName,
     ) -> Result<Option<StoredRecord>, BackendError> {
         let scope_node = session.scope_node();
         let path = self.record_path(name);
 
-        let ops = vec![first_op(path.clone()), Op::GetData(path.clone())];
+        let ops = vec![first_op(path.clone()), ZookeeperOp::GetData(path.clone())];
         session.record_from_reply(scope_node, &path, self.call(session, ops).await?.pop())
     }
 
@@ -181,7 +181,7 @@ impl ZookeeperStore {
         let watched = &self.watched;
         let mut reads = FuturesUnordered::new();
         let read = |name: RecordName| async move {
-            let stored = self.read_after(session, Op::Watch, &name).await?;
+            let stored = self.read_after(session, ZookeeperOp::Watch, &name).await?;
             watcher.on_change(&name, stored, self.wall_clock_ms());
             Ok::<_, BackendError>(())
         };
@@ -231,7 +231,7 @@ impl Store for ZookeeperStore {
 
     async fn read(&self, name: &RecordName) -> Result<Option<StoredRecord>, BackendError> {
         let session = self.connections.connection().await?;
-        self.read_after(&session, Op::Sync, name).await
+        self.read_after(&session, ZookeeperOp::Sync, name).await
     }
 
     async fn write(&self, write: ConditionalWrite<'_>) -> Result<WriteResult, BackendError> {
@@ -247,7 +247,7 @@ impl Store for ZookeeperStore {
             .map(|version| session.node_version(scope_node, version));
         let (write_op, next_version) = match node_version {
             Some(Some(version)) => (
-                Op::SetData {
+                ZookeeperOp::SetData {
                     path: path.clone(),
                     data,
                     version,
@@ -255,7 +255,7 @@ impl Store for ZookeeperStore {
                 version.wrapping_add(1),
             ),
             None if scope_node.floor == write.floor => (
-                Op::Create {
+                ZookeeperOp::Create {
                     path: path.clone(),
                     data,
                     is_shared: false,
@@ -266,12 +266,17 @@ impl Store for ZookeeperStore {
             _ => return Ok(WriteResult::Conflict),
         };
 
-        let check = Op::Check {
+        let check = ZookeeperOp::Check {
             path: self.scope_path(),
             version: scope_node.version,
         };
-        let reads = || vec![Op::GetData(self.scope_path()), Op::GetData(path.clone())];
-        let mut ops = vec![Op::Multi(vec![check, write_op])];
+        let reads = || {
+            vec![
+                ZookeeperOp::GetData(self.scope_path()),
+                ZookeeperOp::GetData(path.clone()),
+            ]
+        };
+        let mut ops = vec![ZookeeperOp::Multi(vec![check, write_op])];
         if write.version.is_none() {
             // The record may exist although this process does not know of it, so read it in the
             // same round trip.
@@ -326,8 +331,8 @@ impl Store for ZookeeperStore {
         let shard_path = format!("{}/{shard:x}", self.scope_path());
 
         let ops = vec![
-            Op::GetChildren(shard_path.clone()),
-            Op::GetData(self.scope_path()),
+            ZookeeperOp::GetChildren(shard_path.clone()),
+            ZookeeperOp::GetData(self.scope_path()),
         ];
         let mut replies = self.call(&session, ops).await?;
         let scope_node = self.update_scope_node(&session, replies.pop())?;
@@ -337,7 +342,7 @@ impl Store for ZookeeperStore {
             for batch in children.chunks(BATCH_SIZE) {
                 let reads = batch
                     .iter()
-                    .map(|child| Op::GetData(format!("{shard_path}/{child}")));
+                    .map(|child| ZookeeperOp::GetData(format!("{shard_path}/{child}")));
                 let replies = self.call(&session, reads.collect()).await?;
                 records.extend(batch.iter().zip(replies).filter_map(|(child, reply)| {
                     let stored = session
@@ -373,7 +378,7 @@ impl Store for ZookeeperStore {
         let mut scope_version = scope_node.version;
         for batch in records.chunks(BATCH_SIZE) {
             let data = FloorRecord::new(floor.max(scope_node.floor)).encode();
-            let mut ops = vec![Op::SetData {
+            let mut ops = vec![ZookeeperOp::SetData {
                 path: self.scope_path(),
                 data,
                 version: scope_version,
@@ -381,10 +386,10 @@ impl Store for ZookeeperStore {
             ops.extend(batch.iter().filter_map(|(name, version)| {
                 let path = self.record_path(name);
                 let version = session.node_version(scope_node, version)?;
-                Some(Op::Delete { path, version })
+                Some(ZookeeperOp::Delete { path, version })
             }));
 
-            let replies = self.call(&session, vec![Op::Multi(ops)]).await?;
+            let replies = self.call(&session, vec![ZookeeperOp::Multi(ops)]).await?;
             if replies[0].is_ok() {
                 scope_version = scope_version.wrapping_add(1);
             }

@@ -11,8 +11,9 @@
 //!
 //! A missing heartbeat record does not prove that any time has passed, because it may have been
 //! deleted right after a beat. A process that finds it missing writes a
-//! [placeholder](HeartbeatTable::prepare_placeholder), which must then stay unchanged for the ttl like any
-//! other heartbeat. The owner's next beat fails, and the owner moves its holds to a new heartbeat.
+//! [placeholder](HeartbeatTable::prepare_placeholder), which must then stay unchanged for the ttl
+//! like any other heartbeat. The owner's next beat fails, and the owner moves its holds to a new
+//! heartbeat.
 
 use std::{collections::HashMap, time::Duration};
 

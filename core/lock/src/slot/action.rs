@@ -53,7 +53,7 @@ pub enum SlotAction {
         change: LeaseChange,
     },
     /// The response to a [`super::SlotEvent::Release`] that had `confirm` set.
-    Confirmed {
+    ReleaseConfirmed {
         /// The released lease.
         lease: LeaseRef,
         /// Whether the backend still had the hold. The result is final unless it is

@@ -69,7 +69,7 @@ impl Slot {
                 _ => ReleaseConfirmation::Lost(reason),
             };
 
-            actions.push(SlotAction::Confirmed { lease, result });
+            actions.push(SlotAction::ReleaseConfirmed { lease, result });
             false
         });
     }
@@ -82,7 +82,7 @@ impl Slot {
     ) {
         for &(lease, _) in &self.confirmations {
             let result = ReleaseConfirmation::Unknown(Arc::clone(error));
-            actions.push(SlotAction::Confirmed { lease, result });
+            actions.push(SlotAction::ReleaseConfirmed { lease, result });
         }
     }
 }

@@ -126,7 +126,7 @@ pub enum SlotEvent {
         /// The lease to release.
         lease: LeaseRef,
         /// Whether to check that the backend still has the hold, and report the result in
-        /// [`super::SlotAction::Confirmed`].
+        /// [`super::SlotAction::ReleaseConfirmed`].
         confirm: bool,
     },
     /// The driver ends a lease early, for example because the lease covers several keys and another
@@ -146,8 +146,7 @@ pub enum SlotEvent {
     },
     /// Another sidecar wants the key.
     Wanted(RemoteWaiter),
-    /// The key may be free, so a waiting attempt should retry now. The driver also sends this for
-    /// [`crate::backend::BackendEvent::Resync`].
+    /// The key may be free, so a waiting attempt should retry now.
     MayBeFree,
     /// The backend handed the key over to this slot's queue entry. See
     /// [`crate::backend::BackendEvent::Granted`].
@@ -166,7 +165,8 @@ pub enum SlotEvent {
         session: u64,
     },
     /// The connection to the backend was re-established. The server may have restarted and lost the
-    /// hold, so the hold is unconfirmed until a renewal succeeds.
+    /// hold, so the hold is unconfirmed until a renewal succeeds. The driver sends this for
+    /// [`crate::backend::BackendEvent::Resync`].
     Reconnected,
     /// The instant returned by [`super::Slot::next_wake`] has been reached.
     Tick,

@@ -43,9 +43,11 @@ impl SlotHarness {
     /// Removes and returns the pending release confirmations.
     fn take_confirmations(&mut self) -> Vec<(LeaseRef, ReleaseConfirmation)> {
         self.actions
-            .extract_if(.., |action| matches!(action, SlotAction::Confirmed { .. }))
+            .extract_if(.., |action| {
+                matches!(action, SlotAction::ReleaseConfirmed { .. })
+            })
             .filter_map(|action| match action {
-                SlotAction::Confirmed { lease, result } => Some((lease, result)),
+                SlotAction::ReleaseConfirmed { lease, result } => Some((lease, result)),
                 _ => None,
             })
             .collect()

@@ -174,7 +174,7 @@ impl World {
                     );
                 }
             },
-            SlotAction::Confirmed { .. } | SlotAction::RetentionEnded { .. } => {}
+            SlotAction::ReleaseConfirmed { .. } | SlotAction::RetentionEnded { .. } => {}
         }
     }
 }

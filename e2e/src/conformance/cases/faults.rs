@@ -124,7 +124,7 @@ pub async fn calls_work_again_after_a_pause(cx: &CaseContext) {
 
 /// An acquire is cancelled during a pause. After the pause its attempt is settled quickly, and
 /// another attempt gets the key immediately.
-pub async fn a_call_cancelled_during_a_pause_never_holds(cx: &CaseContext) {
+pub async fn a_call_cancelled_during_a_pause_leaves_no_hold(cx: &CaseContext) {
     if !cx.capabilities().can_pause {
         skip_case("its server cannot be paused");
     }

@@ -92,7 +92,7 @@ pub async fn renewal_shows_the_new_owner(cx: &CaseContext) {
 }
 
 /// A busy response describes the current holder.
-pub async fn busy_shows_the_holder(cx: &CaseContext) {
+pub async fn a_busy_response_shows_the_holder(cx: &CaseContext) {
     let [a, b] = cx.sidecars().await;
     let key = cx.new_key();
     let hold = cx.attempt(&key, &a.profile()).with_owner("the holder");

@@ -99,7 +99,7 @@ pub async fn fifo_keeps_newcomers_behind_waiters(cx: &CaseContext) {
 
 /// With the order `Any`, a free key goes to the first attempt that asks for it, unless the backend
 /// has already handed it to the waiter.
-pub async fn order_any_lets_newcomers_overtake(cx: &CaseContext) {
+pub async fn an_unordered_queue_lets_newcomers_overtake(cx: &CaseContext) {
     let [a, b] = cx.sidecars().await;
     let key = cx.new_key();
     let unordered = |entry| AcquireRequest {

@@ -23,7 +23,7 @@ pub(super) struct LeaseInterval<'a> {
     /// The latest reported expiry.
     pub(super) reported_expiry: u64,
     /// Whether the sidecar renewed the lease.
-    pub(super) is_renewed: bool,
+    pub(super) is_auto_renewed: bool,
     pub(super) token: u64,
 }
 
@@ -68,14 +68,15 @@ pub(super) fn lease_intervals(history: &[HistoryEntry]) -> Vec<LeaseInterval<'_>
         match event {
             HistoryEvent::Acquire {
                 is_shared,
-                is_renewed,
+                is_auto_renewed,
                 ..
             } => {
-                acquires.insert(*lease, (*at, *is_shared, *is_renewed));
+                acquires.insert(*lease, (*at, *is_shared, *is_auto_renewed));
             }
             HistoryEvent::Granted { tokens, expiry } => {
                 let acquire = acquires.get(lease).copied();
-                let (requested_at, is_shared, is_renewed) = acquire.unwrap_or((*at, false, false));
+                let (requested_at, is_shared, is_auto_renewed) =
+                    acquire.unwrap_or((*at, false, false));
                 let start = intervals.len();
                 intervals.extend(tokens.iter().map(|(key, token)| LeaseInterval {
                     lease: *lease,
@@ -85,7 +86,7 @@ pub(super) fn lease_intervals(history: &[HistoryEntry]) -> Vec<LeaseInterval<'_>
                     granted_at: *at,
                     ended_at: effective_expiry(*expiry),
                     reported_expiry: effective_expiry(*expiry),
-                    is_renewed,
+                    is_auto_renewed,
                     token: *token,
                 }));
                 open.insert(*lease, start..intervals.len());

@@ -5,11 +5,11 @@
 use super::*;
 use crate::history::NO_LEASE;
 
-const MS: u64 = 1000;
+const MICROS_PER_MS: u64 = 1000;
 
 fn entry(at: u64, lease: u32, event: HistoryEvent) -> HistoryEntry {
     HistoryEntry {
-        at: at * MS,
+        at: at * MICROS_PER_MS,
         sidecar: 0,
         lease,
         event,
@@ -22,15 +22,15 @@ fn acquire(at: u64, lease: u32) -> HistoryEntry {
         keys,
         is_shared: false,
         is_try: false,
-        is_renewed: true,
+        is_auto_renewed: true,
     };
     entry(at, lease, event)
 }
 
 fn expiry_at(until: u64) -> ReportedExpiry {
     ReportedExpiry {
-        from_expires_in: until * MS,
-        valid_until: until * MS,
+        from_expires_in: until * MICROS_PER_MS,
+        valid_until: until * MICROS_PER_MS,
     }
 }
 
@@ -64,7 +64,7 @@ fn lost(at: u64, lease: u32, reason: &str) -> HistoryEntry {
 fn fault(began: u64, ended: u64, is_harmless: bool) -> HistoryEntry {
     let event = HistoryEvent::Fault {
         name: "a fault".to_owned(),
-        began: began * MS,
+        began: began * MICROS_PER_MS,
         affected_sidecar: None,
         is_harmless,
     };
@@ -120,7 +120,7 @@ fn overlapping_leases_are_rejected() {
     let overlap_of = |millis| Violation::OverlappingLeases {
         key: "k".to_owned(),
         leases: (1, 2),
-        overlap: millis * MS,
+        overlap: millis * MICROS_PER_MS,
         faults: Vec::new(),
     };
 
@@ -156,7 +156,7 @@ fn shared_leases_may_overlap_each_other_but_not_an_exclusive_one() {
             keys,
             is_shared: true,
             is_try: false,
-            is_renewed: true,
+            is_auto_renewed: true,
         };
         entry(at, lease, event)
     };
@@ -221,19 +221,19 @@ fn decreasing_or_mismatched_expiries_are_rejected() {
         entry(20, 1, HistoryEvent::ExpiryReported(expiry_at(50))),
         entry(21, 1, HistoryEvent::Release),
     ];
-    let decrease = 50 * MS;
+    let decrease = 50 * MICROS_PER_MS;
     assert_violation(
         &decreasing,
         Violation::ExpiryDecreased { lease: 1, decrease },
     );
 
     let expiry = ReportedExpiry {
-        from_expires_in: 500 * MS,
-        valid_until: 100 * MS,
+        from_expires_in: 500 * MICROS_PER_MS,
+        valid_until: 100 * MICROS_PER_MS,
     };
     let tokens = vec![("k".to_owned(), 5)];
     let mismatched = [entry(1, 1, HistoryEvent::Granted { tokens, expiry })];
-    let excess = 400 * MS;
+    let excess = 400 * MICROS_PER_MS;
     assert_violation(&mismatched, Violation::ExpiryMismatch { lease: 1, excess });
 }
 
@@ -267,7 +267,7 @@ fn refused_try_locks_on_a_free_key_are_rejected() {
             keys,
             is_shared: false,
             is_try: true,
-            is_renewed: true,
+            is_auto_renewed: true,
         };
         entry(at, lease, event)
     };

@@ -38,7 +38,7 @@ pawl_e2e::conformance!(start,
     ],
     except "its server cannot be paused": [
         faults::calls_work_again_after_a_pause,
-        faults::a_call_cancelled_during_a_pause_never_holds,
+        faults::a_call_cancelled_during_a_pause_leaves_no_hold,
     ],
     except "connections to its server cannot be cut": [
         faults::connections_cut_under_load,

@@ -101,7 +101,7 @@ async fn the_status_tracks_a_policy_from_creation_to_deletion() {
         })
         .await;
 
-    each_transition_caused_one_event(&harness).await;
+    assert_transition_events(&harness).await;
     removal_reaches_the_sidecar(&harness, &node).await;
 }
 
@@ -135,8 +135,9 @@ async fn a_pod_without_a_sidecar_is_reported(harness: &OperatorHarness) {
     pods.delete("bare", &delete_params).await.unwrap();
 }
 
-/// Each status transition causes exactly one event.
-async fn each_transition_caused_one_event(harness: &OperatorHarness) {
+/// Asserts that each status transition caused exactly one event, except `Pending`, which causes
+/// none.
+async fn assert_transition_events(harness: &OperatorHarness) {
     let events: Api<Event> = Api::namespaced(harness.client.clone(), "shop");
     let events = events.list(&ListParams::default()).await.unwrap().items;
     let event_count = |reason: &str| {

@@ -44,8 +44,9 @@ impl EngineState {
             SlotAction::LeaseChanged { lease, change } => {
                 self.handle_lease_change(now, slot, lease, change);
             }
-            SlotAction::Confirmed { lease, result } => {
-                self.leases.record_confirmation(now, (slot, lease), result);
+            SlotAction::ReleaseConfirmed { lease, result } => {
+                self.leases
+                    .record_release_confirmation(now, (slot, lease), result);
             }
             SlotAction::RetentionEnded { is_reused } => {
                 if let Some(entry) = self.slots.get(slot) {
@@ -64,7 +65,7 @@ impl EngineState {
     ) {
         match (self.slots.holder(slot, lease), change) {
             (Some(LeaseHolder::Application(id)), LeaseChange::Lost(reason)) => {
-                self.handle_key_lost(now, id, (slot, lease), reason);
+                self.handle_lease_key_lost(now, id, (slot, lease), reason);
             }
             (
                 Some(LeaseHolder::Application(id)),
@@ -73,7 +74,7 @@ impl EngineState {
                 self.publish_lease_state(now, id);
             }
             (Some(LeaseHolder::Waiter(waiter)), LeaseChange::Lost(reason)) => {
-                self.handle_acquired_key_lost(waiter, (slot, lease), reason);
+                self.handle_waiter_key_lost(waiter, (slot, lease), reason);
             }
             (
                 Some(LeaseHolder::Waiter(_)),
@@ -89,9 +90,11 @@ impl EngineState {
             match timer {
                 TimerKind::SlotTick(id) => self.slots.push_tick(id),
                 TimerKind::RenewAcquiredKeys(waiter) => self.renew_acquired_keys(now, waiter),
-                TimerKind::SwitchTimeout(policy) => self.handle_switch_timeout(now, &policy),
-                TimerKind::GraceExpired => self.shut_down_slots(),
-                TimerKind::ReleaseTimeout => self.lifecycle = EngineLifecycle::Stopped,
+                TimerKind::BackendSwitchTimeout(policy) => {
+                    self.handle_backend_switch_timeout(now, &policy)
+                }
+                TimerKind::DrainGraceExpired => self.shut_down_slots(),
+                TimerKind::DrainReleaseTimeout => self.lifecycle = EngineLifecycle::Stopped,
             }
         }
     }

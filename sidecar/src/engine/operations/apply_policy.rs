@@ -174,7 +174,8 @@ impl EngineState {
         };
         self.set_policy(settings, phase);
         if existing_deadline.is_none() {
-            self.timers.set(deadline, TimerKind::SwitchTimeout(name));
+            self.timers
+                .set(deadline, TimerKind::BackendSwitchTimeout(name));
         }
 
         let error = self.draining_error(old);
@@ -254,7 +255,7 @@ impl EngineState {
     }
 
     /// Revokes the leases that remain on the old backend of a policy after [`SWITCH_TIMEOUT`].
-    pub(crate) fn handle_switch_timeout(&mut self, now: Instant, name: &PolicyName) {
+    pub(crate) fn handle_backend_switch_timeout(&mut self, now: Instant, name: &PolicyName) {
         let Some(policy) = self.policies.get(name).map(Rc::clone) else {
             return;
         };
@@ -299,7 +300,8 @@ impl EngineState {
                 continue;
             };
 
-            self.timers.cancel(deadline, TimerKind::SwitchTimeout(name));
+            self.timers
+                .cancel(deadline, TimerKind::BackendSwitchTimeout(name));
             let settings = policy.settings();
             let backend = self.start_backend(next, metrics, &settings);
             policy.state().borrow_mut().phase = PolicyPhase::Serving(backend);

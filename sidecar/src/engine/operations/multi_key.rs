@@ -58,7 +58,7 @@ impl EngineState {
     }
 
     /// Fails a multi-key waiter because it lost one of its keys while waiting for the others.
-    pub(crate) fn handle_acquired_key_lost(
+    pub(crate) fn handle_waiter_key_lost(
         &mut self,
         id: WaiterId,
         (slot, lease): (SlotId, LeaseRef),

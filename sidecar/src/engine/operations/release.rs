@@ -130,7 +130,7 @@ impl EngineState {
     }
 
     /// Ends a lease because one of its keys was lost, and revokes its other keys.
-    pub(crate) fn handle_key_lost(
+    pub(crate) fn handle_lease_key_lost(
         &mut self,
         now: Instant,
         id: LeaseId,

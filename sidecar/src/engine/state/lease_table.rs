@@ -295,7 +295,7 @@ impl LeaseTable {
 
     /// Records the backend's confirmation for one key of a released lease. The caller is notified
     /// as soon as one key is lost or has an unknown outcome, or once all keys are released.
-    pub(crate) fn record_confirmation(
+    pub(crate) fn record_release_confirmation(
         &mut self,
         now: Instant,
         leased: (SlotId, LeaseRef),

@@ -15,11 +15,11 @@ pub(crate) enum TimerKind {
     /// Renew the keys that a multi-key waiter has acquired so far.
     RenewAcquiredKeys(WaiterId),
     /// Revoke the leases that remain on the old backend of a policy.
-    SwitchTimeout(PolicyName),
+    BackendSwitchTimeout(PolicyName),
     /// End the leases that remain after the grace period of the drain.
-    GraceExpired,
+    DrainGraceExpired,
     /// Stop waiting for the backends to confirm releases, and finish the drain.
-    ReleaseTimeout,
+    DrainReleaseTimeout,
 }
 
 /// The pending timers. The driver sleeps until the earliest one is due.

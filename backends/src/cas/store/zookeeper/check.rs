@@ -5,7 +5,7 @@ use pawl_lock::{BackendError, backend::Finding};
 
 use super::{
     ZookeeperStore,
-    wire::{Op, OpReply},
+    wire::{OpReply, ZookeeperOp},
 };
 
 /// The node that lists the members of the ensemble. It is empty on a standalone server.
@@ -16,8 +16,8 @@ const MEMBERS_PATH: &str = "/zookeeper/config";
 pub(super) async fn check_ensemble(store: &ZookeeperStore) -> Result<Vec<Finding>, BackendError> {
     let session = store.connections.connection().await?;
     let ops = vec![
-        Op::Sync(MEMBERS_PATH.to_owned()),
-        Op::GetData(MEMBERS_PATH.to_owned()),
+        ZookeeperOp::Sync(MEMBERS_PATH.to_owned()),
+        ZookeeperOp::GetData(MEMBERS_PATH.to_owned()),
     ];
     let replies = store.call(&session, ops).await?;
 

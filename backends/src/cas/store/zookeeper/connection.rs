@@ -20,7 +20,7 @@ use super::{
     ZookeeperConfig,
     dial::{self, ByteStream, take_packet},
     errors::{self, ErrorCode},
-    wire::{self, NodeAcl, Op, OpReply},
+    wire::{self, NodeAcl, OpReply, ZookeeperOp},
 };
 
 /// How many calls can be queued for sending before callers have to wait.
@@ -44,7 +44,7 @@ pub(super) struct ZookeeperConnection {
 
 /// Operations that are sent together, and that the server executes in order.
 struct PendingCall {
-    ops: Vec<Op>,
+    ops: Vec<ZookeeperOp>,
     /// The replies that have arrived so far.
     replies: Replies,
     reply_tx: oneshot::Sender<Replies>,
@@ -102,7 +102,7 @@ impl ZookeeperConnection {
 
     /// Sends `ops`, which must not be empty, and returns one reply for each. If the future is
     /// dropped, the operations may still take effect.
-    pub(super) async fn call(&self, ops: Vec<Op>) -> Result<Replies, BackendError> {
+    pub(super) async fn call(&self, ops: Vec<ZookeeperOp>) -> Result<Replies, BackendError> {
         let (reply_tx, reply_rx) = oneshot::channel();
         let replies = Vec::with_capacity(ops.len());
         let call = PendingCall {

@@ -21,7 +21,7 @@ use super::{
     connection::ZookeeperConnection,
     dial,
     errors::ErrorCode,
-    wire::{ANY_VERSION, Op, OpReply},
+    wire::{ANY_VERSION, OpReply, ZookeeperOp},
 };
 use crate::{
     cas::{
@@ -108,7 +108,7 @@ impl ZookeeperDialer {
         &self,
         session: &ZookeeperSession,
     ) -> Result<(), BackendError> {
-        let touch = Op::SetData {
+        let touch = ZookeeperOp::SetData {
             path: format!("{}/0", self.scope_path),
             data: Vec::new(),
             version: ANY_VERSION,
@@ -130,10 +130,10 @@ impl ZookeeperDialer {
     async fn init_scope(&self, session: &ZookeeperSession) -> Result<(), BackendError> {
         let scope_path = &self.scope_path;
         let connection = &session.connection;
-        let read = || Op::GetData(scope_path.clone());
+        let read = || ZookeeperOp::GetData(scope_path.clone());
 
         let mut replies = connection
-            .call(vec![Op::GetChildren(scope_path.clone()), read()])
+            .call(vec![ZookeeperOp::GetChildren(scope_path.clone()), read()])
             .await?;
 
         let has_all_shards = matches!(
@@ -146,7 +146,7 @@ impl ZookeeperDialer {
                 .skip(1)
                 .map(|(end, _)| scope_path[..end].to_owned());
             let shards = (0..SHARD_COUNT).map(|shard| format!("{scope_path}/{shard:x}"));
-            let create = |path: String| Op::Create {
+            let create = |path: String| ZookeeperOp::Create {
                 data: if path == *scope_path {
                     FloorRecord::new(0).encode()
                 } else {

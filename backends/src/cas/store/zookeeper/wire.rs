@@ -26,8 +26,8 @@ pub(super) const AUTH_XID: i32 = -4;
 /// The expected version that matches any version of a node.
 pub(super) const ANY_VERSION: i32 = -1;
 
-/// Takes the place of an opcode within an [`Op::Multi`], in its terminating header and in the
-/// header of an error.
+/// Takes the place of an opcode within an [`ZookeeperOp::Multi`], in its terminating header and in
+/// the header of an error.
 const NO_OPCODE: i32 = -1;
 
 /// The ACL that new nodes get.
@@ -41,7 +41,7 @@ pub(super) enum NodeAcl {
 
 /// An operation on a node. A `version` is the one that the node must have, or [`ANY_VERSION`].
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Op {
+pub(super) enum ZookeeperOp {
     Create {
         path: String,
         data: Vec<u8>,
@@ -70,7 +70,7 @@ pub(super) enum Op {
     /// Makes the connected server catch up with the leader.
     Sync(String),
     /// Applies `Create`, `Delete`, `SetData` and `Check` operations atomically.
-    Multi(Vec<Op>),
+    Multi(Vec<ZookeeperOp>),
 }
 
 /// The reply to a successful operation.
@@ -89,7 +89,7 @@ pub(super) enum OpReply {
 #[error("a response ends early or has a wrong length")]
 pub(super) struct DecodeError;
 
-impl Op {
+impl ZookeeperOp {
     const fn opcode(&self) -> i32 {
         match self {
             Self::Create { .. } => 1,
@@ -147,7 +147,7 @@ impl Op {
     }
 
     /// Decodes the body of the reply to this operation. The inner error is the code of a failed
-    /// [`Op::Multi`].
+    /// [`ZookeeperOp::Multi`].
     pub(super) fn read_reply(
         &self,
         input: &mut &[u8],
@@ -172,10 +172,10 @@ impl Op {
     }
 }
 
-/// Decodes the reply to an [`Op::Multi`]. If one operation failed, every operation has an error
-/// code, and the code of the one that failed is returned.
+/// Decodes the reply to an [`ZookeeperOp::Multi`]. If one operation failed, every operation has an
+/// error code, and the code of the one that failed is returned.
 fn read_multi_reply(
-    ops: &[Op],
+    ops: &[ZookeeperOp],
     input: &mut &[u8],
 ) -> Result<Result<OpReply, ErrorCode>, DecodeError> {
     /// The code of an operation that was skipped because an earlier one failed.
@@ -206,7 +206,7 @@ fn read_multi_reply(
 }
 
 /// Appends the packet for one operation.
-pub(super) fn write_request(out: &mut Vec<u8>, xid: i32, op: &Op, acl: NodeAcl) {
+pub(super) fn write_request(out: &mut Vec<u8>, xid: i32, op: &ZookeeperOp, acl: NodeAcl) {
     write_packet(out, |out| {
         write_int(out, xid);
         write_int(out, op.opcode());
@@ -315,7 +315,7 @@ fn write_acl(out: &mut Vec<u8>, acl: NodeAcl, is_shared: bool) {
     }
 }
 
-/// Appends the header of one operation within an [`Op::Multi`].
+/// Appends the header of one operation within an [`ZookeeperOp::Multi`].
 fn write_multi_header(out: &mut Vec<u8>, opcode: i32) {
     write_int(out, opcode);
     // The `done` flag, and an error code that requests do not use.
@@ -323,7 +323,7 @@ fn write_multi_header(out: &mut Vec<u8>, opcode: i32) {
     write_int(out, -1);
 }
 
-/// Appends the header that terminates an [`Op::Multi`].
+/// Appends the header that terminates an [`ZookeeperOp::Multi`].
 fn write_multi_end(out: &mut Vec<u8>) {
     write_int(out, NO_OPCODE);
     // The `done` flag, and an error code that requests do not use.

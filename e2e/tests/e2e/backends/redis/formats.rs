@@ -41,9 +41,9 @@ fn assert_unsupported_format(error: &BackendError) {
 #[tokio::test]
 async fn an_unknown_format_is_refused_and_never_rewritten() {
     let server = start_server(&[]);
-    let a = open_backend_at(server.url());
+    let sidecar = open_backend_at(server.url());
     let hold = attempt();
-    let granted = a.expect_granted(&hold).await;
+    let granted = sidecar.expect_granted(&hold).await;
 
     let newer = server
         .run::<String>(&["GET", HEAD_KEY])
@@ -62,22 +62,27 @@ async fn an_unknown_format_is_refused_and_never_rewritten() {
         &["HSET", HEAD_KEY, "token", "7"],
     ] {
         let before = replace_data(command);
-        assert_unsupported_format(&a.expect_error(&hold).await);
-        let renewed = a.backend.renew(&renew_request(&hold, granted.token)).await;
+        assert_unsupported_format(&sidecar.expect_error(&hold).await);
+        let renewed = sidecar
+            .backend
+            .renew(&renew_request(&hold, granted.token))
+            .await;
         assert_unsupported_format(&renewed.unwrap_err());
         assert_unsupported_format(
-            &a.backend
+            &sidecar
+                .backend
                 .release(&release_request(&hold, granted.token))
                 .await
                 .unwrap_err(),
         );
         assert_unsupported_format(
-            &a.backend
+            &sidecar
+                .backend
                 .abandon(&abandon_request(&hold))
                 .await
                 .unwrap_err(),
         );
-        assert_unsupported_format(&a.backend.inspect(&key(KEY)).await.unwrap_err());
+        assert_unsupported_format(&sidecar.backend.inspect(&key(KEY)).await.unwrap_err());
         assert_eq!(snapshot(&server), before, "{command:?}");
     }
 
@@ -86,9 +91,10 @@ async fn an_unknown_format_is_refused_and_never_rewritten() {
         &["SET", ENTRIES_KEY, "7"],
     ] {
         let before = replace_data(command);
-        assert_unsupported_format(&a.expect_error(&shared_attempt()).await);
+        assert_unsupported_format(&sidecar.expect_error(&shared_attempt()).await);
         assert_unsupported_format(
-            &a.backend
+            &sidecar
+                .backend
                 .abandon(&abandon_request(&hold))
                 .await
                 .unwrap_err(),
@@ -98,7 +104,8 @@ async fn an_unknown_format_is_refused_and_never_rewritten() {
 
     let before = replace_data(&["SET", FENCE_KEY, "pawl2 7"]);
     assert_unsupported_format(
-        &a.backend
+        &sidecar
+            .backend
             .fence(&key(KEY), FencingToken::MIN)
             .await
             .unwrap_err(),
@@ -111,11 +118,14 @@ async fn an_unknown_format_is_refused_and_never_rewritten() {
 #[tokio::test]
 async fn shared_holds_are_lost_with_their_head() {
     let server = start_server(&[]);
-    let a = open_backend_at(server.url());
+    let sidecar = open_backend_at(server.url());
     let hold = shared_attempt();
-    let granted = a.expect_granted(&hold).await;
+    let granted = sidecar.expect_granted(&hold).await;
 
     let _: i64 = server.run(&["DEL", HEAD_KEY]);
-    a.expect_granted(&shared_attempt()).await;
-    assert_eq!(a.renew(&hold, granted.token).await, RenewResponse::NotOwner);
+    sidecar.expect_granted(&shared_attempt()).await;
+    assert_eq!(
+        sidecar.renew(&hold, granted.token).await,
+        RenewResponse::NotOwner
+    );
 }

@@ -1,7 +1,7 @@
 use super::*;
 
-fn create_op(path: &str) -> Op {
-    Op::Create {
+fn create_op(path: &str) -> ZookeeperOp {
+    ZookeeperOp::Create {
         path: path.to_owned(),
         data: b"{}".to_vec(),
         is_shared: false,
@@ -11,7 +11,12 @@ fn create_op(path: &str) -> Op {
 #[test]
 fn request_is_encoded_with_a_length_prefix() {
     let mut out = Vec::new();
-    write_request(&mut out, 7, &Op::GetData("/a".to_owned()), NodeAcl::Open);
+    write_request(
+        &mut out,
+        7,
+        &ZookeeperOp::GetData("/a".to_owned()),
+        NodeAcl::Open,
+    );
 
     let expected = [
         &[0, 0, 0, 15][..], // packet length
@@ -41,9 +46,9 @@ fn stat_bytes(version: i32) -> Vec<u8> {
     [&[1; 32][..], &version.to_be_bytes(), &[1; 32]].concat()
 }
 
-/// Returns an [`Op::Multi`] and the bytes of a successful reply to it.
-fn multi_with_reply() -> (Op, Vec<u8>) {
-    let write = Op::SetData {
+/// Returns an [`ZookeeperOp::Multi`] and the bytes of a successful reply to it.
+fn multi_with_reply() -> (ZookeeperOp, Vec<u8>) {
+    let write = ZookeeperOp::SetData {
         path: "/a".to_owned(),
         data: Vec::new(),
         version: 4,
@@ -57,7 +62,7 @@ fn multi_with_reply() -> (Op, Vec<u8>) {
     write_string(&mut out, "/a/b1");
     write_multi_end(&mut out);
 
-    (Op::Multi(vec![write, create]), out)
+    (ZookeeperOp::Multi(vec![write, create]), out)
 }
 
 #[test]
@@ -66,7 +71,7 @@ fn replies_are_decoded() {
     assert_eq!(op.read_reply(&mut bytes.as_slice()), Ok(Ok(OpReply::Done)));
 
     let bytes = [vec![0, 0, 0, 1, b'x'], stat_bytes(5)].concat();
-    let reply = Op::GetData("/a".to_owned()).read_reply(&mut bytes.as_slice());
+    let reply = ZookeeperOp::GetData("/a".to_owned()).read_reply(&mut bytes.as_slice());
     assert_eq!(reply, Ok(Ok(OpReply::Data(b"x".to_vec(), 5))));
 }
 
