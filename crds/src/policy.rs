@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use crate::pattern::is_match;
 use crate::rule::condition::StringTest;
 use crate::{
-    AcquireSpec, ApiDuration, BackendKind, BackendSpec, KeysSpec, LeaseSpec, LockPolicyStatus,
-    Purpose, SidecarSpec, StorageLocation,
+    AcquireSpec, BackendSpec, KeysSpec, LeaseSpec, LockPolicyStatus, Purpose, SidecarSpec,
+    StorageLocation,
 };
 
 /// Which backend stores the locks, how long leases last, and which keys may be locked.

@@ -91,7 +91,7 @@ impl EngineState {
                 TimerKind::SlotTick(id) => self.slots.push_tick(id),
                 TimerKind::RenewAcquiredKeys(waiter) => self.renew_acquired_keys(now, waiter),
                 TimerKind::BackendSwitchTimeout(policy) => {
-                    self.handle_backend_switch_timeout(now, &policy)
+                    self.handle_backend_switch_timeout(now, &policy);
                 }
                 TimerKind::DrainGraceExpired => self.shut_down_slots(),
                 TimerKind::DrainReleaseTimeout => self.lifecycle = EngineLifecycle::Stopped,
