@@ -81,7 +81,9 @@ impl<C> OpenConnection<C> {
 
     /// Returns whether new calls may use the connection.
     pub(crate) fn is_in_use(&self) -> bool {
-        !self.discarded.is_cancelled()
+        // `silent` is cancelled first. A call that it wakes on another thread must already see the
+        // connection as unusable, or it would be repeated on the same one.
+        !self.discarded.is_cancelled() && !self.silent.is_cancelled()
     }
 
     /// Stops new calls from using the connection. Calls in flight continue.
