@@ -2,7 +2,7 @@
 //! bucket, and this process's memory.
 //!
 //! The lock logic itself is in [`pawl_lock::record`]. This module provides the loop around it: take
-//! the record from the [cache] or read it, decide on an update, and write the update if the record
+//! the record from the [cache](local) or read it, decide on an update, and write the update if the record
 //! is unchanged. Everything that is specific to a server is behind [`Store`].
 //!
 //! # Rules
@@ -36,7 +36,7 @@ use pawl_lock::{
     },
     record::{
         CapacityError, FenceRecord, HeartbeatQuery, RecordCodec as _, RecordParseError,
-        RecordUpdate, RecordVersion,
+        RecordUpdate,
         heartbeat::{self, HeartbeatTable},
     },
 };
@@ -46,11 +46,11 @@ use tokio::{
 };
 
 use super::sink::EventSubscription;
-use cache::{DecisionContext, OverdueClaim, RecordCache, RecordSnapshot, UpdateDecision};
+use local::{DecisionContext, LocalState, OverdueClaim, RecordSnapshot, UpdateDecision};
 use store::{ConditionalWrite, RecordName, Store, StoredRecord, WriteResult};
 
-mod cache;
 pub(super) mod floor;
+mod local;
 mod renew;
 pub(super) mod server_clock;
 pub(super) mod store;
@@ -78,7 +78,7 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// A [`Backend`] that keeps its locks in a compare-and-swap [`Store`].
 pub struct CasBackend<S> {
     store: S,
-    cache: RecordCache,
+    local: LocalState,
     /// Enforces [`Store::MAX_CALLS`].
     call_permits: Semaphore,
     /// One mutex per ttl, which serializes its beats. Renewals that wait for the mutex share the
@@ -100,7 +100,7 @@ impl<S: Store> CasBackend<S> {
         let has_watches = !S::IS_LOCAL;
         Self {
             store,
-            cache: RecordCache::new(clock, has_watches),
+            local: LocalState::new(clock, has_watches),
             call_permits: Semaphore::new(S::MAX_CALLS),
             beat_mutexes: Mutex::default(),
             next_sweep: tokio::sync::Mutex::default(),
@@ -110,7 +110,7 @@ impl<S: Store> CasBackend<S> {
     }
 
     fn now(&self) -> Instant {
-        self.cache.clock.now()
+        self.local.clock.now()
     }
 
     /// Waits until fewer than [`Store::MAX_CALLS`] calls are in flight. If a permit is available,
@@ -127,7 +127,7 @@ impl<S: Store> CasBackend<S> {
         let bound = INITIAL_CONFLICT_BACKOFF
             .saturating_mul(1 << tries.min(10))
             .min(MAX_CONFLICT_BACKOFF);
-        let percent = u32::try_from((self.cache.random)() % 100);
+        let percent = u32::try_from((self.local.random)() % 100);
         bound * percent.unwrap_or(0) / 100
     }
 
@@ -154,7 +154,7 @@ impl<S: Store> CasBackend<S> {
 
         // Start from the cached record. A record that is not cached usually does not exist, so try
         // to create it without a read. If it does exist, the write conflicts.
-        let mut snapshot = self.cache.latest(key);
+        let mut snapshot = self.local.latest(key);
         // Whether `snapshot` was received from the server during this call.
         let mut is_fresh = false;
         let mut heartbeat_rounds = 0;
@@ -167,7 +167,7 @@ impl<S: Store> CasBackend<S> {
             let floor = self.store.floor().await?;
             let context = self.decision_context(floor);
             let decision = self
-                .cache
+                .local
                 .decide(key, snapshot.as_ref(), context, &mut apply);
             let decision = decision.map_err(|error| {
                 let message = format!("the lock {key} cannot be written: {error}");
@@ -207,12 +207,12 @@ impl<S: Store> CasBackend<S> {
                     };
 
                     // From here on the write may take effect, whatever the response is.
-                    self.cache.invalidate(key);
+                    self.local.invalidate(key);
                     match self.store.write(write).await? {
                         WriteResult::Applied(version) => {
                             let revision = record.revision;
                             let snapshot = Some(RecordSnapshot { record, version });
-                            self.cache
+                            self.local
                                 .store_snapshot(key, snapshot, self.now(), context.now);
                             return Ok((result, revision));
                         }
@@ -268,7 +268,7 @@ impl<S: Store> CasBackend<S> {
             })?;
 
         let unchanged_since = self.now().saturating_sub(age);
-        self.cache
+        self.local
             .store_snapshot(key, snapshot.clone(), unchanged_since, sent_at);
         Ok(snapshot)
     }
@@ -278,12 +278,12 @@ impl<S: Store> CasBackend<S> {
     async fn resolve_query(&self, query: HeartbeatQuery) -> Result<(), BackendError> {
         let HeartbeatQuery { id, ttl, must_stop } = query;
         let name = RecordName::Heartbeat(id);
-        self.cache.watch_heartbeat(id);
+        self.local.watch_heartbeat(id);
 
         let wall_ms = self.store.wall_clock_ms();
-        let random = (self.cache.random)();
+        let random = (self.local.random)();
         let stop = self
-            .cache
+            .local
             .with_heartbeats(|heartbeats| heartbeats.prepare_stop(id, wall_ms, random));
         let mut current = match stop.filter(|_| must_stop) {
             Some(stop) => self.overwrite_heartbeat(stop).await?,
@@ -298,7 +298,7 @@ impl<S: Store> CasBackend<S> {
             // The caller decides again, which repeats the query.
             return Ok(());
         };
-        self.cache
+        self.local
             .record_heartbeat(id, &current)
             .map_err(|error| unreadable_record_error(&self.store, &name, &error))
     }
@@ -332,24 +332,24 @@ impl<S: Store> CasBackend<S> {
     ) -> AcquireResponse {
         match response {
             AcquireResponse::Granted(mut granted) => {
-                granted.session = self.cache.record_grant(request, revision);
+                granted.session = self.local.record_grant(request, revision);
                 AcquireResponse::Granted(granted)
             }
             AcquireResponse::Busy(busy) => {
-                self.cache.record_busy(request, revision);
+                self.local.record_busy(request);
                 AcquireResponse::Busy(busy)
             }
         }
     }
 
-    /// Removes an attempt's claim from the record, and hands the key over if that frees it.
+    /// Removes an attempt's claim from the record.
     async fn remove_claim(&self, key: &Key, hold: HoldId) -> Result<(), BackendError> {
         let removal = self.update_record(key, |update| {
             update.abandon(hold);
-            update.hand_over()
+            Ok(())
         });
         removal.await?;
-        self.cache.forget_claim(key, hold);
+        self.local.forget_claim(key, hold);
         Ok(())
     }
 
@@ -363,14 +363,14 @@ impl<S: Store> CasBackend<S> {
                 .lock()
                 .retain(|_, mutex| Arc::strong_count(mutex) > 1);
 
-            for claim in self.cache.overdue_claims() {
+            for claim in self.local.overdue_claims() {
                 let OverdueClaim {
                     key,
                     hold,
                     may_have_heartbeat,
                 } = claim;
                 if !may_have_heartbeat {
-                    self.cache.forget_claim(&key, hold);
+                    self.local.forget_claim(&key, hold);
                     continue;
                 }
                 let removed = timeout(CLEANUP_TIMEOUT, self.remove_claim(&key, hold)).await;
@@ -391,7 +391,7 @@ impl<S: Store> Backend for CasBackend<S> {
     async fn acquire(&self, request: &AcquireRequest) -> Result<AcquireResponse, BackendError> {
         self.store.admit().await?;
         self.store.record_ttl(request.ttl.as_duration());
-        self.cache.record_request(request);
+        self.local.record_request(request);
 
         let updating = self.update_record(&request.key, |update| update.acquire(request));
         let (response, revision) = updating.await?;
@@ -404,10 +404,10 @@ impl<S: Store> Backend for CasBackend<S> {
 
     async fn release(&self, request: &ReleaseRequest) -> Result<ReleaseResponse, BackendError> {
         // Mark the hold before the write, so that its disappearance is not reported as a loss.
-        self.cache.record_release(&request.key, request.hold);
+        self.local.record_release(&request.key, request.hold);
         if let Some(next) = &request.next {
             self.store.admit().await?;
-            self.cache.record_request(next);
+            self.local.record_request(next);
         }
 
         let mut was_owner = false;
@@ -417,12 +417,11 @@ impl<S: Store> Backend for CasBackend<S> {
             } else {
                 update.release_with_min_hold(request.hold, request.remaining_min_hold)
             };
-            let next = request.next.as_ref();
-            let next = next.map(|next| update.acquire(next)).transpose()?;
-            if update.is_changed {
-                update.hand_over()?;
-            }
-            Ok(next)
+            request
+                .next
+                .as_ref()
+                .map(|next| update.acquire(next))
+                .transpose()
         });
 
         let (next, revision) = match updating.await {
@@ -443,7 +442,7 @@ impl<S: Store> Backend for CasBackend<S> {
         // Keep tracking a hold that had expired: its claim stays in the record, where a beat that
         // is acknowledged late could revive it.
         if was_owner || S::IS_LOCAL {
-            self.cache.forget_claim(&request.key, request.hold);
+            self.local.forget_claim(&request.key, request.hold);
         }
 
         let next = request.next.as_ref().zip(next);
@@ -470,9 +469,21 @@ impl<S: Store> Backend for CasBackend<S> {
         self.store.admit().await?;
         let _permit = self.acquire_permit().await;
         let name = RecordName::Fence(key.clone());
-        let mut latest: Option<(FenceRecord, RecordVersion)> = None;
+        let parse = |stored: StoredRecord| match FenceRecord::parse(&stored.value)? {
+            fence if fence.key == key.as_str() => Ok((fence, stored.version)),
+            fence => Err(RecordParseError::WrongKey(fence.key)),
+        };
+
+        // Most checks repeat the highest token, and need no write.
+        let read = self.store.read(&name).await;
+        let mut current = read.map_err(|error| error.with_outcome(CallOutcome::NotApplied))?;
 
         for tries in 0..MAX_TRIES {
+            let latest = current
+                .map(parse)
+                .transpose()
+                .map_err(|error| unreadable_record_error(&self.store, &name, &error))?;
+
             let floor = self.store.floor().await?;
             let fence = latest.as_ref().map(|(fence, _)| fence);
             let (result, fence) =
@@ -488,7 +499,7 @@ impl<S: Store> Backend for CasBackend<S> {
                 latest.as_ref().map(|(_, version)| version),
                 floor,
             );
-            let current = match self.store.write(write).await? {
+            current = match self.store.write(write).await? {
                 WriteResult::Applied(_) => return Ok(result),
                 WriteResult::ConflictWith(current) => current,
                 WriteResult::Conflict => {
@@ -496,15 +507,6 @@ impl<S: Store> Backend for CasBackend<S> {
                     self.store.read(&name).await?
                 }
             };
-
-            let parse = |stored: StoredRecord| match FenceRecord::parse(&stored.value)? {
-                fence if fence.key == key.as_str() => Ok((fence, stored.version)),
-                fence => Err(RecordParseError::WrongKey(fence.key)),
-            };
-            latest = current
-                .map(parse)
-                .transpose()
-                .map_err(|error| unreadable_record_error(&self.store, &name, &error))?;
         }
 
         let message = format!("too many programs present tokens for {key} at once");
@@ -537,13 +539,13 @@ impl<S: Store> Backend for CasBackend<S> {
 
     fn disconnect(&self) -> bool {
         let is_sweeping = self.next_sweep.try_lock().is_err();
-        let is_idle = !S::IS_LOCAL && !is_sweeping && !self.cache.has_work();
+        let is_idle = !S::IS_LOCAL && !is_sweeping && !self.local.has_work();
 
         if is_idle {
             self.store.disconnect();
             // The server may be restored from a backup before the next call, and would then reuse
             // versions.
-            self.cache.invalidate_all();
+            self.local.invalidate_all();
         }
         is_idle
     }
@@ -552,7 +554,7 @@ impl<S: Store> Backend for CasBackend<S> {
         self: Arc<Self>,
         events: Arc<dyn EventHandler>,
     ) -> Pin<Box<dyn Future<Output = ()> + Send>> {
-        let subscription = EventSubscription::new(Arc::clone(&self.cache.sink), events);
+        let subscription = EventSubscription::new(Arc::clone(&self.local.sink), events);
         Box::pin(async move {
             let _subscription = subscription;
             let cleanup = async {
@@ -560,7 +562,7 @@ impl<S: Store> Backend for CasBackend<S> {
                     self.cleanup_loop().await;
                 }
             };
-            tokio::join!(self.store.watch(&self.cache), cleanup, self.sweep_loop());
+            tokio::join!(self.store.watch(&self.local), cleanup, self.sweep_loop());
         })
     }
 }

@@ -32,19 +32,19 @@ impl<S: Store> CasBackend<S> {
             self.store.record_ttl(ttl);
             // Record this before any write, because a write whose response is lost may still attach
             // the hold to the heartbeat.
-            self.cache.record_renewal_start(key, hold, ttl);
+            self.local.record_renewal_start(key, hold, ttl);
             self.refresh_if_stale(request).await?;
 
             // The heartbeat is checked again after the beat, because it may have been retired in
             // the meantime, in which case the beat belonged to its successor.
-            if let Some(ttl) = self.cache.heartbeat_ttl(request)
+            if let Some(ttl) = self.local.heartbeat_ttl(request)
                 && let Some(sent_at) = self.send_beat(ttl).await?
-                && self.cache.heartbeat_ttl(request).is_some()
+                && self.local.heartbeat_ttl(request).is_some()
             {
                 // The floor matters only to writes.
                 let context = self.decision_context(0);
                 return Ok(RenewResponse::Extended {
-                    remote_waiter: self.cache.blocked_waiter(key, request.mode, context),
+                    remote_waiter: self.local.blocked_waiter(key, request.mode, context),
                     token: None,
                     valid_for: Some(ttl.saturating_sub(started_at.saturating_since(sent_at))),
                 });
@@ -61,9 +61,9 @@ impl<S: Store> CasBackend<S> {
             .update_record(key, |update| update.renew(request))
             .await?;
         match response {
-            RenewResponse::NotOwner if S::IS_LOCAL => self.cache.forget_claim(key, hold),
-            RenewResponse::NotOwner => self.cache.record_release(key, hold),
-            RenewResponse::Extended { .. } => self.cache.record_renewal_write(key, hold, revision),
+            RenewResponse::NotOwner if S::IS_LOCAL => self.local.forget_claim(key, hold),
+            RenewResponse::NotOwner => self.local.record_release(key, hold),
+            RenewResponse::Extended { .. } => self.local.record_renewal_write(key, hold, revision),
         }
         Ok(response)
     }
@@ -79,7 +79,7 @@ impl<S: Store> CasBackend<S> {
             self.now().saturating_sub(request.ttl.as_duration() / 5 * 3)
         };
 
-        if !self.cache.was_received_since(&request.key, since) {
+        if !self.local.was_received_since(&request.key, since) {
             let _permit = self.acquire_permit().await;
             self.read_snapshot(&request.key, &name).await?;
         }
@@ -97,7 +97,7 @@ impl<S: Store> CasBackend<S> {
         let _guard = mutex.lock().await;
 
         let last_beat = self
-            .cache
+            .local
             .with_heartbeats(|heartbeats| heartbeats.last_beat_at(ttl));
         if last_beat >= Some(reusable_since) {
             return Ok(last_beat);
@@ -107,9 +107,9 @@ impl<S: Store> CasBackend<S> {
         while is_alive {
             let now = self.now();
             let wall_ms = self.store.wall_clock_ms();
-            let random = (self.cache.random)();
+            let random = (self.local.random)();
             let beat_write = self
-                .cache
+                .local
                 .with_heartbeats(|heartbeats| heartbeats.prepare_beat(ttl, now, wall_ms, random));
             let Some(beat_write) = beat_write else {
                 return Ok(None);
@@ -126,7 +126,7 @@ impl<S: Store> CasBackend<S> {
             };
             let current = match self.store.write(write).await? {
                 WriteResult::Applied(version) => {
-                    self.cache.with_heartbeats(|heartbeats| {
+                    self.local.with_heartbeats(|heartbeats| {
                         heartbeats.record_beat(&beat_write, version, now);
                     });
                     return Ok(Some(now));
@@ -141,7 +141,7 @@ impl<S: Store> CasBackend<S> {
                 Some((beat, stored.version))
             });
             is_alive = self
-                .cache
+                .local
                 .with_heartbeats(|heartbeats| heartbeats.handle_conflict(&beat_write, found, now));
         }
         Ok(None)

@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{
     CasBackend,
-    cache::RecordSnapshot,
+    local::RecordSnapshot,
     store::{ConditionalWrite, RecordName, Store, StoredRecord, WriteResult},
 };
 
@@ -36,7 +36,7 @@ impl<S: Store> CasBackend<S> {
     pub(super) async fn sweep_loop(&self) {
         loop {
             let interval = self.store.unused_after() / 2;
-            let jitter_percent = u32::try_from((self.cache.random)() % 100).unwrap_or(0);
+            let jitter_percent = u32::try_from((self.local.random)() % 100).unwrap_or(0);
             let next = Instant::now() + interval + interval * jitter_percent / 200;
             let due = *self.next_sweep.lock().await.get_or_insert(next);
             let _is_early = timeout_at(due, self.sweep_now.notified()).await;

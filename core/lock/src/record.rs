@@ -6,6 +6,9 @@
 //! that was read, so each decision may assume that its copy of the record is current, however old
 //! that copy is.
 //!
+//! A release only frees the key. The first waiter then acquires it with a write of its own, so every
+//! hold starts with its full ttl, and no lease ever depends on a queue entry.
+//!
 //! # Time
 //! A claim expires once it has been observed unchanged for its lifetime. Each process measures that
 //! on its own boot clock, from when it first saw the claim, while the owner counts from before it
@@ -30,10 +33,12 @@ use crate::{
     backend::{AcquireRequest, FenceResult},
     lease::LockMode,
 };
-use heartbeat::HeartbeatRef;
-pub use update::{HeartbeatQuery, RecordUpdate, UpdateContext};
+pub use expiry::{HeartbeatQuery, RecordObservations};
+use heartbeat::HeartbeatId;
+pub use update::{RecordUpdate, UpdateContext};
 
 mod codec;
+mod expiry;
 pub mod heartbeat;
 mod overdue;
 mod update;
@@ -124,18 +129,23 @@ pub struct Claim {
         skip_serializing_if = "codec::is_default"
     )]
     pub queue_entry_ttl: Duration,
+    /// A longer lifetime for an entry in a long queue, which limits the rate of writes. It does not
+    /// prolong the time for which a free key is reserved.
+    #[serde(
+        rename = "busyKeepMs",
+        with = "codec::millis",
+        default,
+        skip_serializing_if = "codec::is_default"
+    )]
+    pub busy_entry_ttl: Duration,
     /// The [`LockRecord::revision`] in which the claim last changed.
     pub revision: u64,
-    /// Whether the key was handed over to this claim, and its owner has not written it since. The
-    /// owner may be dead, so until then the hold lasts no longer than a queue entry.
-    #[serde(rename = "isGiven", default, skip_serializing_if = "codec::is_default")]
-    pub is_handed_over: bool,
     /// Whether its sidecar may retain the hold without a lease.
     #[serde(default, skip_serializing_if = "codec::is_default")]
     pub may_idle: bool,
     /// The heartbeat that extends the hold, if any.
     #[serde(default, skip_serializing_if = "codec::is_default")]
-    pub heartbeat: Option<HeartbeatRef>,
+    pub heartbeat: Option<HeartbeatId>,
     /// If the hold was released before its `minHold` was over, the end of that `minHold` in
     /// milliseconds since the Unix epoch. This uses the wall clock, because a process that makes a
     /// single try-lock cannot observe how long ago the release was.
@@ -223,10 +233,14 @@ impl RecordCodec for LockRecord {
 }
 
 impl LockRecord {
-    /// Returns the id and revision of each claim, which is what
-    /// [`Observations`](crate::observation::Observations) tracks.
-    pub fn claim_revisions(&self) -> impl Iterator<Item = (HoldId, u64)> {
-        self.claims.iter().map(|claim| (claim.id, claim.revision))
+    /// Returns the claims that are holds, whether or not they have expired.
+    fn holds(&self) -> impl Iterator<Item = &Claim> + Clone {
+        self.claims.iter().filter(|claim| claim.is_held())
+    }
+
+    /// Returns the claims that are queue entries, oldest first, whether or not they have expired.
+    fn queue(&self) -> impl Iterator<Item = &Claim> + Clone {
+        self.claims.iter().filter(|claim| !claim.is_held())
     }
 
     /// Returns whether the record has a mark that is still valid at `wall_ms`, in milliseconds
@@ -260,7 +274,7 @@ impl Claim {
                 .queue_entry
                 .map_or(Duration::ZERO, |entry| entry.ttl),
             revision: 0,
-            is_handed_over: false,
+            busy_entry_ttl: Duration::ZERO,
             may_idle: request.may_idle,
             heartbeat: None,
             min_hold_until_ms: None,
@@ -280,13 +294,17 @@ impl Claim {
 
     /// Returns how long the claim lasts after it was written, not counting any heartbeat.
     pub fn lifetime(&self) -> Duration {
-        match (self.is_held(), self.is_handed_over) {
-            (true, false) => self.ttl,
-            (true, true) => self.ttl.min(self.queue_entry_ttl),
-            (false, _) => self.queue_entry_ttl,
+        if self.is_held() {
+            self.ttl
+        } else {
+            self.queue_entry_ttl.max(self.busy_entry_ttl)
         }
     }
 }
+
+/// The age at which a fence is written again although its token is unchanged, so that a sweep sees
+/// that it is in use.
+const FENCE_REFRESH_MS: u64 = 12 * 3_600_000;
 
 /// The highest fencing token that was presented for a key. It is stored separately from the
 /// [`LockRecord`], so that fencing checks do not conflict with the lock's writes.
@@ -305,7 +323,7 @@ impl RecordCodec for FenceRecord {}
 
 impl FenceRecord {
     /// Compares `token` with the highest token in the `stored` record. Returns the result and,
-    /// unless the token is stale, the new record to store.
+    /// if the token is larger or the record is old, the new record to store.
     pub fn check_token(
         key: &Key,
         stored: Option<&Self>,
@@ -313,8 +331,13 @@ impl FenceRecord {
         wall_ms: i64,
     ) -> (FenceResult, Option<Self>) {
         let highest = stored.map_or(0, |stored| stored.highest);
+        let is_recent = |stored: &Self| wall_ms.abs_diff(stored.written_ms) < FENCE_REFRESH_MS;
+
         match FencingToken::try_new(highest) {
             Ok(highest) if token < highest => (FenceResult::Stale { highest }, None),
+            Ok(highest) if token == highest && stored.is_some_and(is_recent) => {
+                (FenceResult::Newest, None)
+            }
             _ => {
                 let fence = Self {
                     format: FORMAT_VERSION,

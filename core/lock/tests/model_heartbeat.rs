@@ -26,10 +26,6 @@ enum ModelFlaw {
     None,
     /// The contender takes the key without first stopping the heartbeat.
     TakesWithoutStopping,
-    /// When the holder rewrites its hold, it keeps the beat count of the first write.
-    KeepsOldBeatCount,
-    /// A hold stores the number of acknowledged beats instead of the number of beats sent.
-    CountsAcknowledgedBeats,
     /// A beat is written without checking the record's version.
     BeatsAnyVersion,
     /// Stopping a heartbeat immediately ends all of its holds, even those written after the last
@@ -61,9 +57,8 @@ struct StoredKey {
     version: u8,
     /// Whether the contender has taken the key over.
     is_taken: bool,
-    /// The number of beats that the holder had sent when it wrote the hold, or `None` if the hold
-    /// does not refer to a heartbeat.
-    beats: Option<u8>,
+    /// Whether the hold refers to the heartbeat.
+    uses_heartbeat: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -80,7 +75,6 @@ struct StoredHeartbeat {
 enum StoreMessage {
     Renew {
         version: u8,
-        beats: Option<u8>,
         sent_at: u8,
     },
     Renewed {
@@ -100,9 +94,7 @@ enum StoreMessage {
     Stop {
         version: u8,
     },
-    Stopped {
-        beats: u8,
-    },
+    Stopped,
     /// Creates a placeholder if the heartbeat is missing.
     Placeholder,
     Take {
@@ -134,8 +126,8 @@ struct ContenderState {
     key: Option<(StoredKey, u8)>,
     /// The last observed heartbeat, and the tick at which it was observed.
     heartbeat: Option<(StoredHeartbeat, u8)>,
-    /// The heartbeat's beat count at the time it was stopped.
-    stopped_beats: Option<u8>,
+    /// Whether the contender knows that the heartbeat is stopped.
+    is_heartbeat_stopped: bool,
     /// If the contender has taken the key, the tick until which it relies on its hold.
     valid_until: Option<u8>,
 }
@@ -173,7 +165,7 @@ impl Model for HeartbeatModel {
             key: StoredKey {
                 version: 1,
                 is_taken: false,
-                beats: None,
+                uses_heartbeat: false,
             },
             heartbeat: StoredHeartbeat {
                 version: 1,
@@ -195,7 +187,7 @@ impl Model for HeartbeatModel {
             contender: ContenderState {
                 key: None,
                 heartbeat: None,
-                stopped_beats: None,
+                is_heartbeat_stopped: false,
                 valid_until: None,
             },
         }]
@@ -265,17 +257,8 @@ impl Model for HeartbeatModel {
             ProtocolAction::Tick => state.time += 1,
             ProtocolAction::Renew => {
                 state.holder.remaining_renewals -= 1;
-                let beats = match self.flaw {
-                    ModelFlaw::KeepsOldBeatCount => {
-                        state.key.beats.or(Some(state.holder.beats_sent))
-                    }
-                    ModelFlaw::CountsAcknowledgedBeats => Some(state.holder.beats_acknowledged),
-                    _ => Some(state.holder.beats_sent),
-                };
-
                 state.in_flight.insert(StoreMessage::Renew {
                     version: state.holder.key_version,
-                    beats,
                     sent_at: time,
                 });
             }
@@ -290,7 +273,7 @@ impl Model for HeartbeatModel {
             ProtocolAction::ReadKey => state.contender.key = Some((state.key, time)),
             ProtocolAction::ReadHeartbeat if state.heartbeat.is_missing => {
                 if self.flaw == ModelFlaw::TrustsMissingHeartbeat {
-                    state.contender.stopped_beats = Some(0);
+                    state.contender.is_heartbeat_stopped = true;
                 } else {
                     state.in_flight.insert(StoreMessage::Placeholder);
                 }
@@ -298,7 +281,7 @@ impl Model for HeartbeatModel {
             ProtocolAction::ReadHeartbeat => {
                 state.contender.heartbeat = Some((state.heartbeat, time));
                 if state.heartbeat.is_stopped {
-                    state.contender.stopped_beats = Some(state.heartbeat.beats);
+                    state.contender.is_heartbeat_stopped = true;
                 }
             }
             ProtocolAction::Stop => {
@@ -358,20 +341,20 @@ impl HeartbeatModel {
         };
 
         let has_own_ttl_passed = time >= since + TTL;
-        match key.beats {
-            _ if key.is_taken => false,
-            None => has_own_ttl_passed,
-            Some(_) if self.flaw == ModelFlaw::TakesWithoutStopping => {
+        if key.is_taken {
+            return false;
+        }
+        if !key.uses_heartbeat {
+            return has_own_ttl_passed;
+        }
+
+        match self.flaw {
+            ModelFlaw::TakesWithoutStopping => {
                 let is_stale = |(_, since)| time >= since + TTL;
                 has_own_ttl_passed && contender.heartbeat.is_some_and(is_stale)
             }
-            // Once the heartbeat is stopped, the hold has expired if a beat was sent after the hold
-            // was written. Otherwise the hold lasts for its own ttl.
-            Some(beats_at_write) => contender.stopped_beats.is_some_and(|beats| {
-                beats > beats_at_write
-                    || has_own_ttl_passed
-                    || self.flaw == ModelFlaw::EndsAllAtOnce
-            }),
+            ModelFlaw::EndsAllAtOnce => contender.is_heartbeat_stopped,
+            _ => has_own_ttl_passed && contender.is_heartbeat_stopped,
         }
     }
 
@@ -389,20 +372,16 @@ impl HeartbeatModel {
 
         match message {
             // Writes succeed only if the record still has the expected version.
-            StoreMessage::Renew {
-                version,
-                beats,
-                sent_at,
-            } if key.version == version => {
+            StoreMessage::Renew { version, sent_at } if key.version == version => {
                 *key = StoredKey {
                     version: version + 1,
                     is_taken: false,
-                    beats,
+                    uses_heartbeat: true,
                 };
                 in_flight.insert(StoreMessage::Renewed {
                     version: version + 1,
                     sent_at,
-                    uses_heartbeat: beats.is_some(),
+                    uses_heartbeat: true,
                 });
             }
             StoreMessage::Beat {
@@ -427,9 +406,7 @@ impl HeartbeatModel {
                     is_stopped: true,
                     ..*heartbeat
                 };
-                in_flight.insert(StoreMessage::Stopped {
-                    beats: heartbeat.beats,
-                });
+                in_flight.insert(StoreMessage::Stopped);
             }
             StoreMessage::Placeholder if heartbeat.is_missing => {
                 heartbeat.version += 1;
@@ -439,7 +416,7 @@ impl HeartbeatModel {
                 *key = StoredKey {
                     version: version + 1,
                     is_taken: true,
-                    beats: None,
+                    uses_heartbeat: false,
                 };
                 in_flight.insert(StoreMessage::Taken { sent_at });
             }
@@ -480,7 +457,7 @@ impl HeartbeatModel {
                     holder.valid_until = holder.valid_until.max(sent_at + TTL);
                 }
             }
-            StoreMessage::Stopped { beats } => contender.stopped_beats = Some(beats),
+            StoreMessage::Stopped => contender.is_heartbeat_stopped = true,
             StoreMessage::Taken { sent_at } if time < sent_at + TTL => {
                 contender.valid_until = Some(sent_at + TTL);
             }
@@ -508,8 +485,7 @@ fn assert_violation_found(flaw: ModelFlaw, last_tick: u8) {
     let model = HeartbeatModel {
         flaw,
         last_tick,
-        // A stale beat count requires that the hold is written twice.
-        max_renewals: 1 + u8::from(flaw == ModelFlaw::KeepsOldBeatCount),
+        max_renewals: 1,
         allows_deletion: flaw == ModelFlaw::TrustsMissingHeartbeat,
     };
 
@@ -567,16 +543,6 @@ mod larger_bounds {
             allows_deletion: true,
             ..BASE_MODEL
         });
-    }
-
-    #[test]
-    fn keeping_the_old_beat_count_breaks_mutual_exclusion() {
-        assert_violation_found(ModelFlaw::KeepsOldBeatCount, 5);
-    }
-
-    #[test]
-    fn counting_acknowledged_beats_breaks_mutual_exclusion() {
-        assert_violation_found(ModelFlaw::CountsAcknowledgedBeats, 5);
     }
 
     #[test]

@@ -13,7 +13,7 @@ use super::{costs::fault_free_world, world::SimulatedStore, *};
 use crate::cas::store::StoreWatcher as _;
 use crate::cas::{
     CasBackend,
-    store::{DEFAULT_QUEUE_WRITE_INTERVAL, RecordName, Store as _},
+    store::{DEFAULT_QUEUE_WRITE_INTERVAL, RecordName, Store as _, bucket},
 };
 
 #[derive(Default)]
@@ -147,49 +147,158 @@ impl CasBackend<SimulatedStore> {
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_late_event_grants_nothing_that_has_expired() {
-    let [a, b] = backends();
-    let first = short_ttl_request();
-    let waiting = short_ttl_request();
-    let recorder = Arc::<EventRecorder>::default();
-    let name = RecordName::Lock(first.key.clone());
-
-    // The key is handed over to `b`, which does not learn of it.
-    assert!(a.try_acquire(&first).await && !b.try_acquire(&waiting).await);
-    a.release_hold(&first).await;
-    let handed_over = a.store.read(&name).await.unwrap();
-
-    // The handover expires, and another attempt takes the key.
-    a.time_to_acquire(&short_ttl_request()).await;
-    assert!(!b.try_acquire(&waiting).await);
-
-    // Only now does the watch report the handover.
-    let _running = run_in_background(&b, Arc::clone(&recorder));
-    b.cache.on_watches_lost();
-    b.cache
-        .on_change(&name, handed_over, b.store.wall_clock_ms());
-
-    let events = recorder.0.lock();
-    assert!(
-        !events
-            .iter()
-            .any(|event| matches!(event, BackendEvent::Granted { .. })),
-        "{events:?}"
-    );
+/// Returns a request with a ttl of 5 s and the queue entry of a sidecar that polls every second.
+fn polling_request() -> AcquireRequest {
+    queued_request(millis(5_000), millis(3_000))
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_dead_waiter_delays_the_others_for_a_ttl() {
-    let [a, dead] = backends();
-    let first = short_ttl_request();
-    assert!(a.try_acquire(&first).await);
-    for _ in 0..3 {
-        assert!(!dead.try_acquire(&short_ttl_request()).await);
-    }
+async fn a_waiter_gets_the_full_ttl() {
+    let [a, b] = backends();
+    let recorder = Arc::<EventRecorder>::default();
+    let _running = run_in_background(&b, Arc::clone(&recorder));
+    let [first, waiting] = [(); 2].map(|()| queued_request(Duration::from_mins(1), millis(3_000)));
+    assert!(a.try_acquire(&first).await && !b.try_acquire(&waiting).await);
 
     a.release_hold(&first).await;
-    assert!(a.time_to_acquire(&short_ttl_request()).await < millis(4_000));
+    sleep(millis(100)).await;
+
+    let key = waiting.key.clone();
+    assert_eq!(*recorder.0.lock(), [BackendEvent::MayBeFree { key }]);
+    assert!(b.try_acquire(&waiting).await);
+    assert!(a.time_to_acquire(&polling_request()).await > millis(59_000));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_key_is_free_soon_after_its_holder_and_all_its_waiters_have_died() {
+    for waiters in [1, 10, 100] {
+        let [dead, newcomer] = backends();
+        *dead.store.world.queue_write_interval.lock() = bucket::QUEUE_WRITE_INTERVAL;
+        assert!(dead.try_acquire(&polling_request()).await);
+        for _ in 0..waiters {
+            assert!(!dead.try_acquire(&polling_request()).await);
+        }
+
+        // The holder's ttl passes, and then the waiters' turn.
+        let request = polling_request();
+        let waited = newcomer.time_to_acquire(&request).await;
+        assert!(waited < millis(8_300), "{waiters} waiters: {waited:?}");
+
+        newcomer.release_hold(&request).await;
+        assert!(newcomer.try_acquire(&polling_request()).await);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiters_behind_dead_ones_keep_their_order() {
+    let [a, dead, second, third] = backends();
+    *a.store.world.queue_write_interval.lock() = bucket::QUEUE_WRITE_INTERVAL;
+    let [held, earlier, later] = [(); 3].map(|()| polling_request());
+    assert!(a.try_acquire(&held).await);
+    for _ in 0..3 {
+        assert!(!dead.try_acquire(&polling_request()).await);
+    }
+    assert!(!second.try_acquire(&earlier).await && !third.try_acquire(&later).await);
+
+    a.release_hold(&held).await;
+    for _ in 0..100 {
+        assert!(!third.try_acquire(&later).await);
+        if second.try_acquire(&earlier).await {
+            return;
+        }
+        sleep(millis(20)).await;
+    }
+    panic!("the key is still reserved for the dead waiters");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dead_holder_expires_however_many_other_keys_are_used() {
+    let [dead, busy] = backends();
+    let try_lock = |key: &str| AcquireRequest {
+        key: Key::try_new(key).unwrap(),
+        queue_entry: None,
+        ..short_ttl_request()
+    };
+    assert!(dead.try_acquire(&try_lock("a")).await);
+    assert!(!busy.try_acquire(&try_lock("a")).await);
+
+    for number in 0..10_000 {
+        let other = try_lock(&number.to_string());
+        assert!(busy.try_acquire(&other).await);
+        busy.release_hold(&other).await;
+    }
+
+    assert!(busy.try_acquire(&try_lock("a")).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn sweeps_remove_more_dead_records_than_the_cache_holds() {
+    let [dead, sweeper] = backends();
+    let keys: Vec<_> = (0..3_000)
+        .map(|key| Key::try_new(&key.to_string()).unwrap())
+        .collect();
+    for key in &keys {
+        let request = AcquireRequest {
+            key: key.clone(),
+            ..short_ttl_request()
+        };
+        assert!(dead.try_acquire(&request).await);
+    }
+
+    // In this world, a record counts as unused after an hour.
+    let _sweeping = run_in_background(&sweeper, Arc::default());
+    sleep(Duration::from_hours(6)).await;
+
+    for key in &keys {
+        assert_eq!(sweeper.read_record(key).await, None);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn readers_remove_the_claim_of_a_dead_reader() {
+    let [dead, reader] = backends();
+    let shared = || AcquireRequest {
+        mode: LockMode::Shared,
+        ..short_ttl_request()
+    };
+    let lost = shared();
+    assert!(dead.try_acquire(&lost).await);
+    dead.extend(&lost).await;
+
+    for _ in 0..4 {
+        let request = shared();
+        assert!(reader.try_acquire(&request).await);
+        reader.release_hold(&request).await;
+        sleep(millis(1_100)).await;
+    }
+
+    assert_eq!(reader.read_record(&lost.key).await.unwrap().claims, []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_fence_is_written_only_for_a_larger_token_or_when_it_is_old() {
+    let [a] = backends();
+    let key = short_ttl_request().key;
+    let check = async |token| {
+        let (before, _) = a.store.world.load();
+        let token = pawl_lock::FencingToken::try_new(token).unwrap();
+        let checks = futures::future::join_all((0..64).map(|_| a.fence(&key, token))).await;
+        assert!(
+            checks
+                .iter()
+                .all(|result| matches!(result, Ok(FenceResult::Newest))),
+            "{checks:?}"
+        );
+        a.store.world.load().0 - before
+    };
+
+    assert_eq!(check(7).await, 1);
+    assert_eq!(check(7).await, 0);
+    assert_eq!(check(8).await, 1);
+
+    // A fence that is in use must stay young, or a sweep would delete it.
+    sleep(Duration::from_hours(25)).await;
+    assert_eq!(check(8).await, 1);
 }
 
 /// The heartbeat keeps beating, because another hold is still being renewed.
@@ -236,11 +345,11 @@ async fn an_attempt_without_a_response_is_forgotten() {
         .unwrap_err();
 
     sleep(Duration::from_mins(5)).await;
-    assert_eq!(a.cache.overdue_claims().len(), 1);
+    assert_eq!(a.local.overdue_claims().len(), 1);
 
     let _running = run_in_background(&a, Arc::default());
     sleep(millis(1_000)).await;
-    assert_eq!(a.cache.overdue_claims(), []);
+    assert_eq!(a.local.overdue_claims(), []);
 }
 
 #[tokio::test(start_paused = true)]
@@ -378,38 +487,31 @@ async fn no_cached_version_survives_an_idle_disconnect() {
     let hold = short_ttl_request();
     assert!(a.try_acquire(&hold).await);
     a.release_hold(&hold).await;
-    assert!(a.cache.latest(&hold.key).is_some());
+    assert!(a.local.latest(&hold.key).is_some());
 
     while !a.disconnect() {
-        let _ = timeout(millis(1_000), a.cache.next_command()).await;
+        let _ = timeout(millis(1_000), a.local.next_command()).await;
     }
 
-    assert!(a.cache.latest(&hold.key).is_none());
+    assert!(a.local.latest(&hold.key).is_none());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_second_handover_after_a_restore_does_not_revive_the_first_grant() {
+async fn a_restore_does_not_revive_a_grant_through_its_queue_entry() {
     let [a, b] = backends();
     let first = short_ttl_request();
     let waiting = short_ttl_request();
     assert!(a.try_acquire(&first).await && !b.try_acquire(&waiting).await);
 
-    // The key is handed over to `b` after a backup is taken, and the restore undoes that.
-    let handover = async {
+    // `b` gets the key after a backup is taken, and the restore undoes that.
+    let takeover = async {
         a.release_hold(&first).await;
-        b.acquire(&waiting).await.unwrap()
+        assert!(b.try_acquire(&waiting).await);
     };
-    let ((), granted) = tokio::join!(a.store.world.back_up_and_restore(millis(200)), handover);
-    let AcquireResponse::Granted(granted) = granted else {
-        panic!("{granted:?}");
-    };
+    tokio::join!(a.store.world.back_up_and_restore(millis(200)), takeover);
 
-    // The restored record shows `a` as the holder, so this hands the key over a second time.
+    // The restored record shows `a` as the holder, and `b` as the next in line.
     a.release_hold(&first).await;
-
-    let renewal = RenewRequest {
-        token: granted.token,
-        ..renewal_for(&waiting)
-    };
-    assert_eq!(b.renew(&renewal).await.unwrap(), RenewResponse::NotOwner);
+    let renewed = b.renew(&renewal_for(&waiting)).await.unwrap();
+    assert_eq!(renewed, RenewResponse::NotOwner);
 }

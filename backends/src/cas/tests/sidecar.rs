@@ -57,19 +57,7 @@ impl EventHandler for EventForwarder {
                 send(&key, SlotEvent::Wanted(remote_waiter));
             }
             BackendEvent::MayBeFree { key } => send(&key, SlotEvent::MayBeFree),
-            BackendEvent::Granted {
-                key,
-                hold,
-                sequence,
-                granted,
-            } => send(
-                &key,
-                SlotEvent::Granted {
-                    hold,
-                    sequence,
-                    granted,
-                },
-            ),
+            BackendEvent::Granted { .. } => panic!("a store never hands a key over"),
             BackendEvent::Resync => slots
                 .keys()
                 .for_each(|key| send(key, SlotEvent::Reconnected)),
@@ -94,7 +82,7 @@ impl SimulatedSidecar {
             process: Arc::clone(&process),
         };
         let mut backend = CasBackend::new(store, process.clock());
-        backend.cache.random = random;
+        backend.local.random = random;
         let backend = Arc::new(backend);
 
         let slots = SlotSenders::default();

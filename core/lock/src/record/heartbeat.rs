@@ -31,15 +31,6 @@ const HEARTBEAT_ID_BITS: u32 = 53;
 /// How long a heartbeat stays in the [`HeartbeatTable`] after its last use.
 const EVICT_AFTER: Duration = Duration::from_hours(2);
 
-/// A claim's reference to the heartbeat of its process.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct HeartbeatRef {
-    /// The id of the heartbeat.
-    pub id: HeartbeatId,
-    /// How many beats the process had sent when it wrote the claim.
-    pub beats: u64,
-}
-
 /// The stored state of a heartbeat.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -69,34 +60,13 @@ pub struct HeartbeatWrite {
     pub version: Option<RecordVersion>,
 }
 
-/// What this process knows about a heartbeat.
+/// Until when a heartbeat extends its holds, as far as this process knows.
 #[derive(Clone, Copy, Debug)]
-pub enum HeartbeatState {
-    /// The heartbeat has not been read yet, or it is this process's own and has no acknowledged
-    /// beat yet.
-    Unknown,
-    /// The heartbeat belongs to this process.
-    Own {
-        /// The instant until which the last acknowledged beat extends holds. This remains valid
-        /// even if the heartbeat has since been retired.
-        until: Instant,
-    },
-    /// The heartbeat belongs to another process, and may beat again.
-    Beating {
-        /// When this process first saw the latest beat.
-        since: Instant,
-        /// How long each beat extends holds.
-        ttl: Duration,
-    },
-    /// The heartbeat has been stopped, and will never beat again.
-    Stopped {
-        /// The number of its last beat.
-        beats: u64,
-        /// How long each beat extended holds.
-        ttl: Duration,
-        /// When this process first saw that it was stopped.
-        seen_at: Instant,
-    },
+pub(super) struct HeartbeatExpiry {
+    /// When the last known beat runs out.
+    pub(super) at: Instant,
+    /// Whether another process may still beat, and so move that instant.
+    pub(super) may_beat: bool,
 }
 
 /// The heartbeats that a process knows about: its own, and those that it has read from other
@@ -138,34 +108,35 @@ struct OwnHeartbeat {
 impl RecordCodec for HeartbeatRecord {}
 
 impl HeartbeatTable {
-    /// Returns the last known state of a heartbeat.
-    pub fn state(&self, id: HeartbeatId) -> HeartbeatState {
+    /// Returns until when a heartbeat extends its holds, or `None` if no beat of it is known.
+    pub(super) fn expiry(&self, id: HeartbeatId) -> Option<HeartbeatExpiry> {
         if let Some(own) = self.own.iter().find(|own| own.id == id) {
-            return own.valid_until().map_or(HeartbeatState::Unknown, |until| {
-                HeartbeatState::Own { until }
+            // The last acknowledged beat counts even if the heartbeat has since been retired.
+            return Some(HeartbeatExpiry {
+                at: own.valid_until()?,
+                may_beat: false,
             });
         }
 
-        match self.remote.get(&id) {
-            None => HeartbeatState::Unknown,
-            Some(RemoteHeartbeat {
-                record,
-                first_seen_at,
-                ..
-            }) if record.is_stopped => HeartbeatState::Stopped {
-                beats: record.beats,
-                ttl: record.ttl,
-                seen_at: *first_seen_at,
-            },
-            Some(RemoteHeartbeat {
-                record,
-                first_seen_at,
-                ..
-            }) => HeartbeatState::Beating {
-                since: *first_seen_at,
-                ttl: record.ttl,
-            },
-        }
+        let known = self.remote.get(&id)?;
+        let may_beat = !known.record.is_stopped;
+        // Whoever stopped the heartbeat has already waited for its ttl.
+        let validity = if may_beat {
+            known.record.ttl
+        } else {
+            Duration::ZERO
+        };
+        Some(HeartbeatExpiry {
+            at: known.first_seen_at.saturating_add(validity),
+            may_beat,
+        })
+    }
+
+    /// Returns whether another process's heartbeat is known to be stopped.
+    pub fn is_stopped(&self, id: HeartbeatId) -> bool {
+        self.remote
+            .get(&id)
+            .is_some_and(|known| known.record.is_stopped)
     }
 
     /// Returns the time of another process's last beat, in milliseconds since the Unix epoch.
@@ -177,7 +148,7 @@ impl HeartbeatTable {
 
     /// Returns whether another process's heartbeat should be read from the store: it is unknown, or
     /// it is not stopped and was last read more than a third of its ttl ago.
-    pub fn needs_read(&self, id: HeartbeatId, now: Instant) -> bool {
+    pub(super) fn needs_read(&self, id: HeartbeatId, now: Instant) -> bool {
         let is_own = self.own.iter().any(|own| own.id == id);
         !is_own
             && self.remote.get(&id).is_none_or(|known| {
@@ -259,25 +230,20 @@ impl HeartbeatTable {
         }
     }
 
-    /// Returns the reference to attach to a hold with this ttl, or `None` if this process has no
-    /// heartbeat for that ttl that is beating at `now`.
-    pub(super) fn reference_for(&self, ttl: Duration, now: Instant) -> Option<HeartbeatRef> {
+    /// Returns this process's heartbeat for holds with this ttl, if it is beating at `now`.
+    pub(super) fn beating_id(&self, ttl: Duration, now: Instant) -> Option<HeartbeatId> {
         let own = self.own.iter().find(|own| own.serves_ttl(ttl))?;
-        own.is_beating(now).then(|| own.reference())
+        own.is_beating(now).then_some(own.id)
     }
 
-    /// Returns the updated reference for a claim that is being rewritten with this ttl, or `None`
-    /// if its heartbeat was retired or has a different ttl.
+    /// Returns whether `id` is this process's current heartbeat for holds with this ttl.
     ///
-    /// A heartbeat that is merely late keeps its claims. Otherwise a delayed write could detach a
-    /// claim while renewals rely on the heartbeat.
-    pub fn refresh_reference(
-        &self,
-        reference: HeartbeatRef,
-        ttl: Duration,
-    ) -> Option<HeartbeatRef> {
-        let own = self.own.iter().find(|own| own.id == reference.id)?;
-        own.serves_ttl(ttl).then(|| own.reference())
+    /// A heartbeat that is merely late is still current, and keeps its claims. Otherwise a delayed
+    /// write could detach a claim while renewals rely on the heartbeat.
+    pub fn is_current(&self, id: HeartbeatId, ttl: Duration) -> bool {
+        self.own
+            .iter()
+            .any(|own| own.id == id && own.serves_ttl(ttl))
     }
 
     /// Returns when the last acknowledged beat for holds with this ttl was sent.
@@ -412,13 +378,6 @@ impl OwnHeartbeat {
 
     fn is_beating(&self, now: Instant) -> bool {
         self.retired_at.is_none() && self.valid_until() > Some(now)
-    }
-
-    const fn reference(&self) -> HeartbeatRef {
-        HeartbeatRef {
-            id: self.id,
-            beats: self.sent,
-        }
     }
 
     /// Returns whether this is the current heartbeat for holds with this ttl.

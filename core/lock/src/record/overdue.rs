@@ -28,7 +28,7 @@ pub(super) fn is_overdue(
 
         let last_beat_ms = claim
             .heartbeat
-            .and_then(|reference| context.heartbeats.last_beat_ms(reference.id));
+            .and_then(|id| context.heartbeats.last_beat_ms(id));
         let inactive_ms = context
             .wall_ms
             .saturating_sub(claim.since_ms.max(last_beat_ms.unwrap_or(0)));

@@ -2,11 +2,12 @@
 //!
 //! Each decision is a pure function of the record, the request and an [`UpdateContext`].
 
-use std::{cell::RefCell, time::Duration};
+use std::time::Duration;
 
 use super::{
     CapacityError, Claim, LockRecord, REVISION_RANDOM_BITS, StoredMark,
-    heartbeat::{HeartbeatId, HeartbeatState, HeartbeatTable},
+    expiry::{HeartbeatQuery, RecordObservations},
+    heartbeat::HeartbeatTable,
 };
 use crate::{
     BackendToken, FencingToken, HoldId, Instant,
@@ -15,7 +16,6 @@ use crate::{
         RemoteWaiter, RenewRequest, RenewResponse,
     },
     lease::{LockMode, QueueOrder},
-    observation::Observations,
 };
 
 /// The longest lock delay that a policy can configure.
@@ -32,7 +32,7 @@ pub struct UpdateContext<'a> {
     /// The server's wall clock, in milliseconds since the Unix epoch.
     pub wall_ms: i64,
     /// Since when this process has seen each claim unchanged.
-    pub observations: &'a Observations<HoldId, u64>,
+    pub observations: &'a RecordObservations,
     /// The heartbeats that this process knows about.
     pub heartbeats: &'a HeartbeatTable,
     /// The highest token of all deleted records.
@@ -41,18 +41,6 @@ pub struct UpdateContext<'a> {
     /// of waiters. An entry is rewritten after half of its ttl, so entries get longer ttls as the
     /// queue grows.
     pub queue_write_interval: Duration,
-}
-
-/// A heartbeat that the backend must read or stop before a decision is valid.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct HeartbeatQuery {
-    /// The id of the heartbeat.
-    pub id: HeartbeatId,
-    /// The ttl of the holds that refer to it.
-    pub ttl: Duration,
-    /// Whether the heartbeat must be stopped, because it has not beaten for that ttl. Otherwise it
-    /// only needs to be read.
-    pub must_stop: bool,
 }
 
 /// A lock record together with the changes that one backend call makes to it.
@@ -66,19 +54,7 @@ pub struct RecordUpdate<'a> {
     pub is_grant: bool,
     /// The ids of this process's claims that the update writes.
     pub written_claims: Vec<HoldId>,
-    queries: RefCell<Vec<HeartbeatQuery>>,
-}
-
-/// When a claim expires, unless it is written or extended again.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum ClaimExpiry {
-    /// The claim is valid until this instant.
-    ValidUntil(Instant),
-    /// The claim's time ran out at this instant. However, its heartbeat could still beat, so it
-    /// must be stopped before the key can be taken over.
-    NeedsHeartbeatStop(Instant),
-    /// The claim expired at this instant.
-    Expired(Instant),
+    queries: Vec<HeartbeatQuery>,
 }
 
 impl UpdateContext<'_> {
@@ -102,20 +78,25 @@ impl<'a> RecordUpdate<'a> {
         let random_bits = random & ((1 << REVISION_RANDOM_BITS) - 1);
         record.revision = (write_count + 1) << REVISION_RANDOM_BITS | random_bits;
 
+        Self::read_only(record, context)
+    }
+
+    /// Starts an update that is only queried and never written. It keeps the record's revision.
+    pub fn read_only(record: LockRecord, context: UpdateContext<'a>) -> Self {
         Self {
             record,
             context,
             is_changed: false,
             is_grant: false,
             written_claims: Vec::new(),
-            queries: RefCell::default(),
+            queries: Vec::new(),
         }
     }
 
     /// Takes the heartbeat queries that the decision depends on. If there are any, the backend must
     /// perform them and then repeat the decision.
-    pub fn take_queries(&self) -> Vec<HeartbeatQuery> {
-        self.queries.take()
+    pub fn take_queries(&mut self) -> Vec<HeartbeatQuery> {
+        std::mem::take(&mut self.queries)
     }
 
     /// Applies [`crate::Backend::acquire`] to the record.
@@ -123,7 +104,7 @@ impl<'a> RecordUpdate<'a> {
     /// # Errors
     /// Fails if the key's tokens are exhausted.
     pub fn acquire(&mut self, request: &AcquireRequest) -> Result<AcquireResponse, CapacityError> {
-        // The attempt may already have the hold, from an earlier request or a handover.
+        // The attempt may already have the hold, if the response to an earlier request was lost.
         if let Some(index) = self.find_hold(request.hold) {
             let claim = &mut self.record.claims[index];
             claim.raise_ttl(request.ttl);
@@ -133,13 +114,26 @@ impl<'a> RecordUpdate<'a> {
             return self.grant_response(index, previous_token);
         }
 
+        // A compatible hold does not block the request. Its heartbeat is checked only once the
+        // claim itself is old, so that dead shared holders are removed although no writer comes.
+        let context = self.context;
+        self.query_heartbeats(|hold| {
+            !request.mode.is_compatible(hold.mode) || context.own_end(hold) <= context.now
+        });
+
         if let Some(until) = self.request_blocked_until(request) {
             self.update_queue_entry(request);
-            self.skip_dead_waiter(request.lock_delay)?;
             return Ok(AcquireResponse::Busy(self.busy_info(request, until)));
         }
 
-        self.remove_claims(|claim| claim.id == request.hold);
+        // Any entries that were still in the way have missed their turn. A waiter that is merely
+        // slow gets its position back with its next request.
+        let mut removed: Vec<_> = self
+            .blocking_entries(request)
+            .map(|entry| entry.id)
+            .collect();
+        removed.push(request.hold);
+        self.remove_claims(|claim| removed.contains(&claim.id));
         self.prune_expired(Duration::ZERO);
 
         let previous_token = BackendToken::try_new(self.record.token).ok();
@@ -178,8 +172,8 @@ impl<'a> RecordUpdate<'a> {
 
     /// Builds the response for an attempt that is blocked until `until`.
     fn busy_info(&self, request: &AcquireRequest, until: Instant) -> BusyInfo {
-        let mut holders = self.record.claims.iter().filter(|claim| claim.is_held());
-        let holder = holders.find(|claim| self.is_valid(claim));
+        let mut holders = self.record.holds();
+        let holder = holders.find(|claim| self.context.is_valid(claim));
         BusyInfo {
             holder: holder.map(|claim| self.holder_info(claim)),
             ahead: u32::try_from(self.entries_ahead(request).count()).ok(),
@@ -191,50 +185,70 @@ impl<'a> RecordUpdate<'a> {
     /// Returns until when the attempt is blocked, or `None` if it can be granted now. Conflicting
     /// holds are checked first, then lock delays, and then older queue entries.
     fn request_blocked_until(&self, request: &AcquireRequest) -> Option<Instant> {
-        let conflicts = |claim: &&Claim| !request.mode.is_compatible(claim.mode);
-        let holders = self
-            .record
-            .claims
-            .iter()
-            .filter(|claim| claim.is_held() && claim.id != request.hold);
-        let holds_end = holders
+        let context = &self.context;
+        let holds = self.record.holds().filter(|hold| hold.id != request.hold);
+
+        let holds_end = holds
             .clone()
-            .filter(conflicts)
-            .filter_map(|claim| self.blocks_until(claim))
+            .filter(|hold| !request.mode.is_compatible(hold.mode))
+            .filter(|hold| context.expired_at(hold).is_none())
+            .map(|hold| context.expires_at(hold))
             .max();
 
-        // A lock delay follows an expired hold, but not a released one that only completes its
-        // `minHold`.
-        let lock_delay_end = || {
-            holders
-                .filter(|claim| claim.min_hold_until_ms.is_none())
-                .filter_map(|claim| match self.expiry(claim) {
-                    ClaimExpiry::Expired(end) => Some(end.saturating_add(request.lock_delay)),
-                    ClaimExpiry::ValidUntil(_) | ClaimExpiry::NeedsHeartbeatStop(_) => None,
-                })
-                .filter(|end| *end > self.context.now)
-                .max()
-        };
+        holds_end.or_else(|| {
+            let lock_delay_end = holds
+                .filter_map(|hold| context.reopens_at(hold, request.lock_delay))
+                .max();
+            let is_ahead = |end: &Instant| *end > context.now;
+            lock_delay_end
+                .filter(is_ahead)
+                .or_else(|| self.reserved_until(request).filter(is_ahead))
+        })
+    }
 
+    /// Returns until when the key is reserved for the waiters ahead of the attempt.
+    ///
+    /// A waiter must take a free key within its entry's ttl, which is three polls. That time runs
+    /// for all waiters at once, so dead ones delay the others only once, however many they are. A
+    /// waiter near the head of the queue stops waiting for them up to one poll earlier than one at
+    /// the tail, which keeps the order of the survivors.
+    fn reserved_until(&self, request: &AcquireRequest) -> Option<Instant> {
+        let context = &self.context;
+        let free_since = context.free_since(&self.record, request.lock_delay);
+        let to_u32 = |count| u32::try_from(count).unwrap_or(u32::MAX);
+        let ahead = to_u32(self.entries_ahead(request).count());
+        let queue_len = to_u32(self.record.queue().count());
+
+        let reservation_end = |entry: &Claim| {
+            let expiry = context.expires_at(entry);
+            free_since.map_or(expiry, |free_since| {
+                let poll = entry.queue_entry_ttl / 3;
+                let start = free_since.max(context.unchanged_since(entry));
+                expiry.min(start.saturating_add(poll * 2 + poll * ahead / queue_len))
+            })
+        };
+        self.blocking_entries(request).map(reservation_end).max()
+    }
+
+    /// Returns the unexpired queue entries that the attempt must not overtake.
+    fn blocking_entries(&self, request: &AcquireRequest) -> impl Iterator<Item = &Claim> {
         // Shared requests always respect the queue. Otherwise a stream of new shared holders could
         // starve an exclusive waiter.
         let is_ordered = request.order == QueueOrder::Fifo || request.mode == LockMode::Shared;
-        let queue_end = || {
-            let mut ahead = self.entries_ahead(request).filter(|_| is_ordered);
-            self.blocks_until(ahead.find(conflicts)?)
-        };
+        let mode = request.mode;
 
-        holds_end.or_else(lock_delay_end).or_else(queue_end)
+        self.entries_ahead(request)
+            .filter(move |entry| is_ordered && !mode.is_compatible(entry.mode))
     }
 
     /// Returns the unexpired queue entries ahead of the attempt, oldest first. An attempt that does
     /// not queue is behind all of them.
     fn entries_ahead(&self, request: &AcquireRequest) -> impl Iterator<Item = &Claim> {
         let position = self.arrival_ms(request).map(|since| (since, request.hold));
-        let entries = self.record.claims.iter().filter(|claim| !claim.is_held());
+        let entries = self.record.queue();
         entries.filter(move |entry| {
             position.is_none_or(|position| (entry.since_ms, entry.id) < position)
-                && self.is_valid(entry)
+                && self.context.is_valid(entry)
         })
     }
 
@@ -261,14 +275,13 @@ impl<'a> RecordUpdate<'a> {
 
         // The longer the queue, the longer each entry lasts, which limits the rate of writes.
         let mut entry = Claim::new(request, since_ms);
-        let entries = self.record.claims.iter().filter(|claim| !claim.is_held());
-        let queue_len = u32::try_from(entries.clone().count()).unwrap_or(u32::MAX);
-        entry.queue_entry_ttl = entry
-            .queue_entry_ttl
-            .max(self.context.queue_write_interval * 2 * queue_len);
+        let queue_len = u32::try_from(self.record.queue().count()).unwrap_or(u32::MAX);
+        let busy_entry_ttl = self.context.queue_write_interval * 2 * queue_len;
+        if busy_entry_ttl > entry.queue_entry_ttl {
+            entry.busy_entry_ttl = busy_entry_ttl;
+        }
 
-        let mut own_entries =
-            entries.filter(|other| other.id == entry.id && other.mode == entry.mode);
+        let is_own = |other: &&Claim| other.id == entry.id && other.mode == entry.mode;
         let is_fresh = |old: &Claim| {
             let remaining = self.remaining_lifetime(old);
             // The age is measured on the boot clock, whose rate may differ from the wall clock's by
@@ -276,10 +289,10 @@ impl<'a> RecordUpdate<'a> {
             let tolerance_ms = CLOCK_TOLERANCE_MS + (self.context.wall_ms - since_ms) / 100;
             // The next request arrives after a third of the ttl, so an entry with half of its ttl
             // left survives until then.
-            remaining > old.queue_entry_ttl.min(entry.queue_entry_ttl) / 2
+            remaining > old.lifetime().min(entry.lifetime()) / 2
                 && old.since_ms <= since_ms + tolerance_ms
         };
-        if own_entries.next().is_some_and(is_fresh) {
+        if self.record.queue().find(is_own).is_some_and(is_fresh) {
             return;
         }
 
@@ -287,7 +300,7 @@ impl<'a> RecordUpdate<'a> {
         // Drop expired queue entries. Otherwise the entries of dead sidecars would fill the record
         // of a key that is held for a long time.
         let mut claims = std::mem::take(&mut self.record.claims);
-        claims.retain(|claim| claim.is_held() || self.is_valid(claim));
+        claims.retain(|claim| claim.is_held() || self.context.is_valid(claim));
         self.record.claims = claims;
 
         let position = (entry.since_ms, entry.id);
@@ -307,13 +320,6 @@ impl<'a> RecordUpdate<'a> {
             return Ok(RenewResponse::NotOwner);
         };
 
-        // A restored backup can bring back the queue entry of this hold, which is then handed the
-        // key a second time. Others may have held it in between, so the first grant stays lost.
-        let claim = &self.record.claims[index];
-        if claim.is_handed_over && claim.token != request.token.get() {
-            return Ok(RenewResponse::NotOwner);
-        }
-
         if request.needs_new_token {
             self.record.token = self.next_token()?;
         }
@@ -330,7 +336,7 @@ impl<'a> RecordUpdate<'a> {
             claim.heartbeat = self
                 .context
                 .heartbeats
-                .reference_for(claim.ttl, self.context.now);
+                .beating_id(claim.ttl, self.context.now);
         }
 
         Ok(RenewResponse::Extended {
@@ -366,7 +372,6 @@ impl<'a> RecordUpdate<'a> {
         claim.ttl = remaining;
         claim.revision = self.record.revision;
         claim.heartbeat = None;
-        claim.is_handed_over = false;
         claim.may_idle = false;
 
         self.is_changed = true;
@@ -394,59 +399,6 @@ impl<'a> RecordUpdate<'a> {
         })
     }
 
-    /// Hands a free key over to the first queue entry, which saves its sidecar another acquire.
-    ///
-    /// This applies only to an exclusive entry. A shared hold serves several leases at once, and
-    /// its sidecar must know that the token was assigned after they were requested.
-    ///
-    /// # Errors
-    /// Fails if the key's tokens are exhausted.
-    pub fn hand_over(&mut self) -> Result<(), CapacityError> {
-        let claims = &self.record.claims;
-        // Even an expired hold prevents a handover, because a lock delay may apply, and only the
-        // waiter knows its length.
-        if claims.iter().any(Claim::is_held) {
-            return Ok(());
-        }
-
-        let first = claims.iter().position(|claim| self.is_valid(claim));
-        let Some(first) = first.filter(|first| claims[*first].mode == LockMode::Exclusive) else {
-            return Ok(());
-        };
-
-        let token = self.next_token()?;
-        let mut claim = self.record.claims.remove(first);
-        // The new holder counts its ttl from its last request, which was processed before this
-        // write.
-        claim.token = token;
-        claim.since_ms = self.context.wall_ms;
-        claim.revision = self.record.revision;
-        claim.is_handed_over = true;
-        self.record.claims.insert(0, claim);
-
-        self.record.token = token;
-        self.is_changed = true;
-        self.is_grant = true;
-        Ok(())
-    }
-
-    /// If the key was handed over to a waiter that turned out to be dead, hands it over to the next
-    /// waiter. If the next waiter is dead too, it delays the others by at most one ttl, instead of
-    /// the full lifetime of its queue entry.
-    fn skip_dead_waiter(&mut self, lock_delay: Duration) -> Result<(), CapacityError> {
-        let first = self.record.claims.first();
-        if first.is_some_and(|claim| claim.is_handed_over && self.has_expired(claim, lock_delay)) {
-            self.prune_expired(lock_delay);
-            self.hand_over()?;
-        }
-        Ok(())
-    }
-
-    /// Returns whether a claim expired at least `ago` before now.
-    fn has_expired(&self, claim: &Claim, ago: Duration) -> bool {
-        matches!(self.expiry(claim), ClaimExpiry::Expired(end) if end.saturating_add(ago) <= self.context.now)
-    }
-
     /// Removes the attempt's claim, if it has one. The record is written in any case, so that the
     /// attempt's writes that are still in flight fail their version check.
     pub fn abandon(&mut self, id: HoldId) {
@@ -457,10 +409,7 @@ impl<'a> RecordUpdate<'a> {
     /// Removes the claims that expired so long ago that no lock delay can still apply. Also queues
     /// a query to stop each heartbeat that keeps an otherwise expired claim alive.
     pub fn remove_expired(&mut self) {
-        for claim in &self.record.claims {
-            // Called only for the query that it may queue.
-            self.blocks_until(claim);
-        }
+        self.query_heartbeats(|_| true);
         self.prune_expired(MAX_LOCK_DELAY);
     }
 
@@ -468,18 +417,32 @@ impl<'a> RecordUpdate<'a> {
     fn prune_expired(&mut self, ago: Duration) {
         let mut claims = std::mem::take(&mut self.record.claims);
         let before = claims.len();
-        claims.retain(|claim| !self.has_expired(claim, ago));
+        claims.retain(|claim| {
+            let expired_at = self.context.expired_at(claim);
+            expired_at.is_none_or(|end| end.saturating_add(ago) > self.context.now)
+        });
         self.is_changed |= claims.len() < before;
         self.record.claims = claims;
     }
 
     /// Returns the response to [`crate::Backend::inspect`].
-    pub fn inspect(&self) -> KeyInspection {
+    pub fn inspect(&mut self) -> KeyInspection {
+        // An inspection reads heartbeats, but changes nothing.
+        self.query_heartbeats(|_| true);
+        self.queries.retain(|query| {
+            self.context
+                .heartbeats
+                .needs_read(query.id, self.context.now)
+        });
+        for query in &mut self.queries {
+            query.must_stop = false;
+        }
+
         let (holders, waiters): (Vec<_>, Vec<_>) = self
             .record
             .claims
             .iter()
-            .filter(|claim| self.is_valid(claim))
+            .filter(|claim| self.context.is_valid(claim))
             .partition(|claim| claim.is_held());
         KeyInspection {
             holders: holders
@@ -492,9 +455,9 @@ impl<'a> RecordUpdate<'a> {
 
     /// Returns the oldest waiter that a hold in this mode blocks.
     pub fn oldest_blocked_waiter(&self, mode: LockMode) -> Option<(HoldId, RemoteWaiter)> {
-        let entries = self.record.claims.iter().filter(|claim| !claim.is_held());
+        let entries = self.record.queue();
         let mut blocked = entries.filter(|entry| !entry.mode.is_compatible(mode));
-        let entry = blocked.find(|entry| self.is_valid(entry))?;
+        let entry = blocked.find(|entry| self.context.is_valid(entry))?;
         let waiter = RemoteWaiter {
             mode: entry.mode,
             age: self.age(entry.since_ms),
@@ -529,14 +492,9 @@ impl<'a> RecordUpdate<'a> {
     fn mark_written(&mut self, index: usize) {
         let claim = &mut self.record.claims[index];
         claim.revision = self.record.revision;
-        claim.is_handed_over = false;
-        // Update the claim's beat count. Once the heartbeat is stopped, the claim counts as expired
-        // right away only if the last beat was sent after this write (see `expiry`).
-        claim.heartbeat = claim.heartbeat.and_then(|reference| {
-            self.context
-                .heartbeats
-                .refresh_reference(reference, claim.ttl)
-        });
+        claim.heartbeat = claim
+            .heartbeat
+            .filter(|id| self.context.heartbeats.is_current(*id, claim.ttl));
 
         self.written_claims.push(claim.id);
         self.is_changed = true;
@@ -545,7 +503,8 @@ impl<'a> RecordUpdate<'a> {
     /// Returns the index of the attempt's hold, unless it has expired or was released.
     fn find_hold(&self, id: HoldId) -> Option<usize> {
         let is_held = |claim: &Claim| claim.is_held() && claim.min_hold_until_ms.is_none();
-        let is_match = |claim: &Claim| claim.id == id && is_held(claim) && self.is_valid(claim);
+        let is_match =
+            |claim: &Claim| claim.id == id && is_held(claim) && self.context.is_valid(claim);
         self.record.claims.iter().position(is_match)
     }
 
@@ -573,105 +532,20 @@ impl<'a> RecordUpdate<'a> {
     }
 
     fn remaining_lifetime(&self, claim: &Claim) -> Duration {
-        match self.expiry(claim) {
-            ClaimExpiry::ValidUntil(end) => end.saturating_since(self.context.now),
-            ClaimExpiry::NeedsHeartbeatStop(_) | ClaimExpiry::Expired(_) => Duration::ZERO,
-        }
+        self.context
+            .expires_at(claim)
+            .saturating_since(self.context.now)
     }
 
-    fn is_valid(&self, claim: &Claim) -> bool {
-        matches!(self.expiry(claim), ClaimExpiry::ValidUntil(_))
-    }
+    /// Queues the queries for the heartbeats of the holds that `is_relevant` selects.
+    fn query_heartbeats(&mut self, is_relevant: impl Fn(&Claim) -> bool) {
+        let holds = self.record.holds().filter(|hold| is_relevant(hold));
 
-    /// Returns until when a conflicting claim blocks others, or `None` if it has expired. If only
-    /// its unstopped heartbeat keeps it from expiring, this queues a query to stop that heartbeat.
-    fn blocks_until(&self, claim: &Claim) -> Option<Instant> {
-        match self.expiry(claim) {
-            ClaimExpiry::ValidUntil(end) => Some(end),
-            ClaimExpiry::NeedsHeartbeatStop(end) => {
-                let must_stop = true;
-                self.add_query(claim, must_stop);
-                Some(end)
+        for query in holds.filter_map(|hold| self.context.heartbeat_query(hold)) {
+            match self.queries.iter_mut().find(|other| other.id == query.id) {
+                Some(other) => other.must_stop |= query.must_stop,
+                None => self.queries.push(query),
             }
-            ClaimExpiry::Expired(_) => None,
-        }
-    }
-
-    /// Determines when a claim expires. This queues a query to read its heartbeat if that is
-    /// unknown or outdated.
-    fn expiry(&self, claim: &Claim) -> ClaimExpiry {
-        let UpdateContext {
-            now, heartbeats, ..
-        } = self.context;
-        let unchanged_since = self
-            .context
-            .observations
-            .unchanged_since(&claim.id, &claim.revision);
-        let unchanged_since = unchanged_since.unwrap_or(now);
-        let claim_end = unchanged_since.saturating_add(claim.lifetime());
-        let classify = |end| {
-            if end > now {
-                ClaimExpiry::ValidUntil(end)
-            } else {
-                ClaimExpiry::Expired(end)
-            }
-        };
-
-        // A released hold lasts until its `minHold` ends. Convert that wall time, which may be in
-        // the past, to the boot clock.
-        if let Some(until) = claim.min_hold_until_ms {
-            let remaining_ms =
-                u64::try_from(until.saturating_sub(self.context.wall_ms)).unwrap_or(0);
-            let end = now.saturating_add(Duration::from_millis(remaining_ms));
-            return classify(claim_end.min(end.saturating_sub(self.age(until))));
-        }
-
-        let Some(reference) = claim.heartbeat else {
-            return classify(claim_end);
-        };
-        if heartbeats.needs_read(reference.id, now) {
-            let must_stop = false;
-            self.add_query(claim, must_stop);
-        }
-
-        match heartbeats.state(reference.id) {
-            HeartbeatState::Unknown => {
-                ClaimExpiry::ValidUntil(claim_end.max(now.saturating_add(claim.lifetime())))
-            }
-            // The last beat was sent after the claim was written. That beat has expired, so the
-            // claim has expired too.
-            HeartbeatState::Stopped {
-                beats,
-                ttl,
-                seen_at,
-            } if beats > reference.beats && ttl >= claim.lifetime() => {
-                ClaimExpiry::Expired(seen_at)
-            }
-            HeartbeatState::Stopped { .. } => classify(claim_end),
-            HeartbeatState::Own { until } => classify(claim_end.max(until)),
-            HeartbeatState::Beating { since, ttl } => {
-                match classify(claim_end.max(since.saturating_add(ttl))) {
-                    ClaimExpiry::Expired(end) => ClaimExpiry::NeedsHeartbeatStop(end),
-                    expiry => expiry,
-                }
-            }
-        }
-    }
-
-    /// Queues a query to read or stop the heartbeat of a claim.
-    fn add_query(&self, claim: &Claim, must_stop: bool) {
-        let Some(reference) = claim.heartbeat else {
-            return;
-        };
-
-        let mut queries = self.queries.borrow_mut();
-        match queries.iter_mut().find(|query| query.id == reference.id) {
-            Some(query) => query.must_stop |= must_stop,
-            None => queries.push(HeartbeatQuery {
-                id: reference.id,
-                ttl: claim.ttl,
-                must_stop,
-            }),
         }
     }
 }

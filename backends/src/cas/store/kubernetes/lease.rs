@@ -84,7 +84,7 @@ impl LeaseMapper {
 
         let claims = write.lock.iter().flat_map(|lock| &lock.claims);
         for heartbeat in claims.filter_map(|claim| claim.heartbeat) {
-            metadata["labels"][heartbeat_label(heartbeat.id)] = "".into();
+            metadata["labels"][heartbeat_label(heartbeat)] = "".into();
         }
 
         let mut spec = write

@@ -1,8 +1,12 @@
-//! Caches lock records, tracks this process's claims in them, and turns their changes into events.
+//! What this process knows about the records of one scope. It consists of separate tables:
 //!
-//! A stale cache cannot cause a wrong grant, because every write compares the version that it is
-//! based on. The cache saves reads, and measures how long the claims of other processes have been
-//! unchanged.
+//! * The [cache] of lock records saves reads. Any entry may be dropped at any time, and a stale one
+//!   cannot cause a wrong grant, because every write compares the version that it is based on.
+//! * The [observations] measure how long claims have been unchanged. The claims of dead processes
+//!   expire only through them.
+//! * The own [claims] turn changes of a record into events for its slot.
+//! * The [`HeartbeatTable`] has this process's heartbeats, and those that it has read.
+//! * The [`WatchSchedule`] plans which records the store watches.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -12,11 +16,10 @@ use pawl_lock::{
     HoldId, Instant, Key,
     backend::{AcquireRequest, BackendEvent, RemoteWaiter, RenewRequest},
     lease::LockMode,
-    observation::Observations,
     record::{
         CapacityError, Claim, HeartbeatQuery, LockRecord, MAX_CLAIMS, RecordCodec as _,
-        RecordParseError, RecordUpdate, RecordVersion, UpdateContext,
-        heartbeat::{HeartbeatId, HeartbeatRecord, HeartbeatState, HeartbeatTable},
+        RecordObservations, RecordParseError, RecordUpdate, RecordVersion, UpdateContext,
+        heartbeat::{HeartbeatId, HeartbeatRecord, HeartbeatTable},
     },
 };
 use tokio::sync::Notify;
@@ -26,8 +29,15 @@ use super::{
     watches::{NEVER, WatchAction, WatchSchedule},
 };
 use crate::sink::EventSink;
+use cache::RecordCache;
+pub(super) use cache::RecordSnapshot;
+pub(super) use claims::OverdueClaim;
+use claims::OwnClaims;
+use observations::ObservationTable;
 
-mod state;
+mod cache;
+mod claims;
+mod observations;
 
 /// How long the first hold of a key must last before its record is watched, so that keys that are
 /// used only once cost no watch. A reused key is watched immediately, because its hold may be
@@ -35,16 +45,14 @@ mod state;
 const FIRST_WATCH_DELAY: Duration = Duration::from_millis(20);
 /// How long a record stays watched after its last use.
 const WATCH_LINGER: Duration = Duration::from_secs(5);
-/// The revision of an [`OwnClaim`] whose first call is still in flight.
-const UNCONFIRMED_REVISION: u64 = 0;
 
 /// What this process knows about the records of one scope.
-pub(super) struct RecordCache {
+pub(super) struct LocalState {
     pub(super) clock: Clock,
     pub(super) sink: Arc<EventSink>,
     /// The source of random numbers. Simulations replace it with a seeded one.
     pub(super) random: fn() -> u64,
-    state: Mutex<CacheState>,
+    state: Mutex<Tables>,
     /// Notified when a watch must start or stop earlier than was scheduled.
     schedule_changed: Notify,
     /// False for a local store, which reports all changes without watches.
@@ -52,73 +60,12 @@ pub(super) struct RecordCache {
 }
 
 #[derive(Default)]
-struct CacheState {
-    locks: HashMap<Key, CachedLock>,
+struct Tables {
+    cache: RecordCache,
+    observations: ObservationTable,
+    claims: OwnClaims,
     heartbeats: HeartbeatTable,
     watches: WatchSchedule,
-    /// How many entries had a claim of this process when `make_room` last counted them.
-    in_use_count: usize,
-    /// The last session number that was assigned. [`BackendEvent::SessionLost`] reports the loss of
-    /// all holds in a session, so each hold gets a session of its own.
-    last_session: u64,
-}
-
-/// A parsed lock record and its version.
-#[derive(Clone, Debug)]
-pub(super) struct RecordSnapshot {
-    pub(super) record: LockRecord,
-    pub(super) version: RecordVersion,
-}
-
-/// The cache entry of one key.
-#[derive(Default)]
-struct CachedLock {
-    latest: Option<RecordSnapshot>,
-    /// Since when each claim has been seen unchanged.
-    observations: Observations<HoldId, u64>,
-    own_claims: Vec<OwnClaim>,
-    /// The remote waiter that was last reported to the slot.
-    reported_waiter: Option<HoldId>,
-    /// When the record was last received from the server.
-    received_at: Instant,
-    /// Whether this process has used the key before.
-    is_reused: bool,
-}
-
-/// A hold or a queue entry of this process.
-struct OwnClaim {
-    id: HoldId,
-    role: ClaimRole,
-    /// The [`LockRecord::revision`] at which the claim was last confirmed, or
-    /// [`UNCONFIRMED_REVISION`].
-    revision: u64,
-    /// When the claim is cleaned up, unless the slot makes another call for it.
-    overdue_at: Instant,
-    /// The longest ttl that was requested.
-    ttl: Duration,
-    lock_delay: Duration,
-    /// Whether a heartbeat may be extending the claim. If so, it may never expire, and must be
-    /// removed from the record explicitly.
-    may_have_heartbeat: bool,
-}
-
-enum ClaimRole {
-    Queued(Box<AcquireRequest>),
-    Held {
-        mode: LockMode,
-        session: u64,
-    },
-    /// Lost or being released. Changes to the claim cause no more events.
-    Released,
-}
-
-/// A claim of this process for which the slot has stopped making calls.
-#[derive(PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) struct OverdueClaim {
-    pub(super) key: Key,
-    pub(super) hold: HoldId,
-    /// Whether a heartbeat may be extending the claim.
-    pub(super) may_have_heartbeat: bool,
 }
 
 /// The inputs of a decision that come from the clocks and the store.
@@ -144,7 +91,7 @@ pub(super) enum UpdateDecision<T> {
     },
 }
 
-impl RecordCache {
+impl LocalState {
     pub(super) fn new(clock: Clock, has_watches: bool) -> Self {
         Self {
             clock,
@@ -159,7 +106,7 @@ impl RecordCache {
     /// Returns the last seen record of a key, or `None` if it is not cached or a write is in
     /// flight.
     pub(super) fn latest(&self, key: &Key) -> Option<RecordSnapshot> {
-        self.state().locks.get(key)?.latest.clone()
+        self.state().cache.get(key).cloned()
     }
 
     /// Applies a call to a copy of the `snapshot`, or to an empty record if there is none, and
@@ -172,14 +119,15 @@ impl RecordCache {
         apply: &mut impl FnMut(&mut RecordUpdate<'_>) -> Result<T, CapacityError>,
     ) -> Result<UpdateDecision<T>, CapacityError> {
         let mut state = self.state();
-        state.make_room(key);
-        let CacheState {
-            locks, heartbeats, ..
+        let Tables {
+            observations,
+            claims,
+            heartbeats,
+            ..
         } = &mut *state;
-        let lock = locks.entry(key.clone()).or_default();
 
         let record = snapshot.map(|snapshot| snapshot.record.clone());
-        let update_context = context.to_update_context(&lock.observations, heartbeats);
+        let update_context = context.to_update_context(observations.get(key), heartbeats);
         let mut update =
             RecordUpdate::new(record.unwrap_or_default(), update_context, (self.random)());
         let result = apply(&mut update)?;
@@ -204,8 +152,13 @@ impl RecordCache {
 
         key.as_str().clone_into(&mut record.key);
         record.written_ms = context.wall_ms;
-        let written = written_claims.into_iter().map(|id| (id, record.revision));
-        lock.observations.record_writes(written, context.now);
+        if !written_claims.is_empty() {
+            observations.get_or_create(key, claims).record_writes(
+                &written_claims,
+                record.revision,
+                context.now,
+            );
+        }
 
         Ok(UpdateDecision::Write {
             result,
@@ -217,9 +170,7 @@ impl RecordCache {
     /// Drops the cached record, because it is about to be written or was replaced by an unreadable
     /// value.
     pub(super) fn invalidate(&self, key: &Key) {
-        if let Some(lock) = self.state().locks.get_mut(key) {
-            lock.latest = None;
-        }
+        self.state().cache.invalidate(key);
     }
 
     /// Caches a record that was read or written by a request sent at `sent_at`. The record is known
@@ -233,166 +184,96 @@ impl RecordCache {
     ) {
         let now = self.clock.now();
         let mut state = self.state();
-        let lock = state.locks.entry(key.clone()).or_default();
 
         // The response supersedes everything that was seen before the request was sent, even if its
         // revision is lower. That happens after a restore, or when a process whose clock is behind
         // recreates a deleted record.
-        if lock.received_at < sent_at {
-            lock.latest = None;
+        if !state.cache.was_received_since(key, sent_at) {
+            state.cache.invalidate(key);
         }
-        lock.observe(snapshot, unchanged_since, now);
+        state.observe(key, snapshot, unchanged_since, now);
     }
 
     /// Drops all cached records and their versions.
     pub(super) fn invalidate_all(&self) {
-        for lock in self.state().locks.values_mut() {
-            lock.latest = None;
-        }
+        self.state().cache.invalidate_all();
     }
 
-    /// Registers an attempt before it requests a queue entry, because the key may be handed over to
-    /// it before the response arrives.
+    /// Registers an attempt before it requests a queue entry, because the key may become free
+    /// before the response arrives.
     pub(super) fn record_request(&self, request: &AcquireRequest) {
-        let mut state = self.state();
-        state.make_room(&request.key);
-        let lock = state.locks.entry(request.key.clone()).or_default();
-        if request.queue_entry.is_some() && lock.own_claim_mut(request.hold).is_none() {
-            lock.own_claims.push(OwnClaim::queued(
-                request,
-                UNCONFIRMED_REVISION,
-                self.clock.now(),
-            ));
-        }
+        self.state()
+            .claims
+            .record_request(request, self.clock.now());
     }
 
-    /// Records that an attempt was granted the key. Returns the hold's session number, which stays
-    /// the same if the attempt already was a hold.
+    /// Records that an attempt was granted the key. Returns the hold's session number.
     pub(super) fn record_grant(&self, request: &AcquireRequest, revision: u64) -> u64 {
         let mut state = self.state();
-        let next_session = state.last_session + 1;
-        let lock = state.locks.entry(request.key.clone()).or_default();
-
-        let session = match lock.take_own_claim(request.hold) {
-            Some(OwnClaim {
-                role: ClaimRole::Held { session, .. },
-                ..
-            }) => session,
-            _ => next_session,
-        };
-
-        let mode = request.mode;
-        lock.own_claims.push(OwnClaim {
-            id: request.hold,
-            role: ClaimRole::Held { mode, session },
-            revision,
-            overdue_at: self.clock.now().saturating_add(request.ttl.as_duration()),
-            may_have_heartbeat: false,
-            lock_delay: request.lock_delay,
-            ttl: request.ttl.as_duration(),
-        });
-
-        state.last_session = state.last_session.max(session);
+        let session = state
+            .claims
+            .record_grant(request, revision, self.clock.now());
         self.schedule_watch(&mut state, &request.key);
         session
     }
 
     /// Records that the key was busy. The attempt stays tracked only if it requested a queue entry.
-    pub(super) fn record_busy(&self, request: &AcquireRequest, revision: u64) {
+    pub(super) fn record_busy(&self, request: &AcquireRequest) {
         let mut state = self.state();
-        let lock = state.locks.entry(request.key.clone()).or_default();
-        lock.take_own_claim(request.hold);
-        if request.queue_entry.is_some() {
-            lock.own_claims
-                .push(OwnClaim::queued(request, revision, self.clock.now()));
-        }
+        state.claims.remove(&request.key, request.hold);
+        state.claims.record_request(request, self.clock.now());
         self.schedule_watch(&mut state, &request.key);
     }
 
     /// Stops tracking an attempt whose claim has been removed or will expire by itself.
     pub(super) fn forget_claim(&self, key: &Key, hold: HoldId) {
         let mut state = self.state();
-        if let Some(lock) = state.locks.get_mut(key) {
-            lock.take_own_claim(hold);
-            lock.is_reused = true;
-        }
+        state.claims.remove(key, hold);
+        state.cache.mark_reused(key);
         self.schedule_watch(&mut state, key);
     }
 
-    /// Records that a hold is lost or about to be released. It stays tracked until its claim is
-    /// removed, because a heartbeat may extend it.
+    /// See [`OwnClaims::record_release`].
     pub(super) fn record_release(&self, key: &Key, hold: HoldId) {
-        self.update_own_claim(key, hold, |own| own.role = ClaimRole::Released);
+        self.state().claims.record_release(key, hold);
     }
 
-    /// Records that a heartbeat may extend a hold from now on. The hold becomes overdue if it is
-    /// not renewed again within its ttl plus its lock delay.
+    /// See [`OwnClaims::record_renewal_start`].
     pub(super) fn record_renewal_start(&self, key: &Key, hold: HoldId, ttl: Duration) {
-        let now = self.clock.now();
-        self.update_own_claim(key, hold, |own| {
-            own.ttl = own.ttl.max(ttl);
-            own.overdue_at = now.saturating_add(own.ttl + own.lock_delay);
-            own.may_have_heartbeat = true;
-        });
+        self.state()
+            .claims
+            .record_renewal_start(key, hold, ttl, self.clock.now());
     }
 
-    /// Records the revision in which a renewal wrote the hold.
+    /// See [`OwnClaims::record_renewal_write`].
     pub(super) fn record_renewal_write(&self, key: &Key, hold: HoldId, revision: u64) {
-        self.update_own_claim(key, hold, |own| own.revision = own.revision.max(revision));
+        self.state()
+            .claims
+            .record_renewal_write(key, hold, revision);
     }
 
-    fn update_own_claim(&self, key: &Key, hold: HoldId, change: impl FnOnce(&mut OwnClaim)) {
-        let mut state = self.state();
-        if let Some(own) = state
-            .locks
-            .get_mut(key)
-            .and_then(|lock| lock.own_claim_mut(hold))
-        {
-            change(own);
-        }
-    }
-
-    /// Returns the claims that no longer get calls. They are sorted, so that simulations are
-    /// deterministic.
+    /// See [`OwnClaims::overdue`].
     pub(super) fn overdue_claims(&self) -> Vec<OverdueClaim> {
-        let now = self.clock.now();
-        let state = self.state();
-        let claims = state.locks.iter().flat_map(|(key, lock)| {
-            let overdue = lock.own_claims.iter().filter(|own| own.overdue_at <= now);
-            overdue.map(|own| OverdueClaim {
-                key: key.clone(),
-                hold: own.id,
-                may_have_heartbeat: own.may_have_heartbeat,
-            })
-        });
-
-        let mut claims: Vec<_> = claims.collect();
-        claims.sort_unstable();
-        claims
+        self.state().claims.overdue(self.clock.now())
     }
 
     /// Returns whether this process has a claim, or a watch that is scheduled to start or stop.
     pub(super) fn has_work(&self) -> bool {
         let state = self.state();
-        state.watches.next_due().is_some()
-            || state.locks.values().any(|lock| !lock.own_claims.is_empty())
+        state.watches.next_due().is_some() || state.claims.key_count() > 0
     }
 
     /// Returns the ttl of the heartbeat that extends a hold, if a beat is all that this renewal
     /// needs. Returns `None` if the renewal must write the lock record.
     pub(super) fn heartbeat_ttl(&self, request: &RenewRequest) -> Option<Duration> {
         let state = self.state();
-        let lock = state.locks.get(&request.key)?;
-        let claim = lock.latest.as_ref()?.record.claim(request.hold)?;
+        let claim = state.cache.get(&request.key)?.record.claim(request.hold)?;
 
         let is_unchanged = !request.needs_new_token
             && !request.is_confirming
             && claim.ttl >= request.ttl.as_duration()
             && claim.owner == request.owner;
-        let is_attached = state
-            .heartbeats
-            .refresh_reference(claim.heartbeat?, claim.ttl)
-            .is_some();
+        let is_attached = state.heartbeats.is_current(claim.heartbeat?, claim.ttl);
 
         (claim.is_held() && is_unchanged && is_attached).then_some(claim.ttl)
     }
@@ -400,10 +281,7 @@ impl RecordCache {
     /// Returns whether the record is cached and was received from the server at or after `since`.
     pub(super) fn was_received_since(&self, key: &Key, since: Instant) -> bool {
         let state = self.state();
-        state
-            .locks
-            .get(key)
-            .is_some_and(|lock| lock.latest.is_some() && lock.received_at >= since)
+        state.cache.get(key).is_some() && state.cache.was_received_since(key, since)
     }
 
     /// Returns the oldest waiter in the cached record that a hold in this mode blocks.
@@ -414,16 +292,13 @@ impl RecordCache {
         context: DecisionContext,
     ) -> Option<RemoteWaiter> {
         let state = self.state();
-        let lock = state.locks.get(key)?;
-        let record = &lock.latest.as_ref()?.record;
+        let record = &state.cache.get(key)?.record;
         if record.claims.iter().all(Claim::is_held) {
             return None;
         }
 
-        let update_context = context.to_update_context(&lock.observations, &state.heartbeats);
-        // The update is only inspected and never written, so it needs no random number.
-        let update = RecordUpdate::new(record.clone(), update_context, 0);
-        update
+        state
+            .view(key, record.clone(), context)
             .oldest_blocked_waiter(mode)
             .map(|(_, remote_waiter)| remote_waiter)
     }
@@ -448,22 +323,24 @@ impl RecordCache {
         state
             .heartbeats
             .observe(id, beat, stored.version.clone(), unchanged_since, now);
-        let HeartbeatState::Stopped { .. } = state.heartbeats.state(id) else {
+        if !state.heartbeats.is_stopped(id) {
             return Ok(());
-        };
+        }
 
-        let waits_for_heartbeat = |lock: &CachedLock| {
-            let claims = lock
-                .latest
-                .iter()
+        let refers_to_heartbeat = |key: &&Key| {
+            let mut claims = state
+                .cache
+                .get(key)
+                .into_iter()
                 .flat_map(|snapshot| &snapshot.record.claims);
-            let mut heartbeats = claims.filter_map(|claim| claim.heartbeat);
-            lock.own_claims.iter().any(OwnClaim::is_queued)
-                && heartbeats.any(|heartbeat| heartbeat.id == id)
+            claims.any(|claim| claim.heartbeat == Some(id))
         };
-        let locks = state.locks.iter();
-        let waiting_keys = locks.filter(|(_, lock)| waits_for_heartbeat(lock));
-        let mut waiting_keys: Vec<Key> = waiting_keys.map(|(key, _)| key.clone()).collect();
+        let mut waiting_keys: Vec<Key> = state
+            .claims
+            .queued_keys()
+            .filter(refers_to_heartbeat)
+            .cloned()
+            .collect();
         waiting_keys.sort_unstable();
         drop(state);
 
@@ -488,19 +365,21 @@ impl RecordCache {
     }
 
     /// Reschedules the watch on a key's record after this process's claims have changed.
-    fn schedule_watch(&self, state: &mut CacheState, key: &Key) {
+    fn schedule_watch(&self, state: &mut Tables, key: &Key) {
         if !self.has_watches {
             return;
         }
 
         let now = self.clock.now();
-        let CacheState { locks, watches, .. } = state;
-        let Some(lock) = locks.get(key) else {
-            return;
-        };
+        let Tables {
+            cache,
+            claims,
+            watches,
+            ..
+        } = state;
 
         let name = RecordName::Lock(key.clone());
-        let is_urgent = lock.is_reused || lock.own_claims.iter().any(OwnClaim::is_queued);
+        let is_urgent = cache.is_reused(key) || claims.is_queued(key);
         let from = if is_urgent {
             now
         } else {
@@ -508,10 +387,10 @@ impl RecordCache {
         };
         // Watch for as long as there are claims. After that a running watch lingers, and one that
         // has not started yet is cancelled.
-        let until = match (lock.own_claims.is_empty(), watches.is_watched(&name)) {
-            (false, _) => NEVER,
-            (true, true) => now.saturating_add(WATCH_LINGER),
-            (true, false) => now,
+        let until = match (claims.contains(key), watches.is_watched(&name)) {
+            (true, _) => NEVER,
+            (false, true) => now.saturating_add(WATCH_LINGER),
+            (false, false) => now,
         };
 
         if watches.schedule(&name, from, until) {
@@ -523,12 +402,12 @@ impl RecordCache {
         self.state().watches.is_scheduled(name)
     }
 
-    fn state(&self) -> MutexGuard<'_, CacheState> {
+    fn state(&self) -> MutexGuard<'_, Tables> {
         self.state.lock()
     }
 }
 
-impl StoreWatcher for RecordCache {
+impl StoreWatcher for LocalState {
     async fn next_command(&self) -> WatchCommand {
         loop {
             // `Notify` stores a permit, so a notification since the last wait is not missed.
@@ -607,24 +486,89 @@ impl StoreWatcher for RecordCache {
     }
 }
 
-impl RecordSnapshot {
-    /// Parses a stored lock record, and verifies that it belongs to `key`.
-    pub(super) fn parse(key: &Key, stored: &StoredRecord) -> Result<Self, RecordParseError> {
-        let record = LockRecord::parse(&stored.value)?;
-        if record.key != key.as_str() {
-            return Err(RecordParseError::WrongKey(record.key));
+impl Tables {
+    /// Caches and observes a record that has been unchanged since `unchanged_since`. Returns false,
+    /// and changes nothing, if a newer revision is already cached.
+    fn observe(
+        &mut self,
+        key: &Key,
+        snapshot: Option<RecordSnapshot>,
+        unchanged_since: Instant,
+        now: Instant,
+    ) -> bool {
+        if self.cache.has_newer(key, snapshot.as_ref()) {
+            return false;
         }
-        Ok(Self {
-            record,
-            version: stored.version.clone(),
-        })
+
+        let record = snapshot.as_ref().map(|snapshot| &snapshot.record);
+        self.observations
+            .observe(key, record, unchanged_since, &self.claims);
+        self.cache.insert(key, snapshot, now, &self.claims);
+        true
     }
+
+    /// Applies a change that a watch reported, and returns the resulting events.
+    fn apply_change(
+        &mut self,
+        key: &Key,
+        snapshot: Option<RecordSnapshot>,
+        context: DecisionContext,
+    ) -> Vec<BackendEvent> {
+        // Some watches also report records that this process has never used.
+        if !self.cache.knows(key) && !self.claims.contains(key) {
+            return Vec::new();
+        }
+
+        let record = snapshot.as_ref().map(|snapshot| snapshot.record.clone());
+        if !self.observe(key, snapshot, context.now, context.now) {
+            return Vec::new();
+        }
+
+        let update_context =
+            context.to_update_context(self.observations.get(key), &self.heartbeats);
+        let view = RecordUpdate::read_only(record.unwrap_or_default(), update_context);
+        self.claims.events(key, &view)
+    }
+
+    /// Returns a read-only view of a record.
+    fn view(&self, key: &Key, record: LockRecord, context: DecisionContext) -> RecordUpdate<'_> {
+        let update_context =
+            context.to_update_context(self.observations.get(key), &self.heartbeats);
+        RecordUpdate::read_only(record, update_context)
+    }
+
+    /// Returns the cached version of a lock record.
+    fn version(&self, name: &RecordName) -> Option<RecordVersion> {
+        let RecordName::Lock(key) = name else {
+            return None;
+        };
+        Some(self.cache.get(key)?.version.clone())
+    }
+}
+
+/// Makes room for `key` in a table that may hold `max_unclaimed` keys besides those in which this
+/// process has a claim.
+///
+/// A full table loses an arbitrary half of those keys. If it lost the oldest, a scan over more keys
+/// than fit would evict each one just before it is needed again.
+fn make_room<V>(table: &mut HashMap<Key, V>, key: &Key, max_unclaimed: usize, claims: &OwnClaims) {
+    if table.len() < claims.key_count() + max_unclaimed || table.contains_key(key) {
+        return;
+    }
+
+    let mut is_kept = false;
+    table.retain(|key, _| {
+        claims.contains(key) || {
+            is_kept = !is_kept;
+            is_kept
+        }
+    });
 }
 
 impl DecisionContext {
     const fn to_update_context<'a>(
         self,
-        observations: &'a Observations<HoldId, u64>,
+        observations: &'a RecordObservations,
         heartbeats: &'a HeartbeatTable,
     ) -> UpdateContext<'a> {
         UpdateContext {
