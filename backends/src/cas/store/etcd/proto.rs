@@ -199,6 +199,9 @@ pub(super) struct WatchResponse {
     pub(super) created: bool,
     #[prost(bool, tag = "4")]
     pub(super) canceled: bool,
+    /// If the watch was cancelled because of a compaction, the oldest revision that still exists.
+    #[prost(int64, tag = "5")]
+    pub(super) compact_revision: i64,
     #[prost(string, tag = "6")]
     pub(super) cancel_reason: String,
     #[prost(message, repeated, tag = "11")]

@@ -69,6 +69,12 @@ impl WatchStream {
         watch_id == BASE_KEY_WATCH_ID || self.ids.values().any(|id| *id == watch_id)
     }
 
+    /// Returns the record that the watch with this id is on, unless this process has cancelled it.
+    fn record_of(&self, watch_id: i64) -> Option<RecordName> {
+        let (name, _) = self.ids.iter().find(|(_, id)| **id == watch_id)?;
+        Some(name.clone())
+    }
+
     fn cancel(&mut self, name: &RecordName) {
         if let Some(watch_id) = self.ids.remove(name) {
             self.send(WatchRequest {
@@ -99,8 +105,7 @@ impl EtcdStore {
         }
     }
 
-    /// Runs the watches on the session's connection, until the connection closes or any watch
-    /// fails.
+    /// Runs the watches on the session's connection, until the connection closes or a watch fails for another reason than a compaction.
     async fn watch_session(
         &self,
         session: &EtcdSession,
@@ -130,6 +135,11 @@ impl EtcdStore {
         // The stream has no watches on records yet, so make the watcher request them all again.
         watcher.on_watches_lost();
         let mut reads = FuturesUnordered::new();
+        let read_and_report = async |name: RecordName| {
+            let stored = self.read(&name).await?;
+            watcher.on_change(&name, stored, self.wall_clock_ms());
+            Ok::<_, BackendError>(())
+        };
 
         loop {
             tokio::select! {
@@ -138,6 +148,21 @@ impl EtcdStore {
                         return Ok(());
                     };
                     *failures = 0;
+
+                    // etcd cancels a watch that starts at a compacted revision, or lags behind one.
+                    // Restart only that watch, and read the record to make up for the gap.
+                    if response.compact_revision > 0 {
+                        if let Some(name) = watches.record_of(response.watch_id) {
+                            let revision = response
+                                .compact_revision
+                                .max(self.restore_detector.highest_revision());
+                            let key = keys::record_key(&self.config.scope, &name);
+                            watches.cancel(&name);
+                            watches.start(Some(name.clone()), key, revision + 1);
+                            reads.push(read_and_report(name));
+                        }
+                        continue;
+                    }
 
                     if response.canceled && watches.is_active(response.watch_id) {
                         // A watch that is cancelled on creation may mean that the server rejected
@@ -164,11 +189,7 @@ impl EtcdStore {
                         // Without a version from this session, the watcher also needs the current
                         // value.
                         if known_revision.is_none() {
-                            reads.push(async move {
-                                let stored = self.read(&name).await?;
-                                watcher.on_change(&name, stored, self.wall_clock_ms());
-                                Ok::<_, BackendError>(())
-                            });
+                            reads.push(read_and_report(name));
                         }
                     }
                     WatchCommand::Stop(name) => watches.cancel(&name),

@@ -5,9 +5,12 @@ use std::time::Duration;
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use futures::{StreamExt as _, stream};
 use pawl_e2e::{
-    harness::{AcquireRequestExt as _, TIMEOUT, assert_extended, renew_request, wait_for},
+    harness::{
+        AcquireRequestExt as _, TIMEOUT, assert_extended, is_wakeup, renew_request, wait_for,
+    },
     server::{
         etcd::{EtcdServer, cluster::EtcdCluster},
+        latency::LatencyProxy,
         proxy::{ProxyFault, TcpProxy},
     },
     sidecar::SidecarProcess,
@@ -96,6 +99,45 @@ async fn a_compaction_while_disconnected_loses_no_wakeup_and_no_hold() {
         .await;
 }
 
+/// After a reconnect, the watches of long-held keys start at revisions that etcd has compacted, so
+/// it cancels them. That must not restart the other watches, which would read every record again.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_compaction_and_a_reconnect_cause_no_lasting_reads() {
+    let server = EtcdServer::start();
+    // With this latency, the renewals read the records before most of the watches have started.
+    let distant = LatencyProxy::start_with_delay(server.port(), Duration::from_millis(25)).await;
+    let proxy = TcpProxy::start(distant.port()).await;
+    let a = spawn_backend_at(format!("http://127.0.0.1:{}", proxy.port()));
+    let acquires = (0..500).map(async |number| {
+        let hold = attempt_with_ttl_secs(60).with_key(&format!("held/{number}"));
+        let token = a.acquire_until_granted(&hold).await.token;
+        (hold, token)
+    });
+    let holds = futures::future::join_all(acquires).await;
+    let renew_for = async |duration| {
+        let started = Instant::now();
+        while started.elapsed() < duration {
+            let renewals = holds
+                .iter()
+                .map(|(hold, token)| a.renew_until_response(hold, *token));
+            futures::future::join_all(renewals)
+                .await
+                .into_iter()
+                .for_each(assert_extended);
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    renew_for(Duration::from_millis(100)).await;
+
+    server.compact().await;
+    a.clear_events();
+    proxy.close_connections();
+    renew_for(Duration::from_secs(5)).await;
+
+    // Each restart of all watches is reported as a resync. Only the reconnect may cause one.
+    assert_eq!(a.events(), [BackendEvent::Resync]);
+}
+
 /// The watch lags because of a slow network, and the changes that it has not read yet are
 /// compacted. The server cancels the watch, and its replacement wakes the waiter.
 #[tokio::test]
@@ -141,7 +183,8 @@ async fn a_compaction_ahead_of_a_lagging_watch_loses_no_wakeup_and_no_hold() {
     server.compact().await;
     proxy.set_fault(ProxyFault::None);
 
-    b.expect_event(|event| *event == BackendEvent::Resync).await;
+    b.expect_event(|event| is_wakeup(event, &next.key) || *event == BackendEvent::Resync)
+        .await;
     b.expect_granted(&next).await;
     let renewed = b.renew(&kept, kept_grant.token).await;
     assert_extended(renewed);
