@@ -131,7 +131,7 @@ impl EtcdStore {
             let connection = self.connections.connection().await?;
             let (session_connection, session_number) = &mut *self.current_session.lock().await;
             if std::ptr::eq(session_connection.as_ptr(), Arc::as_ptr(&connection))
-                && !self.restore_detector.has_unpublished_restore()
+                && !self.restore_detector.has_seen_sign()
             {
                 return Ok(EtcdSession::new(connection, *session_number));
             }
@@ -179,25 +179,35 @@ impl EtcdStore {
     async fn init_scope(&self, connection: &Arc<OpenEtcdConnection>) -> Result<(), BackendError> {
         for _ in 0..MAX_INIT_ATTEMPTS {
             let min_revision = self.restore_detector.highest_revision();
-            let (header, state) = self.read_scope_state(connection).await?;
-            // A restore that this check detects is remembered, and is published below.
-            let _ = self.check_header(Some(header), min_revision);
-            if state.belongs_to_other_cluster(header.cluster_id) {
-                let until = self.config.clock.now().saturating_add(self.max_ttl());
-                self.restore_detector.record_restore(until);
-            }
+            let (header, mut state) = self.read_scope_state(connection).await?;
 
-            let is_restored = self.restore_detector.has_unpublished_restore();
-            if state.belongs_to(header.cluster_id) && !is_restored {
+            // The detector remembers a sign of a restore, which is handled below.
+            let detector = &self.restore_detector;
+            let _ = detector.check_response(Some(header), min_revision);
+            let max_ttl = self.max_ttl();
+            let needs_pause = state.belongs_to_other_cluster(header.cluster_id)
+                || detector.needs_pause(state.last_restore(), max_ttl);
+            if state.belongs_to(header.cluster_id) && !needs_pause {
+                detector.mark_handled(state.last_restore());
                 return Ok(());
             }
 
             self.reject_legacy_keys(connection).await?;
-            let mut writes = vec![state.put_base_key(header.cluster_id, state.floor())];
-            if is_restored {
-                let ttl = self.max_ttl();
-                writes.push(state.put_pause_marker(ttl, self.grant_lease(connection, ttl).await?));
+
+            // The next iteration reads what was written, by this sidecar or by a faster one.
+            let mut writes = Vec::new();
+            if needs_pause {
+                let wall_ms = self.wall_clock_ms();
+                state.set_last_restore(detector.next_restore(
+                    state.last_restore(),
+                    wall_ms,
+                    max_ttl,
+                ));
+                let lease = self.grant_lease(connection, max_ttl).await?;
+                writes.push(state.put_pause_marker(max_ttl, lease));
             }
+            writes.push(state.put_base_key(header.cluster_id, state.floor()));
+
             let compare = vec![key_at_revision(state.base_key(), state.revision)];
             let request = transaction(compare, writes, Vec::new());
             match self
@@ -205,12 +215,12 @@ impl EtcdStore {
                 .call_unary(connection, TXN_METHOD, request)
                 .await
             {
-                Ok(TxnResponse { succeeded, .. }) if succeeded => {
-                    self.restore_detector.mark_published();
+                Ok(TxnResponse { .. }) => {}
+                // Reads and the health check still work while etcd is out of space. But no call may
+                // proceed before a pause has been written.
+                Err(error) if error.category() == ErrorCategory::Full && !needs_pause => {
+                    return Ok(());
                 }
-                Ok(_) => {}
-                // Reads and the health check still work while etcd is out of space.
-                Err(error) if error.category() == ErrorCategory::Full => return Ok(()),
                 Err(error) => return Err(error),
             }
         }
@@ -296,18 +306,6 @@ impl EtcdStore {
         Duration::from_millis(self.max_ttl_ms.load(Ordering::Relaxed).into())
     }
 
-    /// Checks a response's header for signs of a restore, and returns its revision. See
-    /// [`RestoreDetector::check_response`].
-    fn check_header(
-        &self,
-        header: Option<ResponseHeader>,
-        min_revision: i64,
-    ) -> Result<i64, BackendError> {
-        let now = self.config.clock.now();
-        self.restore_detector
-            .check_response(header, min_revision, now, self.max_ttl())
-    }
-
     /// Runs a transaction, and returns the cluster's revision after it along with the response.
     async fn run_transaction(
         &self,
@@ -319,7 +317,11 @@ impl EtcdStore {
             .connections
             .call_unary(connection, TXN_METHOD, request)
             .await?;
-        Ok((self.check_header(response.header, min_revision)?, response))
+        Ok((
+            self.restore_detector
+                .check_response(response.header, min_revision)?,
+            response,
+        ))
     }
 
     /// Performs a linearizable read of a range.
@@ -333,14 +335,12 @@ impl EtcdStore {
             .read_batcher
             .read(&self.connections, connection, request)
             .await?;
-        self.check_header(header, min_revision)?;
+        self.restore_detector.check_response(header, min_revision)?;
         Ok(response)
     }
 
     /// Fails during a recovery pause, because holders that the restore forgot may still be active.
     fn ensure_may_grant(&self, state: &ScopeState) -> Result<(), BackendError> {
-        self.restore_detector
-            .ensure_may_grant(self.config.clock.now())?;
         if state.is_paused() {
             return Err(restore::recovery_pause_error(self.max_ttl()));
         }

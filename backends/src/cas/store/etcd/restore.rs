@@ -1,18 +1,34 @@
 //! Detects that the cluster was restored from a backup or replaced, and so may have lost holds that
 //! it had granted.
+//!
+//! There are two signs of that: another cluster id, and a revision that went back. A sidecar that
+//! sees one makes no further calls until it has written a pause marker, which stops the grants of
+//! all sidecars. The same write records the restore in the scope's base key, so that a sidecar that
+//! sees the signs much later does not start a second pause.
 
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use pawl_lock::{
-    BackendError, Instant,
+    BackendError,
     backend::{CallOutcome, ErrorCategory},
 };
+use serde::{Deserialize, Serialize};
 
 use super::proto::ResponseHeader;
 
-/// Tracks the cluster's id and revision across responses, and pauses grants when they reveal a
-/// restore.
+/// The last restore for which a sidecar has paused grants. It is all zeros if there was none.
+#[derive(Clone, Copy, Default, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct HandledRestore {
+    /// Larger than that of any earlier restore that its writer knew of, and otherwise the server's
+    /// time in milliseconds since the Unix epoch.
+    number: u64,
+    /// How long the pause lasts.
+    pause_ms: u64,
+}
+
+/// Tracks the cluster's id and revision across responses.
 #[derive(Default)]
 pub(super) struct RestoreDetector(Mutex<ObservedCluster>);
 
@@ -22,10 +38,10 @@ struct ObservedCluster {
     cluster_id: u64,
     /// The highest revision seen since the last restore.
     revision: i64,
-    /// The end of the recovery pause. No hold is granted before this instant.
-    paused_until: Instant,
-    /// Whether a restore was detected here, but has not been published to other sidecars yet.
-    has_unpublished_restore: bool,
+    /// The [`HandledRestore::number`] of the cluster in which that revision was seen.
+    known_restore: u64,
+    /// Whether there was a sign of a restore that is not known to be handled.
+    has_seen_sign: bool,
 }
 
 impl RestoreDetector {
@@ -39,61 +55,67 @@ impl RestoreDetector {
     /// [`Self::highest_revision`] when the call started.
     ///
     /// # Errors
-    /// Fails if the cluster id has changed or the revision is below `min_revision`, which means
-    /// that the cluster was restored. Holds that were granted after the backup are then missing, so
-    /// nothing is granted for `max_ttl`.
+    /// Fails if the cluster id has changed or the revision is below `min_revision`.
     pub(super) fn check_response(
         &self,
         header: Option<ResponseHeader>,
         min_revision: i64,
-        now: Instant,
-        max_ttl: Duration,
     ) -> Result<i64, BackendError> {
         let header = header.unwrap_or_default();
         let mut state = self.state();
-
         let is_other_cluster = state.cluster_id != 0 && state.cluster_id != header.cluster_id;
+        state.cluster_id = header.cluster_id;
+
         if is_other_cluster || header.revision < min_revision {
-            *state = ObservedCluster {
-                cluster_id: header.cluster_id,
-                revision: header.revision,
-                paused_until: now.saturating_add(max_ttl),
-                has_unpublished_restore: true,
-            };
-            return Err(recovery_pause_error(max_ttl).with_outcome(CallOutcome::Unknown));
+            state.revision = header.revision;
+            state.has_seen_sign = true;
+
+            let message = "etcd was restored from an older state, or replaced";
+            return Err(BackendError::new(
+                ErrorCategory::Unavailable,
+                CallOutcome::Unknown,
+                message,
+            ));
         }
 
-        state.cluster_id = header.cluster_id;
         state.revision = state.revision.max(header.revision);
         Ok(header.revision)
     }
 
-    /// Records a restore that the scope's base key revealed, and pauses grants until `until`.
-    pub(super) fn record_restore(&self, until: Instant) {
-        let mut state = self.state();
-        state.paused_until = state.paused_until.max(until);
-        state.has_unpublished_restore = true;
+    /// Returns whether there was a sign of a restore that is not known to be handled.
+    pub(super) fn has_seen_sign(&self) -> bool {
+        self.state().has_seen_sign
     }
 
-    /// Returns whether this process has detected a restore for which it has not yet written a pause
-    /// marker.
-    pub(super) fn has_unpublished_restore(&self) -> bool {
-        self.state().has_unpublished_restore
+    /// Returns whether this process must pause grants for `max_ttl`, given the last restore that
+    /// the scope has recorded. A pause that began after this process's last call, and that was long
+    /// enough, has already outlasted its holds.
+    pub(super) fn needs_pause(&self, recorded: HandledRestore, max_ttl: Duration) -> bool {
+        let state = self.state();
+        let is_handled = recorded.number > state.known_restore
+            && Duration::from_millis(recorded.pause_ms) >= max_ttl;
+        state.has_seen_sign && !is_handled
     }
 
-    /// Records that the pause marker has been written, so that other sidecars see the restore.
-    pub(super) fn mark_published(&self) {
-        self.state().has_unpublished_restore = false;
-    }
-
-    /// Fails during the recovery pause.
-    pub(super) fn ensure_may_grant(&self, now: Instant) -> Result<(), BackendError> {
-        let remaining = self.state().paused_until.saturating_since(now);
-        if remaining.is_zero() {
-            Ok(())
-        } else {
-            Err(recovery_pause_error(remaining))
+    /// Returns the restore to record along with a new pause of `max_ttl`.
+    pub(super) fn next_restore(
+        &self,
+        recorded: HandledRestore,
+        wall_ms: i64,
+        max_ttl: Duration,
+    ) -> HandledRestore {
+        let latest = recorded.number.max(self.state().known_restore);
+        HandledRestore {
+            number: (latest + 1).max(u64::try_from(wall_ms).unwrap_or(0)),
+            pause_ms: u64::try_from(max_ttl.as_millis()).unwrap_or(u64::MAX),
         }
+    }
+
+    /// Records that no pause is needed, in a cluster whose last restore is `recorded`.
+    pub(super) fn mark_handled(&self, recorded: HandledRestore) {
+        let mut state = self.state();
+        state.known_restore = recorded.number;
+        state.has_seen_sign = false;
     }
 
     fn state(&self) -> MutexGuard<'_, ObservedCluster> {
@@ -102,14 +124,13 @@ impl RestoreDetector {
 }
 
 /// Builds the error for a grant that is refused during the recovery pause.
-pub(super) fn recovery_pause_error(remaining: Duration) -> BackendError {
+pub(super) fn recovery_pause_error(max_ttl: Duration) -> BackendError {
     let message = format!(
         "etcd was restored from an older state, or replaced: nothing is granted for {} s, until all earlier holds have \
          ended",
-        remaining.as_secs() + 1
+        max_ttl.as_secs() + 1
     );
-    BackendError::new(ErrorCategory::Unavailable, CallOutcome::NotApplied, message)
-        .with_reason("EtcdRestored")
+    BackendError::not_applied(ErrorCategory::Unavailable, message).with_reason("EtcdRestored")
 }
 
 #[cfg(test)]
@@ -118,10 +139,6 @@ mod tests {
 
     const HOUR: Duration = Duration::from_hours(1);
 
-    fn at(seconds: u64) -> Instant {
-        Instant::from_nanos(seconds * 1_000_000_000)
-    }
-
     fn header(cluster_id: u64, revision: i64) -> Option<ResponseHeader> {
         Some(ResponseHeader {
             cluster_id,
@@ -129,45 +146,57 @@ mod tests {
         })
     }
 
+    /// Returns a detector that has seen revision 10 of a cluster, and then `restored`.
+    fn after_restore(known: HandledRestore, restored: Option<ResponseHeader>) -> RestoreDetector {
+        let detector = RestoreDetector::default();
+        detector.mark_handled(known);
+        assert_eq!(detector.check_response(header(1, 10), 0).unwrap(), 10);
+
+        // A response that was overtaken by a later one has an older revision. That does not
+        // indicate a restore.
+        assert_eq!(detector.check_response(header(1, 9), 8).unwrap(), 9);
+        assert!(!detector.needs_pause(known, HOUR));
+
+        assert!(
+            detector
+                .check_response(restored, detector.highest_revision())
+                .is_err()
+        );
+        detector
+    }
+
     #[test]
-    fn restore_pauses_grants_for_the_max_ttl() {
+    fn each_sign_of_a_restore_needs_a_pause() {
+        let none = HandledRestore::default();
         for restored in [header(1, 5), header(2, 500)] {
-            let detector = RestoreDetector::default();
-            assert_eq!(
-                detector
-                    .check_response(header(1, 10), 0, at(1), HOUR)
-                    .unwrap(),
-                10
-            );
-
-            // A response that was overtaken by a later one has an older revision. That does not
-            // indicate a restore.
-            assert_eq!(
-                detector
-                    .check_response(header(1, 9), 8, at(1), HOUR)
-                    .unwrap(),
-                9
-            );
-            assert!(detector.ensure_may_grant(at(1)).is_ok());
-
-            let min_revision = detector.highest_revision();
-            assert_eq!(min_revision, 10);
-            assert!(
-                detector
-                    .check_response(restored, min_revision, at(2), HOUR)
-                    .is_err()
-            );
-
-            let refused = detector.ensure_may_grant(at(3_601)).unwrap_err();
-            assert_eq!(refused.reason(), Some("EtcdRestored"));
-            assert!(detector.ensure_may_grant(at(3_602)).is_ok());
+            let detector = after_restore(none, restored);
+            assert!(detector.needs_pause(none, HOUR));
 
             // The restored cluster is the new baseline.
             assert!(
                 detector
-                    .check_response(restored, detector.highest_revision(), at(3), HOUR)
+                    .check_response(restored, detector.highest_revision())
                     .is_ok()
             );
         }
+    }
+
+    #[test]
+    fn only_a_newer_pause_that_is_long_enough_counts_as_handled() {
+        let restore = |number, pause: Duration| HandledRestore {
+            number,
+            pause_ms: pause.as_secs() * 1_000,
+        };
+        let detector = after_restore(restore(7, HOUR), header(1, 5));
+
+        // The backup is from after the last restore, or from before it.
+        assert!(detector.needs_pause(restore(7, HOUR), HOUR));
+        assert!(detector.needs_pause(restore(3, HOUR), HOUR));
+
+        assert!(detector.needs_pause(restore(8, HOUR / 2), HOUR));
+        assert!(!detector.needs_pause(restore(8, HOUR), HOUR));
+
+        // The number increases even if the server's clock is behind.
+        assert_eq!(detector.next_restore(restore(3, HOUR), 1, HOUR).number, 8);
     }
 }

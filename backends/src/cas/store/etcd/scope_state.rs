@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     keys,
     proto::{KeyValue, Op, PutRequest, RangeRequest},
+    restore::HandledRestore,
 };
 use crate::Scope;
 
@@ -38,6 +39,8 @@ struct BaseValue {
     cluster: u64,
     /// The highest fencing token of all deleted records.
     floor: u64,
+    #[serde(default)]
+    last_restore: HandledRestore,
 }
 
 impl ScopeState {
@@ -95,6 +98,15 @@ impl ScopeState {
         self.value.floor
     }
 
+    pub(super) const fn last_restore(&self) -> HandledRestore {
+        self.value.last_restore
+    }
+
+    /// Sets the restore that [`Self::put_base_key`] records.
+    pub(super) const fn set_last_restore(&mut self, restore: HandledRestore) {
+        self.value.last_restore = restore;
+    }
+
     pub(super) fn base_key(&self) -> Vec<u8> {
         self.base_key.clone().into_bytes()
     }
@@ -126,6 +138,7 @@ impl ScopeState {
         let value = BaseValue {
             cluster: cluster_id,
             floor: floor.max(self.value.floor),
+            ..self.value
         };
 
         Op::Put(PutRequest {

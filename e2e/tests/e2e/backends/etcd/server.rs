@@ -5,7 +5,10 @@ use std::time::Duration;
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use pawl_backends::etcd::EtcdConfig;
 use pawl_e2e::{
-    harness::{AcquireRequestExt as _, assert_busy, release_request, renew_request, ttl, wait_for},
+    harness::{
+        AcquireRequestExt as _, BackendHandle, assert_busy, release_request, renew_request, ttl,
+        wait_for,
+    },
     server::etcd::EtcdServer,
 };
 use pawl_lock::{
@@ -104,6 +107,54 @@ async fn a_replaced_cluster_grants_nothing_for_the_longest_ttl() {
         "the key was granted too early"
     );
     assert!(next.token > granted.token);
+}
+
+/// A sidecar that slept through a restore sees its signs when it wakes up. It pauses grants again
+/// only if its own holds could have outlasted the first pause.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_that_was_handled_causes_no_second_pause() {
+    let server = EtcdServer::start();
+    let with_max_ttl = |seconds| {
+        let mut backend = spawn_backend(EtcdConfig {
+            max_ttl: ttl(Duration::from_secs(seconds)),
+            ..config(server.url())
+        });
+        backend.stop_background_task();
+        backend
+    };
+    let [active, idle, idle_with_long_ttl] = [2, 2, 60].map(with_max_ttl);
+    active.backend.check().await.unwrap();
+    tokio::task::block_in_place(|| server.back_up());
+
+    // All three see revisions that the restored cluster does not reach during the test.
+    for _ in 0..20 {
+        for sidecar in [&active, &idle, &idle_with_long_ttl] {
+            sidecar.abandon(&attempt_with_ttl_secs(2)).await;
+        }
+    }
+    tokio::task::block_in_place(|| server.restore());
+    let started = Instant::now();
+    active
+        .acquire_until_granted(&attempt_with_ttl_secs(2).with_key("active"))
+        .await;
+    assert!(
+        started.elapsed() > Duration::from_secs(2),
+        "there was no pause"
+    );
+
+    let first_result = async |sidecar: &BackendHandle| {
+        wait_for("a grant or a pause")
+            .until_ok(
+                async || match sidecar.backend.acquire(&attempt_with_ttl_secs(2)).await {
+                    Ok(_) => Ok("served"),
+                    Err(error) if error.reason() == Some("EtcdRestored") => Ok("paused"),
+                    Err(error) => Err(error),
+                },
+            )
+            .await
+    };
+    assert_eq!(first_result(&idle).await, "served");
+    assert_eq!(first_result(&idle_with_long_ttl).await, "paused");
 }
 
 /// After a restore, a record reaches the revision that a sidecar has cached, but with different
