@@ -424,6 +424,7 @@ impl Store for EtcdStore {
 
         let (revision, mut response) = self.run_transaction(&session.connection, request).await?;
         if response.succeeded {
+            self.restore_detector.record_write(state.last_restore());
             return Ok(WriteResult::Applied(session.version(revision)));
         }
 

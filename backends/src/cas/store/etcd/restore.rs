@@ -118,6 +118,15 @@ impl RestoreDetector {
         state.has_seen_sign = false;
     }
 
+    /// Records that a write has succeeded in a cluster whose last restore is `recorded`. That
+    /// restore's pause says nothing about the holds that this process has from now on.
+    pub(super) fn record_write(&self, recorded: HandledRestore) {
+        let mut state = self.state();
+        if !state.has_seen_sign {
+            state.known_restore = state.known_restore.max(recorded.number);
+        }
+    }
+
     fn state(&self) -> MutexGuard<'_, ObservedCluster> {
         self.0.lock()
     }
@@ -126,7 +135,7 @@ impl RestoreDetector {
 /// Builds the error for a grant that is refused during the recovery pause.
 pub(super) fn recovery_pause_error(max_ttl: Duration) -> BackendError {
     let message = format!(
-        "etcd was restored from an older state, or replaced: nothing is granted for {} s, until all earlier holds have \
+        "etcd was restored from an older state, or replaced: nothing is granted for up to {} s, until all earlier holds have \
          ended",
         max_ttl.as_secs() + 1
     );
@@ -179,6 +188,18 @@ mod tests {
                     .is_ok()
             );
         }
+    }
+
+    /// Another sidecar handles a restore while this one stays connected and goes on writing.
+    #[test]
+    fn a_pause_before_the_last_write_does_not_cover_the_next_restore() {
+        let detector = RestoreDetector::default();
+        let handled = detector.next_restore(HandledRestore::default(), 1, HOUR);
+        detector.check_response(header(1, 10), 0).unwrap();
+        detector.record_write(handled);
+
+        assert!(detector.check_response(header(1, 5), 10).is_err());
+        assert!(detector.needs_pause(handled, HOUR));
     }
 
     #[test]

@@ -105,7 +105,8 @@ impl EtcdStore {
         }
     }
 
-    /// Runs the watches on the session's connection, until the connection closes or a watch fails for another reason than a compaction.
+    /// Runs the watches on the session's connection, until the connection closes or a watch fails
+    /// for another reason than a compaction.
     async fn watch_session(
         &self,
         session: &EtcdSession,
