@@ -2,8 +2,8 @@
 //! bucket, and this process's memory.
 //!
 //! The lock logic itself is in [`pawl_lock::record`]. This module provides the loop around it: take
-//! the record from the [cache](local) or read it, decide on an update, and write the update if the record
-//! is unchanged. Everything that is specific to a server is behind [`Store`].
+//! the record from the [cache](local) or read it, decide on an update, and write the update if the
+//! record is unchanged. Everything that is specific to a server is behind [`Store`].
 //!
 //! # Rules
 //! * A write may be based on a record of any age, because it compares the version. A response that

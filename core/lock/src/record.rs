@@ -6,8 +6,8 @@
 //! that was read, so each decision may assume that its copy of the record is current, however old
 //! that copy is.
 //!
-//! A release only frees the key. The first waiter then acquires it with a write of its own, so every
-//! hold starts with its full ttl, and no lease ever depends on a queue entry.
+//! A release only frees the key. The first waiter then acquires it with a write of its own, so
+//! every hold starts with its full ttl, and no lease ever depends on a queue entry.
 //!
 //! # Time
 //! A claim expires once it has been observed unchanged for its lifetime. Each process measures that

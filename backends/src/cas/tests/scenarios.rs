@@ -182,7 +182,7 @@ async fn a_key_is_free_soon_after_its_holder_and_all_its_waiters_have_died() {
         // The holder's ttl passes, and then the waiters' turn.
         let request = polling_request();
         let waited = newcomer.time_to_acquire(&request).await;
-        assert!(waited < millis(8_300), "{waiters} waiters: {waited:?}");
+        assert!(waited < millis(9_300), "{waiters} waiters: {waited:?}");
 
         newcomer.release_hold(&request).await;
         assert!(newcomer.try_acquire(&polling_request()).await);
@@ -201,7 +201,7 @@ async fn waiters_behind_dead_ones_keep_their_order() {
     assert!(!second.try_acquire(&earlier).await && !third.try_acquire(&later).await);
 
     a.release_hold(&held).await;
-    for _ in 0..100 {
+    for _ in 0..200 {
         assert!(!third.try_acquire(&later).await);
         if second.try_acquire(&earlier).await {
             return;
@@ -209,6 +209,37 @@ async fn waiters_behind_dead_ones_keep_their_order() {
         sleep(millis(20)).await;
     }
     panic!("the key is still reserved for the dead waiters");
+}
+
+/// Neither waiter has a watch, and the later one sees the holder's last beat much earlier.
+#[tokio::test(start_paused = true)]
+async fn the_first_waiter_follows_a_dead_holder_whoever_stops_its_heartbeat() {
+    let [dead, first, second] = backends();
+    *dead.store.world.queue_write_interval.lock() = Duration::from_mins(1);
+    let [held, earlier, later] =
+        [(); 3].map(|()| queued_request(Duration::from_mins(1), millis(3_000)));
+    assert!(dead.try_acquire(&held).await);
+    dead.extend(&held).await;
+
+    // An entry behind both makes theirs last for minutes, so that they need not be written again.
+    let last = AcquireRequest {
+        hold: HoldId::from_bits(u128::MAX),
+        ..later.clone()
+    };
+    assert!(!first.try_acquire(&earlier).await && !dead.try_acquire(&last).await);
+    assert!(!first.try_acquire(&earlier).await);
+    sleep(millis(7_000)).await;
+    assert!(!first.try_acquire(&earlier).await);
+    dead.extend(&held).await;
+
+    for _ in 0..100 {
+        assert!(!second.try_acquire(&later).await);
+        if first.try_acquire(&earlier).await {
+            return;
+        }
+        sleep(millis(1_000)).await;
+    }
+    panic!("the key is still held");
 }
 
 #[tokio::test(start_paused = true)]

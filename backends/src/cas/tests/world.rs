@@ -68,13 +68,13 @@ pub(super) enum Flaw {
 impl Flaw {
     /// Each flaw, with the seed of a world that exposes it.
     pub(super) const ALL: [(Self, u64); 8] = [
-        (Self::TrustsWallClocks, 2),
+        (Self::TrustsWallClocks, 6),
         (Self::WritesAnyVersion, 1),
-        (Self::ForgetsFloor, 3),
-        (Self::OverestimatesAge, 7),
+        (Self::ForgetsFloor, 1),
+        (Self::OverestimatesAge, 28),
         (Self::DeletesAnyVersion, 27),
-        (Self::StopsEarly, 22),
-        (Self::StopsAnyVersion, 16),
+        (Self::StopsEarly, 3),
+        (Self::StopsAnyVersion, 318),
         (Self::DropsFields, 1),
     ];
 }

@@ -28,6 +28,9 @@ pub type HeartbeatId = u64;
 /// The number of bits in a [`HeartbeatId`], so that it stays exact as a JSON number.
 const HEARTBEAT_ID_BITS: u32 = 53;
 
+/// How often a heartbeat that has missed a beat may be read. This is less than any poll interval.
+const SILENT_READ_INTERVAL: Duration = Duration::from_millis(500);
+
 /// How long a heartbeat stays in the [`HeartbeatTable`] after its last use.
 const EVICT_AFTER: Duration = Duration::from_hours(2);
 
@@ -146,15 +149,27 @@ impl HeartbeatTable {
         (!record.is_stopped && record.beats > 0).then_some(record.written_ms)
     }
 
-    /// Returns whether another process's heartbeat should be read from the store: it is unknown, or
-    /// it is not stopped and was last read more than a third of its ttl ago.
+    /// Returns whether another process's heartbeat should be read from the store.
+    ///
+    /// It is normally read three times per ttl. Once it has missed a beat, it is read with each
+    /// poll, so that all waiters learn at about the same time that one of them has stopped it.
     pub(super) fn needs_read(&self, id: HeartbeatId, now: Instant) -> bool {
-        let is_own = self.own.iter().any(|own| own.id == id);
-        !is_own
-            && self.remote.get(&id).is_none_or(|known| {
-                !known.record.is_stopped
-                    && now.saturating_since(known.last_read_at) > known.record.ttl / 3
-            })
+        if self.own.iter().any(|own| own.id == id) {
+            return false;
+        }
+        let Some(known) = self.remote.get(&id) else {
+            return true;
+        };
+
+        let beat_interval = known.record.ttl / 3;
+        let has_missed_beat =
+            known.last_read_at.saturating_since(known.first_seen_at) > beat_interval;
+        let read_interval = if has_missed_beat {
+            beat_interval.min(SILENT_READ_INTERVAL)
+        } else {
+            beat_interval
+        };
+        !known.record.is_stopped && now.saturating_since(known.last_read_at) > read_interval
     }
 
     /// Stores the record of another process's heartbeat, which was read at `now` and is known to
@@ -303,9 +318,6 @@ impl HeartbeatTable {
             return None;
         }
 
-        // Count the beat before it is sent. A claim that is written from now on must include this
-        // beat in its [`HeartbeatRef::beats`], because the beat may reach the store before the
-        // claim does.
         own.sent += 1;
         let record = HeartbeatRecord {
             format: FORMAT_VERSION,

@@ -208,10 +208,13 @@ impl<'a> RecordUpdate<'a> {
 
     /// Returns until when the key is reserved for the waiters ahead of the attempt.
     ///
-    /// A waiter must take a free key within its entry's ttl, which is three polls. That time runs
-    /// for all waiters at once, so dead ones delay the others only once, however many they are. A
-    /// waiter near the head of the queue stops waiting for them up to one poll earlier than one at
-    /// the tail, which keeps the order of the survivors.
+    /// A waiter must take a free key within its turn: its entry's ttl, or its hold's if that is
+    /// shorter. The turns of all waiters run at once, so dead ones delay the others only once,
+    /// however many they are.
+    ///
+    /// A waiter at the tail waits up to a third longer than one near the head. That keeps the order
+    /// of the survivors if they all see the key become free at the same time, as they do with
+    /// watches.
     fn reserved_until(&self, request: &AcquireRequest) -> Option<Instant> {
         let context = &self.context;
         let free_since = context.free_since(&self.record, request.lock_delay);
@@ -222,9 +225,9 @@ impl<'a> RecordUpdate<'a> {
         let reservation_end = |entry: &Claim| {
             let expiry = context.expires_at(entry);
             free_since.map_or(expiry, |free_since| {
-                let poll = entry.queue_entry_ttl / 3;
+                let turn = entry.queue_entry_ttl.min(entry.ttl);
                 let start = free_since.max(context.unchanged_since(entry));
-                expiry.min(start.saturating_add(poll * 2 + poll * ahead / queue_len))
+                expiry.min(start.saturating_add(turn + turn / 3 * ahead / queue_len))
             })
         };
         self.blocking_entries(request).map(reservation_end).max()
@@ -427,7 +430,7 @@ impl<'a> RecordUpdate<'a> {
 
     /// Returns the response to [`crate::Backend::inspect`].
     pub fn inspect(&mut self) -> KeyInspection {
-        // An inspection reads heartbeats, but changes nothing.
+        // An inspection reads heartbeats, but stops none.
         self.query_heartbeats(|_| true);
         self.queries.retain(|query| {
             self.context

@@ -63,7 +63,7 @@ pub(super) const TRY_LOCK_GRACE: Duration = Duration::from_millis(10);
 pub(super) const IDLE_HOLD_GRACE: Duration = Duration::from_millis(50);
 
 /// How many round trips a try-lock waits for a hold that may be idle, if that is longer than
-/// [`IDLE_HOLD_GRACE`]. The handover itself takes five round trips.
+/// [`IDLE_HOLD_GRACE`]. The handover itself takes five or six round trips.
 pub(super) const HANDOVER_ROUND_TRIPS: u32 = 8;
 
 /// The maximum time that a try-lock waits for a hold that may be idle.
