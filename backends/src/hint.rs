@@ -1,10 +1,9 @@
 //! Parses the hints that sidecars receive through the server's notification channel.
 //!
-//! | message | event |
-//! |---|---|
-//! | `T <key>` | The key may be free. |
-//! | `G <attempt> <sequence> <token> <x\|s\|-> <age in ms> <key>` | The key was handed over to this attempt's queue entry. The mode and age describe the waiter behind it. |
-//! | `W <x\|s> <age in ms> <key>` | A remote waiter wants the key. |
+//! * `T <key>`: The key may be free.
+//! * `G <attempt> <sequence> <token> <x|s|-> <age in ms> <key>`: The key was handed over to this
+//!   attempt's queue entry. The mode and age describe the waiter behind it.
+//! * `W <x|s> <age in ms> <key>`: A remote waiter wants the key.
 //!
 //! * `<attempt>` is the attempt's [`HoldId`] in hexadecimal.
 //! * `<sequence>` numbers the acquire calls of an attempt, and identifies the one that last wrote
