@@ -176,18 +176,22 @@ paths:
     post:
       operationId: once
       tags: [locks]
-      summary: Acquire a key, unless its run is done
+      summary: Acquire the key of a job, unless this occurrence is done
       description: |
-        As an acquire, also as a stream. Release the lease with `done=true` when the run has succeeded. Later callers, and
-        those that wait, then get 409 for the time `keep`.
+        As an acquire, also as a stream. Release the lease with `done=true` when the run has succeeded. Later callers with
+        the same occurrence, and those that wait, then get 409 for the time `keep`. The key's mark remembers the last 64
+        occurrences that succeeded. They have no order, so any other one runs.
       parameters:
         - $ref: "#/components/parameters/idempotencyKey"
       requestBody:
-        required: false
+        required: true
         content:
           application/json:
             schema:
               $ref: "#/components/schemas/OnceRequest"
+            examples:
+              daily:
+                value: { occurrence: "2027-01-31" }
       responses:
         "200":
           description: The run is yours.
@@ -215,6 +219,29 @@ paths:
         "409": { $ref: "#/components/responses/Done" }
         "410": { $ref: "#/components/responses/Gone" }
         "415": { $ref: "#/components/responses/MediaType" }
+        "422": { $ref: "#/components/responses/Unprocessable" }
+        "423": { $ref: "#/components/responses/Locked" }
+        "429": { $ref: "#/components/responses/TooMany" }
+        "503": { $ref: "#/components/responses/Unavailable" }
+        "4XX": { $ref: "#/components/responses/Refused" }
+        "5XX": { $ref: "#/components/responses/Refused" }
+    delete:
+      operationId: forget
+      tags: [locks]
+      summary: Remove the mark of a key
+      description: Takes the key's lock for a moment. Afterwards all occurrences can run again. After 503, repeat the call.
+      parameters:
+        - name: wait
+          in: query
+          description: How long to queue for the key. Default `acquire.wait`, at most `acquire.maxWait`.
+          schema: { $ref: "#/components/schemas/Duration" }
+      responses:
+        "204":
+          description: The key has no mark any more, or had none.
+        "400": { $ref: "#/components/responses/BadRequest" }
+        "401": { $ref: "#/components/responses/Unauthorized" }
+        "403": { $ref: "#/components/responses/Forbidden" }
+        "404": { $ref: "#/components/responses/NoPolicy" }
         "422": { $ref: "#/components/responses/Unprocessable" }
         "423": { $ref: "#/components/responses/Locked" }
         "429": { $ref: "#/components/responses/TooMany" }
@@ -261,6 +288,10 @@ paths:
           schema:
             type: boolean
             default: false
+        - name: keep
+          in: query
+          description: Overrides the `keep` of the acquire, within the same limits. Only with `done=true`; 400 otherwise.
+          schema: { $ref: "#/components/schemas/Duration" }
       responses:
         "202":
           description: Released, but the backend has not confirmed yet that the lock was held until then. Ask again.
@@ -448,6 +479,11 @@ components:
       minLength: 1
       maxLength: 128
       pattern: "^[^\\x00-\\x1f\\x7f-\\x9f]+$"
+    Occurrence:
+      type: string
+      description: The name of one run of a job, at most 128 bytes of UTF-8. It is empty if the request gave none.
+      maxLength: 128
+      pattern: "^[^\\x00-\\x1f\\x7f-\\x9f]*$"
     Millis:
       type: integer
       minimum: 0
@@ -532,8 +568,13 @@ components:
       type: object
       additionalProperties: false
       properties:
+        occurrence:
+          description: The name of the run. Leave it out if the key itself names the run.
+          anyOf: [{ $ref: "#/components/schemas/Occurrence", minLength: 1 }, { type: "null" }]
         keep:
-          description: How long the mark counts. Default 24h, from 1s to 720h.
+          description: |
+            How long a successful run counts as done, at least 1ms. With an occurrence, the default and the maximum are 400
+            days. Without one, it is required and at most 30 days; 422 otherwise.
           $ref: "#/components/schemas/OptionalDuration"
         ttl: { $ref: "#/components/schemas/OptionalDuration" }
         wait: { $ref: "#/components/schemas/OptionalWait" }
@@ -635,6 +676,17 @@ components:
         since: { type: string, format: date-time }
         heldForMs: { $ref: "#/components/schemas/Millis" }
         expiresInMs: { $ref: "#/components/schemas/Millis" }
+    Success:
+      type: object
+      description: The newest successful run of a key. `at` is on the server's clock.
+      additionalProperties: false
+      required: [occurrence, at, agoMs, owner, fencingToken]
+      properties:
+        occurrence: { $ref: "#/components/schemas/Occurrence" }
+        at: { type: string, format: date-time }
+        agoMs: { $ref: "#/components/schemas/Millis" }
+        owner: { $ref: "#/components/schemas/Owner" }
+        fencingToken: { $ref: "#/components/schemas/FencingToken" }
     KeyState:
       type: object
       additionalProperties: false
@@ -665,6 +717,10 @@ components:
           description: One in exclusive mode, or several in shared mode. The first stands at the top too.
           type: array
           items: { $ref: "#/components/schemas/Holder" }
+        lastSuccess: { $ref: "#/components/schemas/Success" }
+        lastSuccessError:
+          description: Why the key's mark could not be read. It is then unknown whether the key has one.
+          type: string
     Overview:
       type: object
       additionalProperties: false
@@ -744,11 +800,14 @@ components:
         key: { $ref: "#/components/schemas/Key" }
         highest: { $ref: "#/components/schemas/FencingToken" }
         done:
-          type: object
-          required: [fencingToken, agoMs]
-          properties:
-            fencingToken: { $ref: "#/components/schemas/FencingToken" }
-            agoMs: { $ref: "#/components/schemas/Millis" }
+          description: The run that succeeded, or only its name if it is not the newest.
+          oneOf:
+            - $ref: "#/components/schemas/Success"
+            - type: object
+              additionalProperties: false
+              required: [occurrence]
+              properties:
+                occurrence: { $ref: "#/components/schemas/Occurrence" }
         limit: { type: integer, minimum: 0 }
         policies: { type: array, items: { $ref: "#/components/schemas/PolicyName" } }
     Code:

@@ -28,12 +28,13 @@ use parking_lot::Mutex;
 use pawl_crds::conditions::reasons;
 use pawl_kit::clock::Clock;
 use pawl_lock::{
-    Backend, BackendError, FencingToken, HoldId, Instant, Key, Ttl,
+    Backend, BackendError, FencingToken, HoldId, Instant, Key, Occurrence, Ttl,
     backend::{
         AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, BackendProfile,
-        CallOutcome, ErrorCategory, EventHandler, FenceResult, Finding, KeyInspection, Mark,
-        NewMark, ReleaseRequest, ReleaseResponse, RenewRequest, RenewResponse,
+        CallOutcome, ErrorCategory, EventHandler, FenceResult, Finding, KeyInspection,
+        ReleaseRequest, ReleaseResponse, RenewRequest, RenewResponse,
     },
+    mark::{Mark, MarkRequest, MarkResponse},
     record::{
         CapacityError, FenceRecord, HeartbeatQuery, RecordCodec as _, RecordParseError,
         RecordUpdate,
@@ -51,6 +52,7 @@ use store::{ConditionalWrite, RecordName, Store, StoredRecord, WriteResult};
 
 pub(super) mod floor;
 mod local;
+mod marks;
 mod renew;
 pub(super) mod server_clock;
 pub(super) mod store;
@@ -90,7 +92,7 @@ pub struct CasBackend<S> {
     next_sweep: tokio::sync::Mutex<Option<tokio::time::Instant>>,
     /// Starts the next sweep ahead of time.
     sweep_now: Notify,
-    /// Triggers `sweep_now` on the first call of [`Backend::mark`].
+    /// Triggers `sweep_now` when the first `once` run reads its mark.
     first_mark: Once,
 }
 
@@ -516,17 +518,16 @@ impl<S: Store> Backend for CasBackend<S> {
         ))
     }
 
-    async fn mark(&self, key: &Key, new: Option<NewMark>) -> Result<Option<Mark>, BackendError> {
-        self.store.admit().await?;
+    async fn read_mark(
+        &self,
+        key: &Key,
+        occurrence: Option<&Occurrence>,
+    ) -> Result<Option<Mark>, BackendError> {
+        self.read_record_mark(key, occurrence).await
+    }
 
-        // Every `once` run leaves a record behind, and a job's sidecar may exit before its first
-        // scheduled sweep, so sweep now.
-        self.first_mark.call_once(|| self.sweep_now.notify_one());
-
-        let (mark, _revision) = self
-            .update_record(key, |update| Ok(update.mark(new)))
-            .await?;
-        Ok(mark)
+    async fn change_mark(&self, request: &MarkRequest) -> Result<MarkResponse, BackendError> {
+        self.change_record_mark(request).await
     }
 
     async fn check(&self) -> Result<Vec<Finding>, BackendError> {

@@ -43,12 +43,13 @@ use std::{
 
 use async_trait::async_trait;
 use pawl_lock::{
-    Backend, BackendError, FencingToken, Key, Ttl,
+    Backend, BackendError, FencingToken, Key, Occurrence, Ttl,
     backend::{
         AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, BackendProfile,
-        ErrorCategory, EventHandler, FenceResult, Finding, KeyInspection, Mark, NewMark,
-        ReleaseRequest, ReleaseResponse, RenewRequest, RenewResponse,
+        ErrorCategory, EventHandler, FenceResult, Finding, KeyInspection, ReleaseRequest,
+        ReleaseResponse, RenewRequest, RenewResponse,
     },
+    mark::{Mark, MarkRequest, MarkResponse},
 };
 use tokio::sync::Notify;
 
@@ -80,6 +81,7 @@ mod history;
 mod holds;
 mod key;
 mod maintenance;
+mod marks;
 mod own_holds;
 mod probe;
 mod renewals;
@@ -178,9 +180,20 @@ impl Backend for PostgresBackend {
         Ok(call.await?.response)
     }
 
-    async fn mark(&self, key: &Key, new: Option<NewMark>) -> Result<Option<Mark>, BackendError> {
+    async fn read_mark(
+        &self,
+        key: &Key,
+        occurrence: Option<&Occurrence>,
+    ) -> Result<Option<Mark>, BackendError> {
         let manager = &self.holds(key).manager;
-        let call = manager.call(|connection| async move { connection.mark(key, new).await });
+        let call =
+            manager.call(|connection| async move { connection.read_mark(key, occurrence).await });
+        Ok(call.await?.response)
+    }
+
+    async fn change_mark(&self, request: &MarkRequest) -> Result<MarkResponse, BackendError> {
+        let manager = &self.holds(&request.key).manager;
+        let call = manager.call(|connection| async move { connection.change_mark(request).await });
         Ok(call.await?.response)
     }
 

@@ -8,8 +8,8 @@
 //! the mark is a string with the suffix `:d`. All these names share a hash tag, so a cluster stores
 //! them in the same hash slot.
 //!
-//! `scripts/prelude.lua` describes the formats. A value in any other format causes an error and is
-//! never overwritten.
+//! `scripts/prelude.lua` and `scripts/mark.lua` describe the formats. A value in any other format
+//! causes an error and is never overwritten.
 //!
 //! # Protocol
 //! * **Every call is one script.** It is sent with `EVALSHA`, and again with `EVAL` if the server
@@ -47,13 +47,14 @@ use std::{pin::Pin, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use pawl_lock::{
-    Backend, BackendError, FencingToken, HoldId, Key, Ttl,
+    Backend, BackendError, FencingToken, HoldId, Key, Occurrence, Ttl,
     backend::{
         AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, BackendEvent,
         BackendProfile, BusyInfo, CallOutcome, ErrorCategory, EventHandler, FenceResult, Finding,
-        KeyInspection, Mark, NewMark, ReleaseRequest, ReleaseResponse, RenewRequest, RenewResponse,
+        KeyInspection, ReleaseRequest, ReleaseResponse, RenewRequest, RenewResponse,
     },
     lease::LockMode,
+    mark::{Mark, MarkRequest, MarkResponse},
 };
 use tokio::time::Instant;
 
@@ -473,17 +474,27 @@ impl Backend for RedisBackend {
         Ok(call.await?.response)
     }
 
-    async fn mark(
+    async fn read_mark(
         &self,
         key: &Key,
-        new_mark: Option<NewMark>,
+        occurrence: Option<&Occurrence>,
     ) -> Result<Option<Mark>, BackendError> {
+        // Use the connection that granted the hold. During a failover, the other one may still lead
+        // to the former primary, which lacks the newest marks.
         let call = self.manager_for_grants().call(|connection| async move {
-            let mark = self.scripts.mark(&connection, key, new_mark).await?;
-            if let Some(new_mark) = new_mark {
-                self.confirm_grant(&connection, new_mark.keep_for).await?;
+            self.scripts.read_mark(&connection, key, occurrence).await
+        });
+        Ok(call.await?.response)
+    }
+
+    async fn change_mark(&self, request: &MarkRequest) -> Result<MarkResponse, BackendError> {
+        let call = self.manager_for_grants().call(|connection| async move {
+            let response = self.scripts.change_mark(&connection, request).await?;
+            if response == MarkResponse::Applied {
+                // The change has no ttl that would shorten the wait for the replicas.
+                self.confirm_grant(&connection, Duration::MAX).await?;
             }
-            Ok(mark)
+            Ok(response)
         });
         Ok(call.await?.response)
     }

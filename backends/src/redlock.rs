@@ -32,12 +32,13 @@ use async_trait::async_trait;
 use futures::future::join_all;
 use pawl_kit::clock::Clock;
 use pawl_lock::{
-    Backend, BackendError, FencingToken, Key, Ttl,
+    Backend, BackendError, FencingToken, Key, Occurrence, Ttl,
     backend::{
         AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, BackendEvent,
-        BackendProfile, BusyInfo, EventHandler, FenceResult, Finding, KeyInspection, Mark, NewMark,
+        BackendProfile, BusyInfo, EventHandler, FenceResult, Finding, KeyInspection,
         ReleaseRequest, ReleaseResponse, RenewRequest, RenewResponse,
     },
+    mark::{Mark, MarkRequest, MarkResponse},
     quorum::Quorum,
 };
 
@@ -58,6 +59,7 @@ mod attempt;
 mod config;
 mod holds;
 mod longest_ttl;
+mod marks;
 mod node;
 mod nodes;
 mod queries;
@@ -179,13 +181,18 @@ impl Backend for RedlockBackend {
         queries::fence(&self.nodes, key, token).await
     }
 
-    async fn mark(
+    async fn read_mark(
         &self,
         key: &Key,
-        new_mark: Option<NewMark>,
+        occurrence: Option<&Occurrence>,
     ) -> Result<Option<Mark>, BackendError> {
         self.nodes.ensure_connected().await;
-        queries::mark(&self.nodes, key, new_mark).await
+        marks::read(&self.nodes, key, occurrence).await
+    }
+
+    async fn change_mark(&self, request: &MarkRequest) -> Result<MarkResponse, BackendError> {
+        self.nodes.ensure_connected().await;
+        marks::change(&self.nodes, request).await
     }
 
     async fn check(&self) -> Result<Vec<Finding>, BackendError> {

@@ -39,11 +39,6 @@ pub struct KeysSpec {
     /// acquires are refused with status 429. 1 to 100000. Default 10000.
     #[schemars(range(min = 1, max = 100_000))]
     pub max_waiters: u32,
-    /// Maximum number of unexpired marks that one sidecar may have written. A mark records that a
-    /// run of the `once` operation has succeeded. Further runs are refused with status 429.
-    /// 1 to 100000. Default 10000.
-    #[schemars(range(min = 1, max = 100_000))]
-    pub max_marks: u32,
 }
 
 impl Default for KeysSpec {
@@ -53,7 +48,6 @@ impl Default for KeysSpec {
             allow: vec!["**".to_owned()],
             max_held: 10_000,
             max_waiters: 10_000,
-            max_marks: 10_000,
         }
     }
 }

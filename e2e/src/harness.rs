@@ -27,6 +27,7 @@ use std::time::Duration;
 
 pub use events::{is_wakeup, next_stream_event};
 pub use handle::{BackendHandle, assert_busy, assert_extended, expect_response};
+pub use marks::{done_request, forget_request, occurrence};
 pub use poll::{Poller, wait_for};
 pub use requests::{
     AcquireRequestExt, LONG_TTL, abandon_request, acquire_request, key, owner, queue_entry,
@@ -35,6 +36,7 @@ pub use requests::{
 
 mod events;
 mod handle;
+mod marks;
 mod poll;
 mod requests;
 

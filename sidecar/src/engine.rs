@@ -48,10 +48,9 @@ pub use lease_info::{KeyGrant, LeaseEvent, LeaseEvents, LeaseInfo};
 pub use operations::{
     apply_policy::{ApplyResult, SWITCH_TIMEOUT},
     handle::{AttachGuard, WaiterHandle},
-    once::DEFAULT_MARK_LIFETIME,
     owner_liveness::ConnectionGuard,
 };
-pub use options::{AcquireKeys, AcquireOptions, MAX_KEYS};
+pub use options::{AcquireKeys, AcquireOptions, MAX_KEYS, OnceOptions};
 pub use settings::{BackendConfig, BackendOpener, OpenError, PolicyOrigin, PolicySettings};
 pub use shutdown::{OnTerm, ShutdownOptions};
 pub use state::policy::Policy;

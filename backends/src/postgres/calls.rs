@@ -6,7 +6,7 @@ use pawl_lock::{
     BackendError, BackendToken, FencingToken, Instant, Key,
     backend::{
         AbandonRequest, AcquireRequest, AcquireResponse, BusyInfo, FenceResult, HoldGrant, Holder,
-        KeyInspection, Mark, NewMark, ReleaseRequest, ReleaseResponse, RemoteWaiter,
+        KeyInspection, ReleaseRequest, ReleaseResponse, RemoteWaiter,
     },
     lease::{LockMode, QueueOrder},
 };
@@ -35,7 +35,9 @@ pub(super) enum SqlCall {
     ReleaseBatch,
     ReleaseAndAcquire,
     ReleaseWithMinHold,
-    Mark,
+    ReadMark,
+    AddToMark,
+    ForgetMark,
     Abandon,
     Beat,
     Renew,
@@ -80,7 +82,12 @@ impl SqlCall {
                 is_row_mode,
             ),
             Self::ReleaseWithMinHold => ("rest_lock($1, $2, $3::uuid, $4)", NOT_DURABLE),
-            Self::Mark => ("mark_run($1, $2, $3::uuid, $4, $5)", DURABLE),
+            Self::ReadMark => ("read_mark($1, $2, $3::uuid)", NOT_DURABLE),
+            Self::AddToMark => (
+                "add_to_mark($1, $2, $3::uuid, $4, $5::uuid, $6, $7, $8, $9)",
+                DURABLE,
+            ),
+            Self::ForgetMark => ("forget_mark($1, $2, $3::uuid)", DURABLE),
             Self::Abandon => ("abandon_lock($1, $2, $3::uuid, $4)", DURABLE),
             Self::Beat => ("beat($1, $2, $3)", is_row_mode),
             Self::Renew => ("renew_locks($1, $2::json, $3)", is_row_mode),
@@ -352,41 +359,6 @@ impl Connection {
         }
     }
 
-    pub(super) async fn mark(
-        &self,
-        key: &Key,
-        new_mark: Option<NewMark>,
-    ) -> Result<Option<Mark>, BackendError> {
-        let extra_params: [SqlParam<'_>; 3] = [
-            (
-                &new_mark.map(|new_mark| new_mark.hold.to_string()),
-                Type::TEXT,
-            ),
-            (
-                &new_mark.map(|new_mark| new_mark.token.get().cast_signed()),
-                Type::INT8,
-            ),
-            (
-                &new_mark.map(|new_mark| to_millis(new_mark.keep_for)),
-                Type::INT8,
-            ),
-        ];
-        let Some((token, age_ms)): Option<(u64, u64)> =
-            self.call_for_key(SqlCall::Mark, key, &extra_params).await?
-        else {
-            return Ok(None);
-        };
-
-        let token = FencingToken::try_new(token);
-        Ok(Some(Mark {
-            token: token.map_err(|_| {
-                self.context
-                    .backend_error(PostgresError::Protocol("a mark's token"))
-            })?,
-            age: Duration::from_millis(age_ms),
-        }))
-    }
-
     pub(super) async fn inspect(&self, key: &Key) -> Result<KeyInspection, BackendError> {
         let (waiters, holders): (u32, Vec<_>) =
             self.call_for_key(SqlCall::Inspect, key, &[]).await?;
@@ -408,7 +380,7 @@ impl Connection {
     }
 
     /// Calls a function whose first two parameters are the scope and a key.
-    async fn call_for_key<T: DeserializeOwned>(
+    pub(super) async fn call_for_key<T: DeserializeOwned>(
         &self,
         call: SqlCall,
         key: &Key,
@@ -482,7 +454,7 @@ impl Connection {
     }
 }
 
-fn to_millis(duration: Duration) -> i64 {
+pub(super) fn to_millis(duration: Duration) -> i64 {
     i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)
 }
 

@@ -35,7 +35,7 @@ pub fn grants_sql(schema: &SchemaName, role: &str) -> String {
         "GRANT USAGE ON SCHEMA {schema} TO {role};\n\
          GRANT SELECT ON {schema}.schema_version, {schema}.holds TO {role};\n\
          GRANT SELECT, INSERT, UPDATE, DELETE ON {schema}.locks, {schema}.sharers, {schema}.waiters, \
-         {schema}.abandoned, {schema}.fences, {schema}.runs, {schema}.heartbeats, {schema}.epochs, {schema}.canaries TO {role};\n\
+         {schema}.abandoned, {schema}.fences, {schema}.marks, {schema}.heartbeats, {schema}.epochs, {schema}.canaries TO {role};\n\
          GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA {schema} TO {role};\n"
     )
 }
@@ -156,7 +156,7 @@ mod tests {
             (SCHEMA_VERSION, &*digest),
             (
                 1,
-                "ff653cfe08f4fc5d9c52460fc9dffdbd27fed2cfeee3231bd02b51391743cf7e"
+                "cebe31883040ae7abe0f1c9968469db2c2dd4328263bea4ad1292e5fbf079858"
             ),
             "the SQL has changed. Before the first release, just update the digest. After it, also \
              raise SCHEMA_VERSION and the versions in the SQL, and decide how to migrate existing schemas."

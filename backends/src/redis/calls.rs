@@ -3,13 +3,13 @@
 use std::{fmt::Display, time::Duration};
 
 use pawl_lock::{
-    BackendError, BackendToken, FencingToken, HoldId, Key, Owner, Ttl,
+    BackendError, BackendToken, FencingToken, HoldId, Key, Occurrence, Owner, Ttl,
     backend::{
         AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, FenceResult,
-        KeyInspection, Mark, NewMark, QueueEntry, ReleaseRequest, ReleaseResponse, RenewRequest,
-        RenewResponse,
+        KeyInspection, QueueEntry, ReleaseRequest, ReleaseResponse, RenewRequest, RenewResponse,
     },
     lease::{LockMode, QueueOrder},
+    mark::{MAX_OCCURRENCES, Mark, MarkChange, MarkRequest, MarkResponse, OccurrenceDigest},
 };
 
 use super::{
@@ -18,8 +18,8 @@ use super::{
     hash_slot,
     reply::{self, ProbeReport},
     scripts::{
-        ABANDON, ACQUIRE, FENCE, INSPECT, MARK, PROBE, RAISE_TOKEN, RELEASE, RELEASE_WITH_MIN_HOLD,
-        RENEW, Script, UNDO_GRANT,
+        ABANDON, ACQUIRE, CHANGE_MARK, FENCE, INSPECT, PROBE, RAISE_TOKEN, READ_MARK, RELEASE,
+        RELEASE_WITH_MIN_HOLD, RENEW, Script, UNDO_GRANT,
     },
 };
 use crate::Scope;
@@ -248,28 +248,52 @@ impl ScriptClient {
         reply::decode(&value, |text| reply::parse_release(text, has_next))
     }
 
-    pub(crate) async fn mark(
+    /// Like [`Self::invocation`] for one lock, with its mark as a further Redis key.
+    fn mark_invocation(&self, script: &'static Script, key: &Key) -> ScriptInvocation {
+        let mut invocation = ScriptInvocation::new(script, LOCK_SUFFIXES.len() + 1);
+        for suffix in LOCK_SUFFIXES.into_iter().chain([MARK_SUFFIX]) {
+            invocation.arg(self.redis_key(key.as_str(), suffix));
+        }
+
+        invocation.arg(self.keep_tokens_millis);
+        invocation
+    }
+
+    pub(crate) async fn read_mark(
         &self,
         connection: &RedisConnection,
         key: &Key,
-        new_mark: Option<NewMark>,
+        occurrence: Option<&Occurrence>,
     ) -> Result<Option<Mark>, BackendError> {
-        let mut script = ScriptInvocation::new(&MARK, LOCK_SUFFIXES.len() + 1);
-        for suffix in LOCK_SUFFIXES.into_iter().chain([MARK_SUFFIX]) {
-            script.arg(self.redis_key(key.as_str(), suffix));
-        }
-
-        script.arg(self.keep_tokens_millis);
-        if let Some(NewMark {
-            hold,
-            token,
-            keep_for: keep,
-        }) = new_mark
-        {
-            script.arg(hold).arg(token).arg(millis(keep));
+        let mut script = self.mark_invocation(&READ_MARK, key);
+        if let Some(occurrence) = occurrence {
+            script.arg(OccurrenceDigest::of(occurrence));
         }
 
         reply::decode(&connection.invoke(&script).await?, reply::parse_mark)
+    }
+
+    pub(crate) async fn change_mark(
+        &self,
+        connection: &RedisConnection,
+        request: &MarkRequest,
+    ) -> Result<MarkResponse, BackendError> {
+        let mut script = self.mark_invocation(&CHANGE_MARK, &request.key);
+        script.arg(request.hold).arg(request.token);
+        script.arg(millis(TOMBSTONE_MARGIN));
+
+        if let MarkChange::Add {
+            occurrence,
+            owner,
+            keep,
+        } = &request.change
+        {
+            script.arg(OccurrenceDigest::of(occurrence));
+            script.arg(millis(*keep)).arg(MAX_OCCURRENCES);
+            script.arg(owner).arg(occurrence);
+        }
+
+        reply::decode(&connection.invoke(&script).await?, reply::parse_mark_change)
     }
 
     /// Undoes a grant that did not reach a majority, without waking any waiters.

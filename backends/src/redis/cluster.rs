@@ -27,12 +27,13 @@ use futures::{
 };
 use parking_lot::Mutex;
 use pawl_lock::{
-    Backend, BackendError, FencingToken, Key,
+    Backend, BackendError, FencingToken, Key, Occurrence,
     backend::{
         AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, BackendProfile,
-        CallOutcome, ErrorCategory, EventHandler, FenceResult, Finding, KeyInspection, Mark,
-        NewMark, ReleaseRequest, ReleaseResponse, RenewRequest, RenewResponse,
+        CallOutcome, ErrorCategory, EventHandler, FenceResult, Finding, KeyInspection,
+        ReleaseRequest, ReleaseResponse, RenewRequest, RenewResponse,
     },
+    mark::{Mark, MarkRequest, MarkResponse},
 };
 use tokio::{
     sync::{Mutex as AsyncMutex, Notify},
@@ -390,15 +391,21 @@ impl Backend for RedisClusterBackend {
             .await
     }
 
-    async fn mark(
+    async fn read_mark(
         &self,
         key: &Key,
-        new_mark: Option<NewMark>,
+        occurrence: Option<&Occurrence>,
     ) -> Result<Option<Mark>, BackendError> {
-        self.call_owner(
-            key,
-            move |node| async move { node.mark(key, new_mark).await },
-        )
+        self.call_owner(key, move |node| async move {
+            node.read_mark(key, occurrence).await
+        })
+        .await
+    }
+
+    async fn change_mark(&self, request: &MarkRequest) -> Result<MarkResponse, BackendError> {
+        self.call_owner(&request.key, move |node| async move {
+            node.change_mark(request).await
+        })
         .await
     }
 

@@ -10,9 +10,10 @@ use pawl_lock::{
     BackendError, BackendToken, FencingToken,
     backend::{
         AbandonResponse, AcquireResponse, BusyInfo, CallOutcome, ErrorCategory, FenceResult,
-        HoldGrant, Holder, KeyInspection, Mark, ReleaseResponse, RemoteWaiter, RenewResponse,
+        HoldGrant, Holder, KeyInspection, ReleaseResponse, RemoteWaiter, RenewResponse,
     },
     lease::LockMode,
+    mark::{LastSuccess, Mark, MarkResponse},
 };
 use redis::Value;
 
@@ -176,14 +177,37 @@ pub fn parse_fence(text: &str) -> Option<FenceResult> {
     })
 }
 
-/// Parses the reply of the mark script. The inner value is `None` if the key has no mark.
+/// Parses a mark: the lines `IS_DONE TOKEN SINCE AGE`, `OWNER` and `OCCURRENCE`. The inner value is
+/// `None` if the key has no mark.
 pub fn parse_mark(text: &str) -> Option<Option<Mark>> {
-    match split_fields(text) {
-        ["", ""] => Some(None),
-        [token, age] => Some(Some(Mark {
+    if text.is_empty() {
+        return Some(None);
+    }
+
+    let (numbers, names) = text.split_once('\n')?;
+    let (owner, occurrence) = names.split_once('\n')?;
+    let [is_done @ ("0" | "1"), token, since, age] = split_fields(numbers) else {
+        return None;
+    };
+
+    Some(Some(Mark {
+        is_done: is_done == "1",
+        last_success: LastSuccess {
+            occurrence: occurrence.parse().ok()?,
+            owner: owner.parse().ok()?,
             token: FencingToken::try_new(token.parse().ok()?).ok()?,
+            at_ms: since.parse().ok()?,
             age: parse_millis(age)?,
-        })),
+        },
+    }))
+}
+
+/// Parses the reply to a change of a mark: `applied` or `ended`.
+pub fn parse_mark_change(text: &str) -> Option<MarkResponse> {
+    match text {
+        "applied" => Some(MarkResponse::Applied),
+        "ended" => Some(MarkResponse::NotOwner),
+        _ => None,
     }
 }
 

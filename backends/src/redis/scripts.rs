@@ -102,12 +102,25 @@ pub static RELEASE_WITH_MIN_HOLD: LazyLock<Script> = script!(
     include_str!("scripts/rest.lua")
 );
 
-/// Reads or writes the mark of a successful `once` run.
-pub static MARK: LazyLock<Script> = script!(
+/// Reads a key's mark.
+///
+/// It writes nothing, but lacks the `no-writes` flag, which would let it run on a replica. A stale
+/// mark could make a run start again, or be skipped.
+pub static READ_MARK: LazyLock<Script> = script!(
     "#!lua flags=allow-oom\n",
     include_str!("scripts/prelude.lua"),
     include_str!("scripts/common.lua"),
-    include_str!("scripts/mark.lua")
+    include_str!("scripts/mark.lua"),
+    include_str!("scripts/read_mark.lua")
+);
+
+/// Adds an occurrence to a key's mark, or forgets the mark.
+pub static CHANGE_MARK: LazyLock<Script> = script!(
+    "#!lua flags=allow-oom\n",
+    include_str!("scripts/prelude.lua"),
+    include_str!("scripts/common.lua"),
+    include_str!("scripts/mark.lua"),
+    include_str!("scripts/change_mark.lua")
 );
 
 /// Lists a key's holders and counts its waiters.

@@ -1,12 +1,10 @@
-//! The calls that do not change holds: inspections, marks, fences and health checks.
+//! The calls that involve no hold: inspections, fences and health checks.
 
 use std::{sync::Arc, time::Duration};
 
 use pawl_lock::{
     BackendError, FencingToken, Key,
-    backend::{
-        CallOutcome, ErrorCategory, FenceResult, Finding, Holder, KeyInspection, Mark, NewMark,
-    },
+    backend::{CallOutcome, ErrorCategory, FenceResult, Finding, Holder, KeyInspection},
 };
 
 use super::{nodes::NodeSet, votes::majority_holders};
@@ -73,53 +71,6 @@ fn is_undecided(nodes: &NodeSet, reported: &[Holder], pending: usize) -> bool {
         let count = reported.iter().filter(is_same).count();
         !quorum.is_majority(count) && quorum.is_majority(count + pending)
     })
-}
-
-/// Reads a mark, or writes a new one to a majority of the nodes.
-///
-/// For a read, a mark on a single node is enough, because only a finished run writes one. A node
-/// may lose its marks in a restart, so a read waits for all nodes before it reports that there is
-/// no mark.
-pub(super) async fn mark(
-    nodes: &Arc<NodeSet>,
-    key: &Key,
-    new_mark: Option<NewMark>,
-) -> Result<Option<Mark>, BackendError> {
-    let quorum = nodes.quorum;
-    let mut responses = nodes.broadcast(nodes.config.timeout_without_ttl(), |nodes, index| {
-        let key = key.clone();
-        async move {
-            let call = async {
-                let connection = nodes.node(index).connection().await?;
-                nodes.scripts.mark(&connection, &key, new_mark).await
-            };
-            (index, call.await)
-        }
-    });
-
-    let mut with_mark = 0;
-    let mut without_mark = 0;
-    let mut errors = Vec::new();
-    while let Some((_, response)) = responses.next().await {
-        match response {
-            Ok(Some(mark)) if new_mark.is_none_or(|new_mark| new_mark.token == mark.token) => {
-                with_mark += 1;
-                if new_mark.is_none() || quorum.is_majority(with_mark) {
-                    nodes.read_in_background(responses);
-                    return Ok(Some(mark));
-                }
-            }
-            Ok(_) => without_mark += 1,
-            Err(error) => errors.push(error),
-        }
-    }
-    nodes.read_in_background(responses);
-
-    if quorum.is_majority(without_mark) {
-        return Ok(None);
-    }
-    let error = nodes.quorum_error(with_mark.max(without_mark), &errors);
-    Err(error.with_outcome(CallOutcome::Unknown))
 }
 
 /// Checks whether a token is the newest, which means that no node in a majority has seen a larger

@@ -818,7 +818,6 @@ spec:
                   allow:
                   - '**'
                   maxHeld: 10000
-                  maxMarks: 10000
                   maxWaiters: 10000
                   prefix: ''
                 description: Which keys may be locked, and how many at a time.
@@ -838,13 +837,6 @@ spec:
                   maxHeld:
                     default: 10000
                     description: Maximum number of keys that one sidecar may hold at a time under this policy. Further acquires are refused with status 429. 1 to 100000. Default 10000.
-                    format: int64
-                    maximum: 100000
-                    minimum: 1
-                    type: integer
-                  maxMarks:
-                    default: 10000
-                    description: Maximum number of unexpired marks that one sidecar may have written. A mark records that a run of the once operation has succeeded. Further runs are refused with status 429. 1 to 100000. Default 10000.
                     format: int64
                     maximum: 100000
                     minimum: 1

@@ -189,6 +189,16 @@ impl ManualClockHandle {
 pub struct WallTime(jiff::Timestamp);
 
 impl WallTime {
+    /// Creates a time from milliseconds since the Unix epoch, saturating at the ends of the range.
+    pub fn from_unix_millis(millis: i64) -> Self {
+        let limit = if millis < 0 {
+            jiff::Timestamp::MIN
+        } else {
+            jiff::Timestamp::MAX
+        };
+        Self(jiff::Timestamp::from_millisecond(millis).unwrap_or(limit))
+    }
+
     /// Adds `duration`, saturating at the end of the range (the year 9999).
     #[must_use]
     pub fn plus(self, duration: Duration) -> Self {

@@ -27,7 +27,8 @@ pub use error::{BackendError, CallOutcome, ErrorCategory, RetryAdvice};
 
 use crate::{
     lease::{LockMode, QueueOrder},
-    name::{HoldId, Key, Owner},
+    mark::{Mark, MarkRequest, MarkResponse},
+    name::{HoldId, Key, Occurrence, Owner},
     time::Ttl,
     token::{BackendToken, FencingToken},
 };
@@ -85,13 +86,24 @@ pub trait Backend: Send + Sync + 'static {
     /// the scope.
     async fn fence(&self, key: &Key, token: FencingToken) -> Result<FenceResult, BackendError>;
 
-    /// Returns the key's [`Mark`], which records a successful `once` run, unless the key has none
-    /// or the mark has expired. The result reflects every earlier `mark` call that has completed.
+    /// Returns the key's [mark](crate::mark), which says whether `occurrence` is done. Returns
+    /// `None` if the key has no mark, or if all of its occurrences have expired. The result
+    /// reflects every change that has been applied.
     ///
-    /// If `new` is given, that mark is written first, atomically with a check that
-    /// [`NewMark::hold`] still holds the key. Therefore either the next holder sees the mark, or it
-    /// is never written. No other method reads or changes marks.
-    async fn mark(&self, key: &Key, new: Option<NewMark>) -> Result<Option<Mark>, BackendError>;
+    /// An inspection passes no occurrence. Such a call writes nothing, and starts no other work.
+    async fn read_mark(
+        &self,
+        key: &Key,
+        occurrence: Option<&Occurrence>,
+    ) -> Result<Option<Mark>, BackendError>;
+
+    /// Changes the key's mark, atomically with a check that [`MarkRequest::hold`] holds the key
+    /// exclusively. Therefore either the next holder sees the change, or it never takes effect. No
+    /// other method changes marks.
+    ///
+    /// If a request that added an occurrence is repeated after its hold has ended, the response is
+    /// still [`MarkResponse::Applied`] as long as that run is the mark's newest.
+    async fn change_mark(&self, request: &MarkRequest) -> Result<MarkResponse, BackendError>;
 
     /// Checks the server's configuration, and returns the problems found. Fails if the server is
     /// unreachable.
@@ -355,26 +367,6 @@ pub enum FenceResult {
         /// The largest token presented so far.
         highest: FencingToken,
     },
-}
-
-/// A [`Mark`] to be written by [`Backend::mark`].
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct NewMark {
-    /// The exclusive hold under which the run took place.
-    pub hold: HoldId,
-    /// The fencing token of the run.
-    pub token: FencingToken,
-    /// How long the mark is kept.
-    pub keep_for: Duration,
-}
-
-/// The backend's record that the `once` run for a key has succeeded.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Mark {
-    /// The fencing token of the run.
-    pub token: FencingToken,
-    /// How long ago the mark was written. For display only.
-    pub age: Duration,
 }
 
 /// A problem that [`Backend::check`] found in the server or its configuration.

@@ -22,6 +22,7 @@
 pub mod backend;
 pub mod duration;
 pub mod lease;
+pub mod mark;
 pub mod name;
 pub mod observation;
 pub mod profile;
@@ -33,6 +34,6 @@ pub mod token;
 
 pub use backend::{Backend, BackendError};
 pub use lease::{LeaseRef, LeaseState, LossReason};
-pub use name::{HoldId, Key, Namespace, Owner, PolicyName};
+pub use name::{HoldId, Key, Namespace, Occurrence, Owner, PolicyName};
 pub use time::{Deadline, Instant, Ttl};
 pub use token::{BackendToken, FencingToken};

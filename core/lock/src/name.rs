@@ -1,4 +1,4 @@
-//! Validated names (keys, policies, namespaces and owners) and hold ids.
+//! Validated names (keys, policies, namespaces, owners and occurrences) and hold ids.
 
 use std::{fmt, str::FromStr, sync::Arc};
 
@@ -14,7 +14,8 @@ pub mod percent;
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key(Arc<str>);
 
-/// The reason why a string is not a valid [`Key`], [`PolicyName`], [`Namespace`] or [`Owner`].
+/// The reason why a string is not a valid [`Key`], [`PolicyName`], [`Namespace`], [`Owner`] or
+/// [`Occurrence`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum InvalidNameError {
     /// The string is empty.
@@ -210,6 +211,48 @@ impl Owner {
     }
 }
 
+/// The name of one run of a job, such as a date: up to 128 bytes of UTF-8 without control
+/// characters. Names are compared byte by byte, and have no order.
+///
+/// The default is the empty name, for a key that itself names a single run.
+#[derive(Clone, PartialEq, Eq, Hash, Default)]
+pub struct Occurrence(Arc<str>);
+
+impl Occurrence {
+    /// The maximum length of an occurrence's name, in bytes.
+    pub const MAX_LEN: usize = 128;
+
+    /// Validates an occurrence's name.
+    ///
+    /// # Errors
+    /// Fails if the name is too long, or contains a control character.
+    pub fn try_new(name: &str) -> Result<Self, InvalidNameError> {
+        if !name.is_empty() {
+            check_length(name, Self::MAX_LEN)?;
+        }
+        check_no_control_chars(name)?;
+        Ok(Self(name.into()))
+    }
+
+    /// Returns the name as a string.
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+
+    /// Returns whether this is the empty name.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+impl FromStr for Occurrence {
+    type Err = InvalidNameError;
+
+    fn from_str(name: &str) -> Result<Self, Self::Err> {
+        Self::try_new(name)
+    }
+}
+
 /// Implements `Display` and `Debug` by delegating to the inner string.
 macro_rules! impl_fmt_as_str {
     ($($name:ident),*) => {$(
@@ -226,7 +269,7 @@ macro_rules! impl_fmt_as_str {
         }
     )*};
 }
-impl_fmt_as_str!(Key, PolicyName, Namespace, Owner);
+impl_fmt_as_str!(Key, PolicyName, Namespace, Owner, Occurrence);
 
 /// The id of one attempt to acquire a key. Backends use it to recognize the holder.
 ///

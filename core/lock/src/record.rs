@@ -35,11 +35,13 @@ use crate::{
 };
 pub use expiry::{HeartbeatQuery, RecordObservations};
 use heartbeat::HeartbeatId;
+use mark::StoredMark;
 pub use update::{RecordUpdate, UpdateContext};
 
-mod codec;
+pub(crate) mod codec;
 mod expiry;
 pub mod heartbeat;
+mod mark;
 mod overdue;
 mod update;
 
@@ -50,7 +52,7 @@ pub const FORMAT_VERSION: u32 = 1;
 pub const MAX_CLAIMS: usize = 500;
 
 /// The maximum size of a stored value. This is enough for [`MAX_CLAIMS`] claims with the longest
-/// owner names, and still fits into the annotations of a Kubernetes Lease.
+/// owner names and a full mark, and still fits into the annotations of a Kubernetes Lease.
 pub const MAX_RECORD_BYTES: usize = 260_000;
 
 /// The number of random low bits in a [`LockRecord::revision`].
@@ -76,22 +78,12 @@ pub struct LockRecord {
     pub token: u64,
     /// The holds, followed by the queue entries in queue order.
     pub claims: Vec<Claim>,
-    /// The mark of the last successful `once` run.
-    #[serde(rename = "done", default, skip_serializing_if = "codec::is_default")]
-    mark: Option<StoredMark>,
+    /// The runs of the key that have succeeded.
+    #[serde(default, skip_serializing_if = "codec::is_default")]
+    mark: Option<Box<StoredMark>>,
     /// Fields written by a newer version of Pawl, which are preserved.
     #[serde(flatten)]
     unknown: Map<String, Value>,
-}
-
-/// The stored form of a [`Mark`](crate::backend::Mark). Its times are in milliseconds since the
-/// Unix epoch, because a mark outlives the processes that could observe its age.
-#[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct StoredMark {
-    token: u64,
-    since_ms: i64,
-    until_ms: i64,
 }
 
 /// An attempt's hold or queue entry in a [`LockRecord`].
@@ -241,12 +233,6 @@ impl LockRecord {
     /// Returns the claims that are queue entries, oldest first, whether or not they have expired.
     fn queue(&self) -> impl Iterator<Item = &Claim> + Clone {
         self.claims.iter().filter(|claim| !claim.is_held())
-    }
-
-    /// Returns whether the record has a mark that is still valid at `wall_ms`, in milliseconds
-    /// since the Unix epoch.
-    pub fn has_mark(&self, wall_ms: i64) -> bool {
-        self.mark.is_some_and(|mark| wall_ms < mark.until_ms)
     }
 
     /// Returns the floor that must be stored before this record is deleted, so that the key's

@@ -39,7 +39,6 @@ spec:
     allow: ["account/*", "orders/**", "nightly-*"]
     maxHeld: 500
     maxWaiters: 100000
-    maxMarks: 500
   sidecar:
     auth: Token
     resources:

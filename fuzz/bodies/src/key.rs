@@ -2,7 +2,7 @@
 
 use pawl_backends::Scope;
 use pawl_crds::KeyPattern;
-use pawl_lock::{Key, Namespace, Owner, PolicyName, name::HoldId};
+use pawl_lock::{Key, Namespace, Occurrence, Owner, PolicyName, name::HoldId};
 use pawl_sidecar::api::route;
 
 /// Checks the parsing and matching of keys. The first line of `input` is a key pattern, and the
@@ -63,6 +63,10 @@ fn check_other_names(text: &str) {
     }
     if let Ok(owner) = Owner::try_new(text) {
         assert!(!owner.as_str().contains(char::is_control));
+    }
+    if let Ok(occurrence) = Occurrence::try_new(text) {
+        assert!(occurrence.as_str().len() <= Occurrence::MAX_LEN);
+        assert!(!occurrence.as_str().contains(char::is_control));
     }
     if let Some(hold) = HoldId::parse(text) {
         assert_eq!(HoldId::parse(&hold.to_string()), Some(hold));

@@ -7,6 +7,7 @@ use pawl_backends::{
 use pawl_lock::{
     BackendToken, FencingToken,
     backend::{AcquireResponse, CallOutcome, ErrorCategory, FenceResult, RenewResponse},
+    mark::MarkResponse,
     quorum::{Quorum, VoteResult},
 };
 use redis::Value;
@@ -125,4 +126,13 @@ fn check_single_reply(value: &Value) {
         assert!(FencingToken::try_new(highest.get()).is_ok());
     }
     let _ = reply::decode(value, reply::parse_probe);
+
+    if let Ok(Some(mark)) = reply::decode(value, reply::parse_mark) {
+        assert_eq!(mark.is_done, starts_with("1 "));
+    }
+    let change = reply::decode(value, reply::parse_mark_change);
+    assert_eq!(
+        change.is_ok_and(|response| response == MarkResponse::Applied),
+        *value == Value::BulkString(b"applied".to_vec())
+    );
 }

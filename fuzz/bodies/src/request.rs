@@ -3,6 +3,7 @@
 use pawl_lock::Key;
 use pawl_sidecar::api::{
     body::RequestBody,
+    query::RequestQuery,
     request::{MAX_BODY_BYTES, MAX_HEAD_BYTES, MAX_TARGET_BYTES, ParseStatus, Request},
     route::{self, ApiVerb, Route},
 };
@@ -35,6 +36,7 @@ pub fn request(input: &[u8]) {
     assert!(head.is_some_and(|head| head + 4 <= MAX_HEAD_BYTES));
 
     check_accepted_request(request);
+    check_query(request.query);
     check_body(&request.body);
 }
 
@@ -69,11 +71,27 @@ fn check_accepted_request(request: &Request<'_>) {
     }
 }
 
+/// Checks that a query sets only the parameters that its verb allows, and that error messages are
+/// short.
+fn check_query(text: &str) {
+    for verb in [ApiVerb::Release, ApiVerb::Forget, ApiVerb::Once] {
+        match RequestQuery::parse(text, verb) {
+            Ok(query) => {
+                assert!(!(query.confirm || query.is_done) || verb == ApiVerb::Release);
+                assert!(query.keep.is_none() || query.is_done);
+                assert!(query.wait.is_none() || verb == ApiVerb::Forget);
+            }
+            Err(error) => assert!(error.to_string().len() < 1024, "{error}"),
+        }
+    }
+}
+
 /// Checks that a body sets only the fields that its verb allows, and that error messages are short.
 fn check_body(bytes: &[u8]) {
     for verb in [
         ApiVerb::Acquire,
         ApiVerb::AcquireMultiple,
+        ApiVerb::Once,
         ApiVerb::Renew,
         ApiVerb::Fence,
         ApiVerb::Release,
@@ -81,6 +99,7 @@ fn check_body(bytes: &[u8]) {
         match RequestBody::parse(Some(b"application/json"), bytes, verb) {
             Ok(body) => {
                 assert!(body.keys.is_none() || verb == ApiVerb::AcquireMultiple);
+                assert!(body.options.once.is_none() || verb == ApiVerb::Once);
                 assert!(body.fencing_token.is_none() || verb == ApiVerb::Fence);
                 assert!(body == RequestBody::default() || verb != ApiVerb::Release);
             }

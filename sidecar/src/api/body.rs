@@ -5,7 +5,7 @@ use std::{fmt, time::Duration};
 
 use pawl_crds::ApiDuration;
 use pawl_lock::{
-    FencingToken, Key, Owner,
+    FencingToken, Key, Occurrence, Owner,
     lease::{LockMode, RenewMode},
 };
 use serde::de::{Deserializer, MapAccess, Visitor};
@@ -21,7 +21,7 @@ const MAX_QUOTED_NAME_CHARS: usize = 64;
 /// verb can be set.
 #[derive(PartialEq, Eq, Debug, Default)]
 pub struct RequestBody {
-    /// `ttl`, `wait`, `owner`, `mode`, `renew`, `maxHold`, `minHold` and `keep`.
+    /// `ttl`, `wait`, `owner`, `mode`, `renew`, `maxHold`, `minHold`, `occurrence` and `keep`.
     pub options: AcquireOptions,
     /// `bind`: whether the lease is released when the caller's process exits.
     pub binds_to_process: bool,
@@ -144,7 +144,10 @@ impl RequestBody {
             "wait" => options.wait = Some(parse_duration(value)?),
             "maxHold" => options.max_hold = Some(parse_duration(value)?),
             "minHold" => options.min_hold = Some(parse_duration(value)?),
-            "keep" => options.keep_mark_for = Some(parse_duration(value)?),
+            "occurrence" => {
+                options.once.get_or_insert_default().occurrence = parse_occurrence(value)?;
+            }
+            "keep" => options.once.get_or_insert_default().keep = Some(parse_duration(value)?),
             "owner" => {
                 options.owner = Some(Owner::try_new(parse_string(value)?).map_err(invalid_value)?);
             }
@@ -190,6 +193,7 @@ fn example(field: &str) -> &'static str {
         "wait" => r#""5s""#,
         "maxHold" => r#""1m""#,
         "owner" => r#""orders-7""#,
+        "occurrence" => r#""2027-01-31""#,
         "keep" => r#""24h""#,
         "mode" => r#""shared""#,
         "renew" => r#""auto""#,
@@ -249,7 +253,7 @@ fn parse_string(value: &Value) -> Result<&str, String> {
     value.as_str().ok_or_else(|| type_mismatch(value, "a text"))
 }
 
-fn parse_duration(value: &Value) -> Result<Duration, String> {
+pub(super) fn parse_duration(value: &Value) -> Result<Duration, String> {
     let duration: ApiDuration = parse_string(value)?.parse().map_err(invalid_value)?;
     Ok(duration.as_std())
 }
@@ -262,6 +266,15 @@ fn parse_choice<T: Copy>(value: &Value, choices: &[(&str, T)]) -> Result<T, Stri
         let choices: Vec<&str> = choices.iter().map(|(name, _)| *name).collect();
         format!("is none of {}", choices.join(", "))
     })
+}
+
+/// Parses the name of an occurrence. An empty one is refused, because it usually comes from an
+/// unset variable, and would give all runs the same name.
+fn parse_occurrence(value: &Value) -> Result<Occurrence, String> {
+    match parse_string(value)? {
+        "" => Err("is empty".to_owned()),
+        name => Occurrence::try_new(name).map_err(invalid_value),
+    }
 }
 
 fn parse_keys(value: &Value) -> Result<Vec<Key>, String> {

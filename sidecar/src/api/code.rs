@@ -71,7 +71,7 @@ codes! {
     RequestTimeout = REQUEST_TIMEOUT "request_timeout" "The request took too long to arrive",
     /// A higher fencing token has already been presented for the key.
     StaleToken = CONFLICT "stale_token" "A newer fencing token was seen",
-    /// The `once` run has already been marked as done.
+    /// The key's mark lists the occurrence of the `once` run.
     AlreadyDone = CONFLICT "already_done" "This run is done",
     /// The lease ended without being released.
     LeaseLost = GONE "lease_lost" "The lease is lost: stop the work that it protects",
@@ -115,7 +115,7 @@ codes! {
     BackendTls = SERVICE_UNAVAILABLE "backend_tls" "The TLS connection to the backend is refused",
     /// The backend is configured in a way that makes locks unsafe.
     BackendUnsafe = SERVICE_UNAVAILABLE "backend_unsafe" "The backend's set-up makes locks unsafe",
-    /// One key of a multi-key acquire was lost before the last one was granted.
+    /// A key was lost before its lease was delivered, or before its mark was removed.
     LostWhileAcquiring = SERVICE_UNAVAILABLE "lost_while_acquiring" "The lease was lost before it could be granted",
     /// The backend has not confirmed a release yet.
     Unconfirmed = ACCEPTED "unconfirmed" "Released, but the backend has not confirmed it yet",

@@ -7,14 +7,14 @@ use super::{
     body::RequestBody,
     error::ApiError,
     idempotency::IdempotencyKey,
-    lease::{self, ReleaseQuery},
-    lock,
+    lease, lock,
+    query::RequestQuery,
     request::Request,
     route::{self, ApiVerb, Route},
     step::NextStep,
     trace::OptionalTrace,
 };
-use crate::{engine::DEFAULT_MARK_LIFETIME, transport::Socket};
+use crate::transport::Socket;
 
 /// Calls the handler for a request. Returns the next step, which is an error response if the
 /// request is invalid, and the request's trace.
@@ -43,7 +43,7 @@ fn call_handler(
     let verb = route
         .verb
         .ok_or_else(|| ApiError::MethodNotAllowed(route.allowed_methods()))?;
-    let query = parse_query(request.query, verb)?;
+    let query = RequestQuery::parse(request.query, verb)?;
 
     // For a verb that has body fields, an error in the bearer token or the key takes precedence
     // over an error in the body, so the body error is deferred.
@@ -68,11 +68,10 @@ fn call_handler(
             let policy = policy()?;
             let key = key()?;
             let mut body = body?;
-            body.options
-                .keep_mark_for
-                .get_or_insert(DEFAULT_MARK_LIFETIME);
+            body.options.once.get_or_insert_default();
             acquire::start(api, policy, Some(key), body, request, socket)
         }
+        ApiVerb::Forget => Ok(lock::forget(api, policy()?, key()?, query.wait)),
         ApiVerb::Inspect => Ok(lock::inspect(api, policy()?, key()?)),
         ApiVerb::Overview => Ok(lock::overview(api, &*policy()?)),
         ApiVerb::Fence => lock::fence(api, policy()?, key()?, body?),
@@ -80,18 +79,5 @@ fn call_handler(
         ApiVerb::Renew => lease::renew(api, lease()?, body?.options.ttl, idempotency_key()?),
         ApiVerb::Release => lease::release(api, idempotency_key()?, lease()?, query),
         ApiVerb::WatchLease => lease::watch(api, &lease()?),
-    }
-}
-
-/// Parses the query string. Only a release accepts query parameters.
-fn parse_query(query: &str, verb: ApiVerb) -> Result<ReleaseQuery, ApiError> {
-    match (query, verb) {
-        ("", _) => Ok(ReleaseQuery::default()),
-        (_, ApiVerb::Release) => ReleaseQuery::parse(query).ok_or(ApiError::InvalidParameter(
-            "the query parameters of a release are confirm and done, each true or false",
-        )),
-        _ => Err(ApiError::InvalidParameter(
-            "this call has no query parameters",
-        )),
     }
 }

@@ -6,6 +6,7 @@ use super::{
     ApiState, delivery,
     error::ApiError,
     idempotency::IdempotencyKey,
+    query::RequestQuery,
     response::Response,
     step::{HandlerResult, NextStep},
     stream::EventStream,
@@ -50,43 +51,20 @@ pub(super) fn renew(
     )
 }
 
-/// The query parameters of a release.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct ReleaseQuery {
-    /// Whether to wait for the backend to confirm the release.
-    confirm: Option<bool>,
-    /// Whether to mark a `once` run as done.
-    done: Option<bool>,
-}
-
-impl ReleaseQuery {
-    /// Parses a query string. Returns `None` if a parameter is unknown, repeated or not a boolean.
-    pub(super) fn parse(query: &str) -> Option<Self> {
-        let mut parsed = Self::default();
-        for parameter in query.split('&') {
-            let (field, value) = match parameter.split_once('=')? {
-                ("confirm", value) => (&mut parsed.confirm, value),
-                ("done", value) => (&mut parsed.done, value),
-                _ => return None,
-            };
-            if field.replace(value.parse().ok()?).is_some() {
-                return None;
-            }
-        }
-        Some(parsed)
-    }
-}
-
-/// `DELETE`: releases a lease. With `done=true`, it first writes the mark of the lease's `once`
-/// run. A successful write also confirms that the lease was held until then.
+/// `DELETE`: releases a lease. With `done=true`, it first marks the lease's `once` run as
+/// done. A successful write also confirms that the lease was held until then.
 pub(super) fn release(
     api: &Rc<ApiState>,
     idempotency_key: Option<IdempotencyKey<'_>>,
     id: LeaseId,
-    query: ReleaseQuery,
+    query: RequestQuery,
 ) -> Result<NextStep, ApiError> {
-    let confirm = query.confirm == Some(true);
-    let is_done = query.done == Some(true);
+    let RequestQuery {
+        confirm,
+        is_done,
+        keep,
+        ..
+    } = query;
 
     // A plain release often has nothing to wait for, and can then respond immediately.
     if idempotency_key.is_none() && !is_done {
@@ -99,7 +77,7 @@ pub(super) fn release(
     let engine = api.engine.clone();
     let release = async move {
         if is_done {
-            engine.mark_done(&id).await
+            engine.mark_done(&id, keep).await
         } else {
             engine.release(&id, confirm).await
         }

@@ -1,6 +1,6 @@
-//! Handlers for the verbs that address a policy but do not acquire a lock.
+//! Handlers for the verbs that address a policy but do not grant a lease.
 
-use std::rc::Rc;
+use std::{rc::Rc, time::Duration};
 
 use pawl_lock::{Key, backend::FenceResult};
 
@@ -14,18 +14,36 @@ use super::{
 };
 use crate::engine::Policy;
 
-/// `GET /v1/locks/{policy}/{key}`: returns the holders and waiters of a key.
+/// `GET /v1/locks/{policy}/{key}`: returns the holders, waiters and last success of a key.
 pub(super) fn inspect(api: &ApiState, policy: Rc<Policy>, key: Key) -> NextStep {
     let engine = api.engine.clone();
     NextStep::Cancellable(Box::pin(async move {
+        // The mark is read first, so that the holders are current when the response is written
+        // (invariant: Local deadlines). They are reported even if the mark cannot be read.
+        let last_success = engine.last_success(&policy, &key).await;
         let info = engine.inspect(&policy, &key).await?;
         let now = engine.clock().wall();
         Ok(Response::json(view::render_key(
             policy.name(),
             &key,
             &info,
+            &last_success,
             now,
         )))
+    }))
+}
+
+/// `DELETE /v1/once/{policy}/{key}`: removes the mark of a key.
+pub(super) fn forget(
+    api: &ApiState,
+    policy: Rc<Policy>,
+    key: Key,
+    wait: Option<Duration>,
+) -> NextStep {
+    let engine = api.engine.clone();
+    NextStep::Cancellable(Box::pin(async move {
+        engine.forget(&policy, key, wait).await?;
+        Ok(Response::no_content())
     }))
 }
 

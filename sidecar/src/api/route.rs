@@ -15,9 +15,10 @@ pub enum ApiVerb {
     Acquire,
     /// Acquire all the keys in the body.
     AcquireMultiple,
-    /// Acquire the key in the path, unless the job that the key stands for is already marked as
-    /// done.
+    /// Acquire the key in the path, unless its mark lists the occurrence as done.
     Once,
+    /// Remove the mark of the key in the path.
+    Forget,
     /// Get the holders of a key.
     Inspect,
     /// List the leases, holds and waiters of a policy.
@@ -71,22 +72,45 @@ pub enum PathKeyError {
 impl ApiVerb {
     /// Returns the fields that this verb accepts in the request body.
     pub fn fields(self) -> &'static [&'static str] {
-        // Only `AcquireMultiple` accepts the first field, `keys`. Only `Once` accepts the last one,
-        // `keep`.
+        // Only `AcquireMultiple` accepts the first field, `keys`. Only `Once` accepts the last two,
+        // `occurrence` and `keep`.
         const ACQUIRE_FIELDS: &[&str] = &[
-            "keys", "ttl", "wait", "owner", "mode", "renew", "maxHold", "minHold", "bind",
-            "notice", "events", "keep",
+            "keys",
+            "ttl",
+            "wait",
+            "owner",
+            "mode",
+            "renew",
+            "maxHold",
+            "minHold",
+            "bind",
+            "notice",
+            "events",
+            "occurrence",
+            "keep",
         ];
 
         match self {
-            Self::AcquireMultiple => &ACQUIRE_FIELDS[..ACQUIRE_FIELDS.len() - 1],
-            Self::Acquire => &ACQUIRE_FIELDS[1..ACQUIRE_FIELDS.len() - 1],
+            Self::AcquireMultiple => &ACQUIRE_FIELDS[..ACQUIRE_FIELDS.len() - 2],
+            Self::Acquire => &ACQUIRE_FIELDS[1..ACQUIRE_FIELDS.len() - 2],
             Self::Once => &ACQUIRE_FIELDS[1..],
             Self::Renew => &["ttl"],
             Self::Fence => &["fencingToken"],
-            Self::Inspect | Self::Overview | Self::GetLease | Self::Release | Self::WatchLease => {
-                &[]
-            }
+            Self::Forget
+            | Self::Inspect
+            | Self::Overview
+            | Self::GetLease
+            | Self::Release
+            | Self::WatchLease => &[],
+        }
+    }
+
+    /// Returns the parameters that this verb accepts in the query string.
+    pub const fn parameters(self) -> &'static [&'static str] {
+        match self {
+            Self::Release => &["confirm", "done", "keep"],
+            Self::Forget => &["wait"],
+            _ => &[],
         }
     }
 }
@@ -95,8 +119,8 @@ impl<'a> Route<'a> {
     /// Matches a path against the API's patterns. Returns `None` if the path is unknown.
     pub fn parse(method: &str, path: &'a str) -> Option<Self> {
         use ApiVerb::{
-            Acquire, AcquireMultiple, Fence, GetLease, Inspect, Once, Overview, Release, Renew,
-            WatchLease,
+            Acquire, AcquireMultiple, Fence, Forget, GetLease, Inspect, Once, Overview, Release,
+            Renew, WatchLease,
         };
 
         let mut segments = path.strip_prefix("/v1/")?.splitn(3, '/');
@@ -113,7 +137,10 @@ impl<'a> Route<'a> {
                 "/v1/locks/{policy}/{key}",
                 &[("GET", Inspect), ("POST", Acquire)],
             ),
-            ("once", Some(_)) => ("/v1/once/{policy}/{key}", &[("POST", Once)]),
+            ("once", Some(_)) => (
+                "/v1/once/{policy}/{key}",
+                &[("POST", Once), ("DELETE", Forget)],
+            ),
             ("fences", Some(_)) => ("/v1/fences/{policy}/{key}", &[("POST", Fence)]),
             ("leases", None) => (
                 "/v1/leases/{leaseId}",

@@ -3,11 +3,14 @@
 use std::time::Duration;
 
 use pawl_kit::clock::WallTime;
-use pawl_lock::{FencingToken, Instant, Key, LossReason, PolicyName, lease::RenewMode};
+use pawl_lock::{
+    FencingToken, Instant, Key, LossReason, PolicyName, lease::RenewMode, mark::LastSuccess,
+};
 use serde::Serialize;
+use serde_json::{Value, json};
 
 use super::error::loss_detail;
-use crate::engine::{HolderInfo, KeyGrant, KeyInfo, LeaseInfo, PolicyView};
+use crate::engine::{EngineError, HolderInfo, KeyGrant, KeyInfo, LeaseInfo, PolicyView};
 
 /// Renders a granted lease as of `now`, for a request that was received at `received_at`.
 pub(super) fn render_grant(
@@ -59,7 +62,13 @@ pub(super) fn render_lease(lease: &LeaseInfo, now: Instant) -> Vec<u8> {
 }
 
 /// Renders the state of a key. The fields of the first holder are repeated at the top level.
-pub(super) fn render_key(policy: &PolicyName, key: &Key, info: &KeyInfo, now: WallTime) -> Vec<u8> {
+pub(super) fn render_key(
+    policy: &PolicyName,
+    key: &Key,
+    info: &KeyInfo,
+    last_success: &Result<Option<LastSuccess>, EngineError>,
+    now: WallTime,
+) -> Vec<u8> {
     let put_holder = |json: &mut JsonWriter, holder: &HolderInfo| {
         json.put("owner", holder.owner.as_str());
         json.put("mode", holder.mode.as_str());
@@ -80,6 +89,21 @@ pub(super) fn render_key(policy: &PolicyName, key: &Key, info: &KeyInfo, now: Wa
         json.put("local", info.is_local);
         json.put("confirmed", info.is_certain);
         json.put_list("holders", &info.holders, put_holder);
+        match last_success {
+            Ok(run) => json.put_some("lastSuccess", run.as_ref().map(success_json)),
+            Err(error) => json.put("lastSuccessError", error.to_string()),
+        }
+    })
+}
+
+/// Describes a successful run, for an inspection and for the error `already_done`.
+pub(super) fn success_json(run: &LastSuccess) -> Value {
+    json!({
+        "occurrence": run.occurrence.as_str(),
+        "at": WallTime::from_unix_millis(run.at_ms),
+        "agoMs": millis(run.age),
+        "owner": run.owner.as_str(),
+        "fencingToken": run.token.get(),
     })
 }
 

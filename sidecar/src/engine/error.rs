@@ -3,8 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use pawl_lock::{
-    BackendError, Key, LossReason, PolicyName,
-    backend::{Holder, Mark},
+    BackendError, Key, LossReason, Occurrence, PolicyName, backend::Holder, mark::LastSuccess,
 };
 
 /// The error returned by the operations of the engine.
@@ -74,13 +73,22 @@ pub enum EngineError {
         /// after `retry_after`. See [`pawl_lock::backend::BusyInfo::is_overdue`].
         is_overdue: bool,
     },
-    /// The `once` run with this key has already completed.
-    #[error("the run {key} is done; use another key for another run")]
+    /// The key's mark lists the occurrence of the `once` run.
+    #[error("the occurrence {occurrence:?} of {key} is done; use another one for another run")]
     Done {
-        /// The key that identifies the run.
+        /// The key, which names the job.
         key: Key,
-        /// The mark that the completed run left at the backend.
-        mark: Mark,
+        /// The name of the run.
+        occurrence: Occurrence,
+        /// The details of the run that succeeded. The mark has them only for its newest run.
+        run: Option<LastSuccess>,
+    },
+    /// The backend did not remove a mark, because it did not have the hold that was acquired for
+    /// that purpose. Some nodes of a Redlock backend may have removed it.
+    #[error("the lock on {key} was lost before its mark was removed; repeat the request")]
+    NotForgotten {
+        /// The key whose mark was to be removed.
+        key: Key,
     },
     /// The caller combined the shared mode with `once` or `minHold`, which need an exclusive lease.
     #[error("once and minHold need the mode exclusive; leave out mode")]
@@ -167,6 +175,12 @@ pub enum FieldError {
         /// The longest allowed duration.
         max: Duration,
     },
+    /// A `once` run without an occurrence lacks `keep`, or exceeds the limit for such runs.
+    #[error("is required without an occurrence, and then at most {max_days} days")]
+    KeepWithoutOccurrence {
+        /// The longest allowed duration, in days.
+        max_days: u64,
+    },
     /// The list of keys is empty.
     #[error("is empty")]
     Empty,
@@ -191,8 +205,6 @@ pub enum LimitKind {
     MaxHeld,
     /// The policy's `keys.maxWaiters`.
     MaxWaiters,
-    /// The policy's `keys.maxMarks`.
-    MaxMarks,
     /// The sidecar's limit on keys across all policies.
     Keys,
     /// The sidecar's limit on leases across all policies.
@@ -209,7 +221,6 @@ impl LimitKind {
         match self {
             Self::MaxHeld => "max_held",
             Self::MaxWaiters => "max_waiters",
-            Self::MaxMarks => "max_marks",
             Self::Keys => "keys",
             Self::Leases => "leases",
             Self::Waiters => "waiters",

@@ -7,6 +7,7 @@ pub(super) mod get_lease;
 pub(super) mod grant;
 pub(super) mod handle;
 pub(super) mod inspect;
+pub(super) mod mark;
 pub(super) mod multi_key;
 pub(super) mod once;
 pub(super) mod owner_liveness;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pawl_lock::{
-    Key, Owner, Ttl,
+    Key, Occurrence, Owner, Ttl,
     lease::{LockMode, RenewMode},
 };
 
@@ -11,6 +11,16 @@ use super::{EngineError, FieldError, state::policy_backend::PolicyBackend};
 
 /// The maximum number of keys in one acquire.
 pub const MAX_KEYS: usize = 64;
+
+/// The shortest `keep` that a caller may request.
+const MIN_KEEP: Duration = Duration::from_millis(1);
+
+/// The default and the longest `keep` of a run with an occurrence. It covers a yearly job.
+const MAX_KEEP: Duration = Duration::from_hours(400 * 24);
+
+/// The longest `keep` of a run without an occurrence, in days. Each such run typically has a key of
+/// its own, and only `keep` bounds the marks that they leave at the backend.
+const MAX_KEEP_DAYS_WITHOUT_OCCURRENCE: u64 = 30;
 
 /// The options of an acquire. Options that are not set take their defaults from the policy.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -35,14 +45,44 @@ pub struct AcquireOptions {
     /// for exclusive leases. Defaults to `lease.minHold`, and must not exceed `lease.maxTtl`. The
     /// ttl is raised to at least this value, so that the key also stays closed if the sidecar dies.
     pub min_hold: Option<Duration>,
-    /// The request field `keep`. Setting it makes this the acquire of a `once` run, whose mark
-    /// stays valid for this long. Must be between one second and 30 days.
-    pub keep_mark_for: Option<Duration>,
+    /// Setting this makes the acquire that of a `once` run.
+    pub once: Option<OnceOptions>,
     /// Whether the caller keeps a stream open after the grant, which proves that the owner is
     /// alive. Such a lease is exempt from the idle limit (`lease.idle`), which ends a lease that no
     /// request has referred to for a while. The stream must therefore call
     /// [`super::Engine::release_now`] when it closes.
     pub is_attached: bool,
+}
+
+/// The options that only the acquire of a `once` run has.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct OnceOptions {
+    /// The name of the run. It is empty if the key itself names the run.
+    pub occurrence: Occurrence,
+    /// How long the occurrence counts as done after its success. With an occurrence, the default
+    /// and the maximum are 400 days. Without one, it must be set, and is at most 30 days.
+    pub keep: Option<Duration>,
+}
+
+impl OnceOptions {
+    /// Validates `keep`, and fills in its default.
+    pub(super) fn resolve_keep(&self) -> Result<Duration, EngineError> {
+        // The default exceeds the limit for a run without an occurrence, which makes it required.
+        check_keep(&self.occurrence, self.keep.unwrap_or(MAX_KEEP))
+    }
+}
+
+/// Returns `keep` if it is within the limits for a run of this occurrence.
+pub(super) fn check_keep(occurrence: &Occurrence, keep: Duration) -> Result<Duration, EngineError> {
+    let max_days = MAX_KEEP_DAYS_WITHOUT_OCCURRENCE;
+    if occurrence.is_empty() && keep > Duration::from_hours(max_days * 24) {
+        return Err(EngineError::Invalid {
+            field: "keep",
+            problem: FieldError::KeepWithoutOccurrence { max_days },
+        });
+    }
+
+    check_range("keep", keep, MIN_KEEP, MAX_KEEP)
 }
 
 /// The durations of an acquire, after the policy's defaults and limits have been applied.
@@ -90,7 +130,7 @@ impl AcquireOptions {
                 Duration::ZERO,
                 settings.max_ttl.as_duration(),
             )?,
-            (LockMode::Shared, None) if self.keep_mark_for.is_none() => Duration::ZERO,
+            (LockMode::Shared, None) if self.once.is_none() => Duration::ZERO,
             (LockMode::Shared, _) => return Err(EngineError::NotExclusive),
         };
 

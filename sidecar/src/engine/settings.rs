@@ -41,8 +41,6 @@ pub struct PolicySettings {
     pub max_held: u32,
     /// The maximum number of waiting callers.
     pub max_waiters: u32,
-    /// The maximum number of unexpired marks written by this sidecar.
-    pub max_marks: u32,
     /// Whether callers must send the pod's bearer token.
     pub requires_token: bool,
     /// The backend that stores the locks. Changing anything here except the ttls switches the

@@ -8,6 +8,7 @@ mod faults;
 mod harness;
 mod leases;
 mod limits;
+mod marks;
 mod multi_key;
 mod multi_sidecar;
 mod once;

@@ -21,7 +21,7 @@ pub enum BackendOperation {
     Inspect,
     /// Compares a fencing token with the key's fence.
     Fence,
-    /// Reads or writes the mark of a `once` run.
+    /// Reads or changes a key's mark.
     Mark,
     /// Checks the backend's health.
     Check,

@@ -88,7 +88,6 @@ pub fn settings(
         allow: keys.allow.iter().map(pattern).collect::<Result<_, _>>()?,
         max_held: keys.max_held,
         max_waiters: keys.max_waiters,
-        max_marks: keys.max_marks,
         requires_token: sidecar.auth == AuthMode::Token,
         backend: BackendConfig {
             spec: backend.clone(),

@@ -19,7 +19,7 @@ pub(crate) fn normalize_json(value: &mut Value) {
                     "leaseId" => *value = "LEASE".into(),
                     // Small tokens are chosen by the test, and are the same in every run.
                     "fencingToken" | "highest" if value.as_u64() > Some(1_000) => *value = 1.into(),
-                    "validUntil" | "since" | "grantedAt" => *value = "TIME".into(),
+                    "validUntil" | "since" | "grantedAt" | "at" => *value = "TIME".into(),
                     name if name.ends_with("Ms") && name != "ttlMs" => *value = 1.into(),
                     _ => normalize_json(value),
                 }
@@ -77,10 +77,34 @@ fn responses_match_the_golden_file() {
         response
     };
     record_lease_lifecycle(&sidecar, &mut record);
+    record_runs(&sidecar, &mut record);
     record_api_errors(&sidecar, &mut record);
     record_protocol_errors(&sidecar, &mut record);
 
     assert_golden("answers.md", &text);
+}
+
+/// Records the responses for `once` runs and their mark.
+fn record_runs(sidecar: &TestSidecar, record: &mut impl FnMut(&str, HttpResponse) -> HttpResponse) {
+    let job = "/v1/once/p/job";
+    let [older, newest] =
+        ["monday", "tuesday"].map(|name| format!(r#"{{"occurrence":"{name}","owner":"me"}}"#));
+    let succeed = |body: &str| {
+        let run = sidecar.call("POST", job, body).json();
+        let done = format!("/v1/leases/{}?done=true", run["leaseId"].as_str().unwrap());
+        sidecar.call("DELETE", &done, "")
+    };
+
+    succeed(&older);
+    record("done", succeed(&newest));
+    record("already_done", sidecar.call("POST", job, &newest));
+    record("already_done before", sidecar.call("POST", job, &older));
+    record(
+        "key with a mark",
+        sidecar.call("GET", "/v1/locks/p/job", ""),
+    );
+    record("once without keep", sidecar.call("POST", job, ""));
+    record("forget", sidecar.call("DELETE", job, ""));
 }
 
 /// Records the responses of the successful calls, and of the conflicts that they cause.
@@ -122,10 +146,6 @@ fn record_lease_lifecycle(
         sidecar.call("POST", "/v1/fences/p/f", "{\"fencingToken\":6}"),
     );
 
-    let run = sidecar.call("POST", "/v1/once/p/run", "").json();
-    let run = format!("/v1/leases/{}?done=true", run["leaseId"].as_str().unwrap());
-    record("done", sidecar.call("DELETE", &run, ""));
-    record("already_done", sidecar.call("POST", "/v1/once/p/run", ""));
     record(
         "done without once",
         sidecar.call("DELETE", &format!("{lease}?done=true"), ""),

@@ -14,6 +14,7 @@ mod golden;
 mod idempotency;
 mod key;
 mod metrics;
+mod once;
 mod openapi;
 mod owner_death;
 mod ownership;

@@ -152,7 +152,7 @@ fn schemathesis_finds_nothing() {
         String::from_utf8_lossy(&output.stderr)
     );
     assert!(
-        stdout.contains("Tested: 10"),
+        stdout.contains("Tested: 11"),
         "every operation must be tested: {stdout}"
     );
     assert_eq!(

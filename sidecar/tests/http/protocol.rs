@@ -115,6 +115,14 @@ fn unknown_query_parameters_are_400() {
         ("POST", "/v1/locks/p/k?ttl=1s"),
         ("DELETE", "/v1/leases/x?confirm=yes"),
         ("DELETE", "/v1/leases/x?confirm=true&x=1"),
+        ("DELETE", "/v1/leases/x?done"),
+        ("DELETE", "/v1/leases/x?done=true&done=true"),
+        ("DELETE", "/v1/leases/x?done=true&keep=soon"),
+        ("DELETE", "/v1/leases/x?done=false&keep=1s"),
+        ("DELETE", "/v1/leases/x?wait=1s"),
+        ("DELETE", "/v1/once/p/k?wait=-1s"),
+        ("DELETE", "/v1/once/p/k?occurrence=a"),
+        ("POST", "/v1/once/p/k?keep=1s"),
     ] {
         let response = sidecar.call(method, path, "");
         assert_eq!(

@@ -1,7 +1,7 @@
-"""Filters out generated values that exceed a limit in bytes.
+"""Filters out generated values that break a rule which the specification cannot express.
 
-Keys, owners and whole bodies are limited in bytes. The specification cannot express that, because
-JSON Schema counts characters.
+Keys, owners, occurrences and whole bodies are limited in bytes, but JSON Schema counts characters.
+The query parameter `keep` depends on another one.
 """
 
 import json
@@ -19,6 +19,11 @@ def filter_path_parameters(_context, parameters):
 
 
 @schemathesis.hook
+def filter_query(_context, query):
+    return not isinstance(query, dict) or "keep" not in query or query.get("done") in (True, "true")
+
+
+@schemathesis.hook
 def filter_body(_context, body):
     if not isinstance(body, dict):
         return True
@@ -26,4 +31,5 @@ def filter_body(_context, body):
         return False
     keys = body.get("keys")
     keys = keys if isinstance(keys, list) else []
-    return fits(body.get("owner"), 128) and all(fits(key, 253) for key in keys)
+    names = [body.get("owner"), body.get("occurrence")]
+    return all(fits(name, 128) for name in names) and all(fits(key, 253) for key in keys)

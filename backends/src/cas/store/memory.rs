@@ -6,8 +6,9 @@
 //!   backend was created, plus the boot time that has elapsed since. So they keep increasing across
 //!   restarts, unless the wall clock was set back in between.
 //! * **Bounds:** the record of a free key without a mark is deleted immediately, and the policy
-//!   limits the number of other lock records. [`MAX_FENCES`] limits the fenced keys. Beyond it new
-//!   fences are refused, because evicting an old one would let a stale token pass.
+//!   limits the number of keys in use. Only their `keep` bounds the marks. [`MAX_FENCES`] limits
+//!   the fenced keys. Beyond it new fences are refused, because evicting an old one would let a
+//!   stale token pass.
 
 use std::{
     collections::{BTreeMap, HashMap},

@@ -1,11 +1,12 @@
 //! Scripted scenarios for orderings of events that the random worlds reach too rarely.
 
 use pawl_lock::{
-    Backend as _, BackendToken, Deadline, HoldId,
+    Backend as _, BackendToken, Deadline, HoldId, Occurrence,
     backend::{
-        AcquireRequest, AcquireResponse, BackendEvent, EventHandler, NewMark, QueueEntry,
-        ReleaseRequest, RenewRequest, RenewResponse,
+        AcquireRequest, AcquireResponse, BackendEvent, EventHandler, QueueEntry, ReleaseRequest,
+        RenewRequest, RenewResponse,
     },
+    mark::{MarkChange, MarkRequest},
     record::{LockRecord, RecordCodec as _},
 };
 
@@ -390,25 +391,34 @@ async fn a_record_is_kept_until_its_mark_expires_and_the_next_job_sweeps_it() {
     let name = RecordName::Lock(job.key.clone());
 
     assert!(a.try_acquire(&job).await);
-    let mark = NewMark {
+    let occurrence = Occurrence::default();
+    let request = MarkRequest {
+        key: job.key.clone(),
         hold: job.hold,
         token: pawl_lock::FencingToken::MIN,
-        keep_for: Duration::from_hours(24),
+        change: MarkChange::Add {
+            occurrence: occurrence.clone(),
+            owner: job.owner.clone(),
+            keep: Duration::from_hours(24),
+        },
     };
-    a.mark(&job.key, Some(mark)).await.unwrap();
+    a.change_mark(&request).await.unwrap();
     a.release_hold(&job).await;
 
     let running = run_in_background(&a, Arc::default());
     sleep(Duration::from_hours(23)).await;
-    assert!(a.mark(&job.key, None).await.unwrap().is_some());
+    assert!(a.read_mark(&job.key, None).await.unwrap().is_some());
     drop(running);
 
-    // The mark expires. The first call of `mark` on another sidecar then triggers a sweep.
+    // The mark expires. The first run on another sidecar then triggers a sweep, but an inspection
+    // does not.
     sleep(Duration::from_hours(2)).await;
     let _running = run_in_background(&b, Arc::default());
+    assert_eq!(b.read_mark(&job.key, None).await.unwrap(), None);
     sleep(millis(1_000)).await;
     assert!(b.store.read(&name).await.unwrap().is_some());
-    b.mark(&Key::try_new("next").unwrap(), None).await.unwrap();
+    let next = Key::try_new("next").unwrap();
+    b.read_mark(&next, Some(&occurrence)).await.unwrap();
     sleep(millis(1_000)).await;
     assert!(b.store.read(&name).await.unwrap().is_none());
 }

@@ -332,25 +332,75 @@ BEGIN
 END
 $$;
 
--- Returns the mark of a key as [token, age_ms], or null if it has none. If p_hold is given and
--- still holds the key, the mark is written first.
-CREATE OR REPLACE FUNCTION "pawl".mark_run(p_scope text, p_key text, p_hold uuid, p_token bigint, p_keep_ms bigint) RETURNS text
+-- Returns the mark of a key as [is_done, occurrence, owner, token, done_at_ms, age_ms], or null if
+-- it has none. is_done says whether the mark lists p_digest, which may be null. This locks no row.
+CREATE OR REPLACE FUNCTION "pawl".read_mark(p_scope text, p_key text, p_digest uuid) RETURNS text
+LANGUAGE plpgsql AS $$
+DECLARE
+  v_now CONSTANT timestamptz := clock_timestamp();
+BEGIN
+  RETURN coalesce((
+    SELECT json_build_array(coalesce(m.expiries[array_position(m.digests, p_digest)] > v_now, false), m.occurrence, m.owner,
+                            m.token, "pawl".microseconds(m.done_at) / 1000, "pawl".milliseconds(v_now - m.done_at))::text
+    FROM "pawl".marks m WHERE m.scope = p_scope AND m.key = p_key AND m.keep_until > v_now
+  ), 'null');
+END
+$$;
+
+-- Returns whether p_hold holds the key exclusively. If it does, the key's row is locked, so that
+-- the next grant has to wait for this transaction and its holder sees the changed mark.
+CREATE OR REPLACE FUNCTION "pawl".lock_if_held(p_scope text, p_key text, p_hold uuid) RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
-  -- Lock the key's row, so that the next grant has to wait and its holder sees the mark.
   PERFORM FROM "pawl".locks l
   WHERE l.id = "pawl".hash_key(p_scope, p_key) AND l.hold = p_hold AND "pawl".ends_at(l.expires_at, l.heartbeat) > clock_timestamp()
   FOR UPDATE;
-  IF FOUND THEN
-    INSERT INTO "pawl".runs (scope, key, token, done_at, keep_until)
-    VALUES (p_scope, p_key, p_token, clock_timestamp(), clock_timestamp() + p_keep_ms * interval '1 millisecond')
-    ON CONFLICT (scope, key) DO UPDATE SET token = excluded.token, done_at = excluded.done_at, keep_until = excluded.keep_until;
+  RETURN FOUND;
+END
+$$;
+
+-- Adds an occurrence to a key's mark as the newest, if p_hold holds the key. Returns whether the
+-- mark has this run. The list follows the rules of pawl_lock::mark::OccurrenceList.
+CREATE OR REPLACE FUNCTION "pawl".add_to_mark(
+  p_scope text, p_key text, p_hold uuid, p_token bigint, p_digest uuid, p_keep_ms bigint, p_max_occurrences bigint, p_owner text,
+  p_occurrence text
+) RETURNS text LANGUAGE plpgsql AS $$
+DECLARE
+  v_is_held CONSTANT boolean := "pawl".lock_if_held(p_scope, p_key, p_hold);
+  v_now CONSTANT timestamptz := clock_timestamp();
+BEGIN
+  IF NOT v_is_held THEN
+    -- An earlier copy of the call may have been applied while the hold was valid.
+    RETURN (EXISTS (SELECT FROM "pawl".marks m WHERE m.scope = p_scope AND m.key = p_key AND m.token = p_token))::text;
   END IF;
 
-  RETURN coalesce((
-    SELECT json_build_array(r.token, "pawl".milliseconds(clock_timestamp() - r.done_at))::text FROM "pawl".runs r
-    WHERE r.scope = p_scope AND r.key = p_key AND r.keep_until > clock_timestamp()
-  ), 'null');
+  INSERT INTO "pawl".marks (scope, key, occurrence, owner, token, done_at, digests, expiries, keep_until)
+  SELECT p_scope, p_key, p_occurrence, p_owner, p_token, v_now,
+         array_agg(e.digest ORDER BY e.ordinal), array_agg(e.expiry ORDER BY e.ordinal), max(e.expiry)
+  FROM (
+    SELECT p_digest AS digest, v_now + p_keep_ms * interval '1 millisecond' AS expiry, 0::bigint AS ordinal
+    UNION ALL
+    SELECT x.digest, x.expiry, x.ordinal FROM "pawl".marks m, unnest(m.digests, m.expiries) WITH ORDINALITY x (digest, expiry, ordinal)
+    WHERE m.scope = p_scope AND m.key = p_key AND x.digest <> p_digest
+    ORDER BY ordinal LIMIT p_max_occurrences
+  ) e
+  ON CONFLICT (scope, key) DO UPDATE
+  SET occurrence = excluded.occurrence, owner = excluded.owner, token = excluded.token, done_at = excluded.done_at,
+      digests = excluded.digests, expiries = excluded.expiries, keep_until = excluded.keep_until;
+  RETURN 'true';
+END
+$$;
+
+-- Deletes a key's mark, if p_hold holds the key. Returns whether it does.
+CREATE OR REPLACE FUNCTION "pawl".forget_mark(p_scope text, p_key text, p_hold uuid) RETURNS text
+LANGUAGE plpgsql AS $$
+BEGIN
+  IF NOT "pawl".lock_if_held(p_scope, p_key, p_hold) THEN
+    RETURN 'false';
+  END IF;
+
+  DELETE FROM "pawl".marks m WHERE m.scope = p_scope AND m.key = p_key;
+  RETURN 'true';
 END
 $$;
 

@@ -122,16 +122,24 @@ CREATE TABLE IF NOT EXISTS "pawl".fences (
 ) WITH (fillfactor = 70, autovacuum_vacuum_scale_factor = 0.05);
 CREATE INDEX IF NOT EXISTS fences_used_on ON "pawl".fences (used_on);
 
--- The marks of `once` runs that have succeeded.
-CREATE TABLE IF NOT EXISTS "pawl".runs (
+-- The mark of each key whose `once` runs have succeeded (see pawl_lock::mark). It does not depend
+-- on the key's row in the table locks, which is deleted much sooner.
+CREATE TABLE IF NOT EXISTS "pawl".marks (
   scope text NOT NULL,
   key text NOT NULL,
+  -- The newest run.
+  occurrence text NOT NULL,
+  owner text NOT NULL,
   token bigint NOT NULL,
   done_at timestamptz NOT NULL,
+  -- The digests of the last occurrences that succeeded, newest first, and the expiry of each.
+  digests uuid[] NOT NULL,
+  expiries timestamptz[] NOT NULL,
+  -- The latest of those expiries.
   keep_until timestamptz NOT NULL,
   PRIMARY KEY (scope, key)
 );
-CREATE INDEX IF NOT EXISTS runs_keep_until ON "pawl".runs (keep_until);
+CREATE INDEX IF NOT EXISTS marks_keep_until ON "pawl".marks (keep_until);
 
 -- A single row that describes the current epoch. An epoch ends when the server may have lost
 -- commits (see epochs.sql).

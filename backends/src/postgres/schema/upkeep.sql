@@ -110,8 +110,8 @@ BEGIN
   GET DIAGNOSTICS v_rows = ROW_COUNT;
   v_deleted := greatest(v_deleted, v_rows);
 
-  DELETE FROM "pawl".runs WHERE ctid = ANY (ARRAY(
-    SELECT r.ctid FROM "pawl".runs r WHERE r.keep_until <= v_now LIMIT p_max_rows FOR UPDATE SKIP LOCKED));
+  DELETE FROM "pawl".marks WHERE ctid = ANY (ARRAY(
+    SELECT m.ctid FROM "pawl".marks m WHERE m.keep_until <= v_now LIMIT p_max_rows FOR UPDATE SKIP LOCKED));
   GET DIAGNOSTICS v_rows = ROW_COUNT;
   v_deleted := greatest(v_deleted, v_rows);
 

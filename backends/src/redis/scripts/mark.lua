@@ -1,20 +1,30 @@
 
--- Reads the mark of a `once` run. If a new mark is given and its hold is the current exclusive
--- hold, that mark is written first.
+-- The part that the scripts for marks share. It follows the rules of pawl_lock::mark.
 --
--- KEYS[3]: the mark, stored as "TOKEN SINCE".
--- ARGV: keep_tokens and, for a new mark, the id of its hold, its token and how long to keep it.
--- Returns "TOKEN AGE", or an empty string if there is no mark.
-if ARGV[2] then
-  load_head(call('GET', HEAD))
-  if exclusive and exclusive.id == ARGV[2] then
-    call('SET', KEYS[3], ARGV[3] .. ' ' .. now_text, 'PX', ARGV[4])
-  end
+-- KEYS[3]: the mark, a string of four lines.
+--
+--   pawl1 TOKEN SINCE      The token and the time of the last change.
+--   OWNER                  The owner of the newest run.
+--   OCCURRENCE             The name of the newest run.
+--   DIGEST EXPIRY ...      The occurrences that succeeded, newest first.
+--
+-- Names contain no control characters. In a mark that was forgotten, the last three lines are
+-- empty.
+local MARK = KEYS[3]
+
+-- Returns the fields of the mark, or nil if the key has none.
+local function load_mark()
+  local stored = call('GET', MARK)
+  if not stored then return nil end
+
+  local mark_token, since, owner, occurrence, list =
+    match(stored, '^pawl1 (%d+) (%d+)\n([^\n]*)\n([^\n]*)\n([%x ]*)$')
+  if not mark_token then raise_format_error() end
+
+  return { token = mark_token, since = since, owner = owner, occurrence = occurrence, list = list }
 end
 
-local mark = call('GET', KEYS[3])
-if not mark then return '' end
-
-local mark_token, since = match(mark, '^(%d+) (%d+)$')
-if not mark_token then raise_format_error() end
-return mark_token .. ' ' .. math.max(now - since, 0)
+-- Iterates over the digest and the expiry of each occurrence.
+local function occurrences(mark)
+  return string.gmatch(mark and mark.list or '', '(%x+) (%d+)')
+end

@@ -5,15 +5,15 @@
 use std::time::Duration;
 
 use super::{
-    CapacityError, Claim, LockRecord, REVISION_RANDOM_BITS, StoredMark,
+    CapacityError, Claim, LockRecord, REVISION_RANDOM_BITS,
     expiry::{HeartbeatQuery, RecordObservations},
     heartbeat::HeartbeatTable,
 };
 use crate::{
-    BackendToken, FencingToken, HoldId, Instant,
+    BackendToken, HoldId, Instant,
     backend::{
-        AcquireRequest, AcquireResponse, BusyInfo, HoldGrant, Holder, KeyInspection, Mark, NewMark,
-        RemoteWaiter, RenewRequest, RenewResponse,
+        AcquireRequest, AcquireResponse, BusyInfo, HoldGrant, Holder, KeyInspection, RemoteWaiter,
+        RenewRequest, RenewResponse,
     },
     lease::{LockMode, QueueOrder},
 };
@@ -47,7 +47,7 @@ pub struct UpdateContext<'a> {
 pub struct RecordUpdate<'a> {
     /// The record with the changes applied.
     pub record: LockRecord,
-    context: UpdateContext<'a>,
+    pub(super) context: UpdateContext<'a>,
     /// Whether the record has changed and must be written.
     pub is_changed: bool,
     /// Whether the update grants a hold.
@@ -381,27 +381,6 @@ impl<'a> RecordUpdate<'a> {
         true
     }
 
-    /// Applies [`crate::Backend::mark`] to the record.
-    pub fn mark(&mut self, new: Option<NewMark>) -> Option<Mark> {
-        if let Some(new) = new.filter(|new| self.find_hold(new.hold).is_some()) {
-            self.record.mark = Some(StoredMark {
-                token: new.token.get(),
-                since_ms: self.context.wall_ms,
-                until_ms: self.wall_ms_after(new.keep_for),
-            });
-            self.is_changed = true;
-        }
-
-        let mark = self
-            .record
-            .mark
-            .filter(|_| self.record.has_mark(self.context.wall_ms))?;
-        Some(Mark {
-            token: FencingToken::try_new(mark.token).ok()?,
-            age: self.age(mark.since_ms),
-        })
-    }
-
     /// Removes the attempt's claim, if it has one. The record is written in any case, so that the
     /// attempt's writes that are still in flight fail their version check.
     pub fn abandon(&mut self, id: HoldId) {
@@ -504,7 +483,7 @@ impl<'a> RecordUpdate<'a> {
     }
 
     /// Returns the index of the attempt's hold, unless it has expired or was released.
-    fn find_hold(&self, id: HoldId) -> Option<usize> {
+    pub(super) fn find_hold(&self, id: HoldId) -> Option<usize> {
         let is_held = |claim: &Claim| claim.is_held() && claim.min_hold_until_ms.is_none();
         let is_match =
             |claim: &Claim| claim.id == id && is_held(claim) && self.context.is_valid(claim);
@@ -523,13 +502,13 @@ impl<'a> RecordUpdate<'a> {
         Ok(next)
     }
 
-    fn age(&self, since_ms: i64) -> Duration {
+    pub(super) fn age(&self, since_ms: i64) -> Duration {
         let age = self.context.wall_ms.saturating_sub(since_ms);
         Duration::from_millis(u64::try_from(age).unwrap_or(0))
     }
 
     /// Returns the wall time that is `duration` from now.
-    fn wall_ms_after(&self, duration: Duration) -> i64 {
+    pub(super) fn wall_ms_after(&self, duration: Duration) -> i64 {
         let millis = i64::try_from(duration.as_millis()).unwrap_or(i64::MAX);
         self.context.wall_ms.saturating_add(millis)
     }

@@ -2,102 +2,201 @@
 
 use std::time::Duration;
 
+use pawl_kit::clock::Clock;
 use pawl_lock::{
-    BackendToken, Deadline, FencingToken, Key,
-    backend::{AcquireRequest, NewMark, ReleaseRequest, RenewResponse},
+    Deadline, Key,
+    backend::{AcquireRequest, ReleaseRequest, RenewResponse},
+    lease::LockMode,
+    mark::{MAX_OCCURRENCES, MarkRequest, MarkResponse},
 };
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use crate::{
     conformance::{CaseContext, context::SHORT_TTL},
-    harness::{BackendHandle, LONG_TTL, TIMEOUT, expect_response, release_request, wait_for},
+    harness::{
+        AcquireRequestExt as _, BackendHandle, LONG_TTL, TIMEOUT, done_request, expect_response,
+        forget_request, owner, release_request, wait_for,
+    },
 };
 
-fn new_mark(hold: &AcquireRequest, token: BackendToken, keep_for: Duration) -> NewMark {
-    // Any lease of the hold will do.
-    let lease_number = 7;
+/// The longest time for which the API keeps an occurrence.
+const LONG_KEEP: Duration = Duration::from_hours(400 * 24);
 
-    NewMark {
-        hold: hold.hold,
-        token: token
-            .fencing_token(lease_number)
-            .expect("a hold has room for this many leases"),
-        keep_for,
-    }
+/// Waits until the server has processed the sidecar's earlier calls. On Redlock, those return once
+/// a majority has responded, but reading a mark waits for all nodes.
+async fn wait_for_all_nodes(sidecar: &BackendHandle, key: &Key) {
+    sidecar.read_mark(key).await;
 }
 
-/// Writes the `new` mark, if there is one, and returns the token of the key's current mark.
-async fn call_mark(
+/// Runs the occurrence `name` under a new hold. Returns the request that marked it as done.
+async fn succeed(
+    cx: &CaseContext,
     sidecar: &BackendHandle,
     key: &Key,
-    new: Option<NewMark>,
-) -> Option<FencingToken> {
-    let mark = expect_response("mark", sidecar.backend.mark(key, new)).await?;
-    assert!(mark.age < LONG_TTL, "{mark:?}");
-    Some(mark.token)
+    name: &str,
+    keep: Duration,
+) -> MarkRequest {
+    let hold = cx.attempt(key, &sidecar.profile());
+    let token = sidecar.acquire_when_free(&hold, TIMEOUT).await.token;
+    wait_for_all_nodes(sidecar, key).await;
+
+    let request = done_request(&hold, token, name, keep);
+    sidecar.expect_applied(&request).await;
+
+    sidecar.expect_released(&hold, token).await;
+    wait_for_all_nodes(sidecar, key).await;
+    request
 }
 
-/// Returns the token of the key's current mark, without writing one.
-async fn read_mark(sidecar: &BackendHandle, key: &Key) -> Option<FencingToken> {
-    call_mark(sidecar, key, None).await
-}
-
-/// Other sidecars see a mark immediately, and also after the release. A mark belongs to one key and
-/// does not block acquires.
+/// Other sidecars see a mark immediately, and also after the release. It has the names of its run
+/// unchanged, belongs to one key, and does not block acquires.
 pub async fn a_mark_outlasts_its_hold_and_plain_locks_ignore_it(cx: &CaseContext) {
     let [a, b] = cx.sidecars().await;
-    let (key, hold, token) = cx.hold_new_key(&a).await;
-    let new = new_mark(&hold, token, LONG_TTL);
-    assert_eq!(read_mark(&b, &key).await, None);
+    let key = cx.new_key();
+    let name = " \"a\" 100% \\ \u{e9}\u{1f512} 0 ";
+    let hold = AcquireRequest {
+        owner: owner(name.trim()),
+        ..cx.attempt(&key, &a.profile())
+    };
+    let token = a.expect_granted(&hold).await.token;
+    assert_eq!(b.read_mark(&key).await, None);
 
-    // Writing the mark again changes nothing.
-    for _ in 0..2 {
-        assert_eq!(call_mark(&a, &key, Some(new)).await, Some(new.token));
-    }
-    assert_eq!(read_mark(&b, &key).await, Some(new.token));
+    let request = done_request(&hold, token, name, LONG_KEEP);
+    a.expect_applied(&request).await;
+
+    let mark = b.read_mark(&key).await.expect("the key has a mark");
+    let run = &mark.last_success;
+    assert!(!mark.is_done, "no occurrence was requested");
+    assert_eq!(
+        (run.occurrence.as_str(), &run.owner, run.token),
+        (name, &hold.owner, request.token)
+    );
+    let now_ms = Clock::system().wall().unix_millis();
+    let clock_age = Duration::from_millis(now_ms.abs_diff(run.at_ms));
+    assert!(run.age < LONG_TTL && clock_age < LONG_TTL, "{run:?}");
 
     a.expect_released(&hold, token).await;
     drop(a);
-
     let plain = cx.attempt(&key, &b.profile());
     let granted = b.acquire_when_free(&plain, TIMEOUT).await;
     b.expect_released(&plain, granted.token).await;
 
-    assert_eq!(read_mark(&cx.sidecar().await, &key).await, Some(new.token));
-    assert_eq!(read_mark(&b, &cx.new_key()).await, None);
+    assert!(cx.sidecar().await.is_done(&key, name).await);
+    assert!(!b.is_done(&key, name.trim()).await && !b.is_done(&key, "").await);
+    assert!(!b.is_done(&cx.new_key(), name).await);
 }
 
-/// A mark that arrives after its hold has ended is not written, whether the key is free or has a
-/// new holder.
-pub async fn only_the_holder_writes_a_mark(cx: &CaseContext) {
+/// A change that arrives after its hold was released or has expired has no effect, whether the key
+/// is free or has a new holder. A shared hold is not enough either.
+pub async fn only_the_holder_changes_a_mark(cx: &CaseContext) {
     let [a, b] = cx.sidecars().await;
-    let (key, hold, token) = cx.hold_new_key(&a).await;
-    let late_mark = Some(new_mark(&hold, token, LONG_TTL));
+    let key = cx.new_key();
+    let assert_refused = async |hold: &AcquireRequest, token| {
+        for request in [
+            done_request(hold, token, "late", LONG_KEEP),
+            forget_request(hold, token),
+        ] {
+            assert_eq!(a.change_mark(&request).await, MarkResponse::NotOwner);
+        }
+        assert!(b.is_done(&key, "first").await && !b.is_done(&key, "late").await);
+    };
 
-    a.expect_released(&hold, token).await;
-    assert_eq!(call_mark(&a, &key, late_mark).await, None);
+    // A retry learns that its first copy was applied, even though the hold has ended.
+    let first = succeed(cx, &a, &key, "first", LONG_KEEP).await;
+    a.expect_applied(&first).await;
+
+    let shared = cx.attempt(&key, &a.profile()).with_mode(LockMode::Shared);
+    let token = a.acquire_when_free(&shared, TIMEOUT).await.token;
+    assert_refused(&shared, token).await;
+    a.expect_released(&shared, token).await;
+
+    let released = cx.attempt(&key, &a.profile());
+    let token = a.acquire_when_free(&released, TIMEOUT).await.token;
+    a.expect_released(&released, token).await;
+    assert_refused(&released, token).await;
+
+    let expired = cx.attempt(&key, &a.profile()).with_ttl(SHORT_TTL);
+    let token = a.acquire_when_free(&expired, TIMEOUT).await.token;
+    wait_for_all_nodes(&a, &key).await;
+    sleep(SHORT_TTL + Deadline::GRANULARITY).await;
+    assert_refused(&expired, token).await;
 
     b.acquire_when_free(&cx.attempt(&key, &b.profile()), TIMEOUT)
         .await;
-    assert_eq!(call_mark(&a, &key, late_mark).await, None);
-    assert_eq!(read_mark(&b, &key).await, None);
+    assert_refused(&expired, token).await;
 }
 
-/// A mark expires after the time for which it is to be kept, and no earlier.
-pub async fn a_mark_expires(cx: &CaseContext) {
+/// An occurrence expires after the time for which it is to be kept, and no earlier. The mark lasts
+/// as long as any of its occurrences.
+pub async fn each_occurrence_expires_on_its_own(cx: &CaseContext) {
     let [a, b] = cx.sidecars().await;
-    let (key, hold, token) = cx.hold_new_key(&a).await;
+    let [key, brief_key] = [cx.new_key(), cx.new_key()];
+    succeed(cx, &a, &brief_key, "", Duration::from_millis(1)).await;
+    succeed(cx, &a, &key, "long", LONG_KEEP).await;
 
     let requested_at = Instant::now();
-    call_mark(&a, &key, Some(new_mark(&hold, token, SHORT_TTL))).await;
-    a.expect_released(&hold, token).await;
-
-    wait_for("the mark to expire")
+    succeed(cx, &a, &key, "short", SHORT_TTL).await;
+    wait_for("the occurrence to expire")
         .within(SHORT_TTL + TIMEOUT)
         .every(Duration::from_millis(50))
-        .until(async || read_mark(&b, &key).await.is_none())
+        .until(async || !b.is_done(&key, "short").await)
         .await;
     assert!(requested_at.elapsed() + Deadline::GRANULARITY >= SHORT_TTL);
+
+    assert!(b.is_done(&key, "long").await);
+    let mark = b.read_mark(&key).await.expect("the key has a mark");
+    assert_eq!(mark.last_success.occurrence.as_str(), "short");
+    assert_eq!(b.read_mark(&brief_key).await, None);
+}
+
+/// A full mark drops its oldest occurrence. An occurrence that is added again becomes the newest,
+/// and takes no second place.
+pub async fn a_mark_lists_the_last_occurrences(cx: &CaseContext) {
+    let [a, b] = cx.sidecars().await;
+    let (key, hold, token) = cx.hold_new_key(&a).await;
+    let add = async |number: usize| {
+        let request = done_request(&hold, token, &number.to_string(), LONG_KEEP);
+        a.expect_applied(&request).await;
+    };
+
+    add(0).await;
+    wait_for_all_nodes(&a, &key).await;
+    for number in 1..MAX_OCCURRENCES {
+        add(number).await;
+    }
+    add(1).await;
+    assert!(b.is_done(&key, "0").await);
+
+    add(MAX_OCCURRENCES).await;
+    add(MAX_OCCURRENCES + 1).await;
+    wait_for_all_nodes(&a, &key).await;
+
+    for (name, is_done) in [("0", false), ("1", true), ("2", false), ("3", true)] {
+        assert_eq!(b.is_done(&key, name).await, is_done, "{name}");
+    }
+}
+
+/// Forgetting also succeeds if there is no mark. It leaves the hold and other keys alone, and the
+/// next run starts a new list.
+pub async fn forgetting_removes_all_occurrences(cx: &CaseContext) {
+    let [a, b] = cx.sidecars().await;
+    let [key, other_key] = [cx.new_key(), cx.new_key()];
+    succeed(cx, &a, &other_key, "monday", LONG_KEEP).await;
+    succeed(cx, &a, &key, "monday", LONG_KEEP).await;
+    let tuesday = succeed(cx, &a, &key, "tuesday", LONG_KEEP).await;
+
+    let hold = cx.attempt(&key, &a.profile());
+    let token = a.acquire_when_free(&hold, TIMEOUT).await.token;
+    for _ in 0..2 {
+        a.expect_applied(&forget_request(&hold, token)).await;
+        assert_eq!(b.read_mark(&key).await, None);
+    }
+    a.expect_released(&hold, token).await;
+    assert_eq!(a.change_mark(&tuesday).await, MarkResponse::NotOwner);
+
+    succeed(cx, &b, &key, "tuesday", LONG_KEEP).await;
+    assert!(a.is_done(&key, "tuesday").await && !a.is_done(&key, "monday").await);
+    assert!(a.is_done(&other_key, "monday").await);
 }
 
 /// After an early release, the key stays closed for the remaining `minHold` rather than for the

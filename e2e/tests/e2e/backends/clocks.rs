@@ -10,7 +10,9 @@ use pawl_backends::{
     zookeeper::{Zookeeper, ZookeeperConfig},
 };
 use pawl_e2e::{
-    harness::{AcquireRequestExt as _, BackendHandle, acquire_request, key, release_request},
+    harness::{
+        AcquireRequestExt as _, BackendHandle, acquire_request, done_request, key, release_request,
+    },
     server::{
         bucket::{self, BucketServer},
         etcd::EtcdServer,
@@ -20,7 +22,7 @@ use pawl_e2e::{
 use pawl_kit::clock::Clock;
 use pawl_lock::{
     Backend, BackendToken, FencingToken,
-    backend::{AcquireResponse, FenceResult, NewMark, ReleaseRequest, RenewResponse},
+    backend::{AcquireResponse, FenceResult, ReleaseRequest, RenewResponse},
 };
 use tokio::time::{Instant, sleep};
 
@@ -55,12 +57,8 @@ async fn assert_records_survive(name: &str, writer: &BackendHandle, reader: &Bac
 
     let job = attempt("job");
     let granted = writer.expect_granted(&job).await;
-    let mark = NewMark {
-        hold: job.hold,
-        token: highest,
-        keep_for: MINUTE,
-    };
-    writer.backend.mark(&job.key, Some(mark)).await.unwrap();
+    let done = done_request(&job, granted.token, "monday", MINUTE);
+    writer.expect_applied(&done).await;
     writer.expect_released(&job, granted.token).await;
 
     let min_hold = attempt("min-hold");
@@ -90,8 +88,12 @@ async fn assert_records_survive(name: &str, writer: &BackendHandle, reader: &Bac
 
     let stale = reader.backend.fence(&fenced, FencingToken::MIN).await;
     assert_eq!(stale.unwrap(), FenceResult::Stale { highest }, "{name}");
-    let mark = reader.backend.mark(&job.key, None).await.unwrap();
-    assert!(mark.is_some(), "{name}: the mark is gone");
+    let next_job = attempt("job");
+    let next_token = reader.expect_granted(&next_job).await.token;
+    let done = done_request(&next_job, next_token, "tuesday", MINUTE);
+    reader.expect_applied(&done).await;
+    let is_done = reader.is_done(&job.key, "monday").await;
+    assert!(is_done, "{name}: the mark is gone");
     let acquired = reader.acquire(&attempt("min-hold")).await;
     assert!(
         matches!(acquired, AcquireResponse::Busy(_)),

@@ -5,6 +5,7 @@ mod fixture;
 mod heartbeats;
 mod holds;
 mod limits;
+mod marks;
 mod recovery;
 mod sessions;
 mod setup;

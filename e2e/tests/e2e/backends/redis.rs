@@ -8,6 +8,7 @@ mod connections;
 mod errors;
 mod fixture;
 mod formats;
+mod marks;
 mod memory;
 mod queue_entries;
 mod reference;

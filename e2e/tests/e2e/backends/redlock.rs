@@ -27,6 +27,7 @@ use self::fixture::{
 mod clocks;
 mod contenders;
 mod fixture;
+mod marks;
 mod quorum;
 
 /// The tolerance of time limits, for a busy machine.

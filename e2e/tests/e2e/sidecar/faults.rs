@@ -119,6 +119,22 @@ async fn a_holder_is_notified_of_the_loss_by_its_deadline() {
     }
 }
 
+/// A sidecar knows its own leases without the server, so only the mark is missing from the
+/// response.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_inspection_shows_a_local_holder_although_the_mark_cannot_be_read() {
+    let server = start_redis(&[]);
+    let sidecar = SidecarProcess::start(&redis_spec(&server.url())).await;
+    acquire(&sidecar, "job", "{\"ttl\":\"30s\"}").await;
+
+    server.pause();
+    let inspection = call(&sidecar, "GET", &SidecarProcess::lock_path("job"), "").await;
+
+    assert_eq!(inspection.status, 200, "{inspection:?}");
+    assert_eq!(inspection.body["held"], true);
+    assert!(inspection.body["lastSuccessError"].is_string());
+}
+
 /// The server loses a lock, and another sidecar acquires it. The first owner finds out from its
 /// confirmed release, and the lost hold is not passed on to the local waiter.
 #[tokio::test(flavor = "multi_thread")]

@@ -17,12 +17,11 @@ fn an_empty_body_is_an_object_without_fields() {
 
 #[test]
 fn each_field_is_read_and_its_example_is_valid() {
-    for field in ApiVerb::AcquireMultiple.fields() {
-        let body = format!("{{\"{field}\":{}}}", example(field));
-        assert_ne!(
-            parse(body, ApiVerb::AcquireMultiple).unwrap(),
-            RequestBody::default()
-        );
+    for verb in [ApiVerb::AcquireMultiple, ApiVerb::Once] {
+        for field in verb.fields() {
+            let body = format!("{{\"{field}\":{}}}", example(field));
+            assert_ne!(parse(body, verb).unwrap(), RequestBody::default());
+        }
     }
 
     assert_ne!(

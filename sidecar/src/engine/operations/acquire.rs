@@ -42,9 +42,9 @@ impl Engine {
         let keys_to_log = debug_log::is_enabled().then(|| keys.clone());
 
         let result = options.resolve_durations(&backend).and_then(|durations| {
-            match (keys, options.keep_mark_for) {
-                (AcquireKeys::One(key), Some(keep_mark_for)) => {
-                    self.begin_once(policy, key, options, durations, keep_mark_for)
+            match (keys, options.once.clone()) {
+                (AcquireKeys::One(key), Some(once)) => {
+                    self.begin_once(policy, key, options, durations, once)
                 }
                 (keys, _) => self.enqueue(&backend, keys, options, durations),
             }

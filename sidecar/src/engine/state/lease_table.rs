@@ -9,7 +9,6 @@ use std::{
 use pawl_kit::clock::WallTime;
 use pawl_lock::{
     Deadline, FencingToken, Instant, Key, LeaseRef, Owner, Ttl,
-    backend::NewMark,
     lease::{LockMode, RenewMode},
     slot::{ReleaseConfirmation, RenewId, RenewRefusal},
 };
@@ -19,7 +18,10 @@ use super::{
     ended_leases::{EndedLeases, LeaseEnd},
     policy_backend::PolicyBackend,
 };
-use crate::engine::{EngineError, IdMap, KeyGrant, LeaseEvent, LeaseId, LimitKind, SlotId};
+use crate::engine::{
+    EngineError, IdMap, KeyGrant, LeaseEvent, LeaseId, LimitKind, SlotId,
+    operations::mark::PendingMark,
+};
 
 /// The maximum number of concurrent renewals of one lease. Each of them covers every key of the
 /// lease.
@@ -55,9 +57,9 @@ pub(crate) struct ActiveLease {
     pub(crate) renewal_counter: Option<Rc<()>>,
     /// Sends events to the subscribers. Created by the first subscription.
     pub(crate) events: Option<watch::Sender<Option<LeaseEvent>>>,
-    /// The mark to write when the run is done. Set only for the lease of a
+    /// What to add to the mark when the run is done. Set only for the lease of a
     /// [`once`](crate::engine::operations::once) run.
-    pub(crate) mark: Option<Box<NewMark>>,
+    pub(crate) mark: Option<Box<PendingMark>>,
 }
 
 /// One key of a lease.

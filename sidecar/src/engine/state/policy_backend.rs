@@ -2,8 +2,7 @@
 
 use std::{
     cell::{Cell, RefCell},
-    cmp::Reverse,
-    collections::{BinaryHeap, HashMap, VecDeque},
+    collections::{HashMap, VecDeque},
     rc::Rc,
     sync::Arc,
     time::Duration,
@@ -11,7 +10,7 @@ use std::{
 
 use pawl_crds::conditions::reasons;
 use pawl_lock::{
-    Backend, BackendError, FencingToken, Instant, Key,
+    Backend, BackendError, FencingToken, Key,
     backend::{BackendProfile, RetryAdvice},
     slot::{RetentionStats, SlotConfig},
 };
@@ -62,8 +61,6 @@ pub(crate) struct PolicyBackend {
     /// The number of slots that have a lease or a waiter.
     pub(crate) active_slots: Cell<usize>,
     pub(crate) waiter_count: Cell<usize>,
-    /// The expiry times of the marks that this sidecar has written, earliest first.
-    pub(crate) mark_expiries: RefCell<BinaryHeap<Reverse<Instant>>>,
     /// Whether the backend has stopped granting new leases. It is closed once its last slot is
     /// dropped.
     pub(crate) is_retiring: Cell<bool>,
@@ -109,7 +106,6 @@ impl PolicyBackend {
             spare_slots: RefCell::default(),
             active_slots: Cell::new(0),
             waiter_count: Cell::new(0),
-            mark_expiries: RefCell::default(),
             is_retiring: Cell::new(false),
             closed: Notify::new(),
         }

@@ -22,12 +22,13 @@ use pawl_kit::{
     drain::Drain,
 };
 use pawl_lock::{
-    Backend, BackendError, FencingToken, Key, Owner,
+    Backend, BackendError, FencingToken, Key, Occurrence, Owner,
     backend::{
         AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, BackendProfile,
-        CallOutcome, ErrorCategory, EventHandler, FenceResult, Finding, KeyInspection, Mark,
-        NewMark, ReleaseRequest, ReleaseResponse, RenewRequest, RenewResponse,
+        CallOutcome, ErrorCategory, EventHandler, FenceResult, Finding, KeyInspection,
+        ReleaseRequest, ReleaseResponse, RenewRequest, RenewResponse,
     },
+    mark::{Mark, MarkRequest, MarkResponse},
 };
 use prometheus::{Registry, TextEncoder};
 use tokio::{sync::Notify, task::LocalSet};
@@ -188,9 +189,18 @@ impl Backend for ScriptedBackend {
             .await
     }
 
-    async fn mark(&self, key: &Key, new: Option<NewMark>) -> Result<Option<Mark>, BackendError> {
+    async fn read_mark(
+        &self,
+        key: &Key,
+        occurrence: Option<&Occurrence>,
+    ) -> Result<Option<Mark>, BackendError> {
+        let call = self.memory.read_mark(key, occurrence);
+        self.script.intercept(BackendOperation::Mark, call).await
+    }
+
+    async fn change_mark(&self, request: &MarkRequest) -> Result<MarkResponse, BackendError> {
         self.script
-            .intercept(BackendOperation::Mark, self.memory.mark(key, new))
+            .intercept(BackendOperation::Mark, self.memory.change_mark(request))
             .await
     }
 

@@ -13,7 +13,7 @@ use super::harness::{
     Gate, Harness, ScriptedResponse, poll_once, run_tasks, settings, wait_secs, with_harness,
 };
 use crate::{
-    engine::{AcquireOptions, EngineError, LimitKind},
+    engine::{AcquireOptions, EngineError, OnceOptions},
     metrics::BackendOperation,
 };
 
@@ -26,7 +26,10 @@ const MARK_TTL: Duration = Duration::from_secs(20);
 /// Returns the options for a `once` run that waits up to `seconds` for its key.
 fn once_waiting_secs(seconds: u64) -> AcquireOptions {
     AcquireOptions {
-        keep_mark_for: Some(MARK_TTL),
+        once: Some(OnceOptions {
+            keep: Some(MARK_TTL),
+            ..OnceOptions::default()
+        }),
         ..wait_secs(seconds)
     }
 }
@@ -80,9 +83,9 @@ fn local_and_remote_waiters_find_the_run_done_until_its_mark_expires() {
         assert!(waiters.iter_mut().all(|waiter| poll_once(waiter).is_none()));
         assert_eq!(waiters[2].waiters_ahead(), Some(1));
 
-        one.engine.mark_done(&run.lease_id).await.unwrap();
+        one.engine.mark_done(&run.lease_id, None).await.unwrap();
         one.engine
-            .mark_done(&run.lease_id)
+            .mark_done(&run.lease_id, None)
             .await
             .expect("the call can be repeated");
 
@@ -90,7 +93,9 @@ fn local_and_remote_waiters_find_the_run_done_until_its_mark_expires() {
         let results = timeout(TEST_TIMEOUT, results).await;
         for result in results.expect("all waiters finish without the clock advancing") {
             let token = run.grants[0].token;
-            assert!(matches!(result, Err(EngineError::Done { mark, .. }) if mark.token == token));
+            assert!(
+                matches!(result, Err(EngineError::Done { run: Some(run), .. }) if run.token == token)
+            );
         }
         run_tasks().await;
         assert_eq!(one.holder_count("a").await, 0, "the key is not retained");
@@ -103,7 +108,7 @@ fn local_and_remote_waiters_find_the_run_done_until_its_mark_expires() {
             Err(EngineError::Done { .. })
         ));
         assert!(matches!(
-            two.engine.mark_done(&plain.lease_id).await,
+            two.engine.mark_done(&plain.lease_id, None).await,
             Err(EngineError::NotOnce)
         ));
         two.release(&plain.lease_id).await.unwrap();
@@ -126,14 +131,14 @@ fn a_run_that_is_released_or_lost_is_free_again() {
 
         harness.release_confirmed(&failed).await.unwrap();
         assert!(matches!(
-            harness.engine.mark_done(&failed).await,
+            harness.engine.mark_done(&failed, None).await,
             Err(EngineError::Released)
         ));
 
         let lost = next.await.unwrap().lease_id;
         harness.jump_clock(Duration::from_secs(11));
         assert!(matches!(
-            harness.engine.mark_done(&lost).await,
+            harness.engine.mark_done(&lost, None).await,
             Err(EngineError::Lost { .. })
         ));
         harness
@@ -156,7 +161,7 @@ fn a_late_mark_is_rejected_while_the_next_runner_holds_the_key() {
             BackendOperation::Mark,
             ScriptedResponse::Delay(Arc::clone(&gate)),
         );
-        let mut marking = pin!(harness.engine.mark_done(&first));
+        let mut marking = pin!(harness.engine.mark_done(&first, None));
         assert!(poll_once(&mut marking).is_none());
         harness
             .script
@@ -171,7 +176,7 @@ fn a_late_mark_is_rejected_while_the_next_runner_holds_the_key() {
         assert!(
             matches!(marking.await, Err(EngineError::Lost { reason: actual }) if actual == reason)
         );
-        harness.engine.mark_done(&second).await.unwrap();
+        harness.engine.mark_done(&second, None).await.unwrap();
     });
 }
 
@@ -183,7 +188,8 @@ fn a_mark_is_retried_until_it_succeeds_or_the_deadline_is_near() {
             .script
             .set(BackendOperation::Mark, ScriptedResponse::DropResponse);
         let engine = harness.engine.clone();
-        let mut marking = tokio::task::spawn_local(async move { engine.mark_done(&run).await });
+        let mut marking =
+            tokio::task::spawn_local(async move { engine.mark_done(&run, None).await });
 
         harness.advance_secs(5).await;
         assert!(poll_once(&mut marking).is_none());
@@ -191,7 +197,7 @@ fn a_mark_is_retried_until_it_succeeds_or_the_deadline_is_near() {
         let unknown = poll_once(&mut marking).unwrap().unwrap();
         assert!(matches!(unknown, Err(EngineError::Backend { .. })));
 
-        let mut marking = pin!(harness.engine.mark_done(&run));
+        let mut marking = pin!(harness.engine.mark_done(&run, None));
         assert!(poll_once(&mut marking).is_none());
         harness
             .script
@@ -227,50 +233,17 @@ fn a_caller_that_leaves_or_cannot_read_the_mark_keeps_no_lease() {
 }
 
 #[test]
-fn unexpired_marks_are_bounded() {
-    with_harness(
-        "{backend: {memory: {}}, keys: {maxMarks: 1}}",
-        async |harness| {
-            let run = harness.acquire_now("a", try_once()).unwrap();
-            harness.engine.mark_done(&run.lease_id).await.unwrap();
-
-            let limit = LimitKind::MaxMarks;
-            assert!(
-                matches!(harness.acquire_now("b", try_once()), Err(EngineError::LimitReached { limit: reached, .. }) if reached == limit)
-            );
-            assert!(matches!(
-                harness.acquire_now("a", try_once()),
-                Err(EngineError::Done { .. })
-            ));
-
-            harness.jump_clock(MARK_TTL);
-            harness.acquire_now("b", try_once()).unwrap();
-        },
-    );
-}
-
-#[test]
-fn invalid_durations_and_the_shared_mode_are_refused() {
+fn a_long_min_hold_and_the_shared_mode_are_refused() {
     with_harness(SPEC, async |harness| {
-        // `keep` is limited to 30 days, and `minHold` to the policy's `maxTtl`.
-        let max_keep = Duration::from_hours(30 * 24);
         let max_ttl = settings("p", SPEC).max_ttl.as_duration();
-        let keep = Some(max_keep + Duration::from_hours(1));
-        for (options, invalid_field) in [
-            (
-                AcquireOptions {
-                    keep_mark_for: keep,
-                    ..try_once()
-                },
-                "keep",
-            ),
-            (min_hold_secs(max_ttl.as_secs() + 1), "minHold"),
-        ] {
-            let refused = harness.begin_acquire("a", options);
-            assert!(
-                matches!(refused, Err(EngineError::Invalid { field, .. }) if field == invalid_field)
-            );
-        }
+        let refused = harness.begin_acquire("a", min_hold_secs(max_ttl.as_secs() + 1));
+        assert!(matches!(
+            refused,
+            Err(EngineError::Invalid {
+                field: "minHold",
+                ..
+            })
+        ));
 
         for options in [try_once(), min_hold_secs(1)] {
             let mode = LockMode::Shared;
@@ -364,12 +337,11 @@ fn the_min_hold_of_a_reused_hold_outlasts_the_death_of_its_sidecar() {
 #[test]
 fn a_waiter_that_times_out_during_the_min_hold_finds_the_run_done() {
     with_harness(SPEC, async |harness| {
-        let keep = Some(MARK_TTL);
         let run = harness
             .acquire_now(
                 "a",
                 AcquireOptions {
-                    keep_mark_for: keep,
+                    once: try_once().once,
                     ..min_hold_secs(9)
                 },
             )
@@ -377,7 +349,7 @@ fn a_waiter_that_times_out_during_the_min_hold_finds_the_run_done() {
         let mut waiter = harness.begin_acquire("a", once_waiting_secs(2)).unwrap();
         assert!(poll_once(&mut waiter).is_none());
 
-        harness.engine.mark_done(&run.lease_id).await.unwrap();
+        harness.engine.mark_done(&run.lease_id, None).await.unwrap();
         harness.advance_secs(3).await;
         assert!(matches!(
             poll_once(&mut waiter),

@@ -316,7 +316,7 @@ async fn the_purge_deletes_only_expired_rows() {
         "abandoned",
         "heartbeats",
         "fences",
-        "runs",
+        "marks",
     ];
     let initial_counts = tables.map(count_rows);
     assert_eq!(server.sql("SELECT pawl.purge(100)"), ["0"]);
@@ -333,7 +333,7 @@ async fn the_purge_deletes_only_expired_rows() {
         "INSERT INTO pawl.heartbeats SELECT n, 1, clock_timestamp() - interval '1 hour' FROM generate_series(1, 25) n",
         "INSERT INTO pawl.locks (id, scope, key, used_on) SELECT n, 'old', n, '2020-01-01' FROM generate_series(1, 25) n",
         "INSERT INTO pawl.fences (scope, key, highest, used_on) SELECT 'old', n, 1, '2020-01-01' FROM generate_series(1, 25) n",
-        "INSERT INTO pawl.runs SELECT 'old', n, 1, '2020-01-01', now() + (n - 24) * interval '1 hour' FROM generate_series(1, 25) n",
+        "INSERT INTO pawl.marks SELECT 'old', n, '', 'me', 1, '2020-01-01', '{}', '{}', now() + (n - 24) * interval '1 hour' FROM generate_series(1, 25) n",
         // This key's token is ahead of the clock, so deleting its row would make the next token
         // smaller.
         "INSERT INTO pawl.locks (id, scope, key, used_on, token) VALUES (-1, 'old', 'ahead', '2020-01-01', 1e13::int8)",

@@ -1,0 +1,44 @@
+//! Reads and changes [marks](pawl_lock::mark), which are part of the lock records.
+
+use pawl_lock::{
+    BackendError, Key, Occurrence,
+    mark::{Mark, MarkRequest, MarkResponse},
+};
+
+use super::{CasBackend, store::Store};
+
+impl<S: Store> CasBackend<S> {
+    /// Implements [`pawl_lock::Backend::read_mark`].
+    pub(super) async fn read_record_mark(
+        &self,
+        key: &Key,
+        occurrence: Option<&Occurrence>,
+    ) -> Result<Option<Mark>, BackendError> {
+        self.store.admit().await?;
+
+        // A `once` run may leave a record behind, and a job's sidecar may exit before its first
+        // scheduled sweep, so sweep now. An inspection must not, because it changes nothing
+        // (invariant: Prompt release).
+        if occurrence.is_some() {
+            self.first_mark.call_once(|| self.sweep_now.notify_one());
+        }
+
+        let (mark, _revision) = self
+            .update_record(key, |update| Ok(update.read_mark(occurrence)))
+            .await?;
+        Ok(mark)
+    }
+
+    /// Implements [`pawl_lock::Backend::change_mark`].
+    pub(super) async fn change_record_mark(
+        &self,
+        request: &MarkRequest,
+    ) -> Result<MarkResponse, BackendError> {
+        self.store.admit().await?;
+
+        let (response, _revision) = self
+            .update_record(&request.key, |update| Ok(update.change_mark(request)))
+            .await?;
+        Ok(response)
+    }
+}

@@ -1,0 +1,99 @@
+//! Builds the calls to the SQL functions for [marks](pawl_lock::mark), and parses their responses.
+
+use std::time::Duration;
+
+use pawl_lock::{
+    BackendError, FencingToken, Key, Occurrence,
+    mark::{
+        LastSuccess, MAX_OCCURRENCES, Mark, MarkChange, MarkRequest, MarkResponse, OccurrenceDigest,
+    },
+    name::percent,
+};
+use serde::Deserialize;
+use tokio_postgres::types::Type;
+
+use super::{
+    calls::{SqlCall, to_millis},
+    connection::{Connection, SqlParam},
+    errors::PostgresError,
+    key::{decode_owner, encode_owner},
+};
+
+/// A mark as the SQL function `read_mark` encodes it: `(is_done, occurrence, owner, token, at_ms,
+/// age_ms)`. Like the owner, the occurrence is percent-encoded.
+#[derive(Deserialize)]
+struct EncodedMark(bool, String, String, u64, i64, u64);
+
+impl EncodedMark {
+    fn decode(self) -> Option<Mark> {
+        let Self(is_done, occurrence, owner, token, at_ms, age_ms) = self;
+        Some(Mark {
+            is_done,
+            last_success: LastSuccess {
+                occurrence: percent::decode(&occurrence).ok()?.parse().ok()?,
+                owner: decode_owner(&owner)?,
+                token: FencingToken::try_new(token).ok()?,
+                at_ms,
+                age: Duration::from_millis(age_ms),
+            },
+        })
+    }
+}
+
+impl Connection {
+    pub(super) async fn read_mark(
+        &self,
+        key: &Key,
+        occurrence: Option<&Occurrence>,
+    ) -> Result<Option<Mark>, BackendError> {
+        let digest = occurrence.map(|occurrence| OccurrenceDigest::of(occurrence).to_string());
+        let mark: Option<EncodedMark> = self
+            .call_for_key(SqlCall::ReadMark, key, &[(&digest, Type::TEXT)])
+            .await?;
+
+        let malformed = || {
+            self.context
+                .backend_error(PostgresError::Protocol("a mark"))
+        };
+        mark.map(|mark| mark.decode().ok_or_else(malformed))
+            .transpose()
+    }
+
+    pub(super) async fn change_mark(
+        &self,
+        request: &MarkRequest,
+    ) -> Result<MarkResponse, BackendError> {
+        let key = &request.key;
+        let hold = request.hold.to_string();
+
+        let is_applied = match &request.change {
+            MarkChange::Add {
+                occurrence,
+                owner,
+                keep,
+            } => {
+                let extra_params: [SqlParam<'_>; 7] = [
+                    (&hold, Type::TEXT),
+                    (&request.token.get().cast_signed(), Type::INT8),
+                    (&OccurrenceDigest::of(occurrence).to_string(), Type::TEXT),
+                    (&to_millis(*keep), Type::INT8),
+                    (&(MAX_OCCURRENCES as u64).cast_signed(), Type::INT8),
+                    (&encode_owner(owner), Type::TEXT),
+                    (&percent::encode(occurrence.as_str()), Type::TEXT),
+                ];
+                self.call_for_key(SqlCall::AddToMark, key, &extra_params)
+                    .await?
+            }
+            MarkChange::Forget => {
+                self.call_for_key(SqlCall::ForgetMark, key, &[(&hold, Type::TEXT)])
+                    .await?
+            }
+        };
+
+        Ok(if is_applied {
+            MarkResponse::Applied
+        } else {
+            MarkResponse::NotOwner
+        })
+    }
+}

@@ -1,0 +1,43 @@
+
+-- Adds an occurrence to the mark or forgets the mark, if the given hold is the exclusive hold.
+--
+-- ARGV: keep_tokens, the hold's id, the lease's token, and how long a call can be in flight. To add
+--       an occurrence, also its digest, how long to keep it, the maximum number of occurrences, the
+--       owner and the occurrence's name.
+-- Returns "applied", or "ended" if the change was refused.
+local id, lease_token, max_delay, new_digest, keep, max_occurrences, owner, occurrence =
+  unpack(ARGV, 2)
+
+load_head(call('GET', HEAD))
+local mark = load_mark()
+
+-- The hold alone does not prove that the change is current. On a Redlock node, its acquire may have
+-- been delayed until later holders have come and gone. So a change is also refused after one with a
+-- larger token, for as long as a call can be in flight. Without that limit, a token from a wrong
+-- clock could block the mark for its whole life.
+local is_overtaken =
+  mark and mark.token + 0 > lease_token + 0 and math.abs(now - mark.since) < max_delay + 0
+if is_overtaken or not (exclusive and exclusive.id == id) then
+  -- An earlier copy of the request may have been applied while the hold was valid.
+  return mark and mark.token == lease_token and 'applied' or 'ended'
+end
+
+-- The token must outlive the calls in flight, even if the mark is forgotten or expires sooner.
+local list, lifetime = {}, max_delay + 0
+if new_digest then
+  list[1], lifetime = new_digest .. ' ' .. now + keep, math.max(lifetime, keep)
+
+  for digest, expiry in occurrences(mark) do
+    if digest ~= new_digest and #list < max_occurrences + 0 then
+      list[#list + 1], lifetime = digest .. ' ' .. expiry, math.max(lifetime, expiry - now)
+    end
+  end
+end
+
+local lines = {
+  FORMAT .. ' ' .. lease_token .. ' ' .. now_text, owner or '', occurrence or '',
+  table.concat(list, ' '),
+}
+-- Some servers would format a large, round number with an exponent, so pass it as a string.
+call('SET', MARK, table.concat(lines, '\n'), 'PX', lifetime .. '')
+return 'applied'

@@ -1,0 +1,173 @@
+//! Marks, which record the runs of a job that have succeeded.
+//!
+//! The key names the job, and an [`Occurrence`] names one run of it. A key has at most one mark. It
+//! lists the last [`MAX_OCCURRENCES`] occurrences that succeeded, each with its own expiry, and
+//! describes the [newest](LastSuccess) of them. It exists until its last occurrence has expired.
+//!
+//! # Why it is correct
+//! * The lock is on the key, so runs of one job never overlap.
+//! * A mark changes only in one step with a check of the hold, and that hold serves no later lease.
+//!   A delayed change therefore takes effect before the next grant, or never.
+//! * A runner reads the mark after its grant, so it sees every change that an earlier holder made.
+//!
+//! `tests/model_marks.rs` checks these rules, and those that Redlock adds to them.
+
+use std::{fmt, num::ParseIntError, str::FromStr, time::Duration};
+
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+
+use crate::{FencingToken, HoldId, Key, Occurrence, Owner, record::codec};
+
+/// How many occurrences a mark lists. An occurrence that is no longer among them runs again.
+pub const MAX_OCCURRENCES: usize = 64;
+
+/// A key's mark, as returned by [`Backend::read_mark`](crate::Backend::read_mark).
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Mark {
+    /// Whether the mark lists the requested occurrence, and that entry has not expired.
+    pub is_done: bool,
+    /// The newest run. Its own entry may have expired before those of older runs.
+    pub last_success: LastSuccess,
+}
+
+/// The newest successful run of a job. For display only.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct LastSuccess {
+    /// The name of the run.
+    pub occurrence: Occurrence,
+    /// The owner of the run's lease.
+    pub owner: Owner,
+    /// The fencing token of the run's lease.
+    pub token: FencingToken,
+    /// When the run was marked as done, in milliseconds since the Unix epoch on the server's clock.
+    pub at_ms: i64,
+    /// How long ago that was.
+    pub age: Duration,
+}
+
+/// The request for [`Backend::change_mark`](crate::Backend::change_mark).
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct MarkRequest {
+    /// The key whose mark is changed.
+    pub key: Key,
+    /// The exclusive hold under which the change is made. It must not serve a later lease.
+    pub hold: HoldId,
+    /// The fencing token of the lease that makes the change.
+    pub token: FencingToken,
+    /// What to change.
+    pub change: MarkChange,
+}
+
+/// A change to a mark.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum MarkChange {
+    /// Adds a successful run as the newest, as [`OccurrenceList::add`] does.
+    Add {
+        /// The name of the run.
+        occurrence: Occurrence,
+        /// The owner of the run's lease.
+        owner: Owner,
+        /// How long the occurrence counts as done, on the server's clock. At least 1 ms.
+        keep: Duration,
+    },
+    /// Removes the mark with all of its occurrences.
+    Forget,
+}
+
+/// The response to [`Backend::change_mark`](crate::Backend::change_mark).
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum MarkResponse {
+    /// The change has taken effect, and every later read reflects it.
+    Applied,
+    /// The backend refused the change, because the hold does not have the key. Some nodes of a
+    /// backend that has several may have applied it nevertheless.
+    NotOwner,
+}
+
+/// The first 128 bits of the SHA-256 hash of an occurrence's name. A mark stores these instead of
+/// the names, so that a full mark takes about 3 kB.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct OccurrenceDigest(u128);
+
+impl OccurrenceDigest {
+    /// Computes the digest of an occurrence.
+    pub fn of(occurrence: &Occurrence) -> Self {
+        let hash = Sha256::digest(occurrence.as_str());
+        let bits = hash[..16]
+            .iter()
+            .fold(0, |bits, byte| bits << 8 | u128::from(*byte));
+        Self(bits)
+    }
+}
+
+/// Formats the digest as 32 lowercase hexadecimal digits.
+impl fmt::Display for OccurrenceDigest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:032x}", self.0)
+    }
+}
+
+impl FromStr for OccurrenceDigest {
+    type Err = ParseIntError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        u128::from_str_radix(text, 16).map(Self)
+    }
+}
+
+/// The last `MAX` occurrences that succeeded, newest first. Times are in milliseconds since the
+/// Unix epoch.
+///
+/// The compare-and-swap stores use this type. Redis and Postgres follow the same rules in Lua and
+/// SQL, and the conformance suite holds all of them to these rules.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
+pub struct OccurrenceList<const MAX: usize = MAX_OCCURRENCES>(Vec<ListEntry>);
+
+/// An occurrence's digest and its expiry.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
+struct ListEntry(#[serde(with = "codec::text")] OccurrenceDigest, i64);
+
+impl<const MAX: usize> OccurrenceList<MAX> {
+    /// Adds an occurrence as the newest, and replaces an earlier entry for it. If the list is full,
+    /// the oldest entry is dropped.
+    ///
+    /// Expired entries keep their place. The result therefore does not depend on the clock, and a
+    /// writer whose clock is ahead cannot drop an entry that is still valid.
+    pub fn add(&mut self, digest: OccurrenceDigest, until_ms: i64) {
+        self.0.retain(|ListEntry(other, _)| *other != digest);
+        self.0.insert(0, ListEntry(digest, until_ms));
+        self.0.truncate(MAX);
+    }
+
+    /// Returns whether the list has an entry for the occurrence that is valid at `wall_ms`.
+    pub fn contains(&self, digest: OccurrenceDigest, wall_ms: i64) -> bool {
+        self.valid_at(wall_ms).any(|other| other == digest)
+    }
+
+    /// Returns whether any entry is valid at `wall_ms`.
+    pub fn has_valid_entry(&self, wall_ms: i64) -> bool {
+        self.valid_at(wall_ms).next().is_some()
+    }
+
+    fn valid_at(&self, wall_ms: i64) -> impl Iterator<Item = OccurrenceDigest> {
+        let entries = self.0.iter();
+        entries
+            .filter_map(move |&ListEntry(digest, until_ms)| (wall_ms < until_ms).then_some(digest))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Digests are stored for 400 days, so they must not change between versions.
+    #[test]
+    fn a_digest_is_the_first_half_of_the_sha_256_hash() {
+        // The test vector of FIPS 180-2, appendix B.1.
+        let digest = OccurrenceDigest::of(&Occurrence::try_new("abc").unwrap());
+
+        assert_eq!(digest.to_string(), "ba7816bf8f01cfea414140de5dae2223");
+        assert_eq!(digest.to_string().parse(), Ok(digest));
+    }
+}

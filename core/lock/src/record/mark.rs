@@ -1,0 +1,142 @@
+//! Stores a key's [mark](crate::mark) in its lock record.
+//!
+//! The mark and the holds are part of one record, so the store's version check makes a change of
+//! the mark atomic with the check of its hold.
+
+use serde::{Deserialize, Serialize};
+
+use super::{LockRecord, RecordUpdate, codec};
+use crate::{
+    FencingToken, Occurrence, Owner,
+    lease::LockMode,
+    mark::{
+        LastSuccess, Mark, MarkChange, MarkRequest, MarkResponse, OccurrenceDigest, OccurrenceList,
+    },
+};
+
+/// The stored form of a [`Mark`]. All fields but the list describe the newest run. Its times are in
+/// milliseconds since the Unix epoch, because a mark outlives the processes that could observe its
+/// age.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct StoredMark {
+    #[serde(with = "codec::text")]
+    occurrence: Occurrence,
+    #[serde(with = "codec::text")]
+    owner: Owner,
+    token: u64,
+    since_ms: i64,
+    #[serde(rename = "done")]
+    list: OccurrenceList,
+}
+
+impl LockRecord {
+    /// Returns whether the record has a mark that is still valid at `wall_ms`, in milliseconds
+    /// since the Unix epoch.
+    pub fn has_mark(&self, wall_ms: i64) -> bool {
+        self.valid_mark(wall_ms).is_some()
+    }
+
+    fn valid_mark(&self, wall_ms: i64) -> Option<&StoredMark> {
+        self.mark
+            .as_deref()
+            .filter(|mark| mark.list.has_valid_entry(wall_ms))
+    }
+}
+
+impl RecordUpdate<'_> {
+    /// Returns the response to [`crate::Backend::read_mark`].
+    pub fn read_mark(&self, occurrence: Option<&Occurrence>) -> Option<Mark> {
+        let wall_ms = self.context.wall_ms;
+        let mark = self.record.valid_mark(wall_ms)?;
+        let digest = occurrence.map(OccurrenceDigest::of);
+
+        Some(Mark {
+            is_done: digest.is_some_and(|digest| mark.list.contains(digest, wall_ms)),
+            last_success: LastSuccess {
+                occurrence: mark.occurrence.clone(),
+                owner: mark.owner.clone(),
+                token: FencingToken::try_new(mark.token).ok()?,
+                at_ms: mark.since_ms,
+                age: self.age(mark.since_ms),
+            },
+        })
+    }
+
+    /// Applies [`crate::Backend::change_mark`] to the record.
+    pub fn change_mark(&mut self, request: &MarkRequest) -> MarkResponse {
+        let token = request.token.get();
+        let hold = self.find_hold(request.hold);
+        if hold.is_none_or(|index| self.record.claims[index].mode != LockMode::Exclusive) {
+            // An earlier copy of the request may have been applied while the hold was valid.
+            return match &self.record.mark {
+                Some(mark) if mark.token == token => MarkResponse::Applied,
+                _ => MarkResponse::NotOwner,
+            };
+        }
+
+        let earlier = self.record.mark.take();
+        match &request.change {
+            MarkChange::Add {
+                occurrence,
+                owner,
+                keep,
+            } => {
+                let mut list = earlier.map(|mark| mark.list).unwrap_or_default();
+                list.add(OccurrenceDigest::of(occurrence), self.wall_ms_after(*keep));
+
+                self.record.mark = Some(Box::new(StoredMark {
+                    occurrence: occurrence.clone(),
+                    owner: owner.clone(),
+                    token,
+                    since_ms: self.context.wall_ms,
+                    list,
+                }));
+                self.is_changed = true;
+            }
+            MarkChange::Forget => self.is_changed |= earlier.is_some(),
+        }
+
+        MarkResponse::Applied
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::{
+        Key,
+        mark::MAX_OCCURRENCES,
+        record::{MAX_CLAIMS, RecordCodec as _},
+    };
+
+    /// A record that is too large cannot be read, so its key could never be locked again.
+    #[test]
+    fn a_full_mark_fits_beside_the_most_claims() {
+        // Quotes are escaped, so they take twice their length.
+        let longest = |len| "\"".repeat(len);
+        let wall_ms = 9_999_999_999_999_u64;
+        let day_ms = 86_400_000;
+        let claim = json!({
+            "id": "f".repeat(32), "owner": longest(Owner::MAX_LEN), "token": wall_ms,
+            "shared": true, "sinceMs": wall_ms, "ttlMs": day_ms, "keepMs": day_ms,
+            "busyKeepMs": day_ms, "revision": u64::MAX, "mayIdle": true, "heartbeat": u64::MAX,
+        });
+        let record = json!({
+            "format": 1, "key": longest(Key::MAX_LEN), "revision": u64::MAX, "writtenMs": wall_ms,
+            "token": wall_ms, "claims": vec![claim; MAX_CLAIMS],
+            "mark": {
+                "occurrence": longest(Occurrence::MAX_LEN), "owner": longest(Owner::MAX_LEN),
+                "token": FencingToken::MAX.get(), "sinceMs": wall_ms,
+                "done": vec![("f".repeat(32), wall_ms); MAX_OCCURRENCES],
+            },
+        });
+
+        let record = LockRecord::parse(record.to_string().as_bytes()).unwrap();
+
+        assert!(record.has_mark(0));
+        assert_eq!(LockRecord::parse(&record.encode()).unwrap(), record);
+    }
+}

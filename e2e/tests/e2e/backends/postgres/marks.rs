@@ -1,0 +1,53 @@
+//! Tests of marks in the face of the purge and of concurrent transactions.
+
+use std::time::Duration;
+
+use pawl_backends::postgres::PostgresMode;
+use pawl_e2e::{
+    harness::{LONG_TTL, acquire_request, done_request},
+    server::postgres::{PostgresOptions, PostgresServer},
+};
+
+use super::fixture::{SCOPE, run_during_transaction, spawn_backend_at};
+
+#[tokio::test]
+async fn a_mark_outlives_the_row_of_its_key_and_its_newest_occurrence() {
+    let server = PostgresServer::start(PostgresOptions::default());
+    let sidecar = spawn_backend_at(&server, PostgresMode::Row);
+    let hold = acquire_request("job");
+    let token = sidecar.expect_granted(&hold).await.token;
+    for (name, keep) in [("long", LONG_TTL), ("brief", Duration::from_millis(1))] {
+        let request = done_request(&hold, token, name, keep);
+        sidecar.expect_applied(&request).await;
+    }
+    sidecar.expect_released(&hold, token).await;
+
+    server.sql("UPDATE pawl.locks SET used_on = used_on - 2");
+    server.sql("SELECT pawl.purge(100)");
+
+    assert_eq!(server.sql("SELECT count(*) FROM pawl.locks"), ["0"]);
+    assert!(sidecar.is_done(&hold.key, "long").await);
+}
+
+/// A change that waits for the key's row while its hold ends has no effect.
+#[tokio::test]
+async fn a_change_is_serialized_with_the_end_of_its_hold() {
+    let server = PostgresServer::start(PostgresOptions::default());
+    let sidecar = spawn_backend_at(&server, PostgresMode::Row);
+    let hold = acquire_request("job");
+    let token = sidecar.expect_granted(&hold).await.token;
+    let request = done_request(&hold, token, "monday", LONG_TTL);
+    sidecar.expect_applied(&request).await;
+
+    let arguments = format!("'={SCOPE}', 'job', '{}'", hold.hold);
+    let is_held = format!("SELECT pawl.lock_if_held({arguments})");
+    assert_eq!(server.sql(&is_held), ["t"]);
+    let forgotten = run_during_transaction(
+        &server,
+        &format!("SELECT pawl.release_lock({arguments});"),
+        &format!("SELECT pawl.forget_mark({arguments})"),
+    );
+
+    assert_eq!(forgotten, ["false"]);
+    assert!(sidecar.is_done(&hold.key, "monday").await);
+}

@@ -1,0 +1,247 @@
+//! Reads and changes the [marks](pawl_lock::mark) of keys. [`super::once`] acquires the leases
+//! whose runs they record.
+
+use std::{rc::Rc, sync::Arc, time::Duration};
+
+use pawl_lock::{
+    BackendError, HoldId, Instant, Key, LossReason, Occurrence,
+    backend::{CallOutcome, RetryAdvice},
+    mark::{LastSuccess, Mark, MarkChange, MarkRequest, MarkResponse},
+};
+
+use super::once::UndeliveredLease;
+use crate::{
+    engine::{
+        AcquireOptions, Engine, EngineError, LeaseId, Policy,
+        options::check_keep,
+        state::{ended_leases::LeaseEnd, policy_backend::PolicyBackend},
+    },
+    metrics::BackendOperation,
+};
+
+/// The delay before the first retry of a failed mark call.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(50);
+
+/// The maximum delay between retries of a failed mark call.
+const MAX_BACKOFF: Duration = Duration::from_secs(1);
+
+/// What the lease of a `once` run adds to its key's mark if the run succeeds.
+#[derive(Clone, Debug)]
+pub(crate) struct PendingMark {
+    /// The sealed hold that serves the lease.
+    pub(super) hold: HoldId,
+    pub(super) occurrence: Occurrence,
+    pub(super) keep: Duration,
+}
+
+impl Engine {
+    /// Marks the run of a lease as done, and releases the lease. Succeeds once the backend has
+    /// stored the mark. Repeating a successful call also succeeds. `keep` overrides the value that
+    /// the acquire specified.
+    ///
+    /// This method is not cancel safe. If the future is dropped, the mark may be written while the
+    /// lease stays active.
+    ///
+    /// # Errors
+    /// * [`EngineError::Lost`], [`EngineError::Released`] or [`EngineError::UnknownLease`] if the
+    ///   lease is not active.
+    /// * [`EngineError::NotOnce`] if the lease does not belong to a run, or
+    ///   [`EngineError::Invalid`] if `keep` is out of range. The lease is not released.
+    /// * [`EngineError::Backend`] if the backend has not responded by the lease's deadline. The
+    ///   mark may have been written. The lease is not released, so the call can be retried.
+    pub async fn mark_done(&self, id: &LeaseId, keep: Option<Duration>) -> Result<(), EngineError> {
+        let Ok(lease) = self.get_lease(id) else {
+            return self
+                .state()
+                .leases
+                .ended
+                .ensure_ended_as(id, LeaseEnd::Done);
+        };
+        let (backend, pending) = {
+            let state = self.state();
+            let lease = state.leases.get(id)?;
+            let pending = lease.mark.as_deref().ok_or(EngineError::NotOnce)?;
+            (Rc::clone(&lease.backend), pending.clone())
+        };
+
+        let request = MarkRequest {
+            key: lease.grants[0].key.clone(),
+            hold: pending.hold,
+            token: lease.grants[0].token,
+            change: MarkChange::Add {
+                keep: check_keep(&pending.occurrence, keep.unwrap_or(pending.keep))?,
+                occurrence: pending.occurrence,
+                owner: lease.owner,
+            },
+        };
+        let retry_until = lease.deadline.instant();
+        let response = self.change_mark(&backend, &request, retry_until).await?;
+
+        // An error only means that the lease has ended in the meantime. The backend's response to
+        // the mark decides the result.
+        let confirm = false;
+        let _ = self.release(id, confirm).await;
+
+        let now = self.clock().now();
+        let ended = &mut self.state().leases.ended;
+        if ended.ensure_ended_as(id, LeaseEnd::Done).is_ok() {
+            // A concurrent retry of this call has already succeeded.
+            return Ok(());
+        }
+
+        let end = match response {
+            MarkResponse::Applied => LeaseEnd::Done,
+            MarkResponse::NotOwner => LeaseEnd::Lost(LossReason::NotOwner),
+        };
+        ended.replace(now, *id, end);
+        ended.ensure_ended_as(id, LeaseEnd::Done)
+    }
+
+    /// Removes a key's mark, so that all of its occurrences can run again. Succeeds also if the key
+    /// has no mark.
+    ///
+    /// The mark is removed under a lease of its own, so the call waits for a run in progress, for
+    /// up to `wait`. Dropping the future releases that lease, and the mark may have been removed.
+    ///
+    /// # Errors
+    /// Returns the errors of [`Engine::acquire`], and [`EngineError::NotForgotten`] if the backend
+    /// no longer had the hold. After [`EngineError::Backend`], the mark may have been removed.
+    pub async fn forget(
+        &self,
+        policy: &Rc<Policy>,
+        key: Key,
+        wait: Option<Duration>,
+    ) -> Result<(), EngineError> {
+        let started = self.clock().now();
+        let wait = wait.unwrap_or(policy.serving_backend()?.settings().wait);
+        let options = AcquireOptions {
+            wait: Some(wait),
+            // Forgetting is not a run, so the policy's `minHold` must not delay the next one.
+            min_hold: Some(Duration::ZERO),
+            ..AcquireOptions::default()
+        };
+        let lease = self.acquire(policy, key.clone(), options).await?;
+
+        let id = lease.lease_id;
+        let _release_on_error = UndeliveredLease::new(self, id);
+        let not_forgotten = || EngineError::NotForgotten { key: key.clone() };
+        let backend = Rc::clone(&self.state().leases.get(&id)?.backend);
+        // Otherwise a delayed request could remove the mark of a run that the same hold serves.
+        let hold = self.state().seal(&id, Duration::ZERO);
+
+        let request = MarkRequest {
+            key: key.clone(),
+            hold: hold.ok_or_else(not_forgotten)?,
+            token: lease.grants[0].token,
+            change: MarkChange::Forget,
+        };
+        let retry_until = lease.deadline.instant().min(started.saturating_add(wait));
+        let response = self.change_mark(&backend, &request, retry_until).await?;
+
+        // As in `mark_done`, the backend's response decides the result.
+        let confirm = false;
+        let _ = self.release(&id, confirm).await;
+
+        match response {
+            MarkResponse::Applied => Ok(()),
+            MarkResponse::NotOwner => Err(not_forgotten()),
+        }
+    }
+
+    /// Returns the newest successful run of a key, or `None` if the key has no mark. This changes
+    /// nothing at the backend, and is not retried.
+    ///
+    /// # Errors
+    /// Returns the same errors as [`Engine::inspect`].
+    pub async fn last_success(
+        &self,
+        policy: &Policy,
+        key: &Key,
+    ) -> Result<Option<LastSuccess>, EngineError> {
+        let backend = policy.serving_backend()?;
+        backend.settings().check_key_allowed(key)?;
+
+        let call = backend.opened.client.read_mark(key, None);
+        let mark = self
+            .call_with_timeout(&backend, key, BackendOperation::Mark, call, |_| "ok")
+            .await?;
+        Ok(mark.map(|mark| mark.last_success))
+    }
+
+    /// Reads a key's mark, and returns the error for the caller of `occurrence` if that is done.
+    pub(super) async fn check_done(
+        &self,
+        backend: &PolicyBackend,
+        key: &Key,
+        occurrence: &Occurrence,
+        retry_until: Instant,
+    ) -> Result<Option<EngineError>, EngineError> {
+        let call = || backend.opened.client.read_mark(key, Some(occurrence));
+        let summarize = |mark: &Option<Mark>| match mark {
+            Some(Mark { is_done: true, .. }) => "done",
+            _ => "not_done",
+        };
+        let mark = self
+            .call_with_retries(backend, key, call, summarize, retry_until)
+            .await?;
+
+        let done = mark.filter(|mark| mark.is_done);
+        Ok(done.map(|mark| EngineError::Done {
+            key: key.clone(),
+            occurrence: occurrence.clone(),
+            run: Some(mark.last_success).filter(|newest| newest.occurrence == *occurrence),
+        }))
+    }
+
+    async fn change_mark(
+        &self,
+        backend: &PolicyBackend,
+        request: &MarkRequest,
+        retry_until: Instant,
+    ) -> Result<MarkResponse, EngineError> {
+        let call = || backend.opened.client.change_mark(request);
+        let summarize = |response: &MarkResponse| match (response, &request.change) {
+            (MarkResponse::Applied, MarkChange::Add { .. }) => "written",
+            (MarkResponse::Applied, MarkChange::Forget) => "forgotten",
+            (MarkResponse::NotOwner, _) => "not_owner",
+        };
+        self.call_with_retries(backend, &request.key, call, summarize, retry_until)
+            .await
+    }
+
+    /// Makes a call for a mark. Retries transient errors with a backoff, as long as the next try
+    /// would start before `retry_until`. The outcome of the final error is unknown if that of any
+    /// try was.
+    async fn call_with_retries<T, F: Future<Output = Result<T, BackendError>>>(
+        &self,
+        backend: &PolicyBackend,
+        key: &Key,
+        call: impl Fn() -> F,
+        summarize: impl Fn(&T) -> &'static str,
+        retry_until: Instant,
+    ) -> Result<T, EngineError> {
+        let mut backoff = INITIAL_BACKOFF;
+        let mut outcome = CallOutcome::NotApplied;
+
+        loop {
+            let operation = BackendOperation::Mark;
+            let attempt = self.call_with_timeout(backend, key, operation, call(), &summarize);
+            let error = match attempt.await {
+                Err(EngineError::Backend { error, .. }) => error,
+                result => return result,
+            };
+
+            if error.outcome() == CallOutcome::Unknown {
+                outcome = CallOutcome::Unknown;
+            }
+            let has_time = self.clock().now().saturating_add(backoff) < retry_until;
+            if error.retry_advice() != RetryAdvice::Backoff || !has_time {
+                let error = Arc::unwrap_or_clone(error).with_outcome(outcome);
+                return Err(backend.wrap_error(error.into()));
+            }
+
+            self.clock().sleep(backoff).await;
+            backoff = (backoff * 2).min(MAX_BACKOFF);
+        }
+    }
+}
