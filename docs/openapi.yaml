@@ -900,7 +900,7 @@ components:
       headers: { Retry-After: { $ref: "#/components/headers/RetryAfter" } }
       content: { application/problem+json: { schema: { $ref: "#/components/schemas/Problem" } } }
     TooMany:
-      description: "`limit_reached`, with `reason` and `limit`"
+      description: "`limit_reached`, with `reason` and, unless that is `overloaded`, `limit`"
       headers: { Retry-After: { $ref: "#/components/headers/RetryAfter" } }
       content: { application/problem+json: { schema: { $ref: "#/components/schemas/Problem" } } }
     Unavailable:

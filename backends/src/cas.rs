@@ -40,9 +40,10 @@ use pawl_lock::{
         RecordUpdate,
         heartbeat::{self, HeartbeatTable},
     },
+    slot::MAX_CALL_TIMEOUT,
 };
 use tokio::{
-    sync::{Notify, Semaphore, SemaphorePermit},
+    sync::Notify,
     time::{sleep, timeout},
 };
 
@@ -74,15 +75,11 @@ const INITIAL_CONFLICT_BACKOFF: Duration = Duration::from_millis(1);
 const MAX_CONFLICT_BACKOFF: Duration = Duration::from_millis(50);
 /// How often to check for holds that are no longer being renewed.
 const CLEANUP_INTERVAL: Duration = Duration::from_millis(500);
-/// The timeout for releasing such a hold.
-const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A [`Backend`] that keeps its locks in a compare-and-swap [`Store`].
 pub struct CasBackend<S> {
     store: S,
     local: LocalState,
-    /// Enforces [`Store::MAX_CALLS`].
-    call_permits: Semaphore,
     /// One mutex per ttl, which serializes its beats. Renewals that wait for the mutex share the
     /// beat that is in flight.
     beat_mutexes: Mutex<HashMap<Duration, Arc<tokio::sync::Mutex<()>>>>,
@@ -103,7 +100,6 @@ impl<S: Store> CasBackend<S> {
         Self {
             store,
             local: LocalState::new(clock, has_watches),
-            call_permits: Semaphore::new(S::MAX_CALLS),
             beat_mutexes: Mutex::default(),
             next_sweep: tokio::sync::Mutex::default(),
             sweep_now: Notify::new(),
@@ -113,15 +109,6 @@ impl<S: Store> CasBackend<S> {
 
     fn now(&self) -> Instant {
         self.local.clock.now()
-    }
-
-    /// Waits until fewer than [`Store::MAX_CALLS`] calls are in flight. If a permit is available,
-    /// this does not yield to other tasks.
-    async fn acquire_permit(&self) -> Option<SemaphorePermit<'_>> {
-        match self.call_permits.try_acquire() {
-            Ok(permit) => Some(permit),
-            Err(_) => self.call_permits.acquire().await.ok(),
-        }
     }
 
     /// Returns the delay before the next try: an exponential backoff with full jitter.
@@ -152,7 +139,6 @@ impl<S: Store> CasBackend<S> {
         mut apply: impl FnMut(&mut RecordUpdate<'_>) -> Result<T, CapacityError>,
     ) -> Result<(T, u64), BackendError> {
         let name = RecordName::Lock(key.clone());
-        let _permit = self.acquire_permit().await;
 
         // Start from the cached record. A record that is not cached usually does not exist, so try
         // to create it without a read. If it does exist, the write conflicts.
@@ -375,7 +361,7 @@ impl<S: Store> CasBackend<S> {
                     self.local.forget_claim(&key, hold);
                     continue;
                 }
-                let removed = timeout(CLEANUP_TIMEOUT, self.remove_claim(&key, hold)).await;
+                let removed = timeout(MAX_CALL_TIMEOUT, self.remove_claim(&key, hold)).await;
                 if let Ok(Err(error)) = removed {
                     tracing::debug!(%error, %key, "failed to release an overdue hold; will retry");
                 }
@@ -469,7 +455,6 @@ impl<S: Store> Backend for CasBackend<S> {
 
     async fn fence(&self, key: &Key, token: FencingToken) -> Result<FenceResult, BackendError> {
         self.store.admit().await?;
-        let _permit = self.acquire_permit().await;
         let name = RecordName::Fence(key.clone());
         let parse = |stored: StoredRecord| match FenceRecord::parse(&stored.value)? {
             fence if fence.key == key.as_str() => Ok((fence, stored.version)),

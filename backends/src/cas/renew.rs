@@ -80,7 +80,6 @@ impl<S: Store> CasBackend<S> {
         };
 
         if !self.local.was_received_since(&request.key, since) {
-            let _permit = self.acquire_permit().await;
             self.read_snapshot(&request.key, &name).await?;
         }
         Ok(())

@@ -274,10 +274,6 @@ pub trait Store: Send + Sync + 'static {
     /// Whether to read an uncached record before writing it, because a rejected write is expensive.
     const READS_FIRST: bool = false;
 
-    /// The maximum number of concurrent calls for keys. Beats are exempt, so that they never wait
-    /// behind other calls.
-    const MAX_CALLS: usize = 1 << 20;
-
     /// Returns the target interval between writes that refresh the queue entries of one record,
     /// however many waiters it has.
     fn queue_write_interval(&self) -> Duration {

@@ -1,10 +1,11 @@
 //! Helpers for HTTP clients that pool their connections. The [connection manager](super::manager)
 //! treats the whole client as one connection.
 //!
-//! A pooled connection carries one request at a time, and TCP detects a dead peer too late. So when
-//! a request gets no response, the client is discarded with its whole pool: the cause (a proxy, a
-//! firewall, a node) usually affects all of its connections. A 5xx response also discards the
-//! client, because the host name may resolve to other, healthy servers.
+//! A pooled connection carries one request at a time, and TCP detects a dead peer too late. So if a
+//! request fails or hangs, and no other request has succeeded in the meantime, the client is
+//! discarded with its whole pool: the cause (a proxy, a firewall, a node) usually affects all of its
+//! connections. A 5xx response counts as a failure, because the host name may resolve to other,
+//! healthy servers. While other requests succeed, only the failed request's connection is closed.
 
 use std::{error::Error, time::Duration};
 
@@ -20,21 +21,38 @@ use pawl_kit::tls::find_tls_reason;
 use pawl_lock::{
     BackendError,
     backend::{CallOutcome, ErrorCategory},
+    slot::MAX_CALL_TIMEOUT,
 };
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tower::BoxError;
 
-use super::manager::OpenConnection;
+use super::{manager::OpenConnection, response_timeout::MIN_TIMEOUT};
 
-/// The timeout of a request. Lock operations have shorter timeouts of their own, but background
-/// work has only this one.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum size of a response body. The largest responses are the pages of a listing.
 const MAX_RESPONSE_BYTES: usize = 32 << 20;
 
-/// Drives a `request` that was issued on `client`, and reads the whole response.
-///
-/// The client is discarded if the request fails, times out, is cancelled or gets a 5xx response.
+/// Decides, when it is dropped, whether the way in which a request ended discards its client.
+struct RequestGuard<'a, C> {
+    client: &'a OpenConnection<C>,
+    sent_at: Instant,
+    /// Whether the server responded properly, or `None` if the request was cancelled.
+    is_success: Option<bool>,
+}
+
+impl<C> Drop for RequestGuard<'_, C> {
+    fn drop(&mut self) {
+        match self.is_success {
+            Some(true) => self.client.record_activity(),
+            // A request that is cancelled early says nothing about the connections.
+            None if self.sent_at.elapsed() < MIN_TIMEOUT => {}
+            _ if self.client.was_active_since(self.sent_at) => {}
+            _ => self.client.discard(),
+        }
+    }
+}
+
+/// Drives a `request` that was issued on `client`, and reads the whole response. The
+/// [module documentation](self) says when this discards the client.
 pub(crate) async fn complete_request<C, B, E>(
     client: &OpenConnection<C>,
     request: impl Future<Output = Result<Response<B>, E>>,
@@ -43,19 +61,23 @@ where
     B: Body<Error: Into<BoxError>>,
     E: Into<BoxError>,
 {
-    let discard_guard = client.discard_on_drop();
+    let mut guard = RequestGuard {
+        client,
+        sent_at: Instant::now(),
+        is_success: None,
+    };
 
-    let response = timeout(REQUEST_TIMEOUT, async {
+    // Lock operations have timeouts of their own, but background work has only this one.
+    let response = timeout(MAX_CALL_TIMEOUT, async {
         let (head, body) = request.await.map_err(Into::into)?.into_parts();
         let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await?;
         Ok::<_, BoxError>(Response::from_parts(head, body.to_bytes()))
     });
-    let response = response.await??;
+    let response = response.await.unwrap_or_else(|elapsed| Err(elapsed.into()));
 
-    if !response.status().is_server_error() {
-        discard_guard.disarm();
-    }
-    Ok(response)
+    let status = response.as_ref().map(Response::status);
+    guard.is_success = Some(status.is_ok_and(|status| !status.is_server_error()));
+    response
 }
 
 /// Creates a connector with TCP keepalive, so that the kernel probes idle connections.
@@ -120,4 +142,42 @@ pub(crate) fn transport_error(
     };
 
     BackendError::new(category, outcome, message)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{convert::Infallible, future::pending};
+
+    use http_body_util::Empty;
+    use tokio::time::sleep;
+    use tokio_util::sync::CancellationToken;
+
+    use super::*;
+
+    type TestResponse = Result<Response<Empty<Bytes>>, Infallible>;
+
+    /// Sends a request that gets no response, and cancels it after `delay`.
+    async fn cancel_after(client: &OpenConnection<()>, delay: Duration) {
+        let request = complete_request(client, pending::<TestResponse>());
+        assert!(timeout(delay, request).await.is_err());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_cancelled_request_discards_the_pool_only_if_nothing_responds() {
+        let client = OpenConnection::new((), CancellationToken::new());
+
+        cancel_after(&client, MIN_TIMEOUT / 2).await;
+        assert!(client.is_in_use());
+
+        let succeeding = complete_request(&client, async {
+            sleep(Duration::from_secs(1)).await;
+            TestResponse::Ok(Response::new(Empty::new()))
+        });
+        let ((), response) =
+            tokio::join!(cancel_after(&client, Duration::from_secs(2)), succeeding);
+        assert!(response.is_ok() && client.is_in_use());
+
+        cancel_after(&client, Duration::from_secs(2)).await;
+        assert!(!client.is_in_use());
+    }
 }

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use pawl_lock::{Ttl, slot::MAX_CALL_TIMEOUT};
 use tokio::time::Instant;
 
 /// The lower bound of the timeout. A healthy server responds faster, so connections are rarely
@@ -14,11 +15,13 @@ pub(crate) const MIN_TIMEOUT: Duration = Duration::from_millis(250);
 const TTL_DIVISOR: u32 = 6;
 /// Replaces [`TTL_DIVISOR`] for a while after a connection has gone silent.
 const TTL_DIVISOR_AFTER_SILENCE: u32 = 4;
-/// How long [`TTL_DIVISOR_AFTER_SILENCE`] applies, which makes the timeout longer.
-const EXTENSION_PERIOD: Duration = Duration::from_secs(10);
+/// The timeout stays extended for one ttl after a silence, so that the next renewal benefits too,
+/// but at least this long.
+const MIN_EXTENSION_PERIOD: Duration = Duration::from_secs(10);
 
 /// The response timeout of a connection, derived from the shortest ttl of the current holds.
 pub(crate) struct ResponseTimeout {
+    /// The upper bound of the timeout while no connection has gone silent.
     max_timeout: Duration,
     state: Mutex<TimeoutInputs>,
 }
@@ -29,8 +32,8 @@ struct TimeoutInputs {
     policy_ttl: Option<Duration>,
     /// The shortest ttl that was recorded, and when that entry expires.
     shortest_recorded: Option<(Duration, Instant)>,
-    /// When a connection last went silent.
-    last_silence: Option<Instant>,
+    /// How many connections have gone silent in a row, and when the last one did.
+    silences: Option<(u32, Instant)>,
 }
 
 impl Default for ResponseTimeout {
@@ -59,9 +62,22 @@ impl ResponseTimeout {
     }
 
     /// Records that a silent connection was replaced. This extends the timeout for a while, so that
-    /// a slow server or machine is not flooded with new connections.
+    /// a slow server or machine is not flooded with new connections, and gets the time to respond
+    /// that the ttl allows.
     pub(crate) fn record_silence(&self, now: Instant) {
-        self.state.lock().last_silence = Some(now);
+        let count = self.recent_silences(now).saturating_add(1);
+        self.state.lock().silences = Some((count, now));
+    }
+
+    /// Returns how many connections have gone silent in a row, or 0 if that was long ago.
+    fn recent_silences(&self, now: Instant) -> u32 {
+        let period = self
+            .shortest_ttl(now)
+            .clamp(MIN_EXTENSION_PERIOD, Ttl::MAX.as_duration());
+        match self.state.lock().silences {
+            Some((count, last_at)) if now < last_at + period => count,
+            _ => 0,
+        }
     }
 
     /// Returns the shortest ttl in use, or [`Duration::MAX`] if there is none.
@@ -75,17 +91,20 @@ impl ResponseTimeout {
         ttls.min().unwrap_or(Duration::MAX)
     }
 
-    /// Returns the timeout that applies at `now`.
+    /// Returns the timeout that applies at `now`. Each recent silence doubles its upper bound.
     pub(crate) fn current(&self, now: Instant) -> Duration {
-        let last_silence = self.state.lock().last_silence;
-        let was_silent = last_silence.is_some_and(|at| now < at + EXTENSION_PERIOD);
-        let divisor = if was_silent {
+        let silences = self.recent_silences(now);
+        let divisor = if silences > 0 {
             TTL_DIVISOR_AFTER_SILENCE
         } else {
             TTL_DIVISOR
         };
+        let max_timeout = self
+            .max_timeout
+            .saturating_mul(2_u32.saturating_pow(silences))
+            .min(MAX_CALL_TIMEOUT);
 
-        (self.shortest_ttl(now) / divisor).clamp(MIN_TIMEOUT, self.max_timeout)
+        (self.shortest_ttl(now) / divisor).clamp(MIN_TIMEOUT, max_timeout)
     }
 }
 
@@ -113,6 +132,22 @@ mod tests {
     }
 
     #[test]
+    fn a_long_ttl_tolerates_a_slow_server() {
+        let start = Instant::now();
+        let timeout = ResponseTimeout::default();
+        timeout.set_policy_ttl(Duration::from_secs(40));
+
+        for expected in [1, 2, 4, 8, 10, 10] {
+            assert_eq!(timeout.current(start), Duration::from_secs(expected));
+            timeout.record_silence(start);
+        }
+
+        let after = |seconds| timeout.current(start + Duration::from_secs(seconds));
+        assert_eq!(after(39), Duration::from_secs(10));
+        assert_eq!(after(40), Duration::from_secs(1));
+    }
+
+    #[test]
     fn the_timeout_grows_after_a_silent_connection() {
         let start = Instant::now();
         let timeout = ResponseTimeout::default();
@@ -124,9 +159,9 @@ mod tests {
             timeout.record_silence(start);
         }
 
-        timeout.record_ttl(Duration::from_millis(1_800), start + EXTENSION_PERIOD);
+        timeout.record_ttl(Duration::from_millis(1_800), start + MIN_EXTENSION_PERIOD);
         assert_eq!(
-            timeout.current(start + EXTENSION_PERIOD),
+            timeout.current(start + MIN_EXTENSION_PERIOD),
             Duration::from_millis(300)
         );
     }

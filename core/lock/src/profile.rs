@@ -27,6 +27,10 @@ pub struct BackendProfile {
     /// Whether a sidecar may retain an idle hold. This requires the backend to show other sidecars
     /// that the hold may be idle.
     pub supports_retention: bool,
+    /// How many renewals of one policy may be in flight. Further ones wait in the sidecar.
+    pub max_renewals: usize,
+    /// How many calls of each other kind, such as acquires or releases, may be in flight.
+    pub max_calls: usize,
     /// The number of round trips needed to acquire a free key and release it, for a sidecar that
     /// has used the key before. Each backend's tests verify this number.
     pub round_trips: usize,
@@ -71,6 +75,9 @@ impl BackendProfile {
         poll_interval: DEFAULT_POLL_INTERVAL,
         expiry: ExpiryMode::Ttl,
         supports_retention: true,
+        // Renewals are sent in batches of about a hundred.
+        max_renewals: 1024,
+        max_calls: 128,
         round_trips: 2,
         exception: "the server loses its data, or its clock jumps",
     };
@@ -115,6 +122,8 @@ impl BackendProfile {
     /// servers.
     pub const ZOOKEEPER: Self = Self {
         name: "zookeeper",
+        // The server responds in order, so a heartbeat waits for every call that is in flight.
+        max_renewals: 256,
         exception: "its nodes are edited or deleted, or a backup is restored",
         ..Self::ETCD
     };
@@ -127,6 +136,9 @@ impl BackendProfile {
         poll_interval: Duration::from_secs(5),
         expiry: ExpiryMode::Observed,
         supports_retention: false,
+        // Each call in flight needs a connection of its own.
+        max_renewals: 32,
+        max_calls: 32,
         exception: "its Lease is edited or deleted, or a backup is restored",
         ..Self::POSTGRES
     };

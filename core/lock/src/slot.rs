@@ -24,7 +24,7 @@
 //!   `now` as lost. A process that was suspended therefore reports `lost` before it does anything
 //!   else.
 //! * **One call.** At most one backend call is in flight. Its start time is the instant of the
-//!   event that caused it.
+//!   event that caused it, unless the driver [sends it later](Slot::record_delayed_call).
 //! * **Unknown outcomes.** An acquire with an unknown outcome is retried with the same [`HoldId`]
 //!   as long as a caller waits. After that, the slot sends abandon calls until the backend responds
 //!   with `Settled`, or until all effects of the attempt must have expired (at least twice the ttl
@@ -59,6 +59,9 @@
 //!   longer ttl is served only after the hold has been renewed with that ttl. While a hold serves a
 //!   lease, it is renewed every third of its ttl. This includes manually renewed leases, so that
 //!   their owners learn in time if the backend loses the hold.
+//! * **Fresh grants.** When a grant is sent to its owner, at least half of the lease's ttl is left,
+//!   and the hold covers the lease's `minHold`. The slot renews an older hold before it grants a
+//!   lease. A driver that sends the grant later checks [`Slot::is_fresh`] again.
 //! * **Reported expiries.** The key stays locked until the latest expiry that was reported to a
 //!   lease's owner, unless the owner releases it or the backend responds that the hold is gone
 //!   (invariant: Reported expiries are binding). If the sidecar ends a lease early, for example in
@@ -87,8 +90,8 @@ pub use action::{
     AcquireRefusal, BackendCall, LeaseChange, ReleaseConfirmation, RenewRefusal, SlotAction,
 };
 pub use event::{
-    Backoff, CallId, CallResponse, NewWaiter, RenewId, ShutdownMode, SlotConfig, SlotEvent,
-    WaiterId,
+    Backoff, CallId, CallResponse, MAX_CALL_TIMEOUT, NewWaiter, RenewId, ShutdownMode, SlotConfig,
+    SlotEvent, WaiterId,
 };
 use jitter::Jitter;
 use leases::ActiveLeases;

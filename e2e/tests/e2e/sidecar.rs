@@ -3,8 +3,10 @@
 
 mod client;
 mod faults;
+mod fresh_grants;
 mod pressure;
 mod readme;
 mod refusals;
 mod shared_keys;
+mod slow_store;
 mod tls;

@@ -122,6 +122,8 @@ impl Engine {
         let now = state.poll_calls(now);
         state.fire_timers(now);
         state.settle(now);
+        state.send_queued_calls(now);
+        state.settle(now);
         state.schedule_wakeup(cx, now, sleep);
 
         if state.close_emptied_backends(&self.inner.metrics) {
@@ -160,10 +162,15 @@ impl Engine {
 }
 
 impl EngineState {
-    /// Schedules a wake-up of the driver no later than the earliest timer or call timeout.
+    /// Schedules a wake-up of the driver no later than the earliest timer, the earliest call timeout
+    /// and the earliest expiry of a queued call.
     fn schedule_wakeup(&mut self, cx: &mut Context<'_>, now: Instant, sleep: &mut SleepFuture) {
         let timeout = self.calls.earliest_timeout().map(|(deadline, _)| deadline);
-        let next = self.timers.next_due().into_iter().chain(timeout).min();
+        let expiries = self
+            .congested_backends
+            .iter()
+            .filter_map(|backend| backend.call_queues.borrow().next_expiry());
+        let next = expiries.chain(self.timers.next_due()).chain(timeout).min();
 
         // Keep the current sleep unless it has elapsed or would end too late.
         let wakeup_at = &mut self.timers.wakeup_at;

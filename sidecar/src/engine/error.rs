@@ -106,6 +106,14 @@ pub enum EngineError {
         /// How long the caller should wait before it retries.
         retry_after: Duration,
     },
+    /// The renewals of the policy's leases are falling behind, so no new lease is granted.
+    #[error(
+        "the sidecar cannot keep up with renewing its leases; give it more CPU, raise lease.ttl, or hold fewer keys"
+    )]
+    Overloaded {
+        /// How long the caller should wait before it retries.
+        retry_after: Duration,
+    },
     /// A backend call failed. If its outcome is [`pawl_lock::backend::CallOutcome::Unknown`], the
     /// engine undoes any effect of the call in the background.
     #[error("{error}")]
@@ -117,7 +125,7 @@ pub enum EngineError {
     },
     /// A key was lost before the lease reached its caller, typically while the acquire was waiting
     /// for other keys. All keys are released.
-    #[error("the key {key} was lost ({}) while other keys were waited for", reason.as_str())]
+    #[error("the key {key} was lost ({}) before the grant could be sent", reason.as_str())]
     LostWhileAcquiring {
         /// The key that was lost.
         key: Key,
@@ -249,7 +257,7 @@ impl EngineError {
             Self::PolicyRefused { .. } => "refused",
             Self::Held { .. } => "held",
             Self::Done { .. } => "done",
-            Self::LimitReached { .. } => "limit",
+            Self::LimitReached { .. } | Self::Overloaded { .. } => "limit",
             Self::Backend { .. } | Self::LostWhileAcquiring { .. } => "backend",
             Self::PolicyDraining { .. } | Self::Draining => "draining",
             _ => "invalid",

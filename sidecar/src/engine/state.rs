@@ -20,6 +20,7 @@ use super::{
     },
 };
 
+pub(super) mod call_queues;
 pub(super) mod calls;
 pub(super) mod ended_leases;
 pub(super) mod health;
@@ -46,6 +47,8 @@ pub(crate) struct EngineState {
     pub(crate) slots: SlotTable,
     pub(crate) timers: TimerQueue,
     pub(crate) calls: CallTable,
+    /// The backends whose [`CallQueues`](call_queues::CallQueues) have queued calls.
+    pub(crate) congested_backends: Vec<Rc<PolicyBackend>>,
     /// One future for each lease that is bound to a process. It resolves to the lease's id when the
     /// process exits, or to `None` if the lease ends first.
     pub(crate) process_watches: FuturesUnordered<LocalBoxFuture<'static, Option<LeaseId>>>,
@@ -87,6 +90,7 @@ impl EngineState {
             slots: SlotTable::new(limits.keys, Arc::clone(&wakeups)),
             timers: TimerQueue::new(Arc::clone(&wakeups)),
             calls: CallTable::new(Arc::clone(&wakeups)),
+            congested_backends: Vec::new(),
             process_watches: FuturesUnordered::new(),
             new_backends: Vec::new(),
             lifecycle: EngineLifecycle::Serving,

@@ -13,11 +13,11 @@ use pawl_lock::{
 
 use crate::engine::{BackendConfig, PolicyOrigin, PolicySettings};
 
-/// The lower bound on the timeout of a backend call, for policies with a very short ttl.
-const MIN_CALL_TIMEOUT: Duration = Duration::from_millis(30);
-/// The upper bound on the timeout of a backend call. Beyond this, an error is more useful to the
-/// caller than further waiting.
-const MAX_CALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// The lower bound on the base timeout of a backend call, for policies with a very short ttl.
+const MIN_BASE_TIMEOUT: Duration = Duration::from_millis(30);
+/// The upper bound on the base timeout. A call gets more time only if its ttl is long, see
+/// [`SlotConfig::call_timeout_for`].
+const MAX_BASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why a policy that passed schema validation still cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -127,7 +127,7 @@ fn slot_config(
             .map_or(BackendProfile::MEMORY, |chosen| chosen.kind().profile())
             .poll_interval,
         // A third of the ttl leaves time for two more renewal attempts before the lease expires.
-        call_timeout: (lease.ttl.as_std() / 3).clamp(MIN_CALL_TIMEOUT, MAX_CALL_TIMEOUT),
+        call_timeout: (lease.ttl.as_std() / 3).clamp(MIN_BASE_TIMEOUT, MAX_BASE_TIMEOUT),
     }
 }
 

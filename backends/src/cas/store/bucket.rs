@@ -169,7 +169,6 @@ impl BucketStore {
 impl Store for BucketStore {
     const PROFILE: BackendProfile = BackendProfile::BUCKET;
     const READS_FIRST: bool = true;
-    const MAX_CALLS: usize = 32;
 
     fn queue_write_interval(&self) -> Duration {
         QUEUE_WRITE_INTERVAL

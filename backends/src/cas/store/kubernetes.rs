@@ -73,7 +73,6 @@ impl KubernetesStore {
 
 impl Store for KubernetesStore {
     const PROFILE: BackendProfile = BackendProfile::KUBERNETES;
-    const MAX_CALLS: usize = 32;
 
     async fn admit(&self) -> Result<(), BackendError> {
         self.config.budget.admit(&self.config.clock).await

@@ -211,9 +211,6 @@ impl ZookeeperStore {
 
 impl Store for ZookeeperStore {
     const PROFILE: BackendProfile = BackendProfile::ZOOKEEPER;
-    // The server responds in order, so a heartbeat write waits for every call that is already in
-    // flight.
-    const MAX_CALLS: usize = 512;
 
     fn record_ttl(&self, ttl: Duration) {
         self.connections.record_ttl(ttl);

@@ -11,7 +11,7 @@ use tokio::{
     task::yield_now,
     time::{Instant, sleep},
 };
-use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::sync::CancellationToken;
 
 use crate::connection::{backoff, response_timeout, response_timeout::ResponseTimeout};
 
@@ -37,6 +37,8 @@ struct PendingCalls {
     /// Since when a response has been outstanding. Cancelling a call does not reset it, so silence
     /// is detected even if every caller gives up early.
     waiting_since: Option<Instant>,
+    /// When data last arrived.
+    last_activity_at: Option<Instant>,
 }
 
 /// Counts a call as pending until it is dropped.
@@ -91,12 +93,6 @@ impl<C> OpenConnection<C> {
         self.closed.cancel();
     }
 
-    /// Returns a guard that discards the connection when it is dropped, unless it is disarmed
-    /// first.
-    pub(crate) fn discard_on_drop(&self) -> DropGuard {
-        self.closed.clone().drop_guard()
-    }
-
     /// Waits until the connection is discarded. Cancel safe.
     pub(crate) async fn discarded(&self) {
         self.discarded.cancelled().await;
@@ -114,8 +110,15 @@ impl<C> OpenConnection<C> {
 
     /// Records that data has arrived, so the connection is not silent.
     pub(crate) fn record_activity(&self) {
+        let now = Instant::now();
         let mut pending = self.pending.lock();
-        pending.waiting_since = (pending.count > 0).then(Instant::now);
+        pending.waiting_since = (pending.count > 0).then_some(now);
+        pending.last_activity_at = Some(now);
+    }
+
+    /// Returns whether any data has arrived since `instant`.
+    pub(crate) fn was_active_since(&self, instant: Instant) -> bool {
+        self.pending.lock().last_activity_at >= Some(instant)
     }
 
     /// Returns the delay before the next connection, so that a server that closes every connection

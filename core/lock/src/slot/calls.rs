@@ -23,8 +23,8 @@ use crate::{
 };
 
 impl Slot {
-    /// Starts a backend call, with a timeout of at most half of `ttl`. If the call acquires or
-    /// renews a hold, the deadline counts from `now`.
+    /// Starts a backend call, with a timeout that depends on `ttl`. If the call acquires or renews a
+    /// hold, the deadline counts from `now`.
     pub(super) fn start_call(
         &mut self,
         now: Instant,
@@ -41,7 +41,7 @@ impl Slot {
         let id = CallId(self.call_count);
         self.call_in_flight = Some((id, now));
 
-        let timeout = self.config.call_timeout.min(ttl.as_duration() / 2);
+        let timeout = self.config.call_timeout_for(ttl);
         actions.push(SlotAction::Call { id, call, timeout });
     }
 
@@ -444,7 +444,11 @@ impl Slot {
                 valid_for,
             }) => {
                 self.last_error = None;
-                hold.apply_renewal(started_at, token, valid_for);
+                let was_off_schedule = hold.is_off_schedule(started_at);
+                hold.apply_renewal(started_at, now, token, valid_for);
+                if was_off_schedule {
+                    hold.spread_next_renewal(started_at, &mut self.jitter);
+                }
                 self.remote_waiter = match remote_waiter {
                     Some(reported) => {
                         Some(RemoteWaiterState::from_response(now, started_at, reported))

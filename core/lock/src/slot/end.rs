@@ -323,8 +323,10 @@ impl Slot {
                 return false;
             };
 
-            let is_finished = (*requested_at <= started_at && hold.attempt.ttl >= active.ttl)
-                || can_renew_locally(now, hold, active.ttl);
+            let is_covered = *requested_at <= started_at
+                && hold.attempt.ttl >= active.ttl
+                && hold.covers_min_hold();
+            let is_finished = is_covered || can_renew_locally(now, hold, active.ttl);
             if is_finished {
                 let deadline = active.deadline(now, hold.deadline);
                 active.record_reported_expiry(deadline.instant());
@@ -492,10 +494,11 @@ impl Slot {
 }
 
 /// Returns whether a lease can be renewed for `ttl` without a backend call. The hold must be
-/// confirmed, its ttl must be at least as long, and at least two thirds of [`Hold::max_validity`]
-/// must remain.
+/// confirmed and cover its `minHold`, its ttl must be at least as long, and at least two thirds of
+/// [`Hold::max_validity`] must remain.
 fn can_renew_locally(now: Instant, hold: &Hold, ttl: Ttl) -> bool {
     hold.unconfirmed_since.is_none()
+        && hold.covers_min_hold()
         && hold.ttl >= ttl
         && hold.deadline.remaining(now) >= hold.max_validity(ttl) / 3 * 2
 }

@@ -41,9 +41,25 @@ pub struct SlotConfig {
     pub retry: Backoff,
     /// How often a waiting attempt repeats its acquire if no [`SlotEvent::MayBeFree`] arrives.
     pub poll_interval: Duration,
-    /// The timeout of a backend call, after which its outcome is unknown. The slot caps it at half
-    /// of the call's ttl.
+    /// The base timeout of a backend call. See [`SlotConfig::call_timeout_for`].
     pub call_timeout: Duration,
+}
+
+/// The upper bound on the timeout of a backend call, however long its ttl is.
+pub const MAX_CALL_TIMEOUT: Duration = Duration::from_secs(30);
+
+impl SlotConfig {
+    /// Returns the timeout of a backend call for a hold with this `ttl`, after which the call's
+    /// outcome is unknown.
+    ///
+    /// The timeout is at least a fifth of the ttl, so that a longer ttl tolerates a slower server,
+    /// and a renewal can still be tried three times. It is at most half of the ttl.
+    pub fn call_timeout_for(&self, ttl: Ttl) -> Duration {
+        let ttl = ttl.as_duration();
+        self.call_timeout
+            .clamp(ttl / 5, ttl / 2)
+            .min(MAX_CALL_TIMEOUT)
+    }
 }
 
 /// A bounded exponential backoff, usually with full jitter ([Exponential Backoff And

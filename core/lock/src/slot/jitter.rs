@@ -60,10 +60,13 @@ impl Jitter {
     /// Returns `interval` shortened at random by up to a quarter, so that sidecars do not all poll
     /// at the same time.
     pub(super) fn poll_delay(&mut self, interval: Duration) -> Duration {
-        let quarter = u64::try_from(interval.as_micros() / 4)
-            .unwrap_or(u64::MAX)
-            .max(1);
-        interval.saturating_sub(Duration::from_micros(self.next_u64() % quarter))
+        interval.saturating_sub(self.below(interval / 4))
+    }
+
+    /// Returns a random duration from zero up to, but not including, `bound`.
+    pub(super) fn below(&mut self, bound: Duration) -> Duration {
+        let micros = u64::try_from(bound.as_micros()).unwrap_or(u64::MAX).max(1);
+        Duration::from_micros(self.next_u64() % micros)
     }
 }
 

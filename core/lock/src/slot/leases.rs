@@ -31,7 +31,7 @@ pub(super) struct ActiveLease {
     max_hold: Duration,
     /// The deadline set by the grant or the owner's last renewal, or `None` if the sidecar renews
     /// the lease.
-    manual_deadline: Option<Deadline>,
+    pub(super) manual_deadline: Option<Deadline>,
     /// When the lease ends because its owner has probably died, or `None` if nothing suggests that.
     orphan_deadline: Option<Deadline>,
     /// Whether the owner has a stream open.

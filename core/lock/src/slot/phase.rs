@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::jitter::Jitter;
 use crate::{
     backend::{HoldGrant, RemoteWaiter},
     lease::{LockMode, QueueOrder},
@@ -68,6 +69,10 @@ pub(super) const HANDOVER_ROUND_TRIPS: u32 = 8;
 
 /// The maximum time that a try-lock waits for a hold that may be idle.
 pub(super) const MAX_IDLE_HOLD_GRACE: Duration = Duration::from_millis(500);
+
+/// By how much a hold may end before its `minHold` without being renewed first. This covers the time
+/// that the sidecar itself needs between the backend's response and the grant.
+const MIN_HOLD_TOLERANCE: Duration = Duration::from_millis(10);
 
 /// An attempt to acquire the key. All of its backend calls use the same id.
 #[derive(Clone, Debug)]
@@ -154,6 +159,9 @@ pub(super) struct Hold {
     /// How long the server keeps the hold after that call. This is `ttl`, unless the server
     /// reported a shorter time.
     pub(super) server_ttl: Duration,
+    /// When the server drops the hold, counted from the response to a call. Unlike `deadline`, this
+    /// is late by the time that the response was under way, so no lease may rely on it.
+    pub(super) kept_until: Instant,
     /// The number of leases that were granted under the current token. Sealing the hold sets it to
     /// the maximum, so that no further lease is granted.
     pub(super) leases_served: u16,
@@ -195,6 +203,7 @@ impl Hold {
             deadline: Deadline::for_hold(attempt.last_call_at, attempt.ttl, valid_for),
             ttl: attempt.ttl,
             server_ttl: server_ttl(attempt.ttl, valid_for),
+            kept_until: now.saturating_add(server_ttl(attempt.ttl, valid_for)),
             renew_at: next_renewal_at(
                 attempt.id,
                 attempt.last_call_at,
@@ -222,11 +231,12 @@ impl Hold {
         self.token.fencing_token(self.leases_served)
     }
 
-    /// Applies a successful renewal that started at `started_at`. `token` is the new token, if the
-    /// backend assigned one. For `valid_for`, see [`HoldGrant::valid_for`].
+    /// Applies a successful renewal that started at `started_at` and finished at `now`. `token` is
+    /// the new token, if the backend assigned one. For `valid_for`, see [`HoldGrant::valid_for`].
     pub(super) fn apply_renewal(
         &mut self,
         started_at: Instant,
+        now: Instant,
         token: Option<BackendToken>,
         valid_for: Option<Duration>,
     ) {
@@ -236,6 +246,7 @@ impl Hold {
         self.deadline = self.deadline.max(deadline);
         self.ttl = self.attempt.ttl;
         self.server_ttl = server_ttl(self.attempt.ttl, valid_for);
+        self.kept_until = self.kept_until.max(now.saturating_add(self.server_ttl));
         self.renew_at = next_renewal_at(self.attempt.id, started_at, self.server_ttl);
         self.renew_failures = 0;
 
@@ -254,6 +265,29 @@ impl Hold {
             // tokens across sidecars, and the old token remains usable.
             self.token_requested_at = started_at;
         }
+    }
+
+    /// Returns whether a renewal that started at `started_at` was not a regular one: it had to
+    /// confirm the hold, or it was late by more than half of the renewal interval.
+    pub(super) fn is_off_schedule(&self, started_at: Instant) -> bool {
+        self.unconfirmed_since.is_some()
+            || started_at.saturating_since(self.renew_at) > self.server_ttl / 6
+    }
+
+    /// Moves the renewal that follows the one at `started_at` to a random earlier time.
+    ///
+    /// A reconnect or a stall makes all holds due at once. Without this, they would be renewed in
+    /// one burst from then on.
+    pub(super) fn spread_next_renewal(&mut self, started_at: Instant, jitter: &mut Jitter) {
+        let earlier_start = started_at.saturating_sub(jitter.below(self.server_ttl / 4));
+        let earlier = next_renewal_at(self.attempt.id, earlier_start, self.server_ttl);
+        self.renew_at = self.renew_at.min(earlier);
+    }
+
+    /// Returns whether the server keeps the key closed for the whole `minHold` even if this sidecar
+    /// never calls it again.
+    pub(super) fn covers_min_hold(&self) -> bool {
+        self.attempt.min_hold_until <= self.kept_until.saturating_add(MIN_HOLD_TOLERANCE)
     }
 
     /// Records that the backend may have lost the hold, and schedules an immediate renewal.

@@ -128,10 +128,12 @@ impl Slot {
         if !is_waiting || attempt.sequence != sequence || attempt.has_unanswered_acquire {
             return;
         }
-        let hold = Hold::new(now, attempt.clone(), granted);
+        let mut hold = Hold::new(now, attempt.clone(), granted);
         if !hold.is_fresh_for(now, attempt.ttl) {
             return;
         }
+        // The notification is not the response to a call, so it may be of any age.
+        hold.kept_until = hold.deadline.instant();
 
         // The backend granted the key to this attempt first, so the remote waiter cannot be older
         // than the local one.
@@ -350,6 +352,9 @@ impl Slot {
         let SlotPhase::Holding(hold) = &mut self.phase else {
             return;
         };
+
+        // A heartbeat may be older than the call, and would then give less than the whole ttl.
+        let is_confirming = is_confirming || !hold.covers_min_hold();
 
         let front = self.queue.front();
         let needs_new_token = front.is_some_and(|front| {

@@ -1,8 +1,8 @@
-//! Methods that read a slot's state or annotate one of its leases, without going through an event.
+//! Methods that read a slot's state or annotate a lease or a call, without going through an event.
 
 use std::time::Duration;
 
-use super::{Slot, SlotView, event::WaiterId, leases::ActiveLease, phase::SlotPhase};
+use super::{BackendCall, Slot, SlotView, event::WaiterId, leases::ActiveLease, phase::SlotPhase};
 use crate::{
     lease::{LeaseRef, LeaseState, LeaseView, LossReason},
     name::HoldId,
@@ -56,35 +56,80 @@ impl Slot {
         }
     }
 
-    /// Makes an exclusive lease the last one that its hold serves, and keeps the key closed until
-    /// `min_hold` has passed since the grant.
+    /// Makes an exclusive lease the last one that its hold serves, and keeps the key closed for
+    /// `min_hold` from `now`. This replaces the `min_hold` of an earlier call.
     ///
     /// Returns the id of the hold, which from now on identifies this lease alone, or `None` if the
-    /// slot does not have the lease. If `min_hold` is not zero, the driver must send an event
-    /// afterwards, because the hold may need an immediate renewal.
-    pub fn seal(&mut self, lease: LeaseRef, min_hold: Duration) -> Option<HoldId> {
-        let lease = self.leases.get(lease)?;
+    /// slot does not have the lease. The hold may not last as long as `min_hold`, so the driver must
+    /// check [`Slot::is_fresh`] before it sends the grant.
+    pub fn seal(&mut self, now: Instant, lease: LeaseRef, min_hold: Duration) -> Option<HoldId> {
+        self.leases.get(lease)?;
         let SlotPhase::Holding(hold) = &mut self.phase else {
             return None;
         };
 
         hold.leases_served = LEASES_PER_HOLD;
         hold.is_retained = false;
-
-        if !min_hold.is_zero() {
-            // The hold's ttl counts from its last backend call. Unless this is the hold's first
-            // lease, that call may be too old for the ttl to cover `min_hold`, so renew now.
-            let first_token = hold.token.fencing_token(0);
-            if first_token != Some(lease.token) {
-                hold.renew_at = lease.granted_at;
-            }
-
+        hold.attempt.min_hold_until = if min_hold.is_zero() {
+            Instant::default()
+        } else {
             // Add a margin, because servers count in whole milliseconds.
-            let until = lease.granted_at.saturating_add(min_hold);
-            hold.attempt.min_hold_until = until.saturating_add(Deadline::GRANULARITY);
-        }
+            now.saturating_add(min_hold + Deadline::GRANULARITY)
+        };
 
         Some(hold.attempt.id)
+    }
+
+    /// Returns whether the grant of a lease may be sent to its owner at `now` (rule: Fresh grants).
+    /// If not, the driver must renew the lease first.
+    pub fn is_fresh(&self, now: Instant, lease: LeaseRef) -> bool {
+        let (Some(lease), SlotPhase::Holding(hold)) = (self.leases.get(lease), &self.phase) else {
+            return false;
+        };
+
+        // `maxHold` and the idle limit are left out, because the caller or the policy chose them.
+        let deadline = lease
+            .manual_deadline
+            .map_or(hold.deadline, |manual| manual.min(hold.deadline));
+        deadline.remaining(now) >= Deadline::validity(lease.ttl) / 2 && hold.covers_min_hold()
+    }
+
+    /// Returns the deadline of the slot's hold, or `None` if it has none.
+    pub const fn hold_deadline(&self) -> Option<Deadline> {
+        match &self.phase {
+            SlotPhase::Holding(hold) => Some(hold.deadline),
+            _ => None,
+        }
+    }
+
+    /// Records that the driver has held back the slot's current call, and sends it at `now`. The
+    /// deadline then counts from `now`, and the age of a queue entry in `call` includes the delay.
+    pub fn record_delayed_call(&mut self, now: Instant, call: &mut BackendCall) {
+        let Some((_, started_at)) = &mut self.call_in_flight else {
+            return;
+        };
+        let delay = now.saturating_since(*started_at);
+        *started_at = started_at.saturating_add(delay);
+
+        let (attempt, acquire) = match (&mut self.phase, call) {
+            (SlotPhase::Holding(hold), BackendCall::Renew(_)) => (&mut hold.attempt, None),
+            (SlotPhase::Acquiring(attempt), BackendCall::Acquire(request)) => {
+                (attempt, Some(request))
+            }
+            (
+                SlotPhase::Releasing {
+                    next: Some(attempt),
+                    ..
+                },
+                BackendCall::Release(request),
+            ) => (attempt, request.next.as_mut()),
+            _ => return,
+        };
+
+        attempt.last_call_at = *started_at;
+        if let Some(entry) = acquire.and_then(|request| request.queue_entry.as_mut()) {
+            entry.age += delay;
+        }
     }
 
     /// Returns a snapshot of the slot at `now`.

@@ -90,7 +90,7 @@ fn spec(backend: &str) -> Value {
 }
 
 /// Starts two sidecars on the same backend, and waits until both can grant locks.
-async fn start_two_sidecars(backend: &str) -> [SidecarProcess; 2] {
+pub(super) async fn start_two_sidecars(backend: &str) -> [SidecarProcess; 2] {
     let spec = spec(backend);
     let (one, other) = tokio::join!(
         SidecarProcess::start_with_identity("one", &spec),
@@ -106,7 +106,7 @@ async fn start_two_sidecars(backend: &str) -> [SidecarProcess; 2] {
 
 /// Returns the lock path of a key, prefixed with the backend's name. The prefix is needed because
 /// both Postgres modes share one server.
-fn lock_path(backend: &str, key: &str) -> String {
+pub(super) fn lock_path(backend: &str, key: &str) -> String {
     SidecarProcess::lock_path(&format!("{backend}/{key}"))
 }
 
@@ -336,7 +336,7 @@ async fn reported_expiries_outlive_the_sidecar(backend: &str) {
 }
 
 /// Acquires a key, waiting up to 20 s for it.
-async fn acquire_with_wait(sidecar: &SidecarProcess, path: &str) -> GrantedLease {
+pub(super) async fn acquire_with_wait(sidecar: &SidecarProcess, path: &str) -> GrantedLease {
     let mut caller = sidecar.connect().await.unwrap();
     caller.acquire(path, r#"{"wait":"20s"}"#).await.unwrap()
 }

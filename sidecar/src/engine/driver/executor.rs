@@ -1,32 +1,65 @@
-//! Starts and polls backend calls, and queues their responses for the slots.
+//! Starts, queues and polls backend calls, and queues their responses for the slots.
 
-use std::{task::Poll, time::Duration};
+use std::{rc::Rc, task::Poll};
 
 use pawl_lock::{
-    BackendError, Instant,
-    slot::{BackendCall, CallId, CallResponse, SlotEvent},
+    BackendError, Deadline, Instant,
+    backend::ErrorCategory,
+    slot::{CallResponse, SlotEvent},
 };
 
 use crate::engine::{
-    SlotId, debug_log,
-    state::{EngineState, calls::InFlightCall},
+    debug_log,
+    state::{
+        EngineState,
+        call_queues::{QueueStep, RequestedCall},
+        calls::{CallKind, InFlightCall},
+        policy_backend::PolicyBackend,
+    },
 };
-use crate::metrics::BackendOperation;
 
 /// The maximum number of calls that the driver polls before it yields to other tasks on the thread.
+/// It also takes at most this many calls from each queue.
 const MAX_POLLS_PER_ITERATION: usize = 128;
 
 impl EngineState {
-    /// Starts a backend call and polls it once, so a backend that needs no server responds
-    /// immediately.
-    pub(crate) fn start_call(
-        &mut self,
-        now: Instant,
-        slot: SlotId,
-        id: CallId,
-        call: BackendCall,
-        timeout: Duration,
-    ) {
+    /// Sends the call that a slot has requested, or queues it if too many of its kind are in flight.
+    pub(crate) fn start_call(&mut self, now: Instant, call: RequestedCall) {
+        let Some(entry) = self.slots.get(call.slot) else {
+            return;
+        };
+
+        let kind = CallKind::of(&call.call);
+        let mut queues = entry.backend.call_queues.borrow_mut();
+        if queues.try_start(kind) {
+            drop(queues);
+            return self.send_call(now, call);
+        }
+
+        // A renewal is useful for as long as its hold lasts. Callers wait for the other calls.
+        let hold_deadline = entry.slot.hold_deadline().map(Deadline::instant);
+        let expires_at = match hold_deadline {
+            Some(hold_deadline) if kind == CallKind::Renew => hold_deadline,
+            _ => now.saturating_add(call.timeout),
+        };
+        queues.push(call, expires_at);
+        self.timers.wake_by(expires_at);
+
+        let is_listed = |backend| Rc::ptr_eq(backend, &entry.backend);
+        if !self.congested_backends.iter().any(is_listed) {
+            self.congested_backends.push(Rc::clone(&entry.backend));
+        }
+    }
+
+    /// Sends a call and polls it once, so a backend that needs no server responds immediately.
+    fn send_call(&mut self, now: Instant, call: RequestedCall) {
+        let RequestedCall {
+            slot,
+            id,
+            call,
+            timeout,
+        } = call;
+        // A slot is never dropped while it has a call.
         let Some(entry) = self.slots.get(slot) else {
             return;
         };
@@ -42,6 +75,47 @@ impl EngineState {
             self.calls.insert(call);
             self.timers.wake_by(deadline);
         }
+    }
+
+    /// Sends the queued calls for which there is room now, and fails those that have expired.
+    pub(crate) fn send_queued_calls(&mut self, now: Instant) {
+        for backend in self.congested_backends.clone() {
+            for kind in CallKind::ALL {
+                self.serve_queue(now, &backend, kind);
+            }
+        }
+
+        self.congested_backends
+            .retain(|backend| backend.call_queues.borrow().next_expiry().is_some());
+    }
+
+    fn serve_queue(&mut self, now: Instant, backend: &PolicyBackend, kind: CallKind) {
+        let renewal_margin = backend.call_timeout() / 2;
+
+        for _ in 0..MAX_POLLS_PER_ITERATION {
+            let step = backend
+                .call_queues
+                .borrow_mut()
+                .next_step(now, kind, renewal_margin);
+            match step {
+                Some(QueueStep::Send(mut call)) => {
+                    self.slots
+                        .record_delayed_call(now, call.slot, &mut call.call);
+                    self.send_call(now, call);
+                }
+                Some(QueueStep::Fail(call)) => {
+                    let finished = SlotEvent::CallFinished {
+                        call: call.id,
+                        response: kind.error_response(queue_timeout_error()),
+                    };
+                    self.slots.push(call.slot, finished);
+                }
+                None => return,
+            }
+        }
+
+        // More calls may be ready. Yield, and continue in the next iteration of the event loop.
+        self.wakeups.driver.wake();
     }
 
     /// Polls the calls that have been woken or have timed out, and lets the slots handle the
@@ -63,7 +137,9 @@ impl EngineState {
             // Poll an overdue call too, because its response may have arrived in the meantime.
             let response = match call.poll() {
                 Poll::Ready(response) => response,
-                Poll::Pending if overdue.is_some() => call.timeout_response(),
+                Poll::Pending if overdue.is_some() => {
+                    call.kind.error_response(BackendError::timeout())
+                }
                 Poll::Pending => continue,
             };
 
@@ -85,16 +161,22 @@ impl EngineState {
         let result = debug_log::summarize(&response);
         let error = result.err().map(BackendError::category);
 
+        backend
+            .call_queues
+            .borrow_mut()
+            .finish(now, call.kind, error.is_none());
+
         let elapsed = now.saturating_since(call.started_at);
+        let operation = call.kind.operation();
         backend
             .metrics
-            .record_backend_call(call.operation, elapsed, error);
-        if call.operation == BackendOperation::Renew {
+            .record_backend_call(operation, elapsed, error);
+        if call.kind == CallKind::Renew {
             backend.metrics.record_renewal(result.unwrap_or("error"));
         }
         if debug_log::is_enabled() {
             let key = self.slots.get(call.slot).map(|entry| &entry.key);
-            debug_log::call(backend, key, call.operation, elapsed, result);
+            debug_log::call(backend, key, operation, elapsed, result);
         }
 
         // Request a health check if this call contradicts the backend's known health: it failed on
@@ -113,4 +195,12 @@ impl EngineState {
             },
         );
     }
+}
+
+/// Returns the error for a call that has expired in its queue.
+fn queue_timeout_error() -> BackendError {
+    BackendError::not_applied(
+        ErrorCategory::Unavailable,
+        "the call was not sent, because too many others are waiting for the backend's response",
+    )
 }

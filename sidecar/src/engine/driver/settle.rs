@@ -7,8 +7,16 @@ use pawl_lock::{
 
 use crate::engine::{
     SlotId,
-    state::{EngineLifecycle, EngineState, slots::LeaseHolder, timers::TimerKind},
+    state::{
+        EngineLifecycle, EngineState, call_queues::RequestedCall, slots::LeaseHolder,
+        timers::TimerKind,
+    },
 };
+
+/// The maximum number of timers that the driver fires before it yields to other tasks on the thread.
+/// This is more than the number of calls that it polls, so that under load due renewals wait in the
+/// call queue, where they are ordered by urgency.
+const MAX_TIMERS_PER_ITERATION: usize = 512;
 
 impl EngineState {
     /// Delivers the queued events to their slots and executes the resulting actions, until the
@@ -37,7 +45,15 @@ impl EngineState {
 
     fn execute_action(&mut self, now: Instant, slot: SlotId, action: SlotAction) {
         match action {
-            SlotAction::Call { id, call, timeout } => self.start_call(now, slot, id, call, timeout),
+            SlotAction::Call { id, call, timeout } => {
+                let call = RequestedCall {
+                    slot,
+                    id,
+                    call,
+                    timeout,
+                };
+                self.start_call(now, call);
+            }
             SlotAction::Grant { waiter, grant } => self.handle_grant(now, slot, waiter, &grant),
             SlotAction::Refuse { waiter, refusal } => self.handle_refusal(slot, waiter, refusal),
             SlotAction::RenewFinished { id, result } => self.leases.finish_renewal(id, result),
@@ -84,9 +100,13 @@ impl EngineState {
         }
     }
 
-    /// Fires the timers that are due at `now`. The caller must call [`Self::settle`] afterwards.
+    /// Fires timers that are due at `now`. If there are many, some stay due for the next iteration
+    /// of the event loop. The caller must call [`Self::settle`] afterwards.
     pub(crate) fn fire_timers(&mut self, now: Instant) {
-        while let Some(timer) = self.timers.take_due(now) {
+        for _ in 0..MAX_TIMERS_PER_ITERATION {
+            let Some(timer) = self.timers.take_due(now) else {
+                return;
+            };
             match timer {
                 TimerKind::SlotTick(id) => self.slots.push_tick(id),
                 TimerKind::RenewAcquiredKeys(waiter) => self.renew_acquired_keys(now, waiter),

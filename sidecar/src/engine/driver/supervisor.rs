@@ -18,8 +18,8 @@ use crate::{
 /// The interval between health checks of a healthy backend.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The timeout of one health check.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout of one health check, unless the policy's ttl gives other calls more time.
+const MIN_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The minimum time between two health checks, which is also the lower bound of the backoff.
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
@@ -162,10 +162,11 @@ async fn check_health(engine: &Engine, backend: &PolicyBackend) -> bool {
 /// Calls the backend's health check with a timeout, and records the call in the metrics.
 async fn probe(clock: &Clock, backend: &PolicyBackend) -> BackendHealth {
     let start = clock.now();
+    let timeout = backend.call_timeout().max(MIN_CHECK_TIMEOUT);
     let result = tokio::select! {
         biased;
         result = backend.opened.client.check() => result,
-        () = clock.sleep(CHECK_TIMEOUT) => Err(BackendError::timeout()),
+        () = clock.sleep(timeout) => Err(BackendError::timeout()),
     };
 
     let elapsed = clock.now().saturating_since(start);

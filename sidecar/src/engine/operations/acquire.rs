@@ -12,6 +12,7 @@ use super::handle::HandleState;
 use crate::engine::{
     AcquireKeys, AcquireOptions, Engine, EngineError, LeaseInfo, LimitKind, Policy, SlotId,
     WaiterHandle, debug_log,
+    error::DEFAULT_RETRY_AFTER,
     options::AcquireDurations,
     state::{
         EngineState,
@@ -27,7 +28,7 @@ impl Engine {
     ///
     /// # Errors
     /// Returns the errors that can be detected without waiting: [`EngineError::Invalid`],
-    /// [`EngineError::KeyNotAllowed`], [`EngineError::LimitReached`],
+    /// [`EngineError::KeyNotAllowed`], [`EngineError::LimitReached`], [`EngineError::Overloaded`],
     /// [`EngineError::PolicyRefused`], [`EngineError::PolicyDraining`] and
     /// [`EngineError::Draining`]. Returns [`EngineError::UnknownPolicy`] if the policy was removed
     /// after it was looked up.
@@ -110,7 +111,7 @@ impl EngineState {
         for key in std::iter::once(&key).chain(&remaining) {
             settings.check_key_allowed(key)?;
         }
-        self.check_limits(&backend)?;
+        self.check_limits(now, &backend)?;
 
         let slot = self.slots.get_or_create(&backend, key, &mut self.timers)?;
         let multi_key = (!remaining.is_empty()).then(|| {
@@ -144,7 +145,14 @@ impl EngineState {
     }
 
     /// Fails if the policy or the sidecar has no room for another waiter or lease.
-    fn check_limits(&self, backend: &PolicyBackend) -> Result<(), EngineError> {
+    fn check_limits(&self, now: Instant, backend: &PolicyBackend) -> Result<(), EngineError> {
+        // Refuse new work before old work is lost (invariant: Bounded resources).
+        if backend.call_queues.borrow().are_renewals_behind(now) {
+            return Err(EngineError::Overloaded {
+                retry_after: DEFAULT_RETRY_AFTER,
+            });
+        }
+
         let max_waiters = backend.settings.borrow().max_waiters as usize;
 
         for (limit, used, max) in [

@@ -2,10 +2,12 @@
 
 use std::{rc::Rc, time::Duration};
 
-use pawl_lock::{HoldId, Instant, Key, LossReason, lease::LeaseGrant, slot::WaiterId};
+use pawl_lock::{
+    BackendError, Deadline, HoldId, Instant, Key, LossReason, lease::LeaseGrant, slot::WaiterId,
+};
 
 use crate::engine::{
-    EngineError, LeaseId, LeaseInfo, SlotId,
+    Engine, EngineError, LeaseId, LeaseInfo, SlotId,
     state::{
         EngineState,
         lease_table::{ActiveLease, LeasedKey, LeasedKeys},
@@ -16,6 +18,21 @@ use crate::engine::{
 
 /// The retry delay suggested to a caller whose lease was lost before it could be delivered.
 const LOST_RETRY_AFTER: Duration = Duration::from_millis(500);
+
+/// A grant that its caller has taken from the `WaiterHandle`.
+pub(crate) enum ClaimedGrant {
+    /// The grant can be sent.
+    Fresh(LeaseInfo),
+    /// The grant must go through [`Engine::refresh_grant`] before it is sent.
+    Stale(LeaseInfo),
+}
+
+/// A guard that releases a lease on drop, unless the lease has been delivered to its caller.
+pub(super) struct UndeliveredLease {
+    engine: Engine,
+    /// Cleared when the lease is delivered.
+    lease_id: Option<LeaseId>,
+}
 
 impl EngineState {
     /// Handles a slot's grant to a waiter. Creates the lease if the waiter now has all of its keys,
@@ -143,31 +160,120 @@ impl EngineState {
         now: Instant,
         granted: LeaseInfo,
         min_hold: Duration,
-    ) -> AcquireResult {
+    ) -> Result<ClaimedGrant, EngineError> {
+        let id = granted.lease_id;
         if !min_hold.is_zero() {
-            self.seal(&granted.lease_id, min_hold);
-        } else if !granted.deadline.has_passed(now) && self.leases.contains(&granted.lease_id) {
-            return Ok(granted);
+            self.seal(&id, min_hold);
+        } else if granted.deadline.remaining(now) >= Deadline::validity(granted.ttl) / 2
+            && self.leases.contains(&id)
+        {
+            return Ok(ClaimedGrant::Fresh(granted));
         }
 
-        let key = &granted.grants[0].key;
-        self.touch(now, &granted.lease_id)
-            .map_err(|error| match error {
-                EngineError::Lost { reason } => lost_while_acquiring(key, reason),
-                _ => lost_while_acquiring(key, LossReason::Expired),
-            })
+        let current = self
+            .touch(now, &id)
+            .map_err(|error| undelivered_error(&granted, error))?;
+        Ok(if self.is_fresh(now, &id) {
+            ClaimedGrant::Fresh(current)
+        } else {
+            ClaimedGrant::Stale(current)
+        })
     }
 
-    /// Makes a lease the last one that each of its holds serves, and keeps its keys closed until
-    /// `min_hold` after the grant. Returns the hold id of the last key. See
+    /// Returns whether every key of a lease [is fresh](pawl_lock::slot::Slot::is_fresh).
+    fn is_fresh(&self, now: Instant, id: &LeaseId) -> bool {
+        self.leases.get(id).is_ok_and(|lease| {
+            lease.keys.as_slice().iter().all(|leased| {
+                let entry = self.slots.get(leased.slot);
+                entry.is_some_and(|entry| entry.slot.is_fresh(now, leased.lease))
+            })
+        })
+    }
+
+    /// Makes a lease the last one that each of its holds serves, and keeps its keys closed for
+    /// `min_hold` from now. Returns the hold id of the last key. See
     /// [`Slot::seal`](pawl_lock::slot::Slot::seal).
     pub(crate) fn seal(&mut self, id: &LeaseId, min_hold: Duration) -> Option<HoldId> {
+        let now = self.clock.now();
         let keys = &self.leases.get(id).ok()?.keys;
 
         let mut hold = None;
         self.slots
-            .update_slots(keys, |slot, lease| hold = slot.seal(lease, min_hold));
+            .update_slots(keys, |slot, lease| hold = slot.seal(now, lease, min_hold));
         hold
+    }
+}
+
+impl Engine {
+    /// Returns a grant that may be sent to its caller. A stale one is renewed first (slot rule:
+    /// Fresh grants). If that fails or the future is dropped, the lease is released.
+    pub(crate) fn refresh_grant(
+        &self,
+        claimed: ClaimedGrant,
+    ) -> impl Future<Output = AcquireResult> + use<> {
+        let (ClaimedGrant::Fresh(granted) | ClaimedGrant::Stale(granted)) = &claimed;
+        let undelivered = UndeliveredLease::new(self, granted.lease_id);
+        let engine = self.clone();
+
+        async move {
+            let fresh = match claimed {
+                ClaimedGrant::Fresh(granted) => granted,
+                ClaimedGrant::Stale(granted) => engine.renew_stale_grant(&granted).await?,
+            };
+            undelivered.mark_delivered();
+            Ok(fresh)
+        }
+    }
+
+    async fn renew_stale_grant(&self, granted: &LeaseInfo) -> AcquireResult {
+        let id = &granted.lease_id;
+        let renewed = self
+            .renew(id, None)
+            .await
+            .map_err(|error| undelivered_error(granted, error))?;
+
+        let state = self.state();
+        if !state.is_fresh(self.clock().now(), id) {
+            let backend = &state.leases.get(id)?.backend;
+            return Err(backend.wrap_error(BackendError::timeout().into()));
+        }
+        Ok(renewed)
+    }
+}
+
+impl UndeliveredLease {
+    pub(super) fn new(engine: &Engine, lease_id: LeaseId) -> Self {
+        Self {
+            engine: engine.clone(),
+            lease_id: Some(lease_id),
+        }
+    }
+
+    pub(super) fn mark_delivered(mut self) {
+        self.lease_id = None;
+    }
+}
+
+impl Drop for UndeliveredLease {
+    fn drop(&mut self) {
+        if let Some(id) = &self.lease_id {
+            // Nobody has used the lease, so its `minHold` does not apply.
+            self.engine.state().seal(id, Duration::ZERO);
+            self.engine.release_now(id);
+        }
+    }
+}
+
+/// Converts the error of an operation on a lease to the error for a caller that has not received
+/// that lease yet.
+fn undelivered_error(granted: &LeaseInfo, error: EngineError) -> EngineError {
+    let key = &granted.grants[0].key;
+    match error {
+        EngineError::NotRenewed { error, retry_after } => {
+            EngineError::Backend { error, retry_after }
+        }
+        EngineError::Lost { reason } => lost_while_acquiring(key, reason),
+        _ => lost_while_acquiring(key, LossReason::Expired),
     }
 }
 

@@ -13,6 +13,7 @@ use std::{
 use futures::future::LocalBoxFuture;
 use pawl_lock::slot::WaiterId;
 
+use super::grant::ClaimedGrant;
 use crate::engine::{Engine, LeaseId, state::waiters::AcquireResult};
 
 /// A future that resolves to the result of a pending acquire.
@@ -50,6 +51,8 @@ pub(crate) enum HandleState {
         LocalBoxFuture<'static, AcquireResult>,
         Rc<Cell<Option<WaiterId>>>,
     ),
+    /// An ordinary acquire whose grant is being renewed before it is returned.
+    Refreshing(LocalBoxFuture<'static, AcquireResult>),
     /// The result has been returned.
     Finished,
 }
@@ -63,7 +66,7 @@ impl WaiterHandle {
         match &self.state {
             HandleState::Queued(id, _) => Some(*id),
             HandleState::Once(_, id) => id.get(),
-            HandleState::Finished => None,
+            HandleState::Refreshing(_) | HandleState::Finished => None,
         }
     }
 
@@ -82,7 +85,9 @@ impl Future for WaiterHandle {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let (id, min_hold) = match &mut self.state {
             HandleState::Queued(id, min_hold) => (*id, *min_hold),
-            HandleState::Once(steps, _) => return steps.as_mut().poll(cx),
+            HandleState::Once(steps, _) | HandleState::Refreshing(steps) => {
+                return steps.as_mut().poll(cx);
+            }
             HandleState::Finished => unreachable!("a future must not be polled after completion"),
         };
 
@@ -97,7 +102,13 @@ impl Future for WaiterHandle {
         drop(state);
 
         self.state = HandleState::Finished;
-        Poll::Ready(result)
+        match result? {
+            ClaimedGrant::Fresh(granted) => Poll::Ready(Ok(granted)),
+            stale @ ClaimedGrant::Stale(_) => {
+                self.state = HandleState::Refreshing(Box::pin(self.engine.refresh_grant(stale)));
+                self.poll(cx)
+            }
+        }
     }
 }
 

@@ -177,11 +177,15 @@ impl Engine {
         backend.record_use();
 
         let start = self.clock().now();
-        let timeout = backend.settings().slot_config.call_timeout;
+        let limited_call = async {
+            // The semaphore is never closed.
+            let _permit = backend.query_permits.acquire().await;
+            call.await
+        };
         let result = tokio::select! {
             biased;
-            result = call => result,
-            () = self.clock().sleep(timeout) => Err(BackendError::timeout()),
+            result = limited_call => result,
+            () = self.clock().sleep(backend.call_timeout()) => Err(BackendError::timeout()),
         };
 
         let elapsed = self.clock().now().saturating_since(start);

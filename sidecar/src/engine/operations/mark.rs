@@ -9,7 +9,7 @@ use pawl_lock::{
     mark::{LastSuccess, Mark, MarkChange, MarkRequest, MarkResponse},
 };
 
-use super::once::UndeliveredLease;
+use super::grant::UndeliveredLease;
 use crate::{
     engine::{
         AcquireOptions, Engine, EngineError, LeaseId, Policy,

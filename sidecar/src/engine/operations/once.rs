@@ -11,35 +11,11 @@ use std::{cell::Cell, rc::Rc, time::Duration};
 
 use pawl_lock::{Key, Occurrence, slot::WaiterId};
 
-use super::{handle::HandleState, mark::PendingMark};
+use super::{grant::UndeliveredLease, handle::HandleState, mark::PendingMark};
 use crate::engine::{
-    AcquireOptions, Engine, EngineError, LeaseId, OnceOptions, Policy, WaiterHandle,
+    AcquireOptions, Engine, EngineError, OnceOptions, Policy, WaiterHandle,
     options::AcquireDurations, state::waiters::AcquireResult,
 };
-
-/// A guard that releases a lease on drop, unless the lease has been delivered to its caller.
-pub(super) struct UndeliveredLease<'a> {
-    engine: &'a Engine,
-    /// Cleared when the lease is delivered.
-    lease_id: Option<LeaseId>,
-}
-
-impl<'a> UndeliveredLease<'a> {
-    pub(super) const fn new(engine: &'a Engine, lease_id: LeaseId) -> Self {
-        Self {
-            engine,
-            lease_id: Some(lease_id),
-        }
-    }
-}
-
-impl Drop for UndeliveredLease<'_> {
-    fn drop(&mut self) {
-        if let Some(id) = &self.lease_id {
-            self.engine.release_now(id);
-        }
-    }
-}
 
 impl Engine {
     /// Validates the acquire of a `once` run, and returns a handle that performs it when polled.
@@ -131,7 +107,7 @@ impl Engine {
         // Check again while holding the lease, because an earlier runner may have finished since
         // the first check.
         let id = granted.lease_id;
-        let mut undelivered = UndeliveredLease::new(self, id);
+        let undelivered = UndeliveredLease::new(self, id);
         let hold = self.state().seal(&id, Duration::ZERO);
         let retry_until = granted
             .deadline
@@ -144,7 +120,8 @@ impl Engine {
 
         // Deliver the lease, and remember what `mark_done` has to add to the mark.
         let now = self.clock().now();
-        let granted = self.state().claim_grant(now, granted, durations.min_hold)?;
+        let claimed = self.state().claim_grant(now, granted, durations.min_hold)?;
+        let granted = self.refresh_grant(claimed).await?;
         self.state().leases.get_mut(&id)?.mark = hold.map(|hold| {
             Box::new(PendingMark {
                 hold,
@@ -153,7 +130,7 @@ impl Engine {
             })
         });
 
-        undelivered.lease_id = None;
+        undelivered.mark_delivered();
         Ok(granted)
     }
 }

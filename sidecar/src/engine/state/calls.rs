@@ -27,6 +27,48 @@ use crate::{engine::SlotId, metrics::BackendOperation};
 /// Identifies a call by the instant at which it times out and a unique sequence number.
 pub(crate) type CallKey = (Instant, u64);
 
+/// The method that a slot calls.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum CallKind {
+    Renew,
+    Release,
+    Abandon,
+    Acquire,
+}
+
+impl CallKind {
+    /// All kinds, the most urgent first.
+    pub(crate) const ALL: [Self; 4] = [Self::Renew, Self::Release, Self::Abandon, Self::Acquire];
+
+    pub(crate) const fn of(call: &BackendCall) -> Self {
+        match call {
+            BackendCall::Renew(_) => Self::Renew,
+            BackendCall::Release(_) => Self::Release,
+            BackendCall::Abandon(_) => Self::Abandon,
+            BackendCall::Acquire(_) => Self::Acquire,
+        }
+    }
+
+    pub(crate) const fn operation(self) -> BackendOperation {
+        match self {
+            Self::Renew => BackendOperation::Renew,
+            Self::Release => BackendOperation::Release,
+            Self::Abandon => BackendOperation::Abandon,
+            Self::Acquire => BackendOperation::Acquire,
+        }
+    }
+
+    /// Wraps an error in the response that matches this kind of call.
+    pub(crate) const fn error_response(self, error: BackendError) -> CallResponse {
+        match self {
+            Self::Renew => CallResponse::Renew(Err(error)),
+            Self::Release => CallResponse::Release(Err(error)),
+            Self::Abandon => CallResponse::Abandon(Err(error)),
+            Self::Acquire => CallResponse::Acquire(Err(error)),
+        }
+    }
+}
+
 /// The backend calls in flight, ordered by timeout.
 pub(crate) struct CallTable {
     in_flight: BTreeMap<CallKey, InFlightCall>,
@@ -39,11 +81,9 @@ pub(crate) struct InFlightCall {
     pub(crate) slot: SlotId,
     pub(crate) id: CallId,
     pub(crate) backend: Rc<PolicyBackend>,
-    pub(crate) operation: BackendOperation,
+    pub(crate) kind: CallKind,
     pub(crate) started_at: Instant,
     response: LocalBoxFuture<'static, CallResponse>,
-    /// Wraps an error in the response variant that matches this call.
-    error_response: fn(BackendError) -> CallResponse,
     waker: Arc<CallWaker>,
 }
 
@@ -72,20 +112,7 @@ impl CallTable {
         now: Instant,
         deadline: Instant,
     ) -> InFlightCall {
-        let (operation, error_response): (_, fn(_) -> _) = match call {
-            BackendCall::Acquire(_) => (BackendOperation::Acquire, |error| {
-                CallResponse::Acquire(Err(error))
-            }),
-            BackendCall::Renew(_) => (BackendOperation::Renew, |error| {
-                CallResponse::Renew(Err(error))
-            }),
-            BackendCall::Release(_) => (BackendOperation::Release, |error| {
-                CallResponse::Release(Err(error))
-            }),
-            BackendCall::Abandon(_) => (BackendOperation::Abandon, |error| {
-                CallResponse::Abandon(Err(error))
-            }),
-        };
+        let kind = CallKind::of(&call);
         let client = Arc::clone(&backend.opened.client);
         self.last_sequence += 1;
 
@@ -93,13 +120,12 @@ impl CallTable {
             slot,
             id,
             backend: Rc::clone(backend),
-            operation,
+            kind,
             started_at: now,
             // Opt out of tokio's cooperative scheduling. Otherwise a task that has used up its
             // budget would see `Pending` for a response that has arrived, and could report a
             // timeout.
             response: unconstrained(call_backend(client, call)).boxed_local(),
-            error_response,
             waker: Arc::new(CallWaker {
                 key: (deadline, self.last_sequence),
                 is_queued: AtomicBool::new(false),
@@ -131,11 +157,6 @@ impl CallTable {
 }
 
 impl InFlightCall {
-    /// Returns the response that reports a timeout of this call.
-    pub(crate) fn timeout_response(&self) -> CallResponse {
-        (self.error_response)(BackendError::timeout())
-    }
-
     pub(crate) fn poll(&mut self) -> Poll<CallResponse> {
         // Clear the flag before polling, so that a wake-up during the poll queues the call again.
         self.waker.is_queued.swap(false, Ordering::AcqRel);

@@ -14,9 +14,9 @@ use pawl_lock::{
     backend::{BackendProfile, RetryAdvice},
     slot::{RetentionStats, SlotConfig},
 };
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 
-use super::{health::BackendHealth, mailbox::Mailbox};
+use super::{call_queues::CallQueues, health::BackendHealth, mailbox::Mailbox};
 use crate::{
     engine::{
         EngineError, SlotId,
@@ -44,6 +44,10 @@ pub(crate) struct PolicyBackend {
     /// The most recent settings. Active leases keep the settings that they were granted with.
     pub(crate) settings: RefCell<Rc<PolicySettings>>,
     pub(crate) health: RefCell<BackendHealth>,
+    /// Limits the slots' calls in flight.
+    pub(crate) call_queues: RefCell<CallQueues>,
+    /// Limits the calls in flight that belong to no slot, such as inspections.
+    pub(crate) query_permits: Semaphore,
     /// How often retained holds were reused, which decides whether holds are retained.
     pub(crate) retention: RefCell<RetentionStats>,
     /// The highest fencing token that this backend has granted to this sidecar.
@@ -92,6 +96,8 @@ impl PolicyBackend {
         settings: Rc<PolicySettings>,
     ) -> Self {
         Self {
+            call_queues: RefCell::new(CallQueues::new(&opened.profile)),
+            query_permits: Semaphore::new(opened.profile.max_calls),
             opened,
             mailbox: Arc::new(mailbox),
             metrics,
@@ -141,6 +147,12 @@ impl PolicyBackend {
 
     pub(crate) fn settings(&self) -> Rc<PolicySettings> {
         Rc::clone(&self.settings.borrow())
+    }
+
+    /// Returns the timeout of a call that belongs to no slot.
+    pub(crate) fn call_timeout(&self) -> Duration {
+        let settings = self.settings.borrow();
+        settings.slot_config.call_timeout_for(settings.ttl)
     }
 
     /// Returns the configuration for the backend's slots. Retention is disabled if other sidecars

@@ -8,7 +8,7 @@ use pawl_lock::{
     backend::RemoteWaiter,
     lease::{LeaseState, LockMode},
     name::HoldIdGenerator,
-    slot::{Slot, SlotAction, SlotEvent, WaiterId},
+    slot::{BackendCall, Slot, SlotAction, SlotEvent, WaiterId},
 };
 use slotmap::SlotMap;
 
@@ -311,6 +311,13 @@ impl SlotTable {
             if let Some(entry) = self.entries.get_mut(leased.slot) {
                 update(&mut entry.slot, leased.lease);
             }
+        }
+    }
+
+    /// See [`Slot::record_delayed_call`].
+    pub(crate) fn record_delayed_call(&mut self, now: Instant, id: SlotId, call: &mut BackendCall) {
+        if let Some(entry) = self.entries.get_mut(id) {
+            entry.slot.record_delayed_call(now, call);
         }
     }
 

@@ -214,27 +214,27 @@ fn a_slow_response_reaches_the_waiting_caller() {
 #[test]
 fn a_response_that_is_ready_at_the_timeout_is_accepted() {
     with_harness(SPEC, async |harness| {
+        let leases: Vec<_> = (0..300)
+            .map(|number| harness.grant(&format!("k{number}")).lease_id)
+            .collect();
         let gate = Arc::<Gate>::default();
         harness.script.set(
-            BackendOperation::Acquire,
+            BackendOperation::Renew,
             ScriptedResponse::Delay(Arc::clone(&gate)),
         );
-        let begin_acquire = |n| {
-            harness
-                .begin_acquire(&format!("k{n}"), AcquireOptions::default())
-                .unwrap()
-        };
-        let waiters: Vec<_> = (0..300).map(begin_acquire).collect();
-        run_tasks().await;
+        harness.advance_secs(1).await;
+        assert_eq!(harness.script.calls(BackendOperation::Renew), 300);
 
         gate.open();
         harness.jump_clock(Duration::from_millis(1_100));
+        // A renewal that is wrongly reported as timed out must not be repaired by the next one.
+        harness
+            .script
+            .set(BackendOperation::Renew, ScriptedResponse::Hang);
         run_tasks().await;
 
-        for mut waiter in waiters {
-            poll_once(&mut waiter)
-                .expect("the result should be ready")
-                .unwrap();
+        for lease in leases {
+            assert!(!harness.engine.get_lease(&lease).unwrap().is_uncertain);
         }
     });
 }

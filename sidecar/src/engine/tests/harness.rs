@@ -53,6 +53,8 @@ pub(super) enum ScriptedResponse {
     Hang,
     /// Forward the call once the gate is open.
     Delay(Arc<Gate>),
+    /// Forward the call, and deliver its response after this time on the given clock.
+    Slow(Clock, Duration),
     /// Forward the call, but never deliver its response.
     DropResponse,
     /// Return an error. The call has no effect.
@@ -129,6 +131,11 @@ impl BackendScript {
             ScriptedResponse::Delay(gate) => {
                 gate.wait().await;
                 call.await
+            }
+            ScriptedResponse::Slow(clock, latency) => {
+                let response = call.await;
+                clock.sleep(latency).await;
+                response
             }
             ScriptedResponse::DropResponse => {
                 let _ = call.await;
@@ -466,6 +473,24 @@ impl Harness {
     /// Advances the clock in one step without running any task, as if the process were suspended.
     pub(super) fn jump_clock(&self, duration: Duration) {
         self.clock_handle.advance(duration);
+    }
+
+    /// Delays the responses to all calls of one operation.
+    pub(super) fn set_latency(&self, operation: BackendOperation, latency: Duration) {
+        let clock = self.engine.clock().clone();
+        self.script
+            .set(operation, ScriptedResponse::Slow(clock, latency));
+    }
+
+    /// Advances the clock until an acquire has finished, and returns its result.
+    pub(super) async fn finish(&self, mut waiter: WaiterHandle) -> Result<LeaseInfo, EngineError> {
+        for _ in 0..2_000 {
+            if let Some(result) = poll_once(&mut waiter) {
+                return result;
+            }
+            self.advance(Duration::from_millis(50)).await;
+        }
+        panic!("the acquire did not finish within 100 s");
     }
 
     /// Returns the number of holders that a key has at the backend.

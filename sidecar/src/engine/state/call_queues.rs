@@ -1,0 +1,156 @@
+//! Limits the calls that the slots of one backend have in flight (invariant: Bounded resources).
+//!
+//! Each [kind of call](CallKind) has its own limit and its own queue. A renewal therefore never
+//! waits behind an acquire, and releases and cleanup make progress however many renewals are due.
+//! A slot has at most one call, so the number of slots bounds the queues.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use pawl_lock::{
+    Instant,
+    backend::BackendProfile,
+    slot::{BackendCall, CallId},
+};
+
+use super::calls::CallKind;
+use crate::engine::SlotId;
+
+/// A call that a slot has requested, and that has not been sent yet.
+#[derive(Debug)]
+pub(crate) struct RequestedCall {
+    pub(crate) slot: SlotId,
+    pub(crate) id: CallId,
+    pub(crate) call: BackendCall,
+    /// How long to wait for the response once the call has been sent.
+    pub(crate) timeout: Duration,
+}
+
+/// What to do next about the queued calls of a backend.
+#[derive(Debug)]
+pub(crate) enum QueueStep {
+    /// Send this call. It already counts as in flight.
+    Send(RequestedCall),
+    /// Fail this call without sending it, because it has expired in the queue.
+    Fail(RequestedCall),
+}
+
+/// The call queues of one backend.
+#[derive(Debug)]
+pub(crate) struct CallQueues {
+    /// One queue for each kind, in the order of [`CallKind::ALL`].
+    queues: [CallQueue; CallKind::ALL.len()],
+    last_sequence: u64,
+    /// When a call last succeeded.
+    last_success_at: Instant,
+}
+
+#[derive(Debug)]
+struct CallQueue {
+    in_flight: usize,
+    max_in_flight: usize,
+    /// The queued calls, by the instant at which they expire and a unique sequence number.
+    queued: BTreeMap<(Instant, u64), Box<RequestedCall>>,
+}
+
+impl CallQueues {
+    pub(crate) fn new(profile: &BackendProfile) -> Self {
+        let queues = CallKind::ALL.map(|kind| CallQueue {
+            in_flight: 0,
+            max_in_flight: match kind {
+                CallKind::Renew => profile.max_renewals,
+                CallKind::Release | CallKind::Acquire => profile.max_calls,
+                // Every lost hold is abandoned, which must not cause the loss of further holds.
+                CallKind::Abandon => profile.max_calls.div_ceil(4),
+            },
+            queued: BTreeMap::new(),
+        });
+
+        Self {
+            queues,
+            last_sequence: 0,
+            last_success_at: Instant::default(),
+        }
+    }
+
+    /// Counts a new call as in flight and returns `true`, unless it has to be queued.
+    pub(crate) fn try_start(&mut self, kind: CallKind) -> bool {
+        let queue = &mut self.queues[kind as usize];
+        let has_room = queue.in_flight < queue.max_in_flight && queue.queued.is_empty();
+        queue.in_flight += usize::from(has_room);
+        has_room
+    }
+
+    /// Records that a call in flight has finished.
+    pub(crate) fn finish(&mut self, now: Instant, kind: CallKind, is_success: bool) {
+        self.queues[kind as usize].in_flight -= 1;
+        if is_success {
+            self.last_success_at = now;
+        }
+    }
+
+    /// Queues a call, which fails if it has not been sent by `expires_at`.
+    pub(crate) fn push(&mut self, call: RequestedCall, expires_at: Instant) {
+        self.last_sequence += 1;
+        self.queues[CallKind::of(&call.call) as usize]
+            .queued
+            .insert((expires_at, self.last_sequence), Box::new(call));
+    }
+
+    /// Removes a call of this kind that has expired, or for which there is room now.
+    ///
+    /// The call that expires first is sent first. The exception is a renewal that expires within
+    /// `renewal_margin`, which waits until no other one is left. Its response would probably be too
+    /// late, and if every renewal were sent that late, every hold would be lost.
+    pub(crate) fn next_step(
+        &mut self,
+        now: Instant,
+        kind: CallKind,
+        renewal_margin: Duration,
+    ) -> Option<QueueStep> {
+        let queue = &mut self.queues[kind as usize];
+        let first = queue.queued.first_entry()?;
+        let (expires_at, _) = *first.key();
+        if expires_at <= now {
+            return Some(QueueStep::Fail(*first.remove()));
+        }
+        if queue.in_flight >= queue.max_in_flight {
+            return None;
+        }
+
+        let earliest_expiry = match kind {
+            CallKind::Renew => now.saturating_add(renewal_margin),
+            _ => now,
+        };
+        let in_time = queue.queued.range((earliest_expiry, 0)..).next();
+        let (&key, _) = in_time.or_else(|| queue.queued.last_key_value())?;
+
+        let call = queue.queued.remove(&key)?;
+        queue.in_flight += 1;
+        Some(QueueStep::Send(*call))
+    }
+
+    /// Returns when the first queued call expires, or `None` if no call is queued.
+    pub(crate) fn next_expiry(&self) -> Option<Instant> {
+        let first_keys = self
+            .queues
+            .iter()
+            .filter_map(|queue| queue.queued.keys().next());
+        first_keys.map(|(expires_at, _)| *expires_at).min()
+    }
+
+    /// Returns whether renewals are falling behind although the backend responds: a renewal is still
+    /// queued while less than half of its ttl is left.
+    pub(crate) fn are_renewals_behind(&self, now: Instant) -> bool {
+        let renewals = &self.queues[CallKind::Renew as usize].queued;
+        let Some(((hold_deadline, _), first)) = renewals.first_key_value() else {
+            return false;
+        };
+        let BackendCall::Renew(request) = &first.call else {
+            return false;
+        };
+
+        // If nothing has succeeded since then, the backend is unreachable instead of overloaded.
+        let late_since = hold_deadline.saturating_sub(request.ttl.as_duration() / 2);
+        late_since <= now && late_since <= self.last_success_at
+    }
+}
