@@ -49,6 +49,9 @@ pub enum HistoryEvent {
         /// Whether the sidecar renews the lease automatically, as opposed to the worker.
         #[serde(rename = "isRenewed")]
         is_auto_renewed: bool,
+        /// The occurrence, if this is the acquire of a `once` run.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        occurrence: Option<String>,
     },
     /// The acquire was granted.
     Granted {
@@ -57,6 +60,13 @@ pub enum HistoryEvent {
         /// The expiry that the grant reported.
         #[serde(rename = "told")]
         expiry: ReportedExpiry,
+    },
+    /// The grant had much less than half of its ttl left.
+    ShortGrant {
+        /// The lease's ttl.
+        ttl_ms: u64,
+        /// The time that was left.
+        expires_in_ms: u64,
     },
     /// The acquire was refused.
     Refused {
@@ -89,6 +99,8 @@ pub enum HistoryEvent {
     /// reported expiry.
     #[serde(rename = "leave")]
     Leak,
+    /// The work of a `once` run has succeeded, so the release that follows asks for a mark.
+    RunSucceeded,
     /// The worker sends a release, or closes the stream that the lease is bound to.
     Release,
     /// The sidecar confirmed the release.
@@ -154,13 +166,16 @@ impl HistoryEvent {
         match self {
             Self::Acquire { .. } | Self::Release => "invoke",
             Self::Refused { .. }
+            | Self::ShortGrant { .. }
             | Self::Stuck { .. }
             | Self::Died { .. }
             | Self::Write {
                 is_applied: false, ..
             } => "fail",
             Self::Unknown => "unknown",
-            Self::Leak | Self::Fault { .. } | Self::KeyDeleted { .. } => "info",
+            Self::Leak | Self::RunSucceeded | Self::Fault { .. } | Self::KeyDeleted { .. } => {
+                "info"
+            }
             Self::Granted { .. }
             | Self::ExpiryReported(_)
             | Self::Write { .. }
@@ -190,8 +205,11 @@ pub struct HistoryStats {
     pub acquires: u32,
     /// Acquires that were granted.
     pub granted: u32,
-    /// Acquires that got no response, or were refused for another reason than a held key.
+    /// Acquires that got no response, or were refused for another reason than a held key or a
+    /// finished run.
     pub failed: u32,
+    /// `once` runs that were skipped, because their occurrence was already done.
+    pub skipped_runs: u32,
     /// Leases whose holder learned of their loss.
     pub lost: u32,
     /// Writes that a resource accepted.
@@ -209,6 +227,8 @@ pub struct HistoryStats {
 pub const BUSY_MACHINE_FAULT: &str = "BusyMachine";
 /// The HTTP status of an acquire that is refused because the key is held.
 const STATUS_LOCKED: u16 = 423;
+/// The error code of a `once` run whose occurrence has already succeeded.
+const ALREADY_DONE: &str = "already_done";
 
 /// Counts the events in a history.
 pub fn count_events(history: &[HistoryEntry]) -> HistoryStats {
@@ -218,6 +238,7 @@ pub fn count_events(history: &[HistoryEntry]) -> HistoryStats {
             HistoryEvent::Acquire { .. } => &mut stats.acquires,
             HistoryEvent::Granted { .. } => &mut stats.granted,
             HistoryEvent::Refused { status, .. } if *status == STATUS_LOCKED => continue,
+            HistoryEvent::Refused { code, .. } if code == ALREADY_DONE => &mut stats.skipped_runs,
             HistoryEvent::Refused { .. } | HistoryEvent::Unknown => &mut stats.failed,
             HistoryEvent::Lost { .. } => &mut stats.lost,
             HistoryEvent::Write {

@@ -14,6 +14,16 @@ use tokio::{net::TcpStream, task::JoinSet};
 /// A connection failure, or a response with an unexpected status.
 pub type HttpError = Box<dyn std::error::Error + Send + Sync>;
 
+/// The error for a request that got an ordinary response instead of an event stream.
+#[derive(Debug, thiserror::Error)]
+#[error("stream: {status} {body}")]
+pub struct StreamRefused {
+    /// The status of the response.
+    pub status: StatusCode,
+    /// The body of the response, which is a problem document.
+    pub body: String,
+}
+
 /// An HTTP/1.1 connection to a server, and the task that drives it.
 #[derive(Debug)]
 pub struct HttpConnection {
@@ -210,7 +220,8 @@ impl HttpConnection {
 
         let status = response.status();
         let text = response.into_body().collect().await?.to_bytes();
-        Err(format!("stream: {status} {}", String::from_utf8_lossy(&text)).into())
+        let body = String::from_utf8_lossy(&text).into_owned();
+        Err(StreamRefused { status, body }.into())
     }
 }
 

@@ -12,6 +12,7 @@ use super::{HistoryEntry, HistoryEvent, ReportedExpiry};
 pub use violation::Violation;
 
 mod intervals;
+mod runs;
 #[cfg(test)]
 mod tests;
 mod violation;
@@ -79,6 +80,7 @@ pub fn find_violations(history: &[HistoryEntry], level: GuaranteeLevel) -> Vec<V
     }
 
     if level >= GuaranteeLevel::Exclusion {
+        violations.extend(runs::check_runs(history));
         violations.extend(check_expiries(history));
         violations.extend(check_losses(history, &intervals, &deleted_keys));
         violations.extend(check_try_locks(history));
@@ -87,10 +89,18 @@ pub fn find_violations(history: &[HistoryEntry], level: GuaranteeLevel) -> Vec<V
     violations
 }
 
-/// Converts an entry that is a violation in itself, at every level: a stuck key or a sidecar's
-/// exit.
+/// Converts an entry that is a violation in itself, at every level: a short grant, a stuck key or
+/// a sidecar's exit.
 fn as_violation(entry: &HistoryEntry) -> Option<Violation> {
     match &entry.event {
+        &HistoryEvent::ShortGrant {
+            ttl_ms,
+            expires_in_ms,
+        } => Some(Violation::ShortGrant {
+            lease: entry.lease,
+            ttl_ms,
+            expires_in_ms,
+        }),
         HistoryEvent::Stuck { key, last_error } => Some(Violation::StuckKey {
             key: key.clone(),
             last_error: last_error.clone(),

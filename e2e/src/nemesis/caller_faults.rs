@@ -39,6 +39,7 @@ impl NemesisHarness {
             is_shared: false,
             is_try: false,
             is_auto_renewed: true,
+            occurrence: None,
         };
         context.record(sidecar, lease, acquire);
 

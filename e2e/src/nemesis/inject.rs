@@ -26,6 +26,9 @@ use crate::{
 
 /// The pause between two faults, during which sidecars reconnect and workers make progress.
 const PAUSE_BETWEEN_FAULTS: Duration = Duration::from_millis(300);
+/// How long it takes until the last lease has ended and every sidecar has disconnected, which it
+/// does 60 to 70 s after its last use of a backend.
+const IDLE_TIME: Duration = Duration::from_secs(95);
 
 impl NemesisHarness {
     /// Injects each fault of the plan in order, and records it in the history.
@@ -39,6 +42,10 @@ impl NemesisHarness {
             let began = context.now();
             if fault == Fault::DeleteKey {
                 self.delete_keys(context).await;
+            } else if fault == Fault::GoIdle {
+                context.set_workers_paused(true);
+                sleep(IDLE_TIME).await;
+                context.set_workers_paused(false);
             } else if fault == Fault::ResetCaller {
                 // The acquire may still fail because of the previous fault.
                 drop(self.reset_caller(context, sidecar).await);
@@ -131,7 +138,11 @@ impl NemesisHarness {
             }
             Fault::DelayReplica => self.delay_replica(sidecar, beyond_ttl).await,
             // `inject_faults` handles these, directly or through `try_inject_failover`.
-            Fault::DeleteKey | Fault::ResetCaller | Fault::MoveSlots | Fault::LoseWrites => {}
+            Fault::DeleteKey
+            | Fault::GoIdle
+            | Fault::ResetCaller
+            | Fault::MoveSlots
+            | Fault::LoseWrites => {}
             Fault::ChangeTtl => self.change_ttl().await,
             Fault::RemovePolicy => self.remove_policies().await,
             Fault::MovePolicy => self.move_policies().await,

@@ -15,6 +15,9 @@ pub(super) const IDLE_POLICY: &str = "idle";
 /// The `maxHold` of both policies, which limits the lifetime of every lease.
 pub(super) const MAX_HOLD: Duration = Duration::from_secs(8);
 
+/// The interval between two occurrences of the job.
+pub(super) const OCCURRENCE_INTERVAL: Duration = Duration::from_millis(700);
+
 /// The kind of application that a worker simulates.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum WorkerRole {
@@ -24,6 +27,8 @@ pub(super) enum WorkerRole {
     LongHolder,
     /// Repeatedly sends try-locks for a key that only pollers use.
     Poller,
+    /// Runs each occurrence of a job with `once`, as the job runners at the other sidecars do.
+    JobRunner,
 }
 
 /// How a lock is acquired.
@@ -61,6 +66,27 @@ pub(super) enum LeaseEnding {
     Oversleep,
 }
 
+/// How a lease without a stream is released.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum ReleaseMethod {
+    /// Without waiting for the backend.
+    Plain,
+    /// With `?confirm=true`.
+    Confirmed,
+    /// With `?done=true`, which marks the run as done.
+    Done,
+}
+
+impl ReleaseMethod {
+    pub(super) const fn query(self) -> &'static str {
+        match self {
+            Self::Plain => "",
+            Self::Confirmed => "?confirm=true",
+            Self::Done => "?done=true",
+        }
+    }
+}
+
 /// The parameters of one use of a lock, from the acquire to the release.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct LockOperation {
@@ -78,15 +104,20 @@ pub(super) struct LockOperation {
     max_hold: Option<Duration>,
     /// Whether the worker renews the lease instead of the sidecar.
     pub(super) renews_manually: bool,
+    /// The occurrence to run, if this is a `once` run.
+    pub(super) occurrence: Option<String>,
+    pub(super) release: ReleaseMethod,
 }
 
 impl LockOperation {
-    /// Generates the next operation for a worker with the given role.
+    /// Generates the next operation for a worker with the given role. `elapsed` is the time since
+    /// the start of the round.
     pub(super) fn random(
         rng: &mut StdRng,
         backend: BackendSetup,
         role: WorkerRole,
         worker: u32,
+        elapsed: Duration,
     ) -> Self {
         let try_lock = Self {
             policy: PLAIN_POLICY,
@@ -100,6 +131,8 @@ impl LockOperation {
             ttl: None,
             max_hold: None,
             renews_manually: false,
+            occurrence: None,
+            release: ReleaseMethod::Plain,
         };
 
         match role {
@@ -113,6 +146,22 @@ impl LockOperation {
                 check: Some(LeaseCheck::Get),
                 hold_time: Duration::from_millis(rng.random_range(3000..6000)),
                 max_wait: Duration::from_secs(5),
+                ..try_lock
+            },
+            WorkerRole::JobRunner => Self {
+                keys: vec!["job".to_owned()],
+                hold_time: Duration::from_millis(rng.random_range(5..300)),
+                max_wait: Duration::from_secs(3),
+                occurrence: Some(format!(
+                    "run-{}",
+                    elapsed.as_millis() / OCCURRENCE_INTERVAL.as_millis()
+                )),
+                // Some runs fail.
+                release: if rng.random_bool(0.8) {
+                    ReleaseMethod::Done
+                } else {
+                    ReleaseMethod::Plain
+                },
                 ..try_lock
             },
         }
@@ -173,12 +222,25 @@ impl LockOperation {
             // Limits how long a leaked lease blocks its key, since the sidecar keeps renewing it.
             max_hold: (ending == LeaseEnding::Leak && !renews_manually).then(|| backend.max_ttl()),
             renews_manually,
+            occurrence: None,
+            release: if rng.random_bool(0.3) {
+                ReleaseMethod::Confirmed
+            } else {
+                ReleaseMethod::Plain
+            },
         }
+    }
+
+    /// Returns whether the grant must have at least half of its ttl left. The exceptions are a
+    /// replay, the idle limit, and `maxHold`, which counts from the first of several keys.
+    pub(super) fn expects_fresh_grant(&self) -> bool {
+        self.method != AcquireMethod::Retried && self.policy == PLAIN_POLICY && self.keys.len() == 1
     }
 
     /// Returns the path of the acquire request.
     pub(super) fn path(&self) -> String {
         match &self.keys[..] {
+            [key] if self.occurrence.is_some() => format!("/v1/once/{}/{key}", self.policy),
             [key] => format!("/v1/locks/{}/{key}", self.policy),
             _ => format!("/v1/locks/{}", self.policy),
         }
@@ -203,6 +265,9 @@ impl LockOperation {
         }
         if let Some(max_hold) = self.max_hold {
             body["maxHold"] = format_millis(max_hold).into();
+        }
+        if let Some(occurrence) = &self.occurrence {
+            body["occurrence"] = occurrence.as_str().into();
         }
 
         body.to_string()

@@ -101,6 +101,8 @@ pub enum Fault {
     ResetCaller,
     /// One key of a multi-key lease is deleted from the servers.
     DeleteKey,
+    /// The workers do nothing for so long that the sidecars disconnect from the servers.
+    GoIdle,
     /// The policies' `lease.ttl` is increased and then restored.
     ChangeTtl,
     /// The policies are removed and then restored.
@@ -131,12 +133,18 @@ impl RoundPlan {
         } else {
             usize::MAX
         };
-        Self::generate(
+        let mut plan = Self::generate(
             seed,
             GuaranteeLevel::Exclusion,
             backend.tolerated_faults(),
             max_faults,
-        )
+        );
+
+        // This fault takes longer than all others together, so only every fourth round has it.
+        if seed.is_multiple_of(4) {
+            plan.faults.insert(plan.faults.len() / 2, Fault::GoIdle);
+        }
+        plan
     }
 
     /// Generates a round with a single fault that is allowed to break mutual exclusion: the servers
@@ -252,7 +260,10 @@ impl BackendSetup {
     /// Returns the `lease.maxTtl` of the backend's policies.
     pub const fn max_ttl(self) -> Duration {
         match self {
-            Self::Kubernetes | Self::Bucket => Duration::from_secs(7),
+            // In a lock record, a hold must be able to last much longer than a queue entry.
+            Self::Etcd | Self::Zookeeper | Self::Kubernetes | Self::Bucket => {
+                Duration::from_secs(7)
+            }
             _ => Duration::from_secs(4),
         }
     }
@@ -345,6 +356,7 @@ impl Fault {
                 | Self::LockRow
                 | Self::DelayReplica
                 | Self::ResetCaller
+                | Self::GoIdle
                 | Self::ChangeTtl
                 | Self::MoveSlots
         )

@@ -5,7 +5,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc,
-        atomic::{AtomicU32, Ordering},
+        atomic::{AtomicBool, AtomicU32, Ordering},
     },
     time::Duration,
 };
@@ -44,6 +44,8 @@ struct RoundState {
     clock: Clock,
     start: Instant,
     next_lease: AtomicU32,
+    /// Whether the workers must not start new operations.
+    are_workers_paused: AtomicBool,
     history: Mutex<Vec<HistoryEntry>>,
     resources: Mutex<BTreeMap<String, ProtectedResource>>,
     leaked: Mutex<Vec<LeakedLease>>,
@@ -58,6 +60,7 @@ impl RoundContext {
             start: clock.now(),
             clock,
             next_lease: AtomicU32::new(0),
+            are_workers_paused: AtomicBool::new(false),
             history: Mutex::default(),
             resources: Mutex::default(),
             leaked: Mutex::default(),
@@ -100,6 +103,16 @@ impl RoundContext {
     /// Allocates the number that identifies an acquire, and its lease, in the history.
     pub(super) fn next_lease_number(&self) -> u32 {
         self.0.next_lease.fetch_add(1, Ordering::Relaxed)
+    }
+
+    pub(super) fn set_workers_paused(&self, is_paused: bool) {
+        self.0
+            .are_workers_paused
+            .store(is_paused, Ordering::Relaxed);
+    }
+
+    pub(super) fn are_workers_paused(&self) -> bool {
+        self.0.are_workers_paused.load(Ordering::Relaxed)
     }
 
     /// Appends an event to the history.

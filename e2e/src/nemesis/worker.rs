@@ -5,6 +5,7 @@ use std::{net::SocketAddr, time::Duration};
 
 use hyper::{Method, StatusCode, body::Bytes};
 use rand::{RngExt as _, rngs::StdRng};
+use serde::Deserialize as _;
 use serde_json::Value;
 use tokio::{
     sync::watch,
@@ -12,13 +13,16 @@ use tokio::{
 };
 
 use super::{
-    operation::{AcquireMethod, LeaseCheck, LeaseEnding, LockOperation, WorkerRole},
+    operation::{
+        AcquireMethod, LeaseCheck, LeaseEnding, LockOperation, OCCURRENCE_INTERVAL, ReleaseMethod,
+        WorkerRole,
+    },
     plan::BackendSetup,
     round::RoundContext,
 };
 use crate::{
     history::HistoryEvent,
-    http::{EventStream, HttpConnection, HttpError},
+    http::{EventStream, HttpConnection, HttpError, StreamRefused},
 };
 
 /// How long a response may take in addition to the requested wait. It is long because sidecars are
@@ -67,8 +71,14 @@ impl Worker {
     /// Runs random lock operations until `stop` is set.
     pub(super) async fn run(mut self) {
         while !*self.stop.borrow() {
+            if self.context.are_workers_paused() {
+                self.sleep_unless_stopped(CHECK_INTERVAL).await;
+                continue;
+            }
+
+            let elapsed = Duration::from_micros(self.context.now());
             let mut operation =
-                LockOperation::random(&mut self.rng, self.backend, self.role, self.number);
+                LockOperation::random(&mut self.rng, self.backend, self.role, self.number, elapsed);
             // Each round uses fresh keys.
             for key in &mut operation.keys {
                 *key = format!("{}/{key}", self.round);
@@ -91,6 +101,8 @@ impl Worker {
                 let pause = self.rng.random_range(POLL_INTERVAL_MS);
                 self.sleep_unless_stopped(Duration::from_millis(pause))
                     .await;
+            } else if self.role == WorkerRole::JobRunner {
+                self.sleep_unless_stopped(OCCURRENCE_INTERVAL / 3).await;
             }
         }
 
@@ -118,6 +130,7 @@ impl Worker {
             is_shared: operation.is_shared,
             is_try: self.role == WorkerRole::Poller,
             is_auto_renewed: !operation.renews_manually,
+            occurrence: operation.occurrence.clone(),
         };
         self.record(lease, acquire);
 
@@ -176,7 +189,7 @@ impl Worker {
 
         let response: Value = serde_json::from_slice(&response)?;
         if status != StatusCode::OK {
-            self.record_refusal(lease, status, &response);
+            self.record_refusal(lease, &response);
             return Ok(None);
         }
 
@@ -198,11 +211,11 @@ impl Worker {
         {
             Ok(stream) => stream,
             // The sidecar responded with an error status instead of opening the stream.
-            Err(error) if error.to_string().starts_with("stream: ") => {
-                self.record_refusal(lease, StatusCode::LOCKED, &Value::Null);
+            Err(error) => {
+                let refusal = error.downcast::<StreamRefused>()?;
+                self.record_refusal(lease, &serde_json::from_str(&refusal.body)?);
                 return Ok(None);
             }
-            Err(error) => return Err(error),
         };
 
         while let Some((event, data)) = stream.next().await? {
@@ -214,7 +227,7 @@ impl Worker {
                     return Ok(Some(held));
                 }
                 "failed" => {
-                    self.record_refusal(lease, StatusCode::LOCKED, &data);
+                    self.record_refusal(lease, &data);
                     return Ok(None);
                 }
                 _ => {}
@@ -224,9 +237,9 @@ impl Worker {
         Err("the stream ended".into())
     }
 
-    fn record_refusal(&self, lease: u32, status: StatusCode, problem: &Value) {
+    fn record_refusal(&self, lease: u32, problem: &Value) {
         let code = problem["code"].as_str().unwrap_or_default().to_owned();
-        let status = status.as_u16();
+        let status = u16::deserialize(&problem["status"]).unwrap_or_default();
         self.record(lease, HistoryEvent::Refused { status, code });
     }
 
@@ -268,6 +281,19 @@ impl Worker {
             expiry,
         };
         self.record(lease, event);
+
+        // The margin below one half allows for the time that the sidecar needs to write the grant.
+        if let (Some(ttl_ms), Some(expires_in_ms)) =
+            (grant["ttlMs"].as_u64(), grant["expiresInMs"].as_u64())
+            && operation.expects_fresh_grant()
+            && expires_in_ms < ttl_ms * 2 / 5
+        {
+            let event = HistoryEvent::ShortGrant {
+                ttl_ms,
+                expires_in_ms,
+            };
+            self.record(lease, event);
+        }
 
         let keys = if operation.is_shared {
             Vec::new()
@@ -335,7 +361,7 @@ impl Worker {
             self.leaked.push(held);
         } else {
             self.write_resources(&held);
-            self.release(&mut held).await;
+            self.release(operation.release, &mut held).await;
         }
     }
 
@@ -398,16 +424,22 @@ impl Worker {
         self.record(lease, HistoryEvent::Lost { reason });
     }
 
-    async fn release(&self, held: &mut HeldLease) {
+    async fn release(&self, method: ReleaseMethod, held: &mut HeldLease) {
         let Some(connection) = &mut held.connection else {
             return;
         };
 
+        if method == ReleaseMethod::Done {
+            self.record(held.lease, HistoryEvent::RunSucceeded);
+        }
         self.record(held.lease, HistoryEvent::Release);
-        let path = format!("/v1/leases/{}", held.id);
+
+        let path = format!("/v1/leases/{}{}", held.id, method.query());
         let response = connection.send(Method::DELETE, &path, Bytes::new());
         match timeout(RESPONSE_TIMEOUT, response).await {
-            Ok(Ok((StatusCode::NO_CONTENT, _))) => self.record(held.lease, HistoryEvent::Released),
+            Ok(Ok((StatusCode::NO_CONTENT, _))) => {
+                self.record(held.lease, HistoryEvent::Released);
+            }
             Ok(Ok((StatusCode::GONE, problem))) => {
                 self.record_loss(
                     held.lease,

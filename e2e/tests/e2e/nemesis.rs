@@ -131,14 +131,18 @@ fn redis_and_etcd_keep_their_guarantees_under_faults() {
     );
 }
 
-/// Runs the backend in `PAWL_NEMESIS_BACKEND`, or else every backend that is not optional, for
+/// Runs the backends in `PAWL_NEMESIS_BACKEND`, or else every backend that is not optional, for
 /// `PAWL_NEMESIS_SECONDS`.
 #[test]
 #[ignore = "make nemesis runs it"]
 fn chosen_backends_keep_their_guarantees_under_faults() {
-    let chosen: Option<BackendSetup> = parse_env("PAWL_NEMESIS_BACKEND");
-    let mut backends = BackendSetup::ALL.to_vec();
-    backends.retain(|&backend| chosen.map_or(!backend.is_optional(), |chosen| chosen == backend));
+    let backends: Vec<BackendSetup> = match parse_env::<String>("PAWL_NEMESIS_BACKEND") {
+        Some(names) => names.split(',').map(|name| name.parse().unwrap()).collect(),
+        None => BackendSetup::ALL
+            .into_iter()
+            .filter(|backend| !backend.is_optional())
+            .collect(),
+    };
     run_nemesis(
         concat!(
             module_path!(),

@@ -23,6 +23,7 @@ fn acquire(at: u64, lease: u32) -> HistoryEntry {
         is_shared: false,
         is_try: false,
         is_auto_renewed: true,
+        occurrence: None,
     };
     entry(at, lease, event)
 }
@@ -157,6 +158,7 @@ fn shared_leases_may_overlap_each_other_but_not_an_exclusive_one() {
             is_shared: true,
             is_try: false,
             is_auto_renewed: true,
+            occurrence: None,
         };
         entry(at, lease, event)
     };
@@ -268,6 +270,7 @@ fn refused_try_locks_on_a_free_key_are_rejected() {
             is_shared: false,
             is_try: true,
             is_auto_renewed: true,
+            occurrence: None,
         };
         entry(at, lease, event)
     };
@@ -318,4 +321,43 @@ fn a_stuck_key_is_rejected_at_every_level() {
     ] {
         assert_eq!(find_violations(&history, level).len(), 1);
     }
+}
+
+#[test]
+fn runs_that_are_repeated_or_skipped_without_a_success_are_rejected() {
+    let run = |at, lease| {
+        let mut entry = acquire(at, lease);
+        if let HistoryEvent::Acquire { occurrence, .. } = &mut entry.event {
+            *occurrence = Some("monday".to_owned());
+        }
+        entry
+    };
+    let skipped = |at, lease| {
+        let code = "already_done".to_owned();
+        entry(at, lease, HistoryEvent::Refused { status: 409, code })
+    };
+    let success = [
+        run(0, 1),
+        granted(1, 1, 5, 100),
+        entry(2, 1, HistoryEvent::RunSucceeded),
+        entry(2, 1, HistoryEvent::Release),
+        entry(3, 1, HistoryEvent::Released),
+    ];
+    let occurrence = || "monday".to_owned();
+
+    let valid = [&success[..], &[run(4, 2), skipped(5, 2)]].concat();
+    assert_eq!(find_violations(&valid, GuaranteeLevel::Exclusion), []);
+
+    assert_violation(
+        &[&success[..], &[run(4, 2), granted(5, 2, 6, 100)]].concat(),
+        Violation::RepeatedRun {
+            occurrence: occurrence(),
+        },
+    );
+    assert_violation(
+        &[&success[..2], &[run(4, 2), skipped(5, 2)]].concat(),
+        Violation::SkippedRun {
+            occurrence: occurrence(),
+        },
+    );
 }

@@ -52,6 +52,28 @@ pub enum Violation {
         /// The latest value, and the value that the writer had read.
         values: (i64, i64),
     },
+    /// A grant had much less than half of its ttl left.
+    #[error("lease {lease}: granted with {expires_in_ms} ms left of a ttl of {ttl_ms} ms")]
+    ShortGrant {
+        /// The number of the lease in the history.
+        lease: u32,
+        /// The lease's ttl.
+        ttl_ms: u64,
+        /// The time that was left.
+        expires_in_ms: u64,
+    },
+    /// An occurrence ran again after it had been marked as done.
+    #[error("{occurrence} ran again after it was marked")]
+    RepeatedRun {
+        /// The name of the occurrence.
+        occurrence: String,
+    },
+    /// A run was refused as already done, although no run of its occurrence had succeeded.
+    #[error("{occurrence} was skipped although it had not succeeded")]
+    SkippedRun {
+        /// The name of the occurrence.
+        occurrence: String,
+    },
     /// The reported expiry of a lease decreased.
     #[error("lease {lease}: validUntil went back by {} ms", .decrease / 1000)]
     ExpiryDecreased {
@@ -113,6 +135,9 @@ impl Violation {
             Self::TokenDecreased { .. } => "token decreased",
             Self::StaleWrite { .. } => "stale write",
             Self::LostUpdate { .. } => "lost update",
+            Self::ShortGrant { .. } => "short grant",
+            Self::RepeatedRun { .. } => "repeated run",
+            Self::SkippedRun { .. } => "skipped run",
             Self::ExpiryDecreased { .. } => "expiry decreased",
             Self::ExpiryMismatch { .. } => "expiries differ",
             Self::UnjustifiedLoss { .. } => "lost without a cause",
