@@ -299,7 +299,8 @@ impl Hold {
     /// Returns whether the hold needs a new token before it can serve a waiter that arrived at
     /// `arrived_at` (rule: Tokens).
     pub(super) fn needs_new_token(&self, arrived_at: Instant) -> bool {
-        self.attempt.mode == LockMode::Shared && arrived_at > self.token_requested_at
+        self.attempt.mode == LockMode::Shared
+            && (arrived_at > self.token_requested_at || self.next_token().is_none())
     }
 
     /// Returns the longest validity that a renewal can give to a lease with this `ttl`.

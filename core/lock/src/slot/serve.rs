@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     backend::{HoldGrant, ReleaseRequest, RenewRequest},
-    lease::{LeaseGrant, LeaseRef, MAX_OVERTAKES, QueueOrder},
+    lease::{LeaseGrant, LeaseRef, LockMode, MAX_OVERTAKES, QueueOrder},
     name::HoldId,
     time::{Instant, Ttl},
     token::FencingToken,
@@ -59,16 +59,18 @@ impl Slot {
         }
 
         // The hold cannot serve the waiter if the modes differ, if a remote waiter goes first, or
-        // if it has run out of tokens.
-        let needs_new_hold = hold.attempt.mode != waiter.mode || self.must_yield(hold, waiter);
-        let token = hold.next_token().filter(|_| !needs_new_hold);
-        let Some(token) = token else {
+        // if it has run out of tokens. Only a shared hold can get new ones with a renewal.
+        let token = hold.next_token();
+        let needs_new_hold = hold.attempt.mode != waiter.mode
+            || self.must_yield(hold, waiter)
+            || (token.is_none() && hold.attempt.mode == LockMode::Exclusive);
+        if needs_new_hold {
             return if is_free {
                 Admission::NeedsReacquire
             } else {
                 Admission::Blocked
             };
-        };
+        }
         if !is_free && !waiter.mode.is_compatible(hold.attempt.mode) {
             return Admission::Blocked;
         }
@@ -81,9 +83,9 @@ impl Slot {
                 Admission::NeedsRenewal
             };
         }
-        if hold.needs_new_token(waiter.arrived_at) {
+        let Some(token) = token.filter(|_| !hold.needs_new_token(waiter.arrived_at)) else {
             return Admission::NeedsRenewal;
-        }
+        };
         if !hold.is_fresh_for(now, waiter.ttl) {
             return if is_free && hold.is_about_to_expire(now) {
                 Admission::NeedsReacquire

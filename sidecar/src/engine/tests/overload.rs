@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use pawl_lock::backend::BackendProfile;
+use pawl_lock::{backend::BackendProfile, lease::LockMode, token::LEASES_PER_HOLD};
 
-use super::harness::{Harness, ScriptedResponse, poll_once, run_tasks, with_harness};
+use super::harness::{Harness, ScriptedResponse, poll_once, run_tasks, wait_secs, with_harness};
 use crate::{
     engine::{AcquireOptions, EngineError, LeaseId},
     metrics::BackendOperation,
@@ -146,5 +146,27 @@ fn renewals_that_a_stall_has_synchronized_are_spread_again() {
         }
         assert!(renewals() >= 2 * LEASES, "no renewal is postponed");
         assert!(largest_burst < LEASES / 3, "{largest_burst}");
+    });
+}
+
+#[test]
+fn more_shared_waiters_than_a_hold_has_tokens_are_all_granted() {
+    with_harness(SPEC, async |harness| {
+        let writer = harness.grant("a");
+        let shared = AcquireOptions {
+            mode: LockMode::Shared,
+            ..wait_secs(5)
+        };
+        let readers: Vec<_> = (0..LEASES_PER_HOLD + 76)
+            .map(|_| harness.begin_acquire("a", shared.clone()).unwrap())
+            .collect();
+        harness.release(&writer.lease_id).await.unwrap();
+
+        let mut last_token = writer.grants[0].token;
+        for reader in readers {
+            let token = harness.finish(reader).await.unwrap().grants[0].token;
+            assert!(token > last_token);
+            last_token = token;
+        }
     });
 }
