@@ -4,6 +4,7 @@
 use std::{
     future::{pending, poll_fn},
     pin::pin,
+    rc::Rc,
     task::{Context, Poll},
     time::Duration,
 };
@@ -20,7 +21,10 @@ use tokio::task::JoinSet;
 
 use super::{
     Engine, EngineError, OnTerm, ShutdownOptions,
-    state::{EngineLifecycle, EngineState, policy_backend::PolicyBackend, timers::TimerKind},
+    state::{
+        EngineLifecycle, EngineState, broadcasts::BroadcastEvent, policy_backend::PolicyBackend,
+        timers::TimerKind,
+    },
 };
 
 mod executor;
@@ -29,6 +33,10 @@ mod supervisor;
 
 /// How long the shutdown waits for the backends to confirm releases.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// To how many slots the driver sends a broadcast event before it yields to other tasks on the
+/// thread.
+const MAX_BROADCAST_EVENTS_PER_ITERATION: usize = 512;
 
 /// The only runtime timer that the driver uses. It fires at or before the earliest deadline.
 type SleepFuture = LocalBoxFuture<'static, ()>;
@@ -115,6 +123,7 @@ impl Engine {
         if self.inner.wakeups.take_has_events() {
             state.dispatch_backend_events();
         }
+        state.continue_broadcasts();
 
         let now = self.clock().now();
         state.settle(now);
@@ -204,9 +213,22 @@ impl EngineState {
         }
     }
 
+    /// Queues the next part of the events that go to all slots of a backend.
+    fn continue_broadcasts(&mut self) {
+        for _ in 0..MAX_BROADCAST_EVENTS_PER_ITERATION {
+            let Some((slot, event)) = self.broadcasts.pop() else {
+                return;
+            };
+            self.slots.push(slot, event);
+        }
+
+        // Yield, and continue in the next iteration of the event loop.
+        self.wakeups.driver.wake();
+    }
+
     /// Queues a backend event for the slot of its key, or for all slots of the backend if it has no
     /// key.
-    fn route_backend_event(&mut self, backend: &PolicyBackend, event: BackendEvent) {
+    fn route_backend_event(&mut self, backend: &Rc<PolicyBackend>, event: BackendEvent) {
         let (key, event) = match event {
             BackendEvent::Wanted { key, remote_waiter } => (key, SlotEvent::Wanted(remote_waiter)),
             BackendEvent::MayBeFree { key } => (key, SlotEvent::MayBeFree),
@@ -223,11 +245,12 @@ impl EngineState {
                     granted,
                 },
             ),
-            BackendEvent::Resync => return self.slots.push_all(backend, || SlotEvent::Reconnected),
+            BackendEvent::Resync => {
+                return self.broadcasts.push(backend, BroadcastEvent::Reconnected);
+            }
             BackendEvent::SessionLost { session } => {
-                return self
-                    .slots
-                    .push_all(backend, || SlotEvent::SessionLost { session });
+                let event = BroadcastEvent::SessionLost { session };
+                return self.broadcasts.push(backend, event);
             }
         };
 

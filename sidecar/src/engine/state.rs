@@ -15,11 +15,13 @@ use super::{
     EngineError, EngineLimits, LeaseId,
     shutdown::OnTerm,
     state::{
-        calls::CallTable, lease_table::LeaseTable, mailbox::Wakeups, policy::Policy,
-        policy_backend::PolicyBackend, slots::SlotTable, timers::TimerQueue, waiters::WaiterTable,
+        broadcasts::BroadcastQueue, calls::CallTable, lease_table::LeaseTable, mailbox::Wakeups,
+        policy::Policy, policy_backend::PolicyBackend, slots::SlotTable, timers::TimerQueue,
+        waiters::WaiterTable,
     },
 };
 
+pub(super) mod broadcasts;
 pub(super) mod call_queues;
 pub(super) mod calls;
 pub(super) mod ended_leases;
@@ -45,6 +47,7 @@ pub(crate) struct EngineState {
     pub(crate) waiters: WaiterTable,
     pub(crate) leases: LeaseTable,
     pub(crate) slots: SlotTable,
+    pub(crate) broadcasts: BroadcastQueue,
     pub(crate) timers: TimerQueue,
     pub(crate) calls: CallTable,
     /// The backends whose [`CallQueues`](call_queues::CallQueues) have queued calls.
@@ -88,6 +91,7 @@ impl EngineState {
             waiters: WaiterTable::default(),
             leases: LeaseTable::default(),
             slots: SlotTable::new(limits.keys, Arc::clone(&wakeups)),
+            broadcasts: BroadcastQueue::default(),
             timers: TimerQueue::new(Arc::clone(&wakeups)),
             calls: CallTable::new(Arc::clone(&wakeups)),
             congested_backends: Vec::new(),

@@ -225,6 +225,10 @@ pub(super) struct ActiveLeases(Vec<ActiveLease>);
 
 impl ActiveLeases {
     pub(super) fn push(&mut self, lease: ActiveLease) {
+        // Nearly every hold has one lease, and a vector would make room for four.
+        if self.0.capacity() == 0 {
+            self.0.reserve_exact(1);
+        }
         self.0.push(lease);
     }
 

@@ -91,7 +91,10 @@ impl WaiterQueue {
     }
 
     fn remove_from_index(&mut self, waiter: &LocalWaiter) {
-        if waiter.is_try_lock {
+        if self.waiters.is_empty() {
+            // Empty collections would keep their memory for as long as the key is held.
+            *self = Self::default();
+        } else if waiter.is_try_lock {
             self.try_locks.remove(&(waiter.arrived_at, waiter.id));
         } else {
             self.timeouts.remove(&(waiter.wait_until, waiter.id));
