@@ -407,3 +407,19 @@ fn idle_limit_does_not_apply_while_a_stream_is_open() {
     assert_eq!(sidecar.call("GET", &path, "").json()["reason"], "idle");
     assert!(is_held(&sidecar, "stream"));
 }
+
+/// A waiter raises the ttl of the hold, which is then renewed less often than the lease needs.
+#[test]
+fn a_stream_reports_a_later_expiry_in_time_although_its_hold_has_a_longer_ttl() {
+    let sidecar = TestSidecar::start();
+    sidecar.acquire("p/k", r#"{"mode":"shared","ttl":"1m"}"#);
+    let mut connection = open_stream(&sidecar, "/v1/locks/p/k", r#"{"mode":"shared","ttl":"2s"}"#);
+    assert_eq!(read_event_name(&mut connection), "granted");
+
+    for _ in 0..2 {
+        assert!(!connection.is_silent_for(Duration::from_millis(1_700)));
+        let (name, data) = read_event(&mut connection);
+        assert_eq!(name, "renewed");
+        assert!(data["expiresInMs"].as_u64() > Some(1_500), "{data}");
+    }
+}
