@@ -56,10 +56,13 @@ impl Response {
     }
 }
 
-/// Appends the response head of an event stream. The connection closes when the stream ends.
+/// Appends the response head of an event stream.
 pub(super) fn write_stream_head(out: &mut Vec<u8>, format: ResponseFormat, date: &str) {
     write_common_head(out, StatusCode::OK, date);
-    out.extend_from_slice(b"content-type: text/event-stream\r\nconnection: close\r\n");
+    out.extend_from_slice(b"content-type: text/event-stream\r\n");
+    if !format.keep_alive {
+        out.extend_from_slice(b"connection: close\r\n");
+    }
     if !format.is_http10 {
         out.extend_from_slice(b"transfer-encoding: chunked\r\n");
     }

@@ -28,7 +28,7 @@ fn expect_stream_head(connection: &mut RawConnection) {
         "{head:?}"
     );
     assert_eq!(head.header("transfer-encoding"), Some("chunked"));
-    assert_eq!(head.header("connection"), Some("close"));
+    assert_eq!(head.header("connection"), None);
     assert_eq!(head.header("cache-control"), Some("no-store"));
 }
 
@@ -54,6 +54,13 @@ fn read_event(connection: &mut RawConnection) -> (String, Value) {
 fn read_event_name(connection: &mut RawConnection) -> String {
     let (name, _) = read_event(connection);
     name
+}
+
+/// Asserts that the stream ends now, and that its connection serves another request.
+fn assert_ends_and_can_be_reused(connection: &mut RawConnection) {
+    assert_eq!(read_event_name(connection), "end");
+    connection.read_until(b"\r\n");
+    assert_eq!(connection.call("GET", "/v1/locks/p/k", "").status, 200);
 }
 
 /// Releases a grant's lease, and returns the status of the response.
@@ -208,9 +215,7 @@ fn a_wait_that_times_out_ends_the_stream_with_the_problem() {
         ("failed", &json!("held"), &json!("me"))
     );
 
-    assert_eq!(read_event_name(&mut connection), "end");
-    connection.read_until(b"\r\n");
-    connection.assert_closed();
+    assert_ends_and_can_be_reused(&mut connection);
 }
 
 #[test]
@@ -222,9 +227,7 @@ fn lost_is_the_last_event() {
     let (name, data) = read_event(&mut connection);
     assert_eq!((&*name, &data["reason"]), ("lost", &json!("max_hold")));
 
-    assert_eq!(read_event_name(&mut connection), "end");
-    connection.read_until(b"\r\n");
-    connection.assert_closed();
+    assert_ends_and_can_be_reused(&mut connection);
 }
 
 #[test]
@@ -421,5 +424,21 @@ fn a_stream_reports_a_later_expiry_in_time_although_its_hold_has_a_longer_ttl() 
         let (name, data) = read_event(&mut connection);
         assert_eq!(name, "renewed");
         assert!(data["expiresInMs"].as_u64() > Some(1_500), "{data}");
+    }
+}
+
+#[test]
+fn one_connection_serves_one_stream_after_another() {
+    let sidecar = TestSidecar::start();
+    let mut connection = sidecar.connect();
+
+    for _ in 0..3 {
+        connection.send(format_request("POST", "/v1/locks/p/k", ACCEPT_STREAM, ""));
+        expect_stream_head(&mut connection);
+        let (_, grant) = read_event(&mut connection);
+
+        assert_eq!(release(&sidecar, &grant), 204);
+        assert_eq!(read_event_name(&mut connection), "released");
+        assert_ends_and_can_be_reused(&mut connection);
     }
 }
