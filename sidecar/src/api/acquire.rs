@@ -1,7 +1,7 @@
 //! The handler of `POST /v1/locks/…` and `POST /v1/once/…`, which acquire one key, or multiple keys
 //! all-or-nothing.
 
-use std::rc::Rc;
+use std::{cmp::Reverse, rc::Rc};
 
 use pawl_lock::{Instant, Key};
 
@@ -80,7 +80,7 @@ pub(super) fn start(
         .transpose()?;
 
     let mut options = body.options;
-    options.is_attached = request.headers.accept.is_some_and(accepts_event_stream);
+    options.is_attached = request.headers.accept.is_some_and(prefers_event_stream);
     if !options.is_attached {
         body.stream_options.ensure_unset()?;
     }
@@ -130,17 +130,41 @@ pub(super) fn start(
     }
 }
 
-/// Returns whether the `Accept` header requests the lease as an event stream. A weight of zero
-/// means "not acceptable" (RFC 9110, 12.4.2).
-fn accepts_event_stream(accept: &[u8]) -> bool {
-    let is_zero_weight = |parameter: &[u8]| match parameter {
-        [b'q' | b'Q', b'=', b'0', rest @ ..] => rest.iter().all(|byte| matches!(byte, b'0' | b'.')),
-        _ => false,
+/// Returns whether the `Accept` header prefers an event stream to JSON (RFC 9110, 12.5.1).
+///
+/// The stream must be named explicitly. If both have the same weight, the one that is named first
+/// wins, because generated clients list every type that the API can return.
+fn prefers_event_stream(accept: &[u8]) -> bool {
+    // Returns the weight of a media range, and its position in the header.
+    let find = |wanted: &str| {
+        let mut ranges = accept.split(|byte| *byte == b',').enumerate();
+        ranges.find_map(|(position, range)| {
+            let mut parts = range.split(|byte| *byte == b';').map(<[u8]>::trim_ascii);
+            let is_wanted = parts.next()?.eq_ignore_ascii_case(wanted.as_bytes());
+            is_wanted.then(|| {
+                (
+                    parts.find_map(parse_weight).unwrap_or(1.0),
+                    Reverse(position),
+                )
+            })
+        })
     };
 
-    accept.split(|byte| *byte == b',').any(|range| {
-        let mut parts = range.split(|byte| *byte == b';').map(<[u8]>::trim_ascii);
-        let media_type = parts.next().unwrap_or_default();
-        media_type.eq_ignore_ascii_case(b"text/event-stream") && !parts.any(is_zero_weight)
-    })
+    let Some(stream) = find("text/event-stream").filter(|(weight, _)| *weight > 0.0) else {
+        return false;
+    };
+    match find("application/json") {
+        Some(json) => stream > json,
+        None => find("application/*")
+            .or_else(|| find("*/*"))
+            .is_none_or(|(wildcard_weight, _)| stream.0 >= wildcard_weight),
+    }
+}
+
+/// Parses a parameter such as `q=0.5`. Returns `None` for any other parameter.
+fn parse_weight(parameter: &[u8]) -> Option<f32> {
+    let [b'q' | b'Q', b'=', weight @ ..] = parameter else {
+        return None;
+    };
+    str::from_utf8(weight).ok()?.parse().ok()
 }

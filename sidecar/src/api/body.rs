@@ -92,7 +92,7 @@ pub enum BodyError {
 impl RequestBody {
     /// Parses the body of a request for `verb`.
     ///
-    /// An empty body is equivalent to `{}`, and a `null` field counts as absent. Many clients send
+    /// An empty body and `null` are equivalent to `{}`, and a `null` field counts as absent. Many clients send
     /// `{}` with every request, and `null` for unset values.
     ///
     /// # Errors
@@ -107,6 +107,10 @@ impl RequestBody {
             return Ok(body);
         } else if !content_type.is_some_and(is_json) {
             return Err(BodyError::UnsupportedMediaType);
+        }
+
+        if bytes.trim_ascii() == b"null" {
+            return Ok(body);
         }
 
         let members = parse_members(bytes)?;

@@ -118,7 +118,7 @@ fn non_object_and_deeply_nested_bodies_are_4xx() {
         (422, "invalid_field".into())
     );
     assert_eq!(
-        send_invalid_json(&sidecar, "null"),
+        send_invalid_json(&sidecar, "true"),
         (422, "invalid_field".into())
     );
 

@@ -179,13 +179,16 @@ fn refusal_before_the_stream_starts_is_an_ordinary_response() {
     );
 }
 
-/// A weight of zero means "not acceptable" (RFC 9110, section 12.4.2).
+/// A client that expects JSON would wait for the end of a stream while it holds the lock.
 #[test]
-fn accept_with_zero_weight_opens_no_stream() {
+fn a_stream_is_opened_only_if_it_is_preferred() {
     let sidecar = TestSidecar::start();
     for (key, accept) in [
         ("a", "text/event-stream;q=0"),
         ("b", "application/json, text/event-stream; q=0.000"),
+        ("c", "application/json, text/event-stream;q=0.1"),
+        ("d", "application/json, text/event-stream"),
+        ("e", "text/event-stream;q=0.5, */*"),
     ] {
         let accept = format!("Accept: {accept}\r\n");
         let path = format!("/v1/locks/p/{key}");
@@ -196,10 +199,18 @@ fn accept_with_zero_weight_opens_no_stream() {
         assert!(is_held(&sidecar, key));
     }
 
-    let mut connection = sidecar.connect();
-    let accept = "Accept: text/event-stream;q=0.5\r\n";
-    connection.send(format_request("POST", "/v1/locks/p/c", accept, ""));
-    expect_stream_head(&mut connection);
+    for (key, accept) in [
+        ("f", "text/event-stream;q=0.5"),
+        ("g", "text/event-stream, application/json"),
+        ("h", "application/json;q=0.9, text/event-stream"),
+        ("i", "*/*, text/event-stream"),
+    ] {
+        let mut connection = sidecar.connect();
+        let accept = format!("Accept: {accept}\r\n");
+        let path = format!("/v1/locks/p/{key}");
+        connection.send(format_request("POST", &path, &accept, ""));
+        expect_stream_head(&mut connection);
+    }
 }
 
 #[test]

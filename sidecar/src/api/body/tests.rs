@@ -10,7 +10,7 @@ fn parse_error(body: impl AsRef<[u8]>) -> BodyError {
 
 #[test]
 fn an_empty_body_is_an_object_without_fields() {
-    for empty in ["", " {} ", r#"{"ttl":null}"#] {
+    for empty in ["", " {} ", "null", r#"{"ttl":null}"#] {
         assert_eq!(parse(empty, ApiVerb::Renew), Ok(RequestBody::default()));
     }
 }
@@ -59,7 +59,7 @@ fn invalid_json_and_other_values_have_different_errors() {
         );
     }
 
-    for invalid in [&b"[]"[..], b"1", b"null", b"\"x\"", b"true", b"[[[[]]]]"] {
+    for invalid in [&b"[]"[..], b"1", b"\"x\"", b"true", b"[[[[]]]]"] {
         assert_eq!(parse_error(invalid), BodyError::NotAnObject, "{invalid:?}");
     }
 }
