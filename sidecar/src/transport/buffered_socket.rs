@@ -141,17 +141,24 @@ impl BufferedSocket {
 
     /// Returns whether the caller is known to have reset the connection. That happens when it
     /// closes without reading all responses, for example because its process died.
-    pub(crate) const fn is_reset(&self) -> bool {
+    pub(crate) fn is_reset(&self) -> bool {
+        // If the caller closed its side just before a response was written, the reset follows the
+        // end of the input, and no read has reported it.
+        let pending_error = match &self.inner {
+            Socket::Left(socket) => socket.take_error(),
+            Socket::Right(socket) => socket.take_error(),
+        };
         self.is_reset
+            || pending_error
+                .ok()
+                .flatten()
+                .is_some_and(|error| is_reset(&error))
     }
 
     /// Records whether `error` is a reset, because the kernel reports a reset only once. Returns
     /// the error unchanged.
     fn record_error(&mut self, error: io::Error) -> io::Error {
-        self.is_reset |= matches!(
-            error.kind(),
-            ErrorKind::ConnectionReset | ErrorKind::BrokenPipe
-        );
+        self.is_reset |= is_reset(&error);
         error
     }
 
@@ -191,4 +198,11 @@ impl BufferedSocket {
             }
         }
     }
+}
+
+fn is_reset(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        ErrorKind::ConnectionReset | ErrorKind::BrokenPipe
+    )
 }

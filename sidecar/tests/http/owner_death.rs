@@ -6,6 +6,7 @@
 use std::{
     io::{BufRead, BufReader, Write},
     net::TcpStream,
+    os::unix::net::UnixStream,
     process::{Command, Stdio},
     time::Duration,
 };
@@ -292,4 +293,19 @@ fn binding_to_a_process_requires_the_unix_socket() {
         "this process is still alive"
     );
     assert_eq!(sidecar.call("DELETE", &lease, "").status, 204);
+}
+
+/// The process lives on, but does not know of the lease, so it would never release it.
+#[test]
+fn a_bound_lease_whose_grant_was_never_read_expires_after_its_ttl() {
+    let sidecar = start_with_unix_socket();
+    let body = r#"{"bind":"process","ttl":"1s"}"#;
+
+    let mut socket = UnixStream::connect(sidecar.socket_path()).unwrap();
+    let request = format_request("POST", "/v1/locks/p/k", "", body);
+    socket.write_all(request.as_bytes()).unwrap();
+    sidecar.eventually("the key is held", |sidecar| is_held(sidecar, "k"));
+
+    drop(socket);
+    sidecar.eventually("the lease ends", |sidecar| !is_held(sidecar, "k"));
 }

@@ -192,8 +192,7 @@ impl ActiveLease {
     /// from now, but not before its reported expiry. Any activity after `since` shows that the
     /// owner is alive, and cancels this.
     pub(super) fn mark_orphaned(&mut self, now: Instant, since: Instant) {
-        let can_be_orphaned =
-            self.manual_deadline.is_none() && !self.is_attached && !self.is_process_watched;
+        let can_be_orphaned = self.manual_deadline.is_none() && !self.is_attached;
         if can_be_orphaned && self.orphan_deadline.is_none() && self.last_activity <= since {
             let reported = Deadline::at(self.reported_expiry);
             self.orphan_deadline = Some(reported.max(Deadline::after(now, self.ttl)));

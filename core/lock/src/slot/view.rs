@@ -39,9 +39,8 @@ impl Slot {
         }
     }
 
-    /// Records that the driver watches the process that owns a lease. From now on, neither the idle
-    /// limit nor a reset connection ends the lease. The driver must release it when the process
-    /// exits.
+    /// Records that the driver watches the process that owns a lease. From now on, the idle limit
+    /// does not apply. The driver must release the lease when the process exits.
     pub fn bind_to_process(&mut self, lease: LeaseRef) {
         if let Some(lease) = self.leases.get_mut(lease) {
             lease.is_process_watched = true;
