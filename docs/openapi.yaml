@@ -593,6 +593,11 @@ components:
         ttl:
           description: A new time to live. Default the one before.
           $ref: "#/components/schemas/OptionalDuration"
+        maxHold:
+          description: >-
+            A new limit of the lease's whole life, counted from the grant. At most the policy's `lease.maxHold`. The
+            lease does not end before an expiry that was already reported.
+          $ref: "#/components/schemas/OptionalDuration"
     FenceRequest:
       type: object
       additionalProperties: false

@@ -49,6 +49,7 @@ pub use operations::{
     apply_policy::{ApplyResult, SWITCH_TIMEOUT},
     handle::{AttachGuard, WaiterHandle},
     owner_liveness::ConnectionGuard,
+    renew::RenewOptions,
 };
 pub use options::{AcquireKeys, AcquireOptions, MAX_KEYS, OnceOptions};
 pub use settings::{BackendConfig, BackendOpener, OpenError, PolicyOrigin, PolicySettings};

@@ -12,7 +12,7 @@ use serde::de::{Deserializer, MapAccess, Visitor};
 use serde_json::Value;
 
 use super::route::ApiVerb;
-use crate::engine::AcquireOptions;
+use crate::engine::{AcquireOptions, RenewOptions};
 
 /// How many characters of an unknown field's name an error message quotes.
 const MAX_QUOTED_NAME_CHARS: usize = 64;
@@ -137,6 +137,14 @@ impl RequestBody {
         }
 
         Ok(body)
+    }
+
+    /// Returns the fields of a renewal.
+    pub(super) const fn renew_options(&self) -> RenewOptions {
+        RenewOptions {
+            ttl: self.options.ttl,
+            max_hold: self.options.max_hold,
+        }
     }
 
     /// Parses and stores one field. The error is the phrase for [`BodyError::InvalidField`].

@@ -76,7 +76,7 @@ fn call_handler(
         ApiVerb::Overview => Ok(lock::overview(api, &*policy()?)),
         ApiVerb::Fence => lock::fence(api, policy()?, key()?, body?),
         ApiVerb::GetLease => lease::get(api, &lease()?).map(NextStep::Respond),
-        ApiVerb::Renew => lease::renew(api, lease()?, body?.options.ttl, idempotency_key()?),
+        ApiVerb::Renew => lease::renew(api, lease()?, body?.renew_options(), idempotency_key()?),
         ApiVerb::Release => lease::release(api, idempotency_key()?, lease()?, query),
         ApiVerb::WatchLease => lease::watch(api, &lease()?),
     }

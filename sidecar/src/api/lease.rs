@@ -12,7 +12,7 @@ use super::{
     stream::EventStream,
     view,
 };
-use crate::engine::{EngineError, LeaseId};
+use crate::engine::{EngineError, LeaseId, RenewOptions};
 
 /// `GET`: returns the state of a lease and its remaining time.
 pub(super) fn get(api: &ApiState, id: &LeaseId) -> HandlerResult {
@@ -23,17 +23,17 @@ pub(super) fn get(api: &ApiState, id: &LeaseId) -> HandlerResult {
     )))
 }
 
-/// `POST …/renew`: extends a lease, optionally with a new ttl.
+/// `POST …/renew`: extends a lease, optionally with a new ttl or `maxHold`.
 pub(super) fn renew(
     api: &Rc<ApiState>,
     id: LeaseId,
-    ttl: Option<Duration>,
+    options: RenewOptions,
     idempotency_key: Option<IdempotencyKey<'_>>,
 ) -> Result<NextStep, ApiError> {
     let engine = api.engine.clone();
     let Some(idempotency_key) = idempotency_key else {
         return Ok(NextStep::Uncancellable(Box::pin(async move {
-            let lease = engine.renew(&id, ttl).await?;
+            let lease = engine.renew(&id, options).await?;
             Ok(Response::json(view::render_lease(
                 &lease,
                 engine.clock().now(),
@@ -41,7 +41,7 @@ pub(super) fn renew(
         })));
     };
 
-    let work = |_| async move { Ok((engine.renew(&id, ttl).await?.lease_id, None)) };
+    let work = |_| async move { Ok((engine.renew(&id, options).await?.lease_id, None)) };
     delivery::run_idempotent(
         api,
         &idempotency_key,

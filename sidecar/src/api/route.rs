@@ -94,7 +94,7 @@ impl ApiVerb {
             Self::AcquireMultiple => &ACQUIRE_FIELDS[..ACQUIRE_FIELDS.len() - 2],
             Self::Acquire => &ACQUIRE_FIELDS[1..ACQUIRE_FIELDS.len() - 2],
             Self::Once => &ACQUIRE_FIELDS[1..],
-            Self::Renew => &["ttl"],
+            Self::Renew => &["ttl", "maxHold"],
             Self::Fence => &["fencingToken"],
             Self::Forget
             | Self::Inspect

@@ -113,12 +113,7 @@ impl AcquireOptions {
         }
 
         let max_hold = match self.max_hold {
-            Some(requested) => check_range(
-                "maxHold",
-                requested,
-                Ttl::MIN.as_duration(),
-                settings.max_hold,
-            )?,
+            Some(requested) => check_max_hold(requested, backend)?,
             None => settings.max_hold,
         };
 
@@ -174,6 +169,15 @@ pub(super) fn check_ttl(ttl: Duration, backend: &PolicyBackend) -> Result<Ttl, E
 
     let ttl = check_range("ttl", ttl, min_ttl, settings.max_ttl.as_duration())?;
     Ok(Ttl::nearest(ttl))
+}
+
+/// Validates a requested `maxHold` against the policy's limit.
+pub(super) fn check_max_hold(
+    max_hold: Duration,
+    backend: &PolicyBackend,
+) -> Result<Duration, EngineError> {
+    let limit = backend.settings.borrow().max_hold;
+    check_range("maxHold", max_hold, Ttl::MIN.as_duration(), limit)
 }
 
 /// Returns `value` if it is within `min..=max`, and otherwise an error that names `field`.

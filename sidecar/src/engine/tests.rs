@@ -10,6 +10,7 @@ mod harness;
 mod leases;
 mod limits;
 mod marks;
+mod max_hold;
 mod multi_key;
 mod multi_sidecar;
 mod once;

@@ -212,6 +212,11 @@ impl ActiveLease {
         }
     }
 
+    /// Changes the maximum lifetime, but not so that the lease ends before its reported expiry.
+    pub(super) fn set_max_hold(&mut self, max_hold: Duration) {
+        self.max_hold = max_hold.max(self.reported_expiry.saturating_since(self.granted_at));
+    }
+
     /// Returns how long the key stays closed if this lease ends without a release.
     pub(super) fn lock_delay(&self) -> Duration {
         self.config.lock_delay

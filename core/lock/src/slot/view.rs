@@ -55,6 +55,18 @@ impl Slot {
         }
     }
 
+    /// Changes the maximum lifetime of a lease, which counts from its grant. The lease still lasts
+    /// until its reported expiry, and one that has ended by `now` stays ended. The driver must send
+    /// an event afterwards, because the slot's next wake-up may have changed.
+    pub fn set_max_hold(&mut self, now: Instant, lease: LeaseRef, max_hold: Duration) {
+        let now = self.latest_instant.max(now);
+        if let Some(lease) = self.leases.get_mut(lease)
+            && lease.end_reason(now).is_none()
+        {
+            lease.set_max_hold(max_hold);
+        }
+    }
+
     /// Makes an exclusive lease the last one that its hold serves, and keeps the key closed for
     /// `min_hold` from `now`. This replaces the `min_hold` of an earlier call.
     ///

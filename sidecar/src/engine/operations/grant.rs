@@ -7,7 +7,7 @@ use pawl_lock::{
 };
 
 use crate::engine::{
-    Engine, EngineError, LeaseId, LeaseInfo, SlotId,
+    Engine, EngineError, LeaseId, LeaseInfo, RenewOptions, SlotId,
     state::{
         EngineState,
         lease_table::{ActiveLease, LeasedKey, LeasedKeys},
@@ -228,7 +228,7 @@ impl Engine {
     async fn renew_stale_grant(&self, granted: &LeaseInfo) -> AcquireResult {
         let id = &granted.lease_id;
         let renewed = self
-            .renew(id, None)
+            .renew(id, RenewOptions::default())
             .await
             .map_err(|error| undelivered_error(granted, error))?;
 

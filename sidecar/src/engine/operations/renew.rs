@@ -4,11 +4,23 @@ use std::time::Duration;
 
 use pawl_lock::slot::{RenewRefusal, SlotEvent};
 
-use crate::engine::{Engine, EngineError, LeaseId, LeaseInfo, options::check_ttl};
+use crate::engine::{
+    Engine, EngineError, LeaseId, LeaseInfo,
+    options::{check_max_hold, check_ttl},
+};
+
+/// What a renewal changes about its lease. An option that is not set keeps its value.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct RenewOptions {
+    /// The new ttl, within the same limits as for an acquire.
+    pub ttl: Option<Duration>,
+    /// The new maximum lifetime, counted from the grant and at most `lease.maxHold`. The lease does
+    /// not end before an expiry that was already reported.
+    pub max_hold: Option<Duration>,
+}
 
 impl Engine {
-    /// Extends a lease, and changes its ttl if one is given. Dropping the future does not cancel
-    /// the renewal.
+    /// Extends a lease. Dropping the future does not cancel the renewal.
     ///
     /// # Errors
     /// Returns the errors of [`Engine::get_lease`], as well as [`EngineError::Invalid`],
@@ -18,12 +30,19 @@ impl Engine {
     pub async fn renew(
         &self,
         id: &LeaseId,
-        ttl: Option<Duration>,
+        RenewOptions { ttl, max_hold }: RenewOptions,
     ) -> Result<LeaseInfo, EngineError> {
         let (receivers, ttl) = {
             let state = &mut *self.state();
-            let backend = &state.leases.get(id)?.backend;
-            let ttl = ttl.map(|ttl| check_ttl(ttl, backend)).transpose()?;
+            let lease = state.leases.get(id)?;
+            let ttl = ttl.map(|ttl| check_ttl(ttl, &lease.backend)).transpose()?;
+            if let Some(max_hold) = max_hold {
+                check_max_hold(max_hold, &lease.backend)?;
+                let now = self.clock().now();
+                state.slots.update_slots(&lease.keys, |slot, lease| {
+                    slot.set_max_hold(now, lease, max_hold);
+                });
+            }
 
             let receivers = state.leases.begin_renewals(id, |leased, renew_id| {
                 let lease = leased.lease;

@@ -102,9 +102,7 @@ fn every_call_reports_the_loss_after_a_suspension() {
                 })
             )
         };
-        assert!(is_lost(
-            harness.engine.renew(&renewed, None).await.map(drop)
-        ));
+        assert!(is_lost(harness.renew(&renewed, None).await.map(drop)));
         assert!(is_lost(harness.release(&released).await));
         assert!(is_lost(harness.engine.get_lease(&queried).map(drop)));
 

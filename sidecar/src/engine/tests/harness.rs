@@ -37,7 +37,7 @@ use crate::{
     engine::{
         AcquireOptions, ApplyResult, BackendConfig, BackendOpener, Engine, EngineConfig,
         EngineError, EngineLimits, EngineTaskError, LeaseId, LeaseInfo, OnTerm, OpenError, Policy,
-        PolicyOrigin, PolicySettings, ShutdownOptions, WaiterHandle,
+        PolicyOrigin, PolicySettings, RenewOptions, ShutdownOptions, WaiterHandle,
     },
     metrics::{BackendOperation, Metrics},
     policy,
@@ -438,6 +438,18 @@ impl Harness {
     ) -> Result<LeaseInfo, EngineError> {
         poll_once(&mut self.begin_acquire(name, options)?)
             .expect("the result should be ready on the first poll")
+    }
+
+    /// Renews a lease, with a new ttl if one is given.
+    pub(super) async fn renew(
+        &self,
+        lease: &LeaseId,
+        ttl: Option<Duration>,
+    ) -> Result<LeaseInfo, EngineError> {
+        let max_hold = None;
+        self.engine
+            .renew(lease, RenewOptions { ttl, max_hold })
+            .await
     }
 
     /// Releases a lease without waiting for the backend to confirm the release.

@@ -131,7 +131,7 @@ fn an_auto_renewed_lease_stays_valid_and_a_manual_one_expires() {
         let manual = harness.acquire_now("manual", manual).unwrap();
 
         harness.advance_secs(2).await;
-        let info = harness.engine.renew(&manual.lease_id, None).await.unwrap();
+        let info = harness.renew(&manual.lease_id, None).await.unwrap();
         // The last renewal of the hold may be up to 100 ms old.
         assert!(
             info.deadline.remaining(harness.engine.clock().now()) > Duration::from_millis(2_800),
@@ -155,7 +155,6 @@ fn a_renewal_accepts_a_new_ttl_within_the_policy_limits() {
         let lease = harness.grant("a").lease_id;
 
         let info = harness
-            .engine
             .renew(&lease, Some(Duration::from_secs(9)))
             .await
             .unwrap();
@@ -169,7 +168,6 @@ fn a_renewal_accepts_a_new_ttl_within_the_policy_limits() {
         // One ttl is below the minimum, and the other is above the policy's `maxTtl`.
         for seconds in [0, 10] {
             let refused = harness
-                .engine
                 .renew(&lease, Some(Duration::from_secs(seconds)))
                 .await;
             assert!(
@@ -188,10 +186,7 @@ fn a_failed_renewal_leaves_the_lease_valid() {
         let down = ScriptedResponse::Fail(ErrorCategory::Connection, CallOutcome::NotApplied);
         harness.script.set(BackendOperation::Renew, down);
 
-        let failed = harness
-            .engine
-            .renew(&lease, Some(Duration::from_secs(9)))
-            .await;
+        let failed = harness.renew(&lease, Some(Duration::from_secs(9))).await;
         assert!(
             matches!(failed, Err(EngineError::NotRenewed { .. })),
             "{failed:?}"
@@ -210,13 +205,13 @@ fn concurrent_renewals_are_bounded() {
 
         let longer = Some(Duration::from_secs(9));
         let mut renewals: Vec<_> = (0..MAX_RENEWALS)
-            .map(|_| Box::pin(harness.engine.renew(&lease, longer)))
+            .map(|_| Box::pin(harness.renew(&lease, longer)))
             .collect();
         for renewal in &mut renewals {
             assert!(poll_once(renewal).is_none());
         }
 
-        let refused = poll_once(&mut Box::pin(harness.engine.renew(&lease, longer)));
+        let refused = poll_once(&mut Box::pin(harness.renew(&lease, longer)));
         assert!(
             matches!(
                 refused,
@@ -248,7 +243,7 @@ fn a_lease_over_many_keys_allows_several_concurrent_renewals() {
             .set(BackendOperation::Renew, ScriptedResponse::Hang);
         let longer = Some(Duration::from_secs(9));
         for _ in 0..3 {
-            assert!(poll_once(&mut Box::pin(harness.engine.renew(&lease, longer))).is_none());
+            assert!(poll_once(&mut Box::pin(harness.renew(&lease, longer))).is_none());
         }
     });
 }
@@ -266,7 +261,7 @@ fn the_end_of_a_lease_is_remembered() {
             Err(EngineError::Released)
         ));
         assert!(matches!(
-            harness.engine.renew(&lease, None).await,
+            harness.renew(&lease, None).await,
             Err(EngineError::Released)
         ));
         assert!(matches!(
