@@ -48,6 +48,7 @@ use tokio::{
 };
 
 use super::sink::EventSubscription;
+use floor::UnverifiedResponse;
 use local::{DecisionContext, LocalState, OverdueClaim, RecordSnapshot, UpdateDecision};
 use store::{ConditionalWrite, RecordName, Store, StoredRecord, WriteResult};
 
@@ -125,6 +126,7 @@ impl<S: Store> CasBackend<S> {
             now: self.now(),
             wall_ms: self.store.wall_clock_ms(),
             floor,
+            is_floor_cached: self.store.cached_floor().is_some(),
             queue_write_interval: self.store.queue_write_interval(),
         }
     }
@@ -311,25 +313,6 @@ impl<S: Store> CasBackend<S> {
         }
     }
 
-    /// Records the result of an acquire in the cache, and adds the session number to a grant.
-    fn record_acquire_response(
-        &self,
-        request: &AcquireRequest,
-        response: AcquireResponse,
-        revision: u64,
-    ) -> AcquireResponse {
-        match response {
-            AcquireResponse::Granted(mut granted) => {
-                granted.session = self.local.record_grant(request, revision);
-                AcquireResponse::Granted(granted)
-            }
-            AcquireResponse::Busy(busy) => {
-                self.local.record_busy(request);
-                AcquireResponse::Busy(busy)
-            }
-        }
-    }
-
     /// Removes an attempt's claim from the record.
     async fn remove_claim(&self, key: &Key, hold: HoldId) -> Result<(), BackendError> {
         let removal = self.update_record(key, |update| {
@@ -381,9 +364,11 @@ impl<S: Store> Backend for CasBackend<S> {
         self.store.record_ttl(request.ttl.as_duration());
         self.local.record_request(request);
 
-        let updating = self.update_record(&request.key, |update| update.acquire(request));
+        let updating = self.update_record(&request.key, |update| {
+            UnverifiedResponse::acquire(update, request)
+        });
         let (response, revision) = updating.await?;
-        Ok(self.record_acquire_response(request, response, revision))
+        self.finish_acquire(request, response, revision).await
     }
 
     async fn renew(&self, request: &RenewRequest) -> Result<RenewResponse, BackendError> {
@@ -408,7 +393,7 @@ impl<S: Store> Backend for CasBackend<S> {
             request
                 .next
                 .as_ref()
-                .map(|next| update.acquire(next))
+                .map(|next| UnverifiedResponse::acquire(update, next))
                 .transpose()
         });
 
@@ -433,11 +418,11 @@ impl<S: Store> Backend for CasBackend<S> {
             self.local.forget_claim(&request.key, request.hold);
         }
 
-        let next = request.next.as_ref().zip(next);
-        Ok(ReleaseResponse {
-            was_owner,
-            next: next.map(|(request, next)| self.record_acquire_response(request, next, revision)),
-        })
+        let next = match request.next.as_ref().zip(next) {
+            Some((request, next)) => Some(self.finish_acquire(request, next, revision).await?),
+            None => None,
+        };
+        Ok(ReleaseResponse { was_owner, next })
     }
 
     async fn abandon(&self, request: &AbandonRequest) -> Result<AbandonResponse, BackendError> {

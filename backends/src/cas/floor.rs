@@ -1,57 +1,50 @@
 //! The floor (the highest token of all deleted records), for servers that cannot compare two
 //! records in one write.
 //!
-//! Each process caches the floor for a limited time, counted from before it sent the read. A sweep
-//! raises the floor, waits for twice that time, and only then deletes records. So a process that
-//! finds a record missing already knows a floor that is at least the deleted record's last token.
-
-use std::time::Duration;
+//! A sweep raises the floor before it deletes a record. A process that creates the record again may
+//! not know the new floor yet, so it marks the record as
+//! [provisional](pawl_lock::record::LockRecord::is_provisional). After each grant from such a
+//! record, it reads the floor and verifies the token. Nobody waits, and no clock is involved.
+//! `docs/development/servers.md` has the full argument (invariant: Increasing tokens).
 
 use parking_lot::Mutex;
-use pawl_kit::clock::Clock;
 use pawl_lock::{
-    BackendError, Instant,
-    record::{FloorRecord, RecordCodec as _, RecordVersion},
+    BackendError,
+    backend::{AcquireRequest, AcquireResponse, CallOutcome, ErrorCategory},
+    record::{CapacityError, FloorRecord, RecordCodec as _, RecordUpdate, RecordVersion},
 };
 
 use super::{
+    CasBackend, MAX_TRIES,
     store::{ConditionalWrite, RecordName, Store, WriteResult},
     unreadable_record_error,
 };
 
-/// The floor as this process last read it.
-pub(crate) struct CachedFloor {
-    clock: Clock,
-    /// The floor, and when this cached value expires.
-    cached: Mutex<(u64, Instant)>,
+/// The highest floor that this process has read. The stored floor may be higher at any time.
+#[derive(Default, Debug)]
+pub struct CachedFloor(Mutex<Option<u64>>);
+
+/// A response to an acquire, whose token may still have to be verified.
+pub(super) struct UnverifiedResponse {
+    response: AcquireResponse,
+    is_provisional: bool,
 }
 
 impl CachedFloor {
-    pub(crate) fn new(clock: Clock) -> Self {
-        Self {
-            clock,
-            cached: Mutex::default(),
-        }
-    }
-
-    /// Returns the floor, and reads it again if the cached value has expired. See [`Store::floor`].
+    /// Returns the cached floor, and reads it if there is none. See [`Store::floor`].
     pub(crate) async fn get(&self, store: &impl Store) -> Result<u64, BackendError> {
-        let (token, expires_at) = *self.cached.lock();
-        if self.clock.now() < expires_at {
-            return Ok(token);
+        let cached = *self.0.lock();
+        match cached {
+            Some(token) => Ok(token),
+            None => Ok(self.refresh(store).await?.0),
         }
-
-        let (token, _version) = self.refresh(store).await?;
-        Ok(token)
     }
 
-    /// Reads the floor and its version from the store. [`Store::check`] calls this often enough
-    /// that lock operations do not have to.
+    /// Reads the floor and its version from the store.
     pub(crate) async fn refresh(
         &self,
         store: &impl Store,
     ) -> Result<(u64, Option<RecordVersion>), BackendError> {
-        let expires_at = self.clock.now().saturating_add(cache_lifetime(store));
         let stored = store.read(&RecordName::Floor).await?;
         let floor = stored
             .as_ref()
@@ -59,33 +52,104 @@ impl CachedFloor {
             .transpose()
             .map_err(|error| unreadable_record_error(store, &RecordName::Floor, &error))?;
 
+        // The responses to concurrent reads may arrive in any order.
         let token = floor.map_or(0, |floor| floor.token);
-        *self.cached.lock() = (token, expires_at);
+        let mut cached = self.0.lock();
+        *cached = (*cached).max(Some(token));
         Ok((token, stored.map(|stored| stored.version)))
     }
 
-    /// Raises the floor to at least `token`, and waits until every process's cached value has
-    /// expired. Returns false if another process wrote the floor concurrently.
+    /// Raises the stored floor to at least `token`. Returns false if another process wrote it
+    /// concurrently.
     pub(crate) async fn raise(&self, store: &impl Store, token: u64) -> Result<bool, BackendError> {
         let (current, version) = self.refresh(store).await?;
-        if current < token {
-            let write = ConditionalWrite::new(
-                &RecordName::Floor,
-                FloorRecord::new(token).encode(),
-                version.as_ref(),
-                current,
-            );
-            if !matches!(store.write(write).await?, WriteResult::Applied(_)) {
-                return Ok(false);
-            }
+        if current >= token {
+            return Ok(true);
         }
 
-        self.clock.sleep(cache_lifetime(store) * 2).await;
-        Ok(true)
+        let write = ConditionalWrite::new(
+            &RecordName::Floor,
+            FloorRecord::new(token).encode(),
+            version.as_ref(),
+            current,
+        );
+        Ok(matches!(store.write(write).await?, WriteResult::Applied(_)))
     }
 }
 
-/// Returns how long a process may use the floor after it started to read it.
-fn cache_lifetime(store: &impl Store) -> Duration {
-    store.unused_after() / 10
+impl UnverifiedResponse {
+    /// Applies an acquire to a record.
+    pub(super) fn acquire(
+        update: &mut RecordUpdate<'_>,
+        request: &AcquireRequest,
+    ) -> Result<Self, CapacityError> {
+        Ok(Self {
+            response: update.acquire(request)?,
+            is_provisional: update.record.is_provisional,
+        })
+    }
+}
+
+impl<S: Store> CasBackend<S> {
+    /// Verifies the response to an acquire that left the record at `revision`, and records it in
+    /// the local state.
+    pub(super) async fn finish_acquire(
+        &self,
+        request: &AcquireRequest,
+        unverified: UnverifiedResponse,
+        revision: u64,
+    ) -> Result<AcquireResponse, BackendError> {
+        // The hold has been written, whichever later request fails.
+        let verified = self.verify_token(request, unverified, revision).await;
+        let (mut response, revision) =
+            verified.map_err(|error| error.with_outcome(CallOutcome::Unknown))?;
+
+        match &mut response {
+            AcquireResponse::Granted(granted) => {
+                granted.session = self.local.record_grant(request, revision);
+            }
+            AcquireResponse::Busy(_) => self.local.record_busy(request),
+        }
+        Ok(response)
+    }
+
+    /// Repeats an acquire until its token is known to be above those of all deleted records.
+    /// Returns the last response and revision.
+    async fn verify_token(
+        &self,
+        request: &AcquireRequest,
+        mut unverified: UnverifiedResponse,
+        mut revision: u64,
+    ) -> Result<(AcquireResponse, u64), BackendError> {
+        for _ in 0..MAX_TRIES {
+            let floor = self.store.cached_floor();
+            let floor = floor.filter(|_| unverified.is_provisional);
+            let is_verified = match (&unverified.response, floor) {
+                (AcquireResponse::Granted(granted), Some(floor)) => {
+                    let (floor, _version) = floor.refresh(&self.store).await?;
+                    granted.token.get() > floor
+                }
+                _ => true,
+            };
+            if is_verified {
+                return Ok((unverified.response, revision));
+            }
+
+            // With the floor that was just read, this assigns a larger token.
+            let updating = self.update_record(&request.key, |update| {
+                UnverifiedResponse::acquire(update, request)
+            });
+            (unverified, revision) = updating.await?;
+        }
+
+        let message = format!(
+            "the tokens of deleted locks overtake that of {}",
+            request.key
+        );
+        Err(BackendError::new(
+            ErrorCategory::Unavailable,
+            CallOutcome::Unknown,
+            message,
+        ))
+    }
 }

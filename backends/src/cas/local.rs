@@ -69,11 +69,13 @@ struct Tables {
 }
 
 /// The inputs of a decision that come from the clocks and the store.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 pub(super) struct DecisionContext {
     pub(super) now: Instant,
     pub(super) wall_ms: i64,
     pub(super) floor: u64,
+    /// Whether the write will succeed even if the floor has risen.
+    pub(super) is_floor_cached: bool,
     pub(super) queue_write_interval: Duration,
 }
 
@@ -126,10 +128,10 @@ impl LocalState {
             ..
         } = &mut *state;
 
-        let record = snapshot.map(|snapshot| snapshot.record.clone());
+        let mut record = snapshot.map_or_else(LockRecord::default, |known| known.record.clone());
+        record.is_provisional |= snapshot.is_none() && context.is_floor_cached;
         let update_context = context.to_update_context(observations.get(key), heartbeats);
-        let mut update =
-            RecordUpdate::new(record.unwrap_or_default(), update_context, (self.random)());
+        let mut update = RecordUpdate::new(record, update_context, (self.random)());
         let result = apply(&mut update)?;
 
         let queries = update.take_queries();
@@ -457,12 +459,11 @@ impl StoreWatcher for LocalState {
         };
 
         let now = self.clock.now();
-        // Nothing is written here, so the floor and the write interval do not matter.
+        // Nothing is written here, so only the clocks matter.
         let context = DecisionContext {
             now,
             wall_ms,
-            floor: 0,
-            queue_write_interval: Duration::ZERO,
+            ..DecisionContext::default()
         };
         let events = self.state().apply_change(key, snapshot, context);
         for event in events {

@@ -10,6 +10,7 @@ use pawl_lock::{
 };
 use sha2::{Digest as _, Sha256};
 
+use super::floor::CachedFloor;
 use crate::Scope;
 
 pub mod bucket;
@@ -319,9 +320,15 @@ pub trait Store: Send + Sync + 'static {
 
     /// Returns the highest token of all deleted records.
     ///
-    /// The store must either reject writes that are based on a lower floor, or delay each deletion
-    /// until every process knows the new floor (see [`super::floor`]).
+    /// The store must reject writes that are based on a lower floor, unless it has a
+    /// [`Store::cached_floor`].
     fn floor(&self) -> impl Future<Output = Result<u64, BackendError>> + Send;
+
+    /// Returns the cache behind [`Store::floor`] if the server cannot compare the floor as part of
+    /// a write. The tokens of new records are then [verified](super::floor) after the write.
+    fn cached_floor(&self) -> Option<&CachedFloor> {
+        None
+    }
 
     /// Returns the [server's wall clock](super::server_clock) in milliseconds since 1970. It is
     /// known once [`Store::floor`] or any other request has succeeded.

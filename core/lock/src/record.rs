@@ -68,14 +68,19 @@ pub struct LockRecord {
     pub key: String,
     /// Identifies the last write. The upper bits count the writes, and the lower 20 bits are
     /// random, so no two writes are identical and a larger revision is newer. The count starts
-    /// above the [floor](FloorRecord), so a new record's revision is larger than that of any
-    /// deleted one.
+    /// above the server's clock and the last known [floor](FloorRecord), so that watches can tell
+    /// a new record from a deleted one.
     pub revision: u64,
     /// When the record was written, in milliseconds since the Unix epoch. Only the sweep reads
     /// this.
     pub written_ms: i64,
     /// The last token that was granted.
     pub token: u64,
+    /// Whether `token` may be below the [floor](FloorRecord), because the record was created by a
+    /// write that could not compare the floor. A token from such a record must be verified before
+    /// it is used.
+    #[serde(default, skip_serializing_if = "codec::is_default")]
+    pub is_provisional: bool,
     /// The holds, followed by the queue entries in queue order.
     pub claims: Vec<Claim>,
     /// The runs of the key that have succeeded.
@@ -209,6 +214,7 @@ impl Default for LockRecord {
             revision: 0,
             written_ms: 0,
             token: 0,
+            is_provisional: false,
             claims: Vec::new(),
             mark: None,
             unknown: Map::new(),

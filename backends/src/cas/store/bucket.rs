@@ -91,7 +91,7 @@ impl Bucket {
         let store = BucketStore {
             scope_path: Path::from(format!("{prefix}/{scope}")),
             client: BucketClient::new(config),
-            floor: CachedFloor::new(clock.clone()),
+            floor: CachedFloor::default(),
             writes_verified: OnceCell::new(),
             can_delete: OnceCell::new(),
         };
@@ -200,6 +200,10 @@ impl Store for BucketStore {
 
     async fn floor(&self) -> Result<u64, BackendError> {
         self.floor.get(self).await
+    }
+
+    fn cached_floor(&self) -> Option<&CachedFloor> {
+        Some(&self.floor)
     }
 
     fn wall_clock_ms(&self) -> i64 {

@@ -55,7 +55,7 @@ impl Kubernetes {
         let store = KubernetesStore {
             lease_mapper: LeaseMapper::new(config.scope.clone(), &config.policy),
             connections: ConnectionManager::with_dialer(config.access.clone(), Arc::default()),
-            floor: CachedFloor::new(clock.clone()),
+            floor: CachedFloor::default(),
             server_clock: ServerClock::new(clock.clone()),
             permission_cache: check::PermissionCache::default(),
             config,
@@ -108,6 +108,10 @@ impl Store for KubernetesStore {
 
     async fn floor(&self) -> Result<u64, BackendError> {
         self.floor.get(self).await
+    }
+
+    fn cached_floor(&self) -> Option<&CachedFloor> {
+        Some(&self.floor)
     }
 
     fn wall_clock_ms(&self) -> i64 {

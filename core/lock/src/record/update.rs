@@ -106,6 +106,12 @@ impl<'a> RecordUpdate<'a> {
     pub fn acquire(&mut self, request: &AcquireRequest) -> Result<AcquireResponse, CapacityError> {
         // The attempt may already have the hold, if the response to an earlier request was lost.
         if let Some(index) = self.find_hold(request.hold) {
+            // A deleted record of the key may have granted this token, or a larger one.
+            if self.record.is_provisional && self.record.claims[index].token <= self.context.floor {
+                self.record.token = self.next_token()?;
+                self.record.claims[index].token = self.record.token;
+            }
+
             let claim = &mut self.record.claims[index];
             claim.raise_ttl(request.ttl);
             claim.owner = request.owner.clone();
@@ -358,6 +364,9 @@ impl<'a> RecordUpdate<'a> {
         if let Some(index) = held {
             self.record.claims.remove(index);
             self.is_changed = true;
+            // The released token was verified, so all later ones are large enough. Other holds may
+            // still be waiting for their own verification.
+            self.record.is_provisional &= self.record.claims.iter().any(Claim::is_held);
         }
         held.is_some()
     }

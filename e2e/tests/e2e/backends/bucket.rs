@@ -54,7 +54,7 @@ async fn assert_refused(config: BucketConfig, category: ErrorCategory, expected:
 }
 
 #[tokio::test]
-async fn a_cycle_takes_two_round_trips_and_three_for_a_new_key() {
+async fn a_cycle_takes_two_round_trips_and_four_for_a_new_key() {
     let server = BucketServer::minio(None);
     let latency_proxy = LatencyProxy::start(server.port()).await;
     let a = spawn_backend(config(latency_proxy.port()));
@@ -65,7 +65,7 @@ async fn a_cycle_takes_two_round_trips_and_three_for_a_new_key() {
     };
 
     // Both measurements use the same keys, so the keys are new only in the first.
-    assert_eq!(count_round_trips(cycle).await, 3);
+    assert_eq!(count_round_trips(cycle).await, 4);
     assert_eq!(
         count_round_trips(cycle).await,
         BackendProfile::BUCKET.round_trips
