@@ -15,12 +15,7 @@
 //!   [heartbeat](pawl_lock::record::heartbeat). If its slot stops renewing it, this module releases
 //!   it, because the heartbeat would otherwise extend it for as long as the process lives.
 
-use std::{
-    collections::HashMap,
-    pin::Pin,
-    sync::{Arc, Once},
-    time::Duration,
-};
+use std::{collections::HashMap, pin::Pin, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use futures::future::try_join_all;
@@ -43,7 +38,6 @@ use pawl_lock::{
     slot::MAX_CALL_TIMEOUT,
 };
 use tokio::{
-    sync::Notify,
     time::{sleep, timeout},
 };
 
@@ -84,14 +78,9 @@ pub struct CasBackend<S> {
     /// One mutex per ttl, which serializes its beats. Renewals that wait for the mutex share the
     /// beat that is in flight.
     beat_mutexes: Mutex<HashMap<Duration, Arc<tokio::sync::Mutex<()>>>>,
-    /// When the next sweep is due. The mutex is held during a sweep. The due time survives
-    /// [`Backend::disconnect`], because otherwise a sidecar that rarely takes a lock would never
-    /// sweep.
+    /// When to check whether a sweep is due, or `None` before the first check. The mutex is held
+    /// during a sweep. The time survives [`Backend::disconnect`].
     next_sweep: tokio::sync::Mutex<Option<tokio::time::Instant>>,
-    /// Starts the next sweep ahead of time.
-    sweep_now: Notify,
-    /// Triggers `sweep_now` when the first `once` run reads its mark.
-    first_mark: Once,
 }
 
 impl<S: Store> CasBackend<S> {
@@ -103,8 +92,6 @@ impl<S: Store> CasBackend<S> {
             local: LocalState::new(clock, has_watches),
             beat_mutexes: Mutex::default(),
             next_sweep: tokio::sync::Mutex::default(),
-            sweep_now: Notify::new(),
-            first_mark: Once::new(),
         }
     }
 

@@ -16,13 +16,6 @@ impl<S: Store> CasBackend<S> {
     ) -> Result<Option<Mark>, BackendError> {
         self.store.admit().await?;
 
-        // A `once` run may leave a record behind, and a job's sidecar may exit before its first
-        // scheduled sweep, so sweep now. An inspection must not, because it changes nothing
-        // (invariant: Prompt release).
-        if occurrence.is_some() {
-            self.first_mark.call_once(|| self.sweep_now.notify_one());
-        }
-
         let (mark, _revision) = self
             .update_record(key, |update| Ok(update.read_mark(occurrence)))
             .await?;

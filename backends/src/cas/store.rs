@@ -31,7 +31,7 @@ pub enum RecordName {
     Fence(Key),
     /// The heartbeat that extends one process's holds with one ttl.
     Heartbeat(HeartbeatId),
-    /// The time of the last sweep of unused records.
+    /// The schedule and the progress of the sweeps of unused records.
     Sweep,
     /// The highest token of all deleted records, on servers that cannot check it as part of each
     /// write.
@@ -339,11 +339,17 @@ pub trait Store: Send + Sync + 'static {
     fn watch(&self, watcher: &impl StoreWatcher) -> impl Future<Output = ()> + Send;
 
     /// Lists one page of records: the first one, or the one at a cursor from
-    /// [`RecordPage::next_cursor`].
+    /// [`RecordPage::next_cursor`]. The cursor may come from another process, and the records of
+    /// earlier pages may have been deleted since.
     fn list(
         &self,
         cursor: Option<String>,
     ) -> impl Future<Output = Result<RecordPage, BackendError>> + Send;
+
+    /// Returns whether the server can delete records safely. If not, nothing is swept.
+    fn may_delete(&self) -> impl Future<Output = Result<bool, BackendError>> + Send {
+        std::future::ready(Ok(true))
+    }
 
     /// Raises the floor to `floor`, and then deletes each of the records that still has the given
     /// version.

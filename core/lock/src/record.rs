@@ -36,6 +36,7 @@ use crate::{
 pub use expiry::{HeartbeatQuery, RecordObservations};
 use heartbeat::HeartbeatId;
 use mark::StoredMark;
+pub use sweep::SweepRecord;
 pub use update::{RecordUpdate, UpdateContext};
 
 pub(crate) mod codec;
@@ -43,6 +44,7 @@ mod expiry;
 pub mod heartbeat;
 mod mark;
 mod overdue;
+mod sweep;
 mod update;
 
 /// The version of the record format that this crate reads and writes.
@@ -135,6 +137,14 @@ pub struct Claim {
         skip_serializing_if = "codec::is_default"
     )]
     pub busy_entry_ttl: Duration,
+    /// The lock delay of the claim's policy, for which a sweep keeps the hold after it has expired.
+    #[serde(
+        rename = "lockDelayMs",
+        with = "codec::millis",
+        default,
+        skip_serializing_if = "codec::is_default"
+    )]
+    lock_delay: Duration,
     /// The [`LockRecord::revision`] in which the claim last changed.
     pub revision: u64,
     /// Whether its sidecar may retain the hold without a lease.
@@ -267,6 +277,7 @@ impl Claim {
                 .map_or(Duration::ZERO, |entry| entry.ttl),
             revision: 0,
             busy_entry_ttl: Duration::ZERO,
+            lock_delay: request.lock_delay,
             may_idle: request.may_idle,
             heartbeat: None,
             min_hold_until_ms: None,
@@ -339,28 +350,6 @@ impl FenceRecord {
                 };
                 (FenceResult::Newest, Some(fence))
             }
-        }
-    }
-}
-
-/// Records when the last sweep (the deletion of unused records) started, so that one process can
-/// sweep on behalf of all.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct SweepRecord {
-    format: u32,
-    /// When the sweep started, in milliseconds since the Unix epoch.
-    pub written_ms: i64,
-}
-
-impl RecordCodec for SweepRecord {}
-
-impl SweepRecord {
-    /// Creates the record of a sweep that starts at `wall_ms`.
-    pub const fn new(wall_ms: i64) -> Self {
-        Self {
-            format: FORMAT_VERSION,
-            written_ms: wall_ms,
         }
     }
 }

@@ -10,7 +10,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures::{StreamExt as _, TryStreamExt as _};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use object_store::{Error, ObjectStoreExt as _, PutMode, UpdateVersion, path::Path};
 use pawl_kit::clock::Clock;
 use pawl_lock::{
@@ -35,8 +35,11 @@ mod transport;
 /// The interval between two writes of queue entries to one record. Google Cloud Storage allows only
 /// one write per second to each object.
 pub(crate) const QUEUE_WRITE_INTERVAL: Duration = Duration::from_millis(2_500);
-/// The maximum number of objects in one page of a listing.
-const PAGE_SIZE: usize = 1_000;
+/// The maximum number of objects in one page of a listing. Each takes a request of its own, and a
+/// sidecar that lives for a few seconds must be able to finish a page.
+const PAGE_SIZE: usize = 100;
+/// The maximum number of concurrent requests of a sweep.
+const SWEEP_CONCURRENCY: usize = 8;
 
 /// The configuration of a [`Bucket`] backend.
 #[derive(Clone)]
@@ -115,6 +118,18 @@ impl BucketStore {
         let version = record_version(object.meta.e_tag.clone(), object.meta.version.clone());
         let value = self.none_on_conflict(object.bytes().await)?;
         Ok(value.map(|value| StoredRecord::new(value.into(), version)))
+    }
+
+    /// Reads an object. Returns `None` unless it is a lock, a fence or a heartbeat of the scope.
+    async fn get_named_record(
+        &self,
+        path: Path,
+    ) -> Result<Option<(RecordName, StoredRecord)>, BackendError> {
+        Ok(self.get_object(&path).await?.and_then(|stored| {
+            let scope = &self.client.config.scope;
+            let name = RecordName::from_short_name(scope, path.filename()?, &stored.value)?;
+            Some((name, stored))
+        }))
     }
 
     /// Writes an object if it has the `expected` version or, for `None`, does not exist. Returns
@@ -218,12 +233,6 @@ impl Store for BucketStore {
     }
 
     async fn list(&self, cursor: Option<String>) -> Result<RecordPage, BackendError> {
-        let mut page = RecordPage::default();
-        // Only the sweep lists records, and it has nothing to do if they cannot be deleted.
-        if !self.can_delete().await? {
-            return Ok(page);
-        }
-
         let store = self.client.object_store()?;
         let listing = match cursor {
             Some(cursor) => store.list_with_offset(Some(&self.scope_path), &cursor.into()),
@@ -236,21 +245,22 @@ impl Store for BucketStore {
             .await;
         let paths: Vec<Path> = self.none_on_conflict(paths)?.unwrap_or_default();
 
-        for path in &paths {
-            page.records
-                .extend(self.get_object(path).await?.and_then(|stored| {
-                    let name = RecordName::from_short_name(
-                        &self.client.config.scope,
-                        path.filename()?,
-                        &stored.value,
-                    )?;
-                    Some((name, stored))
-                }));
-        }
-
         // Only a full page may have a successor, which starts after this page's last path.
-        page.next_cursor = paths.get(PAGE_SIZE - 1).map(Path::to_string);
-        Ok(page)
+        let next_cursor = paths.get(PAGE_SIZE - 1).map(Path::to_string);
+
+        let records = stream::iter(paths)
+            .map(|path| self.get_named_record(path))
+            .buffer_unordered(SWEEP_CONCURRENCY)
+            .try_collect::<Vec<_>>()
+            .await?;
+        Ok(RecordPage {
+            records: records.into_iter().flatten().collect(),
+            next_cursor,
+        })
+    }
+
+    async fn may_delete(&self) -> Result<bool, BackendError> {
+        self.can_delete().await
     }
 
     async fn delete(
@@ -258,13 +268,17 @@ impl Store for BucketStore {
         records: Vec<(RecordName, RecordVersion)>,
         floor: u64,
     ) -> Result<(), BackendError> {
-        if self.floor.raise(self, floor).await? {
-            for (name, version) in records {
-                self.delete_object(&self.object_path(&name), Some(&version))
-                    .await?;
-            }
+        if !self.floor.raise(self, floor).await? {
+            return Ok(());
         }
-        Ok(())
+
+        stream::iter(records)
+            .map(Ok)
+            .try_for_each_concurrent(SWEEP_CONCURRENCY, |(name, version)| async move {
+                let path = self.object_path(&name);
+                self.delete_object(&path, Some(&version)).await.map(drop)
+            })
+            .await
     }
 
     fn unused_after(&self) -> Duration {

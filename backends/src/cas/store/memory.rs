@@ -225,13 +225,18 @@ impl Store for ScopedMemoryStore {
         let now = self.clock.now();
         let state = self.records.state.lock();
 
-        let offset = cursor.and_then(|cursor| cursor.parse().ok()).unwrap_or(0);
-        let names = state.records.keys().skip(offset).take(PAGE_SIZE);
-        let records = names.filter_map(|name| Some((name.clone(), state.get(name, now)?)));
+        // Pages run from the last record to the first, so that deletions do not shift later pages.
+        let end = cursor.and_then(|cursor| cursor.parse().ok());
+        let end = end.unwrap_or(state.records.len());
+        let start = end.saturating_sub(PAGE_SIZE);
+
+        let names = state.records.keys().take(end).skip(start);
+        let records = names
+            .filter(|name| **name != RecordName::Sweep)
+            .filter_map(|name| Some((name.clone(), state.get(name, now)?)));
         Ok(RecordPage {
             records: records.collect(),
-            next_cursor: (offset + PAGE_SIZE < state.records.len())
-                .then(|| (offset + PAGE_SIZE).to_string()),
+            next_cursor: (start > 0).then(|| start.to_string()),
         })
     }
 

@@ -410,15 +410,10 @@ async fn a_record_is_kept_until_its_mark_expires_and_the_next_job_sweeps_it() {
     assert!(a.read_mark(&job.key, None).await.unwrap().is_some());
     drop(running);
 
-    // The mark expires. The first run on another sidecar then triggers a sweep, but an inspection
-    // does not.
+    // The mark expires, and the next sidecar sweeps as soon as it starts.
     sleep(Duration::from_hours(2)).await;
-    let _running = run_in_background(&b, Arc::default());
-    assert_eq!(b.read_mark(&job.key, None).await.unwrap(), None);
-    sleep(millis(1_000)).await;
     assert!(b.store.read(&name).await.unwrap().is_some());
-    let next = Key::try_new("next").unwrap();
-    b.read_mark(&next, Some(&occurrence)).await.unwrap();
+    let _running = run_in_background(&b, Arc::default());
     sleep(millis(1_000)).await;
     assert!(b.store.read(&name).await.unwrap().is_none());
 }

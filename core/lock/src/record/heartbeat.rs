@@ -43,7 +43,7 @@ pub struct HeartbeatRecord {
     beats: u64,
     /// The ttl of the holds that it extends.
     #[serde(rename = "ttlMs", with = "codec::millis")]
-    ttl: Duration,
+    pub ttl: Duration,
     /// Whether another process has stopped the heartbeat, which is permanent.
     is_stopped: bool,
     /// When the record was written, in milliseconds since the Unix epoch. No grant depends on this.
@@ -110,6 +110,14 @@ struct OwnHeartbeat {
 
 impl RecordCodec for HeartbeatRecord {}
 
+impl HeartbeatRecord {
+    /// Returns the time of the last beat, in milliseconds since the Unix epoch. Returns `None` if
+    /// the heartbeat is stopped or a placeholder.
+    pub fn last_beat_ms(&self) -> Option<i64> {
+        (!self.is_stopped && self.beats > 0).then_some(self.written_ms)
+    }
+}
+
 impl HeartbeatTable {
     /// Returns until when a heartbeat extends its holds, or `None` if no beat of it is known.
     pub(super) fn expiry(&self, id: HeartbeatId) -> Option<HeartbeatExpiry> {
@@ -142,11 +150,9 @@ impl HeartbeatTable {
             .is_some_and(|known| known.record.is_stopped)
     }
 
-    /// Returns the time of another process's last beat, in milliseconds since the Unix epoch.
-    /// Returns `None` if the heartbeat is unknown, stopped or a placeholder.
+    /// Returns [`HeartbeatRecord::last_beat_ms`] of another process's heartbeat, if it is known.
     pub(super) fn last_beat_ms(&self, id: HeartbeatId) -> Option<i64> {
-        let record = &self.remote.get(&id)?.record;
-        (!record.is_stopped && record.beats > 0).then_some(record.written_ms)
+        self.remote.get(&id)?.record.last_beat_ms()
     }
 
     /// Returns whether another process's heartbeat should be read from the store.

@@ -18,9 +18,6 @@ use crate::{
     lease::{LockMode, QueueOrder},
 };
 
-/// The longest lock delay that a policy can configure.
-const MAX_LOCK_DELAY: Duration = Duration::from_mins(10);
-
 /// How much two wall-clock estimates of the same instant may differ.
 const CLOCK_TOLERANCE_MS: i64 = 50;
 
@@ -140,7 +137,7 @@ impl<'a> RecordUpdate<'a> {
             .collect();
         removed.push(request.hold);
         self.remove_claims(|claim| removed.contains(&claim.id));
-        self.prune_expired(Duration::ZERO);
+        self.remove_claims(|claim| context.expired_at(claim).is_some());
 
         let previous_token = BackendToken::try_new(self.record.token).ok();
         self.record.token = self.next_token()?;
@@ -397,23 +394,24 @@ impl<'a> RecordUpdate<'a> {
         self.is_changed = true;
     }
 
-    /// Removes the claims that expired so long ago that no lock delay can still apply. Also queues
-    /// a query to stop each heartbeat that keeps an otherwise expired claim alive.
-    pub fn remove_expired(&mut self) {
+    /// Removes the claims that have expired, and whose lock delay has passed. Also queues a query
+    /// to stop each heartbeat that keeps an otherwise expired claim alive.
+    ///
+    /// Returns when to repeat this, because the remaining claims run out or their lock delay ends.
+    /// Returns `None` if no claim remains.
+    pub fn remove_expired(&mut self) -> Option<Instant> {
+        let context = self.context;
         self.query_heartbeats(|_| true);
-        self.prune_expired(MAX_LOCK_DELAY);
-    }
-
-    /// Removes the claims that expired at least `ago` before now.
-    fn prune_expired(&mut self, ago: Duration) {
-        let mut claims = std::mem::take(&mut self.record.claims);
-        let before = claims.len();
-        claims.retain(|claim| {
-            let expired_at = self.context.expired_at(claim);
-            expired_at.is_none_or(|end| end.saturating_add(ago) > self.context.now)
+        self.remove_claims(|claim| {
+            let end = context.reopens_at(claim, claim.lock_delay);
+            end.is_some_and(|end| end <= context.now)
         });
-        self.is_changed |= claims.len() < before;
-        self.record.claims = claims;
+
+        let next_step = |claim: &Claim| {
+            let delay_end = context.reopens_at(claim, claim.lock_delay);
+            delay_end.unwrap_or_else(|| context.expires_at(claim))
+        };
+        self.record.claims.iter().map(next_step).max()
     }
 
     /// Returns the response to [`crate::Backend::inspect`].

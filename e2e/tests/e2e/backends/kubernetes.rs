@@ -6,4 +6,5 @@ mod load;
 mod objects;
 mod permissions;
 mod server;
+mod sweeps;
 mod tls;

@@ -1,6 +1,6 @@
 //! Maps record names to etcd keys: `pawl/lock/<scope>|<key>`, `pawl/fence/<scope>|<key>` and
-//! `pawl/heartbeat/<scope>|<id>`. The floor is stored in `pawl/base/<scope>|`, and the time of the
-//! last sweep in `pawl/sweep/<scope>`.
+//! `pawl/heartbeat/<scope>|<id>`. The floor is stored in `pawl/base/<scope>|`, and the state of the
+//! sweeps in `pawl/sweep/<scope>`.
 
 use pawl_lock::Key;
 

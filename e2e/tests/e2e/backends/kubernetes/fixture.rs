@@ -163,9 +163,13 @@ impl<'a> TestNamespace<'a> {
 
     /// Applies a merge patch to [`Self::lease`].
     pub(super) async fn patch_lease(&self, patch: Value) {
-        let name = self.lease().await.metadata.name.unwrap();
+        self.patch_named_lease(&self.lease().await.name_any(), patch)
+            .await;
+    }
+
+    pub(super) async fn patch_named_lease(&self, name: &str, patch: Value) {
         self.leases
-            .patch(&name, &PatchParams::default(), &Patch::Merge(patch))
+            .patch(name, &PatchParams::default(), &Patch::Merge(patch))
             .await
             .unwrap();
     }
