@@ -115,6 +115,7 @@ impl<S: Store> CasBackend<S> {
             floor,
             is_floor_cached: self.store.cached_floor().is_some(),
             queue_write_interval: self.store.queue_write_interval(),
+            has_costly_writes: self.store.has_costly_writes(),
         }
     }
 

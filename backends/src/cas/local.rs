@@ -77,6 +77,7 @@ pub(super) struct DecisionContext {
     /// Whether the write will succeed even if the floor has risen.
     pub(super) is_floor_cached: bool,
     pub(super) queue_write_interval: Duration,
+    pub(super) has_costly_writes: bool,
 }
 
 /// The result of applying a call to a record.
@@ -579,6 +580,7 @@ impl DecisionContext {
             heartbeats,
             floor: self.floor,
             queue_write_interval: self.queue_write_interval,
+            has_costly_writes: self.has_costly_writes,
         }
     }
 }

@@ -281,6 +281,11 @@ pub trait Store: Send + Sync + 'static {
         DEFAULT_QUEUE_WRITE_INTERVAL
     }
 
+    /// Returns whether each write costs money. Queue entries then last for a whole ttl.
+    fn has_costly_writes(&self) -> bool {
+        false
+    }
+
     /// Applies the store's rate limit, if it has one. Called before new work such as an acquire,
     /// but not before renewals and plain releases, which existing holds depend on.
     fn admit(&self) -> impl Future<Output = Result<(), BackendError>> + Send {

@@ -22,6 +22,8 @@ pub struct BackendProfile {
     /// How often a waiting slot repeats its acquire, before jitter. Backend events normally wake a
     /// waiter sooner, so this matters only if an event was lost.
     pub poll_interval: Duration,
+    /// The limit up to which the poll interval grows for long waits with a long ttl, if it does.
+    pub max_poll_interval: Option<Duration>,
     /// How the holds of a dead sidecar expire.
     pub expiry: ExpiryMode,
     /// Whether a sidecar may retain an idle hold. This requires the backend to show other sidecars
@@ -73,6 +75,7 @@ impl BackendProfile {
         has_queue: true,
         min_ttl: Ttl::MIN,
         poll_interval: DEFAULT_POLL_INTERVAL,
+        max_poll_interval: None,
         expiry: ExpiryMode::Ttl,
         supports_retention: true,
         // Renewals are sent in batches of about a hundred.
@@ -144,10 +147,11 @@ impl BackendProfile {
     };
 
     /// A bucket in S3, Google Cloud Storage or Azure. It cannot notify a holder of a waiter, so
-    /// idle holds are not retained.
+    /// idle holds are not retained. Each request costs money, so long waits poll less often.
     pub const BUCKET: Self = Self {
         name: "bucket",
         poll_interval: DEFAULT_POLL_INTERVAL,
+        max_poll_interval: Some(Duration::from_secs(10)),
         exception: "its objects are edited, deleted or restored",
         ..Self::KUBERNETES
     };

@@ -128,8 +128,8 @@ pub struct Claim {
         skip_serializing_if = "codec::is_default"
     )]
     pub queue_entry_ttl: Duration,
-    /// A longer lifetime for an entry in a long queue, which limits the rate of writes. It does not
-    /// prolong the time for which a free key is reserved.
+    /// A longer lifetime for an entry in a long queue or on a costly store, which limits the rate
+    /// of writes. It does not prolong the time for which a free key is reserved.
     #[serde(
         rename = "busyKeepMs",
         with = "codec::millis",

@@ -116,6 +116,7 @@ mod event;
 mod jitter;
 mod leases;
 mod phase;
+mod poll;
 mod queue;
 mod retention;
 mod serve;
@@ -152,6 +153,7 @@ mod view;
 ///         factor: 2,
 ///         is_jittered: true,
 ///     },
+///     max_poll_interval: None,
 ///     poll_interval: Duration::from_secs(1),
 ///     call_timeout: Duration::from_secs(2),
 /// };

@@ -108,6 +108,10 @@ fn slot_config(
     acquire: &pawl_crds::AcquireSpec,
     backend: &pawl_crds::BackendSpec,
 ) -> SlotConfig {
+    let profile = backend
+        .selected()
+        .map_or(BackendProfile::MEMORY, |chosen| chosen.kind().profile());
+
     SlotConfig {
         order: match acquire.order {
             pawl_crds::QueueOrder::Fifo => QueueOrder::Fifo,
@@ -122,10 +126,8 @@ fn slot_config(
             factor: acquire.retry.factor,
             is_jittered: acquire.retry.jitter == pawl_crds::RetryJitter::Full,
         },
-        poll_interval: backend
-            .selected()
-            .map_or(BackendProfile::MEMORY, |chosen| chosen.kind().profile())
-            .poll_interval,
+        max_poll_interval: profile.max_poll_interval,
+        poll_interval: profile.poll_interval,
         // A third of the ttl leaves time for two more renewal attempts before the lease expires.
         call_timeout: (lease.ttl.as_std() / 3).clamp(MIN_BASE_TIMEOUT, MAX_BASE_TIMEOUT),
     }
@@ -155,6 +157,14 @@ mod tests {
         assert_eq!(settings.slot_config.call_timeout, Duration::from_secs(2));
         assert_eq!(settings.backend.scope.as_str(), "team/p");
         assert!(!settings.requires_token);
+    }
+
+    #[test]
+    fn waiters_on_a_bucket_may_poll_slowly() {
+        let settings =
+            parse_settings("{backend: {bucket: {url: 's3://locks', region: eu-west-1}}}");
+        let max_poll_interval = settings.slot_config.max_poll_interval;
+        assert_eq!(max_poll_interval, Some(Duration::from_secs(10)));
     }
 
     #[test]
@@ -188,6 +198,7 @@ mod tests {
                     factor: 3,
                     is_jittered: false,
                 },
+                max_poll_interval: None,
                 poll_interval: BackendProfile::MEMORY.poll_interval,
                 call_timeout: Duration::from_millis(100),
             }

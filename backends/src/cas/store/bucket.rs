@@ -189,6 +189,10 @@ impl Store for BucketStore {
         QUEUE_WRITE_INTERVAL
     }
 
+    fn has_costly_writes(&self) -> bool {
+        true
+    }
+
     fn removal_command(&self, name: &RecordName) -> String {
         let (scheme, bucket) = self.client.scheme_and_bucket();
         let path = self.object_path(name);

@@ -38,6 +38,8 @@ pub struct UpdateContext<'a> {
     /// of waiters. An entry is rewritten after half of its ttl, so entries get longer ttls as the
     /// queue grows.
     pub queue_write_interval: Duration,
+    /// Whether writes are so costly that every queue entry lasts for at least its hold's ttl.
+    pub has_costly_writes: bool,
 }
 
 /// A lock record together with the changes that one backend call makes to it.
@@ -282,7 +284,10 @@ impl<'a> RecordUpdate<'a> {
         // The longer the queue, the longer each entry lasts, which limits the rate of writes.
         let mut entry = Claim::new(request, since_ms);
         let queue_len = u32::try_from(self.record.queue().count()).unwrap_or(u32::MAX);
-        let busy_entry_ttl = self.context.queue_write_interval * 2 * queue_len;
+        let mut busy_entry_ttl = self.context.queue_write_interval * 2 * queue_len;
+        if self.context.has_costly_writes {
+            busy_entry_ttl = busy_entry_ttl.max(entry.ttl);
+        }
         if busy_entry_ttl > entry.queue_entry_ttl {
             entry.busy_entry_ttl = busy_entry_ttl;
         }

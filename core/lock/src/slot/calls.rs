@@ -77,7 +77,7 @@ impl Slot {
             may_idle: first.mode == LockMode::Exclusive
                 && self.may_retain
                 && self.was_used_recently(now),
-            queue_entry_ttl: self.config.poll_interval * 3,
+            queue_entry_ttl: self.queue_entry_ttl(first.ttl),
             last_call_at: now,
             sequence: 0,
             first_call_at: now,
@@ -351,15 +351,7 @@ impl Slot {
 
         let ahead = busy.ahead;
         let failures = attempt.failures.saturating_add(1);
-        let delay = match self.config.order {
-            QueueOrder::Fifo => self.jitter.poll_delay(self.config.poll_interval),
-            // Without a queue, the next request to arrive gets the key. Sidecars therefore spread
-            // their retries, and back off further after each failure.
-            QueueOrder::Any => self
-                .jitter
-                .backoff_delay(self.config.retry, failures)
-                .min(self.config.poll_interval),
-        };
+        let delay = self.poll_delay(now, &attempt, failures);
         // The backend's hint can shorten the delay, but not to less than the initial backoff.
         let next_call_at = now.saturating_add(
             busy.retry_in

@@ -39,6 +39,8 @@ pub struct SlotConfig {
     pub idle_limit: Option<Duration>,
     /// The backoff between failed attempts.
     pub retry: Backoff,
+    /// The limit up to which `poll_interval` grows with the ttl and the time waited, if it does.
+    pub max_poll_interval: Option<Duration>,
     /// How often a waiting attempt repeats its acquire if no [`SlotEvent::MayBeFree`] arrives.
     pub poll_interval: Duration,
     /// The base timeout of a backend call. See [`SlotConfig::call_timeout_for`].

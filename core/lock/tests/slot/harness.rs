@@ -204,6 +204,7 @@ pub(crate) fn slot_config(lock_delay: Duration) -> SlotConfig {
             factor: 2,
             is_jittered: true,
         },
+        max_poll_interval: None,
         poll_interval: Duration::from_secs(1),
         call_timeout: Duration::from_secs(2),
     }

@@ -280,6 +280,7 @@ pub(crate) fn slot_config(
             factor: 2,
             is_jittered: true,
         },
+        max_poll_interval: None,
         poll_interval: Duration::from_millis(poll_ms),
         call_timeout: Duration::from_millis(300),
     }
