@@ -8,7 +8,7 @@
 //! * The [`HeartbeatTable`] has this process's heartbeats, and those that it has read.
 //! * The [`WatchSchedule`] plans which records the store watches.
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use parking_lot::{Mutex, MutexGuard};
 use pawl_kit::clock::Clock;
@@ -37,6 +37,7 @@ use observations::ObservationTable;
 
 mod cache;
 mod claims;
+mod eviction;
 mod observations;
 
 /// How long the first hold of a key must last before its record is watched, so that keys that are
@@ -546,25 +547,6 @@ impl Tables {
         };
         Some(self.cache.get(key)?.version.clone())
     }
-}
-
-/// Makes room for `key` in a table that may hold `max_unclaimed` keys besides those in which this
-/// process has a claim.
-///
-/// A full table loses an arbitrary half of those keys. If it lost the oldest, a scan over more keys
-/// than fit would evict each one just before it is needed again.
-fn make_room<V>(table: &mut HashMap<Key, V>, key: &Key, max_unclaimed: usize, claims: &OwnClaims) {
-    if table.len() < claims.key_count() + max_unclaimed || table.contains_key(key) {
-        return;
-    }
-
-    let mut is_kept = false;
-    table.retain(|key, _| {
-        claims.contains(key) || {
-            is_kept = !is_kept;
-            is_kept
-        }
-    });
 }
 
 impl DecisionContext {

@@ -7,7 +7,7 @@ use pawl_lock::{
     record::{LockRecord, RecordCodec as _, RecordParseError, RecordVersion},
 };
 
-use super::{claims::OwnClaims, make_room};
+use super::{claims::OwnClaims, eviction::make_room};
 use crate::cas::store::StoredRecord;
 
 /// The maximum number of cached records in which this process has no claim.
@@ -100,6 +100,11 @@ impl RecordCache {
         if let Some(entry) = self.0.get_mut(key) {
             entry.snapshot = None;
         }
+    }
+
+    #[cfg(test)]
+    pub(super) fn evict_unclaimed(&mut self, claims: &OwnClaims) {
+        self.0.retain(|key, _| claims.contains(key));
     }
 
     pub(super) fn invalidate_all(&mut self) {

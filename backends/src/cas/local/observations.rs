@@ -10,7 +10,7 @@ use pawl_lock::{
     record::{LockRecord, RecordObservations},
 };
 
-use super::{claims::OwnClaims, make_room};
+use super::{claims::OwnClaims, eviction::make_room};
 
 /// The maximum number of observed records in which only other processes have claims.
 const MAX_UNCLAIMED_RECORDS: usize = 20_000;
@@ -35,6 +35,11 @@ impl ObservationTable {
     ) -> &mut RecordObservations {
         make_room(&mut self.keys, key, MAX_UNCLAIMED_RECORDS, claims);
         self.keys.entry(key.clone()).or_default()
+    }
+
+    #[cfg(test)]
+    pub(super) fn evict_unclaimed(&mut self, claims: &OwnClaims) {
+        self.keys.retain(|key, _| claims.contains(key));
     }
 
     /// Records the contents that a record had at `seen_at`, or `None` if it did not exist.

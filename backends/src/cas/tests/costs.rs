@@ -1,12 +1,14 @@
 //! Measures the load on the store in worlds without faults.
 
-use pawl_lock::record::MAX_CLAIMS;
+use pawl_lock::{backend::BackendProfile, record::MAX_CLAIMS, slot::SlotEvent};
 
-use super::*;
+use super::{world::RequestCounts, *};
 use crate::{
     RECORD_FULL,
     cas::{store, store::bucket},
 };
+
+const DAY: Duration = Duration::from_hours(24);
 
 fn start_fifo_sidecar(world: &Arc<World>, number: usize, keys: &[Key]) -> SimulatedSidecar {
     let config = SlotConfig {
@@ -42,10 +44,11 @@ fn request_lease(
 
 /// Creates a world without faults, whose store has the given queue write interval.
 pub(super) fn fault_free_world(queue_write_interval: Duration) -> Arc<World> {
-    let is_slow = false;
-    let world = World::new(VersionScheme::Global, Flaw::None, is_slow);
-    *world.queue_write_interval.lock() = queue_write_interval;
-    world
+    let plan = StorePlan {
+        queue_write_interval,
+        ..StorePlan::PLAIN
+    };
+    World::new(plan, Flaw::None)
 }
 
 /// Waits for a minute, and returns the number of writes and of bytes in that time.
@@ -73,6 +76,116 @@ async fn holds_of_all_ages_share_their_beats() {
     let (writes, _) = measure_load(&world).await;
     // At least one beat in each third of the ttl of 10 s, and at most one in each tenth.
     assert!((18..=61).contains(&writes), "{writes} writes in a minute");
+}
+
+/// Starts a sidecar on a bucket, and a request that waits for the key `a` for `wait`.
+fn wait_on_bucket(
+    world: &Arc<World>,
+    order: QueueOrder,
+    ttl: Duration,
+    wait: Duration,
+) -> (
+    SimulatedSidecar,
+    oneshot::Receiver<Option<pawl_lock::lease::LeaseGrant>>,
+) {
+    let config = SlotConfig {
+        order,
+        lock_delay: Duration::ZERO,
+        idle_limit: Some(DAY),
+        poll_interval: BackendProfile::BUCKET.poll_interval,
+        max_poll_interval: BackendProfile::BUCKET.max_poll_interval,
+        ..random_slot_config()
+    };
+    let keys = [Key::try_new("a").unwrap()];
+    let sidecar = SimulatedSidecar::start(world, SimulatedProcess::new(world, 1), &keys, &config);
+
+    let waiter = NewWaiter {
+        ttl: Ttl::try_new(ttl).unwrap(),
+        max_hold: DAY,
+        ..new_waiter(1, 1_000, sidecar.process.now().saturating_add(wait))
+    };
+    let (reply, response) = oneshot::channel();
+    sidecar.send(&keys[0], SlotMessage::Acquire(waiter, reply));
+    (sidecar, response)
+}
+
+/// `docs/backends/bucket.md` states the typical numbers, plus four reads for the health checks.
+#[tokio::test(start_paused = true)]
+async fn a_holder_and_a_standby_on_a_bucket_send_fewer_requests_with_a_longer_ttl() {
+    const MINUTES: u32 = 30;
+
+    for (ttl_secs, max_writes, max_reads) in [(10, 31, 88), (30, 11, 30), (60, 6, 15), (300, 2, 9)]
+    {
+        for order in [QueueOrder::Fifo, QueueOrder::Any] {
+            // At the shortest interval, waiters without an order poll as their backoff allows.
+            if ttl_secs == 10 && order == QueueOrder::Any {
+                continue;
+            }
+
+            let world = World::new(StorePlan::BUCKET, Flaw::None);
+            let start = || wait_on_bucket(&world, order, Duration::from_secs(ttl_secs), DAY);
+            let (_holder, granted) = start();
+            granted.await.unwrap().unwrap();
+            let (_standby, mut waiting) = start();
+
+            // Let the sweeps slow down.
+            sleep(Duration::from_mins(40)).await;
+            *world.requests.lock() = RequestCounts::default();
+            sleep(Duration::from_mins(MINUTES.into())).await;
+
+            let RequestCounts { reads, writes } = *world.requests.lock();
+            let per_minute = |count: usize| count.div_ceil(MINUTES as usize);
+            let summary = format!("{ttl_secs} s, {order:?}: {writes} writes, {reads} reads");
+            println!("{summary}");
+            assert!(per_minute(writes) <= max_writes, "{summary}");
+            assert!(per_minute(reads) <= max_reads, "{summary}");
+            assert!(waiting.try_recv().is_err());
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_polls_prolong_a_wait_by_a_fifth_at_most_and_never_outlast_it() {
+    // The last pairs are freed 1.5 s before the waiter times out.
+    for (held_ms, wait_ms) in [(2_000, 600_000), (20_000, 600_000), (300_000, 600_000)]
+        .into_iter()
+        .chain((60..70).map(|secs| (secs * 1_000, secs * 1_000 + 1_500)))
+    {
+        let world = World::new(StorePlan::BUCKET, Flaw::None);
+        let ttl = Duration::from_mins(5);
+        let start = || wait_on_bucket(&world, QueueOrder::Fifo, ttl, millis(wait_ms));
+        let (holder, granted) = start();
+        let lease = granted.await.unwrap().unwrap().lease;
+        let (_waiter, granted) = start();
+
+        sleep(millis(held_ms)).await;
+        let confirm = false;
+        let release = SlotMessage::Event(SlotEvent::Release { lease, confirm });
+        holder.send(&Key::try_new("a").unwrap(), release);
+
+        let limit = millis((held_ms / 5).clamp(1_000, 10_000) + 200);
+        let grant = timeout(limit, granted).await;
+        assert!(matches!(grant, Ok(Ok(Some(_)))), "{held_ms} ms: {grant:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_polls_keep_a_key_closed_for_little_more_than_a_ttl_after_all_have_died() {
+    let ttl = Duration::from_mins(1);
+
+    // The entries of a few waiters expire together with the hold. Those of a long queue last
+    // longer, and their owners get one turn.
+    for (waiters, limit) in [(10, ttl * 21 / 20), (30, ttl * 29 / 20)] {
+        let world = World::new(StorePlan::BUCKET, Flaw::None);
+        let start = || wait_on_bucket(&world, QueueOrder::Fifo, ttl, DAY);
+        let dead: Vec<_> = (0..=waiters).map(|_| start()).collect();
+        sleep(ttl).await;
+        drop(dead);
+
+        let (_newcomer, granted) = start();
+        let grant = timeout(limit, granted).await;
+        assert!(matches!(grant, Ok(Ok(Some(_)))), "{waiters}: {grant:?}");
+    }
 }
 
 mod at_scale {

@@ -18,7 +18,7 @@ use crate::cas::{
 };
 
 #[derive(Default)]
-struct EventRecorder(Mutex<Vec<BackendEvent>>);
+pub(super) struct EventRecorder(Mutex<Vec<BackendEvent>>);
 
 impl EventHandler for EventRecorder {
     fn notify(&self, event: BackendEvent) {
@@ -29,16 +29,18 @@ impl EventHandler for EventRecorder {
 /// Creates `N` backends that share a store without faults.
 fn backends<const N: usize>() -> [Arc<CasBackend<SimulatedStore>>; N] {
     let world = fault_free_world(DEFAULT_QUEUE_WRITE_INTERVAL);
-    std::array::from_fn(|number| {
-        let world = Arc::clone(&world);
-        let process = SimulatedProcess::new(&world, number + 1);
-        let clock = process.clock();
-        Arc::new(CasBackend::new(SimulatedStore { world, process }, clock))
-    })
+    std::array::from_fn(|_| new_backend(&world))
+}
+
+/// Creates a backend in a new process.
+pub(super) fn new_backend(world: &Arc<World>) -> Arc<CasBackend<SimulatedStore>> {
+    let process = SimulatedProcess::new(world, 1);
+    let store = SimulatedStore::new(world, &process);
+    Arc::new(CasBackend::new(store, process.clock()))
 }
 
 /// Runs a backend's background work until the returned set is dropped.
-fn run_in_background(
+pub(super) fn run_in_background(
     backend: &Arc<CasBackend<SimulatedStore>>,
     recorder: Arc<EventRecorder>,
 ) -> JoinSet<()> {
@@ -83,7 +85,7 @@ fn renewal_for(request: &AcquireRequest) -> RenewRequest {
 
 impl CasBackend<SimulatedStore> {
     /// Makes one acquire call, and returns whether the key was granted.
-    async fn try_acquire(&self, request: &AcquireRequest) -> bool {
+    pub(super) async fn try_acquire(&self, request: &AcquireRequest) -> bool {
         matches!(
             self.acquire(request).await.unwrap(),
             AcquireResponse::Granted(_)
@@ -100,7 +102,7 @@ impl CasBackend<SimulatedStore> {
     }
 
     /// Renews a hold, and asserts that it was still held.
-    async fn extend(&self, request: &AcquireRequest) {
+    pub(super) async fn extend(&self, request: &AcquireRequest) {
         self.assert_renews(renewal_for(request)).await;
     }
 
@@ -122,7 +124,7 @@ impl CasBackend<SimulatedStore> {
         renewed_at + Deadline::validity(request.ttl)
     }
 
-    async fn read_record(&self, key: &Key) -> Option<LockRecord> {
+    pub(super) async fn read_record(&self, key: &Key) -> Option<LockRecord> {
         let stored = self
             .store
             .read(&RecordName::Lock(key.clone()))
@@ -131,7 +133,7 @@ impl CasBackend<SimulatedStore> {
         Some(LockRecord::parse(&stored.value).unwrap())
     }
 
-    async fn release_hold(&self, request: &AcquireRequest) {
+    pub(super) async fn release_hold(&self, request: &AcquireRequest) {
         let AcquireRequest {
             key, hold, mode, ..
         } = request.clone();
@@ -149,7 +151,7 @@ impl CasBackend<SimulatedStore> {
 }
 
 /// Returns a request with a ttl of 5 s and the queue entry of a sidecar that polls every second.
-fn polling_request() -> AcquireRequest {
+pub(super) fn polling_request() -> AcquireRequest {
     queued_request(millis(5_000), millis(3_000))
 }
 
@@ -418,7 +420,7 @@ async fn a_record_is_kept_until_its_mark_expires_and_the_next_job_sweeps_it() {
     assert!(b.store.read(&name).await.unwrap().is_none());
 }
 
-const DAY_MS: i64 = 24 * 3_600 * 1_000;
+pub(super) const DAY_MS: i64 = 24 * 3_600 * 1_000;
 
 #[tokio::test(start_paused = true)]
 async fn a_confirming_renewal_attaches_no_claim_to_a_silent_heartbeat() {

@@ -1,12 +1,19 @@
 //! A simulated sidecar: real slots, a minimal engine around them, and the backend under test.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
 
 use futures::{StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use parking_lot::Mutex;
 use pawl_lock::{
     Backend, BackendError, Key, LeaseRef, LeaseState,
-    backend::{BackendEvent, EventHandler},
+    backend::{AcquireResponse, BackendEvent, EventHandler},
     lease::LeaseGrant,
     name::HoldIdGenerator,
     slot::{
@@ -15,13 +22,19 @@ use pawl_lock::{
     },
 };
 use tokio::{
-    sync::{mpsc, oneshot},
+    sync::{Notify, mpsc, oneshot},
     task::JoinSet,
-    time::{Instant, sleep_until, timeout},
+    time::{Instant, sleep, sleep_until, timeout},
 };
 
-use super::world::{SimulatedProcess, SimulatedStore, World, random};
+use super::{
+    plan::Flaw,
+    world::{SimulatedProcess, SimulatedStore, World, random},
+};
 use crate::cas::CasBackend;
+
+/// How often a sidecar without work tries to disconnect.
+const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A message from a caller to a slot.
 pub(super) enum SlotMessage {
@@ -35,7 +48,16 @@ pub(super) struct SimulatedSidecar {
     pub(super) process: Arc<SimulatedProcess>,
     pub(super) backend: Arc<CasBackend<SimulatedStore>>,
     slots: SlotSenders,
-    _tasks: JoinSet<()>,
+    usage: Arc<BackendUsage>,
+    tasks: Mutex<JoinSet<()>>,
+}
+
+/// Whether a sidecar uses its backend.
+#[derive(Default)]
+struct BackendUsage {
+    busy_slots: AtomicUsize,
+    slot_became_busy: Notify,
+    is_connected: AtomicBool,
 }
 
 type SlotSenders = Arc<Mutex<BTreeMap<Key, mpsc::UnboundedSender<SlotMessage>>>>;
@@ -77,10 +99,7 @@ impl SimulatedSidecar {
         keys: &[Key],
         config: &SlotConfig,
     ) -> Self {
-        let store = SimulatedStore {
-            world: Arc::clone(world),
-            process: Arc::clone(&process),
-        };
+        let store = SimulatedStore::new(world, &process);
         let mut backend = CasBackend::new(store, process.clock());
         backend.local.random = random;
         let backend = Arc::new(backend);
@@ -88,7 +107,12 @@ impl SimulatedSidecar {
         let slots = SlotSenders::default();
         let mut tasks = JoinSet::new();
         let forwarder = Arc::new(EventForwarder(Arc::clone(&slots)));
-        tasks.spawn(Arc::clone(&backend).run(forwarder));
+        let usage = Arc::<BackendUsage>::default();
+        tasks.spawn(supervise(
+            Arc::clone(&backend),
+            forwarder,
+            Arc::clone(&usage),
+        ));
 
         let id = random();
         for (number, key) in (1..).zip(keys) {
@@ -99,15 +123,16 @@ impl SimulatedSidecar {
                 Arc::new(config.clone()),
                 HoldIdGenerator::new(id, number),
             );
-            let backend = Arc::clone(&backend) as Arc<dyn Backend>;
-            tasks.spawn(drive_slot(slot, Arc::clone(&process), backend, messages));
+            let backend = Arc::clone(&backend);
+            tasks.spawn(drive_slot(slot, backend, Arc::clone(&usage), messages));
         }
 
         Self {
             process,
             backend,
             slots,
-            _tasks: tasks,
+            usage,
+            tasks: Mutex::new(tasks),
         }
     }
 
@@ -116,29 +141,85 @@ impl SimulatedSidecar {
             let _ = slot.send(message);
         }
     }
+
+    /// Requests a lease. Returns `None` if it is refused or the sidecar dies.
+    pub(super) async fn acquire(&self, key: &Key, waiter: NewWaiter) -> Option<LeaseGrant> {
+        let (reply, response) = oneshot::channel();
+        self.send(key, SlotMessage::Acquire(waiter, reply));
+        response.await.ok()?
+    }
+
+    pub(super) fn is_connected(&self) -> bool {
+        self.usage.is_connected.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn kill(&self) {
+        self.process.is_dead.store(true, Ordering::Relaxed);
+        self.tasks.lock().abort_all();
+    }
+}
+
+impl BackendUsage {
+    fn is_idle(&self) -> bool {
+        self.busy_slots.load(Ordering::Relaxed) == 0
+    }
+
+    /// Accounts for a slot that has handled an event. `was_busy` is its state before that.
+    fn update(&self, was_busy: &mut bool, slot: &Slot) {
+        let is_busy = !slot.has_no_work();
+        if is_busy && !*was_busy {
+            self.busy_slots.fetch_add(1, Ordering::Relaxed);
+            self.slot_became_busy.notify_one();
+        } else if *was_busy && !is_busy {
+            self.busy_slots.fetch_sub(1, Ordering::Relaxed);
+        }
+        *was_busy = is_busy;
+    }
+}
+
+/// Runs the backend's background work, and disconnects it while it is idle. Never returns.
+async fn supervise(
+    backend: Arc<CasBackend<SimulatedStore>>,
+    events: Arc<dyn EventHandler>,
+    usage: Arc<BackendUsage>,
+) {
+    loop {
+        usage.is_connected.store(true, Ordering::Relaxed);
+        let disconnect_when_idle = async {
+            sleep(IDLE_POLL_INTERVAL).await;
+            while !(usage.is_idle() && backend.disconnect()) {
+                sleep(IDLE_POLL_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = Arc::clone(&backend).run(Arc::clone(&events)) => {}
+            () = disconnect_when_idle => {}
+        }
+
+        usage.is_connected.store(false, Ordering::Relaxed);
+        while usage.is_idle() {
+            usage.slot_became_busy.notified().await;
+        }
+    }
 }
 
 /// Drives one slot: feeds it messages, responses and timer ticks, and executes its actions.
 async fn drive_slot(
     mut slot: Slot,
-    process: Arc<SimulatedProcess>,
-    backend: Arc<dyn Backend>,
+    backend: Arc<CasBackend<SimulatedStore>>,
+    usage: Arc<BackendUsage>,
     mut messages: mpsc::UnboundedReceiver<SlotMessage>,
 ) {
+    let SimulatedStore { world, process, .. } = &backend.store;
+    let mut is_busy = false;
     let mut calls: FuturesUnordered<BoxFuture<'static, (CallId, CallResponse)>> =
         FuturesUnordered::new();
     let mut waiters: BTreeMap<WaiterId, oneshot::Sender<Option<LeaseGrant>>> = BTreeMap::new();
 
     loop {
-        let wake = slot.next_wake().map(|wake| process.to_true_time(wake));
-        let tick = async {
-            match wake {
-                Some(wake) => {
-                    sleep_until(wake.max(Instant::now() + Duration::from_millis(1))).await;
-                }
-                None => std::future::pending().await,
-            }
-        };
+        usage.update(&mut is_busy, &slot);
+        let tick = sleep_until_wake(process, slot.next_wake());
 
         let mut deadline_query = None;
         let event = tokio::select! {
@@ -177,14 +258,14 @@ async fn drive_slot(
             match action {
                 SlotAction::Call { id, call, timeout } => {
                     let backend = Arc::clone(&backend);
-                    let process = Arc::clone(&process);
                     calls.push(Box::pin(async move {
-                        let response = execute_call(&*backend, call, timeout).await;
-                        process.wait_until_running().await;
+                        let response = execute_call(&backend, call, timeout).await;
+                        backend.store.process.wait_until_running().await;
                         (id, response)
                     }));
                 }
                 SlotAction::Grant { waiter, grant } => {
+                    check_grant(world, process, &grant);
                     let lease = grant.lease;
                     let waiter = waiters.remove(&waiter);
                     if waiter.is_none_or(|waiter| waiter.send(Some(grant)).is_err()) {
@@ -206,8 +287,32 @@ async fn drive_slot(
     }
 }
 
+async fn sleep_until_wake(process: &SimulatedProcess, wake: Option<pawl_lock::Instant>) {
+    let Some(wake) = wake else {
+        return std::future::pending().await;
+    };
+    let earliest = Instant::now() + Duration::from_millis(1);
+    sleep_until(process.to_true_time(wake).max(earliest)).await;
+}
+
+/// Checks that a grant has at least half of what a renewal gives. That is at least nine tenths of
+/// the ttl, because a renewal may rely on a recent beat.
+fn check_grant(world: &World, process: &SimulatedProcess, grant: &LeaseGrant) {
+    let remaining = grant.deadline.remaining(process.now());
+    let ttl = grant.ttl.as_duration();
+    if remaining < ttl * 9 / 10 / 2 {
+        world.report_violation(format!(
+            "a grant with a ttl of {ttl:?} has {remaining:?} left"
+        ));
+    }
+}
+
 /// Executes a backend call with a timeout.
-async fn execute_call(backend: &dyn Backend, call: BackendCall, limit: Duration) -> CallResponse {
+async fn execute_call(
+    backend: &CasBackend<SimulatedStore>,
+    call: BackendCall,
+    limit: Duration,
+) -> CallResponse {
     async fn with_timeout<T>(
         limit: Duration,
         call: impl Future<Output = Result<T, BackendError>>,
@@ -218,7 +323,14 @@ async fn execute_call(backend: &dyn Backend, call: BackendCall, limit: Duration)
 
     match call {
         BackendCall::Acquire(request) => {
-            CallResponse::Acquire(with_timeout(limit, backend.acquire(&request)).await)
+            let mut result = with_timeout(limit, backend.acquire(&request)).await;
+            if backend.store.world.flaw == Flaw::HandsOver
+                && let Ok(AcquireResponse::Granted(granted)) = &mut result
+                && let Some(entry) = request.queue_entry.filter(|entry| entry.sequence > 0)
+            {
+                granted.valid_for = Some(entry.ttl);
+            }
+            CallResponse::Acquire(result)
         }
         BackendCall::Renew(request) => {
             CallResponse::Renew(with_timeout(limit, backend.renew(&request)).await)

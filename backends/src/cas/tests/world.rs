@@ -21,6 +21,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
+use super::plan::{Flaw, Latency, StorePlan, VersionScheme};
 use crate::cas::store::{RecordName, StoredRecord, WriteResult};
 pub(super) use store::SimulatedStore;
 
@@ -28,56 +29,10 @@ mod store;
 
 /// The maximum delay of a message, in milliseconds.
 const MAX_DELAY_MS: u64 = 2_500;
+/// The true time at which each world starts, in milliseconds since 1970.
+const START_MS: i64 = 1_700_000_000_000;
 /// The suffix of a lock record that a newer version of the sidecar has written: an unknown field.
 const NEWER_VERSION_SUFFIX: &[u8] = br#","newer":true}"#;
-
-/// How the store assigns versions.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum VersionScheme {
-    /// One counter for all records, as in etcd.
-    Global,
-    /// One counter per record. It restarts after a deletion, so each write also compares the total
-    /// number of deletions.
-    PerRecord,
-    /// A hash of the content, like the `ETag`s of S3.
-    ContentHash,
-}
-
-/// A safeguard that is deliberately removed, to show that the checks detect its absence.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Flaw {
-    None,
-    /// A claim's age is computed from its writer's wall clock.
-    TrustsWallClocks,
-    /// Writes of lock records do not compare the version.
-    WritesAnyVersion,
-    /// A deletion does not raise the token floor.
-    ForgetsFloor,
-    /// A claim counts as unchanged from before it was first seen.
-    OverestimatesAge,
-    /// A record is deleted although it was written since the sweep read it.
-    DeletesAnyVersion,
-    /// A heartbeat is stopped before its ttl has passed.
-    StopsEarly,
-    /// A heartbeat is stopped although it has beaten since it was read.
-    StopsAnyVersion,
-    /// A record is written without the fields of a newer version.
-    DropsFields,
-}
-
-impl Flaw {
-    /// Each flaw, with the seed of a world that exposes it.
-    pub(super) const ALL: [(Self, u64); 8] = [
-        (Self::TrustsWallClocks, 6),
-        (Self::WritesAnyVersion, 1),
-        (Self::ForgetsFloor, 1),
-        (Self::OverestimatesAge, 28),
-        (Self::DeletesAnyVersion, 27),
-        (Self::StopsEarly, 3),
-        (Self::StopsAnyVersion, 318),
-        (Self::DropsFields, 1),
-    ];
-}
 
 thread_local! {
     static RNG: RefCell<StdRng> = RefCell::new(StdRng::seed_from_u64(0));
@@ -102,6 +57,20 @@ pub(super) fn between(from: u64, to: u64) -> u64 {
     from + random() % (to - from + 1)
 }
 
+pub(super) fn random_index(len: usize) -> usize {
+    usize::try_from(random() % len as u64).unwrap()
+}
+
+pub(super) fn pick<T: Copy>(choices: &[T]) -> T {
+    choices[random_index(choices.len())]
+}
+
+/// Returns a clock error of up to `hours` in either direction, in milliseconds.
+pub(super) fn random_skew(hours: u64) -> i64 {
+    let skew_ms = i64::try_from(between(0, hours * 3_600_000)).unwrap();
+    if chance(50) { skew_ms } else { -skew_ms }
+}
+
 pub(super) const fn millis(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
@@ -109,19 +78,27 @@ pub(super) const fn millis(millis: u64) -> Duration {
 /// The store and the network of one simulation.
 pub(super) struct World {
     start: Instant,
-    version_scheme: VersionScheme,
+    plan: StorePlan,
     pub(super) flaw: Flaw,
     /// Whether messages are currently being lost, delayed or duplicated.
     pub(super) is_faulty: AtomicBool,
-    /// Whether half of all messages are slow.
-    is_slow: bool,
     pub(super) queue_write_interval: Mutex<Duration>,
-    /// Whether a write has dropped the field that a newer version added.
-    pub(super) has_lost_field: AtomicBool,
+    /// The first violation that the store or a sidecar has reported.
+    violation: Mutex<Option<String>>,
+    pub(super) requests: Mutex<RequestCounts>,
     state: Mutex<StoreState>,
     changes: broadcast::Sender<RecordName>,
     /// The messages in flight. They arrive even if their sender has given up.
     messages: Mutex<JoinSet<()>>,
+}
+
+/// The requests that the sidecars have sent, as a bucket would bill them.
+#[derive(Default, Debug)]
+pub(super) struct RequestCounts {
+    /// Reads, including one for each listed record.
+    pub(super) reads: usize,
+    /// Writes, deletions and listings.
+    pub(super) writes: usize,
 }
 
 #[derive(Default)]
@@ -139,12 +116,14 @@ struct StoreState {
 pub(super) struct SimulatedProcess {
     pub(super) number: usize,
     start: Instant,
-    /// Its boot clock at `start`, in nanoseconds.
+    /// Its boot clock at `start`, in nanoseconds. A simulated [`Clock`] shows the same number as
+    /// its wall time, which is wrong by up to 60 days.
     boot_offset_ns: u64,
     /// The speed of its boot clock, where 100,000 is true time. Any two processes differ by at most
     /// 1 %.
     clock_rate: u64,
-    /// How far its wall clock is ahead of the true time, in milliseconds.
+    /// How far its wall clock is ahead of the true time in a world without a server clock, in
+    /// milliseconds.
     skew_ms: Mutex<i64>,
     frozen_until: Mutex<Instant>,
     pub(super) is_dead: AtomicBool,
@@ -153,25 +132,42 @@ pub(super) struct SimulatedProcess {
 }
 
 impl World {
-    pub(super) fn new(version_scheme: VersionScheme, flaw: Flaw, is_slow: bool) -> Arc<Self> {
+    pub(super) fn new(plan: StorePlan, flaw: Flaw) -> Arc<Self> {
         Arc::new(Self {
             start: Instant::now(),
-            version_scheme,
+            plan,
             flaw,
             is_faulty: AtomicBool::new(false),
-            is_slow,
-            queue_write_interval: Mutex::default(),
-            has_lost_field: AtomicBool::new(false),
+            queue_write_interval: Mutex::new(plan.queue_write_interval),
+            violation: Mutex::default(),
+            requests: Mutex::default(),
             state: Mutex::default(),
-            changes: broadcast::Sender::new(100_000),
+            changes: broadcast::Sender::new(256),
             messages: Mutex::default(),
         })
+    }
+
+    pub(super) fn report_violation(&self, violation: String) {
+        self.violation.lock().get_or_insert(violation);
+    }
+
+    pub(super) fn take_violation(&self) -> Option<String> {
+        self.violation.lock().take()
+    }
+
+    /// Returns the true time in milliseconds since 1970.
+    fn wall_clock_ms(&self) -> i64 {
+        START_MS + i64::try_from(self.start.elapsed().as_millis()).unwrap()
+    }
+
+    pub(super) fn record_names(&self) -> Vec<RecordName> {
+        self.state.lock().records.keys().cloned().collect()
     }
 
     fn get(&self, name: &RecordName) -> Option<StoredRecord> {
         let state = self.state.lock();
         let (value, version) = state.records.get(name)?.clone();
-        let version = match self.version_scheme {
+        let version = match self.plan.versions {
             VersionScheme::PerRecord => {
                 format!("{}/{version}", state.deletions)
             }
@@ -224,8 +220,8 @@ impl World {
         })
     }
 
-    /// Writes a record, or deletes it if `value` is `None`, provided that the version and the floor
-    /// match.
+    /// Writes a record, or deletes it if `value` is `None`, provided that the version matches,
+    /// and the floor too if the store compares it.
     fn apply(
         &self,
         name: &RecordName,
@@ -246,7 +242,8 @@ impl World {
 
         let mut state = self.state.lock();
         state.bytes += value.as_ref().map_or(0, Vec::len);
-        if !(is_same_version || ignores_version) || state.floor != floor {
+        let is_floor_stale = self.plan.compares_floor && state.floor != floor;
+        if !(is_same_version || ignores_version) || is_floor_stale {
             return if chance(50) {
                 WriteResult::ConflictWith(current)
             } else {
@@ -256,10 +253,10 @@ impl World {
 
         if let (Some(old), Some(new), Flaw::None | Flaw::DropsFields) =
             (&current, &value, self.flaw)
+            && old.value.ends_with(NEWER_VERSION_SUFFIX)
+            && !new.ends_with(NEWER_VERSION_SUFFIX)
         {
-            let is_lost =
-                old.value.ends_with(NEWER_VERSION_SUFFIX) && !new.ends_with(NEWER_VERSION_SUFFIX);
-            self.has_lost_field.fetch_or(is_lost, Ordering::Relaxed);
+            self.report_violation("the field of a newer version was lost".to_owned());
         }
 
         state.writes += 1;
@@ -270,7 +267,7 @@ impl World {
                 version.and_then(|version| version.rsplit('/').next()?.parse::<u64>().ok());
             number.map_or(0, |number| number + 1)
         };
-        let number = match self.version_scheme {
+        let number = match self.plan.versions {
             VersionScheme::Global => state.writes,
             VersionScheme::PerRecord => next_record_version(),
             VersionScheme::ContentHash => {
@@ -302,17 +299,13 @@ impl World {
         if !self.is_faulty() {
             return quick;
         }
-        if self.is_slow {
-            return if chance(50) {
-                quick
-            } else {
-                millis(between(20, 450))
-            };
-        }
-        match between(0, 99) {
-            0..80 => quick,
-            80..95 => millis(between(5, 300)),
-            _ => millis(between(300, MAX_DELAY_MS)),
+
+        match (self.plan.latency, between(0, 99)) {
+            (Latency::Erratic, 0..80) | (Latency::Slow, 0..50) => quick,
+            (Latency::Erratic, 80..95) => millis(between(5, 300)),
+            (Latency::Erratic, _) => millis(between(300, MAX_DELAY_MS)),
+            (Latency::Slow, _) => millis(between(20, 450)),
+            (Latency::Steady(round_trip_ms), _) => millis(round_trip_ms * between(45, 55) / 100),
         }
     }
 }
@@ -322,7 +315,7 @@ impl SimulatedProcess {
         Arc::new(Self {
             number,
             start: world.start,
-            boot_offset_ns: between(1, 1_000_000) * 1_000_000_000,
+            boot_offset_ns: u64::try_from(START_MS + random_skew(60 * 24)).unwrap() * 1_000_000,
             clock_rate: between(99_500, 100_500),
             skew_ms: Mutex::default(),
             frozen_until: Mutex::new(Instant::now()),

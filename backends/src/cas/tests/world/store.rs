@@ -1,34 +1,85 @@
 //! The simulated network between a process and the store.
 
 use pawl_lock::{BackendError, backend::BackendProfile};
-use serde_json::Value;
-use tokio::sync::oneshot;
+use serde_json::{Value, json};
+use tokio::sync::{broadcast::error::RecvError, oneshot};
 
 use super::*;
-use crate::cas::store::{ConditionalWrite, RecordPage, Store, StoreWatcher};
+use crate::cas::{
+    floor::CachedFloor,
+    server_clock::{ServerClock, ServerTime},
+    store::{ConditionalWrite, RecordPage, Store, StoreWatcher, WatchCommand},
+};
+
+/// How long it takes until a request without a response fails. Calls time out before that, but a
+/// sweep does not.
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A process's [`Store`], which reaches the world's records over the faulty network.
 pub(crate) struct SimulatedStore {
     pub(in crate::cas::tests) world: Arc<World>,
     pub(in crate::cas::tests) process: Arc<SimulatedProcess>,
+    floor: CachedFloor,
+    server_clock: ServerClock,
+    knows_server_time: AtomicBool,
 }
 
 impl SimulatedStore {
+    pub(in crate::cas::tests) fn new(world: &Arc<World>, process: &Arc<SimulatedProcess>) -> Self {
+        Self {
+            world: Arc::clone(world),
+            process: Arc::clone(process),
+            floor: CachedFloor::default(),
+            server_clock: ServerClock::new(process.clock()),
+            knows_server_time: AtomicBool::new(false),
+        }
+    }
+
+    /// Sends a request that changes nothing, and which the server responds to with `respond`.
+    async fn query<T>(&self, respond: impl FnOnce() -> T) -> Result<T, BackendError> {
+        self.process.wait_until_running().await;
+
+        let world = &self.world;
+        let sent_at = self.server_clock.start_request();
+        sleep(world.delay()).await;
+        let response = respond();
+        let server_time = ServerTime::from_unix_millis(world.wall_clock_ms());
+        sleep(world.delay()).await;
+        if (world.is_faulty() && chance(3)) || self.process.is_partitioned() {
+            return self.time_out().await;
+        }
+
+        self.process.wait_until_running().await;
+        self.server_clock.observe(sent_at, server_time);
+        self.knows_server_time.store(true, Ordering::Relaxed);
+        Ok(response)
+    }
+
+    async fn time_out<T>(&self) -> Result<T, BackendError> {
+        sleep(CONNECTION_TIMEOUT).await;
+        self.process.wait_until_running().await;
+        Err(BackendError::timeout())
+    }
+
     /// Sends a write, or a deletion if `value` is `None`. The request may be lost or duplicated,
-    /// and the response may be lost. Never returns if no response arrives.
+    /// and the response may be lost.
     async fn send(
         &self,
         name: &RecordName,
         value: Option<Vec<u8>>,
         version: Option<&RecordVersion>,
         floor: u64,
-    ) -> WriteResult {
+    ) -> Result<WriteResult, BackendError> {
         self.process.wait_until_running().await;
 
         let world = &self.world;
+        world.requests.lock().writes += 1;
         let (reply, response) = oneshot::channel();
         let mut reply = Some(reply);
-        let copies = if world.is_faulty() && chance(5) { 2 } else { 1 };
+        // The contract of a store rules duplicates out. Most are harmless anyway, but a cached
+        // floor cannot reject a second creation of a record that was deleted after the first.
+        let may_duplicate = world.is_faulty() && (world.plan.compares_floor || version.is_some());
+        let copies = if may_duplicate && chance(5) { 2 } else { 1 };
         for copy in 0..copies {
             if (world.is_faulty() && chance(2)) || self.process.is_partitioned() {
                 continue;
@@ -59,10 +110,67 @@ impl SimulatedStore {
         drop(reply);
 
         let Ok(result) = response.await else {
-            return std::future::pending().await;
+            return self.time_out().await;
         };
         self.process.wait_until_running().await;
-        result
+        Ok(result)
+    }
+
+    /// Changes the response to a read as the world's flaw demands.
+    fn apply_flaw(&self, name: &RecordName, stored: Option<StoredRecord>) -> Option<StoredRecord> {
+        let flaw = self.world.flaw;
+        let is_heartbeat = matches!(name, RecordName::Heartbeat(_));
+        if stored.is_none() && is_heartbeat && flaw.trusts_missing_heartbeat() {
+            let stopped = json!({
+                "format": 1, "beats": 0, "ttlMs": 0, "isStopped": true, "writtenMs": 0, "salt": 0,
+            });
+            let version = RecordVersion("missing".into());
+            return Some(StoredRecord::new(stopped.to_string().into(), version));
+        }
+
+        let mut stored = stored?;
+        match flaw {
+            Flaw::OverestimatesAge => stored.age = millis(400),
+            Flaw::StopsEarly if is_heartbeat => stored.age = millis(900),
+            Flaw::TrustsWallClocks => {
+                let json: Value = serde_json::from_slice(&stored.value).unwrap();
+                let written_ms = json["writtenMs"].as_i64().unwrap_or_default();
+                let age = u64::try_from(self.wall_clock_ms() - written_ms).unwrap_or_default();
+                stored.age = millis(age);
+            }
+            _ => {}
+        }
+        Some(stored)
+    }
+
+    /// Reports a record's current value, unless that is `last_reported` or the event is lost.
+    async fn report_change(
+        &self,
+        watcher: &impl StoreWatcher,
+        name: &RecordName,
+        last_reported: &mut Option<StoredRecord>,
+    ) {
+        let world = &self.world;
+        let is_slow = world.plan.latency == Latency::Slow;
+        let loss_percent = if is_slow { 70 } else { 10 };
+        if self.process.is_partitioned() || (world.is_faulty() && chance(loss_percent)) {
+            return;
+        }
+
+        sleep(Duration::from_micros(between(200, 2_000))).await;
+        self.process.wait_until_running().await;
+
+        let stored = world.get(name);
+        let version = |stored: &Option<StoredRecord>| Some(stored.as_ref()?.version.clone());
+        if stored.is_some() && version(&stored) == version(last_reported) {
+            return;
+        }
+
+        // Sometimes report a stale value, as a lagging cluster member would.
+        let stale = std::mem::replace(last_reported, stored.clone());
+        let is_lagging = world.is_faulty() && chance(5);
+        let reported = if is_lagging { stale } else { stored };
+        watcher.on_change(name, reported, self.wall_clock_ms());
     }
 }
 
@@ -73,38 +181,18 @@ impl Store for SimulatedStore {
         *self.world.queue_write_interval.lock()
     }
 
+    fn has_costly_writes(&self) -> bool {
+        !self.world.plan.has_watches
+    }
+
     fn removal_command(&self, _: &RecordName) -> String {
         String::new()
     }
 
     async fn read(&self, name: &RecordName) -> Result<Option<StoredRecord>, BackendError> {
-        self.process.wait_until_running().await;
-
-        let world = &self.world;
-        sleep(world.delay()).await;
-        let mut stored = world.get(name);
-        sleep(world.delay()).await;
-        if (world.is_faulty() && chance(3)) || self.process.is_partitioned() {
-            std::future::pending::<()>().await;
-        }
-        self.process.wait_until_running().await;
-
-        if let Some(stored) = &mut stored {
-            match world.flaw {
-                Flaw::OverestimatesAge => stored.age = millis(400),
-                Flaw::StopsEarly if matches!(name, RecordName::Heartbeat(_)) => {
-                    stored.age = millis(900);
-                }
-                Flaw::TrustsWallClocks => {
-                    let json: Value = serde_json::from_slice(&stored.value).unwrap();
-                    let written_ms = json["writtenMs"].as_i64().unwrap_or_default();
-                    let age = u64::try_from(self.wall_clock_ms() - written_ms).unwrap_or_default();
-                    stored.age = millis(age);
-                }
-                _ => {}
-            }
-        }
-        Ok(stored)
+        self.world.requests.lock().reads += 1;
+        let stored = self.query(|| self.world.get(name)).await?;
+        Ok(self.apply_flaw(name, stored))
     }
 
     async fn write(&self, write: ConditionalWrite<'_>) -> Result<WriteResult, BackendError> {
@@ -122,60 +210,105 @@ impl Store for SimulatedStore {
             value = [known_fields, b"}"].concat();
         }
 
-        Ok(self
-            .send(write.name, Some(value), write.version, write.floor)
-            .await)
+        self.send(write.name, Some(value), write.version, write.floor)
+            .await
     }
 
     async fn floor(&self) -> Result<u64, BackendError> {
+        if !self.world.plan.compares_floor {
+            return self.floor.get(self).await;
+        }
+
+        // A new connection reveals the server's time.
+        if self.world.plan.has_server_clock && !self.knows_server_time.load(Ordering::Relaxed) {
+            self.query(|| ()).await?;
+        }
         Ok(self.world.state.lock().floor)
     }
 
+    fn cached_floor(&self) -> Option<&CachedFloor> {
+        let world = &self.world;
+        (!world.plan.compares_floor && world.flaw != Flaw::TrustsCachedFloor).then_some(&self.floor)
+    }
+
     fn wall_clock_ms(&self) -> i64 {
-        let elapsed_ms = i64::try_from(self.process.start.elapsed().as_millis()).unwrap();
-        1_700_000_000_000 + elapsed_ms + *self.process.skew_ms.lock()
+        if !self.world.plan.has_server_clock {
+            self.world.wall_clock_ms() + *self.process.skew_ms.lock()
+        } else if self.world.flaw.ignores_server_clock() {
+            self.process.clock().wall().unix_millis()
+        } else {
+            self.server_clock.unix_millis()
+        }
     }
 
     async fn watch(&self, watcher: &impl StoreWatcher) {
-        let mut changes = self.world.changes.subscribe();
-        let mut previous_values = BTreeMap::new();
-        while let Ok(name) = changes.recv().await {
-            let loss_percent = if self.world.is_slow { 70 } else { 10 };
-            if self.process.is_partitioned() || (self.world.is_faulty() && chance(loss_percent)) {
-                continue;
+        if !self.world.plan.has_watches {
+            loop {
+                watcher.next_command().await;
             }
+        }
 
-            sleep(Duration::from_micros(between(200, 2_000))).await;
-            self.process.wait_until_running().await;
+        let mut changes = self.world.changes.subscribe();
+        // The last reported value of each watched record.
+        let mut watched = BTreeMap::new();
+        loop {
+            let name = tokio::select! {
+                biased;
+                command = watcher.next_command() => match command {
+                    WatchCommand::Start(name, _) => {
+                        watched.insert(name.clone(), None);
+                        name
+                    }
+                    WatchCommand::Stop(name) => {
+                        watched.remove(&name);
+                        continue;
+                    }
+                },
+                change = changes.recv() => match change {
+                    Ok(name) => name,
+                    Err(RecvError::Lagged(_) | RecvError::Closed) => {
+                        watcher.on_watches_lost();
+                        continue;
+                    }
+                },
+            };
 
-            // Sometimes report a stale value, as a lagging cluster member would.
-            let stored = self.world.get(&name);
-            let stale = previous_values.insert(name.clone(), stored.clone());
-            let stale = stale.filter(|_| self.world.is_faulty() && chance(5));
-            watcher.on_change(&name, stale.unwrap_or(stored), self.wall_clock_ms());
+            if let Some(last_reported) = watched.get_mut(&name) {
+                self.report_change(watcher, &name, last_reported).await;
+            }
         }
     }
 
     fn unused_after(&self) -> Duration {
-        // The worlds that set a write interval count their writes, which frequent sweeps would
-        // distort.
-        if self.queue_write_interval().is_zero() {
-            millis(600)
-        } else {
-            Duration::from_hours(1)
-        }
+        self.world.plan.unused_after
     }
 
-    async fn list(&self, _: Option<String>) -> Result<RecordPage, BackendError> {
-        let names: Vec<RecordName> = self.world.state.lock().records.keys().cloned().collect();
-        let records = names.into_iter().filter_map(|name| {
-            let stored = self.world.get(&name)?;
-            Some((name, stored))
-        });
-        Ok(RecordPage {
-            records: records.collect(),
-            next_cursor: None,
+    async fn list(&self, cursor: Option<String>) -> Result<RecordPage, BackendError> {
+        let world = &self.world;
+        self.query(|| {
+            // Pages run from the last record to the first, so that deletions do not shift later
+            // pages.
+            let state = world.state.lock();
+            let end = cursor.map_or(state.records.len(), |cursor| cursor.parse().unwrap());
+            let start = end.saturating_sub(world.plan.page_size);
+            let names = state.records.keys().take(end).skip(start);
+            let names: Vec<_> = names
+                .filter(|name| !matches!(name, RecordName::Sweep | RecordName::Floor))
+                .cloned()
+                .collect();
+            drop(state);
+
+            let mut requests = world.requests.lock();
+            requests.writes += 1;
+            requests.reads += names.len();
+
+            let with_value = |name| world.get(&name).map(|stored| (name, stored));
+            RecordPage {
+                records: names.into_iter().filter_map(with_value).collect(),
+                next_cursor: (start > 0).then(|| start.to_string()),
+            }
         })
+        .await
     }
 
     async fn delete(
@@ -183,14 +316,26 @@ impl Store for SimulatedStore {
         records: Vec<(RecordName, RecordVersion)>,
         floor: u64,
     ) -> Result<(), BackendError> {
-        if self.world.flaw != Flaw::ForgetsFloor {
+        let is_forgotten = self.world.flaw == Flaw::ForgetsFloor;
+        let floor = if is_forgotten { 0 } else { floor };
+        if self.world.plan.compares_floor {
             let mut state = self.world.state.lock();
             state.floor = state.floor.max(floor);
+        } else if !self.floor.raise(self, floor).await? {
+            return Ok(());
         }
 
         let floor = self.world.state.lock().floor;
-        for (name, version) in records {
-            self.send(&name, None, Some(&version), floor).await;
+        let mut deleted = 0;
+        for (name, mut version) in records {
+            // As on ZooKeeper, a batch is not disturbed by its own deletions.
+            if let Some((deletions, number)) = version.0.split_once('/') {
+                let deletions = deletions.parse::<u64>().unwrap() + deleted;
+                version = RecordVersion(format!("{deletions}/{number}").into());
+            }
+
+            let result = self.send(&name, None, Some(&version), floor).await?;
+            deleted += u64::from(matches!(result, WriteResult::Applied(_)));
         }
         Ok(())
     }

@@ -1,0 +1,103 @@
+//! Checks that a world recovers once its applications and its faults have stopped.
+
+use std::time::Duration;
+
+use pawl_lock::{Backend as _, Key, lease::LeaseGrant};
+use tokio::time::{Instant, sleep};
+
+use super::{fleet::Fleet, new_waiter, plan::Flaw, sidecar::SimulatedSidecar, world::millis};
+use crate::cas::store::RecordName;
+
+/// How long the faults of a world may still have effects: a partition, and then a late message.
+const FAULT_AFTERMATH: Duration = Duration::from_secs(9);
+
+/// Checks that a new sidecar can acquire every key, with a token above all earlier ones, and that
+/// no queue entry stays.
+pub(super) async fn check_keys_are_free(fleet: &Fleet) -> Result<(), String> {
+    let newcomer = fleet.start_sidecar();
+    let check_key = async |(index, key): (usize, &Key)| {
+        let record = || fleet.world.describe_record(key);
+        let Some(grant) = acquire_abandoned_key(fleet, &newcomer, key).await else {
+            return Err(format!("a free key is not granted: {}", record()));
+        };
+
+        let highest = fleet.history.highest_token(index);
+        if highest >= Some(grant.token.get()) {
+            let token = grant.token;
+            return Err(format!("the last token {token} is not above {highest:?}"));
+        }
+
+        // The new sidecar must observe a dead sidecar's queue entry for its whole lifetime before
+        // it treats the entry as expired.
+        let deadline = Instant::now() + fleet.plan.workload.longest_ttl() + FAULT_AFTERMATH;
+        loop {
+            let inspected = newcomer.backend.inspect(key).await;
+            if inspected.map_err(|error| error.to_string())?.waiters == 0 {
+                return Ok(());
+            }
+            if Instant::now() > deadline {
+                return Err(format!("a queue entry was left behind: {}", record()));
+            }
+            sleep(millis(1_000)).await;
+        }
+    };
+
+    let checks = fleet.keys.iter().enumerate().map(check_key);
+    futures::future::try_join_all(checks).await.map(drop)
+}
+
+/// Acquires a key that no application uses any more.
+///
+/// After a crash, the caller uses try-locks, and so many other keys in between that the sidecar's
+/// cache keeps nothing. Otherwise it waits, perhaps for a lease that was never released.
+async fn acquire_abandoned_key(
+    fleet: &Fleet,
+    sidecar: &SimulatedSidecar,
+    key: &Key,
+) -> Option<LeaseGrant> {
+    let workload = fleet.plan.workload;
+    // A sweep may delete a dead holder's heartbeat, which restarts the wait for it once.
+    let limit = workload.longest_ttl() * 3 + FAULT_AFTERMATH;
+
+    if !fleet.plan.ends_in_crash {
+        let wait = limit + workload.max_hold();
+        let waiter = new_waiter(u64::MAX, 1_000, sidecar.process.now().saturating_add(wait));
+        return sidecar.acquire(key, waiter).await;
+    }
+
+    let deadline = Instant::now() + limit;
+    while Instant::now() < deadline {
+        let waiter = new_waiter(u64::MAX, 1_000, sidecar.process.now());
+        if let Some(grant) = sidecar.acquire(key, waiter).await {
+            return Some(grant);
+        }
+
+        sleep(millis(400)).await;
+        sidecar.backend.local.evict_records();
+        if fleet.world.flaw == Flaw::EvictsObservations {
+            sidecar.backend.local.evict_observations();
+        }
+    }
+    None
+}
+
+/// Checks that a series of short-lived sidecars deletes the locks and heartbeats of all dead ones
+/// (invariant: Bounded resources).
+pub(super) async fn check_records_are_swept(fleet: &Fleet) -> Result<(), String> {
+    fleet.kill_all();
+    let leftovers = || {
+        let mut names = fleet.world.record_names();
+        names.retain(|name| matches!(name, RecordName::Lock(_) | RecordName::Heartbeat(_)));
+        names
+    };
+
+    for _ in 0..20 {
+        let _job = fleet.start_sidecar();
+        // It takes a ttl and a lock delay to see a claim expire.
+        sleep(fleet.plan.workload.longest_ttl() + millis(2_000)).await;
+        if leftovers().is_empty() {
+            return Ok(());
+        }
+    }
+    Err(format!("unused records remain: {:?}", leftovers()))
+}

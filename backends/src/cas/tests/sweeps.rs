@@ -1,0 +1,279 @@
+//! Scripted scenarios for the deletion of records (invariant: Bounded resources), and for the
+//! tokens that follow it (invariant: Increasing tokens).
+
+use pawl_lock::{
+    BackendToken, FencingToken,
+    backend::{AcquireRequest, AcquireResponse, CallOutcome, ReleaseRequest},
+};
+
+use super::{
+    scenarios::{DAY_MS, new_backend, polling_request, run_in_background},
+    world::{RequestCounts, SimulatedStore},
+    *,
+};
+use crate::cas::{
+    CasBackend,
+    store::{RecordName, Store as _},
+};
+
+/// A store like Kubernetes.
+const KUBERNETES: StorePlan = StorePlan {
+    compares_floor: false,
+    unused_after: Duration::from_mins(10),
+    ..StorePlan::PLAIN
+};
+
+/// Returns a request with a ttl of 5 s.
+fn request_for(key: &str) -> AcquireRequest {
+    AcquireRequest {
+        key: Key::try_new(key).unwrap(),
+        ..polling_request()
+    }
+}
+
+fn shared_request() -> AcquireRequest {
+    AcquireRequest {
+        mode: LockMode::Shared,
+        ..polling_request()
+    }
+}
+
+fn granted_token(response: AcquireResponse) -> BackendToken {
+    match response {
+        AcquireResponse::Granted(granted) => granted.token,
+        AcquireResponse::Busy(busy) => panic!("expected a grant, got {busy:?}"),
+    }
+}
+
+impl CasBackend<SimulatedStore> {
+    /// Acquires a key, and keeps it for about `seconds`.
+    async fn hold_for(&self, request: &AcquireRequest, seconds: u64) {
+        assert!(self.try_acquire(request).await);
+        for _ in 0..seconds {
+            sleep(millis(950)).await;
+            self.extend(request).await;
+        }
+    }
+
+    async fn write_fences(&self, count: usize) {
+        for number in 0..count {
+            let key = Key::try_new(&format!("fenced/{number}")).unwrap();
+            self.fence(&key, FencingToken::MIN).await.unwrap();
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn jobs_that_live_for_seconds_clean_up_after_each_other() {
+    // A sidecar that outlives a ttl also cleans up after jobs that were killed.
+    for (seconds, is_killed, max_records) in [(1, false, 20), (3, false, 20), (20, true, 40)] {
+        let world = World::new(KUBERNETES, Flaw::None);
+
+        for minute in 0..120 {
+            let job = new_backend(&world);
+            let running = run_in_background(&job, Arc::default());
+            let request = request_for(&format!("job/{minute}"));
+            job.hold_for(&request, seconds).await;
+            if !is_killed {
+                job.release_hold(&request).await;
+            }
+            drop(running);
+
+            let records = world.record_names();
+            assert!(records.len() <= max_records, "{seconds} s: {records:?}");
+            sleep(Duration::from_secs(60 - seconds)).await;
+        }
+    }
+}
+
+/// The fences are listed first, and no job lives long enough to get past them.
+#[tokio::test(start_paused = true)]
+async fn the_next_job_continues_an_unfinished_sweep() {
+    let page_size = 1;
+    let world = World::new(
+        StorePlan {
+            page_size,
+            ..KUBERNETES
+        },
+        Flaw::None,
+    );
+    let earlier = new_backend(&world);
+    earlier.write_fences(1_000).await;
+    let request = polling_request();
+    assert!(earlier.try_acquire(&request).await);
+    earlier.release_hold(&request).await;
+    sleep(Duration::from_hours(1)).await;
+
+    let mut jobs = 0;
+    while earlier.read_record(&request.key).await.is_some() {
+        jobs += 1;
+        assert!(jobs <= 4, "the record is still there");
+        let running = run_in_background(&new_backend(&world), Arc::default());
+        sleep(millis(3_000)).await;
+        drop(running);
+        sleep(millis(20_000)).await;
+    }
+    assert!(jobs > 1, "one job was enough, so nothing was continued");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_sidecar_that_runs_many_jobs_leaves_few_heartbeats() {
+    let world = World::new(StorePlan::BUCKET, Flaw::None);
+    let sidecar = new_backend(&world);
+    let _running = run_in_background(&sidecar, Arc::default());
+
+    for _ in 0..200 {
+        let request = polling_request();
+        sidecar.hold_for(&request, 3).await;
+        sidecar.release_hold(&request).await;
+        sleep(millis(17_000)).await;
+
+        let records = world.record_names();
+        assert!(records.len() <= 12, "{records:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn many_fences_are_read_rarely() {
+    const FENCES: usize = 1_800;
+    let unused_after = Duration::from_mins(2);
+    let world = World::new(
+        StorePlan {
+            unused_after,
+            ..StorePlan::PLAIN
+        },
+        Flaw::None,
+    );
+    let sidecar = new_backend(&world);
+    sidecar.write_fences(FENCES).await;
+    let _running = run_in_background(&sidecar, Arc::default());
+    sleep(Duration::from_hours(1)).await;
+
+    *world.requests.lock() = RequestCounts::default();
+    sleep(Duration::from_hours(2)).await;
+
+    // That is one sweep every half hour.
+    let sweeps = world.requests.lock().reads / FENCES;
+    assert!((3..=4).contains(&sweeps), "{sweeps} sweeps");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_sweep_keeps_a_dead_hold_for_its_ttl_and_its_lock_delay() {
+    let world = World::new(KUBERNETES, Flaw::None);
+    let request = AcquireRequest {
+        lock_delay: millis(10_000),
+        ..polling_request()
+    };
+    new_backend(&world).hold_for(&request, 3).await;
+
+    // The sweeper's clock makes the record look old at once.
+    let sweeper = new_backend(&world);
+    sweeper.store.process.set_wall_clock_skew(DAY_MS);
+    let _running = run_in_background(&sweeper, Arc::default());
+    let observer = new_backend(&world);
+    let claim_count = async || {
+        observer
+            .read_record(&request.key)
+            .await
+            .unwrap()
+            .claims
+            .len()
+    };
+
+    sleep(millis(14_500)).await;
+    assert_eq!(claim_count().await, 1);
+    sleep(millis(1_500)).await;
+    assert_eq!(claim_count().await, 0);
+}
+
+/// Deletes the record of the key `a`, whose token is a day ahead of the clock. Returns that token,
+/// and two backends that read the floor before the deletion.
+async fn delete_record_behind_caches() -> (BackendToken, [Arc<CasBackend<SimulatedStore>>; 2]) {
+    let world = World::new(KUBERNETES, Flaw::None);
+    let [ahead, a, b] = [(); 3].map(|()| new_backend(&world));
+    for backend in [&a, &b] {
+        assert_eq!(backend.store.floor().await.unwrap(), 0);
+    }
+
+    let request = polling_request();
+    ahead.store.process.set_wall_clock_skew(DAY_MS);
+    let token = granted_token(ahead.acquire(&request).await.unwrap());
+    ahead.release_hold(&request).await;
+
+    ahead.store.process.set_wall_clock_skew(2 * DAY_MS);
+    let _sweeping = run_in_background(&ahead, Arc::default());
+    sleep(millis(200)).await;
+    assert_eq!(ahead.read_record(&request.key).await, None);
+    (token, [a, b])
+}
+
+/// Returns as soon as the record of a key exists, which is before its creator has the response.
+async fn wait_for_creation(world: &World, key: &Key) {
+    let name = RecordName::Lock(key.clone());
+    while !world.record_names().contains(&name) {
+        sleep(Duration::from_micros(100)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn tokens_increase_although_the_cached_floor_is_stale() {
+    let (deleted, [a, b]) = delete_record_behind_caches().await;
+    let request = polling_request();
+    let first = granted_token(a.acquire(&request).await.unwrap());
+    a.release_hold(&request).await;
+    assert!(first > deleted);
+
+    // The release has ended the verifications. `b` only has to fetch the record.
+    let request = polling_request();
+    assert!(granted_token(b.acquire(&request).await.unwrap()) > first);
+    assert_eq!(b.store.floor().await.unwrap(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_acquire_in_a_release_is_verified_too() {
+    let (deleted, [a, _]) = delete_record_behind_caches().await;
+    let lost = polling_request();
+    let release = ReleaseRequest {
+        key: lost.key,
+        hold: lost.hold,
+        mode: lost.mode,
+        token: BackendToken::MAX,
+        next: Some(polling_request()),
+        remaining_min_hold: Duration::ZERO,
+    };
+
+    let released = a.release(&release).await.unwrap();
+
+    assert!(granted_token(released.next.unwrap()) > deleted);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unverified_token_stays_unverified_while_others_use_the_key() {
+    let (deleted, [a, b]) = delete_record_behind_caches().await;
+    let interrupted = shared_request();
+    tokio::select! {
+        biased;
+        () = wait_for_creation(&a.store.world, &interrupted.key) => {}
+        response = a.acquire(&interrupted) => panic!("not interrupted: {response:?}"),
+    }
+
+    let other = shared_request();
+    assert!(granted_token(b.acquire(&other).await.unwrap()) > deleted);
+    b.release_hold(&other).await;
+
+    assert!(granted_token(a.acquire(&interrupted).await.unwrap()) > deleted);
+}
+
+/// The slot must abandon such an attempt (invariant: No grant on an unknown outcome).
+#[tokio::test(start_paused = true)]
+async fn a_failed_verification_has_an_unknown_outcome() {
+    let world = World::new(KUBERNETES, Flaw::None);
+    let a = new_backend(&world);
+    let floor = a.store.floor().await.unwrap();
+    let write = crate::ConditionalWrite::new(&RecordName::Floor, b"?".into(), None, floor);
+    a.store.write(write).await.unwrap();
+
+    let error = a.acquire(&polling_request()).await.unwrap_err();
+
+    assert_eq!(error.outcome(), CallOutcome::Unknown, "{error}");
+}
