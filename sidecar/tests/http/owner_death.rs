@@ -210,6 +210,22 @@ fn lease_survives_a_disconnect_after_its_grant_was_read() {
     assert!(is_held(&sidecar, "closed") && is_held(&sidecar, "pooled"));
 }
 
+/// The application crashes right after a grant, and its successor takes another key at once.
+#[test]
+fn a_restart_ends_a_lease_from_just_before_it_but_none_from_after_it() {
+    let sidecar = TestSidecar::start();
+    sidecar.acquire("p/before", SHORT_TTL_BODY);
+    std::thread::sleep(Duration::from_millis(10));
+    let restarted = Clock::system().wall();
+    sidecar.acquire("p/after", "{\"ttl\":\"500ms\"}");
+
+    let file = sidecar.temp_dir.path().join("policies/restarted");
+    std::fs::write(file, restarted.to_string()).unwrap();
+
+    sidecar.eventually("the lease ends", |sidecar| !is_held(sidecar, "before"));
+    assert!(is_held(&sidecar, "after"), "renewed beyond its ttl");
+}
+
 fn start_with_unix_socket() -> TestSidecar {
     TestSidecar::start_with(&[("p", crate::sidecar::DEFAULT_POLICY)], |command| {
         let policies = policy_dir_argument(command);

@@ -12,8 +12,11 @@ use pawl_lock::Instant;
 
 use crate::engine::Engine;
 
-/// How much two estimates of the same instant may differ.
-const CLOCK_TOLERANCE: Duration = Duration::from_millis(100);
+/// The largest adjustment of the wall clock after which a restart is still handled.
+const MAX_ADJUSTMENT: Duration = Duration::from_millis(100);
+
+/// An upper bound for the error of [`Clock::boot_time`].
+const ESTIMATE_ERROR: Duration = Duration::from_millis(2);
 
 /// Tracks the application's restarts, so that each is handled once.
 #[derive(Debug)]
@@ -33,8 +36,8 @@ impl RestartTracker {
         }
     }
 
-    /// Tells the engine that the application's oldest process started at `started`, a wall time in
-    /// whole seconds.
+    /// Tells the engine that the application's oldest process started at `started` or later. The
+    /// time may have fractions of a second.
     ///
     /// If the wall clock has been adjusted since the sidecar started, the time cannot be converted
     /// to the boot clock, and the restart is only logged.
@@ -53,25 +56,48 @@ impl RestartTracker {
         engine.record_owner_restart(since);
     }
 
-    /// Converts a past wall time to an instant on the boot clock, erring on the early side. Returns
-    /// `None` if the time is in the future or the wall clock has been adjusted.
+    /// Converts a past wall time to an instant on the boot clock. Returns `None` if the time is in
+    /// the future or the wall clock has been adjusted by more than [`MAX_ADJUSTMENT`].
+    ///
+    /// The result errs on the early side, because a lease that was used after it is spared.
     fn to_instant(&self, clock: &Clock, started: WallTime) -> Option<Instant> {
+        // `started` may have been read before or after a small adjustment. The later of the two
+        // boot times gives the earlier instant.
         let boot = clock.boot_time();
-        let adjustment = boot
-            .max(self.boot_time)
-            .saturating_since(boot.min(self.boot_time));
+        let latest_boot = boot.max(self.boot_time);
+        let adjustment = latest_boot.saturating_since(boot.min(self.boot_time));
 
         let since_boot = started
-            .saturating_since(boot)
-            .saturating_sub(CLOCK_TOLERANCE);
+            .saturating_since(latest_boot)
+            .saturating_sub(ESTIMATE_ERROR);
         let instant = Instant::default().saturating_add(since_boot);
-        (adjustment <= CLOCK_TOLERANCE && instant <= clock.now()).then_some(instant)
+        (adjustment <= MAX_ADJUSTMENT && instant <= clock.now()).then_some(instant)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_restart_is_dated_early_by_no_more_than_the_uncertainty() {
+        let (clock, _) = Clock::manual();
+        let adjustment = Duration::from_millis(80);
+        let lead = |boot_time| {
+            let restarts = RestartTracker {
+                boot_time,
+                last_start: None,
+            };
+            let instant = restarts.to_instant(&clock, clock.wall()).unwrap();
+            clock.now().saturating_since(instant)
+        };
+
+        let boot = clock.boot_time();
+        assert_eq!(lead(boot), ESTIMATE_ERROR);
+        assert_eq!(lead(boot.minus(adjustment)), ESTIMATE_ERROR);
+        // The clock was set back, possibly after the time of the restart was read from it.
+        assert_eq!(lead(boot.plus(adjustment)), ESTIMATE_ERROR + adjustment);
+    }
 
     #[test]
     fn a_restart_in_the_future_or_after_a_clock_adjustment_is_ignored() {
