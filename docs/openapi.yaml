@@ -507,7 +507,7 @@ components:
     OptionalNotice:
       description: |
         How long the key stays closed after `lost`, at least 100ms and at most until the last expiry that the owner
-        received. On a stream alone; 422 otherwise.
+        received. Releasing the lost lease ends it early. On a stream alone; 422 otherwise.
       $ref: "#/components/schemas/OptionalDuration"
     OptionalMinHold:
       description: |

@@ -20,9 +20,8 @@ use crate::{
     token::BearerToken,
 };
 
-/// How long the components get to stop after the drain timeout, before they are aborted: 5 s for
-/// the engine's backends and 1 s for the servers.
-const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_secs(6);
+/// How long the servers get to stop after the engine's time is up, before they are aborted.
+const SERVER_STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why the sidecar failed to start or to shut down cleanly.
 #[derive(Debug, thiserror::Error)]
@@ -163,7 +162,7 @@ pub async fn run(config: SidecarConfig) -> Result<(), RunError> {
     tasks.spawn_essential("admin", admin.run(api_signal.draining()));
 
     tasks
-        .run(&drain, shutdown.grace() + SHUTDOWN_GRACE_PERIOD)
+        .run(&drain, shutdown.max_duration() + SERVER_STOP_TIMEOUT)
         .await?;
     Ok(())
 }

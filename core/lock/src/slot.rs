@@ -67,7 +67,7 @@
 //!   (invariant: Reported expiries are binding). If the sidecar ends a lease early, for example in
 //!   a drain or because a sibling key was lost, the hold stays reserved until that expiry. If the
 //!   owner is notified on a stream, it stays reserved only for the lease's notice (100 ms by
-//!   default).
+//!   default). Either reservation ends early if the owner releases the lost lease.
 //! * **Unconfirmed holds.** After a failed renewal, a lost session or a reconnect, the server may
 //!   have lost the hold. The hold then serves no new lease until the backend has confirmed it. The
 //!   same applies after a release whose caller requested a confirmation.
@@ -223,10 +223,9 @@ pub struct Slot {
     may_be_free: bool,
     /// The end of the lock delay, during which no waiter is served.
     lock_delay_until: Option<Instant>,
-    /// Until this instant, an owner may still rely on a lease that the sidecar has ended. Before
-    /// then the hold is not released, and serves only leases that are compatible with the ended
-    /// one.
-    reserved_until: Instant,
+    /// The leases that the sidecar has ended, each with the instant until which its owner may still
+    /// rely on it. Before then the hold is not released, and serves only compatible leases.
+    reservations: Vec<(LeaseRef, Instant)>,
     /// Lease renewals that are waiting for a renewal of the hold, each with its arrival time.
     pending_renewals: Vec<(RenewId, LeaseRef, Instant)>,
     /// Released leases whose callers are waiting for the backend's confirmation.
@@ -296,7 +295,7 @@ impl Slot {
             remote_waiter: None,
             may_be_free: false,
             lock_delay_until: None,
-            reserved_until: Instant::default(),
+            reservations: Vec::new(),
             pending_renewals: Vec::new(),
             confirmations: Vec::new(),
             try_lock_grace: Duration::ZERO,
@@ -347,6 +346,7 @@ impl Slot {
             SlotEvent::Release { lease, confirm } => {
                 self.release_lease(now, lease, confirm, actions);
             }
+            SlotEvent::ReleaseLost(lease) => self.reservations.retain(|(lost, _)| *lost != lease),
             SlotEvent::Revoke { lease, reason } => self.revoke(now, lease, reason, actions),
             SlotEvent::CallFinished { call, response } => {
                 if let Some(started_at) = self.on_response(now, call, response, actions) {
@@ -591,8 +591,8 @@ impl Slot {
             wake = wake.min(renew_at);
         }
 
-        if self.latest_instant < self.reserved_until {
-            wake = wake.min(self.reserved_until);
+        if self.latest_instant < self.reserved_until() {
+            wake = wake.min(self.reserved_until());
         } else if let Some(delay_end) = self.lock_delay_until
             && self.latest_instant < delay_end
         {

@@ -64,6 +64,7 @@ pub(super) fn event(entry: &SlotEntry, now: Instant, event: &SlotEvent) {
         SlotEvent::Release { lease, confirm } => {
             slot_debug!(entry, lease = lease.0, confirm, "lease released");
         }
+        SlotEvent::ReleaseLost(lease) => slot_debug!(entry, lease = lease.0, "lost lease released"),
         SlotEvent::Orphaned { lease, .. } => {
             slot_debug!(entry, lease = lease.0, "owner has probably died");
         }

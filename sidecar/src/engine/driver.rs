@@ -6,7 +6,6 @@ use std::{
     pin::pin,
     rc::Rc,
     task::{Context, Poll},
-    time::Duration,
 };
 
 use futures::future::{FutureExt, LocalBoxFuture};
@@ -21,6 +20,7 @@ use tokio::task::JoinSet;
 
 use super::{
     Engine, EngineError, OnTerm, ShutdownOptions,
+    shutdown::{MAX_NOTICE_WAIT, RELEASE_TIMEOUT},
     state::{
         EngineLifecycle, EngineState, broadcasts::BroadcastEvent, policy_backend::PolicyBackend,
         timers::TimerKind,
@@ -30,9 +30,6 @@ use super::{
 mod executor;
 mod settle;
 mod supervisor;
-
-/// How long the shutdown waits for the backends to confirm releases.
-const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// To how many slots the driver sends a broadcast event before it yields to other tasks on the
 /// thread.
@@ -52,9 +49,9 @@ impl Engine {
     /// and timers, so no lease is renewed while it is not polled.
     ///
     /// Once `drain` fires, new acquires are refused and waiting ones fail. Existing leases stay
-    /// valid for at most [`ShutdownOptions::grace`], and are then lost with the reason `draining`.
-    /// Depending on [`OnTerm`], their holds are either released at the backends within 5 s or left
-    /// to expire there.
+    /// valid for at most the grace period, and are then lost with the reason `draining`. Depending
+    /// on [`OnTerm`], their holds are either released after their notices or left to expire at the
+    /// backends. All this takes at most [`ShutdownOptions::max_duration`].
     ///
     /// # Errors
     /// Returns [`EngineTaskError`] if a task panicked. That is a bug, and the process must exit.
@@ -82,8 +79,8 @@ impl Engine {
         result
     }
 
-    /// Begins the drain: fails all waiters, releases the holds without leases, and sets the
-    /// shutdown timers.
+    /// Begins the drain: fails all waiters, releases the holds without leases, and starts the
+    /// grace period.
     fn begin_drain(&self, ShutdownOptions { grace, on_term }: ShutdownOptions) {
         let now = self.clock().now();
         let mut state = self.state();
@@ -102,10 +99,6 @@ impl Engine {
 
         let grace_end = now.saturating_add(grace);
         state.timers.set(grace_end, TimerKind::DrainGraceExpired);
-        let release_deadline = grace_end.saturating_add(RELEASE_TIMEOUT);
-        state
-            .timers
-            .set(release_deadline, TimerKind::DrainReleaseTimeout);
 
         state.settle(now);
         self.inner.is_status_stale.set(true);
@@ -262,7 +255,7 @@ impl EngineState {
     /// Shuts down every slot, which ends the leases that are still active after the grace period. A
     /// slot is told to release its hold only under [`OnTerm::Release`], and only if its policy is
     /// for `Efficiency` and none of its owners is known to be alive.
-    pub(crate) fn shut_down_slots(&mut self) {
+    pub(crate) fn shut_down_slots(&mut self, now: Instant) {
         let is_releasing = self.lifecycle == EngineLifecycle::Draining(OnTerm::Release);
         let live_owner_slots = self.slots_with_live_owners();
 
@@ -277,5 +270,19 @@ impl EngineState {
             };
             self.slots.push(id, SlotEvent::Shutdown(mode));
         }
+        self.settle(now);
+
+        // The slots that are still reserved release their holds when the notices have passed.
+        let entries = self
+            .slots
+            .ids()
+            .into_iter()
+            .filter_map(|id| self.slots.get(id));
+        let last_notice_end = entries
+            .map(|entry| entry.slot.reserved_until())
+            .fold(now, Instant::max)
+            .min(now.saturating_add(MAX_NOTICE_WAIT));
+        let give_up_at = last_notice_end.saturating_add(RELEASE_TIMEOUT);
+        self.timers.set(give_up_at, TimerKind::DrainReleaseTimeout);
     }
 }

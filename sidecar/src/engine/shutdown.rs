@@ -9,6 +9,13 @@ use std::time::Duration;
 /// later. This delay is longer than those 2 s, so the sidecar of such a pod releases nothing.
 const MIN_GRACE_BEFORE_RELEASE: Duration = Duration::from_secs(3);
 
+/// How long the shutdown waits at most for the `notice` of a stream. If an owner with a longer one
+/// has not released its lease by then, its key is left to expire at the backend.
+pub(super) const MAX_NOTICE_WAIT: Duration = Duration::from_secs(30);
+
+/// How long the shutdown waits for the backends to confirm releases.
+pub(super) const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Controls how the engine shuts down. The default is [`OnTerm::Lapse`] without a grace period.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ShutdownOptions {
@@ -28,9 +35,9 @@ impl ShutdownOptions {
         Self { grace, on_term }
     }
 
-    /// Returns how long leases stay active after the drain begins.
-    pub fn grace(&self) -> Duration {
-        self.grace
+    /// Returns the longest time from the start of the drain until the engine has stopped.
+    pub fn max_duration(&self) -> Duration {
+        self.grace + MAX_NOTICE_WAIT + RELEASE_TIMEOUT
     }
 }
 
@@ -38,8 +45,8 @@ impl ShutdownOptions {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, clap::ValueEnum)]
 pub enum OnTerm {
     /// Assume that the applications are still running, so each lease stays valid until its reported
-    /// expiry. A lease with an open stream receives the event `lost` and is released. All other
-    /// leases expire at the backend.
+    /// expiry. A lease with an open stream receives the event `lost`, and is released after its
+    /// notice. All other leases expire at the backend.
     #[default]
     Lapse,
     /// Assume that the applications have exited, as when a pod is deleted, and release the leases

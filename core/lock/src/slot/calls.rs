@@ -477,7 +477,7 @@ impl Slot {
                     .leases
                     .iter()
                     .map(|lease| lease.reserved_until(now))
-                    .fold(self.reserved_until.max(now), Instant::max);
+                    .fold(self.reserved_until().max(now), Instant::max);
                 self.lose_all_leases(reason, actions);
 
                 if hold.attempt.has_unanswered_acquire {

@@ -20,6 +20,8 @@ use crate::{
 impl Slot {
     /// Ends the leases and the hold that have expired by `now`. This runs before every event.
     pub(super) fn expire(&mut self, now: Instant, actions: &mut Vec<SlotAction>) {
+        self.reservations.retain(|(_, until)| now < *until);
+
         let SlotPhase::Holding(hold) = &self.phase else {
             return;
         };
@@ -87,7 +89,7 @@ impl Slot {
 
         // With the hold gone, it is up to the backend to enforce the lock delay.
         self.lock_delay_until = None;
-        self.reserved_until = Instant::default();
+        self.reservations.clear();
         self.remote_waiter = None;
     }
 
@@ -109,7 +111,7 @@ impl Slot {
         }
 
         let until = lease.reserved_until(now).max(now);
-        self.reserved_until = self.reserved_until.max(until);
+        self.reservations.push((lease.id, until));
         self.extend_lock_delay(until, lease.lock_delay());
 
         self.report_lost(lease.id, reason, actions);
@@ -223,7 +225,7 @@ impl Slot {
         }
     }
 
-    /// Ends all leases because the process is about to exit, and cannot wait for them to expire.
+    /// Ends all leases because the process is about to exit, and can wait only for notices.
     pub(super) fn shut_down(
         &mut self,
         now: Instant,
@@ -246,8 +248,8 @@ impl Slot {
         }
 
         let must_stay_locked = has_lock_delay
-            || now < self.reserved_until
-            || self.leases.iter().any(|lease| !lease.can_stop_promptly());
+            || now < self.reserved_until()
+            || self.leases.iter().any(|lease| !lease.is_attached);
         if must_stay_locked && matches!(self.phase, SlotPhase::Holding(_)) {
             // Forget the hold without releasing it, so that it expires at the backend.
             self.start_draining(reason, actions);
@@ -463,12 +465,12 @@ impl Slot {
         let Some(lease) = self.leases.iter().next() else {
             // No lease is active, but the previous owner may rely on its lease until the
             // reservation ends.
-            return (now < self.reserved_until).then(|| Holder {
+            return (now < self.reserved_until()).then(|| Holder {
                 owner: hold.attempt.owner.clone(),
                 mode: hold.attempt.mode,
                 token: Some(hold.token),
                 held_for: None,
-                expires_in: Some(self.reserved_until.saturating_since(now)),
+                expires_in: Some(self.reserved_until().saturating_since(now)),
                 may_be_idle: false,
             });
         };

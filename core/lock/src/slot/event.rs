@@ -147,6 +147,9 @@ pub enum SlotEvent {
         /// [`super::SlotAction::ReleaseConfirmed`].
         confirm: bool,
     },
+    /// The owner of a lost lease releases it, which shows that it has stopped its work. The key is
+    /// no longer reserved for it, but a lock delay still applies.
+    ReleaseLost(LeaseRef),
     /// The driver ends a lease early, for example because the lease covers several keys and another
     /// one of them was lost.
     Revoke {
@@ -194,8 +197,8 @@ pub enum SlotEvent {
     /// Refuses all waiters and ends all leases with the given reason. The hold is released as soon
     /// as no owner can still rely on its lease (invariant: Reported expiries are binding).
     Drain(crate::lease::LossReason),
-    /// The process is about to exit. This is like [`SlotEvent::Drain`], except that the slot cannot
-    /// wait for reported expiries to pass.
+    /// The process is about to exit. This is like [`SlotEvent::Drain`], except that the slot waits
+    /// only for notices, and not for the reported expiries of owners without a stream.
     Shutdown(ShutdownMode),
 }
 
@@ -206,8 +209,8 @@ pub enum ShutdownMode {
     /// exited, or if a second holder would only duplicate work.
     Release,
     /// Assume that the owners keep running. The hold is released only if every owner can be sent
-    /// `lost` on a stream and needs no more than the default notice. Otherwise it is left to expire
-    /// at the backend, because an owner still relies on its reported expiry.
+    /// `lost` on a stream, after their notices or their releases. Otherwise it is left to expire at
+    /// the backend, because an owner still relies on its reported expiry.
     Expire,
 }
 

@@ -35,7 +35,7 @@ pub(super) struct ActiveLease {
     /// When the lease ends because its owner has probably died, or `None` if nothing suggests that.
     orphan_deadline: Option<Deadline>,
     /// Whether the owner has a stream open.
-    is_attached: bool,
+    pub(super) is_attached: bool,
     /// How long the owner needs to stop working after a stream has reported the loss.
     notice: Duration,
     /// Whether the driver watches the owner's process, which is then known to be running.
@@ -162,12 +162,6 @@ impl ActiveLease {
 
     pub(super) fn extend_notice(&mut self, notice: Duration) {
         self.notice = self.notice.max(notice);
-    }
-
-    /// Returns whether the owner can be notified on a stream and needs only the default notice,
-    /// which is short enough to wait for during a shutdown.
-    pub(super) fn can_stop_promptly(&self) -> bool {
-        self.is_attached && self.notice == DEFAULT_NOTICE
     }
 
     /// Returns the reason why the lease has ended by `now`, or `None` if it has not.

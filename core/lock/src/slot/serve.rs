@@ -53,7 +53,7 @@ impl Slot {
 
         // A reserved hold counts as in use, because an owner may not know yet that its lease has
         // ended.
-        let is_free = self.leases.is_empty() && now >= self.reserved_until;
+        let is_free = self.leases.is_empty() && now >= self.reserved_until();
         if is_free && self.is_confirming() {
             return Admission::NeedsRenewal;
         }
@@ -264,7 +264,7 @@ impl Slot {
 
     /// Returns whether a hold without leases should be released now.
     fn is_release_due(&self, now: Instant, hold: &Hold) -> bool {
-        if now < self.reserved_until
+        if now < self.reserved_until()
             || self
                 .lock_delay_until
                 .is_some_and(|delay_end| now < delay_end)

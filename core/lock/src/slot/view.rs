@@ -143,6 +143,13 @@ impl Slot {
         }
     }
 
+    /// Returns until when the key is reserved for owners that may still rely on a lease that the
+    /// sidecar has ended. The instant is in the past if there is no such owner.
+    pub fn reserved_until(&self) -> Instant {
+        let ends = self.reservations.iter().map(|(_, until)| *until);
+        ends.max().unwrap_or_default()
+    }
+
     /// Returns a snapshot of the slot at `now`.
     pub fn view(&self, now: Instant) -> SlotView {
         let now = self.latest_instant.max(now);
@@ -163,7 +170,7 @@ impl Slot {
             leases,
             waiters: u32::try_from(self.queue.len()).unwrap_or(u32::MAX),
             is_held,
-            is_reserved: is_held && now < self.reserved_until,
+            is_reserved: is_held && now < self.reserved_until(),
         }
     }
 

@@ -76,32 +76,47 @@ fn notice_keeps_the_key_locked_but_not_beyond_the_reported_expiry() {
     };
 
     // The notice lasts at least 100 ms, and at most until the reported expiry.
-    for (notice_ms, locked_ms) in [(0, 100), (2_000, 2_000), (60_000, 9_398)] {
-        let mut harness = with_notice(notice_ms);
-        harness
-            .advance_ms(500)
-            .handle(SlotEvent::Drain(LossReason::PolicyRemoved));
+    let ending_events = [
+        || SlotEvent::Drain(LossReason::PolicyRemoved),
+        || SlotEvent::Shutdown(ShutdownMode::Expire),
+    ];
+    for ending_event in ending_events {
+        for (notice_ms, locked_ms) in [(0, 100), (2_000, 2_000), (60_000, 9_398)] {
+            let mut harness = with_notice(notice_ms);
+            harness.advance_ms(500).handle(ending_event());
 
-        harness
-            .advance_ms(locked_ms - 1)
-            .handle(SlotEvent::Tick)
-            .assert_no_call();
-        harness.advance_ms(1).handle(SlotEvent::Tick);
-        assert!(matches!(
-            harness.take_backend_call(),
-            BackendCall::Release(_) | BackendCall::Abandon(_)
-        ));
+            harness
+                .advance_ms(locked_ms - 1)
+                .handle(SlotEvent::Tick)
+                .assert_no_call();
+            harness.advance_ms(1).handle(SlotEvent::Tick);
+            assert!(matches!(
+                harness.take_backend_call(),
+                BackendCall::Release(_) | BackendCall::Abandon(_)
+            ));
+        }
     }
+}
 
-    // A shutdown cannot wait for a notice that is longer than the default.
-    let mut harness = with_notice(2_000);
+#[test]
+fn key_is_reserved_until_every_owner_has_released_its_lost_lease() {
+    let mut harness = SlotHarness::new(QueueOrder::Fifo);
+    harness.acquire(LockMode::Shared, 0, RenewMode::Auto);
+    harness.acquire(LockMode::Shared, 0, RenewMode::Auto);
+    let (call_id, _) = harness.take_call();
+    harness.respond(call_id, grant_response(7, None));
+    let [first, second] = [(); 2].map(|()| harness.take_grant().lease);
+
     harness
-        .handle(SlotEvent::Shutdown(ShutdownMode::Expire))
+        .handle(SlotEvent::Drain(LossReason::PolicyRemoved))
+        .handle(SlotEvent::ReleaseLost(second))
         .assert_no_call();
-    assert!(
-        harness.slot.has_no_state(),
-        "the hold is left to expire at the backend"
-    );
+
+    harness.handle(SlotEvent::ReleaseLost(first));
+    assert!(matches!(
+        harness.take_backend_call(),
+        BackendCall::Release(_)
+    ));
 }
 
 #[test]

@@ -113,7 +113,7 @@ impl EngineState {
                 TimerKind::BackendSwitchTimeout(policy) => {
                     self.handle_backend_switch_timeout(now, &policy);
                 }
-                TimerKind::DrainGraceExpired => self.shut_down_slots(),
+                TimerKind::DrainGraceExpired => self.shut_down_slots(now),
                 TimerKind::DrainReleaseTimeout => self.lifecycle = EngineLifecycle::Stopped,
             }
         }

@@ -15,7 +15,8 @@ impl Engine {
     /// not cancel the release.
     ///
     /// The hold is released, passed to the next waiter or retained in the background. With
-    /// `confirm`, the call waits for the backend to confirm the release.
+    /// `confirm`, the call waits for the backend to confirm the release. If the lease was lost, its
+    /// keys are no longer reserved for its owner, although the call fails.
     ///
     /// # Errors
     /// * [`EngineError::Lost`] if the lease had already been lost, because the caller must know
@@ -45,6 +46,7 @@ impl Engine {
     ) -> Result<Option<impl Future<Output = Result<(), EngineError>> + use<>>, EngineError> {
         let now = self.clock().now();
         let mut state = self.state();
+        state.release_lost_keys(now, id);
 
         // There is nothing to wait for unless the release starts a backend call or needs a
         // confirmation.
@@ -122,6 +124,20 @@ impl EngineState {
         Ok(confirmations)
     }
 
+    /// Ends the reservations of a lost lease. Only its owner's release may do that: the sidecar
+    /// itself closes the stream after `lost`, while the owner may still be working (invariant:
+    /// Reported expiries are binding).
+    fn release_lost_keys(&mut self, now: Instant, id: &LeaseId) {
+        let Some(keys) = self.leases.ended.take_lost_keys(id) else {
+            return;
+        };
+
+        for (slot, lease) in keys {
+            self.slots.push(slot, SlotEvent::ReleaseLost(lease));
+        }
+        self.settle(now);
+    }
+
     /// Releases a lease whose owner is gone, without confirmation.
     pub(crate) fn release_now(&mut self, now: Instant, id: &LeaseId) {
         let confirm = false;
@@ -140,6 +156,8 @@ impl EngineState {
         let Ok(lease) = self.leases.close(now, &id, LeaseEnd::Lost(reason)) else {
             return;
         };
+        let keys = lease.keys.ids();
+        self.leases.ended.set_lost_keys(id, keys);
 
         for leased in lease.keys.as_slice() {
             let slot = leased.slot;

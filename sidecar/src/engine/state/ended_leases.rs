@@ -2,9 +2,9 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use pawl_lock::{Instant, LossReason};
+use pawl_lock::{Instant, LeaseRef, LossReason};
 
-use crate::engine::{EngineError, IdMap, LeaseId};
+use crate::engine::{EngineError, IdMap, LeaseId, SlotId};
 
 /// How a lease ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -46,6 +46,8 @@ const RELEASED_LIMITS: HistoryLimits = HistoryLimits {
 #[derive(Debug, Default)]
 pub(crate) struct EndedLeases {
     ends: IdMap<LeaseId, LeaseEnd>,
+    /// The keys of the lost leases that their owners have not released yet.
+    lost_keys: IdMap<LeaseId, Vec<(SlotId, LeaseRef)>>,
     lost: VecDeque<(Instant, LeaseId)>,
     released: VecDeque<(Instant, LeaseId)>,
 }
@@ -77,7 +79,18 @@ impl EndedLeases {
             }
             queue.pop_front();
             self.ends.remove(&oldest);
+            self.lost_keys.remove(&oldest);
         }
+    }
+
+    /// Remembers the keys of a lease that was just added as lost, for as long as its entry.
+    pub(crate) fn set_lost_keys(&mut self, id: LeaseId, keys: Vec<(SlotId, LeaseRef)>) {
+        self.lost_keys.insert(id, keys);
+    }
+
+    /// Returns and forgets the keys of a lost lease.
+    pub(crate) fn take_lost_keys(&mut self, id: &LeaseId) -> Option<Vec<(SlotId, LeaseRef)>> {
+        self.lost_keys.remove(id)
     }
 
     /// Replaces the entry of a released lease with the result that the backend reported.

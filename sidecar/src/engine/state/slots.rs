@@ -393,6 +393,10 @@ impl SlotTable {
         let has_no_users = entry.usage.has_no_users();
         if has_no_users && entry.slot.has_no_state() {
             self.drop_slot(id, timers);
+            // The drain ends with the last slot, which a request may drop outside the driver.
+            if is_draining && self.entries.is_empty() {
+                self.wakeups.driver.wake();
+            }
             return;
         }
 

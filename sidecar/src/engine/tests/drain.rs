@@ -125,6 +125,48 @@ fn a_lapsing_lease_is_valid_until_its_reported_expiry_unless_it_has_a_stream() {
     );
 }
 
+/// The ttl is 5 minutes, so a key that was left to expire stays held until the end of the test.
+#[test]
+fn the_drain_waits_for_a_notice_or_the_release_but_not_for_ever() {
+    // The notice, whether the owner releases its lost lease, when the engine stops, and how many
+    // holders the key has then. Times are in seconds.
+    for (notice, releases, stops_at, holders) in
+        [(8, false, 8, 0), (200, true, 7, 0), (200, false, 35, 1)]
+    {
+        let harness = harness_with_shutdown(Duration::ZERO, OnTerm::Lapse);
+        run_unstarted(&harness, async |harness| {
+            let engine = harness.start_engine();
+            let options = AcquireOptions {
+                ttl: Some(Duration::from_mins(5)),
+                is_attached: true,
+                ..AcquireOptions::default()
+            };
+            let lease = harness.acquire_now("a", options).unwrap().lease_id;
+            harness
+                .engine
+                .extend_notice(&lease, Duration::from_secs(notice));
+
+            harness.drain.start();
+            run_tasks().await;
+            // This is what the stream does after it has sent `lost`.
+            harness.engine.release_now(&lease);
+
+            harness.advance_secs(stops_at - 1).await;
+            assert_eq!(harness.holder_count("a").await, 1);
+            assert!(!engine.is_finished());
+
+            harness.advance_secs(1).await;
+            if releases {
+                let result = harness.release(&lease).await;
+                assert!(matches!(result, Err(EngineError::Lost { .. })));
+                run_tasks().await;
+            }
+            assert!(engine.is_finished(), "{notice} s, {releases}");
+            assert_eq!(harness.holder_count("a").await, holders);
+        });
+    }
+}
+
 /// SIGTERM does not prove that the application has exited.
 #[test]
 fn on_term_release_frees_leases_without_a_live_owner_after_three_seconds() {

@@ -182,16 +182,6 @@ fn the_loss_of_one_key_is_the_loss_of_all() {
                 reason: LossReason::NotOwner
             })
         );
-        let lost = harness.release(&granted.lease_id).await;
-        assert!(
-            matches!(
-                lost,
-                Err(EngineError::Lost {
-                    reason: LossReason::NotOwner
-                })
-            ),
-            "{lost:?}"
-        );
 
         let held = harness.engine.state().slots.holder_count();
         assert_eq!(held, 0, "the other key was revoked too");
@@ -203,7 +193,17 @@ fn the_loss_of_one_key_is_the_loss_of_all() {
             );
         }
 
-        harness.advance_secs(10).await;
+        // The release reports the loss, and frees both keys.
+        let lost = harness.release(&granted.lease_id).await;
+        assert!(
+            matches!(
+                lost,
+                Err(EngineError::Lost {
+                    reason: LossReason::NotOwner
+                })
+            ),
+            "{lost:?}"
+        );
         harness.grant("a");
         harness.grant("b");
     });
