@@ -504,6 +504,12 @@ components:
     OptionalWait:
       description: A stream may wait for any time, also `unlimited`.
       anyOf: [{ $ref: "#/components/schemas/Duration" }, { enum: [unlimited, null] }]
+    OptionalSkipIfHeld:
+      description: >-
+        Refuse as soon as the reason is `held` or `min_hold`, also while queued, and wait for any
+        other reason. The default of `wait` is then two ttls plus `lease.lockDelay`, and at most
+        `acquire.maxWait` without a stream.
+      type: [boolean, "null"]
     OptionalNotice:
       description: |
         How long the key stays closed after `lost`, at least 100ms and at most until the last expiry that the owner
@@ -528,6 +534,7 @@ components:
         wait:
           description: How long to queue. Default `acquire.wait`, at most `acquire.maxWait` without a stream; `0s` is a try.
           $ref: "#/components/schemas/OptionalWait"
+        skipIfHeld: { $ref: "#/components/schemas/OptionalSkipIfHeld" }
         owner:
           description: Default the sidecar's identity, which is the pod's name.
           $ref: "#/components/schemas/OptionalOwner"
@@ -556,6 +563,7 @@ components:
           items: { $ref: "#/components/schemas/Key" }
         ttl: { $ref: "#/components/schemas/OptionalDuration" }
         wait: { $ref: "#/components/schemas/OptionalWait" }
+        skipIfHeld: { $ref: "#/components/schemas/OptionalSkipIfHeld" }
         owner: { $ref: "#/components/schemas/OptionalOwner" }
         mode: { $ref: "#/components/schemas/OptionalMode" }
         renew: { $ref: "#/components/schemas/OptionalRenewer" }
@@ -578,6 +586,7 @@ components:
           $ref: "#/components/schemas/OptionalDuration"
         ttl: { $ref: "#/components/schemas/OptionalDuration" }
         wait: { $ref: "#/components/schemas/OptionalWait" }
+        skipIfHeld: { $ref: "#/components/schemas/OptionalSkipIfHeld" }
         owner: { $ref: "#/components/schemas/OptionalOwner" }
         mode: { enum: [exclusive, null] }
         renew: { $ref: "#/components/schemas/OptionalRenewer" }
@@ -700,6 +709,10 @@ components:
         policy: { $ref: "#/components/schemas/PolicyName" }
         key: { $ref: "#/components/schemas/Key" }
         held: { type: boolean }
+        reason:
+          description: >-
+            Why an exclusive acquire without `wait` would be refused. Absent if it would be granted.
+          enum: [held, overdue, lock_delay, min_hold, reserved, contended, recovering]
         owner: { $ref: "#/components/schemas/Owner" }
         mode: { $ref: "#/components/schemas/Mode" }
         fencingToken: { $ref: "#/components/schemas/FencingToken" }
@@ -849,6 +862,7 @@ components:
         - headers_too_large
         - backend_unavailable
         - backend_no_answer
+        - backend_recovering
         - backend_full
         - backend_record_full
         - backend_config
@@ -901,7 +915,10 @@ components:
       description: "`invalid_field`, `unknown_field`, `duplicate_field` with `field`; `idempotency_mismatch`"
       content: { application/problem+json: { schema: { $ref: "#/components/schemas/Problem" } } }
     Locked:
-      description: "`held`, with `holder` if it is known. The `reason` is `overdue` if the holder seems dead: ask this sidecar again after `retryAfterMs`"
+      description: >-
+        `held`, with `holder` if there is one. The `reason` is `held`, `overdue`, `lock_delay`,
+        `min_hold`, `reserved` or `contended`. Only `held` and `min_hold` mean that another caller
+        has taken on the work
       headers: { Retry-After: { $ref: "#/components/headers/RetryAfter" } }
       content: { application/problem+json: { schema: { $ref: "#/components/schemas/Problem" } } }
     TooMany:
@@ -910,7 +927,8 @@ components:
       content: { application/problem+json: { schema: { $ref: "#/components/schemas/Problem" } } }
     Unavailable:
       description: >-
-        `backend_unavailable`, `backend_no_answer`, `backend_full`, `backend_record_full`, `backend_config`, `backend_tls`,
+        `backend_unavailable`, `backend_no_answer`, `backend_recovering` (`retryAfterMs` is the rest
+        of the pause), `backend_full`, `backend_record_full`, `backend_config`, `backend_tls`,
         `backend_unsafe`, `lost_while_acquiring`, `unconfirmed`, `policy_not_ready`, `draining`
       headers: { Retry-After: { $ref: "#/components/headers/RetryAfter" } }
       content: { application/problem+json: { schema: { $ref: "#/components/schemas/Problem" } } }

@@ -37,9 +37,7 @@ use pawl_lock::{
     },
     slot::MAX_CALL_TIMEOUT,
 };
-use tokio::{
-    time::{sleep, timeout},
-};
+use tokio::time::{sleep, timeout};
 
 use super::sink::EventSubscription;
 use floor::UnverifiedResponse;
@@ -350,6 +348,7 @@ impl<S: Store> Backend for CasBackend<S> {
     async fn acquire(&self, request: &AcquireRequest) -> Result<AcquireResponse, BackendError> {
         self.store.admit().await?;
         self.store.record_ttl(request.ttl.as_duration());
+        self.store.check_recovery_pause().await?;
         self.local.record_request(request);
 
         let updating = self.update_record(&request.key, |update| {
@@ -420,9 +419,13 @@ impl<S: Store> Backend for CasBackend<S> {
 
     async fn inspect(&self, key: &Key) -> Result<KeyInspection, BackendError> {
         self.store.admit().await?;
-        let (inspection, _revision) = self
+        let (mut inspection, _revision) = self
             .update_record(key, |update| Ok(update.inspect()))
             .await?;
+        match self.store.check_recovery_pause().await {
+            Err(error) if error.recovers_at().is_some() => inspection.is_recovering = true,
+            result => result?,
+        }
         Ok(inspection)
     }
 

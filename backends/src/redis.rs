@@ -50,7 +50,7 @@ use pawl_lock::{
     Backend, BackendError, FencingToken, HoldId, Key, Occurrence, Ttl,
     backend::{
         AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, BackendEvent,
-        BackendProfile, BusyInfo, CallOutcome, ErrorCategory, EventHandler, FenceResult, Finding,
+        BackendProfile, CallOutcome, ErrorCategory, EventHandler, FenceResult, Finding,
         KeyInspection, ReleaseRequest, ReleaseResponse, RenewRequest, RenewResponse,
     },
     lease::LockMode,
@@ -422,9 +422,7 @@ impl Backend for RedisBackend {
         let call = self.manager_for_grants().call(|connection| async move {
             if self.check_eviction(&connection).is_err() {
                 // Release the hold anyway. The next attempt gets the error when it calls `acquire`.
-                let released = self.scripts.release(&connection, hold).await?;
-                let next = Some(AcquireResponse::Busy(BusyInfo::default()));
-                return Ok(ReleaseResponse { next, ..released });
+                return self.scripts.release(&connection, hold).await;
             }
 
             let released = self

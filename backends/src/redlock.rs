@@ -14,6 +14,8 @@
 //!   node has confirmed that, it cannot vote on the same attempt again, because the delayed command
 //!   might undo a later grant.
 //! * **Restarts:** a node may vote only after it has been running for longer than the longest ttl.
+//! * **A key counts as held only if a majority reports the same hold.** Otherwise the vote was
+//!   split, and the refusal says so.
 //! * **Hints:** each node notifies waiters independently, and one hint is enough. No hint is sent
 //!   after a split vote, in which competing attempts each got only a minority.
 //!
@@ -35,8 +37,8 @@ use pawl_lock::{
     Backend, BackendError, FencingToken, Key, Occurrence, Ttl,
     backend::{
         AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, BackendEvent,
-        BackendProfile, BusyInfo, EventHandler, FenceResult, Finding, KeyInspection,
-        ReleaseRequest, ReleaseResponse, RenewRequest, RenewResponse,
+        BackendProfile, EventHandler, FenceResult, Finding, KeyInspection, ReleaseRequest,
+        ReleaseResponse, RenewRequest, RenewResponse,
     },
     mark::{Mark, MarkRequest, MarkResponse},
     quorum::Quorum,
@@ -150,10 +152,8 @@ impl Backend for RedlockBackend {
     async fn acquire(&self, request: &AcquireRequest) -> Result<AcquireResponse, BackendError> {
         self.nodes.ensure_connected().await;
         let release = None;
-        let response = run_attempt(&self.nodes, release, request).await?;
-        Ok(response
-            .next
-            .unwrap_or(AcquireResponse::Busy(BusyInfo::default())))
+        let (_was_owner, response) = run_attempt(&self.nodes, release, request).await?;
+        Ok(response)
     }
 
     async fn renew(&self, request: &RenewRequest) -> Result<RenewResponse, BackendError> {
@@ -162,7 +162,12 @@ impl Backend for RedlockBackend {
 
     async fn release(&self, request: &ReleaseRequest) -> Result<ReleaseResponse, BackendError> {
         match &request.next {
-            Some(next) => run_attempt(&self.nodes, Some(request.clone()), next).await,
+            Some(next) => {
+                let (was_owner, next) =
+                    run_attempt(&self.nodes, Some(request.clone()), next).await?;
+                let next = Some(next);
+                Ok(ReleaseResponse { was_owner, next })
+            }
             None => holds::release(&self.nodes, request).await,
         }
     }

@@ -275,6 +275,7 @@ impl LocalState {
 
         let is_unchanged = !request.needs_new_token
             && !request.is_confirming
+            && claim.vacancy == request.vacancy
             && claim.ttl >= request.ttl.as_duration()
             && claim.owner == request.owner;
         let is_attached = state.heartbeats.is_current(claim.heartbeat?, claim.ttl);

@@ -292,6 +292,14 @@ pub trait Store: Send + Sync + 'static {
         std::future::ready(Ok(()))
     }
 
+    /// Fails with [`BackendError::recovering`] while the server grants nothing after a restore.
+    /// The holds in its records may then have been released long ago.
+    ///
+    /// This only gives refusals their reason. [`Store::write`] must enforce the pause.
+    fn check_recovery_pause(&self) -> impl Future<Output = Result<(), BackendError>> + Send {
+        std::future::ready(Ok(()))
+    }
+
     /// Records that a hold with this ttl exists, so that a connection that stops responding is
     /// replaced before the hold expires.
     fn record_ttl(&self, ttl: Duration) {

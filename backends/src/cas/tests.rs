@@ -84,6 +84,7 @@ fn new_waiter(id: u64, ttl_ms: u64, wait_until: pawl_lock::Instant) -> NewWaiter
         is_attached: false,
         owner: Owner::try_new("app").unwrap(),
         may_retain: true,
+        skips_if_held: false,
     }
 }
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 use pawl_lock::{
     BackendError, BackendToken, FencingToken, Instant, Key,
     backend::{
-        AbandonRequest, AcquireRequest, AcquireResponse, BusyInfo, FenceResult, HoldGrant, Holder,
-        KeyInspection, ReleaseRequest, ReleaseResponse, RemoteWaiter,
+        AbandonRequest, AcquireRequest, AcquireResponse, BusyInfo, BusyReason, FenceResult,
+        HoldGrant, Holder, KeyInspection, ReleaseRequest, ReleaseResponse, RemoteWaiter,
     },
     lease::{LockMode, QueueOrder},
 };
@@ -150,6 +150,8 @@ pub(super) struct HoldResponse {
     /// The oldest waiter that the hold blocks, as `(is_shared, age_ms)`.
     #[serde(rename = "wanted")]
     oldest_waiter: Option<(bool, u64)>,
+    /// The name of the [`BusyReason`], if the key is busy.
+    reason: Option<String>,
     holder: Option<EncodedHolder>,
     /// The number of queue entries ahead of this attempt.
     ahead: Option<u32>,
@@ -174,9 +176,9 @@ pub(super) enum RejectReason {
 }
 
 /// A holder as the SQL function `holder` encodes it: `(owner, is_shared, token, held_ms,
-/// remaining_ms, may_be_idle)`.
+/// remaining_ms, may_be_idle, reason)`.
 #[derive(Deserialize)]
-struct EncodedHolder(String, bool, u64, u64, u64, bool);
+struct EncodedHolder(String, bool, u64, u64, u64, bool, String);
 
 impl HoldResponse {
     pub(super) fn token(&self) -> Result<Option<BackendToken>, PostgresError> {
@@ -205,10 +207,10 @@ impl HoldResponse {
                 remote_waiter: self.remote_waiter(),
             }),
             (None, None) => AcquireResponse::Busy(BusyInfo {
+                reason: parse_reason(self.reason.as_deref().unwrap_or_default())?,
                 holder: self.holder.map(EncodedHolder::decode).transpose()?,
                 ahead: self.ahead,
                 retry_in: self.retry_ms.map(Duration::from_millis),
-                is_overdue: false,
             }),
         })
     }
@@ -216,14 +218,16 @@ impl HoldResponse {
 
 impl EncodedHolder {
     fn decode(self) -> Result<Holder, PostgresError> {
-        let Self(owner, is_shared, token, held_ms, remaining_ms, may_be_idle) = self;
+        let Self(owner, is_shared, token, held_ms, remaining_ms, may_be_idle, reason) = self;
         Ok(Holder {
+            id: None,
             owner: decode_owner(&owner).ok_or(PostgresError::Protocol("an owner"))?,
             mode: lock_mode(is_shared),
             token: BackendToken::try_new(token).ok(),
             held_for: Some(Duration::from_millis(held_ms)),
             expires_in: Some(Duration::from_millis(remaining_ms)),
             may_be_idle,
+            reason: parse_reason(&reason)?,
         })
     }
 }
@@ -360,12 +364,18 @@ impl Connection {
     }
 
     pub(super) async fn inspect(&self, key: &Key) -> Result<KeyInspection, BackendError> {
-        let (waiters, holders): (u32, Vec<_>) =
+        let (waiters, holders, lost_ms, is_recovering): (u32, Vec<_>, Option<u64>, bool) =
             self.call_for_key(SqlCall::Inspect, key, &[]).await?;
 
         let holders: Result<_, _> = holders.into_iter().map(EncodedHolder::decode).collect();
         let holders = holders.map_err(|error| self.context.backend_error(error))?;
-        Ok(KeyInspection { holders, waiters })
+        Ok(KeyInspection {
+            holders,
+            waiters,
+            lost_for: lost_ms.map(Duration::from_millis),
+            is_contended: false,
+            is_recovering,
+        })
     }
 
     /// Calls a function whose first two parameters are the scope and a JSON array of requests.
@@ -452,6 +462,10 @@ impl Connection {
             .into_acquire_response(self.id)
             .map_err(|error| self.context.backend_error(error))
     }
+}
+
+fn parse_reason(name: &str) -> Result<BusyReason, PostgresError> {
+    BusyReason::from_name(name).ok_or(PostgresError::Protocol("a reason"))
 }
 
 pub(super) fn to_millis(duration: Duration) -> i64 {

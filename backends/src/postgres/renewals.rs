@@ -16,7 +16,7 @@ use std::{
 use futures::future::join_all;
 use pawl_lock::{
     BackendError, Instant, Ttl,
-    backend::{RenewRequest, RenewResponse},
+    backend::{BusyReason, RenewRequest, RenewResponse},
     lease::LockMode,
 };
 use serde_json::{Value, json};
@@ -73,9 +73,13 @@ impl RenewalClient {
         let context = &self.manager.dialer().context;
         self.manager.record_ttl(request.ttl.as_duration());
 
-        // A beat only extends exclusive holds. It cannot issue a new token, or confirm that a
-        // particular hold still exists.
-        if request.mode == LockMode::Shared || request.needs_new_token || request.is_confirming {
+        // A beat only extends exclusive holds. It cannot issue a new token, confirm that a
+        // particular hold still exists, or record that it is vacant.
+        if request.mode == LockMode::Shared
+            || request.needs_new_token
+            || request.is_confirming
+            || request.vacancy.is_some()
+        {
             return self.renew_row(request, None).await;
         }
 
@@ -128,6 +132,7 @@ impl RenewalClient {
             "fresh": request.needs_new_token,
             "heartbeat": context.own_holds.start_renewal(request, context.now()),
             "next_heartbeat": heartbeat,
+            "vacancy": request.vacancy.map(|vacancy| BusyReason::from(vacancy).as_str()),
         });
 
         for _ in 0..MAX_LOCKED_ROW_TRIES {

@@ -156,7 +156,7 @@ mod tests {
             (SCHEMA_VERSION, &*digest),
             (
                 1,
-                "cebe31883040ae7abe0f1c9968469db2c2dd4328263bea4ad1292e5fbf079858"
+                "7a7328d5ab9e4a595b22bed68843d4137493426b15aa352201824cfd51ec9334"
             ),
             "the SQL has changed. Before the first release, just update the digest. After it, also \
              raise SCHEMA_VERSION and the versions in the SQL, and decide how to migrate existing schemas."

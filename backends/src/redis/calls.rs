@@ -7,6 +7,7 @@ use pawl_lock::{
     backend::{
         AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, FenceResult,
         KeyInspection, QueueEntry, ReleaseRequest, ReleaseResponse, RenewRequest, RenewResponse,
+        Vacancy,
     },
     lease::{LockMode, QueueOrder},
     mark::{MAX_OCCURRENCES, Mark, MarkChange, MarkRequest, MarkResponse, OccurrenceDigest},
@@ -112,8 +113,8 @@ impl ScriptClient {
         invocation
     }
 
-    /// Formats a *claim*, which describes an attempt to the scripts, without its leading `IDLE`
-    /// field (see `scripts/prelude.lua`).
+    /// Formats a *claim*, which describes an attempt to the scripts, without its leading
+    /// `STATE` field (see `scripts/prelude.lua`).
     fn format_claim(&self, mode: LockMode, ttl: Ttl, hold: HoldId, owner: &Owner) -> impl Display {
         let mode = if mode == LockMode::Shared { 's' } else { 'x' };
         let ttl = ttl.as_millis();
@@ -192,10 +193,12 @@ impl ScriptClient {
 
         for request in requests {
             let claim = self.format_claim(request.mode, request.ttl, request.hold, &request.owner);
-            match proposed_token {
+            match (request.vacancy, proposed_token) {
+                (Some(Vacancy::LockDelay), _) => script.arg(format_args!("state2 {claim}")),
+                (Some(Vacancy::Reserved), _) => script.arg(format_args!("state3 {claim}")),
                 _ if !request.needs_new_token => script.arg(claim),
-                Some(proposed_token) => script.arg(format_args!("{proposed_token} {claim}")),
-                None => script.arg(format_args!("clock {claim}")),
+                (None, Some(proposed)) => script.arg(format_args!("{proposed} {claim}")),
+                (None, None) => script.arg(format_args!("clock {claim}")),
             };
         }
 

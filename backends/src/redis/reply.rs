@@ -9,8 +9,9 @@ use std::time::Duration;
 use pawl_lock::{
     BackendError, BackendToken, FencingToken,
     backend::{
-        AbandonResponse, AcquireResponse, BusyInfo, CallOutcome, ErrorCategory, FenceResult,
-        HoldGrant, Holder, KeyInspection, ReleaseResponse, RemoteWaiter, RenewResponse,
+        AbandonResponse, AcquireResponse, BusyInfo, BusyReason, CallOutcome, ErrorCategory,
+        FenceResult, HoldGrant, Holder, KeyInspection, ReleaseResponse, RemoteWaiter,
+        RenewResponse,
     },
     lease::LockMode,
     mark::{LastSuccess, Mark, MarkResponse},
@@ -78,36 +79,62 @@ fn parse_waiter(text: &str) -> Option<RemoteWaiter> {
 }
 
 fn parse_holder(text: &str) -> Option<Holder> {
-    let [mode, token, held_for, expires_in, idle, owner] = split_fields(text);
+    let [mode, token, held_for, expires_in, state, id, owner] = split_fields(text);
     Some(Holder {
+        id: id.parse().ok(),
         mode: parse_mode(mode)?,
         token: parse_token(token),
         held_for: parse_millis(held_for),
         expires_in: parse_millis(expires_in),
         owner: owner.parse().ok()?,
-        may_be_idle: idle == "1",
+        may_be_idle: state == "1",
+        reason: match state {
+            "0" | "1" => BusyReason::Held,
+            "2" => BusyReason::LockDelay,
+            "3" => BusyReason::Reserved,
+            "4" => BusyReason::MinHold,
+            _ => return None,
+        },
     })
 }
 
 /// Parses the reply to an acquire: `granted TOKEN PREVIOUS [WAITER]` or
-/// `busy [AHEAD RETRY_IN [HOLDER]]`.
+/// `busy CAUSE [AHEAD RETRY_IN [HOLDER]]`.
 pub fn parse_acquire(text: &str) -> Option<AcquireResponse> {
     match split_fields(text) {
-        ["granted", token, previous, waiter] => Some(AcquireResponse::Granted(HoldGrant {
-            token: parse_token(token)?,
-            previous: parse_token(previous),
-            session: 0,
-            valid_for: None,
-            remote_waiter: parse_waiter(waiter),
-        })),
-        ["busy", ahead, retry_in, holder] => Some(AcquireResponse::Busy(BusyInfo {
-            ahead: ahead.parse().ok(),
-            retry_in: parse_millis(retry_in).filter(|retry| !retry.is_zero()),
-            holder: parse_holder(holder),
-            is_overdue: false,
-        })),
+        ["granted", details] => {
+            let [token, previous, waiter] = split_fields(details);
+            Some(AcquireResponse::Granted(HoldGrant {
+                token: parse_token(token)?,
+                previous: parse_token(previous),
+                session: 0,
+                valid_for: None,
+                remote_waiter: parse_waiter(waiter),
+            }))
+        }
+        ["busy", details] => parse_busy(details).map(AcquireResponse::Busy),
         _ => None,
     }
+}
+
+fn parse_busy(text: &str) -> Option<BusyInfo> {
+    let [cause, ahead, retry_in, holder] = split_fields(text);
+    let holder = parse_holder(holder);
+    let reason = match (cause, &holder) {
+        ("hold", Some(holder)) => holder.reason,
+        ("delay", None) => BusyReason::LockDelay,
+        ("queue", None) => BusyReason::Reserved,
+        // Only this attempt is shut out, and a new one may succeed at once.
+        ("abandoned", None) => BusyReason::Contended,
+        _ => return None,
+    };
+
+    Some(BusyInfo {
+        reason,
+        holder,
+        ahead: ahead.parse().ok(),
+        retry_in: parse_millis(retry_in).filter(|retry| !retry.is_zero()),
+    })
 }
 
 /// Parses the reply to a batch of `expected_count` renewals. The entry of a failed renewal is
@@ -158,12 +185,15 @@ pub fn parse_raise(text: &str) -> Option<Option<BackendToken>> {
     }
 }
 
-/// Parses the number of a key's waiters, followed by one line for each holder.
+/// Parses the line `WAITERS [LOST_FOR]`, followed by one line for each holder.
 pub fn parse_inspection(text: &str) -> Option<KeyInspection> {
     let mut lines = text.lines();
+    let [waiters, lost_for] = split_fields(lines.next()?);
     Some(KeyInspection {
-        waiters: lines.next()?.parse().ok()?,
+        waiters: waiters.parse().ok()?,
+        lost_for: parse_millis(lost_for),
         holders: lines.filter_map(parse_holder).collect(),
+        ..KeyInspection::default()
     })
 }
 

@@ -37,12 +37,12 @@ struct NodeVote {
 
 /// Requests a hold from all nodes. If `release` is given, that hold is released in the same step.
 ///
-/// The result of the attempt is in [`ReleaseResponse::next`].
+/// Returns whether the released hold still existed, and the result of the attempt.
 pub(super) async fn run_attempt(
     nodes: &Arc<NodeSet>,
     release: Option<ReleaseRequest>,
     request: &AcquireRequest,
-) -> Result<ReleaseResponse, BackendError> {
+) -> Result<(bool, AcquireResponse), BackendError> {
     let start = nodes.clock.now();
     let proposed_token = nodes.propose_token();
     nodes.record_ttl(request.ttl);
@@ -64,7 +64,7 @@ pub(super) async fn run_attempt(
     let mut nodes_with_hold = 0;
     let mut nodes_without_hold = 0;
     let mut pending_nodes = Vec::new();
-    while votes.result() == VoteResult::Undecided {
+    while !votes.is_decided() {
         let Some((node, response)) = responses.next().await else {
             // The remaining nodes have timed out, but the call may still reach them.
             pending_nodes = votes.time_out_pending();
@@ -111,11 +111,7 @@ pub(super) async fn run_attempt(
                 AttemptError::Busy => return Err(unconfirmed_undo_error()),
                 AttemptError::Backend(error) if is_undone => return Err(error),
                 AttemptError::Backend(error) => {
-                    return Err(BackendError::new(
-                        error.category(),
-                        CallOutcome::Unknown,
-                        error.to_string(),
-                    ));
+                    return Err(error.with_outcome(CallOutcome::Unknown));
                 }
             }
         }
@@ -124,10 +120,8 @@ pub(super) async fn run_attempt(
     // A node that did not say whether it had the hold may have been part of the hold's majority, so
     // assume that it had the hold.
     let unknown = nodes.quorum.nodes() - nodes_with_hold - nodes_without_hold;
-    Ok(ReleaseResponse {
-        was_owner: nodes_with_hold > 0 && nodes.quorum.is_majority(nodes_with_hold + unknown),
-        next: Some(next),
-    })
+    let was_owner = nodes_with_hold > 0 && nodes.quorum.is_majority(nodes_with_hold + unknown);
+    Ok((was_owner, next))
 }
 
 /// The reason why an attempt did not get a token.
@@ -158,12 +152,9 @@ async fn request_vote(
         Err(error) => return (index, failed_vote(error)),
     };
 
-    let ineligibility = node.ineligibility(
-        &connection,
-        nodes.longest_ttl.get(),
-        nodes.config.allow_eviction,
-        request.hold,
-    );
+    let ineligibility = nodes
+        .ineligibility(index, &connection)
+        .or_else(|| node.pending_undo_error(request.hold));
 
     let scripts = &nodes.scripts;
     let response = match (release, ineligibility) {

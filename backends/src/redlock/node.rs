@@ -89,24 +89,8 @@ impl QuorumNode {
             .filter(|finding| finding.is_fatal)
     }
 
-    /// Returns the reason why this node may not vote on the attempt, if there is one: a finding
-    /// makes it ineligible, or an undo of the attempt is pending.
-    pub(super) fn ineligibility(
-        &self,
-        connection: &RedisConnection,
-        longest_ttl: Ttl,
-        allow_eviction: bool,
-        hold: HoldId,
-    ) -> Option<BackendError> {
-        if let Some(finding) = self.ineligibility_finding(connection, longest_ttl, allow_eviction) {
-            let category = match finding.reason {
-                "NodeRestarted" => ErrorCategory::Unavailable,
-                _ => ErrorCategory::Unsafe,
-            };
-            let error = BackendError::new(category, CallOutcome::NotApplied, finding.message);
-            return Some(error.with_reason(finding.reason));
-        }
-
+    /// Returns the error for a vote on the attempt, if an undo of the attempt is pending.
+    pub(super) fn pending_undo_error(&self, hold: HoldId) -> Option<BackendError> {
         self.has_pending_undo(hold).then(|| {
             BackendError::new(
                 ErrorCategory::Unavailable,

@@ -15,7 +15,7 @@ use pawl_kit::clock::Clock;
 use pawl_lock::{
     BackendError, Ttl,
     backend::{CallOutcome, ErrorCategory},
-    quorum::Quorum,
+    quorum::{self, Quorum},
 };
 use tokio::{
     task::JoinSet,
@@ -23,7 +23,10 @@ use tokio::{
 };
 
 use super::{RedlockConfig, longest_ttl::LongestTtl, node::QuorumNode};
-use crate::redis::{calls::ScriptClient, connection::BACKGROUND_TIMEOUT};
+use crate::redis::{
+    calls::ScriptClient,
+    connection::{BACKGROUND_TIMEOUT, RedisConnection},
+};
 
 /// The maximum number of background tasks that finish calls. Further tasks are dropped, although
 /// the commands that they have already queued are still sent.
@@ -121,6 +124,42 @@ impl NodeSet {
         self.members.iter()
     }
 
+    /// Returns the error for the vote of a node that may not vote. For a node that has restarted,
+    /// it says when that ends.
+    pub(super) fn ineligibility(
+        &self,
+        index: usize,
+        connection: &RedisConnection,
+    ) -> Option<BackendError> {
+        let longest_ttl = self.longest_ttl.get();
+        let node = self.node(index);
+        let finding =
+            node.ineligibility_finding(connection, longest_ttl, self.config.allow_eviction)?;
+
+        let error = if finding.reason == reasons::NODE_RESTARTED {
+            let remaining = quorum::restart_pause(longest_ttl).saturating_sub(connection.uptime());
+            BackendError::recovering(self.clock.now().saturating_add(remaining), finding.message)
+        } else {
+            BackendError::not_applied(ErrorCategory::Unsafe, finding.message)
+        };
+        Some(error.with_reason(finding.reason))
+    }
+
+    /// If too few nodes were usable, but enough will be once the restarted ones may vote, returns
+    /// the error of the node that completes the majority.
+    pub(super) fn recovery_error<'a>(
+        &self,
+        usable: usize,
+        errors: &'a [BackendError],
+    ) -> Option<&'a BackendError> {
+        let is_restart = |error: &&BackendError| error.recovers_at().is_some();
+        let mut restarts: Vec<_> = errors.iter().filter(is_restart).collect();
+        restarts.sort_by_key(|error| error.recovers_at());
+
+        let missing = self.quorum.majority().saturating_sub(usable);
+        restarts.get(missing.checked_sub(1)?).copied()
+    }
+
     /// Sends a call to all nodes at once. Their responses are awaited for at most `timeout`.
     pub(super) fn broadcast<F, T>(
         self: &Arc<Self>,
@@ -178,13 +217,16 @@ impl NodeSet {
     /// Creates the error for a call that too few nodes responded to, based on the most useful of
     /// their errors.
     pub(super) fn quorum_error(&self, responded: usize, errors: &[BackendError]) -> BackendError {
-        // Prefer an error that an administrator must fix to a temporary one.
+        // Unless waiting is enough, prefer an error that an administrator must fix to a temporary
+        // one.
+        let recovery = self.recovery_error(responded, errors);
         let cause = errors.iter().max_by_key(|error| match error.category() {
             ErrorCategory::Config | ErrorCategory::Tls | ErrorCategory::Unsafe => 3,
             ErrorCategory::Full => 2,
             ErrorCategory::Timeout => 0,
             _ => 1,
         });
+        let cause = recovery.or(cause);
         let category = cause.map_or(ErrorCategory::Timeout, BackendError::category);
         let reason = match category {
             ErrorCategory::Config => reasons::AUTH_FAILED,
@@ -205,16 +247,16 @@ impl NodeSet {
         };
 
         let detail = cause.map_or("no response in time".to_owned(), ToString::to_string);
-        BackendError::new(
-            category,
-            outcome,
-            format!(
-                "only {responded} of {} Redis servers can be used and {} must: {detail}",
-                self.quorum.nodes(),
-                self.quorum.majority(),
-            ),
-        )
-        .with_reason(reason)
+        let message = format!(
+            "only {responded} of {} Redis servers can be used and {} must: {detail}",
+            self.quorum.nodes(),
+            self.quorum.majority(),
+        );
+        let error = match recovery.and_then(BackendError::recovers_at) {
+            Some(until) => BackendError::recovering(until, message),
+            None => BackendError::not_applied(category, message),
+        };
+        error.with_outcome(outcome).with_reason(reason)
     }
 }
 

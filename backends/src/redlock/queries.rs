@@ -1,19 +1,22 @@
 //! The calls that involve no hold: inspections, fences and health checks.
 
-use std::{sync::Arc, time::Duration};
+use std::{cmp::Reverse, sync::Arc, time::Duration};
 
 use pawl_lock::{
     BackendError, FencingToken, Key,
-    backend::{CallOutcome, ErrorCategory, FenceResult, Finding, Holder, KeyInspection},
+    backend::{CallOutcome, ErrorCategory, FenceResult, Finding, KeyInspection},
 };
 
-use super::{nodes::NodeSet, votes::majority_holders};
+use super::{
+    nodes::NodeSet,
+    votes::{majority_holders, may_gain_majority},
+};
 use crate::redis::{health, reply::ProbeReport};
 
 /// The maximum number of rounds in which one call presents a token to the nodes.
 const MAX_FENCE_ROUNDS: u32 = 4;
 
-/// Returns the holders of a key that a majority of the nodes reports, and the highest waiter count
+/// Returns the state of a key as a majority of the nodes reports it, and the highest waiter count
 /// that any node reports.
 pub(super) async fn inspect(
     nodes: &Arc<NodeSet>,
@@ -25,28 +28,39 @@ pub(super) async fn inspect(
         async move {
             let call = async {
                 let connection = nodes.node(index).connection().await?;
-                nodes.scripts.inspect(&connection, &key).await
+                let inspection = nodes.scripts.inspect(&connection, &key).await?;
+                Ok((inspection, nodes.ineligibility(index, &connection)))
             };
             (index, call.await)
         }
     });
 
     let mut responded = 0;
+    let mut voters = 0;
     let mut waiters = 0;
     let mut reported = Vec::new();
+    // For each node that may vote and has no hold, how long ago it lost one.
+    let mut free_nodes = Vec::new();
     let mut errors = Vec::new();
     while let Some((_, response)) = responses.next().await {
         match response {
-            Ok(inspection) => {
+            Ok((inspection, ineligibility)) => {
                 responded += 1;
                 waiters = waiters.max(inspection.waiters);
+                if ineligibility.is_none() {
+                    voters += 1;
+                    free_nodes.extend(inspection.holders.is_empty().then_some(inspection.lost_for));
+                }
+                errors.extend(ineligibility);
                 reported.extend(inspection.holders);
             }
             Err(error) => errors.push(error),
         }
 
-        if quorum.is_majority(responded)
-            && !is_undecided(nodes, &reported, responses.pending_count())
+        let is_held = !majority_holders(quorum, reported.clone()).is_empty();
+        if quorum.is_majority(voters)
+            && (is_held || quorum.is_majority(free_nodes.len()))
+            && !may_gain_majority(quorum, &reported, responses.pending_count())
         {
             break;
         }
@@ -54,22 +68,21 @@ pub(super) async fn inspect(
     nodes.read_in_background(responses);
 
     if !quorum.is_majority(responded) {
-        return Err(nodes.quorum_error(responded, &errors));
+        return Err(nodes.quorum_error(voters, &errors));
     }
-    Ok(KeyInspection {
-        holders: majority_holders(quorum, reported),
-        waiters,
-    })
-}
 
-/// Returns whether the `pending` responses could give some holder a majority that it does not have
-/// yet.
-fn is_undecided(nodes: &NodeSet, reported: &[Holder], pending: usize) -> bool {
-    let quorum = nodes.quorum;
-    reported.iter().any(|holder| {
-        let is_same = |other: &&Holder| other.token == holder.token && other.mode == holder.mode;
-        let count = reported.iter().filter(is_same).count();
-        !quorum.is_majority(count) && quorum.is_majority(count + pending)
+    // The lock delay ends once it has passed on a majority.
+    free_nodes.sort_by_key(|lost_for| Reverse(lost_for.unwrap_or(Duration::MAX)));
+    let deciding_node = free_nodes.get(quorum.majority() - 1).or(free_nodes.last());
+    let holders = majority_holders(quorum, reported);
+    Ok(KeyInspection {
+        waiters,
+        lost_for: deciding_node.copied().flatten(),
+        is_contended: holders.is_empty()
+            && quorum.is_majority(voters)
+            && !quorum.is_majority(free_nodes.len()),
+        is_recovering: nodes.recovery_error(voters, &errors).is_some(),
+        holders,
     })
 }
 
@@ -123,17 +136,9 @@ async fn present_token(
                 let result = nodes.scripts.fence(&connection, &key, token).await?;
                 // A node that may not vote still gets the token, so that it knows the token once it
                 // may vote again. Its response does not count.
-                match node.ineligibility_finding(
-                    &connection,
-                    nodes.longest_ttl.get(),
-                    nodes.config.allow_eviction,
-                ) {
+                match nodes.ineligibility(index, &connection) {
                     None => Ok(result),
-                    Some(finding) => Err(BackendError::new(
-                        ErrorCategory::Unavailable,
-                        CallOutcome::Unknown,
-                        finding.message,
-                    )),
+                    Some(error) => Err(error.with_outcome(CallOutcome::Unknown)),
                 }
             };
             (index, call.await)

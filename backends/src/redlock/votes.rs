@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pawl_lock::{
     BackendError, BackendToken,
-    backend::{AcquireResponse, BusyInfo, Holder, RemoteWaiter},
+    backend::{AcquireResponse, BusyInfo, BusyReason, Holder, RemoteWaiter},
     quorum::{Ballot, Quorum, Vote, VoteResult},
 };
 
@@ -79,6 +79,27 @@ impl VoteCounter {
         self.ballot.result()
     }
 
+    /// Returns whether the pending votes can change neither the result nor the reason for it.
+    pub fn is_decided(&self) -> bool {
+        let pending = self.has_responded.iter().filter(|has| !**has).count();
+        match self.result() {
+            VoteResult::Undecided => false,
+            VoteResult::Granted(_) | VoteResult::TokensDiffer(_) => true,
+            VoteResult::Busy => {
+                let holders: Vec<_> = self.holders().collect();
+                !may_gain_majority(self.quorum, &holders, pending)
+            }
+            // The other nodes determine how many of the restarted ones a majority has to wait for.
+            VoteResult::Unreachable => {
+                pending == 0
+                    || self
+                        .errors
+                        .iter()
+                        .all(|error| error.recovers_at().is_none())
+            }
+        }
+    }
+
     /// Returns the indices of the nodes that have not responded.
     pub fn pending_nodes(&self) -> Vec<usize> {
         (0..self.has_responded.len())
@@ -96,26 +117,48 @@ impl VoteCounter {
         self.oldest_waiter
     }
 
+    fn holders(&self) -> impl Iterator<Item = Holder> {
+        self.refusals.iter().filter_map(|busy| busy.holder.clone())
+    }
+
     /// Combines the nodes' refusals into the response for a refused attempt.
     pub fn busy_info(&self) -> BusyInfo {
-        let holders = || self.refusals.iter().filter_map(|busy| busy.holder.clone());
-        // If no holder has a majority, a hold is just being granted or released. Report one of the
-        // holders anyway, preferring one that may be idle.
-        let any_holder = || holders().max_by_key(|holder| holder.may_be_idle);
+        let (reason, holder) = match majority_holders(self.quorum, self.holders()).pop() {
+            Some(holder) => (holder.reason, Some(holder)),
+            // A hold without a majority is no holder. One that may be idle is named anyway, because
+            // a try-lock has to ask for its release.
+            None => (
+                self.reason_without_holder(),
+                self.holders().find(|holder| holder.may_be_idle),
+            ),
+        };
         let retry_hints = self.refusals.iter().filter_map(|busy| busy.retry_in);
 
         BusyInfo {
-            holder: majority_holders(self.quorum, holders())
-                .pop()
-                .or_else(any_holder),
+            reason,
+            holder,
             // Queue entries only serve to receive hints, so they have no order.
             ahead: None,
+            // The holds of a split vote are undone long before they expire.
             retry_in: self
                 .ballot
                 .retry_in(retry_hints.collect())
-                .filter(|retry| *retry > Duration::ZERO),
-            is_overdue: false,
+                .filter(|retry| *retry > Duration::ZERO && reason != BusyReason::Contended),
         }
+    }
+
+    /// Returns the reason for a refusal if no hold has a majority. That is a lock delay or an
+    /// earlier waiter if it explains at least half of the refusals, and otherwise a split vote.
+    fn reason_without_holder(&self) -> BusyReason {
+        let count = |reason| {
+            let has_reason = |busy: &&BusyInfo| busy.reason == reason;
+            self.refusals.iter().filter(has_reason).count()
+        };
+
+        [BusyReason::LockDelay, BusyReason::Reserved]
+            .into_iter()
+            .find(|reason| count(*reason) >= self.refusals.len().div_ceil(2).max(1))
+            .unwrap_or(BusyReason::Contended)
     }
 }
 
@@ -127,14 +170,33 @@ pub(super) fn older_waiter(
     one.into_iter().chain(other).max_by_key(|waiter| waiter.age)
 }
 
-/// Returns the holders that a majority of the nodes reports, matched by token and mode. The other
-/// fields come from the node that reports the latest expiry.
+/// Returns the holders that a majority of the nodes reports. Their times and their owners come
+/// from the node that reports the latest expiry.
 pub fn majority_holders(quorum: Quorum, reported: impl IntoIterator<Item = Holder>) -> Vec<Holder> {
+    let mut counts = count_holders(reported);
+    counts.retain(|(count, _)| quorum.is_majority(*count));
+    counts.into_iter().map(|(_, holder)| holder).collect()
+}
+
+/// Returns whether the `pending` responses could give a reported holder a majority that it does not
+/// have yet.
+pub(super) fn may_gain_majority(quorum: Quorum, reported: &[Holder], pending: usize) -> bool {
+    let counts = count_holders(reported.iter().cloned());
+    counts
+        .iter()
+        .any(|(count, _)| !quorum.is_majority(*count) && quorum.is_majority(count + pending))
+}
+
+/// Returns each distinct hold with the number of nodes that report it.
+///
+/// The token alone does not identify a hold, because contenders that start in the same millisecond
+/// get the same token from different nodes.
+fn count_holders(reported: impl IntoIterator<Item = Holder>) -> Vec<(usize, Holder)> {
     let mut counts: Vec<(usize, Holder)> = Vec::new();
     for holder in reported {
         let known = counts
             .iter_mut()
-            .find(|(_, known)| known.token == holder.token && known.mode == holder.mode);
+            .find(|(_, known)| (known.id, known.token) == (holder.id, holder.token));
         match known {
             Some((count, known)) => {
                 *count += 1;
@@ -145,34 +207,34 @@ pub fn majority_holders(quorum: Quorum, reported: impl IntoIterator<Item = Holde
             None => counts.push((1, holder)),
         }
     }
-
-    counts.retain(|(count, _)| quorum.is_majority(*count));
-    counts.into_iter().map(|(_, holder)| holder).collect()
+    counts
 }
 
 #[cfg(test)]
 mod tests {
-    use pawl_lock::{Owner, backend::HoldGrant, lease::LockMode};
+    use pawl_lock::{HoldId, Instant, Owner, backend::HoldGrant, lease::LockMode};
 
     use super::*;
 
     fn holder(token: u64, owner: &str, expires: u64) -> Holder {
         Holder {
+            id: Some(HoldId::from_bits(token.into())),
             owner: Owner::try_new(owner).unwrap(),
             mode: LockMode::Exclusive,
             token: BackendToken::try_new(token).ok(),
             held_for: None,
             expires_in: Some(Duration::from_secs(expires)),
             may_be_idle: false,
+            reason: BusyReason::Held,
         }
     }
 
     fn refusal(holder: Holder) -> Result<AcquireResponse, BackendError> {
         Ok(AcquireResponse::Busy(BusyInfo {
+            reason: holder.reason,
             retry_in: holder.expires_in,
             holder: Some(holder),
             ahead: Some(3),
-            is_overdue: false,
         }))
     }
 
@@ -183,18 +245,45 @@ mod tests {
         votes.record(3, refusal(holder(9, "a loser of the vote", 1)));
         votes.record(1, refusal(holder(7, "after", 6)));
         assert_eq!(votes.result(), VoteResult::Busy);
+        assert!(!votes.is_decided(), "the holder may have a majority");
         votes.record(2, refusal(holder(7, "before", 4)));
+        assert!(votes.is_decided());
 
         let busy = votes.busy_info();
+        assert_eq!(busy.reason, BusyReason::Held);
         assert_eq!(busy.holder, Some(holder(7, "after", 6)));
         assert_eq!(busy.retry_in, Some(Duration::from_secs(5)));
         assert_eq!(busy.ahead, None);
     }
 
+    #[test]
+    fn contenders_with_the_same_token_make_no_majority() {
+        let mut votes = VoteCounter::new(Quorum::try_new(3).unwrap());
+        for node in 0..3 {
+            let contender = Holder {
+                id: Some(HoldId::from_bits(node as u128)),
+                ..holder(7, "job", 9)
+            };
+            votes.record(node, refusal(contender));
+        }
+
+        assert_eq!(votes.busy_info(), BusyInfo::new(BusyReason::Contended));
+    }
+
+    #[test]
+    fn a_restarted_node_makes_a_failed_vote_wait_for_the_others() {
+        let mut votes = VoteCounter::new(Quorum::try_new(3).unwrap());
+        votes.record(0, Err(BackendError::timeout()));
+        votes.record(1, Err(BackendError::recovering(Instant::default(), "")));
+
+        assert_eq!(votes.result(), VoteResult::Unreachable);
+        assert!(!votes.is_decided());
+    }
+
     /// Nodes disagree while a hold is being released or granted. If the refusal named no holder,
     /// the engine could not see that the holder may be idle, and a try-lock would fail immediately.
     #[test]
-    fn refusal_names_a_holder_even_if_the_nodes_disagree() {
+    fn refusal_names_an_idle_holder_even_if_the_nodes_disagree() {
         let mut votes = VoteCounter::new(Quorum::try_new(3).unwrap());
         let idle = Holder {
             may_be_idle: true,

@@ -24,6 +24,7 @@ use async_trait::async_trait;
 
 pub use crate::profile::{BackendProfile, SafetyClass};
 pub use error::{BackendError, CallOutcome, ErrorCategory, RetryAdvice};
+pub use reason::{BusyReason, Vacancy};
 
 use crate::{
     lease::{LockMode, QueueOrder},
@@ -34,6 +35,7 @@ use crate::{
 };
 
 mod error;
+mod reason;
 
 /// A client of a lock server. Each instance is bound to one scope (a namespace and policy, or a
 /// custom prefix), which separates its keys from those of other policies.
@@ -78,7 +80,8 @@ pub trait Backend: Send + Sync + 'static {
     /// expired.
     async fn abandon(&self, request: &AbandonRequest) -> Result<AbandonResponse, BackendError>;
 
-    /// Returns the holders of a key and the number of waiters, as known to the backend.
+    /// Returns the holders of a key, the number of its waiters, and whatever else would keep it
+    /// from being granted.
     async fn inspect(&self, key: &Key) -> Result<KeyInspection, BackendError>;
 
     /// Checks that `token` is at least as high as every token previously presented for `key`, and
@@ -186,7 +189,7 @@ pub struct QueueEntry {
 pub enum AcquireResponse {
     /// The attempt now has the hold. Its ttl counts from just before the request was sent.
     Granted(HoldGrant),
-    /// The key is unavailable because of another hold, an older queue entry or a lock delay.
+    /// The key is unavailable, for example because of another hold or an older queue entry.
     Busy(BusyInfo),
 }
 
@@ -212,24 +215,35 @@ pub struct HoldGrant {
 /// Why a key is unavailable, and when to retry.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct BusyInfo {
-    /// The current holder. `None` if nobody holds the key, but it is reserved for the head of the
-    /// queue or is in its lock delay.
+    /// Why the attempt was not granted.
+    pub reason: BusyReason,
+    /// The hold that conflicts with the attempt, if there is one.
     pub holder: Option<Holder>,
     /// The number of queue entries ahead of this attempt, if the backend knows it.
     pub ahead: Option<u32>,
     /// The longest time worth waiting before a retry, if known. This is typically the holder's
     /// remaining ttl or the remaining lock delay.
     pub retry_in: Option<Duration>,
-    /// Whether everything that blocks the attempt has expired according to the wall clock, although
-    /// this process has not yet observed it for long enough to take over. This hints that the key
-    /// will be free after `retry_in`. Always false if the server expires holds itself.
-    pub is_overdue: bool,
+}
+
+impl BusyInfo {
+    /// Creates a response that has no details besides its reason.
+    pub const fn new(reason: BusyReason) -> Self {
+        Self {
+            reason,
+            holder: None,
+            ahead: None,
+            retry_in: None,
+        }
+    }
 }
 
 /// A holder, as reported by the backend. Its times come from the server's clock, and are suitable
 /// only for display and retry hints.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Holder {
+    /// The id of its hold, if the backend reports it.
+    pub id: Option<HoldId>,
     /// The holder's display name.
     pub owner: Owner,
     /// Whether it holds the key exclusively or shared.
@@ -243,6 +257,9 @@ pub struct Holder {
     /// Whether its sidecar may be retaining the hold without a lease. Such a hold is released as
     /// soon as another sidecar queues for the key.
     pub may_be_idle: bool,
+    /// Why its hold refuses a conflicting attempt. This is [`BusyReason::Held`] unless the hold
+    /// only keeps the key closed after its owner is gone.
+    pub reason: BusyReason,
 }
 
 /// A waiter at another sidecar.
@@ -276,6 +293,9 @@ pub struct RenewRequest {
     /// Whether the server must check this specific hold. Otherwise the backend may just write its
     /// shared heartbeat, which would not reveal that the hold was deleted.
     pub is_confirming: bool,
+    /// Set if the hold is exclusive and will serve no further lease. The backend stores this until
+    /// the hold ends, and other sidecars see it as [`Holder::reason`].
+    pub vacancy: Option<Vacancy>,
 }
 
 /// The response to [`Backend::renew`].
@@ -320,8 +340,8 @@ pub struct ReleaseResponse {
     /// Whether the hold still belonged to this id. This may be wrong if the call was retried, so
     /// nothing that is reported to an owner depends on it.
     pub was_owner: bool,
-    /// The response to [`ReleaseRequest::next`]. It may be missing if the server had no capacity
-    /// for that acquire.
+    /// The response to [`ReleaseRequest::next`]. It is missing if the server could not take that
+    /// acquire, for example because it had no capacity. A separate call then returns the error.
     pub next: Option<AcquireResponse>,
 }
 
@@ -355,6 +375,12 @@ pub struct KeyInspection {
     pub holders: Vec<Holder>,
     /// The number of waiting sidecars.
     pub waiters: u32,
+    /// How long ago a hold expired without a release, if there has been no grant since.
+    pub lost_for: Option<Duration>,
+    /// Whether holds without a majority keep every attempt from getting one.
+    pub is_contended: bool,
+    /// Whether the server is in its recovery pause.
+    pub is_recovering: bool,
 }
 
 /// The result of a fencing check.

@@ -13,7 +13,7 @@ use crate::{
 pub struct LeaseRef(pub u64);
 
 /// Whether a key can have one owner or several at a time.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub enum LockMode {
     /// Only one owner can have the key.
     #[default]

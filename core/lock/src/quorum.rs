@@ -206,7 +206,12 @@ impl Ballot {
 /// Returns whether the vote of a node with this `uptime` counts. It does once every hold that the
 /// node may have lost in a restart has expired, allowing for [`UPTIME_GRANULARITY`].
 pub fn is_eligible(uptime: Duration, max_ttl: Ttl) -> bool {
-    uptime.saturating_sub(UPTIME_GRANULARITY) > max_ttl.as_duration()
+    uptime > restart_pause(max_ttl)
+}
+
+/// Returns the uptime that a node must exceed before its vote counts.
+pub fn restart_pause(max_ttl: Ttl) -> Duration {
+    max_ttl.as_duration() + UPTIME_GRANULARITY
 }
 
 /// Returns whether a grant that was requested at `start` with this `ttl` is still valid at `now`.

@@ -30,7 +30,7 @@ use serde_json::{Map, Value};
 
 use crate::{
     FencingToken, HoldId, Key, Owner, Ttl,
-    backend::{AcquireRequest, FenceResult},
+    backend::{AcquireRequest, FenceResult, Vacancy},
     lease::LockMode,
 };
 pub use expiry::{HeartbeatQuery, RecordObservations};
@@ -43,7 +43,7 @@ pub(crate) mod codec;
 mod expiry;
 pub mod heartbeat;
 mod mark;
-mod overdue;
+mod reason;
 mod sweep;
 mod update;
 
@@ -117,6 +117,10 @@ pub struct Claim {
     /// When the hold was granted, or when the queue entry's caller arrived, in milliseconds since
     /// the Unix epoch. Used to order the queue, and for display.
     pub since_ms: i64,
+    /// When a write last extended the hold, in milliseconds since the Unix epoch. Used only to
+    /// estimate whether its owner is dead.
+    #[serde(default, skip_serializing_if = "codec::is_default")]
+    extended_ms: Option<i64>,
     /// How long the claim lasts as a hold, unless it is written again.
     #[serde(rename = "ttlMs", with = "codec::millis")]
     pub ttl: Duration,
@@ -150,6 +154,9 @@ pub struct Claim {
     /// Whether its sidecar may retain the hold without a lease.
     #[serde(default, skip_serializing_if = "codec::is_default")]
     pub may_idle: bool,
+    /// Why the hold is kept, if its lease was lost.
+    #[serde(default, skip_serializing_if = "codec::is_default")]
+    pub vacancy: Option<Vacancy>,
     /// The heartbeat that extends the hold, if any.
     #[serde(default, skip_serializing_if = "codec::is_default")]
     pub heartbeat: Option<HeartbeatId>,
@@ -271,6 +278,7 @@ impl Claim {
             token: 0,
             mode: request.mode,
             since_ms,
+            extended_ms: None,
             ttl: request.ttl.as_duration(),
             queue_entry_ttl: request
                 .queue_entry
@@ -279,15 +287,19 @@ impl Claim {
             busy_entry_ttl: Duration::ZERO,
             lock_delay: request.lock_delay,
             may_idle: request.may_idle,
+            vacancy: None,
             heartbeat: None,
             min_hold_until_ms: None,
             unknown: Map::new(),
         }
     }
 
-    /// Raises the claim's ttl. It is never lowered, because a late call must not undo a newer one.
-    fn raise_ttl(&mut self, ttl: Ttl) {
+    /// Extends the hold at `wall_ms`. Its ttl is never lowered, because a late call must not undo a
+    /// newer one.
+    fn extend(&mut self, ttl: Ttl, owner: &Owner, wall_ms: i64) {
         self.ttl = self.ttl.max(ttl.as_duration());
+        self.owner = owner.clone();
+        self.extended_ms = Some(wall_ms);
     }
 
     /// Returns whether the claim is a hold instead of a queue entry.

@@ -76,6 +76,15 @@
 //!   trips, whichever is longer (invariant: Prompt release). If the conflicting hold may be idle,
 //!   the try-lock instead waits in the backend's queue for eight round trips (at least 50 ms, at
 //!   most 500 ms). The other sidecar then releases that hold as it would for any waiter.
+//! * **Reasons.** A refusal has the reason that applies to its waiter (invariant: No silent
+//!   failure). If an exclusive hold stays closed after its lease was lost, it becomes *vacant*: it
+//!   serves no further lease, and a renewal tells the backend why it is kept, so that other
+//!   sidecars do not take it for one in use. A split vote is retried after a random delay, and a
+//!   try-lock does that for up to 500 ms.
+//! * **Skipping.** A waiter with `skips_if_held` is refused as soon as the key is held or in its
+//!   `minHold`. For another sidecar's hold, that takes a response to a call that started after the
+//!   waiter arrived, and after the holder had a grace period to release. That period is the one of
+//!   a try-lock, or 500 ms if the hold may be idle.
 //! * **Sealed holds.** After [`Slot::seal`], a hold serves no further lease and is not retained.
 //!   Its release tells the backend to keep the key closed for the remainder of the lease's
 //!   `minHold`, so `minHold` is enforced even after this process has exited.
@@ -99,16 +108,18 @@ use phase::{Hold, RemoteWaiterState, SlotPhase};
 use queue::{LocalWaiter, WaiterQueue};
 pub use retention::RetentionStats;
 use serve::Admission;
+pub use view::SlotView;
 
 use crate::{
     backend::{BackendError, BusyInfo},
-    lease::{LeaseRef, LeaseView, LossReason, QueueOrder},
+    lease::{LeaseRef, LossReason, QueueOrder},
     name::{HoldIdGenerator, Key},
     time::Instant,
     token::BackendToken,
 };
 
 mod action;
+mod busy;
 mod calls;
 mod confirm;
 mod end;
@@ -118,6 +129,7 @@ mod leases;
 mod phase;
 mod poll;
 mod queue;
+mod refuse;
 mod retention;
 mod serve;
 mod view;
@@ -174,6 +186,7 @@ mod view;
 ///     is_attached: false,
 ///     owner: Owner::try_new("worker-1")?,
 ///     may_retain: false,
+///     skips_if_held: false,
 /// });
 /// slot.handle(start, acquire, &mut actions);
 ///
@@ -244,8 +257,8 @@ pub struct Slot {
     may_retain: bool,
     /// Set once the slot is draining, to the reason that it reports to waiters and leases.
     drain_reason: Option<LossReason>,
-    /// The last busy response since the last grant. Refusals take their details from it.
-    last_busy: Option<BusyInfo>,
+    /// The last busy response since the last grant, and when it arrived.
+    last_busy: Option<(BusyInfo, Instant)>,
     /// The error of the last call, or `None` if that call succeeded.
     last_error: Option<Arc<BackendError>>,
     /// Whether the last acquire failed with an error that only a change to the configuration or the
@@ -262,20 +275,6 @@ pub struct Slot {
     /// The latest instant that was passed to [`Slot::handle`]. Earlier instants are raised to it,
     /// so that time never runs backwards.
     latest_instant: Instant,
-}
-
-/// A snapshot of a slot's state, for display.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct SlotView {
-    /// The active leases.
-    pub leases: Vec<(LeaseRef, LeaseView)>,
-    /// The number of waiting callers.
-    pub waiters: u32,
-    /// Whether there is a valid hold, with or without leases.
-    pub is_held: bool,
-    /// Whether the hold is reserved for an owner that may still rely on a lease that the sidecar
-    /// has ended.
-    pub is_reserved: bool,
 }
 
 impl Slot {
@@ -350,7 +349,7 @@ impl Slot {
             SlotEvent::Revoke { lease, reason } => self.revoke(now, lease, reason, actions),
             SlotEvent::CallFinished { call, response } => {
                 if let Some(started_at) = self.on_response(now, call, response, actions) {
-                    self.refuse_after_response(now, started_at, actions);
+                    self.refuse_after_response(started_at, actions);
                 }
             }
             SlotEvent::Wanted(remote) => {
@@ -436,6 +435,8 @@ impl Slot {
 
     /// Makes one transition or starts one call. Returns whether another step may be possible.
     fn step(&mut self, now: Instant, actions: &mut Vec<SlotAction>) -> bool {
+        self.refuse_skippers(actions);
+
         // Between two polls, first refuse the waiters that have timed out, so that the checks below
         // see the queue without them.
         if let SlotPhase::Waiting { next_call_at, .. } = &self.phase
@@ -507,9 +508,11 @@ impl Slot {
     }
 
     /// Returns whether a new acquire could help any waiter: one that still has time to wait, one
-    /// that arrived after the last acquire was sent, or a try-lock whose grace period is over.
+    /// that arrived after the last acquire was sent, or a try-lock whose grace period is over. It
+    /// is also needed if a refusal would have no reason.
     fn needs_acquire(&self, now: Instant) -> bool {
         self.queue.first_that_can_wait(now).is_some()
+            || !self.has_refusal_reason()
             || self.queue.last_arrival() > Some(self.last_acquire_at)
             || self
                 .queue

@@ -119,6 +119,7 @@ async fn renew_until_lost(
     let renew = RenewRequest {
         needs_new_token: false,
         is_confirming: false,
+        vacancy: None,
         key: request.key.clone(),
         hold: request.hold,
         mode: request.mode,

@@ -9,6 +9,7 @@ pub mod inspection;
 pub mod jobs;
 pub mod late_calls;
 pub mod queue;
+pub mod reasons;
 pub mod release;
 pub mod tokens;
 pub mod try_locks;

@@ -62,6 +62,7 @@ pub fn renew_request(attempt: &AcquireRequest, token: BackendToken) -> RenewRequ
         owner: attempt.owner.clone(),
         needs_new_token: false,
         is_confirming: false,
+        vacancy: None,
     }
 }
 

@@ -20,7 +20,7 @@ const ROUND_TRIP_TIME: Duration = Duration::from_millis(150);
 /// The number of measurements. Only the fastest counts, because other processes share the machine.
 const SAMPLE_COUNT: u32 = 8;
 
-/// A proxy in front of a loopback port that delays all responses. It stops when dropped.
+/// A proxy in front of a loopback port that delays its traffic. It stops when dropped.
 pub struct LatencyProxy {
     port: u16,
     _tasks: JoinSet<()>,
@@ -37,6 +37,18 @@ impl LatencyProxy {
     /// # Panics
     /// If no port is free.
     pub async fn start_with_delay(upstream: u16, delay: Duration) -> Self {
+        Self::start_with_delays(upstream, Duration::ZERO, delay).await
+    }
+
+    /// Like [`Self::start_with_delay`], but also delays each request, as distance does.
+    ///
+    /// # Panics
+    /// If no port is free.
+    pub async fn start_with_delays(
+        upstream: u16,
+        request_delay: Duration,
+        response_delay: Duration,
+    ) -> Self {
         let listener = TcpListener::bind(("127.0.0.1", 0))
             .await
             .expect("there is a free port");
@@ -55,8 +67,8 @@ impl LatencyProxy {
 
                     let (from_client, to_client) = client.into_split();
                     let (from_server, to_server) = server.into_split();
-                    connections.spawn(forward(from_client, to_server, Duration::ZERO));
-                    connections.spawn(forward(from_server, to_client, delay));
+                    connections.spawn(forward(from_client, to_server, request_delay));
+                    connections.spawn(forward(from_server, to_client, response_delay));
                 }
             }
         });

@@ -6,6 +6,7 @@ mod faults;
 mod fresh_grants;
 mod pressure;
 mod readme;
+mod reasons;
 mod refusals;
 mod shared_keys;
 mod slow_store;

@@ -6,7 +6,9 @@ use pawl_backends::{
 };
 use pawl_lock::{
     BackendToken, FencingToken,
-    backend::{AcquireResponse, CallOutcome, ErrorCategory, FenceResult, RenewResponse},
+    backend::{
+        AcquireResponse, BusyReason, CallOutcome, ErrorCategory, FenceResult, RenewResponse,
+    },
     mark::MarkResponse,
     quorum::{Quorum, VoteResult},
 };
@@ -19,12 +21,13 @@ const NODES: usize = 3;
 /// Checks `input` as the replies of up to three nodes.
 ///
 /// Only a reply that starts with `granted` is a grant, and Redlock grants only if a majority of
-/// nodes does. A reply that cannot be parsed has an unknown outcome, and must not be treated as not
-/// applied.
+/// nodes does. Likewise, a caller may skip its work only if a majority reports the same hold. A
+/// reply that cannot be parsed has an unknown outcome, and must not be treated as not applied.
 pub fn reply(input: &[u8]) {
     let quorum = Quorum::try_new(NODES).unwrap();
     let mut votes = VoteCounter::new(quorum);
     let mut reported_holders = Vec::new();
+    let mut refusing_holds = Vec::new();
     let mut grants = 0;
 
     for (node, bytes) in split_replies(input).into_iter().enumerate() {
@@ -35,6 +38,9 @@ pub fn reply(input: &[u8]) {
 
         let response = reply::decode(&value, reply::parse_acquire);
         grants += usize::from(matches!(response, Ok(AcquireResponse::Granted(_))));
+        if let Ok(AcquireResponse::Busy(busy)) = &response {
+            refusing_holds.extend(busy.holder.as_ref().map(|holder| holder.id));
+        }
         votes.record(node, response);
 
         let inspected = reply::decode(&value, reply::parse_inspection);
@@ -62,7 +68,14 @@ pub fn reply(input: &[u8]) {
         VoteResult::Busy => assert!(quorum.is_majority(votes.vote_count())),
         VoteResult::Unreachable => assert!(!quorum.is_majority(votes.vote_count())),
     }
-    assert_eq!(votes.busy_info().ahead, None);
+
+    let busy = votes.busy_info();
+    assert_eq!(busy.ahead, None);
+    if busy.reason.allows_skip() {
+        let id = busy.holder.unwrap().id;
+        refusing_holds.retain(|reported| *reported == id);
+        assert!(quorum.is_majority(refusing_holds.len()));
+    }
 }
 
 fn split_replies(mut input: &[u8]) -> Vec<&[u8]> {
@@ -91,6 +104,7 @@ fn check_single_reply(value: &Value) {
         }
         Ok(AcquireResponse::Busy(busy)) => {
             assert!(starts_with("busy"));
+            assert_ne!(busy.reason, BusyReason::Recovering);
             assert_ne!(busy.retry_in, Some(std::time::Duration::ZERO));
         }
         Err(error) => {

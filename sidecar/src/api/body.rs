@@ -21,7 +21,8 @@ const MAX_QUOTED_NAME_CHARS: usize = 64;
 /// verb can be set.
 #[derive(PartialEq, Eq, Debug, Default)]
 pub struct RequestBody {
-    /// `ttl`, `wait`, `owner`, `mode`, `renew`, `maxHold`, `minHold`, `occurrence` and `keep`.
+    /// `ttl`, `wait`, `skipIfHeld`, `owner`, `mode`, `renew`, `maxHold`, `minHold`, `occurrence` and
+    /// `keep`.
     pub options: AcquireOptions,
     /// `bind`: whether the lease is released when the caller's process exits.
     pub binds_to_process: bool,
@@ -154,6 +155,11 @@ impl RequestBody {
             "ttl" => options.ttl = Some(parse_duration(value)?),
             "wait" if value == "unlimited" => options.wait = Some(Duration::MAX),
             "wait" => options.wait = Some(parse_duration(value)?),
+            "skipIfHeld" => {
+                options.skips_if_held = value
+                    .as_bool()
+                    .ok_or_else(|| type_mismatch(value, "a boolean"))?;
+            }
             "maxHold" => options.max_hold = Some(parse_duration(value)?),
             "minHold" => options.min_hold = Some(parse_duration(value)?),
             "occurrence" => {
@@ -203,6 +209,7 @@ impl BodyError {
 fn example(field: &str) -> &'static str {
     match field {
         "wait" => r#""5s""#,
+        "skipIfHeld" => "true",
         "maxHold" => r#""1m""#,
         "owner" => r#""orders-7""#,
         "occurrence" => r#""2027-01-31""#,

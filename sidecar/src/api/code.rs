@@ -95,8 +95,8 @@ codes! {
     DuplicateField = UNPROCESSABLE_ENTITY "duplicate_field" "The body has a field twice",
     /// The `Idempotency-Key` was already used for a different request.
     IdempotencyMismatch = UNPROCESSABLE_ENTITY "idempotency_mismatch" "The Idempotency-Key was used for another request",
-    /// The key is held by another owner.
-    Held = LOCKED "held" "The key is held by another owner",
+    /// The key is held, or closed for another reason, which the response names.
+    Held = LOCKED "held" "The key is busy",
     /// A limit of the sidecar or of the policy has been reached.
     LimitReached = TOO_MANY_REQUESTS "limit_reached" "A limit is reached",
     /// The request head is too long, or has too many headers.
@@ -105,6 +105,8 @@ codes! {
     BackendUnavailable = SERVICE_UNAVAILABLE "backend_unavailable" "The backend cannot be used now",
     /// A backend call got no usable response, so it may or may not have taken effect.
     BackendNoAnswer = SERVICE_UNAVAILABLE "backend_no_answer" "The backend did not respond: it is not known whether the call had its effect",
+    /// The backend may have lost locks, and grants none until they have expired.
+    BackendRecovering = SERVICE_UNAVAILABLE "backend_recovering" "The backend pauses after a crash, a failover or a restore",
     /// The backend is out of capacity.
     BackendFull = SERVICE_UNAVAILABLE "backend_full" "The backend has no room for more",
     /// The key's lock record has no room for another sidecar.

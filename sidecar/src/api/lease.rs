@@ -1,6 +1,6 @@
 //! Handlers for `/v1/leases/{leaseId}` and the paths below it.
 
-use std::{rc::Rc, time::Duration};
+use std::rc::Rc;
 
 use super::{
     ApiState, delivery,

@@ -78,6 +78,7 @@ impl ApiVerb {
             "keys",
             "ttl",
             "wait",
+            "skipIfHeld",
             "owner",
             "mode",
             "renew",

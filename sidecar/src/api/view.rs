@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use pawl_kit::clock::WallTime;
 use pawl_lock::{
-    FencingToken, Instant, Key, LossReason, PolicyName, lease::RenewMode, mark::LastSuccess,
+    FencingToken, Instant, Key, LossReason, PolicyName, backend::BusyReason, lease::RenewMode,
+    mark::LastSuccess,
 };
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -82,6 +83,7 @@ pub(super) fn render_key(
         json.put("policy", policy.as_str());
         json.put("key", key.as_str());
         json.put("held", !info.holders.is_empty());
+        json.put_some("reason", info.reason.map(BusyReason::as_str));
         if let Some(first) = info.holders.first() {
             put_holder(json, first);
         }

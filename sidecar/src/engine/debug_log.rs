@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use pawl_lock::{
     BackendError, Instant, Key,
-    backend::{AbandonResponse, AcquireResponse, RenewResponse},
+    backend::{AbandonResponse, AcquireResponse, BusyReason, RenewResponse},
     slot::{AcquireRefusal, CallResponse, LeaseChange, SlotAction, SlotEvent, WaiterId},
 };
 use tracing::Level;
@@ -110,7 +110,10 @@ pub(super) fn action(entry: &SlotEntry, now: Instant, action: &SlotAction) {
         ),
         SlotAction::Refuse { waiter, refusal } => {
             let reason = match refusal {
-                AcquireRefusal::Held { .. } => "held",
+                AcquireRefusal::Busy { reason, .. } => reason.as_str(),
+                AcquireRefusal::Backend(error) if error.recovers_at().is_some() => {
+                    BusyReason::Recovering.as_str()
+                }
                 AcquireRefusal::Backend(error) => error.category().as_str(),
                 AcquireRefusal::Draining(reason) => reason.as_str(),
             };

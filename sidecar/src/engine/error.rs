@@ -3,7 +3,9 @@
 use std::{sync::Arc, time::Duration};
 
 use pawl_lock::{
-    BackendError, Key, LossReason, Occurrence, PolicyName, backend::Holder, mark::LastSuccess,
+    BackendError, Key, LossReason, Occurrence, PolicyName,
+    backend::{BusyReason, Holder},
+    mark::LastSuccess,
 };
 
 /// The error returned by the operations of the engine.
@@ -60,18 +62,17 @@ pub enum EngineError {
         /// The key patterns that the policy allows.
         allowed: Vec<String>,
     },
-    /// The key was still held when the caller's wait time ran out.
-    #[error("the key {key} is held")]
+    /// The key was still busy when the caller's wait time ran out, or the caller skips a held key.
+    #[error("the key {key} {}", describe_busy_key(*reason, holder.as_deref()))]
     Held {
         /// The key that could not be acquired.
         key: Key,
-        /// The current holder, if known.
-        holder: Option<Holder>,
+        /// Why it was not granted. A recovery pause is a [`Self::Backend`] error instead.
+        reason: BusyReason,
+        /// The hold that conflicts with the request, if there is one.
+        holder: Option<Box<Holder>>,
         /// The longest delay that is worth waiting before a retry, if known.
         retry_after: Option<Duration>,
-        /// Whether the holder has expired by the wall clock, so that the key will probably be free
-        /// after `retry_after`. See [`pawl_lock::backend::BusyInfo::is_overdue`].
-        is_overdue: bool,
     },
     /// The key's mark lists the occurrence of the `once` run.
     #[error("the occurrence {occurrence:?} of {key} is done; use another one for another run")]
@@ -168,6 +169,20 @@ pub enum EngineError {
     },
 }
 
+/// Completes the sentence "The key K …".
+fn describe_busy_key(reason: BusyReason, holder: Option<&Holder>) -> String {
+    let owner = holder.map_or("another owner", |holder| holder.owner.as_str());
+    match reason {
+        BusyReason::Held => format!("is held by {owner}"),
+        BusyReason::Overdue => format!("is still locked for {owner}, which seems to be dead"),
+        BusyReason::LockDelay => "stays closed for lease.lockDelay after a holder lost it".into(),
+        BusyReason::MinHold => format!("was released by {owner}, but stays closed for its minHold"),
+        BusyReason::Reserved => "is reserved for an earlier waiter or a former holder".into(),
+        BusyReason::Contended => "has several contenders, and none has a majority".into(),
+        BusyReason::Recovering => "stays closed while the backend recovers".into(),
+    }
+}
+
 /// The reason why the value of a request field is invalid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FieldError {
@@ -247,6 +262,15 @@ impl EngineError {
             limit,
             max,
             retry_after: DEFAULT_RETRY_AFTER,
+        }
+    }
+
+    /// Returns whether an acquire was refused by a backend that works: the key is busy, or the
+    /// backend is in its recovery pause.
+    pub(super) fn is_busy(&self) -> bool {
+        match self {
+            Self::Backend { error, .. } => error.recovers_at().is_some(),
+            other => matches!(other, Self::Held { .. }),
         }
     }
 

@@ -2,7 +2,11 @@
 
 use std::time::Duration;
 
-use pawl_lock::{FencingToken, Key, Owner, PolicyName, backend::Holder, lease::LockMode};
+use pawl_lock::{
+    FencingToken, Key, Owner, PolicyName,
+    backend::{BusyReason, Holder},
+    lease::LockMode,
+};
 
 /// The holders and waiters of a key.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -18,6 +22,8 @@ pub struct KeyInfo {
     /// Whether the view is certain. It is not if another sidecar holds the key and may only be
     /// retaining it, without a lease.
     pub is_certain: bool,
+    /// Why an exclusive try-lock would be refused, or `None` if it would be granted.
+    pub reason: Option<BusyReason>,
 }
 
 /// One holder of a key, at this sidecar or another.

@@ -32,6 +32,9 @@ pub struct AcquireOptions {
     /// Defaults to `acquire.wait`, and must not exceed `acquire.maxWait` unless `is_attached` is
     /// set.
     pub wait: Option<Duration>,
+    /// Whether to refuse the caller as soon as the key is held or in its `minHold`, and to wait
+    /// only for other reasons. This changes the default of `wait` to two ttls plus the lock delay.
+    pub skips_if_held: bool,
     /// The owner's display name. Defaults to the sidecar's identity.
     pub owner: Option<Owner>,
     /// Whether the lease is exclusive or shared.
@@ -105,13 +108,6 @@ impl AcquireOptions {
             .ttl
             .map_or(Ok(settings.ttl), |ttl| check_ttl(ttl, backend))?;
 
-        let wait = self.wait.unwrap_or(settings.wait);
-        // A streaming acquire may wait longer: its open connection bounds the wait, and a retry
-        // would lose its position in the queue.
-        if !self.is_attached {
-            check_range("wait", wait, Duration::ZERO, settings.max_wait)?;
-        }
-
         let max_hold = match self.max_hold {
             Some(requested) => check_max_hold(requested, backend)?,
             None => settings.max_hold,
@@ -129,8 +125,27 @@ impl AcquireOptions {
             (LockMode::Shared, _) => return Err(EngineError::NotExclusive),
         };
 
+        let ttl = ttl.max(Ttl::nearest(min_hold));
+
+        // A streaming acquire may wait longer: its open connection bounds the wait, and a retry
+        // would lose its position in the queue.
+        let max_wait = if self.is_attached {
+            Duration::MAX
+        } else {
+            settings.max_wait
+        };
+        let wait = match self.wait {
+            Some(requested) => check_range("wait", requested, Duration::ZERO, max_wait)?,
+            // A dead holder's key is free after one ttl and the lock delay. The second ttl covers
+            // a dead waiter's turn, and the time until the next poll.
+            None if self.skips_if_held => {
+                (ttl.as_duration() * 2 + settings.slot_config.lock_delay).min(max_wait)
+            }
+            None => settings.wait,
+        };
+
         Ok(AcquireDurations {
-            ttl: ttl.max(Ttl::nearest(min_hold)),
+            ttl,
             wait,
             max_hold,
             min_hold,

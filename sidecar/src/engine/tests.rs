@@ -16,3 +16,4 @@ mod multi_sidecar;
 mod once;
 mod overload;
 mod policies;
+mod refusals;

@@ -155,6 +155,27 @@ fn closing_a_waiting_stream_removes_its_waiter() {
 }
 
 #[test]
+fn a_queued_stream_that_skips_ends_as_soon_as_the_key_is_held() {
+    let sidecar = TestSidecar::start();
+    let reader = sidecar.acquire("p/k", r#"{"mode":"shared"}"#);
+    let mut writer = open_stream(&sidecar, "/v1/locks/p/k", r#"{"wait":"1m"}"#);
+    assert_eq!(read_event_name(&mut writer), "queued");
+
+    // A holder that the caller could share the key with is no reason to skip.
+    let body = r#"{"mode":"shared","skipIfHeld":true,"ttl":"1m"}"#;
+    let mut skipper = open_stream(&sidecar, "/v1/locks/p/k", body);
+    assert_eq!(read_event_name(&mut skipper), "queued");
+
+    release(&sidecar, &reader);
+    let mut events = std::iter::repeat_with(|| read_event(&mut skipper));
+    let (name, problem) = events.find(|(name, _)| name != "queued").unwrap();
+    assert_eq!(
+        (&*name, &problem["status"], &problem["reason"]),
+        ("failed", &json!(423), &json!("held"))
+    );
+}
+
+#[test]
 fn refusal_before_the_stream_starts_is_an_ordinary_response() {
     let sidecar = TestSidecar::start();
     sidecar.acquire("p/k", "");

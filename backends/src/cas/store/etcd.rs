@@ -204,7 +204,7 @@ impl EtcdStore {
                     max_ttl,
                 ));
                 let lease = self.grant_lease(connection, max_ttl).await?;
-                writes.push(state.put_pause_marker(max_ttl, lease));
+                writes.push(state.put_pause_marker(max_ttl, lease, wall_ms));
             }
             writes.push(state.put_base_key(header.cluster_id, state.floor()));
 
@@ -267,7 +267,7 @@ impl EtcdStore {
         ttl: Duration,
     ) -> Result<i64, BackendError> {
         let request = LeaseGrantRequest {
-            ttl: i64::try_from(ttl.as_secs() + 1).unwrap_or(i64::MAX),
+            ttl: i64::try_from(restore::pause_length(ttl).as_secs()).unwrap_or(i64::MAX),
         };
         let method = "/etcdserverpb.Lease/LeaseGrant";
         let response: LeaseGrantResponse = self
@@ -338,14 +338,6 @@ impl EtcdStore {
         self.restore_detector.check_response(header, min_revision)?;
         Ok(response)
     }
-
-    /// Fails during a recovery pause, because holders that the restore forgot may still be active.
-    fn ensure_may_grant(&self, state: &ScopeState) -> Result<(), BackendError> {
-        if state.is_paused() {
-            return Err(restore::recovery_pause_error(self.max_ttl()));
-        }
-        Ok(())
-    }
 }
 
 impl Store for EtcdStore {
@@ -353,6 +345,10 @@ impl Store for EtcdStore {
 
     fn record_ttl(&self, ttl: Duration) {
         self.connections.record_ttl(ttl);
+    }
+
+    async fn check_recovery_pause(&self) -> Result<(), BackendError> {
+        self.ensure_may_grant(&self.session().await?).await
     }
 
     fn removal_command(&self, name: &RecordName) -> String {
@@ -379,16 +375,11 @@ impl Store for EtcdStore {
 
     async fn write(&self, write: ConditionalWrite<'_>) -> Result<WriteResult, BackendError> {
         let session = self.session().await?;
-        let mut state = self.scope_state.lock().clone();
-
         if write.is_grant {
-            if state.is_paused() {
-                // The recovery pause may have ended since the state was cached.
-                (_, state) = self.read_scope_state(&session.connection).await?;
-            }
-            self.ensure_may_grant(&state)?;
+            self.ensure_may_grant(&session).await?;
         }
 
+        let state = self.scope_state.lock().clone();
         if state.floor() != write.floor {
             return Ok(WriteResult::Conflict);
         }

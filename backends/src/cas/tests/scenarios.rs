@@ -80,6 +80,7 @@ fn renewal_for(request: &AcquireRequest) -> RenewRequest {
         token: BackendToken::MAX,
         needs_new_token: false,
         is_confirming: false,
+        vacancy: None,
     }
 }
 

@@ -35,7 +35,7 @@ BEGIN
   ON CONFLICT (id) DO UPDATE
   SET token = "pawl".next_token(l.token, l.epoch, excluded.epoch, v_now_us), token_before = l.token, epoch = excluded.epoch,
       hold = excluded.hold, owner = excluded.owner, channel = excluded.channel, since = excluded.since,
-      expires_at = excluded.expires_at, may_idle = excluded.may_idle, used_on = excluded.used_on
+      expires_at = excluded.expires_at, may_idle = excluded.may_idle, vacancy = NULL, used_on = excluded.used_on
   WHERE l.hold IS NULL AND l.heartbeat IS NULL AND NOT l.has_others AND l.abandoned_until <= excluded.since
     AND l.key = excluded.key AND l.scope = excluded.scope
   RETURNING format('{"token":%s,"before":%s,"now_us":%s}', l.token, coalesce(l.token_before, 0), v_now_us) INTO v_response;
@@ -68,7 +68,7 @@ $$;
 
 -- Requests a hold in either mode, whatever the state of the key. Returns one of:
 -- * a token, if the hold is granted
--- * the holder and the position in the queue, if the key is busy
+-- * the reason, the holder and the position in the queue, if the key is busy
 -- * the error "late", if the call arrived after p_not_after_us or its attempt was abandoned
 -- * the error "collision", if another key has the same hash
 --
@@ -90,7 +90,8 @@ DECLARE
   v_holder "pawl".sharers;
   v_token bigint;
   v_lost_at timestamptz;
-  v_paused_until timestamptz;
+  v_holder_reason text;
+  v_reason text;
   v_until timestamptz;
   v_since timestamptz := v_now - coalesce(p_age_ms, 0) * c_ms;
   v_kept timestamptz;
@@ -160,10 +161,19 @@ BEGIN
                              'wanted', "pawl".wanted(v_lock.id, p_hold, p_shared, v_now))::text;
   END IF;
 
-  -- The key stays closed during the epoch's recovery pause, and during the lock delay after a
-  -- holder was lost.
-  v_paused_until := greatest(v_epoch.paused_until, v_lost_at + p_lock_delay_ms * c_ms);
-  v_until := greatest(v_holder.expires_at, CASE WHEN v_paused_until > v_now THEN v_paused_until END);
+  -- The epoch's recovery pause comes first, because a hold that is still listed then may have been
+  -- released by a commit that was lost. After that come the holder and the lock delay.
+  v_holder_reason := CASE WHEN v_holder.hold = v_lock.hold THEN "pawl".hold_reason(v_lock.hold, v_lock.vacancy) ELSE 'held' END;
+  IF v_epoch.paused_until > v_now THEN
+    v_reason := 'recovering';
+    v_until := v_epoch.paused_until;
+  ELSIF v_holder.hold IS NOT NULL THEN
+    v_reason := v_holder_reason;
+    v_until := v_holder.expires_at;
+  ELSIF v_lost_at + p_lock_delay_ms * c_ms > v_now THEN
+    v_reason := 'lock_delay';
+    v_until := v_lost_at + p_lock_delay_ms * c_ms;
+  END IF;
 
   -- Check the queue. A repeated request can make its entry older but never younger, because network
   -- delay makes the reported age too low.
@@ -172,6 +182,7 @@ BEGIN
     DELETE FROM "pawl".waiters w WHERE w.lock_id = v_lock.id AND w.keep_until <= v_now;
   END IF;
   IF v_has_waiters AND v_until IS NULL AND (p_fifo OR p_shared) THEN
+    v_reason := 'reserved';
     SELECT min(w.keep_until) INTO v_until FROM "pawl".waiters w
     WHERE w.lock_id = v_lock.id AND w.hold <> p_hold AND NOT (w.is_shared AND p_shared) AND (w.since, w.hold) < (v_since, p_hold);
   END IF;
@@ -190,7 +201,7 @@ BEGIN
     UPDATE "pawl".locks l
     SET token = v_token, token_before = l.token, epoch = v_epoch.number, hold = CASE WHEN NOT p_shared THEN p_hold END,
         owner = p_owner, channel = p_channel, since = v_now, expires_at = v_expires_at, heartbeat = NULL, may_idle = p_idle,
-        has_others = p_shared OR v_has_waiters, used_on = (v_now AT TIME ZONE 'UTC')::date
+        vacancy = NULL, has_others = p_shared OR v_has_waiters, used_on = (v_now AT TIME ZONE 'UTC')::date
     WHERE l.id = v_lock.id;
 
     IF p_shared THEN
@@ -217,8 +228,10 @@ BEGIN
   END IF;
 
   RETURN json_build_object(
+    'reason', v_reason,
     'holder', "pawl".holder(v_holder.owner, v_holder.hold IS DISTINCT FROM v_lock.hold, v_holder.token, v_now - v_holder.since,
-                            v_holder.expires_at - v_now, coalesce(v_holder.hold = v_lock.hold AND v_lock.may_idle, false)),
+                            v_holder.expires_at - v_now, coalesce(v_holder.hold = v_lock.hold AND v_lock.may_idle, false),
+                            v_holder_reason),
     'ahead', (SELECT count(*) FROM "pawl".waiters w
               WHERE w.lock_id = v_lock.id AND w.hold <> p_hold AND (w.since, w.hold) < (v_since, p_hold)),
     'retry_ms', "pawl".milliseconds(v_until - v_now), 'now_us', v_now_us)::text;
@@ -485,7 +498,8 @@ BEGIN
   FOR r IN
     SELECT "pawl".hash_key(p_scope, x.key) AS id, x.ttl_ms * interval '1 millisecond' AS ttl, x.*
     FROM json_to_recordset(p_requests)
-      x (key text, hold uuid, shared boolean, ttl_ms bigint, owner text, fresh boolean, heartbeat bigint, next_heartbeat bigint)
+      x (key text, hold uuid, shared boolean, ttl_ms bigint, owner text, fresh boolean, heartbeat bigint, next_heartbeat bigint,
+         vacancy text)
   LOOP
     -- A shared hold only locks its own row, so that other holders' calls cannot block its renewal.
     PERFORM WHERE ((r.fresh OR NOT r.shared) AND NOT EXISTS (SELECT FROM "pawl".locks l WHERE l.id = r.id FOR UPDATE SKIP LOCKED)
@@ -504,6 +518,7 @@ BEGIN
     ELSE
       UPDATE "pawl".locks l
       SET expires_at = greatest("pawl".ends_at(l.expires_at, l.heartbeat), v_now + r.ttl), owner = r.owner,
+          vacancy = coalesce(r.vacancy, l.vacancy), may_idle = l.may_idle AND r.vacancy IS NULL,
           heartbeat = coalesce(CASE WHEN l.heartbeat IS NOT DISTINCT FROM r.heartbeat THEN r.next_heartbeat END, l.heartbeat)
       WHERE l.id = r.id AND l.hold = r.hold AND "pawl".ends_at(l.expires_at, l.heartbeat) > v_now
       RETURNING l.heartbeat, l.has_others INTO v_heartbeat, v_has_others;

@@ -63,12 +63,18 @@ BEGIN
 END
 $$;
 
+-- Returns why an exclusive hold that has not expired refuses other attempts.
+CREATE OR REPLACE FUNCTION "pawl".hold_reason(p_hold uuid, p_vacancy text) RETURNS text
+LANGUAGE sql IMMUTABLE AS $$
+  SELECT CASE WHEN p_hold = '00000000-0000-0000-0000-000000000000' THEN 'min_hold' ELSE coalesce(p_vacancy, 'held') END
+$$;
+
 -- Encodes a holder for a response. Returns null if there is no owner.
 CREATE OR REPLACE FUNCTION "pawl".holder(
-  p_owner text, p_shared boolean, p_token bigint, p_held_for interval, p_left interval, p_idle boolean
+  p_owner text, p_shared boolean, p_token bigint, p_held_for interval, p_left interval, p_idle boolean, p_reason text
 ) RETURNS json LANGUAGE sql STABLE AS $$
   SELECT CASE WHEN p_owner IS NOT NULL THEN json_build_array(
-    p_owner, p_shared, p_token, "pawl".milliseconds(p_held_for), "pawl".milliseconds(p_left), p_idle) END
+    p_owner, p_shared, p_token, "pawl".milliseconds(p_held_for), "pawl".milliseconds(p_left), p_idle, p_reason) END
 $$;
 
 -- Notifies the waiters at the head of the queue that the key may be free for them.
@@ -119,10 +125,10 @@ $$;
 CREATE OR REPLACE VIEW "pawl".holds AS
 SELECT h.* FROM (
   SELECT l.scope, l.key, false AS is_shared, l.owner, l.token, l.since, "pawl".ends_at(l.expires_at, l.heartbeat) AS expires_at,
-         l.may_idle, l.id
+         l.may_idle, l.id, "pawl".hold_reason(l.hold, l.vacancy) AS reason
   FROM "pawl".locks l WHERE l.hold IS NOT NULL
   UNION ALL
-  SELECT l.scope, l.key, true, s.owner, s.token, s.since, s.expires_at, false, l.id
+  SELECT l.scope, l.key, true, s.owner, s.token, s.since, s.expires_at, false, l.id, 'held'
   FROM "pawl".sharers s JOIN "pawl".locks l ON l.id = s.lock_id
 ) h WHERE h.expires_at > clock_timestamp();
 

@@ -56,6 +56,8 @@ CREATE TABLE IF NOT EXISTS "pawl".locks (
   heartbeat bigint,
   -- Whether the sidecar may retain the hold while it has no lease.
   may_idle boolean NOT NULL DEFAULT false,
+  -- Why the sidecar keeps the hold after its lease was lost: 'lock_delay' or 'reserved'.
+  vacancy text,
   -- False only if the key has no queue entries and no shared holds. If it is false and
   -- abandoned_until has passed, a call does not need to read any other table for this key.
   has_others boolean NOT NULL DEFAULT false,

@@ -41,17 +41,30 @@ BEGIN
 END
 $$;
 
--- Returns [the number of sidecars that are waiting for a key, the key's holders].
+-- Returns [the number of sidecars that are waiting for a key, the key's holders, the time in
+-- milliseconds since its last holder was lost or null, whether grants are paused].
 CREATE OR REPLACE FUNCTION "pawl".inspect(p_scope text, p_key text) RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
   v_id CONSTANT bigint := "pawl".hash_key(p_scope, p_key);
+  v_epoch CONSTANT "pawl".epochs := "pawl".enter_epoch(0);
   v_now CONSTANT timestamptz := clock_timestamp();
+  v_holders CONSTANT json[] := ARRAY(
+    SELECT "pawl".holder(h.owner, h.is_shared, h.token, v_now - h.since, h.expires_at - v_now, h.may_idle, h.reason)
+    FROM "pawl".holds h WHERE h.id = v_id ORDER BY h.since, h.token);
+  v_lost_at timestamptz;
 BEGIN
+  -- The clock is read again, so that a hold that has just expired counts as either held or lost.
+  SELECT max(h.expires_at) INTO v_lost_at FROM (
+    SELECT "pawl".ends_at(l.expires_at, l.heartbeat) AS expires_at FROM "pawl".locks l
+    WHERE l.id = v_id AND l.hold <> '00000000-0000-0000-0000-000000000000'
+    UNION ALL
+    SELECT s.expires_at FROM "pawl".sharers s WHERE s.lock_id = v_id
+  ) h WHERE h.expires_at <= clock_timestamp();
+
   RETURN json_build_array(
     (SELECT count(DISTINCT w.channel) FROM "pawl".waiters w WHERE w.lock_id = v_id AND w.keep_until > v_now),
-    ARRAY(SELECT "pawl".holder(h.owner, h.is_shared, h.token, v_now - h.since, h.expires_at - v_now, h.may_idle)
-          FROM "pawl".holds h WHERE h.id = v_id ORDER BY h.since, h.token))::text;
+    v_holders, "pawl".milliseconds(v_now - v_lost_at), v_epoch.paused_until > v_now)::text;
 END
 $$;
 

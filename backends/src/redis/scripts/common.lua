@@ -18,13 +18,13 @@ end
 
 -- Parses an ENTRY. `member` is its member in ENTRIES, if it is stored there.
 local function parse_entry(text, kind, member)
-  local expiry, since, extra, idle, mode, ttl, id, channel, owner =
+  local expiry, since, extra, state, mode, ttl, id, channel, owner =
     match(text, '^(%d+) (%d+) (%S+) (%d) ([xs]) (%d+) (%x+) (%x+) (.*)')
   if not expiry then raise_format_error() end
 
   return {
     text = text, kind = kind, member = member, expiry = expiry + 0, since = since, extra = extra,
-    idle = idle, mode = mode, ttl = ttl, id = id, channel = channel, owner = owner,
+    state = state, mode = mode, ttl = ttl, id = id, channel = channel, owner = owner,
   }
 end
 
@@ -73,7 +73,7 @@ local function write_entry(entry)
 
   local expiry = entry.expiry .. ''
   entry.text = table.concat({
-    expiry, entry.since, entry.extra, entry.idle, entry.mode, entry.ttl, entry.id, entry.channel,
+    expiry, entry.since, entry.extra, entry.state, entry.mode, entry.ttl, entry.id, entry.channel,
     entry.owner,
   }, ' ')
   if entry.kind == HOLD and entry.mode == 'x' then
@@ -179,10 +179,10 @@ local function format_blocked_waiter(hold)
   return waiter and ' ' .. waiter.mode .. ' ' .. math.max(now - waiter.since, 0) or ''
 end
 
--- Returns "MODE TOKEN HELD_FOR EXPIRES_IN IDLE OWNER".
+-- Returns "MODE TOKEN HELD_FOR EXPIRES_IN STATE ID OWNER".
 local function format_holder(hold)
   return table.concat({
-    hold.mode, token_of(hold), math.max(now - hold.since, 0), hold.expiry - now, hold.idle,
-    hold.owner,
+    hold.mode, token_of(hold), math.max(now - hold.since, 0), hold.expiry - now, hold.state,
+    hold.id, hold.owner,
   }, ' ')
 end

@@ -14,8 +14,11 @@
 --          with "<id> " to look the entry up by id.
 -- ENTRY    "EXPIRY SINCE EXTRA CLAIM". EXTRA is the token for a shared hold, "SEQUENCE,DELAY" for a
 --          queue entry that can receive a handover, and "-" otherwise.
--- CLAIM    "IDLE MODE TTL ID CHANNEL OWNER", as sent by the sidecar. IDLE is 1 if the sidecar may
---          keep the hold without a lease. MODE is "x" (exclusive) or "s" (shared).
+-- CLAIM    "STATE MODE TTL ID CHANNEL OWNER", as sent by the sidecar. MODE is "x" (exclusive) or
+--          "s" (shared).
+-- STATE    0 for a hold that is in use, and 1 if its sidecar may keep it without a lease. A hold
+--          that only keeps the key closed has 2 during a lock delay, 3 until its former owner's
+--          expiry, and 4 for the rest of its minHold.
 --
 -- Times are milliseconds on the server's clock. Lua formats numbers of up to 14 digits exactly, but
 -- formatting costs almost as much as a command. So a number that was read as a string is written

@@ -58,20 +58,25 @@ local function wake_waiters(caller_id)
   end)
 end
 
--- Returns the time until which an attempt is blocked by holds, by the lock delay or by an earlier
--- waiter, or nil if it can be granted now. If the attempt waits (`age` is set), the holders that
--- block it are notified.
+-- Returns the time until which an attempt is blocked, or nil if it can be granted now. The second
+-- result is the cause: "hold", "delay" for the lock delay, or "queue" for an earlier waiter. The
+-- third is the oldest hold that blocks it, so that all Redlock nodes name the same one.
+--
+-- If the attempt waits (`age` is set), the holders that block it are notified.
 local function blocked_until(attempt, order, age, lock_delay)
-  local until_time
+  local until_time, holder
   local function check_hold(hold)
     if not conflicts(hold, attempt) then return true end
     until_time = hold.expiry
+    if not holder or token_of(hold) + 0 < token_of(holder) + 0 then holder = hold end
     if age then publish(hold, 'W ' .. attempt.mode .. ' ' .. age) end
   end
   if exclusive then check_hold(exclusive) else find_first(HOLD, check_hold) end
-  if until_time then return until_time end
+  if holder then return until_time, 'hold', holder end
 
-  if expired and expired.expiry + lock_delay > now then return expired.expiry + lock_delay end
+  if expired and expired.expiry + lock_delay > now then
+    return expired.expiry + lock_delay, 'delay'
+  end
 
   -- Without FIFO order, only an exclusive attempt may skip the queue. If shared attempts could too,
   -- they would starve an exclusive waiter.
@@ -84,7 +89,7 @@ local function blocked_until(attempt, order, age, lock_delay)
     until_time = conflicts(waiter, attempt) and waiter.expiry or nil
     return until_time
   end)
-  return until_time
+  return until_time, 'queue'
 end
 
 -- Tries to acquire the lock.
@@ -93,7 +98,8 @@ end
 -- is the caller's proposal for the token, if this server is a Redlock node.
 --
 -- Returns the reply and the attempt's id. The reply is "granted TOKEN PREVIOUS [MODE AGE]", where
--- PREVIOUS is 0 if the previous token is unknown, or "busy [AHEAD RETRY_IN [HOLDER]]".
+-- PREVIOUS is 0 if the previous token is unknown, or "busy CAUSE AHEAD RETRY_IN [HOLDER]". The
+-- reply to an attempt that was abandoned is "busy abandoned".
 local function acquire(claim, options, proposed)
   local attempt = parse_entry('0 0 - ' .. claim)
   local order, lock_delay, queue_options = match(options, '^(%a+) (%d+)(.*)')
@@ -101,9 +107,9 @@ local function acquire(claim, options, proposed)
 
   -- The attempt may already have been abandoned, granted or queued.
   local existing, previous = find_entry(attempt.id), token
-  if existing and existing.kind == TOMBSTONE then return 'busy', attempt.id end
+  if existing and existing.kind == TOMBSTONE then return 'busy abandoned', attempt.id end
   if existing and existing.kind == HOLD then
-    existing.idle = attempt.idle
+    existing.state = attempt.state
     extend_hold(existing, attempt.ttl, attempt.owner)
     return 'granted ' .. token_of(existing) .. ' 0' .. format_blocked_waiter(existing), attempt.id
   end
@@ -115,7 +121,7 @@ local function acquire(claim, options, proposed)
     and math.min(math.max(now - age, 0), existing and existing.since or now) .. ''
     or now_text
 
-  local retry_at = blocked_until(attempt, order, age, lock_delay)
+  local retry_at, cause, holder = blocked_until(attempt, order, age, lock_delay)
   if not retry_at then
     grant(attempt, proposed)
     wake_waiters(attempt.id)
@@ -136,7 +142,6 @@ local function acquire(claim, options, proposed)
   local ahead = has_entries
     and call('ZLEXCOUNT', ENTRIES, '(' .. QUEUED, '(' .. (attempt.member or QUEUED .. '~'))
     or 0
-  local holder = exclusive or find_first(HOLD)
-  return 'busy ' .. ahead .. ' ' .. retry_at - now .. (holder and ' ' .. format_holder(holder) or ''),
-    attempt.id
+  local reply = 'busy ' .. cause .. ' ' .. ahead .. ' ' .. retry_at - now
+  return holder and reply .. ' ' .. format_holder(holder) or reply, attempt.id
 end

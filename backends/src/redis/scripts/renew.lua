@@ -2,22 +2,26 @@
 -- Renews one or more holds.
 --
 -- KEYS: the head and the entries of each lock.
--- ARGV: keep_tokens, then each lock's CLAIM without IDLE. If a hold needs a new token, its claim is
--- prefixed with the caller's proposal or with "clock".
+-- ARGV: keep_tokens, then each lock's CLAIM without STATE. If a hold needs a new token, its claim
+-- is prefixed with the caller's proposal or with "clock". If it is vacant, the prefix is "state"
+-- and its new STATE.
 --
 -- Returns one line for each lock:
 -- * "extended TOKEN [MODE AGE]", where TOKEN is 0 if the hold keeps its token.
 -- * "ended" if the hold no longer exists. A renewal never acquires it again.
 -- * "failed" after an error. The caller must renew that hold on its own to see the error.
 local function renew(request, head)
-  local proposed, ttl, id, owner = match(request, '^(%w-) ?[xs] (%d+) (%x+) %x+ (.*)')
+  local prefix, ttl, id, owner = match(request, '^(%w-) ?[xs] (%d+) (%x+) %x+ (.*)')
   load_head(head)
 
   local hold, reply = find_hold(id), 'ended'
   if hold then
-    if proposed ~= '' then assign_token(hold, next_token(tonumber(proposed))) end
+    local state = match(prefix, '^state(%d)')
+    local needs_token = prefix ~= '' and not state
+    if needs_token then assign_token(hold, next_token(tonumber(prefix))) end
+    hold.state = state or hold.state
     extend_hold(hold, ttl, owner)
-    reply = 'extended ' .. (proposed == '' and '0' or token) .. format_blocked_waiter(hold)
+    reply = 'extended ' .. (needs_token and token or '0') .. format_blocked_waiter(hold)
   end
 
   save_head()

@@ -8,7 +8,7 @@ load_head(call('GET', HEAD))
 local hold = exclusive
 if not hold or hold.id ~= ARGV[2] then return '0' end
 
-hold.id, hold.idle, hold.expiry = MIN_HOLD_ID, '0', now + ARGV[3]
+hold.id, hold.state, hold.expiry = MIN_HOLD_ID, '4', now + ARGV[3]
 write_entry(hold)
 
 save_head()

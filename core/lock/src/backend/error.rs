@@ -2,6 +2,8 @@
 
 use std::{borrow::Cow, error::Error as StdError, fmt, sync::Arc};
 
+use crate::time::Instant;
+
 /// The error of a failed backend call. It states what kind of failure occurred, and whether the
 /// call may have taken effect.
 #[derive(Clone, Debug)]
@@ -9,6 +11,7 @@ pub struct BackendError {
     category: ErrorCategory,
     outcome: CallOutcome,
     reason: Option<&'static str>,
+    recovers_at: Option<Instant>,
     message: Cow<'static, str>,
     source: Option<Arc<dyn StdError + Send + Sync>>,
 }
@@ -68,6 +71,7 @@ impl BackendError {
             category,
             outcome,
             reason: None,
+            recovers_at: None,
             message: message.into(),
             source: None,
         }
@@ -76,6 +80,15 @@ impl BackendError {
     /// Creates an error for a call that had no effect and cannot have one later.
     pub fn not_applied(category: ErrorCategory, message: impl Into<Cow<'static, str>>) -> Self {
         Self::new(category, CallOutcome::NotApplied, message)
+    }
+
+    /// Creates the error for a call that had no effect, because the server may have lost holds and
+    /// grants nothing before `until`.
+    pub fn recovering(until: Instant, message: impl Into<Cow<'static, str>>) -> Self {
+        Self {
+            recovers_at: Some(until),
+            ..Self::not_applied(ErrorCategory::Unavailable, message)
+        }
     }
 
     /// Creates the error for a call that timed out. Its outcome is unknown.
@@ -113,6 +126,11 @@ impl BackendError {
     /// Returns the reason that was set with [`BackendError::with_reason`].
     pub const fn reason(&self) -> Option<&'static str> {
         self.reason
+    }
+
+    /// Returns when the recovery pause is expected to end, if the call failed because of one.
+    pub const fn recovers_at(&self) -> Option<Instant> {
+        self.recovers_at
     }
 
     /// Returns the kind of failure.

@@ -12,8 +12,8 @@ use super::{
 use crate::{
     BackendToken, HoldId, Instant,
     backend::{
-        AcquireRequest, AcquireResponse, BusyInfo, HoldGrant, Holder, KeyInspection, RemoteWaiter,
-        RenewRequest, RenewResponse,
+        AcquireRequest, AcquireResponse, BusyInfo, BusyReason, HoldGrant, Holder, KeyInspection,
+        RemoteWaiter, RenewRequest, RenewResponse,
     },
     lease::{LockMode, QueueOrder},
 };
@@ -112,8 +112,7 @@ impl<'a> RecordUpdate<'a> {
             }
 
             let claim = &mut self.record.claims[index];
-            claim.raise_ttl(request.ttl);
-            claim.owner = request.owner.clone();
+            claim.extend(request.ttl, &request.owner, self.context.wall_ms);
             self.mark_written(index);
             let previous_token = None;
             return self.grant_response(index, previous_token);
@@ -126,9 +125,10 @@ impl<'a> RecordUpdate<'a> {
             !request.mode.is_compatible(hold.mode) || context.own_end(hold) <= context.now
         });
 
-        if let Some(until) = self.request_blocked_until(request) {
+        if let Some(busy) = self.find_obstacle(request) {
             self.update_queue_entry(request);
-            return Ok(AcquireResponse::Busy(self.busy_info(request, until)));
+            let ahead = u32::try_from(self.entries_ahead(request).count()).ok();
+            return Ok(AcquireResponse::Busy(BusyInfo { ahead, ..busy }));
         }
 
         // Any entries that were still in the way have missed their turn. A waiter that is merely
@@ -175,40 +175,38 @@ impl<'a> RecordUpdate<'a> {
         Ok(AcquireResponse::Granted(granted))
     }
 
-    /// Builds the response for an attempt that is blocked until `until`.
-    fn busy_info(&self, request: &AcquireRequest, until: Instant) -> BusyInfo {
-        let mut holders = self.record.holds();
-        let holder = holders.find(|claim| self.context.is_valid(claim));
-        BusyInfo {
-            holder: holder.map(|claim| self.holder_info(claim)),
-            ahead: u32::try_from(self.entries_ahead(request).count()).ok(),
-            retry_in: Some(until.saturating_since(self.context.now)),
-            is_overdue: super::overdue::is_overdue(&self.record, self.context, request),
-        }
-    }
-
-    /// Returns until when the attempt is blocked, or `None` if it can be granted now. Conflicting
-    /// holds are checked first, then lock delays, and then older queue entries.
-    fn request_blocked_until(&self, request: &AcquireRequest) -> Option<Instant> {
+    /// Returns why and for how long the attempt is blocked, or `None` if it can be granted now.
+    /// Conflicting holds are checked first, then lock delays, and then older queue entries.
+    fn find_obstacle(&self, request: &AcquireRequest) -> Option<BusyInfo> {
         let context = &self.context;
         let holds = self.record.holds().filter(|hold| hold.id != request.hold);
+        let blocked = |reason, until: Instant| BusyInfo {
+            retry_in: Some(until.saturating_since(context.now)),
+            ..BusyInfo::new(reason)
+        };
 
-        let holds_end = holds
+        let conflicting = holds
             .clone()
             .filter(|hold| !request.mode.is_compatible(hold.mode))
-            .filter(|hold| context.expired_at(hold).is_none())
-            .map(|hold| context.expires_at(hold))
-            .max();
+            .filter(|hold| context.expired_at(hold).is_none());
+        // Among shared holds, one that is in use outweighs those that are overdue.
+        let is_in_use = |hold: &&Claim| context.hold_reason(hold) == BusyReason::Held;
+        if let Some(hold) = conflicting.clone().max_by_key(is_in_use) {
+            let until = conflicting.map(|hold| context.expires_at(hold)).max()?;
+            return Some(BusyInfo {
+                holder: Some(self.holder_info(hold)),
+                ..blocked(context.hold_reason(hold), until)
+            });
+        }
 
-        holds_end.or_else(|| {
-            let lock_delay_end = holds
-                .filter_map(|hold| context.reopens_at(hold, request.lock_delay))
-                .max();
-            let is_ahead = |end: &Instant| *end > context.now;
-            lock_delay_end
-                .filter(is_ahead)
-                .or_else(|| self.reserved_until(request).filter(is_ahead))
-        })
+        let is_ahead = |end: &Instant| *end > context.now;
+        let reopenings = holds.filter_map(|hold| context.reopens_at(hold, request.lock_delay));
+        if let Some(until) = reopenings.max().filter(is_ahead) {
+            return Some(blocked(BusyReason::LockDelay, until));
+        }
+
+        let until = self.reserved_until(request).filter(is_ahead)?;
+        Some(blocked(BusyReason::Reserved, until))
     }
 
     /// Returns until when the key is reserved for the waiters ahead of the attempt.
@@ -337,9 +335,12 @@ impl<'a> RecordUpdate<'a> {
         let new_token = request.needs_new_token.then_some(self.record.token);
 
         let claim = &mut self.record.claims[index];
-        claim.raise_ttl(request.ttl);
+        claim.extend(request.ttl, &request.owner, self.context.wall_ms);
         claim.token = new_token.unwrap_or(claim.token);
-        claim.owner = request.owner.clone();
+        if request.vacancy.is_some() {
+            claim.vacancy = request.vacancy;
+            claim.may_idle = false;
+        }
         self.mark_written(index);
 
         let claim = &mut self.record.claims[index];
@@ -438,12 +439,24 @@ impl<'a> RecordUpdate<'a> {
             .iter()
             .filter(|claim| self.context.is_valid(claim))
             .partition(|claim| claim.is_held());
+
+        // A hold whose heartbeat has yet to be stopped is lost with the next acquire.
+        let now = self.context.now;
+        let lost_at = self
+            .record
+            .holds()
+            .filter(|hold| hold.min_hold_until_ms.is_none() && !self.context.is_valid(hold))
+            .map(|hold| self.context.expired_at(hold).unwrap_or(now))
+            .max();
+
         KeyInspection {
             holders: holders
                 .into_iter()
                 .map(|claim| self.holder_info(claim))
                 .collect(),
             waiters: u32::try_from(waiters.len()).unwrap_or(u32::MAX),
+            lost_for: lost_at.map(|lost_at| now.saturating_since(lost_at)),
+            ..KeyInspection::default()
         }
     }
 
@@ -461,17 +474,19 @@ impl<'a> RecordUpdate<'a> {
 
     /// Returns whether the request would be granted now.
     pub fn can_acquire(&self, request: &AcquireRequest) -> bool {
-        self.request_blocked_until(request).is_none()
+        self.find_obstacle(request).is_none()
     }
 
     fn holder_info(&self, claim: &Claim) -> Holder {
         Holder {
+            id: Some(claim.id),
             owner: claim.owner.clone(),
             mode: claim.mode,
             token: BackendToken::try_new(claim.token).ok(),
             held_for: Some(self.age(claim.since_ms)),
             expires_in: Some(self.remaining_lifetime(claim)),
             may_be_idle: claim.may_idle,
+            reason: self.context.hold_reason(claim),
         }
     }
 

@@ -4,7 +4,10 @@ use std::{sync::Arc, time::Duration};
 
 use super::event::{CallId, RenewId, WaiterId};
 use crate::{
-    backend::{AbandonRequest, AcquireRequest, BackendError, Holder, ReleaseRequest, RenewRequest},
+    backend::{
+        AbandonRequest, AcquireRequest, BackendError, BusyReason, Holder, ReleaseRequest,
+        RenewRequest,
+    },
     lease::{LeaseGrant, LeaseRef, LossReason},
     time::Deadline,
 };
@@ -95,14 +98,14 @@ pub enum BackendCall {
 /// The reason why a waiter was not granted a lease.
 #[derive(Clone, Debug)]
 pub enum AcquireRefusal {
-    /// The key was still unavailable when the waiter timed out.
-    Held {
-        /// The holder, if known.
+    /// The key was still unavailable when the waiter timed out, or the waiter skips a held key.
+    Busy {
+        /// Why the key was not granted. A recovery pause is a [`Self::Backend`] error instead.
+        reason: BusyReason,
+        /// The hold that conflicts with the waiter, if there is one.
         holder: Option<Holder>,
         /// How long to wait before retrying, if known.
         retry_in: Option<Duration>,
-        /// See [`crate::backend::BusyInfo::is_overdue`].
-        is_overdue: bool,
     },
     /// The backend call failed. If its outcome is [`crate::backend::CallOutcome::Unknown`], the
     /// slot ensures that no hold is left behind.

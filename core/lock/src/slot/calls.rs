@@ -8,14 +8,11 @@ use super::{
     confirm::ConfirmationProgress,
     event::{CallId, CallResponse},
     jitter::ABANDON_BACKOFF,
-    phase::{
-        AttemptState, HANDOVER_ROUND_TRIPS, Hold, IDLE_HOLD_GRACE, MAX_IDLE_HOLD_GRACE,
-        RemoteWaiterState, SlotPhase, TRY_LOCK_GRACE,
-    },
+    phase::{AttemptState, Hold, RemoteWaiterState, SlotPhase},
 };
 use crate::{
     backend::{
-        AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, BackendError, BusyInfo,
+        AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, BackendError,
         CallOutcome, HoldGrant, QueueEntry, ReleaseResponse, RenewResponse, RetryAdvice,
     },
     lease::{LockMode, LossReason, QueueOrder},
@@ -84,6 +81,7 @@ impl Slot {
             failures: 0,
             has_unanswered_acquire: false,
             min_hold_until: Instant::default(),
+            skip_from: None,
         };
 
         let request = self.acquire_request(now, &attempt);
@@ -327,62 +325,6 @@ impl Slot {
         };
     }
 
-    /// Handles a busy response: decides how long try-locks wait and when to retry, and returns the
-    /// next phase.
-    fn on_busy(&mut self, now: Instant, mut attempt: AttemptState, busy: BusyInfo) -> SlotPhase {
-        self.acquire_failures = 0;
-        // Another sidecar is using the key, so the next hold is not retained.
-        self.last_used_at = None;
-        attempt.may_idle = false;
-
-        let may_be_idle = busy.holder.as_ref().map(|holder| holder.may_be_idle);
-        let round_trip = now.saturating_since(attempt.last_call_at);
-        self.try_lock_grace = match may_be_idle {
-            // There is no holder that could release the key: it is reserved for another waiter, or
-            // in its lock delay.
-            None => Duration::ZERO,
-            Some(true) => {
-                (round_trip * HANDOVER_ROUND_TRIPS).clamp(IDLE_HOLD_GRACE, MAX_IDLE_HOLD_GRACE)
-            }
-            Some(false) => TRY_LOCK_GRACE.max(round_trip * 2),
-        };
-        // An idle hold is released only for a queued waiter, so even a try-lock has to queue.
-        let must_queue = may_be_idle == Some(true) && !attempt.is_queued;
-
-        let ahead = busy.ahead;
-        let failures = attempt.failures.saturating_add(1);
-        let delay = self.poll_delay(now, &attempt, failures);
-        // The backend's hint can shorten the delay, but not to less than the initial backoff.
-        let next_call_at = now.saturating_add(
-            busy.retry_in
-                .map_or(delay, |hint| delay.min(hint.max(self.config.retry.initial))),
-        );
-        self.last_busy = Some(busy);
-
-        if !attempt.is_queued && !must_queue {
-            // The attempt has left nothing at the backend, unless one of its earlier acquires is
-            // still in flight.
-            return if attempt.has_unanswered_acquire {
-                attempt.abandon_at(now)
-            } else {
-                SlotPhase::Free { retry_at: None }
-            };
-        }
-
-        attempt.failures = failures;
-        attempt.is_queued = true;
-        let next_call_at = if std::mem::take(&mut self.may_be_free) || must_queue {
-            now
-        } else {
-            next_call_at
-        };
-        SlotPhase::Waiting {
-            attempt,
-            next_call_at: next_call_at.max(now),
-            ahead,
-        }
-    }
-
     /// Handles a failed acquire, schedules a retry, and returns the next phase.
     fn on_acquire_error(
         &mut self,
@@ -392,17 +334,20 @@ impl Slot {
     ) -> SlotPhase {
         let outcome = error.outcome();
         let retry_advice = error.retry_advice();
+        let recovers_at = error.recovers_at().filter(|until| now < *until);
         self.last_error = Some(Arc::new(error));
         self.try_lock_grace = Duration::ZERO;
         self.is_permanent_error = retry_advice == RetryAdvice::Rarely;
 
         attempt.failures = attempt.failures.saturating_add(1);
+        attempt.skip_from = None;
         attempt.has_unanswered_acquire |= outcome == CallOutcome::Unknown;
         self.acquire_failures = self.acquire_failures.saturating_add(1);
         let retry_at = now.saturating_add(
             self.jitter
                 .backoff_delay(self.config.retry, self.acquire_failures),
         );
+        let retry_at = recovers_at.map_or(retry_at, |until| until.min(retry_at));
 
         let may_have_effects = attempt.has_unanswered_acquire || attempt.sequence > 0;
         if may_have_effects {

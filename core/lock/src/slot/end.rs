@@ -1,5 +1,4 @@
-//! Ends leases and holds (by expiry, release, drain or shutdown), renews leases, and refuses
-//! waiters.
+//! Ends leases and holds (by expiry, release, drain or shutdown), and renews leases.
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,12 +7,12 @@ use super::{
     action::{AcquireRefusal, LeaseChange, RenewRefusal, SlotAction},
     confirm::ConfirmationProgress,
     event::{RenewId, ShutdownMode},
-    leases::ActiveLease,
+    leases::{ActiveLease, DEFAULT_NOTICE},
     phase::{Hold, SlotPhase},
 };
 use crate::{
-    backend::Holder,
-    lease::{LeaseRef, LossReason},
+    backend::Vacancy,
+    lease::{LeaseRef, LockMode, LossReason},
     time::{Instant, Ttl},
 };
 
@@ -113,8 +112,29 @@ impl Slot {
         let until = lease.reserved_until(now).max(now);
         self.reservations.push((lease.id, until));
         self.extend_lock_delay(until, lease.lock_delay());
+        self.vacate(now, lease, until);
 
         self.report_lost(lease.id, reason, actions);
+    }
+
+    /// Makes an exclusive hold vacant if it stays closed after the loss of its lease, which is
+    /// reserved until `reserved_until` (rule: Reasons). The default notice alone is too short to be
+    /// worth a call.
+    fn vacate(&mut self, now: Instant, lease: &ActiveLease, reserved_until: Instant) {
+        let vacancy = if !lease.lock_delay().is_zero() {
+            Vacancy::LockDelay
+        } else if reserved_until > now.saturating_add(DEFAULT_NOTICE) {
+            Vacancy::Reserved
+        } else {
+            return;
+        };
+
+        if let SlotPhase::Holding(hold) = &mut self.phase
+            && lease.mode == LockMode::Exclusive
+        {
+            hold.vacancy = Some(vacancy);
+            hold.must_announce_vacancy = true;
+        }
     }
 
     /// Reports a lease as lost, and fails its pending renewals.
@@ -357,132 +377,6 @@ impl Slot {
             }
             *renewed_lease != lease
         });
-    }
-
-    /// Refuses waiters after an acquire that started at `started_at` did not get the key.
-    ///
-    /// After a permanent error, all waiters are refused. Otherwise only the waiters (and try-locks)
-    /// whose time was already up when the call started are refused. For the others, the response
-    /// may be outdated.
-    pub(super) fn refuse_after_response(
-        &mut self,
-        now: Instant,
-        started_at: Instant,
-        actions: &mut Vec<SlotAction>,
-    ) {
-        if std::mem::take(&mut self.is_permanent_error) {
-            while let Some(waiter) = self.queue.pop() {
-                let refusal = self.build_refusal(now);
-                actions.push(SlotAction::Refuse {
-                    waiter: waiter.id,
-                    refusal,
-                });
-            }
-        } else if matches!(
-            self.phase,
-            SlotPhase::Free { .. } | SlotPhase::Waiting { .. }
-        ) && self.has_refusal_reason()
-        {
-            self.refuse_timed_out(started_at, actions);
-        }
-    }
-
-    /// Returns whether there is an error or a busy response that can explain a refusal.
-    fn has_refusal_reason(&self) -> bool {
-        self.last_error.is_some() || self.last_busy.is_some()
-    }
-
-    /// Returns the grace period that applies to try-locks now. It is zero while this sidecar has
-    /// the hold or is giving it up, because checking the backend again would not help.
-    pub(super) fn current_grace(&self) -> Duration {
-        match self.phase {
-            SlotPhase::Free { .. } | SlotPhase::Acquiring(_) | SlotPhase::Waiting { .. } => {
-                self.try_lock_grace
-            }
-            _ => Duration::ZERO,
-        }
-    }
-
-    /// Refuses the waiters that had timed out by `cutoff`, including try-locks whose grace period
-    /// was over. Returns whether any were refused.
-    pub(super) fn refuse_timed_out(
-        &mut self,
-        cutoff: Instant,
-        actions: &mut Vec<SlotAction>,
-    ) -> bool {
-        let len_before = self.queue.len();
-        let grace = self.current_grace();
-
-        while let Some(waiter) = self.queue.pop_timed_out(cutoff, grace) {
-            let refusal = self.build_refusal(self.latest_instant);
-            actions.push(SlotAction::Refuse {
-                waiter: waiter.id,
-                refusal,
-            });
-        }
-
-        self.queue.len() < len_before
-    }
-
-    /// Builds the refusal for a waiter from the local hold, or else from the backend's last
-    /// response.
-    fn build_refusal(&self, now: Instant) -> AcquireRefusal {
-        if let SlotPhase::Holding(hold) = &self.phase {
-            let holder = self.local_holder(now, hold);
-            let retry_in = holder.as_ref().and_then(|holder| holder.expires_in);
-            return AcquireRefusal::Held {
-                holder,
-                retry_in,
-                is_overdue: false,
-            };
-        }
-
-        // After a failed release, no call is sent until `minHold` ends. The last error is therefore
-        // outdated, and the key is known to be closed.
-        if let SlotPhase::Abandoning { attempt, .. } = &self.phase
-            && now < attempt.min_hold_until
-        {
-            return AcquireRefusal::Held {
-                holder: None,
-                retry_in: Some(attempt.min_hold_until.saturating_since(now)),
-                is_overdue: false,
-            };
-        }
-
-        if let Some(error) = &self.last_error {
-            return AcquireRefusal::Backend(Arc::clone(error));
-        }
-        let busy = self.last_busy.clone().unwrap_or_default();
-        AcquireRefusal::Held {
-            holder: busy.holder,
-            retry_in: busy.retry_in,
-            is_overdue: busy.is_overdue,
-        }
-    }
-
-    /// Describes the local owner that blocks a waiter, if there is one.
-    fn local_holder(&self, now: Instant, hold: &Hold) -> Option<Holder> {
-        let Some(lease) = self.leases.iter().next() else {
-            // No lease is active, but the previous owner may rely on its lease until the
-            // reservation ends.
-            return (now < self.reserved_until()).then(|| Holder {
-                owner: hold.attempt.owner.clone(),
-                mode: hold.attempt.mode,
-                token: Some(hold.token),
-                held_for: None,
-                expires_in: Some(self.reserved_until().saturating_since(now)),
-                may_be_idle: false,
-            });
-        };
-
-        Some(Holder {
-            owner: lease.owner.clone(),
-            mode: lease.mode,
-            token: Some(hold.token),
-            held_for: Some(now.saturating_since(lease.granted_at)),
-            expires_in: Some(lease.deadline(now, hold.deadline).remaining(now)),
-            may_be_idle: false,
-        })
     }
 
     /// Stops abandoning an attempt whose effects must have expired by now, even though the backend

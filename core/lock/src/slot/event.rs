@@ -102,6 +102,8 @@ pub struct NewWaiter {
     /// Whether a hold that is acquired for this waiter may be retained afterwards. See
     /// [`super::RetentionStats`].
     pub may_retain: bool,
+    /// Whether to refuse the waiter before `wait_until` if the key is held (rule: Skipping).
+    pub skips_if_held: bool,
 }
 
 /// An input to [`super::Slot::handle`].

@@ -12,7 +12,7 @@ use crate::{
 
 /// How long the key stays closed after a stream has reported a lease as lost, so that the owner can
 /// react. An owner may request a longer notice.
-const DEFAULT_NOTICE: Duration = Duration::from_millis(100);
+pub(super) const DEFAULT_NOTICE: Duration = Duration::from_millis(100);
 
 /// How long an owner may stay inactive before its lease ends, if the policy sets neither an idle
 /// limit nor `maxHold`.
@@ -67,6 +67,7 @@ impl ActiveLease {
             renew,
             is_attached,
             is_try_lock: _,
+            skips_if_held: _,
         } = waiter;
 
         Self {
@@ -193,6 +194,11 @@ impl ActiveLease {
         }
     }
 
+    /// Returns whether the owner has probably died.
+    pub(super) const fn is_orphaned(&self) -> bool {
+        self.orphan_deadline.is_some()
+    }
+
     /// Applies a renewal by the owner, and switches the lease to the current configuration.
     pub(super) fn renew(&mut self, now: Instant, ttl: Option<Ttl>, config: Arc<SlotConfig>) {
         self.ttl = ttl.unwrap_or(self.ttl);
@@ -257,7 +263,7 @@ impl ActiveLeases {
         self.0.pop()
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &ActiveLease> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &ActiveLease> + Clone {
         self.0.iter()
     }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::jitter::Jitter;
 use crate::{
-    backend::{HoldGrant, RemoteWaiter},
+    backend::{HoldGrant, RemoteWaiter, Vacancy},
     lease::{LockMode, QueueOrder},
     name::{HoldId, Owner},
     time::{Deadline, Instant, Ttl},
@@ -67,8 +67,8 @@ pub(super) const IDLE_HOLD_GRACE: Duration = Duration::from_millis(50);
 /// [`IDLE_HOLD_GRACE`]. The handover itself takes five or six round trips.
 pub(super) const HANDOVER_ROUND_TRIPS: u32 = 8;
 
-/// The maximum time that a try-lock waits for a hold that may be idle.
-pub(super) const MAX_IDLE_HOLD_GRACE: Duration = Duration::from_millis(500);
+/// The maximum time that a try-lock waits for a hold that may be idle, or retries split votes.
+pub(super) const MAX_GRACE: Duration = Duration::from_millis(500);
 
 /// By how much a hold may end before its `minHold` without being renewed first. This covers the time
 /// that the sidecar itself needs between the backend's response and the grant.
@@ -109,6 +109,9 @@ pub(super) struct AttemptState {
     pub(super) has_unanswered_acquire: bool,
     /// When the `minHold` of the hold's last lease ends.
     pub(super) min_hold_until: Instant,
+    /// Set while the attempt is queued and keeps finding the key held. A call that starts at this
+    /// instant or later confirms that (rule: Skipping).
+    pub(super) skip_from: Option<Instant>,
 }
 
 impl AttemptState {
@@ -148,6 +151,7 @@ impl AttemptState {
 
 /// This sidecar's ownership of the key at the backend.
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(super) struct Hold {
     /// The attempt that acquired the hold.
     pub(super) attempt: AttemptState,
@@ -187,6 +191,10 @@ pub(super) struct Hold {
     pub(super) idle_since: Instant,
     /// Whether the hold is kept after its last lease ends (rule: Retention).
     pub(super) is_retained: bool,
+    /// Why the hold is kept, if it is vacant (rule: Reasons).
+    pub(super) vacancy: Option<Vacancy>,
+    /// Whether the hold is vacant, and no renewal has started since it became so.
+    pub(super) must_announce_vacancy: bool,
 }
 
 impl Hold {
@@ -222,13 +230,16 @@ impl Hold {
             unanswered_renewals: 0,
             idle_since: now,
             is_retained: false,
+            vacancy: None,
+            must_announce_vacancy: false,
         }
     }
 
     /// Returns the fencing token for the next lease, or `None` if the hold has used all of its
-    /// tokens.
+    /// tokens or is vacant.
     pub(super) fn next_token(&self) -> Option<FencingToken> {
-        self.token.fencing_token(self.leases_served)
+        let token = self.token.fencing_token(self.leases_served);
+        token.filter(|_| self.vacancy.is_none())
     }
 
     /// Applies a successful renewal that started at `started_at` and finished at `now`. `token` is

@@ -27,14 +27,8 @@ impl Slot {
         longest_interval.max(self.config.poll_interval) * POLLS_PER_ENTRY
     }
 
-    /// Returns the delay until the next acquire of an attempt that has failed `failures` times, and
-    /// has just found the key busy.
-    pub(super) fn poll_delay(
-        &mut self,
-        now: Instant,
-        attempt: &AttemptState,
-        failures: u32,
-    ) -> Duration {
+    /// Returns the delay until the next acquire of an attempt that has just found the key busy.
+    pub(super) fn poll_delay(&mut self, now: Instant, attempt: &AttemptState) -> Duration {
         let shortest = self.config.poll_interval;
         let waited = now.saturating_since(attempt.arrived_at);
         let remaining = self
@@ -55,7 +49,7 @@ impl Slot {
             // their retries, and back off further after each failure.
             QueueOrder::Any if interval == shortest => self
                 .jitter
-                .backoff_delay(self.config.retry, failures)
+                .backoff_delay(self.config.retry, attempt.failures)
                 .min(interval),
             QueueOrder::Any | QueueOrder::Fifo => self.jitter.poll_delay(interval),
         }

@@ -27,6 +27,7 @@ pub(super) struct LocalWaiter {
     pub(super) is_attached: bool,
     /// Whether the caller had no time to wait when it arrived.
     pub(super) is_try_lock: bool,
+    pub(super) skips_if_held: bool,
 }
 
 impl LocalWaiter {
@@ -41,6 +42,7 @@ impl LocalWaiter {
             is_attached,
             owner,
             may_retain: _,
+            skips_if_held,
         } = request;
 
         Self {
@@ -54,6 +56,7 @@ impl LocalWaiter {
             renew,
             is_attached,
             is_try_lock: wait_until <= now,
+            skips_if_held,
         }
     }
 
@@ -73,6 +76,8 @@ pub(super) struct WaiterQueue {
     timeouts: BTreeSet<(Instant, WaiterId)>,
     /// The try-locks, ordered by arrival.
     try_locks: BTreeSet<(Instant, WaiterId)>,
+    /// The waiters that skip a held key, ordered by their mode and then by arrival.
+    skippers: BTreeSet<(LockMode, WaiterId)>,
 }
 
 impl WaiterQueue {
@@ -87,6 +92,9 @@ impl WaiterQueue {
         } else {
             self.timeouts.insert((waiter.wait_until, waiter.id));
         }
+        if waiter.skips_if_held {
+            self.skippers.insert((waiter.mode, waiter.id));
+        }
         self.waiters.push_back(Box::new(waiter));
     }
 
@@ -99,6 +107,7 @@ impl WaiterQueue {
         } else {
             self.timeouts.remove(&(waiter.wait_until, waiter.id));
         }
+        self.skippers.remove(&(waiter.mode, waiter.id));
     }
 
     pub(super) fn front(&self) -> Option<&LocalWaiter> {
@@ -110,6 +119,13 @@ impl WaiterQueue {
     pub(super) fn first_that_can_wait(&self, now: Instant) -> Option<&LocalWaiter> {
         let mut waiters = self.waiters.iter().map(|waiter| &**waiter);
         waiters.find(|waiter| waiter.can_wait(now))
+    }
+
+    /// Returns the first waiter in this mode that skips a held key.
+    pub(super) fn first_skipper(&self, mode: LockMode) -> Option<&LocalWaiter> {
+        let in_mode = (mode, WaiterId(0))..=(mode, WaiterId(u64::MAX));
+        let (_, id) = self.skippers.range(in_mode).next()?;
+        Some(&self.waiters[self.position(*id)?])
     }
 
     pub(super) fn pop(&mut self) -> Option<LocalWaiter> {
@@ -191,6 +207,7 @@ mod tests {
             is_attached: false,
             owner: Owner::try_new("me").unwrap(),
             may_retain: true,
+            skips_if_held: false,
         };
         LocalWaiter::new(Instant::from_nanos(0), request)
     }

@@ -253,7 +253,8 @@ impl Slot {
 
         let is_renewal_requested = matches!(admission, Some(Admission::NeedsRenewal))
             || !self.pending_renewals.is_empty()
-            || self.is_confirming();
+            || self.is_confirming()
+            || hold.must_announce_vacancy;
         let is_renewal_due = self.renewal_due_at().is_some_and(|due| due <= now);
         // After a failed renewal, even a requested one waits for the backoff.
         if is_renewal_due || (is_renewal_requested && hold.renew_failures == 0) {
@@ -364,6 +365,7 @@ impl Slot {
         });
         let needed_ttl = self.leases.longest_ttl().max(front.map(|front| front.ttl));
         hold.is_awaiting_token = needs_new_token;
+        hold.must_announce_vacancy = false;
 
         let attempt = &mut hold.attempt;
         attempt.ttl = attempt.ttl.max(needed_ttl.unwrap_or(attempt.ttl));
@@ -383,6 +385,7 @@ impl Slot {
             owner: attempt.owner.clone(),
             needs_new_token,
             is_confirming,
+            vacancy: hold.vacancy,
         };
         self.start_call(now, BackendCall::Renew(request), effective_ttl, actions);
     }

@@ -2,13 +2,27 @@
 
 use std::time::Duration;
 
-use super::{BackendCall, Slot, SlotView, event::WaiterId, leases::ActiveLease, phase::SlotPhase};
+use super::{BackendCall, Slot, event::WaiterId, leases::ActiveLease, phase::SlotPhase};
 use crate::{
-    lease::{LeaseRef, LeaseState, LeaseView, LossReason},
+    backend::BusyReason,
+    lease::{LeaseRef, LeaseState, LeaseView, LockMode, LossReason},
     name::HoldId,
     time::{Deadline, Instant},
     token::LEASES_PER_HOLD,
 };
+
+/// A snapshot of a slot's state, for display.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct SlotView {
+    /// The active leases.
+    pub leases: Vec<(LeaseRef, LeaseView)>,
+    /// The number of waiting callers.
+    pub waiters: u32,
+    /// Whether there is a valid hold, with or without leases.
+    pub is_held: bool,
+    /// Why the slot would refuse an exclusive try-lock without calling the backend, if it would.
+    pub busy_reason: Option<BusyReason>,
+}
 
 impl Slot {
     /// Returns the state of a lease at `now`, or `None` if the slot does not have it. The slot
@@ -170,7 +184,9 @@ impl Slot {
             leases,
             waiters: u32::try_from(self.queue.len()).unwrap_or(u32::MAX),
             is_held,
-            is_reserved: is_held && now < self.reserved_until(),
+            busy_reason: self
+                .local_busy_info(now, LockMode::Exclusive)
+                .map(|busy| busy.reason),
         }
     }
 

@@ -88,5 +88,6 @@ pub(crate) fn acquire_event(caller: u64) -> SlotEvent {
         is_attached: false,
         owner: Owner::try_new("me").unwrap(),
         may_retain: true,
+        skips_if_held: false,
     })
 }

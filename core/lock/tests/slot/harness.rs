@@ -4,7 +4,10 @@ use std::{sync::Arc, time::Duration};
 
 use pawl_lock::{
     BackendToken, Instant, Key, Owner, Ttl,
-    backend::{AcquireResponse, HoldGrant, ReleaseResponse, RemoteWaiter},
+    backend::{
+        AcquireResponse, BusyInfo, BusyReason, HoldGrant, Holder, ReleaseResponse, RemoteWaiter,
+        RenewResponse, Vacancy,
+    },
     lease::{LeaseGrant, LeaseRef, LockMode, QueueOrder, RenewMode},
     name::HoldIdGenerator,
     slot::{
@@ -61,11 +64,22 @@ impl SlotHarness {
     /// of that time, and the deadline is 9,898 ms (the ttl minus 1 % and 2 ms) after the start of
     /// the backend call.
     pub(crate) fn acquire(&mut self, mode: LockMode, wait_ms: u64, renew: RenewMode) -> WaiterId {
-        self.waiter_count += 1;
-        let waiter = WaiterId(self.waiter_count);
+        let request = self.new_waiter(mode, wait_ms, renew);
+        let waiter = request.waiter;
+        self.handle(SlotEvent::Acquire(request));
+        waiter
+    }
 
-        self.handle(SlotEvent::Acquire(NewWaiter {
-            waiter,
+    /// Builds the request that [`Self::acquire`] sends.
+    pub(crate) fn new_waiter(
+        &mut self,
+        mode: LockMode,
+        wait_ms: u64,
+        renew: RenewMode,
+    ) -> NewWaiter {
+        self.waiter_count += 1;
+        NewWaiter {
+            waiter: WaiterId(self.waiter_count),
             mode,
             ttl: Ttl::try_new(Duration::from_secs(10)).unwrap(),
             wait_until: self.now.saturating_add(Duration::from_millis(wait_ms)),
@@ -74,9 +88,8 @@ impl SlotHarness {
             is_attached: false,
             owner: Owner::try_new("me").unwrap(),
             may_retain: true,
-        }));
-
-        waiter
+            skips_if_held: false,
+        }
     }
 
     /// Removes and returns the pending backend call. Panics unless there is exactly one.
@@ -126,6 +139,22 @@ impl SlotHarness {
             call: call_id,
             response,
         })
+    }
+
+    /// Expects the renewal that tells the backend about a vacancy, and lets it succeed.
+    pub(crate) fn confirm_vacancy(&mut self, vacancy: Vacancy) -> &mut Self {
+        let (call_id, call) = self.take_call();
+        assert!(
+            matches!(&call, BackendCall::Renew(request) if request.vacancy == Some(vacancy)),
+            "{call:?}"
+        );
+
+        let extended = RenewResponse::Extended {
+            remote_waiter: None,
+            token: None,
+            valid_for: None,
+        };
+        self.respond(call_id, CallResponse::Renew(Ok(extended)))
     }
 
     /// Creates a slot that has granted one exclusive lease, from a hold with the given backend
@@ -180,6 +209,24 @@ pub(crate) fn grant_response(token: u64, remote_waiter: Option<RemoteWaiter>) ->
         session: 0,
         valid_for: None,
         remote_waiter,
+    })))
+}
+
+/// Returns a response that says that another sidecar holds the key. If `may_be_idle` is set, that
+/// sidecar may only be retaining its hold.
+pub(crate) fn held_response(may_be_idle: bool) -> CallResponse {
+    CallResponse::Acquire(Ok(AcquireResponse::Busy(BusyInfo {
+        holder: Some(Holder {
+            id: None,
+            owner: Owner::try_new("another").unwrap(),
+            mode: LockMode::Exclusive,
+            token: None,
+            held_for: None,
+            expires_in: None,
+            may_be_idle,
+            reason: BusyReason::Held,
+        }),
+        ..BusyInfo::new(BusyReason::Held)
     })))
 }
 

@@ -11,6 +11,7 @@ mod harness;
 mod holds;
 mod leases;
 mod queue;
+mod refusals;
 mod revocations;
 mod try_locks;
 mod unknown_outcomes;

@@ -5,8 +5,9 @@ use std::{sync::Arc, time::Duration};
 
 use pawl_lock::{
     LossReason,
+    backend::{ReleaseResponse, Vacancy},
     lease::{LeaseRef, LockMode, QueueOrder, RenewMode},
-    slot::{BackendCall, ShutdownMode, SlotAction, SlotEvent},
+    slot::{BackendCall, CallResponse, ShutdownMode, SlotAction, SlotEvent},
 };
 
 use crate::harness::{SlotHarness, grant_response, remote_waiter, slot_config};
@@ -23,7 +24,10 @@ fn revoked_lease_keeps_the_key_locked_until_the_reported_expiry() {
 
     for ending_event in ending_events {
         let (mut harness, lease) = SlotHarness::with_lease(7);
-        harness.advance_ms(500).handle(ending_event(lease));
+        harness
+            .advance_ms(500)
+            .handle(ending_event(lease))
+            .confirm_vacancy(Vacancy::Reserved);
 
         harness
             .advance_ms(9_397)
@@ -33,7 +37,7 @@ fn revoked_lease_keeps_the_key_locked_until_the_reported_expiry() {
 
         harness.advance_ms(1).handle(SlotEvent::Tick);
         assert!(
-            matches!(harness.take_backend_call(), BackendCall::Abandon(_)),
+            matches!(harness.take_backend_call(), BackendCall::Release(_)),
             "the reported expiry is 9.898 s after the grant"
         );
     }
@@ -84,6 +88,9 @@ fn notice_keeps_the_key_locked_but_not_beyond_the_reported_expiry() {
         for (notice_ms, locked_ms) in [(0, 100), (2_000, 2_000), (60_000, 9_398)] {
             let mut harness = with_notice(notice_ms);
             harness.advance_ms(500).handle(ending_event());
+            if locked_ms > 100 {
+                harness.confirm_vacancy(Vacancy::Reserved);
+            }
 
             harness
                 .advance_ms(locked_ms - 1)
@@ -92,7 +99,7 @@ fn notice_keeps_the_key_locked_but_not_beyond_the_reported_expiry() {
             harness.advance_ms(1).handle(SlotEvent::Tick);
             assert!(matches!(
                 harness.take_backend_call(),
-                BackendCall::Release(_) | BackendCall::Abandon(_)
+                BackendCall::Release(_)
             ));
         }
     }
@@ -167,7 +174,6 @@ fn lock_delay_applies_after_a_loss_but_not_after_a_release() {
     let lease = harness.take_grant().lease;
 
     harness.acquire(LockMode::Exclusive, 60_000, RenewMode::Auto);
-    let is_grant = |action: &SlotAction| matches!(action, SlotAction::Grant { .. });
 
     harness.handle(SlotEvent::Attach {
         lease,
@@ -179,9 +185,24 @@ fn lock_delay_applies_after_a_loss_but_not_after_a_release() {
     });
 
     // The owner has a notice of 100 ms to read the event. The lock delay starts after that.
-    harness.advance_ms(599).handle(SlotEvent::Tick);
+    harness
+        .confirm_vacancy(Vacancy::LockDelay)
+        .advance_ms(599)
+        .handle(SlotEvent::Tick)
+        .assert_no_call();
+    let is_grant = |action: &SlotAction| matches!(action, SlotAction::Grant { .. });
     assert!(!harness.actions.iter().any(is_grant));
-    harness.advance_ms(1).handle(SlotEvent::Tick);
+
+    // Other sidecars know the hold as vacant, so the waiter needs a new one.
+    let (call_id, _) = harness.advance_ms(1).handle(SlotEvent::Tick).take_call();
+    let CallResponse::Acquire(granted) = grant_response(8, None) else {
+        panic!("expected the response to an acquire")
+    };
+    let released = ReleaseResponse {
+        was_owner: true,
+        next: granted.ok(),
+    };
+    harness.respond(call_id, CallResponse::Release(Ok(released)));
     let lease = harness.take_grant().lease;
 
     // After a release, the next waiter is served immediately.

@@ -1,13 +1,12 @@
 //! Try-locks, which are acquires that do not wait (rule: Try-lock grace period).
 
 use pawl_lock::{
-    Owner,
-    backend::{AcquireResponse, BusyInfo, Holder},
+    backend::{AcquireResponse, BusyInfo},
     lease::{LockMode, QueueOrder, RenewMode},
     slot::{BackendCall, CallResponse, SlotAction, SlotEvent, WaiterId},
 };
 
-use crate::harness::{SlotHarness, grant_response, remote_waiter};
+use crate::harness::{SlotHarness, grant_response, held_response, remote_waiter};
 
 /// Returns a response that says that another sidecar holds the key and is using it.
 fn busy_response() -> CallResponse {
@@ -19,20 +18,6 @@ fn busy_response() -> CallResponse {
 fn possibly_idle_response() -> CallResponse {
     let may_be_idle = true;
     held_response(may_be_idle)
-}
-
-fn held_response(may_be_idle: bool) -> CallResponse {
-    CallResponse::Acquire(Ok(AcquireResponse::Busy(BusyInfo {
-        holder: Some(Holder {
-            owner: Owner::try_new("another").unwrap(),
-            mode: LockMode::Exclusive,
-            token: None,
-            held_for: None,
-            expires_in: None,
-            may_be_idle,
-        }),
-        ..BusyInfo::default()
-    })))
 }
 
 /// Removes the pending refusals, and returns the waiters that were refused.

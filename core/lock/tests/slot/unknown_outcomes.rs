@@ -324,6 +324,7 @@ fn cancellation_abandons_a_queue_entry_that_outlasts_the_ttl() {
         is_attached: false,
         owner: Owner::try_new("me").unwrap(),
         may_retain: true,
+        skips_if_held: false,
     }));
     let (call_id, BackendCall::Acquire(acquire)) = harness.take_call() else {
         panic!("expected an acquire call")

@@ -167,7 +167,7 @@ impl World {
     /// its timeout. In a world without faults, it may be refused only if the key has been in use or
     /// requested since the caller arrived (invariant: Prompt release).
     pub(crate) fn check_refusal(&self, caller: Option<&WaitingCaller>, refusal: &AcquireRefusal) {
-        if let (Some(caller), AcquireRefusal::Held { .. }) = (caller, refusal) {
+        if let (Some(caller), AcquireRefusal::Busy { .. }) = (caller, refusal) {
             assert!(
                 self.now >= caller.wait_until,
                 "refused before its timeout: {caller:?}"

@@ -125,6 +125,7 @@ impl World {
                     is_attached: false,
                     owner: owner(),
                     may_retain: true,
+                    skips_if_held: false,
                 };
 
                 let caller = WaitingCaller {

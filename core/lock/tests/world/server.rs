@@ -9,7 +9,7 @@ use std::{
 use pawl_lock::{
     BackendToken, HoldId, Instant, Owner,
     backend::{
-        AbandonResponse, AcquireRequest, AcquireResponse, BusyInfo, HoldGrant, Holder,
+        AbandonResponse, AcquireRequest, AcquireResponse, BusyInfo, BusyReason, HoldGrant, Holder,
         ReleaseRequest, ReleaseResponse, RemoteWaiter, RenewRequest, RenewResponse,
     },
     lease::{LockMode, QueueOrder},
@@ -234,17 +234,25 @@ impl ReferenceLock {
             .values()
             .filter(|other| !other.mode.is_compatible(*mode));
         AcquireResponse::Busy(BusyInfo {
+            reason: if is_held {
+                BusyReason::Held
+            } else if now < self.lock_delay_until {
+                BusyReason::LockDelay
+            } else {
+                BusyReason::Reserved
+            },
             holder: conflicting.next().map(|other| Holder {
+                id: None,
                 owner: Owner::try_new("another").expect("the owner name is valid"),
                 mode: other.mode,
                 token: None,
                 held_for: None,
                 expires_in: None,
                 may_be_idle: other.may_idle,
+                reason: BusyReason::Held,
             }),
             ahead: None,
             retry_in: None,
-            is_overdue: false,
         })
     }
 

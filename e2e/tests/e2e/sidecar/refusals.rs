@@ -139,6 +139,35 @@ async fn misconfigured_server_problems() -> String {
     text + &render_problem("backend_tls", port, try_lock(&sidecar).await)
 }
 
+/// Renders the problem caused by Redlock nodes that have just started. They do not count towards
+/// the quorum until `maxTtl` has passed, which is five minutes here.
+async fn recovering_backend_problem() -> String {
+    let nodes = [(); 3].map(|()| start_redis(&[]));
+    let urls: Vec<_> = nodes
+        .iter()
+        .map(|node| json!({ "url": node.url() }))
+        .collect();
+    let sidecar = SidecarProcess::start(&json!({
+        "backend": { "redlock": { "nodes": urls } },
+        "lease": { "ttl": "10s", "maxTtl": "5m" },
+        "acquire": { "order": "Any" },
+    }))
+    .await;
+
+    let mut response = try_lock(&sidecar).await;
+    let remaining_ms = response.body["retryAfterMs"].as_u64().unwrap();
+    assert!((270_000..=302_000).contains(&remaining_ms), "{response:?}");
+
+    // The detail names the nodes, in the order of their responses.
+    let detail = response.body["detail"].take();
+    assert!(
+        detail.as_str().unwrap().contains("does not count yet"),
+        "{detail}"
+    );
+    response.body["detail"] = "DETAIL".into();
+    render_problem("backend_recovering", 0, response)
+}
+
 /// Renders the problem of a multi-key acquire that loses one key while it waits for another.
 async fn lost_while_acquiring_problem() -> String {
     let sidecar = SidecarProcess::start(&json!({
@@ -196,32 +225,9 @@ async fn golden_bodies_of_each_503() {
     let text = unreachable_server_problems().await
         + &full_server_problem().await
         + &misconfigured_server_problems().await
+        + &recovering_backend_problem().await
         + &lost_while_acquiring_problem().await;
 
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/refusals.md");
     expect_test::expect_file![path].assert_eq(&text);
-}
-
-/// A Redlock node that has just started does not count towards the quorum until `maxTtl` has
-/// passed, which is five minutes here. The response says so, and its `Retry-After` is longer than
-/// the usual two seconds.
-#[tokio::test]
-async fn redlock_reports_nodes_that_are_not_eligible_yet() {
-    let nodes = [(); 3].map(|()| start_redis(&[]));
-    let urls: Vec<_> = nodes
-        .iter()
-        .map(|node| json!({ "url": node.url() }))
-        .collect();
-    let sidecar = SidecarProcess::start(&json!({
-        "backend": { "redlock": { "nodes": urls } },
-        "lease": { "ttl": "10s", "maxTtl": "5m" },
-        "acquire": { "order": "Any" },
-    }))
-    .await;
-
-    let response = try_lock(&sidecar).await;
-    assert_eq!(response.status, 503, "{response:?}");
-    let detail = response.body["detail"].as_str().unwrap();
-    assert!(detail.contains("does not count yet"), "{response:?}");
-    assert!(response.head.contains("retry-after: 30"), "{response:?}");
 }

@@ -55,7 +55,9 @@ impl EngineState {
                 self.start_call(now, call);
             }
             SlotAction::Grant { waiter, grant } => self.handle_grant(now, slot, waiter, &grant),
-            SlotAction::Refuse { waiter, refusal } => self.handle_refusal(slot, waiter, refusal),
+            SlotAction::Refuse { waiter, refusal } => {
+                self.handle_refusal(now, slot, waiter, refusal);
+            }
             SlotAction::RenewFinished { id, result } => self.leases.finish_renewal(id, result),
             SlotAction::LeaseChanged { lease, change } => {
                 self.handle_lease_change(now, slot, lease, change);

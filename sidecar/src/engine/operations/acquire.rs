@@ -128,6 +128,7 @@ impl EngineState {
             mode: options.mode,
             renew: options.renew.unwrap_or(settings.renew),
             is_attached: options.is_attached,
+            skips_if_held: options.skips_if_held,
             ttl: durations.ttl,
             started_at: now,
             wait_until: now.saturating_add(durations.wait),
@@ -189,6 +190,7 @@ impl EngineState {
     /// Fails a waiter that its slot has refused.
     pub(crate) fn handle_refusal(
         &mut self,
+        now: Instant,
         slot: SlotId,
         queued_as: WaiterId,
         refusal: AcquireRefusal,
@@ -203,17 +205,17 @@ impl EngineState {
         };
 
         let error = match refusal {
-            AcquireRefusal::Held {
+            AcquireRefusal::Busy {
+                reason,
                 holder,
                 retry_in,
-                is_overdue,
             } => EngineError::Held {
                 key: entry.key.clone(),
-                holder,
+                reason,
+                holder: holder.map(Box::new),
                 retry_after: retry_in,
-                is_overdue,
             },
-            AcquireRefusal::Backend(error) => entry.backend.wrap_error(error),
+            AcquireRefusal::Backend(error) => entry.backend.wrap_error(now, error),
             AcquireRefusal::Draining(_) => self.draining_error(&entry.backend),
         };
 

@@ -233,9 +233,10 @@ impl Engine {
             .map_err(|error| undelivered_error(granted, error))?;
 
         let state = self.state();
-        if !state.is_fresh(self.clock().now(), id) {
+        let now = self.clock().now();
+        if !state.is_fresh(now, id) {
             let backend = &state.leases.get(id)?.backend;
-            return Err(backend.wrap_error(BackendError::timeout().into()));
+            return Err(backend.wrap_error(now, BackendError::timeout().into()));
         }
         Ok(renewed)
     }

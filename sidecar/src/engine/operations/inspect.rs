@@ -1,7 +1,7 @@
 //! Inspects keys and policies, and checks fencing tokens.
 
 use pawl_lock::{
-    BackendError, BackendToken, FencingToken, Instant, Key, backend::FenceResult,
+    BackendError, BackendToken, FencingToken, Instant, Key, backend::FenceResult, slot::SlotView,
     token::LEASES_PER_HOLD,
 };
 
@@ -38,7 +38,11 @@ impl Engine {
             return Ok(info);
         }
 
-        let is_retained = self.state().is_retained(now, &backend, key);
+        // A hold without a lease either keeps the key closed, or is only retained.
+        let view = self.state().slot_view(now, &backend, key);
+        let local_reason = view.as_ref().and_then(|view| view.busy_reason);
+        let is_retained = local_reason.is_none() && view.is_some_and(|view| view.is_held);
+
         let call = backend.opened.client.inspect(key);
         let mut inspection = self
             .call_with_timeout(&backend, key, BackendOperation::Inspect, call, |_| "ok")
@@ -53,7 +57,10 @@ impl Engine {
         // If a holder may be idle, it is not certain that the key is in use: that sidecar may only
         // be retaining its hold, without a lease.
         let is_certain = !inspection.holders.iter().any(|holder| holder.may_be_idle);
+        let config = &backend.settings().slot_config;
+        let reason = inspection.busy_reason(config.lock_delay, config.order);
         Ok(KeyInfo {
+            reason: local_reason.or(reason),
             holders: inspection
                 .holders
                 .into_iter()
@@ -196,7 +203,7 @@ impl Engine {
         let summary = result.as_ref().map(summarize);
         debug_log::call(backend, Some(key), operation, elapsed, summary);
 
-        result.map_err(|error| backend.wrap_error(error.into()))
+        result.map_err(|error| backend.wrap_error(self.clock().now(), error.into()))
     }
 }
 
@@ -216,7 +223,8 @@ impl EngineState {
         };
         let holders: Vec<HolderInfo> = leases.map(to_holder).take(MAX_LISTED).collect();
 
-        (!holders.is_empty()).then_some(KeyInfo {
+        (!holders.is_empty()).then(|| KeyInfo {
+            reason: entry.slot.view(now).busy_reason,
             holders,
             waiters: entry.usage.waiters(),
             is_local: true,
@@ -224,15 +232,10 @@ impl EngineState {
         })
     }
 
-    /// Returns whether this sidecar retains a key: it holds the key at the backend without a lease,
-    /// and is not keeping it closed for an earlier owner.
-    fn is_retained(&self, now: Instant, backend: &PolicyBackend, key: &Key) -> bool {
-        let slot = backend.slots.borrow().get(key).copied();
-        let entry = slot.and_then(|slot| self.slots.get(slot));
-        entry.is_some_and(|entry| {
-            let view = entry.slot.view(now);
-            entry.usage.leases() == 0 && view.is_held && !view.is_reserved
-        })
+    /// Returns a snapshot of the key's slot, if it has one.
+    fn slot_view(&self, now: Instant, backend: &PolicyBackend, key: &Key) -> Option<SlotView> {
+        let slot = *backend.slots.borrow().get(key)?;
+        Some(self.slots.get(slot)?.slot.view(now))
     }
 
     /// Returns the leases of a slot that applications hold and that are valid at `now`.

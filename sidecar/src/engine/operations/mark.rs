@@ -237,7 +237,7 @@ impl Engine {
             let has_time = self.clock().now().saturating_add(backoff) < retry_until;
             if error.retry_advice() != RetryAdvice::Backoff || !has_time {
                 let error = Arc::unwrap_or_clone(error).with_outcome(outcome);
-                return Err(backend.wrap_error(error.into()));
+                return Err(backend.wrap_error(self.clock().now(), error.into()));
             }
 
             self.clock().sleep(backoff).await;

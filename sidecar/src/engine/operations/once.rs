@@ -97,7 +97,7 @@ impl Engine {
         let granted = match waiter.await {
             // The run may have completed in the meantime, with its `minHold` or the next holder
             // still keeping the key closed.
-            Err(held @ EngineError::Held { .. }) => {
+            Err(held) if held.is_busy() => {
                 let done = self.check_done(&backend, &key, &occurrence, started).await;
                 return Err(done.ok().flatten().unwrap_or(held));
             }

@@ -8,9 +8,8 @@ use std::{
     time::Duration,
 };
 
-use pawl_crds::conditions::reasons;
 use pawl_lock::{
-    Backend, BackendError, FencingToken, Key,
+    Backend, BackendError, FencingToken, Instant, Key,
     backend::{BackendProfile, RetryAdvice},
     slot::{RetentionStats, SlotConfig},
 };
@@ -170,19 +169,20 @@ impl PolicyBackend {
     }
 
     /// Wraps the error of a backend call, adding a retry delay for the caller.
-    pub(crate) fn wrap_error(&self, error: Arc<BackendError>) -> EngineError {
-        let retry_after = self.retry_after(&error);
+    pub(crate) fn wrap_error(&self, now: Instant, error: Arc<BackendError>) -> EngineError {
+        let retry_after = self.retry_after(now, &error);
         EngineError::Backend { error, retry_after }
     }
 
     /// Returns how long a caller should wait before retrying after `error`. This is normally the
-    /// policy's maximum backoff. It is longer if the error needs a configuration change or takes
-    /// minutes to clear.
-    pub(crate) fn retry_after(&self, error: &BackendError) -> Duration {
+    /// policy's maximum backoff. It is longer if the error needs a configuration change, and it is
+    /// the time that is left of a recovery pause.
+    pub(crate) fn retry_after(&self, now: Instant, error: &BackendError) -> Duration {
+        if let Some(until) = error.recovers_at() {
+            return until.saturating_since(now);
+        }
+
         match error.retry_advice() {
-            RetryAdvice::Backoff if error.reason() == Some(reasons::NODE_RESTARTED) => {
-                LONG_RETRY_AFTER
-            }
             RetryAdvice::Backoff => self
                 .settings
                 .borrow()

@@ -24,6 +24,7 @@ pub(crate) struct Waiter {
     pub(crate) renew: RenewMode,
     /// Whether the caller keeps an event stream open.
     pub(crate) is_attached: bool,
+    pub(crate) skips_if_held: bool,
     pub(crate) ttl: Ttl,
     pub(crate) started_at: Instant,
     pub(crate) wait_until: Instant,
@@ -72,6 +73,7 @@ impl Waiter {
             is_attached: self.is_attached || self.multi_key.is_some(),
             owner: self.owner.clone(),
             may_retain,
+            skips_if_held: self.skips_if_held,
         }
     }
 

@@ -14,7 +14,7 @@ impl EtcdStore {
         let (_, state) = self.read_scope_state(&connection).await?;
 
         let mut findings = Vec::new();
-        if let Err(error) = self.ensure_may_grant(&state) {
+        if let Some(error) = self.recovery_pause_error(&state) {
             findings.push(Finding {
                 is_fatal: true,
                 ..warning("EtcdRestored", error.to_string())

@@ -15,7 +15,11 @@ use pawl_lock::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::proto::ResponseHeader;
+use super::{EtcdStore, proto::ResponseHeader, scope_state::ScopeState, session::EtcdSession};
+
+/// The remaining time that is reported for a pause that outlasts its expected end. etcd expires
+/// leases only twice a second, and restarts their time after an election.
+const MIN_REMAINING_PAUSE: Duration = Duration::from_millis(500);
 
 /// The last restore for which a sidecar has paused grants. It is all zeros if there was none.
 #[derive(Clone, Copy, Default, Debug, Serialize, Deserialize)]
@@ -132,14 +136,41 @@ impl RestoreDetector {
     }
 }
 
-/// Builds the error for a grant that is refused during the recovery pause.
-pub(super) fn recovery_pause_error(max_ttl: Duration) -> BackendError {
-    let message = format!(
-        "etcd was restored from an older state, or replaced: nothing is granted for up to {} s, until all earlier holds have \
-         ended",
-        max_ttl.as_secs() + 1
-    );
-    BackendError::not_applied(ErrorCategory::Unavailable, message).with_reason("EtcdRestored")
+/// Returns how long the recovery pause for a policy lasts. etcd leases count in whole seconds.
+pub(super) const fn pause_length(max_ttl: Duration) -> Duration {
+    Duration::from_secs(max_ttl.as_secs() + 1)
+}
+
+impl EtcdStore {
+    /// Fails during a recovery pause, because holders that the restore forgot may still be active.
+    pub(super) async fn ensure_may_grant(&self, session: &EtcdSession) -> Result<(), BackendError> {
+        if self.scope_state.lock().paused_until_ms().is_none() {
+            return Ok(());
+        }
+
+        // The pause may have ended since the state was cached.
+        let (_, state) = self
+            .read_scope_state(&session.connection)
+            .await
+            .map_err(|error| error.with_outcome(CallOutcome::NotApplied))?;
+        self.recovery_pause_error(&state).map_or(Ok(()), Err)
+    }
+
+    /// Returns the error for a grant in this state, if it is in a recovery pause.
+    pub(super) fn recovery_pause_error(&self, state: &ScopeState) -> Option<BackendError> {
+        let wall_ms = self.connections.dialer().server_clock.unix_millis();
+        let remaining_ms = state.paused_until_ms()?.saturating_sub(wall_ms);
+        let remaining = Duration::from_millis(u64::try_from(remaining_ms).unwrap_or(0));
+        let now = self.config.clock.now();
+
+        let message = format!(
+            "etcd was restored from an older state, or replaced: nothing is granted for up to {} s, until all earlier holds have \
+             ended",
+            pause_length(self.max_ttl()).as_secs()
+        );
+        let until = now.saturating_add(remaining.max(MIN_REMAINING_PAUSE));
+        Some(BackendError::recovering(until, message).with_reason("EtcdRestored"))
+    }
 }
 
 #[cfg(test)]

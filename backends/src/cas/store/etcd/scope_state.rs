@@ -3,7 +3,7 @@
 //! | name | key | lease | value |
 //! |---|---|---|---|
 //! | base key | `pawl/base/<scope>\|` | none | a [`BaseValue`] as JSON |
-//! | pause marker | `pawl/base/<scope>\|quiet/<ttl>` | that ttl | empty |
+//! | pause marker | `pawl/base/<scope>\|quiet/<ttl>` | that ttl | its expected end, in Unix milliseconds |
 //!
 //! Every write compares the revision of the base key, which changes when a sweep raises the floor
 //! before it deletes unused records. Pause markers are written after a restore, and no grant
@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     keys,
     proto::{KeyValue, Op, PutRequest, RangeRequest},
-    restore::HandledRestore,
+    restore::{HandledRestore, pause_length},
 };
 use crate::Scope;
 
@@ -28,7 +28,7 @@ pub(super) struct ScopeState {
     /// The revision that last wrote the base key, or 0 if the key does not exist.
     pub(super) revision: i64,
     value: BaseValue,
-    is_paused: bool,
+    paused_until_ms: Option<i64>,
 }
 
 /// The value of the base key.
@@ -49,7 +49,7 @@ impl ScopeState {
             base_key: format!("pawl/base/{scope}|"),
             revision: 0,
             value: BaseValue::default(),
-            is_paused: false,
+            paused_until_ms: None,
         }
     }
 
@@ -66,7 +66,7 @@ impl ScopeState {
         let mut state = Self {
             revision: 0,
             value: BaseValue::default(),
-            is_paused: false,
+            paused_until_ms: None,
             base_key: self.base_key.clone(),
         };
 
@@ -75,7 +75,8 @@ impl ScopeState {
                 state.revision = kv.mod_revision;
                 state.value = serde_json::from_slice(&kv.value)?;
             } else {
-                state.is_paused = true;
+                let until_ms = serde_json::from_slice(&kv.value).unwrap_or(0);
+                state.paused_until_ms = state.paused_until_ms.max(Some(until_ms));
             }
         }
 
@@ -111,9 +112,10 @@ impl ScopeState {
         self.base_key.clone().into_bytes()
     }
 
-    /// Returns whether a recovery pause is in effect, so that nothing may be granted.
-    pub(super) const fn is_paused(&self) -> bool {
-        self.is_paused
+    /// Returns the expected end of the recovery pause by the server's wall clock, if one is in
+    /// effect. Nothing may be granted while this is `Some`, whatever the time is.
+    pub(super) const fn paused_until_ms(&self) -> Option<i64> {
+        self.paused_until_ms
     }
 
     /// Returns the start and the exclusive end of the range of pause markers.
@@ -121,14 +123,15 @@ impl ScopeState {
         keys::prefix_range(format!("{}quiet/", self.base_key))
     }
 
-    /// Builds the operation that writes a pause marker, which expires with `lease`.
+    /// Builds the operation that writes a pause marker at `wall_ms`. It expires with `lease`.
     ///
     /// `ttl` is the policy's maximum ttl. It is part of the key, because policies that share a
     /// scope may have different ones.
-    pub(super) fn put_pause_marker(&self, ttl: Duration, lease: i64) -> Op {
+    pub(super) fn put_pause_marker(&self, ttl: Duration, lease: i64, wall_ms: i64) -> Op {
+        let length_ms = i64::try_from(pause_length(ttl).as_millis()).unwrap_or(i64::MAX);
         Op::Put(PutRequest {
             key: format!("{}quiet/{}", self.base_key, ttl.as_millis()).into_bytes(),
-            value: Vec::new(),
+            value: wall_ms.saturating_add(length_ms).to_string().into_bytes(),
             lease,
         })
     }

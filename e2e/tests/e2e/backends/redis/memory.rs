@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use pawl_backends::redis::RedisConfig;
-use pawl_e2e::harness::{AcquireRequestExt as _, assert_extended, key};
+use pawl_e2e::harness::{AcquireRequestExt as _, assert_extended, key, release_request};
 use pawl_lock::{
     FencingToken,
-    backend::{AcquireResponse, CallOutcome, ErrorCategory, RenewResponse},
+    backend::{AcquireResponse, CallOutcome, ErrorCategory, ReleaseRequest, RenewResponse},
 };
 
 use super::fixture::{KEY, attempt, open_backend, open_backend_at, start_server};
@@ -52,9 +52,13 @@ async fn a_server_that_evicts_is_refused_unless_that_is_allowed() {
     let _: String = server.run(&["CONFIG", "SET", "maxmemory-policy", "volatile-ttl"]);
     assert!(a.backend.check().await.unwrap()[0].is_fatal);
     assert_extended(a.renew(&hold, granted.token).await);
-    let released = a.release_with_next(&hold, granted.token, attempt()).await;
+    let release = ReleaseRequest {
+        next: Some(attempt()),
+        ..release_request(&hold, granted.token)
+    };
+    let released = a.backend.release(&release).await.unwrap();
     assert!(
-        released.was_owner && matches!(released.next, Some(AcquireResponse::Busy(_))),
+        released.was_owner && released.next.is_none(),
         "{released:?}"
     );
     assert_eq!(
