@@ -1,0 +1,66 @@
+"""Finds the languages, each of which is registered by a file `client.json` in its directory."""
+
+import json
+from dataclasses import dataclass
+from pathlib import Path
+
+from .servers import ROOT
+
+FEATURES = {"close", "fork", "setenv", "unix"}
+
+
+@dataclass
+class Language:
+    name: str
+    directory: Path
+    build: list
+    quick_tests: list | None
+    """The language's own tests for `make test`, or `None` if only `make test-all` runs it."""
+    slow_tests: list
+    probes: list
+
+    @property
+    def build_directory(self):
+        return ROOT / "target/clients" / self.name
+
+    @property
+    def variables(self):
+        return {"BUILD_DIR": str(self.build_directory)}
+
+
+@dataclass
+class ProbeSpec:
+    name: str
+    language: Language
+    command: str
+    features: set
+
+
+def find_languages():
+    paths = sorted(ROOT.glob("clients/*/client.json"))
+    return {path.parent.name: _load(path) for path in paths}
+
+
+def _load(path):
+    fields = json.loads(path.read_text(encoding="utf-8"))
+    _check_names(path, "field", fields, {"build", "quickTests", "slowTests", "probes"})
+
+    language = Language(
+        name=path.parent.name,
+        directory=path.parent,
+        build=fields.get("build", []),
+        quick_tests=fields.get("quickTests"),
+        slow_tests=fields.get("slowTests", []),
+        probes=[],
+    )
+    for name, probe in fields["probes"].items():
+        features = set(probe.get("features", []))
+        _check_names(path, "field of a probe", probe, {"command", "features"})
+        _check_names(path, "feature", features, FEATURES)
+        language.probes.append(ProbeSpec(name, language, probe["command"], features))
+    return language
+
+
+def _check_names(path, what, found, known):
+    for name in set(found) - known:
+        raise SystemExit(f"{path}: `{name}` is not a {what}; use {', '.join(sorted(known))}")

@@ -1,0 +1,1 @@
+"""The scenarios, by subject. The runner imports every module of this package."""

@@ -1,0 +1,177 @@
+"""Rules 4 and 7: the four errors, the retries before a grant, and what a client ignores."""
+
+import json
+import time
+
+from ..checks import QUIET, Stopwatch, require, require_between, require_equal, wait_until
+from ..scene import scenario
+from ..scripted import expiry, grant, problem
+from .acquire import parse_duration
+
+ERRORS = [
+    (423, "held", "Held"),
+    (429, "limit_reached", "Unavailable"),
+    (503, "backend_recovering", "Unavailable"),
+    (503, "a_new_code", "Unavailable"),
+    (401, "unauthorized", "Invalid"),
+    (404, "unknown_policy", "Invalid"),
+    (422, "a_new_code", "Invalid"),
+]
+
+
+@scenario(cases=["response", "event"])
+def the_status_selects_the_error(scene, case):
+    sidecar = scene.scripted()
+    probe = scene.probe(sidecar, retryForMs=0)
+
+    for status, code, kind in ERRORS:
+        call = probe.start("lock", "k")
+        request = sidecar.expect("POST")
+        refusal = problem(status, code, reason="a_new_reason", aNewField=[{}])
+        if case == "response":
+            request.respond(status, refusal)
+        else:
+            request.send("queued", {"position": 1})
+            request.send("failed", refusal)
+            request.end()
+
+        error = call.error(kind)
+        require_equal(error["code"], code, "the code")
+        require(refusal["detail"] in error["message"], f"the message lacks the detail: {error}")
+        if kind == "Held":
+            require_equal(error["reason"], "a_new_reason", "the reason")
+            require_equal(error.get("holder"), None, "an unknown holder")
+
+
+@scenario()
+def a_response_of_another_server_is_one_of_the_four_errors(scene):
+    sidecar = scene.scripted()
+    probe = scene.probe(sidecar, retryForMs=0)
+
+    for status, kind in [(502, "Unavailable"), (404, "Invalid"), (200, "Unavailable")]:
+        call = probe.start("lock", "k")
+        sidecar.expect("POST").respond(status, "<html>not a sidecar</html>")
+        call.error(kind)
+
+
+@scenario()
+def only_unavailable_is_retried_and_with_the_rest_of_the_wait(scene):
+    sidecar = scene.scripted()
+    call = scene.probe(sidecar).start("lock", "k", waitMs=60_000)
+
+    first = sidecar.expect("POST")
+    time.sleep(QUIET)
+    first.refuse(503, "backend_unavailable")
+    sidecar.expect("POST").refuse(429, "limit_reached")
+    sidecar.expect("POST").disconnect()
+
+    last = sidecar.expect("POST")
+    require_between(parse_duration(last.body["wait"]), 45_000, 59_500, "the rest of the wait in ms")
+    last.refuse(403, "key_not_allowed")
+    call.error("Invalid")
+
+
+@scenario(seconds=3)
+def a_sidecar_may_start_late(scene):
+    """It also creates its token file only then."""
+    sidecar = scene.sidecar(start=False, sidecar={"auth": "Token"})
+    probe = scene.probe(sidecar, tokenFile=str(sidecar.token_file))
+    calls = [probe.start("lock", "a", waitMs=0), probe.start("tryLock", "b")]
+
+    time.sleep(1.5)
+    sidecar.start()
+    for call in calls:
+        require(call.result(), "the try was refused")
+
+
+@scenario(seconds=11)
+def a_missing_sidecar_is_unavailable_after_ten_seconds(scene):
+    sidecar = scene.sidecar(start=False)
+    probe = scene.probe(sidecar)
+
+    watch = Stopwatch()
+    for call in [probe.start(op, "k") for op in ("lock", "tryLock", "once")]:
+        error = call.error("Unavailable", timeout=20)
+        require_between(watch.elapsed(), 9, 14, "the time of the retries")
+        require_equal(error["code"], "no_sidecar", "the code")
+        require(str(sidecar.port) in error["message"], f"the message lacks the address: {error}")
+
+
+@scenario(seconds=21)
+def a_frozen_sidecar_is_unavailable_after_twenty_seconds(scene):
+    sidecar = scene.sidecar()
+    probe = scene.probe(sidecar)
+    sidecar.freeze()
+
+    watch = Stopwatch()
+    probe.start("lock", "k").error("Unavailable", timeout=30)
+    require_between(watch.elapsed(), 16, 25, "the time until the error")
+
+
+@scenario(seconds=23)
+def keep_alive_comments_keep_a_wait_alive(scene):
+    sidecar = scene.scripted()
+    call = scene.probe(sidecar).start("lock", "k")
+    stream = sidecar.expect("POST")
+
+    stream.send("queued", {"position": 1})
+    time.sleep(15)
+    stream.send_chunk(b":\n\n")
+    time.sleep(6.5)
+    stream.send("granted", grant())
+    call.result()
+
+
+@scenario(seconds=5)
+def time_in_the_queue_is_not_part_of_an_outage(scene):
+    sidecar = scene.scripted()
+    call = scene.probe(sidecar, retryForMs=1000).start("lock", "k")
+
+    for _ in range(2):
+        stream = sidecar.expect("POST")
+        stream.send("queued", {"position": 1})
+        time.sleep(1.5)
+        stream.disconnect()
+    sidecar.grant()
+    call.result()
+
+
+@scenario(seconds=2)
+def a_failure_right_after_queued_is_not_retried_forever(scene):
+    sidecar = scene.scripted()
+    call = scene.probe(sidecar, retryForMs=1000).start("lock", "k")
+
+    def has_given_up():
+        if not sidecar.pending.empty():
+            stream = sidecar.expect("POST")
+            stream.send("queued", {"position": 1})
+            stream.send("failed", problem(503, "backend_config"))
+            stream.end()
+        return call.has("reply")
+
+    wait_until(has_given_up, "the client gives up")
+    require_equal(call.error("Unavailable")["code"], "backend_config", "the code")
+    require_between(len(sidecar.exchanges), 2, 12, "the number of attempts in a second")
+
+
+@scenario(seconds=3)
+def unknown_fields_and_events_are_ignored(scene):
+    sidecar = scene.scripted()
+    lease = scene.probe(sidecar).start("lock", "k")
+    stream = sidecar.expect("POST")
+    noise = b": a comment\n\nevent: a_new_event\nid: 7\ndata: not JSON\n\n"
+    extra = {"aNewField": {"leaseId": None, "text": "锁"}}
+
+    stream.send_chunk(noise)
+    stream.send("granted", {**grant(ttl=2), **extra})
+    lease.result()
+
+    # An event may be split anywhere, even within a character.
+    stream.send_chunk(noise)
+    stream.send("a_new_event", {"reason": "not_owner", **expiry(0)})
+    data = json.dumps({**expiry(60), **extra}, ensure_ascii=False)
+    for byte in f"event: renewed\ndata: {data}\n\n".encode():
+        stream.send_chunk(bytes([byte]))
+
+    time.sleep(2)
+    lease.then("check").result()

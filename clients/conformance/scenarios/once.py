@@ -1,0 +1,127 @@
+"""Rule 5: `once` marks a run only after its success."""
+
+import time
+
+from ..checks import QUIET, Stopwatch, require, require_between, require_equal
+from ..scene import scenario
+
+
+def run_successfully(probe, **options):
+    """Runs the job `k`, which must not be done yet."""
+    run = probe.work("once", "k", **options)
+    run.then("finish")
+    require_equal(run.result(), {"ran": True}, "the result")
+
+
+def require_done(probe, **options):
+    run = probe.start("once", "k", **options)
+    require_equal(run.result(), {"ran": False}, "the result")
+    require(not run.has("started"), "the work has run again")
+
+
+@scenario(double=True, seconds=3)
+def a_run_without_an_occurrence_is_done_for_the_time_keep(scene):
+    probe = scene.probe()
+    probe.send("once", key="k").error("Invalid")
+
+    run_successfully(probe, keepMs=2000)
+    require_done(probe, keepMs=2000)
+    time.sleep(2.1)
+    run_successfully(probe, keepMs=2000)
+
+
+@scenario(double=True)
+def each_occurrence_runs_once(scene):
+    probe = scene.probe()
+    for occurrence in ("2027-01-30", "2027-01-31"):
+        run_successfully(probe, occurrence=occurrence)
+    for occurrence in ("2027-01-30", "2027-01-31"):
+        require_done(probe, occurrence=occurrence)
+
+
+@scenario(double=True)
+def a_waiter_takes_over_only_from_a_failed_run(scene):
+    probe = scene.probe()
+    first = probe.work("once", "k")
+    second = probe.start("once", "k")
+    probe.start("once", "k", waitMs=QUIET * 1000).error("Held")
+    require(not second.has("started"), "two runs overlap")
+
+    first.then("finish", error="boom")
+    require_equal(first.error("Work")["workError"], "boom", "the work's error")
+
+    second.event("started")
+    third = probe.start("once", "k")
+    second.then("finish")
+    require_equal((second.result(), third.result()), ({"ran": True}, {"ran": False}), "the results")
+
+
+@scenario(double=True)
+def skip_if_held_does_not_wait_for_a_run(scene):
+    probe = scene.probe()
+    probe.work("once", "k", keepMs=60_000)
+    probe.start("once", "k", keepMs=60_000, skipIfHeld=True).error("Held", timeout=3)
+
+
+@scenario()
+def a_killed_run_is_not_done(scene):
+    sidecar = scene.sidecar()
+    killed, probe = scene.probe(sidecar), scene.probe(sidecar)
+    killed.work("once", "k")
+
+    killed.process.kill()
+    run_successfully(probe, waitMs=2000)
+
+
+@scenario(double=True, seconds=3, cases=["returns", "fails"])
+def a_lost_run_is_not_done_and_keeps_the_error_of_its_work(scene, case):
+    """The sidecar would still accept the mark, because the signal comes before the deadline."""
+    probe = scene.probe()
+    run = probe.work("once", "k", maxHoldMs=4000, marginMs=2500)
+    run.event("lost")
+
+    work_error = "boom" if case == "fails" else None
+    run.then("finish", error=work_error)
+    require_equal(run.error("Lost").get("workError"), work_error, "the work's error")
+    run_successfully(probe)
+
+
+def finished_scripted_run(scene, **times):
+    """Returns a scripted sidecar, a stream, and a run whose work has just succeeded."""
+    sidecar = scene.scripted()
+    run = scene.probe(sidecar).start("once", "k")
+    stream = sidecar.grant(**times)
+    run.event("started")
+    run.then("finish")
+    return sidecar, stream, run
+
+
+@scenario()
+def the_mark_is_retried_while_the_stream_stays_open(scene):
+    sidecar, stream, run = finished_scripted_run(scene)
+
+    sidecar.expect("DELETE").refuse(503, "backend_no_answer")
+    sidecar.expect("DELETE").disconnect()
+    require(not stream.is_closed(), "the client closed the stream before the run was marked")
+
+    request = sidecar.confirm_release(stream)
+    require(request.path.endswith("?done=true"), "the last release did not mark the run")
+    require_equal(run.result(), {"ran": True}, "the result")
+
+
+@scenario(seconds=3)
+def an_unconfirmed_mark_is_an_error_by_the_deadline(scene):
+    sidecar, _, run = finished_scripted_run(scene, ttl=3)
+    watch = Stopwatch()
+
+    sidecar.expect("DELETE")
+    require_equal(run.error("Unavailable")["code"], "not_marked", "the code")
+    require_between(watch.elapsed(), 0, 4.5, "the time until the error")
+
+
+@scenario()
+def a_refused_mark_is_a_loss(scene):
+    sidecar, _, run = finished_scripted_run(scene)
+
+    sidecar.expect("DELETE").refuse(410, "lease_lost", reason="not_owner")
+    require_equal(run.error("Lost")["reason"], "not_owner", "the reason")

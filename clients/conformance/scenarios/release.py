@@ -1,0 +1,135 @@
+"""Rule 1: a release is a `DELETE`, and then the end of the stream."""
+
+import time
+
+from ..checks import QUIET, Stopwatch, require, require_between, require_equal, wait_until
+from ..scene import scenario
+from ..scripted import grant
+
+
+def scripted_lease(scene, **times):
+    """Returns a scripted sidecar, the stream of a lease that it has granted, and that lease."""
+    sidecar = scene.scripted()
+    lease = scene.probe(sidecar).start("lock", "k")
+    stream = sidecar.grant(**times)
+    lease.result()
+    return sidecar, stream, lease
+
+
+@scenario(cases=["undisturbed", "cancelled"])
+def the_stream_ends_after_the_response_to_the_delete(scene, case):
+    sidecar = scene.scripted()
+    lease = scene.probe(sidecar).start("lock", "k")
+    stream, granted = sidecar.expect("POST"), grant()
+    stream.send("granted", granted)
+    require_equal(lease.token, granted["fencingToken"], "the token")
+
+    release = lease.then("release")
+    request = sidecar.expect("DELETE")
+    require_equal(request.path, f"/v1/leases/{granted['leaseId']}", "the path")
+    if case == "cancelled":
+        release.then("cancel").result()
+
+    time.sleep(QUIET)
+    require(not request.is_closed(), "the client abandoned the DELETE")
+    require(not stream.is_closed(), "the client closed the stream before the DELETE had a response")
+
+    request.respond(204)
+    wait_until(stream.is_closed, "the client closes the stream", 3)
+    if case == "undisturbed" or "ok" in release.reply():
+        release.result()
+    else:
+        release.error("Cancelled")
+    require(not lease.has("lost"), "the release was reported as a loss")
+
+
+@scenario(double=True)
+def a_second_release_does_nothing(scene):
+    probe = scene.probe()
+    first = probe.lock("k")
+    for release in [first.then("release"), first.then("release")]:
+        release.result()
+
+    second = probe.lock("k", waitMs=1000)
+    first.release()
+    probe.start("lock", "k", waitMs=0).error("Held")
+    second.then("check").result()
+
+    require_equal(first.then("check").error("Lost")["reason"], "released", "the reason")
+    require_equal(first.then("remaining").result()["ms"], 0, "the remaining time")
+    require(not first.has("lost"), "the release was reported as a loss")
+
+
+@scenario(seconds=3)
+def a_release_without_a_response_ends_after_two_seconds(scene):
+    sidecar, stream, lease = scripted_lease(scene)
+
+    watch = Stopwatch()
+    release = lease.then("release")
+    sidecar.expect("DELETE")
+    release.result()
+    require_between(watch.elapsed(), 0, 4, "the time of the release")
+    wait_until(stream.is_closed, "the client closes the stream", 2)
+
+
+@scenario(seconds=3)
+def a_release_does_not_outlast_the_deadline(scene):
+    _, _, lease = scripted_lease(scene, ttl=2)
+    lease.event("lost")
+
+    watch = Stopwatch()
+    lease.then("release").error("Lost")
+    require_between(watch.elapsed(), 0, 1.5, "the time of a release 0.2 s before the deadline")
+
+
+@scenario()
+def a_release_reports_a_loss_that_only_the_sidecar_knew(scene):
+    sidecar, _, lease = scripted_lease(scene)
+
+    release = lease.then("release")
+    sidecar.expect("DELETE").refuse(410, "lease_lost", reason="not_owner")
+    require_equal(release.error("Lost")["reason"], "not_owner", "the reason")
+    require_equal(lease.then("release").error("Lost")["reason"], "not_owner", "the reason")
+
+
+@scenario()
+def a_killed_holder_frees_its_key_within_a_second(scene):
+    sidecar = scene.sidecar()
+    probe = scene.probe(sidecar)
+    probe.lock("k")
+
+    probe.process.kill()
+    probe.process.wait()
+    require(sidecar.acquire("k", wait=1), "the key is still held")
+
+
+@scenario(cases=["keep_alive", "close"])
+def connections_are_reused_if_the_response_allows_it(scene, case):
+    sidecar = scene.scripted()
+    probe = scene.probe(sidecar, retryForMs=0)
+
+    for _ in range(12):
+        lease = probe.start("lock", "k")
+        stream = sidecar.expect("POST")
+        stream.start_stream(keep_alive=case == "keep_alive")
+        stream.send("granted", grant())
+        lease.result()
+
+        release = lease.then("release")
+        sidecar.confirm_release(stream)
+        release.result()
+
+    if case == "keep_alive":
+        connections = {exchange.client_port for exchange in sidecar.exchanges}
+        require_between(len(connections), 2, 6, "the number of connections for 24 requests")
+
+
+@scenario()
+def an_idle_connection_that_was_closed_causes_no_error(scene):
+    sidecar = scene.sidecar()
+    probe = scene.probe(sidecar, retryForMs=0)
+    probe.lock("k").release()
+
+    sidecar.kill()
+    sidecar.start()
+    probe.lock("k").release()
