@@ -1,0 +1,56 @@
+"""ASGI middleware that lets one request for each key run at a time, across all replicas.
+
+    app.add_middleware(OneRequestPerKey, locks=pawl.AsyncClient(), key_of=account_of)
+
+A handler finds its lease in `request.state.lease`. It should send `lease.token` with its writes, or
+at least call `lease.check()` before it commits.
+"""
+
+from collections.abc import Callable
+
+from starlette.responses import PlainTextResponse
+from starlette.types import ASGIApp, Receive, Scope, Send
+
+import pawl
+
+
+class OneRequestPerKey:
+    """Holds the lock until the application has returned, and not only until it has responded.
+
+    FastAPI runs the end of a dependency with `yield`, which is where a session commits, after it
+    has sent the response. `@app.middleware("http")` would therefore release the lock too early.
+    """
+
+    def __init__(
+        self,
+        app: ASGIApp,
+        locks: pawl.AsyncClient,
+        key_of: Callable[[Scope], str | None],
+        wait: pawl.Duration = 10,
+    ) -> None:
+        self.app = app
+        self.locks = locks
+        self.key_of = key_of
+        self.wait = wait
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        key = self.key_of(scope) if scope["type"] == "http" else None
+        if key is None:
+            await self.app(scope, receive, send)
+            return
+
+        try:
+            lease = await self.locks.lock(key, wait=self.wait)
+        except (pawl.Held, pawl.Unavailable) as error:
+            status = 409 if isinstance(error, pawl.Held) else 503
+            response = PlainTextResponse("Try again later.", status, {"Retry-After": "1"})
+            await response(scope, receive, send)
+            return
+
+        # `async with lease` would cancel the request on a loss. That does not stop a handler that
+        # runs on a thread, so the lock would be released while the handler still works.
+        try:
+            scope.setdefault("state", {})["lease"] = lease
+            await self.app(scope, receive, send)
+        finally:
+            await lease.release()

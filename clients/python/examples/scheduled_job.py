@@ -1,0 +1,50 @@
+"""Runs each scheduled time of an APScheduler 3 job once, however many replicas schedule it.
+
+add_once_job(scheduler, pawl.Client(), "report", CronTrigger(hour=3, timezone="UTC"), report)
+"""
+
+from collections.abc import Callable
+from datetime import datetime, timedelta, timezone
+
+from apscheduler.schedulers.base import BaseScheduler
+from apscheduler.triggers.cron import CronTrigger
+
+import pawl
+
+# How late APScheduler may start a job.
+GRACE = timedelta(minutes=1)
+
+
+def add_once_job(
+    scheduler: BaseScheduler,
+    locks: pawl.Client,
+    key: str,
+    trigger: CronTrigger,
+    work: Callable[[pawl.Lease, datetime], object],
+) -> None:
+    """Schedules `work(lease, scheduled_at)`. If it fails in one replica, the next one runs it.
+
+    The trigger must be a `CronTrigger`, whose times are the same in every replica. Those of an
+    interval depend on when the replica started.
+    """
+
+    def run() -> None:
+        # APScheduler does not tell a job its scheduled time. The current time would not do as the
+        # name of the run, because it differs between replicas.
+        scheduled_at = last_fire_time(trigger, datetime.now(timezone.utc))
+        locks.once(key, lambda lease: work(lease, scheduled_at), occurrence=scheduled_at)
+
+    scheduler.add_job(run, trigger, id=key, misfire_grace_time=int(GRACE.total_seconds()))
+
+
+def last_fire_time(trigger: CronTrigger, now: datetime) -> datetime:
+    """Returns the latest time of `trigger` that is not after `now`."""
+    last: datetime | None = None
+    upcoming = trigger.get_next_fire_time(None, now - 2 * GRACE)
+    while upcoming and upcoming <= now:
+        last = upcoming
+        upcoming = trigger.get_next_fire_time(None, upcoming + timedelta(seconds=1))
+
+    if last is None:
+        raise RuntimeError(f"{trigger} was not due in the {2 * GRACE} before {now}")
+    return last

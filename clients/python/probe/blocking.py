@@ -1,0 +1,118 @@
+"""The conformance probe of `pawl.Client`. Each command runs on its own thread."""
+
+import contextlib
+import json
+import os
+import queue
+import sys
+import threading
+import time
+from dataclasses import dataclass, field
+
+runs_fork_hooks = True
+
+
+def register_at_fork(register=os.register_at_fork, **hooks):
+    """Lets `fork` skip the client's hook, as a server does that forks in C."""
+    hook = hooks.get("after_in_child")
+    if getattr(hook, "__module__", None) and hook.__module__.startswith("pawl"):
+        hooks["after_in_child"] = lambda: runs_fork_hooks and hook()
+    register(**hooks)
+
+
+os.register_at_fork = register_at_fork
+
+import protocol  # noqa: E402
+
+import pawl  # noqa: E402
+
+
+@dataclass
+class Call:
+    command: dict
+    lease: pawl.Lease | None = None
+    cancel: threading.Event = field(default_factory=threading.Event)
+    finishes: queue.SimpleQueue = field(default_factory=queue.SimpleQueue)
+
+    def adopt(self, lease):
+        self.lease = lease
+        lease.on_lost(self.report_loss)
+        return protocol.describe_lease(lease)
+
+    def report_loss(self, lost):
+        protocol.write_loss(self.command, lost)
+        time.sleep(self.command.get("callbackMs", 0) / 1000)
+
+    def work(self, lease):
+        protocol.write(self.command, event="started", **self.adopt(lease))
+        if error := self.finishes.get():
+            raise protocol.WorkError(error)
+
+
+class Probe:
+    def __init__(self):
+        self.client = None
+        self.calls = {}
+
+    def serve(self):
+        for line in sys.stdin.buffer:
+            command = json.loads(line)
+            call = self.calls[command["id"]] = Call(command)
+            threading.Thread(target=self.reply, args=[call], daemon=True).start()
+
+    def reply(self, call):
+        try:
+            protocol.write(call.command, ok=self.run(call) or {})
+        except Exception as error:
+            protocol.write(call.command, error=protocol.describe_error(error))
+
+    def run(self, call):
+        command, client = call.command, self.client
+        target = self.calls.get(command.get("call"))
+        options = {**protocol.options(command), "cancel": call.cancel}
+
+        match command["op"]:
+            case "client":
+                self.client = pawl.Client(**protocol.options(command))
+            case "lock":
+                return call.adopt(client.lock(protocol.key(command), **options))
+            case "tryLock":
+                lease = client.try_lock(protocol.key(command), **options)
+                return lease and call.adopt(lease)
+            case "once":
+                return {"ran": client.once(command["key"], call.work, **options).ran}
+            case "lead":
+                client.lead(command["key"], call.work, **options)
+            case "release":
+                target.lease.release()
+            case "finish":
+                target.finishes.put(command.get("error"))
+            case "cancel":
+                target.cancel.set()
+            case "resources":
+                return {"count": threading.active_count()}
+            case "fork":
+                return self.fork(command, target)
+            case _:
+                return protocol.run_common(command, client, target and target.lease)
+
+    def fork(self, command, target):
+        global runs_fork_hooks
+        runs_fork_hooks = command["hooks"]
+        if pid := os.fork():
+            return {"pid": pid}
+
+        try:
+            if target:
+                lost = protocol.loss_of(target.lease)
+                protocol.write(command, event="inherited", reason=lost and lost.reason)
+                with contextlib.suppress(pawl.Lost):
+                    target.lease.release()
+                self.client.lock(command["key"])
+            protocol.write(command, event="ready")
+            time.sleep(60)
+        finally:
+            os._exit(0)
+
+
+Probe().serve()

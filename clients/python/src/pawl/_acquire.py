@@ -1,0 +1,116 @@
+"""Acquires a lease, and retries while the sidecar is unavailable."""
+
+from __future__ import annotations
+
+import logging
+from dataclasses import replace
+
+from ._clock import now, time_until
+from ._errors import Lost, Unavailable
+from ._io import Io
+from ._lease import LeaseState
+from ._request import AcquireRequest
+from ._transport import Ended, Granted, Refused, Stream, Transport, poll_timeout
+
+# The sidecar writes to a waiting stream at least every 15 s.
+MAX_SILENCE = 20.0
+INITIAL_RETRY_DELAY = 0.05
+MAX_RETRY_DELAY = 1.0
+# How long `lead` pauses before it campaigns again.
+CAMPAIGN_DELAY = 1.0
+
+logger = logging.getLogger("pawl")
+
+
+class Acquirer:
+    """Acquires the leases of one call. Whenever it raises, it leaves no stream open."""
+
+    def __init__(
+        self, io: Io, transport: Transport, request: AcquireRequest, retry_for: float
+    ) -> None:
+        self._io = io
+        self._transport = transport
+        self._request = request
+        self._retry_for = retry_for
+        # When the current attempt last heard from the sidecar.
+        self._last_received = 0.0
+
+    async def acquire(self) -> LeaseState:
+        """Returns a lease that is held, or raises one of the four errors or `AlreadyDone`."""
+        request = self._request
+        wait_until = now() + (request.wait or 0)
+        give_up_at = None
+        delay = INITIAL_RETRY_DELAY
+
+        while True:
+            started_at = self._last_received = now()
+            try:
+                return await self._attempt(request)
+            except Unavailable as error:
+                # Time in the queue is not part of an outage, so a caller that has waited for hours
+                # still survives a restart of the sidecar.
+                is_waiting = now() < wait_until
+                failed_at = self._last_received if is_waiting else started_at
+                if give_up_at is None or failed_at - started_at > self._retry_for:
+                    give_up_at = failed_at + self._retry_for
+                    delay = INITIAL_RETRY_DELAY
+
+                if now() >= give_up_at:
+                    raise
+                logger.debug("retrying the acquire of %s: %s", ", ".join(request.keys), error)
+
+            await self._io.wait(None, min(delay, time_until(give_up_at)))
+            delay = min(2 * delay, MAX_RETRY_DELAY)
+            if request.wait is not None:
+                request = replace(request, wait=time_until(wait_until))
+
+    async def campaign(self, last_error: Lost | Unavailable | None) -> LeaseState:
+        """Acquires the lease of a leader's next term, however long the sidecar is unavailable."""
+        while True:
+            if last_error:
+                keys = ", ".join(self._request.keys)
+                work_error = last_error.__cause__
+                logger.warning(
+                    "campaigning for %s again: %s", keys, last_error, exc_info=work_error
+                )
+                await self._io.wait(None, CAMPAIGN_DELAY)
+
+            try:
+                return await self.acquire()
+            except (Lost, Unavailable) as error:
+                last_error = error
+
+    async def _attempt(self, request: AcquireRequest) -> LeaseState:
+        stream = await self._transport.open(self._io, request)
+        try:
+            grant = await self._wait_for_grant(stream)
+            state = LeaseState(self._transport, stream, request, grant)
+
+            # The process may have been paused since the grant was sent.
+            if lost := state.end():
+                await state.send_release(self._io, done=False)
+                raise lost
+            return state
+        except BaseException:
+            self._last_received = stream.last_received
+            # This leaves the queue, and releases a grant that raced with a cancellation
+            # (invariant: Cancellation).
+            stream.close()
+            raise
+
+    async def _wait_for_grant(self, stream: Stream) -> Granted:
+        while True:
+            polled_at = now()
+            match stream.next_event():
+                case Granted() as grant:
+                    return grant
+                case Refused(error):
+                    raise error
+                case Ended(_, detail):
+                    raise Unavailable(f"the sidecar granted no lease: {detail}", "no_sidecar")
+                case None if polled_at >= stream.last_received + MAX_SILENCE:
+                    message = f"the sidecar has sent nothing for {MAX_SILENCE:g} s"
+                    raise Unavailable(message, "no_sidecar")
+                case None:
+                    timeout = time_until(stream.last_received + MAX_SILENCE)
+                    await self._io.wait(stream.socket, poll_timeout(stream, timeout))

@@ -1,0 +1,151 @@
+"""The parts of the public interface that the blocking and the asyncio client share."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Generic, TypeVar
+
+from ._acquire import Acquirer
+from ._connection import Address
+from ._errors import Invalid
+from ._http import HttpTransport
+from ._io import Io
+from ._lease import LeaseState
+from ._request import AcquireRequest, Duration, to_seconds
+from ._transport import Transport
+from .testing import MemorySidecar
+
+T = TypeVar("T")
+
+DEFAULT_URL = "http://127.0.0.1:4600"
+DEFAULT_RETRY_FOR = 10.0
+
+
+@dataclass(frozen=True)
+class OnceResult(Generic[T]):
+    """The result of `once`. It is true if this call ran the work."""
+
+    ran: bool
+    """Whether this call ran the work. If not, the occurrence was already done."""
+    value: T | None = None
+    """What the work returned, if it ran."""
+
+    def __bool__(self) -> bool:
+        return self.ran
+
+
+class BaseClient:
+    """The settings and the connections of a client."""
+
+    def __init__(
+        self,
+        url: str | MemorySidecar | None = None,
+        *,
+        policy: str | None = None,
+        token_file: str | os.PathLike[str] | None = None,
+        retry_for: Duration | None = None,
+    ) -> None:
+        """Reads the settings. It does not connect, so the sidecar need not be running yet.
+
+        Args:
+            url: `http://HOST:PORT`, `unix:/PATH`, `memory:` for the process's shared test double,
+                or a test double of your own. Default: `PAWL_URL`, or else port 4600 of this host.
+            policy: The policy of calls that name none. Default: `PAWL_POLICY`, or else the
+                sidecar's only policy.
+            token_file: The file with the bearer token. Default: `PAWL_TOKEN_FILE`, or else none.
+            retry_for: How long an acquire is retried while it fails with `Unavailable`. Default:
+                10 s, or 0 with a test double.
+
+        Raises:
+            Invalid: The url or `retry_for` is invalid.
+        """
+        self._url = url or os.environ.get("PAWL_URL") or DEFAULT_URL
+        self._policy = policy or os.environ.get("PAWL_POLICY") or "-"
+        self._token_file = token_file or os.environ.get("PAWL_TOKEN_FILE")
+
+        target = MemorySidecar.shared() if self._url == "memory:" else self._url
+        self._transport: Transport
+        if isinstance(target, MemorySidecar):
+            self._transport = target._transport
+            default_retry_for = 0.0
+        else:
+            token_path = Path(self._token_file) if self._token_file else None
+            self._transport = HttpTransport(Address.parse(target), token_path)
+            default_retry_for = DEFAULT_RETRY_FOR
+
+        seconds = to_seconds("retry_for", retry_for, is_unlimited_allowed=True)
+        self._retry_for = default_retry_for if seconds is None else seconds
+
+    def close(self) -> None:
+        """Closes the idle connections. Leases are not affected, and the client remains usable."""
+        self._transport.close()
+
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}({self._url!r}, policy={self._policy!r})"
+
+    def __getstate__(self) -> dict[str, Any]:
+        """Pickles only the settings, so that a process pool's worker opens its own connections."""
+        return {
+            "url": self._url,
+            "policy": self._policy,
+            "token_file": self._token_file,
+            "retry_for": self._retry_for,
+        }
+
+    def __setstate__(self, settings: dict[str, Any]) -> None:
+        BaseClient.__init__(self, **settings)
+
+    def _acquirer(self, io: Io, request: AcquireRequest) -> Acquirer:
+        return Acquirer(io, self._transport, request, self._retry_for)
+
+
+class BaseLease:
+    """The methods of a lease that never block. They may be called from any thread."""
+
+    def __init__(self, state: LeaseState) -> None:
+        self._state = state
+
+    @property
+    def token(self) -> int:
+        """The fencing token, which is larger for every later grant of the key.
+
+        Send it with each write, and let the resource refuse smaller ones. Nothing else stops work
+        that ignores a loss, or that was paused.
+
+        Raises:
+            Invalid: The lease has several keys. Use `tokens`.
+        """
+        if len(self._state.tokens) > 1:
+            raise Invalid("each key has its own token; use lease.tokens[key]", "invalid_key")
+        return next(iter(self._state.tokens.values()))
+
+    @property
+    def tokens(self) -> Mapping[str, int]:
+        """The fencing token of each key."""
+        return dict(self._state.tokens)
+
+    @property
+    def lost(self) -> bool:
+        """Whether the work has to stop, because the lease is lost or was released.
+
+        Once it is true, it stays true.
+        """
+        return self._state.end() is not None
+
+    def check(self) -> None:
+        """Raises `Lost` unless the lease is held. It reads the clock, and sends no request."""
+        if lost := self._state.end():
+            raise lost
+
+    def remaining(self) -> float:
+        """Returns the seconds until the deadline, or 0 if the lease is lost or was released.
+
+        Each renewal moves the deadline. Use this as the timeout of calls that need the lock.
+        """
+        return self._state.remaining()
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self._state.tokens}>"

@@ -1,0 +1,70 @@
+"""The four errors. All of them can be pickled, so they can leave a process pool."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True)
+class Holder:
+    """The owner of a busy key, for display only."""
+
+    owner: str
+    """The owner's name, which by default is the name of its pod."""
+    token: int | None = None
+    """The owner's fencing token, if the sidecar knows it."""
+
+
+class PawlError(Exception):
+    """The base class of `Held`, `Lost`, `Unavailable` and `Invalid`.
+
+    Attributes:
+        code: The sidecar's error code, or one that the client adds, such as `no_sidecar`.
+    """
+
+    def __init__(self, message: str, code: str = "") -> None:
+        super().__init__(message)
+        self.code = code
+
+
+class Held(PawlError):
+    """The key was still busy when the wait ended.
+
+    Attributes:
+        reason: Why the key is busy, such as `held`, `min_hold` or `lock_delay`.
+        holder: Who has the key, if that is known.
+    """
+
+    def __init__(self, message: str, reason: str = "held", holder: Holder | None = None) -> None:
+        super().__init__(message, "held")
+        self.reason = reason
+        self.holder = holder
+
+
+class Lost(PawlError):
+    """The lease has ended, so it does not protect the work. Another caller may have the key.
+
+    If the work raised an exception of its own, that exception is in `__cause__`.
+
+    Attributes:
+        reason: One of the sidecar's reasons, such as `not_owner` or `max_hold`, or one that the
+            client adds: `deadline`, `disconnected`, `released` or `forked`.
+        keys: The keys of the lease.
+    """
+
+    def __init__(self, message: str, reason: str = "", keys: tuple[str, ...] = ()) -> None:
+        super().__init__(message, "lease_lost")
+        self.reason = reason
+        self.keys = keys
+
+
+class Unavailable(PawlError):
+    """The sidecar or its backend could not serve the call, although the client retried it."""
+
+
+class Invalid(PawlError):
+    """An argument or a setting is wrong. Repeating the call does not help."""
+
+
+class AlreadyDone(Exception):
+    """The occurrence of a `once` call is marked as done. Callers get a result instead."""

@@ -1,0 +1,204 @@
+"""The state of a lease, which both clients share: its deadline, its loss and its release."""
+
+from __future__ import annotations
+
+import os
+import threading
+from collections.abc import Callable
+
+from ._clock import now, time_until
+from ._errors import Invalid, Lost, PawlError, Unavailable
+from ._io import Io
+from ._request import AcquireRequest
+from ._transport import Ended, Extended, Granted, Stream, Transport, poll_timeout
+
+# How long a release waits for its response. Closing the stream releases the lease too.
+RELEASE_TIMEOUT = 2.0
+# How long the mark of a `once` run is retried, and at what interval.
+MARK_TIMEOUT = 10.0
+MARK_RETRY_DELAY = 0.1
+# How long to wait for the end of the stream after a release, in order to reuse its connection.
+STREAM_END_TIMEOUT = 0.25
+# The timeout of a wait for events when there is no deadline to watch any more.
+IDLE_TIMEOUT = 60.0
+
+DEADLINE = Ended("deadline", "the lease was not renewed in time, or has reached its max_hold")
+RELEASED = Ended("released", "the lease was released")
+FORKED = Ended("forked", "the lease belongs to the process that forked this one")
+
+
+class LeaseState:
+    """Decides whether a lease is held. It has no thread or timer, and any thread may call it."""
+
+    def __init__(
+        self, transport: Transport, stream: Stream, request: AcquireRequest, grant: Granted
+    ) -> None:
+        self.stream = stream
+        self.keys = request.keys
+        self.tokens = grant.tokens
+        self._transport = transport
+        self._lease_id = grant.lease_id
+        self._margin = _choose_margin(request, grant)
+        self._pid = os.getpid()
+
+        # Guards the stream and the fields below. It is never held while waiting.
+        self._mutex = threading.Lock()
+        self._deadline = grant.deadline
+        self._stream_end: Ended | None = None
+        self._loss: Ended | None = None
+        self._is_released = False
+        self._listeners: list[Callable[[], None]] = []
+
+    def poll(self) -> float | None:
+        """Reads the pending events and the clock, and reports a loss to the listeners.
+
+        Returns how long to wait for the stream before the next call, or `None` if the stream has
+        finished. The stream must be read after a loss too: the sidecar would close it once its
+        buffer is full, and so free the key while the work still runs.
+        """
+        if self._is_inherited():
+            return None
+
+        with self._mutex:
+            # Read the clock first. A pause then cannot hide a renewal that arrived in time.
+            polled_at = now()
+            while event := self.stream.next_event():
+                if isinstance(event, Extended):
+                    self._deadline = event.deadline
+                elif isinstance(event, Ended):
+                    self._stream_end = self._stream_end or event
+
+            signal_at = self._deadline - self._margin
+            if not self._has_ended():
+                self._loss = self._stream_end or (DEADLINE if polled_at >= signal_at else None)
+
+            timeout = IDLE_TIMEOUT if self._has_ended() else time_until(signal_at)
+            is_finished = self.stream.is_finished
+
+        self._notify()
+        return None if is_finished else poll_timeout(self.stream, timeout)
+
+    def subscribe(self, listener: Callable[[], None]) -> None:
+        """Calls `listener` once, when the lease is lost or released. It must not block."""
+        if self._is_inherited():
+            listener()
+            return
+
+        with self._mutex:
+            self._listeners.append(listener)
+        self._notify()
+
+    def loss(self) -> Lost | None:
+        """Returns the loss that is known so far. A release of a valid lease is not a loss."""
+        loss = FORKED if self._is_inherited() else self._loss
+        return self._error(loss) if loss else None
+
+    def end(self) -> Lost | None:
+        """Returns why the lease is not held at this instant, or `None` if it is."""
+        self.poll()
+        return self.loss() or (self._error(RELEASED) if self._is_released else None)
+
+    def remaining(self) -> float:
+        return 0.0 if self.end() else time_until(self._deadline)
+
+    def begin_release(self) -> bool:
+        """Records that the work has ended. Returns whether the caller has to release the lease."""
+        if self._is_inherited():
+            return False
+
+        self.poll()
+        with self._mutex:
+            is_first = not self._is_released
+            self._is_released = True
+
+        self._notify()
+        return is_first
+
+    async def send_release(self, io: Io, *, done: bool) -> float:
+        """Sends the `DELETE`. Returns how long to wait for the end of the stream.
+
+        A lost lease is released too, which tells the sidecar that the work has stopped. Its run is
+        never marked, because the work may have returned early for that very reason.
+
+        Raises:
+            Unavailable: The run should have been marked, and that is not confirmed.
+        """
+        try:
+            if done and not self._loss:
+                await self._mark(io)
+            else:
+                give_up_at = min(self._deadline, now() + RELEASE_TIMEOUT)
+                await self._transport.release(io, self._lease_id, done=False, give_up_at=give_up_at)
+        except Lost as lost:
+            self._loss = self._loss or Ended(lost.reason, str(lost))
+            return 0.0
+        except PawlError as error:
+            if done and not self._loss:
+                message = f"the work succeeded, but may run again, because its mark failed: {error}"
+                raise Unavailable(message, "not_marked") from None
+            return 0.0
+
+        return min(STREAM_END_TIMEOUT, time_until(self._deadline))
+
+    def report_loss(self, work_error: BaseException | None) -> None:
+        """Raises `Lost` from the work's own error, if the lease was lost before the work ended."""
+        lost = self.loss()
+        is_reported = isinstance(work_error, Lost) and work_error.keys == self.keys
+        # An interrupt, an exit or a cancellation must reach its handler unchanged.
+        is_exit = work_error is not None and not isinstance(work_error, Exception)
+
+        if lost and not is_reported and not is_exit:
+            raise lost from work_error
+
+    async def _mark(self, io: Io) -> None:
+        """Marks the run. Repeating the request is safe, also if an earlier one took effect."""
+        give_up_at = min(self._deadline, now() + MARK_TIMEOUT)
+        while True:
+            try:
+                await self._transport.release(io, self._lease_id, done=True, give_up_at=give_up_at)
+                return
+            except Unavailable:
+                self.poll()
+                if self._stream_end and self._stream_end.reason != RELEASED.reason:
+                    raise Lost(self._stream_end.detail, self._stream_end.reason) from None
+                if now() + MARK_RETRY_DELAY >= give_up_at:
+                    raise
+
+            await io.wait(None, MARK_RETRY_DELAY)
+
+    def _notify(self) -> None:
+        with self._mutex:
+            if not self._has_ended():
+                return
+            listeners, self._listeners = self._listeners, []
+
+        for listener in listeners:
+            listener()
+
+    def _has_ended(self) -> bool:
+        return self._loss is not None or self._is_released
+
+    def _is_inherited(self) -> bool:
+        # Servers such as uWSGI fork in C, without Python's hooks. Call this before taking the
+        # mutex, which another thread may have held during the fork.
+        return self._pid != os.getpid()
+
+    def _error(self, end: Ended) -> Lost:
+        message = f"the lock on {', '.join(self.keys)} is lost ({end.reason}): {end.detail}"
+        return Lost(message, end.reason, self.keys)
+
+
+def _choose_margin(request: AcquireRequest, grant: Granted) -> float:
+    # A grant has at least half of its ttl left, unless `max_hold` is shorter. Scale the margin down
+    # in that case, or the lease could be lost before the work starts.
+    if request.margin is None:
+        return min(grant.ttl, 2 * grant.expires_in) / 10
+
+    # The sidecar renews only when two thirds of the ttl are left.
+    if request.margin > grant.ttl / 2:
+        raise Invalid(
+            f"margin is {request.margin:g} s, but must be at most half of the ttl, which is "
+            f"{grant.ttl:g} s; use a smaller margin or a longer ttl",
+            "invalid_field",
+        )
+    return request.margin

@@ -1,0 +1,208 @@
+"""The transport of the test double, which keeps its locks in this process.
+
+It has no thread or timer. Each stream advances its own claim whenever it is polled.
+"""
+
+from __future__ import annotations
+
+import itertools
+import math
+import secrets
+import threading
+import unicodedata
+from collections import deque
+from dataclasses import dataclass, field
+
+from ._clock import now
+from ._errors import AlreadyDone, Held, Holder, Invalid, Lost, Unavailable
+from ._io import Io
+from ._request import AcquireRequest
+from ._transport import Ended, Event, Extended, Granted, Refused
+
+DEFAULT_TTL = 10.0
+MAX_KEY_BYTES = 253
+
+
+@dataclass(eq=False)
+class Claim:
+    """A waiter, a lease, a key that a test holds, or the rest of a lease's `min_hold`."""
+
+    policy: str
+    keys: tuple[str, ...]
+    owner: str
+    shared: bool = False
+    reason: str = "held"
+    tokens: dict[str, int] = field(default_factory=dict)
+    """Empty until the claim is granted."""
+    ends_at: float = math.inf
+
+    def covers(self, policy: str, key: str) -> bool:
+        """Returns whether the claim is for this key. The policy `-` matches every policy."""
+        return key in self.keys and (policy == self.policy or "-" in (policy, self.policy))
+
+    def conflicts_with(self, other: Claim) -> bool:
+        overlaps = any(self.covers(other.policy, key) for key in other.keys)
+        return overlaps and not (self.shared and other.shared)
+
+
+class MemoryTransport:
+    """The state of a test double. Except for those of `Transport`, its methods need the mutex."""
+
+    def __init__(self) -> None:
+        self.mutex = threading.Lock()
+        self.claims: list[Claim] = []
+        self.streams: dict[str, MemoryStream] = {}
+        self.marks: dict[tuple[str, str, str | None], float] = {}
+        self.is_failing = False
+        self._tokens = itertools.count(1)
+
+    async def open(self, io: Io, request: AcquireRequest) -> MemoryStream:
+        for key in request.keys:
+            check_key(key)
+        if request.occurrence == "":
+            raise Invalid("occurrence is empty; name the run, or leave it out", "invalid_field")
+        if request.is_once and request.occurrence is None and request.keep is None:
+            raise Invalid("keep is required without an occurrence", "invalid_field")
+
+        with self.mutex:
+            stream = MemoryStream(self, request)
+            self.claims.append(stream.claim)
+            self.streams[stream.lease_id] = stream
+        return stream
+
+    async def release(self, io: Io, lease_id: str, *, done: bool, give_up_at: float) -> None:
+        with self.mutex:
+            self.streams[lease_id].release(done)
+
+    def close(self) -> None:
+        pass
+
+    def find_blocker(self, claim: Claim) -> Claim | None:
+        """Returns a conflicting claim that is granted, or that is ahead in the queue."""
+        self.claims = [other for other in self.claims if now() < other.ends_at]
+
+        ahead = itertools.takewhile(lambda other: other is not claim, self.claims)
+        granted = (other for other in self.claims if other.tokens)
+        return next(filter(claim.conflicts_with, itertools.chain(granted, ahead)), None)
+
+    def grant(self, claim: Claim) -> None:
+        claim.tokens = {key: next(self._tokens) for key in claim.keys}
+
+
+class MemoryStream:
+    """One acquire and its lease."""
+
+    socket = None
+
+    def __init__(self, transport: MemoryTransport, request: AcquireRequest) -> None:
+        self.lease_id = secrets.token_hex(16)
+        self.claim = Claim(request.policy, request.keys, request.owner or "memory", request.shared)
+        self.loss: Ended | None = None
+        self._transport = transport
+        self._request = request
+        self._mark = (request.policy, request.keys[0], request.occurrence)
+        self._ttl = max(request.ttl or DEFAULT_TTL, request.min_hold or 0)
+        self._wait_until = now() + (0 if request.skip_if_held else request.wait or 0)
+        self._closed_until = 0.0
+        self._renew_at = math.inf
+        self._events: deque[Event] = deque()
+        self.has_ended = False
+
+    @property
+    def is_finished(self) -> bool:
+        return self.has_ended and not self._events
+
+    @property
+    def last_received(self) -> float:
+        return now()
+
+    def next_event(self) -> Event | None:
+        with self._transport.mutex:
+            if not self.has_ended:
+                if self.claim.tokens:
+                    self._advance_lease()
+                else:
+                    self._advance_waiter()
+            return self._events.popleft() if self._events else None
+
+    def interrupt(self) -> None:
+        with self._transport.mutex:
+            self._end(Ended("disconnected", "the stream was closed"))
+
+    def close(self) -> None:
+        self.interrupt()
+        with self._transport.mutex:
+            self._transport.streams.pop(self.lease_id, None)
+
+    def release(self, done: bool) -> None:
+        if self.loss:
+            raise Lost(self.loss.detail, self.loss.reason)
+
+        if done:
+            if self._transport.is_failing:
+                raise _failure()
+            self._transport.marks[self._mark] = now() + (self._request.keep or math.inf)
+        self._end(Ended("released", "the lease was released"))
+
+    def lose(self, reason: str) -> None:
+        self.loss = Ended(reason, "the test double ended the lease")
+        self._end(self.loss)
+
+    def _advance_waiter(self) -> None:
+        transport, request = self._transport, self._request
+
+        if transport.is_failing:
+            self._end(Refused(_failure()))
+        elif request.is_once and now() < transport.marks.get(self._mark, 0):
+            self._end(Refused(AlreadyDone()))
+        elif blocker := transport.find_blocker(self.claim):
+            if now() >= self._wait_until:
+                self._end(Refused(held_error(blocker)))
+        else:
+            transport.grant(self.claim)
+            self.claim.ends_at = now() + (request.max_hold or math.inf)
+            self._closed_until = now() + (request.min_hold or 0)
+
+            deadline = self._renew()
+            grant = Granted(self.lease_id, self.claim.tokens, self._ttl, deadline - now(), deadline)
+            self._events.append(grant)
+
+    def _advance_lease(self) -> None:
+        if now() >= self.claim.ends_at:
+            self.lose("max_hold")
+        elif now() >= self._renew_at:
+            self._events.append(Extended(self._renew()))
+
+    def _renew(self) -> float:
+        self._renew_at = now() + self._ttl / 3
+        return min(now() + self._ttl, self.claim.ends_at)
+
+    def _end(self, last_event: Event) -> None:
+        if self.has_ended:
+            return
+
+        self.has_ended = True
+        self._events.append(last_event)
+        self.claim.reason = "min_hold"
+        self.claim.ends_at = self._closed_until
+
+
+def held_error(blocker: Claim) -> Held:
+    holder = Holder(blocker.owner, next(iter(blocker.tokens.values()), None))
+    message = f"the key {', '.join(blocker.keys)} is held by {blocker.owner}"
+    return Held(message, blocker.reason, holder)
+
+
+def check_key(key: str) -> None:
+    """Refuses the keys that the sidecar refuses, so that an application's tests find them."""
+    has_control = any(unicodedata.category(character) == "Cc" for character in key)
+    if has_control or not 0 < len(key.encode()) <= MAX_KEY_BYTES or {".", ".."} & {*key.split("/")}:
+        raise Invalid(
+            f"the key {key!r} is refused: a key has 1 to {MAX_KEY_BYTES} bytes, no control "
+            "characters, and no segment . or ..",
+            "invalid_key",
+        )
+
+
+def _failure() -> Unavailable:
+    return Unavailable("the test double fails until recover() is called", "backend_unavailable")

@@ -1,0 +1,93 @@
+"""The interface that both the sidecar's HTTP API and the test double implement."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from socket import socket
+from typing import Protocol, TypeAlias
+
+from ._io import Io
+from ._request import AcquireRequest
+
+# How often a stream without a socket is read.
+POLL_INTERVAL = 0.005
+
+
+@dataclass(frozen=True)
+class Granted:
+    """The caller has the lease."""
+
+    lease_id: str = field(repr=False)
+    tokens: dict[str, int]
+    ttl: float
+    expires_in: float
+    """The time that was left when the sidecar sent the grant."""
+    deadline: float
+
+
+@dataclass(frozen=True)
+class Extended:
+    """The lease lasts until `deadline`."""
+
+    deadline: float
+
+
+@dataclass(frozen=True)
+class Ended:
+    """The lease is lost or released."""
+
+    reason: str
+    detail: str
+
+
+@dataclass(frozen=True)
+class Refused:
+    """The acquire has failed."""
+
+    error: Exception
+
+
+Event: TypeAlias = Granted | Extended | Ended | Refused
+
+
+class Stream(Protocol):
+    """The events of one acquire and its lease. Closing the stream cancels or releases it."""
+
+    @property
+    def socket(self) -> socket | None:
+        """The socket that becomes readable with each event, or `None` if the stream is polled."""
+
+    @property
+    def is_finished(self) -> bool:
+        """Whether `next_event` has returned the last event."""
+
+    @property
+    def last_received(self) -> float:
+        """When the sidecar last sent anything, or else when the stream was opened."""
+
+    def next_event(self) -> Event | None:
+        """Returns the next event if it has arrived. Never blocks, and never raises."""
+
+    def interrupt(self) -> None:
+        """Ends the stream, and wakes a thread that waits for it. `close` must still be called."""
+
+    def close(self) -> None:
+        """Ends the stream, and frees its resources. Nobody may be waiting for it."""
+
+
+class Transport(Protocol):
+    """Opens streams and releases leases."""
+
+    async def open(self, io: Io, request: AcquireRequest) -> Stream:
+        """Sends an acquire. Raises `Unavailable` or `Invalid` if it cannot be sent."""
+
+    async def release(self, io: Io, lease_id: str, *, done: bool, give_up_at: float) -> None:
+        """Releases a lease, and with `done` marks its run. Makes a single attempt."""
+
+    def close(self) -> None:
+        """Closes the idle connections."""
+
+
+def poll_timeout(stream: Stream, timeout: float) -> float:
+    """Shortens the timeout of a wait for `stream` if it has no socket that would end the wait."""
+    return timeout if stream.socket else min(timeout, POLL_INTERVAL)

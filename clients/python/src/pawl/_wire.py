@@ -1,0 +1,142 @@
+"""The formats of the sidecar's API: requests, events and errors."""
+
+from __future__ import annotations
+
+import json
+import math
+import time
+from datetime import datetime
+from typing import Any
+from urllib.parse import quote
+
+from ._clock import now
+from ._errors import AlreadyDone, Held, Holder, Invalid, Lost, Unavailable
+from ._request import AcquireRequest
+from ._transport import Ended, Event, Extended, Granted, Refused
+
+# The longest notice. After a `lost` event, it keeps the key closed until the lease's deadline or
+# its release (invariant: Reported expiries are binding).
+NOTICE = "1h"
+
+
+def encode_acquire(request: AcquireRequest) -> tuple[str, bytes]:
+    """Returns the path and the body of an acquire."""
+    path = f"/v1/{'once' if request.is_once else 'locks'}/{quote(request.policy, safe='')}"
+    has_one_key = len(request.keys) == 1
+    if has_one_key:
+        path += f"/{quote(request.keys[0], safe='')}"
+
+    fields = {
+        "keys": None if has_one_key else request.keys,
+        "wait": "unlimited" if request.wait == math.inf else format_duration(request.wait),
+        "skipIfHeld": request.skip_if_held or None,
+        "mode": "shared" if request.shared else None,
+        "owner": request.owner,
+        "ttl": format_duration(request.ttl),
+        "maxHold": format_duration(request.max_hold),
+        "minHold": format_duration(request.min_hold),
+        "occurrence": request.occurrence,
+        "keep": format_duration(request.keep),
+        # The policy's default may be manual renewal, which this client does not do.
+        "renew": "auto",
+        "notice": NOTICE,
+    }
+    body = {name: value for name, value in fields.items() if value is not None}
+    return path, json.dumps(body).encode()
+
+
+def format_duration(seconds: float | None) -> str | None:
+    """Rounds up to milliseconds. The API accepts no fractions, and five digits for each unit."""
+    if seconds is None:
+        return None
+
+    # Round to microseconds first, because 1.1 * 1000 is slightly more than 1100.
+    hours, millis = divmod(math.ceil(round(seconds * 1000, 3)), 3_600_000)
+    return f"{hours}h{millis // 1000}s{millis % 1000}ms"
+
+
+class EventParser:
+    """Parses the body of a `text/event-stream` response, which may arrive in any pieces."""
+
+    def __init__(self) -> None:
+        self._partial_line = b""
+        self._name = b""
+        self._data: list[bytes] = []
+
+    def feed(self, data: bytes) -> list[Event]:
+        """Returns the known events that `data` completes."""
+        *lines, self._partial_line = (self._partial_line + data).split(b"\n")
+
+        events = []
+        for line in (line.removesuffix(b"\r") for line in lines):
+            field, _, value = line.partition(b":")
+            if field == b"event":
+                self._name = value.strip()
+            elif field == b"data":
+                self._data.append(value)
+            elif not line:
+                events.append(_decode_event(self._name, b"\n".join(self._data)))
+                self._name, self._data = b"", []
+
+        return [event for event in events if event]
+
+
+def _decode_event(name: bytes, data: bytes) -> Event | None:
+    try:
+        match name:
+            case b"granted":
+                return _decode_grant(json.loads(data))
+            case b"renewed" | b"uncertain":
+                return Extended(_decode_deadline(json.loads(data)))
+            case b"lost":
+                loss = json.loads(data)
+                return Ended(loss["reason"], loss.get("detail", "the sidecar reported the loss"))
+            case b"released":
+                return Ended("released", "the lease was released")
+            case b"failed":
+                return Refused(decode_error(json.loads(data)["status"], data))
+            case _:
+                return None
+    except (ValueError, LookupError, TypeError, AttributeError):
+        # The message must not quote the data, which may contain the lease id.
+        return Ended("disconnected", f"the event {name.decode()} is malformed")
+
+
+def _decode_grant(grant: Any) -> Granted:
+    tokens = {each["key"]: int(each["fencingToken"]) for each in grant.get("grants", [grant])}
+    ttl, expires_in = grant["ttlMs"] / 1000, grant["expiresInMs"] / 1000
+    return Granted(grant["leaseId"], tokens, ttl, expires_in, _decode_deadline(grant))
+
+
+def _decode_deadline(event: Any) -> float:
+    """Returns the earlier of an event's arrival plus `expiresInMs`, and its `validUntil`.
+
+    The first is too late if the event was delayed, and the second if the wall clock was set back.
+    """
+    valid_until = datetime.fromisoformat(event["validUntil"].replace("Z", "+00:00")).timestamp()
+
+    # In this order, a pause between the two clock reads can only make the deadline earlier.
+    arrived_at = now()
+    return arrived_at + min(float(event["expiresInMs"]) / 1000, valid_until - time.time())
+
+
+def decode_error(status: int, body: bytes) -> Exception:
+    """Converts an error response. The status decides, so that new codes need no new client."""
+    try:
+        problem = dict(json.loads(body))
+    except (ValueError, TypeError):
+        problem = {}
+
+    code = problem.get("code", f"http_{status}")
+    detail = problem.get("detail", f"the response has the status {status}")
+    if code == "already_done":
+        return AlreadyDone()
+    if status == 423:
+        found = problem.get("holder")
+        holder = Holder(found["owner"], found.get("fencingToken")) if found else None
+        return Held(detail, problem.get("reason", "held"), holder)
+    if status == 410:
+        return Lost(detail, problem.get("reason", code))
+    if status in (408, 429) or status >= 500:
+        return Unavailable(detail, code)
+    return Invalid(detail, code)

@@ -1,0 +1,128 @@
+"""What the conformance suite cannot see of `AsyncClient`, above all how it cancels tasks."""
+
+import asyncio
+import sys
+import time
+
+import pytest
+
+import pawl
+
+needs_cancellation_counts = pytest.mark.skipif(sys.version_info < (3, 11), reason="needs 3.11")
+
+
+def test_a_loss_cancels_the_block_which_keeps_the_key_during_its_cleanup(sidecar):
+    async def main():
+        with pytest.raises(pawl.Lost) as raised:
+            async with pawl.AsyncClient(sidecar.url).lock("k", max_hold=4, margin=3.5):
+                try:
+                    await asyncio.sleep(10)
+                finally:
+                    await asyncio.sleep(0.1)
+                    assert not sidecar.acquire("k")
+
+        assert raised.value.__cause__ is None
+        assert sidecar.acquire("k")
+
+    asyncio.run(main())
+
+
+@needs_cancellation_counts
+def test_the_task_is_not_cancelled_after_the_block(double):
+    async def main():
+        for pause in (None, 10):
+            with pytest.raises(pawl.Lost):
+                async with pawl.AsyncClient(double).lock("k") as lease:
+                    double.lose("k")
+                    assert lease.lost
+                    if pause:
+                        await asyncio.sleep(pause)
+
+            await asyncio.sleep(0.01)
+            assert asyncio.current_task().cancelling() == 0
+
+    asyncio.run(main())
+
+
+@needs_cancellation_counts
+def test_a_loss_does_not_hide_another_cancellation(double):
+    async def main():
+        async with pawl.AsyncClient(double).lock("k"):
+            double.lose("k")
+            try:
+                await asyncio.sleep(10)
+            finally:
+                asyncio.current_task().cancel()
+                await asyncio.sleep(10)
+
+    with pytest.raises(asyncio.CancelledError):
+        asyncio.run(main())
+
+
+def test_nested_blocks_report_the_outer_loss(double):
+    async def main():
+        locks = pawl.AsyncClient(double)
+        async with locks.lock("outer"), locks.lock("inner"):
+            double.lose("outer")
+            await asyncio.sleep(10)
+
+    with pytest.raises(pawl.Lost, match="outer"):
+        asyncio.run(main())
+    assert pawl.Client(double).try_lock("inner")
+
+
+def test_the_end_of_the_loop_releases_the_leases_of_its_tasks(sidecar):
+    locks = pawl.AsyncClient(sidecar.url)
+
+    async def main():
+        started = asyncio.Event()
+
+        async def work(lease):
+            started.set()
+            await asyncio.sleep(10)
+
+        task = asyncio.create_task(locks.lead("k", work))
+        await started.wait()
+        return task
+
+    # The second loop reuses the connections of the first.
+    for _ in range(2):
+        assert asyncio.run(main()).cancelled()
+        assert sidecar.overview()["leaseCount"] == 0
+
+
+def test_a_blocked_loop_keeps_its_lease(sidecar):
+    async def main():
+        async with pawl.AsyncClient(sidecar.url).lock("k", ttl=1.5) as lease:
+            time.sleep(2)
+            lease.check()
+            await asyncio.sleep(0.01)
+
+    asyncio.run(main())
+
+
+def test_a_thread_may_check_the_lease(double):
+    def work(lease):
+        lease.check()
+        double.lose("k")
+        return lease.lost
+
+    async def main():
+        lease = await pawl.AsyncClient(double).lock("k")
+        assert not await lease.wait_lost(0.01)
+        assert await asyncio.to_thread(work, lease)
+        assert await lease.wait_lost()
+        with pytest.raises(pawl.Lost):
+            await lease.release()
+
+    asyncio.run(main())
+
+
+def test_the_result_of_lock_serves_one_block(double):
+    async def main():
+        pending = pawl.AsyncClient(double).lock("k", shared=True)
+        async with pending:
+            with pytest.raises(pawl.Invalid, match="call lock"):
+                await pending.__aenter__()
+
+    asyncio.run(main())

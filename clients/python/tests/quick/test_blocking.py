@@ -1,0 +1,201 @@
+"""What the conformance suite cannot see of `Client`, because it is specific to Python."""
+
+import multiprocessing
+import queue
+import signal
+import subprocess
+import sys
+from concurrent.futures import ProcessPoolExecutor
+from datetime import date, datetime, timedelta, timezone
+from pathlib import Path
+
+import pytest
+
+import pawl
+
+
+def test_a_block_releases_its_lease_and_passes_an_error_on(double):
+    locks = pawl.Client(double)
+    with pytest.raises(KeyError), locks.lock("k"):
+        raise KeyError
+
+    assert locks.try_lock("k")
+
+
+def test_leaving_a_block_reports_the_loss_from_the_error_of_the_work(double):
+    with pytest.raises(pawl.Lost) as raised, pawl.Client(double).lock("k"):
+        double.lose("k")
+        raise KeyError
+
+    assert isinstance(raised.value.__cause__, KeyError)
+
+
+def test_the_error_of_check_leaves_the_block_unchanged(double):
+    with pytest.raises(pawl.Lost) as raised, pawl.Client(double).lock("k") as lease:
+        double.lose("k")
+        lease.check()
+
+    assert raised.value.__cause__ is None
+    assert raised.traceback[-1].name == "check"
+
+
+@pytest.mark.parametrize("exit", [KeyboardInterrupt, SystemExit])
+def test_a_loss_does_not_hide_an_exit(double, exit):
+    with pytest.raises(exit), pawl.Client(double).lock("k"):
+        double.lose("k")
+        raise exit
+
+
+def test_a_block_is_not_entered_with_a_lost_lease(double):
+    lease = pawl.Client(double).try_lock("k")
+    double.lose("k")
+
+    with pytest.raises(pawl.Lost), lease:
+        pytest.fail("the block has run")
+
+
+def test_wait_lost_and_on_lost_report_a_loss_also_afterwards(double):
+    lease = pawl.Client(double).lock("k", max_hold=0.5)
+    losses = queue.SimpleQueue()
+    lease.on_lost(losses.put)
+
+    assert not lease.wait_lost(0)
+    assert lease.wait_lost()
+    lease.on_lost(losses.put)
+    assert [losses.get(timeout=5).keys for _ in range(2)] == [("k",)] * 2
+
+
+def test_a_loop_over_a_released_lease_ends(double):
+    with pawl.Client(double).lock("k") as lease:
+        assert not lease.lost
+
+    assert lease.lost and lease.wait_lost()
+
+
+def test_an_interrupt_leaves_the_queue(sidecar):
+    def interrupt(*_):
+        if sidecar.overview()["waiters"] == 1:
+            raise KeyboardInterrupt
+
+    sidecar.acquire("k")
+    previous = signal.signal(signal.SIGALRM, interrupt)
+    signal.setitimer(signal.ITIMER_REAL, 0.2, 0.2)
+    try:
+        # The traceback keeps the frames alive, so the garbage collector cannot close the stream.
+        with pytest.raises(KeyboardInterrupt) as _raised:
+            pawl.Client(sidecar.url).lock("k", wait=10)
+    finally:
+        signal.setitimer(signal.ITIMER_REAL, 0)
+        signal.signal(signal.SIGALRM, previous)
+
+    sidecar.wait_for_waiters(0)
+
+
+def test_once_returns_the_value_of_the_work(double):
+    locks = pawl.Client(double)
+
+    first, second = (locks.once("k", lambda lease: 0, keep=60) for _ in range(2))
+    assert (bool(first), first.value) == (True, 0)
+    assert (bool(second), second.value) == (False, None)
+
+
+def test_once_marks_neither_a_coroutine_nor_work_that_released_its_lease(double):
+    async def coroutine(lease):
+        pass
+
+    locks = pawl.Client(double)
+    with pytest.raises(pawl.Invalid, match="AsyncClient"):
+        locks.once("k", coroutine, keep=60)
+    with pytest.raises(pawl.Lost, match="released"):
+        locks.once("k", pawl.Lease.release, keep=60)
+
+    assert locks.once("k", lambda lease: None, keep=60)
+
+
+@pytest.mark.parametrize(
+    ("occurrence", "name"),
+    [
+        (date(2027, 1, 31), "2027-01-31"),
+        (datetime(2027, 1, 31, 4, tzinfo=timezone(timedelta(hours=1))), "2027-01-31T03:00:00Z"),
+    ],
+)
+def test_a_date_names_an_occurrence(double, occurrence, name):
+    locks = pawl.Client(double)
+    assert locks.once("k", lambda lease: None, occurrence=occurrence)
+    assert not locks.once("k", lambda lease: None, occurrence=name)
+
+
+def test_lead_passes_on_the_loss_of_another_lock(double):
+    locks = pawl.Client(double)
+
+    def work(lease):
+        with locks.lock("other"):
+            double.lose("other")
+
+    with pytest.raises(pawl.Lost, match="other"):
+        locks.lead("k", work)
+
+
+@pytest.mark.parametrize("wait", ["5s", True, float("nan")])
+def test_a_duration_is_a_number_or_a_timedelta(double, wait):
+    with pytest.raises(pawl.Invalid, match="wait must be a timedelta"):
+        pawl.Client(double).lock("k", wait=wait)
+
+
+@pytest.mark.parametrize("key", [42, b"k", ["k", None], "\ud800"])
+def test_a_key_is_a_valid_string(double, key):
+    with pytest.raises(pawl.Invalid, match="key"):
+        pawl.Client(double).lock(key)
+
+
+def test_a_misspelled_option_is_refused(double):
+    with pytest.raises(TypeError, match="'timeout'"):
+        pawl.Client(double).lock("k", timeout=5)
+
+
+def test_several_keys_have_no_single_token(double):
+    with pawl.Client(double).lock(["a", "b"]) as lease, pytest.raises(pawl.Invalid):
+        _ = lease.token
+
+
+def test_reset_forgets_everything(double):
+    locks = pawl.Client(double)
+    lease = locks.lock("leased", min_hold=60)
+    locks.once("job", lambda lease: None, keep=60)
+    double.hold("held")
+    double.fail()
+
+    double.reset()
+    assert lease.lost
+    assert locks.try_lock(["leased", "held"]) and locks.once("job", lambda lease: None, keep=60)
+
+
+def lock_in_worker(locks, key):
+    with locks.lock(key, wait=0) as lease:
+        return lease.token
+
+
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
+@pytest.mark.parametrize("method", ["fork", "spawn"])
+def test_clients_and_errors_cross_a_process_pool(sidecar, method):
+    context = multiprocessing.get_context(method)
+    with (
+        pawl.Client(sidecar.url) as locks,
+        locks.lock("parent", owner="the parent") as lease,
+        ProcessPoolExecutor(1, context) as pool,
+    ):
+        assert pool.submit(lock_in_worker, locks, "child").result()
+        held = pool.submit(lock_in_worker, locks, "parent").exception()
+
+    assert (held.code, held.reason) == ("held", "held")
+    assert held.holder == pawl.Holder("the parent", lease.token)
+
+
+def test_importing_starts_no_thread_and_opens_no_descriptor():
+    script = """if True:
+        import os, threading
+        before = os.listdir("/proc/self/fd")
+        import pawl, pawl.testing
+        assert (threading.active_count(), os.listdir("/proc/self/fd")) == (1, before)
+    """
+    subprocess.run([sys.executable, "-c", script], cwd=Path(pawl.__file__).parents[1], check=True)

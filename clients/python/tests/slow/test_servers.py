@@ -1,0 +1,105 @@
+"""Runs the clients in real application servers."""
+
+import json
+import os
+import signal
+import sys
+import sysconfig
+import urllib.error
+import urllib.request
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+from conformance.checks import TIMEOUT
+from conformance.servers import Server, reserve_port
+
+PROJECT = Path(__file__).parents[2]
+PATHS = [PROJECT / "src", PROJECT / "examples", PROJECT / "tests/slow/apps"]
+PATHS.append(sysconfig.get_path("purelib"))
+
+# A worker that is still starting misses SIGTERM, and is killed only after the graceful timeout.
+GUNICORN = "{python} -m gunicorn --bind 127.0.0.1:{port} --graceful-timeout 2 wsgi:application"
+# Unless it is asked to, uWSGI calls none of Python's hooks when it forks.
+UWSGI = "uwsgi --plugin python3 --http-socket 127.0.0.1:{port} --module wsgi --master --die-on-term"
+COMMANDS = {
+    "gunicorn-prefork": f"{GUNICORN} --preload --workers 3",
+    "gunicorn-threads": f"{GUNICORN} --preload --workers 2 --threads 4",
+    # With one worker, a wait that did not yield would block the holder forever.
+    "gunicorn-gevent": f"{GUNICORN} --worker-class gevent",
+    "gunicorn-gevent-patched-after-import": f"{GUNICORN} --worker-class gevent --preload",
+    "uwsgi-prefork": f"{UWSGI} --processes 3",
+    "uwsgi-threads": f"{UWSGI} --processes 2 --threads 4",
+    "uvicorn": "{python} -m uvicorn --port {port} --workers 2 asgi:application",
+}
+
+
+class ApplicationServer(Server):
+    def start(self, name, sidecar):
+        self.counter = self.directory / "counter"
+        self.counter.write_text("0")
+        variables = {
+            "PAWL_URL": sidecar.url,
+            "PYTHONPATH": os.pathsep.join(map(str, PATHS)),
+            # gunicorn keeps a control socket there.
+            "HOME": str(self.directory),
+        }
+
+        with reserve_port() as reservation:
+            self.port = reservation.getsockname()[1]
+            words = COMMANDS[name].split()
+            command = [word.format(python=sys.executable, port=self.port) for word in words]
+            self._spawn(command, lambda: self.get("/") is None, variables)
+        return self
+
+    def __exit__(self, *exception):
+        # Only a graceful exit ends the workers too.
+        try:
+            if self.process:
+                self.terminate()
+                self.process.wait(4 * TIMEOUT)
+        finally:
+            print(self.log())
+            super().__exit__(*exception)
+
+    def get(self, path):
+        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        with opener.open(f"http://127.0.0.1:{self.port}{path}", timeout=2 * TIMEOUT) as response:
+            return json.load(response)
+
+
+@pytest.mark.parametrize("name", COMMANDS)
+def test_locks_work_in_the_server(sidecar, name):
+    with ApplicationServer() as server:
+        server.start(name, sidecar)
+
+        # No update is lost. Under uvicorn, each one is written after its response.
+        with ThreadPoolExecutor(8) as pool:
+            list(pool.map(server.get, ["/increment"] * 40))
+        assert sidecar.acquire("counter", wait=5)
+        assert server.counter.read_text() == "40"
+
+        # A worker cannot release the lease that it inherited.
+        if "--preload" in COMMANDS[name] or name.startswith("uwsgi"):
+            assert server.get("/release_startup") == "forked"
+            assert not sidecar.acquire("startup")
+
+        # The loss signal arrives. After a stall, the sidecar's own event may come first.
+        assert server.get("/outlast") in ("deadline", "max_hold")
+
+        # The key of a killed worker is free, although its siblings live on.
+        worker = server.get("/keep")
+        assert not sidecar.acquire("kept")
+        os.kill(worker, signal.SIGKILL)
+        assert sidecar.acquire("kept", wait=2)
+
+
+def test_the_middleware_refuses_a_request_whose_key_stays_busy(sidecar):
+    with ApplicationServer() as server:
+        server.start("uvicorn", sidecar)
+        sidecar.acquire("counter")
+
+        with pytest.raises(urllib.error.HTTPError) as raised:
+            server.get("/increment")
+        with raised.value as response:
+            assert (response.status, server.counter.read_text()) == (409, "0")
