@@ -86,6 +86,16 @@ def a_lease_outlives_its_ttl(scene):
     require(not lease.has("lost"), "the lease was reported as lost")
 
 
+@scenario(seconds=5)
+def a_waiter_with_a_longer_ttl_does_not_end_a_lease(scene):
+    """The sidecar then renews its hold less often, but must still report renewals in time."""
+    probe = scene.probe()
+    lease = probe.lock("k", ttlMs=2000)
+
+    probe.start("lock", "k", ttlMs=30_000, waitMs=4000).error("Held")
+    lease.then("check").result()
+
+
 @scenario(double=True, seconds=5)
 def a_paused_process_reads_its_renewals_before_it_declares_a_loss(scene):
     probe = scene.probe()
