@@ -461,10 +461,9 @@ components:
       pattern: "^[0-9a-f]{32}$"
     Duration:
       type: string
-      description: A Gateway-API duration (GEP-2257).
-      maxLength: 28
-      pattern: "^([0-9]{1,5}(h|m|s|ms)){1,4}$"
-      examples: [250ms, 10s, 1h30m]
+      description: Numbers with units, which add up. A day is 24 hours. Rounded down to milliseconds.
+      pattern: "^([0-9]+([.][0-9]+)?(d|h|m|s|ms))+$"
+      examples: [250ms, 1.5s, 10s, 1h30m]
     FencingToken:
       type: integer
       description: Larger for every later grant of the key. Exact in a double.

@@ -91,7 +91,7 @@ impl FromStr for ApiDuration {
 
 impl fmt::Display for ApiDuration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(&duration::display(self.as_std()), f)
+        fmt::Display::fmt(&DurationSyntax::GatewayApi.display(self.as_std()), f)
     }
 }
 
@@ -174,21 +174,22 @@ mod tests {
     fn invalid_durations_return_specific_errors() {
         use ParseDurationError::*;
 
+        let syntax = DurationSyntax::GatewayApi;
         for (text, error) in [
             ("", Empty),
             ("s", NoDigits),
             ("-1s", NoDigits),
             ("+1s", NoDigits),
             (" 1s", NoDigits),
-            ("1.5s", NoUnit),
-            ("1 s", NoUnit),
-            ("10", NoUnit),
-            ("1h30", NoUnit),
+            ("1.5s", Fraction),
+            ("1 s", NoUnit(syntax)),
+            ("10", NoUnit(syntax)),
+            ("1h30", NoUnit(syntax)),
             ("١s", NoDigits),
-            ("1d", UnknownUnit),
-            ("1us", UnknownUnit),
-            ("1S", UnknownUnit),
-            ("1sm", UnknownUnit),
+            ("1d", UnknownUnit(syntax)),
+            ("1us", UnknownUnit(syntax)),
+            ("1S", UnknownUnit(syntax)),
+            ("1sm", UnknownUnit(syntax)),
             ("1s ", NoDigits),
             ("123456s", TooManyDigits),
             ("1h1m1s1ms1ms", TooManyComponents),

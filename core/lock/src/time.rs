@@ -85,7 +85,7 @@ pub struct Ttl(u32);
 
 /// The error for a duration that is outside the range of a [`Ttl`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("a ttl must be from 100ms to 1h, not {}ms", .0.as_millis())]
+#[error("a ttl must be from 100ms to 1h, not {}", crate::duration::display(*.0))]
 pub struct InvalidTtlError(Duration);
 
 impl Ttl {

@@ -3,9 +3,9 @@
 
 use std::{fmt, time::Duration};
 
-use pawl_crds::ApiDuration;
 use pawl_lock::{
     FencingToken, Key, Occurrence, Owner,
+    duration::{self, DurationSyntax},
     lease::{LockMode, RenewMode},
 };
 use serde::de::{Deserializer, MapAccess, Visitor};
@@ -273,8 +273,7 @@ fn parse_string(value: &Value) -> Result<&str, String> {
 }
 
 pub(super) fn parse_duration(value: &Value) -> Result<Duration, String> {
-    let duration: ApiDuration = parse_string(value)?.parse().map_err(invalid_value)?;
-    Ok(duration.as_std())
+    duration::parse(parse_string(value)?, DurationSyntax::Lenient).map_err(invalid_value)
 }
 
 /// Parses a string that must be one of `choices`, and returns the value paired with it.

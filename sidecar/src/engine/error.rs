@@ -187,16 +187,24 @@ fn describe_busy_key(reason: BusyReason, holder: Option<&Holder>) -> String {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FieldError {
     /// The duration is shorter than allowed.
-    #[error("is shorter than {}ms", min.as_millis())]
+    #[error("is shorter than {}", pawl_lock::duration::display(*min))]
     TooShort {
         /// The shortest allowed duration.
         min: Duration,
     },
     /// The duration is longer than allowed.
-    #[error("is longer than {}ms", max.as_millis())]
+    #[error("is longer than {}", pawl_lock::duration::display(*max))]
     TooLong {
         /// The longest allowed duration.
         max: Duration,
+    },
+    /// The duration is longer than the policy allows.
+    #[error("is longer than {}, the policy's {limit}", pawl_lock::duration::display(*max))]
+    AbovePolicyLimit {
+        /// The longest allowed duration.
+        max: Duration,
+        /// The field of the policy that sets it, such as `lease.maxTtl`.
+        limit: &'static str,
     },
     /// A `once` run without an occurrence lacks `keep`, or exceeds the limit for such runs.
     #[error("is required without an occurrence, and then at most {max_days} days")]

@@ -115,11 +115,11 @@ impl AcquireOptions {
 
         let min_hold = match (self.mode, self.min_hold) {
             (LockMode::Exclusive, None) => settings.min_hold,
-            (LockMode::Exclusive, Some(requested)) => check_range(
+            (LockMode::Exclusive, Some(requested)) => check_policy_range(
                 "minHold",
                 requested,
                 Duration::ZERO,
-                settings.max_ttl.as_duration(),
+                ("lease.maxTtl", settings.max_ttl.as_duration()),
             )?,
             (LockMode::Shared, None) if self.once.is_none() => Duration::ZERO,
             (LockMode::Shared, _) => return Err(EngineError::NotExclusive),
@@ -135,7 +135,10 @@ impl AcquireOptions {
             settings.max_wait
         };
         let wait = match self.wait {
-            Some(requested) => check_range("wait", requested, Duration::ZERO, max_wait)?,
+            Some(requested) => {
+                let limit = ("acquire.maxWait", max_wait);
+                check_policy_range("wait", requested, Duration::ZERO, limit)?
+            }
             // A dead holder's key is free after one ttl and the lock delay. The second ttl covers
             // a dead waiter's turn, and the time until the next poll.
             None if self.skips_if_held => {
@@ -182,8 +185,23 @@ pub(super) fn check_ttl(ttl: Duration, backend: &PolicyBackend) -> Result<Ttl, E
     let backend_min = backend.opened.profile.min_ttl.max(Ttl::MIN);
     let min_ttl = backend_min.min(settings.ttl).as_duration();
 
-    let ttl = check_range("ttl", ttl, min_ttl, settings.max_ttl.as_duration())?;
-    Ok(Ttl::nearest(ttl))
+    let limit = ("lease.maxTtl", settings.max_ttl.as_duration());
+    check_policy_range("ttl", ttl, min_ttl, limit).map(Ttl::nearest)
+}
+
+/// Like [`check_range`], for a maximum that the policy sets in its field `limit`.
+fn check_policy_range(
+    field: &'static str,
+    value: Duration,
+    min: Duration,
+    (limit, max): (&'static str, Duration),
+) -> Result<Duration, EngineError> {
+    if value > max {
+        let problem = FieldError::AbovePolicyLimit { max, limit };
+        return Err(EngineError::Invalid { field, problem });
+    }
+
+    check_range(field, value, min, max)
 }
 
 /// Validates a requested `maxHold` against the policy's limit.
@@ -191,8 +209,8 @@ pub(super) fn check_max_hold(
     max_hold: Duration,
     backend: &PolicyBackend,
 ) -> Result<Duration, EngineError> {
-    let limit = backend.settings.borrow().max_hold;
-    check_range("maxHold", max_hold, Ttl::MIN.as_duration(), limit)
+    let limit = ("lease.maxHold", backend.settings.borrow().max_hold);
+    check_policy_range("maxHold", max_hold, Ttl::MIN.as_duration(), limit)
 }
 
 /// Returns `value` if it is within `min..=max`, and otherwise an error that names `field`.

@@ -137,10 +137,10 @@ fn invalid_ttl_is_422_with_the_field_the_limit_and_an_example() {
         ("\"-1s\"", "digits before each unit"),
         ("\"0s\"", "shorter than 100ms"),
         ("\"99ms\"", "shorter than 100ms"),
-        ("\"6m\"", "longer than 300000ms"),
+        ("\"6m\"", "longer than 5m, the policy's lease.maxTtl"),
         ("\"soon\"", "digits before each unit"),
         ("\"\"", "empty"),
-        ("\"1.5s\"", "unit"),
+        ("\"1.5\"", "unit"),
         ("10", "is a number and not a text"),
         ("[\"1s\"]", "is a list and not a text"),
     ] {
@@ -175,7 +175,7 @@ fn a_wait_above_the_policys_maximum_is_422() {
         body["detail"]
             .as_str()
             .unwrap()
-            .contains("longer than 60000ms"),
+            .contains("longer than 1m, the policy's acquire.maxWait"),
         "{body}"
     );
 

@@ -104,7 +104,7 @@ fn values_must_have_the_type_of_their_field() {
             .collect()
     );
 
-    for invalid in ["-1s", "1", "1.5s", "1 s", "", "1d", "999999s", "s"] {
+    for invalid in ["-1s", "1", "1.s", ".5s", "1 s", "", "1w", "5000d", "s"] {
         let error = parse_error(format!("{{\"ttl\":\"{invalid}\"}}")).to_string();
         assert!(
             error.starts_with("ttl is refused") && error.ends_with("for example \"10s\""),
@@ -146,5 +146,21 @@ fn fencing_tokens_must_be_integers_in_range() {
         let body = parse(format!("{{\"fencingToken\":{text}}}"), ApiVerb::Fence);
         let token = body.ok().and_then(|body| body.fencing_token);
         assert_eq!(token.map(FencingToken::get), expected, "{text}");
+    }
+}
+
+#[test]
+fn durations_take_days_fractions_and_any_number_of_digits() {
+    for (text, millis) in [
+        ("7d", 604_800_000),
+        ("1.5s", 1_500),
+        ("120000ms", 120_000),
+        ("0.5d1h1m1s1ms", 46_861_001),
+        ("0.0019s", 1),
+        ("0.999999999999999999999999999999h", 3_599_999),
+        ("000000000000000000000000000001s", 1_000),
+    ] {
+        let parsed = parse_duration(&text.into());
+        assert_eq!(parsed, Ok(Duration::from_millis(millis)), "{text}");
     }
 }

@@ -176,15 +176,16 @@ fn the_policy_bounds_the_options_of_an_acquire() {
             ttl: Some(ttl),
             ..AcquireOptions::default()
         };
+        let above = |limit, max| FieldError::AbovePolicyLimit { max, limit };
 
         let max = seconds(5);
         assert_eq!(
             problem(ttl(seconds(6))),
-            ("ttl", FieldError::TooLong { max })
+            ("ttl", above("lease.maxTtl", max))
         );
         assert_eq!(
             problem(ttl(Duration::MAX)),
-            ("ttl", FieldError::TooLong { max })
+            ("ttl", above("lease.maxTtl", max))
         );
 
         let min = Duration::from_millis(100);
@@ -194,7 +195,10 @@ fn the_policy_bounds_the_options_of_an_acquire() {
         );
 
         let max = seconds(3);
-        assert_eq!(problem(wait_secs(4)), ("wait", FieldError::TooLong { max }));
+        assert_eq!(
+            problem(wait_secs(4)),
+            ("wait", above("acquire.maxWait", max))
+        );
 
         let max_hold = |hold| AcquireOptions {
             max_hold: Some(hold),
@@ -203,7 +207,7 @@ fn the_policy_bounds_the_options_of_an_acquire() {
         let max = seconds(8);
         assert_eq!(
             problem(max_hold(seconds(9))),
-            ("maxHold", FieldError::TooLong { max })
+            ("maxHold", above("lease.maxHold", max))
         );
         assert_eq!(
             problem(max_hold(Duration::ZERO)),
