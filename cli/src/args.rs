@@ -16,6 +16,7 @@ Exit codes:
   69   no sidecar, or no backend
   75   the key is busy
   76   the lock was lost, the run is not marked as done, or the token is stale
+  124  the run reached --max-hold
   126  the command cannot be executed
   127  the command is not found";
 

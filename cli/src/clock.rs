@@ -32,3 +32,21 @@ pub(crate) fn wall_time() -> jiff::Timestamp {
 pub(crate) fn time_until(instant: Instant) -> Duration {
     instant.saturating_since(now())
 }
+
+/// Serializes an instant for another process on this machine, with `#[serde(with = …)]`.
+pub(crate) mod as_nanos {
+    use pawl_lock::Instant;
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    #[expect(
+        clippy::trivially_copy_pass_by_ref,
+        reason = "serde passes a reference"
+    )]
+    pub(crate) fn serialize<S: Serializer>(instant: &Instant, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_u64(instant.as_nanos())
+    }
+
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Instant, D::Error> {
+        u64::deserialize(from).map(Instant::from_nanos)
+    }
+}

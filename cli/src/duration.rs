@@ -4,9 +4,6 @@ use std::time::Duration;
 
 use pawl_lock::duration::{self, DurationSyntax};
 
-/// The API accepts at most five digits for the hours.
-const MAX_DURATION: Duration = Duration::from_hours(99_999);
-
 /// Parses a duration with units, or a plain number of seconds as `flock` accepts it.
 pub(crate) fn parse(text: &str) -> Result<Duration, &'static str> {
     let parsed = match text.parse() {
@@ -15,11 +12,11 @@ pub(crate) fn parse(text: &str) -> Result<Duration, &'static str> {
     };
 
     parsed
-        .filter(|parsed| *parsed <= MAX_DURATION)
-        .ok_or("expected seconds, or a duration such as 250ms, 10m or 1h30m, of at most 99999h")
+        .filter(|parsed| *parsed <= duration::MAX)
+        .ok_or("expected seconds, or a duration such as 250ms, 1.5s, 1h30m or 7d, of at most 4166d")
 }
 
-/// Formats a duration for the API, in whole milliseconds.
+/// Formats a duration for the API or a message, in whole milliseconds.
 pub(crate) fn format(value: Duration) -> String {
     duration::display(value).to_string()
 }

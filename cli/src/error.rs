@@ -13,6 +13,8 @@ const EXIT_UNAVAILABLE: u8 = 69;
 const EXIT_BUSY: u8 = 75;
 /// `EX_PROTOCOL` in `sysexits.h`.
 const EXIT_LOST: u8 = 76;
+/// The code of `timeout` for a command that has reached its time limit.
+const EXIT_TIMED_OUT: u8 = 124;
 /// A shell's code for a command that cannot be executed.
 const EXIT_CANNOT_EXECUTE: u8 = 126;
 /// A shell's code for a command that is not found.
@@ -41,6 +43,8 @@ pub(crate) enum CliError {
     Lost(String),
     #[error("the command succeeded, but was not marked as done, and may run again: {0}")]
     NotMarked(String),
+    #[error("ended the command, because it would have exceeded --max-hold {}", duration::format(*.0))]
+    MaxHold(Duration),
     #[error("cannot run {program}: {source}")]
     Exec { program: String, source: io::Error },
     #[error("a system call failed: {0}")]
@@ -58,6 +62,7 @@ impl CliError {
             Self::Unavailable(_) => EXIT_UNAVAILABLE,
             Self::Busy { .. } => EXIT_BUSY,
             Self::Lost(_) | Self::NotMarked(_) => EXIT_LOST,
+            Self::MaxHold(_) => EXIT_TIMED_OUT,
             Self::Exec { source, .. } if source.kind() == io::ErrorKind::NotFound => EXIT_NOT_FOUND,
             Self::Exec { .. } | Self::System(_) => EXIT_CANNOT_EXECUTE,
             Self::Signal(signal) => signal_exit_code(*signal),

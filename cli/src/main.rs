@@ -1,11 +1,12 @@
 //! The `pawl` command-line tool, which runs a command under a lock and shows who holds a key.
 //!
 //! # Invariants
-//! * The command's process group has exited before the lease's deadline, as measured on the boot
-//!   clock (see [`run`]).
-//! * The lease is only released after that group has exited, even if this program is killed.
-//! * With `--once`, a run is only marked as done after that group has exited with code 0, under a
-//!   lease that was never lost.
+//! * The command and all of its descendants have exited before the lease's deadline, as measured on
+//!   the boot clock (see [`run`]).
+//! * The lease is only released after they have exited, even if this program is killed. The
+//!   exception is what a successful command leaves running with `--close`.
+//! * A run is only marked as done if the command exited with code 0, without an interruption, and
+//!   under a lease that was never lost.
 //!
 //! # Must not depend on
 //! An async runtime, or the sidecar's code. The program is small, starts in a millisecond, and only
@@ -29,6 +30,7 @@ mod args;
 mod clock;
 mod duration;
 mod error;
+mod poll;
 mod run;
 mod show;
 mod sidecar;

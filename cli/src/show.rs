@@ -9,7 +9,7 @@ use crate::{
     duration,
     error::CliError,
     print_stdout,
-    sidecar::{self, READ_TIMEOUT, SidecarClient},
+    sidecar::{self, RESPONSE_TIMEOUT, SidecarClient},
 };
 
 /// The options that `who`, `list` and `fence` share.
@@ -32,7 +32,7 @@ enum OutputFormat {
 pub(crate) fn who(options: &ShowOptions, key: &Key) -> Result<(), CliError> {
     let sidecar = SidecarClient::new(&options.sidecar)?;
     let path = sidecar.key_path("locks", key);
-    let state = with_retries(&sidecar, || sidecar.get(&path, READ_TIMEOUT))?;
+    let state = with_retries(&sidecar, || sidecar.get(&path, RESPONSE_TIMEOUT))?;
 
     options.print(
         &state,
@@ -48,7 +48,7 @@ pub(crate) fn who(options: &ShowOptions, key: &Key) -> Result<(), CliError> {
 pub(crate) fn list(options: &ShowOptions) -> Result<(), CliError> {
     let sidecar = SidecarClient::new(&options.sidecar)?;
     let path = sidecar.policy_path("locks");
-    let overview = with_retries(&sidecar, || sidecar.get(&path, READ_TIMEOUT))?;
+    let overview = with_retries(&sidecar, || sidecar.get(&path, RESPONSE_TIMEOUT))?;
 
     let mut rows = vec![["KEY", "OWNER", "MODE", "STATE", "TOKEN", "AGE"].map(String::from)];
     rows.extend(array_items(&overview["leases"]).map(|lease| {
@@ -80,7 +80,7 @@ pub(crate) fn fence(options: &ShowOptions, key: &Key, token: u64) -> Result<(), 
     let sidecar = SidecarClient::new(&options.sidecar)?;
     let body = json!({ "fencingToken": token }).to_string();
     let path = sidecar.key_path("fences", key);
-    let response = with_retries(&sidecar, || sidecar.post(&path, &body, READ_TIMEOUT))?;
+    let response = with_retries(&sidecar, || sidecar.post(&path, &body, RESPONSE_TIMEOUT))?;
 
     options.print(
         &response,
@@ -136,7 +136,7 @@ fn format_age(holder: &Value) -> Option<String> {
     Some(duration::format(Duration::from_secs(seconds)))
 }
 
-fn array_items(list: &Value) -> impl Iterator<Item = &Value> {
+pub(crate) fn array_items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }
 

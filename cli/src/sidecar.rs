@@ -3,8 +3,10 @@
 //! It speaks HTTP/1.0, so a response is never chunked and simply ends when the connection closes.
 
 use std::{
-    env, fs,
-    io::{self, BufRead, BufReader, Read, Write},
+    env,
+    fmt::Display,
+    fs,
+    io::{self, Write},
     net::{SocketAddr, TcpStream, ToSocketAddrs},
     os::{fd::OwnedFd, unix::net::UnixStream},
     path::PathBuf,
@@ -13,39 +15,62 @@ use std::{
 
 use pawl_lock::{Instant, Key, PolicyName};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+pub(crate) use self::response::PendingResponse;
 use crate::{clock, duration, error::CliError};
 
+mod response;
+
 const DEFAULT_URL: &str = "http://127.0.0.1:4600";
+const JSON: &str = "application/json";
 const NO_BODY: &str = "";
-/// The maximum size of a response or an event. The largest list of leases is about 2 MB.
-const MAX_RESPONSE_BYTES: u64 = 8 << 20;
-/// How long the sidecar may send nothing before it is considered hung. This is two keep-alive
-/// intervals of an event stream.
-pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the sidecar may take to respond before it is considered hung.
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The request fields that an option sets, each with that option.
+const FIELD_OPTIONS: [(&str, &str); 5] = [
+    ("keep", "--keep"),
+    ("maxHold", "--max-hold"),
+    ("minHold", "--min-hold"),
+    ("ttl", "--ttl"),
+    ("wait", "--wait"),
+];
 
 /// A connection to the sidecar. TCP connections use this type too, because the system calls that
 /// are needed work the same for both kinds of socket.
 pub(crate) type Socket = UnixStream;
 
 /// The options that select a sidecar and a policy.
-#[derive(Debug, clap::Args)]
+#[derive(Clone, Debug, clap::Args, Serialize, Deserialize)]
 #[command(next_help_heading = "Sidecar")]
 pub(crate) struct SidecarOptions {
     /// The policy that the key belongs to; `-` selects the sidecar's only policy
-    #[arg(long, env = "PAWL_POLICY", default_value = "-", value_name = "NAME", value_parser = parse_policy)]
+    #[arg(long, env = unless_empty("PAWL_POLICY"), default_value = "-", value_name = "NAME", value_parser = parse_policy)]
     policy: String,
     /// The sidecar's address, http://HOST:PORT or unix:/PATH. Default: the socket in PAWL_SOCKET,
     /// or else port 4600
-    #[arg(long, env = "PAWL_URL", value_name = "URL")]
+    #[arg(long, env = unless_empty("PAWL_URL"), value_name = "URL")]
     sidecar: Option<String>,
     /// The file that contains the bearer token, if the policy requires one
-    #[arg(long, env = "PAWL_TOKEN_FILE", value_name = "FILE")]
+    #[arg(long, env = unless_empty("PAWL_TOKEN_FILE"), value_name = "FILE")]
     token_file: Option<PathBuf>,
     /// How long to retry while the sidecar or its backend is unavailable
     #[arg(long, default_value = "10s", value_name = "DURATION", value_parser = duration::parse)]
     connect: Duration,
+}
+
+/// Returns the name of an environment variable, or `None` if it is empty. Templates often set a
+/// variable to the empty string to mean that it is unset.
+pub(crate) fn unless_empty(variable: &'static str) -> Option<&'static str> {
+    let is_empty = env::var_os(variable).is_some_and(|value| value.is_empty());
+    (!is_empty).then_some(variable)
+}
+
+/// Percent-encodes a key. The result has only letters, digits and `%`.
+pub(crate) fn encode_key(key: &str) -> impl Display {
+    utf8_percent_encode(key, NON_ALPHANUMERIC)
 }
 
 /// Validates the value of `--policy`.
@@ -106,11 +131,11 @@ impl SidecarAddress {
 
 impl<'a> SidecarClient<'a> {
     pub(crate) fn new(options: &'a SidecarOptions) -> Result<Self, CliError> {
-        let socket_url = || Some(format!("unix:{}", env::var("PAWL_SOCKET").ok()?));
+        let socket = unless_empty("PAWL_SOCKET").and_then(|variable| env::var(variable).ok());
         let url = options
             .sidecar
             .clone()
-            .or_else(socket_url)
+            .or(socket.map(|path| format!("unix:{path}")))
             .unwrap_or_else(|| DEFAULT_URL.into());
 
         let address = SidecarAddress::parse(&url).map_err(|error| {
@@ -133,7 +158,7 @@ impl<'a> SidecarClient<'a> {
 
     /// Returns the path of a key in the collection `locks`, `once` or `fences`.
     pub(crate) fn key_path(&self, collection: &str, key: &Key) -> String {
-        let key = utf8_percent_encode(key.as_str(), NON_ALPHANUMERIC);
+        let key = encode_key(key.as_str());
         format!("{}/{key}", self.policy_path(collection))
     }
 
@@ -161,8 +186,7 @@ impl<'a> SidecarClient<'a> {
         self.call("DELETE", path, NO_BODY, timeout)
     }
 
-    /// Sends a request, and returns the response body, or `null` if it is empty. `timeout` applies
-    /// separately to connecting and to each read.
+    /// Sends a request, and returns the response body, or `null` if it is empty.
     fn call(
         &self,
         method: &str,
@@ -170,11 +194,22 @@ impl<'a> SidecarClient<'a> {
         body: &str,
         timeout: Duration,
     ) -> Result<Value, CliError> {
-        let socket = self.send(method, path, "application/json", body, timeout)?;
-        self.read_body(self.read_head(&socket)?)
+        let timeout_at = clock::now().saturating_add(timeout);
+        self.send(method, path, JSON, body, timeout)?
+            .wait_for_body(self, timeout_at)
     }
 
-    /// Sends a request on a new connection, and returns the connection to read the response from.
+    /// Sends a `GET` request, as [`Self::send`] does.
+    pub(crate) fn send_get(
+        &self,
+        path: &str,
+        timeout: Duration,
+    ) -> Result<PendingResponse, CliError> {
+        self.send("GET", path, JSON, NO_BODY, timeout)
+    }
+
+    /// Sends a request on a new connection, without waiting for the response. `timeout` applies to
+    /// connecting.
     pub(crate) fn send(
         &self,
         method: &str,
@@ -182,7 +217,7 @@ impl<'a> SidecarClient<'a> {
         accept: &str,
         body: &str,
         timeout: Duration,
-    ) -> Result<Socket, CliError> {
+    ) -> Result<PendingResponse, CliError> {
         let unreachable = |error| self.unreachable_error(error);
         let (mut socket, host) = self.address.connect(timeout).map_err(unreachable)?;
 
@@ -190,14 +225,13 @@ impl<'a> SidecarClient<'a> {
         // have created the file yet.
         let request = format!(
             "{method} {path} HTTP/1.0\r\nHost: {host}\r\nAccept: {accept}\r\n{}\
-             Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
+             Content-Type: {JSON}\r\nContent-Length: {}\r\n\r\n{body}",
             self.authorization_header()?,
             body.len(),
         );
 
-        socket.set_read_timeout(Some(timeout))?;
         socket.write_all(request.as_bytes()).map_err(unreachable)?;
-        Ok(socket)
+        Ok(PendingResponse::new(socket)?)
     }
 
     /// Returns the `Authorization` header line, or an empty string if there is no token file.
@@ -215,50 +249,6 @@ impl<'a> SidecarClient<'a> {
 
         let token = token.lines().next().unwrap_or_default().trim();
         Ok(format!("Authorization: Bearer {token}\r\n"))
-    }
-
-    /// Reads the response head. On success, returns a reader that is positioned at the body.
-    /// Otherwise reads the body too, and converts it to an error.
-    pub(crate) fn read_head<'s>(
-        &self,
-        socket: &'s Socket,
-    ) -> Result<BufReader<&'s Socket>, CliError> {
-        let mut reader = BufReader::new(socket);
-        let head = self.read_block(&mut reader)?;
-
-        // The head starts with a status line, such as `HTTP/1.0 200 OK`.
-        let status_code = head.split(' ').nth(1);
-        match status_code {
-            Some("200" | "204") => Ok(reader),
-            _ => Err(self.problem_to_error(&self.read_body(reader)?)),
-        }
-    }
-
-    /// Reads up to the next empty line, which ends both a response head and a server-sent event.
-    pub(crate) fn read_block(&self, reader: &mut impl BufRead) -> Result<String, CliError> {
-        let mut reader = reader.take(MAX_RESPONSE_BYTES);
-        let mut block = String::new();
-
-        while !block.ends_with("\n\n") && !block.ends_with("\n\r\n") {
-            match reader.read_line(&mut block) {
-                Ok(0) => return Err(self.unreachable_error(io::ErrorKind::UnexpectedEof.into())),
-                Ok(_) => {}
-                Err(error) => return Err(self.unreachable_error(error)),
-            }
-        }
-
-        Ok(block)
-    }
-
-    fn read_body(&self, reader: impl Read) -> Result<Value, CliError> {
-        let mut body = Vec::new();
-        match reader.take(MAX_RESPONSE_BYTES).read_to_end(&mut body) {
-            Ok(0) => Ok(Value::Null),
-            Ok(_) => {
-                serde_json::from_slice(&body).map_err(|error| self.unreachable_error(error.into()))
-            }
-            Err(error) => Err(self.unreachable_error(error)),
-        }
     }
 
     /// Converts a problem document, the API's error response, into an error.
@@ -284,6 +274,7 @@ impl<'a> SidecarClient<'a> {
                 free_in: (problem["reason"] == "overdue")
                     .then(|| Duration::from_millis(number(&problem["retryAfterMs"]))),
             },
+            422 => CliError::Usage(name_option(detail, &problem["field"])),
             // 202 means that the backend has not confirmed a release yet, so it is retried too.
             202 | 408 | 429 | 500.. => CliError::Unavailable(detail.into()),
             _ => CliError::Usage(detail.into()),
@@ -293,7 +284,6 @@ impl<'a> SidecarClient<'a> {
     /// Builds the error for a sidecar that cannot be reached or sent no valid response.
     pub(crate) fn unreachable_error(&self, error: io::Error) -> CliError {
         let cause = match error.kind() {
-            io::ErrorKind::WouldBlock => "timed out".into(),
             io::ErrorKind::UnexpectedEof => "it closed the connection".into(),
             _ => error.to_string(),
         };
@@ -304,6 +294,18 @@ impl<'a> SidecarClient<'a> {
             self.url
         ))
     }
+}
+
+/// Rewrites the message about an invalid request field, so that it names the option instead.
+fn name_option(detail: &str, field: &Value) -> String {
+    let option = FIELD_OPTIONS.iter().find(|(name, _)| field == name);
+    let rewritten = option.and_then(|(name, option)| {
+        // The sidecar's example is in JSON, which would be wrong on a command line.
+        let problem = detail.strip_prefix(name)?.split("; write for").next()?;
+        Some(format!("{option}{problem}"))
+    });
+
+    rewritten.unwrap_or_else(|| detail.into())
 }
 
 /// Decides whether and when to retry while the sidecar or its backend is unavailable.

@@ -1,127 +1,396 @@
-//! The guard, a process that kills the command's group if the wrapper cannot.
+//! The guard, the process that is the command's parent and enforces the deadline.
 //!
-//! Its standard input is a socket over which the wrapper sends the instant at which to kill the
-//! group. It also kills the group if that socket closes. The guard runs in its own process group,
-//! so that signals to the job or to the command do not reach it.
+//! The wrapper sends it a [`GuardConfig`], and then a [`GuardOrder`] for each of its decisions. The
+//! guard sends a [`GuardStatus`] whenever that changes. It never waits for the wrapper, and prints
+//! nothing before it has sent SIGKILL, because a full pipe could block it.
 
 use std::{
-    io::{self, ErrorKind, Read, Write},
-    os::{
-        fd::{AsFd, OwnedFd},
-        unix::net::UnixStream,
-    },
-    process::Stdio,
-    thread,
+    ffi::OsString,
+    io::{self, ErrorKind},
+    iter,
+    os::fd::{AsFd, OwnedFd},
     time::Duration,
 };
 
 use pawl_lock::Instant;
-use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
+use rustix::process::{Pid, RawPid, Signal, getpid, getppid, kill_process, setsid};
+use serde::{Deserialize, Serialize};
 
-use super::{group, helper};
+use super::{
+    channel::Channel,
+    command::{CommandExit, StartGate},
+    descendants::Descendants,
+    helper,
+    lease::HeldLease,
+    linux,
+    signals::{SignalQueue, SignalSet},
+    stream::{EventStream, StreamEvent},
+};
 use crate::{
     clock::{self, POLL_INTERVAL},
     error::CliError,
+    sidecar::{PendingResponse, SidecarClient, SidecarOptions},
 };
 
-const NEVER: Instant = Instant::from_nanos(u64::MAX);
-const MIN_POLL_INTERVAL: Duration = Duration::from_millis(1);
-/// How long the guard keeps the lease while it waits for killed processes to exit. Without a limit,
-/// zombies that no init process reaps would keep the lease forever.
-const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// The wrapper's handle to the guard. Dropping it kills the guard.
-pub(super) struct GuardHandle {
-    /// `None` once the guard has been reaped, because its process id may then be reused.
-    process: Option<Pid>,
-    connection: UnixStream,
-    /// The kill time that was last sent to the guard.
-    last_sent: Instant,
+/// The first message to the guard. It carries three file descriptors: the wrapper's end of the
+/// channel, the command's standard input, and the socket of the lease.
+#[derive(Serialize, Deserialize)]
+pub(super) struct GuardConfig {
+    pub(super) sidecar: SidecarOptions,
+    pub(super) lease: HeldLease,
+    pub(super) command_inherits_lease: bool,
+    pub(super) kill_after: Duration,
 }
 
-impl GuardHandle {
-    pub(super) fn start(group: Pid) -> io::Result<Self> {
-        let (connection, guard_end) = UnixStream::pair()?;
-        connection.set_nonblocking(true)?;
-
-        let process = helper::command(helper::GUARD_ROLE, group)
-            .stdin(OwnedFd::from(guard_end))
-            .stdout(Stdio::null())
-            .spawn()?;
-
-        Ok(Self {
-            process: Some(Pid::from_child(&process)),
-            connection,
-            last_sent: NEVER,
-        })
-    }
-
-    /// Tells the guard when to kill the group. `None` cancels the kill.
-    pub(super) fn set_kill_time(&mut self, instant: Option<Instant>) {
-        let instant = instant.unwrap_or(NEVER);
-        if instant != std::mem::replace(&mut self.last_sent, instant) {
-            // An error means that the guard is dead or stopped. The wrapper still enforces the
-            // deadline itself.
-            let _ = self.connection.write(&instant.as_nanos().to_ne_bytes());
-        }
-    }
-
-    /// Returns whether the guard has reported that it killed the group.
-    pub(super) fn has_killed(&mut self) -> bool {
-        matches!(self.connection.read(&mut [0]), Ok(1))
-    }
-
-    /// Records that a child of the wrapper was reaped, in case it was the guard.
-    pub(super) fn record_reaped(&mut self, child: Pid) {
-        self.process.take_if(|process| *process == child);
-    }
+#[derive(Serialize, Deserialize)]
+pub(super) enum GuardOrder {
+    /// Let the command run.
+    Start,
+    /// Deliver a signal that the wrapper has caught, unless the command has received it too.
+    Forward { signal: i32, is_witnessed: bool },
+    /// The wrapper waits for the *leftovers*, the processes that remain after the command's exit.
+    AwaitLeftovers,
+    /// End the leftovers.
+    EndLeftovers,
 }
 
-impl Drop for GuardHandle {
-    fn drop(&mut self) {
-        if let Some(process) = self.process {
-            // Neither call can fail for a child that has not been reaped.
-            let _ = kill_process(process, Signal::KILL);
-            let _ = waitpid(Some(process), WaitOptions::empty());
-        }
-    }
+/// What the guard knows. Its first status tells the wrapper that the command is ready to start.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct GuardStatus {
+    pub(super) lease: HeldLease,
+    /// Why the lock is considered lost. Once this is set, the work is being ended.
+    pub(super) loss: Option<LockLoss>,
+    pub(super) exit: Option<CommandExit>,
+    /// Whether all descendants have exited. This is the last status.
+    pub(super) is_finished: bool,
+}
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum LockLoss {
+    /// The deadline came close, and the sidecar has not moved it.
+    NotRenewed,
+    /// The time for SIGKILL came before the guard could check the deadline.
+    Paused,
+    /// The event stream has ended, for the given reason.
+    Reported(String),
+}
+
+/// The state of the guard process. Dropping it kills all descendants.
+struct Guard<'a> {
+    config: &'a GuardConfig,
+    sidecar: &'a SidecarClient<'a>,
+    stream: EventStream<'a>,
+    signals: SignalQueue,
+    wrapper: WrapperLink,
+    descendants: Descendants,
+    command: Pid,
+    /// `None` once the command may run.
+    gate: Option<StartGate>,
+    caller_group: Option<RawPid>,
+    status: GuardStatus,
+    leftovers: LeftoverState,
+}
+
+/// What happens to the processes that remain when the command has exited.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LeftoverState {
+    /// The wrapper has not decided yet.
+    Undecided,
+    /// They may keep running.
+    Awaited,
+    /// They get SIGTERM as soon as the command has exited.
+    Unwanted,
+    /// They have got SIGTERM.
+    Terminated { kill_at: Instant },
 }
 
 /// The entry point of the guard process.
-pub(super) fn run_guard(group: Pid) -> Result<u8, CliError> {
-    let mut wrapper = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
-    let mut kill_at = NEVER;
+pub(super) fn run_guard(
+    wrapper: Pid,
+    argv: impl Iterator<Item = OsString>,
+) -> Result<(), CliError> {
+    // SIGCHLD merely wakes the event loop, which then checks its parent.
+    let signals = SignalQueue::new()?;
+    signals.catch_job_control()?;
+    linux::signal_on_parent_death(Signal::CHILD)?;
 
-    loop {
-        // Read the clock before the socket, so that a later kill time that has already arrived is
-        // never missed.
-        let remaining = clock::time_until(kill_at);
-        wrapper.set_read_timeout(Some(remaining.clamp(MIN_POLL_INTERVAL, POLL_INTERVAL)))?;
-        let mut nanos = [0; 8];
-        let read = wrapper.read_exact(&mut nanos).map_err(|error| error.kind());
+    // The wrapper has sent the configuration before it started this process.
+    let channel: Channel = helper::parent_socket()?;
+    let (config, fds): (GuardConfig, _) = channel.receive()?;
+    let [wrapper_end, stdin, socket] = <[OwnedFd; 3]>::try_from(fds)
+        .map_err(|_| io::Error::other("the guard did not receive its file descriptors"))?;
+    let sidecar = SidecarClient::new(&config.sidecar)?;
+    let stream = EventStream::new(&sidecar, PendingResponse::resume(socket.into())?);
 
-        if group::has_exited(group) {
-            // The group's id may be reused from now on, so it must not be signalled.
-            return Ok(0);
+    let descendants = Descendants::adopt()?;
+    let (command, gate) = StartGate::spawn(argv, stdin)?;
+    let mut guard = Guard {
+        config: &config,
+        sidecar: &sidecar,
+        stream,
+        signals,
+        wrapper: WrapperLink {
+            pid: wrapper,
+            channel,
+            wrapper_end: wrapper_end.into(),
+            last_sent: None,
+            is_stopped: false,
+        },
+        descendants,
+        command,
+        gate: Some(gate),
+        caller_group: linux::process_group(getpid()),
+        status: GuardStatus {
+            lease: config.lease.clone(),
+            loss: None,
+            exit: None,
+            is_finished: false,
+        },
+        leftovers: LeftoverState::Undecided,
+    };
+
+    // Leave the session, and not just the group. A parent in another group of the same session
+    // would count as a shell, and Ctrl-Z would then stop a command that nobody can continue.
+    setsid()?;
+    Ok(guard.run()?)
+}
+
+impl Guard<'_> {
+    /// Runs until no descendant is left.
+    fn run(&mut self) -> io::Result<()> {
+        while self.reap() && self.wrapper.is_alive() {
+            self.track_lease();
+            self.wrapper.send_status(&self.status)?;
+
+            let now = clock::now();
+            if now >= self.status.lease.kill_at() {
+                self.status.loss.get_or_insert(LockLoss::Paused);
+            }
+            if now >= self.kill_at() {
+                break;
+            }
+
+            self.execute_orders()?;
+            self.terminate_leftovers_if_due();
+
+            let mut wake_at = self.kill_at();
+            if self.status.loss.is_none() {
+                wake_at = wake_at.min(self.status.lease.refresh_at());
+            }
+            let sockets = iter::once(self.wrapper.channel.as_fd());
+            self.signals.wait(
+                sockets.chain(self.stream.socket_if_open()),
+                clock::time_until(wake_at).min(POLL_INTERVAL),
+            )?;
         }
 
-        match read {
-            Ok(()) => kill_at = Instant::from_nanos(u64::from_ne_bytes(nanos)),
-            // The read timed out, and the kill time has not been reached.
-            Err(ErrorKind::WouldBlock) if !remaining.is_zero() => {}
-            // The kill time has been reached, or the wrapper has died.
-            Err(_) => break,
+        self.descendants.kill_all();
+        self.status.is_finished = true;
+        self.wrapper.set_stopped(false);
+        self.wrapper.send_status(&self.status)
+    }
+
+    /// Returns when all descendants get SIGKILL.
+    fn kill_at(&self) -> Instant {
+        match self.leftovers {
+            LeftoverState::Terminated { kill_at } => kill_at.min(self.status.lease.kill_at()),
+            _ => self.status.lease.kill_at(),
         }
     }
 
-    // Report the kill to the wrapper with one byte. Do that first, so that the byte is there when
-    // the wrapper sees the group exit. An error means that the wrapper has died.
-    let _ = wrapper.write(&[0]);
-    group::signal_group(group, Signal::KILL);
-
-    let give_up_at = clock::now().saturating_add(EXIT_TIMEOUT);
-    while !group::has_exited(group) && clock::now() < give_up_at {
-        thread::sleep(MIN_POLL_INTERVAL);
+    /// Handles the children that have changed their state. Returns whether any child remains.
+    fn reap(&mut self) -> bool {
+        self.descendants.reap(|child, change| {
+            // The caller sees only the wrapper, so that has to stop and continue with the command.
+            // While it waits for leftovers, it follows them only when the terminal stops the job.
+            if child == self.command && self.status.exit.is_none() {
+                self.status.exit = CommandExit::from_status(change);
+                self.wrapper.set_stopped(change.stopped());
+            } else if self.leftovers == LeftoverState::Awaited {
+                let signal = change.stopping_signal();
+                let is_suspended = signal.is_some_and(|signal| signal != Signal::STOP.as_raw());
+                self.wrapper.set_stopped(is_suspended);
+            }
+        })
     }
-    Ok(0)
+
+    /// Handles the end of the stream, refreshes the deadline, and records a loss.
+    fn track_lease(&mut self) {
+        while let Some(event) = self.stream.try_next() {
+            self.handle_event(event);
+        }
+
+        let lease = &mut self.status.lease;
+        let now = clock::now();
+        if self.status.loss.is_none() && lease.refresh_at() <= now && now < lease.kill_at() {
+            lease.refresh(self.sidecar, lease.request_timeout());
+        }
+
+        if lease.is_sigterm_due() {
+            self.record_loss(LockLoss::NotRenewed);
+        }
+    }
+
+    fn handle_event(&mut self, event: StreamEvent) {
+        match event {
+            StreamEvent::Lost { detail, has_notice } => {
+                if !has_notice {
+                    self.status.lease.expire();
+                }
+                self.record_loss(LockLoss::Reported(detail));
+            }
+            StreamEvent::Failed(_) => {
+                let reason = "the sidecar closed the connection";
+                self.record_loss(LockLoss::Reported(reason.into()));
+
+                // If the sidecar is still running, it released the lease when the stream closed.
+                // Otherwise the backend keeps the key locked until the deadline.
+                if self.status.lease.is_sidecar_responding(self.sidecar) {
+                    self.status.lease.expire();
+                }
+            }
+            StreamEvent::Queued { .. } | StreamEvent::Granted(_) => {}
+        }
+    }
+
+    /// Records the first loss of the lock, and asks the command to exit.
+    fn record_loss(&mut self, loss: LockLoss) {
+        if self.status.loss.is_some() {
+            return;
+        }
+        self.status.loss = Some(loss);
+        self.end_leftovers();
+
+        // If it is already time for SIGKILL, skip SIGTERM so that none of the command's signal
+        // handlers run.
+        if clock::now() < self.status.lease.kill_at() {
+            self.signal_command(Signal::TERM);
+            self.signal_command(Signal::CONT);
+        }
+    }
+
+    fn execute_orders(&mut self) -> io::Result<()> {
+        // Take the signals after the orders, so that they include those that caused an order.
+        let orders: Vec<_> = iter::from_fn(|| self.wrapper.channel.try_receive()).collect();
+        self.signals.take();
+
+        for order in orders {
+            match order {
+                GuardOrder::Start => self.start_command()?,
+                GuardOrder::Forward {
+                    signal,
+                    is_witnessed,
+                } => self.forward(signal, is_witnessed),
+                GuardOrder::AwaitLeftovers if self.status.loss.is_some() => {}
+                GuardOrder::AwaitLeftovers => self.leftovers = LeftoverState::Awaited,
+                GuardOrder::EndLeftovers => self.end_leftovers(),
+            }
+        }
+        Ok(())
+    }
+
+    fn start_command(&mut self) -> io::Result<()> {
+        // The signals so far may date from the time in the caller's group.
+        self.signals.seen = SignalSet::default();
+
+        let inherits_lease = self.config.command_inherits_lease;
+        match self.gate.take_if(|_| self.status.loss.is_none()) {
+            Some(gate) => gate.open(inherits_lease.then(|| self.stream.socket())),
+            None => Ok(()),
+        }
+    }
+
+    fn forward(&mut self, signal: i32, is_witnessed: bool) {
+        let Some(signal) = linux::signal_from_raw(signal) else {
+            return;
+        };
+
+        // A signal to the caller's group does not reach the guard. If this one did, its sender
+        // picked processes in another way, perhaps by name, which would have missed the command.
+        let has_reached_guard = self.signals.seen.remove(signal);
+        let has_reached_command = is_witnessed
+            && !has_reached_guard
+            && linux::process_group(self.command) == self.caller_group;
+
+        if !has_reached_command {
+            self.signal_command(signal);
+        }
+    }
+
+    fn signal_command(&self, signal: Signal) {
+        // The id cannot be reused until the guard has reaped the command. An error means that the
+        // command has changed its user.
+        if self.status.exit.is_none() {
+            let _ = kill_process(self.command, signal);
+        }
+    }
+
+    fn end_leftovers(&mut self) {
+        if !matches!(self.leftovers, LeftoverState::Terminated { .. }) {
+            self.leftovers = LeftoverState::Unwanted;
+        }
+    }
+
+    fn terminate_leftovers_if_due(&mut self) {
+        if self.leftovers == LeftoverState::Unwanted && self.status.exit.is_some() {
+            self.descendants.terminate();
+            let kill_at = clock::now().saturating_add(self.config.kill_after);
+            self.leftovers = LeftoverState::Terminated { kill_at };
+        }
+    }
+}
+
+impl Drop for Guard<'_> {
+    fn drop(&mut self) {
+        self.descendants.kill_all();
+        self.wrapper.set_stopped(false);
+    }
+}
+
+/// The guard's connection to the wrapper.
+struct WrapperLink {
+    pid: Pid,
+    channel: Channel,
+    /// A copy of the wrapper's end, through which unread statuses can be discarded.
+    wrapper_end: Channel,
+    last_sent: Option<GuardStatus>,
+    /// Whether the guard has stopped the wrapper, and not continued it since.
+    is_stopped: bool,
+}
+
+impl WrapperLink {
+    fn is_alive(&self) -> bool {
+        getppid() == Some(self.pid)
+    }
+
+    /// Sends the status if it has changed.
+    fn send_status(&mut self, status: &GuardStatus) -> io::Result<()> {
+        while self.last_sent.as_ref() != Some(status) {
+            match self.channel.send(status, &[]) {
+                Ok(()) => self.last_sent = Some(status.clone()),
+                // The wrapper is stopped. Discard the oldest status, because the wrapper must find
+                // the newest deadline when it continues.
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                    self.wrapper_end.try_receive::<GuardStatus>();
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    /// Stops or continues the wrapper. If the wrapper stopped itself instead, it could do so just
+    /// after the command was continued, and nothing would continue it.
+    fn set_stopped(&mut self, is_stopped: bool) {
+        if (is_stopped || self.is_stopped) && self.is_alive() {
+            let signal = if is_stopped {
+                Signal::STOP
+            } else {
+                Signal::CONT
+            };
+            // An error means that the wrapper has just died.
+            let _ = kill_process(self.pid, signal);
+        }
+        self.is_stopped = is_stopped;
+    }
 }

@@ -1,53 +1,64 @@
 //! The helper processes of `pawl run`.
 //!
-//! The wrapper starts them by re-executing its own binary as `pawl ROLE PID …`, because running
-//! code between `fork` and `exec` would require `unsafe`.
+//! They are started by re-executing this binary as `pawl ROLE PARENT_PID …`, because running code
+//! between `fork` and `exec` would require `unsafe`. A helper's standard input is a socket to its
+//! parent.
 
-use std::{env, ffi::OsString, os::unix::process::CommandExt, path::PathBuf, process::Command};
+use std::{
+    ffi::OsString,
+    io,
+    os::{
+        fd::{AsFd, OwnedFd},
+        unix::process::CommandExt,
+    },
+    process::{Child, Command},
+};
 
-use rustix::process::Pid;
+use rustix::process::{Pid, getpid};
 
-use super::{group, guard, terminal};
+use super::{command, guard, linux, witness};
 use crate::error::CliError;
 
 pub(super) const EXEC_ROLE: &str = "__exec";
 pub(super) const GUARD_ROLE: &str = "__guard";
-pub(super) const FOREGROUND_ROLE: &str = "__foreground";
+pub(super) const WITNESS_ROLE: &str = "__witness";
 
 /// Runs the helper that the arguments select, and returns its exit code. Returns `None` if this is
 /// not a helper invocation.
 pub(crate) fn try_run(mut args: impl Iterator<Item = OsString>) -> Option<Result<u8, CliError>> {
     let role = args.next()?;
     let raw_pid: u32 = args.next()?.to_str()?.parse().ok()?;
-    let pid = Pid::from_raw(raw_pid.try_into().ok()?)?;
+    let parent = Pid::from_raw(raw_pid.try_into().ok()?)?;
 
-    match role.to_str()? {
-        EXEC_ROLE => Some(group::exec_command(pid, args)),
-        GUARD_ROLE => Some(guard::run_guard(pid)),
-        FOREGROUND_ROLE => Some(terminal::move_to_foreground(pid)),
-        _ => None,
-    }
+    let result = match role.to_str()? {
+        EXEC_ROLE => command::exec_command(parent, &args.collect::<Vec<_>>()),
+        GUARD_ROLE => guard::run_guard(parent, args),
+        WITNESS_ROLE => witness::run_witness(),
+        _ => return None,
+    };
+    Some(result.map(|()| 0))
 }
 
-/// Builds the command for a helper, which becomes the leader of a new process group.
-pub(super) fn command(role: &str, pid: Pid) -> Command {
-    // This link still works if the binary was replaced while the wrapper was waiting.
-    let self_exe = PathBuf::from("/proc/self/exe");
-    let mut command = Command::new(if self_exe.exists() {
-        self_exe
-    } else {
-        current_binary()
-    });
-
+/// Builds the command for a helper, which gets `socket` as its standard input.
+pub(super) fn command(role: &str, socket: impl Into<OwnedFd>) -> Command {
+    let mut command = Command::new(linux::OWN_BINARY);
     command
         .arg0("pawl")
-        .arg(role)
-        .arg(pid.as_raw_nonzero().to_string());
-    command.process_group(0);
+        .args([role, &getpid().as_raw_pid().to_string()])
+        .stdin(socket.into());
     command
 }
 
-/// Returns the path of this program's binary.
-pub(super) fn current_binary() -> PathBuf {
-    env::current_exe().unwrap_or_else(|_| env::args_os().next().unwrap_or_default().into())
+/// Returns the socket that connects this helper to its parent.
+pub(super) fn parent_socket<T: From<OwnedFd>>() -> io::Result<T> {
+    Ok(io::stdin().as_fd().try_clone_to_owned()?.into())
+}
+
+/// Kills and reaps a helper, unless it has been reaped already. Its id may then have been reused.
+pub(super) fn kill(helper: &mut Child) {
+    if matches!(helper.try_wait(), Ok(None)) {
+        // Neither call can fail for a child that has not been reaped.
+        let _ = helper.kill();
+        let _ = helper.wait();
+    }
 }

@@ -1,14 +1,14 @@
 //! The stream of server-sent events through which the lease is acquired and held.
 
-use std::{io::BufReader, iter, net::Shutdown, sync::mpsc::Receiver, thread::Scope};
+use std::os::fd::{AsFd, BorrowedFd};
 
 use serde_json::Value;
 
-use super::{lease::GrantedPayload, spawn_forwarder};
+use super::lease::GrantedPayload;
 use crate::{
     error::CliError,
     show::plain_text,
-    sidecar::{SidecarClient, Socket},
+    sidecar::{PendingResponse, SidecarClient},
 };
 
 /// The reasons for a loss after which the sidecar keeps the key closed for the `notice` period.
@@ -28,87 +28,70 @@ pub(super) enum StreamEvent {
     Failed(CliError),
 }
 
-/// An open event stream. Dropping it gives up the queue entry or the lease, even if other processes
-/// still have the socket open.
+/// An open event stream. The queue entry or the lease is given up when the last process that has
+/// its socket closes it.
 pub(super) struct EventStream<'a> {
-    pub(super) socket: &'a Socket,
-    events: Receiver<StreamEvent>,
+    sidecar: &'a SidecarClient<'a>,
+    response: PendingResponse,
+    has_ended: bool,
 }
 
 impl<'a> EventStream<'a> {
-    /// Spawns a thread that reads the response to an acquire, and unparks the calling thread for
-    /// each event.
-    pub(super) fn spawn(
-        scope: &'a Scope<'a, '_>,
-        sidecar: &'a SidecarClient<'_>,
-        socket: &'a Socket,
-    ) -> Result<Self, CliError> {
-        let mut reader = None;
-        let mut has_ended = false;
-        let events = iter::from_fn(move || {
-            if has_ended {
-                return None;
+    pub(super) const fn new(sidecar: &'a SidecarClient<'a>, response: PendingResponse) -> Self {
+        Self {
+            sidecar,
+            response,
+            has_ended: false,
+        }
+    }
+
+    pub(super) fn socket(&self) -> BorrowedFd<'_> {
+        self.response.as_fd()
+    }
+
+    /// Returns the socket to wait on for the next event, or `None` after the last event.
+    pub(super) fn socket_if_open(&self) -> Option<BorrowedFd<'_>> {
+        (!self.has_ended).then(|| self.socket())
+    }
+
+    /// Returns the next event that has arrived, without blocking.
+    pub(super) fn try_next(&mut self) -> Option<StreamEvent> {
+        while !self.has_ended {
+            let block = self.response.try_block(self.sidecar)?;
+            let event = block
+                .and_then(|block| self.parse_event(&block))
+                .unwrap_or_else(|error| Some(StreamEvent::Failed(error)));
+
+            if let Some(event) = event {
+                self.has_ended = matches!(event, StreamEvent::Lost { .. } | StreamEvent::Failed(_));
+                return Some(event);
             }
-            let event = read_event(sidecar, socket, &mut reader);
-            has_ended = matches!(event, Ok(StreamEvent::Lost { .. }) | Err(_));
-            Some(event.unwrap_or_else(StreamEvent::Failed))
-        });
-
-        let events = spawn_forwarder(scope, events)?;
-        Ok(Self { socket, events })
+        }
+        None
     }
 
-    /// Returns the next pending event, without blocking.
-    pub(super) fn try_next(&self) -> Option<StreamEvent> {
-        self.events.try_recv().ok()
-    }
-}
-
-impl Drop for EventStream<'_> {
-    fn drop(&mut self) {
-        // An error means that the connection was already closed.
-        let _ = self.socket.shutdown(Shutdown::Both);
-    }
-}
-
-/// Blocks until the next relevant event arrives. The first call also reads the response head, and
-/// stores the reader in `reader`.
-fn read_event<'a>(
-    sidecar: &SidecarClient<'_>,
-    socket: &'a Socket,
-    reader: &mut Option<BufReader<&'a Socket>>,
-) -> Result<StreamEvent, CliError> {
-    let reader = match reader {
-        Some(reader) => reader,
-        None => reader.insert(sidecar.read_head(socket)?),
-    };
-    let malformed = |error: serde_json::Error| sidecar.unreachable_error(error.into());
-
-    loop {
-        let block = sidecar.read_block(reader)?;
+    /// Parses one block of the stream. Returns `None` for keep-alives and irrelevant events.
+    fn parse_event(&self, block: &str) -> Result<Option<StreamEvent>, CliError> {
         let field = |name| block.lines().find_map(|line| line.strip_prefix(name));
         let (Some(event), Some(data)) = (field("event: "), field("data: ")) else {
-            continue;
+            return Ok(None);
         };
 
+        let malformed = |error: serde_json::Error| self.sidecar.unreachable_error(error.into());
         let data: Value = serde_json::from_str(data).map_err(malformed)?;
-        return Ok(match event {
+        Ok(Some(match event {
             "queued" => StreamEvent::Queued {
                 position: data["position"].as_u64().unwrap_or(1),
             },
-            "granted" => {
-                // No more keep-alives are sent after the grant, so disable the read timeout.
-                socket.set_read_timeout(None)?;
-                StreamEvent::Granted(serde_json::from_value(data).map_err(malformed)?)
-            }
+            "granted" => StreamEvent::Granted(serde_json::from_value(data).map_err(malformed)?),
             "lost" => StreamEvent::Lost {
                 detail: plain_text(&data["detail"]),
                 has_notice: REASONS_WITH_NOTICE
                     .iter()
                     .any(|reason| data["reason"] == *reason),
             },
-            "failed" => return Err(sidecar.problem_to_error(&data)),
-            _ => continue,
-        });
+            "failed" => StreamEvent::Failed(self.sidecar.problem_to_error(&data)),
+            _ => return Ok(None),
+        }))
     }
 }

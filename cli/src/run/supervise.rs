@@ -1,222 +1,337 @@
-//! Supervises the command while the wrapper holds the lease.
+//! The wrapper's part of a term: from the grant to the release.
 
-use std::thread;
+use std::{
+    io, iter,
+    os::fd::{AsFd, OwnedFd},
+    process::Child,
+    time::Duration,
+};
 
-use rustix::process::{Signal, getpid, kill_current_process_group, kill_process};
+use pawl_lock::Instant;
+use rustix::process::{Pid, Signal};
 
 use super::{
     RunOptions,
-    group::ProcessGroup,
-    lease::{self, HeldLease},
-    signals::SignalQueue,
-    stream::{EventStream, StreamEvent},
-    terminal::{self, ControllingTerminal},
+    channel::Channel,
+    command::CommandExit,
+    descendants::Descendants,
+    guard::{GuardConfig, GuardOrder, GuardStatus, LockLoss},
+    helper, lease, nesting,
+    signals::{SignalQueue, SignalSet},
+    stream::StreamEvent,
+    wait::Grant,
+    witness::WitnessHandle,
 };
 use crate::{
     clock::{self, POLL_INTERVAL},
     error::CliError,
+    sidecar::SidecarClient,
 };
 
 // Reasons for losing the lock, as they are shown to the user.
-const NOT_RENEWED_REASON: &str = "it was not renewed in time, because the sidecar or its backend does not respond, or `maxHold` is reached";
+const NOT_RENEWED_REASON: &str = "it was not renewed in time, because the sidecar or its backend does not respond, or the policy's lease.maxHold is reached";
 const PAUSED_REASON: &str = "pawl was stopped or blocked until the deadline";
+const GUARD_DIED_REASON: &str = "the process of pawl that enforces the deadline has died";
 
+/// How long leftovers may run before they are reported. Many exit a moment after the command.
+const LEFTOVER_REPORT_DELAY: Duration = Duration::from_millis(500);
+/// The maximum time to wait for a response of the witness.
+const WITNESS_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often the witness is asked about one batch of signals, if more of them keep arriving.
+const MAX_WITNESS_REQUESTS: usize = 4;
+
+/// The wrapper's state during a term. Dropping it kills what remains of the command's processes.
 struct CommandSupervisor<'a> {
-    lease: HeldLease<'a>,
-    group: ProcessGroup,
-    terminal: ControllingTerminal,
-    state: CommandState,
-    /// Why the lock is considered lost. Once this is set, the command has been sent SIGTERM or
-    /// SIGKILL, or is about to get SIGKILL.
-    loss_reason: Option<String>,
+    options: &'a RunOptions,
+    signals: &'a mut SignalQueue,
+    descendants: Descendants,
+    guard: Child,
+    channel: Channel,
+    /// Keeps the channel connected after the guard's exit. Otherwise the next order would make the
+    /// kernel discard the statuses that have not been read.
+    _guard_end: OwnedFd,
+    witness: WitnessHandle,
+    status: GuardStatus,
+    stage: TermStage,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum CommandState {
-    /// The command's process has not yet stopped itself, which it does just before `exec`.
-    Starting,
-    /// The group is stopped, and may be continued if the lease is still valid.
-    Stopped,
+enum TermStage {
+    /// The guard is creating the command's process.
+    Preparing,
     Running,
+    /// The command has succeeded, and other processes remain. `report_at` is `None` once they have
+    /// been reported.
+    AwaitingLeftovers {
+        report_at: Option<Instant>,
+    },
+    EndingLeftovers,
+    /// No process remains, except for those that `--close` leaves running.
+    Finished,
 }
 
-/// Runs the command until its whole process group has exited, and then releases the lease. With
-/// `--once`, a successful run is also marked as done. Returns the command's exit code.
+/// Runs the command until all of its processes have exited, and then releases the lease. With
+/// `--once`, a successful run is also marked as done.
 pub(super) fn supervise(
     options: &RunOptions,
-    lease: HeldLease<'_>,
-    stream: &EventStream<'_>,
-    signals: &SignalQueue,
-) -> Result<u8, CliError> {
-    let group = ProcessGroup::start(&options.argv(), lease.env_vars(), stream.socket)?;
-    let mut supervisor = CommandSupervisor {
-        lease,
-        terminal: ControllingTerminal::new(group.id),
-        group,
-        state: CommandState::Starting,
-        loss_reason: None,
+    sidecar: &SidecarClient<'_>,
+    mut grant: Grant<'_>,
+    signals: &mut SignalQueue,
+) -> Result<CommandExit, CliError> {
+    // The grant may be old, if this process was paused.
+    if clock::now() >= grant.lease.refresh_at() {
+        grant.lease.refresh(sidecar, lease::REQUEST_TIMEOUT);
+    }
+    match grant.stream.try_next() {
+        Some(StreamEvent::Lost { detail, .. }) => return Err(CliError::Lost(detail)),
+        Some(StreamEvent::Failed(error)) => return Err(error),
+        _ => {}
+    }
+
+    // The supervisor is dropped at the end of this statement, while the stream is still open
+    // (invariant: The work stops before the lock moves).
+    let status = CommandSupervisor::start(options, sidecar, &grant, signals)?.run()?;
+
+    let exit = match (status.loss, status.exit, options.max_hold) {
+        (None, Some(exit), _) => exit,
+        (Some(LockLoss::NotRenewed), _, Some(limit)) if status.lease.has_reached(limit) => {
+            return Err(CliError::MaxHold(limit));
+        }
+        (Some(LockLoss::NotRenewed), ..) => return Err(CliError::Lost(NOT_RENEWED_REASON.into())),
+        (Some(LockLoss::Reported(reason)), ..) => return Err(CliError::Lost(reason)),
+        (Some(LockLoss::Paused) | None, ..) => return Err(CliError::Lost(PAUSED_REASON.into())),
     };
 
-    let code = supervisor.run(stream, signals)?;
-    supervisor.terminal.take_back();
-
-    let guard_loss = supervisor
-        .group
-        .guard
-        .has_killed()
-        .then(|| PAUSED_REASON.into());
-    if let Some(loss) = supervisor.loss_reason.or(guard_loss) {
-        return Err(CliError::Lost(loss));
+    // Many programs exit with 0 even if a signal made them stop early.
+    signals.take();
+    let is_done = options.once && exit == CommandExit::SUCCESS;
+    if is_done && !options.is_interrupted_by(signals.seen) {
+        return status.lease.release_and_mark_done(sidecar).map(|()| exit);
     }
 
-    let is_done = options.once && code == 0;
-    if is_done && !signals.is_termination_requested() {
-        return supervisor.lease.release_and_mark_done().map(|()| code);
-    }
-
-    supervisor.lease.release()?;
+    status.lease.release(sidecar)?;
     if is_done {
-        // Many programs exit with 0 even if a signal made them stop early.
         return Err(CliError::NotMarked("a signal told it to end".into()));
     }
-    Ok(code)
+    Ok(exit)
 }
 
-impl CommandSupervisor<'_> {
-    /// Runs the event loop until the process group has exited, and returns the command's exit code.
-    ///
-    /// It must not print anything, because a full pipe or a terminal could block the wrapper.
-    fn run(&mut self, stream: &EventStream<'_>, signals: &SignalQueue) -> Result<u8, CliError> {
+impl<'a> CommandSupervisor<'a> {
+    /// Starts the guard and the witness.
+    fn start(
+        options: &'a RunOptions,
+        sidecar: &SidecarClient<'_>,
+        grant: &Grant<'_>,
+        signals: &'a mut SignalQueue,
+    ) -> io::Result<Self> {
+        signals.catch_job_control()?;
+        let mut descendants = Descendants::adopt()?;
+        descendants.spare_children();
+
+        let config = GuardConfig {
+            sidecar: options.sidecar.clone(),
+            lease: grant.lease.clone(),
+            command_inherits_lease: !options.close,
+            kill_after: options.kill_after,
+        };
+        let (channel, guard_end) = Channel::pair()?;
+        let guard_end = OwnedFd::from(guard_end);
+        let stdin = io::stdin();
+        let fds = [channel.as_fd(), stdin.as_fd(), grant.stream.socket()];
+        channel.send(&config, &fds)?;
+
+        // The command inherits the guard's environment.
+        let payload = &grant.payload;
+        let mut guard = helper::command(helper::GUARD_ROLE, guard_end.try_clone()?)
+            .args(options.argv())
+            .envs([
+                ("PAWL_FENCING_TOKEN", payload.fencing_token.to_string()),
+                ("PAWL_KEY", payload.key.clone()),
+                ("PAWL_POLICY", payload.policy.clone()),
+                ("PAWL_URL", sidecar.url.clone()),
+                nesting::env_var(payload),
+            ])
+            .spawn()?;
+
+        // The witness comes last. Then `pkill` and `pidof`, which go by process id in opposite
+        // orders, both signal the guard before they have signalled both the wrapper and the witness.
+        let witness = WitnessHandle::start().inspect_err(|_| helper::kill(&mut guard))?;
+
+        Ok(Self {
+            options,
+            signals,
+            descendants,
+            guard,
+            channel,
+            _guard_end: guard_end,
+            witness,
+            status: GuardStatus {
+                lease: config.lease,
+                loss: None,
+                exit: None,
+                is_finished: false,
+            },
+            stage: TermStage::Preparing,
+        })
+    }
+
+    /// Runs the event loop until the term is over, and returns the guard's last status.
+    fn run(mut self) -> Result<GuardStatus, CliError> {
         loop {
-            if let Some(signal) = self.group.reap() {
-                self.handle_stop(signal)?;
-            }
-            if let Some(code) = self.group.exit_code() {
-                return Ok(code);
+            // Each step sees everything that happened before what the previous step saw: the guard
+            // sends its last status before it exits, and a signal precedes the exit that it causes.
+            let now = clock::now();
+            let is_guard_alive = self.descendants.spare_all_except(self.guard_pid());
+            let has_new_status = self.receive_status();
+            if self.stage == TermStage::Preparing {
+                self.prepare(has_new_status)?;
+            } else {
+                self.forward_signals();
             }
 
-            // Hold back signals until the command has started, so that a forwarded TSTP is not
-            // mistaken for its stop before `exec`.
-            while self.state != CommandState::Starting
-                && let Some(signal) = signals.try_next()
-            {
-                self.group.signal(signal);
+            self.handle_exit();
+            if self.stage == TermStage::Finished {
+                return Ok(self.status.clone());
             }
-            while let Some(event) = stream.try_next() {
-                self.handle_event(event);
-            }
-            self.enforce_deadline();
 
-            let next_wakeup = match self.loss_reason {
-                None => clock::time_until(self.lease.refresh_at()),
-                Some(_) if clock::now() < self.lease.kill_at() => {
-                    clock::time_until(self.lease.kill_at())
+            // Take over if the guard cannot enforce the deadline. Dropping `self` does the rest.
+            let kill_at = self.status.lease.kill_at();
+            if now >= kill_at {
+                self.status.loss.get_or_insert(LockLoss::Paused);
+                return Ok(self.status.clone());
+            } else if !is_guard_alive {
+                return Err(CliError::Lost(GUARD_DIED_REASON.into()));
+            }
+
+            let timeout = clock::time_until(kill_at).min(POLL_INTERVAL);
+            self.signals.wait([self.channel.as_fd()], timeout)?;
+        }
+    }
+
+    fn guard_pid(&self) -> Pid {
+        Pid::from_child(&self.guard)
+    }
+
+    /// Reads the guard's newest status, and returns whether there was one.
+    fn receive_status(&mut self) -> bool {
+        let newest = iter::from_fn(|| self.channel.try_receive()).last();
+        newest.map(|status| self.status = status).is_some()
+    }
+
+    fn send_order(&self, order: &GuardOrder) {
+        // An error means that the queue is full, because the guard is stopped or dead. The event
+        // loop deals with both.
+        let _ = self.channel.send(order, &[]);
+    }
+
+    /// Treats signals as during the wait, and starts the command once its process exists. From then
+    /// on, every signal that the witness catches has also reached that process.
+    fn prepare(&mut self, is_command_ready: bool) -> Result<(), CliError> {
+        if is_command_ready {
+            // The first response proves that the witness has installed its handlers.
+            self.witness.take_signals(self.witness_timeout());
+        }
+        for (signal, _) in self.take_signals() {
+            self.options.check_signal_while_waiting(signal)?;
+        }
+
+        if is_command_ready {
+            self.send_order(&GuardOrder::Start);
+            self.stage = TermStage::Running;
+        }
+        Ok(())
+    }
+
+    fn forward_signals(&mut self) {
+        for (signal, is_witnessed) in self.take_signals() {
+            let signal = signal.as_raw();
+            self.send_order(&GuardOrder::Forward {
+                signal,
+                is_witnessed,
+            });
+        }
+    }
+
+    /// Returns the signals that are meant for the command, and whether the witness caught each of
+    /// them too.
+    fn take_signals(&mut self) -> Vec<(Signal, bool)> {
+        let mut caught = self.signals.take();
+        let mut witnessed = SignalSet::default();
+
+        // A response may include signals that arrived during the request. They belong to this
+        // batch, because the witness reports each signal only once.
+        let mut has_new_signals = !caught.is_empty();
+        for _ in 0..MAX_WITNESS_REQUESTS {
+            if !has_new_signals {
+                break;
+            }
+            witnessed.0 |= self.witness.take_signals(self.witness_timeout()).0;
+
+            let new_signals = self.signals.take();
+            has_new_signals = !new_signals.is_empty();
+            caught.extend(new_signals);
+        }
+
+        // The guard sends SIGCONT to the wrapper when the command has been continued.
+        caught
+            .into_iter()
+            .filter(|caught| caught.sender != Some(self.guard_pid()))
+            .map(|caught| (caught.signal, witnessed.contains(caught.signal)))
+            .collect()
+    }
+
+    fn witness_timeout(&self) -> Duration {
+        let remaining = clock::time_until(self.status.lease.kill_at());
+        remaining.clamp(Duration::from_millis(1), WITNESS_TIMEOUT)
+    }
+
+    /// Decides what happens to the remaining processes once the command has exited.
+    fn handle_exit(&mut self) {
+        if self.status.is_finished {
+            self.stage = TermStage::Finished;
+            return;
+        }
+        let Some(exit) = self.status.exit else {
+            return;
+        };
+
+        let may_keep_running = exit == CommandExit::SUCCESS
+            && self.status.loss.is_none()
+            && !self.options.standby
+            && !self.options.is_interrupted_by(self.signals.seen);
+
+        self.stage = match self.stage {
+            TermStage::EndingLeftovers => return,
+            _ if !may_keep_running => {
+                self.send_order(&GuardOrder::EndLeftovers);
+                TermStage::EndingLeftovers
+            }
+            _ if self.options.close => TermStage::Finished,
+            TermStage::AwaitingLeftovers { report_at } => {
+                if report_at.is_none_or(|report_at| clock::now() < report_at) {
+                    return;
                 }
-                Some(_) => POLL_INTERVAL,
-            };
-            // Always poll, because no SIGCHLD arrives for a member of the group whose parent is
-            // some other process.
-            thread::park_timeout(next_wakeup.min(POLL_INTERVAL));
-        }
-    }
-
-    fn handle_event(&mut self, event: StreamEvent) {
-        match event {
-            StreamEvent::Lost { detail, has_notice } => {
-                if !has_notice {
-                    self.lease.expire();
-                }
-                self.terminate(&detail);
+                self.options.report(format_args!(
+                    "the command has succeeded; waiting for {}, which -o would leave running",
+                    self.descendants.describe_except(self.guard_pid())
+                ));
+                TermStage::AwaitingLeftovers { report_at: None }
             }
-            StreamEvent::Failed(_) => {
-                self.terminate("the sidecar closed the connection");
-                // If the sidecar is still running, it released the lease when the stream closed.
-                // Otherwise the backend keeps the key locked until the deadline.
-                if self.lease.is_sidecar_responding() {
-                    self.lease.expire();
-                }
-            }
-            StreamEvent::Queued { .. } | StreamEvent::Granted(_) => {}
-        }
-    }
-
-    /// Refreshes the deadline if that is due, and sends SIGTERM or SIGKILL as the deadline
-    /// approaches. This is the only place that lets the command start or continue.
-    fn enforce_deadline(&mut self) {
-        if self.loss_reason.is_none() && clock::now() >= self.lease.refresh_at() {
-            // A slow refresh must not delay SIGKILL for a running command. A stopped one can wait.
-            if self.state != CommandState::Running {
-                self.lease.refresh(lease::REQUEST_TIMEOUT);
-            } else if clock::now() < self.lease.kill_at() {
-                self.lease.refresh(self.lease.refresh_timeout());
-            }
-        }
-
-        // Tell the guard the deadline before continuing the command, so that it is safe for the
-        // wrapper to be paused at any point.
-        self.group.guard.set_kill_time(Some(self.lease.kill_at()));
-        if clock::now() >= self.lease.kill_at() {
-            self.group.signal(Signal::KILL);
-            self.loss_reason.get_or_insert_with(|| PAUSED_REASON.into());
-        } else if self.lease.is_sigterm_due() {
-            self.terminate(NOT_RENEWED_REASON);
-        }
-
-        if self.state == CommandState::Stopped {
-            self.state = CommandState::Running;
-            self.group.signal(Signal::CONT);
-        }
-    }
-
-    /// Records the first loss of the lock, and asks the command to exit.
-    fn terminate(&mut self, reason: &str) {
-        if self.loss_reason.is_none() {
-            self.loss_reason = Some(reason.into());
-            // If it is already time for SIGKILL, skip SIGTERM so that none of the command's signal
-            // handlers run.
-            if clock::now() < self.lease.kill_at() {
-                self.group.signal(Signal::TERM);
-            }
-        }
-    }
-
-    /// Handles the command being stopped by `signal`, in such a way that a shell sees the wrapper
-    /// and the command as one job.
-    fn handle_stop(&mut self, signal: Signal) -> Result<(), CliError> {
-        match signal {
-            Signal::STOP if self.state == CommandState::Starting => {}
-            // Whoever sent this signal is responsible for continuing the command.
-            Signal::STOP => return Ok(()),
-            // The command tried to use the terminal from the background, and now has it.
-            Signal::TTIN | Signal::TTOU if self.terminal.lend() => {}
             _ => {
-                // If the command does not have the terminal, a TSTP was forwarded by the wrapper.
-                let is_from_terminal = signal != Signal::TSTP || self.terminal.is_lent();
-                self.suspend(is_from_terminal)?;
+                self.send_order(&GuardOrder::AwaitLeftovers);
+                let report_at = Some(clock::now().saturating_add(LEFTOVER_REPORT_DELAY));
+                TermStage::AwaitingLeftovers { report_at }
             }
-        }
-
-        self.state = CommandState::Stopped;
-        Ok(())
+        };
     }
+}
 
-    /// Stops the wrapper until its shell continues it. The sidecar keeps renewing the lease in the
-    /// meantime.
-    fn suspend(&mut self, is_from_terminal: bool) -> Result<(), CliError> {
-        // Other processes in the group may have ignored the signal that stopped the command.
-        self.group.signal(Signal::STOP);
-        self.group.guard.set_kill_time(None);
-
-        if is_from_terminal {
-            // Stop the rest of the job too, as the terminal would have done.
-            kill_current_process_group(terminal::SUSPEND_SIGNAL)?;
+impl Drop for CommandSupervisor<'_> {
+    fn drop(&mut self) {
+        if self.stage == TermStage::Finished {
+            helper::kill(&mut self.guard);
         } else {
-            kill_process(getpid(), terminal::SUSPEND_SIGNAL)?;
+            self.descendants.kill_all();
         }
-
-        // Without a shell the signal is discarded, and a command that reads from the terminal
-        // immediately stops again. Sleep so that this does not become a busy loop.
-        thread::sleep(POLL_INTERVAL);
-        Ok(())
     }
 }

@@ -1,30 +1,29 @@
 //! Requests the lease, and waits until it is granted.
 
-use std::{thread, time::Duration};
+use std::{os::fd::AsFd, time::Duration};
 
 use pawl_lock::{Instant, Owner, Ttl};
-use rustix::process::{Signal, WaitOptions, getpid, kill_process, wait};
-use serde_json::json;
+use rustix::process::{WaitOptions, wait};
+use serde_json::{Value, json};
 
 use super::{
     RunOptions,
-    lease::HeldLease,
+    lease::{GrantedPayload, HeldLease},
+    nesting,
     signals::SignalQueue,
     stream::{EventStream, StreamEvent},
-    terminal,
 };
 use crate::{
     clock, duration,
     error::CliError,
     show,
-    sidecar::{READ_TIMEOUT, RetryBackoff, SidecarClient, Socket},
+    sidecar::{PendingResponse, RESPONSE_TIMEOUT, RetryBackoff, SidecarClient},
 };
 
-/// How often a progress message is printed while waiting.
+/// How often the key is looked up while waiting, and how often a progress message is printed.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
-/// The timeout for looking up the current holder. The lookup delays the handling of a grant or a
-/// signal by up to this long.
-const HOLDER_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
+/// When the key is first looked up, unless the sidecar reports a position in the queue earlier.
+const FIRST_LOOKUP_DELAY: Duration = Duration::from_secs(1);
 /// The delay before `--standby` acquires a lost lock again. It prevents a busy loop if each lease
 /// is lost immediately.
 const STANDBY_DELAY: Duration = Duration::from_millis(100);
@@ -32,11 +31,26 @@ const STANDBY_DELAY: Duration = Duration::from_millis(100);
 /// lock delay. There has to be a limit, because a wrong clock can make a live holder appear dead.
 const MAX_OVERDUE_WAITS: u8 = 2;
 
+/// A lease that has just been granted, and the stream that holds it.
+pub(super) struct Grant<'a> {
+    pub(super) payload: GrantedPayload,
+    pub(super) lease: HeldLease,
+    pub(super) stream: EventStream<'a>,
+}
+
+/// The periodic request for the state of the key. It names the holder in progress messages. It also
+/// reveals an outage of the backend, during which the sidecar just keeps its waiters queued.
+struct KeyLookup {
+    /// The request in flight, if there is one.
+    response: Option<PendingResponse>,
+    /// When that request times out, or else when the next one is sent.
+    due_at: Instant,
+}
+
 /// Acquires the lease, including all retries and progress messages.
 pub(super) struct LeaseWaiter<'a> {
     options: &'a RunOptions,
     sidecar: &'a SidecarClient<'a>,
-    signals: &'a SignalQueue,
     backoff: RetryBackoff,
     /// When to give up and report the key as busy, or `None` to wait indefinitely.
     give_up_at: Option<Instant>,
@@ -47,25 +61,68 @@ pub(super) struct LeaseWaiter<'a> {
 }
 
 impl<'a> LeaseWaiter<'a> {
-    pub(super) fn new(
-        options: &'a RunOptions,
-        sidecar: &'a SidecarClient<'a>,
-        signals: &'a SignalQueue,
-    ) -> Self {
+    pub(super) fn new(options: &'a RunOptions, sidecar: &'a SidecarClient<'a>) -> Self {
+        let mut backoff = sidecar.backoff();
+        if options.standby {
+            backoff.max_outage = Duration::MAX;
+        }
+
         let wait = options.wait.or(options.nonblock.then_some(Duration::ZERO));
         Self {
             options,
             sidecar,
-            signals,
-            backoff: sidecar.backoff(),
+            backoff,
             give_up_at: wait.map(|wait| clock::now().saturating_add(wait)),
             report_at: Instant::default(),
             overdue_waits: 0,
         }
     }
 
-    /// Sends the acquire request. Returns its connection, and the instant just before it was sent.
-    pub(super) fn send_acquire(&self) -> Result<(Socket, Instant), CliError> {
+    /// Sends one acquire request, and waits for its result.
+    pub(super) fn acquire(&mut self, signals: &mut SignalQueue) -> Result<Grant<'a>, CliError> {
+        nesting::check(self.sidecar, &self.options.key)?;
+
+        let sent_at = clock::now();
+        let mut stream = EventStream::new(self.sidecar, self.send_acquire()?);
+        let mut queue_position = None;
+        let mut lookup = KeyLookup {
+            response: None,
+            due_at: sent_at.saturating_add(FIRST_LOOKUP_DELAY),
+        };
+
+        loop {
+            self.handle_signals(signals)?;
+            match stream.try_next() {
+                Some(StreamEvent::Granted(payload)) => {
+                    self.backoff.reset();
+                    return Ok(Grant {
+                        lease: HeldLease::new(&payload, sent_at),
+                        payload,
+                        stream,
+                    });
+                }
+                Some(StreamEvent::Failed(error)) => return Err(error),
+                Some(StreamEvent::Lost { detail, .. }) => return Err(CliError::Lost(detail)),
+                Some(StreamEvent::Queued { position }) => {
+                    if queue_position.replace(position).is_none() && lookup.response.is_none() {
+                        lookup.due_at = clock::now();
+                    }
+                }
+                None => {
+                    if let Some(result) = self.poll_lookup(&mut lookup) {
+                        let delay = self.handle_lookup(result, queue_position)?;
+                        lookup.due_at = clock::now().saturating_add(delay);
+                    }
+
+                    let lookup_socket = lookup.response.as_ref().map(AsFd::as_fd);
+                    let sockets = lookup_socket.into_iter().chain([stream.socket()]);
+                    signals.wait(sockets, clock::time_until(lookup.due_at))?;
+                }
+            }
+        }
+    }
+
+    fn send_acquire(&self) -> Result<PendingResponse, CliError> {
         let Self {
             options, sidecar, ..
         } = self;
@@ -75,6 +132,8 @@ impl<'a> LeaseWaiter<'a> {
             "mode": if options.shared { "shared" } else { "exclusive" },
             "owner": options.owner.as_ref().map(Owner::as_str),
             "ttl": options.ttl.map(duration::format),
+            "minHold": options.min_hold.map(duration::format),
+            "maxHold": options.max_hold.map(duration::format),
             "renew": "auto",
             // Request the longest notice (the time for which the key stays closed after a `lost`
             // event), so that it lasts until the deadline. A shorter notice would count from an
@@ -84,55 +143,65 @@ impl<'a> LeaseWaiter<'a> {
             // its inherited socket. So request no events between the grant and the final one.
             "events": "last",
         });
-        for (field, value) in [("keep", options.keep), ("minHold", options.min_hold)] {
-            if let Some(value) = value {
-                body[field] = duration::format(value).into();
-            }
+        if let Some(keep) = options.keep {
+            body["keep"] = duration::format(keep).into();
         }
 
         let collection = if options.once { "once" } else { "locks" };
         let path = sidecar.key_path(collection, &options.key);
-        let sent_at = clock::now();
-        let socket = sidecar.send(
-            "POST",
-            &path,
-            "text/event-stream",
-            &body.to_string(),
-            READ_TIMEOUT,
-        )?;
-        Ok((socket, sent_at))
+        let accept = "text/event-stream";
+        sidecar.send("POST", &path, accept, &body.to_string(), RESPONSE_TIMEOUT)
     }
 
-    /// Waits for the response to [`LeaseWaiter::send_acquire`].
-    pub(super) fn wait_for_grant(
-        &mut self,
-        stream: &EventStream<'_>,
-        sent_at: Instant,
-    ) -> Result<HeldLease<'a>, CliError> {
-        let mut queue_position = None;
-        loop {
-            self.handle_signals()?;
-            match (stream.try_next(), queue_position) {
-                (Some(StreamEvent::Granted(grant)), _) => {
-                    return Ok(HeldLease::new(self.sidecar, grant, sent_at));
-                }
-                (Some(StreamEvent::Failed(error)), _) => return Err(error),
-                (Some(StreamEvent::Lost { detail, .. }), _) => return Err(CliError::Lost(detail)),
-                (Some(StreamEvent::Queued { position }), _) => {
-                    self.backoff.reset();
-                    queue_position = Some(position);
-                }
-                (None, Some(position)) if self.is_report_due() => self.report_position(position),
-                (None, Some(_)) if !self.options.quiet => {
-                    thread::park_timeout(clock::time_until(self.report_at));
-                }
-                (None, _) => thread::park(),
+    /// Sends the lookup if it is due, and returns its result once there is one.
+    fn poll_lookup(&self, lookup: &mut KeyLookup) -> Option<Result<Value, CliError>> {
+        if lookup.response.is_none() && clock::now() >= lookup.due_at {
+            let path = self.sidecar.key_path("locks", &self.options.key);
+            match self.sidecar.send_get(&path, RESPONSE_TIMEOUT) {
+                Ok(response) => lookup.response = Some(response),
+                Err(error) => return Some(Err(error)),
             }
+            lookup.due_at = clock::now().saturating_add(RESPONSE_TIMEOUT);
         }
+
+        let response = lookup.response.as_mut()?;
+        let result = response.try_body(self.sidecar, lookup.due_at)?;
+        lookup.response = None;
+        Some(result)
+    }
+
+    /// Reports the result of a lookup, and returns the delay before the next one. Fails if the
+    /// sidecar or its backend has been unavailable for longer than `--connect`.
+    fn handle_lookup(
+        &mut self,
+        result: Result<Value, CliError>,
+        queue_position: Option<u64>,
+    ) -> Result<Duration, CliError> {
+        let state = match result {
+            Ok(state) => state,
+            Err(error) => return self.report_retry(error),
+        };
+
+        // A free key does not end an outage: the backend may serve reads, and refuse writes.
+        if state["held"] == true {
+            self.backoff.reset();
+        }
+
+        let position = queue_position.map(|position| format!(" at position {position}"));
+        self.report(&format!(
+            "waiting{}: {}",
+            position.unwrap_or_default(),
+            show::describe_holders(&state)
+        ));
+        Ok(REPORT_INTERVAL)
     }
 
     /// Sleeps until the next retry. Returns the error instead if it should not be retried.
-    pub(super) fn wait_before_retry(&mut self, error: CliError) -> Result<(), CliError> {
+    pub(super) fn wait_before_retry(
+        &mut self,
+        error: CliError,
+        signals: &mut SignalQueue,
+    ) -> Result<(), CliError> {
         // A sidecar only takes over from a dead holder after observing it for a full ttl. Without
         // this wait, a job that gets a new sidecar for each run would never get the key.
         if let CliError::Busy {
@@ -147,65 +216,48 @@ impl<'a> LeaseWaiter<'a> {
             self.report(&format!(
                 "{error}, but the holder seems dead: trying again in {delay}"
             ));
-            return self.sleep(free_in);
+            return self.sleep(free_in, signals);
         }
 
-        let message = format!("retrying: {error}");
-        let delay = self.backoff.next_delay(error)?;
-        if self.is_report_due() {
-            self.report(&message);
-        }
-        self.sleep(delay)
+        let delay = self.report_retry(error)?;
+        self.sleep(delay, signals)
     }
 
-    /// Prepares to acquire the lock again after a loss. The configuration is now known to work, so
-    /// from here on an outage of any length is retried.
-    pub(super) fn enter_standby(&mut self) -> Result<(), CliError> {
-        self.backoff.max_outage = Duration::MAX;
-        self.backoff.reset();
-        self.sleep(STANDBY_DELAY)
+    /// Sleeps before `--standby` acquires a lost lock again.
+    pub(super) fn wait_before_next_term(&self, signals: &mut SignalQueue) -> Result<(), CliError> {
+        self.sleep(STANDBY_DELAY, signals)
+    }
+
+    /// Reports an error, and returns the delay before the next retry. Returns the error instead if
+    /// it should not be retried.
+    fn report_retry(&mut self, error: CliError) -> Result<Duration, CliError> {
+        let message = format!("retrying: {error}");
+        let delay = self.backoff.next_delay(error)?;
+        if clock::now() >= self.report_at {
+            self.report(&message);
+        }
+        Ok(delay)
     }
 
     /// Sleeps while continuing to handle signals.
-    fn sleep(&self, delay: Duration) -> Result<(), CliError> {
+    fn sleep(&self, delay: Duration, signals: &mut SignalQueue) -> Result<(), CliError> {
         let wake_at = clock::now().saturating_add(delay);
         while clock::now() < wake_at {
-            self.handle_signals()?;
-            thread::park_timeout(clock::time_until(wake_at));
+            self.handle_signals(signals)?;
+            signals.wait([], clock::time_until(wake_at))?;
         }
         Ok(())
     }
 
-    /// Handles the signals that arrive before the command starts. Returns an error for those that
-    /// ask the program to terminate.
-    fn handle_signals(&self) -> Result<(), CliError> {
-        while let Some(signal) = self.signals.try_next() {
-            match signal {
-                Signal::HUP | Signal::INT | Signal::QUIT | Signal::TERM => {
-                    return Err(CliError::Signal(signal.as_raw()));
-                }
-                Signal::TSTP => kill_process(getpid(), terminal::SUSPEND_SIGNAL)?,
-                _ => {}
-            }
+    /// Handles the signals that arrive while no command runs. Fails for those that end `pawl`.
+    fn handle_signals(&self, signals: &mut SignalQueue) -> Result<(), CliError> {
+        for caught in signals.take() {
+            self.options.check_signal_while_waiting(caught.signal)?;
         }
 
         // As PID 1, the wrapper inherits the container's orphans and has to reap them.
         while let Ok(Some(_)) = wait(WaitOptions::NOHANG) {}
         Ok(())
-    }
-
-    fn is_report_due(&self) -> bool {
-        !self.options.quiet && clock::now() >= self.report_at
-    }
-
-    fn report_position(&mut self, position: u64) {
-        let path = self.sidecar.key_path("locks", &self.options.key);
-        let state = self.sidecar.get(&path, HOLDER_LOOKUP_TIMEOUT);
-        let holders = state.map_or_else(
-            |error| format!("the holder is unknown: {error}"),
-            |state| show::describe_holders(&state),
-        );
-        self.report(&format!("waiting at position {position}: {holders}"));
     }
 
     fn report(&mut self, line: &str) {

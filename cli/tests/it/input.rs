@@ -14,11 +14,11 @@ fn invalid_usage_exits_with_64_and_names_the_cause() {
 
     for (args, cause) in [
         ("k", "<COMMAND>"),
-        ("k touch ran", "unexpected argument"),
+        ("k --unknown touch ran", "unexpected argument"),
         ("a/../b -- touch ran", "the segment at offset 2"),
         ("a\tb -- touch ran", "control character"),
         (&format!("{long_key} -- touch ran"), "at most 253"),
-        ("-w 100000h k -- touch ran", "at most 99999h"),
+        ("-w 100000h k -- touch ran", "at most 4166d"),
         ("-w 10x k -- touch ran", "such as 250ms"),
         ("-w 1m5 k -- touch ran", "such as 250ms"),
         ("-n -w 1 k -- touch ran", "cannot be used with"),
@@ -35,10 +35,25 @@ fn invalid_usage_exits_with_64_and_names_the_cause() {
         ),
         ("--keep 1h k -- touch ran", "--once"),
         // A mark can be kept for at most 30 days, which is 720 hours.
-        ("--once --keep 721h k -- touch ran", "keep"),
-        ("--min-hold 1h k -- touch ran", "minHold"),
+        (
+            "--once --keep 721h k -- touch ran",
+            "--keep is longer than 30d",
+        ),
+        (
+            "--min-hold 1h k -- touch ran",
+            "--min-hold is longer than 5m, the policy's lease.maxTtl",
+        ),
+        ("--min-hold 1s -s k -- touch ran", "cannot be used with"),
+        (
+            "--max-hold 1ms k -- touch ran",
+            "--max-hold is shorter than 100ms",
+        ),
+        ("--stop-signal KILL k -- touch ran", "such as QUIT"),
         ("-E 256 k -- touch ran", "0..=255"),
-        ("--ttl 1h k -- touch ran", "ttl"),
+        (
+            "--ttl 1h k -- touch ran",
+            "--ttl is longer than 5m, the policy's lease.maxTtl\n",
+        ),
         ("--policy other k -- touch ran", "check --policy"),
         ("--policy a/b k -- touch ran", "offset 1"),
         (
@@ -102,6 +117,24 @@ fn an_unreachable_backend_exits_with_69_instead_of_reporting_busy() {
     fixture
         .pawl("run -w 200ms -E 0 --connect 200ms k -- true")
         .assert_exit(EXIT_UNAVAILABLE);
+}
+
+#[test]
+fn only_a_standby_waits_for_an_unreachable_backend_beyond_connect() {
+    let fixture = CliFixture::new("backend: {redis: {url: 'redis://127.0.0.1:1'}}");
+    let _sidecar = fixture.start_listening_sidecar(&[]);
+    let standby = fixture.pawl("run --standby --connect 0 k -- true");
+    standby.wait_for_output("retrying");
+
+    for options in ["", "-q ", "-w 1h "] {
+        let start = now();
+        fixture
+            .pawl(&format!("run {options}--connect 300ms k -- true"))
+            .assert_exit(EXIT_UNAVAILABLE);
+        assert!(now() >= start + Duration::from_millis(300));
+    }
+
+    assert!(standby.is_running(), "{}", standby.output());
 }
 
 #[test]

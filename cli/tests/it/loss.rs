@@ -1,36 +1,39 @@
 //! Tests that the command never outlives its lock, and that the lease lasts as long as the command.
 
 use std::{
-    io,
+    io::{Read, Write},
     net::Shutdown,
     os::unix::net::{UnixListener, UnixStream},
     sync::mpsc,
     thread,
+    time::Duration,
 };
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Signal, kill_process};
 
 use crate::support::{
-    CliFixture, EXIT_BUSY, EXIT_LOST, MEMORY_BACKEND, TestProcess, WORK_SCRIPT, children,
-    parse_pid, process_state, start_redis, wait_until,
+    CliFixture, EXIT_BUSY, EXIT_LOST, MEMORY_BACKEND, TestProcess, daemon_script, now, parse_pid,
+    process_state, start_redis, wait_until,
 };
 
 /// A script that records TERM in the file `term` and keeps running. It also locks the file
-/// `running`, which the kernel unlocks once all of its processes have exited.
-const IGNORE_TERM_SCRIPT: &str = "trap 'echo > term' TERM; exec 9> running; flock 9";
+/// `running`, which the kernel unlocks once all of its processes have exited. One of them is in a
+/// session of its own, and has lost its parent.
+const IGNORE_TERM_SCRIPT: &str = "exec 9> running; flock 9
+    (trap '' TERM; setsid sleep 60 &); trap 'echo > term' TERM";
 
 /// Two sidecars that share one Redis. Faults are injected at the local one, while a successor waits
 /// at the remote one.
-struct SidecarPair {
-    local: CliFixture,
+pub(crate) struct SidecarPair {
+    pub(crate) local: CliFixture,
     remote: CliFixture,
-    sidecar: TestProcess,
+    pub(crate) sidecar: TestProcess,
     redis: TestProcess,
     _remote_sidecar: TestProcess,
 }
 
 impl SidecarPair {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let (redis, backend) = start_redis();
         let local = CliFixture::new(&backend);
         let remote = CliFixture::new(&backend);
@@ -44,8 +47,8 @@ impl SidecarPair {
         }
     }
 
-    /// Queues a command that fails if an [`IGNORE_TERM_SCRIPT`] is still running when it starts.
-    fn queue_successor(&self) -> TestProcess {
+    /// Queues a command that fails if the file `running` is still locked when it starts.
+    pub(crate) fn queue_successor(&self) -> TestProcess {
         let line = format!("flock -n {} true", self.local.path("running").display());
         let successor = self.remote.run("k", &line);
         successor.wait_for_output("waiting");
@@ -53,12 +56,36 @@ impl SidecarPair {
     }
 }
 
-/// Returns the process id of a wrapper's guard, which is its only child apart from the command.
-fn guard_pid(wrapper: &TestProcess, command: Pid) -> Pid {
-    children(wrapper.id())
-        .into_iter()
-        .find(|child| *child != command)
-        .unwrap()
+/// Forwards connections from the socket `relay` to the fixture's sidecar, and passes what the
+/// sidecar sends through `rewrite`. Returns the connections of the clients, as they arrive.
+fn start_relay(fixture: &CliFixture, rewrite: fn(String) -> String) -> mpsc::Receiver<UnixStream> {
+    let listener = UnixListener::bind(fixture.path("relay")).unwrap();
+    let api = fixture.path("api");
+    let (sender, connections) = mpsc::channel();
+
+    let forward = |from: &UnixStream, to: &UnixStream, rewrite: fn(String) -> String| {
+        let (mut from, mut to) = (from.try_clone().unwrap(), to.try_clone().unwrap());
+        thread::spawn(move || {
+            let mut buffer = [0; 4096];
+            while let Ok(length @ 1..) = from.read(&mut buffer) {
+                let text = rewrite(String::from_utf8_lossy(&buffer[..length]).into());
+                // After an error, the other direction closes both connections.
+                let _ = to.write_all(text.as_bytes());
+            }
+            to.shutdown(Shutdown::Both)
+        });
+    };
+
+    thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            let server = UnixStream::connect(&api).unwrap();
+            forward(&client, &server, |request| request);
+            forward(&server, &client, rewrite);
+            // The test may have no use for the connections.
+            let _ = sender.send(client);
+        }
+    });
+    connections
 }
 
 /// Injects a fault while a command holds the lock. Asserts that the command gets TERM, and is
@@ -136,26 +163,9 @@ fn the_command_is_killed_immediately_if_the_stream_to_a_running_sidecar_breaks()
     let (fixture, _sidecar) = CliFixture::with_sidecar();
 
     // Connect through a relay, so that the test can break the stream without stopping the sidecar.
-    let relay = fixture.path("relay");
-    let api = fixture.path("api");
-    let listener = UnixListener::bind(&relay).unwrap();
-    let (sender, connections) = mpsc::channel();
-    thread::spawn(move || {
-        for client in listener.incoming().flatten() {
-            let server = UnixStream::connect(&api).unwrap();
-            for (from, to) in [(&client, &server), (&server, &client)] {
-                let from = from.try_clone().unwrap();
-                let to = to.try_clone().unwrap();
-                thread::spawn(move || {
-                    (io::copy(&mut &from, &mut &to), to.shutdown(Shutdown::Both))
-                });
-            }
-            sender.send(client).unwrap();
-        }
-    });
-
-    let args = format!("--sidecar unix:{} --ttl 1m k", relay.display());
-    let (mut wrapper, _) = fixture.start_holder(&args, IGNORE_TERM_SCRIPT);
+    let connections = start_relay(&fixture, |response| response);
+    let (mut wrapper, _) =
+        fixture.start_holder("--sidecar unix:relay --ttl 1m k", IGNORE_TERM_SCRIPT);
 
     connections
         .recv()
@@ -192,41 +202,70 @@ fn the_guard_enforces_the_deadline_while_the_wrapper_is_stopped() {
 }
 
 #[test]
-fn the_wrapper_enforces_the_deadline_without_its_guard() {
+fn the_wrapper_enforces_the_deadline_while_the_guard_is_stopped() {
     let pair = SidecarPair::new();
-    let (mut wrapper, command) = pair.local.start_holder("--ttl 2s k", IGNORE_TERM_SCRIPT);
+    let (mut wrapper, _) = pair.local.start_holder("--ttl 2s k", IGNORE_TERM_SCRIPT);
     let mut successor = pair.queue_successor();
 
-    kill_process(guard_pid(&wrapper, command), Signal::KILL).unwrap();
+    kill_process(wrapper.guard(), Signal::STOP).unwrap();
     pair.sidecar.signal(Signal::KILL);
 
     successor.assert_exit(0);
+    wrapper.assert_exit_with(EXIT_LOST, "stopped or blocked");
+}
+
+#[test]
+fn the_deadline_holds_while_the_callers_whole_group_is_stopped() {
+    let pair = SidecarPair::new();
+    let (mut wrapper, _) = pair.local.start_holder("--ttl 2s k", IGNORE_TERM_SCRIPT);
+    let mut successor = pair.queue_successor();
+
+    wrapper.signal_group(Signal::STOP);
+    pair.sidecar.signal(Signal::KILL);
+
+    successor.assert_exit(0);
+
+    wrapper.signal_group(Signal::CONT);
     wrapper.assert_exit(EXIT_LOST);
 }
 
 #[test]
-fn a_killed_wrapper_takes_the_group_with_it_and_frees_the_key() {
-    let (fixture, _sidecar) = CliFixture::with_sidecar();
-    let wrapper = fixture.run(
-        "--ttl 1m k",
-        &format!("{IGNORE_TERM_SCRIPT}; ({WORK_SCRIPT}) & wait"),
-    );
-    fixture.wait_for_line("pid");
+fn all_descendants_die_and_the_key_is_freed_if_one_process_of_pawl_is_killed() {
+    let kills: [fn(&TestProcess); 3] = [
+        |wrapper| wrapper.signal(Signal::KILL),
+        |wrapper| wrapper.signal_group(Signal::KILL),
+        |wrapper| kill_process(wrapper.guard(), Signal::KILL).unwrap(),
+    ];
 
-    wrapper.signal(Signal::KILL);
+    // With `-o`, the descendants cannot keep the lease themselves.
+    for args in ["--ttl 1m k", "--ttl 1m -o k"] {
+        for kill in kills {
+            let (fixture, _sidecar) = CliFixture::with_sidecar();
+            let (wrapper, _) = fixture.start_holder(args, IGNORE_TERM_SCRIPT);
+            let mut successor = fixture.run("k", "flock -n running true");
+            successor.wait_for_output("waiting");
 
-    fixture
-        .run("-w 20 k", "flock -n running true")
-        .assert_exit(0);
+            kill(&wrapper);
+
+            successor.assert_exit(0);
+        }
+    }
 }
 
 #[test]
 fn without_wrapper_and_guard_the_command_dies_and_its_children_keep_the_key() {
     let (fixture, _sidecar) = CliFixture::with_sidecar();
-    let wrapper = fixture.run("--ttl 1s k", &format!("({WORK_SCRIPT}) & wait"));
-    let command = parse_pid(&fixture.wait_for_line("pid"));
+    let line = format!("echo $$ > command; {}; wait", daemon_script(""));
+    let wrapper = fixture.run("--ttl 1s k", &line);
+    let command = parse_pid(&fixture.wait_for_line("command"));
+    fixture.wait_for_line("pid");
 
-    kill_process(guard_pid(&wrapper, command), Signal::KILL).unwrap();
+    // Stop the wrapper first, so that neither process can react to the death of the other.
+    wrapper.signal(Signal::STOP);
+    wait_until("the wrapper stops", || {
+        process_state(wrapper.id()) == Some('T')
+    });
+    kill_process(wrapper.guard(), Signal::KILL).unwrap();
     wrapper.signal(Signal::KILL);
 
     wait_until("the command dies", || process_state(command).is_none());
@@ -237,12 +276,38 @@ fn without_wrapper_and_guard_the_command_dies_and_its_children_keep_the_key() {
 }
 
 #[test]
-fn a_command_does_not_start_if_its_wrapper_has_already_died() {
+fn the_margins_follow_the_ttl_after_a_short_first_grant() {
+    let (fixture, sidecar) = CliFixture::with_sidecar();
+
+    // A grant has little time left if the backend was slow to respond.
+    start_relay(&fixture, |response| {
+        if !response.contains("event: granted") {
+            return response;
+        }
+        response.replace(r#""expiresInMs":"#, r#""expiresInMs":1000,"actualMs":"#)
+    });
+    let args = "--sidecar unix:relay --ttl 9s k";
+    let (mut wrapper, _) = fixture.start_holder(args, IGNORE_TERM_SCRIPT);
+    wait_until("the first grant has passed", || {
+        fixture.key_state()["heldForMs"].as_u64() > Some(1_000)
+    });
+
+    sidecar.signal(Signal::STOP);
+    fixture.wait_for_line("term");
+    let term_at = now();
+    wrapper.assert_exit(EXIT_LOST);
+
+    // A ttl of 9 s gives 2.1 s, less one refresh. Margins from the grant would give 0.5 s at most.
+    assert!(now() >= term_at + Duration::from_secs(1));
+}
+
+#[test]
+fn a_command_does_not_start_if_its_guard_has_already_died() {
     // `pawl __exec` is the helper that starts the command. Its actual parent is this test, not the
-    // wrapper whose process id it is given.
-    let wrapper_pid = i32::MAX;
+    // guard whose process id it is given.
+    let guard_pid = i32::MAX;
     CliFixture::new(MEMORY_BACKEND)
-        .pawl(&format!("__exec {wrapper_pid} true"))
+        .pawl(&format!("__exec {guard_pid} true"))
         .assert_exit_with(EXIT_LOST, "before the command started");
 }
 
@@ -283,4 +348,16 @@ fn a_standby_starts_its_command_in_each_term() {
 
     fixture.touch("go");
     wrapper.assert_exit(0);
+}
+
+#[test]
+fn a_standby_that_has_reloaded_on_hup_still_waits_for_its_next_term() {
+    let (fixture, sidecar) = CliFixture::with_sidecar();
+    let (wrapper, _) = fixture.start_holder("--standby k", "trap 'echo > reloaded' HUP");
+
+    wrapper.signal(Signal::HUP);
+    fixture.wait_for_line("reloaded");
+    drop(sidecar);
+
+    wrapper.wait_for_output("retrying");
 }

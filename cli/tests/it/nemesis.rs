@@ -2,43 +2,95 @@
 //!
 //! The kernel does the checking: each command takes a file lock, and records an overlap if the file
 //! is already locked. To make overlaps likely, commands never exit on their own and ignore TERM,
-//! and their successors are already waiting.
+//! and their successors are already waiting. Their children share the file lock, and leave the
+//! process group or the session.
 
 use std::{thread, time::Duration};
 
 use rand::random_range;
-use rustix::process::{Signal, kill_process, kill_process_group};
+use rustix::process::{Pid, Signal, kill_process};
 
 use crate::support::{
-    CliFixture, TestProcess, children, eventually, parse_pid, start_etcd, start_redis,
+    CliFixture, TestProcess, eventually, find_helper, parse_pid, process_state, start_etcd,
+    start_redis,
 };
 
 const WRAPPER_COUNT: usize = 3;
+
+/// The children that a command may start. All of them inherit its file lock, and ignore TERM.
+const CHILDREN: [&str; 4] = [
+    "",
+    // `timeout` moves itself to a process group of its own.
+    "timeout -s KILL 60 sleep 60 &",
+    "setsid sleep 60 &",
+    // A daemon whose parent exits, and which keeps starting processes in further sessions.
+    "(setsid sh -c 'for i in $(seq 600); do setsid sleep 0.2 & sleep 0.1; done' &)",
+];
 
 /// Which processes to kill.
 #[derive(Clone, Copy, Debug)]
 enum Fault {
     Wrapper,
-    WrapperAndGuard,
+    /// The wrapper's process group, which includes the command.
+    Group,
+    Guard,
     Command,
     Sidecar,
-    /// The wrapper, the guard and the sidecar, as when a pod is force-deleted.
-    Pod,
-    /// The sidecar, after stopping the wrapper so that it cannot react.
-    SidecarOfStoppedWrapper,
+    /// The wrapper and the sidecar.
+    WrapperAndSidecar,
+    /// The sidecar, after stopping the wrapper's process group so that it cannot react.
+    SidecarOfStoppedGroup,
+    /// The sidecar, after stopping the guard so that it cannot react.
+    SidecarOfStoppedGuard,
+    /// The wrapper, the guard and the sidecar. Only the command's own process dies with them, so
+    /// this fault is reserved for commands without children.
+    AllButCommand,
 }
 
-/// The faults to draw from. Those that are listed twice are twice as likely.
-const FAULTS: [Fault; 8] = [
+const FAULTS: [Fault; 9] = [
     Fault::Wrapper,
-    Fault::Wrapper,
-    Fault::WrapperAndGuard,
-    Fault::Command,
+    Fault::Group,
+    Fault::Guard,
     Fault::Command,
     Fault::Sidecar,
-    Fault::Pod,
-    Fault::SidecarOfStoppedWrapper,
+    Fault::WrapperAndSidecar,
+    Fault::SidecarOfStoppedGroup,
+    Fault::SidecarOfStoppedGuard,
+    Fault::AllButCommand,
 ];
+
+impl Fault {
+    /// Injects the part of the fault that concerns a wrapper and its processes. Returns whether the
+    /// wrapper's sidecar is to be killed too.
+    fn inject(self, wrapper: &TestProcess, command: Pid) -> bool {
+        // An error from a kill means that the process has already exited.
+        let signal_guard = |signal| {
+            if let Some(guard) = find_helper(wrapper.id(), "__guard") {
+                let _ = kill_process(guard, signal);
+            }
+        };
+
+        match self {
+            Self::Wrapper | Self::WrapperAndSidecar => wrapper.signal(Signal::KILL),
+            Self::Group => wrapper.signal_group(Signal::KILL),
+            Self::Guard => signal_guard(Signal::KILL),
+            Self::Command => drop(kill_process(command, Signal::KILL)),
+            Self::Sidecar => {}
+            Self::SidecarOfStoppedGroup => wrapper.signal_group(Signal::STOP),
+            Self::SidecarOfStoppedGuard => signal_guard(Signal::STOP),
+            Self::AllButCommand => {
+                wrapper.signal(Signal::STOP);
+                signal_guard(Signal::KILL);
+                wrapper.signal(Signal::KILL);
+            }
+        }
+
+        !matches!(
+            self,
+            Self::Wrapper | Self::Group | Self::Guard | Self::Command
+        )
+    }
+}
 
 /// Injects `rounds` faults, each against the current holder of a key that wrappers on two sidecars
 /// compete for.
@@ -48,15 +100,20 @@ fn inject_faults(backend: &str, key: usize, rounds: usize) {
         .each_ref()
         .map(|fixture| Some(fixture.start_sidecar(&[])));
     let log_fixture = &fixtures[0];
-    // Each command appends its process id, its wrapper's process id and its token to `starts`.
-    let line = format!(
-        "trap '' TERM; cd {}; exec 9> running; flock -n 9 || echo $$ >> overlaps
-         echo $$ $PPID $PAWL_FENCING_TOKEN >> starts; exec sleep 60",
-        log_fixture.path("").display()
-    );
-
-    let start =
-        |index: usize| fixtures[index % 2].run(&format!("--ttl 1s --connect 1m {key}"), &line);
+    let start = |index: usize| {
+        // Each command appends its process id, the index of its wrapper, its token, and the index
+        // of its children to `starts`.
+        let children = random_range(0..CHILDREN.len());
+        let line = format!(
+            "trap '' TERM; cd {}; exec 9> running; flock -n 9 || echo $$ >> overlaps
+             {}
+             echo $$ {index} $PAWL_FENCING_TOKEN {children} >> starts; exec sleep 60",
+            log_fixture.path("").display(),
+            CHILDREN[children],
+        );
+        let args = format!("--ttl 1s --kill-after 100ms --connect 1m {key}");
+        fixtures[index % 2].run(&args, &line)
+    };
     let mut wrappers: Vec<TestProcess> = (0..WRAPPER_COUNT).map(start).collect();
 
     let mut injected = Vec::new();
@@ -80,11 +137,11 @@ fn inject_faults(backend: &str, key: usize, rounds: usize) {
             "",
             "two commands ran at once after {injected:?}"
         );
-        let [command_pid, wrapper_pid, token] = start_record.split(' ').collect::<Vec<_>>()[..]
+        let [command, holder, token, children] = start_record.split(' ').collect::<Vec<_>>()[..]
         else {
             panic!("{start_record}");
         };
-        let command = parse_pid(command_pid);
+        let holder: usize = holder.parse().unwrap();
         let token: u64 = token.parse().unwrap();
         assert!(token > newest_token, "{injected:?}");
         newest_token = token;
@@ -94,53 +151,34 @@ fn inject_faults(backend: &str, key: usize, rounds: usize) {
         }
 
         // Continue any wrapper that the last round stopped, and occasionally kill a waiter.
-        let holder = wrappers
-            .iter()
-            .position(|wrapper| wrapper.id() == parse_pid(wrapper_pid));
         for (index, wrapper) in wrappers.iter().enumerate() {
-            let is_victim = Some(index) != holder && random_range(0..8) == 0;
-            wrapper.signal(if is_victim {
+            let is_victim = index != holder && random_range(0..8) == 0;
+            wrapper.signal_group(if is_victim {
                 Signal::KILL
             } else {
                 Signal::CONT
             });
         }
 
-        // The holder may already have lost its lock if the machine stalled.
-        let Some(index) = holder else { continue };
         thread::sleep(Duration::from_millis(random_range(0..30)));
-        let fault = FAULTS[random_range(0..FAULTS.len())];
+        let fault = match FAULTS[random_range(0..FAULTS.len())] {
+            Fault::AllButCommand if children != "0" => Fault::WrapperAndSidecar,
+            fault => fault,
+        };
+
+        // The holder may already have lost its lock if the machine stalled.
+        let command = parse_pid(command);
+        if process_state(command).is_none() {
+            continue;
+        }
+
         injected.push(fault);
-
-        // An error from a kill means that the process has already exited.
-        match fault {
-            Fault::Wrapper => wrappers[index].signal(Signal::KILL),
-            Fault::WrapperAndGuard | Fault::Pod => {
-                kill_wrapper_and_guard(&wrappers[index], command);
-            }
-            Fault::Command => drop(kill_process_group(command, Signal::KILL)),
-            Fault::SidecarOfStoppedWrapper => wrappers[index].signal(Signal::STOP),
-            Fault::Sidecar => {}
-        }
-        if matches!(
-            fault,
-            Fault::Sidecar | Fault::Pod | Fault::SidecarOfStoppedWrapper
-        ) {
+        if fault.inject(&wrappers[holder], command) {
             // Dropping the old sidecar kills it, which must happen before the new one starts.
-            sidecars[index % 2] = None;
-            sidecars[index % 2] = Some(fixtures[index % 2].start_sidecar(&[]));
+            sidecars[holder % 2] = None;
+            sidecars[holder % 2] = Some(fixtures[holder % 2].start_sidecar(&[]));
         }
     }
-}
-
-/// Kills a wrapper and its guard, but not its command.
-fn kill_wrapper_and_guard(wrapper: &TestProcess, command: rustix::process::Pid) {
-    for child in children(wrapper.id()) {
-        if child != command {
-            let _ = kill_process(child, Signal::KILL);
-        }
-    }
-    wrapper.signal(Signal::KILL);
 }
 
 /// Runs [`inject_faults`] on `keys` keys in parallel.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rustix::process::Signal;
+use rustix::process::{Signal, kill_process};
 
 use crate::support::{
     CliFixture, EXIT_BUSY, EXIT_LOST, WORK_SCRIPT, now, parse_pid, process_state, start_redis,
@@ -67,7 +67,7 @@ fn a_waiter_runs_after_a_failure_and_skips_after_a_success() {
 }
 
 #[test]
-fn a_run_is_not_marked_until_the_whole_group_has_exited() {
+fn a_run_is_not_marked_until_its_leftovers_have_exited() {
     let (fixture, _sidecar) = CliFixture::with_sidecar();
     let wrapper = fixture.run("--once k", &format!("({WORK_SCRIPT}) & exit 0"));
     let leader = parse_pid(&fixture.wait_for_line("pid"));
@@ -79,6 +79,11 @@ fn a_run_is_not_marked_until_the_whole_group_has_exited() {
 
     wrapper.signal(Signal::KILL);
     fixture.run("--once k", "exit 4").assert_exit(4);
+
+    fixture.run("--once k", "sleep 0.1 &").assert_exit(0);
+    fixture
+        .run("--once k", "exit 1")
+        .assert_exit_with(0, "already done");
 }
 
 #[test]
@@ -97,14 +102,52 @@ fn a_command_that_exits_with_0_after_a_loss_leaves_no_mark() {
 }
 
 #[test]
-fn a_command_that_exits_with_0_after_term_leaves_no_mark() {
+fn a_command_that_exits_with_0_after_an_interruption_leaves_no_mark() {
+    for signal in [Signal::TERM, Signal::INT, Signal::HUP, Signal::USR2] {
+        let (fixture, _sidecar) = CliFixture::with_sidecar();
+        let setup = "trap 'exit 0' TERM INT HUP USR2";
+        let (mut wrapper, _) = fixture.start_holder("--once --stop-signal usr2 k", setup);
+
+        wrapper.signal(signal);
+        wrapper.assert_exit_with(EXIT_LOST, "a signal told it to end");
+
+        fixture.run("--once k", "exit 4").assert_exit(4);
+    }
+}
+
+#[test]
+fn a_signal_that_the_command_survives_does_not_prevent_the_mark() {
     let (fixture, _sidecar) = CliFixture::with_sidecar();
-    let (mut wrapper, _) = fixture.start_holder("--once k", "trap 'exit 0' TERM");
+    let (mut wrapper, _) = fixture.start_holder("--once k", "trap 'echo > dump' QUIT");
 
-    wrapper.signal(Signal::TERM);
-    wrapper.assert_exit_with(EXIT_LOST, "a signal told it to end");
+    wrapper.signal(Signal::QUIT);
+    fixture.wait_for_line("dump");
+    fixture.touch("go");
+    wrapper.assert_exit(0);
 
-    fixture.run("--once k", "exit 4").assert_exit(4);
+    fixture
+        .run("--once k", "exit 1")
+        .assert_exit_with(0, "already done");
+}
+
+/// systemd signals its main process, and right afterwards all other processes of the service.
+#[test]
+fn term_to_wrapper_and_command_together_leaves_no_mark() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+    fixture.shell("mkfifo input").assert_exit(0);
+
+    for round in 0..40 {
+        let line = format!("trap 'exit 0' TERM; echo $$ > {round}; read line <> input");
+        let mut wrapper = fixture.run("--once k", &line);
+        let command = parse_pid(&fixture.wait_for_line(&round.to_string()));
+        wait_until("the command blocks", || process_state(command) == Some('S'));
+
+        wrapper.signal(Signal::TERM);
+        // An error means that the forwarded signal was faster.
+        let _ = kill_process(command, Signal::TERM);
+
+        wrapper.assert_exit_with(EXIT_LOST, "a signal told it to end");
+    }
 }
 
 #[test]
@@ -131,7 +174,7 @@ fn marking_is_retried_until_the_backend_responds() {
         "kill -STOP {0}; setsid sh -c 'sleep 2.5; kill -CONT {0}' &",
         redis.child.id()
     );
-    fixture.run("--once --ttl 30s k", &line).assert_exit(0);
+    fixture.run("--once -o --ttl 30s k", &line).assert_exit(0);
 
     fixture
         .run("--once k", "exit 1")

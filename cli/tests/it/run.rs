@@ -1,12 +1,9 @@
-//! The options, exit codes and signal handling of `pawl run`.
+//! The options and exit codes of `pawl run`.
 
-use std::os::unix::process::ExitStatusExt;
-
-use rustix::process::Signal;
+use std::time::Duration;
 
 use crate::support::{
-    CliFixture, EXIT_BUSY, MEMORY_BACKEND, PAWL_BINARY, TestProcess, WORK_SCRIPT, children,
-    eventually, parse_pid, process_state, wait_until,
+    CliFixture, EXIT_BUSY, EXIT_USAGE, MEMORY_BACKEND, PAWL_BINARY, TestProcess, now,
 };
 
 #[test]
@@ -75,82 +72,119 @@ fn shared_holders_run_together() {
 }
 
 #[test]
-fn signals_are_forwarded_to_the_command_and_terminate_a_waiter() {
+fn lines_that_were_written_for_flock_work() {
     let (fixture, _sidecar) = CliFixture::with_sidecar();
-    let (mut holder, _) = fixture.start_holder("k", "trap 'echo > hup' HUP; trap 'exit 3' TERM");
+    let _reader = fixture.start_holder("-s /var/lock/a", "");
 
-    for signal in [Signal::TERM, Signal::INT] {
-        let mut waiter = fixture.run("k", "echo > ran");
-        waiter.wait_for_output("waiting");
-        waiter.signal(signal);
-        let status = waiter.wait_for_exit();
-        // After INT, the waiter dies by that signal. After TERM, it exits with 128 + 15.
-        let expected = if signal == Signal::INT {
-            (None, Some(2))
-        } else {
-            (Some(143), None)
-        };
-        assert_eq!((status.code(), status.signal()), expected);
+    assert_eq!(
+        fixture.pawl("run -x k echo -s -- -w").assert_exit(0),
+        "-s -- -w\n"
+    );
+    for (options, code) in [
+        ("--timeout 0.05", EXIT_BUSY),
+        ("-xw .05 -E 9", 9),
+        ("-s -e --wait=.05 --verbose", EXIT_BUSY),
+        ("--exclusive --shared --close", 0),
+    ] {
+        fixture
+            .pawl(&format!("run {options} /var/lock/a true"))
+            .assert_exit(code);
+    }
+}
+
+#[test]
+fn durations_take_days_fractions_and_any_number_of_digits() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+
+    fixture
+        .pawl("run -w 7d --ttl 120000ms --max-hold 1.5h k true")
+        .assert_exit(0);
+}
+
+#[test]
+fn empty_variables_count_as_unset() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+
+    fixture
+        .shell("PAWL_URL= PAWL_POLICY= PAWL_TOKEN_FILE= pawl run k -- true")
+        .assert_exit(0);
+
+    // Whatever listens on the default port, if anything, the address is not the empty path.
+    let mut who = fixture.shell("PAWL_SOCKET= pawl who --connect 0 k");
+    who.wait_for_exit();
+    assert!(!who.output().contains("unix:"), "{}", who.output());
+}
+
+#[test]
+fn a_script_without_an_interpreter_line_runs_with_any_c_library() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+    fixture.write("script", "read line; echo $line $1; exit 3\n");
+
+    // A released `pawl` uses musl, whose `execvp` does not fall back to the shell as glibc's does.
+    fixture.write(
+        "musl.c",
+        "#include <unistd.h>
+         int execvp(const char *file, char *const argv[]) { return execv(file, argv); }",
+    );
+    fixture
+        .shell("chmod +x script && cc -shared -fPIC -o musl.so musl.c")
+        .assert_exit(0);
+
+    let line = "echo input | LD_PRELOAD=$PWD/musl.so pawl run k -- ./script argument";
+    assert_eq!(fixture.shell(line).assert_exit(3), "input argument\n");
+}
+
+#[test]
+fn the_command_inherits_the_callers_descriptors_and_the_lease() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+    let list = |prefix: &str| {
+        let line = format!("{prefix} ls /proc/self/fd 7< /dev/null");
+        fixture.shell(&line).assert_exit(0)
+    };
+
+    let without_pawl = list("");
+    assert_eq!(list("pawl run -o k"), without_pawl);
+    assert_eq!(
+        list("pawl run k").lines().count(),
+        without_pawl.lines().count() + 1
+    );
+}
+
+#[test]
+fn a_run_inside_a_run_of_the_same_key_exits_with_64() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+
+    for line in [
+        "run k -- pawl run k -- true",
+        "run k pawl run other pawl run --policy - k true",
+        "run -s é=1 pawl run -s é=1 true",
+    ] {
+        fixture
+            .pawl(line)
+            .assert_exit_with(EXIT_USAGE, "not re-entrant");
     }
 
-    holder.signal(Signal::HUP);
-    fixture.wait_for_line("hup");
-    holder.signal(Signal::TERM);
-    holder.assert_exit(3);
-    assert!(!fixture.path("ran").exists());
+    // A variable that has outlived its lease does not count, although the key is held again.
+    let stale = fixture.pawl("run k printenv PAWL_HELD").assert_exit(0);
+    let _holder = fixture.start_holder("k", "");
+    let mut command = fixture.command(PAWL_BINARY);
+    command.env("PAWL_HELD", stale.trim());
+    TestProcess::start(command.args(["run", "-w", "50ms", "k", "true"])).assert_exit(EXIT_BUSY);
 }
 
 #[test]
-fn nohup_also_applies_to_the_command() {
+fn max_hold_ends_a_run_with_124_and_frees_the_key() {
     let (fixture, _sidecar) = CliFixture::with_sidecar();
-    let args = [PAWL_BINARY, "run", "k", "-c", "kill -HUP $$; exit 4"];
+    fixture.run("--max-hold 1m k", "exit 3").assert_exit(3);
 
-    TestProcess::start(fixture.command("nohup").args(args)).assert_exit(4);
-}
+    // The first limit is shorter than the ttl, and the second one needs renewals.
+    for args in ["--max-hold 3s k", "--standby --ttl 2s --max-hold 3s k"] {
+        let start = now();
+        fixture
+            .run(args, "trap 'echo term; exit 0' TERM; sleep 60 & wait")
+            .assert_exit_with(124, "term\npawl: ended the command, because it would");
 
-#[test]
-fn the_key_is_held_until_the_whole_group_has_exited() {
-    let (fixture, _sidecar) = CliFixture::with_sidecar();
-    let mut wrapper = fixture.run("k", &format!("({WORK_SCRIPT}) & exit 5"));
-    let leader = parse_pid(&fixture.wait_for_line("pid"));
-    wait_until("the command ends", || process_state(leader).is_none());
-
-    fixture
-        .pawl("run -w 200ms k -- true")
-        .assert_exit(EXIT_BUSY);
-
-    fixture.touch("go");
-    wrapper.assert_exit(5);
-    fixture.pawl("run -n k -- true").assert_exit(0);
-}
-
-#[test]
-fn a_daemon_that_left_the_group_does_not_keep_the_key() {
-    let (fixture, _sidecar) = CliFixture::with_sidecar();
-
-    fixture
-        .run("k", &format!("setsid sh -c '{WORK_SCRIPT}' &"))
-        .assert_exit(0);
-    let daemon = parse_pid(&fixture.wait_for_line("pid"));
-
-    fixture.pawl("run -n k -- true").assert_exit(0);
-    assert!(process_state(daemon).is_some());
-}
-
-#[test]
-fn as_pid_1_it_reaps_orphans_and_forwards_term() {
-    let (fixture, _sidecar) = CliFixture::with_sidecar();
-    let line = format!("(setsid true &); (true &); {WORK_SCRIPT}");
-    let mut command = fixture.command("unshare");
-    command.args(["--map-root-user", "--pid", "--kill-child", "--mount-proc"]);
-    let mut unshare = TestProcess::start(command.args([PAWL_BINARY, "run", "k", "-c", &line]));
-
-    fixture.wait_for_line("pid");
-    let wrapper = eventually("the wrapper", || children(unshare.id()).pop());
-    wait_until("only command and guard are left", || {
-        children(wrapper).len() == 2
-    });
-
-    rustix::process::kill_process(wrapper, Signal::TERM).unwrap();
-    unshare.assert_exit(143);
+        assert!(now() >= start + Duration::from_millis(1_900));
+        fixture.pawl("run k true").assert_exit(0);
+    }
 }

@@ -10,7 +10,7 @@ use std::{
 };
 
 use rustix::{
-    process::{Pid, Signal, kill_process},
+    process::{Pid, Signal, kill_process, kill_process_group},
     time::{ClockId, clock_gettime},
 };
 use serde_json::Value;
@@ -32,6 +32,12 @@ pub(crate) const EXIT_LOST: i32 = 76;
 /// or its directory is removed.
 pub(crate) const WORK_SCRIPT: &str =
     "echo $$ > pid; while [ -e pid ] && [ ! -e go ]; do sleep 0.02 || :; done";
+
+/// A script that runs [`WORK_SCRIPT`] in a session of its own, and waits until that has started.
+/// `setup` comes first, and must not contain single quotes.
+pub(crate) fn daemon_script(setup: &str) -> String {
+    format!("setsid sh -c '{setup}\n{WORK_SCRIPT}' &\nuntil [ -s pid ]; do sleep 0.02; done")
+}
 
 pub(crate) fn now() -> Duration {
     clock_gettime(ClockId::Boottime).try_into().unwrap()
@@ -72,6 +78,14 @@ pub(crate) fn children(process: Pid) -> Vec<Pid> {
     ids.split_whitespace().map(parse_pid).collect()
 }
 
+/// Returns the helper process of a wrapper that has the given role, such as `__guard`.
+pub(crate) fn find_helper(wrapper: Pid, role: &str) -> Option<Pid> {
+    children(wrapper).into_iter().find(|child| {
+        let args = fs::read_to_string(format!("/proc/{}/cmdline", child.as_raw_nonzero()));
+        args.is_ok_and(|args| args.split('\0').nth(1) == Some(role))
+    })
+}
+
 pub(crate) fn parse_pid(text: &str) -> Pid {
     Pid::from_raw(text.trim().parse().unwrap()).unwrap()
 }
@@ -101,6 +115,20 @@ impl TestProcess {
 
     pub(crate) fn signal(&self, signal: Signal) {
         kill_process(self.id(), signal).unwrap();
+    }
+
+    /// Sends a signal to the process group that this process leads.
+    pub(crate) fn signal_group(&self, signal: Signal) {
+        kill_process_group(self.id(), signal).unwrap();
+    }
+
+    /// Returns the guard of this process, which must be a wrapper that runs its command.
+    pub(crate) fn guard(&self) -> Pid {
+        find_helper(self.id(), "__guard").unwrap()
+    }
+
+    pub(crate) fn is_running(&self) -> bool {
+        process_state(self.id()).is_some()
     }
 
     /// Returns everything written to standard output and standard error so far.
@@ -269,8 +297,17 @@ impl CliFixture {
         fs::read_to_string(self.path(name)).unwrap_or_default()
     }
 
+    pub(crate) fn write(&self, name: &str, contents: &str) {
+        fs::write(self.path(name), contents).unwrap();
+    }
+
     pub(crate) fn touch(&self, name: &str) {
-        fs::write(self.path(name), "").unwrap();
+        self.write(name, "");
+    }
+
+    /// Starts a shell script, without `pawl` in front.
+    pub(crate) fn shell(&self, script: &str) -> TestProcess {
+        TestProcess::start(self.command("sh").args(["-c", script]))
     }
 
     /// Returns the state of the key `k`, as `pawl who` prints it in JSON.

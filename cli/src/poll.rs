@@ -1,0 +1,22 @@
+//! Waits for input on several sockets.
+
+use std::{io, os::fd::BorrowedFd, time::Duration};
+
+use rustix::{
+    event::{PollFd, PollFlags, Timespec, poll},
+    io::Errno,
+};
+
+/// Blocks until one of `sockets` is readable or closed, a signal arrives, or `timeout` has passed.
+pub(crate) fn wait_readable(sockets: &[BorrowedFd<'_>], timeout: Duration) -> io::Result<()> {
+    let mut sockets: Vec<PollFd<'_>> = sockets
+        .iter()
+        .map(|socket| PollFd::new(socket, PollFlags::IN))
+        .collect();
+
+    // A timeout that is too long to convert is as good as none.
+    match poll(&mut sockets, Timespec::try_from(timeout).ok().as_ref()) {
+        Ok(_) | Err(Errno::INTR) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}

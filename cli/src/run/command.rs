@@ -1,0 +1,123 @@
+//! Starts the command.
+//!
+//! Its process begins as a helper, which waits for permission before it calls `exec`. The guard can
+//! thus create it in the caller's process group, and leave that group before any work starts.
+
+use std::{
+    ffi::{OsStr, OsString},
+    io,
+    os::{
+        fd::{AsFd, BorrowedFd, OwnedFd},
+        unix::process::CommandExt,
+    },
+    process::Command,
+};
+
+use rustix::{
+    io::{Errno, FdFlags, fcntl_dupfd_cloexec, fcntl_setfd},
+    process::{Pid, Signal, WaitStatus, getppid},
+};
+use serde::{Deserialize, Serialize};
+
+use super::{channel::Channel, helper, linux};
+use crate::error::{CliError, signal_exit_code};
+
+/// The lowest file descriptor to use for the inherited socket. Shell scripts use the lower ones for
+/// redirections, which would close it.
+const MIN_INHERITED_FD: i32 = 10;
+
+/// How the command's own process ended.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum CommandExit {
+    Code(u8),
+    Signal(i32),
+}
+
+impl CommandExit {
+    pub(super) const SUCCESS: Self = Self::Code(0);
+
+    /// Returns `None` if the process has only stopped or continued.
+    pub(super) fn from_status(status: WaitStatus) -> Option<Self> {
+        let code = status.exit_status().and_then(|code| code.try_into().ok());
+        code.map(Self::Code)
+            .or(status.terminating_signal().map(Self::Signal))
+    }
+
+    /// Returns the exit code that a shell would report.
+    pub(super) fn code(self) -> u8 {
+        match self {
+            Self::Code(code) => code,
+            Self::Signal(signal) => signal_exit_code(signal),
+        }
+    }
+}
+
+/// The permission to run the command, which the guard has not given yet.
+pub(super) struct StartGate {
+    channel: Channel,
+    stdin: OwnedFd,
+}
+
+impl StartGate {
+    /// Creates the command's process, and returns its id and its gate.
+    pub(super) fn spawn(
+        argv: impl Iterator<Item = OsString>,
+        stdin: OwnedFd,
+    ) -> io::Result<(Pid, Self)> {
+        let (channel, helper_end) = Channel::pair()?;
+        let mut helper = helper::command(helper::EXEC_ROLE, helper_end);
+        let pid = Pid::from_child(&helper.args(argv).spawn()?);
+
+        Ok((pid, Self { channel, stdin }))
+    }
+
+    /// Lets the command run. If `lease` is given, the command inherits that socket.
+    pub(super) fn open(self, lease: Option<BorrowedFd<'_>>) -> io::Result<()> {
+        let mut fds = vec![self.stdin.as_fd()];
+        fds.extend(lease);
+        match self.channel.send(&(), &fds) {
+            // A signal has ended the process. The guard finds that out when it reaps it.
+            Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => Ok(()),
+            result => result,
+        }
+    }
+}
+
+/// The entry point of the helper that becomes the command. It only returns if it fails.
+pub(super) fn exec_command(guard: Pid, argv: &[OsString]) -> Result<(), CliError> {
+    linux::signal_on_parent_death(Signal::KILL)?;
+    if getppid() != Some(guard) {
+        return Err(CliError::Lost(
+            "pawl ended before the command started".into(),
+        ));
+    }
+
+    let ((), fds) = helper::parent_socket::<Channel>()?.receive()?;
+    let ([stdin, lease @ ..], [program, args @ ..]) = (&fds[..], argv) else {
+        return Err(io::Error::other("the guard sent no command or no input").into());
+    };
+    let _inherited = lease.first().map(make_inheritable).transpose()?;
+
+    let exec = |program: &OsStr, args: &[OsString]| match stdin.try_clone() {
+        Ok(stdin) => Command::new(program).args(args).stdin(stdin).exec(),
+        Err(error) => error,
+    };
+    let mut source = exec(program, args);
+
+    // POSIX wants `execvp` to pass a script without `#!` to the shell, but musl does not do that.
+    if Errno::from_io_error(&source) == Some(Errno::NOEXEC) {
+        let shell_args = [&["-c".into(), r#"exec "$0" "$@""#.into()], argv].concat();
+        let shell_error = exec("/bin/sh".as_ref(), &shell_args);
+        source = io::Error::other(format!("{source}, and /bin/sh failed: {shell_error}"));
+    }
+
+    let program = program.display().to_string();
+    Err(CliError::Exec { program, source })
+}
+
+/// Returns a copy of `fd` that stays open across `exec`.
+fn make_inheritable(fd: &OwnedFd) -> io::Result<OwnedFd> {
+    let copy = fcntl_dupfd_cloexec(fd, MIN_INHERITED_FD)?;
+    fcntl_setfd(&copy, FdFlags::empty())?;
+    Ok(copy)
+}

@@ -1,0 +1,153 @@
+//! The processes below the wrapper or the guard.
+
+use std::{io, thread, time::Duration};
+
+use rustix::{
+    io::Errno,
+    process::{Pid, Signal, WaitOptions, WaitStatus, wait},
+};
+
+use super::linux::{self, ProcessInfo};
+use crate::{clock, print_stderr};
+
+/// The bounds for the delay between two rounds of SIGKILL.
+const MIN_KILL_DELAY: Duration = Duration::from_millis(1);
+const MAX_KILL_DELAY: Duration = Duration::from_secs(1);
+/// How long processes may survive SIGKILL before they are reported.
+const SURVIVOR_REPORT_DELAY: Duration = Duration::from_secs(2);
+/// How many processes a message names.
+const MAX_NAMED_PROCESSES: usize = 10;
+
+/// All descendants of this process, whatever their process group or session.
+pub(super) struct Descendants {
+    /// The children that do not count, along with their own descendants.
+    spared: Vec<Pid>,
+}
+
+impl Descendants {
+    /// Starts adopting orphans, so that no process can stop being a descendant.
+    pub(super) fn adopt() -> io::Result<Self> {
+        linux::adopt_orphans()?;
+        Ok(Self { spared: Vec::new() })
+    }
+
+    /// Reaps the children that have exited. Calls `on_change` for each of them, and for each child
+    /// that has stopped or continued. Returns whether any child remains.
+    pub(super) fn reap(&mut self, mut on_change: impl FnMut(Pid, WaitStatus)) -> bool {
+        loop {
+            match wait(WaitOptions::NOHANG | WaitOptions::UNTRACED | WaitOptions::CONTINUED) {
+                Ok(Some((child, status))) => {
+                    if has_exited(status) {
+                        self.spared.retain(|spared| *spared != child);
+                    }
+                    on_change(child, status);
+                }
+                Ok(None) => return true,
+                Err(error) => return error != Errno::CHILD,
+            }
+        }
+    }
+
+    /// Spares all current children.
+    pub(super) fn spare_children(&mut self) {
+        self.spared = linux::children();
+    }
+
+    /// Reaps children, and returns whether `guard` is still alive. If so, all other children are
+    /// spared from now on, because the command's processes are below the guard. Such children are
+    /// the witness, those that the wrapper had at its start, and the orphans of PID 1.
+    pub(super) fn spare_all_except(&mut self, guard: Pid) -> bool {
+        // List the children first. If the guard is alive afterwards, none of them came from it.
+        let mut others = linux::children();
+        others.retain(|child| *child != guard);
+
+        let mut is_guard_alive = true;
+        self.reap(|child, status| {
+            if has_exited(status) {
+                others.retain(|other| *other != child);
+                is_guard_alive &= child != guard;
+            }
+        });
+
+        if is_guard_alive {
+            self.spared = others;
+        }
+        is_guard_alive
+    }
+
+    /// Sends SIGTERM to every descendant, and SIGCONT so that a stopped one can handle it.
+    pub(super) fn terminate(&self) {
+        // List them first, to leave alone the processes that they start in order to clean up.
+        for process in self.list() {
+            process.signal(Signal::TERM);
+            process.signal(Signal::CONT);
+        }
+    }
+
+    /// Sends SIGKILL to all descendants until none is left.
+    ///
+    /// This has no time limit, because the lease must not be released while a process survives, for
+    /// example one of another user (invariant: The work stops before the lock moves).
+    pub(super) fn kill_all(&mut self) {
+        let started_at = clock::now();
+        let mut has_reported = false;
+
+        while self.reap(|_, _| {}) {
+            let mut has_found_any = false;
+            let scan = linux::for_each_descendant(&self.spared, |process| {
+                has_found_any = true;
+                process.signal(Signal::KILL);
+            });
+
+            // Spared children never let the loop's condition end it. But every descendant is below
+            // some child, and a scan misses no child, so an empty scan proves the same.
+            if scan.is_ok() && !has_found_any && !self.spared.is_empty() {
+                return;
+            }
+
+            let elapsed = clock::now().saturating_since(started_at);
+            if elapsed >= SURVIVOR_REPORT_DELAY && !has_reported {
+                has_reported = true;
+                print_stderr(format_args!("cannot kill {}; waiting", self.describe()));
+            }
+            thread::sleep((elapsed / 16).clamp(MIN_KILL_DELAY, MAX_KILL_DELAY));
+        }
+    }
+
+    /// Names the descendants, for a message.
+    pub(super) fn describe(&self) -> String {
+        describe(&self.list())
+    }
+
+    /// Names the descendants other than `guard`, for a message.
+    pub(super) fn describe_except(&self, guard: Pid) -> String {
+        let mut processes = self.list();
+        processes.retain(|process| process.pid != guard);
+        describe(&processes)
+    }
+
+    fn list(&self) -> Vec<ProcessInfo> {
+        let mut processes = Vec::new();
+        // After an error the list is incomplete, which only `kill_all` cannot accept.
+        let _ = linux::for_each_descendant(&self.spared, |process| processes.push(process));
+        processes
+    }
+}
+
+fn describe(processes: &[ProcessInfo]) -> String {
+    let named = processes.iter().take(MAX_NAMED_PROCESSES);
+    let names = named
+        .map(ToString::to_string)
+        .collect::<Vec<_>>()
+        .join(", ");
+
+    match processes.len() {
+        0 => "processes that /proc does not show".into(),
+        1..=MAX_NAMED_PROCESSES => names,
+        count => format!("{names} and {} more", count - MAX_NAMED_PROCESSES),
+    }
+}
+
+fn has_exited(status: WaitStatus) -> bool {
+    status.exited() || status.signaled()
+}

@@ -1,0 +1,188 @@
+//! Everything in `pawl run` that is specific to Linux: `/proc`, `prctl`, pidfds and real-time
+//! signals.
+
+use std::{
+    collections::HashMap,
+    fmt, fs,
+    io::{self, ErrorKind},
+};
+
+use rustix::{
+    io::Errno,
+    process::{
+        Pid, PidfdFlags, RawPid, Signal, getpid, kill_process, pidfd_open, pidfd_send_signal,
+        set_child_subreaper, set_parent_process_death_signal,
+    },
+};
+use rustix_libc_wrappers::process::SignalExt;
+
+use super::signals::SignalSet;
+use crate::error::CliError;
+
+/// This program's binary. The link still works if the file was replaced while the wrapper waited.
+pub(super) const OWN_BINARY: &str = "/proc/self/exe";
+
+/// Fails unless `/proc` belongs to this process's PID namespace. Otherwise its process ids would
+/// name the wrong processes.
+pub(super) fn check_proc() -> Result<(), CliError> {
+    let own_id = getpid().as_raw_pid().to_string();
+    if fs::read_link("/proc/self").is_ok_and(|link| link.as_os_str() == own_id.as_str()) {
+        return Ok(());
+    }
+
+    Err(CliError::Usage(
+        "cannot track the command's processes, because /proc is missing or belongs to another PID \
+         namespace; mount it"
+            .into(),
+    ))
+}
+
+/// Makes this process the parent of every descendant whose own parent exits.
+pub(super) fn adopt_orphans() -> io::Result<()> {
+    Ok(set_child_subreaper(Some(getpid()))?)
+}
+
+/// Requests `signal` when the parent dies. It is not sent if the parent has died already.
+pub(super) fn signal_on_parent_death(signal: Signal) -> io::Result<()> {
+    Ok(set_parent_process_death_signal(Some(signal))?)
+}
+
+/// Converts a signal number, which may be that of a real-time signal.
+pub(super) fn signal_from_raw(number: i32) -> Option<Signal> {
+    Signal::from_raw(number)
+}
+
+/// Returns the signals that this process ignores. They are read from `/proc`, because `sigaction`
+/// would require unsafe code.
+pub(super) fn ignored_signals() -> io::Result<SignalSet> {
+    let status = read_lossy("/proc/self/status")?;
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    let bits = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
+    Ok(SignalSet(bits.unwrap_or_default()))
+}
+
+/// Returns the children of this process, without the cost of reading all of `/proc`. The result is
+/// empty on a kernel without `CONFIG_PROC_CHILDREN`.
+pub(super) fn children() -> Vec<Pid> {
+    let ids = fs::read_to_string("/proc/thread-self/children").unwrap_or_default();
+    ids.split_whitespace().filter_map(parse_pid).collect()
+}
+
+/// Returns the id of a process's group, or 0 if the group's leader is in an outer PID namespace.
+pub(super) fn process_group(pid: Pid) -> Option<RawPid> {
+    Some(ProcessInfo::read(pid).ok()??.group)
+}
+
+/// Calls `visit` for each descendant of this process, parents before their children. The processes
+/// in `spared` and their descendants are left out.
+///
+/// The result is no snapshot: a process that starts or changes its parent meanwhile may be missed.
+/// But a child of this process is always found, if it existed at the start. `visit` is called
+/// during the scan, which gives it a chance to catch a process that keeps forking and exiting.
+pub(super) fn for_each_descendant(
+    spared: &[Pid],
+    mut visit: impl FnMut(ProcessInfo),
+) -> io::Result<()> {
+    // The start times of this process and of the descendants found so far.
+    let mut ancestors = HashMap::from([(getpid().as_raw_pid(), 0)]);
+    // The other processes, by parent. Ids wrap around, so a child can come before its parent.
+    let mut unattached: HashMap<RawPid, Vec<ProcessInfo>> = HashMap::new();
+
+    for entry in fs::read_dir("/proc")? {
+        let pid = entry?.file_name().to_str().and_then(parse_pid);
+        let Some(pid) = pid.filter(|pid| !spared.contains(pid)) else {
+            continue;
+        };
+
+        let mut candidates = Vec::from_iter(ProcessInfo::read(pid)?);
+        while let Some(process) = candidates.pop() {
+            // A parent that is younger than its child has only reused the real parent's id.
+            let parent_start = ancestors.get(&process.parent);
+            if parent_start.is_some_and(|start| *start <= process.start_time) {
+                let id = process.pid.as_raw_pid();
+                ancestors.insert(id, process.start_time);
+                candidates.extend(unattached.remove(&id).unwrap_or_default());
+                visit(process);
+            } else {
+                unattached.entry(process.parent).or_default().push(process);
+            }
+        }
+    }
+
+    Ok(())
+}
+
+/// A process, as `/proc/PID/stat` described it at some point.
+pub(super) struct ProcessInfo {
+    pub(super) pid: Pid,
+    name: String,
+    parent: RawPid,
+    group: RawPid,
+    /// In clock ticks since boot. Together with the id, it identifies the process.
+    start_time: u64,
+}
+
+impl ProcessInfo {
+    /// Returns `None` if the process has been reaped, or is hidden from this user.
+    fn read(pid: Pid) -> io::Result<Option<Self>> {
+        let is_absent = |error: &io::Error| {
+            Errno::from_io_error(error) == Some(Errno::SRCH)
+                || [ErrorKind::NotFound, ErrorKind::PermissionDenied].contains(&error.kind())
+        };
+
+        match read_lossy(&format!("/proc/{}/stat", pid.as_raw_pid())) {
+            Ok(stat) => Ok(Self::parse(pid, &stat)),
+            Err(error) if is_absent(&error) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn parse(pid: Pid, stat: &str) -> Option<Self> {
+        // The name is in parentheses, and may contain any character.
+        let (name, after_name) = stat.split_once('(')?.1.rsplit_once(") ")?;
+        let fields: Vec<&str> = after_name.split(' ').collect();
+        // These are the numbers in proc_pid_stat(5), where the name is field 2.
+        let field = |number: usize| fields.get(number - 3);
+
+        Some(Self {
+            pid,
+            name: name.into(),
+            parent: field(4)?.parse().ok()?,
+            group: field(5)?.parse().ok()?,
+            start_time: field(22)?.parse().ok()?,
+        })
+    }
+
+    /// Sends a signal to this process, and never to a later one with the same id. Does nothing if
+    /// the process has exited, or belongs to another user.
+    pub(super) fn signal(&self, signal: Signal) {
+        // A pidfd keeps referring to the process that the check below has seen.
+        let pidfd = pidfd_open(self.pid, PidfdFlags::empty());
+        if !matches!(Self::read(self.pid), Ok(Some(now)) if now.start_time == self.start_time) {
+            return;
+        }
+
+        // Kernels before 5.3 and some sandboxes have no pidfds. There, the id could still be reused
+        // between the check and the signal.
+        match pidfd.and_then(|pidfd| pidfd_send_signal(pidfd, signal)) {
+            Ok(()) | Err(Errno::SRCH) => {}
+            Err(_) => _ = kill_process(self.pid, signal),
+        }
+    }
+}
+
+impl fmt::Display for ProcessInfo {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let name = self.name.escape_debug();
+        write!(f, "{name} (pid {})", self.pid.as_raw_pid())
+    }
+}
+
+fn parse_pid(text: &str) -> Option<Pid> {
+    Pid::from_raw(text.parse().ok()?)
+}
+
+/// Reads a file that contains the name of a process, which need not be UTF-8.
+fn read_lossy(path: &str) -> io::Result<String> {
+    Ok(String::from_utf8_lossy(&fs::read(path)?).into_owned())
+}

@@ -1,0 +1,53 @@
+//! Detects a `pawl run` that would wait forever for a lock that one of its ancestors holds.
+//!
+//! Each run adds its lease to a variable in the command's environment. A variable can outlive its
+//! lease, for example in a daemon, so only the sidecar can confirm that the lease still exists.
+
+use std::env;
+
+use pawl_lock::Key;
+
+use super::lease::{GrantedPayload, REQUEST_TIMEOUT};
+use crate::{
+    error::CliError,
+    show::{array_items, plain_text},
+    sidecar::{SidecarClient, encode_key},
+};
+
+/// The leases of all enclosing runs, as space-separated entries of the form `POLICY/KEY=TOKEN`.
+const VARIABLE: &str = "PAWL_HELD";
+
+/// Returns the variable for a command that runs under `grant`.
+pub(super) fn env_var(grant: &GrantedPayload) -> (&'static str, String) {
+    let enclosing = env::var(VARIABLE).unwrap_or_default();
+    let own = format_entry(&grant.policy, &grant.key, grant.fencing_token);
+    (VARIABLE, format!("{enclosing} {own}").trim_start().into())
+}
+
+/// Fails if an enclosing run holds `key`. This includes shared locks, because the inner run would
+/// queue behind any exclusive waiter, which in turn waits for the outer run.
+pub(super) fn check(sidecar: &SidecarClient<'_>, key: &Key) -> Result<(), CliError> {
+    let enclosing = env::var(VARIABLE).unwrap_or_default();
+    if !enclosing.contains(&format!("/{}=", encode_key(key.as_str()))) {
+        return Ok(());
+    }
+
+    let state = sidecar.get(&sidecar.key_path("locks", key), REQUEST_TIMEOUT)?;
+    let policy = plain_text(&state["policy"]);
+    let is_nested = array_items(&state["holders"])
+        .filter_map(|holder| holder["fencingToken"].as_u64())
+        .map(|token| format_entry(&policy, key.as_str(), token))
+        .any(|holder| enclosing.split(' ').any(|entry| entry == holder));
+
+    if is_nested {
+        return Err(CliError::Usage(format!(
+            "the key {key} is held by the `pawl run` that started this one, and locks are not \
+             re-entrant; remove one of the two, or use another key"
+        )));
+    }
+    Ok(())
+}
+
+fn format_entry(policy: &str, key: &str, token: u64) -> String {
+    format!("{policy}/{}={token}", encode_key(key))
+}

@@ -1,0 +1,153 @@
+//! The options of `pawl run`.
+
+use std::{ffi::OsString, fmt::Display, time::Duration};
+
+use pawl_lock::{Key, Owner};
+use rustix::process::Signal;
+
+use super::{
+    occurrence,
+    signals::{self, SignalSet},
+};
+use crate::{duration, error::CliError, print_stderr, sidecar::SidecarOptions};
+
+/// The options of `pawl run`. Those that `flock` has too accept all of its spellings.
+#[derive(Debug, clap::Args)]
+#[command(args_override_self = true)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
+pub(crate) struct RunOptions {
+    /// Fail immediately if the key is busy, instead of waiting
+    #[arg(short, long, aliases = ["nb", "nonblocking"], conflicts_with_all = ["wait", "standby"])]
+    pub(super) nonblock: bool,
+    /// Wait at most this long, such as 10m; a bare number is seconds. Default: no limit
+    #[arg(short, long, visible_alias = "timeout", value_name = "DURATION", value_parser = duration::parse, conflicts_with = "standby")]
+    pub(super) wait: Option<Duration>,
+    /// Take a shared lock, which other shared holders can have at the same time
+    #[arg(short, long, conflicts_with = "min_hold")]
+    pub(super) shared: bool,
+    /// Take an exclusive lock, which is the default
+    #[arg(short = 'x', short_alias = 'e', long, overrides_with = "shared")]
+    exclusive: bool,
+    /// The exit code if the key is busy, instead of 75
+    #[arg(short = 'E', long, value_name = "CODE")]
+    pub(super) conflict_exit_code: Option<u8>,
+    /// After a success, release the key at once, and leave running what the command has started.
+    /// The command does not inherit the lease
+    #[arg(short = 'o', long)]
+    pub(super) close: bool,
+    /// If the lock is lost, wait for it again and restart the command
+    #[arg(long)]
+    pub(super) standby: bool,
+    /// Skip the command if it has already succeeded under this key. {minute}, {hour} and {day} in
+    /// the key are replaced with the current time in UTC
+    #[arg(long)]
+    pub(super) once: bool,
+    /// How long --once remembers a success, at most 720h. Default: 24h
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse, requires = "once")]
+    pub(super) keep: Option<Duration>,
+    /// Keep the key locked for at least this long after the grant, even if the command exits
+    /// earlier
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    pub(super) min_hold: Option<Duration>,
+    /// Hold the key for at most this long: end the command in time, and exit with 124
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    pub(super) max_hold: Option<Duration>,
+    /// A further signal that interrupts a run, as TERM, INT and HUP do, such as QUIT for nginx. Can
+    /// be repeated
+    #[arg(long = "stop-signal", value_name = "SIGNAL", value_parser = signals::parse)]
+    stop_signals: Vec<Signal>,
+    /// The time between TERM and KILL for the processes that the command leaves behind
+    #[arg(long, default_value = "10s", value_name = "DURATION", value_parser = duration::parse)]
+    pub(super) kill_after: Duration,
+    /// The holder's name, as others see it. Default: the sidecar's name
+    #[arg(long, value_name = "NAME")]
+    pub(super) owner: Option<Owner>,
+    /// How long the lock lasts without a renewal. Default: `lease.ttl` of the policy
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    pub(super) ttl: Option<Duration>,
+    /// Print no messages about waiting, a busy key, or a run that is already done
+    #[arg(short, long)]
+    quiet: bool,
+    /// Print those messages, which is the default
+    #[arg(long, hide = true, overrides_with = "quiet")]
+    verbose: bool,
+    /// Run this command line with /bin/sh, instead of COMMAND
+    #[arg(
+        short = 'c',
+        long = "command",
+        value_name = "LINE",
+        conflicts_with = "words"
+    )]
+    line: Option<OsString>,
+    /// The key to lock
+    #[arg(value_parser = Key::try_new)]
+    pub(super) key: Key,
+    /// The command and its arguments. Its environment includes PAWL_FENCING_TOKEN, PAWL_KEY,
+    /// PAWL_POLICY and PAWL_URL
+    #[arg(
+        trailing_var_arg = true,
+        value_name = "COMMAND",
+        required_unless_present = "line"
+    )]
+    words: Vec<OsString>,
+    #[command(flatten)]
+    pub(super) sidecar: SidecarOptions,
+}
+
+impl RunOptions {
+    /// Rejects options that conflict with `--once`, and expands placeholders such as `{day}` in the
+    /// key. They are expanded only once, so a caller that waits past midnight still uses the same
+    /// key.
+    pub(super) fn prepare_once(&mut self) -> Result<(), CliError> {
+        let conflict = if self.shared {
+            "--shared, because only one caller may run the command"
+        } else if self.standby {
+            "--standby, because a leader runs in every term"
+        } else {
+            self.key = occurrence::expand_key(&self.key)?;
+            return Ok(());
+        };
+
+        Err(CliError::Usage(format!(
+            "--once cannot be used with {conflict}; remove one of them"
+        )))
+    }
+
+    /// Returns the program to run, followed by its arguments.
+    pub(super) fn argv(&self) -> Vec<OsString> {
+        match &self.line {
+            Some(line) => vec!["/bin/sh".into(), "-c".into(), line.clone()],
+            None => self.words.clone(),
+        }
+    }
+
+    /// Returns the signals that interrupt a run.
+    fn interrupting_signals(&self) -> impl Iterator<Item = Signal> {
+        // A leader is usually a server, and many servers reload their configuration on HUP.
+        let hangup = (!self.standby).then_some(Signal::HUP);
+        let named = self.stop_signals.iter().copied();
+        named.chain([Signal::TERM, Signal::INT]).chain(hangup)
+    }
+
+    /// Returns whether any of `signals` interrupts a run.
+    pub(super) fn is_interrupted_by(&self, signals: SignalSet) -> bool {
+        self.interrupting_signals()
+            .any(|signal| signals.contains(signal))
+    }
+
+    /// Fails if `signal` ends `pawl` while no command is running.
+    pub(super) fn check_signal_while_waiting(&self, signal: Signal) -> Result<(), CliError> {
+        let mut ending_signals = self.interrupting_signals().chain([Signal::QUIT]);
+        if ending_signals.any(|ending| ending == signal) {
+            return Err(CliError::Signal(signal.as_raw()));
+        }
+        Ok(())
+    }
+
+    /// Prints a progress message, unless `--quiet` is set.
+    pub(super) fn report(&self, line: impl Display) {
+        if !self.quiet {
+            print_stderr(line);
+        }
+    }
+}

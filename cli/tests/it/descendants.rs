@@ -1,0 +1,229 @@
+//! Tests which processes belong to a run, and what happens to those that outlive the command.
+
+use std::time::Duration;
+
+use rustix::process::{Signal, kill_process};
+
+use crate::{
+    loss::SidecarPair,
+    support::{
+        CliFixture, EXIT_BUSY, EXIT_LOST, EXIT_USAGE, PAWL_BINARY, TestProcess, WORK_SCRIPT,
+        children, daemon_script, eventually, find_helper, now, parse_pid, process_state,
+        wait_until,
+    },
+};
+
+/// The setup of a leftover that records TERM in the file `term`, and keeps running.
+const RECORD_TERM: &str = "trap \"echo > term\" TERM";
+
+#[test]
+fn after_a_success_leftovers_are_named_and_keep_the_key() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+    let mut wrapper = fixture.run("--kill-after 0 k", &daemon_script(""));
+    let daemon = fixture.wait_for_line("pid");
+
+    wrapper.wait_for_output(&format!("waiting for sh (pid {daemon})"));
+    fixture.pawl("run -w 200ms k true").assert_exit(EXIT_BUSY);
+
+    fixture.touch("go");
+    wrapper.assert_exit(0);
+    fixture.pawl("run k true").assert_exit(0);
+}
+
+#[test]
+fn after_a_failure_leftovers_get_term_and_keep_the_key_until_they_exit() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+
+    // `-o` only applies after a success. The leftover is stopped, and has to be continued.
+    let daemon = daemon_script(RECORD_TERM);
+    let line = format!("{daemon}; kill -STOP $(cat pid); exit 5");
+    let mut wrapper = fixture.run("-o --kill-after 1h k", &line);
+
+    fixture.wait_for_line("term");
+    fixture.pawl("run -w 200ms k true").assert_exit(EXIT_BUSY);
+
+    fixture.touch("go");
+    wrapper.assert_exit(5);
+}
+
+#[test]
+fn leftovers_that_ignore_term_are_killed_after_kill_after() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+    let start = now();
+
+    let line = format!("{}; exit 5", daemon_script(RECORD_TERM));
+    fixture.run("--kill-after 500ms k", &line).assert_exit(5);
+
+    assert!(now() >= start + Duration::from_millis(500));
+    assert_eq!(process_state(parse_pid(&fixture.read("pid"))), None);
+}
+
+#[test]
+fn after_a_loss_leftovers_get_term_and_are_killed_by_the_deadline() {
+    let pair = SidecarPair::new();
+    let daemon = daemon_script(RECORD_TERM);
+    let line = format!("exec 9> running; flock 9; {daemon}; exec sleep 60");
+    let mut wrapper = pair.local.run("--ttl 2s --kill-after 1h k", &line);
+    pair.local.wait_for_line("pid");
+    let mut successor = pair.queue_successor();
+
+    pair.sidecar.signal(Signal::KILL);
+
+    successor.assert_exit(0);
+    wrapper.assert_exit(EXIT_LOST);
+    assert!(pair.local.path("term").exists());
+}
+
+#[test]
+fn an_interruption_ends_the_wait_for_leftovers() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+    let mut wrapper = fixture.run("k", &daemon_script(""));
+    wrapper.wait_for_output("waiting for");
+
+    wrapper.signal(Signal::TERM);
+
+    wrapper.assert_exit(0);
+    assert_eq!(process_state(parse_pid(&fixture.read("pid"))), None);
+}
+
+#[test]
+fn term_to_a_script_releases_the_key_only_when_the_work_below_timeout_has_ended() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+    fixture.write("work", &format!("{RECORD_TERM}; {WORK_SCRIPT}"));
+    let mut wrapper = fixture.run("--kill-after 1h deploy", "timeout 10m sh work; exit 0");
+    fixture.wait_for_line("pid");
+
+    wrapper.signal(Signal::TERM);
+    fixture.wait_for_line("term");
+    fixture
+        .pawl("run -w 200ms deploy true")
+        .assert_exit(EXIT_BUSY);
+
+    fixture.touch("go");
+    wrapper.assert_exit(143);
+}
+
+#[test]
+fn a_standby_leads_when_the_leaders_main_process_has_ended_without_its_worker() {
+    for (end, code) in [("kill -KILL $$", 137), ("exit 0", 0)] {
+        let (fixture, _sidecar) = CliFixture::with_sidecar();
+        let line = format!("exec 9> running; flock 9; sleep 60 & {WORK_SCRIPT}; {end}");
+        let mut leader = fixture.run("--standby k", &line);
+        fixture.wait_for_line("pid");
+        let mut standby = fixture.run("--standby k", "flock -n running true");
+        standby.wait_for_output("waiting");
+
+        fixture.touch("go");
+
+        leader.assert_exit(code);
+        standby.assert_exit(0);
+    }
+}
+
+#[test]
+fn with_close_a_daemon_keeps_running_without_the_key() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+
+    fixture.run("-o k", &daemon_script("")).assert_exit(0);
+
+    fixture.pawl("run k true").assert_exit(0);
+    assert!(process_state(parse_pid(&fixture.read("pid"))).is_some());
+}
+
+#[test]
+fn processes_that_keep_changing_their_id_are_killed() {
+    // Four chains, in which each process forks and exits at once. Their name is not UTF-8, and
+    // looks like the end of a name in `/proc/PID/stat`. The chains end by themselves after a while.
+    let source = r#"
+        #include <sys/prctl.h>
+        #include <time.h>
+        #include <unistd.h>
+        int main(void) {
+            prctl(PR_SET_NAME, "\xff) R 1 1 (");
+            time_t end = time(0) + 40;
+            fork();
+            fork();
+            while (time(0) < end && fork() == 0) setsid();
+        }"#;
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+    fixture.write("hop.c", source);
+    fixture.shell("cc -o hop hop.c").assert_exit(0);
+
+    let line = "trap '' TERM; exec 9> running; flock 9; ./hop; exit 5";
+    fixture.run("--kill-after 100ms k", line).assert_exit(5);
+
+    fixture.shell("flock -n running true").assert_exit(0);
+}
+
+#[test]
+fn children_that_the_wrapper_had_at_its_start_are_left_alone() {
+    for kills_guard in [false, true] {
+        let (fixture, _sidecar) = CliFixture::with_sidecar();
+        let line = format!(
+            "{}; exec pawl run k -c 'echo $$ > command; exec sleep 60'",
+            daemon_script("")
+        );
+        let mut wrapper = fixture.shell(&line);
+        let command = parse_pid(&fixture.wait_for_line("command"));
+
+        let victim = if kills_guard {
+            wrapper.guard()
+        } else {
+            command
+        };
+        kill_process(victim, Signal::KILL).unwrap();
+
+        wrapper.assert_exit(if kills_guard { EXIT_LOST } else { 137 });
+        assert!(process_state(parse_pid(&fixture.read("pid"))).is_some());
+    }
+}
+
+/// Starts `pawl ARGS` as PID 1 of a new namespace. `unshare` gets the further options `flags`.
+fn start_as_pid_1(fixture: &CliFixture, flags: &[&str], args: &[&str]) -> TestProcess {
+    let mut command = fixture.command("unshare");
+    command.args(["--map-root-user", "--pid", "--kill-child"]);
+    TestProcess::start(command.args(flags).arg(PAWL_BINARY).args(args))
+}
+
+#[test]
+fn as_pid_1_it_reaps_other_orphans_without_ending_them_and_forwards_term() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+    let line = "trap 'exit 3' TERM; trap 'echo >> pings' USR1; echo >> terms
+        while :; do sleep 60 & wait; done";
+    let args = ["run", "--standby", "k", "-c", line];
+    let mut unshare = start_as_pid_1(&fixture, &["--mount-proc"], &args);
+    fixture.wait_for_line("terms");
+    let wrapper = eventually("the wrapper", || children(unshare.id()).pop());
+
+    // This is what `kubectl exec` leaves behind.
+    let script = daemon_script("");
+    let mut nsenter = fixture.command("nsenter");
+    nsenter.args(["--user", "--preserve-credentials", "--pid", "--target"]);
+    nsenter.args([&wrapper.as_raw_nonzero().to_string(), "sh", "-c", &script]);
+    TestProcess::start(&mut nsenter).assert_exit(0);
+
+    // Two forwarded signals prove a whole round of the wrapper's loop, in which it saw the orphan.
+    for count in 1..=2 {
+        kill_process(wrapper, Signal::USR1).unwrap();
+        wait_until("a signal arrives", || fixture.read("pings").len() == count);
+    }
+
+    // Without the guard, the command's processes become children of the wrapper too.
+    kill_process(find_helper(wrapper, "__guard").unwrap(), Signal::KILL).unwrap();
+    wait_until("the second term", || fixture.read("terms") == "\n\n");
+    assert_eq!(children(wrapper).len(), 3, "orphan, guard and witness");
+
+    fixture.touch("go");
+    wait_until("the orphan is reaped", || children(wrapper).len() == 2);
+
+    kill_process(wrapper, Signal::TERM).unwrap();
+    unshare.assert_exit(3);
+}
+
+#[test]
+fn the_proc_of_another_pid_namespace_is_refused() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+
+    start_as_pid_1(&fixture, &[], &["run", "k", "true"])
+        .assert_exit_with(EXIT_USAGE, "another PID namespace");
+}
