@@ -12,6 +12,7 @@ mod input;
 mod loss;
 mod nemesis;
 mod once;
+mod real_programs;
 mod run;
 mod show;
 mod signals;
