@@ -6,12 +6,12 @@ use clap::{Parser, Subcommand};
 use clap_complete::Shell;
 use pawl_lock::Key;
 
-use crate::{run::RunOptions, show::ShowOptions};
+use crate::{forget::ForgetOptions, run::RunOptions, show::ShowOptions};
 
 const EXIT_CODES: &str = "\
 Exit codes:
   the command's own, or 128+n if signal n ended it
-  0    with --once: the run was done before
+  0    with --once-per or --once-for: the run was done before
   64   wrong usage, or the sidecar refuses the request
   69   no sidecar, or no backend
   75   the key is busy
@@ -24,7 +24,7 @@ const EXAMPLES: &str = "\
 Examples:
   pawl run deploy -- ./deploy                 wait for the key, then run
   pawl run -n -E 0 sync -- ./sync             skip the run if the key is held
-  pawl run --once 'report/{day}' -- ./report  skip the run if it was done today
+  pawl run --once-per day report -- ./report  skip the run if it was done today
   pawl run --standby leader -- ./work         run in one replica at a time";
 
 /// Runs commands under Pawl's distributed locks
@@ -40,7 +40,7 @@ pub(crate) enum CliCommand {
     /// Run a command while holding a lock, and stop it before the lock is lost
     #[command(after_help = format!("{EXAMPLES}\n\n{EXIT_CODES}"))]
     Run(RunOptions),
-    /// Show who holds a key
+    /// Show who holds a key, and its last success
     Who {
         /// The key to look up
         #[arg(value_parser = Key::try_new)]
@@ -53,6 +53,8 @@ pub(crate) enum CliCommand {
         #[command(flatten)]
         options: ShowOptions,
     },
+    /// Remove the mark of a key, so that the occurrences that have succeeded can run again
+    Forget(ForgetOptions),
     /// Check that no newer fencing token was presented for a key; exit with 76 if one was
     Fence {
         /// The key that the token was issued for

@@ -22,8 +22,7 @@ pub(crate) fn now() -> Instant {
     Instant::default().saturating_add(since_boot)
 }
 
-/// Reads the wall clock. It may jump, so it is only used for the date and time in the key of
-/// `--once`.
+/// Reads the wall clock. It may jump, so it is only used to name the period of `--once-per`.
 pub(crate) fn wall_time() -> jiff::Timestamp {
     jiff::Timestamp::now()
 }

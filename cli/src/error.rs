@@ -36,9 +36,9 @@ pub(crate) enum CliError {
         /// How long until the key becomes free, if its holder appears to be dead.
         free_in: Option<Duration>,
     },
-    /// The key of `--once` is already marked as done.
-    #[error("already done {} ago, by the run with the token {token}", duration::format(*.ago))]
-    AlreadyDone { token: u64, ago: Duration },
+    /// The occurrence has already succeeded. Holds the description of that success.
+    #[error("already done: {0}")]
+    AlreadyDone(String),
     #[error("lost the lock: {0}")]
     Lost(String),
     #[error("the command succeeded, but was not marked as done, and may run again: {0}")]
@@ -57,7 +57,7 @@ pub(crate) enum CliError {
 impl CliError {
     pub(crate) fn exit_code(&self) -> u8 {
         match self {
-            Self::AlreadyDone { .. } => 0,
+            Self::AlreadyDone(_) => 0,
             Self::Usage(_) => EXIT_USAGE,
             Self::Unavailable(_) => EXIT_UNAVAILABLE,
             Self::Busy { .. } => EXIT_BUSY,

@@ -30,6 +30,7 @@ mod args;
 mod clock;
 mod duration;
 mod error;
+mod forget;
 mod poll;
 mod run;
 mod show;
@@ -64,6 +65,7 @@ fn execute(subcommand: CliCommand) -> Result<u8, CliError> {
         CliCommand::Run(options) => return run::run(options),
         CliCommand::Who { key, options } => show::who(&options, &key)?,
         CliCommand::List { options } => show::list(&options)?,
+        CliCommand::Forget(options) => forget::forget(&options)?,
         CliCommand::Fence {
             key,
             token,

@@ -51,9 +51,7 @@ mod witness;
 
 /// Executes `pawl run`, and returns the exit code.
 pub(crate) fn run(mut options: RunOptions) -> Result<u8, CliError> {
-    if options.once {
-        options.prepare_once()?;
-    }
+    options.resolve_occurrence()?;
     linux::check_proc()?;
     let sidecar = SidecarClient::new(&options.sidecar)?;
 
@@ -74,7 +72,7 @@ pub(crate) fn run(mut options: RunOptions) -> Result<u8, CliError> {
             options.report(&busy);
             Ok(options.conflict_exit_code.unwrap_or(busy.exit_code()))
         }
-        Err(done @ CliError::AlreadyDone { .. }) => {
+        Err(done @ CliError::AlreadyDone(_)) => {
             options.report(format_args!("{}: {done}", options.key.as_str()));
             Ok(done.exit_code())
         }

@@ -1,6 +1,6 @@
 //! The subcommands `who`, `list` and `fence`, which each send one request and print the result.
 
-use std::{fmt::Display, thread, time::Duration};
+use std::{fmt::Display, time::Duration};
 
 use pawl_lock::Key;
 use serde_json::{Value, json};
@@ -28,27 +28,31 @@ enum OutputFormat {
     Json,
 }
 
-/// Prints the holders of a key and the number of its waiters.
+/// Prints the holders of a key, the number of its waiters, and its last success.
 pub(crate) fn who(options: &ShowOptions, key: &Key) -> Result<(), CliError> {
     let sidecar = SidecarClient::new(&options.sidecar)?;
     let path = sidecar.key_path("locks", key);
-    let state = with_retries(&sidecar, || sidecar.get(&path, RESPONSE_TIMEOUT))?;
+    let state = sidecar.with_retries(|| sidecar.get(&path, RESPONSE_TIMEOUT))?;
 
-    options.print(
-        &state,
-        format!(
-            "{}; waiters: {}",
-            describe_holders(&state),
-            state["waiters"]
-        ),
-    )
+    let mut lines = vec![format!(
+        "{}; waiters: {}",
+        describe_holders(&state),
+        state["waiters"]
+    )];
+    if let Some(success) = state.get("lastSuccess") {
+        lines.push(format!("last success: {}", describe_success(success)));
+    } else if let Some(error) = state["lastSuccessError"].as_str() {
+        lines.push(format!("the last success is unknown: {error}"));
+    }
+
+    options.print(&state, lines.join("\n"))
 }
 
 /// Prints a table of the sidecar's leases.
 pub(crate) fn list(options: &ShowOptions) -> Result<(), CliError> {
     let sidecar = SidecarClient::new(&options.sidecar)?;
     let path = sidecar.policy_path("locks");
-    let overview = with_retries(&sidecar, || sidecar.get(&path, RESPONSE_TIMEOUT))?;
+    let overview = sidecar.with_retries(|| sidecar.get(&path, RESPONSE_TIMEOUT))?;
 
     let mut rows = vec![["KEY", "OWNER", "MODE", "STATE", "TOKEN", "AGE"].map(String::from)];
     rows.extend(array_items(&overview["leases"]).map(|lease| {
@@ -60,7 +64,7 @@ pub(crate) fn list(options: &ShowOptions) -> Result<(), CliError> {
             mode,
             state,
             token,
-            format_age(lease).unwrap_or_default(),
+            format_age(&lease["heldForMs"]).unwrap_or_default(),
         ]
     }));
 
@@ -80,7 +84,7 @@ pub(crate) fn fence(options: &ShowOptions, key: &Key, token: u64) -> Result<(), 
     let sidecar = SidecarClient::new(&options.sidecar)?;
     let body = json!({ "fencingToken": token }).to_string();
     let path = sidecar.key_path("fences", key);
-    let response = with_retries(&sidecar, || sidecar.post(&path, &body, RESPONSE_TIMEOUT))?;
+    let response = sidecar.with_retries(|| sidecar.post(&path, &body, RESPONSE_TIMEOUT))?;
 
     options.print(
         &response,
@@ -97,26 +101,12 @@ impl ShowOptions {
     }
 }
 
-/// Sends a request, and retries it while the sidecar or its backend is unavailable.
-fn with_retries(
-    sidecar: &SidecarClient<'_>,
-    send_request: impl Fn() -> Result<Value, CliError>,
-) -> Result<Value, CliError> {
-    let mut backoff = sidecar.backoff();
-    loop {
-        match send_request() {
-            Ok(response) => return Ok(response),
-            Err(error) => thread::sleep(backoff.next_delay(error)?),
-        }
-    }
-}
-
 /// Describes who holds a key, given the key's state as the API returns it.
 pub(crate) fn describe_holders(state: &Value) -> String {
     let describe = |holder: &Value| {
         let owner = plain_text(&holder["owner"]);
         let mode = plain_text(&holder["mode"]);
-        let since = format_age(holder)
+        let since = format_age(&holder["heldForMs"])
             .map(|age| format!(" since {}, for {age}", plain_text(&holder["since"])));
         format!("{owner} ({mode}){}", since.unwrap_or_default())
     };
@@ -130,9 +120,25 @@ pub(crate) fn describe_holders(state: &Value) -> String {
     format!("{key} is held by {}", holders.join(" and "))
 }
 
-/// Formats how long a holder has had its key, in whole seconds.
-fn format_age(holder: &Value) -> Option<String> {
-    let seconds = holder["heldForMs"].as_u64()? / 1_000;
+/// Describes a successful run. The API gives only the occurrence, unless the run is the newest.
+pub(crate) fn describe_success(success: &Value) -> String {
+    // A run over HTTP may have the empty name.
+    let occurrence = success["occurrence"]
+        .as_str()
+        .filter(|name| !name.is_empty());
+    let details = format_age(&success["agoMs"]).map(|age| {
+        let [at, owner, token] =
+            ["at", "owner", "fencingToken"].map(|field| plain_text(&success[field]));
+        format!("at {at} ({age} ago), by {owner} with the token {token}")
+    });
+
+    let parts: Vec<&str> = occurrence.into_iter().chain(details.as_deref()).collect();
+    parts.join(", ")
+}
+
+/// Formats a number of milliseconds as a duration in whole seconds.
+fn format_age(millis: &Value) -> Option<String> {
+    let seconds = millis.as_u64()? / 1_000;
     Some(duration::format(Duration::from_secs(seconds)))
 }
 

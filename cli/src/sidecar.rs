@@ -10,6 +10,7 @@ use std::{
     net::{SocketAddr, TcpStream, ToSocketAddrs},
     os::{fd::OwnedFd, unix::net::UnixStream},
     path::PathBuf,
+    thread,
     time::Duration,
 };
 
@@ -19,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 pub(crate) use self::response::PendingResponse;
-use crate::{clock, duration, error::CliError};
+use crate::{clock, duration, error::CliError, show::describe_success};
 
 mod response;
 
@@ -169,6 +170,20 @@ impl<'a> SidecarClient<'a> {
         }
     }
 
+    /// Sends a request, and retries it while the sidecar or its backend is unavailable.
+    pub(crate) fn with_retries(
+        &self,
+        send_request: impl Fn() -> Result<Value, CliError>,
+    ) -> Result<Value, CliError> {
+        let mut backoff = self.backoff();
+        loop {
+            match send_request() {
+                Ok(response) => return Ok(response),
+                Err(error) => thread::sleep(backoff.next_delay(error)?),
+            }
+        }
+    }
+
     pub(crate) fn get(&self, path: &str, timeout: Duration) -> Result<Value, CliError> {
         self.call("GET", path, NO_BODY, timeout)
     }
@@ -264,10 +279,9 @@ impl<'a> SidecarClient<'a> {
             404 if problem["code"] != "unknown_lease" => {
                 CliError::Usage(format!("{detail}; check --policy (PAWL_POLICY)"))
             }
-            409 if problem["code"] == "already_done" => CliError::AlreadyDone {
-                token: number(&problem["done"]["fencingToken"]),
-                ago: Duration::from_secs(number(&problem["done"]["agoMs"]) / 1_000),
-            },
+            409 if problem["code"] == "already_done" => {
+                CliError::AlreadyDone(describe_success(&problem["done"]))
+            }
             409 | 410 => CliError::Lost(detail.into()),
             423 => CliError::Busy {
                 detail: detail.into(),
@@ -302,7 +316,11 @@ fn name_option(detail: &str, field: &Value) -> String {
     let rewritten = option.and_then(|(name, option)| {
         // The sidecar's example is in JSON, which would be wrong on a command line.
         let problem = detail.strip_prefix(name)?.split("; write for").next()?;
-        Some(format!("{option}{problem}"))
+        let hint = match *name {
+            "minHold" => "; to run a job once in a longer period, use --once-per",
+            _ => "",
+        };
+        Some(format!("{option}{problem}{hint}"))
     });
 
     rewritten.unwrap_or_else(|| detail.into())

@@ -2,11 +2,12 @@
 
 use std::{ffi::OsString, fmt::Display, time::Duration};
 
-use pawl_lock::{Key, Owner};
+use clap::ArgGroup;
+use pawl_lock::{Key, Occurrence, Owner};
 use rustix::process::Signal;
 
 use super::{
-    occurrence,
+    occurrence::{self, Period},
     signals::{self, SignalSet},
 };
 use crate::{duration, error::CliError, print_stderr, sidecar::SidecarOptions};
@@ -14,6 +15,7 @@ use crate::{duration, error::CliError, print_stderr, sidecar::SidecarOptions};
 /// The options of `pawl run`. Those that `flock` has too accept all of its spellings.
 #[derive(Debug, clap::Args)]
 #[command(args_override_self = true)]
+#[command(group = ArgGroup::new("once").conflicts_with_all(["shared", "standby"]))]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub(crate) struct RunOptions {
     /// Fail immediately if the key is busy, instead of waiting
@@ -38,11 +40,14 @@ pub(crate) struct RunOptions {
     /// If the lock is lost, wait for it again and restart the command
     #[arg(long)]
     pub(super) standby: bool,
-    /// Skip the command if it has already succeeded under this key. {minute}, {hour} and {day} in
-    /// the key are replaced with the current time in UTC
-    #[arg(long)]
-    pub(super) once: bool,
-    /// How long --once remembers a success, at most 720h. Default: 24h
+    /// Skip the command if it has already succeeded in the current period. Days, weeks and months
+    /// follow the local date
+    #[arg(long, value_name = "PERIOD", group = "once")]
+    once_per: Option<Period>,
+    /// Skip the command if it has already succeeded for this name, such as that of a Job
+    #[arg(long = "once-for", value_name = "NAME", value_parser = occurrence::parse_name, group = "once")]
+    pub(super) occurrence: Option<Occurrence>,
+    /// How long --once-per and --once-for remember a success. Default and maximum: 400d
     #[arg(long, value_name = "DURATION", value_parser = duration::parse, requires = "once")]
     pub(super) keep: Option<Duration>,
     /// Keep the key locked for at least this long after the grant, even if the command exits
@@ -83,7 +88,7 @@ pub(crate) struct RunOptions {
     #[arg(value_parser = Key::try_new)]
     pub(super) key: Key,
     /// The command and its arguments. Its environment includes PAWL_FENCING_TOKEN, PAWL_KEY,
-    /// PAWL_POLICY and PAWL_URL
+    /// PAWL_POLICY, PAWL_URL and, if there is one, PAWL_OCCURRENCE
     #[arg(
         trailing_var_arg = true,
         value_name = "COMMAND",
@@ -95,22 +100,13 @@ pub(crate) struct RunOptions {
 }
 
 impl RunOptions {
-    /// Rejects options that conflict with `--once`, and expands placeholders such as `{day}` in the
-    /// key. They are expanded only once, so a caller that waits past midnight still uses the same
-    /// key.
-    pub(super) fn prepare_once(&mut self) -> Result<(), CliError> {
-        let conflict = if self.shared {
-            "--shared, because only one caller may run the command"
-        } else if self.standby {
-            "--standby, because a leader runs in every term"
-        } else {
-            self.key = occurrence::expand_key(&self.key)?;
-            return Ok(());
-        };
-
-        Err(CliError::Usage(format!(
-            "--once cannot be used with {conflict}; remove one of them"
-        )))
+    /// Derives the occurrence from `--once-per`. This happens only at the start, so a caller that
+    /// waits past midnight keeps its occurrence.
+    pub(super) fn resolve_occurrence(&mut self) -> Result<(), CliError> {
+        if let Some(period) = self.once_per {
+            self.occurrence = Some(period.current()?);
+        }
+        Ok(())
     }
 
     /// Returns the program to run, followed by its arguments.

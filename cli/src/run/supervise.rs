@@ -3,7 +3,7 @@
 use std::{
     io, iter,
     os::fd::{AsFd, OwnedFd},
-    process::Child,
+    process::{Child, Command},
     time::Duration,
 };
 
@@ -16,7 +16,9 @@ use super::{
     command::CommandExit,
     descendants::Descendants,
     guard::{GuardConfig, GuardOrder, GuardStatus, LockLoss},
-    helper, lease, nesting,
+    helper,
+    lease::{self, GrantedPayload},
+    nesting,
     signals::{SignalQueue, SignalSet},
     stream::StreamEvent,
     wait::Grant,
@@ -70,8 +72,8 @@ enum TermStage {
     Finished,
 }
 
-/// Runs the command until all of its processes have exited, and then releases the lease. With
-/// `--once`, a successful run is also marked as done.
+/// Runs the command until all of its processes have exited, and then releases the lease. If the run
+/// has an occurrence, a success is also marked as done.
 pub(super) fn supervise(
     options: &RunOptions,
     sidecar: &SidecarClient<'_>,
@@ -104,7 +106,7 @@ pub(super) fn supervise(
 
     // Many programs exit with 0 even if a signal made them stop early.
     signals.take();
-    let is_done = options.once && exit == CommandExit::SUCCESS;
+    let is_done = options.occurrence.is_some() && exit == CommandExit::SUCCESS;
     if is_done && !options.is_interrupted_by(signals.seen) {
         return status.lease.release_and_mark_done(sidecar).map(|()| exit);
     }
@@ -114,6 +116,28 @@ pub(super) fn supervise(
         return Err(CliError::NotMarked("a signal told it to end".into()));
     }
     Ok(exit)
+}
+
+/// Sets the variables for the command, which inherits the guard's environment.
+fn set_environment(
+    guard: &mut Command,
+    options: &RunOptions,
+    sidecar: &SidecarClient<'_>,
+    grant: &GrantedPayload,
+) {
+    guard.envs([
+        ("PAWL_FENCING_TOKEN", grant.fencing_token.to_string()),
+        ("PAWL_KEY", grant.key.clone()),
+        ("PAWL_POLICY", grant.policy.clone()),
+        ("PAWL_URL", sidecar.url.clone()),
+        nesting::env_var(grant),
+    ]);
+
+    match &options.occurrence {
+        Some(occurrence) => guard.env("PAWL_OCCURRENCE", occurrence.as_str()),
+        // An enclosing run may have set it.
+        None => guard.env_remove("PAWL_OCCURRENCE"),
+    };
 }
 
 impl<'a> CommandSupervisor<'a> {
@@ -140,18 +164,9 @@ impl<'a> CommandSupervisor<'a> {
         let fds = [channel.as_fd(), stdin.as_fd(), grant.stream.socket()];
         channel.send(&config, &fds)?;
 
-        // The command inherits the guard's environment.
-        let payload = &grant.payload;
-        let mut guard = helper::command(helper::GUARD_ROLE, guard_end.try_clone()?)
-            .args(options.argv())
-            .envs([
-                ("PAWL_FENCING_TOKEN", payload.fencing_token.to_string()),
-                ("PAWL_KEY", payload.key.clone()),
-                ("PAWL_POLICY", payload.policy.clone()),
-                ("PAWL_URL", sidecar.url.clone()),
-                nesting::env_var(payload),
-            ])
-            .spawn()?;
+        let mut guard = helper::command(helper::GUARD_ROLE, guard_end.try_clone()?);
+        set_environment(&mut guard, options, sidecar, &grant.payload);
+        let mut guard = guard.args(options.argv()).spawn()?;
 
         // The witness comes last. Then `pkill` and `pidof`, which go by process id in opposite
         // orders, both signal the guard before they have signalled both the wrapper and the witness.

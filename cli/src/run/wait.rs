@@ -143,11 +143,14 @@ impl<'a> LeaseWaiter<'a> {
             // its inherited socket. So request no events between the grant and the final one.
             "events": "last",
         });
-        if let Some(keep) = options.keep {
-            body["keep"] = duration::format(keep).into();
+
+        let mut collection = "locks";
+        if let Some(occurrence) = &options.occurrence {
+            collection = "once";
+            body["occurrence"] = occurrence.as_str().into();
+            body["keep"] = options.keep.map(duration::format).into();
         }
 
-        let collection = if options.once { "once" } else { "locks" };
         let path = sidecar.key_path(collection, &options.key);
         let accept = "text/event-stream";
         sidecar.send("POST", &path, accept, &body.to_string(), RESPONSE_TIMEOUT)

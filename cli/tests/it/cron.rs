@@ -3,10 +3,11 @@
 
 use std::process::Command;
 
+use jiff::Timestamp;
 use rustix::process::{Signal, kill_process};
 
 use crate::support::{
-    CliFixture, EXIT_BUSY, PAWL_BINARY, TestProcess, WORK_SCRIPT, children, start_etcd,
+    CliFixture, EXIT_BUSY, EXIT_USAGE, PAWL_BINARY, TestProcess, WORK_SCRIPT, children, start_etcd,
     start_redis, wait_until,
 };
 
@@ -38,7 +39,14 @@ impl SkewedReplica {
     /// minutes past noon.
     fn start_job(&self, minute: usize, line: &str) -> TestProcess {
         let time = format!("@2027-01-31 12:{:02}:00", minute + self.ahead_minutes);
-        let args = [PAWL_BINARY, "run", "--once", "report/{minute}", "-c", line];
+        let args = [
+            PAWL_BINARY,
+            "run",
+            "--once-per=minute",
+            "report",
+            "-c",
+            line,
+        ];
         TestProcess::start(faketime_command(&self.fixture, &time).args(args))
     }
 }
@@ -63,24 +71,68 @@ fn faketime_command(fixture: &CliFixture, time: &str) -> Command {
     command
 }
 
+/// Starts a job with `--once-per PERIOD` that prints its occurrence. The wall clock shows `time` in
+/// UTC, and `variables` are set.
+fn start_job_at(fixture: &CliFixture, time: &str, variables: &str, period: &str) -> TestProcess {
+    // An offset does not depend on the time zone, as a date would for `faketime`.
+    let time: Timestamp = time.parse().unwrap();
+    let offset = format!("{:+}", time.as_second() - Timestamp::now().as_second());
+
+    let line = format!("{variables} pawl run --once-per {period} k printenv PAWL_OCCURRENCE");
+    TestProcess::start(faketime_command(fixture, &offset).args(["sh", "-c", &line]))
+}
+
 #[test]
-fn key_placeholders_expand_to_the_time_in_utc() {
+fn minutes_and_hours_are_in_utc_and_longer_periods_follow_the_local_date() {
     let (fixture, _sidecar) = CliFixture::with_sidecar();
-    let args = [
-        PAWL_BINARY,
-        "run",
-        "--once",
-        "{day}/{hour}/{minute}/{42}",
-        "--",
-        "printenv",
-        "PAWL_KEY",
-    ];
 
-    // EST5 is five hours behind UTC.
-    let mut command = faketime_command(&fixture, "@2027-01-31 22:07:00");
-    let key = TestProcess::start(command.env("TZ", "EST5").args(args)).assert_exit(0);
+    // EST5 is five hours behind UTC, where a new week and a new month have begun.
+    for (time, period, occurrence) in [
+        ("2027-02-01T03:07:02Z", "minute", "2027-02-01T03:07Z\n"),
+        ("2027-02-01T03:07:02Z", "hour", "2027-02-01T03Z\n"),
+        ("2027-02-01T03:07:02Z", "day", "2027-01-31\n"),
+        ("2027-02-01T03:07:02Z", "week", "2027-W04\n"),
+        ("2027-02-01T03:07:02Z", "month", "2027-01\n"),
+        ("2027-01-02T12:00:00Z", "week", "2026-W53\n"),
+    ] {
+        let output = start_job_at(&fixture, time, "TZ=EST5", period).assert_exit(0);
+        assert_eq!(output, occurrence);
+    }
+}
 
-    assert_eq!(key, "2027-02-01/2027-02-01T03Z/2027-02-01T03:07Z/{42}\n");
+#[test]
+fn londons_midnight_job_runs_on_both_days_when_summer_time_begins() {
+    for variables in [
+        "TZ=Europe/London",
+        "TZ=:/usr/share/zoneinfo/Europe/London",
+        "TZDIR=/none TZ=GMT0BST,M3.5.0/1,M10.5.0",
+    ] {
+        let (fixture, _sidecar) = CliFixture::with_sidecar();
+
+        // In UTC, both midnights are on March 28.
+        let days = ["2027-03-28T00:00:02Z", "2027-03-28T23:00:02Z"]
+            .map(|time| start_job_at(&fixture, time, variables, "day").assert_exit(0));
+        assert_eq!(days, ["2027-03-28\n", "2027-03-29\n"], "{variables}");
+    }
+}
+
+#[test]
+fn a_time_zone_that_cannot_be_loaded_exits_with_64() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+    let run = |variables| fixture.shell(&format!("{variables} pawl run --once-per day k true"));
+
+    for variables in [
+        "TZ=Europe/Londn",
+        "TZ=/etc/passwd",
+        // This is an image without tzdata.
+        "TZDIR=/none TZ=Europe/London",
+    ] {
+        run(variables).assert_exit_with(EXIT_USAGE, "install tzdata");
+    }
+
+    for variables in ["TZDIR=/none TZ=UTC", "TZDIR=/none TZ=Etc/UTC", "TZ="] {
+        run(variables).assert_exit(0);
+    }
 }
 
 /// Runs a job every minute on three replicas whose clocks differ, and asserts that it runs once for
@@ -88,7 +140,10 @@ fn key_placeholders_expand_to_the_time_in_utc() {
 fn assert_each_occurrence_runs_once(backend: &str) {
     let replicas = [0, 2, 4].map(|ahead| SkewedReplica::new(backend, ahead));
     let log_fixture = &replicas[0].fixture;
-    let line = format!("echo $PAWL_KEY >> {}", log_fixture.path("runs").display());
+    let line = format!(
+        "echo $PAWL_OCCURRENCE >> {}",
+        log_fixture.path("runs").display()
+    );
 
     for minute in 0..6 {
         for mut job in replicas
@@ -103,7 +158,7 @@ fn assert_each_occurrence_runs_once(backend: &str) {
     let mut runs: Vec<&str> = runs.lines().collect();
     runs.sort_unstable();
     // Six minutes pass, and the fastest clock is four minutes ahead.
-    let occurrences = (0..10).map(|minute| format!("report/2027-01-31T12:0{minute}Z"));
+    let occurrences = (0..10).map(|minute| format!("2027-01-31T12:0{minute}Z"));
     assert_eq!(runs, occurrences.collect::<Vec<_>>());
 }
 

@@ -22,26 +22,35 @@ fn invalid_usage_exits_with_64_and_names_the_cause() {
         ("-w 10x k -- touch ran", "such as 250ms"),
         ("-w 1m5 k -- touch ran", "such as 250ms"),
         ("-n -w 1 k -- touch ran", "cannot be used with"),
-        ("--once -s k -- touch ran", "cannot be used with --shared"),
+        ("--once k -- touch ran", "unexpected argument"),
+        ("--once-per day -s k -- touch ran", "cannot be used with"),
         (
-            "--once --standby k -- touch ran",
-            "cannot be used with --standby",
+            "--once-for a --standby k -- touch ran",
+            "cannot be used with",
         ),
-        ("--once k/{week} -- touch ran", "expected {minute}"),
-        // This key is too long only after the placeholder has been expanded.
         (
-            &format!("--once {}{{minute}} -- touch ran", &long_key[10..]),
-            "at most 253",
+            "--once-for a --once-per day k -- touch ran",
+            "cannot be used with",
         ),
-        ("--keep 1h k -- touch ran", "--once"),
-        // A mark can be kept for at most 30 days, which is 720 hours.
         (
-            "--once --keep 721h k -- touch ran",
-            "--keep is longer than 30d",
+            "--once-per year k -- touch ran",
+            "minute, hour, day, week, month",
+        ),
+        ("--once-for= k -- touch ran", "it is empty"),
+        ("--once-for $(JOB) k -- touch ran", "was not expanded"),
+        (
+            &format!("--once-for {long_key} k -- touch ran"),
+            "at most 128",
+        ),
+        ("--keep 1h k -- touch ran", "--once-per"),
+        (
+            "--once-for a --keep 401d k -- touch ran",
+            "--keep is longer than 400d",
         ),
         (
             "--min-hold 1h k -- touch ran",
-            "--min-hold is longer than 5m, the policy's lease.maxTtl",
+            "--min-hold is longer than 5m, the policy's lease.maxTtl; to run a job once in a \
+             longer period, use --once-per",
         ),
         ("--min-hold 1s -s k -- touch ran", "cannot be used with"),
         (

@@ -1,4 +1,4 @@
-//! The options `--once`, `--keep` and `--min-hold`.
+//! The options `--once-for`, `--keep` and `--min-hold`.
 
 use std::time::Duration;
 
@@ -13,23 +13,79 @@ use crate::support::{
 fn a_failure_leaves_no_mark_and_a_success_is_not_repeated() {
     let (fixture, _sidecar) = CliFixture::with_sidecar();
 
-    fixture.run("--once k", "exit 3").assert_exit(3);
-    fixture.run("--once k", "kill -KILL $$").assert_exit(137);
-    fixture.pawl("run --once k -- ./none").assert_exit(127);
+    fixture.run("--once-for v1 k", "exit 3").assert_exit(3);
+    fixture
+        .run("--once-for v1 k", "kill -KILL $$")
+        .assert_exit(137);
+    fixture
+        .pawl("run --once-for v1 k -- ./none")
+        .assert_exit(127);
 
     let token = fixture
-        .run("--once k", "echo $PAWL_FENCING_TOKEN")
+        .run("--once-for v1 k", "echo $PAWL_FENCING_TOKEN")
         .assert_exit(0);
-    let output = fixture.run("--once k", "exit 1").assert_exit(0);
-    assert!(output.starts_with("pawl: k: already done "), "{output}");
+    let output = fixture.run("--once-for v1 k", "exit 1").assert_exit(0);
+    assert!(
+        output.starts_with("pawl: k: already done: v1, at 20"),
+        "{output}"
+    );
     assert!(output.ends_with(&format!("token {token}")), "{output}");
     assert_eq!(
-        fixture.run("--once -q -n -E 9 k", "exit 1").assert_exit(0),
+        fixture
+            .run("--once-for v1 -q -n -E 9 k", "exit 1")
+            .assert_exit(0),
         ""
     );
 
-    // A run without `--once` ignores the mark.
+    // A run without an occurrence ignores the mark.
     fixture.run("-n k", "exit 4").assert_exit(4);
+}
+
+#[test]
+fn occurrences_of_one_job_exclude_each_other_and_each_runs_once() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+    let record = "echo $PAWL_OCCURRENCE >> runs";
+    let (mut first, _) = fixture.start_holder("--once-for v42 k", record);
+
+    let mut second = fixture.run("--once-for v43 k", record);
+    second.wait_for_output("waiting");
+    fixture.touch("go");
+    first.assert_exit(0);
+    second.assert_exit(0);
+
+    // Only the newest success has details.
+    let output = fixture.run("--once-for v42 k", record).assert_exit(0);
+    assert_eq!(output, "pawl: k: already done: v42\n");
+    assert_eq!(fixture.read("runs"), "v42\nv43\n");
+
+    // A run without an occurrence does not inherit that of an enclosing run.
+    fixture
+        .pawl("run --once-for v44 k pawl run other printenv PAWL_OCCURRENCE")
+        .assert_exit(1);
+}
+
+#[test]
+fn who_shows_the_last_success_until_it_is_forgotten() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+    fixture
+        .run("--once-for v1 --owner ann k", "true")
+        .assert_exit(0);
+
+    let who = fixture.pawl("who k").assert_exit(0);
+    assert!(who.contains("\nlast success: v1, at 20"), "{who}");
+    assert!(who.contains(" ago), by ann with the token "), "{who}");
+
+    // Forgetting takes the lock.
+    let _holder = fixture.start_holder("k", "");
+    fixture.pawl("forget k").assert_exit(EXIT_BUSY);
+    let mut forget = fixture.pawl("forget -w 50s k");
+    wait_until("it waits", || fixture.key_state()["waiters"] == 1);
+    fixture.touch("go");
+    forget.assert_exit_with(0, "k has no mark now");
+
+    assert!(!fixture.pawl("who k").assert_exit(0).contains("success"));
+    fixture.pawl("forget k").assert_exit(0);
+    fixture.run("--once-for v1 k", "exit 4").assert_exit(4);
 }
 
 #[test]
@@ -41,12 +97,12 @@ fn a_waiter_runs_after_a_failure_and_skips_after_a_success() {
         .map(|fixture| fixture.start_sidecar(&[]));
     let [local, remote] = &fixtures;
 
-    let (mut failing, _) = local.start_holder("--once k", "trap 'exit 3' TERM");
+    let (mut failing, _) = local.start_holder("--once-for v1 k", "trap 'exit 3' TERM");
     remote
-        .run("--once -n k", "exit 1")
+        .run("--once-for v1 -n k", "exit 1")
         .assert_exit_with(EXIT_BUSY, "is held by");
 
-    let mut second = remote.run("--once k", WORK_SCRIPT);
+    let mut second = remote.run("--once-for v1 k", WORK_SCRIPT);
     second.wait_for_output("waiting");
     failing.signal(Signal::TERM);
     failing.assert_exit(3);
@@ -54,7 +110,7 @@ fn a_waiter_runs_after_a_failure_and_skips_after_a_success() {
 
     let waiters = fixtures
         .each_ref()
-        .map(|fixture| fixture.run("--once k", "exit 1"));
+        .map(|fixture| fixture.run("--once-for v1 k", "exit 1"));
     for waiter in &waiters {
         waiter.wait_for_output("waiting");
     }
@@ -69,20 +125,20 @@ fn a_waiter_runs_after_a_failure_and_skips_after_a_success() {
 #[test]
 fn a_run_is_not_marked_until_its_leftovers_have_exited() {
     let (fixture, _sidecar) = CliFixture::with_sidecar();
-    let wrapper = fixture.run("--once k", &format!("({WORK_SCRIPT}) & exit 0"));
+    let wrapper = fixture.run("--once-for v1 k", &format!("({WORK_SCRIPT}) & exit 0"));
     let leader = parse_pid(&fixture.wait_for_line("pid"));
     wait_until("the command ends", || process_state(leader).is_none());
 
     fixture
-        .run("--once -w 200ms k", "exit 1")
+        .run("--once-for v1 -w 200ms k", "exit 1")
         .assert_exit(EXIT_BUSY);
 
     wrapper.signal(Signal::KILL);
-    fixture.run("--once k", "exit 4").assert_exit(4);
+    fixture.run("--once-for v1 k", "exit 4").assert_exit(4);
 
-    fixture.run("--once k", "sleep 0.1 &").assert_exit(0);
+    fixture.run("--once-for v1 k", "sleep 0.1 &").assert_exit(0);
     fixture
-        .run("--once k", "exit 1")
+        .run("--once-for v1 k", "exit 1")
         .assert_exit_with(0, "already done");
 }
 
@@ -93,12 +149,12 @@ fn a_command_that_exits_with_0_after_a_loss_leaves_no_mark() {
     let remote = CliFixture::new(&backend);
     let sidecar = local.start_sidecar(&[]);
     let _remote_sidecar = remote.start_sidecar(&[]);
-    let (mut wrapper, _) = local.start_holder("--once --ttl 2s k", "trap 'exit 0' TERM");
+    let (mut wrapper, _) = local.start_holder("--once-for v1 --ttl 2s k", "trap 'exit 0' TERM");
 
     sidecar.signal(Signal::TERM);
     wrapper.assert_exit_with(EXIT_LOST, "lost the lock");
 
-    remote.run("--once k", "exit 4").assert_exit(4);
+    remote.run("--once-for v1 k", "exit 4").assert_exit(4);
 }
 
 #[test]
@@ -106,19 +162,19 @@ fn a_command_that_exits_with_0_after_an_interruption_leaves_no_mark() {
     for signal in [Signal::TERM, Signal::INT, Signal::HUP, Signal::USR2] {
         let (fixture, _sidecar) = CliFixture::with_sidecar();
         let setup = "trap 'exit 0' TERM INT HUP USR2";
-        let (mut wrapper, _) = fixture.start_holder("--once --stop-signal usr2 k", setup);
+        let (mut wrapper, _) = fixture.start_holder("--once-for v1 --stop-signal usr2 k", setup);
 
         wrapper.signal(signal);
         wrapper.assert_exit_with(EXIT_LOST, "a signal told it to end");
 
-        fixture.run("--once k", "exit 4").assert_exit(4);
+        fixture.run("--once-for v1 k", "exit 4").assert_exit(4);
     }
 }
 
 #[test]
 fn a_signal_that_the_command_survives_does_not_prevent_the_mark() {
     let (fixture, _sidecar) = CliFixture::with_sidecar();
-    let (mut wrapper, _) = fixture.start_holder("--once k", "trap 'echo > dump' QUIT");
+    let (mut wrapper, _) = fixture.start_holder("--once-for v1 k", "trap 'echo > dump' QUIT");
 
     wrapper.signal(Signal::QUIT);
     fixture.wait_for_line("dump");
@@ -126,7 +182,7 @@ fn a_signal_that_the_command_survives_does_not_prevent_the_mark() {
     wrapper.assert_exit(0);
 
     fixture
-        .run("--once k", "exit 1")
+        .run("--once-for v1 k", "exit 1")
         .assert_exit_with(0, "already done");
 }
 
@@ -138,7 +194,7 @@ fn term_to_wrapper_and_command_together_leaves_no_mark() {
 
     for round in 0..40 {
         let line = format!("trap 'exit 0' TERM; echo $$ > {round}; read line <> input");
-        let mut wrapper = fixture.run("--once k", &line);
+        let mut wrapper = fixture.run("--once-for v1 k", &line);
         let command = parse_pid(&fixture.wait_for_line(&round.to_string()));
         wait_until("the command blocks", || process_state(command) == Some('S'));
 
@@ -157,10 +213,12 @@ fn a_success_that_is_not_marked_in_time_exits_with_76() {
     let _sidecar = fixture.start_sidecar(&[]);
 
     let line = format!("kill -STOP {}", redis.child.id());
-    fixture.run("--once --ttl 2s k", &line).assert_exit_with(
-        EXIT_LOST,
-        "the command succeeded, but was not marked as done",
-    );
+    fixture
+        .run("--once-for v1 --ttl 2s k", &line)
+        .assert_exit_with(
+            EXIT_LOST,
+            "the command succeeded, but was not marked as done",
+        );
 }
 
 #[test]
@@ -174,10 +232,12 @@ fn marking_is_retried_until_the_backend_responds() {
         "kill -STOP {0}; setsid sh -c 'sleep 2.5; kill -CONT {0}' &",
         redis.child.id()
     );
-    fixture.run("--once -o --ttl 30s k", &line).assert_exit(0);
+    fixture
+        .run("--once-for v1 -o --ttl 30s k", &line)
+        .assert_exit(0);
 
     fixture
-        .run("--once k", "exit 1")
+        .run("--once-for v1 k", "exit 1")
         .assert_exit_with(0, "already done");
 }
 
@@ -186,9 +246,15 @@ fn a_mark_expires_after_the_keep_duration() {
     let (fixture, _sidecar) = CliFixture::with_sidecar();
     let start = now();
 
-    fixture.run("--once --keep 1s k", "true").assert_exit(0);
+    fixture
+        .run("--once-for v1 --keep 1s k", "true")
+        .assert_exit(0);
     wait_until("the job runs again", || {
-        fixture.run("--once k", "exit 4").wait_for_exit().code() == Some(4)
+        fixture
+            .run("--once-for v1 k", "exit 4")
+            .wait_for_exit()
+            .code()
+            == Some(4)
     });
 
     assert!(now() >= start + Duration::from_secs(1));

@@ -31,13 +31,16 @@ until [ "$(sql "SELECT count(*) FROM gates WHERE key = '$PAWL_KEY'")" = 1 ]; do 
 pub(super) fn documented_migration_cron_job_and_leader_election_work(kube: &KubeCluster) {
     start_database(kube);
 
-    // The migrator ignores SIGTERM, so the kubelet kills it. A second `CREATE INDEX` would fail.
-    let index = "sql 'CREATE INDEX CONCURRENTLY by_id ON orders (id)'";
-    apply_page(
-        kube,
-        "migration",
-        &format!("trap '' TERM\n{RECORD_RUN}\n{index}"),
+    // The migrator ignores SIGTERM, so the kubelet kills it. Like a real tool, it reads its own
+    // record to see whether there is anything to do. A second `CREATE INDEX` would fail.
+    let migrator = format!(
+        r#"trap '' TERM
+[ "$(sql 'SELECT count(*) FROM versions')" = 0 ] || exit 0
+{RECORD_RUN}
+sql 'CREATE INDEX CONCURRENTLY by_id ON orders (id)'
+sql 'INSERT INTO versions VALUES (42)'"#
     );
+    apply_page(kube, "migration", &migrator);
     apply_page(kube, "cron", RECORD_RUN);
     apply_page(kube, "leader", RECORD_RUN);
     let job = start_job_with_two_pods(kube);
@@ -46,19 +49,19 @@ pub(super) fn documented_migration_cron_job_and_leader_election_work(kube: &Kube
     // while the others wait.
     let migration_waiters = 4;
     let leader_waiters = 1;
-    kill_runner(kube, "migrate/v42", "app=shop", migration_waiters);
+    kill_runner(kube, "migrate", "app=shop", migration_waiters);
     kill_runner(kube, "leader", "app=worker", leader_waiters);
 
-    let key = format!("cron/{job}");
+    let key = "report";
     let job_selector = format!("batch.kubernetes.io/job-name={job}");
     let run_count = 1;
     let job_waiters = 1;
-    wait_for_run(kube, &key, run_count, &job_selector, job_waiters);
+    wait_for_run(kube, key, run_count, &job_selector, job_waiters);
 
     // Let the cron job and the migration finish.
     sql(kube, &format!("INSERT INTO gates VALUES ('{key}')"));
     // The other four pods keep waiting while the index is built.
-    sql(kube, "INSERT INTO gates VALUES ('migrate/v42')");
+    sql(kube, "INSERT INTO gates VALUES ('migrate')");
     kube.wait_until("the job is complete", TIMEOUT_SECS, || {
         has_condition(&kube.get(&["job", "-n", NAMESPACE, job]), "Complete").then_some(())
     });
@@ -67,13 +70,12 @@ pub(super) fn documented_migration_cron_job_and_leader_election_work(kube: &Kube
         (shop["status"]["readyReplicas"] == 5).then_some(())
     });
 
-    let counts = [&key, "migrate/v42", "leader"].map(|key| runners(kube, key).len());
+    let counts = [key, "migrate", "leader"].map(|key| runners(kube, key).len());
     assert_eq!(counts, [1, 2, 2], "runs of cron job, migration and leader");
     assert_eq!(
         pods_that_logged(kube, &job_selector, "already done").len(),
         1
     );
-    assert_eq!(pods_that_logged(kube, "app=shop", "already done").len(), 4);
     let valid = "SELECT indisvalid FROM pg_index WHERE indexrelid = 'by_id'::regclass";
     assert_eq!(sql(kube, valid).trim(), "t");
 
@@ -96,6 +98,7 @@ fn start_database(kube: &KubeCluster) {
     );
 
     let tables = "CREATE TABLE runs (key text, token bigint, pod text); CREATE TABLE gates (key text); \
+                  CREATE TABLE versions (version int); \
                   CREATE TABLE orders AS SELECT generate_series(1, 1000) AS id";
     kube.wait_until("the database responds", TIMEOUT_SECS, || {
         try_sql(kube, tables).ok()
