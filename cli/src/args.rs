@@ -13,7 +13,7 @@ Exit codes:
   the command's own, or 128+n if signal n ended it
   0    with --once-per or --once-for: the run was done before
   64   wrong usage, or the sidecar refuses the request
-  69   no sidecar, or no backend
+  69   no sidecar or no backend, or with -n: the key is refused although nobody is using it
   75   the key is busy
   76   the lock was lost, the run is not marked as done, or the token is stale
   124  the run reached --max-hold

@@ -29,13 +29,15 @@ pub(crate) enum CliError {
     /// The sidecar or its backend cannot serve the request right now.
     #[error("{0}")]
     Unavailable(String),
-    /// Someone else holds the key.
+    /// The backend grants nothing for a while, because it may have lost locks.
     #[error("{detail}")]
-    Busy {
-        detail: String,
-        /// How long until the key becomes free, if its holder appears to be dead.
-        free_in: Option<Duration>,
-    },
+    Recovering { detail: String, remaining: Duration },
+    /// Someone else holds the key, or held it a moment ago and has asked for `minHold`.
+    #[error("{0}")]
+    Held(String),
+    /// The key is busy for another reason, so it may be that nobody is doing the work.
+    #[error("{0}")]
+    Blocked(String),
     /// The occurrence has already succeeded. Holds the description of that success.
     #[error("already done: {0}")]
     AlreadyDone(String),
@@ -59,8 +61,8 @@ impl CliError {
         match self {
             Self::AlreadyDone(_) => 0,
             Self::Usage(_) => EXIT_USAGE,
-            Self::Unavailable(_) => EXIT_UNAVAILABLE,
-            Self::Busy { .. } => EXIT_BUSY,
+            Self::Unavailable(_) | Self::Recovering { .. } => EXIT_UNAVAILABLE,
+            Self::Held(_) | Self::Blocked(_) => EXIT_BUSY,
             Self::Lost(_) | Self::NotMarked(_) => EXIT_LOST,
             Self::MaxHold(_) => EXIT_TIMED_OUT,
             Self::Exec { source, .. } if source.kind() == io::ErrorKind::NotFound => EXIT_NOT_FOUND,

@@ -68,10 +68,15 @@ pub(crate) fn run(mut options: RunOptions) -> Result<u8, CliError> {
 
     match result {
         Ok(exit) => Ok(exit.code()),
-        Err(busy @ CliError::Busy { .. }) => {
-            options.report(&busy);
-            Ok(options.conflict_exit_code.unwrap_or(busy.exit_code()))
+        // Only this refusal gets the code of `-E`. With any other, `-E 0` could make every replica
+        // report success although none has run the command.
+        Err(held @ CliError::Held(_)) => {
+            options.report(&held);
+            Ok(options.conflict_exit_code.unwrap_or(held.exit_code()))
         }
+        Err(CliError::Blocked(detail)) if options.skips_if_held() => Err(CliError::Unavailable(
+            format!("{detail}; nobody is known to be doing the work, so try again"),
+        )),
         Err(done @ CliError::AlreadyDone(_)) => {
             options.report(format_args!("{}: {done}", options.key.as_str()));
             Ok(done.exit_code())

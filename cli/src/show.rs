@@ -36,7 +36,7 @@ pub(crate) fn who(options: &ShowOptions, key: &Key) -> Result<(), CliError> {
 
     let mut lines = vec![format!(
         "{}; waiters: {}",
-        describe_holders(&state),
+        describe_key(&state),
         state["waiters"]
     )];
     if let Some(success) = state.get("lastSuccess") {
@@ -101,8 +101,8 @@ impl ShowOptions {
     }
 }
 
-/// Describes who holds a key, given the key's state as the API returns it.
-pub(crate) fn describe_holders(state: &Value) -> String {
+/// Describes who holds a key, or why else it would be refused, given its state as the API returns it.
+pub(crate) fn describe_key(state: &Value) -> String {
     let describe = |holder: &Value| {
         let owner = plain_text(&holder["owner"]);
         let mode = plain_text(&holder["mode"]);
@@ -112,12 +112,34 @@ pub(crate) fn describe_holders(state: &Value) -> String {
     };
 
     let holders: Vec<String> = array_items(&state["holders"]).map(describe).collect();
+    let holders = holders.join(" and ");
     let key = plain_text(&state["key"]);
-    if holders.is_empty() {
-        return format!("{key} is free");
-    }
 
-    format!("{key} is held by {}", holders.join(" and "))
+    match (state["reason"].as_str(), holders.as_str()) {
+        (None, "") => format!("{key} is free"),
+        (Some("held"), "") => format!("{key} is held"),
+        (None | Some("held"), _) => format!("{key} is held by {holders}"),
+        (Some(reason), _) => {
+            let text = format!("{key} is unavailable ({reason}): {}", explain(reason));
+            if holders.is_empty() {
+                return text;
+            }
+            format!("{text}; it was granted to {holders}")
+        }
+    }
+}
+
+/// Explains why a key is refused although nobody is known to be using it.
+fn explain(reason: &str) -> &'static str {
+    match reason {
+        "overdue" => "its holder seems dead, but the lock has not expired yet",
+        "lock_delay" => "its holder was lost, and the policy's lease.lockDelay has not passed",
+        "min_hold" => "it was released, but its minHold has not passed",
+        "reserved" => "it is kept for an earlier waiter, or until a former holder's expiry",
+        "contended" => "several callers have split the votes of the nodes",
+        "recovering" => "the backend grants nothing until the locks that it may have lost expire",
+        _ => "this version of pawl does not know that reason",
+    }
 }
 
 /// Describes a successful run. The API gives only the occurrence, unless the run is the newest.

@@ -273,7 +273,6 @@ impl<'a> SidecarClient<'a> {
             return self.unreachable_error(io::Error::other("the response is not one of Pawl"));
         };
 
-        let number = |value: &Value| value.as_u64().unwrap_or_default();
         match status {
             401 => CliError::Usage(format!("{detail}; check --token-file (PAWL_TOKEN_FILE)")),
             404 if problem["code"] != "unknown_lease" => {
@@ -283,10 +282,13 @@ impl<'a> SidecarClient<'a> {
                 CliError::AlreadyDone(describe_success(&problem["done"]))
             }
             409 | 410 => CliError::Lost(detail.into()),
-            423 => CliError::Busy {
+            423 => match problem["reason"].as_str() {
+                Some("held" | "min_hold") => CliError::Held(detail.into()),
+                _ => CliError::Blocked(detail.into()),
+            },
+            503 if problem["code"] == "backend_recovering" => CliError::Recovering {
                 detail: detail.into(),
-                free_in: (problem["reason"] == "overdue")
-                    .then(|| Duration::from_millis(number(&problem["retryAfterMs"]))),
+                remaining: Duration::from_millis(problem["retryAfterMs"].as_u64().unwrap_or(0)),
             },
             422 => CliError::Usage(name_option(detail, &problem["field"])),
             // 202 means that the backend has not confirmed a release yet, so it is retried too.

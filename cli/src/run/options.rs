@@ -18,9 +18,10 @@ use crate::{duration, error::CliError, print_stderr, sidecar::SidecarOptions};
 #[command(group = ArgGroup::new("once").conflicts_with_all(["shared", "standby"]))]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub(crate) struct RunOptions {
-    /// Fail immediately if the key is busy, instead of waiting
-    #[arg(short, long, aliases = ["nb", "nonblocking"], conflicts_with_all = ["wait", "standby"])]
-    pub(super) nonblock: bool,
+    /// Give up as soon as another owner is found to hold the key. If its holder seems dead, wait
+    /// for up to two ttls plus the lock delay, and then exit with 69
+    #[arg(short, long, aliases = ["nb", "nonblocking"], conflicts_with = "standby")]
+    nonblock: bool,
     /// Wait at most this long, such as 10m; a bare number is seconds. Default: no limit
     #[arg(short, long, visible_alias = "timeout", value_name = "DURATION", value_parser = duration::parse, conflicts_with = "standby")]
     pub(super) wait: Option<Duration>,
@@ -30,7 +31,7 @@ pub(crate) struct RunOptions {
     /// Take an exclusive lock, which is the default
     #[arg(short = 'x', short_alias = 'e', long, overrides_with = "shared")]
     exclusive: bool,
-    /// The exit code if the key is busy, instead of 75
+    /// The exit code if another owner holds the key, instead of 75
     #[arg(short = 'E', long, value_name = "CODE")]
     pub(super) conflict_exit_code: Option<u8>,
     /// After a success, release the key at once, and leave running what the command has started.
@@ -107,6 +108,11 @@ impl RunOptions {
             self.occurrence = Some(period.current()?);
         }
         Ok(())
+    }
+
+    /// Returns whether the caller gives up when the key is held. As in `flock`, `-w 0` means `-n`.
+    pub(super) fn skips_if_held(&self) -> bool {
+        self.nonblock || self.wait == Some(Duration::ZERO)
     }
 
     /// Returns the program to run, followed by its arguments.

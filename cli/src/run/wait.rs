@@ -27,9 +27,9 @@ const FIRST_LOOKUP_DELAY: Duration = Duration::from_secs(1);
 /// The delay before `--standby` acquires a lost lock again. It prevents a busy loop if each lease
 /// is lost immediately.
 const STANDBY_DELAY: Duration = Duration::from_millis(100);
-/// How many times to wait for a holder that appears to be dead: once for its ttl, and once for the
-/// lock delay. There has to be a limit, because a wrong clock can make a live holder appear dead.
-const MAX_OVERDUE_WAITS: u8 = 2;
+/// The bounds for the delay before an acquire is repeated during a recovery pause.
+const MIN_RECOVERY_DELAY: Duration = Duration::from_millis(20);
+const MAX_RECOVERY_DELAY: Duration = Duration::from_secs(1);
 
 /// A lease that has just been granted, and the stream that holds it.
 pub(super) struct Grant<'a> {
@@ -52,12 +52,10 @@ pub(super) struct LeaseWaiter<'a> {
     options: &'a RunOptions,
     sidecar: &'a SidecarClient<'a>,
     backoff: RetryBackoff,
-    /// When to give up and report the key as busy, or `None` to wait indefinitely.
+    /// When to give up and report the key as busy, or `None` if `--wait` sets no limit.
     give_up_at: Option<Instant>,
     /// When the next progress message is due.
     report_at: Instant,
-    /// The number of waits so far for a holder that appears to be dead.
-    overdue_waits: u8,
 }
 
 impl<'a> LeaseWaiter<'a> {
@@ -67,14 +65,13 @@ impl<'a> LeaseWaiter<'a> {
             backoff.max_outage = Duration::MAX;
         }
 
-        let wait = options.wait.or(options.nonblock.then_some(Duration::ZERO));
+        let wait = options.wait.filter(|wait| !wait.is_zero());
         Self {
             options,
             sidecar,
             backoff,
             give_up_at: wait.map(|wait| clock::now().saturating_add(wait)),
             report_at: Instant::default(),
-            overdue_waits: 0,
         }
     }
 
@@ -104,7 +101,9 @@ impl<'a> LeaseWaiter<'a> {
                 Some(StreamEvent::Failed(error)) => return Err(error),
                 Some(StreamEvent::Lost { detail, .. }) => return Err(CliError::Lost(detail)),
                 Some(StreamEvent::Queued { position }) => {
-                    if queue_position.replace(position).is_none() && lookup.response.is_none() {
+                    // With `-n`, a refusal usually follows in a moment, and needs no message.
+                    let is_first = queue_position.replace(position).is_none();
+                    if is_first && lookup.response.is_none() && !self.options.skips_if_held() {
                         lookup.due_at = clock::now();
                     }
                 }
@@ -126,9 +125,14 @@ impl<'a> LeaseWaiter<'a> {
         let Self {
             options, sidecar, ..
         } = self;
-        let wait = self.give_up_at.map(clock::time_until);
+        let wait = match self.give_up_at {
+            Some(give_up_at) => Some(duration::format(clock::time_until(give_up_at))),
+            // The sidecar's default for `skipIfHeld` outlasts a dead holder.
+            None if options.skips_if_held() => None,
+            None => Some("unlimited".into()),
+        };
         let mut body = json!({
-            "wait": wait.map_or("unlimited".into(), duration::format),
+            "wait": wait,
             "mode": if options.shared { "shared" } else { "exclusive" },
             "owner": options.owner.as_ref().map(Owner::as_str),
             "ttl": options.ttl.map(duration::format),
@@ -143,6 +147,9 @@ impl<'a> LeaseWaiter<'a> {
             // its inherited socket. So request no events between the grant and the final one.
             "events": "last",
         });
+        if options.skips_if_held() {
+            body["skipIfHeld"] = true.into();
+        }
 
         let mut collection = "locks";
         if let Some(occurrence) = &options.occurrence {
@@ -186,7 +193,7 @@ impl<'a> LeaseWaiter<'a> {
         };
 
         // A free key does not end an outage: the backend may serve reads, and refuse writes.
-        if state["held"] == true {
+        if state["reason"].is_string() {
             self.backoff.reset();
         }
 
@@ -194,7 +201,7 @@ impl<'a> LeaseWaiter<'a> {
         self.report(&format!(
             "waiting{}: {}",
             position.unwrap_or_default(),
-            show::describe_holders(&state)
+            show::describe_key(&state)
         ));
         Ok(REPORT_INTERVAL)
     }
@@ -205,23 +212,6 @@ impl<'a> LeaseWaiter<'a> {
         error: CliError,
         signals: &mut SignalQueue,
     ) -> Result<(), CliError> {
-        // A sidecar only takes over from a dead holder after observing it for a full ttl. Without
-        // this wait, a job that gets a new sidecar for each run would never get the key.
-        if let CliError::Busy {
-            free_in: Some(free_in),
-            ..
-        } = error
-            && self.overdue_waits < MAX_OVERDUE_WAITS
-        {
-            self.overdue_waits += 1;
-            self.backoff.reset();
-            let delay = duration::format(free_in);
-            self.report(&format!(
-                "{error}, but the holder seems dead: trying again in {delay}"
-            ));
-            return self.sleep(free_in, signals);
-        }
-
         let delay = self.report_retry(error)?;
         self.sleep(delay, signals)
     }
@@ -235,7 +225,19 @@ impl<'a> LeaseWaiter<'a> {
     /// it should not be retried.
     fn report_retry(&mut self, error: CliError) -> Result<Duration, CliError> {
         let message = format!("retrying: {error}");
-        let delay = self.backoff.next_delay(error)?;
+        let has_time_left = match self.give_up_at {
+            Some(give_up_at) => clock::now() < give_up_at,
+            None => !self.options.skips_if_held(),
+        };
+
+        let delay = match error {
+            // The pause is no outage, so only `--wait` limits it.
+            CliError::Recovering { remaining, .. } if has_time_left => {
+                self.backoff.reset();
+                remaining.clamp(MIN_RECOVERY_DELAY, MAX_RECOVERY_DELAY)
+            }
+            error => self.backoff.next_delay(error)?,
+        };
         if clock::now() >= self.report_at {
             self.report(&message);
         }

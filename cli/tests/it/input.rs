@@ -21,7 +21,7 @@ fn invalid_usage_exits_with_64_and_names_the_cause() {
         ("-w 100000h k -- touch ran", "at most 4166d"),
         ("-w 10x k -- touch ran", "such as 250ms"),
         ("-w 1m5 k -- touch ran", "such as 250ms"),
-        ("-n -w 1 k -- touch ran", "cannot be used with"),
+        ("-n --standby k -- touch ran", "cannot be used with"),
         ("--once k -- touch ran", "unexpected argument"),
         ("--once-per day -s k -- touch ran", "cannot be used with"),
         (

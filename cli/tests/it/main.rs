@@ -13,6 +13,7 @@ mod loss;
 mod nemesis;
 mod once;
 mod real_programs;
+mod refusals;
 mod run;
 mod show;
 mod signals;

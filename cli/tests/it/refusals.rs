@@ -1,0 +1,142 @@
+//! Tests that a run is only skipped if somebody else has taken on the work.
+
+use std::{
+    io::{BufRead, BufReader, Read, Write},
+    os::unix::net::UnixListener,
+    sync::mpsc,
+    thread,
+};
+
+use serde_json::{Value, json};
+
+use crate::support::{
+    CliFixture, EXIT_BUSY, EXIT_UNAVAILABLE, MEMORY_BACKEND, start_redis, wait_until,
+};
+
+/// Stands in for the fixture's sidecar, and responds to each acquire with the next of `problems`.
+/// Returns the bodies of those requests. A real sidecar gives most of these responses only after a
+/// rare fault of one backend.
+fn refuse_with(fixture: &CliFixture, problems: Vec<Value>) -> mpsc::Receiver<Value> {
+    let listener = UnixListener::bind(fixture.path("api")).unwrap();
+    let (sender, requests) = mpsc::channel();
+
+    thread::spawn(move || {
+        // Other requests are lookups, which `pawl` abandons when its acquire is refused.
+        let mut acquires = listener.incoming().flatten().filter_map(|socket| {
+            let mut reader = BufReader::new(socket);
+            let lines = reader.by_ref().lines().map_while(Result::ok);
+            let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
+            head.first()?.starts_with("POST").then_some(reader)
+        });
+
+        for problem in problems {
+            let mut reader = acquires.next().unwrap();
+            let mut bodies = serde_json::Deserializer::from_reader(&mut reader).into_iter();
+            // The test may have no use for the requests.
+            let _ = sender.send(bodies.next().unwrap().unwrap());
+
+            let status = &problem["status"];
+            write!(reader.get_mut(), "HTTP/1.0 {status} No\r\n\r\n{problem}").unwrap();
+        }
+    });
+    requests
+}
+
+fn busy(reason: &str) -> Value {
+    json!({"status": 423, "code": "held", "reason": reason, "detail": "the key k is busy"})
+}
+
+fn recovering() -> Value {
+    json!({
+        "status": 503, "code": "backend_recovering", "retryAfterMs": 20,
+        "detail": "the backend is recovering",
+    })
+}
+
+#[test]
+fn only_a_held_key_gives_the_conflict_exit_code() {
+    for (problem, nonblock_code, wait_code) in [
+        (busy("held"), 0, 0),
+        (busy("min_hold"), 0, 0),
+        (busy("overdue"), EXIT_UNAVAILABLE, EXIT_BUSY),
+        (busy("lock_delay"), EXIT_UNAVAILABLE, EXIT_BUSY),
+        (busy("reserved"), EXIT_UNAVAILABLE, EXIT_BUSY),
+        (busy("contended"), EXIT_UNAVAILABLE, EXIT_BUSY),
+        (busy("a_future_reason"), EXIT_UNAVAILABLE, EXIT_BUSY),
+        (recovering(), EXIT_UNAVAILABLE, EXIT_UNAVAILABLE),
+    ] {
+        for (option, code) in [("-n", nonblock_code), ("-w 0.000001", wait_code)] {
+            let fixture = CliFixture::new("");
+            refuse_with(&fixture, vec![problem.clone()]);
+
+            fixture
+                .run(&format!("{option} -E 0 k"), "exit 1")
+                .assert_exit_with(code, problem["detail"].as_str().unwrap());
+        }
+    }
+}
+
+#[test]
+fn nonblock_leaves_the_wait_to_the_sidecar_unless_it_is_limited() {
+    for (options, wait) in [
+        ("-n", Value::Null),
+        ("--nb", Value::Null),
+        ("-w 0", Value::Null),
+        ("-n -w 1h", json!("59m")),
+    ] {
+        let fixture = CliFixture::new("");
+        let requests = refuse_with(&fixture, vec![busy("held")]);
+
+        fixture
+            .run(&format!("{options} k"), "true")
+            .assert_exit(EXIT_BUSY);
+
+        // The seconds of the wait depend on how long `pawl` took to start.
+        let request = requests.recv().unwrap();
+        let sent_wait = request["wait"].as_str().and_then(|wait| wait.get(..3));
+        assert_eq!(request["skipIfHeld"], true, "{options}");
+        assert_eq!(json!(sent_wait), wait, "{options}");
+    }
+}
+
+#[test]
+fn connect_does_not_limit_the_wait_through_a_recovery_pause() {
+    for options in ["--connect 0", "--connect 0 -w 1h"] {
+        let fixture = CliFixture::new("");
+        refuse_with(&fixture, vec![recovering(), recovering(), busy("held")]);
+
+        fixture
+            .run(&format!("{options} k"), "true")
+            .assert_exit_with(EXIT_BUSY, "retrying: the backend is recovering");
+    }
+}
+
+#[test]
+fn nonblock_runs_the_job_after_a_lock_delay_which_who_reports() {
+    let (_redis, backend) = start_redis();
+    let spec = format!("{backend}, lease: {{ttl: 1s, lockDelay: 4s}}");
+    let [local, remote] = [CliFixture::new(&spec), CliFixture::new(&spec)];
+    let sidecar = local.start_sidecar(&[]);
+    let _remote_sidecar = remote.start_sidecar(&[]);
+    let _holder = local.start_holder("k", "");
+
+    drop(sidecar);
+    wait_until("the lock delay begins", || {
+        remote.pawl("who k").assert_exit(0).contains("lock_delay")
+    });
+
+    remote.run("-n -E 0 k", "exit 4").assert_exit(4);
+}
+
+#[test]
+fn who_reports_a_min_hold() {
+    let fixture = CliFixture::new(MEMORY_BACKEND);
+    let _sidecar = fixture.start_sidecar(&[]);
+
+    fixture.run("--min-hold 1m k", "true").assert_exit(0);
+
+    wait_until("the release has reached the backend", || {
+        let who = fixture.pawl("who k").assert_exit(0);
+        who.starts_with("k is unavailable (min_hold): ")
+    });
+}
