@@ -3,6 +3,7 @@
 //!
 //! * [`plan`]: the faults of a round, generated from a seed.
 //! * `worker`, `operation`: the simulated application and its lock operations.
+//! * [`cron`]: a job that runs under `pawl run` beside the workers.
 //! * `harness`: the servers, the sidecars and the proxies between them.
 //! * `inject`, `failover`, `caller_faults`: the injection of faults.
 //! * `round`: the clock, the protected resources and the [`history`] of one round.
@@ -24,11 +25,15 @@ use tokio::{
 use crate::{
     history::{
         self, HistoryEntry, HistoryEvent, HistoryStats, NO_LEASE,
-        checker::{GuaranteeLevel, Violation, count_free_try_locks, find_violations},
+        checker::{
+            GuaranteeLevel, Violation, count_free_try_locks, find_violations, may_lose_marks,
+        },
     },
     http::HttpConnection,
     server::packets::PacketFilter,
+    sidecar::SidecarProcess,
 };
+use cron::CronJob;
 use harness::NemesisHarness;
 use operation::{MAX_HOLD, WorkerRole};
 use plan::{BackendSetup, NO_SIDECAR, RoundPlan, SIDECAR_COUNT};
@@ -36,6 +41,7 @@ use round::RoundContext;
 use worker::Worker;
 
 mod caller_faults;
+pub mod cron;
 mod failover;
 mod harness;
 mod inject;
@@ -47,6 +53,8 @@ mod worker;
 /// The fault-free time at the start of a round. It is long enough to test that try-locks on a free
 /// key are granted.
 const WARM_UP: Duration = Duration::from_secs(4);
+/// The time between two occurrences of the cron job.
+const CRON_INTERVAL: Duration = Duration::from_millis(2_500);
 /// Minimum number of try-locks on free keys for a round to be meaningful.
 const MIN_FREE_TRY_LOCKS: usize = 2;
 /// Maximum number of violations of one kind that a report prints.
@@ -82,6 +90,8 @@ pub struct RoundReport {
     pub stats: HistoryStats,
     /// The number of try-locks on a free key with no recent fault. These must be granted.
     pub free_try_locks: usize,
+    /// The number of successful runs of the cron job.
+    pub cron_runs: usize,
     /// How long the round took.
     pub duration: Duration,
     /// The violations that the checker found. The round has failed if there are any.
@@ -120,10 +130,14 @@ impl Nemesis {
         let mut workers = self.spawn_workers(&plan, &context, &stop);
         workers.spawn(context.clone().record_stalls(stop.subscribe()));
 
+        let mut cron_task = JoinSet::new();
+        cron_task.spawn(self.cron_job().run(stop.subscribe()));
+
         sleep(WARM_UP).await;
         self.harness.inject_faults(&plan, &context).await;
 
         stop.send_replace(true);
+        let cron = cron_task.join_all().await.remove(0);
         while workers.join_next().await.is_some() {}
         self.acquire_all_keys(&context).await;
 
@@ -135,12 +149,30 @@ impl Nemesis {
             &history,
         );
 
+        let mut violations = find_violations(&history, plan.level);
+        if plan.level == GuaranteeLevel::Exclusion {
+            violations.extend(cron.violations(|from, to| {
+                may_lose_marks(&history, context.time_of(from), context.time_of(to))
+            }));
+        }
+
         RoundReport {
             stats: history::count_events(&history),
-            violations: find_violations(&history, plan.level),
+            violations,
+            cron_runs: cron.marked_runs(),
             free_try_locks: count_free_try_locks(&history),
             duration: Duration::from_micros(context.now()),
             plan,
+        }
+    }
+
+    fn cron_job(&self) -> CronJob {
+        let sidecars = self.harness.pods.iter().map(|pod| &pod.sidecar);
+        CronJob {
+            urls: sidecars.map(SidecarProcess::url).collect(),
+            policy: operation::PLAIN_POLICY,
+            key: format!("{}/cron", self.rounds),
+            interval: CRON_INTERVAL,
         }
     }
 
@@ -256,7 +288,8 @@ impl RoundReport {
     /// At least one acquire must have been granted, and at least one must have failed because of a
     /// fault. A [lossy](RoundPlan::lossy) round is short and needs no more than that. In other
     /// rounds, a resource must also have rejected a late write and, unless the machine stalled,
-    /// there must have been enough grants, writes and try-locks on free keys.
+    /// there must have been enough grants, writes, try-locks on free keys and runs of the cron
+    /// job.
     pub fn is_meaningful(&self) -> bool {
         let HistoryStats {
             granted,
@@ -269,7 +302,10 @@ impl RoundReport {
 
         let is_lossy = self.plan.level < GuaranteeLevel::Exclusion;
         let did_enough_work = stalls > 0
-            || granted > 50 && applied_writes > 50 && self.free_try_locks >= MIN_FREE_TRY_LOCKS;
+            || granted > 50
+                && applied_writes > 50
+                && self.free_try_locks >= MIN_FREE_TRY_LOCKS
+                && self.cron_runs > 0;
 
         failed > 0 && granted > 0 && (is_lossy || rejected_writes > 0 && did_enough_work)
     }
@@ -281,13 +317,14 @@ impl fmt::Display for RoundReport {
             plan,
             stats,
             free_try_locks,
+            cron_runs,
             duration,
             violations,
         } = self;
 
         writeln!(
             f,
-            "seed {} ({:?}), {} s: {stats:?}, {free_try_locks} tries on free keys",
+            "seed {} ({:?}), {} s: {stats:?}, {free_try_locks} tries on free keys, {cron_runs} cron runs",
             plan.seed,
             plan.level,
             duration.as_secs()

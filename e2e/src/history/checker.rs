@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{HistoryEntry, HistoryEvent, ReportedExpiry};
 
+pub use runs::may_lose_marks;
 pub use violation::Violation;
 
 mod intervals;

@@ -97,7 +97,12 @@ impl RoundContext {
 
     /// Returns the microseconds since the start of the round.
     pub(super) fn now(&self) -> u64 {
-        to_micros(self.0.clock.now().saturating_since(self.0.start))
+        self.time_of(self.0.clock.now())
+    }
+
+    /// Converts an instant to microseconds since the start of the round.
+    pub(super) fn time_of(&self, instant: Instant) -> u64 {
+        to_micros(instant.saturating_since(self.0.start))
     }
 
     /// Allocates the number that identifies an acquire, and its lease, in the history.

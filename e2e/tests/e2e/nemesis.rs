@@ -21,6 +21,7 @@ use pawl_kit::clock::Clock;
 use tokio::{runtime, task::JoinSet};
 
 mod clients;
+mod cron;
 
 /// The seeds of rounds that have failed in the past. Each line has a backend and a seed.
 const REGRESSION_SEEDS: &str = include_str!("nemesis.seeds");

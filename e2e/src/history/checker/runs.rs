@@ -78,8 +78,12 @@ fn is_repetition(history: &[HistoryEntry], marked: &Run<'_>, run: &Run<'_>) -> b
         return false;
     };
 
-    token > marked_token
-        && !faults_between(history, marked_at, granted_at)
-            .iter()
-            .any(|fault| FAULTS_THAT_LOSE_MARKS.contains(&fault.as_str()))
+    token > marked_token && !may_lose_marks(history, marked_at, granted_at)
+}
+
+/// Returns whether a fault that was active between `from` and `to` can have lost a mark.
+pub fn may_lose_marks(history: &[HistoryEntry], from: u64, to: u64) -> bool {
+    faults_between(history, from, to)
+        .iter()
+        .any(|fault| FAULTS_THAT_LOSE_MARKS.contains(&fault.as_str()))
 }

@@ -62,6 +62,18 @@ pub enum Violation {
         /// The time that was left.
         expires_in_ms: u64,
     },
+    /// The command of a `pawl run` started while a process of another run of its job was alive.
+    #[error("{occurrence} started while another run was in progress")]
+    OverlappingRuns {
+        /// The name of the occurrence that started.
+        occurrence: String,
+    },
+    /// A `pawl run` did not end, or was killed by a signal.
+    #[error("pawl run did not exit for {occurrence}")]
+    HungRun {
+        /// The name of the occurrence.
+        occurrence: String,
+    },
     /// An occurrence ran again after it had been marked as done.
     #[error("{occurrence} ran again after it was marked")]
     RepeatedRun {
@@ -136,6 +148,8 @@ impl Violation {
             Self::StaleWrite { .. } => "stale write",
             Self::LostUpdate { .. } => "lost update",
             Self::ShortGrant { .. } => "short grant",
+            Self::OverlappingRuns { .. } => "overlapping runs",
+            Self::HungRun { .. } => "hung run",
             Self::RepeatedRun { .. } => "repeated run",
             Self::SkippedRun { .. } => "skipped run",
             Self::ExpiryDecreased { .. } => "expiry decreased",
