@@ -13,9 +13,10 @@ pub(crate) const MAX_ADDRESS_LENGTH: u32 = 512;
 
 const OCTET: &str = "(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])";
 /// Matches a DNS name. Its last label must start with a letter, because some resolvers would
-/// interpret a label that starts with a digit as a number.
+/// interpret a label that starts with a digit as a number. A final dot makes the name absolute, so
+/// that the resolver skips its search domains.
 const DNS_NAME: &str =
-    "([A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?[.])*[A-Za-z]([A-Za-z0-9_-]*[A-Za-z0-9])?";
+    "([A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?[.])*[A-Za-z]([A-Za-z0-9_-]*[A-Za-z0-9])?[.]?";
 const IPV6: &str = "\\[[0-9A-Fa-f:]{2,39}\\]";
 const PORT: &str =
     "([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5])";
@@ -121,6 +122,7 @@ mod tests {
             "[::1]:80",
             "[2001:db8::7]:6379",
             "redis_1:1",
+            "redis.shop.svc.cluster.local.:6379",
         ] {
             assert!(is_match(&grammar, valid), "{valid}");
         }
@@ -145,7 +147,9 @@ mod tests {
             "a b:1",
             "a:1\n",
             "[::ffff:169.254.169.254]:80",
-            "redis.:6379",
+            "redis..:6379",
+            ".:6379",
+            "169.254.169.254.:80",
         ] {
             assert!(!is_match(&grammar, invalid), "{invalid}");
         }
@@ -160,6 +164,7 @@ mod tests {
             "http://100.100.100.200/",
             "http://Metadata.Google.Internal:80",
             "http://metadata.goog",
+            "http://metadata.google.internal.",
             "http://[fe80::1]:80",
             "http://[FE9f::1]",
             "http://[fd00:ec2::254]",

@@ -6,6 +6,8 @@
 - {name: rediss alone, base: redis, set: {spec.backend.redis.url: "rediss://redis.example.com"}}
 - {name: rediss and tls, base: redis, set: {spec.backend.redis.url: "rediss://redis:6380/15", spec.backend.redis.tls: {}}}
 - {name: a user name, base: redis, set: {spec.backend.redis.url: "redis://app@redis:6379"}}
+- {name: an absolute name, base: redis, set: {spec.backend.redis.url: "redis://redis.shop.svc.cluster.local.:6379"}}
+- {name: absolute names of Postgres, base: postgres, set: {spec.backend.postgres.url: "postgres://a.example.,b.example.:5432/app"}}
 - {name: IPv6, base: redis, set: {spec.backend.redis.url: "redis://[::1]:6379"}}
 - {name: IPv4, base: redis, set: {spec.backend.redis.url: "redis://127.0.0.1:65535/99999"}}
 - {name: beside the link-local range, base: redis, set: {spec.backend.redis.url: "redis://169.253.169.254:80"}}

@@ -26,7 +26,11 @@ use pawl_lock::{
 use tokio::time::{Instant, timeout};
 use tower::BoxError;
 
-use super::{manager::OpenConnection, response_timeout::MIN_TIMEOUT};
+use super::{
+    dns::{HttpResolver, LookupError},
+    manager::OpenConnection,
+    response_timeout::MIN_TIMEOUT,
+};
 
 /// The maximum size of a response body. The largest responses are the pages of a listing.
 const MAX_RESPONSE_BYTES: usize = 32 << 20;
@@ -80,9 +84,12 @@ where
     response
 }
 
+/// Opens the TCP connections of an HTTP client.
+pub(crate) type TcpConnector = HttpConnector<HttpResolver>;
+
 /// Creates a connector with TCP keepalive, so that the kernel probes idle connections.
-pub(crate) fn tcp_connector() -> HttpConnector {
-    let mut connector = HttpConnector::new();
+pub(crate) fn tcp_connector() -> TcpConnector {
+    let mut connector = HttpConnector::new_with_resolver(HttpResolver);
     connector.enforce_http(false);
     connector.set_nodelay(true);
     connector.set_connect_timeout(Some(Duration::from_secs(2)));
@@ -116,6 +123,10 @@ pub(crate) fn transport_error(
     error: &(dyn Error + 'static),
     explain_tls: fn(&str) -> &'static str,
 ) -> BackendError {
+    if let Some(error) = error_chain(error).find_map(|cause| cause.downcast_ref::<LookupError>()) {
+        return error.into();
+    }
+
     let mut client_errors =
         error_chain(error).filter_map(|cause| cause.downcast_ref::<legacy::Error>());
     let is_connect_error = client_errors.any(legacy::Error::is_connect);

@@ -11,6 +11,7 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::{
     context::BackendContext,
+    dialer::dial_timeout,
     endpoint::{ServerAddress, tcp_user_timeout},
     errors::PostgresError,
     key::decode_key,
@@ -36,11 +37,13 @@ pub(super) async fn connect(
     let events = Arc::clone(&context.events);
     let credentials = (config.credentials)().map_err(PostgresError::Credentials)?;
 
+    let resolved = server.resolve(dial_timeout(context)).await?;
     let has_tls = config.tls.is_some();
     let ttl = context.shortest_ttl();
-    let mut options = config
-        .endpoint
-        .driver_config(server, &config.identity, has_tls, ttl);
+    let mut options =
+        config
+            .endpoint
+            .driver_config(server, &resolved, &config.identity, has_tls, ttl);
     let user = credentials.username.as_deref().or(config.endpoint.user());
     options.user(user.ok_or(PostgresError::MissingUser)?);
     if let Some(password) = credentials.password {

@@ -37,6 +37,17 @@ pub(super) struct PostgresDialer {
     pub(super) is_listener: bool,
 }
 
+/// Returns how long the next dial may take.
+pub(super) fn dial_timeout(context: &BackendContext) -> Duration {
+    if context.has_used_schema.load(Ordering::Relaxed) {
+        context
+            .shortest_ttl()
+            .clamp(*DIAL_TIMEOUT_RANGE.start(), *DIAL_TIMEOUT_RANGE.end())
+    } else {
+        *DIAL_TIMEOUT_RANGE.end()
+    }
+}
+
 impl Dialer for PostgresDialer {
     type Connection = PostgresSession;
 
@@ -50,15 +61,7 @@ impl Dialer for PostgresDialer {
         closed: &CancellationToken,
     ) -> Result<PostgresSession, BackendError> {
         let context = &self.context;
-        let dial_timeout = if context.has_used_schema.load(Ordering::Relaxed) {
-            context
-                .shortest_ttl()
-                .clamp(*DIAL_TIMEOUT_RANGE.start(), *DIAL_TIMEOUT_RANGE.end())
-        } else {
-            *DIAL_TIMEOUT_RANGE.end()
-        };
-
-        let opened = timeout(dial_timeout, self.open_session(closed)).await;
+        let opened = timeout(dial_timeout(context), self.open_session(closed)).await;
         let session =
             opened.map_err(|_| context.backend_error(PostgresError::ConnectTimeout))??;
         Ok(session.activate())

@@ -1,11 +1,13 @@
 //! The address of a database: a single server, several servers of one cluster, or a Unix socket.
 
-use std::{fmt, time::Duration};
+use std::{fmt, net::SocketAddr, time::Duration};
 
 use tokio_postgres::{
     Config,
     config::{Host, SslMode},
 };
+
+use crate::connection::dns::{self, LookupError};
 
 /// How long a TCP connect to one address may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -93,19 +95,28 @@ impl Endpoint {
         &self.servers
     }
 
-    /// Builds the driver's configuration for a connection to `server`.
+    /// Builds the driver's configuration for a connection to `server`. `resolved` is the result of
+    /// [`ServerAddress::resolve`].
     pub(super) fn driver_config(
         &self,
         server: &ServerAddress,
+        resolved: &[SocketAddr],
         identity: &str,
         has_tls: bool,
         shortest_ttl: Duration,
     ) -> Config {
         let mut config = Config::new();
         match &server.host {
-            Host::Tcp(name) => config.host(name),
-            Host::Unix(directory) => config.host_path(directory),
-        };
+            // The driver tries the addresses in order, and uses the name only for TLS.
+            Host::Tcp(name) => {
+                for address in resolved {
+                    config.host(name).hostaddr(address.ip());
+                }
+            }
+            Host::Unix(directory) => {
+                config.host_path(directory);
+            }
+        }
 
         let tcp_timeout = tcp_user_timeout(shortest_ttl);
         config
@@ -133,6 +144,17 @@ impl Endpoint {
 }
 
 impl ServerAddress {
+    /// Returns the server's IP addresses, of which a Unix socket has none.
+    pub(super) async fn resolve(
+        &self,
+        dial_timeout: Duration,
+    ) -> Result<Vec<SocketAddr>, LookupError> {
+        match &self.host {
+            Host::Tcp(name) => dns::resolve(name, self.port, dial_timeout).await,
+            Host::Unix(_) => Ok(Vec::new()),
+        }
+    }
+
     fn is_socket(&self) -> bool {
         matches!(self.host, Host::Unix(_))
     }

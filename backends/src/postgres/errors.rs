@@ -11,6 +11,7 @@ use pawl_lock::{
 use tokio_postgres::error::{DbError, Severity, SqlState};
 
 use super::config::SourceError;
+use crate::connection::dns::LookupError;
 
 /// An error that occurred while connecting or during a call.
 #[derive(Debug, thiserror::Error)]
@@ -29,6 +30,9 @@ pub(super) enum PostgresError {
     /// The driver reported an error, which came from the server or from the connection.
     #[error("{}", describe_error(.0))]
     Server(#[from] tokio_postgres::Error),
+    /// The host name of a server cannot be resolved.
+    #[error("{0}")]
+    Lookup(#[from] LookupError),
     /// The connection was not ready in time.
     #[error("connecting took too long")]
     ConnectTimeout,
@@ -113,7 +117,9 @@ impl PostgresError {
             | Self::SchemaVersionMismatch { .. } => ErrorCategory::Config,
             Self::TlsFiles(_) => ErrorCategory::Tls,
             Self::Server(error) => categorize(error),
-            Self::ConnectTimeout | Self::ConnectionClosed => ErrorCategory::Connection,
+            Self::Lookup(_) | Self::ConnectTimeout | Self::ConnectionClosed => {
+                ErrorCategory::Connection
+            }
             Self::ReadOnly
             | Self::TooLate
             | Self::RowLocked

@@ -58,7 +58,7 @@ const MAX_RETRY_TIME: Duration = Duration::from_secs(1);
 const INITIAL_BACKOFF: Duration = Duration::from_millis(5);
 /// How long one node may take to respond to `CLUSTER SLOTS`. Also the interval between refreshes
 /// while no node is known.
-const MAP_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const MAP_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// The minimum time between two refreshes of the slot map.
 const MIN_REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 /// How often the slot map is refreshed in the background, so that waiters receive hints from new
@@ -76,8 +76,8 @@ pub struct RedisClusterBackend {
     /// Only used to compute the hash slots of keys. Each node has its own client for calls.
     scripts: ScriptClient,
     map: Mutex<HashSlotMap<Arc<RedisBackend>>>,
-    /// When the slot map was last refreshed. The mutex is held during a refresh.
-    last_refresh: AsyncMutex<Option<Instant>>,
+    /// When the slot map was last refreshed, and the result. The mutex is held during a refresh.
+    last_refresh: AsyncMutex<Option<(Instant, Result<(), BackendError>)>>,
     /// Notified when the slot map changes.
     map_changed: Notify,
 }
@@ -229,14 +229,23 @@ impl RedisClusterBackend {
         Ok(())
     }
 
-    /// Fetches the slot map from the first node that responds, unless it was refreshed a moment
-    /// ago. Cancel safe.
+    /// Refreshes the slot map. If that was tried a moment ago, returns the same result instead.
+    /// Cancel safe.
     async fn refresh_map(&self) -> Result<(), BackendError> {
         let mut last_refresh = self.last_refresh.lock().await;
-        if last_refresh.is_some_and(|at| at.elapsed() < MIN_REFRESH_INTERVAL) {
-            return Ok(());
+        if let Some((at, result)) = &*last_refresh
+            && at.elapsed() < MIN_REFRESH_INTERVAL
+        {
+            return result.clone();
         }
 
+        let result = self.fetch_map().await;
+        *last_refresh = Some((Instant::now(), result.clone()));
+        result
+    }
+
+    /// Replaces the slot map with that of the first node that responds.
+    async fn fetch_map(&self) -> Result<(), BackendError> {
         let known: Vec<String> = self.map.lock().nodes().keys().cloned().collect();
         let mut last_error = None;
         for address in known.iter().chain(&self.seeds) {
@@ -251,7 +260,6 @@ impl RedisClusterBackend {
                     *map = HashSlotMap::new(&ranges, nodes);
                     drop(map);
 
-                    *last_refresh = Some(Instant::now());
                     self.map_changed.notify_one();
                     return Ok(());
                 }
@@ -259,7 +267,6 @@ impl RedisClusterBackend {
             }
         }
 
-        *last_refresh = Some(Instant::now());
         Err(last_error.unwrap_or_else(|| {
             BackendError::new(
                 ErrorCategory::Connection,

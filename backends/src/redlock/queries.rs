@@ -206,14 +206,16 @@ pub(super) async fn check(nodes: &Arc<NodeSet>) -> Result<Vec<Finding>, BackendE
 
     if !down.is_empty() {
         down.sort();
+        let cause = errors.iter().map(|error| format!("; {error}")).min();
         findings.push(Finding {
             reason: "NodesDown",
             is_fatal: false,
             message: format!(
-                "{} of {} Redis servers do not respond: {}",
+                "{} of {} Redis servers do not respond: {}{}",
                 down.len(),
                 nodes.quorum.nodes(),
-                down.join(", ")
+                down.join(", "),
+                cause.unwrap_or_default()
             ),
         });
     }
@@ -223,8 +225,14 @@ pub(super) async fn check(nodes: &Arc<NodeSet>) -> Result<Vec<Finding>, BackendE
         for finding in &mut findings {
             finding.is_fatal = false;
         }
-    } else {
+    } else if nodes.quorum.is_majority(responded) {
         findings.push(quorum_lost_finding(nodes, eligible));
+    } else {
+        // Waiting for `maxTtl` does not help nodes that cannot be reached, so report why.
+        findings.push(Finding {
+            message: nodes.quorum_error(responded, &errors).to_string(),
+            ..quorum_lost_finding(nodes, eligible)
+        });
     }
 
     findings.sort_by(|one, other| (one.reason, &one.message).cmp(&(other.reason, &other.message)));

@@ -61,11 +61,11 @@ pub(crate) fn rules() -> Vec<ValidationRule> {
             is_odd,
             "must be an odd number of nodes, so that there is always a majority",
         ),
-        // Compare only host and port, ignoring case. A URL that lacks them is skipped here, because
-        // the format rule below reports it.
+        // Compare only host and port, ignoring case and a final dot. A URL that lacks them is
+        // skipped here, because the format rule below reports it.
         ValidationRule::with_finder(
             "nodes",
-            "self.nodes.all(x, !x.url.contains('//') || self.nodes.exists_one(y, y.url.contains('//') && y.url.lowerAscii().split('/')[2] == x.url.lowerAscii().split('/')[2]))",
+            "self.nodes.all(x, !x.url.contains('//') || self.nodes.exists_one(y, y.url.contains('//') && y.url.lowerAscii().replace('.:', ':').split('/')[2] == x.url.lowerAscii().replace('.:', ':').split('/')[2]))",
             "must be different servers: no host and port twice, also not with another database",
             duplicate_nodes,
         ),
@@ -104,7 +104,8 @@ fn duplicate_nodes(redlock: &Value) -> Vec<String> {
         .filter_map(|(index, node)| {
             // `redis://host:port/0` splits into the scheme, an empty string, and then `host:port`.
             let host_port = node["url"].as_str()?.split('/').nth(2)?;
-            (!seen.insert(host_port.to_ascii_lowercase())).then(|| format!("[{index}].url"))
+            let server = host_port.to_ascii_lowercase().replace(".:", ":");
+            (!seen.insert(server)).then(|| format!("[{index}].url"))
         })
         .collect()
 }

@@ -4,6 +4,7 @@
 mod client;
 mod faults;
 mod fresh_grants;
+mod host_names;
 mod pressure;
 mod readme;
 mod reasons;

@@ -362,28 +362,6 @@ fn check_prints_one_line_per_file_and_sets_the_exit_code() {
     assert_eq!(code, Some(1), "{text}");
 }
 
-/// A DNS label has at most 63 bytes, so the lookup of this host fails without needing a name
-/// server.
-#[test]
-fn check_reports_a_failed_dns_lookup() {
-    let host = "x".repeat(64);
-    let redis = MEMORY_POLICY.replace(
-        "memory: {}",
-        &format!("redis: {{url: \"redis://{host}:1\"}}"),
-    );
-    let servers = format!("zookeeper: {{servers: [\"{host}:1\"]}}");
-    let zookeeper = MEMORY_POLICY.replace("memory: {}", &servers);
-    let zookeeper = zookeeper.replace("name: p", "name: z");
-    let dir = policy_dir(&[("p.yaml", &redis), ("z.yaml", &zookeeper)]);
-
-    let (_, text) = run_check(dir.path(), &["--connect"]);
-    assert_eq!(
-        text.matches("failed to lookup address").count(),
-        2,
-        "{text}"
-    );
-}
-
 #[test]
 fn invalid_setting_exits_with_64_before_binding_any_address() {
     let dir = policy_dir(&[]);

@@ -1,7 +1,7 @@
 //! Dials a server at a known address: opens the socket, performs the TLS handshake, logs in, reads
 //! the server's properties, and subscribes.
 
-use std::{sync::Arc, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
 use pawl_kit::tls::find_tls_reason;
@@ -24,10 +24,15 @@ use super::{
     ChannelSubscription, RedisEndpoint, RedisSocket, ServerAddress, ServerInfo, ServerKind,
     SubscriptionEvent, TlsSource,
     established::{is_forbidden, parse_info},
+    sentinel::SENTINEL_TIMEOUT,
 };
 use crate::{
     batcher::Batcher,
-    redis::errors::{REQUIRED_COMMANDS, RedisBackendError, unknown_command},
+    connection::dns,
+    redis::{
+        cluster::MAP_REQUEST_TIMEOUT,
+        errors::{REQUIRED_COMMANDS, RedisBackendError, unknown_command},
+    },
 };
 
 /// How long data may stay unacknowledged before TCP closes the connection. This bounds how late an
@@ -108,7 +113,9 @@ async fn connect_with_protocol(
         }
     };
 
-    let stream = TcpStream::connect(address).await.map_err(to_dial_error)?;
+    let resolved = resolve(endpoint, address).await?;
+    let stream = TcpStream::connect(&*resolved).await;
+    let stream = stream.map_err(to_dial_error)?;
     set_tcp_options(&stream).map_err(|error| to_dial_error(error.into()))?;
 
     if let Some(tls) = &endpoint.tls {
@@ -130,9 +137,27 @@ async fn connect_with_protocol(
     }
 }
 
+async fn resolve(
+    endpoint: &RedisEndpoint,
+    (host, port): (&str, u16),
+) -> Result<Vec<SocketAddr>, RedisBackendError> {
+    // The requests that discover servers time out before `connect_timeout` does.
+    let dial_timeout = match endpoint.kind {
+        ServerKind::Standalone => endpoint.connect_timeout,
+        ServerKind::ClusterNode => MAP_REQUEST_TIMEOUT,
+        ServerKind::Sentinel => SENTINEL_TIMEOUT,
+    };
+
+    let resolved = dns::resolve(host, port, dial_timeout).await;
+    resolved.map_err(|error| {
+        let message = error.to_string();
+        RedisBackendError::new(ErrorCategory::Connection, CallOutcome::NotApplied, message)
+    })
+}
+
 fn unreachable_error(endpoint: &RedisEndpoint, error: &std::io::Error) -> RedisBackendError {
     let name = endpoint.name();
-    // The error kind has the clearer message, but a failed DNS lookup has no specific kind.
+    // The error kind has the clearer message, but only an error of the system has a specific kind.
     let reason = match error.raw_os_error() {
         Some(_) => error.kind().to_string(),
         None => error.to_string(),

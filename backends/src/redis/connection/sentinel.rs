@@ -40,7 +40,7 @@ use crate::redis::errors::RedisBackendError;
 /// How long to wait for the other Sentinels after the first successful response.
 const GRACE_PERIOD: Duration = Duration::from_millis(200);
 /// How long one Sentinel may take to respond. Also the average pause before resubscribing.
-const SENTINEL_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const SENTINEL_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often the subscribed Sentinel is pinged.
 const PING_INTERVAL: Duration = Duration::from_secs(5);
 /// The channel on which a Sentinel announces a failover.

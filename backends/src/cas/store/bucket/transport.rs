@@ -7,10 +7,7 @@ use bytes::Bytes;
 use http::{Method, Response};
 use hyper::body::Incoming;
 use hyper_rustls::HttpsConnector;
-use hyper_util::client::legacy::{
-    self, Client,
-    connect::{HttpConnector as TcpConnector, capture_connection},
-};
+use hyper_util::client::legacy::{self, Client, connect::capture_connection};
 use object_store::{
     ClientOptions, UpdateVersion,
     client::{
@@ -39,7 +36,7 @@ use crate::{
 /// that races with that has an unknown outcome.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 
-type PooledClient = Client<HttpsConnector<TcpConnector>, HttpRequestBody>;
+type PooledClient = Client<HttpsConnector<pool::TcpConnector>, HttpRequestBody>;
 
 tokio::task_local! {
     /// The version that the current deletion is conditional on. It is passed as a task-local,

@@ -17,7 +17,10 @@ use tokio_rustls::TlsConnector;
 use tokio_util::sync::CancellationToken;
 
 use super::errors::{self, connect_error};
-use crate::cas::server_clock::{ServerClock, ServerTime};
+use crate::{
+    cas::server_clock::{ServerClock, ServerTime},
+    connection::{dns, manager::dial_step_timeout},
+};
 
 /// The port of an endpoint whose URL does not specify one.
 const DEFAULT_PORT: u16 = 2379;
@@ -35,6 +38,8 @@ pub(super) struct EtcdEndpoint {
     host: String,
     port: u16,
     uses_tls: bool,
+    /// How long it may take to open a connection.
+    dial_timeout: Duration,
 }
 
 /// A byte stream to a member, with or without TLS.
@@ -49,8 +54,8 @@ pub(super) struct Http2Connection {
 }
 
 impl EtcdEndpoint {
-    /// Parses a URL such as `https://etcd-0:2379`.
-    pub(super) fn parse(url: &str) -> Option<Self> {
+    /// Parses a URL such as `https://etcd-0:2379`, which belongs to one of `member_count` members.
+    fn parse(url: &str, member_count: usize) -> Option<Self> {
         let url: http::Uri = url.trim_end_matches('/').parse().ok()?;
         let uses_tls = match url.scheme_str()? {
             "http" => false,
@@ -63,13 +68,14 @@ impl EtcdEndpoint {
             host: host.trim_matches(['[', ']']).to_owned(),
             port: url.port_u16().unwrap_or(DEFAULT_PORT),
             uses_tls,
+            dial_timeout: dial_step_timeout(member_count),
             url,
         })
     }
 
     /// Parses the URLs of all members. The error is the first invalid URL.
     pub(super) fn parse_all(urls: &[String]) -> Result<Vec<Self>, String> {
-        let parse = |url: &String| Self::parse(url).ok_or_else(|| url.clone());
+        let parse = |url: &String| Self::parse(url, urls.len()).ok_or_else(|| url.clone());
         urls.iter().map(parse).collect()
     }
 
@@ -90,10 +96,9 @@ impl EtcdEndpoint {
         &self,
         tls: Option<&Arc<rustls::ClientConfig>>,
         server_clock: &ServerClock,
-        connect_timeout: Duration,
         closed: &CancellationToken,
     ) -> Result<Http2Connection, BackendError> {
-        let connecting = timeout(connect_timeout, async {
+        let connecting = timeout(self.dial_timeout, async {
             self.check_version(tls, server_clock).await?;
 
             let stream = self.open_stream(tls, b"h2").await?;
@@ -206,7 +211,9 @@ impl EtcdEndpoint {
         tls: Option<&Arc<rustls::ClientConfig>>,
         alpn_protocol: &[u8],
     ) -> Result<Box<dyn ByteStream>, BackendError> {
-        let tcp = TcpStream::connect((self.host.as_str(), self.port))
+        let resolved = dns::resolve(&self.host, self.port, self.dial_timeout).await;
+        let resolved = resolved.map_err(|error| BackendError::from(&error))?;
+        let tcp = TcpStream::connect(&*resolved)
             .await
             .map_err(|error| self.unreachable_error(&error))?;
         tcp.set_nodelay(true)
@@ -338,7 +345,7 @@ mod tests {
             ("https", ErrorCategory::Unavailable),
             ("http", ErrorCategory::Config),
         ] {
-            let endpoint = EtcdEndpoint::parse(&format!("{scheme}://{address}")).unwrap();
+            let endpoint = EtcdEndpoint::parse(&format!("{scheme}://{address}"), 1).unwrap();
             let server_clock = ServerClock::new(pawl_kit::clock::Clock::system());
             let result = endpoint.check_version(Some(&tls), &server_clock).await;
             let error = result.unwrap_err();
@@ -348,7 +355,7 @@ mod tests {
 
     #[test]
     fn endpoints_must_be_http_or_https_urls() {
-        let address = |url| EtcdEndpoint::parse(url).map(|endpoint| endpoint.address());
+        let address = |url| EtcdEndpoint::parse(url, 1).map(|endpoint| endpoint.address());
         assert_eq!(address("http://etcd").as_deref(), Some("etcd:2379"));
         assert_eq!(address("https://[::1]:1/").as_deref(), Some("[::1]:1"));
         assert_eq!(address("redis://etcd"), None);

@@ -43,6 +43,13 @@ impl KubernetesStore {
         }
 
         *self.permission_cache.lock() = None;
+        // The reviews cannot explain a server that was not reached, and would only delay the error.
+        if let Err(error) = &read_result
+            && error.category() == ErrorCategory::Connection
+        {
+            return Err(error.clone());
+        }
+
         let missing = match self.missing_permissions().await {
             Ok(missing) => missing,
             // The account is not allowed to create access reviews, so missing permissions will only

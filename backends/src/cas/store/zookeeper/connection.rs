@@ -22,6 +22,7 @@ use super::{
     errors::{self, ErrorCode},
     wire::{self, NodeAcl, OpReply, ZookeeperOp},
 };
+use crate::connection::manager::dial_step_timeout;
 
 /// How many calls can be queued for sending before callers have to wait.
 const QUEUE_CAPACITY: usize = 256;
@@ -71,7 +72,8 @@ impl ZookeeperConnection {
         }
 
         let tls = config.tls.as_ref().map(|tls| tls()).transpose()?;
-        let mut stream = dial::open_stream(server, tls, &handshake).await?;
+        let dial_timeout = dial_step_timeout(config.servers.len());
+        let mut stream = dial::open_stream(server, tls, &handshake, dial_timeout).await?;
         let mut input = BytesMut::new();
         let session_timeout_ms =
             dial::read_session_timeout(server, config.tls.is_some(), &mut *stream, &mut input)

@@ -1,6 +1,6 @@
 //! Connects to a server and performs the handshake that opens a session.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use bytes::{Buf as _, BytesMut};
 use pawl_crds::conditions::reasons;
@@ -14,6 +14,7 @@ use tokio::{
 use tokio_rustls::TlsConnector;
 
 use super::wire;
+use crate::connection::dns;
 
 /// A byte stream to a server, with or without TLS.
 pub(super) trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -24,8 +25,14 @@ pub(super) async fn open_stream(
     server: &str,
     tls: Option<Arc<rustls::ClientConfig>>,
     handshake: &[u8],
+    dial_timeout: Duration,
 ) -> Result<Box<dyn ByteStream>, BackendError> {
-    let tcp = TcpStream::connect(server).await.map_err(|error| {
+    let (host, port) = split_address(server)
+        .ok_or_else(|| connect_error(server, ErrorCategory::Config, "is not host:port"))?;
+    let resolved = dns::resolve(host, port, dial_timeout).await;
+    let resolved = resolved.map_err(|error| BackendError::from(&error))?;
+
+    let tcp = TcpStream::connect(&*resolved).await.map_err(|error| {
         let problem = format!("cannot be reached: {error}");
         connect_error(server, ErrorCategory::Connection, &problem)
     })?;
@@ -34,9 +41,7 @@ pub(super) async fn open_stream(
     let mut stream: Box<dyn ByteStream> = match tls {
         None => Box::new(tcp),
         Some(tls) => {
-            let host = server.rsplit_once(':').map_or(server, |(host, _)| host);
-            let host = host.trim_matches(['[', ']']).to_owned();
-            let name = ServerName::try_from(host).map_err(|_| {
+            let name = ServerName::try_from(host.to_owned()).map_err(|_| {
                 connect_error(
                     server,
                     ErrorCategory::Tls,
@@ -52,6 +57,12 @@ pub(super) async fn open_stream(
     let _ = stream.write_all(handshake).await;
     let _ = stream.flush().await;
     Ok(stream)
+}
+
+/// Splits `host:port`, and removes the brackets around an IPv6 address.
+fn split_address(server: &str) -> Option<(&str, u16)> {
+    let (host, port) = server.rsplit_once(':')?;
+    Some((host.trim_matches(['[', ']']), port.parse().ok()?))
 }
 
 /// Reads the reply to the connect request, and returns the session timeout in milliseconds. Any

@@ -1,0 +1,111 @@
+//! Tests how every backend resolves host names. The sidecar runs in a mount namespace, with its own
+//! `/etc/hosts` and `/etc/resolv.conf`.
+
+use std::{fs, net::UdpSocket, process::Command};
+
+use pawl_e2e::{
+    programs::find,
+    server::{
+        certs::CertificateAuthority,
+        redis::{RedisOptions, RedisServer},
+    },
+};
+use serde_json::{Value, json};
+
+/// A loopback address at which no name server runs, so that look-ups fail immediately.
+const ABSENT_NAME_SERVER: &str = "127.0.53.1";
+
+/// Runs `--check --connect` on one policy for each of the `backends`, and returns the report's line
+/// for each. `server.test.` is the only name that resolves without `name_server`.
+fn check(backends: &[Value], name_server: &str, authority: &str) -> Vec<String> {
+    let dir = tempfile::tempdir().unwrap();
+    let write = |name: &str, text: &str| fs::write(dir.path().join(name), text).unwrap();
+
+    write("hosts", "127.0.0.1 server.test.\n");
+    write("resolv.conf", &format!("nameserver {name_server}\n"));
+    write("ca.crt", authority);
+    let kubeconfig = json!({
+        "current-context": "test",
+        "contexts": [{"name": "test", "context": {"cluster": "test"}}],
+        "clusters": [{"name": "test", "cluster": {"server": "http://unknown.test."}}],
+    });
+    write("kubeconfig", &kubeconfig.to_string());
+
+    for (index, backend) in backends.iter().enumerate() {
+        let policy = json!({
+            "apiVersion": "pawl.dev/v1alpha1",
+            "kind": "LockPolicy",
+            "metadata": {"name": format!("p{index}")},
+            "spec": {"backend": backend, "acquire": {"order": "Any"}},
+        });
+        write(&format!("p{index}.json"), &policy.to_string());
+    }
+
+    let script = "mount --bind hosts /etc/hosts && mount --bind resolv.conf /etc/resolv.conf \
+                  && exec \"$0\" --check . --connect";
+    let output = Command::new("unshare")
+        .args(["--mount", "sh", "-c", script])
+        .arg(find("pawl-sidecar").expect("cargo build --workspace --bins"))
+        .current_dir(dir.path())
+        .envs([("KUBECONFIG", "kubeconfig"), ("SSL_CERT_FILE", "ca.crt")])
+        .envs(pawl_e2e::server::bucket::CREDENTIALS_ENV)
+        .output()
+        .unwrap();
+
+    let report = String::from_utf8_lossy(&output.stdout);
+    let lines = report.lines().filter(|line| line.contains(" is valid; "));
+    let lines: Vec<_> = lines.map(str::to_owned).collect();
+    assert_eq!(lines.len(), backends.len(), "{output:?}");
+    lines
+}
+
+/// Asserts that every backend reports the look-up of an unknown name, and gives `cause` for it.
+fn assert_lookups_fail(name_server: &str, cause: &str) {
+    let nodes = [1, 2, 3].map(|port| json!({"url": format!("redis://unknown.test.:{port}")}));
+    let backends = [
+        json!({"redis": {"url": "redis://unknown.test."}}),
+        json!({"redis": {"cluster": {"nodes": ["unknown.test.:6379"]}}}),
+        json!({"redis": {"sentinel": {"masterName": "main", "nodes": ["unknown.test.:26379"]}}}),
+        json!({"redlock": {"nodes": nodes}}),
+        json!({"postgres": {"url": "postgres://app@unknown.test./app"}}),
+        json!({"etcd": {"endpoints": ["http://unknown.test."]}}),
+        json!({"zookeeper": {"servers": ["unknown.test.:2181"]}}),
+        json!({"bucket": {"url": "s3://locks", "endpoint": "http://unknown.test."}}),
+        json!({"kubernetes": {}}),
+    ];
+
+    let authority = CertificateAuthority::new("Test").certificate();
+    let expected = format!("the host name unknown.test. cannot be resolved ({cause}");
+    for line in check(&backends, name_server, &authority) {
+        assert!(line.contains(&expected), "{line}");
+    }
+}
+
+#[test]
+fn every_backend_reports_a_failed_lookup() {
+    assert_lookups_fail(ABSENT_NAME_SERVER, "");
+}
+
+#[test]
+fn every_backend_reports_a_lookup_that_hangs() {
+    // The resolver always uses port 53, so take the first loopback address at which it is free.
+    let mut sockets = (2..255).map(|host| UdpSocket::bind(format!("127.0.53.{host}:53")));
+    let silent_server = sockets.find_map(Result::ok).expect("port 53 can be bound");
+
+    let address = silent_server.local_addr().unwrap().ip();
+    assert_lookups_fail(&address.to_string(), "no response from DNS");
+}
+
+#[test]
+fn a_name_with_a_final_dot_matches_a_certificate_without_one() {
+    let authority = CertificateAuthority::new("Test");
+    let server = RedisServer::start(RedisOptions {
+        tls: Some((None, authority.issue(&["server.test"]))),
+        ..RedisOptions::default()
+    });
+
+    let url = format!("rediss://server.test.:{}", server.tls_port());
+    let backend = json!({"redis": {"url": url}});
+    let lines = check(&[backend], ABSENT_NAME_SERVER, &authority.certificate());
+    assert!(lines[0].contains("which grants locks"), "{lines:?}");
+}
