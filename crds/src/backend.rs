@@ -21,7 +21,7 @@ use etcd::EtcdSpec;
 use kubernetes::KubernetesSpec;
 use memory::MemorySpec;
 use postgres::PostgresSpec;
-use redis::RedisSpec;
+use redis::{RedisSpec, RedisTopology};
 use redlock::RedlockSpec;
 use zookeeper::ZookeeperSpec;
 
@@ -157,6 +157,41 @@ impl SelectedBackend<'_> {
             Self::Bucket(_) => BackendKind::Bucket,
             Self::Memory(_) => BackendKind::Memory,
         }
+    }
+}
+
+/// Describes the backend and its servers for messages, as in `redis at redis://cache:6379`. The
+/// addresses of a valid policy contain no password.
+impl fmt::Display for SelectedBackend<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let addresses = match self {
+            Self::Redis(redis) => match redis.topology() {
+                Some(RedisTopology::Standalone(url)) => url.to_owned(),
+                Some(RedisTopology::Sentinel(sentinel)) => format!(
+                    "the primary {} of the Sentinels {}",
+                    sentinel.master_name,
+                    sentinel.nodes.join(",")
+                ),
+                Some(RedisTopology::Cluster(cluster)) => cluster.nodes.join(","),
+                None => return f.write_str("redis"),
+            },
+            Self::Redlock(redlock) => {
+                let urls: Vec<_> = redlock.nodes.iter().map(|node| &*node.url).collect();
+                urls.join(",")
+            }
+            Self::Postgres(postgres) => postgres.url.clone(),
+            Self::Etcd(etcd) => etcd.endpoints.join(","),
+            Self::Zookeeper(zookeeper) => zookeeper.servers.join(",") + &zookeeper.chroot,
+            Self::Bucket(bucket) => {
+                write!(f, "the bucket {}", bucket.url)?;
+                let mut endpoint = bucket.endpoint.iter();
+                return endpoint.try_for_each(|endpoint| write!(f, " at {endpoint}"));
+            }
+            Self::Kubernetes(_) => return f.write_str("the Kubernetes API server"),
+            Self::Memory(_) => return f.write_str("the sidecar's memory"),
+        };
+
+        write!(f, "{} at {addresses}", self.kind())
     }
 }
 

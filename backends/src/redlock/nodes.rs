@@ -246,7 +246,13 @@ impl NodeSet {
             CallOutcome::NotApplied
         };
 
-        let detail = cause.map_or("no response in time".to_owned(), ToString::to_string);
+        let detail = match cause {
+            Some(cause) if category != ErrorCategory::Timeout => cause.to_string(),
+            _ => {
+                let names: Vec<_> = self.iter().map(QuorumNode::name).collect();
+                format!("too few of {} responded in time", names.join(", "))
+            }
+        };
         let message = format!(
             "only {responded} of {} Redis servers can be used and {} must: {detail}",
             self.quorum.nodes(),

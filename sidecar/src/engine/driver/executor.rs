@@ -138,7 +138,7 @@ impl EngineState {
             let response = match call.poll() {
                 Poll::Ready(response) => response,
                 Poll::Pending if overdue.is_some() => {
-                    call.kind.error_response(BackendError::timeout())
+                    call.kind.error_response(call.backend.timeout_error())
                 }
                 Poll::Pending => continue,
             };

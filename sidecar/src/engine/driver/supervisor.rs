@@ -166,7 +166,7 @@ async fn probe(clock: &Clock, backend: &PolicyBackend) -> BackendHealth {
     let result = tokio::select! {
         biased;
         result = backend.opened.client.check() => result,
-        () = clock.sleep(timeout) => Err(BackendError::timeout()),
+        () = clock.sleep(timeout) => Err(backend.timeout_error()),
     };
 
     let elapsed = clock.now().saturating_since(start);

@@ -2,9 +2,7 @@
 
 use std::{rc::Rc, time::Duration};
 
-use pawl_lock::{
-    BackendError, Deadline, HoldId, Instant, Key, LossReason, lease::LeaseGrant, slot::WaiterId,
-};
+use pawl_lock::{Deadline, HoldId, Instant, Key, LossReason, lease::LeaseGrant, slot::WaiterId};
 
 use crate::engine::{
     Engine, EngineError, LeaseId, LeaseInfo, RenewOptions, SlotId,
@@ -236,7 +234,7 @@ impl Engine {
         let now = self.clock().now();
         if !state.is_fresh(now, id) {
             let backend = &state.leases.get(id)?.backend;
-            return Err(backend.wrap_error(now, BackendError::timeout().into()));
+            return Err(backend.wrap_error(now, backend.timeout_error().into()));
         }
         Ok(renewed)
     }

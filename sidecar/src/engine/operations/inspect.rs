@@ -192,7 +192,7 @@ impl Engine {
         let result = tokio::select! {
             biased;
             result = limited_call => result,
-            () = self.clock().sleep(backend.call_timeout()) => Err(BackendError::timeout()),
+            () = self.clock().sleep(backend.call_timeout()) => Err(backend.timeout_error()),
         };
 
         let elapsed = self.clock().now().saturating_since(start);

@@ -10,7 +10,7 @@ use std::{
 
 use pawl_lock::{
     Backend, BackendError, FencingToken, Instant, Key,
-    backend::{BackendProfile, RetryAdvice},
+    backend::{BackendProfile, CallOutcome, ErrorCategory, RetryAdvice},
     slot::{RetentionStats, SlotConfig},
 };
 use tokio::sync::{Notify, Semaphore};
@@ -121,6 +121,16 @@ impl PolicyBackend {
     pub(crate) fn close(&self) {
         self.closed.notify_one();
         self.metrics.close();
+    }
+
+    /// Returns the error for a call that has timed out. It names the backend's address.
+    pub(crate) fn timeout_error(&self) -> BackendError {
+        let Some(backend) = self.opened.config.spec.selected() else {
+            return BackendError::timeout();
+        };
+
+        let message = format!("{backend} did not respond in time");
+        BackendError::new(ErrorCategory::Timeout, CallOutcome::Unknown, message)
     }
 
     /// Records a use of the backend. This postpones the idle disconnect, or makes the supervisor

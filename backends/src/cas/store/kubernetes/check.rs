@@ -11,7 +11,10 @@ use pawl_lock::{
 };
 use serde_json::{Value, json};
 
-use super::{KubernetesStore, errors::ApiOperation};
+use super::{
+    KubernetesStore,
+    errors::{ApiOperation, ROLE_BINDING_REMEDY},
+};
 
 /// How long the result of a permission check is cached, unless a health check fails first.
 const PERMISSION_CACHE_TTL: Duration = Duration::from_mins(10);
@@ -61,8 +64,8 @@ impl KubernetesStore {
         let namespace = self.config.namespace.as_str();
         if let Some(verbs) = missing_verbs(&missing, &REQUIRED_OPERATIONS) {
             let message = format!(
-                "the service account may not {verbs} leases.coordination.k8s.io in namespace {namespace}: bind it to \
-                 a Role that allows get, list, watch, create, update and delete"
+                "the service account may not {verbs} leases.coordination.k8s.io in namespace {namespace}: \
+                 {ROLE_BINDING_REMEDY}"
             );
             return Err(BackendError::new(
                 ErrorCategory::Config,

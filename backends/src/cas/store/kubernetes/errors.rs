@@ -16,6 +16,10 @@ use crate::connection::pool;
 /// The maximum number of characters of the server's message that an error includes.
 const MAX_MESSAGE_CHARS: usize = 300;
 
+/// What to do if the service account lacks a permission on Leases.
+pub(super) const ROLE_BINDING_REMEDY: &str = "bind it to the ClusterRole pawl-kubernetes-locks, \
+    with a RoleBinding in that namespace (docs/backends/kubernetes.md has the command)";
+
 /// What a server responds to a plain HTTP request on a TLS port: first Go servers such as the API
 /// server, then nginx.
 const TLS_EXPECTED_MESSAGES: [&str; 2] = [
@@ -97,6 +101,12 @@ pub(super) fn from_response(
             "the API server does not accept this service account (401): its token is missing, expired or from another \
              cluster"
                 .to_owned(),
+        ),
+        // RBAC words its refusal like this. Quotas and admission policies also respond with 403.
+        StatusCode::FORBIDDEN if detail.contains(&format!("cannot {verb} resource \"leases\"")) => (
+            ErrorCategory::Config,
+            CallOutcome::NotApplied,
+            format!("the service account may not {verb} {resource} in namespace {namespace}: {ROLE_BINDING_REMEDY}; {detail}"),
         ),
         StatusCode::FORBIDDEN => (
             ErrorCategory::Config,

@@ -40,6 +40,10 @@ async fn a_missing_verb_is_named() {
         assert_eq!(error.category(), ErrorCategory::Config, "{error}");
         let expected = format!("may not {verb} leases.coordination.k8s.io in namespace team-");
         assert!(error.to_string().contains(&expected), "{error}");
+        assert!(
+            error.to_string().contains("pawl-kubernetes-locks"),
+            "{error}"
+        );
 
         // The acquire creates the object, and the abandon updates it.
         let error = match a.backend.acquire(&attempt(MIN_TTL)).await {
@@ -52,6 +56,10 @@ async fn a_missing_verb_is_named() {
         };
         assert_eq!(error.category(), ErrorCategory::Config, "{error}");
         assert!(error.to_string().contains(&expected), "{error}");
+        assert!(
+            error.to_string().contains("pawl-kubernetes-locks"),
+            "{error}"
+        );
     }
 }
 
