@@ -35,8 +35,8 @@ reasons! {
     /// `Accepted`: the policy violates a rule that the installed CRD does not enforce, because the
     /// CRD is older than the operator.
     INVALID = "Invalid",
-    /// `Accepted`: the policy references a Secret that is not available to the sidecar. Sidecars
-    /// report this reason, because the operator does not read Secrets.
+    /// `Accepted` or `BackendReady`: the policy references a Secret or a key that is not available
+    /// to the sidecar. Sidecars report this reason, because the operator does not read Secrets.
     SECRET_MISSING = "SecretMissing",
     /// `Accepted`: a `ConfigMap` with the required name already exists, and the operator did not
     /// create it.

@@ -68,7 +68,7 @@ pub use lease::{LeaseSpec, RenewMode};
 pub use location::StorageLocation;
 pub use policy::{LockPolicy, LockPolicySpec, is_policy_name};
 pub use purpose::Purpose;
-pub use secret::{SecretRef, TlsSpec};
+pub use secret::{CaSecretRef, CredentialsSecretRef, SecretMount, SecretRef, TlsSpec};
 pub use sidecar::{AuthMode, Quantity, ResourceAmounts, SidecarResources, SidecarSpec};
 pub use status::{LockPolicyStatus, PodCounts};
 pub use validate::validate;

@@ -8,6 +8,8 @@
 - {name: a user name, base: redis, set: {spec.backend.redis.url: "redis://app@redis:6379"}}
 - {name: an absolute name, base: redis, set: {spec.backend.redis.url: "redis://redis.shop.svc.cluster.local.:6379"}}
 - {name: absolute names of Postgres, base: postgres, set: {spec.backend.postgres.url: "postgres://a.example.,b.example.:5432/app"}}
+- {name: named keys, base: redis, set: {spec.backend.redis.url: "rediss://redis", spec.backend.redis.credentialsSecretRef: {name: redis, usernameKey: USER_NAME, passwordKey: redis-password}, spec.backend.redis.tls: {caSecretRef: {name: ca, key: root.pem}}}}
+- {name: a user name beside the Secret, base: etcd, set: {spec.backend.etcd.credentialsSecretRef: {name: etcd, username: root}}}
 - {name: IPv6, base: redis, set: {spec.backend.redis.url: "redis://[::1]:6379"}}
 - {name: IPv4, base: redis, set: {spec.backend.redis.url: "redis://127.0.0.1:65535/99999"}}
 - {name: beside the link-local range, base: redis, set: {spec.backend.redis.url: "redis://169.253.169.254:80"}}

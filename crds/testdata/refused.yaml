@@ -62,6 +62,7 @@
 - {name: password in the policy, base: redis, set: {spec.backend.redis.password: hunter2}, field: spec.backend.redis.password, message: is not a field, by: strict}
 - {name: Secret of another namespace, base: redis-sentinel, set: {spec.backend.redis.credentialsSecretRef.namespace: kube-system}, field: spec.backend.redis.credentialsSecretRef.namespace, message: is not a field, by: strict}
 - {name: Secret without name, base: redis, set: {spec.backend.redis.credentialsSecretRef: {}}, field: spec.backend.redis.credentialsSecretRef.name, message: is required, by: schema}
+- {name: key of a Secret by path, base: redis-sentinel, set: {spec.backend.redis.credentialsSecretRef.passwordKey: "../other"}, field: spec.backend.redis.credentialsSecretRef.passwordKey, message: must match, by: schema}
 - {name: Secret by path, base: redis-sentinel, set: {spec.backend.redis.credentialsSecretRef.name: "../other"}, field: spec.backend.redis.credentialsSecretRef.name, message: must match, by: schema}
 - {name: server name with a scheme, base: redis-cluster, set: {spec.backend.redis.tls.serverName: "https://redis"}, field: spec.backend.redis.tls.serverName, message: must match, by: schema}
 - {name: too many replicas, base: redis, set: {spec.backend.redis.waitReplicas: 6}, field: spec.backend.redis.waitReplicas, message: must be between 0 and 5, by: schema}

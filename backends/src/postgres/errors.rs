@@ -21,7 +21,7 @@ pub(super) enum PostgresError {
     Credentials(#[source] SourceError),
     /// Neither the Secret nor the URL names a user.
     #[error(
-        "neither the policy's Secret nor its URL names a user: add the key username to the Secret"
+        "neither the policy's Secret nor its URL names a user: write postgres://USER@host/database"
     )]
     MissingUser,
     /// The TLS files cannot be read or are invalid.
@@ -177,6 +177,7 @@ impl PostgresError {
     /// enough.
     fn reason(&self) -> Option<&'static str> {
         match self {
+            Self::Credentials(_) => Some(reasons::SECRET_MISSING),
             Self::SchemaMissing { .. } => Some(reasons::SCHEMA_MISSING),
             Self::SchemaVersionMismatch { .. } => Some(reasons::VERSION_UNSUPPORTED),
             Self::Unsafe(finding) => Some(finding.reason),
@@ -262,11 +263,30 @@ fn describe_error(error: &tokio_postgres::Error) -> String {
         ""
     };
 
+    // The user name may come from any key of a Secret, and is a password if the policy confuses
+    // two keys. These errors quote it (invariant: Confined secrets).
+    let quotes_user = code.code().starts_with("28") || *code == SqlState::TOO_MANY_CONNECTIONS;
+    let server_message = if quotes_user {
+        without_quoted_text(server_message)
+    } else {
+        server_message.to_owned()
+    };
+
     format!(
         "{summary} (SQLSTATE {}: {}){hint}",
         code.code(),
-        sanitize_message(server_message)
+        sanitize_message(&server_message)
     )
+}
+
+/// Removes everything between the first and the last quotation mark, in any of the server's
+/// languages.
+fn without_quoted_text(message: &str) -> String {
+    let is_quote = |char: char| "\"«»„“”".contains(char);
+    match (message.split_once(is_quote), message.rsplit_once(is_quote)) {
+        (Some((before, _)), Some((_, after))) => format!("{before}\"…\"{after}"),
+        _ => message.to_owned(),
+    }
 }
 
 /// Truncates a message from the server, and replaces control characters so that it fits on one

@@ -10,7 +10,7 @@ use crate::rule::condition::{
     StringTest::{Matches, StartsWith},
     has,
 };
-use crate::{SecretRef, TlsSpec};
+use crate::{CredentialsSecretRef, TlsSpec};
 
 /// An object storage bucket. The server must support conditional writes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
@@ -31,11 +31,11 @@ pub struct BucketSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 63), regex(pattern = "^[A-Za-z0-9_-]+$"))]
     pub region: Option<String>,
-    /// Secret with the keys `username` and `password`. They contain the access key ID and the
-    /// secret key for S3, the service account and its JSON key for Google, or the storage account
-    /// and its key for Azure. Reloaded when it changes. If unset, the pod's own identity is used.
+    /// Secret with a user name and a password. These are the access key ID and the secret key for
+    /// S3, the service account and its JSON key for Google, or the storage account and its key for
+    /// Azure. Reloaded when it changes. If unset, the pod's own identity is used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub credentials_secret_ref: Option<SecretRef>,
+    pub credentials_secret_ref: Option<CredentialsSecretRef>,
     /// TLS settings for the server. If unset, an `https://` server is verified against the default
     /// certificate authorities.
     #[serde(default, skip_serializing_if = "Option::is_none")]

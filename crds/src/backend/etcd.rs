@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::address::{self, MAX_ADDRESS_LENGTH, PortRequirement, UserInfo};
 use crate::rule::ValidationRule;
 use crate::rule::condition::{StringField, StringTest::StartsWith, has};
-use crate::{SecretRef, TlsSpec};
+use crate::{CredentialsSecretRef, TlsSpec};
 
 /// An etcd cluster, version 3.4 or newer.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
@@ -20,10 +20,10 @@ pub struct EtcdSpec {
         extend("x-kubernetes-list-type" = "set")
     )]
     pub endpoints: Vec<String>,
-    /// Secret with the keys `username` and `password`, used to authenticate. Reloaded when it
-    /// changes. If unset, the sidecar does not authenticate.
+    /// Secret with the user name and the password to authenticate with. Reloaded when it changes.
+    /// If unset, the sidecar does not authenticate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub credentials_secret_ref: Option<SecretRef>,
+    pub credentials_secret_ref: Option<CredentialsSecretRef>,
     /// TLS settings for the members. Requires `https://` endpoints. If unset, `https://` endpoints
     /// are verified against the default certificate authorities.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -34,7 +34,7 @@ pub(crate) fn rules() -> Vec<ValidationRule> {
     let endpoints = StringField::List("endpoints");
     let grammar =
         address::url_pattern("https?", UserInfo::Forbidden, PortRequirement::Optional, "");
-    let mismatch_message = "must be http://host:port or https://host:port each";
+    let mismatch_message = "must be http://host:port or https://host:port each; a user name goes into credentialsSecretRef.username";
     let mut rules = address::rules(endpoints, grammar, mismatch_message);
 
     let tls_uses_https = !has("tls") | endpoints.all(StartsWith("https://"));

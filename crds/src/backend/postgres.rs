@@ -10,7 +10,7 @@ use crate::rule::condition::{
     StringTest::{Contains, StartsWith},
     has,
 };
-use crate::{SecretRef, TlsSpec};
+use crate::{CredentialsSecretRef, TlsSpec};
 
 /// The maximum number of servers in one URL.
 const MAX_SERVERS: u32 = 8;
@@ -54,11 +54,10 @@ pub struct PostgresSpec {
     #[serde(default = "default_schema")]
     #[schemars(length(min = 1, max = 63), regex(pattern = "^[a-z_][a-z0-9_]*$"))]
     pub schema: String,
-    /// Secret with the keys `username` (optional) and `password`, used to authenticate. Its user
-    /// name takes precedence over the one in the URL. Reloaded when it changes. If unset, no
-    /// password is sent.
+    /// Secret with the password to authenticate with. If it has a user name too, that takes
+    /// precedence over the one in the URL. Reloaded when it changes. If unset, no password is sent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub credentials_secret_ref: Option<SecretRef>,
+    pub credentials_secret_ref: Option<CredentialsSecretRef>,
     /// TLS settings for the server, whose certificate and name are both verified. Not allowed with
     /// a Unix socket. If unset, the connection is not encrypted.
     #[serde(default, skip_serializing_if = "Option::is_none")]

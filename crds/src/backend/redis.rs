@@ -10,7 +10,7 @@ use crate::address::{self, MAX_ADDRESS_LENGTH, PortRequirement, UserInfo};
 use crate::duration::HOUR;
 use crate::rule::ValidationRule;
 use crate::rule::condition::{StringField, StringTest::StartsWith, has};
-use crate::{ApiDuration, SecretRef, TlsSpec};
+use crate::{ApiDuration, CredentialsSecretRef, TlsSpec};
 
 /// Matches the optional path of a Redis URL, which is the database number.
 pub(crate) const DATABASE_PATTERN: &str = "(/[0-9]{0,5})?";
@@ -54,10 +54,10 @@ pub struct RedisSpec {
     /// A Redis Cluster. Each lock is stored on one of its nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cluster: Option<RedisCluster>,
-    /// Secret with the keys `username` (optional) and `password`, used to authenticate. Reloaded
-    /// when it changes. If unset, no password is sent.
+    /// Secret with the password to authenticate with. If it has a user name too, that takes
+    /// precedence over the one in the URL. Reloaded when it changes. If unset, no password is sent.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub credentials_secret_ref: Option<SecretRef>,
+    pub credentials_secret_ref: Option<CredentialsSecretRef>,
     /// TLS settings for the server. If `url` is set, it must start with `rediss://`. If `tls` is
     /// unset, a `rediss://` server is verified against the default certificate authorities.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -97,10 +97,10 @@ pub struct RedisSentinel {
     #[serde(default)]
     #[schemars(range(min = 0, max = 99_999))]
     pub database: u32,
-    /// Secret with the keys `username` (optional) and `password`, used to authenticate to the
-    /// Sentinels. If unset, no password is sent to them.
+    /// Secret with the password, and optionally the user name, for the Sentinels. If unset, no
+    /// password is sent to them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub credentials_secret_ref: Option<SecretRef>,
+    pub credentials_secret_ref: Option<CredentialsSecretRef>,
 }
 
 /// A Redis Cluster, which is discovered through its seed nodes.

@@ -11,7 +11,7 @@ use crate::address::{self, MAX_ADDRESS_LENGTH, PortRequirement, UserInfo};
 use crate::duration::SECOND;
 use crate::rule::ValidationRule;
 use crate::rule::condition::{RuleCondition, StringField, StringTest::StartsWith, has};
-use crate::{ApiDuration, SecretRef, TlsSpec};
+use crate::{ApiDuration, CredentialsSecretRef, TlsSpec};
 
 /// Independent Redis servers that grant locks by majority (the Redlock algorithm).
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
@@ -26,10 +26,10 @@ pub struct RedlockSpec {
     /// twentieth of the ttl, limited to between 5ms and 250ms.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node_timeout: Option<ApiDuration>,
-    /// Secret with the keys `username` (optional) and `password`, used to authenticate to every
-    /// node. Reloaded when it changes. If unset, no password is sent.
+    /// Secret with the password, and optionally the user name, for every node. Reloaded when it
+    /// changes. If unset, no password is sent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub credentials_secret_ref: Option<SecretRef>,
+    pub credentials_secret_ref: Option<CredentialsSecretRef>,
     /// TLS settings for all nodes. Requires `rediss://` URLs. If unset, `rediss://` nodes are
     /// verified against the default certificate authorities.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -78,8 +78,7 @@ pub(crate) fn rules() -> Vec<ValidationRule> {
         PortRequirement::Required,
         DATABASE_PATTERN,
     );
-    let mismatch_message =
-        "must be redis://host:port or rediss://host:port each, without user name and with the port";
+    let mismatch_message = "must be redis://host:port or rediss://host:port each, with the port and without user name, which goes into credentialsSecretRef.username";
     rules.extend(address::rules(urls, grammar, mismatch_message));
 
     let tls_uses_rediss = !has("tls") | urls.all(StartsWith("rediss://"));

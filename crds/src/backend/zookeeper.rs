@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::address::{self, MAX_ADDRESS_LENGTH};
 use crate::rule::ValidationRule;
 use crate::rule::condition::{StringField, StringTest::Matches};
-use crate::{SecretRef, TlsSpec};
+use crate::{CredentialsSecretRef, TlsSpec};
 
 /// A `ZooKeeper` ensemble, version 3.5 or newer.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
@@ -26,10 +26,10 @@ pub struct ZookeeperSpec {
     #[serde(default = "default_chroot")]
     #[schemars(length(min = 2, max = 200), regex(pattern = "^(/[A-Za-z0-9._-]+)+$"))]
     pub chroot: String,
-    /// Secret with the keys `username` and `password`, used for digest authentication. Reloaded
-    /// when it changes. If unset, the sidecar does not authenticate.
+    /// Secret with the user name and the password for digest authentication. Reloaded when it
+    /// changes. If unset, the sidecar does not authenticate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub credentials_secret_ref: Option<SecretRef>,
+    pub credentials_secret_ref: Option<CredentialsSecretRef>,
     /// TLS settings for the servers, whose addresses must then use the `secureClientPort`. An empty
     /// object enables TLS with the default certificate authorities. If unset, connections are not
     /// encrypted.

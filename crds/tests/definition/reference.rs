@@ -39,7 +39,9 @@ pub(crate) fn render_page(root: &Value) -> String {
     let mut shared = SharedTypes::new();
 
     write_section(&mut page, "spec", &root["properties"]["spec"], &mut shared);
-    for (title, schema) in shared.clone() {
+    // "TLS" precedes the types that only its own fields use.
+    for title in ["Amounts", "Credentials", "TLS", "Authorities", "Secret"] {
+        let schema = shared[title];
         write!(page, "\n## {title}\n").unwrap();
         write_field_list(&mut page, schema, &mut shared);
     }
@@ -55,6 +57,8 @@ fn shared_title(name: &str) -> Option<&'static str> {
     match name {
         "tls" => Some("TLS"),
         "limits" | "requests" => Some("Amounts"),
+        "credentialsSecretRef" => Some("Credentials"),
+        "caSecretRef" => Some("Authorities"),
         _ => name.ends_with("SecretRef").then_some("Secret"),
     }
 }

@@ -3,14 +3,8 @@
 use std::sync::Arc;
 
 use pawl_crds::{
-    LockPolicy, SecretRef, SelectedBackend, TlsSpec,
-    names::{
-        RESTARTED_FILE, annotations,
-        secret_files::{
-            CA_CERTIFICATE, CLIENT_CERTIFICATE, CLIENT_KEY, PASSWORD, SENTINEL_PASSWORD,
-            SENTINEL_USERNAME, USERNAME,
-        },
-    },
+    LockPolicy, SecretMount,
+    names::{RESTARTED_FILE, annotations},
 };
 use serde_json::{Value, json};
 
@@ -109,61 +103,17 @@ pub(super) fn secrets(policies: &[Arc<LockPolicy>]) -> Option<Value> {
 /// named after the policy.
 fn secret_sources(policy: &LockPolicy) -> Vec<Value> {
     let name = policy.metadata.name.as_deref().unwrap_or_default();
-    // Each item of `files` pairs a key of the Secret with the name of its file.
-    let source = |secret: &SecretRef, files: &[(&str, &str)]| {
-        let items: Vec<Value> = files
+    let source = |mount: &SecretMount<'_>| {
+        let items: Vec<Value> = mount
+            .items
             .iter()
             .map(|(key, file)| json!({"key": key, "path": format!("{name}/{file}")}))
             .collect();
-        json!({"secret": {"name": secret.name, "optional": true, "items": items}})
+        json!({"secret": {"name": mount.name, "optional": true, "items": items}})
     };
 
-    let credential_files = [(USERNAME, USERNAME), (PASSWORD, PASSWORD)];
-    let (credentials, tls) = credentials_and_tls(policy);
-    let sentinel = match policy.spec.backend.selected() {
-        Some(SelectedBackend::Redis(redis)) => redis
-            .sentinel
-            .as_ref()
-            .and_then(|sentinel| sentinel.credentials_secret_ref.as_ref()),
-        _ => None,
-    };
-    let ca = tls.and_then(|tls| tls.ca_secret_ref.as_ref());
-    let client_cert = tls.and_then(|tls| tls.client_cert_secret_ref.as_ref());
-
-    [
-        credentials.map(|secret| source(secret, &credential_files)),
-        sentinel.map(|secret| {
-            source(
-                secret,
-                &[(USERNAME, SENTINEL_USERNAME), (PASSWORD, SENTINEL_PASSWORD)],
-            )
-        }),
-        ca.map(|secret| source(secret, &[(CA_CERTIFICATE, CA_CERTIFICATE)])),
-        client_cert.map(|secret| {
-            source(
-                secret,
-                &[
-                    (CLIENT_CERTIFICATE, CLIENT_CERTIFICATE),
-                    (CLIENT_KEY, CLIENT_KEY),
-                ],
-            )
-        }),
-    ]
-    .into_iter()
-    .flatten()
-    .collect()
-}
-
-fn credentials_and_tls(policy: &LockPolicy) -> (Option<&SecretRef>, Option<&TlsSpec>) {
-    match policy.spec.backend.selected() {
-        Some(SelectedBackend::Redis(b)) => (b.credentials_secret_ref.as_ref(), b.tls.as_ref()),
-        Some(SelectedBackend::Redlock(b)) => (b.credentials_secret_ref.as_ref(), b.tls.as_ref()),
-        Some(SelectedBackend::Postgres(b)) => (b.credentials_secret_ref.as_ref(), b.tls.as_ref()),
-        Some(SelectedBackend::Etcd(b)) => (b.credentials_secret_ref.as_ref(), b.tls.as_ref()),
-        Some(SelectedBackend::Zookeeper(b)) => (b.credentials_secret_ref.as_ref(), b.tls.as_ref()),
-        Some(SelectedBackend::Bucket(b)) => (b.credentials_secret_ref.as_ref(), b.tls.as_ref()),
-        Some(SelectedBackend::Kubernetes(_) | SelectedBackend::Memory(_)) | None => (None, None),
-    }
+    let mounts = policy.spec.backend.secret_mounts();
+    mounts.iter().map(source).collect()
 }
 
 /// Builds a small memory-backed volume, whose content is never written to disk.
@@ -179,4 +129,35 @@ pub(super) fn api_access() -> Value {
         {"configMap": {"name": "kube-root-ca.crt", "items": [{"key": "ca.crt", "path": "ca.crt"}]}},
         {"downwardAPI": {"items": [{"path": "namespace", "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.namespace"}}]}},
     ]}})
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_named_keys_are_mounted_and_their_files_have_fixed_names() {
+        let policy = json!({
+            "apiVersion": "pawl.dev/v1alpha1",
+            "kind": "LockPolicy",
+            "metadata": {"name": "jobs"},
+            "spec": {"backend": {"redis": {
+                "url": "rediss://cache",
+                "credentialsSecretRef": {"name": "redis", "usernameKey": "user", "passwordKey": "redis-password"},
+                "tls": {"caSecretRef": {"name": "redis", "key": "root.pem"}},
+            }}},
+        });
+
+        let source = |items| json!({"secret": {"name": "redis", "optional": true, "items": items}});
+        assert_eq!(
+            secret_sources(&serde_json::from_value(policy).unwrap()),
+            [
+                source(json!([
+                    {"key": "user", "path": "jobs/username"},
+                    {"key": "redis-password", "path": "jobs/password"},
+                ])),
+                source(json!([{"key": "root.pem", "path": "jobs/ca.crt"}])),
+            ]
+        );
+    }
 }

@@ -50,7 +50,7 @@ impl fmt::Debug for BuiltinBackends {
 
 impl BackendOpener for BuiltinBackends {
     fn open(&self, config: &BackendConfig) -> Result<Arc<dyn Backend>, OpenError> {
-        let secrets = PolicySecrets::new(self.secrets.clone(), config.policy.clone());
+        let secrets = PolicySecrets::new(self.secrets.clone(), config);
         match config.spec.selected() {
             Some(SelectedBackend::Memory(_)) => Ok(Arc::new(self.memory.connect(&config.scope))),
             Some(SelectedBackend::Redis(redis)) => redis::open(redis, config, &secrets),

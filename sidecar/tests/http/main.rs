@@ -22,6 +22,7 @@ mod policy;
 mod process;
 mod protocol;
 mod raw;
+mod secrets;
 mod sidecar;
 mod stream;
 mod verbs;

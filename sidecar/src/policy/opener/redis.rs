@@ -8,12 +8,14 @@ use pawl_backends::redis::{
     errors::RedisBackendError,
 };
 use pawl_crds::{
-    ApiDuration, EvictionMode, RedisSentinel, RedisTopology, SecretRef, conditions::reasons,
+    ApiDuration, CredentialsSecretRef, EvictionMode, RedisSentinel, RedisTopology,
+    conditions::reasons,
 };
 use pawl_lock::{
     Backend,
     backend::{CallOutcome, ErrorCategory},
 };
+use percent_encoding::percent_decode_str;
 
 use super::secrets::{LOGIN_FILES, LoginFiles, PolicySecrets, SENTINEL_LOGIN_FILES};
 use crate::engine::{BackendConfig, OpenError};
@@ -106,12 +108,15 @@ fn sentinel_config(
 pub(super) fn credentials_source(
     secrets: &PolicySecrets,
     files: LoginFiles,
-    secret_ref: Option<&SecretRef>,
+    secret_ref: Option<&CredentialsSecretRef>,
     user: Option<String>,
 ) -> Result<CredentialsSource, OpenError> {
     let read_login = secrets.login_source(files, secret_ref, user)?;
     let source = CredentialsSource::new(move || {
-        let login = read_login().map_err(|error| setup_error(ErrorCategory::Config, &error))?;
+        let login = read_login().map_err(|error| RedisBackendError {
+            reason: Some(reasons::SECRET_MISSING),
+            ..setup_error(ErrorCategory::Config, &error)
+        })?;
         Ok(RedisCredentials {
             username: login.username,
             password: login.password,
@@ -149,7 +154,8 @@ fn invalid_spec(message: &str) -> OpenError {
 fn split_user(url: &str) -> (String, Option<String>) {
     let parts = url.split_once("://").and_then(|(scheme, rest)| {
         let (user, host) = rest.split_once('@')?;
-        Some((format!("{scheme}://{host}"), user.to_owned()))
+        let user = percent_decode_str(user).decode_utf8_lossy();
+        Some((format!("{scheme}://{host}"), user.into_owned()))
     });
     match parts {
         Some((url, user)) => (url, Some(user).filter(|user| !user.is_empty())),
@@ -166,6 +172,7 @@ mod tests {
         for (url, bare, user) in [
             ("redis://redis:6379/0", "redis://redis:6379/0", None),
             ("rediss://me@redis/1", "rediss://redis/1", Some("me")),
+            ("redis://me%40corp@redis", "redis://redis", Some("me@corp")),
             ("redis://@redis", "redis://redis", None),
             ("unix:///run/redis.sock", "unix:///run/redis.sock", None),
         ] {

@@ -3,30 +3,40 @@
 //! Backends read the files each time they connect, so they pick up rotated secrets. While they
 //! cannot connect, they also watch the files for changes.
 
-use std::sync::Arc;
+use std::{fmt::Display, sync::Arc};
 
-use pawl_crds::{SecretRef, TlsSpec, conditions::reasons};
+use pawl_crds::{CredentialsSecretRef, TlsSpec, conditions::reasons};
 use pawl_kit::{
     secrets::{Fingerprint, Secret, SecretDir, SecretError, SecretFile},
     tls::{ClientTls, ReloadingTls, TlsError, TrustedAuthorities},
 };
-use pawl_lock::PolicyName;
 
-use crate::engine::OpenError;
+use crate::engine::{BackendConfig, OpenError};
+
+/// The kubelet sets this variable in every container.
+const POD_MARKER_ENV: &str = "KUBERNETES_SERVICE_HOST";
 
 /// The location of one policy's secret files.
 #[derive(Clone, Debug)]
 pub(super) struct PolicySecrets {
     dir: Option<SecretDir>,
-    policy: PolicyName,
+    config: Arc<BackendConfig>,
 }
 
 /// A user name and a password, either of which may be missing.
-#[derive(Clone, Debug, Default)]
-pub(super) struct OptionalLogin {
-    pub(super) username: Option<String>,
-    pub(super) password: Option<Secret>,
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct OptionalLogin {
+    /// The name of the account on the server.
+    pub username: Option<String>,
+    /// The account's password. `Debug` output does not reveal it.
+    pub password: Option<Secret>,
 }
+
+/// A secret file is missing or unusable. The message names the Secret and the key that the policy
+/// refers to.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct SecretKeyError(String);
 
 /// The files that contain a user name and a password, in that order.
 pub(super) type LoginFiles = (SecretFile, SecretFile);
@@ -38,42 +48,54 @@ pub(super) const SENTINEL_LOGIN_FILES: LoginFiles =
     (SecretFile::SentinelUsername, SecretFile::SentinelPassword);
 
 impl PolicySecrets {
-    pub(super) const fn new(dir: Option<SecretDir>, policy: PolicyName) -> Self {
-        Self { dir, policy }
+    pub(super) fn new(dir: Option<SecretDir>, config: &BackendConfig) -> Self {
+        let config = Arc::new(config.clone());
+        Self { dir, config }
     }
 
     /// Returns a function that reads the policy's current credentials.
     ///
-    /// `user` is the user name from the server's URL, which applies if the Secret has none. If the
-    /// policy references no Secret, there is no password.
+    /// `user` is the user name from the server's URL, which applies if neither the Secret nor the
+    /// reference to it has one. If the policy references no Secret, there is no password.
     pub(super) fn login_source(
         &self,
         files: LoginFiles,
-        secret_ref: Option<&SecretRef>,
+        secret_ref: Option<&CredentialsSecretRef>,
         user: Option<String>,
-    ) -> Result<impl Fn() -> Result<OptionalLogin, SecretError> + Send + Sync + 'static, OpenError>
+    ) -> Result<impl Fn() -> Result<OptionalLogin, SecretKeyError> + Send + Sync + 'static, OpenError>
     {
         let dir = secret_ref.map(|_| self.dir()).transpose()?;
-        let policy = self.policy.clone();
+        let requires_username = secret_ref.is_some_and(|secret| secret.username_key.is_some());
         let (username_file, password_file) = files;
 
-        Ok(move || {
+        let mut fallback = OptionalLogin::default();
+        let named_user = secret_ref.and_then(|secret| secret.username.clone());
+        fallback.username = named_user.or(user).or(fallback.username);
+
+        let policy = self.config.policy.clone();
+        let read = move || {
             let Some(dir) = &dir else {
-                return Ok(OptionalLogin {
-                    username: user.clone(),
-                    password: None,
-                });
+                return Ok(fallback.clone());
             };
 
             let secrets = dir.load(policy.as_str())?;
-            let username = secrets.get(username_file);
-            Ok(OptionalLogin {
+            let password = secrets.require(password_file)?.clone();
+            let username = if requires_username {
+                Some(secrets.require(username_file)?)
+            } else {
+                secrets.get(username_file)
+            };
+
+            Ok::<_, SecretError>(OptionalLogin {
                 username: username
                     .map(|name| name.expose().to_owned())
-                    .or_else(|| user.clone()),
-                password: Some(secrets.require(password_file)?.clone()),
+                    .or_else(|| fallback.username.clone()),
+                password: Some(password),
             })
-        })
+        };
+
+        let this = self.clone();
+        Ok(move || read().map_err(|error| this.explain_secret_error(&error)))
     }
 
     /// Returns a function that yields the policy's current TLS client configuration.
@@ -81,7 +103,7 @@ impl PolicySecrets {
         &self,
         tls: &TlsSpec,
     ) -> Result<
-        impl Fn() -> Result<Arc<rustls::ClientConfig>, TlsError> + Send + Sync + 'static,
+        impl Fn() -> Result<Arc<rustls::ClientConfig>, SecretKeyError> + Send + Sync + 'static,
         OpenError,
     > {
         let TlsSpec {
@@ -115,15 +137,21 @@ impl PolicySecrets {
             })?;
         }
 
-        let policy = self.policy.clone();
-        let tls = ReloadingTls::new(client, dir, policy.as_str());
+        let this = self.clone();
+        let tls = ReloadingTls::new(client, dir, self.config.policy.as_str());
         Ok(move || {
             // While a certificate and its key are only partly updated, keep using the last valid
             // pair.
             if let Err(error) = tls.refresh() {
+                let policy = &this.config.policy;
+                let error = this.explain_tls_error(&error);
                 tracing::warn!(%policy, %error, "failed to load the TLS files; keeping the previous ones, if any");
             }
-            Ok(tls.current()?.config())
+
+            let current = tls.current();
+            Ok(current
+                .map_err(|error| this.explain_tls_error(&error))?
+                .config())
         })
     }
 
@@ -131,8 +159,50 @@ impl PolicySecrets {
     pub(super) fn fingerprint_source(
         &self,
     ) -> impl Fn() -> Option<Fingerprint> + Send + Sync + 'static {
-        let Self { dir, policy } = self.clone();
+        let dir = self.dir.clone();
+        let policy = self.config.policy.clone();
         move || Some(dir.as_ref()?.load(policy.as_str()).ok()?.fingerprint())
+    }
+
+    fn explain_tls_error(&self, error: &TlsError) -> SecretKeyError {
+        match error {
+            TlsError::Secret(error) => self.explain_secret_error(error),
+            error => SecretKeyError(self.replace_paths(error)),
+        }
+    }
+
+    fn explain_secret_error(&self, error: &SecretError) -> SecretKeyError {
+        let mut message = self.replace_paths(error);
+        // The kubelet mounts nothing for a missing Secret, so the two cases look the same.
+        if matches!(error, SecretError::Missing { .. }) && is_in_pod() {
+            message += ", or the Secret does not exist: create it or correct the policy, and \
+                        restart pods that are older than the policy's reference to this key";
+        }
+        SecretKeyError(message)
+    }
+
+    /// Formats an error, and replaces the path of each secret file with the Secret and the key that
+    /// the file stands for. Outside a pod the user writes the files, so the path is kept too.
+    fn replace_paths(&self, error: &dyn Display) -> String {
+        let mut message = error.to_string();
+        let Some(dir) = &self.dir else {
+            return message;
+        };
+
+        let dir = dir.root().join(self.config.policy.as_str());
+        for mount in self.config.spec.secret_mounts() {
+            for (key, file) in mount.items {
+                let path = dir.join(file).display().to_string();
+                let source = format!("the key {key} of the Secret {}", mount.name);
+                let replacement = if is_in_pod() {
+                    source
+                } else {
+                    format!("{source} (the file {path})")
+                };
+                message = message.replace(&path, &replacement);
+            }
+        }
+        message
     }
 
     fn dir(&self) -> Result<SecretDir, OpenError> {
@@ -140,8 +210,12 @@ impl PolicySecrets {
             reason: reasons::SECRET_MISSING,
             message: format!(
                 "the policy {} names Secrets, and the sidecar was started without --secrets DIR",
-                self.policy
+                self.config.policy
             ),
         })
     }
+}
+
+fn is_in_pod() -> bool {
+    std::env::var_os(POD_MARKER_ENV).is_some()
 }

@@ -9,7 +9,7 @@ use pawl_backends::{
     kubernetes::{ApiAccess, Kubernetes, KubernetesConfig, RequestBudget},
     zookeeper::{Zookeeper, ZookeeperConfig},
 };
-use pawl_crds::{SecretRef, TlsSpec, conditions::reasons};
+use pawl_crds::{CredentialsSecretRef, TlsSpec, conditions::reasons};
 use pawl_kit::clock::Clock;
 use pawl_lock::{Backend, BackendError, backend::ErrorCategory};
 
@@ -122,12 +122,20 @@ pub(super) fn open_bucket(
 /// Secret.
 fn login_source(
     secrets: &PolicySecrets,
-    secret_ref: Option<&SecretRef>,
+    secret_ref: Option<&CredentialsSecretRef>,
 ) -> Result<ValueSource<Option<Login>>, OpenError> {
     let read = secrets.login_source(LOGIN_FILES, secret_ref, None)?;
     let missing = |message| {
         BackendError::not_applied(ErrorCategory::Config, message)
             .with_reason(reasons::SECRET_MISSING)
+    };
+    let no_username = match secret_ref {
+        Some(secret) => format!(
+            "the Secret {} has no key username: name its key in credentialsSecretRef.usernameKey, \
+             or the user in credentialsSecretRef.username",
+            secret.name
+        ),
+        None => "the backend's URL has a password, but no user name".to_owned(),
     };
 
     Ok(Arc::new(move || {
@@ -135,9 +143,7 @@ fn login_source(
         match (login.username, login.password) {
             (_, None) => Ok(None),
             (Some(username), Some(password)) => Ok(Some(Login { username, password })),
-            (None, _) => Err(missing(
-                "the Secret of the login has no key username".to_owned(),
-            )),
+            (None, _) => Err(missing(no_username.clone())),
         }
     }))
 }

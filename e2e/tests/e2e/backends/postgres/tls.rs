@@ -57,6 +57,8 @@ async fn wrong_credentials_are_reported_without_revealing_them() {
             "{message}"
         );
         assert!(message.contains(server_text), "{message}");
+        // The user name is a secret too, if the policy names the wrong key for it.
+        assert!(!message.contains("nobody"), "{message}");
         let displayed = format!("{error} {error:?}");
         assert!(!displayed.contains("hunter2"), "{displayed}");
     }
