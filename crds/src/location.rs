@@ -87,8 +87,10 @@ pub(crate) fn cel_rules() -> impl Iterator<Item = CelRule> {
     })
 }
 
-/// Matches the end of a Postgres URL: the slash, the database name, and any socket parameters.
+/// Matches the end of a Postgres URL: the slash, the database name, and any parameters.
 const DATABASE_PATTERN: &str = "/[A-Za-z0-9_-]+([?].*)?$";
+/// Matches the part of that end which identifies the database: all of it, except for an `sslmode`.
+const DATABASE_IDENTITY_PATTERN: &str = "^/[A-Za-z0-9_-]+([?]host=.*)?";
 /// Matches the server list that precedes the database name, without the scheme and the user name.
 /// In a socket URL, it matches the empty string.
 const SERVERS_PATTERN: &str = "[^/@]*";
@@ -109,10 +111,17 @@ fn same_server_cel() -> String {
             "{policy}.backend.postgres.url.find('{SERVERS_PATTERN}{DATABASE_PATTERN}').split('/')[0].split(',')"
         )
     };
+    let database = |policy: &str| {
+        format!(
+            "{policy}.backend.postgres.url.find('{DATABASE_PATTERN}').find('{DATABASE_IDENTITY_PATTERN}')"
+        )
+    };
+    let new_database = database("self");
+    let old_database = database("oldSelf");
     let new_servers = servers("self");
     let old_servers = servers("oldSelf");
     let postgres = format!(
-        " && self.backend.postgres.url.find('{DATABASE_PATTERN}') == oldSelf.backend.postgres.url.find('{DATABASE_PATTERN}')\
+        " && {new_database} == {old_database}\
          \x20&& {new_servers}.exists(x, x in {old_servers})\
          \x20&& self.backend.postgres.schema == oldSelf.backend.postgres.schema"
     );
@@ -150,7 +159,7 @@ fn same_server_cel() -> String {
 fn is_same_server(old: &BackendSpec, new: &BackendSpec) -> bool {
     match (old.selected(), new.selected()) {
         (Some(SelectedBackend::Postgres(old)), Some(SelectedBackend::Postgres(new))) => {
-            is_same_database(&old.url, &new.url) && old.schema == new.schema
+            is_same_database(old.bare_url(), new.bare_url()) && old.schema == new.schema
         }
         (Some(SelectedBackend::Etcd(old)), Some(SelectedBackend::Etcd(new))) => {
             let was_listed = |url: &String| {

@@ -28,6 +28,8 @@
 - {name: any ttl on Row, base: postgres, set: {spec.backend.postgres.mode: Row, spec.lease.ttl: 100ms}}
 - {name: postgresql scheme, base: postgres, set: {spec.backend.postgres.url: "postgresql://db/my-app_1"}}
 - {name: servers of one cluster, base: postgres, set: {spec.backend.postgres.url: "postgres://me@a:5432,b,[::1]:5433,10.0.0.1/app"}}
+- {name: sslmode and tls, base: postgres, set: {spec.backend.postgres.url: "postgres://me@a,b/app?sslmode=verify-full", spec.backend.postgres.tls: {caSecretRef: {name: ca}}}}
+- {name: sslmode without TLS, base: postgres, set: {spec.backend.postgres.url: "postgres://db/app?sslmode=disable"}}
 - {name: eight servers, base: postgres, set: {spec.backend.postgres.url: "postgres://a,b,c,d,e,f,g,h/app"}}
 - {name: a socket of Postgres, base: postgres, set: {spec.backend.postgres.url: "postgres:///app?host=/run/postgresql"}}
 - {name: a socket with user and port, base: postgres, set: {spec.backend.postgres.url: "postgres://me@/app?host=/tmp&port=5433"}}

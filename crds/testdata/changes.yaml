@@ -29,6 +29,8 @@
 - {name: another schema, base: postgres, from: {spec.purpose: Correctness}, to: {spec.backend.postgres.schema: other}, field: spec.backend}
 - {name: another user, base: postgres, from: {spec.purpose: Correctness, spec.backend.postgres.url: "postgres://a@db:5432/app"}, to: {spec.backend.postgres.url: "postgresql://b@db:5432/app"}}
 - {name: no user any more, base: postgres, from: {spec.purpose: Correctness, spec.backend.postgres.url: "postgres://a@[::1]:5432/app"}, to: {spec.backend.postgres.url: "postgres://[::1]:5432/app"}}
+- {name: an sslmode, base: postgres, from: {spec.purpose: Correctness, spec.backend.postgres.url: "postgres://db/app"}, to: {spec.backend.postgres.url: "postgres://db/app?sslmode=require"}}
+- {name: another database with an sslmode, base: postgres, from: {spec.purpose: Correctness, spec.backend.postgres.url: "postgres://db/app?sslmode=require"}, to: {spec.backend.postgres.url: "postgres://db/other?sslmode=require"}, field: spec.backend}
 - {name: credentials and tls, base: postgres, from: {spec.purpose: Correctness}, to: {spec.backend.postgres.credentialsSecretRef: {name: new}, spec.backend.postgres.tls: {}}}
 - {name: another mode on the same tables, base: postgres, from: {spec.purpose: Correctness}, to: {spec.backend.postgres.mode: Row}}
 

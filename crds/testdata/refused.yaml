@@ -110,7 +110,9 @@
 
 # --- postgres ---
 - {name: no database, base: postgres, set: {spec.backend.postgres.url: "postgres://db:5432"}, field: spec.backend.postgres.url, message: "must be postgres://host:port/database", by: rule}
-- {name: postgres with parameters, base: postgres, set: {spec.backend.postgres.url: "postgres://db/app?sslmode=disable"}, field: spec.backend.postgres.url, message: without parameters, by: rule}
+- {name: postgres with parameters, base: postgres, set: {spec.backend.postgres.url: "postgres://db/app?options=x"}, field: spec.backend.postgres.url, message: without parameters, by: rule}
+- {name: an sslmode that falls back to plain text, base: postgres, set: {spec.backend.postgres.url: "postgres://db/app?sslmode=prefer"}, field: spec.backend.postgres.url, message: "?sslmode=require", by: rule}
+- {name: tls that the URL disables, base: postgres, set: {spec.backend.postgres.url: "postgres://db/app?sslmode=disable", spec.backend.postgres.tls: {}}, field: spec.backend.postgres.tls, message: contradicts sslmode=disable, by: rule}
 - {name: mysql, base: postgres, set: {spec.backend.postgres.url: "mysql://db/app"}, field: spec.backend.postgres.url, message: "must be postgres://host:port/database", by: rule}
 - {name: postgres with password, base: postgres, set: {spec.backend.postgres.url: "postgres://app:hunter2@db/app"}, field: spec.backend.postgres.url, message: must not contain a password, by: rule}
 - {name: postgres at a link-local address, base: postgres, set: {spec.backend.postgres.url: "postgresql://169.254.1.1/app"}, field: spec.backend.postgres.url, message: link-local, by: rule}

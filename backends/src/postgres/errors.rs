@@ -258,7 +258,7 @@ fn describe_error(error: &tokio_postgres::Error) -> String {
         .iter()
         .any(|suffix| server_message.ends_with(suffix))
     {
-        "; it may want TLS: set the policy's tls"
+        "; it may want TLS: set the policy's tls, or add ?sslmode=require to the URL"
     } else {
         ""
     };

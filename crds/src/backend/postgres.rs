@@ -14,8 +14,10 @@ use crate::{CredentialsSecretRef, TlsSpec};
 
 /// The maximum number of servers in one URL.
 const MAX_SERVERS: u32 = 8;
-/// Matches the path of a URL: a slash and the database name.
-const DATABASE_PATTERN: &str = "/[A-Za-z0-9_-]{1,63}";
+/// Matches what follows the servers in a URL: a slash, the database name and an optional `sslmode`.
+/// The modes `allow` and `prefer` are left out, because they fall back to plain text.
+const DATABASE_PATTERN: &str =
+    "/[A-Za-z0-9_-]{1,63}([?]sslmode=(disable|require|verify-ca|verify-full))?";
 /// Matches the libpq URL of a database behind a Unix socket. A socket path is limited to 107 bytes,
 /// which must leave room for the file name that the server appends to the directory.
 const SOCKET_URL_PATTERN: &str = "^postgres(ql)?://([^/?#@ ]*@)?/[A-Za-z0-9_-]{1,63}[?]host=/[A-Za-z0-9_./-]{1,90}(&port=[1-9][0-9]{0,4})?$";
@@ -37,9 +39,11 @@ pub struct PostgresSpec {
     /// The server and database: `postgres://host:port/database`. The port defaults to 5432. The URL
     /// may contain a user name, but no password: put that in the Secret. It may list up to 8
     /// servers of one cluster, as in `postgres://a:5432,b:5432/database`. The sidecar then uses the
-    /// primary, and refuses servers that do not form one cluster. For a Unix socket on the
-    /// sidecar's machine, use `postgres:///database?host=/run/postgresql`. Other parameters are not
-    /// allowed. Up to 512 characters.
+    /// primary, and refuses servers that do not form one cluster. `?sslmode=require`, `verify-ca`
+    /// and `verify-full` all enable TLS and verify the server's certificate and name, and
+    /// `?sslmode=disable` changes nothing. For a Unix socket on the sidecar's machine, use
+    /// `postgres:///database?host=/run/postgresql`. Other parameters are not allowed. Up to 512
+    /// characters.
     #[schemars(length(min = 1, max = MAX_ADDRESS_LENGTH))]
     pub url: String,
     /// How a lock is stored. Advisory uses a row plus an advisory lock on one pinned connection per
@@ -59,9 +63,26 @@ pub struct PostgresSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credentials_secret_ref: Option<CredentialsSecretRef>,
     /// TLS settings for the server, whose certificate and name are both verified. Not allowed with
-    /// a Unix socket. If unset, the connection is not encrypted.
+    /// a Unix socket. If unset, the connection is encrypted only if the URL's `sslmode` says so.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsSpec>,
+}
+
+impl PostgresSpec {
+    /// Returns the URL without its `sslmode`.
+    pub fn bare_url(&self) -> &str {
+        self.split_ssl_mode().0
+    }
+
+    /// Returns whether connections use TLS, because `tls` is set or the URL's `sslmode` demands it.
+    pub fn uses_tls(&self) -> bool {
+        self.tls.is_some() || self.split_ssl_mode().1 != "disable"
+    }
+
+    fn split_ssl_mode(&self) -> (&str, &str) {
+        let parts = self.url.split_once("?sslmode=");
+        parts.unwrap_or((&self.url, "disable"))
+    }
 }
 
 fn default_schema() -> String {
@@ -70,8 +91,8 @@ fn default_schema() -> String {
 
 pub(crate) fn rules() -> Vec<ValidationRule> {
     let tcp_url = address::cluster_url_pattern("postgres(ql)?", MAX_SERVERS, DATABASE_PATTERN);
-    let mismatch_message = "must be postgres://host:port/database, with up to 8 servers host:port,host:port and without parameters, or \
-                 postgres:///database?host=/directory for a Unix socket";
+    let mismatch_message = "must be postgres://host:port/database, with up to 8 servers host:port,host:port and without parameters \
+                 other than ?sslmode=require (or verify-ca, verify-full, disable), or postgres:///database?host=/directory for a Unix socket";
     let mut rules = address::rules(
         StringField::Required("url"),
         format!("{tcp_url}|{SOCKET_URL_PATTERN}"),
@@ -82,6 +103,11 @@ pub(crate) fn rules() -> Vec<ValidationRule> {
     let tls_message =
         "must be absent with a Unix socket, which has no TLS and does not leave the machine";
     rules.push(ValidationRule::new("tls", tls_uses_tcp, tls_message).forbidden());
+
+    let tls_is_enabled =
+        !has("tls") | StringField::Required("url").all(!Contains("?sslmode=disable"));
+    let disabled_message = "contradicts sslmode=disable in the URL: remove one of them";
+    rules.push(ValidationRule::new("tls", tls_is_enabled, disabled_message).forbidden());
 
     let schema_message = "must not start with pg_, which PostgreSQL keeps for itself";
     rules.push(

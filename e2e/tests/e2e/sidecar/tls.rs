@@ -6,7 +6,10 @@ use std::sync::Arc;
 
 use hyper::Method;
 use pawl_e2e::{
-    server::certs::{CertificateAuthority, TlsIdentity},
+    server::{
+        certs::{CertificateAuthority, TlsIdentity},
+        postgres::{PostgresOptions, PostgresServer},
+    },
     sidecar::{POLICY_NAME, SidecarProcess},
 };
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
@@ -16,6 +19,8 @@ use tokio::{
     net::TcpListener,
 };
 use tokio_rustls::TlsAcceptor;
+
+use super::client::{acquire, call};
 
 /// Presents a certificate to every client that connects. Panics if a client accepts it, or starts
 /// with anything other than a TLS handshake.
@@ -117,4 +122,29 @@ async fn no_backend_uses_a_server_that_cannot_be_trusted() {
             }
         }
     }
+}
+
+#[tokio::test]
+async fn sslmode_enables_verified_tls() {
+    let authority = CertificateAuthority::new("ours");
+    let server = PostgresServer::start(PostgresOptions {
+        tls: Some((authority.issue(&["127.0.0.1"]), authority.certificate())),
+        ..PostgresOptions::default()
+    });
+    let url = format!("{}?sslmode=require", server.url()).replace("://", "://postgres@");
+    let spec = json!({"backend": {"postgres": {"url": url}}});
+
+    let distrusting = SidecarProcess::start(&spec).await;
+    let refusal = call(&distrusting, "POST", &SidecarProcess::lock_path("a"), "").await;
+    assert_eq!(refusal.body["code"], "backend_tls", "{refusal:?}");
+
+    let trust_store = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&trust_store, authority.certificate()).unwrap();
+    let environment = [("SSL_CERT_FILE", trust_store.path().into())];
+    let trusting = SidecarProcess::start_with_env(&environment, "trusting", &spec).await;
+    acquire(&trusting, "a", r#"{"wait":"20s"}"#).await;
+
+    let is_encrypted = "SELECT DISTINCT ssl FROM pg_stat_ssl JOIN pg_stat_activity USING (pid) \
+                        WHERE application_name = 'pawl/trusting'";
+    assert_eq!(server.sql(is_encrypted), ["t"]);
 }

@@ -22,7 +22,7 @@ pub(super) fn open(
     clock: &Clock,
 ) -> Result<Arc<dyn Backend>, OpenError> {
     let pawl_crds::PostgresSpec {
-        url,
+        url: _,
         mode,
         schema,
         credentials_secret_ref,
@@ -43,17 +43,16 @@ pub(super) fn open(
         })
     });
 
-    let tls = match tls {
-        None => None,
-        Some(tls) => {
-            let read_tls = secrets.tls_source(tls)?;
-            let source: TlsSource = Arc::new(move || Ok((*read_tls()?).clone()));
-            Some(source)
-        }
+    let tls = if postgres.uses_tls() {
+        let read_tls = secrets.tls_source(&tls.clone().unwrap_or_default())?;
+        let source: TlsSource = Arc::new(move || Ok((*read_tls()?).clone()));
+        Some(source)
+    } else {
+        None
     };
 
     Ok(Arc::new(PostgresBackend::new(PostgresConfig {
-        endpoint: Endpoint::try_new(url).map_err(|error| invalid("url", &error))?,
+        endpoint: Endpoint::try_new(postgres.bare_url()).map_err(|error| invalid("url", &error))?,
         mode: match mode {
             pawl_crds::PostgresMode::Advisory => PostgresMode::Advisory,
             pawl_crds::PostgresMode::Row => PostgresMode::Row,
