@@ -76,6 +76,9 @@ reasons! {
     /// `BackendReady`: etcd was restored to an older state, so no locks are granted until the
     /// maximum ttl has passed.
     ETCD_RESTORED = "EtcdRestored",
+    /// `BackendReady`: a bucket demands other encryption headers or a checksum, or cannot use the
+    /// encryption key.
+    WRITE_REJECTED = "WriteRejected",
     /// `BackendReady`: the server has run out of memory, connections or disk space.
     BACKEND_FULL = "BackendFull",
 

@@ -39,6 +39,7 @@
 - {name: shortest ttl on zookeeper, base: zookeeper, set: {spec.lease.ttl: 1s}}
 - {name: bucket without a prefix, base: bucket, set: {spec.backend.bucket.url: "gs://locks"}}
 - {name: bucket at a server, base: bucket, set: {spec.backend.bucket.endpoint: "https://minio:9000", spec.backend.bucket.region: eu-1, spec.backend.bucket.tls: {}}}
+- {name: a hardened bucket, base: bucket, set: {spec.backend.bucket.serverSideEncryption: "aws:kms", spec.backend.bucket.kmsKeyId: "arn:aws:kms:eu-west-1:111122223333:alias/locks", spec.backend.bucket.checksum: SHA256}}
 - {name: deep chroot, base: zookeeper, set: {spec.backend.zookeeper.chroot: /zookeepers/..a/b.c}}
 - {name: zookeeper with tls, base: zookeeper, set: {spec.backend.zookeeper.tls: {caSecretRef: {name: ca}, clientCertSecretRef: {name: client}}}}
 - {name: shortest ttl on kubernetes, base: kubernetes, set: {spec.lease.ttl: 5s}}

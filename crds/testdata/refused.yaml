@@ -149,6 +149,11 @@
 
 # --- bucket ---
 - {name: azure without an account, base: bucket, set: {spec.backend.bucket.url: "az://locks"}, field: spec.backend.bucket.endpoint, message: "is needed with az://", by: rule}
+- {name: unknown encryption, base: bucket, set: {spec.backend.bucket.serverSideEncryption: kms}, field: spec.backend.bucket.serverSideEncryption, message: must be one of, by: schema}
+- {name: encryption outside S3, base: bucket, set: {spec.backend.bucket.url: "gs://locks", spec.backend.bucket.serverSideEncryption: AES256}, field: spec.backend.bucket.serverSideEncryption, message: "needs an s3:// URL", by: rule}
+- {name: checksum outside S3, base: bucket, set: {spec.backend.bucket.url: "gs://locks", spec.backend.bucket.checksum: SHA256}, field: spec.backend.bucket.checksum, message: "needs an s3:// URL", by: rule}
+- {name: a KMS key alone, base: bucket, set: {spec.backend.bucket.kmsKeyId: alias/locks}, field: spec.backend.bucket.kmsKeyId, message: needs serverSideEncryption, by: rule}
+- {name: a KMS key without KMS, base: bucket, set: {spec.backend.bucket.serverSideEncryption: AES256, spec.backend.bucket.kmsKeyId: alias/locks}, field: spec.backend.bucket.kmsKeyId, message: needs serverSideEncryption, by: rule}
 - {name: bucket by https, base: bucket, set: {spec.backend.bucket.url: "https://locks/pawl"}, field: spec.backend.bucket.url, message: "must be s3://bucket/prefix", by: rule}
 - {name: endpoint without a scheme, base: bucket, set: {spec.backend.bucket.endpoint: "minio:9000"}, field: spec.backend.bucket.endpoint, message: "must be http://host:port", by: rule}
 - {name: endpoint with password, base: bucket, set: {spec.backend.bucket.endpoint: "http://u:p@minio"}, field: spec.backend.bucket.endpoint, message: "must not contain a password", by: rule}

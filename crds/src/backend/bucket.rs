@@ -8,7 +8,7 @@ use crate::rule::ValidationRule;
 use crate::rule::condition::{
     StringField,
     StringTest::{Matches, StartsWith},
-    has,
+    equals, has,
 };
 use crate::{CredentialsSecretRef, TlsSpec};
 
@@ -31,6 +31,21 @@ pub struct BucketSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 63), regex(pattern = "^[A-Za-z0-9_-]+$"))]
     pub region: Option<String>,
+    /// The header `x-amz-server-side-encryption` of each write, for an S3 bucket whose policy
+    /// demands it. If unset, the bucket's default encryption applies.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 16), extend("enum" = ["AES256", "aws:kms", "aws:kms:dsse"]))]
+    pub server_side_encryption: Option<String>,
+    /// ID, alias or ARN of the key for a `serverSideEncryption` that starts with `aws:kms`. 1 to
+    /// 512 characters. If unset, S3 uses the key that AWS manages.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 512), regex(pattern = "^[A-Za-z0-9:/._-]+$"))]
+    pub kms_key_id: Option<String>,
+    /// Checksum to send with each write, for an S3 bucket that demands one, as those with Object
+    /// Lock do. If unset, none is sent, because some servers refuse it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("enum" = ["SHA256"]))]
+    pub checksum: Option<String>,
     /// Secret with a user name and a password. These are the access key ID and the secret key for
     /// S3, the service account and its JSON key for Google, or the storage account and its key for
     /// Azure. Reloaded when it changes. If unset, the pod's own identity is used.
@@ -69,6 +84,18 @@ pub(crate) fn rules() -> Vec<ValidationRule> {
         ),
         ValidationRule::new("tls", tls_uses_https, "needs an https:// endpoint").forbidden(),
     ]);
+
+    for field in ["serverSideEncryption", "checksum"] {
+        let is_s3 = !has(field) | url.all(StartsWith("s3://"));
+        rules.push(ValidationRule::new(field, is_s3, "needs an s3:// URL").forbidden());
+    }
+
+    let encryption = "serverSideEncryption";
+    let lacks_kms = !has(encryption) | equals(encryption, "AES256");
+    let kms_message = "needs serverSideEncryption: aws:kms or aws:kms:dsse";
+    rules.push(
+        ValidationRule::new("kmsKeyId", !has("kmsKeyId") | !lacks_kms, kms_message).forbidden(),
+    );
 
     rules
 }

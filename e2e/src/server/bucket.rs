@@ -21,6 +21,9 @@ pub const URL: &str = "s3://locks/pawl";
 /// The region that the servers are configured with.
 pub const REGION: &str = "eu-west-1";
 
+/// The name of the only key in MinIO's key management service.
+pub const KMS_KEY_ID: &str = "locks-key";
+
 const ACCESS_KEY_ID: &str = "pawl";
 const SECRET_ACCESS_KEY: &str = "secret-of-the-test";
 
@@ -112,7 +115,10 @@ impl BucketServer {
         // Dropping the old process kills it.
         process.take();
 
+        // The key has 32 zero bytes, in base64.
+        let kms_key = format!("{KMS_KEY_ID}:{}=", "A".repeat(43));
         let settings = [
+            ("MINIO_KMS_SECRET_KEY", &*kms_key),
             ("MINIO_ROOT_USER", ACCESS_KEY_ID),
             ("MINIO_ROOT_PASSWORD", SECRET_ACCESS_KEY),
             ("MINIO_SITE_REGION", REGION),
@@ -148,6 +154,17 @@ impl BucketServer {
     /// Sends a request for an object, or for the bucket if `path` is empty. Returns the response
     /// body if the request succeeds.
     pub fn request(&self, method: &str, path: &str, body: &str) -> Option<String> {
+        self.curl(method, path, body, &[])
+    }
+
+    /// Returns the response headers of an object, including its checksum, in lower case.
+    pub fn object_headers(&self, path: &str) -> String {
+        let options = ["--include", "--header", "x-amz-checksum-mode: ENABLED"];
+        let response = self.curl("GET", path, "", &options);
+        response.expect("the object exists").to_ascii_lowercase()
+    }
+
+    fn curl(&self, method: &str, path: &str, body: &str, options: &[&str]) -> Option<String> {
         let file = self.dir.path().join("body");
         std::fs::write(&file, body).expect("the directory is writable");
 
@@ -169,6 +186,7 @@ impl BucketServer {
                 "--header",
                 "Content-Type: text/plain",
             ])
+            .args(options)
             .args(["--data-binary", &format!("@{}", file.display())])
             .arg(format!(
                 "{}://127.0.0.1:{}/locks{path}",
@@ -223,6 +241,9 @@ pub fn config(port: u16, scope: &Scope) -> BucketConfig {
         url: URL.to_owned(),
         endpoint: Some(format!("http://127.0.0.1:{port}")),
         region: Some(REGION.to_owned()),
+        server_side_encryption: None,
+        kms_key_id: None,
+        checksum: None,
         login: Arc::new(move || Ok(Some(login.clone()))),
         tls: Arc::new(move || Ok(Arc::clone(&tls))),
         secrets_fingerprint: Arc::new(|| None),

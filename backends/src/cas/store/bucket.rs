@@ -51,6 +51,12 @@ pub struct BucketConfig {
     pub endpoint: Option<String>,
     /// The region of an S3 bucket.
     pub region: Option<String>,
+    /// The value of the header `x-amz-server-side-encryption` for writes to S3.
+    pub server_side_encryption: Option<String>,
+    /// The KMS key for that encryption.
+    pub kms_key_id: Option<String>,
+    /// The algorithm of the checksum that is sent with writes to S3, such as `SHA256`.
+    pub checksum: Option<String>,
     /// The credentials. If there are none, the cloud identity from the environment is used.
     pub login: ValueSource<Option<Login>>,
     /// The TLS settings, which are read again whenever the connection pool is replaced.

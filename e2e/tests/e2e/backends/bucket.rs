@@ -27,6 +27,8 @@ use tokio::{
     task::JoinSet,
 };
 
+mod hardened;
+
 const KEY: &str = "key/a";
 
 fn config(port: u16) -> BucketConfig {
@@ -142,20 +144,44 @@ async fn config_errors_are_explained_and_a_new_secret_is_used_immediately() {
     a.expect_granted(&acquire_request(KEY)).await;
 }
 
-/// A stub imitates servers that the tests cannot run: S3 for an identity without permissions or
-/// with an expired token, a plain web server, and S3 clones that mishandle preconditions.
+/// A stub imitates servers that the tests cannot run: S3 with Object Lock, or for an identity
+/// without permissions or with an expired token, a plain web server, and S3 clones that mishandle
+/// preconditions.
 #[tokio::test]
 async fn servers_that_cannot_store_locks_are_reported() {
     let denied = (403, "<Code>AccessDenied</Code>");
     let expired = (400, "<Code>ExpiredToken</Code><Token-0>secret-of");
+    let missing = (404, "<Code>NoSuchKey</Code>");
+    let object_lock = (
+        400,
+        "<Code>InvalidRequest</Code><Message>Content-MD5 OR x-amz-checksum- HTTP header is \
+         required for Put Object requests with Object Lock parameters</Message>",
+    );
+    let key_denied = (
+        403,
+        "<Code>AccessDenied</Code><Message>User: pod is not authorized to perform: \
+         kms:GenerateDataKey on this resource</Message>",
+    );
     for (get_response, put_response, category, expected) in [
         (
-            (404, "<Code>NoSuchKey</Code>"),
+            missing,
             (412, ""),
             ErrorCategory::Config,
             "(If-Match) holds",
         ),
         (denied, denied, ErrorCategory::Config, "get, put and delete"),
+        (
+            missing,
+            object_lock,
+            ErrorCategory::Config,
+            "set checksum: SHA256",
+        ),
+        (
+            missing,
+            key_denied,
+            ErrorCategory::Config,
+            "allow kms:GenerateDataKey",
+        ),
         (
             expired,
             expired,
@@ -168,12 +194,7 @@ async fn servers_that_cannot_store_locks_are_reported() {
             ErrorCategory::Config,
             "check endpoint",
         ),
-        (
-            (404, "<Code>NoSuchKey</Code>"),
-            (200, ""),
-            ErrorCategory::Unsafe,
-            "two holders",
-        ),
+        (missing, (200, ""), ErrorCategory::Unsafe, "two holders"),
     ] {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();

@@ -91,6 +91,9 @@ impl BucketClient {
         let BucketConfig {
             endpoint,
             region,
+            server_side_encryption,
+            kms_key_id,
+            checksum,
             tls,
             ..
         } = &self.config;
@@ -134,14 +137,18 @@ impl BucketClient {
                         .with_access_key_id(login.username)
                         .with_secret_access_key(login.password.expose())
                 });
-                if let Some(endpoint) = endpoint {
-                    // Unlike `with_endpoint`, this setting takes precedence over every endpoint in
+                for (key, value) in [
+                    // Unlike `aws_endpoint`, this setting takes precedence over every endpoint in
                     // the environment.
-                    builder = builder
-                        .with_config(object_store::aws::AmazonS3ConfigKey::S3Endpoint, endpoint);
-                }
-                if let Some(region) = region {
-                    builder = builder.with_region(region);
+                    ("aws_endpoint_url_s3", endpoint),
+                    ("aws_region", region),
+                    ("aws_server_side_encryption", server_side_encryption),
+                    ("aws_sse_kms_key_id", kms_key_id),
+                    ("aws_checksum_algorithm", checksum),
+                ] {
+                    if let Some(value) = value {
+                        builder = builder.with_config(key.parse()?, value);
+                    }
                 }
                 builder = builder
                     .with_bucket_name(bucket)

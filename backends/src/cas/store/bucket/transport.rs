@@ -100,6 +100,7 @@ impl BucketTransport {
             format!("{host}, which provides the pod's identity (or set credentialsSecretRef),")
         };
 
+        let is_write = request.method() == Method::PUT;
         let client = self.connections.connection().await?;
         let sent_at = self.server_clock.start_request();
         let result = pool::complete_request(&client, send_request(&client, request)).await;
@@ -109,7 +110,7 @@ impl BucketTransport {
             self.server_clock.observe_date(sent_at, response.headers());
         }
 
-        classify_response(&server, is_bucket, &response).map_or(Ok(response), Err)
+        classify_response(&server, is_bucket, is_write, &response).map_or(Ok(response), Err)
     }
 }
 
@@ -136,16 +137,16 @@ async fn send_request(
 fn classify_response(
     server: &str,
     is_bucket: bool,
+    is_write: bool,
     response: &Response<Bytes>,
 ) -> Option<BackendError> {
     let status = response.status().as_u16();
     let body = String::from_utf8_lossy(response.body());
 
     // Report only the error code, because the rest of the body may echo credentials.
-    let code = body
-        .split_once("<Code>")
-        .and_then(|(_, rest)| rest.split('<').next());
-    let code = code.filter(|code| code.len() < 64).unwrap_or_default();
+    let code = xml_text(&body, "<Code>").filter(|code| code.len() < 64);
+    let code = code.unwrap_or_default();
+    let explanation = xml_text(&body, "<Message>").unwrap_or_default();
 
     let message = |problem: &str| {
         format!(
@@ -177,6 +178,24 @@ fn classify_response(
             reasons::AUTH_FAILED,
             "refuses it: check the role of the service account",
         ),
+        _ => explain_refusal(status, code, explanation, is_write),
+    };
+
+    Some(BackendError::not_applied(ErrorCategory::Config, message(problem)).with_reason(reason))
+}
+
+/// Returns the reason and the remedy for a request that the bucket has refused. `explanation` is
+/// the server's own text, which is needed because S3 uses one `code` for many causes.
+fn explain_refusal(
+    status: u16,
+    code: &str,
+    explanation: &str,
+    is_write: bool,
+) -> (&'static str, &'static str) {
+    let text = format!("{code} {explanation}").to_ascii_lowercase();
+    let mentions = |word| text.contains(word);
+
+    match (status, code) {
         (_, "NoSuchBucket" | "ContainerNotFound") => (
             reasons::SCHEMA_MISSING,
             "does not exist: create it, or correct url",
@@ -195,6 +214,29 @@ fn classify_response(
             reasons::AUTH_FAILED,
             "refuses the time of the request: set the node's clock",
         ),
+        (403, "AccessDenied") if mentions("kms:") => (
+            reasons::AUTH_FAILED,
+            "denies access to its key: allow kms:GenerateDataKey and kms:Decrypt",
+        ),
+        // S3 does not say which statement of a policy denied the write.
+        (403, "AccessDenied") if is_write => (
+            reasons::AUTH_FAILED,
+            "denies a write: allow to put objects, or, if the bucket's policy demands encryption \
+             headers, set serverSideEncryption and kmsKeyId to match it",
+        ),
+        (400 | 501, _) if mentions("content-md5") => (
+            reasons::WRITE_REJECTED,
+            "demands a checksum with each write: set checksum: SHA256",
+        ),
+        (400 | 501, _) if mentions("checksum") => (
+            reasons::WRITE_REJECTED,
+            "refuses the write's checksum: set or remove checksum",
+        ),
+        (400 | 404 | 501, _) if mentions("kms") || mentions("encrypt") => (
+            reasons::WRITE_REJECTED,
+            "refuses the encryption: correct serverSideEncryption and kmsKeyId, and check that the \
+             key exists and is enabled",
+        ),
         (403, "AccessDenied" | "AuthorizationPermissionMismatch") => (
             reasons::AUTH_FAILED,
             "denies access: allow to list the bucket, and to get, put and delete objects",
@@ -207,9 +249,13 @@ fn classify_response(
             reasons::VERSION_UNSUPPORTED,
             "does not respond as a bucket with conditional writes does: check endpoint",
         ),
-    };
+    }
+}
 
-    Some(BackendError::not_applied(ErrorCategory::Config, message(problem)).with_reason(reason))
+/// Returns the text that follows the first `start_tag` in an XML document.
+fn xml_text<'a>(document: &'a str, start_tag: &str) -> Option<&'a str> {
+    let (_, rest) = document.split_once(start_tag)?;
+    rest.split('<').next()
 }
 
 #[async_trait::async_trait]
