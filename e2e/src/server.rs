@@ -6,6 +6,7 @@ pub mod certs;
 pub mod clock;
 pub mod etcd;
 pub mod holder;
+pub mod http_proxy;
 pub mod kubernetes;
 pub mod latency;
 pub mod packets;

@@ -84,11 +84,8 @@ where
     response
 }
 
-/// Opens the TCP connections of an HTTP client.
-pub(crate) type TcpConnector = HttpConnector<HttpResolver>;
-
 /// Creates a connector with TCP keepalive, so that the kernel probes idle connections.
-pub(crate) fn tcp_connector() -> TcpConnector {
+pub(crate) fn tcp_connector() -> HttpConnector<HttpResolver> {
     let mut connector = HttpConnector::new_with_resolver(HttpResolver);
     connector.enforce_http(false);
     connector.set_nodelay(true);

@@ -30,6 +30,7 @@ use client::BucketClient;
 
 mod client;
 mod probe;
+mod proxy;
 mod transport;
 
 /// The interval between two writes of queue entries to one record. Google Cloud Storage allows only

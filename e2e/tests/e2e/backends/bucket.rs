@@ -28,6 +28,7 @@ use tokio::{
 };
 
 mod hardened;
+mod proxy;
 
 const KEY: &str = "key/a";
 

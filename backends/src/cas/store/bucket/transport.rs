@@ -23,6 +23,7 @@ use pawl_lock::{
 };
 use tokio_util::sync::CancellationToken;
 
+use super::proxy::ProxyConnector;
 use crate::{
     ValueSource,
     cas::server_clock::ServerClock,
@@ -36,7 +37,7 @@ use crate::{
 /// that races with that has an unknown outcome.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 
-type PooledClient = Client<HttpsConnector<pool::TcpConnector>, HttpRequestBody>;
+type PooledClient = Client<HttpsConnector<ProxyConnector>, HttpRequestBody>;
 
 tokio::task_local! {
     /// The version that the current deletion is conditional on. It is passed as a task-local,
@@ -53,14 +54,17 @@ pub(super) struct BucketTransport {
 }
 
 /// Creates a connection pool with the current TLS settings.
-struct BucketDialer(ValueSource<Arc<rustls::ClientConfig>>);
+struct BucketDialer {
+    connector: ProxyConnector,
+    tls: ValueSource<Arc<rustls::ClientConfig>>,
+}
 
 impl Dialer for BucketDialer {
     type Connection = PooledClient;
 
     async fn dial(&self, _: usize, _: &CancellationToken) -> Result<PooledClient, BackendError> {
-        let Self(tls) = self;
-        Ok(pool::client_builder(IDLE_TIMEOUT).build((pool::tcp_connector(), tls()?).into()))
+        let Self { connector, tls } = self;
+        Ok(pool::client_builder(IDLE_TIMEOUT).build((connector.clone(), tls()?).into()))
     }
 }
 
@@ -70,8 +74,12 @@ impl BucketTransport {
         bucket: &str,
         server_clock: Arc<ServerClock>,
     ) -> Self {
+        let connector = ProxyConnector::from_env();
         Self {
-            connections: ConnectionManager::with_dialer(BucketDialer(tls), Arc::default()),
+            connections: ConnectionManager::with_dialer(
+                BucketDialer { connector, tls },
+                Arc::default(),
+            ),
             bucket: bucket.to_owned(),
             server_clock,
         }
@@ -94,10 +102,15 @@ impl BucketTransport {
         let bucket = &self.bucket;
         let host = uri.authority().map_or("", |host| host.as_str());
         let is_bucket = host.starts_with(bucket) || uri.path().replace("%2D", "-").contains(bucket);
+        let proxy = self.connections.dialer().connector.proxy_for(uri);
+        let route = proxy.map(|proxy| format!(" (through the proxy {})", proxy.uri()));
+        let route = route.unwrap_or_default();
         let server = if is_bucket {
-            format!("the bucket {bucket} at {host}")
+            format!("the bucket {bucket} at {host}{route}")
         } else {
-            format!("{host}, which provides the pod's identity (or set credentialsSecretRef),")
+            format!(
+                "{host}{route}, which provides the pod's identity (or set credentialsSecretRef),"
+            )
         };
 
         let is_write = request.method() == Method::PUT;
