@@ -31,11 +31,14 @@ pub fn find(name: &str) -> Option<PathBuf> {
         .skip(1)
         .take(2)
         .map(Path::to_owned);
+    let bucket_dirs = ["buckets/bin", "azurite/node_modules/.bin"]
+        .map(|dir| kubernetes_dir().join("../..").join(dir));
     let search_path = var_os("PATH").unwrap_or_default();
     let system_dirs = ["/usr/sbin", "/sbin"].map(PathBuf::from);
 
     build_dirs
-        .chain([kubernetes_dir(), kubernetes_dir().join("../../buckets/bin")])
+        .chain([kubernetes_dir()])
+        .chain(bucket_dirs)
         .chain(split_paths(&search_path))
         .chain(system_dirs)
         .map(|dir| dir.join(name))

@@ -1,6 +1,7 @@
 //! Real servers for tests. Each one listens on free loopback ports and has its own directory. A
 //! server never outlives the test process.
 
+pub mod azurite;
 pub mod bucket;
 pub mod certs;
 pub mod clock;

@@ -27,6 +27,7 @@ use tokio::{
     task::JoinSet,
 };
 
+mod azure;
 mod hardened;
 mod proxy;
 
