@@ -7,7 +7,7 @@ use serde::de::{self, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Number, Value};
 
 use crate::LockPolicy;
-use crate::{Violation, validate::validate};
+use crate::{Violation, structure, validate::validate};
 
 /// The maximum size of a policy document, in bytes.
 pub const MAX_DOCUMENT_BYTES: usize = 64 * 1024;
@@ -82,6 +82,24 @@ pub fn parse(text: &str) -> Result<LockPolicy, PolicyParseError> {
 pub fn parse_name(text: &str) -> Option<String> {
     let document = parse_document(text).ok()?;
     document["metadata"]["name"].as_str().map(str::to_owned)
+}
+
+/// Sets the field at a dotted `path` of a document, such as `spec.lease.ttl`, from text that was
+/// given on a command line.
+///
+/// The schema decides how the text is read: literally for a string, so that it needs no quotes, and
+/// as YAML for a number, a list or an object. This never fails. If the field is unknown or the text
+/// does not fit, [`validate`] reports that as it does for a file.
+pub fn set_field(document: &mut Value, path: &str, text: &str) {
+    let field = path.split('.').fold(document, |parent, name| {
+        if !parent.is_object() {
+            *parent = Map::new().into();
+        }
+        &mut parent[name]
+    });
+
+    let parsed = structure::is_non_string_field(path).then(|| parse_yaml(text).ok());
+    *field = parsed.flatten().unwrap_or_else(|| text.into());
 }
 
 /// Parses YAML or JSON without validating it as a policy.

@@ -28,6 +28,15 @@ pub(crate) fn check(document: &mut Map<String, Value>, violations: &mut Vec<Viol
     check_object(&SCHEMA, document, "", violations);
 }
 
+/// Returns whether the field at a dotted path, such as `spec.keys.allow`, is known and has a type
+/// other than string.
+pub(crate) fn is_non_string_field(path: &str) -> bool {
+    let field = path
+        .split('.')
+        .fold(&*SCHEMA, |schema, name| &schema["properties"][name]);
+    field["type"].as_str().is_some_and(|name| name != "string")
+}
+
 fn check_object(
     schema: &Value,
     object: &mut Map<String, Value>,

@@ -32,12 +32,11 @@ const BACKEND_TIMEOUT: Duration = Duration::from_secs(20);
 /// How often to poll the status while waiting for the backends.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Checks the policies in `config` and prints a line for each file. The exit code is 0 if every
+/// Checks the policies in `directory` and prints a line for each file. The exit code is 0 if every
 /// file can be served and, with [`CheckScope::Backends`], every backend grants locks.
 ///
 /// Must run in a [`tokio::runtime::LocalRuntime`] or a [`tokio::task::LocalSet`].
-pub async fn run(config: SidecarConfig, scope: CheckScope) -> ExitCode {
-    let directory = PolicyDirectory::new(&config.policies);
+pub async fn run(config: SidecarConfig, directory: PolicyDirectory, scope: CheckScope) -> ExitCode {
     let result = match directory.read() {
         Ok(_) => collect_status(config, directory, scope).await,
         Err(error) => Err(format!("the directory cannot be read: {error}")),
@@ -69,7 +68,7 @@ async fn collect_status(
     // do as a placeholder.
     let secrets = config
         .secrets
-        .or_else(|| (scope == CheckScope::Files).then(|| config.policies.clone()));
+        .or_else(|| (scope == CheckScope::Files).then(|| directory.path().to_owned()));
     let engine = Engine::new(engine::EngineConfig {
         opener: Box::new(BuiltinBackends::new(
             &clock,

@@ -20,21 +20,24 @@ use crate::{
     engine::{EngineLimits, OnTerm},
     file_access::FileAccess,
 };
+use policy_source::PolicySourceArgs;
+
+pub use policy_source::PolicySource;
+
+mod backend_url;
+mod policy_source;
 
 /// The program's name in help, logs and errors.
 pub const PROGRAM: &str = "pawl-sidecar";
 
 const EXAMPLES: &str = "\
 Examples:
-  Without a cluster, locks in the sidecar's memory:
-    mkdir policies && cat > policies/demo.yaml <<END
-    apiVersion: pawl.dev/v1alpha1
-    kind: LockPolicy
-    metadata: {name: demo}
-    spec: {backend: {memory: {}}}
-    END
-    pawl-sidecar --policies policies
-    curl -X POST http://127.0.0.1:4600/v1/locks/demo/account/42
+  Locks in Redis, without a policy file:
+    pawl-sidecar --backend redis://cache --set lease.ttl=30s
+    curl -X POST http://127.0.0.1:4600/v1/locks/-/account/42
+
+  For an application's tests, any policy name, with locks in the sidecar's memory:
+    pawl-sidecar --dev
 
   With a password for the policy `payments` in secrets/payments/password, and a socket for other containers:
     pawl-sidecar --policies policies --secrets secrets --socket /run/pawl/pawl.sock
@@ -63,18 +66,11 @@ Exit codes:
     clippy::doc_markdown,
     reason = "the doc comments are help text, where backticks would be noise"
 )]
-#[derive(Parser, Debug)]
+#[derive(Parser)]
 #[command(name = PROGRAM, version, after_help = EXAMPLES, max_term_width = 110)]
 pub struct Args {
-    /// Directory of policies, with one LockPolicy (YAML or JSON) per file; watched for changes
-    #[arg(
-        long,
-        env = "PAWL_POLICIES",
-        value_name = "DIR",
-        required_unless_present = "check",
-        help_heading = "Policies"
-    )]
-    policies: Option<PathBuf>,
+    #[command(flatten)]
+    policies: PolicySourceArgs,
     /// Directory of secrets: DIR/<policy>/{username,password,ca.crt,tls.crt,tls.key}; re-read when
     /// they change
     #[arg(
@@ -112,8 +108,8 @@ pub struct Args {
     )]
     connect: bool,
 
-    /// Address of the lock API, which must be a loopback address. With 127.0.0.1 it also listens on
-    /// [::1] if the machine has IPv6
+    /// Address of the lock API, which must be a loopback address except with --dev. With 127.0.0.1
+    /// it also listens on [::1] if the machine has IPv6
     #[arg(
         long,
         env = "PAWL_LISTEN",
@@ -233,13 +229,13 @@ pub enum CheckScope {
 pub struct SidecarConfig {
     /// If set, check the policies and exit instead of serving them.
     pub check: Option<CheckScope>,
-    /// The directory that contains the policy files.
-    pub policies: PathBuf,
+    /// Where the policies come from. With `check`, it is always a directory.
+    pub policies: PolicySource,
     /// The directory that contains a subdirectory of secrets for each policy.
     pub secrets: Option<PathBuf>,
     /// The sidecar's name, which is the default owner of its leases.
     pub identity: Owner,
-    /// The TCP address of the lock API. It is always a loopback address.
+    /// The TCP address of the lock API. It is a loopback address, except with `--dev`.
     pub listen: SocketAddr,
     /// The path of the lock API's Unix socket.
     pub socket: Option<PathBuf>,
@@ -263,7 +259,6 @@ pub struct SidecarConfig {
     pub limits: EngineLimits,
 }
 
-const POLICIES: SettingName = SettingName::new("--policies", "PAWL_POLICIES");
 const CHECK: SettingName = SettingName::new("--check", "PAWL_CHECK");
 const SECRETS: SettingName = SettingName::new("--secrets", "PAWL_SECRETS");
 const IDENTITY: SettingName = SettingName::new("--identity", "PAWL_IDENTITY");
@@ -314,21 +309,27 @@ impl TryFrom<Args> for SidecarConfig {
         let parse_limit = |flag, env, text: &str| {
             parse_number(SettingName::new(flag, env), text, 1..=1_000_000_usize)
         };
-        let (setting, policies, check) = match check {
-            Some(dir) if connect => (CHECK, dir, Some(CheckScope::Backends)),
-            Some(dir) => (CHECK, dir, Some(CheckScope::Files)),
-            // clap requires --policies unless --check is given.
-            None => (POLICIES, policies.unwrap_or_default(), None),
+        let scope = if connect {
+            CheckScope::Backends
+        } else {
+            CheckScope::Files
+        };
+        let (policies, check) = match check {
+            Some(dir) => (
+                PolicySource::Directory(check_directory(CHECK, dir)?),
+                Some(scope),
+            ),
+            None => (policies.into_source()?, None),
         };
 
         Ok(Self {
             check,
-            policies: check_directory(setting, policies)?,
+            listen: parse_listen_address(&listen, &policies)?,
+            policies,
             secrets: secrets
                 .map(|dir| check_directory(SECRETS, dir))
                 .transpose()?,
             identity: parse_identity(identity.as_deref())?,
-            listen: parse_listen_address(&listen)?,
             socket,
             token_file,
             file_access: if shared_files {
@@ -370,10 +371,10 @@ fn parse_identity(name: Option<&str>) -> Result<Owner, ConfigError> {
 }
 
 /// Parses the address of the lock API. It must be a loopback address, because the API serves any
-/// client that can reach it.
-fn parse_listen_address(text: &str) -> Result<SocketAddr, ConfigError> {
+/// client that can reach it. Only the locks of `--dev` protect nothing.
+fn parse_listen_address(text: &str, policies: &PolicySource) -> Result<SocketAddr, ConfigError> {
     let listen = parse_address(LISTEN, text)?;
-    if listen.ip().is_loopback() {
+    if listen.ip().is_loopback() || matches!(policies, PolicySource::Dev(_)) {
         return Ok(listen);
     }
 

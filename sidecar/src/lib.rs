@@ -11,8 +11,8 @@
 //! * [`engine`] knows nothing about HTTP or files, and backends know nothing about `LockPolicy`.
 //!   Only [`policy`] deals with both files and backends.
 //! * An invalid configuration makes the process exit with code 64 before it binds any address. An
-//!   invalid policy is reported in the log, in a metric and in `/status`, and the process keeps
-//!   running.
+//!   invalid policy file is reported in the log, in a metric and in `/status`, and the process
+//!   keeps running.
 //! * Only the `kubernetes` backend talks to an API server. With any other backend, the sidecar runs
 //!   without a cluster.
 
@@ -24,6 +24,7 @@ pub mod engine;
 pub mod file_access;
 pub mod metrics;
 pub mod policy;
+mod private;
 pub mod probe;
 pub mod run;
 pub mod token;

@@ -5,7 +5,8 @@ use std::{io, process::ExitCode, time::Duration};
 use pawl_kit::{daemon, telemetry, watchdog::Watchdog};
 use pawl_sidecar::{
     check,
-    cli::{PROGRAM, SidecarConfig},
+    cli::{PROGRAM, PolicySource, SidecarConfig},
+    policy::PolicyDirectory,
     probe, run,
 };
 use tokio::runtime::{Builder, LocalOptions};
@@ -32,7 +33,8 @@ fn main() -> ExitCode {
         .build_local(LocalOptions::default());
     let result = runtime.and_then(|runtime| {
         let result = runtime.block_on(serve_with_watchdog(config));
-        // Don't wait for the runtime's blocking threads: a DNS lookup on one of them can hang.
+        // Don't wait for the runtime's blocking threads: a DNS lookup can hang, and a read
+        // from standard input may never end.
         runtime.shutdown_background();
         result
     });
@@ -52,8 +54,9 @@ async fn serve_with_watchdog(config: SidecarConfig) -> io::Result<ExitCode> {
 }
 
 async fn serve(config: SidecarConfig) -> ExitCode {
-    if let Some(scope) = config.check {
-        return check::run(config, scope).await;
+    if let (Some(scope), PolicySource::Directory(path)) = (config.check, &config.policies) {
+        let directory = PolicyDirectory::new(path);
+        return check::run(config, directory, scope).await;
     }
 
     let options = telemetry::TelemetryOptions {

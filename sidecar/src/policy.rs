@@ -3,13 +3,16 @@
 //! [`PolicyDirectory`] reads the files, and [`settings()`] converts each `LockPolicy` to the
 //! engine's settings. [`BuiltinBackends`] opens their backends. [`PolicyReloader`] applies changes
 //! and reports errors. If a file becomes unreadable or invalid, its last valid policy stays in use.
+//! An [`InlinePolicy`] comes from flags instead of a file.
 
 pub use directory::{LoadError, LoadedPolicy, PolicyDirectory, PolicyFile};
-pub use opener::BuiltinBackends;
+pub use inline::InlinePolicy;
+pub use opener::{BuiltinBackends, OptionalLogin};
 pub use reload::PolicyReloader;
-pub use settings::settings;
+pub use settings::{SettingsError, settings};
 
 mod directory;
+mod inline;
 mod opener;
 mod reader;
 mod reload;

@@ -12,11 +12,12 @@ use tokio::sync::oneshot;
 
 use crate::{
     api,
-    cli::SidecarConfig,
+    cli::{PolicySource, SidecarConfig},
     copy_cli::{self, CopyError},
-    engine::{self, Engine},
+    engine::{self, ApplyResult, Engine, OpenError},
     metrics::Metrics,
     policy::{BuiltinBackends, PolicyDirectory, PolicyReloader},
+    private::{self, SocketDirectory},
     token::BearerToken,
 };
 
@@ -37,6 +38,12 @@ pub enum RunError {
     /// An address of the lock API could not be bound.
     #[error("the lock API: {0}")]
     Api(#[from] api::BindError),
+    /// The backend of a policy that is defined by flags cannot be opened.
+    #[error("the backend cannot be used: {0}")]
+    Backend(#[from] OpenError),
+    /// The directory for the socket of a private sidecar could not be created.
+    #[error("a directory for the socket cannot be created: {0}; check TMPDIR")]
+    SocketDirectory(#[source] io::Error),
     /// The token file is invalid, or could not be read or created.
     #[error("the token file {} cannot be used: {source}", path.display())]
     Token {
@@ -87,37 +94,20 @@ pub async fn run(config: SidecarConfig) -> Result<(), RunError> {
     })?;
     let metrics = Metrics::register(&registry)?;
 
-    let clock = Clock::system();
-    let engine = Engine::new(engine::EngineConfig {
-        opener: Box::new(BuiltinBackends::new(
-            &clock,
-            config.identity.clone(),
-            config.secrets.clone(),
-        )),
-        clock,
-        identity: config.identity.clone(),
-        limits: config.limits,
-        metrics: metrics.clone(),
-        readiness: readiness.clone(),
-    });
+    let engine = create_engine(&config, metrics.clone(), readiness.clone())?;
 
-    let api = api::ApiServer::bind(api::ApiConfig {
-        engine: engine.clone(),
-        token: load_token(&config)?,
-        listen: config.listen,
-        socket: config.socket.clone(),
-        file_access: config.file_access,
-    })?;
-    for address in api.addresses() {
-        tracing::info!(%address, "lock API listening");
-    }
+    let is_private = matches!(config.policies, PolicySource::Private(_));
+    let socket_dir = is_private.then(SocketDirectory::create).transpose();
+    let socket_dir = socket_dir.map_err(RunError::SocketDirectory)?;
+    let api = bind_api(&config, &engine, socket_dir.as_ref())?;
 
     let admin = AdminState::new(
         readiness,
         registry,
         with_addresses(engine.status_board(), &api),
     );
-    let admin = bind_admin(config.admin, admin)?;
+    let admin = (!is_private).then(|| bind_admin(config.admin, admin));
+    let admin = admin.transpose()?;
 
     // Each component stops when the one before it has stopped.
     let drain = Drain::new();
@@ -129,18 +119,27 @@ pub async fn run(config: SidecarConfig) -> Result<(), RunError> {
     let mut tasks = TaskSet::new();
     tasks.spawn_auxiliary("signals", signals.run(drain.clone()));
 
-    let policies = PolicyDirectory::new(&config.policies);
-    let reloader = PolicyReloader::new(policies, engine.clone(), metrics);
-    // The reloader drops the latch and the sender after the first load, which lets `/readyz`
-    // succeed and starts the lock API.
+    // The latch and the sender are dropped after the first load, which lets `/readyz` succeed and
+    // starts the lock API.
     let (loaded_sender, loaded) = oneshot::channel::<Infallible>();
-    let stop = drain.signal();
-    tasks.spawn_essential_local("policies", async move {
-        tokio::select! {
-            result = reloader.run(hangups, (not_ready_latch, loaded_sender)) => result,
-            () = stop.draining() => Ok(()),
-        }
-    });
+    let startup_guard = (not_ready_latch, loaded_sender);
+    if let PolicySource::Directory(path) = &config.policies {
+        let reloader = PolicyReloader::new(PolicyDirectory::new(path), engine.clone(), metrics);
+        let stop = drain.signal();
+        tasks.spawn_essential_local("policies", async move {
+            tokio::select! {
+                result = reloader.run(hangups, startup_guard) => result,
+                () = stop.draining() => Ok(()),
+            }
+        });
+    } else {
+        drop(startup_guard);
+    }
+
+    if let (PolicySource::Private(policy), Some(socket_dir)) = (&config.policies, &socket_dir) {
+        socket_dir.announce(policy);
+        tasks.spawn_auxiliary("parent", private::drain_when_input_closes(drain.clone()));
+    }
 
     let signal = drain.signal();
     let shutdown = engine::ShutdownOptions::new(config.drain_timeout, config.on_term);
@@ -159,12 +158,86 @@ pub async fn run(config: SidecarConfig) -> Result<(), RunError> {
         result
     });
 
-    tasks.spawn_essential("admin", admin.run(api_signal.draining()));
+    if let Some(admin) = admin {
+        tasks.spawn_essential("admin", admin.run(api_signal.draining()));
+    }
 
     tasks
         .run(&drain, shutdown.max_duration() + SERVER_STOP_TIMEOUT)
         .await?;
     Ok(())
+}
+
+/// Creates the engine. If flags define the policy, the engine already serves it.
+fn create_engine(
+    config: &SidecarConfig,
+    metrics: Metrics,
+    readiness: Readiness,
+) -> Result<Engine, RunError> {
+    let inline_policy = match &config.policies {
+        PolicySource::Directory(_) => None,
+        PolicySource::Backend(policy)
+        | PolicySource::Private(policy)
+        | PolicySource::Dev(policy) => Some(policy),
+    };
+    let url_login = inline_policy.map(|policy| policy.login().clone());
+
+    let clock = Clock::system();
+    let backends = BuiltinBackends::new(&clock, config.identity.clone(), config.secrets.clone());
+    let engine = Engine::new(engine::EngineConfig {
+        opener: Box::new(backends.with_url_login(url_login.unwrap_or_default())),
+        clock,
+        identity: config.identity.clone(),
+        limits: config.limits,
+        metrics,
+        readiness,
+    });
+
+    if let Some(policy) = inline_policy {
+        // Unlike a file, this policy cannot be corrected while the sidecar runs.
+        let mut results = engine.apply_policies(vec![policy.settings().clone()]);
+        if let Some((_, ApplyResult::Refused(error))) = results.pop_first() {
+            return Err(error.into());
+        }
+        tracing::info!("storing locks in {policy}");
+    }
+    Ok(engine)
+}
+
+/// Binds the lock API. A private sidecar listens only on a socket in `socket_dir`.
+fn bind_api(
+    config: &SidecarConfig,
+    engine: &Engine,
+    socket_dir: Option<&SocketDirectory>,
+) -> Result<api::ApiServer, RunError> {
+    let (listen, socket) = match socket_dir {
+        Some(socket_dir) => (None, Some(socket_dir.socket_path())),
+        None => (Some(config.listen), config.socket.clone()),
+    };
+
+    let dev_policy = match &config.policies {
+        PolicySource::Dev(policy) => {
+            tracing::warn!(
+                "--dev is not for production: locks exclude only the callers of this process and \
+                 end with it, and anybody who can reach the API can take them"
+            );
+            Some(policy.clone())
+        }
+        _ => None,
+    };
+
+    let api = api::ApiServer::bind(api::ApiConfig {
+        engine: engine.clone(),
+        token: load_token(config)?,
+        listen,
+        socket,
+        file_access: config.file_access,
+        dev_policy,
+    })?;
+    for address in api.addresses() {
+        tracing::info!(%address, "lock API listening");
+    }
+    Ok(api)
 }
 
 /// Adds the lock API's addresses to the engine's status. If the configured port is 0, this is how

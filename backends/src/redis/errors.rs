@@ -210,7 +210,7 @@ impl RedisBackendError {
             ),
             "NOAUTH" => not_applied(
                 Config,
-                "the Redis server requires a password, and none is configured: set credentialsSecretRef",
+                "the Redis server requires a password, and none is configured: set credentialsSecretRef, or put it into the URL in PAWL_BACKEND",
             ),
             "WRONGPASS" => not_applied(
                 Config,

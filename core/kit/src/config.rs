@@ -48,8 +48,8 @@ impl fmt::Display for SettingName {
     }
 }
 
-/// An invalid setting, with the problem and the remedy. It never contains a secret, because secrets
-/// are read from files and not from settings.
+/// An invalid setting, with the problem and the remedy. It must not quote a setting that may
+/// contain a password.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{setting}: {problem}; {remedy}")]
 pub struct ConfigError {

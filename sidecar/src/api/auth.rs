@@ -13,7 +13,10 @@ impl ApiState {
         name: &str,
         authorization: Option<&[u8]>,
     ) -> Result<Rc<Policy>, ApiError> {
-        let policy = self.engine.find_policy(name)?;
+        let policy = match &self.dev_policies {
+            Some(policies) => policies.find(&self.engine, name)?,
+            None => self.engine.find_policy(name)?,
+        };
         if policy.requires_token() {
             self.check_token(authorization)?;
         }

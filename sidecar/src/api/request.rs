@@ -100,8 +100,8 @@ pub enum ParseStatus<'a> {
 impl<'a> Request<'a> {
     /// Parses the request at the start of `bytes`.
     ///
-    /// `port` is the listener's port, or `None` on a Unix socket. A Unix socket accepts any
-    /// well-formed `Host`, because browsers cannot reach it.
+    /// `port` is the listener's port, or `None` to accept any well-formed `Host`. That is safe on a
+    /// Unix socket, because browsers cannot reach it.
     ///
     /// # Errors
     /// Returns a [`RequestError`] for the first problem found, even if the request is still
@@ -273,7 +273,7 @@ fn split_target(target: &str) -> Result<(&str, &str), RequestError> {
 
 /// Checks that `Host` is `localhost`, `[::1]` or an IPv4 loopback address, with either the
 /// listener's port or no port. This defeats DNS rebinding, because the browser would send the
-/// attacker's host name. On a Unix socket, where `port` is `None`, any well-formed host passes.
+/// attacker's host name. If `port` is `None`, any well-formed host passes.
 fn check_host(host: Option<&[u8]>, port: Option<u16>) -> Result<(), RequestError> {
     let is_allowed = |byte: &u8| byte.is_ascii_alphanumeric() || b".:-_[]".contains(byte);
     let host = host

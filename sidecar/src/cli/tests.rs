@@ -8,17 +8,57 @@ fn parse(args: &[&str]) -> Result<SidecarConfig, String> {
     SidecarConfig::try_from(args).map_err(|error| error.to_string())
 }
 
+fn directory(config: &SidecarConfig) -> &str {
+    match &config.policies {
+        PolicySource::Directory(path) => path.to_str().unwrap(),
+        other => panic!("{other:?}"),
+    }
+}
+
 #[test]
 fn only_the_policy_directory_is_required() {
     let config = parse(&["--policies", "/p"]).unwrap();
-    assert_eq!(config.policies, PathBuf::from("/p"));
+    assert_eq!(directory(&config), "/p");
     assert_eq!(config.listen.to_string(), "127.0.0.1:4600");
     assert_eq!(config.admin.to_string(), "0.0.0.0:4601");
     assert_eq!(config.drain_timeout, Duration::ZERO);
     assert_eq!(config.limits, EngineLimits::default());
 
     let error = parse(&[]).unwrap_err();
-    assert!(error.contains("--policies <DIR>"), "{error}");
+    assert!(
+        error.contains("--policies DIR, --backend URL or --dev"),
+        "{error}"
+    );
+}
+
+#[test]
+fn policies_have_one_source_and_only_dev_may_leave_the_loopback() {
+    assert!(parse(&["--dev", "--listen", "0.0.0.0:4600"]).is_ok());
+    assert!(parse(&["--dev"]).unwrap().listen.ip().is_loopback());
+
+    for (args, expected) in [
+        ("--backend memory --listen 0.0.0.0:4600", "can be reached"),
+        ("--dev --policies /p", "cannot be combined with --policies"),
+        (
+            "--dev --backend memory",
+            "cannot be combined with --backend",
+        ),
+        (
+            "--dev --set backend={\"kubernetes\":{}}",
+            "keeps its locks in memory",
+        ),
+        (
+            "--backend memory --policies /p",
+            "cannot be combined with --policies",
+        ),
+        (
+            "--set lease.ttl=1s --policies /p",
+            "cannot be combined with --policies",
+        ),
+    ] {
+        let error = parse(&args.split(' ').collect::<Vec<_>>()).unwrap_err();
+        assert!(error.contains(expected), "{args}: {error}");
+    }
 }
 
 #[test]
@@ -67,8 +107,11 @@ fn every_flag_has_an_environment_variable_and_help_text() {
         if name == "help" || name == "version" {
             continue;
         }
-        let env = argument.get_env().and_then(|env| env.to_str()).unwrap();
-        assert_eq!(env, format!("PAWL_{}", name.to_uppercase()));
+        // `PAWL_BACKEND` is read without clap, and a private sidecar must not be inherited.
+        if name != "backend" && name != "private" {
+            let env = argument.get_env().and_then(|env| env.to_str()).unwrap();
+            assert_eq!(env, format!("PAWL_{}", name.to_uppercase()));
+        }
         assert!(argument.get_help().is_some(), "{name}");
         assert!(argument.get_help_heading().is_some(), "{name}");
     }
@@ -77,11 +120,11 @@ fn every_flag_has_an_environment_variable_and_help_text() {
 #[test]
 fn check_needs_no_other_flag_and_connects_only_on_request() {
     let config = parse(&["--check", "/c"]).unwrap();
-    assert_eq!(config.policies, PathBuf::from("/c"));
+    assert_eq!(directory(&config), "/c");
     assert_eq!(config.check, Some(CheckScope::Files));
 
     let config = parse(&["--check", "/c", "--connect", "--policies", "/p"]).unwrap();
-    assert_eq!(config.policies, PathBuf::from("/c"));
+    assert_eq!(directory(&config), "/c");
     assert_eq!(config.check, Some(CheckScope::Backends));
 
     assert!(parse(&["--policies", "/p", "--connect"]).is_err());
@@ -101,15 +144,11 @@ fn help_has_all_sections_and_a_valid_example() {
         assert!(help.contains(part), "{part} in {help}");
     }
 
-    // The policy in the first example must be valid.
-    let (_, after_start) = EXAMPLES.split_once("<<END\n").unwrap();
-    let (example, _) = after_start.split_once("END\n").unwrap();
-    let example: String = example
+    let mut commands = EXAMPLES
         .lines()
-        .map(|line| line.trim().to_owned() + "\n")
-        .collect();
-    let policy = pawl_crds::parse(&example).unwrap();
-    assert_eq!(policy.metadata.name.as_deref(), Some("demo"));
+        .filter_map(|line| line.trim().strip_prefix(PROGRAM));
+    let first_example: Vec<_> = commands.next().unwrap().split_whitespace().collect();
+    parse(&first_example).unwrap();
 }
 
 #[test]

@@ -10,6 +10,8 @@ use pawl_lock::{Backend, Owner};
 use crate::engine::{BackendConfig, BackendOpener, OpenError};
 use secrets::PolicySecrets;
 
+pub use secrets::OptionalLogin;
+
 mod postgres;
 mod redis;
 mod redlock;
@@ -20,6 +22,8 @@ mod stores;
 pub struct BuiltinBackends {
     memory: MemoryStore,
     secrets: Option<SecretDir>,
+    /// The login from the URL of `--backend`.
+    url_login: OptionalLogin,
     identity: Owner,
     /// The limit on requests to the Kubernetes API server, which all policies share.
     budget: RequestBudget,
@@ -33,10 +37,17 @@ impl BuiltinBackends {
         Self {
             memory: MemoryStore::new(clock.clone()),
             secrets: secrets.map(SecretDir::new),
+            url_login: OptionalLogin::default(),
             identity,
             budget: RequestBudget::default(),
             clock: clock.clone(),
         }
+    }
+
+    /// Sets the login that a backend uses unless its policy refers to a Secret.
+    #[must_use]
+    pub fn with_url_login(self, url_login: OptionalLogin) -> Self {
+        Self { url_login, ..self }
     }
 }
 
@@ -50,7 +61,7 @@ impl fmt::Debug for BuiltinBackends {
 
 impl BackendOpener for BuiltinBackends {
     fn open(&self, config: &BackendConfig) -> Result<Arc<dyn Backend>, OpenError> {
-        let secrets = PolicySecrets::new(self.secrets.clone(), config);
+        let secrets = PolicySecrets::new(self.secrets.clone(), self.url_login.clone(), config);
         match config.spec.selected() {
             Some(SelectedBackend::Memory(_)) => Ok(Arc::new(self.memory.connect(&config.scope))),
             Some(SelectedBackend::Redis(redis)) => redis::open(redis, config, &secrets),

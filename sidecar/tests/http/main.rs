@@ -6,9 +6,11 @@
 #![allow(clippy::unwrap_used, clippy::panic, reason = "test code")]
 
 mod auth;
+mod backend_flag;
 mod body;
 mod capacity;
 mod debug_log;
+mod dev;
 mod examples;
 mod golden;
 mod idempotency;
@@ -19,9 +21,11 @@ mod openapi;
 mod owner_death;
 mod ownership;
 mod policy;
+mod private;
 mod process;
 mod protocol;
 mod raw;
+mod redis;
 mod secrets;
 mod sidecar;
 mod stream;

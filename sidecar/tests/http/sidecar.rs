@@ -25,6 +25,9 @@ lease: {ttl: 10s, maxTtl: 5m}
 keys: {allow: ['**']}
 ";
 
+/// The flags with which the system chooses the sidecar's ports.
+pub(crate) const FREE_PORTS: [&str; 4] = ["--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0"];
+
 /// A running sidecar, which is killed when this value is dropped.
 pub(crate) struct TestSidecar {
     pub(crate) process: Child,
@@ -71,13 +74,28 @@ impl TestSidecar {
             std::fs::write(directory.join(format!("{name}.yaml")), document).unwrap();
         }
 
-        let mut command = Command::new(env!("CARGO_BIN_EXE_pawl-sidecar"));
-        command.env_clear();
+        let mut command = sidecar_command();
         command.arg("--policies").arg(&directory);
-        command.args(["--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0"]);
-        command.env("PAWL_IDENTITY", "tester");
+        command.args(FREE_PORTS);
         configure(&mut command);
 
+        let sidecar = Self::spawn(command, temp_dir);
+        for _ in policies {
+            sidecar.wait_for_log("the backend is ready");
+        }
+        sidecar
+    }
+
+    /// Starts a sidecar without policy files, and waits until it listens. `configure` adds the
+    /// flags that define its policy.
+    pub(crate) fn start_without_files(configure: impl FnOnce(&mut Command)) -> Self {
+        let mut command = sidecar_command();
+        command.args(FREE_PORTS);
+        configure(&mut command);
+        Self::spawn(command, tempfile::tempdir().unwrap())
+    }
+
+    fn spawn(mut command: Command, temp_dir: tempfile::TempDir) -> Self {
         let mut process = command.stderr(Stdio::piped()).spawn().unwrap();
         let log = spawn_line_reader(process.stderr.take().unwrap());
         let mut sidecar = Self {
@@ -93,9 +111,6 @@ impl TestSidecar {
         sidecar.address = parse_address(api_line.split("http://").nth(1));
         let admin_line = sidecar.wait_for_log("admin server listening");
         sidecar.admin = parse_address(admin_line.split("address=").nth(1));
-        for _ in policies {
-            sidecar.wait_for_log("the backend is ready");
-        }
 
         sidecar
     }
@@ -111,6 +126,12 @@ impl TestSidecar {
                 return line;
             }
         }
+    }
+
+    /// Kills the process, and returns the log lines that have not been read yet.
+    pub(crate) fn kill_and_read_log(&mut self) -> Vec<String> {
+        self.process.kill().unwrap();
+        self.log.iter().collect()
     }
 
     /// Opens a new connection to the lock API.
@@ -165,6 +186,13 @@ impl TestSidecar {
     }
 }
 
+/// Returns a command that runs the sidecar without arguments, and without the test's environment.
+pub(crate) fn sidecar_command() -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_pawl-sidecar"));
+    command.env_clear().env("PAWL_IDENTITY", "tester");
+    command
+}
+
 /// Returns the policy directory of a command that [`TestSidecar::start_with`] has prepared.
 pub(crate) fn policy_dir_argument(command: &Command) -> PathBuf {
     // The arguments start with `--policies DIRECTORY`.
@@ -176,7 +204,9 @@ fn parse_address(text: Option<&str>) -> SocketAddr {
 }
 
 /// Reads `log` on a background thread, and forwards its lines to the returned channel.
-fn spawn_line_reader(log: impl std::io::Read + Send + 'static) -> mpsc::Receiver<String> {
+pub(crate) fn spawn_line_reader(
+    log: impl std::io::Read + Send + 'static,
+) -> mpsc::Receiver<String> {
     let (sender, receiver) = mpsc::channel();
     std::thread::spawn(move || {
         for line in BufReader::new(log).lines().map_while(Result::ok) {

@@ -20,6 +20,8 @@ const POD_MARKER_ENV: &str = "KUBERNETES_SERVICE_HOST";
 #[derive(Clone, Debug)]
 pub(super) struct PolicySecrets {
     dir: Option<SecretDir>,
+    /// The login from the URL of `--backend`.
+    url_login: OptionalLogin,
     config: Arc<BackendConfig>,
 }
 
@@ -48,15 +50,24 @@ pub(super) const SENTINEL_LOGIN_FILES: LoginFiles =
     (SecretFile::SentinelUsername, SecretFile::SentinelPassword);
 
 impl PolicySecrets {
-    pub(super) fn new(dir: Option<SecretDir>, config: &BackendConfig) -> Self {
+    pub(super) fn new(
+        dir: Option<SecretDir>,
+        url_login: OptionalLogin,
+        config: &BackendConfig,
+    ) -> Self {
         let config = Arc::new(config.clone());
-        Self { dir, config }
+        Self {
+            dir,
+            url_login,
+            config,
+        }
     }
 
     /// Returns a function that reads the policy's current credentials.
     ///
     /// `user` is the user name from the server's URL, which applies if neither the Secret nor the
-    /// reference to it has one. If the policy references no Secret, there is no password.
+    /// reference to it has one. If the policy references no Secret, the only password is
+    /// the one from the URL of `--backend`.
     pub(super) fn login_source(
         &self,
         files: LoginFiles,
@@ -68,7 +79,10 @@ impl PolicySecrets {
         let requires_username = secret_ref.is_some_and(|secret| secret.username_key.is_some());
         let (username_file, password_file) = files;
 
-        let mut fallback = OptionalLogin::default();
+        let mut fallback = match files {
+            LOGIN_FILES => self.url_login.clone(),
+            _ => OptionalLogin::default(),
+        };
         let named_user = secret_ref.and_then(|secret| secret.username.clone());
         fallback.username = named_user.or(user).or(fallback.username);
 

@@ -61,7 +61,7 @@ pub(super) fn from_status(server: &str, status: &Status) -> BackendError {
         Code::InvalidArgument if text.contains(NO_AUTH_TOKEN_MESSAGE) => error(
             ErrorCategory::Config,
             CallOutcome::NotApplied,
-            "needs a login: set credentialsSecretRef",
+            "needs a login: set credentialsSecretRef, or put it into the URL in PAWL_BACKEND",
         ),
         Code::InvalidArgument if text.contains("authentication failed") => error(
             ErrorCategory::Config,

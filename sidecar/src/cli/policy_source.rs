@@ -1,0 +1,237 @@
+//! The flags that say where the policies come from: a directory, a backend's URL, or `--dev`.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use pawl_crds::{
+    BackendKind, PolicyParseError,
+    names::{API_VERSION, KIND},
+};
+use pawl_kit::config::{ConfigError, SettingName};
+use serde_json::{Value, json};
+
+use super::{
+    backend_url::{BackendUrl, FORMATS},
+    check_directory,
+};
+use crate::{policy::InlinePolicy, private};
+
+const POLICIES: SettingName = SettingName::new("--policies", "PAWL_POLICIES");
+const BACKEND: SettingName = SettingName::new("--backend", "PAWL_BACKEND");
+const SET: SettingName = SettingName::new("--set", "PAWL_SET");
+const DEV: SettingName = SettingName::new("--dev", "PAWL_DEV");
+
+/// The name of a policy that is defined by flags, unless `--set metadata.name` gives another.
+const DEFAULT_POLICY_NAME: &str = "default";
+/// The maximum length of a field's path in `--set`, which bounds the depth of the document.
+const MAX_FIELD_LENGTH: usize = 128;
+
+/// The flags that select a [`PolicySource`].
+#[derive(Args)]
+pub(super) struct PolicySourceArgs {
+    /// Directory of policies, with one LockPolicy (YAML or JSON) per file; watched for changes
+    #[arg(
+        long,
+        env = "PAWL_POLICIES",
+        value_name = "DIR",
+        help_heading = "Policies"
+    )]
+    policies: Option<PathBuf>,
+    /// Serve one policy, named `default`, on this backend: memory, kubernetes, redis://…,
+    /// rediss://…, redlock:A,B,C, sentinel:NAME@A,B,C, cluster:A,B,C, postgres://…, etcd://A,B,C,
+    /// etcds://…, zookeeper://A,B,C, s3://…, gs://… or az://…. A URL with a password is accepted
+    /// only in the variable [env: PAWL_BACKEND]
+    // The variable is not left to clap, which does not tell it apart from an argument.
+    #[arg(
+        long,
+        value_name = "URL",
+        conflicts_with = "check",
+        help_heading = "Policies"
+    )]
+    backend: Option<String>,
+    /// With --backend or --dev: set a field of the policy, such as lease.ttl=30s, keys.prefix=shop
+    /// or metadata.name=jobs. Can be repeated; the variable takes one field per line
+    #[arg(
+        long,
+        env = "PAWL_SET",
+        value_name = "FIELD=VALUE",
+        value_delimiter = '\n',
+        hide_env_values = true,
+        help_heading = "Policies"
+    )]
+    set: Vec<String>,
+    /// For an application's tests, not for production: serve every policy name from memory, and
+    /// accept any --listen address and any Host
+    #[arg(
+        long,
+        env = "PAWL_DEV",
+        conflicts_with = "check",
+        help_heading = "Policies"
+    )]
+    dev: bool,
+    /// For a program that starts a sidecar of its own: read the backend's URL from standard input,
+    /// serve only a new Unix socket, print its address, and drain when standard input closes
+    #[arg(long, conflicts_with_all = ["check", "backend"], help_heading = "Policies")]
+    private: bool,
+}
+
+/// Where the sidecar's policies come from.
+#[derive(Clone, Debug)]
+pub enum PolicySource {
+    /// `--policies` or `--check`: the files in this directory.
+    Directory(PathBuf),
+    /// `--backend`: this one policy.
+    Backend(InlinePolicy),
+    /// `--private`: this one policy, served only to the parent process. See [`private`].
+    Private(InlinePolicy),
+    /// `--dev`: a copy of this policy for every name that a caller uses.
+    Dev(InlinePolicy),
+}
+
+impl PolicySourceArgs {
+    /// Validates the flags. With `--private`, this blocks until the parent has sent the URL.
+    pub(super) fn into_source(self) -> Result<PolicySource, ConfigError> {
+        let assignments: Vec<_> = self.set.iter().filter(|line| !line.is_empty()).collect();
+        let url = if self.private {
+            Some(private::read_backend_url().map_err(|error| {
+                let problem = format!("no URL could be read from standard input: {error}");
+                ConfigError::new(BACKEND, problem, "write it on one line")
+            })?)
+        } else {
+            let variable = || {
+                std::env::var(BACKEND.env)
+                    .ok()
+                    .filter(|url| !url.is_empty())
+            };
+            self.backend.clone().or_else(variable)
+        };
+
+        let conflict = |setting, other: SettingName| {
+            let problem = format!("it cannot be combined with {other}");
+            Err(ConfigError::new(setting, problem, "remove one of them"))
+        };
+        match (self.policies, url, self.dev) {
+            (Some(_), None, false) if !assignments.is_empty() => conflict(SET, POLICIES),
+            (Some(dir), None, false) => check_directory(POLICIES, dir).map(PolicySource::Directory),
+            (None, Some(url), false) if self.private => {
+                private_policy(&url, &assignments).map(PolicySource::Private)
+            }
+            (None, Some(url), false) => {
+                let url = parse_url(&url)?;
+                if self.backend.is_some() && url.login.password.is_some() {
+                    let problem = "the argument contains a password, which other users can read";
+                    let remedy = "put the URL into the environment variable PAWL_BACKEND instead";
+                    return Err(ConfigError::new(BACKEND, problem, remedy));
+                }
+                build_policy(url, &assignments).map(PolicySource::Backend)
+            }
+            (None, None, true) => dev_policy(&assignments).map(PolicySource::Dev),
+            (None, None, false) => {
+                let remedy = "give --policies DIR, --backend URL or --dev";
+                Err(ConfigError::new(POLICIES, "there is no policy", remedy))
+            }
+            (Some(_), Some(_), _) => conflict(BACKEND, POLICIES),
+            (Some(_), None, true) => conflict(DEV, POLICIES),
+            (None, Some(_), true) => conflict(DEV, BACKEND),
+        }
+    }
+}
+
+fn private_policy(url: &str, assignments: &[&String]) -> Result<InlinePolicy, ConfigError> {
+    let policy = build_policy(parse_url(url)?, assignments)?;
+    if policy.is_in_memory() {
+        let problem = "locks in the memory of a private sidecar would exclude nobody";
+        return Err(ConfigError::new(BACKEND, problem, "name a server"));
+    }
+    Ok(policy)
+}
+
+fn dev_policy(assignments: &[&String]) -> Result<InlinePolicy, ConfigError> {
+    let policy = build_policy(parse_url("memory")?, assignments)?;
+    // Anybody may be able to reach this sidecar, so it must give no access to a real backend.
+    if !policy.is_in_memory() {
+        let problem = "--dev keeps its locks in memory";
+        return Err(ConfigError::new(SET, problem, "do not set backend"));
+    }
+    Ok(policy)
+}
+
+fn parse_url(url: &str) -> Result<BackendUrl, ConfigError> {
+    BackendUrl::parse(url)
+        .map_err(|error| ConfigError::new(BACKEND, error.to_string(), format!("write {FORMATS}")))
+}
+
+/// Builds the document that a policy file would contain, and validates it like one.
+fn build_policy(url: BackendUrl, assignments: &[&String]) -> Result<InlinePolicy, ConfigError> {
+    let kind = url.kind;
+    let mut document = json!({
+        "apiVersion": API_VERSION,
+        "kind": KIND,
+        "metadata": {"name": DEFAULT_POLICY_NAME},
+        "spec": {"backend": {kind.as_str(): url.spec}},
+    });
+    if kind == BackendKind::Redlock {
+        document["spec"]["acquire"] = json!({"order": "Any"});
+    }
+
+    for (field, value) in &url.fields {
+        set_field(
+            &mut document,
+            &format!("backend.{kind}.{field}"),
+            value,
+            BACKEND,
+        )?;
+    }
+    for assignment in assignments {
+        let (field, value) = assignment.split_once('=').unwrap_or_default();
+        set_field(&mut document, field, value, SET)?;
+    }
+
+    let refusal = |setting, error: &dyn std::error::Error| {
+        ConfigError::new(
+            setting,
+            error.to_string(),
+            "docs/policy.md lists the fields",
+        )
+    };
+    let policy = pawl_crds::validate(&document).map_err(|violations| {
+        let mut paths = violations.iter().map(|violation| &violation.path);
+        let is_about_url = paths.all(|path| path.starts_with("spec.backend"));
+        let setting = if is_about_url { BACKEND } else { SET };
+        refusal(setting, &PolicyParseError::Invalid(violations))
+    })?;
+    InlinePolicy::try_new(policy, url.login).map_err(|error| refusal(SET, &error))
+}
+
+/// Sets a field of the document. Its path is relative to `spec`, unless it starts with `spec` or
+/// `metadata`.
+fn set_field(
+    document: &mut Value,
+    field: &str,
+    value: &str,
+    setting: SettingName,
+) -> Result<(), ConfigError> {
+    // The validator quotes unknown fields, so keep anything that may be a password away from it.
+    let is_name = |name: &str| {
+        !name.is_empty()
+            && name
+                .chars()
+                .all(|char| char.is_ascii_alphanumeric() || char == '-')
+    };
+    if field.len() > MAX_FIELD_LENGTH || !field.split('.').all(is_name) {
+        let remedy = "write FIELD=VALUE, such as lease.ttl=30s";
+        return Err(ConfigError::new(
+            setting,
+            "a field has no valid name",
+            remedy,
+        ));
+    }
+
+    let is_absolute = field.starts_with("spec.") || field.starts_with("metadata.");
+    let prefix = if is_absolute { "" } else { "spec." };
+    pawl_crds::set_field(document, &format!("{prefix}{field}"), value);
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,74 @@
+//! A policy that is defined by flags instead of a file. It never changes while the sidecar runs.
+
+use std::fmt;
+
+use pawl_crds::LockPolicy;
+
+use super::{
+    OptionalLogin,
+    settings::{SettingsError, settings},
+};
+use crate::engine::{PolicyOrigin, PolicySettings};
+
+/// A valid policy, and the login from its backend's URL. The login exists only in memory
+/// (invariant: Confined secrets).
+#[derive(Clone, Debug)]
+pub struct InlinePolicy {
+    policy: Box<LockPolicy>,
+    settings: Box<PolicySettings>,
+    login: OptionalLogin,
+}
+
+impl InlinePolicy {
+    /// Wraps a policy that has passed validation.
+    ///
+    /// # Errors
+    /// Fails if the policy cannot be converted to the engine's settings.
+    pub fn try_new(policy: LockPolicy, login: OptionalLogin) -> Result<Self, SettingsError> {
+        Ok(Self {
+            settings: Box::new(settings(&policy, PolicyOrigin::default())?),
+            policy: Box::new(policy),
+            login,
+        })
+    }
+
+    /// Returns the policy, converted for the engine.
+    pub fn settings(&self) -> &PolicySettings {
+        &self.settings
+    }
+
+    /// Returns the settings of the same policy under another name, or `None` if that is invalid.
+    pub fn settings_with_name(&self, name: &str) -> Option<PolicySettings> {
+        let mut policy = self.policy.clone();
+        policy.metadata.name = Some(name.to_owned());
+        settings(&policy, PolicyOrigin::default()).ok()
+    }
+
+    /// Returns the user name and the password that the URL contained.
+    pub const fn login(&self) -> &OptionalLogin {
+        &self.login
+    }
+
+    /// Returns whether the locks are stored in the sidecar's own memory.
+    pub fn is_in_memory(&self) -> bool {
+        self.policy.spec.backend.memory.is_some()
+    }
+}
+
+/// Describes where the locks are stored. Sidecars exclude each other only if they agree on this.
+impl fmt::Display for InlinePolicy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(backend) = self.policy.spec.backend.selected() {
+            write!(f, "{backend}, ")?;
+        }
+
+        match self.policy.spec.keys.prefix.as_str() {
+            "" => write!(
+                f,
+                "policy {}/{}",
+                self.settings.namespace, self.settings.name
+            ),
+            prefix => write!(f, "keys.prefix {prefix}"),
+        }
+    }
+}
