@@ -8,7 +8,7 @@ use clap::{Args, ValueEnum};
 
 use crate::error::{CommandError, usage_error};
 use crate::pawl::{AcquireOptions, PawlClient};
-use crate::sidecar::{PolicyConfig, SidecarGroup, backend::BackendConfig};
+use crate::sidecar::{PolicyConfig, SidecarGroup, backend::BackendUrl};
 use crate::units::{parse_bool, parse_duration};
 
 const DEFAULT_SIDECAR_URL: &str = "http://127.0.0.1:4600";
@@ -155,8 +155,8 @@ impl LockOptions {
 
     /// Starts a sidecar that stores its locks at `REDIS_URL`.
     async fn start_sidecar(&self, owner: &str) -> Result<SidecarGroup, CommandError> {
-        let backend = BackendConfig::from_redis_url(&self.redis_url);
-        let is_redlock = backend.kind == "redlock";
+        let backend = BackendUrl::from_redis_url(&self.redis_url);
+        let is_redlock = backend.kind() == "redlock";
         let ttl = if is_redlock { REDLOCK_TTL } else { DEFAULT_TTL };
         let policy = PolicyConfig {
             name: match self.policy.as_str() {

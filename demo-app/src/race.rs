@@ -20,7 +20,7 @@ pub use options::RaceOptions;
 
 use crate::bank::mode::LockMode;
 use crate::error::{CommandError, command_error};
-use crate::sidecar::backend::BackendConfig;
+use crate::sidecar::backend::BackendUrl;
 use banks::ReplicaGroup;
 use environment::RaceEnvironment;
 use report::RaceReport;
@@ -35,7 +35,7 @@ const MAX_UNLOCKED_ATTEMPTS: u32 = 4;
 /// Runs the race and reports its results. Fails if money is lost under a lock, or if none is lost
 /// without one.
 pub async fn run(options: &RaceOptions, stop: &CancellationToken) -> Result<(), CommandError> {
-    let backend = BackendConfig::parse(&options.backend)?;
+    let backend = BackendUrl::new(&options.backend);
     let page_address = options.serve.map(serve::check_address).transpose()?;
 
     let env = run_until_stopped(stop, RaceEnvironment::start(options, &backend)).await?;

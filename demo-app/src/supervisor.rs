@@ -29,6 +29,8 @@ const READY_TIMEOUT: Duration = Duration::from_secs(20);
 const STOP_TIMEOUT: Duration = Duration::from_secs(12);
 /// The delay before a restart. It prevents a busy loop if a child keeps exiting immediately.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
+/// The exit code of a child that refuses its configuration, which comes from the user's options.
+const EX_USAGE: i32 = 64;
 /// How many lines of a child's log an error message quotes.
 const LOG_TAIL_LINES: usize = 6;
 /// Prefixes of the environment variables that configure banks and sidecars. Children do not inherit
@@ -73,7 +75,12 @@ impl ProcessSupervisor {
                 let name = &program.name;
                 let tail = program.log_tail();
                 let message = format!("{name} did not start: {reason}\n{tail}");
-                return Err(CommandError::Failed(message));
+                return Err(match child.try_wait() {
+                    Ok(Some(status)) if status.code() == Some(EX_USAGE) => {
+                        CommandError::Usage(message)
+                    }
+                    _ => CommandError::Failed(message),
+                });
             }
 
             let stop = supervisor.stop.clone();

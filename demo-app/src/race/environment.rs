@@ -7,7 +7,7 @@ use super::RaceOptions;
 use crate::clock::{self, BootInstant};
 use crate::error::{CommandError, command_error};
 use crate::pawl::{AcquireOptions, PawlClient};
-use crate::sidecar::{PolicyConfig, SidecarGroup, backend::BackendConfig, scratch_dir::ScratchDir};
+use crate::sidecar::{PolicyConfig, SidecarGroup, backend::BackendUrl, scratch_dir::ScratchDir};
 
 /// The name of the policy that the banks use.
 pub(super) const POLICY_NAME: &str = "accounts";
@@ -40,7 +40,7 @@ impl<'a> RaceEnvironment<'a> {
     /// Prepares the directories and starts the sidecars.
     pub(super) async fn start(
         options: &'a RaceOptions,
-        backend: &BackendConfig,
+        backend: &BackendUrl,
     ) -> Result<Self, CommandError> {
         let started_at = clock::now();
         let name = format!("race-{:x}", clock::wall_ms());
@@ -60,7 +60,7 @@ impl<'a> RaceEnvironment<'a> {
             max_ttl: LEASE_TTL,
             max_wait: Duration::from_mins(2),
         };
-        let sidecar_count = match backend.kind {
+        let sidecar_count = match backend.kind() {
             "memory" => 1,
             _ => options.replicas,
         };
@@ -71,7 +71,7 @@ impl<'a> RaceEnvironment<'a> {
 
         Ok(Self {
             options,
-            backend: backend.kind,
+            backend: backend.kind(),
             name,
             started_at,
             sidecars,

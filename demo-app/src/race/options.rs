@@ -21,7 +21,7 @@ EXAMPLES
 
 Prints a table, and writes race.json, race.svg and the children's logs into --out.
 Exits 1 when a lock mode lost an update, and also when the unlocked mode did not lose one.
---backend becomes a policy file; a password in it goes into a file that only the sidecars read.
+--backend is passed on to the sidecars. Put a URL with a password into the variable BACKEND.
 docs/demos.md shows crashes, late writes, queues and a Redlock that loses nodes.")]
 pub struct RaceOptions {
     /// Where locks are stored: memory, redis://…, redlock:A,B,C, sentinel:NAME@A,B,C,

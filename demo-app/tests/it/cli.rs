@@ -2,7 +2,7 @@
 
 use std::net::TcpListener;
 
-use crate::support::{demo_command, run_to_completion, sidecar_program, write_script};
+use crate::support::{demo_command, run_to_completion, write_script};
 
 /// Runs `pawl-demo`, and returns its exit code, stdout and stderr.
 async fn run_demo(arguments: &[&str]) -> (i32, String, String) {
@@ -83,7 +83,7 @@ async fn invalid_usage_exits_with_64_and_says_why() {
         ),
         (
             &["bank", "--use-redis-lock", "--redis-url", "a:1,b:1"],
-            "REDIS_URL: the sidecar refuses",
+            "spec.backend.redlock.nodes",
         ),
         (
             &["bank", "--use-redis-lock", "--sidecar-bin", "/nowhere"],
@@ -100,7 +100,7 @@ async fn invalid_usage_exits_with_64_and_says_why() {
         ),
         (
             &["race", "--out", out, "--backend", "mysql://u:hidden@h"],
-            "--backend: write memory, redis://",
+            "not the URL of a backend; write memory",
         ),
         (
             &[
@@ -120,7 +120,7 @@ async fn invalid_usage_exits_with_64_and_says_why() {
                 "--backend",
                 "postgres://h/db?password=hidden",
             ],
-            "spec.backend.postgres.url",
+            "spec.backend.postgres.password",
         ),
         (
             &[
@@ -145,35 +145,6 @@ async fn invalid_usage_exits_with_64_and_says_why() {
             "{arguments:?}: {expected} is missing in\n{err}"
         );
         assert!(!err.contains("hidden"), "{err}");
-    }
-}
-
-/// The demo translates `--backend` into a policy without validating it, so only the sidecar can
-/// confirm that the policy is valid.
-#[tokio::test]
-async fn the_sidecar_accepts_every_backend_url_format() {
-    let dir = tempfile::tempdir().unwrap();
-    let out = dir.path().to_str().unwrap();
-    let real = sidecar_program().display().to_string();
-    // The wrapper validates policies with the real sidecar but never serves them, so the race fails
-    // before it needs a backend server.
-    let only_checks = format!("[ \"$1\" = --check ] && exec '{real}' \"$@\"");
-    let only_checks = write_script(dir.path(), &only_checks);
-
-    for backend in [
-        "redis://h",
-        "rediss://ann:secret@[::1]:7000/3",
-        "redlock:a,redis://:secret@b/0,c:7000",
-        "sentinel:main@a,b:5000",
-        "cluster:a,[::1]",
-        "postgres://ann@h/app",
-        "postgresql://ann:secret@h:6432/app?mode=row",
-        "etcd://ann:secret@a,b:1/",
-        "zookeeper://a,b:1/locks",
-    ] {
-        let arguments = ["race", "--out", out, "--sidecar-bin", &only_checks];
-        let (_, _, err) = run_demo(&[&arguments[..], &["--backend", backend]].concat()).await;
-        assert!(err.contains("sidecar 1 did not start"), "{backend}: {err}");
     }
 }
 
@@ -218,8 +189,7 @@ async fn a_port_in_use_is_reported_as_such() {
 #[tokio::test]
 async fn a_sidecar_that_exits_is_reported_with_the_tail_of_its_log() {
     let dir = tempfile::tempdir().unwrap();
-    let broken =
-        "[ \"$1\" = --check ] && exit; echo 'policy accounts: no such backend' >&2; exit 64";
+    let broken = "echo 'policy accounts: no such backend' >&2; exit 3";
     let broken = write_script(dir.path(), broken);
     let out = dir.path().join("out");
 
@@ -234,7 +204,7 @@ async fn a_sidecar_that_exits_is_reported_with_the_tail_of_its_log() {
 
     assert_eq!(code, 1);
     for expected in [
-        "sidecar 1 did not start: it ended: exit status: 64",
+        "sidecar 1 did not start: it ended: exit status: 3",
         "policy accounts: no such backend",
         "sidecar-1.log",
     ] {

@@ -11,8 +11,8 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::support::{
-    ChildGuard, MEMORY_POLICY, demo_command, free_port, run_to_completion, sidecar_program,
-    wait_until, write_script,
+    ChildGuard, demo_command, free_port, run_to_completion, sidecar_program, wait_until,
+    write_script,
 };
 
 /// Builds a `pawl-demo race` command that writes its results to `out`.
@@ -121,10 +121,10 @@ fn field_names(value: &serde_json::Value) -> BTreeSet<String> {
 #[tokio::test]
 async fn a_broken_lock_fails_the_race_and_the_output_names_the_mode() {
     let dir = tempfile::tempdir().unwrap();
-    // The race starts a sidecar for each replica. This wrapper replaces the policy, so that each
+    // The race starts a sidecar for each replica. This wrapper replaces the backend, so that each
     // sidecar keeps its locks in its own memory and excludes nobody else.
     let text = format!(
-        "[ \"$1\" = --check ] && echo '{MEMORY_POLICY}' > \"$2/policy.json\"; exec '{}' \"$@\"",
+        "PAWL_BACKEND=memory exec '{}' \"$@\"",
         sidecar_program().display()
     );
     let sidecar = write_script(dir.path(), &text);

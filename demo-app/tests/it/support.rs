@@ -82,7 +82,7 @@ impl Drop for ChildGuard {
 }
 
 /// A policy named `accounts` that uses the `memory` backend.
-pub(crate) const MEMORY_POLICY: &str = r#"{"apiVersion": "pawl.dev/v1alpha1", "kind": "LockPolicy", "metadata": {"name": "accounts"},
+const MEMORY_POLICY: &str = r#"{"apiVersion": "pawl.dev/v1alpha1", "kind": "LockPolicy", "metadata": {"name": "accounts"},
     "spec": {"backend": {"memory": {}}, "lease": {"maxTtl": "1m"}, "acquire": {"maxWait": "1m"}}}"#;
 
 /// Returns the path of `pawl-sidecar`, which must have been built next to `pawl-demo`.
