@@ -158,14 +158,37 @@ spec:
                   bucket:
                     description: 'A bucket in S3, Google Cloud Storage or Azure, so there is no server to run. Class Safe. Suited to coarse-grained locks: it requires a lease.ttl of at least 5s, and waiters poll.'
                     properties:
+                      checksum:
+                        description: Checksum to send with each write, for an S3 bucket that demands one, as those with Object Lock do. If unset, none is sent, because some servers refuse it.
+                        enum:
+                        - SHA256
+                        type: string
                       credentialsSecretRef:
-                        description: Secret with the keys username and password. They contain the access key ID and the secret key for S3, the service account and its JSON key for Google, or the storage account and its key for Azure. Reloaded when it changes. If unset, the pod's own identity is used.
+                        description: Secret with a user name and a password. These are the access key ID and the secret key for S3, the service account and its JSON key for Google, or the storage account and its key for Azure. Reloaded when it changes. If unset, the pod's own identity is used.
                         properties:
                           name:
-                            description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes the name is ignored, and the sidecar reads the files in its secrets directory instead.
+                            description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the files username and password in its secrets directory instead.
                             maxLength: 253
                             minLength: 1
                             pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
+                            type: string
+                          passwordKey:
+                            default: password
+                            description: Key of the Secret that contains the password, such as redis-password. 1 to 253 characters. Default password.
+                            maxLength: 253
+                            minLength: 1
+                            pattern: ^[A-Za-z0-9._-]+$
+                            type: string
+                          username:
+                            description: User name to log in with if the Secret has none. For Redis and Postgres, it may stand in the URL instead. 1 to 253 characters.
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                          usernameKey:
+                            description: Key of the Secret that contains the user name, and that must then exist. 1 to 253 characters. If unset, the key username is used if the Secret has it.
+                            maxLength: 253
+                            minLength: 1
+                            pattern: ^[A-Za-z0-9._-]+$
                             type: string
                         required:
                         - name
@@ -175,20 +198,41 @@ spec:
                         maxLength: 512
                         minLength: 1
                         type: string
+                      kmsKeyId:
+                        description: ID, alias or ARN of the key for a serverSideEncryption that starts with aws:kms. 1 to 512 characters. If unset, S3 uses the key that AWS manages.
+                        maxLength: 512
+                        minLength: 1
+                        pattern: ^[A-Za-z0-9:/._-]+$
+                        type: string
                       region:
                         description: Region of an S3 bucket. 1 to 63 characters. If unset, the region of the pod's identity is used, or else us-east-1.
                         maxLength: 63
                         minLength: 1
                         pattern: ^[A-Za-z0-9_-]+$
                         type: string
+                      serverSideEncryption:
+                        description: The header x-amz-server-side-encryption of each write, for an S3 bucket whose policy demands it. If unset, the bucket's default encryption applies.
+                        enum:
+                        - AES256
+                        - aws:kms
+                        - aws:kms:dsse
+                        maxLength: 16
+                        type: string
                       tls:
                         description: TLS settings for the server. If unset, an https:// server is verified against the default certificate authorities.
                         properties:
                           caSecretRef:
-                            description: 'Secret whose key ca.crt contains the trusted certificate authorities (one or more PEM certificates). Reloaded when it changes. If unset, the default authorities are used: the system''s, or the public web''s if the system has none.'
+                            description: 'Secret that contains the trusted certificate authorities (one or more PEM certificates). Reloaded when it changes. If unset, the default authorities are used: the system''s, or the public web''s if the system has none.'
                             properties:
+                              key:
+                                default: ca.crt
+                                description: Key of the Secret that contains the certificates. 1 to 253 characters. Default ca.crt.
+                                maxLength: 253
+                                minLength: 1
+                                pattern: ^[A-Za-z0-9._-]+$
+                                type: string
                               name:
-                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes the name is ignored, and the sidecar reads the files in its secrets directory instead.
+                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the file ca.crt in its secrets directory instead.
                                 maxLength: 253
                                 minLength: 1
                                 pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -200,7 +244,7 @@ spec:
                             description: Secret whose keys tls.crt and tls.key contain the client certificate and its private key (PEM). Reloaded when it changes. If unset, no client certificate is presented.
                             properties:
                               name:
-                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes the name is ignored, and the sidecar reads the files in its secrets directory instead.
+                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the files tls.crt and tls.key in its secrets directory instead.
                                 maxLength: 253
                                 minLength: 1
                                 pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -227,7 +271,7 @@ spec:
                     - fieldPath: .endpoint
                       message: must be http://host:port or https://host:port
                       reason: FieldValueInvalid
-                      rule: '!has(self.endpoint) || self.endpoint.matches(''^https?://(((25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])[.]){3}(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])|([A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?[.])*[A-Za-z]([A-Za-z0-9_-]*[A-Za-z0-9])?|\\[[0-9A-Fa-f:]{2,39}\\])(:([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5]))?(/[A-Za-z0-9_-]+)*$'')'
+                      rule: '!has(self.endpoint) || self.endpoint.matches(''^https?://(((25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])[.]){3}(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])|([A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?[.])*[A-Za-z]([A-Za-z0-9_-]*[A-Za-z0-9])?[.]?|\\[[0-9A-Fa-f:]{2,39}\\])(:([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5]))?(/[A-Za-z0-9_-]+)*$'')'
                     - fieldPath: .endpoint
                       message: 'must not contain a password: put it into the Secret named by credentialsSecretRef'
                       reason: FieldValueForbidden
@@ -248,17 +292,47 @@ spec:
                       message: needs an https:// endpoint
                       reason: FieldValueForbidden
                       rule: '!has(self.tls) || !has(self.endpoint) || self.endpoint.startsWith(''https://'')'
+                    - fieldPath: .serverSideEncryption
+                      message: needs an s3:// URL
+                      reason: FieldValueForbidden
+                      rule: '!has(self.serverSideEncryption) || self.url.startsWith(''s3://'')'
+                    - fieldPath: .checksum
+                      message: needs an s3:// URL
+                      reason: FieldValueForbidden
+                      rule: '!has(self.checksum) || self.url.startsWith(''s3://'')'
+                    - fieldPath: .kmsKeyId
+                      message: 'needs serverSideEncryption: aws:kms or aws:kms:dsse'
+                      reason: FieldValueForbidden
+                      rule: '!has(self.kmsKeyId) || !(!has(self.serverSideEncryption) || self.serverSideEncryption == ''AES256'')'
                   etcd:
                     description: etcd 3.4 or newer. Class Safe. Requires a lease.ttl of at least 1s, because each renewal waits until a majority of the members has written it to disk.
                     properties:
                       credentialsSecretRef:
-                        description: Secret with the keys username and password, used to authenticate. Reloaded when it changes. If unset, the sidecar does not authenticate.
+                        description: Secret with the user name and the password to authenticate with. Reloaded when it changes. If unset, the sidecar does not authenticate.
                         properties:
                           name:
-                            description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes the name is ignored, and the sidecar reads the files in its secrets directory instead.
+                            description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the files username and password in its secrets directory instead.
                             maxLength: 253
                             minLength: 1
                             pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
+                            type: string
+                          passwordKey:
+                            default: password
+                            description: Key of the Secret that contains the password, such as redis-password. 1 to 253 characters. Default password.
+                            maxLength: 253
+                            minLength: 1
+                            pattern: ^[A-Za-z0-9._-]+$
+                            type: string
+                          username:
+                            description: User name to log in with if the Secret has none. For Redis and Postgres, it may stand in the URL instead. 1 to 253 characters.
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                          usernameKey:
+                            description: Key of the Secret that contains the user name, and that must then exist. 1 to 253 characters. If unset, the key username is used if the Secret has it.
+                            maxLength: 253
+                            minLength: 1
+                            pattern: ^[A-Za-z0-9._-]+$
                             type: string
                         required:
                         - name
@@ -277,10 +351,17 @@ spec:
                         description: TLS settings for the members. Requires https:// endpoints. If unset, https:// endpoints are verified against the default certificate authorities.
                         properties:
                           caSecretRef:
-                            description: 'Secret whose key ca.crt contains the trusted certificate authorities (one or more PEM certificates). Reloaded when it changes. If unset, the default authorities are used: the system''s, or the public web''s if the system has none.'
+                            description: 'Secret that contains the trusted certificate authorities (one or more PEM certificates). Reloaded when it changes. If unset, the default authorities are used: the system''s, or the public web''s if the system has none.'
                             properties:
+                              key:
+                                default: ca.crt
+                                description: Key of the Secret that contains the certificates. 1 to 253 characters. Default ca.crt.
+                                maxLength: 253
+                                minLength: 1
+                                pattern: ^[A-Za-z0-9._-]+$
+                                type: string
                               name:
-                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes the name is ignored, and the sidecar reads the files in its secrets directory instead.
+                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the file ca.crt in its secrets directory instead.
                                 maxLength: 253
                                 minLength: 1
                                 pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -292,7 +373,7 @@ spec:
                             description: Secret whose keys tls.crt and tls.key contain the client certificate and its private key (PEM). Reloaded when it changes. If unset, no client certificate is presented.
                             properties:
                               name:
-                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes the name is ignored, and the sidecar reads the files in its secrets directory instead.
+                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the files tls.crt and tls.key in its secrets directory instead.
                                 maxLength: 253
                                 minLength: 1
                                 pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -312,9 +393,9 @@ spec:
                     type: object
                     x-kubernetes-validations:
                     - fieldPath: .endpoints
-                      message: must be http://host:port or https://host:port each
+                      message: must be http://host:port or https://host:port each; a user name goes into credentialsSecretRef.username
                       reason: FieldValueInvalid
-                      rule: self.endpoints.all(x, x.matches('^https?://(((25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])[.]){3}(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])|([A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?[.])*[A-Za-z]([A-Za-z0-9_-]*[A-Za-z0-9])?|\\[[0-9A-Fa-f:]{2,39}\\])(:([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5]))?$'))
+                      rule: self.endpoints.all(x, x.matches('^https?://(((25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])[.]){3}(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])|([A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?[.])*[A-Za-z]([A-Za-z0-9_-]*[A-Za-z0-9])?[.]?|\\[[0-9A-Fa-f:]{2,39}\\])(:([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5]))?$'))
                     - fieldPath: .endpoints
                       message: 'must not contain a password: put it into the Secret named by credentialsSecretRef'
                       reason: FieldValueForbidden
@@ -337,13 +418,31 @@ spec:
                     description: A PostgreSQL database. Class Safe.
                     properties:
                       credentialsSecretRef:
-                        description: Secret with the keys username (optional) and password, used to authenticate. Its user name takes precedence over the one in the URL. Reloaded when it changes. If unset, no password is sent.
+                        description: Secret with the password to authenticate with. If it has a user name too, that takes precedence over the one in the URL. Reloaded when it changes. If unset, no password is sent.
                         properties:
                           name:
-                            description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes the name is ignored, and the sidecar reads the files in its secrets directory instead.
+                            description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the files username and password in its secrets directory instead.
                             maxLength: 253
                             minLength: 1
                             pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
+                            type: string
+                          passwordKey:
+                            default: password
+                            description: Key of the Secret that contains the password, such as redis-password. 1 to 253 characters. Default password.
+                            maxLength: 253
+                            minLength: 1
+                            pattern: ^[A-Za-z0-9._-]+$
+                            type: string
+                          username:
+                            description: User name to log in with if the Secret has none. For Redis and Postgres, it may stand in the URL instead. 1 to 253 characters.
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                          usernameKey:
+                            description: Key of the Secret that contains the user name, and that must then exist. 1 to 253 characters. If unset, the key username is used if the Secret has it.
+                            maxLength: 253
+                            minLength: 1
+                            pattern: ^[A-Za-z0-9._-]+$
                             type: string
                         required:
                         - name
@@ -363,13 +462,20 @@ spec:
                         pattern: ^[a-z_][a-z0-9_]*$
                         type: string
                       tls:
-                        description: TLS settings for the server, whose certificate and name are both verified. Not allowed with a Unix socket. If unset, the connection is not encrypted.
+                        description: TLS settings for the server, whose certificate and name are both verified. Not allowed with a Unix socket. If unset, the connection is encrypted only if the URL's sslmode says so.
                         properties:
                           caSecretRef:
-                            description: 'Secret whose key ca.crt contains the trusted certificate authorities (one or more PEM certificates). Reloaded when it changes. If unset, the default authorities are used: the system''s, or the public web''s if the system has none.'
+                            description: 'Secret that contains the trusted certificate authorities (one or more PEM certificates). Reloaded when it changes. If unset, the default authorities are used: the system''s, or the public web''s if the system has none.'
                             properties:
+                              key:
+                                default: ca.crt
+                                description: Key of the Secret that contains the certificates. 1 to 253 characters. Default ca.crt.
+                                maxLength: 253
+                                minLength: 1
+                                pattern: ^[A-Za-z0-9._-]+$
+                                type: string
                               name:
-                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes the name is ignored, and the sidecar reads the files in its secrets directory instead.
+                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the file ca.crt in its secrets directory instead.
                                 maxLength: 253
                                 minLength: 1
                                 pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -381,7 +487,7 @@ spec:
                             description: Secret whose keys tls.crt and tls.key contain the client certificate and its private key (PEM). Reloaded when it changes. If unset, no client certificate is presented.
                             properties:
                               name:
-                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes the name is ignored, and the sidecar reads the files in its secrets directory instead.
+                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the files tls.crt and tls.key in its secrets directory instead.
                                 maxLength: 253
                                 minLength: 1
                                 pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -397,7 +503,7 @@ spec:
                             type: string
                         type: object
                       url:
-                        description: 'The server and database: postgres://host:port/database. The port defaults to 5432. The URL may contain a user name, but no password: put that in the Secret. It may list up to 8 servers of one cluster, as in postgres://a:5432,b:5432/database. The sidecar then uses the primary, and refuses servers that do not form one cluster. For a Unix socket on the sidecar''s machine, use postgres:///database?host=/run/postgresql. Other parameters are not allowed. Up to 512 characters.'
+                        description: 'The server and database: postgres://host:port/database. The port defaults to 5432. The URL may contain a user name, but no password: put that in the Secret. It may list up to 8 servers of one cluster, as in postgres://a:5432,b:5432/database. The sidecar then uses the primary, and refuses servers that do not form one cluster. ?sslmode=require, verify-ca and verify-full all enable TLS and verify the server''s certificate and name, and ?sslmode=disable changes nothing. For a Unix socket on the sidecar''s machine, use postgres:///database?host=/run/postgresql. Other parameters are not allowed. Up to 512 characters.'
                         maxLength: 512
                         minLength: 1
                         type: string
@@ -406,9 +512,9 @@ spec:
                     type: object
                     x-kubernetes-validations:
                     - fieldPath: .url
-                      message: must be postgres://host:port/database, with up to 8 servers host:port,host:port and without parameters, or postgres:///database?host=/directory for a Unix socket
+                      message: must be postgres://host:port/database, with up to 8 servers host:port,host:port and without parameters other than ?sslmode=require (or verify-ca, verify-full, disable), or postgres:///database?host=/directory for a Unix socket
                       reason: FieldValueInvalid
-                      rule: self.url.matches('^postgres(ql)?://([^/?#@ ]*@)?(((25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])[.]){3}(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])|([A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?[.])*[A-Za-z]([A-Za-z0-9_-]*[A-Za-z0-9])?|\\[[0-9A-Fa-f:]{2,39}\\])(:([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5]))?(,(((25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])[.]){3}(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])|([A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?[.])*[A-Za-z]([A-Za-z0-9_-]*[A-Za-z0-9])?|\\[[0-9A-Fa-f:]{2,39}\\])(:([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5]))?){0,7}/[A-Za-z0-9_-]{1,63}$|^postgres(ql)?://([^/?#@ ]*@)?/[A-Za-z0-9_-]{1,63}[?]host=/[A-Za-z0-9_./-]{1,90}(&port=[1-9][0-9]{0,4})?$')
+                      rule: self.url.matches('^postgres(ql)?://([^/?#@ ]*@)?(((25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])[.]){3}(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])|([A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?[.])*[A-Za-z]([A-Za-z0-9_-]*[A-Za-z0-9])?[.]?|\\[[0-9A-Fa-f:]{2,39}\\])(:([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5]))?(,(((25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])[.]){3}(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])|([A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?[.])*[A-Za-z]([A-Za-z0-9_-]*[A-Za-z0-9])?[.]?|\\[[0-9A-Fa-f:]{2,39}\\])(:([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5]))?){0,7}/[A-Za-z0-9_-]{1,63}([?]sslmode=(disable|require|verify-ca|verify-full))?$|^postgres(ql)?://([^/?#@ ]*@)?/[A-Za-z0-9_-]{1,63}[?]host=/[A-Za-z0-9_./-]{1,90}(&port=[1-9][0-9]{0,4})?$')
                     - fieldPath: .url
                       message: 'must not contain a password: put it into the Secret named by credentialsSecretRef'
                       reason: FieldValueForbidden
@@ -421,6 +527,10 @@ spec:
                       message: must be absent with a Unix socket, which has no TLS and does not leave the machine
                       reason: FieldValueForbidden
                       rule: '!has(self.tls) || !self.url.contains(''?host=/'')'
+                    - fieldPath: .tls
+                      message: 'contradicts sslmode=disable in the URL: remove one of them'
+                      reason: FieldValueForbidden
+                      rule: '!has(self.tls) || !self.url.contains(''?sslmode=disable'')'
                     - fieldPath: .schema
                       message: must not start with pg_, which PostgreSQL keeps for itself
                       reason: FieldValueForbidden
@@ -448,7 +558,7 @@ spec:
                         - fieldPath: .nodes
                           message: must be host:port each
                           reason: FieldValueInvalid
-                          rule: self.nodes.all(x, x.matches('^(((25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])[.]){3}(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])|([A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?[.])*[A-Za-z]([A-Za-z0-9_-]*[A-Za-z0-9])?|\\[[0-9A-Fa-f:]{2,39}\\]):([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5])$'))
+                          rule: self.nodes.all(x, x.matches('^(((25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])[.]){3}(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])|([A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?[.])*[A-Za-z]([A-Za-z0-9_-]*[A-Za-z0-9])?[.]?|\\[[0-9A-Fa-f:]{2,39}\\]):([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5])$'))
                         - fieldPath: .nodes
                           message: 'must not contain a password: put it into the Secret named by credentialsSecretRef'
                           reason: FieldValueForbidden
@@ -458,13 +568,31 @@ spec:
                           reason: FieldValueForbidden
                           rule: self.nodes.all(x, !x.matches('(?i)^([a-z]+://([^/@]*@)?([^/@]*,)?)?(169[.]254[.]|100[.]100[.]100[.]200([,:/]|$)|metadata[.]goog|instance-data[.]ec2[.]internal|\\[fe[89ab][0-9a-f]:|\\[fd00:ec2:|\\[64:ff9b:|\\[[0:]*:ffff:|\\[[0:]*:a9fe:)'))
                       credentialsSecretRef:
-                        description: Secret with the keys username (optional) and password, used to authenticate. Reloaded when it changes. If unset, no password is sent.
+                        description: Secret with the password to authenticate with. If it has a user name too, that takes precedence over the one in the URL. Reloaded when it changes. If unset, no password is sent.
                         properties:
                           name:
-                            description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes the name is ignored, and the sidecar reads the files in its secrets directory instead.
+                            description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the files username and password in its secrets directory instead.
                             maxLength: 253
                             minLength: 1
                             pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
+                            type: string
+                          passwordKey:
+                            default: password
+                            description: Key of the Secret that contains the password, such as redis-password. 1 to 253 characters. Default password.
+                            maxLength: 253
+                            minLength: 1
+                            pattern: ^[A-Za-z0-9._-]+$
+                            type: string
+                          username:
+                            description: User name to log in with if the Secret has none. For Redis and Postgres, it may stand in the URL instead. 1 to 253 characters.
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                          usernameKey:
+                            description: Key of the Secret that contains the user name, and that must then exist. 1 to 253 characters. If unset, the key username is used if the Secret has it.
+                            maxLength: 253
+                            minLength: 1
+                            pattern: ^[A-Za-z0-9._-]+$
                             type: string
                         required:
                         - name
@@ -486,13 +614,31 @@ spec:
                         description: A primary that is discovered and failed over by Redis Sentinel.
                         properties:
                           credentialsSecretRef:
-                            description: Secret with the keys username (optional) and password, used to authenticate to the Sentinels. If unset, no password is sent to them.
+                            description: Secret with the password, and optionally the user name, for the Sentinels. If unset, no password is sent to them.
                             properties:
                               name:
-                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes the name is ignored, and the sidecar reads the files in its secrets directory instead.
+                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the files username and password in its secrets directory instead.
                                 maxLength: 253
                                 minLength: 1
                                 pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
+                                type: string
+                              passwordKey:
+                                default: password
+                                description: Key of the Secret that contains the password, such as redis-password. 1 to 253 characters. Default password.
+                                maxLength: 253
+                                minLength: 1
+                                pattern: ^[A-Za-z0-9._-]+$
+                                type: string
+                              username:
+                                description: User name to log in with if the Secret has none. For Redis and Postgres, it may stand in the URL instead. 1 to 253 characters.
+                                maxLength: 253
+                                minLength: 1
+                                type: string
+                              usernameKey:
+                                description: Key of the Secret that contains the user name, and that must then exist. 1 to 253 characters. If unset, the key username is used if the Secret has it.
+                                maxLength: 253
+                                minLength: 1
+                                pattern: ^[A-Za-z0-9._-]+$
                                 type: string
                             required:
                             - name
@@ -528,7 +674,7 @@ spec:
                         - fieldPath: .nodes
                           message: must be host:port each
                           reason: FieldValueInvalid
-                          rule: self.nodes.all(x, x.matches('^(((25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])[.]){3}(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])|([A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?[.])*[A-Za-z]([A-Za-z0-9_-]*[A-Za-z0-9])?|\\[[0-9A-Fa-f:]{2,39}\\]):([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5])$'))
+                          rule: self.nodes.all(x, x.matches('^(((25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])[.]){3}(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])|([A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?[.])*[A-Za-z]([A-Za-z0-9_-]*[A-Za-z0-9])?[.]?|\\[[0-9A-Fa-f:]{2,39}\\]):([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5])$'))
                         - fieldPath: .nodes
                           message: 'must not contain a password: put it into the Secret named by credentialsSecretRef'
                           reason: FieldValueForbidden
@@ -541,10 +687,17 @@ spec:
                         description: TLS settings for the server. If url is set, it must start with rediss://. If tls is unset, a rediss:// server is verified against the default certificate authorities.
                         properties:
                           caSecretRef:
-                            description: 'Secret whose key ca.crt contains the trusted certificate authorities (one or more PEM certificates). Reloaded when it changes. If unset, the default authorities are used: the system''s, or the public web''s if the system has none.'
+                            description: 'Secret that contains the trusted certificate authorities (one or more PEM certificates). Reloaded when it changes. If unset, the default authorities are used: the system''s, or the public web''s if the system has none.'
                             properties:
+                              key:
+                                default: ca.crt
+                                description: Key of the Secret that contains the certificates. 1 to 253 characters. Default ca.crt.
+                                maxLength: 253
+                                minLength: 1
+                                pattern: ^[A-Za-z0-9._-]+$
+                                type: string
                               name:
-                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes the name is ignored, and the sidecar reads the files in its secrets directory instead.
+                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the file ca.crt in its secrets directory instead.
                                 maxLength: 253
                                 minLength: 1
                                 pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -556,7 +709,7 @@ spec:
                             description: Secret whose keys tls.crt and tls.key contain the client certificate and its private key (PEM). Reloaded when it changes. If unset, no client certificate is presented.
                             properties:
                               name:
-                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes the name is ignored, and the sidecar reads the files in its secrets directory instead.
+                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the files tls.crt and tls.key in its secrets directory instead.
                                 maxLength: 253
                                 minLength: 1
                                 pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -591,7 +744,7 @@ spec:
                     - fieldPath: .url
                       message: must be redis://host:port/database, rediss://host:port/database or unix:///path/of/the.sock
                       reason: FieldValueInvalid
-                      rule: '!has(self.url) || self.url.matches(''^rediss?://([^/?#@ ]*@)?(((25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])[.]){3}(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])|([A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?[.])*[A-Za-z]([A-Za-z0-9_-]*[A-Za-z0-9])?|\\[[0-9A-Fa-f:]{2,39}\\])(:([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5]))?(/[0-9]{0,5})?$|^unix:///[A-Za-z0-9_./-]{1,106}([?]db=[0-9]{1,5})?$'')'
+                      rule: '!has(self.url) || self.url.matches(''^rediss?://([^/?#@ ]*@)?(((25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])[.]){3}(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])|([A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?[.])*[A-Za-z]([A-Za-z0-9_-]*[A-Za-z0-9])?[.]?|\\[[0-9A-Fa-f:]{2,39}\\])(:([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5]))?(/[0-9]{0,5})?$|^unix:///[A-Za-z0-9_./-]{1,106}([?]db=[0-9]{1,5})?$'')'
                     - fieldPath: .url
                       message: 'must not contain a password: put it into the Secret named by credentialsSecretRef'
                       reason: FieldValueForbidden
@@ -612,13 +765,31 @@ spec:
                     description: 'An odd number of independent Redis servers that grant locks by majority. Class BestEffort: it is safe only if the protected resource checks fencing tokens. Requires acquire.order to be Any.'
                     properties:
                       credentialsSecretRef:
-                        description: Secret with the keys username (optional) and password, used to authenticate to every node. Reloaded when it changes. If unset, no password is sent.
+                        description: Secret with the password, and optionally the user name, for every node. Reloaded when it changes. If unset, no password is sent.
                         properties:
                           name:
-                            description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes the name is ignored, and the sidecar reads the files in its secrets directory instead.
+                            description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the files username and password in its secrets directory instead.
                             maxLength: 253
                             minLength: 1
                             pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
+                            type: string
+                          passwordKey:
+                            default: password
+                            description: Key of the Secret that contains the password, such as redis-password. 1 to 253 characters. Default password.
+                            maxLength: 253
+                            minLength: 1
+                            pattern: ^[A-Za-z0-9._-]+$
+                            type: string
+                          username:
+                            description: User name to log in with if the Secret has none. For Redis and Postgres, it may stand in the URL instead. 1 to 253 characters.
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                          usernameKey:
+                            description: Key of the Secret that contains the user name, and that must then exist. 1 to 253 characters. If unset, the key username is used if the Secret has it.
+                            maxLength: 253
+                            minLength: 1
+                            pattern: ^[A-Za-z0-9._-]+$
                             type: string
                         required:
                         - name
@@ -656,10 +827,17 @@ spec:
                         description: TLS settings for all nodes. Requires rediss:// URLs. If unset, rediss:// nodes are verified against the default certificate authorities.
                         properties:
                           caSecretRef:
-                            description: 'Secret whose key ca.crt contains the trusted certificate authorities (one or more PEM certificates). Reloaded when it changes. If unset, the default authorities are used: the system''s, or the public web''s if the system has none.'
+                            description: 'Secret that contains the trusted certificate authorities (one or more PEM certificates). Reloaded when it changes. If unset, the default authorities are used: the system''s, or the public web''s if the system has none.'
                             properties:
+                              key:
+                                default: ca.crt
+                                description: Key of the Secret that contains the certificates. 1 to 253 characters. Default ca.crt.
+                                maxLength: 253
+                                minLength: 1
+                                pattern: ^[A-Za-z0-9._-]+$
+                                type: string
                               name:
-                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes the name is ignored, and the sidecar reads the files in its secrets directory instead.
+                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the file ca.crt in its secrets directory instead.
                                 maxLength: 253
                                 minLength: 1
                                 pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -671,7 +849,7 @@ spec:
                             description: Secret whose keys tls.crt and tls.key contain the client certificate and its private key (PEM). Reloaded when it changes. If unset, no client certificate is presented.
                             properties:
                               name:
-                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes the name is ignored, and the sidecar reads the files in its secrets directory instead.
+                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the files tls.crt and tls.key in its secrets directory instead.
                                 maxLength: 253
                                 minLength: 1
                                 pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -697,11 +875,11 @@ spec:
                     - fieldPath: .nodes
                       message: 'must be different servers: no host and port twice, also not with another database'
                       reason: FieldValueInvalid
-                      rule: self.nodes.all(x, !x.url.contains('//') || self.nodes.exists_one(y, y.url.contains('//') && y.url.lowerAscii().split('/')[2] == x.url.lowerAscii().split('/')[2]))
+                      rule: self.nodes.all(x, !x.url.contains('//') || self.nodes.exists_one(y, y.url.contains('//') && y.url.lowerAscii().replace('.:', ':').split('/')[2] == x.url.lowerAscii().replace('.:', ':').split('/')[2]))
                     - fieldPath: .nodes
-                      message: must be redis://host:port or rediss://host:port each, without user name and with the port
+                      message: must be redis://host:port or rediss://host:port each, with the port and without user name, which goes into credentialsSecretRef.username
                       reason: FieldValueInvalid
-                      rule: self.nodes.all(x, x.url.matches('^rediss?://(((25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])[.]){3}(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])|([A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?[.])*[A-Za-z]([A-Za-z0-9_-]*[A-Za-z0-9])?|\\[[0-9A-Fa-f:]{2,39}\\]):([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5])(/[0-9]{0,5})?$'))
+                      rule: self.nodes.all(x, x.url.matches('^rediss?://(((25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])[.]){3}(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])|([A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?[.])*[A-Za-z]([A-Za-z0-9_-]*[A-Za-z0-9])?[.]?|\\[[0-9A-Fa-f:]{2,39}\\]):([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5])(/[0-9]{0,5})?$'))
                     - fieldPath: .nodes
                       message: 'must not contain a password: put it into the Secret named by credentialsSecretRef'
                       reason: FieldValueForbidden
@@ -733,13 +911,31 @@ spec:
                         pattern: ^(/[A-Za-z0-9._-]+)+$
                         type: string
                       credentialsSecretRef:
-                        description: Secret with the keys username and password, used for digest authentication. Reloaded when it changes. If unset, the sidecar does not authenticate.
+                        description: Secret with the user name and the password for digest authentication. Reloaded when it changes. If unset, the sidecar does not authenticate.
                         properties:
                           name:
-                            description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes the name is ignored, and the sidecar reads the files in its secrets directory instead.
+                            description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the files username and password in its secrets directory instead.
                             maxLength: 253
                             minLength: 1
                             pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
+                            type: string
+                          passwordKey:
+                            default: password
+                            description: Key of the Secret that contains the password, such as redis-password. 1 to 253 characters. Default password.
+                            maxLength: 253
+                            minLength: 1
+                            pattern: ^[A-Za-z0-9._-]+$
+                            type: string
+                          username:
+                            description: User name to log in with if the Secret has none. For Redis and Postgres, it may stand in the URL instead. 1 to 253 characters.
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                          usernameKey:
+                            description: Key of the Secret that contains the user name, and that must then exist. 1 to 253 characters. If unset, the key username is used if the Secret has it.
+                            maxLength: 253
+                            minLength: 1
+                            pattern: ^[A-Za-z0-9._-]+$
                             type: string
                         required:
                         - name
@@ -758,10 +954,17 @@ spec:
                         description: TLS settings for the servers, whose addresses must then use the secureClientPort. An empty object enables TLS with the default certificate authorities. If unset, connections are not encrypted.
                         properties:
                           caSecretRef:
-                            description: 'Secret whose key ca.crt contains the trusted certificate authorities (one or more PEM certificates). Reloaded when it changes. If unset, the default authorities are used: the system''s, or the public web''s if the system has none.'
+                            description: 'Secret that contains the trusted certificate authorities (one or more PEM certificates). Reloaded when it changes. If unset, the default authorities are used: the system''s, or the public web''s if the system has none.'
                             properties:
+                              key:
+                                default: ca.crt
+                                description: Key of the Secret that contains the certificates. 1 to 253 characters. Default ca.crt.
+                                maxLength: 253
+                                minLength: 1
+                                pattern: ^[A-Za-z0-9._-]+$
+                                type: string
                               name:
-                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes the name is ignored, and the sidecar reads the files in its secrets directory instead.
+                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the file ca.crt in its secrets directory instead.
                                 maxLength: 253
                                 minLength: 1
                                 pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -773,7 +976,7 @@ spec:
                             description: Secret whose keys tls.crt and tls.key contain the client certificate and its private key (PEM). Reloaded when it changes. If unset, no client certificate is presented.
                             properties:
                               name:
-                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes the name is ignored, and the sidecar reads the files in its secrets directory instead.
+                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the files tls.crt and tls.key in its secrets directory instead.
                                 maxLength: 253
                                 minLength: 1
                                 pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -795,7 +998,7 @@ spec:
                     - fieldPath: .servers
                       message: must be host:port each
                       reason: FieldValueInvalid
-                      rule: self.servers.all(x, x.matches('^(((25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])[.]){3}(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])|([A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?[.])*[A-Za-z]([A-Za-z0-9_-]*[A-Za-z0-9])?|\\[[0-9A-Fa-f:]{2,39}\\]):([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5])$'))
+                      rule: self.servers.all(x, x.matches('^(((25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])[.]){3}(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])|([A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?[.])*[A-Za-z]([A-Za-z0-9_-]*[A-Za-z0-9])?[.]?|\\[[0-9A-Fa-f:]{2,39}\\]):([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5])$'))
                     - fieldPath: .servers
                       message: 'must not contain a password: put it into the Secret named by credentialsSecretRef'
                       reason: FieldValueForbidden
@@ -1104,7 +1307,7 @@ spec:
             - fieldPath: .backend
               message: 'must stay with the same server and schema with purpose Correctness, since sidecars read a change at different times and one key would have two holders: delete the policy and create it again, then the operator waits until the leases of the old one have ended'
               reason: FieldValueForbidden
-              rule: '(self.purpose != ''Correctness'' && oldSelf.purpose != ''Correctness'') || ((has(self.backend.postgres) && has(oldSelf.backend.postgres) && self.backend.postgres.url.find(''/[A-Za-z0-9_-]+([?].*)?$'') == oldSelf.backend.postgres.url.find(''/[A-Za-z0-9_-]+([?].*)?$'') && self.backend.postgres.url.find(''[^/@]*/[A-Za-z0-9_-]+([?].*)?$'').split(''/'')[0].split('','').exists(x, x in oldSelf.backend.postgres.url.find(''[^/@]*/[A-Za-z0-9_-]+([?].*)?$'').split(''/'')[0].split('','')) && self.backend.postgres.schema == oldSelf.backend.postgres.schema) || (has(self.backend.etcd) && has(oldSelf.backend.etcd) && self.backend.etcd.endpoints.exists(x, oldSelf.backend.etcd.endpoints.exists(y, x.find(''[^/]+$'') == y.find(''[^/]+$'')))) || (has(self.backend.zookeeper) && has(oldSelf.backend.zookeeper) && self.backend.zookeeper.chroot == oldSelf.backend.zookeeper.chroot && self.backend.zookeeper.servers.exists(x, x in oldSelf.backend.zookeeper.servers)) || (has(self.backend.kubernetes) && has(oldSelf.backend.kubernetes)) || (has(self.backend.bucket) && has(oldSelf.backend.bucket) && (has(self.backend.bucket.url) ? self.backend.bucket.url : '''') == (has(oldSelf.backend.bucket.url) ? oldSelf.backend.bucket.url : '''') && (has(self.backend.bucket.endpoint) ? self.backend.bucket.endpoint : '''') == (has(oldSelf.backend.bucket.endpoint) ? oldSelf.backend.bucket.endpoint : '''')))'
+              rule: '(self.purpose != ''Correctness'' && oldSelf.purpose != ''Correctness'') || ((has(self.backend.postgres) && has(oldSelf.backend.postgres) && self.backend.postgres.url.find(''/[A-Za-z0-9_-]+([?].*)?$'').find(''^/[A-Za-z0-9_-]+([?]host=.*)?'') == oldSelf.backend.postgres.url.find(''/[A-Za-z0-9_-]+([?].*)?$'').find(''^/[A-Za-z0-9_-]+([?]host=.*)?'') && self.backend.postgres.url.find(''[^/@]*/[A-Za-z0-9_-]+([?].*)?$'').split(''/'')[0].split('','').exists(x, x in oldSelf.backend.postgres.url.find(''[^/@]*/[A-Za-z0-9_-]+([?].*)?$'').split(''/'')[0].split('','')) && self.backend.postgres.schema == oldSelf.backend.postgres.schema) || (has(self.backend.etcd) && has(oldSelf.backend.etcd) && self.backend.etcd.endpoints.exists(x, oldSelf.backend.etcd.endpoints.exists(y, x.find(''[^/]+$'') == y.find(''[^/]+$'')))) || (has(self.backend.zookeeper) && has(oldSelf.backend.zookeeper) && self.backend.zookeeper.chroot == oldSelf.backend.zookeeper.chroot && self.backend.zookeeper.servers.exists(x, x in oldSelf.backend.zookeeper.servers)) || (has(self.backend.kubernetes) && has(oldSelf.backend.kubernetes)) || (has(self.backend.bucket) && has(oldSelf.backend.bucket) && (has(self.backend.bucket.url) ? self.backend.bucket.url : '''') == (has(oldSelf.backend.bucket.url) ? oldSelf.backend.bucket.url : '''') && (has(self.backend.bucket.endpoint) ? self.backend.bucket.endpoint : '''') == (has(oldSelf.backend.bucket.endpoint) ? oldSelf.backend.bucket.endpoint : '''')))'
             - fieldPath: .keys.prefix
               message: 'must stay as it is with purpose Correctness, since sidecars read a change at different times and one key would have two holders: delete the policy and create it again, then the operator waits until the leases of the old one have ended'
               reason: FieldValueForbidden
