@@ -33,10 +33,13 @@ use super::{
 /// estimates of the server's clock. Deleting a live heartbeat would be safe, but its owner would
 /// have to rewrite all its holds.
 const HEARTBEAT_GRACE: Duration = Duration::from_secs(5);
+/// How long the placeholder of a missing heartbeat is kept, unless it has been stopped. Deleting it
+/// restarts the observation of its holds, so it must outlast the time between two sweeps or tries.
+const MAX_PLACEHOLDER_AGE: Duration = Duration::from_hours(25);
 /// How long a fence is kept after its last use.
 const MAX_FENCE_AGE: Duration = Duration::from_hours(31 * 24);
-/// How long a mark is kept after it expires, in milliseconds. This allows for errors in the
-/// estimates of the server's clock.
+/// How long a mark or a `minHold` is kept after it expires, in milliseconds. This allows for errors
+/// in the estimates of the server's clock.
 const MARK_GRACE_MS: i64 = 60_000;
 /// The minimum time between two writes of a sweep's progress.
 const SAVE_INTERVAL: Duration = Duration::from_millis(500);
@@ -243,7 +246,13 @@ impl<S: Store> CasBackend<S> {
                 let is_old = age(record.written_ms) > self.store.unused_after();
                 let is_marked = record.has_mark(wall_ms - MARK_GRACE_MS);
 
-                if is_old && !record.claims.is_empty() {
+                // A hold that was released needs no observation once its `minHold` is over.
+                let has_claims = record.claims.iter().any(|claim| {
+                    let until_ms = claim.min_hold_until_ms;
+                    until_ms.is_none_or(|until_ms| until_ms > wall_ms - MARK_GRACE_MS)
+                });
+
+                if is_old && has_claims {
                     let heartbeats = record.claims.iter().filter_map(|claim| claim.heartbeat);
                     sweep.suspects.push((key.clone(), heartbeats.collect()));
                     Verdict::LongLived
@@ -258,7 +267,12 @@ impl<S: Store> CasBackend<S> {
             }
             RecordName::Heartbeat(id) => {
                 let record = HeartbeatRecord::parse(&stored.value).ok()?;
-                if age(record.written_ms) > record.ttl * 2 + HEARTBEAT_GRACE {
+                let max_age = if record.is_placeholder() {
+                    MAX_PLACEHOLDER_AGE
+                } else {
+                    record.ttl * 2 + HEARTBEAT_GRACE
+                };
+                if age(record.written_ms) > max_age {
                     return Some(Verdict::Unused { floor: 0 });
                 }
 

@@ -186,6 +186,31 @@ async fn a_sweep_keeps_a_dead_hold_for_its_ttl_and_its_lock_delay() {
     assert_eq!(claim_count().await, 0);
 }
 
+/// The ttl is too long for one sweep to observe the hold, and the tries are rarer than the sweeps.
+#[tokio::test(start_paused = true)]
+async fn sweeps_do_not_keep_restarting_the_observation_of_a_dead_hold() {
+    let world = World::new(StorePlan::BUCKET, Flaw::None);
+    let with_long_ttl = || AcquireRequest {
+        ttl: pawl_lock::Ttl::nearest(Duration::from_mins(5)),
+        ..polling_request()
+    };
+    new_backend(&world).hold_for(&with_long_ttl(), 3).await;
+
+    let sidecar = new_backend(&world);
+    let _running = run_in_background(&sidecar, Arc::default());
+    for _ in 0..3 {
+        sleep(Duration::from_hours(1)).await;
+        let try_lock = AcquireRequest {
+            queue_entry: None,
+            ..with_long_ttl()
+        };
+        if sidecar.try_acquire(&try_lock).await {
+            return;
+        }
+    }
+    panic!("the key of a dead holder is still refused after three hours");
+}
+
 /// Deletes the record of the key `a`, whose token is a day ahead of the clock. Returns that token,
 /// and two backends that read the floor before the deletion.
 async fn delete_record_behind_caches() -> (BackendToken, [Arc<CasBackend<SimulatedStore>>; 2]) {

@@ -111,6 +111,11 @@ struct OwnHeartbeat {
 impl RecordCodec for HeartbeatRecord {}
 
 impl HeartbeatRecord {
+    /// Returns whether the record stands in for a missing heartbeat, and has not been stopped yet.
+    pub const fn is_placeholder(&self) -> bool {
+        self.beats == 0 && !self.is_stopped
+    }
+
     /// Returns the time of the last beat, in milliseconds since the Unix epoch. Returns `None` if
     /// the heartbeat is stopped or a placeholder.
     pub fn last_beat_ms(&self) -> Option<i64> {
