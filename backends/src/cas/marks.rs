@@ -27,8 +27,7 @@ impl<S: Store> CasBackend<S> {
         &self,
         request: &MarkRequest,
     ) -> Result<MarkResponse, BackendError> {
-        self.store.admit().await?;
-
+        // Like a renewal, this does not wait for the rate limit, because its lease has a deadline.
         let (response, _revision) = self
             .update_record(&request.key, |update| Ok(update.change_mark(request)))
             .await?;
