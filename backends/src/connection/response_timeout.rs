@@ -7,6 +7,8 @@ use parking_lot::Mutex;
 use pawl_lock::{Ttl, slot::MAX_CALL_TIMEOUT};
 use tokio::time::Instant;
 
+use super::manager::dial_step_timeout;
+
 /// The lower bound of the timeout. A healthy server responds faster, so connections are rarely
 /// replaced needlessly.
 pub(crate) const MIN_TIMEOUT: Duration = Duration::from_millis(250);
@@ -15,6 +17,9 @@ pub(crate) const MIN_TIMEOUT: Duration = Duration::from_millis(250);
 const TTL_DIVISOR: u32 = 6;
 /// Replaces [`TTL_DIVISOR`] for a while after a connection has gone silent.
 const TTL_DIVISOR_AFTER_SILENCE: u32 = 4;
+/// The ttl is divided by this for the calls that prepare a connection. There are several of them,
+/// and several members may have to be tried.
+const TTL_DIVISOR_FOR_SETUP: u32 = 10;
 /// The timeout stays extended for one ttl after a silence, so that the next renewal benefits too,
 /// but at least this long.
 const MIN_EXTENSION_PERIOD: Duration = Duration::from_secs(10);
@@ -91,6 +96,18 @@ impl ResponseTimeout {
         ttls.min().unwrap_or(Duration::MAX)
     }
 
+    /// Returns the timeout for a call that prepares a new connection to one of `member_count`
+    /// servers, such as a login. A long ttl gives a slow server more time for that too.
+    pub(crate) fn for_setup_call(&self, member_count: usize) -> Duration {
+        let ttl = self.shortest_ttl(Instant::now());
+        let share_of_ttl = if ttl == Duration::MAX {
+            Duration::ZERO
+        } else {
+            ttl / TTL_DIVISOR_FOR_SETUP
+        };
+        share_of_ttl.clamp(dial_step_timeout(member_count), MAX_CALL_TIMEOUT)
+    }
+
     /// Returns the timeout that applies at `now`. Each recent silence doubles its upper bound.
     pub(crate) fn current(&self, now: Instant) -> Duration {
         let silences = self.recent_silences(now);
@@ -145,6 +162,16 @@ mod tests {
         let after = |seconds| timeout.current(start + Duration::from_secs(seconds));
         assert_eq!(after(39), Duration::from_secs(10));
         assert_eq!(after(40), Duration::from_secs(1));
+    }
+
+    #[test]
+    fn a_long_ttl_gives_a_new_connection_more_time() {
+        let timeout = ResponseTimeout::default();
+        let member_count = 3;
+        assert_eq!(timeout.for_setup_call(member_count), Duration::from_secs(1));
+
+        timeout.set_policy_ttl(Duration::from_secs(60));
+        assert_eq!(timeout.for_setup_call(member_count), Duration::from_secs(6));
     }
 
     #[test]

@@ -97,6 +97,7 @@ impl Etcd {
     pub fn open(config: EtcdConfig) -> Result<Self, String> {
         let endpoints = EtcdEndpoint::parse_all(&config.endpoints)?;
         let clock = config.clock.clone();
+        let response_timeout = Arc::default();
 
         let store = EtcdStore {
             connections: EtcdConnectionManager::with_dialer(
@@ -104,8 +105,9 @@ impl Etcd {
                     config: config.clone(),
                     endpoints,
                     server_clock: ServerClock::new(clock.clone()),
+                    response_timeout: Arc::clone(&response_timeout),
                 },
-                Arc::default(),
+                response_timeout,
             ),
             read_batcher: ReadBatcher::new(),
             restore_detector: RestoreDetector::default(),

@@ -97,14 +97,16 @@ impl Zookeeper {
             .replace('@', "%40");
         let scope_path = format!("{}/{scope}", config.chroot);
         let clock = config.clock.clone();
+        let response_timeout = Arc::default();
 
         let dialer = ZookeeperDialer {
             config,
             scope_path,
             server_clock: ServerClock::new(clock.clone()),
+            response_timeout: Arc::clone(&response_timeout),
         };
         let store = ZookeeperStore {
-            connections: ConnectionManager::with_dialer(dialer, Arc::default()),
+            connections: ConnectionManager::with_dialer(dialer, response_timeout),
             watched: Mutex::default(),
         };
         Self::new(store, clock)

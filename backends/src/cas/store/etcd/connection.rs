@@ -1,6 +1,7 @@
 //! Authenticated gRPC calls to etcd, on connections from the [manager](crate::connection::manager).
 
 use std::{
+    sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
@@ -27,7 +28,8 @@ use crate::{
     cas::server_clock::ServerClock,
     connection::{
         backoff,
-        manager::{self, ConnectionManager, Dialer, OpenConnection},
+        manager::{ConnectionManager, Dialer, OpenConnection},
+        response_timeout::ResponseTimeout,
     },
 };
 
@@ -39,6 +41,7 @@ pub(super) struct EtcdDialer {
     pub(super) config: EtcdConfig,
     pub(super) endpoints: Vec<EtcdEndpoint>,
     pub(super) server_clock: ServerClock,
+    pub(super) response_timeout: Arc<ResponseTimeout>,
 }
 
 /// An HTTP/2 connection to one member of the cluster.
@@ -86,7 +89,7 @@ impl Dialer for EtcdDialer {
         member: usize,
         closed: &CancellationToken,
     ) -> Result<EtcdConnection, BackendError> {
-        let step_timeout = manager::dial_step_timeout(self.member_count());
+        let step_timeout = self.response_timeout.for_setup_call(self.member_count());
         let endpoint = self.endpoints[member].clone();
         let tls = self.config.tls.as_ref().map(|tls| tls()).transpose()?;
 
@@ -109,7 +112,10 @@ impl Dialer for EtcdDialer {
 impl EtcdConnectionManager {
     /// Returns the timeout for each step of opening a connection.
     pub(super) fn step_timeout(&self) -> Duration {
-        manager::dial_step_timeout(self.dialer().member_count())
+        let dialer = self.dialer();
+        dialer
+            .response_timeout
+            .for_setup_call(dialer.member_count())
     }
 
     /// Measures the connected member's clock again. This takes a separate HTTP request, because

@@ -5,6 +5,8 @@
 //! transaction. A record's version consists of the versions of both nodes and an id of the session,
 //! because the ensemble may have been restored between two connections.
 
+use std::sync::Arc;
+
 use parking_lot::Mutex;
 use pawl_crds::conditions::reasons;
 use pawl_kit::secrets::Fingerprint;
@@ -28,7 +30,7 @@ use crate::{
         server_clock::{ServerClock, ServerTime},
         store::StoredRecord,
     },
-    connection::manager::{self, Dialer},
+    connection::{manager::Dialer, response_timeout::ResponseTimeout},
 };
 
 /// The number of parent nodes over which a scope's records are spread. The list of a node's
@@ -41,6 +43,7 @@ pub(super) struct ZookeeperDialer {
     /// The path of the scope's node.
     pub(super) scope_path: String,
     pub(super) server_clock: ServerClock,
+    pub(super) response_timeout: Arc<ResponseTimeout>,
 }
 
 /// A connection on which the scope's node has been read.
@@ -74,7 +77,7 @@ impl Dialer for ZookeeperDialer {
         member: usize,
         closed: &CancellationToken,
     ) -> Result<ZookeeperSession, BackendError> {
-        let step_timeout = manager::dial_step_timeout(self.member_count());
+        let step_timeout = self.response_timeout.for_setup_call(self.member_count());
         let server = &self.config.servers[member];
         let timed_out = |_| dial::connect_error(server, ErrorCategory::Timeout, "does not respond");
 
