@@ -1096,7 +1096,7 @@ spec:
                     pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                     type: string
                   minHold:
-                    description: Minimum time for which a key stays locked after an exclusive lease was granted, even if the lease is released earlier. A shorter ttl is raised to this value. At most maxTtl. If unset, there is no minimum.
+                    description: Minimum time for which a key stays locked after an exclusive lease was granted, even if the lease is released earlier. A shorter ttl is raised to cover it. At most maxTtl. If unset, there is no minimum.
                     maxLength: 28
                     minLength: 2
                     pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$

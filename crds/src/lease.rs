@@ -43,7 +43,7 @@ pub struct LeaseSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_hold: Option<ApiDuration>,
     /// Minimum time for which a key stays locked after an exclusive lease was granted, even if the
-    /// lease is released earlier. A shorter ttl is raised to this value. At most `maxTtl`. If
+    /// lease is released earlier. A shorter ttl is raised to cover it. At most `maxTtl`. If
     /// unset, there is no minimum.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub min_hold: Option<ApiDuration>,

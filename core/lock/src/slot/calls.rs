@@ -382,7 +382,7 @@ impl Slot {
             }) => {
                 self.last_error = None;
                 let was_off_schedule = hold.is_off_schedule(started_at);
-                hold.apply_renewal(started_at, now, token, valid_for);
+                hold.apply_renewal(started_at, token, valid_for);
                 if was_off_schedule {
                     hold.spread_next_renewal(started_at, &mut self.jitter);
                 }

@@ -70,10 +70,6 @@ pub(super) const HANDOVER_ROUND_TRIPS: u32 = 8;
 /// The maximum time that a try-lock waits for a hold that may be idle, or retries split votes.
 pub(super) const MAX_GRACE: Duration = Duration::from_millis(500);
 
-/// By how much a hold may end before its `minHold` without being renewed first. This covers the time
-/// that the sidecar itself needs between the backend's response and the grant.
-const MIN_HOLD_TOLERANCE: Duration = Duration::from_millis(10);
-
 /// An attempt to acquire the key. All of its backend calls use the same id.
 #[derive(Clone, Debug)]
 pub(super) struct AttemptState {
@@ -163,8 +159,7 @@ pub(super) struct Hold {
     /// How long the server keeps the hold after that call. This is `ttl`, unless the server
     /// reported a shorter time.
     pub(super) server_ttl: Duration,
-    /// When the server drops the hold, counted from the response to a call. Unlike `deadline`, this
-    /// is late by the time that the response was under way, so no lease may rely on it.
+    /// Until when the server keeps the hold at least. This is `deadline` without its safety margin.
     pub(super) kept_until: Instant,
     /// The number of leases that were granted under the current token. Sealing the hold sets it to
     /// the maximum, so that no further lease is granted.
@@ -211,7 +206,9 @@ impl Hold {
             deadline: Deadline::for_hold(attempt.last_call_at, attempt.ttl, valid_for),
             ttl: attempt.ttl,
             server_ttl: server_ttl(attempt.ttl, valid_for),
-            kept_until: now.saturating_add(server_ttl(attempt.ttl, valid_for)),
+            kept_until: attempt
+                .last_call_at
+                .saturating_add(server_ttl(attempt.ttl, valid_for)),
             renew_at: next_renewal_at(
                 attempt.id,
                 attempt.last_call_at,
@@ -242,12 +239,11 @@ impl Hold {
         token.filter(|_| self.vacancy.is_none())
     }
 
-    /// Applies a successful renewal that started at `started_at` and finished at `now`. `token` is
-    /// the new token, if the backend assigned one. For `valid_for`, see [`HoldGrant::valid_for`].
+    /// Applies a successful renewal that started at `started_at`. `token` is the new token, if the
+    /// backend assigned one. For `valid_for`, see [`HoldGrant::valid_for`].
     pub(super) fn apply_renewal(
         &mut self,
         started_at: Instant,
-        now: Instant,
         token: Option<BackendToken>,
         valid_for: Option<Duration>,
     ) {
@@ -257,7 +253,9 @@ impl Hold {
         self.deadline = self.deadline.max(deadline);
         self.ttl = self.attempt.ttl;
         self.server_ttl = server_ttl(self.attempt.ttl, valid_for);
-        self.kept_until = self.kept_until.max(now.saturating_add(self.server_ttl));
+        self.kept_until = self
+            .kept_until
+            .max(started_at.saturating_add(self.server_ttl));
         self.renew_at = next_renewal_at(self.attempt.id, started_at, self.server_ttl);
         self.renew_failures = 0;
 
@@ -298,7 +296,7 @@ impl Hold {
     /// Returns whether the server keeps the key closed for the whole `minHold` even if this sidecar
     /// never calls it again.
     pub(super) fn covers_min_hold(&self) -> bool {
-        self.attempt.min_hold_until <= self.kept_until.saturating_add(MIN_HOLD_TOLERANCE)
+        self.attempt.min_hold_until <= self.kept_until.saturating_add(Deadline::GRANULARITY)
     }
 
     /// Records that the backend may have lost the hold, and schedules an immediate renewal.

@@ -130,12 +130,10 @@ impl Slot {
         if !is_waiting || attempt.sequence != sequence || attempt.has_unanswered_acquire {
             return;
         }
-        let mut hold = Hold::new(now, attempt.clone(), granted);
+        let hold = Hold::new(now, attempt.clone(), granted);
         if !hold.is_fresh_for(now, attempt.ttl) {
             return;
         }
-        // The notification is not the response to a call, so it may be of any age.
-        hold.kept_until = hold.deadline.instant();
 
         // The backend granted the key to this attempt first, so the remote waiter cannot be older
         // than the local one.

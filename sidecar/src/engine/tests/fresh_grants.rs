@@ -115,3 +115,18 @@ fn a_slower_server_needs_a_longer_ttl() {
         });
     }
 }
+
+#[test]
+fn a_slow_acquire_does_not_shorten_the_min_hold() {
+    with_harness(SPEC, async |harness| {
+        harness.set_latency(BackendOperation::Acquire, Duration::from_millis(1_800));
+        let waiter = harness.begin_acquire("a", with_min_hold(10)).unwrap();
+        harness.finish(waiter).await.unwrap();
+
+        harness
+            .script
+            .set(BackendOperation::Renew, ScriptedResponse::Hang);
+        harness.advance(Duration::from_millis(9_900)).await;
+        assert_eq!(harness.holder_count("a").await, 1);
+    });
+}
