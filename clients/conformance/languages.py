@@ -1,6 +1,7 @@
 """Finds the languages, each of which is registered by a file `client.json` in its directory."""
 
 import json
+import os
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -25,7 +26,9 @@ class Language:
 
     @property
     def variables(self):
-        return {"BUILD_DIR": str(self.build_directory)}
+        # `make needs-all` installs Go there if the machine has none.
+        path = f"{os.environ['PATH']}:{ROOT}/target/programs/go/bin"
+        return {"BUILD_DIR": str(self.build_directory), "PATH": path}
 
 
 @dataclass
