@@ -1,0 +1,63 @@
+package pawl
+
+import (
+	"errors"
+	"net"
+	"os"
+	"sync"
+	"time"
+)
+
+// longAgo is a read deadline that interrupts a blocked Read.
+var longAgo = time.Unix(1, 0)
+
+// A drainableConn can tell when its reader has consumed everything that has arrived. Package http
+// has no way to read a response without blocking, which a lease needs before it declares a loss.
+//
+// It relies on package http never setting a read deadline on a client's connection.
+type drainableConn struct {
+	net.Conn
+
+	// mu guards onDrained and the read deadline, which is longAgo while onDrained is not nil.
+	mu        sync.Mutex
+	onDrained chan struct{}
+}
+
+// drained returns a channel that is closed the next time that a Read finds no data.
+func (c *drainableConn) drained() <-chan struct{} {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	if c.onDrained == nil {
+		c.onDrained = make(chan struct{})
+		// This fails only if the connection is closed, which ends its stream.
+		_ = c.SetReadDeadline(longAgo)
+	}
+	return c.onDrained
+}
+
+func (c *drainableConn) Read(p []byte) (int, error) {
+	for {
+		n, err := c.Conn.Read(p)
+		if errors.Is(err, os.ErrDeadlineExceeded) {
+			n, err = c.drain(p)
+		}
+		if !errors.Is(err, os.ErrDeadlineExceeded) {
+			return n, err
+		}
+	}
+}
+
+// drain reads without blocking. If there is no data, it reports that, and lets reads block again.
+func (c *drainableConn) drain(p []byte) (int, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	n, err := readPending(c.Conn, p)
+	if errors.Is(err, os.ErrDeadlineExceeded) && c.onDrained != nil {
+		close(c.onDrained)
+		c.onDrained = nil
+		_ = c.SetReadDeadline(time.Time{})
+	}
+	return n, err
+}

@@ -1,0 +1,81 @@
+package pawl
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+)
+
+// The four kinds of errors. Test for them with [errors.Is], and use [errors.As] with [*Error] for
+// the details.
+var (
+	// ErrHeld means that the key was still busy when the wait ended.
+	ErrHeld = errors.New("pawl: the key is busy")
+	// ErrLost means that the lease has ended, so it does not protect the work.
+	ErrLost = errors.New("pawl: the lease is lost")
+	// ErrUnavailable means that the sidecar or its backend could not serve the call, although the
+	// client retried it.
+	ErrUnavailable = errors.New("pawl: unavailable")
+	// ErrInvalid means that an argument or a setting is wrong, so a retry does not help.
+	ErrInvalid = errors.New("pawl: invalid")
+)
+
+// errAlreadyDone refuses a run that is marked. Callers of Once get a result instead.
+var errAlreadyDone = errors.New("pawl: the run is already done")
+
+// Error is an error of the sidecar or of the client.
+type Error struct {
+	// Kind is ErrHeld, ErrLost, ErrUnavailable or ErrInvalid.
+	Kind error
+	// Code is the sidecar's error code, or one that the client adds: "no_sidecar" if the sidecar
+	// does not respond, and "not_marked" if the work of Once succeeded but may run again.
+	Code string
+	// Reason says why a key is busy, such as "min_hold", or why a lease is lost, such as
+	// "not_owner". The client adds the reasons "deadline", "disconnected" and "released".
+	Reason string
+	// Detail describes the error for people.
+	Detail string
+	// Holder is the owner of a busy key, or nil if that is unknown.
+	Holder *Holder
+
+	// silence is how long the sidecar had sent nothing when the call failed.
+	silence time.Duration
+}
+
+// Holder is the owner of a busy key. It is for display only.
+type Holder struct {
+	// Owner is the owner's name, which by default is the name of its pod.
+	Owner string `json:"owner"`
+	// Token is the owner's fencing token, or 0 if the sidecar does not know it.
+	Token int64 `json:"fencingToken"`
+}
+
+// Error returns the kind and the detail.
+func (e *Error) Error() string { return fmt.Sprintf("%v: %s", e.Kind, e.Detail) }
+
+// Unwrap returns the kind.
+func (e *Error) Unwrap() error { return e.Kind }
+
+func invalid(code, format string, args ...any) *Error {
+	return &Error{Kind: ErrInvalid, Code: code, Detail: fmt.Sprintf(format, args...)}
+}
+
+func unavailable(code, format string, args ...any) *Error {
+	return &Error{Kind: ErrUnavailable, Code: code, Detail: fmt.Sprintf(format, args...)}
+}
+
+func lost(keys []string, end leaseEnd) *Error {
+	detail := fmt.Sprintf("the lock on %s ended (%s): %s",
+		strings.Join(keys, ", "), end.reason, end.detail)
+	return &Error{Kind: ErrLost, Code: "lease_lost", Reason: end.reason, Detail: detail}
+}
+
+// asKind returns err as an *Error if it is of this kind, and otherwise nil.
+func asKind(err, kind error) *Error {
+	var found *Error
+	if errors.As(err, &found) && found.Kind == kind {
+		return found
+	}
+	return nil
+}

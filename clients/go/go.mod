@@ -1,0 +1,3 @@
+module github.com/pawl-dev/pawl/clients/go
+
+go 1.24

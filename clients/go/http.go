@@ -1,0 +1,165 @@
+package pawl
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	"io/fs"
+	"net"
+	"net/http"
+	"net/url"
+	"os"
+	"strconv"
+	"strings"
+	"time"
+)
+
+const (
+	maxIdleConnections = 64
+	// idleTimeout is shorter than the 75 s after which the sidecar closes an idle connection.
+	idleTimeout  = time.Minute
+	dialTimeout  = 5 * time.Second
+	maxErrorSize = 64 << 10
+)
+
+// httpTransport sends each acquire as a request for an event stream, and each release as a DELETE.
+type httpTransport struct {
+	url       string
+	host      string
+	tokenFile string
+	// pool is used without an http.Client, which would follow redirects, and whose errors quote the
+	// path with the lease id.
+	pool *http.Transport
+}
+
+func newHTTPTransport(rawURL, tokenFile string) (*httpTransport, error) {
+	network, address, ok := parseURL(rawURL)
+	if !ok {
+		return nil, invalid("invalid_url",
+			"the URL (PAWL_URL) must be http://HOST:PORT, unix:/PATH or memory:, but is %q", rawURL)
+	}
+	host := address
+	if network == "unix" {
+		host = "localhost"
+	}
+
+	// Without the field Proxy, no proxy variable applies.
+	dialer := net.Dialer{Timeout: dialTimeout}
+	pool := &http.Transport{
+		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+			conn, err := dialer.DialContext(ctx, network, address)
+			if err != nil {
+				return nil, err
+			}
+			return &drainableConn{Conn: conn}, nil
+		},
+		DisableCompression:  true,
+		MaxIdleConnsPerHost: maxIdleConnections,
+		IdleConnTimeout:     idleTimeout,
+	}
+	return &httpTransport{url: rawURL, host: host, tokenFile: tokenFile, pool: pool}, nil
+}
+
+// parseURL returns the arguments of net.Dial.
+func parseURL(rawURL string) (network, address string, ok bool) {
+	if path, isUnix := strings.CutPrefix(rawURL, "unix:"); isUnix {
+		return "unix", path, path != ""
+	}
+
+	parsed, err := url.Parse(rawURL)
+	if err != nil || parsed.Hostname() == "" {
+		return "", "", false
+	}
+	port := cmp.Or(parsed.Port(), "80")
+	_, err = strconv.ParseUint(port, 10, 16)
+
+	isOrigin := strings.TrimRight(rawURL, "/") == "http://"+parsed.Host
+	return "tcp", net.JoinHostPort(parsed.Hostname(), port), isOrigin && err == nil
+}
+
+func (t *httpTransport) closeIdleConnections() {
+	t.pool.CloseIdleConnections()
+}
+
+// send sends a request, which is an acquire if it has a body. It converts a response with another
+// status than the expected one to an error.
+func (t *httpTransport) send(
+	ctx context.Context, method, target string, body []byte, expected int,
+) (*http.Response, error) {
+	request, err := http.NewRequestWithContext(ctx, method, "", bytes.NewReader(body))
+	if err != nil {
+		return nil, t.noSidecar(err)
+	}
+	// The target is already escaped, and Opaque keeps it as it is.
+	request.URL = &url.URL{Scheme: "http", Host: t.host, Opaque: target}
+	if body != nil {
+		request.Header["Accept"] = []string{"text/event-stream"}
+		request.Header["Content-Type"] = []string{"application/json"}
+	}
+	if err := t.authorize(request); err != nil {
+		return nil, err
+	}
+
+	response, err := t.pool.RoundTrip(request)
+	if err != nil {
+		return nil, t.noSidecar(err)
+	}
+	if response.StatusCode == expected {
+		return response, nil
+	}
+
+	defer response.Body.Close()
+	content, err := io.ReadAll(io.LimitReader(response.Body, maxErrorSize))
+	if err != nil {
+		return nil, t.noSidecar(err)
+	}
+	return nil, decodeProblem(content).toError(response.StatusCode)
+}
+
+// authorize reads the token for each request, because the sidecar creates the file when it starts.
+func (t *httpTransport) authorize(request *http.Request) error {
+	if t.tokenFile == "" {
+		return nil
+	}
+
+	content, err := os.ReadFile(t.tokenFile)
+	if errors.Is(err, fs.ErrNotExist) {
+		return unavailable("no_sidecar",
+			"the token file %s (PAWL_TOKEN_FILE) does not exist; is the sidecar up?", t.tokenFile)
+	}
+	if err != nil {
+		return invalid("unauthorized", "cannot read the token file (PAWL_TOKEN_FILE): %v", err)
+	}
+
+	token := strings.TrimSpace(string(content))
+	if strings.ContainsFunc(token, func(r rune) bool { return r < ' ' || r > '~' }) {
+		return invalid("unauthorized",
+			"the token file %s (PAWL_TOKEN_FILE) must contain one line of ASCII", t.tokenFile)
+	}
+	request.Header.Set("Authorization", "Bearer "+token)
+	return nil
+}
+
+func (t *httpTransport) noSidecar(cause error) *Error {
+	return unavailable("no_sidecar",
+		"the sidecar at %s does not respond (%s); check that it runs, and that PAWL_URL is its "+
+			"address", t.url, describe(cause))
+}
+
+// describe returns the text of a connection's error. Package http quotes the bytes that it rejects,
+// and those may contain the lease id.
+func describe(err error) string {
+	var opError *net.OpError
+	switch {
+	case errors.As(err, &opError):
+		return opError.Error()
+	case errors.Is(err, context.DeadlineExceeded):
+		return "the request timed out"
+	case errors.Is(err, io.EOF):
+		return "the response has ended"
+	default:
+		return "the response is incomplete or invalid"
+	}
+}

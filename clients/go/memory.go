@@ -1,0 +1,245 @@
+package pawl
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+	"unicode"
+)
+
+const maxKeyBytes = 253
+
+var sharedMemorySidecar MemorySidecar
+
+// A MemorySidecar is a test double that grants locks within this process. Pass it to
+// [WithMemorySidecar]. The zero value is ready to use, and it is safe for concurrent use.
+//
+// It supports all operations and options, but enforces no limits of a policy, and only [MaxHold]
+// makes a lease expire. It does not exclude other processes, so it is never safe in production.
+//
+// Its methods apply to a key in every policy. One that would have no effect fails, so that a test
+// cannot pass by accident.
+type MemorySidecar struct {
+	mu sync.Mutex
+	// claims is in the order of arrival.
+	claims []*claim
+	// marks has the time until which each run counts as done.
+	marks     map[runID]time.Time
+	lastToken int64
+	isFailing bool
+}
+
+type runID struct{ policy, key, occurrence string }
+
+// SharedMemorySidecar returns the double of all clients in this process whose URL is "memory:".
+func SharedMemorySidecar() *MemorySidecar { return &sharedMemorySidecar }
+
+// Hold lets another owner hold a key until [MemorySidecar.Free]. It fails with [ErrHeld] if the key
+// is busy.
+func (m *MemorySidecar) Hold(key string) error {
+	if err := checkKey(key); err != nil {
+		return err
+	}
+	c := m.newClaim(&request{policy: anyPolicy, keys: []string{key}, owner: "another-owner"})
+
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if blocker := m.findBlocker(c); blocker != nil {
+		return blocker.heldError()
+	}
+	c.assignTokens()
+	c.state = heldByTest
+	m.claims = append(m.claims, c)
+	return nil
+}
+
+// Free ends a [MemorySidecar.Hold]. It fails with [ErrInvalid] if there is none.
+func (m *MemorySidecar) Free(key string) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+
+	holds := m.findClaims(heldByTest, key)
+	if len(holds) == 0 {
+		return invalid("not_held", "cannot free %q, because Hold was not called for it", key)
+	}
+	holds[0].end(endReleased)
+	return nil
+}
+
+// Lose ends the application's leases of a key with the reason "not_owner", as a backend does that
+// forgets the lock. Their contexts are canceled when it returns. It fails with [ErrInvalid] if the
+// application does not hold the key.
+func (m *MemorySidecar) Lose(key string) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+
+	leases := m.findClaims(leased, key)
+	if len(leases) == 0 {
+		return invalid("not_held", "cannot lose %q, because no lease holds it", key)
+	}
+	for _, c := range leases {
+		c.forget()
+	}
+	return nil
+}
+
+// Fail lets acquires, waiters and marks fail with [ErrUnavailable] until [MemorySidecar.Recover].
+// Leases stay valid.
+func (m *MemorySidecar) Fail() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+
+	m.isFailing = true
+	for _, c := range m.claims {
+		if c.state == waiting {
+			c.hasFailed = true
+		}
+	}
+	m.wakeWaiters()
+}
+
+// Recover ends the effect of [MemorySidecar.Fail].
+func (m *MemorySidecar) Recover() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.isFailing = false
+}
+
+// Reset loses all leases, and forgets all holds, marks and failures. Call it between tests that use
+// [SharedMemorySidecar].
+func (m *MemorySidecar) Reset() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+
+	for _, c := range slices.Clone(m.claims) {
+		if c.state != waiting {
+			c.forget()
+		}
+	}
+	m.marks, m.isFailing = nil, false
+}
+
+func (m *MemorySidecar) closeIdleConnections() {}
+
+func (m *MemorySidecar) acquire(ctx context.Context, r *request) (stream, grant, error) {
+	for _, key := range r.keys {
+		if err := checkKey(key); err != nil {
+			return nil, grant{}, err
+		}
+	}
+	if r.op == opOnce && r.occurrence == "" && !r.keep.isSet {
+		return nil, grant{}, invalid("invalid_field", "Keep is required without an Occurrence")
+	}
+
+	c := m.newClaim(r)
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.claims = append(m.claims, c)
+
+	if err := m.waitForTurn(ctx, c); err != nil {
+		c.end(endReleased)
+		return nil, grant{}, err
+	}
+	return c, c.lease(), nil
+}
+
+// The remaining methods need m.mu.
+
+// waitForTurn returns nil when nothing blocks the claim. It unlocks m.mu while it waits.
+func (m *MemorySidecar) waitForTurn(ctx context.Context, c *claim) error {
+	startedAt, wait := time.Now(), c.wait.value
+	if c.skipIfHeld {
+		wait = 0
+	}
+
+	for ctx.Err() == nil {
+		if m.isFailing || c.hasFailed {
+			return failingError()
+		}
+		if c.op == opOnce && time.Now().Before(m.marks[c.runID()]) {
+			return errAlreadyDone
+		}
+		blocker := m.findBlocker(c)
+		if blocker == nil {
+			return nil
+		}
+
+		timeout := wait - time.Since(startedAt)
+		if timeout <= 0 {
+			return blocker.heldError()
+		}
+		if blocker.state == ended {
+			timeout = min(timeout, time.Until(blocker.closedUntil))
+		}
+
+		m.mu.Unlock()
+		timer := time.NewTimer(timeout)
+		select {
+		case <-c.wake:
+		case <-timer.C:
+		case <-ctx.Done():
+		}
+		timer.Stop()
+		m.mu.Lock()
+	}
+	return ctx.Err()
+}
+
+// findBlocker returns a conflicting claim that has the key, or else one that is ahead in the queue.
+func (m *MemorySidecar) findBlocker(c *claim) *claim {
+	m.removeEndedClaims()
+
+	var waiter *claim
+	isAhead := true
+	for _, other := range m.claims {
+		switch {
+		case other == c:
+			isAhead = false
+		case !c.conflictsWith(other):
+		case other.state != waiting:
+			return other
+		case isAhead && waiter == nil:
+			waiter = other
+		}
+	}
+	return waiter
+}
+
+func (m *MemorySidecar) findClaims(state claimState, key string) []*claim {
+	return slices.DeleteFunc(slices.Clone(m.claims), func(c *claim) bool {
+		return c.state != state || !slices.Contains(c.keys, key)
+	})
+}
+
+func (m *MemorySidecar) removeEndedClaims() {
+	m.claims = slices.DeleteFunc(m.claims, func(c *claim) bool {
+		return c.state == ended && !time.Now().Before(c.closedUntil)
+	})
+}
+
+func (m *MemorySidecar) wakeWaiters() {
+	for _, c := range m.claims {
+		select {
+		case c.wake <- struct{}{}:
+		default:
+		}
+	}
+}
+
+// checkKey refuses the keys that a sidecar refuses, so that an application's tests find them.
+func checkKey(key string) error {
+	isDots := func(segment string) bool { return segment == "." || segment == ".." }
+
+	if key == "" || len(key) > maxKeyBytes || strings.ContainsFunc(key, unicode.IsControl) ||
+		slices.ContainsFunc(strings.Split(key, "/"), isDots) {
+		return invalid("invalid_key", "the key %q is refused: a key has 1 to %d bytes, no control "+
+			"characters, and no segment . or ..", key, maxKeyBytes)
+	}
+	return nil
+}
+
+func failingError() error {
+	return unavailable("backend_unavailable", "the test double fails until Recover is called")
+}

@@ -1,0 +1,187 @@
+package pawl
+
+import (
+	"math"
+	"slices"
+	"time"
+	"unicode/utf8"
+)
+
+const (
+	// maxDuration is the longest duration that the API can express.
+	maxDuration = 99_999 * time.Hour
+	// unlimited is the wait that never ends.
+	unlimited time.Duration = math.MaxInt64
+)
+
+// An Option configures one operation. It applies to all of them unless it says otherwise. An option
+// that does not apply is [ErrInvalid], as is a negative duration. Durations are rounded up to
+// milliseconds.
+type Option func(*request) error
+
+// Policy selects the policy of the key. The default is the client's policy.
+func Policy(name string) Option {
+	return func(r *request) error {
+		if name != "" {
+			r.policy = name
+		}
+		return nil
+	}
+}
+
+// Owner sets the name that other callers see. The default is the name of the pod.
+func Owner(name string) Option {
+	return func(r *request) error {
+		r.owner = name
+		return nil
+	}
+}
+
+// TTL sets how long the lease lasts if the sidecar cannot renew it. The policy has the default.
+func TTL(d time.Duration) Option {
+	return func(r *request) error { return r.ttl.set("TTL", d) }
+}
+
+// MaxHold limits the lease's whole life. The policy has the default.
+func MaxHold(d time.Duration) Option {
+	return func(r *request) error { return r.maxHold.set("MaxHold", d) }
+}
+
+// MinHold sets how long after the grant nobody else gets the key, even after a release.
+func MinHold(d time.Duration) Option {
+	return func(r *request) error { return r.minHold.set("MinHold", d) }
+}
+
+// Margin sets how long before its deadline the lease is reported as lost, which is the time that
+// the work has to stop. It is at most half of the ttl, and by default a tenth.
+func Margin(d time.Duration) Option {
+	return func(r *request) error { return r.margin.set("Margin", d) }
+}
+
+// Wait limits how long Lock and Once wait for a busy key before they fail with [ErrHeld]. With 0
+// they do not wait. By default, only the context ends the wait.
+//
+// Unlike a deadline of the context, it reports the holder, and does not limit the work.
+func Wait(d time.Duration) Option {
+	return onlyFor("Wait", []operation{opLock, opOnce}, func(r *request) error {
+		if d > maxDuration {
+			r.wait = optionalDuration{unlimited, true}
+			return nil
+		}
+		return r.wait.set("Wait", d)
+	})
+}
+
+// Shared lets Lock and TryLock hold the key together with other shared leases.
+func Shared() Option {
+	return onlyFor("Shared", []operation{opLock, opTryLock}, func(r *request) error {
+		r.shared = true
+		return nil
+	})
+}
+
+// Occurrence names the run of Once, for example with a date. All replicas must use the same name
+// for the same run, so format times in UTC. Leave it out if the key itself names a single run, as
+// the id of a message does.
+func Occurrence(name string) Option {
+	return onlyFor("Occurrence", []operation{opOnce}, func(r *request) error {
+		if name == "" || !utf8.ValidString(name) {
+			return invalid("invalid_field", "Occurrence must be non-empty UTF-8, but is %q", name)
+		}
+		r.occurrence = name
+		return nil
+	})
+}
+
+// Keep sets how long a successful run of Once counts as done. It is required without an
+// [Occurrence]. With one, the default is 400 days.
+func Keep(d time.Duration) Option {
+	return onlyFor("Keep", []operation{opOnce}, func(r *request) error {
+		return r.keep.set("Keep", d)
+	})
+}
+
+// SkipIfHeld lets Once fail with [ErrHeld] as soon as another caller is running the job.
+func SkipIfHeld() Option {
+	return onlyFor("SkipIfHeld", []operation{opOnce}, func(r *request) error {
+		r.skipIfHeld = true
+		return nil
+	})
+}
+
+func onlyFor(name string, operations []operation, option Option) Option {
+	return func(r *request) error {
+		if !slices.Contains(operations, r.op) {
+			return invalid("invalid_field", "%s does not apply to %s, only to %v",
+				name, r.op, operations)
+		}
+		return option(r)
+	}
+}
+
+type operation string
+
+const (
+	opLock    operation = "Lock"
+	opTryLock operation = "TryLock"
+	opOnce    operation = "Once"
+	opLead    operation = "Lead"
+)
+
+// A request is a validated acquire.
+type request struct {
+	op         operation
+	policy     string
+	keys       []string
+	owner      string
+	occurrence string
+	shared     bool
+	skipIfHeld bool
+
+	wait, ttl, maxHold, minHold, margin, keep optionalDuration
+}
+
+// newRequest validates what the sidecar cannot validate, because it would not reach it intact.
+func newRequest(op operation, policy string, keys []string, options []Option) (*request, error) {
+	r := &request{op: op, policy: policy, skipIfHeld: op == opTryLock}
+
+	if len(keys) == 0 {
+		return nil, invalid("invalid_key", "the list of keys is empty; give at least one key")
+	}
+	for _, key := range keys {
+		if !utf8.ValidString(key) {
+			return nil, invalid("invalid_key", "the key %q is not valid UTF-8", key)
+		}
+		if !slices.Contains(r.keys, key) {
+			r.keys = append(r.keys, key)
+		}
+	}
+
+	for _, option := range options {
+		if err := option(r); err != nil {
+			return nil, err
+		}
+	}
+	if !r.wait.isSet && !r.skipIfHeld {
+		r.wait = optionalDuration{unlimited, true}
+	}
+	return r, nil
+}
+
+// An optionalDuration is a whole number of milliseconds, for which 0 is not the same as unset.
+type optionalDuration struct {
+	value time.Duration
+	isSet bool
+}
+
+func (o *optionalDuration) set(name string, d time.Duration) error {
+	if d < 0 || d > maxDuration {
+		return invalid("invalid_field", "%s must be from 0 to %v, but is %v", name, maxDuration, d)
+	}
+	*o = optionalDuration{roundUp(d), true}
+	return nil
+}
+
+func roundUp(d time.Duration) time.Duration {
+	return (d + time.Millisecond - 1).Truncate(time.Millisecond)
+}

@@ -1,0 +1,213 @@
+package pawl
+
+import (
+	"bufio"
+	"context"
+	"io"
+	"net/http"
+	"net/http/httptrace"
+	"net/url"
+	"sync/atomic"
+	"time"
+)
+
+const (
+	// maxSilence exceeds the 15 s after which the sidecar writes to a waiting stream.
+	maxSilence = 20 * time.Second
+	// streamEndTimeout is how long a stream may take to end once the sidecar is done with it. Only
+	// a response that was read to its end leaves a connection that can be reused.
+	streamEndTimeout = 250 * time.Millisecond
+	// eventBufferSize is enough for a grant.
+	eventBufferSize = 1024
+)
+
+// httpStream is the response to an acquire. The caller's goroutine reads it up to the grant, and
+// then a goroutine of its own reads the rest.
+type httpStream struct {
+	transport *httpTransport
+	// ctx belongs to the request, so disconnect closes the connection unless the response is
+	// complete. It is also called when the last event has been delivered.
+	ctx        context.Context
+	disconnect context.CancelFunc
+
+	conn atomic.Pointer[drainableConn]
+	// isComplete is set before the connection returns to the pool.
+	isComplete atomic.Bool
+
+	// body needs no Close, because every stream ends with a call of disconnect.
+	body *bufio.Reader
+	// leasePath contains the lease id. Package fmt never follows a nested pointer to a string.
+	leasePath *string
+	// isFinishing is set when the sidecar is about to end the response by itself.
+	isFinishing bool
+}
+
+func (t *httpTransport) acquire(ctx context.Context, r *request) (stream, grant, error) {
+	s := &httpStream{transport: t}
+	s.ctx, s.disconnect = context.WithCancel(context.Background())
+
+	// Until the grant, both the caller and a silent sidecar end the request. That leaves the queue,
+	// and releases a grant that raced with it (invariant: Cancellation).
+	waitCtx, giveUp := context.WithCancel(ctx)
+	defer giveUp()
+	detach := context.AfterFunc(waitCtx, s.disconnect)
+	silence := watchSilence(s.catchUp, giveUp)
+	defer silence.stop()
+
+	g, err := s.waitForGrant(r, silence)
+	isAbandoned := !detach()
+	if err == nil && !isAbandoned {
+		return s, g, nil
+	}
+
+	s.close()
+	switch {
+	case ctx.Err() != nil:
+		err = ctx.Err()
+	case isAbandoned:
+		failure := unavailable("no_sidecar", "the sidecar at %s has sent nothing for %v",
+			t.url, maxSilence)
+		failure.silence = maxSilence
+		err = failure
+	}
+	return nil, grant{}, err
+}
+
+func (s *httpStream) waitForGrant(r *request, silence *silenceWatch) (grant, error) {
+	traced := httptrace.WithClientTrace(s.ctx, &httptrace.ClientTrace{
+		GotConn: func(info httptrace.GotConnInfo) {
+			conn, _ := info.Conn.(*drainableConn)
+			s.conn.Store(conn)
+		},
+		PutIdleConn: func(error) { s.isComplete.Store(true) },
+	})
+	path, body := encodeAcquire(r)
+	response, err := s.transport.send(traced, http.MethodPost, path, body, http.StatusOK)
+	if err != nil {
+		return grant{}, err
+	}
+	s.body = bufio.NewReaderSize(response.Body, eventBufferSize)
+
+	for {
+		e, err := readEvent(s.body)
+		if err != nil {
+			return grant{}, s.transport.noSidecar(err)
+		}
+		silence.reset()
+
+		switch e.name {
+		case "granted":
+			g, leaseID, ok := decodeGrant(e.data)
+			if !ok {
+				return grant{}, unavailable("no_sidecar", "the event granted is malformed")
+			}
+			path := "/v1/leases/" + url.PathEscape(leaseID)
+			s.leasePath = &path
+			return g, nil
+		case "failed":
+			s.isFinishing = true
+			go func() {
+				defer s.disconnect()
+				_, _ = s.body.WriteTo(io.Discard)
+			}()
+			failure := decodeProblem(e.data)
+			return grant{}, failure.toError(failure.Status)
+		}
+	}
+}
+
+// follow keeps reading after a loss. The sidecar would close a stream whose buffer is full, and so
+// free the key while the work still runs.
+func (s *httpStream) follow(to observer) {
+	hasMoreEvents := s.body.Buffered() > 0
+
+	go func() {
+		defer s.disconnect()
+		for {
+			e, err := readEvent(s.body)
+			if err != nil {
+				to.ended(leaseEnd{"disconnected", "the stream ended: " + describe(err)})
+				return
+			}
+			deliverEvent(e, to)
+		}
+	}()
+
+	// A loss that arrived together with the grant must keep the work from starting.
+	if hasMoreEvents {
+		s.catchUp()
+	}
+}
+
+func (s *httpStream) catchUp() {
+	conn := s.conn.Load()
+	if conn == nil {
+		return
+	}
+
+	select {
+	case <-conn.drained():
+	case <-s.ctx.Done():
+	}
+	// Once the pool has the connection back, it is no longer the stream's goroutine that reads it.
+	// That goroutine has all remaining events in its buffer.
+	if s.isComplete.Load() {
+		<-s.ctx.Done()
+	}
+}
+
+func (s *httpStream) release(ctx context.Context, done bool) error {
+	target := *s.leasePath
+	if done {
+		target += "?done=true"
+	}
+
+	response, err := s.transport.send(ctx, http.MethodDelete, target, nil, http.StatusNoContent)
+	if err != nil {
+		return err
+	}
+	s.isFinishing = true
+	_ = response.Body.Close()
+	return nil
+}
+
+// close does not wait for the end of the response, because only the next request gains from that.
+func (s *httpStream) close() {
+	if !s.isFinishing || s.ctx.Err() != nil {
+		s.disconnect()
+		return
+	}
+
+	timer := time.AfterFunc(streamEndTimeout, s.disconnect)
+	context.AfterFunc(s.ctx, func() { timer.Stop() })
+}
+
+// A silenceWatch gives up on a sidecar that sends nothing for maxSilence.
+type silenceWatch struct {
+	timer     *time.Timer
+	startedAt time.Time
+	// lastEvent is the time from startedAt to the last event.
+	lastEvent atomic.Int64
+}
+
+func watchSilence(catchUp, giveUp func()) *silenceWatch {
+	w := &silenceWatch{startedAt: time.Now()}
+	w.timer = time.AfterFunc(maxSilence, func() {
+		// It may be this process that was paused.
+		elapsed := time.Since(w.startedAt)
+		catchUp()
+		if elapsed-time.Duration(w.lastEvent.Load()) >= maxSilence {
+			giveUp()
+		}
+	})
+	return w
+}
+
+func (w *silenceWatch) reset() {
+	w.lastEvent.Store(int64(time.Since(w.startedAt)))
+	w.timer.Reset(maxSilence)
+}
+
+func (w *silenceWatch) stop() {
+	w.timer.Stop()
+}
