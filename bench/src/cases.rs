@@ -2,6 +2,7 @@
 //! [table](crate::table).
 
 mod fleet;
+mod go;
 mod handover;
 mod held;
 mod instructions;
@@ -20,6 +21,8 @@ use crate::{Error, bench::Bench};
 pub enum BenchCase {
     /// One connection to Redis, local and with added latency, and the handover, against redsync.
     Redis,
+    /// The Go client with think time and Redis 0.4 ms away, against redsync in the same process.
+    Go,
     /// 64 connections and 10,000 keys on Redis, with one sidecar and with four, against redsync.
     Fleet,
     /// One connection to Postgres, and the handover, against hand-written advisory locks.
@@ -41,6 +44,7 @@ impl BenchCase {
     pub async fn run(self, bench: &mut Bench) -> Result<(), Error> {
         match self {
             Self::Redis => redis::measure(bench).await,
+            Self::Go => go::measure(bench).await,
             Self::Fleet => fleet::measure(bench).await,
             Self::Postgres => postgres::measure(bench).await,
             Self::Etcd => stores::measure_etcd(bench).await,

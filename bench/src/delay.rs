@@ -22,13 +22,15 @@ use crate::{Error, timer::PreciseTimer};
 /// The maximum number of chunks in flight in each direction.
 const MAX_CHUNKS_IN_FLIGHT: usize = 4096;
 
-/// The added latency of both directions together.
-const ROUND_TRIP: Duration = Duration::from_millis(1);
-
-/// Starts the relay in a child process, and returns its address and the process.
-pub(crate) async fn start(server: SocketAddr) -> Result<(SocketAddr, Child), Error> {
+/// Starts the relay in a child process, and returns its address and the process. `round_trip` is
+/// the added latency of both directions together.
+pub(crate) async fn start(
+    server: SocketAddr,
+    round_trip: Duration,
+) -> Result<(SocketAddr, Child), Error> {
     let mut process = Command::new(std::env::current_exe()?)
         .args(["delay", &server.to_string()])
+        .arg(round_trip.as_micros().to_string())
         .stdout(Stdio::piped())
         .kill_on_drop(true)
         .spawn()?;
@@ -41,7 +43,7 @@ pub(crate) async fn start(server: SocketAddr) -> Result<(SocketAddr, Child), Err
 
 /// Prints the address that it listens on, and then relays connections to `server` until the process
 /// is killed.
-pub async fn serve(server: SocketAddr) -> Result<(), Error> {
+pub async fn serve(server: SocketAddr, round_trip: Duration) -> Result<(), Error> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
     println!("{}", listener.local_addr()?);
 
@@ -50,7 +52,7 @@ pub async fn serve(server: SocketAddr) -> Result<(), Error> {
         let (caller, _) = listener.accept().await?;
         connections.spawn(async move {
             // An error means that one side closed the connection.
-            let _ = relay(caller, server, ROUND_TRIP / 2).await;
+            let _ = relay(caller, server, round_trip / 2).await;
         });
         while connections.try_join_next().is_some() {}
     }

@@ -6,6 +6,7 @@ use std::{
     panic::AssertUnwindSafe,
     path::{Path, PathBuf},
     process::{Command, ExitCode},
+    time::Duration,
 };
 
 use clap::{Parser, Subcommand, ValueEnum};
@@ -51,9 +52,9 @@ enum BenchCommand {
     /// Counts commands, system calls, instructions, allocations and bytes. Exits with 1 if a count
     /// exceeds its limit.
     Quick,
-    /// Runs a relay that adds a millisecond to each round trip.
+    /// Runs a relay that adds some microseconds to each round trip.
     #[command(hide = true)]
-    Delay { server: SocketAddr },
+    Delay { server: SocketAddr, micros: u64 },
     /// Runs a sidecar under callgrind.
     #[command(hide = true)]
     Callgrind {
@@ -96,7 +97,9 @@ async fn run(arguments: Arguments) -> Result<bool, Error> {
         None => return measure(&cases, &out, RunSettings::FULL).await,
         Some(BenchCommand::Quick) => return quick::run(&out).await,
         Some(BenchCommand::Publish { docs }) => results::publish(&out, &docs)?,
-        Some(BenchCommand::Delay { server }) => delay::serve(server).await?,
+        Some(BenchCommand::Delay { server, micros }) => {
+            delay::serve(server, Duration::from_micros(micros)).await?;
+        }
         Some(BenchCommand::Callgrind { folder, arguments }) => {
             callgrind::exec(&folder, &arguments)?;
         }

@@ -1,6 +1,7 @@
 //! Drives the programs in `bench/peers`, which run cycles with other lock clients on request.
 
 use std::{
+    net::SocketAddr,
     path::{Path, PathBuf},
     process::{Command, Stdio},
     time::Duration,
@@ -34,6 +35,15 @@ impl PeerProcess {
     /// Unix socket.
     pub(crate) fn go_client_file(bench: &Bench, socket: &Path) -> Result<Self, Error> {
         Self::start(build_go_peer(bench)?.arg("pawl").env("PAWL_SOCKET", socket))
+    }
+
+    /// Starts the Go program with both Pawl's Go client and redsync, for the command `paced`.
+    pub(crate) fn go_paced(
+        bench: &Bench,
+        sidecar_url: &str,
+        redis: SocketAddr,
+    ) -> Result<Self, Error> {
+        Self::start(build_go_peer(bench)?.args(["paced", sidecar_url, &redis.to_string()]))
     }
 
     /// Starts the Apache Curator program, for the ZooKeeper at `address`. Downloads its

@@ -4,6 +4,7 @@ go 1.26.8
 
 require (
 	github.com/go-redsync/redsync/v4 v4.18.1
+	github.com/pawl-dev/pawl/clients/go v0.0.0
 	github.com/redis/go-redis/v9 v9.23.0
 	go.etcd.io/etcd/client/v3 v3.6.4
 )
@@ -32,5 +33,7 @@ require (
 	golang.org/x/sys v0.48.0 // indirect
 	pawl.dev/recipes v0.0.0
 )
+
+replace github.com/pawl-dev/pawl/clients/go => ../../../clients/go
 
 replace pawl.dev/recipes => ../../../docs/recipes/go

@@ -1,5 +1,5 @@
 // Acquires and releases locks with one client: `go-peer CLIENT ADDRESS`. Each line on standard input has a number of cycles, and
-// a key if all of them use the same one, or a command of load.go or hold.go. The answer is `done`.
+// a key if all of them use the same one, or a command of load.go, hold.go or paced.go. The answer is `done`.
 package main
 
 import (
@@ -102,6 +102,7 @@ func withHTTP(urls []string) cycle {
 
 func main() {
 	var cycle cycle
+	var paced *pacer
 	switch os.Args[1] {
 	case "pawl":
 		cycle = withPawl
@@ -111,6 +112,8 @@ func main() {
 		cycle = withConcurrency(os.Args[2])
 	case "net/http":
 		cycle = withHTTP(strings.Split(os.Args[2], ","))
+	case "paced":
+		paced = newPacer(os.Args[2], os.Args[3])
 	default:
 		log.Fatal("no such client: ", os.Args[1])
 	}
@@ -121,6 +124,8 @@ func main() {
 		switch words := strings.Fields(lines.Text()); words[0] {
 		case "load":
 			answer = load(cycle, words)
+		case "paced":
+			answer = paced.run(words)
 		case "hold":
 			held = hold(cycle, words[1])
 		case "free":

@@ -1,6 +1,6 @@
 //! Measures one connection to Redis, against redsync on the same server.
 
-use std::{net::SocketAddr, path::Path};
+use std::{net::SocketAddr, path::Path, time::Duration};
 
 use pawl_e2e::{
     server::redis::{RedisOptions, RedisServer},
@@ -49,7 +49,7 @@ async fn measure_local(bench: &mut Bench, redis: SocketAddr, socket: &Path) -> R
 
 /// Measures with both sides reaching Redis through a relay that adds latency.
 async fn measure_with_latency(bench: &mut Bench, redis: SocketAddr) -> Result<(), Error> {
-    let (relay, _process) = delay::start(redis).await?;
+    let (relay, _process) = delay::start(redis, Duration::from_millis(1)).await?;
     let sidecar = SidecarProcess::start(&redis_spec(relay.port())).await;
     let mut redsync = PeerProcess::go(bench, "redsync", &relay.to_string())?;
 
