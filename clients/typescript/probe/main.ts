@@ -1,0 +1,151 @@
+/** The probe of the conformance suite. clients/conformance/README.md specifies its protocol. */
+
+import { createInterface } from "node:readline";
+import { inspect } from "node:util";
+import { Client, HeldError, type Lease, LostError, PawlError } from "@pawl/client";
+import { MemorySidecar } from "@pawl/client/testing";
+
+interface Command {
+  id: number;
+  op: string;
+  call: number;
+  key: string;
+  keys?: string[];
+  options?: object;
+  error?: string | null;
+  busyMs?: number;
+  callbackMs?: number;
+  name: string;
+  value: string;
+}
+
+/** What later commands need to know about an earlier one. */
+interface Call {
+  cancellation: AbortController;
+  lease?: Lease;
+  finish?: (error?: string | null) => void;
+}
+
+class WorkError extends Error {}
+
+const calls = new Map<number, Call>();
+let client: Client;
+
+function send(message: object): void {
+  process.stdout.write(`${JSON.stringify(message)}\n`);
+}
+
+function required<T>(value: T | undefined): T {
+  if (value === undefined) {
+    throw new Error("the command refers to something that does not exist");
+  }
+  return value;
+}
+
+/** Records a lease, reports its loss, and returns the fields of its grant. */
+function adopt({ id, callbackMs }: Command, call: Call, lease: Lease): object {
+  const { signal } = lease;
+  const onLoss = async () => {
+    send({ id, event: "lost", reason: signal.reason.reason, atMs: Date.now() });
+    if (callbackMs) {
+      await new Promise((resolve) => setTimeout(resolve, callbackMs));
+    }
+  };
+
+  call.lease = lease;
+  if (signal.aborted) {
+    void onLoss();
+  } else {
+    signal.addEventListener("abort", onLoss);
+  }
+
+  const text = inspect(lease, { depth: null, showHidden: true, getters: true });
+  return { tokens: Object.fromEntries(lease.tokens), text };
+}
+
+function work(command: Command, call: Call, lease: Lease): Promise<void> {
+  return new Promise((resolve, reject) => {
+    call.finish = (error) => (typeof error === "string" ? reject(new WorkError(error)) : resolve());
+    send({ id: command.id, event: "started", ...adopt(command, call, lease) });
+  });
+}
+
+/** Returns the fields of the reply, if it has any. */
+async function execute(command: Command, call: Call): Promise<unknown> {
+  const { op, key, keys = key } = command;
+  const options = { ...command.options, signal: call.cancellation.signal };
+  const target = () => required(calls.get(command.call));
+  const lease = () => required(target().lease);
+
+  switch (op) {
+    case "client":
+      client = new Client(command.options);
+      return;
+    case "close":
+      return client.close();
+    case "lock":
+    case "tryLock": {
+      const granted = await client[op](keys, options);
+      return granted && adopt(command, call, granted);
+    }
+    case "once":
+      return { ran: (await client.once(key, (held) => work(command, call, held), options)).ran };
+    case "lead":
+      return client.lead(key, (held) => work(command, call, held), options);
+    case "finish":
+      return required(target().finish)(command.error);
+    case "cancel":
+      return target().cancellation.abort();
+    case "release":
+      return lease().release();
+    case "check":
+      Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, command.busyMs ?? 0);
+      return lease().check();
+    case "remaining":
+      return { ms: lease().remainingMs() };
+    case "resources":
+      return { count: process.getActiveResourcesInfo().length };
+    case "setenv":
+      process.env[command.name] = command.value;
+      return;
+    case "hold":
+    case "free":
+    case "lose":
+      return MemorySidecar.shared()[op](key);
+    case "fail":
+    case "recover":
+      return MemorySidecar.shared()[op]();
+    default:
+      throw new Error(`there is no command ${op}`);
+  }
+}
+
+function describe(error: Error): object {
+  const workError = [error, error.cause].find((each) => each instanceof WorkError)?.message;
+  if (!(error instanceof PawlError)) {
+    const kind = error.name === "AbortError" ? "Cancelled" : error.name;
+    return { kind: error instanceof WorkError ? "Work" : kind, message: inspect(error), workError };
+  }
+
+  // The driver searches this output for lease ids.
+  console.error(error);
+  return {
+    kind: error.name.replace(/Error$/, ""),
+    message: error.message,
+    code: error.code,
+    reason: error instanceof HeldError || error instanceof LostError ? error.reason : undefined,
+    holder: error instanceof HeldError ? error.holder?.owner : undefined,
+    workError,
+  };
+}
+
+createInterface({ input: process.stdin }).on("line", (line) => {
+  const command: Command = JSON.parse(line);
+  const call = { cancellation: new AbortController() };
+  calls.set(command.id, call);
+
+  execute(command, call).then(
+    (ok) => send({ id: command.id, ok: ok ?? {} }),
+    (error) => send({ id: command.id, error: describe(error) }),
+  );
+});

@@ -1,0 +1,100 @@
+/** Acquires a lease, and retries while the sidecar is unavailable. */
+
+import { UnavailableError } from "./errors.js";
+import { StreamLease } from "./lease.js";
+import { debug } from "./log.js";
+import type { AcquireRequest } from "./request.js";
+import { sleep } from "./time.js";
+import type { Granted, Stream, Transport } from "./transport.js";
+
+const INITIAL_RETRY_DELAY_MS = 50;
+const MAX_RETRY_DELAY_MS = 1000;
+
+/**
+ * Returns a lease that is held. Otherwise it leaves no stream open, and rejects with one of the
+ * four errors, an `AlreadyDoneError`, or the reason of the request's signal.
+ */
+export async function acquire(
+  transport: Transport,
+  request: AcquireRequest,
+  retryForMs: number,
+): Promise<StreamLease> {
+  const waitUntil = performance.now() + (request.waitMs ?? 0);
+  let giveUpAt: number | undefined;
+  let delayMs = INITIAL_RETRY_DELAY_MS;
+
+  while (true) {
+    request.signal?.throwIfAborted();
+    const startedAt = performance.now();
+    let stream: Stream | undefined;
+
+    try {
+      stream = transport.open(request);
+      return await receiveLease(stream, request);
+    } catch (error) {
+      // This leaves the queue, and releases a grant that raced with a cancellation
+      // (invariant: Cancellation).
+      stream?.close();
+      if (!(error instanceof UnavailableError)) {
+        throw error;
+      }
+
+      // Time in the queue is not part of an outage, so a caller that has waited for hours still
+      // survives a restart of the sidecar.
+      const failedAt = stream && performance.now() < waitUntil ? stream.lastReceived : startedAt;
+      if (giveUpAt === undefined || failedAt - startedAt > retryForMs) {
+        giveUpAt = failedAt + retryForMs;
+        delayMs = INITIAL_RETRY_DELAY_MS;
+      }
+
+      if (performance.now() >= giveUpAt) {
+        throw error;
+      }
+      debug("retrying the acquire of %s: %s", request.keys.join(", "), error.message);
+    }
+
+    await sleep(Math.max(0, Math.min(delayMs, giveUpAt - performance.now())), request.signal);
+    delayMs = Math.min(2 * delayMs, MAX_RETRY_DELAY_MS);
+    if (request.waitMs !== undefined) {
+      request = { ...request, waitMs: Math.max(0, waitUntil - performance.now()) };
+    }
+  }
+}
+
+async function receiveLease(stream: Stream, request: AcquireRequest): Promise<StreamLease> {
+  const lease = new StreamLease(stream, request, await waitForGrant(stream, request.signal));
+  debug("acquired %o", lease.tokens);
+
+  // The process may have been paused since the grant was sent. The release then rejects.
+  if (lease.signal.aborted) {
+    await lease.release();
+  }
+  return lease;
+}
+
+async function waitForGrant(stream: Stream, signal: AbortSignal | undefined): Promise<Granted> {
+  const wake = () => stream.onEvents();
+  signal?.addEventListener("abort", wake);
+
+  try {
+    while (true) {
+      signal?.throwIfAborted();
+
+      const event = stream.next();
+      switch (event?.type) {
+        case "granted":
+          return event;
+        case "refused":
+          throw event.error;
+        case "ended":
+          throw new UnavailableError(`the sidecar granted no lease: ${event.detail}`, "no_sidecar");
+        case undefined:
+          await new Promise<void>((resolve) => {
+            stream.onEvents = resolve;
+          });
+      }
+    }
+  } finally {
+    signal?.removeEventListener("abort", wake);
+  }
+}

@@ -1,0 +1,174 @@
+/** The client and its operations. */
+
+import { acquire } from "./acquire.js";
+import { AlreadyDoneError, HeldError, LostError, UnavailableError } from "./errors.js";
+import { HttpTransport } from "./http.js";
+import type { Lease, StreamLease, Work } from "./lease.js";
+import type {
+  ClientOptions,
+  LeadOptions,
+  LockOptions,
+  OnceOptions,
+  TryLockOptions,
+} from "./options.js";
+import { type AcquireRequest, buildRequest, checkOptionNames, toLimit } from "./request.js";
+import { MemorySidecar } from "./testing.js";
+import { sleep } from "./time.js";
+import type { Transport } from "./transport.js";
+
+const DEFAULT_URL = "http://127.0.0.1:4600";
+const DEFAULT_RETRY_FOR_MS = 10_000;
+/** How long `lead` pauses before it campaigns again. */
+const CAMPAIGN_DELAY_MS = 1000;
+
+/** The result of `once`. If `ran` is false, the occurrence was already done. */
+export type OnceResult<T> = { ran: true; value: T } | { ran: false; value?: undefined };
+
+/**
+ * Acquires locks through the sidecar. Create one for each thread, and use it everywhere.
+ *
+ * Every operation can reject with an {@link UnavailableError}, with an `InvalidError`, or with the
+ * reason of its `signal`. Locks are not re-entrant: a caller that acquires a key twice waits for
+ * itself.
+ *
+ * @example
+ * ```ts
+ * const locks = new Client();
+ * await using lease = await locks.lock("account/42", { waitMs: 5000 });
+ * await write(lease.token, { signal: lease.signal });
+ * ```
+ */
+export class Client implements Disposable {
+  readonly #transport: Transport;
+  readonly #policy: string;
+  readonly #retryForMs: number;
+
+  /**
+   * Reads the settings. It does not connect, so the sidecar need not be running yet.
+   *
+   * @throws `InvalidError` if a setting is invalid.
+   */
+  constructor(options: ClientOptions = {}) {
+    checkOptionNames("Client", options, ["url", "sidecar", "policy", "tokenFile", "retryForMs"]);
+
+    const url = options.url || process.env.PAWL_URL || DEFAULT_URL;
+    const tokenFile = options.tokenFile || process.env.PAWL_TOKEN_FILE;
+    const double = options.sidecar ?? (url === "memory:" ? MemorySidecar.shared() : undefined);
+
+    this.#transport = double?.transport ?? new HttpTransport(url, tokenFile);
+    this.#policy = options.policy || process.env.PAWL_POLICY || "-";
+    this.#retryForMs =
+      toLimit("retryForMs", options.retryForMs) ?? (double ? 0 : DEFAULT_RETRY_FOR_MS);
+  }
+
+  /**
+   * Waits for a key, or for several that are acquired all or none. Use the lease with
+   * `await using`, or release it yourself.
+   *
+   * @throws {@link HeldError} if the key is still busy after `waitMs`.
+   * @throws {@link LostError} if the lease was already lost when its grant arrived.
+   */
+  async lock(key: string | readonly string[], options: LockOptions = {}): Promise<Lease> {
+    return this.#acquire(buildRequest("lock", this.#policy, key, options));
+  }
+
+  /**
+   * Waits for a key as {@link Client.lock} does, runs the work, and then releases the key. It needs
+   * no `await using`, and returns what the work returns.
+   *
+   * @throws {@link LostError} if the lease was lost. The work's own error is its `cause`.
+   */
+  async withLock<T>(
+    key: string | readonly string[],
+    work: Work<T>,
+    options: LockOptions = {},
+  ): Promise<T> {
+    const lease = await this.#acquire(buildRequest("lock", this.#policy, key, options));
+    return lease.run(work);
+  }
+
+  /**
+   * Returns the lease of a key, or `null` if somebody holds it. If the holder seems to have died,
+   * it waits for up to two ttls plus the policy's lock delay.
+   */
+  async tryLock(
+    key: string | readonly string[],
+    options: TryLockOptions = {},
+  ): Promise<Lease | null> {
+    try {
+      return await this.#acquire(buildRequest("tryLock", this.#policy, key, options));
+    } catch (error) {
+      if (error instanceof HeldError) {
+        return null;
+      }
+      throw error;
+    }
+  }
+
+  /**
+   * Runs the work under the lock, unless the occurrence is done, and marks it as done if the work
+   * succeeds. By default it waits for another caller's run, and takes over if that run fails.
+   *
+   * @throws {@link HeldError} if the key is busy after `waitMs`, or with `skipIfHeld`.
+   * @throws {@link LostError} if the lease was lost. The run is not marked.
+   * @throws {@link UnavailableError} with the code `not_marked` if the work succeeded, but its mark
+   *   is not confirmed. The work may then run again.
+   */
+  async once<T>(key: string, work: Work<T>, options: OnceOptions): Promise<OnceResult<T>> {
+    try {
+      const lease = await this.#acquire(buildRequest("once", this.#policy, key, options));
+      return { ran: true, value: await lease.run(work, { done: true }) };
+    } catch (error) {
+      if (error instanceof AlreadyDoneError) {
+        return { ran: false };
+      }
+      throw error;
+    }
+  }
+
+  /**
+   * Campaigns for a key, and runs the work in each term.
+   *
+   * A loss or an outage leads to the next campaign, but only when the work has ended. If the work
+   * ends while it still leads, the key is released, and this call ends as the work did. `signal`
+   * ends only a campaign, so let the work watch it too in order to step down.
+   */
+  async lead<T>(key: string, work: Work<T>, options: LeadOptions = {}): Promise<T> {
+    const request = buildRequest("lead", this.#policy, key, options);
+    const { signal, onError = (error) => process.emitWarning(error) } = options;
+
+    while (true) {
+      let lease: StreamLease | undefined;
+      try {
+        lease = await this.#acquire(request);
+        return await lease.run(work);
+      } catch (error) {
+        // The work may fail because of another lock, which is an error like any other.
+        const isFromWork = lease && !lease.isLost;
+        if (isFromWork || !(error instanceof LostError || error instanceof UnavailableError)) {
+          throw error;
+        }
+        onError(error);
+      }
+
+      await sleep(CAMPAIGN_DELAY_MS, signal);
+    }
+  }
+
+  /**
+   * Closes the idle connections. Leases are not affected, and the client remains usable. This is
+   * optional, because idle connections do not keep a process alive.
+   */
+  close(): void {
+    this.#transport.close();
+  }
+
+  /** Calls {@link Client.close}. */
+  [Symbol.dispose](): void {
+    this.close();
+  }
+
+  #acquire(request: AcquireRequest): Promise<StreamLease> {
+    return acquire(this.#transport, request, this.#retryForMs);
+  }
+}

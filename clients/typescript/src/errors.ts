@@ -1,0 +1,86 @@
+/** The base class of the four errors. */
+export abstract class PawlError extends Error {
+  /** The sidecar's error code, or one that the client adds, such as `no_sidecar`. */
+  readonly code: string;
+
+  constructor(message: string, code: string, options?: { cause?: unknown }) {
+    super(message, options);
+    this.code = code;
+  }
+}
+
+/** The owner of a busy key, for display only. */
+export interface Holder {
+  /** The owner's name, which by default is the name of its pod. */
+  readonly owner: string;
+  /** The owner's fencing token, if the sidecar knows it. */
+  readonly token?: number | undefined;
+}
+
+/** The key was still busy when the wait ended. */
+export class HeldError extends PawlError {
+  override readonly name = "HeldError";
+  /** Why the key is busy, such as `held`, `min_hold` or `lock_delay`. */
+  readonly reason: string;
+  /** Who has the key, if that is known. */
+  readonly holder: Holder | undefined;
+
+  constructor(message: string, reason: string, holder?: Holder) {
+    super(message, "held");
+    this.reason = reason;
+    this.holder = holder;
+  }
+}
+
+/**
+ * The lease has ended, so it does not protect the work. Another caller may have the key.
+ *
+ * If work that was passed to the client threw an error of its own, that error is the `cause`.
+ */
+export class LostError extends PawlError {
+  override readonly name = "LostError";
+  /**
+   * One of the sidecar's reasons, such as `not_owner` or `max_hold`, or one that the client adds:
+   * `deadline`, `disconnected` or `released`.
+   */
+  readonly reason: string;
+
+  constructor(message: string, reason: string, options?: { cause?: unknown }) {
+    super(message, "lease_lost", options);
+    this.reason = reason;
+  }
+
+  /**
+   * Returns the loss that an error reports, if any. Use it instead of `instanceof` around
+   * `await using`, which combines a loss and the block's own error into a `SuppressedError`.
+   */
+  static find(error: unknown): LostError | undefined {
+    if (error instanceof LostError) {
+      return error;
+    }
+
+    // Before Node.js 24 there is no such class, and each compiler brings its own substitute.
+    if (error instanceof Error && "error" in error && "suppressed" in error) {
+      return LostError.find(error.error) ?? LostError.find(error.suppressed);
+    }
+    return undefined;
+  }
+}
+
+/** The sidecar or its backend could not serve the call, although the client retried it. */
+export class UnavailableError extends PawlError {
+  override readonly name = "UnavailableError";
+}
+
+/** An argument or a setting is wrong. Repeating the call does not help. */
+export class InvalidError extends PawlError {
+  override readonly name = "InvalidError";
+}
+
+/** The occurrence of a `once` call is marked as done. Callers get a result instead. */
+export class AlreadyDoneError extends Error {}
+
+/** Returns the code of a system error, such as `ENOENT`. */
+export function systemCode(error: unknown): string {
+  return String((error as { code?: unknown }).code ?? "unknown error");
+}

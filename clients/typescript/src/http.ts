@@ -1,0 +1,243 @@
+/** The transport to a real sidecar. */
+
+import { readFileSync } from "node:fs";
+import http from "node:http";
+import { urlToHttpOptions } from "node:url";
+import { createParser } from "eventsource-parser";
+import { InvalidError, systemCode, UnavailableError } from "./errors.js";
+import type { AcquireRequest } from "./request.js";
+import { flush, readAvailable } from "./socket.js";
+import { disconnected, Stream, type StreamEvent, type Transport } from "./transport.js";
+import { decodeError, decodeEvent, encodeAcquire } from "./wire.js";
+
+const MAX_IDLE_CONNECTIONS = 16;
+/** The sidecar writes to a waiting stream at least every 15 s. */
+const MAX_SILENT_SECONDS = 20;
+
+/**
+ * Sends each acquire as a request for an event stream, and each release as a `DELETE`.
+ *
+ * It uses `node:http`, because `fetch` has no Unix sockets and resolves dot segments in keys. Its
+ * errors keep only the code of a cause, whose other fields may contain the lease id.
+ */
+export class HttpTransport implements Transport {
+  readonly #url: string;
+  readonly #address: http.RequestOptions;
+  readonly #tokenFile: string | undefined;
+  // The global agent may use a proxy.
+  readonly #agent = new http.Agent({ keepAlive: true, maxFreeSockets: MAX_IDLE_CONNECTIONS });
+
+  constructor(url: string, tokenFile: string | undefined) {
+    this.#url = url;
+    this.#address = parseAddress(url);
+    this.#tokenFile = tokenFile;
+  }
+
+  open(request: AcquireRequest): Stream {
+    const { path, body } = encodeAcquire(request);
+    const headers = { Accept: "text/event-stream", "Content-Type": "application/json" };
+    return new HttpStream(this, this.#request("POST", path, headers).end(body));
+  }
+
+  close(): void {
+    for (const socket of Object.values(this.#agent.freeSockets).flat()) {
+      socket?.destroy();
+    }
+  }
+
+  async release(leaseId: string, done: boolean, timeoutMs: number): Promise<void> {
+    const path = `/v1/leases/${encodeURIComponent(leaseId)}${done ? "?done=true" : ""}`;
+    const request = this.#request("DELETE", path, {}).end();
+    let timer: NodeJS.Timeout | undefined;
+
+    try {
+      await new Promise<void>((resolve, reject) => {
+        const fail = (error: Error) => reject(this.unreachable(systemCode(error)));
+        request.on("error", fail).on("response", (response) => {
+          const status = response.statusCode ?? 0;
+          response.on("error", fail);
+          readBody(response, (body) =>
+            status === 204 ? resolve() : reject(decodeError(status, body)),
+          );
+        });
+
+        // Timers run before I/O. The immediate lets a blocked event loop read the response first.
+        const giveUp = () => reject(this.unreachable("timed out"));
+        timer = setTimeout(() => setImmediate(giveUp), timeoutMs);
+      });
+    } catch (error) {
+      request.destroy();
+      throw error;
+    } finally {
+      clearTimeout(timer);
+    }
+  }
+
+  unreachable(cause: string): UnavailableError {
+    return new UnavailableError(
+      `the sidecar at ${this.#url} does not respond (${cause}); ` +
+        "check that it runs, and that PAWL_URL is its address",
+      "no_sidecar",
+    );
+  }
+
+  #request(method: string, path: string, headers: Record<string, string>): http.ClientRequest {
+    if (this.#tokenFile) {
+      headers = { ...headers, Authorization: `Bearer ${readToken(this.#tokenFile)}` };
+    }
+    return http.request({ ...this.#address, agent: this.#agent, method, path, headers });
+  }
+}
+
+/** The response to an acquire, which is either an event stream or an error. */
+class HttpStream extends Stream {
+  readonly #transport: HttpTransport;
+  readonly #request: http.ClientRequest;
+  readonly #silenceTimer: NodeJS.Timeout;
+  #response: http.IncomingMessage | undefined;
+  #silentSeconds = 0;
+  #leaseId = "";
+
+  constructor(transport: HttpTransport, request: http.ClientRequest) {
+    super();
+    this.#transport = transport;
+    this.#request = request;
+
+    request.on("response", (response) => this.#receive(response));
+    request.on("error", (error) => this.#disconnect(systemCode(error)));
+
+    // Ticks are counted, so that a blocked event loop is not taken for a silent sidecar.
+    this.#silenceTimer = setInterval(() => {
+      this.#silentSeconds += 1;
+      if (this.#silentSeconds >= MAX_SILENT_SECONDS) {
+        const error = transport.unreachable(`silent for ${MAX_SILENT_SECONDS} s`);
+        this.finish({ type: "refused", error });
+      }
+    }, 1000);
+  }
+
+  readPending(): void {
+    // The connection of a complete response may already serve another request.
+    const response = this.#response;
+    if (!response || this.isFinished) {
+      return;
+    }
+
+    const cause = response.complete ? undefined : readAvailable(response.socket);
+    flush(response);
+    if (response.complete) {
+      this.#endStream();
+    } else if (cause) {
+      this.#disconnect(cause);
+    }
+  }
+
+  release(done: boolean, timeoutMs: number): Promise<void> {
+    return this.#transport.release(this.#leaseId, done, timeoutMs);
+  }
+
+  close(): void {
+    clearInterval(this.#silenceTimer);
+    this.finish(disconnected("the stream was closed"));
+
+    // The agent reuses the connection of a complete response.
+    if (!this.#response?.complete) {
+      this.#request.destroy();
+    }
+  }
+
+  #receive(response: http.IncomingMessage): void {
+    this.#response = response;
+    response.on("error", (error) => this.#disconnect(systemCode(error)));
+
+    const status = response.statusCode ?? 0;
+    if (status !== 200) {
+      readBody(response, (body) =>
+        this.#end({ type: "refused", error: decodeError(status, body) }),
+      );
+      return;
+    }
+
+    const parser = createParser({ onEvent: ({ event, data }) => this.#handle(event, data) });
+    response.setEncoding("utf8");
+    response.on("end", () => this.#endStream());
+    response.on("data", (text: string) => {
+      this.lastReceived = performance.now();
+      this.#silentSeconds = 0;
+      parser.feed(text);
+    });
+  }
+
+  #handle(name: string | undefined, data: string): void {
+    const event = decodeEvent(name, data);
+    if (event?.type === "granted") {
+      // From here on, the lease's deadline bounds the silence.
+      clearInterval(this.#silenceTimer);
+      this.#leaseId = event.leaseId;
+    }
+
+    if (event) {
+      this.push(event);
+    }
+  }
+
+  #endStream(): void {
+    this.#end(disconnected("the sidecar ended the stream"));
+  }
+
+  #disconnect(cause: string): void {
+    this.#end(
+      this.#response
+        ? disconnected(`the connection ended (${cause})`)
+        : { type: "refused", error: this.#transport.unreachable(cause) },
+    );
+  }
+
+  #end(lastEvent: StreamEvent): void {
+    this.lastReceived = performance.now();
+    this.finish(lastEvent);
+  }
+}
+
+function readBody(response: http.IncomingMessage, onBody: (body: string) => void): void {
+  let body = "";
+  response.setEncoding("utf8");
+  response.on("end", () => onBody(body));
+  response.on("data", (text: string) => {
+    body += text;
+  });
+}
+
+function parseAddress(url: string): http.RequestOptions {
+  if (url.startsWith("unix:/")) {
+    return { socketPath: url.slice("unix:".length) };
+  }
+  if (/^http:\/\/[^/?#@]+\/?$/.test(url) && URL.canParse(url)) {
+    const { hostname, port } = urlToHttpOptions(new URL(url));
+    return { hostname, port };
+  }
+
+  throw new InvalidError(
+    `the url (PAWL_URL) must be http://HOST:PORT, unix:/PATH or memory:, but is "${url}"`,
+    "invalid_field",
+  );
+}
+
+/** Reads the token for each request, because the sidecar creates the file when it starts. */
+function readToken(path: string): string {
+  const name = `the token file ${path} (PAWL_TOKEN_FILE)`;
+
+  let token: string;
+  try {
+    token = readFileSync(path, "latin1").trim();
+  } catch (error) {
+    throw systemCode(error) === "ENOENT"
+      ? new UnavailableError(`${name} does not exist; is the sidecar up?`, "no_sidecar")
+      : new InvalidError(`cannot read ${name}: ${systemCode(error)}`, "unauthorized");
+  }
+
+  if (!/^[ -~]*$/.test(token)) {
+    throw new InvalidError(`${name} must contain one line of ASCII`, "unauthorized");
+  }
+  return token;
+}

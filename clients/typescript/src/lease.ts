@@ -1,0 +1,318 @@
+/** A lease: its deadline, its loss and its release. */
+
+import { InvalidError, LostError, PawlError, UnavailableError } from "./errors.js";
+import { debug } from "./log.js";
+import type { AcquireRequest } from "./request.js";
+import { type Instant, MAX_TIMER_MS, now, sleep, timeUntil } from "./time.js";
+import { type Ended, type Granted, RELEASED, type Stream } from "./transport.js";
+
+/** How long a release waits for its response. Closing the stream releases the lease too. */
+const RELEASE_TIMEOUT_MS = 2000;
+/** How long the mark of a `once` run is retried, and at what interval. */
+const MARK_TIMEOUT_MS = 10_000;
+const MARK_RETRY_DELAY_MS = 100;
+/** How long to wait for the end of the stream after a release, in order to reuse its connection. */
+const STREAM_END_TIMEOUT_MS = 250;
+
+type Loss = Pick<Ended, "reason" | "detail">;
+
+const DEADLINE: Loss = {
+  reason: "deadline",
+  detail: "the lease was not renewed in time, or has reached its maxHoldMs",
+};
+
+/**
+ * A lock that this process holds. The sidecar renews it until it is released or lost, and until
+ * then it keeps the process alive. Disposing of it calls {@link Lease.release}.
+ */
+export interface Lease extends AsyncDisposable {
+  /**
+   * The fencing token, which is larger for every later grant of the key. Send it with each write,
+   * and let the resource refuse smaller ones. Nothing else stops work that ignores a loss, or that
+   * was paused.
+   *
+   * @throws {@link InvalidError} if the lease has several keys. Use `tokens`.
+   */
+  readonly token: number;
+
+  /** The fencing token of each key. */
+  readonly tokens: ReadonlyMap<string, number>;
+
+  /**
+   * Is aborted with a {@link LostError} when the lease is lost, but not when a valid lease is
+   * released. Pass it to every call that needs the lock.
+   */
+  readonly signal: AbortSignal;
+
+  /**
+   * Throws a {@link LostError} unless the lease is held. It sends no request, and is exact even
+   * while the event loop is blocked.
+   */
+  check(): void;
+
+  /**
+   * Returns the time until the deadline, or 0 if the lease is lost or was released. Each renewal
+   * moves the deadline. It is a whole number, and makes a good timeout.
+   */
+  remainingMs(): number;
+
+  /**
+   * Releases the lease. Call it when the work has ended, also after a loss. It takes at most about
+   * 2 s, and does not outlast the deadline. Calling it again has the same result.
+   *
+   * @throws {@link LostError} if the lease was lost, so the end of the work was not protected.
+   */
+  release(): Promise<void>;
+}
+
+/** A function that runs under a lock. It should stop when `lease.signal` is aborted. */
+export type Work<T> = (lease: Lease) => T | PromiseLike<T>;
+
+/** The lease of a stream. Its state is private, so that printing it reveals no lease id. */
+export class StreamLease implements Lease {
+  readonly tokens: ReadonlyMap<string, number>;
+
+  readonly #stream: Stream;
+  readonly #name: string;
+  readonly #marginMs: number;
+  readonly #controller = new AbortController();
+  #deadline: Instant;
+  #timer: NodeJS.Timeout | undefined;
+  #streamEnd: Loss | undefined;
+  #loss: LostError | undefined;
+  #release: Promise<void> | undefined;
+
+  constructor(stream: Stream, request: AcquireRequest, grant: Granted) {
+    this.tokens = grant.tokens;
+    this.#stream = stream;
+    this.#name = request.keys.join(", ");
+    this.#marginMs = chooseMargin(request, grant);
+    this.#deadline = grant.deadline;
+
+    stream.onEvents = () => this.#watch();
+    this.#watch();
+  }
+
+  get token(): number {
+    const [token, ...others] = this.tokens.values();
+    if (token === undefined || others.length > 0) {
+      throw new InvalidError("each key has its own token; use lease.tokens", "invalid_key");
+    }
+    return token;
+  }
+
+  get signal(): AbortSignal {
+    // This lets a synchronous loop on `lease.signal.aborted` end.
+    this.#poll();
+    return this.#controller.signal;
+  }
+
+  check(): void {
+    this.#poll();
+    if (this.#hasEnded()) {
+      throw this.#loss ?? this.#toError(RELEASED);
+    }
+  }
+
+  remainingMs(): number {
+    this.#poll();
+    return this.#hasEnded() ? 0 : Math.floor(timeUntil(this.#deadline));
+  }
+
+  release(): Promise<void> {
+    return this.#beginRelease(false);
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.release();
+  }
+
+  /** Whether a loss has been reported. A release of a valid lease is not a loss. */
+  get isLost(): boolean {
+    return this.#loss !== undefined;
+  }
+
+  /**
+   * Runs the work, and releases the lease when it has ended. With `done`, a success is marked.
+   * A loss takes precedence over the work's own error, which becomes its cause.
+   */
+  async run<T>(work: Work<T>, { done = false } = {}): Promise<T> {
+    let value: T;
+    try {
+      this.check();
+      value = await work(this);
+      if (done) {
+        this.check();
+      }
+    } catch (error) {
+      await this.release().catch(() => {});
+
+      const loss = this.#loss;
+      const isOwnError = loss && error !== loss;
+      throw isOwnError ? new LostError(loss.message, loss.reason, { cause: error }) : error;
+    }
+
+    await this.#beginRelease(done);
+    return value;
+  }
+
+  #hasEnded(): boolean {
+    return this.#loss !== undefined || this.#release !== undefined;
+  }
+
+  /** Decides whether the lease is held at this instant. Only this method judges the deadline. */
+  #poll(): void {
+    if (this.#hasEnded()) {
+      return;
+    }
+
+    // Read the clock first. A pause then cannot hide a renewal that arrived in time.
+    const polledAt = now();
+    this.#stream.readPending();
+    this.#applyEvents();
+
+    if (timeUntil(this.#deadline, polledAt) <= this.#marginMs) {
+      this.#lose(DEADLINE);
+    }
+  }
+
+  /** Applies the events that have arrived, and schedules a poll for the time of the signal. */
+  #watch(): void {
+    this.#applyEvents();
+
+    clearTimeout(this.#timer);
+    if (!this.#hasEnded()) {
+      const delay = Math.max(0, timeUntil(this.#deadline) - this.#marginMs);
+      const onTimer = () => {
+        this.#poll();
+        this.#watch();
+      };
+      this.#timer = setTimeout(onTimer, Math.min(delay, MAX_TIMER_MS));
+    }
+  }
+
+  #applyEvents(): void {
+    for (let event = this.#stream.next(); event; event = this.#stream.next()) {
+      if (event.type === "extended") {
+        this.#deadline = event.deadline;
+      } else if (event.type === "ended") {
+        this.#streamEnd ??= event;
+      }
+    }
+
+    // During a release, the response decides whether the lease was lost.
+    if (this.#streamEnd && !this.#release) {
+      this.#lose(this.#streamEnd);
+    }
+  }
+
+  /** Reports a loss. The stream stays open, which keeps the key closed while the work stops. */
+  #lose(loss: Loss): void {
+    if (this.#loss) {
+      return;
+    }
+
+    debug("lost %s: %s", this.#name, loss.reason);
+    clearTimeout(this.#timer);
+    this.#loss = this.#toError(loss);
+    this.#controller.abort(this.#loss);
+  }
+
+  #toError({ reason, detail }: Loss): LostError {
+    return new LostError(`the lock on ${this.#name} is lost (${reason}): ${detail}`, reason);
+  }
+
+  #beginRelease(done: boolean): Promise<void> {
+    this.#poll();
+    clearTimeout(this.#timer);
+
+    // A lost run is never marked, because the work may have returned early for that very reason.
+    this.#release ??= this.#sendRelease(done && !this.#loss);
+    return this.#release;
+  }
+
+  /** A lost lease is released too, which tells the sidecar that the work has stopped. */
+  async #sendRelease(done: boolean): Promise<void> {
+    try {
+      await (done ? this.#mark() : this.#stream.release(false, this.#bound(RELEASE_TIMEOUT_MS)));
+      await this.#waitForStreamEnd();
+    } catch (error) {
+      if (!(error instanceof PawlError)) {
+        throw error;
+      }
+
+      if (error instanceof LostError) {
+        this.#lose({ reason: error.reason, detail: error.message });
+      } else if (done) {
+        const message = "the work succeeded, but may run again, because its mark failed";
+        throw new UnavailableError(`${message}: ${error.message}`, "not_marked");
+      }
+    } finally {
+      this.#stream.close();
+      debug("released %s", this.#name);
+    }
+
+    if (this.#loss) {
+      throw this.#loss;
+    }
+  }
+
+  /** Marks the run. Repeating the request is safe, also if an earlier one took effect. */
+  async #mark(): Promise<void> {
+    const giveUpAt = performance.now() + this.#bound(MARK_TIMEOUT_MS);
+
+    while (true) {
+      try {
+        return await this.#stream.release(true, Math.max(0, giveUpAt - performance.now()));
+      } catch (error) {
+        if (!(error instanceof UnavailableError)) {
+          throw error;
+        }
+        if (this.#streamEnd && this.#streamEnd.reason !== RELEASED.reason) {
+          throw new LostError(this.#streamEnd.detail, this.#streamEnd.reason);
+        }
+        if (performance.now() + MARK_RETRY_DELAY_MS >= giveUpAt) {
+          throw error;
+        }
+      }
+
+      await sleep(MARK_RETRY_DELAY_MS);
+    }
+  }
+
+  #waitForStreamEnd(): Promise<void> {
+    return new Promise((resolve) => {
+      const timer = setTimeout(resolve, this.#bound(STREAM_END_TIMEOUT_MS));
+      this.#stream.onEvents = () => {
+        if (this.#stream.isFinished) {
+          clearTimeout(timer);
+          resolve();
+        }
+      };
+      this.#stream.onEvents();
+    });
+  }
+
+  /** Shortens a timeout, so that no call of the holder outlasts the deadline. */
+  #bound(timeoutMs: number): number {
+    return Math.min(timeoutMs, timeUntil(this.#deadline));
+  }
+}
+
+function chooseMargin({ marginMs }: AcquireRequest, grant: Granted): number {
+  // A grant has at least half of its ttl left, unless `maxHold` is shorter. Scale the margin down
+  // in that case, or the lease could be lost before the work starts.
+  if (marginMs === undefined) {
+    return Math.max(0, Math.min(grant.ttlMs / 10, grant.expiresInMs / 5));
+  }
+
+  // The sidecar renews only when two thirds of the ttl are left.
+  if (marginMs > grant.ttlMs / 2) {
+    throw new InvalidError(
+      `marginMs is ${marginMs}, but must be at most half of the ttl, which is ${grant.ttlMs} ms; ` +
+        "use a smaller margin or a longer ttl",
+      "invalid_field",
+    );
+  }
+  return marginMs;
+}

@@ -1,0 +1,253 @@
+/** The transport of the test double, which keeps its locks in this thread. */
+
+import { inspect } from "node:util";
+import {
+  AlreadyDoneError,
+  HeldError,
+  InvalidError,
+  LostError,
+  UnavailableError,
+} from "./errors.js";
+import type { AcquireRequest } from "./request.js";
+import { type Instant, MAX_TIMER_MS, now } from "./time.js";
+import {
+  disconnected,
+  type Ended,
+  RELEASED,
+  Stream,
+  type StreamEvent,
+  type Transport,
+} from "./transport.js";
+
+const DEFAULT_TTL_MS = 10_000;
+const MAX_KEY_BYTES = 253;
+
+/** A waiter, a lease, a key that a test holds, or the rest of a lease's `minHold`. */
+export class Claim {
+  /** Empty until the claim is granted. */
+  readonly tokens = new Map<string, number>();
+  reason = "held";
+  endsAt = Infinity;
+
+  constructor(
+    readonly policy: string,
+    readonly keys: readonly string[],
+    readonly owner: string,
+    readonly shared = false,
+  ) {}
+
+  get isGranted(): boolean {
+    return this.tokens.size > 0;
+  }
+
+  /** The policy `-` matches every policy. */
+  conflictsWith(other: Claim): boolean {
+    const isSamePolicy = this.policy === other.policy || [this.policy, other.policy].includes("-");
+    const overlaps = isSamePolicy && this.keys.some((key) => other.keys.includes(key));
+    return overlaps && !(this.shared && other.shared);
+  }
+
+  toError(): HeldError {
+    const [token] = this.tokens.values();
+    const message = `the key ${this.keys.join(", ")} is held by ${this.owner}`;
+    return new HeldError(message, this.reason, { owner: this.owner, token });
+  }
+}
+
+/** The state of a test double. Call `settle` after each change. */
+export class MemoryTransport implements Transport {
+  /** In the order of their arrival. */
+  readonly claims = new Set<Claim>();
+  readonly streams = new Set<MemoryStream>();
+  /** The time until which each run counts as done. */
+  readonly marks = new Map<string, number>();
+  isFailing = false;
+
+  #lastToken = 0;
+  #timer: NodeJS.Timeout | undefined;
+
+  open(request: AcquireRequest): Stream {
+    request.keys.forEach(checkKey);
+    if (request.occurrence === "") {
+      throw new InvalidError("occurrence is empty; name the run, or leave it out", "invalid_field");
+    }
+    if (request.isOnce && request.occurrence === undefined && request.keepMs === undefined) {
+      throw new InvalidError("keepMs is required without an occurrence", "invalid_field");
+    }
+
+    const stream = new MemoryStream(this, request);
+    this.claims.add(stream.claim);
+    this.streams.add(stream);
+    this.settle();
+    return stream;
+  }
+
+  close(): void {}
+
+  /** Grants or refuses the waiters that are due, and schedules the next call. */
+  settle(): void {
+    const settledAt = performance.now();
+    for (const claim of this.claims) {
+      if (claim.endsAt <= settledAt) {
+        this.claims.delete(claim);
+      }
+    }
+
+    const findWaiters = () => [...this.streams].filter((stream) => !stream.claim.isGranted);
+    for (const waiter of findWaiters()) {
+      waiter.advanceWaiter();
+    }
+
+    clearTimeout(this.#timer);
+    const waitEnds = findWaiters().map((waiter) => waiter.waitUntil);
+    if (waitEnds.length > 0) {
+      const dueAt = Math.min(...waitEnds, ...[...this.claims].map((claim) => claim.endsAt));
+      const delay = Math.max(0, dueAt - settledAt);
+      this.#timer = setTimeout(() => this.settle(), Math.min(delay, MAX_TIMER_MS));
+    }
+  }
+
+  /** Returns a conflicting claim that is granted, or that is ahead in the queue. */
+  findBlocker(claim: Claim): Claim | undefined {
+    const claims = [...this.claims];
+    const granted = claims.filter((other) => other.isGranted);
+    const ahead = this.claims.has(claim) ? claims.slice(0, claims.indexOf(claim)) : claims;
+    return [...granted, ...ahead].find((other) => other.conflictsWith(claim));
+  }
+
+  grant(claim: Claim): void {
+    for (const key of claim.keys) {
+      this.#lastToken += 1;
+      claim.tokens.set(key, this.#lastToken);
+    }
+    this.claims.add(claim);
+  }
+}
+
+/** One acquire and its lease. The lease is renewed whenever it is read, so a pause is harmless. */
+export class MemoryStream extends Stream {
+  readonly claim: Claim;
+  readonly waitUntil: number;
+
+  readonly #transport: MemoryTransport;
+  readonly #request: AcquireRequest;
+  readonly #mark: string;
+  readonly #ttlMs: number;
+  #closedUntil = 0;
+  #loss: Ended | undefined;
+
+  constructor(transport: MemoryTransport, request: AcquireRequest) {
+    super();
+    this.claim = new Claim(request.policy, request.keys, request.owner ?? "memory", request.shared);
+    this.waitUntil = performance.now() + (request.skipIfHeld ? 0 : (request.waitMs ?? 0));
+
+    this.#transport = transport;
+    this.#request = request;
+    this.#mark = JSON.stringify([request.policy, request.keys, request.occurrence]);
+    this.#ttlMs = Math.max(request.ttlMs || DEFAULT_TTL_MS, request.minHoldMs ?? 0);
+  }
+
+  readPending(): void {
+    if (performance.now() < this.claim.endsAt) {
+      this.push({ type: "extended", deadline: this.#renew() });
+    } else {
+      this.lose("max_hold");
+      this.#transport.settle();
+    }
+  }
+
+  async release(done: boolean): Promise<void> {
+    if (this.#loss) {
+      throw new LostError(this.#loss.detail, this.#loss.reason);
+    }
+
+    if (done) {
+      if (this.#transport.isFailing) {
+        throw failure();
+      }
+      this.#transport.marks.set(this.#mark, performance.now() + (this.#request.keepMs || Infinity));
+    }
+    this.#end(RELEASED);
+    this.#transport.settle();
+  }
+
+  close(): void {
+    this.#end(disconnected("the stream was closed"));
+    this.#transport.settle();
+  }
+
+  lose(reason: string): void {
+    this.#loss ??= { type: "ended", reason, detail: "the test double ended the lease" };
+    this.#end(this.#loss);
+  }
+
+  advanceWaiter(): void {
+    const transport = this.#transport;
+    const blocker = transport.findBlocker(this.claim);
+    this.lastReceived = performance.now();
+
+    if (transport.isFailing) {
+      this.#end({ type: "refused", error: failure() });
+    } else if (this.#request.isOnce && performance.now() < (transport.marks.get(this.#mark) ?? 0)) {
+      this.#end({ type: "refused", error: new AlreadyDoneError() });
+    } else if (!blocker) {
+      this.#grant();
+    } else if (performance.now() >= this.waitUntil) {
+      this.#end({ type: "refused", error: blocker.toError() });
+    }
+  }
+
+  #grant(): void {
+    const maxHoldMs = this.#request.maxHoldMs || Infinity;
+    this.#transport.grant(this.claim);
+    this.claim.endsAt = performance.now() + maxHoldMs;
+    this.#closedUntil = performance.now() + (this.#request.minHoldMs ?? 0);
+
+    this.push({
+      type: "granted",
+      tokens: new Map(this.claim.tokens),
+      ttlMs: this.#ttlMs,
+      expiresInMs: Math.min(this.#ttlMs, maxHoldMs),
+      deadline: this.#renew(),
+    });
+  }
+
+  #renew(): Instant {
+    const { monotonic, wall } = now();
+    const expiresInMs = Math.min(this.#ttlMs, this.claim.endsAt - monotonic);
+    return { monotonic: monotonic + expiresInMs, wall: wall + expiresInMs };
+  }
+
+  #end(lastEvent: StreamEvent): void {
+    this.finish(lastEvent);
+    this.#transport.streams.delete(this);
+
+    this.claim.reason = "min_hold";
+    this.claim.endsAt = this.#closedUntil;
+    if (!this.claim.isGranted) {
+      this.#transport.claims.delete(this.claim);
+    }
+  }
+}
+
+/** Refuses the keys that the sidecar refuses, so that an application's tests find them. */
+export function checkKey(key: string): void {
+  const hasDotSegment = key.split("/").some((segment) => segment === "." || segment === "..");
+  if (
+    key === "" ||
+    Buffer.byteLength(key) > MAX_KEY_BYTES ||
+    /\p{Cc}/u.test(key) ||
+    hasDotSegment
+  ) {
+    throw new InvalidError(
+      `the key ${inspect(key)} is refused: a key has 1 to ${MAX_KEY_BYTES} bytes, no control ` +
+        "characters, and no segment . or ..",
+      "invalid_key",
+    );
+  }
+}
+
+function failure(): UnavailableError {
+  const message = "the test double fails until recover() is called";
+  return new UnavailableError(message, "backend_unavailable");
+}

@@ -1,0 +1,105 @@
+/**
+ * Lets node-cron run each scheduled time of a task once, however many replicas schedule it.
+ *
+ * @example
+ * ```ts
+ * cron.setRunCoordinator(new PawlCoordinator(new Client()));
+ * cron.schedule("0 3 * * *", backup, { name: "backup", distributed: true });
+ * ```
+ *
+ * @packageDocumentation
+ */
+
+import type { Client } from "./client.js";
+import { HeldError, InvalidError } from "./errors.js";
+import type { Lease } from "./lease.js";
+import type { LeaseOptions } from "./options.js";
+
+/** node-cron's key of a run is the task's name, a colon, and the scheduled time. */
+const RUN_KEY = /^(.+):(\d{4}-\d\d-\d\dT[\d:.]+Z)$/s;
+
+/** A run whose task node-cron has been told to start. */
+interface Run {
+  lease: Lease;
+  /** Ends the work, and waits until the run is marked. */
+  complete(): Promise<unknown>;
+}
+
+/**
+ * A `RunCoordinator` for node-cron 4.6 and later.
+ *
+ * Each run is a `once` call, with the key `cron/NAME` and the scheduled time as its occurrence. A
+ * replica whose clock is behind therefore finds the run done, unless 64 later ones have succeeded.
+ *
+ * Runs of one task do not overlap. A replica waits for the key for the task's `distributedLease`,
+ * and then skips its run. If the runner dies during that wait, the replica takes over. A task that
+ * throws counts as done, because node-cron does not tell its coordinator the outcome.
+ */
+export class PawlCoordinator {
+  readonly #client: Client;
+  readonly #options: LeaseOptions;
+  readonly #runs = new Map<string, Run>();
+
+  /** The options apply to every run. Abort their `signal` at shutdown, to end the waits. */
+  constructor(client: Client, options: LeaseOptions = {}) {
+    this.#client = client;
+    this.#options = options;
+  }
+
+  /**
+   * Returns the lease of the calling task, from the context that node-cron passes to it.
+   *
+   * @throws {@link InvalidError} if this coordinator did not start the run. That is the case in a
+   *   background task, which has its own process, and after a manual `execute()`.
+   */
+  leaseOf(context: { date: Date; task?: { name?: string | undefined } | undefined }): Lease {
+    const key = `${context.task?.name}:${context.date.toISOString()}`;
+    const run = this.#runs.get(key);
+    if (!run) {
+      const message = `the run ${key} has no lease; schedule its task with distributed: true`;
+      throw new InvalidError(message, "not_held");
+    }
+    return run.lease;
+  }
+
+  /** Is called by node-cron before a run. If it rejects, node-cron logs that and skips the run. */
+  async shouldRun(key: string, waitMs: number): Promise<boolean> {
+    const [, name, time] = RUN_KEY.exec(key) ?? [];
+    if (name === undefined || time === undefined) {
+      const message = `expected node-cron's key to be NAME:TIME, but it is ${key}`;
+      throw new InvalidError(message, "invalid_key");
+    }
+
+    return new Promise((resolve, reject) => {
+      // The work stands for the task, and lasts until node-cron calls `onComplete`.
+      const work = (lease: Lease) =>
+        new Promise<void>((endWork) => {
+          // Two tasks may have the same name, and the first one may still run after a loss.
+          if (this.#runs.has(key)) {
+            throw new HeldError(`the run ${key} has not ended yet`, "held");
+          }
+
+          const complete = () => {
+            endWork();
+            return result;
+          };
+          this.#runs.set(key, { lease, complete });
+          resolve(true);
+        });
+
+      const options = { ...this.#options, occurrence: new Date(time), waitMs };
+      const result = this.#client.once(`cron/${name}`, work, options);
+      result.then(
+        () => resolve(false),
+        (error) => (error instanceof HeldError ? resolve(false) : reject(error)),
+      );
+    });
+  }
+
+  /** Is called by node-cron after a run. Rejects if the lease was lost, or the mark failed. */
+  async onComplete(key: string): Promise<void> {
+    const run = this.#runs.get(key);
+    this.#runs.delete(key);
+    await run?.complete();
+  }
+}

@@ -1,0 +1,75 @@
+/** The options of the client and of its operations. */
+
+import type { LostError, UnavailableError } from "./errors.js";
+import type { MemorySidecar } from "./testing.js";
+
+/** The settings of a client. Each takes precedence over its environment variable. */
+export interface ClientOptions {
+  /**
+   * `http://HOST:PORT`, `unix:/PATH`, or `memory:` for the shared test double. Default: `PAWL_URL`,
+   * or else `http://127.0.0.1:4600`.
+   */
+  url?: string | undefined;
+  /** A test double to use instead of any URL. */
+  sidecar?: MemorySidecar | undefined;
+  /** The policy of calls that name none. Default: `PAWL_POLICY`, or else the only policy. */
+  policy?: string | undefined;
+  /** The file with the bearer token. Default: `PAWL_TOKEN_FILE`, or else none. */
+  tokenFile?: string | undefined;
+  /** How long an acquire is retried during an outage. Default: 10 s, or 0 with a test double. */
+  retryForMs?: number | undefined;
+}
+
+/** The options that all operations accept. */
+export interface LeaseOptions {
+  /** The policy of the key. Default: the client's policy. */
+  policy?: string | undefined;
+  /** The name that other callers see. Default: the name of the pod. */
+  owner?: string | undefined;
+  /** How long the lease lasts if the sidecar cannot renew it. Default: set by the policy. */
+  ttlMs?: number | undefined;
+  /** The limit of the lease's whole life. Default: set by the policy. */
+  maxHoldMs?: number | undefined;
+  /** How long after the grant nobody else gets the key, even after a release. */
+  minHoldMs?: number | undefined;
+  /**
+   * How long before its deadline the lease is reported as lost, which is the time that the work has
+   * to stop. At most half of the ttl. Default: a tenth of the ttl.
+   */
+  marginMs?: number | undefined;
+  /** Cancels the wait, which then rejects with the signal's reason. It does not affect a lease. */
+  signal?: AbortSignal | undefined;
+}
+
+/** The options of `tryLock`. */
+export interface TryLockOptions extends LeaseOptions {
+  /** Lets other shared leases hold the key at the same time. */
+  shared?: boolean | undefined;
+}
+
+/** The options of `lock` and `withLock`. */
+export interface LockOptions extends TryLockOptions {
+  /** How long to wait for a busy key. Default: `Infinity`. */
+  waitMs?: number | undefined;
+}
+
+/** The options of `once`, which needs `occurrence`, `keepMs` or both. */
+export interface OnceOptions extends LeaseOptions {
+  /** The name of the run, such as its scheduled time. It must be the same in every replica. */
+  occurrence?: string | Date | undefined;
+  /** How long a successful run counts as done. Default with an occurrence: 400 days. */
+  keepMs?: number | undefined;
+  /** How long to wait for another caller's run. Default: `Infinity`. */
+  waitMs?: number | undefined;
+  /** Rejects with a `HeldError` if a live caller holds the key, instead of waiting for it. */
+  skipIfHeld?: boolean | undefined;
+}
+
+/** The options of `lead`. */
+export interface LeadOptions extends LeaseOptions {
+  /**
+   * Receives each loss or outage that leads to a new campaign. If it throws, `lead` rejects with
+   * that error. Default: `process.emitWarning`.
+   */
+  onError?: ((error: LostError | UnavailableError) => void) | undefined;
+}

@@ -1,0 +1,111 @@
+/** The arguments of an acquire, and their validation. */
+
+import { inspect, types } from "node:util";
+import { InvalidError } from "./errors.js";
+import type { LockOptions, OnceOptions } from "./options.js";
+
+/** The longest duration that the API can express. */
+const MAX_DURATION_MS = 99_999 * 3_600_000;
+
+const LEASE_OPTIONS = ["policy", "owner", "ttlMs", "maxHoldMs", "minHoldMs", "marginMs", "signal"];
+const OPTIONS = {
+  lock: [...LEASE_OPTIONS, "shared", "waitMs"],
+  tryLock: [...LEASE_OPTIONS, "shared"],
+  once: [...LEASE_OPTIONS, "occurrence", "keepMs", "waitMs", "skipIfHeld"],
+  lead: [...LEASE_OPTIONS, "onError"],
+};
+
+export type Operation = keyof typeof OPTIONS;
+
+/** A validated acquire. Its `waitMs` is absent only with `skipIfHeld`. */
+export interface AcquireRequest extends LockOptions, OnceOptions {
+  policy: string;
+  keys: readonly [string, ...string[]];
+  isOnce: boolean;
+  occurrence: string | undefined;
+}
+
+/** Validates what the sidecar cannot validate, because it would not reach it intact. */
+export function buildRequest(
+  operation: Operation,
+  defaultPolicy: string,
+  key: string | readonly string[],
+  options: LockOptions & OnceOptions,
+): AcquireRequest {
+  checkOptionNames(operation, options, OPTIONS[operation]);
+
+  const isOnce = operation === "once";
+  const skipIfHeld = operation === "tryLock" || options.skipIfHeld;
+  const names: readonly unknown[] = Array.isArray(key) && !isOnce ? key : [key];
+  const [first, ...others] = new Set(names.map((name) => toText("a key", name, "invalid_key")));
+  if (first === undefined) {
+    throw new InvalidError("the list of keys is empty; give at least one key", "invalid_key");
+  }
+
+  return {
+    policy: toText("policy", options.policy || defaultPolicy, "invalid_field"),
+    keys: [first, ...others],
+    isOnce,
+    skipIfHeld,
+    shared: options.shared,
+    owner: options.owner,
+    signal: options.signal,
+    occurrence: toOccurrence(options.occurrence),
+    waitMs: toLimit("waitMs", options.waitMs) ?? (skipIfHeld ? undefined : Infinity),
+    ttlMs: toDuration("ttlMs", options.ttlMs),
+    maxHoldMs: toDuration("maxHoldMs", options.maxHoldMs),
+    minHoldMs: toDuration("minHoldMs", options.minHoldMs),
+    marginMs: toDuration("marginMs", options.marginMs),
+    keepMs: toDuration("keepMs", options.keepMs),
+  };
+}
+
+/** Refuses unknown options. In JavaScript, `wait` for `waitMs` would otherwise wait forever. */
+export function checkOptionNames(what: string, options: object, known: readonly string[]): void {
+  if (typeof options !== "object" || options === null) {
+    const message = `the options of ${what} must be an object, but are ${inspect(options)}`;
+    throw new InvalidError(message, "invalid_field");
+  }
+
+  const unknown = Object.keys(options).find((name) => !known.includes(name));
+  if (unknown !== undefined) {
+    const message = `${what} has no option ${unknown}; use ${known.join(", ")}`;
+    throw new InvalidError(message, "invalid_field");
+  }
+}
+
+/** Validates a duration that may be unlimited. */
+export function toLimit(name: string, ms: number | undefined): number | undefined {
+  return typeof ms === "number" && ms > MAX_DURATION_MS ? Infinity : toDuration(name, ms);
+}
+
+function toDuration(name: string, ms: number | undefined): number | undefined {
+  if (ms === undefined || (typeof ms === "number" && ms >= 0 && ms <= MAX_DURATION_MS)) {
+    return ms;
+  }
+
+  throw new InvalidError(
+    `${name} must be a number of milliseconds from 0 to ${MAX_DURATION_MS}, but is ${inspect(ms)}`,
+    "invalid_field",
+  );
+}
+
+function toText(name: string, text: unknown, code: string): string {
+  if (typeof text !== "string" || /\p{Surrogate}/u.test(text)) {
+    const message = `${name} must be a string of valid Unicode, but is ${inspect(text)}`;
+    throw new InvalidError(message, code);
+  }
+  return text;
+}
+
+function toOccurrence(occurrence: string | Date | undefined): string | undefined {
+  if (!types.isDate(occurrence)) {
+    return occurrence === undefined ? undefined : toText("occurrence", occurrence, "invalid_field");
+  }
+  if (Number.isNaN(occurrence.getTime())) {
+    throw new InvalidError("occurrence is an invalid Date", "invalid_field");
+  }
+
+  // The clients of other languages give a whole second no fraction either.
+  return occurrence.toISOString().replace(".000Z", "Z");
+}

@@ -1,0 +1,90 @@
+/** The interface that both the sidecar's HTTP API and the test double implement. */
+
+import type { AcquireRequest } from "./request.js";
+import type { Instant } from "./time.js";
+
+/** The caller has the lease. */
+export interface Granted {
+  type: "granted";
+  tokens: ReadonlyMap<string, number>;
+  ttlMs: number;
+  /** The time that was left when the sidecar sent the grant. */
+  expiresInMs: number;
+  deadline: Instant;
+}
+
+/** The lease is lost or released. */
+export interface Ended {
+  type: "ended";
+  reason: string;
+  detail: string;
+}
+
+export type StreamEvent =
+  Granted | Ended | { type: "extended"; deadline: Instant } | { type: "refused"; error: Error };
+
+export const RELEASED: Ended = {
+  type: "ended",
+  reason: "released",
+  detail: "the lease was released",
+};
+
+/** Opens streams. */
+export interface Transport {
+  /** Sends an acquire. Throws an `UnavailableError` or `InvalidError` if it cannot be sent. */
+  open(request: AcquireRequest): Stream;
+  /** Closes the idle connections. */
+  close(): void;
+}
+
+/** The events of one acquire and its lease. Closing the stream cancels or releases it. */
+export abstract class Stream {
+  /** The `performance.now()` at which the sidecar was last heard, or the stream was opened. */
+  lastReceived = performance.now();
+  /** Whether the last event has arrived. */
+  isFinished = false;
+  /** Is called after events have arrived, in a microtask, so it may call any method. */
+  onEvents = () => {};
+
+  readonly #events: StreamEvent[] = [];
+  #isCallScheduled = false;
+
+  /** Removes and returns the oldest event, if there is one. */
+  next(): StreamEvent | undefined {
+    return this.#events.shift();
+  }
+
+  /** Receives what the event loop has not delivered yet. Never blocks, and never throws. */
+  abstract readPending(): void;
+
+  /** Releases the granted lease, and with `done` marks its run. Makes a single attempt. */
+  abstract release(done: boolean, timeoutMs: number): Promise<void>;
+
+  /** Ends the stream, and frees its resources. */
+  abstract close(): void;
+
+  protected push(event: StreamEvent): void {
+    if (this.isFinished) {
+      return;
+    }
+    this.#events.push(event);
+
+    if (!this.#isCallScheduled) {
+      this.#isCallScheduled = true;
+      void Promise.resolve().then(() => {
+        this.#isCallScheduled = false;
+        this.onEvents();
+      });
+    }
+  }
+
+  protected finish(lastEvent: StreamEvent): void {
+    this.push(lastEvent);
+    this.isFinished = true;
+  }
+}
+
+/** Returns the event for a stream that has ended without a final event of the sidecar. */
+export function disconnected(detail: string): Ended {
+  return { type: "ended", reason: "disconnected", detail };
+}

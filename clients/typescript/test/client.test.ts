@@ -1,0 +1,145 @@
+/** Tests what is specific to this language. The conformance suite tests the shared contract. */
+
+import assert from "node:assert/strict";
+import { getEventListeners, once } from "node:events";
+import { test } from "node:test";
+import { Client, type Lease, LostError } from "@pawl/client";
+import { MemorySidecar } from "@pawl/client/testing";
+
+function setUp() {
+  const sidecar = new MemorySidecar();
+  return { sidecar, locks: new Client({ sidecar }) };
+}
+
+test("await using releases the key when its block throws", async () => {
+  const { locks } = setUp();
+
+  await assert.rejects(async () => {
+    await using _lease = await locks.lock("k");
+    throw new Error("boom");
+  }, /boom/);
+  await using lease = await locks.tryLock("k");
+  assert.ok(lease);
+});
+
+test("await using reports a loss, and keeps the block's own error", async () => {
+  const { sidecar, locks } = setUp();
+  const boom = new Error("boom");
+  const run = async () => {
+    await using _lease = await locks.lock("k");
+    sidecar.lose("k");
+    throw boom;
+  };
+
+  const error = await run().catch((thrown) => thrown);
+  assert.equal(LostError.find(error)?.reason, "not_owner");
+  assert.equal(error.suppressed, boom);
+  assert.equal(LostError.find(boom), undefined);
+});
+
+test("withLock returns the work's value, or a loss whose cause is the work's error", async () => {
+  const { sidecar, locks } = setUp();
+  const boom = new Error("boom");
+  const fail = () => {
+    sidecar.lose("k");
+    throw boom;
+  };
+
+  assert.equal(await locks.withLock("k", () => 42), 42);
+  await assert.rejects(locks.withLock("k", fail, { waitMs: 0 }), {
+    name: "LostError",
+    cause: boom,
+  });
+});
+
+test("a cancellation rejects with its reason, also between retries", async () => {
+  const { sidecar } = setUp();
+  const locks = new Client({ sidecar, retryForMs: Infinity });
+  await assert.rejects(locks.lock("k", { signal: AbortSignal.abort("early") }), /^early$/);
+
+  sidecar.fail();
+  const signal = AbortSignal.timeout(20);
+  await assert.rejects(locks.lock("k", { signal }), { name: "TimeoutError" });
+});
+
+test("a long-lived signal collects no listeners", async () => {
+  const { sidecar } = setUp();
+  const { signal } = new AbortController();
+
+  sidecar.fail();
+  const result = new Client({ sidecar, retryForMs: 10_000 }).withLock("k", () => {}, { signal });
+  sidecar.recover();
+  await result;
+  assert.deepEqual(getEventListeners(signal, "abort"), []);
+});
+
+test("arguments that only JavaScript can pass are invalid", async () => {
+  const { locks } = setUp();
+
+  for (const options of [{ wait: 5 }, { waitMs: "5s" }, { ttlMs: Number.NaN }, 5000, null]) {
+    await assert.rejects(locks.lock("k", options as never), { code: "invalid_field" });
+  }
+  for (const key of [42, undefined, "\ud800", ["a", null]]) {
+    await assert.rejects(locks.lock(key as never), { code: "invalid_key" });
+  }
+});
+
+test("durations beyond the range of setTimeout do not overflow", async (t) => {
+  const { locks } = setUp();
+  const warnings = t.mock.method(process, "emitWarning");
+  const yearMs = 365 * 86_400_000;
+
+  await using _lease = await locks.lock("k", { ttlMs: yearMs });
+  const waiter = locks.lock("k", { waitMs: yearMs, signal: AbortSignal.timeout(20) });
+  await assert.rejects(waiter, { name: "TimeoutError" });
+  assert.equal(warnings.mock.callCount(), 0);
+});
+
+test("a lease of several keys has no single token", async () => {
+  await using lease = await setUp().locks.lock(["a", "b"]);
+  assert.throws(() => lease.token, { name: "InvalidError" });
+});
+
+test("a Date names the same occurrence as in other languages", async () => {
+  const { locks } = setUp();
+  const run = (occurrence: Date | string) => locks.once("k", () => 42, { occurrence });
+
+  assert.deepEqual(await run(new Date("2027-01-31T04:00:00+01:00")), { ran: true, value: 42 });
+  assert.deepEqual(await run("2027-01-31T03:00:00Z"), { ran: false });
+});
+
+test("once does not report success if its work has released the lease", async () => {
+  const run = setUp().locks.once("k", (lease) => lease.release(), { keepMs: 1000 });
+  await assert.rejects(run, { name: "LostError", reason: "released" });
+});
+
+test("lead reports its own loss, but ends with that of another lock", async () => {
+  const { sidecar, locks } = setUp();
+  const reported: string[] = [];
+  const serve = async (lease: Lease) => {
+    if (reported.length > 0) {
+      return locks.withLock("other", () => sidecar.lose("other"));
+    }
+    const loss = once(lease.signal, "abort");
+    sidecar.lose("k");
+    await loss;
+  };
+
+  const leader = locks.lead("k", serve, { onError: (error) => reported.push(error.message) });
+  await assert.rejects(leader, /the lock on other is lost/);
+  assert.match(reported.join("\n"), /^the lock on k is lost.*$/);
+});
+
+test("reset loses the leases, and forgets holds, marks and failures", async () => {
+  const { sidecar, locks } = setUp();
+  const runJob = () => locks.once("job", () => {}, { occurrence: "today" });
+  const lease = await locks.lock("k", { minHoldMs: 60_000 });
+  await runJob();
+  sidecar.hold("held");
+  sidecar.fail();
+
+  sidecar.reset();
+  await assert.rejects(lease.release(), { name: "LostError" });
+  await locks.withLock(["k", "held"], () => {}, { waitMs: 0 });
+  assert.equal((await runJob()).ran, true);
+});

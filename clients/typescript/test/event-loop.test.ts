@@ -1,0 +1,86 @@
+/** Tests work that blocks the event loop, and worker threads. */
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { test } from "node:test";
+import { setTimeout } from "node:timers/promises";
+import { Worker } from "node:worker_threads";
+import { Client } from "@pawl/client";
+import { startSidecar } from "./sidecar.js";
+
+const TTL_MS = 2000;
+
+function block(ms: number): void {
+  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
+}
+
+for (const url of ["url", "unixUrl"] as const) {
+  test(`check reads the renewals that a blocked event loop has missed (${url})`, async (t) => {
+    const locks = new Client({ url: (await startSidecar(t))[url] });
+    await using lease = await locks.lock("k", { ttlMs: TTL_MS });
+
+    block(1.5 * TTL_MS);
+    lease.check();
+    assert.ok(lease.remainingMs() > 0);
+
+    // The HTTP parser has seen those bytes too, so the stream continues.
+    await setTimeout(TTL_MS);
+    lease.check();
+  });
+}
+
+test("the deadline's timer reads pending renewals before it reports a loss", async (t) => {
+  const locks = new Client({ url: (await startSidecar(t)).url });
+  await using lease = await locks.lock("k", { ttlMs: TTL_MS });
+  const { signal } = lease;
+
+  // After an immediate, the event loop runs its timers before it reads any socket.
+  await new Promise((resolve) => setImmediate(() => resolve(block(1.5 * TTL_MS))));
+  await setTimeout(50);
+  assert.equal(signal.aborted, false);
+});
+
+for (const [fault, reason] of [
+  ["SIGKILL", "disconnected"],
+  ["SIGTERM", "draining"],
+  ["SIGSTOP", "deadline"],
+] as const) {
+  test(`a synchronous loop learns of the sidecar's ${fault}`, async (t) => {
+    const sidecar = await startSidecar(t);
+    const lease = await new Client({ url: sidecar.url }).lock("k", { ttlMs: 2 * TTL_MS });
+
+    sidecar.signal(fault);
+    for (let round = 0; round < 1000 && !lease.signal.aborted; round++) {
+      block(10);
+    }
+    assert.equal(lease.signal.reason?.reason, reason);
+    await assert.rejects(lease.release(), { name: "LostError", reason });
+  });
+}
+
+test("a lease ends when the machine has slept past its deadline", async (t) => {
+  const locks = new Client({ url: (await startSidecar(t)).url });
+  const lease = await locks.lock("k", { ttlMs: 60_000 });
+
+  // Only the wall clock advances during a suspend.
+  const wokeAt = Date.now() + 120_000;
+  t.mock.method(Date, "now", () => wokeAt);
+  assert.throws(() => lease.check(), { name: "LostError", reason: "deadline" });
+  await assert.rejects(lease.release(), { name: "LostError" });
+});
+
+test("a busy worker thread holds its key until it is terminated", async (t) => {
+  const { url } = await startSidecar(t);
+  const locks = new Client({ url });
+  const worker = new Worker(new URL("busy-worker.js", import.meta.url), {
+    workerData: { url, ttlMs: TTL_MS },
+  });
+  t.after(() => worker.terminate());
+
+  const [token] = await once(worker, "message");
+  assert.equal(await locks.tryLock("k"), null);
+
+  await worker.terminate();
+  await using lease = await locks.lock("k", { waitMs: 5000 });
+  assert.ok(lease.token > token);
+});

@@ -1,0 +1,104 @@
+import assert from "node:assert/strict";
+import { spawn } from "node:child_process";
+import { once } from "node:events";
+import { createInterface } from "node:readline";
+import { test } from "node:test";
+import { fileURLToPath } from "node:url";
+import { Client } from "@pawl/client";
+import { PawlCoordinator } from "@pawl/client/node-cron";
+import { MemorySidecar } from "@pawl/client/testing";
+import { startSidecar, waitUntil } from "./sidecar.js";
+
+const REPLICA = fileURLToPath(new URL("cron-replica.js", import.meta.url));
+const DATE = new Date("2027-01-31T03:00:00Z");
+const RUN = `backup:${DATE.toISOString()}`;
+
+interface Report {
+  slot: number;
+  outcome: string;
+  token?: number;
+  /** How far the replica's clock seemed to be ahead of the test's. */
+  skewMs: number;
+}
+
+function setUp() {
+  const sidecar = new MemorySidecar();
+  const create = () => new PawlCoordinator(new Client({ sidecar }));
+  return { sidecar, first: create(), second: create() };
+}
+
+test("replicas whose clocks differ by 3 s run each scheduled time once", async (t) => {
+  const { url } = await startSidecar(t);
+  const reports: Report[] = [];
+
+  // The first two replicas race for each run, and the others come after it has ended.
+  const replicas = ["+1", "+1", "+0", "-2"].map((offset) => {
+    const command = ["-m", "--exclude-monotonic", "-f", offset, process.execPath, REPLICA];
+    const env = { PATH: process.env.PATH, PAWL_URL: url };
+    const child = spawn("faketime", command, { env, stdio: ["pipe", "pipe", "inherit"] });
+    t.after(() => child.stdin.end());
+
+    createInterface({ input: child.stdout }).on("line", (line) => {
+      const report = JSON.parse(line);
+      reports.push({ ...report, skewMs: report.clock - Date.now() });
+    });
+    return child;
+  });
+
+  const groupBySlot = () =>
+    [...new Set(reports.map(({ slot }) => slot))].map((slot) =>
+      reports.filter((report) => report.slot === slot),
+    );
+  const findComplete = () => groupBySlot().filter((group) => group.length === replicas.length);
+  await waitUntil(
+    () => findComplete().length >= 5,
+    () => `all replicas reach five scheduled times: ${JSON.stringify(reports)}`,
+  );
+
+  const runs = reports.filter(({ outcome }) => outcome === "ran").map(({ slot }) => slot);
+  assert.deepEqual(runs, [...new Set(runs)]);
+  for (const group of findComplete()) {
+    const outcomes = group.map(({ outcome }) => outcome).sort();
+    assert.deepEqual(outcomes, ["not-elected", "not-elected", "not-elected", "ran"]);
+    assert.ok(group.some(({ token }) => token));
+  }
+
+  const skews = reports.map(({ skewMs }) => skewMs);
+  assert.ok(Math.max(...skews) - Math.min(...skews) > 2500, "the clocks do not differ");
+
+  // This comes last, because the run of a replica that exits is repeated by another one.
+  for (const child of replicas) {
+    child.stdin.end();
+    await once(child, "close");
+  }
+});
+
+test("a waiting replica takes over from a runner that has lost its lease", async () => {
+  const { sidecar, first, second } = setUp();
+  assert.equal(await first.shouldRun(RUN, 0), true);
+  assert.equal(await second.shouldRun(RUN, 0), false);
+
+  const takeOver = second.shouldRun(RUN, 10_000);
+  sidecar.lose("cron/backup");
+  assert.equal(await takeOver, true);
+  assert.ok(first.leaseOf({ date: DATE, task: { name: "backup" } }).signal.aborted);
+
+  await assert.rejects(first.onComplete(RUN), { name: "LostError" });
+  await second.onComplete(RUN);
+  assert.equal(await first.shouldRun(RUN, 0), false);
+});
+
+test("a process does not start a run again while its lost task still runs", async () => {
+  const { sidecar, first } = setUp();
+  assert.equal(await first.shouldRun(RUN, 0), true);
+
+  sidecar.lose("cron/backup");
+  assert.equal(await first.shouldRun(RUN, 0), false);
+  await assert.rejects(first.onComplete(RUN), { name: "LostError" });
+});
+
+test("an outage is an error, and not another replica's run", async () => {
+  const { sidecar, first } = setUp();
+  sidecar.fail();
+  await assert.rejects(first.shouldRun(RUN, 0), { name: "UnavailableError" });
+});

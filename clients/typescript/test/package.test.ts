@@ -1,0 +1,69 @@
+/** Installs the packed client into an empty project, and uses it there. */
+
+import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
+import { readFileSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
+import { test } from "node:test";
+import { promisify } from "node:util";
+import { PACKAGE, startSidecar, temporaryDirectory } from "./sidecar.js";
+
+const COMMONJS = `
+const { Client } = require("@pawl/client");
+new Client().withLock("k", (lease) => console.log(lease.token));
+`;
+
+test("the package works in an empty project", async (t) => {
+  const project = temporaryDirectory(t);
+  const env = {
+    ...process.env,
+    PAWL_URL: (await startSidecar(t)).url,
+    NODE_TEST_CONTEXT: undefined,
+  };
+  const run = async (program: string, ...args: string[]) => {
+    const result = promisify(execFile)(program, args, { cwd: project, env });
+    return (await result.catch((error) => assert.fail(`${error}\n${error.stdout}`))).stdout;
+  };
+
+  // `prepack` would rebuild the files that the other tests are running.
+  const tarball = await run("npm", "pack", "--silent", "--ignore-scripts", PACKAGE);
+  writeFileSync(join(project, "package.json"), JSON.stringify({ type: "module" }));
+  await run("npm", "install", "--no-audit", "--prefer-offline", `./${tarball.trim()}`);
+
+  await t.test("from CommonJS", async () => {
+    writeFileSync(join(project, "main.cjs"), COMMONJS);
+    assert.match(await run(process.execPath, "main.cjs"), /^\d+\n$/);
+  });
+
+  await t.test("the README's code compiles and runs", async () => {
+    await run(
+      "npm",
+      "install",
+      "--no-audit",
+      "--prefer-offline",
+      ...pinned("node-cron", "@types/node"),
+    );
+
+    const readme = readFileSync(join(PACKAGE, "README.md"), "utf8");
+    const names = [...readme.matchAll(/```ts\n(.*?)```/gs)].map(([, code = ""], index) => {
+      // A schedule would keep its process alive.
+      const end = code.includes("cron.schedule") ? "await cron.shutdown();" : "";
+      writeFileSync(join(project, `${index}.ts`), code + end);
+      return index;
+    });
+    assert.ok(names.length > 0);
+
+    const options = ["--strict", "--target", "es2022", "--module", "nodenext", "--types", "node"];
+    const files = names.map((name) => `${name}.ts`);
+    await run(join(PACKAGE, "node_modules/.bin/tsc"), ...options, ...files);
+    for (const name of names) {
+      await run(process.execPath, `${name}.js`);
+    }
+  });
+});
+
+/** Returns the packages in the versions with which the client is developed. */
+function pinned(...names: string[]): string[] {
+  const { devDependencies } = JSON.parse(readFileSync(join(PACKAGE, "package.json"), "utf8"));
+  return names.map((name) => `${name}@${devDependencies[name]}`);
+}
