@@ -45,7 +45,7 @@ pub(crate) enum CliError {
     Lost(String),
     #[error("the command succeeded, but was not marked as done, and may run again: {0}")]
     NotMarked(String),
-    #[error("ended the command, because it would have exceeded --max-hold {}", duration::format(*.0))]
+    #[error("ended the command to stay within --max-hold {}", duration::format(*.0))]
     MaxHold(Duration),
     #[error("cannot run {program}: {source}")]
     Exec { program: String, source: io::Error },

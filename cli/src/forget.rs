@@ -14,7 +14,8 @@ use crate::{
 /// The options of `pawl forget`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ForgetOptions {
-    /// How long to wait for a run that is in progress, before exiting with 75
+    /// How long to wait for a run that is in progress, before exiting with 75. At most the policy's
+    /// acquire.maxWait
     #[arg(short, long, default_value = "0s", value_name = "DURATION", value_parser = duration::parse)]
     wait: Duration,
     /// The key of the job

@@ -72,7 +72,12 @@ pub(crate) fn run(mut options: RunOptions) -> Result<u8, CliError> {
         // report success although none has run the command.
         Err(held @ CliError::Held(_)) => {
             options.report(&held);
-            Ok(options.conflict_exit_code.unwrap_or(held.exit_code()))
+
+            // A caller that waits for an occurrence relies on its exit code to tell whether the
+            // occurrence has succeeded (invariant: No silent failure).
+            let awaits_result = options.occurrence.is_some() && !options.skips_if_held();
+            let code = options.conflict_exit_code.filter(|_| !awaits_result);
+            Ok(code.unwrap_or(held.exit_code()))
         }
         Err(CliError::Blocked(detail)) if options.skips_if_held() => Err(CliError::Unavailable(
             format!("{detail}; nobody is known to be doing the work, so try again"),

@@ -153,7 +153,7 @@ fn incomplete_forget_error(
         .unwrap_or_else(BackendError::timeout);
 
     let message = format!(
-        "removing a mark needs all {} Redis servers, so repeat the request when {} can be used: {cause}",
+        "removing a mark needs all {} Redis servers; it may be gone already, but repeat the request when {} can be used: {cause}",
         nodes.quorum.nodes(),
         missing.join(", "),
     );

@@ -24,6 +24,9 @@ use crate::{
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// When the key is first looked up, unless the sidecar reports a position in the queue earlier.
 const FIRST_LOOKUP_DELAY: Duration = Duration::from_secs(1);
+/// The shortest timeout of a lookup. Above this it follows `--connect`, so that a frozen sidecar is
+/// noticed about as soon as one that is gone.
+const MIN_LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay before `--standby` acquires a lost lock again. It prevents a busy loop if each lease
 /// is lost immediately.
 const STANDBY_DELAY: Duration = Duration::from_millis(100);
@@ -167,11 +170,15 @@ impl<'a> LeaseWaiter<'a> {
     fn poll_lookup(&self, lookup: &mut KeyLookup) -> Option<Result<Value, CliError>> {
         if lookup.response.is_none() && clock::now() >= lookup.due_at {
             let path = self.sidecar.key_path("locks", &self.options.key);
-            match self.sidecar.send_get(&path, RESPONSE_TIMEOUT) {
+            let timeout = self
+                .backoff
+                .max_outage
+                .clamp(MIN_LOOKUP_TIMEOUT, RESPONSE_TIMEOUT);
+            match self.sidecar.send_get(&path, timeout) {
                 Ok(response) => lookup.response = Some(response),
                 Err(error) => return Some(Err(error)),
             }
-            lookup.due_at = clock::now().saturating_add(RESPONSE_TIMEOUT);
+            lookup.due_at = clock::now().saturating_add(timeout);
         }
 
         let response = lookup.response.as_mut()?;
@@ -236,6 +243,7 @@ impl<'a> LeaseWaiter<'a> {
                 self.backoff.reset();
                 remaining.clamp(MIN_RECOVERY_DELAY, MAX_RECOVERY_DELAY)
             }
+            error if self.give_up_at.is_some() && !has_time_left => return Err(error),
             error => self.backoff.next_delay(error)?,
         };
         if clock::now() >= self.report_at {

@@ -140,3 +140,25 @@ fn who_reports_a_min_hold() {
         who.starts_with("k is unavailable (min_hold): ")
     });
 }
+
+#[test]
+fn a_caller_that_waited_in_vain_for_its_occurrence_never_reports_success() {
+    for (option, code) in [("-n", 0), ("-w 1s", EXIT_BUSY)] {
+        let fixture = CliFixture::new("");
+        refuse_with(&fixture, vec![busy("held")]);
+
+        fixture
+            .run(&format!("{option} -E 0 --once-for monday k"), "true")
+            .assert_exit(code);
+    }
+}
+
+#[test]
+fn the_limit_of_the_wait_also_applies_during_an_outage() {
+    // No sidecar is running, and `--connect` is beyond the test's timeout.
+    let fixture = CliFixture::new("");
+
+    fixture
+        .run("-w 200ms --connect 1h k", "true")
+        .assert_exit(EXIT_UNAVAILABLE);
+}
