@@ -26,7 +26,8 @@ use crate::{
     history::{
         self, HistoryEntry, HistoryEvent, HistoryStats, NO_LEASE,
         checker::{
-            GuaranteeLevel, Violation, count_free_try_locks, find_violations, may_lose_marks,
+            GuaranteeLevel, Violation, count_free_try_locks, find_violations, may_have_leftovers,
+            may_lose_marks,
         },
     },
     http::HttpConnection,
@@ -151,9 +152,11 @@ impl Nemesis {
 
         let mut violations = find_violations(&history, plan.level);
         if plan.level == GuaranteeLevel::Exclusion {
-            violations.extend(cron.violations(|from, to| {
-                may_lose_marks(&history, context.time_of(from), context.time_of(to))
-            }));
+            let time = |instant| context.time_of(instant);
+            violations.extend(cron.violations(
+                |from, to| may_lose_marks(&history, time(from), time(to)),
+                |from, to| may_have_leftovers(&history, time(from), time(to)),
+            ));
         }
 
         RoundReport {

@@ -280,6 +280,11 @@ fn is_disturbed(
     })
 }
 
+/// Returns whether a fault, or a lock that it has left behind, can have affected the interval.
+pub fn may_have_leftovers(history: &[HistoryEntry], from: u64, to: u64) -> bool {
+    is_disturbed(history, None, (from, to), LEFTOVER_LIFETIME_US)
+}
+
 /// Checks that every lost lease has a legitimate cause.
 fn check_losses(
     history: &[HistoryEntry],

@@ -31,6 +31,9 @@ const SKIPPED: i32 = 3;
 /// After this time an invocation counts as hung. All of its waits are much shorter.
 const INVOCATION_TIMEOUT: Duration = Duration::from_secs(40);
 
+/// How long after the end of an invocation its release may still be on the way to the backend.
+const RELEASE_DELAY: Duration = Duration::from_millis(300);
+
 /// A job with one replica at each sidecar. For every other occurrence the replicas wait for the
 /// key, and for the rest they use `-n`.
 #[derive(Debug)]
@@ -57,6 +60,8 @@ pub struct CronReport {
 #[derive(Debug)]
 struct Invocation {
     occurrence: String,
+    /// Whether `-n` was given.
+    may_skip: bool,
     started_at: Instant,
     ended_at: Instant,
     /// `None` if `pawl` hung or was killed.
@@ -115,10 +120,11 @@ impl CronJob {
     async fn invoke(&self, replica: usize, dir: &Path, tick: u32) -> Invocation {
         let occurrence = format!("tick-{tick}");
         let name = format!("{occurrence}-{replica}");
-        let wait: &[&str] = if tick.is_multiple_of(2) {
-            &["-w", "4s"]
-        } else {
+        let may_skip = !tick.is_multiple_of(2);
+        let wait: &[&str] = if may_skip {
             &["-n", "-w", "6s"]
+        } else {
+            &["-w", "4s"]
         };
         // One run in four fails, so that another replica has to take over.
         let fails = (tick as usize / 2 + replica).is_multiple_of(4);
@@ -143,6 +149,7 @@ impl CronJob {
 
         let token = fs::read_to_string(dir.join(format!("{name}.token"))).unwrap_or_default();
         Invocation {
+            may_skip,
             started_at,
             ended_at: clock.now(),
             exit_code: output.as_ref().and_then(|output| output.status.code()),
@@ -165,11 +172,18 @@ impl CronReport {
             .count()
     }
 
-    /// Checks that no two runs overlapped, that no marked occurrence ran again, and that `pawl`
-    /// exited with 0 only after its occurrence had succeeded.
+    /// Checks that no two runs overlapped, that no marked occurrence ran again, that `pawl` exited
+    /// with 0 only after its occurrence had succeeded, and that it skipped a run only with `-n` and
+    /// while another invocation used the key.
     ///
-    /// `may_lose_marks` says whether a fault between two instants can have destroyed a mark.
-    pub fn violations(&self, may_lose_marks: impl Fn(Instant, Instant) -> bool) -> Vec<Violation> {
+    /// Both functions are given a period. `may_lose_marks` says whether a fault can have destroyed
+    /// a mark. `may_hide_holder` says whether a fault can have left a hold that no run uses, because
+    /// its owner has died or does not know of it.
+    pub fn violations(
+        &self,
+        may_lose_marks: impl Fn(Instant, Instant) -> bool,
+        may_hide_holder: impl Fn(Instant, Instant) -> bool,
+    ) -> Vec<Violation> {
         let mut violations = Vec::new();
 
         for occurrence in self.overlaps.iter().cloned() {
@@ -190,6 +204,17 @@ impl CronReport {
                 Some(0) if !run.has_success => {
                     violations.push(Violation::SkippedRun { occurrence });
                 }
+                Some(SKIPPED)
+                    if !run.may_skip
+                        || !self.has_holder(run)
+                            && !may_hide_holder(run.started_at, run.ended_at) =>
+                {
+                    let message = run.stderr.clone();
+                    violations.push(Violation::SkippedAsHeld {
+                        occurrence,
+                        message,
+                    });
+                }
                 None => violations.push(Violation::HungRun { occurrence }),
                 Some(_) => {}
             }
@@ -198,25 +223,14 @@ impl CronReport {
         violations
     }
 
-    /// Returns the messages of the invocations that were skipped because the key was held, although
-    /// no other invocation at that time ran the command or found its occurrence done.
-    ///
-    /// This is legitimate only if a holder has just died, or a sidecar does not know that it holds
-    /// the key.
-    pub fn skips_without_a_holder(&self) -> Vec<&str> {
-        let has_holder = |skipped: &Invocation| {
-            self.invocations.iter().any(|other| {
-                (other.token.is_some() || other.exit_code == Some(0))
-                    && other.started_at <= skipped.ended_at
-                    && skipped.started_at <= other.ended_at
-            })
-        };
-
-        self.invocations
-            .iter()
-            .filter(|run| run.exit_code == Some(SKIPPED) && !has_holder(run))
-            .map(|run| run.stderr.as_str())
-            .collect()
+    /// Returns whether another invocation at the same time ran the command, or found its occurrence
+    /// done, for which it needs the key too.
+    fn has_holder(&self, skipped: &Invocation) -> bool {
+        self.invocations.iter().any(|other| {
+            (other.token.is_some() || other.exit_code == Some(0))
+                && other.started_at <= skipped.ended_at
+                && skipped.started_at <= other.ended_at.saturating_add(RELEASE_DELAY)
+        })
     }
 }
 

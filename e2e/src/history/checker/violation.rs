@@ -68,6 +68,14 @@ pub enum Violation {
         /// The name of the occurrence that started.
         occurrence: String,
     },
+    /// A `pawl run` skipped its run as held, although it had to wait or nobody used the key.
+    #[error("{occurrence} was skipped as held: {message}")]
+    SkippedAsHeld {
+        /// The name of the occurrence.
+        occurrence: String,
+        /// What `pawl` printed.
+        message: String,
+    },
     /// A `pawl run` did not end, or was killed by a signal.
     #[error("pawl run did not exit for {occurrence}")]
     HungRun {
@@ -149,6 +157,7 @@ impl Violation {
             Self::LostUpdate { .. } => "lost update",
             Self::ShortGrant { .. } => "short grant",
             Self::OverlappingRuns { .. } => "overlapping runs",
+            Self::SkippedAsHeld { .. } => "skipped as held",
             Self::HungRun { .. } => "hung run",
             Self::RepeatedRun { .. } => "repeated run",
             Self::SkippedRun { .. } => "skipped run",

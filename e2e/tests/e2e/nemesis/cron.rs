@@ -39,8 +39,7 @@ async fn check_job(specs: Vec<Value>, min_runs: usize, scenario: impl Future<Out
         stop.send_replace(true)
     });
 
-    assert_eq!(report.violations(|_, _| false), []);
-    assert_eq!(report.skips_without_a_holder(), [""; 0]);
+    assert_eq!(report.violations(|_, _| false, |_, _| false), []);
     assert!(report.marked_runs() >= min_runs, "{report:#?}");
 }
 
