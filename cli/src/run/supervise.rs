@@ -80,6 +80,36 @@ pub(super) fn supervise(
     mut grant: Grant<'_>,
     signals: &mut SignalQueue,
 ) -> Result<CommandExit, CliError> {
+    // The stream stays open until all processes have exited (invariant: The work stops before the
+    // lock moves).
+    let exit = run_command(options, sidecar, &mut grant, signals).inspect_err(|_| {
+        // After a loss, the sidecar keeps the key closed until it learns that the work has stopped.
+        // If that fails, the key is free at the deadline.
+        let _ = grant.lease.release(sidecar);
+    })?;
+
+    // Many programs exit with 0 even if a signal made them stop early.
+    signals.take();
+    let is_done = options.occurrence.is_some() && exit == CommandExit::SUCCESS;
+    if is_done && !options.is_interrupted_by(signals.seen) {
+        return grant.lease.release_and_mark_done(sidecar).map(|()| exit);
+    }
+
+    grant.lease.release(sidecar)?;
+    if is_done {
+        return Err(CliError::NotMarked("a signal told it to end".into()));
+    }
+    Ok(exit)
+}
+
+/// Runs the command, and updates the grant's deadline. When this returns, even with an error, none
+/// of the command's processes remains, except for those that `--close` leaves running.
+fn run_command(
+    options: &RunOptions,
+    sidecar: &SidecarClient<'_>,
+    grant: &mut Grant<'_>,
+    signals: &mut SignalQueue,
+) -> Result<CommandExit, CliError> {
     // The grant may be old, if this process was paused.
     if clock::now() >= grant.lease.refresh_at() {
         grant.lease.refresh(sidecar, lease::REQUEST_TIMEOUT);
@@ -90,32 +120,18 @@ pub(super) fn supervise(
         _ => {}
     }
 
-    // The supervisor is dropped at the end of this statement, while the stream is still open
-    // (invariant: The work stops before the lock moves).
-    let status = CommandSupervisor::start(options, sidecar, &grant, signals)?.run()?;
+    let status = CommandSupervisor::start(options, sidecar, grant, signals)?.run()?;
+    grant.lease = status.lease;
 
-    let exit = match (status.loss, status.exit, options.max_hold) {
-        (None, Some(exit), _) => exit,
-        (Some(LockLoss::NotRenewed), _, Some(limit)) if status.lease.has_reached(limit) => {
-            return Err(CliError::MaxHold(limit));
+    match (status.loss, status.exit, options.max_hold) {
+        (None, Some(exit), _) => Ok(exit),
+        (Some(LockLoss::NotRenewed), _, Some(limit)) if grant.lease.has_reached(limit) => {
+            Err(CliError::MaxHold(limit))
         }
-        (Some(LockLoss::NotRenewed), ..) => return Err(CliError::Lost(NOT_RENEWED_REASON.into())),
-        (Some(LockLoss::Reported(reason)), ..) => return Err(CliError::Lost(reason)),
-        (Some(LockLoss::Paused) | None, ..) => return Err(CliError::Lost(PAUSED_REASON.into())),
-    };
-
-    // Many programs exit with 0 even if a signal made them stop early.
-    signals.take();
-    let is_done = options.occurrence.is_some() && exit == CommandExit::SUCCESS;
-    if is_done && !options.is_interrupted_by(signals.seen) {
-        return status.lease.release_and_mark_done(sidecar).map(|()| exit);
+        (Some(LockLoss::NotRenewed), ..) => Err(CliError::Lost(NOT_RENEWED_REASON.into())),
+        (Some(LockLoss::Reported(reason)), ..) => Err(CliError::Lost(reason)),
+        (Some(LockLoss::Paused) | None, ..) => Err(CliError::Lost(PAUSED_REASON.into())),
     }
-
-    status.lease.release(sidecar)?;
-    if is_done {
-        return Err(CliError::NotMarked("a signal told it to end".into()));
-    }
-    Ok(exit)
 }
 
 /// Sets the variables for the command, which inherits the guard's environment.

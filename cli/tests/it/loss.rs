@@ -118,6 +118,19 @@ fn the_command_is_terminated_when_the_sidecar_shuts_down() {
 }
 
 #[test]
+fn at_a_shutdown_the_key_is_free_as_soon_as_the_command_has_stopped() {
+    let pair = SidecarPair::new();
+    let (mut wrapper, _) = pair.local.start_holder("--ttl 2m k", "");
+    let mut successor = pair.queue_successor();
+
+    pair.sidecar.signal(Signal::TERM);
+
+    // The lease's deadline is beyond the test's timeout.
+    wrapper.assert_exit(EXIT_LOST);
+    successor.assert_exit(0);
+}
+
+#[test]
 fn the_command_is_terminated_when_the_backend_hangs() {
     assert_term_then_kill_before_successor(|pair| {
         pair.redis.signal(Signal::STOP);
@@ -287,7 +300,7 @@ fn the_margins_follow_the_ttl_after_a_short_first_grant() {
         response.replace(r#""expiresInMs":"#, r#""expiresInMs":1000,"actualMs":"#)
     });
     let args = "--sidecar unix:relay --ttl 9s k";
-    let (mut wrapper, _) = fixture.start_holder(args, IGNORE_TERM_SCRIPT);
+    let (_wrapper, command) = fixture.start_holder(args, IGNORE_TERM_SCRIPT);
     wait_until("the first grant has passed", || {
         fixture.key_state()["heldForMs"].as_u64() > Some(1_000)
     });
@@ -295,7 +308,7 @@ fn the_margins_follow_the_ttl_after_a_short_first_grant() {
     sidecar.signal(Signal::STOP);
     fixture.wait_for_line("term");
     let term_at = now();
-    wrapper.assert_exit(EXIT_LOST);
+    wait_until("the command is killed", || process_state(command).is_none());
 
     // A ttl of 9 s gives 2.1 s, less one refresh. Margins from the grant would give 0.5 s at most.
     assert!(now() >= term_at + Duration::from_secs(1));
