@@ -1,10 +1,10 @@
 //! The processes below the wrapper or the guard.
 
-use std::{io, thread, time::Duration};
+use std::{collections::HashSet, io, thread, time::Duration};
 
 use rustix::{
     io::Errno,
-    process::{Pid, Signal, WaitOptions, WaitStatus, wait},
+    process::{Pid, RawPid, Signal, WaitOptions, WaitStatus, kill_process, wait},
 };
 
 use super::linux::{self, ProcessInfo};
@@ -13,6 +13,8 @@ use crate::{clock, print_stderr};
 /// The bounds for the delay between two rounds of SIGKILL.
 const MIN_KILL_DELAY: Duration = Duration::from_millis(1);
 const MAX_KILL_DELAY: Duration = Duration::from_secs(1);
+/// How often the children are listed and killed before all of `/proc` is scanned.
+const MAX_CHILD_ROUNDS: usize = 16;
 /// How long processes may survive SIGKILL before they are reported.
 const SURVIVOR_REPORT_DELAY: Duration = Duration::from_secs(2);
 /// How many processes a message names.
@@ -93,6 +95,8 @@ impl Descendants {
         let mut has_reported = false;
 
         while self.reap(|_, _| {}) {
+            self.kill_children();
+
             let mut has_found_any = false;
             let scan = linux::for_each_descendant(&self.spared, |process| {
                 has_found_any = true;
@@ -111,6 +115,25 @@ impl Descendants {
                 print_stderr(format_args!("cannot kill {}; waiting", self.describe()));
             }
             thread::sleep((elapsed / 16).clamp(MIN_KILL_DELAY, MAX_KILL_DELAY));
+        }
+    }
+
+    /// Sends SIGKILL to the children of this process, and to those that it adopts meanwhile. This is
+    /// much faster than a scan of `/proc`, which a process that keeps forking and exiting can outrun.
+    fn kill_children(&self) {
+        let mut handled: HashSet<Pid> = self.spared.iter().copied().collect();
+
+        for _ in 0..MAX_CHILD_ROUNDS {
+            let mut children = linux::children();
+            children.retain(|child| handled.insert(*child));
+            if children.is_empty() {
+                return;
+            }
+
+            // The id of a child cannot be reused before it has been reaped. The newest goes first.
+            for child in children.into_iter().rev() {
+                let _ = kill_process(child, Signal::KILL);
+            }
         }
     }
 

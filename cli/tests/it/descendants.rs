@@ -227,3 +227,22 @@ fn the_proc_of_another_pid_namespace_is_refused() {
     start_as_pid_1(&fixture, &[], &["run", "k", "true"])
         .assert_exit_with(EXIT_USAGE, "another PID namespace");
 }
+
+#[test]
+fn a_process_that_keeps_forking_and_exiting_is_killed_by_the_deadline() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+    let script = "import os, time\n\
+        end = time.monotonic() + 8\n\
+        while time.monotonic() < end:\n    \
+            os.fork() and os._exit(0)\n    \
+            time.sleep(0.002)\n\
+        open('survived', 'w')\n";
+    std::fs::write(fixture.path("hop.py"), script).unwrap();
+
+    let exit_max_hold = 124;
+    fixture
+        .run("--max-hold 2s k", "exec python3 hop.py")
+        .assert_exit(exit_max_hold);
+
+    assert!(!fixture.path("survived").exists());
+}
