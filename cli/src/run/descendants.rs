@@ -77,11 +77,15 @@ impl Descendants {
         is_guard_alive
     }
 
-    /// Sends SIGTERM to every descendant, and SIGCONT so that a stopped one can handle it.
-    pub(super) fn terminate(&self) {
+    /// Sends SIGTERM to every descendant, and SIGCONT so that a stopped one can handle it. The
+    /// members of `terminated_group` already have SIGTERM, and a second one often means to quit
+    /// without cleaning up.
+    pub(super) fn terminate(&self, terminated_group: Option<RawPid>) {
         // List them first, to leave alone the processes that they start in order to clean up.
         for process in self.list() {
-            process.signal(Signal::TERM);
+            if Some(process.group) != terminated_group {
+                process.signal(Signal::TERM);
+            }
             process.signal(Signal::CONT);
         }
     }

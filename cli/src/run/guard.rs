@@ -32,6 +32,10 @@ use crate::{
     sidecar::{PendingResponse, SidecarClient, SidecarOptions},
 };
 
+/// How long unwanted leftovers may finish on their own before they get SIGTERM. A filter such as
+/// `tee` needs a moment to write the command's last output.
+const LEFTOVER_GRACE: Duration = Duration::from_millis(300);
+
 /// The first message to the guard. It carries three file descriptors: the wrapper's end of the
 /// channel, the command's standard input, and the socket of the lease.
 #[derive(Serialize, Deserialize)]
@@ -87,6 +91,10 @@ struct Guard<'a> {
     /// `None` once the command may run.
     gate: Option<StartGate>,
     caller_group: Option<RawPid>,
+    /// Whether somebody has sent SIGTERM to all of the caller's group.
+    is_group_terminated: bool,
+    /// When the command exited.
+    exited_at: Option<Instant>,
     status: GuardStatus,
     leftovers: LeftoverState,
 }
@@ -98,7 +106,7 @@ enum LeftoverState {
     Undecided,
     /// They may keep running.
     Awaited,
-    /// They get SIGTERM as soon as the command has exited.
+    /// They get SIGTERM shortly after the command has exited.
     Unwanted,
     /// They have got SIGTERM.
     Terminated { kill_at: Instant },
@@ -140,6 +148,8 @@ pub(super) fn run_guard(
         command,
         gate: Some(gate),
         caller_group: linux::process_group(getpid()),
+        is_group_terminated: false,
+        exited_at: None,
         status: GuardStatus {
             lease: config.lease.clone(),
             loss: None,
@@ -205,6 +215,7 @@ impl Guard<'_> {
             // While it waits for leftovers, it follows them only when the terminal stops the job.
             if child == self.command && self.status.exit.is_none() {
                 self.status.exit = CommandExit::from_status(change);
+                self.exited_at = self.status.exit.map(|_| clock::now());
                 self.wrapper.set_stopped(change.stopped());
             } else if self.leftovers == LeftoverState::Awaited {
                 let signal = change.stopping_signal();
@@ -308,10 +319,11 @@ impl Guard<'_> {
         // A signal to the caller's group does not reach the guard. If this one did, its sender
         // picked processes in another way, perhaps by name, which would have missed the command.
         let has_reached_guard = self.signals.seen.remove(signal);
-        let has_reached_command = is_witnessed
-            && !has_reached_guard
-            && linux::process_group(self.command) == self.caller_group;
+        let has_reached_group = is_witnessed && !has_reached_guard;
+        self.is_group_terminated |= has_reached_group && signal == Signal::TERM;
 
+        let has_reached_command =
+            has_reached_group && linux::process_group(self.command) == self.caller_group;
         if !has_reached_command {
             self.signal_command(signal);
         }
@@ -332,8 +344,14 @@ impl Guard<'_> {
     }
 
     fn terminate_leftovers_if_due(&mut self) {
-        if self.leftovers == LeftoverState::Unwanted && self.status.exit.is_some() {
-            self.descendants.terminate();
+        // After a loss there is no time to spare.
+        let is_due = self.exited_at.is_some_and(|exited_at| {
+            self.status.loss.is_some() || clock::now() >= exited_at.saturating_add(LEFTOVER_GRACE)
+        });
+
+        if self.leftovers == LeftoverState::Unwanted && is_due {
+            let terminated_group = self.caller_group.filter(|_| self.is_group_terminated);
+            self.descendants.terminate(terminated_group);
             let kill_at = clock::now().saturating_add(self.config.kill_after);
             self.leftovers = LeftoverState::Terminated { kill_at };
         }

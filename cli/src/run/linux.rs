@@ -117,7 +117,7 @@ pub(super) struct ProcessInfo {
     pub(super) pid: Pid,
     name: String,
     parent: RawPid,
-    group: RawPid,
+    pub(super) group: RawPid,
     /// In clock ticks since boot. Together with the id, it identifies the process.
     start_time: u64,
 }

@@ -133,8 +133,13 @@ impl RunOptions {
 
     /// Returns whether any of `signals` interrupts a run.
     pub(super) fn is_interrupted_by(&self, signals: SignalSet) -> bool {
+        self.interrupting_signal(signals).is_some()
+    }
+
+    /// Returns one of `signals` that interrupts a run.
+    pub(super) fn interrupting_signal(&self, signals: SignalSet) -> Option<Signal> {
         self.interrupting_signals()
-            .any(|signal| signals.contains(signal))
+            .find(|signal| signals.contains(*signal))
     }
 
     /// Fails if `signal` ends `pawl` while no command is running.

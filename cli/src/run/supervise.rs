@@ -55,6 +55,8 @@ struct CommandSupervisor<'a> {
     witness: WitnessHandle,
     status: GuardStatus,
     stage: TermStage,
+    /// Whether the command has succeeded, and left processes that the wrapper then waited for.
+    has_awaited_leftovers: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -203,6 +205,7 @@ impl<'a> CommandSupervisor<'a> {
                 is_finished: false,
             },
             stage: TermStage::Preparing,
+            has_awaited_leftovers: false,
         })
     }
 
@@ -222,7 +225,7 @@ impl<'a> CommandSupervisor<'a> {
 
             self.handle_exit();
             if self.stage == TermStage::Finished {
-                return Ok(self.status.clone());
+                return Ok(self.final_status());
             }
 
             // Take over if the guard cannot enforce the deadline. Dropping `self` does the rest.
@@ -236,6 +239,19 @@ impl<'a> CommandSupervisor<'a> {
 
             let timeout = clock::time_until(kill_at).min(POLL_INTERVAL);
             self.signals.wait([self.channel.as_fd()], timeout)?;
+        }
+    }
+
+    /// Returns the status of a term that is over. If a signal has cut off the processes that the
+    /// command left, the run ends with that signal and not with the command's success.
+    fn final_status(&self) -> GuardStatus {
+        let signal = self.options.interrupting_signal(self.signals.seen);
+        let signal = signal.filter(|_| self.has_awaited_leftovers);
+        let exit = signal.map(|signal| CommandExit::Signal(signal.as_raw()));
+
+        GuardStatus {
+            exit: exit.or(self.status.exit),
+            ..self.status.clone()
         }
     }
 
@@ -350,6 +366,7 @@ impl<'a> CommandSupervisor<'a> {
             }
             _ => {
                 self.send_order(&GuardOrder::AwaitLeftovers);
+                self.has_awaited_leftovers = true;
                 let report_at = Some(clock::now().saturating_add(LEFTOVER_REPORT_DELAY));
                 TermStage::AwaitingLeftovers { report_at }
             }

@@ -246,3 +246,38 @@ fn a_process_that_keeps_forking_and_exiting_is_killed_by_the_deadline() {
 
     assert!(!fixture.path("survived").exists());
 }
+
+#[test]
+fn an_interruption_of_awaited_leftovers_is_no_success() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+    let mut wrapper = fixture.run("k", &daemon_script(""));
+    wrapper.wait_for_output("waiting for sh");
+
+    wrapper.signal(Signal::TERM);
+
+    wrapper.assert_exit(128 + 15);
+}
+
+#[test]
+fn a_filter_can_write_the_last_output_of_a_command_that_failed() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+
+    let line = "(sleep 0.02; echo flushed > log) & exit 5";
+    fixture.run("k", line).assert_exit(5);
+
+    assert_eq!(fixture.read("log").trim(), "flushed");
+}
+
+#[test]
+fn leftovers_get_a_term_to_the_whole_group_only_once() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+    let child = "trap 'echo >> term' TERM; echo $$ > pid; while :; do sleep 0.05; done";
+    std::fs::write(fixture.path("child"), child).unwrap();
+    let mut wrapper = fixture.run("--kill-after 1s k", "sh child; true");
+    fixture.wait_for_line("pid");
+
+    wrapper.signal_group(Signal::TERM);
+
+    wrapper.assert_exit(128 + 15);
+    assert_eq!(fixture.read("term").lines().count(), 1);
+}
