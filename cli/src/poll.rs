@@ -1,4 +1,4 @@
-//! Waits for input on several sockets.
+//! Checks whether file descriptors are ready for reading or writing.
 
 use std::{io, os::fd::BorrowedFd, time::Duration};
 
@@ -19,4 +19,10 @@ pub(crate) fn wait_readable(sockets: &[BorrowedFd<'_>], timeout: Duration) -> io
         Ok(_) | Err(Errno::INTR) => Ok(()),
         Err(error) => Err(error.into()),
     }
+}
+
+/// Returns whether a short write to `file` would not block.
+pub(crate) fn is_writable(file: BorrowedFd<'_>) -> bool {
+    let mut files = [PollFd::new(&file, PollFlags::OUT)];
+    poll(&mut files, Some(&Timespec::default())) != Ok(0)
 }

@@ -1,6 +1,6 @@
 //! The options of `pawl run`.
 
-use std::{ffi::OsString, fmt::Display, time::Duration};
+use std::{ffi::OsString, fmt::Display, io, os::fd::AsFd, time::Duration};
 
 use clap::ArgGroup;
 use pawl_lock::{Key, Occurrence, Owner};
@@ -10,7 +10,7 @@ use super::{
     occurrence::{self, Period},
     signals::{self, SignalSet},
 };
-use crate::{duration, error::CliError, print_stderr, sidecar::SidecarOptions};
+use crate::{duration, error::CliError, poll, print_stderr, sidecar::SidecarOptions};
 
 /// The options of `pawl run`. Those that `flock` has too accept all of its spellings.
 #[derive(Debug, clap::Args)]
@@ -151,9 +151,10 @@ impl RunOptions {
         Ok(())
     }
 
-    /// Prints a progress message, unless `--quiet` is set.
+    /// Prints a progress message, unless `--quiet` is set or nobody reads the messages. A write to a
+    /// full pipe would block, and the sidecar would keep the key for a command that never starts.
     pub(super) fn report(&self, line: impl Display) {
-        if !self.quiet {
+        if !self.quiet && poll::is_writable(io::stderr().as_fd()) {
             print_stderr(line);
         }
     }
