@@ -38,7 +38,14 @@ impl Slot {
         let id = CallId(self.call_count);
         self.call_in_flight = Some((id, now));
 
-        let timeout = self.config.call_timeout_for(ttl);
+        // A call that was cancelled can leave more work for its retry, which must find out what has
+        // happened. With the same timeout, a slow server would then never complete a renewal again.
+        let mut timeout = self.config.call_timeout_for(ttl);
+        if let (SlotPhase::Holding(hold), BackendCall::Renew(_)) = (&self.phase, &call)
+            && hold.renew_failures > 0
+        {
+            timeout = (timeout * 2).min(ttl.as_duration() / 2);
+        }
         actions.push(SlotAction::Call { id, call, timeout });
     }
 

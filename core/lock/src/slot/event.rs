@@ -55,7 +55,7 @@ impl SlotConfig {
     /// outcome is unknown.
     ///
     /// The timeout is at least a fifth of the ttl, so that a longer ttl tolerates a slower server,
-    /// and a renewal can still be tried three times. It is at most half of the ttl.
+    /// and at most half of it. The slot doubles it when it retries a renewal.
     pub fn call_timeout_for(&self, ttl: Ttl) -> Duration {
         let ttl = ttl.as_duration();
         self.call_timeout

@@ -1,10 +1,11 @@
-//! Tests that leases survive a bucket that is healthy but slow.
+//! Tests that leases survive a store that is healthy but slow.
 
 use std::time::Duration;
 
 use pawl_e2e::{
     server::{
         bucket::{self, BucketServer},
+        etcd::EtcdServer,
         latency::LatencyProxy,
         proxy::{ProxyFault, TcpProxy},
     },
@@ -82,4 +83,23 @@ async fn waiters_for_other_keys_cost_no_lease() {
     for lease in &leases {
         assert_held(&sidecar, lease).await;
     }
+}
+
+/// With several members, a connection gets less time, because another member can be tried.
+#[tokio::test]
+async fn a_long_lease_survives_an_etcd_whose_responses_take_over_a_second() {
+    let server = EtcdServer::start();
+    let distant = LatencyProxy::start_with_delay(server.port(), Duration::from_millis(1_200)).await;
+    let endpoints =
+        ["127.0.0.1", "localhost"].map(|host| format!("http://{host}:{}", distant.port()));
+    let spec = json!({
+        "backend": { "etcd": { "endpoints": endpoints } },
+        "lease": { "ttl": "40s" },
+        "acquire": { "maxWait": "1m" },
+    });
+    let sidecar = SidecarProcess::start(&spec).await;
+    let (lease, _) = acquire(&sidecar, "held", WAIT).await;
+
+    sleep(Duration::from_secs(42)).await;
+    assert_held(&sidecar, &lease).await;
 }

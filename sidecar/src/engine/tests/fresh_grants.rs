@@ -130,3 +130,14 @@ fn a_slow_acquire_does_not_shorten_the_min_hold() {
         assert_eq!(harness.holder_count("a").await, 1);
     });
 }
+
+#[test]
+fn the_retry_of_a_renewal_gets_more_time() {
+    with_harness(SPEC, async |harness| {
+        let lease = harness.grant("a").lease_id;
+        harness.set_latency(BackendOperation::Renew, Duration::from_secs(3));
+
+        harness.advance_secs(11).await;
+        harness.engine.get_lease(&lease).unwrap();
+    });
+}

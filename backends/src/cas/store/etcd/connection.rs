@@ -94,7 +94,7 @@ impl Dialer for EtcdDialer {
         let tls = self.config.tls.as_ref().map(|tls| tls()).transpose()?;
 
         let Http2Connection { sender, driver } = endpoint
-            .dial(tls.as_ref(), &self.server_clock, closed)
+            .dial(tls.as_ref(), &self.server_clock, step_timeout, closed)
             .await?;
         let connection = EtcdConnection {
             channel: GrpcChannel(sender),

@@ -27,7 +27,7 @@ const DEFAULT_PORT: u16 = 2379;
 /// The interval between HTTP/2 pings on a connection with open streams. etcd closes a connection
 /// that pings more often than every 5 s.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(6);
-const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
+const MIN_KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The maximum size of the response to `GET /version`, in bytes.
 const MAX_VERSION_RESPONSE_BYTES: u64 = 16 * 1024;
 
@@ -91,21 +91,22 @@ impl EtcdEndpoint {
     /// Opens an HTTP/2 connection, which cancels `closed` when it ends.
     ///
     /// The member's version is checked first, so that a server that is not etcd is detected before
-    /// any call is sent to it.
+    /// any call is sent to it. `step_timeout` applies to both steps together.
     pub(super) async fn dial(
         &self,
         tls: Option<&Arc<rustls::ClientConfig>>,
         server_clock: &ServerClock,
+        step_timeout: Duration,
         closed: &CancellationToken,
     ) -> Result<Http2Connection, BackendError> {
-        let connecting = timeout(self.dial_timeout, async {
+        let connecting = timeout(step_timeout, async {
             self.check_version(tls, server_clock).await?;
 
             let stream = self.open_stream(tls, b"h2").await?;
             let (sender, connection) = http2::Builder::new(TokioExecutor::new())
                 .timer(TokioTimer::new())
                 .keep_alive_interval(KEEP_ALIVE_INTERVAL)
-                .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
+                .keep_alive_timeout(step_timeout.max(MIN_KEEP_ALIVE_TIMEOUT))
                 .handshake(TokioIo::new(stream))
                 .await
                 .map_err(|error| self.unreachable_error(&error))?;
