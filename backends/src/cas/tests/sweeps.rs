@@ -302,3 +302,30 @@ async fn a_failed_verification_has_an_unknown_outcome() {
 
     assert_eq!(error.outcome(), CallOutcome::Unknown, "{error}");
 }
+
+/// No sweep has run, and the new process has not observed the entry.
+#[tokio::test(start_paused = true)]
+async fn a_waiter_that_died_long_ago_does_not_reserve_a_free_key() {
+    let world = World::new(StorePlan::BUCKET, Flaw::None);
+    let [holder, waiter, newcomer] = [(); 3].map(|()| new_backend(&world));
+    let held = polling_request();
+    assert!(holder.try_acquire(&held).await);
+    let queued = AcquireRequest {
+        queue_entry: Some(pawl_lock::backend::QueueEntry {
+            age: Duration::ZERO,
+            ttl: Duration::from_secs(3),
+            sequence: 0,
+        }),
+        ..polling_request()
+    };
+    assert!(!waiter.try_acquire(&queued).await);
+    holder.release_hold(&held).await;
+
+    let try_lock = || AcquireRequest {
+        queue_entry: None,
+        ..polling_request()
+    };
+    assert!(!new_backend(&world).try_acquire(&try_lock()).await);
+    sleep(Duration::from_mins(1)).await;
+    assert!(newcomer.try_acquire(&try_lock()).await);
+}

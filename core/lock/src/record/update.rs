@@ -18,6 +18,10 @@ use crate::{
     lease::{LockMode, QueueOrder},
 };
 
+/// How much the estimates of the server's clock may differ between two processes whose own clocks
+/// are wrong.
+const MAX_CLOCK_ERROR: Duration = Duration::from_secs(5);
+
 /// How much two wall-clock estimates of the same instant may differ.
 const CLOCK_TOLERANCE_MS: i64 = 50;
 
@@ -233,7 +237,15 @@ impl<'a> RecordUpdate<'a> {
                 expiry.min(start.saturating_add(turn + turn / 3 * ahead / queue_len))
             })
         };
-        self.blocking_entries(request).map(reservation_end).max()
+
+        // A live waiter rewrites the record before its entry ends. An older record shows that it is
+        // gone, even to a process that has only just started. The wall clock may decide this,
+        // because an entry only affects the order.
+        let unwritten_for = self.age(self.record.written_ms);
+        self.blocking_entries(request)
+            .filter(|entry| unwritten_for <= entry.lifetime() + MAX_CLOCK_ERROR)
+            .map(reservation_end)
+            .max()
     }
 
     /// Returns the unexpired queue entries that the attempt must not overtake.
