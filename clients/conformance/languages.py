@@ -19,6 +19,8 @@ class Language:
     """The language's own tests for `make test`, or `None` if only `make test-all` runs it."""
     slow_tests: list
     probes: list
+    jobs: int
+    """How many scenarios run at once."""
 
     @property
     def build_directory(self):
@@ -46,7 +48,7 @@ def find_languages():
 
 def _load(path):
     fields = json.loads(path.read_text(encoding="utf-8"))
-    _check_names(path, "field", fields, {"build", "quickTests", "slowTests", "probes"})
+    _check_names(path, "field", fields, {"build", "quickTests", "slowTests", "probes", "jobs"})
 
     language = Language(
         name=path.parent.name,
@@ -55,6 +57,8 @@ def _load(path):
         quick_tests=fields.get("quickTests"),
         slow_tests=fields.get("slowTests", []),
         probes=[],
+        # Scenarios mostly wait, so their number hardly depends on the number of cores.
+        jobs=fields.get("jobs", 16),
     )
     for name, probe in fields["probes"].items():
         features = set(probe.get("features", []))
