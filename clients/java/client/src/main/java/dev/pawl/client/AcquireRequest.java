@@ -1,0 +1,38 @@
+package dev.pawl.client;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import java.time.Duration;
+import java.util.List;
+import java.util.Optional;
+
+/** An acquire. It validates only what would not reach the sidecar intact. */
+record AcquireRequest(String policy, List<String> keys, LockOptions options, boolean isOnce) {
+  AcquireRequest {
+    keys = List.copyOf(keys).stream().distinct().toList();
+    if (keys.isEmpty()) {
+      throw InvalidException.key("the list of keys is empty; give at least one key");
+    }
+    for (String key : keys) {
+      if (!UTF_8.newEncoder().canEncode(key)) {
+        throw InvalidException.key("the key " + key + " is not valid Unicode");
+      }
+    }
+  }
+
+  /** Returns the wait, or nothing if the sidecar chooses it. {@link Durations#MAX} is unlimited. */
+  Optional<Duration> waitLimit() {
+    Optional<Duration> wait = options.get(Option.WAIT);
+    return options.isSet(Option.SKIP_IF_HELD) ? wait : Optional.of(wait.orElse(Durations.MAX));
+  }
+
+  /** Returns the request for a retry, which waits only for the rest of a limited wait. */
+  AcquireRequest withRestOfWait(Duration rest) {
+    boolean isLimited = waitLimit().filter(wait -> !wait.equals(Durations.MAX)).isPresent();
+    return isLimited ? new AcquireRequest(policy, keys, options.withWait(rest), isOnce) : this;
+  }
+
+  String describeKeys() {
+    return String.join(", ", keys);
+  }
+}

@@ -1,0 +1,138 @@
+package dev.pawl.client;
+
+import static java.lang.System.Logger.Level.DEBUG;
+
+import java.time.Duration;
+import java.util.Optional;
+import java.util.concurrent.CompletableFuture;
+
+/** Acquires leases, and retries while the sidecar is unavailable. */
+final class Acquirer {
+  private static final System.Logger LOG = System.getLogger(Acquirer.class.getName());
+
+  /** The sidecar writes to a waiting stream at least every 15 s. */
+  private static final Duration MAX_SILENCE = Duration.ofSeconds(20);
+
+  private static final Duration INITIAL_RETRY_DELAY = Duration.ofMillis(50);
+  private static final Duration MAX_RETRY_DELAY = Duration.ofSeconds(1);
+
+  private final Transport transport;
+  private final Duration retryFor;
+
+  Acquirer(Transport transport, Duration retryFor) {
+    this.transport = transport;
+    this.retryFor = retryFor;
+  }
+
+  /** Returns a lease that is held, or nothing if the occurrence is already done. */
+  Optional<LeaseState> acquire(AcquireRequest original) throws InterruptedException {
+    Moment waitUntil = Moment.after(original.waitLimit().orElse(Duration.ZERO));
+    AcquireRequest request = original;
+    Moment giveUpAt = null;
+    Duration delay = INITIAL_RETRY_DELAY;
+
+    while (true) {
+      Moment startedAt = Moment.now();
+      LeaseStream stream = transport.newStream(request);
+      try {
+        return attempt(request, stream);
+      } catch (UnavailableException error) {
+        // Time in the queue is not part of an outage, so a caller that has waited for hours still
+        // survives a restart of the sidecar.
+        Moment failedAt = waitUntil.hasPassed() ? startedAt : stream.lastReceived();
+        if (giveUpAt == null || failedAt.since(startedAt).compareTo(retryFor) > 0) {
+          giveUpAt = failedAt.plus(retryFor);
+          delay = INITIAL_RETRY_DELAY;
+        }
+
+        if (giveUpAt.hasPassed()) {
+          throw error;
+        }
+        LOG.log(DEBUG, () -> "retrying " + original.describeKeys() + ": " + error.getMessage());
+      }
+
+      Threads.sleep(Durations.min(delay, giveUpAt.remaining()));
+      delay = Durations.min(delay.multipliedBy(2), MAX_RETRY_DELAY);
+      request = original.withRestOfWait(waitUntil.remaining());
+    }
+  }
+
+  /** Makes one attempt. Unless it returns a lease, it leaves no stream open. */
+  private static Optional<LeaseState> attempt(AcquireRequest request, LeaseStream stream)
+      throws InterruptedException {
+    if (Thread.interrupted()) {
+      throw new InterruptedException();
+    }
+
+    var lease = new LeaseState(request, stream);
+    boolean isStarted = false;
+    try {
+      stream.open(lease::onEvent);
+      Event outcome = awaitOutcome(lease.outcome(), stream);
+      if (outcome instanceof Event.AlreadyDone) {
+        return Optional.empty();
+      }
+      if (!(outcome instanceof Event.Granted grant)) {
+        throw refusal(outcome);
+      }
+
+      lease.start(chooseMargin(request, grant));
+      isStarted = true;
+    } finally {
+      if (!isStarted) {
+        // This leaves the queue, and releases a grant that raced with an interrupt
+        // (invariant: Cancellation).
+        stream.close(Durations.MAX);
+      }
+    }
+
+    // The process may have been paused since the grant was sent. The release reports that loss.
+    if (!lease.isHeld()) {
+      lease.release();
+    }
+    LOG.log(DEBUG, () -> "acquired " + request.describeKeys());
+    return Optional.of(lease);
+  }
+
+  private static Event awaitOutcome(CompletableFuture<Event> outcome, LeaseStream stream)
+      throws InterruptedException {
+    while (true) {
+      Moment lastReceived = stream.lastReceived();
+      // The second wait lets a process that was paused read what has arrived in the meantime.
+      if (Threads.await(outcome, lastReceived.plus(MAX_SILENCE).remaining())
+          || Threads.await(outcome, LeaseState.MAX_CATCH_UP)) {
+        return outcome.join();
+      }
+
+      if (stream.lastReceived().equals(lastReceived)) {
+        throw UnavailableException.noSidecar(
+            "the sidecar has sent nothing for " + MAX_SILENCE.toSeconds() + " s");
+      }
+    }
+  }
+
+  private static PawlException refusal(Event outcome) {
+    if (outcome instanceof Event.Refused refused) {
+      // The error was created on a thread of the HTTP client, whose stack says nothing.
+      refused.error().fillInStackTrace();
+      return refused.error();
+    }
+    return UnavailableException.noSidecar(
+        "no lease was granted: " + ((Event.Ended) outcome).detail());
+  }
+
+  private static Duration chooseMargin(AcquireRequest request, Event.Granted grant) {
+    // A grant has at least half of its ttl left, unless maxHold is shorter. Scale the default down
+    // in that case, or the lease could be lost before the work starts.
+    Duration fallback = Durations.min(grant.ttl(), grant.expiresIn().multipliedBy(2)).dividedBy(10);
+    Duration margin = request.options().get(Option.MARGIN).orElse(fallback);
+
+    // The sidecar renews only when two thirds of the ttl are left.
+    if (margin.multipliedBy(2).compareTo(grant.ttl()) > 0) {
+      throw InvalidException.field(
+          "margin is %s, but must be at most half of the ttl, which is %s; use a smaller margin or a longer ttl"
+              .formatted(margin, grant.ttl()));
+    }
+    return margin;
+  }
+}

@@ -1,0 +1,29 @@
+package dev.pawl.client;
+
+import java.util.Optional;
+
+/** The key was still busy when the wait ended. */
+public final class HeldException extends PawlException {
+  private static final long serialVersionUID = 1L;
+
+  /** Why the key is busy. */
+  private final String reason;
+
+  private final transient Holder holder;
+
+  HeldException(String message, String reason, Holder holder) {
+    super("held", message);
+    this.reason = reason;
+    this.holder = holder;
+  }
+
+  /** {@return why the key is busy, such as {@code held}, {@code min_hold} or {@code lock_delay}} */
+  public String reason() {
+    return reason;
+  }
+
+  /** {@return who has the key, if that is known} */
+  public Optional<Holder> holder() {
+    return Optional.ofNullable(holder);
+  }
+}

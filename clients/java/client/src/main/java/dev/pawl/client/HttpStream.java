@@ -1,0 +1,121 @@
+package dev.pawl.client;
+
+import com.google.gson.JsonObject;
+import java.net.http.HttpRequest;
+import java.time.Duration;
+import java.util.Optional;
+import java.util.function.Consumer;
+
+/** An acquire whose response is an event stream. No other class knows the lease id. */
+final class HttpStream implements LeaseStream {
+  /** How long to wait for the end of a stream that the sidecar is about to end. */
+  private static final Duration END_TIMEOUT = Duration.ofMillis(250);
+
+  private final HttpTransport transport;
+  private final AcquireRequest request;
+  private final Exchange exchange = new Exchange(Optional.of(this::onLine));
+  private volatile Consumer<Event> listener;
+  private volatile Moment lastReceived = Moment.now();
+  private volatile String leasePath;
+  private volatile boolean isEnding;
+
+  // The event that is being read. The HTTP client delivers one line at a time.
+  private final StringBuilder eventData = new StringBuilder();
+  private String eventName = "";
+
+  HttpStream(HttpTransport transport, AcquireRequest request) {
+    this.transport = transport;
+    this.request = request;
+  }
+
+  @Override
+  public void open(Consumer<Event> eventListener) {
+    listener = eventListener;
+    HttpRequest.Builder acquire =
+        transport.post(Wire.acquirePath(request), Wire.acquireBody(request));
+
+    var unused = exchange.response().whenComplete(this::onEnd);
+    transport.send(exchange, acquire.header("Accept", "text/event-stream").build());
+  }
+
+  @Override
+  public Moment lastReceived() {
+    return lastReceived;
+  }
+
+  @Override
+  public void setMaxHold(Duration maxHold, Duration timeout) {
+    var body = new JsonObject();
+    body.addProperty("maxHold", Durations.format(maxHold));
+
+    JsonObject lease =
+        transport.call(transport.post(leasePath + "/renew", body).build(), 200, timeout);
+    Wire.decodeEvent("renewed", lease).ifPresent(listener);
+  }
+
+  @Override
+  public void release(Duration timeout) {
+    delete("", timeout);
+  }
+
+  @Override
+  public void mark(Optional<Duration> keep, Duration timeout) {
+    delete("?done=true" + keep.map(time -> "&keep=" + Durations.format(time)).orElse(""), timeout);
+  }
+
+  @Override
+  public void close(Duration timeout) {
+    if (isEnding) {
+      Threads.awaitUninterruptibly(exchange.response(), Durations.min(timeout, END_TIMEOUT));
+    }
+    exchange.abort();
+  }
+
+  private void delete(String query, Duration timeout) {
+    transport.call(transport.request(leasePath + query).DELETE().build(), 204, timeout);
+    isEnding = true;
+  }
+
+  /** Parses the format {@code text/event-stream}, in which an empty line ends an event. */
+  private void onLine(String line) {
+    lastReceived = Moment.now();
+
+    if (line.startsWith("event:")) {
+      eventName = line.substring("event:".length()).strip();
+    } else if (line.startsWith("data:")) {
+      eventData.append(line, "data:".length(), line.length()).append('\n');
+    } else if (line.isEmpty()) {
+      if (!eventName.isEmpty()) {
+        onEvent(eventName, Wire.parse(eventData.toString()));
+      }
+      eventName = "";
+      eventData.setLength(0);
+    }
+  }
+
+  private void onEvent(String name, JsonObject data) {
+    if (name.equals("granted")) {
+      leasePath = "/v1/leases/" + Wire.encode(Wire.text(data, "leaseId").orElse(""));
+    } else if (name.equals("failed") || name.equals("lost")) {
+      isEnding = true;
+    }
+    Wire.decodeEvent(name, data).ifPresent(listener);
+  }
+
+  private void onEnd(Exchange.Response response, Throwable error) {
+    // The client's own abort is not a sign of life, or a silent sidecar would be retried forever.
+    if (exchange.isAborted()) {
+      return;
+    }
+    lastReceived = Moment.now();
+
+    if (error != null) {
+      listener.accept(Event.Ended.disconnected(transport.describeFailure(error)));
+    } else if (response.status() == 200) {
+      listener.accept(
+          Event.Ended.disconnected("the sidecar at " + transport + " ended the stream"));
+    } else {
+      listener.accept(Wire.decodeRefusal(response.status(), response.body()));
+    }
+  }
+}

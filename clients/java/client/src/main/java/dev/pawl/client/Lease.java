@@ -1,0 +1,135 @@
+package dev.pawl.client;
+
+import static java.util.Objects.requireNonNull;
+
+import java.time.Duration;
+import java.util.Map;
+import java.util.Queue;
+import java.util.concurrent.ConcurrentLinkedQueue;
+import java.util.function.Consumer;
+
+/**
+ * The ownership of one or more keys. The sidecar renews it until it is closed, and frees the keys
+ * if the process dies.
+ *
+ * <p>A lease can be lost at any time. The client signals that a margin before anybody else can get
+ * the key, through {@link #interruptOnLoss}, {@link #onLost} and {@link #check}. <strong>Work that
+ * ignores the signal can overlap with the next holder, and only the {@linkplain #token fencing
+ * token} stops it.</strong>
+ *
+ * <p>A lease does not belong to a thread. Close it when the work has ended, also after a loss.
+ */
+public sealed class Lease implements AutoCloseable permits JobRun {
+  private final LeaseState state;
+  private final Queue<Interrupter> interrupters = new ConcurrentLinkedQueue<>();
+
+  Lease(LeaseState state) {
+    this.state = state;
+  }
+
+  /**
+   * Returns the fencing token. Send it with each write, and let the resource refuse smaller ones.
+   *
+   * @return a number that is larger for every later grant of the key
+   * @throws InvalidException if the lease has several keys
+   */
+  public long token() {
+    if (tokens().size() > 1) {
+      throw InvalidException.key("each key has its own token; use lease.tokens().get(key)");
+    }
+    return tokens().values().iterator().next();
+  }
+
+  /** {@return the fencing token of each key, as an unmodifiable map} */
+  public Map<String, Long> tokens() {
+    return state.tokens();
+  }
+
+  /** {@return whether the lease is neither lost nor closed} Once it is false, it stays false. */
+  public boolean isHeld() {
+    return state.isHeld();
+  }
+
+  /**
+   * Checks that the lease is held. This reads the clock, and sends no request. If the process was
+   * paused beyond the margin, it waits for up to 250 ms for renewals that arrived in the meantime.
+   *
+   * @throws LostException if the lease is lost or closed
+   */
+  public void check() {
+    state.check();
+  }
+
+  /**
+   * Returns the time until the deadline, which makes a good timeout. Each renewal moves it.
+   *
+   * @return the remaining time, or zero if the lease is lost or closed
+   */
+  public Duration remaining() {
+    return state.remaining();
+  }
+
+  /**
+   * Lets a loss interrupt the current thread, at any time until the lease is closed.
+   *
+   * <p>If that thread closes the lease after such an interrupt, its interrupt status is cleared,
+   * because the {@link LostException} takes its place. A thread has only one status, so this also
+   * clears another interrupt that came between the loss and the close.
+   *
+   * @return this lease
+   */
+  public Lease interruptOnLoss() {
+    var interrupter = new Interrupter();
+    interrupters.add(interrupter);
+    state.onLost(lost -> interrupter.interrupt());
+    return this;
+  }
+
+  /**
+   * Calls a handler once when the lease is lost, or at once if it already is. Closing a valid lease
+   * is not a loss.
+   *
+   * @param handler runs on a thread of its own, so it may block
+   * @return this lease
+   */
+  public Lease onLost(Consumer<? super LostException> handler) {
+    state.onLost(requireNonNull(handler, "handler"));
+    return this;
+  }
+
+  /**
+   * Changes the limit of the lease's whole life. It never ends the lease before its deadline.
+   *
+   * @param maxHold the time from the grant, within the policy's limit
+   * @throws LostException if the lease is lost or closed
+   * @throws UnavailableException if the change is not confirmed
+   * @throws InvalidException if the policy does not allow it
+   */
+  public void setMaxHold(Duration maxHold) {
+    state.setMaxHold(Durations.bounded("maxHold", maxHold));
+  }
+
+  /**
+   * Releases the lease. This waits for at most 2 s for the sidecar's response, and an interrupt
+   * does not end it. A repeated call sends nothing, and has the same result.
+   *
+   * @throws LostException if the lease was lost, so that the end of the work was not protected
+   */
+  @Override
+  public void close() {
+    finish(LeaseState::release);
+  }
+
+  @Override
+  public String toString() {
+    return "Lease" + tokens();
+  }
+
+  final void finish(Consumer<LeaseState> release) {
+    try {
+      release.accept(state);
+    } finally {
+      interrupters.forEach(Interrupter::stop);
+    }
+  }
+}

@@ -1,0 +1,33 @@
+package dev.pawl.client;
+
+import java.time.Duration;
+import java.util.Optional;
+import java.util.function.Consumer;
+
+/**
+ * One acquire and its lease. Each call makes a single attempt, cannot be interrupted, and fails
+ * with one of the four errors.
+ */
+interface LeaseStream {
+  /** Sends the acquire. The listener may be called on any thread, and must not block. */
+  void open(Consumer<Event> listener);
+
+  /** Returns when the sidecar last sent anything, or else when the stream was created. */
+  Moment lastReceived();
+
+  /** Delivers the events that are due, if the stream has no thread that does so. */
+  default void poll() {}
+
+  void setMaxHold(Duration maxHold, Duration timeout);
+
+  void release(Duration timeout);
+
+  /** Marks the run as done, and releases the lease. {@code keep} overrides that of the acquire. */
+  void mark(Optional<Duration> keep, Duration timeout);
+
+  /**
+   * Ends the stream, which leaves the queue or releases the lease. If the sidecar is about to end
+   * it, this waits for at most {@code timeout}, so that the connection can be reused.
+   */
+  void close(Duration timeout);
+}

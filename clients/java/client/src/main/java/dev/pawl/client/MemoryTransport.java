@@ -1,0 +1,382 @@
+package dev.pawl.client;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import java.time.Duration;
+import java.time.Instant;
+import java.util.ArrayList;
+import java.util.Collections;
+import java.util.Comparator;
+import java.util.HashMap;
+import java.util.LinkedHashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.Optional;
+import java.util.concurrent.Future;
+import java.util.function.Consumer;
+import java.util.stream.Stream;
+
+/** The transport of the test double, which keeps its locks in this process. */
+final class MemoryTransport implements Transport {
+  private static final Duration DEFAULT_TTL = Duration.ofSeconds(10);
+  private static final int MAX_KEY_BYTES = 253;
+
+  /** The policy that matches every other. */
+  private static final String ANY_POLICY = "-";
+
+  private enum Stage {
+    WAITING,
+    GRANTED,
+    /** The claim has ended, but its {@code minHold} may still keep the keys closed. */
+    ENDED
+  }
+
+  /** Guards all fields, and those of the claims. */
+  private final Mutex mutex = new Mutex();
+
+  /** In the order of their arrival. */
+  private final List<Claim> claims = new ArrayList<>();
+
+  private final Map<String, Claim> holds = new HashMap<>();
+
+  /** When the mark of each policy, key and occurrence expires. */
+  private final Map<List<String>, Moment> marks = new HashMap<>();
+
+  private boolean isFailing;
+  private long lastToken;
+  private Future<?> timer;
+
+  @Override
+  public LeaseStream newStream(AcquireRequest request) {
+    return new Claim(request);
+  }
+
+  @Override
+  public Optional<Holder> holder(String policy, String key) {
+    return mutex.get(
+        () ->
+            claims.stream()
+                .filter(claim -> claim.stage == Stage.GRANTED && claim.covers(policy, key))
+                .findFirst()
+                .map(Claim::holder));
+  }
+
+  @Override
+  public String toString() {
+    return "memory:";
+  }
+
+  void hold(String key) {
+    LockOptions options = LockOptions.defaults().withOwner("another-owner");
+    var claim = new Claim(new AcquireRequest(ANY_POLICY, List.of(key), options, false));
+
+    change(
+        () -> {
+          Optional<Claim> blocker = claim.findBlocker();
+          if (blocker.isPresent()) {
+            throw blocker.get().heldError();
+          }
+          claims.add(claim);
+          holds.put(key, claim);
+          claim.grant();
+        });
+  }
+
+  void free(String key) {
+    change(
+        () -> {
+          if (!claims.remove(holds.remove(key))) {
+            throw new InvalidException(
+                "not_held", "cannot free " + key + ", because hold() was not called");
+          }
+        });
+  }
+
+  void lose(String key) {
+    change(
+        () -> {
+          List<Claim> leases =
+              claims.stream()
+                  .filter(claim -> claim.stage == Stage.GRANTED && claim.covers(ANY_POLICY, key))
+                  .filter(claim -> !holds.containsValue(claim))
+                  .toList();
+          if (leases.isEmpty()) {
+            throw new InvalidException(
+                "not_held", "cannot lose " + key + ", because no lease holds it");
+          }
+          leases.forEach(lease -> lease.lose("not_owner"));
+        });
+  }
+
+  void setFailing(boolean value) {
+    change(() -> isFailing = value);
+  }
+
+  void reset() {
+    change(
+        () -> {
+          claims.stream()
+              .filter(claim -> claim.stage == Stage.GRANTED)
+              .forEach(lease -> lease.lose("not_owner"));
+          claims.removeIf(claim -> claim.stage == Stage.ENDED);
+          holds.clear();
+          marks.clear();
+          isFailing = false;
+        });
+  }
+
+  /** Applies a change, and whatever follows from it or from the passing of time. */
+  private void change(Runnable action) {
+    mutex.run(
+        () -> {
+          advance();
+          action.run();
+          advance();
+        });
+  }
+
+  private void advance() {
+    for (Claim claim : claims) {
+      if (claim.stage == Stage.GRANTED && claim.stageEnd.hasPassed()) {
+        claim.lose("max_hold");
+      }
+    }
+    claims.removeIf(Claim::isOver);
+    claims.stream().filter(claim -> claim.stage == Stage.WAITING).forEach(Claim::tryGrant);
+
+    if (timer != null) {
+      timer.cancel(false);
+    }
+    // A stage without a limit ends after Durations.MAX, and needs no timer.
+    timer =
+        claims.stream()
+            .map(claim -> claim.stageEnd.remaining())
+            .min(Comparator.naturalOrder())
+            .filter(delay -> delay.compareTo(Durations.MAX.dividedBy(2)) < 0)
+            .map(delay -> Threads.schedule(delay, () -> mutex.run(this::advance)))
+            .orElse(null);
+  }
+
+  /** Refuses what the sidecar refuses, so that an application's tests find it. */
+  private static void validate(AcquireRequest request) {
+    for (String key : request.keys()) {
+      if (key.isEmpty()
+          || key.getBytes(UTF_8).length > MAX_KEY_BYTES
+          || key.chars().anyMatch(Character::isISOControl)
+          || ("/" + key + "/").contains("/./")
+          || ("/" + key + "/").contains("/../")) {
+        throw InvalidException.key(
+            "the key \""
+                + key
+                + "\" is refused: a key has 1 to "
+                + MAX_KEY_BYTES
+                + " bytes, no control characters, and no segment . or ..");
+      }
+    }
+
+    Optional<String> occurrence = request.options().get(Option.OCCURRENCE);
+    if (occurrence.filter(String::isEmpty).isPresent()) {
+      throw InvalidException.field("occurrence is empty; name the run, or leave it out");
+    }
+    if (request.isOnce() && occurrence.isEmpty() && request.options().get(Option.KEEP).isEmpty()) {
+      throw InvalidException.field("keep is required without an occurrence");
+    }
+  }
+
+  private static UnavailableException failure() {
+    return new UnavailableException(
+        "backend_unavailable", "the test double fails until recover() is called");
+  }
+
+  /** A waiter, a lease, or a key that a test holds. */
+  private final class Claim implements LeaseStream {
+    private final AcquireRequest request;
+    private final LockOptions options;
+    private final Duration ttl;
+    private final Map<String, Long> tokens = new LinkedHashMap<>();
+    private Consumer<Event> listener = event -> {};
+    private Stage stage = Stage.WAITING;
+
+    /** The end of the wait, of {@code maxHold}, or of {@code minHold}, depending on the stage. */
+    private Moment stageEnd;
+
+    private Moment grantedAt;
+    private Deadline deadline;
+    private Event.Ended loss;
+
+    Claim(AcquireRequest request) {
+      validate(request);
+      this.request = request;
+      this.options = request.options();
+      this.ttl = Durations.max(options.get(Option.TTL).orElse(DEFAULT_TTL), minHold());
+
+      boolean skips = options.isSet(Option.SKIP_IF_HELD);
+      this.stageEnd = Moment.after(skips ? Duration.ZERO : request.waitLimit().orElseThrow());
+    }
+
+    @Override
+    public void open(Consumer<Event> eventListener) {
+      change(
+          () -> {
+            listener = eventListener;
+            claims.add(this);
+          });
+    }
+
+    @Override
+    public Moment lastReceived() {
+      return Moment.now();
+    }
+
+    /** Renews only on demand, so that no pause can make the lease expire. */
+    @Override
+    public void poll() {
+      mutex.run(
+          () -> {
+            if (stage == Stage.GRANTED
+                && deadline.fromNow().compareTo(ttl.minus(ttl.dividedBy(3))) < 0) {
+              listener.accept(new Event.Renewed(renew()));
+            }
+          });
+    }
+
+    @Override
+    public void setMaxHold(Duration maxHold, Duration timeout) {
+      change(
+          () -> {
+            requireNoLoss();
+            if (stage == Stage.GRANTED) {
+              stageEnd =
+                  grantedAt.plus(Durations.max(maxHold, deadline.monotonic().since(grantedAt)));
+              listener.accept(new Event.Renewed(renew()));
+            }
+          });
+    }
+
+    @Override
+    public void release(Duration timeout) {
+      change(
+          () -> {
+            requireNoLoss();
+            end(Event.Ended.RELEASED);
+          });
+    }
+
+    @Override
+    public void mark(Optional<Duration> keep, Duration timeout) {
+      change(
+          () -> {
+            requireNoLoss();
+            if (isFailing) {
+              throw failure();
+            }
+            marks.put(
+                markKey(),
+                Moment.after(keep.or(() -> options.get(Option.KEEP)).orElse(Durations.MAX)));
+            end(Event.Ended.RELEASED);
+          });
+    }
+
+    @Override
+    public void close(Duration timeout) {
+      change(() -> end(Event.Ended.disconnected("the stream was closed")));
+    }
+
+    private void tryGrant() {
+      Moment doneUntil = request.isOnce() ? marks.get(markKey()) : null;
+      Optional<Claim> blocker = findBlocker();
+
+      if (isFailing) {
+        end(new Event.Refused(failure()));
+      } else if (doneUntil != null && !doneUntil.hasPassed()) {
+        end(new Event.AlreadyDone());
+      } else if (blocker.isEmpty()) {
+        grant();
+      } else if (stageEnd.hasPassed()) {
+        end(new Event.Refused(blocker.get().heldError()));
+      }
+    }
+
+    private void grant() {
+      request.keys().forEach(key -> tokens.put(key, ++lastToken));
+      stage = Stage.GRANTED;
+      grantedAt = Moment.now();
+      stageEnd = grantedAt.plus(options.get(Option.MAX_HOLD).orElse(Durations.MAX));
+
+      Deadline first = renew();
+      listener.accept(
+          new Event.Granted(Collections.unmodifiableMap(tokens), ttl, first.fromNow(), first));
+    }
+
+    private Deadline renew() {
+      Duration expiresIn = Durations.min(ttl, stageEnd.remaining());
+      deadline = Deadline.of(expiresIn, Instant.now().plus(expiresIn));
+      return deadline;
+    }
+
+    private void lose(String reason) {
+      loss = new Event.Ended(reason, "the test double ended the lease");
+      end(loss);
+    }
+
+    private void end(Event last) {
+      if (stage != Stage.ENDED) {
+        stageEnd = stage == Stage.GRANTED ? grantedAt.plus(minHold()) : Moment.now();
+        stage = Stage.ENDED;
+        listener.accept(last);
+      }
+    }
+
+    private void requireNoLoss() {
+      if (loss != null) {
+        throw new LostException(loss.detail(), loss.reason());
+      }
+    }
+
+    /** Returns a conflicting claim that has the key, or else one that is ahead in the queue. */
+    private Optional<Claim> findBlocker() {
+      Stream<Claim> owners = claims.stream().filter(other -> other.stage != Stage.WAITING);
+      Stream<Claim> ahead = claims.stream().takeWhile(other -> !other.equals(this));
+      return Stream.concat(owners, ahead)
+          .filter(other -> !other.isOver() && conflictsWith(other))
+          .findFirst();
+    }
+
+    private boolean conflictsWith(Claim other) {
+      boolean areShared = options.isSet(Option.SHARED) && other.options.isSet(Option.SHARED);
+      return !areShared
+          && request.keys().stream().anyMatch(key -> other.covers(request.policy(), key));
+    }
+
+    private boolean covers(String policy, String key) {
+      String own = request.policy();
+      return request.keys().contains(key)
+          && (own.equals(policy) || own.equals(ANY_POLICY) || policy.equals(ANY_POLICY));
+    }
+
+    private boolean isOver() {
+      return stage == Stage.ENDED && stageEnd.hasPassed();
+    }
+
+    private Duration minHold() {
+      return options.get(Option.MIN_HOLD).orElse(Duration.ZERO);
+    }
+
+    private List<String> markKey() {
+      return List.of(
+          request.policy(), request.keys().get(0), options.get(Option.OCCURRENCE).orElse(""));
+    }
+
+    private Holder holder() {
+      return new Holder(
+          options.get(Option.OWNER).orElse("memory"),
+          tokens.values().stream().mapToLong(Long::longValue).findFirst(),
+          Optional.ofNullable(grantedAt).map(Moment.now()::since));
+    }
+
+    private HeldException heldError() {
+      String message = "the key " + request.describeKeys() + " is held by " + holder().owner();
+      return new HeldException(message, stage == Stage.ENDED ? "min_hold" : "held", holder());
+    }
+  }
+}

@@ -1,0 +1,410 @@
+package dev.pawl.client;
+
+import static java.lang.System.Logger.Level.WARNING;
+import static java.util.Objects.requireNonNull;
+import static java.util.Objects.requireNonNullElse;
+
+import java.nio.file.Path;
+import java.time.Duration;
+import java.util.Collection;
+import java.util.List;
+import java.util.Optional;
+
+/**
+ * A client of the Pawl sidecar. Create one when the application starts, and use it on any thread.
+ *
+ * <pre>{@code
+ * PawlClient pawl = PawlClient.create();
+ * try (Lease lease = pawl.lock("account/42", Duration.ofSeconds(5)).interruptOnLoss()) {
+ *   write(lease.token());
+ * }
+ * }</pre>
+ *
+ * <p>An interrupt ends every wait for a key. Locks are not re-entrant: a caller that acquires a key
+ * twice waits for itself. A client does not need to be closed.
+ *
+ * <p>Besides the errors that it names, each operation can throw:
+ *
+ * <ul>
+ *   <li>{@link UnavailableException}, after it has been {@linkplain Builder#retryFor retried},
+ *   <li>{@link InvalidException}, if a key, an option or a setting is wrong,
+ *   <li>{@link LostException}, if the grant was already lost when it arrived.
+ * </ul>
+ */
+public final class PawlClient {
+  private static final System.Logger LOG = System.getLogger(PawlClient.class.getName());
+  private static final Duration CAMPAIGN_DELAY = Duration.ofSeconds(1);
+
+  private final Transport transport;
+  private final Acquirer acquirer;
+  private final String policy;
+
+  private PawlClient(Transport transport, String policy, Duration retryFor) {
+    this.transport = transport;
+    this.acquirer = new Acquirer(transport, retryFor);
+    this.policy = policy;
+  }
+
+  /**
+   * Creates a client from {@code PAWL_URL}, {@code PAWL_POLICY} and {@code PAWL_TOKEN_FILE}.
+   *
+   * @return a client that has not connected yet
+   * @throws InvalidException if a variable is invalid
+   */
+  public static PawlClient create() {
+    return builder().build();
+  }
+
+  /** {@return a builder whose settings take precedence over the environment} */
+  public static Builder builder() {
+    return new Builder();
+  }
+
+  /**
+   * Waits for a key without limit.
+   *
+   * @param key the key to lock
+   * @return the lease, which the caller must close
+   * @throws InterruptedException if the thread is interrupted before the grant
+   */
+  public Lease lock(String key) throws InterruptedException {
+    return lock(key, LockOptions.defaults());
+  }
+
+  /**
+   * Waits for a key for a limited time.
+   *
+   * @param key the key to lock
+   * @param wait how long to wait
+   * @return the lease, which the caller must close
+   * @throws HeldException if the key is still busy after the wait
+   * @throws InterruptedException if the thread is interrupted before the grant
+   */
+  public Lease lock(String key, Duration wait) throws InterruptedException {
+    return lock(key, LockOptions.defaults().withWait(wait));
+  }
+
+  /**
+   * Waits for a key.
+   *
+   * @param key the key to lock
+   * @param options the options of the lease, and {@code wait} and {@code shared}
+   * @return the lease, which the caller must close
+   * @throws HeldException if the key is still busy after the wait
+   * @throws InterruptedException if the thread is interrupted before the grant
+   */
+  public Lease lock(String key, LockOptions options) throws InterruptedException {
+    return lock(List.of(key), options);
+  }
+
+  /**
+   * Waits for several keys, and acquires all or none. Two such calls cannot deadlock.
+   *
+   * @param keys the keys to lock
+   * @param options the options of the lease, and {@code wait} and {@code shared}
+   * @return one lease for all keys, which the caller must close
+   * @throws HeldException if a key is still busy after the wait
+   * @throws InterruptedException if the thread is interrupted before the grant
+   */
+  public Lease lock(Collection<String> keys, LockOptions options) throws InterruptedException {
+    options.requireOnly("lock", Option.WAIT, Option.SHARED);
+    return acquire(keys, options);
+  }
+
+  /**
+   * Acquires a key unless somebody holds it. If the holder seems to have died, this waits for up to
+   * two ttls plus the policy's lock delay.
+   *
+   * @param key the key to lock
+   * @return the lease, which the caller must close, or nothing if the key is held
+   * @throws InterruptedException if the thread is interrupted before the grant
+   */
+  public Optional<Lease> tryLock(String key) throws InterruptedException {
+    return tryLock(key, LockOptions.defaults());
+  }
+
+  /**
+   * Does the same as {@link #tryLock(String)}, with options.
+   *
+   * @param key the key to lock
+   * @param options the options of the lease, and {@code shared}
+   * @return the lease, which the caller must close, or nothing if the key is held
+   * @throws InterruptedException if the thread is interrupted before the grant
+   */
+  public Optional<Lease> tryLock(String key, LockOptions options) throws InterruptedException {
+    return tryLock(List.of(key), options);
+  }
+
+  /**
+   * Does the same as {@link #tryLock(String)} for several keys, and acquires all or none.
+   *
+   * @param keys the keys to lock
+   * @param options the options of the lease, and {@code shared}
+   * @return one lease for all keys, which the caller must close, or nothing if a key is held
+   * @throws InterruptedException if the thread is interrupted before the grant
+   */
+  public Optional<Lease> tryLock(Collection<String> keys, LockOptions options)
+      throws InterruptedException {
+    options.requireOnly("tryLock", Option.SHARED);
+    try {
+      return Optional.of(acquire(keys, options.withSkipIfHeld(true)));
+    } catch (HeldException held) {
+      return Optional.empty();
+    }
+  }
+
+  /**
+   * Does the same as {@link #once(String, LockOptions, Work)}, with only an occurrence.
+   *
+   * @param <E> the checked exception of the work
+   * @param key the name of the job
+   * @param occurrence the name of the run, such as a date
+   * @param work the work of the run
+   * @return whether this call ran the work
+   * @throws E if the work fails
+   * @throws InterruptedException if the thread is interrupted by anything but a loss
+   */
+  public <E extends Exception> boolean once(String key, String occurrence, Work<E> work)
+      throws E, InterruptedException {
+    return once(key, LockOptions.defaults().withOccurrence(occurrence), work);
+  }
+
+  /**
+   * Runs a job under its lock, unless this occurrence is already done. If another caller runs it,
+   * this waits, and takes over if that run fails.
+   *
+   * <p>The work runs on the current thread, which a loss {@linkplain Lease#interruptOnLoss
+   * interrupts}. The run is marked as done only if the work returns and the lease was not lost. If
+   * the process dies between the work and the mark, the work runs again.
+   *
+   * @param <E> the checked exception of the work
+   * @param key the name of the job
+   * @param options the options of the lease, and {@code occurrence}, {@code keep}, {@code wait} and
+   *     {@code skipIfHeld}
+   * @param work the work of the run
+   * @return whether this call ran the work
+   * @throws E if the work fails
+   * @throws HeldException if the key is still busy after the wait
+   * @throws LostException if the lease was lost; its cause is the work's own exception, if any
+   * @throws UnavailableException with the code {@code not_marked}, if the work may run again
+   * @throws InterruptedException if the thread is interrupted by anything but a loss
+   */
+  public <E extends Exception> boolean once(String key, LockOptions options, Work<E> work)
+      throws E, InterruptedException {
+    requireNonNull(work, "work");
+    Optional<JobRun> started = startOnce(key, options);
+    if (started.isEmpty()) {
+      return false;
+    }
+
+    JobRun run = started.get();
+    try {
+      work.run(run.interruptOnLoss());
+    } catch (Throwable failure) {
+      try {
+        run.close();
+      } catch (LostException lost) {
+        if (!(failure instanceof Error)) {
+          lost.initCause(failure);
+          throw lost;
+        }
+        failure.addSuppressed(lost);
+      }
+      throw failure;
+    }
+
+    run.markDone();
+    return true;
+  }
+
+  /**
+   * Starts a run as {@link #once(String, LockOptions, Work)} does, for a framework that calls one
+   * method before the work and another one after it.
+   *
+   * @param key the name of the job
+   * @param options the options of {@code once}
+   * @return the run, which the caller must mark or close, or nothing if it is already done
+   * @throws HeldException if the key is still busy after the wait
+   * @throws InterruptedException if the thread is interrupted before the grant
+   */
+  public Optional<JobRun> startOnce(String key, LockOptions options) throws InterruptedException {
+    options.requireOnly("once", Option.WAIT, Option.OCCURRENCE, Option.KEEP, Option.SKIP_IF_HELD);
+    var request = new AcquireRequest(policyOf(options), List.of(key), options, true);
+    return acquirer.acquire(request).map(JobRun::new);
+  }
+
+  /**
+   * Does the same as {@link #lead(String, LockOptions, Work)}, with the default options.
+   *
+   * @param <E> the checked exception of the work
+   * @param key the name of the role
+   * @param work the work of each term
+   * @throws E if the work fails while it leads
+   * @throws InterruptedException if the thread is interrupted
+   */
+  public <E extends Exception> void lead(String key, Work<E> work) throws E, InterruptedException {
+    lead(key, LockOptions.defaults(), work);
+  }
+
+  /**
+   * Campaigns for a key, and runs the work in each term, on a new thread that a loss interrupts.
+   *
+   * <p>A loss or an outage only leads to the next campaign, a second after the work has ended. If
+   * the work ends while it still leads, the key is released and this method ends. To step down,
+   * interrupt the calling thread: that interrupts the work, waits for it, and releases the key.
+   *
+   * @param <E> the checked exception of the work
+   * @param key the name of the role
+   * @param options the options of each term's lease
+   * @param work the work of each term
+   * @throws E if the work fails while it leads
+   * @throws InterruptedException if the thread is interrupted
+   */
+  public <E extends Exception> void lead(String key, LockOptions options, Work<E> work)
+      throws E, InterruptedException {
+    requireNonNull(work, "work");
+    options.requireOnly("lead");
+
+    while (true) {
+      Optional<LostException> loss = Term.run(campaign(key, options), work);
+      if (loss.isEmpty()) {
+        return;
+      }
+      pauseCampaign(key, loss.get());
+    }
+  }
+
+  /**
+   * Asks who holds a key. This is for people, because the state can change before it is read.
+   *
+   * @param key the key to inspect
+   * @param options the policy of the key
+   * @return the holder, or nothing if the key is not held
+   */
+  public Optional<Holder> holder(String key, LockOptions options) {
+    return transport.holder(policyOf(options), requireNonNull(key, "key"));
+  }
+
+  @Override
+  public String toString() {
+    return "PawlClient[" + transport + ", policy=" + policy + "]";
+  }
+
+  private Lease acquire(Collection<String> keys, LockOptions options) throws InterruptedException {
+    var request = new AcquireRequest(policyOf(options), List.copyOf(keys), options, false);
+    return new Lease(acquirer.acquire(request).orElseThrow());
+  }
+
+  private Lease campaign(String key, LockOptions options) throws InterruptedException {
+    while (true) {
+      try {
+        return acquire(List.of(key), options);
+      } catch (LostException | UnavailableException error) {
+        pauseCampaign(key, error);
+      }
+    }
+  }
+
+  private static void pauseCampaign(String key, PawlException error) throws InterruptedException {
+    LOG.log(WARNING, "campaigning for " + key + " again: " + error.getMessage(), error.getCause());
+    Threads.sleep(CAMPAIGN_DELAY);
+  }
+
+  private String policyOf(LockOptions options) {
+    return options.get(Option.POLICY).filter(name -> !name.isEmpty()).orElse(policy);
+  }
+
+  /** The settings of a client. Unlike the client, a builder is not thread-safe. */
+  public static final class Builder {
+    private static final String DEFAULT_URL = "http://127.0.0.1:4600";
+    private static final Duration DEFAULT_RETRY_FOR = Duration.ofSeconds(10);
+
+    private String url = "";
+    private String policy = "";
+    private String tokenFile = "";
+    private MemorySidecar testDouble;
+    private Duration retryFor;
+
+    private Builder() {}
+
+    /**
+     * Sets the sidecar's address. The default is {@code PAWL_URL}, or else port 4600 of this host.
+     *
+     * @param url {@code http://HOST:PORT}, or {@code memory:} for {@link MemorySidecar#shared}
+     * @return this builder
+     */
+    public Builder url(String url) {
+      this.url = requireNonNull(url, "url");
+      return this;
+    }
+
+    /**
+     * Uses a test double instead of any address.
+     *
+     * @param sidecar the test double
+     * @return this builder
+     */
+    public Builder sidecar(MemorySidecar sidecar) {
+      this.testDouble = requireNonNull(sidecar, "sidecar");
+      return this;
+    }
+
+    /**
+     * Sets the policy of calls that name none. The default is {@code PAWL_POLICY}, or else the
+     * sidecar's only policy.
+     *
+     * @param policy the name of a policy
+     * @return this builder
+     */
+    public Builder policy(String policy) {
+      this.policy = requireNonNull(policy, "policy");
+      return this;
+    }
+
+    /**
+     * Sets the file with the bearer token. The default is {@code PAWL_TOKEN_FILE}, or else none.
+     *
+     * @param tokenFile a file that is read for each request
+     * @return this builder
+     */
+    public Builder tokenFile(Path tokenFile) {
+      this.tokenFile = tokenFile.toString();
+      return this;
+    }
+
+    /**
+     * Sets how long an acquire is retried while the sidecar is unavailable.
+     *
+     * @param retryFor the time from the first failure; by default 10 s, or zero with a test double
+     * @return this builder
+     */
+    public Builder retryFor(Duration retryFor) {
+      this.retryFor = Durations.unbounded("retryFor", retryFor);
+      return this;
+    }
+
+    /**
+     * Reads the environment, and creates the client.
+     *
+     * @return a client that has not connected yet, so the sidecar need not be running
+     * @throws InvalidException if the address is invalid, or is a Unix socket
+     */
+    public PawlClient build() {
+      String address = setting(url, "PAWL_URL").orElse(DEFAULT_URL);
+      String defaultPolicy = setting(policy, "PAWL_POLICY").orElse("-");
+
+      if (testDouble != null || address.equals("memory:")) {
+        Transport memory = requireNonNullElse(testDouble, MemorySidecar.shared()).transport();
+        return new PawlClient(memory, defaultPolicy, requireNonNullElse(retryFor, Duration.ZERO));
+      }
+
+      var http = new HttpTransport(address, setting(tokenFile, "PAWL_TOKEN_FILE").map(Path::of));
+      return new PawlClient(http, defaultPolicy, requireNonNullElse(retryFor, DEFAULT_RETRY_FOR));
+    }
+
+    private static Optional<String> setting(String argument, String variable) {
+      String value = argument.isEmpty() ? System.getenv(variable) : argument;
+      return Optional.ofNullable(value).filter(text -> !text.isEmpty());
+    }
+  }
+}

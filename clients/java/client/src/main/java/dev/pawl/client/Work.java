@@ -1,0 +1,18 @@
+package dev.pawl.client;
+
+/**
+ * The work of a job or a leader. Its thread is interrupted when its lease is lost.
+ *
+ * @param <E> the checked exception that the work may throw
+ */
+@FunctionalInterface
+public interface Work<E extends Exception> {
+  /**
+   * Does the work.
+   *
+   * @param lease the lease that protects the work, which the client releases afterwards
+   * @throws E if the work fails
+   * @throws InterruptedException if the work stops because its thread was interrupted
+   */
+  void run(Lease lease) throws E, InterruptedException;
+}

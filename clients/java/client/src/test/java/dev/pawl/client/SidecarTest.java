@@ -1,0 +1,80 @@
+package dev.pawl.client;
+
+import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
+
+import dev.pawl.testsupport.Server;
+import dev.pawl.testsupport.Sidecar;
+import java.net.InetSocketAddress;
+import java.net.ProxySelector;
+import java.net.Socket;
+import java.nio.file.Path;
+import java.time.Duration;
+import org.junit.jupiter.api.AfterAll;
+import org.junit.jupiter.api.BeforeAll;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.io.TempDir;
+
+/** What needs a real sidecar, and is not a scenario of the conformance suite. */
+class SidecarTest {
+  private static Sidecar sidecar;
+  private static PawlClient pawl;
+
+  @BeforeAll
+  static void start(@TempDir Path directory) throws Exception {
+    sidecar =
+        Sidecar.start(
+            directory, "{\"backend\": {\"memory\": {}}, \"sidecar\": {\"auth\": \"Token\"}}");
+    pawl = newClient();
+  }
+
+  @AfterAll
+  static void stop() {
+    sidecar.close();
+  }
+
+  @Test
+  void aThreadThatIsInterruptedStillMarksItsRun() throws Exception {
+    pawl.once("interrupted", "today", lease -> Thread.currentThread().interrupt());
+
+    assertThat(Thread.interrupted()).isTrue();
+    assertThat(pawl.once("interrupted", "today", lease -> {})).isFalse();
+  }
+
+  @Test
+  void holderNamesTheOwnerOfABusyKey() throws Exception {
+    LockOptions options = LockOptions.defaults().withOwner("orders-7");
+    try (Lease lease = pawl.lock("a/busy key", options)) {
+      Holder holder = pawl.holder("a/busy key", options).orElseThrow();
+      assertThat(holder.owner()).isEqualTo("orders-7");
+      assertThat(holder.token()).hasValue(lease.token());
+    }
+    assertThat(pawl.holder("a free key", options)).isEmpty();
+  }
+
+  @Test
+  void theProxyOfTheJvmIsIgnored() throws Exception {
+    ProxySelector original = ProxySelector.getDefault();
+    try (Socket refusing = Server.reservePort()) {
+      ProxySelector.setDefault(
+          ProxySelector.of((InetSocketAddress) refusing.getLocalSocketAddress()));
+      newClient().lock("proxy").close();
+    } finally {
+      ProxySelector.setDefault(original);
+    }
+  }
+
+  @Test
+  void aLeaseOutlivesItsClient() throws Exception {
+    try (Lease lease = newClient().lock("collected")) {
+      System.gc();
+      assertThatThrownBy(() -> pawl.lock("collected", Duration.ofMillis(500)))
+          .isInstanceOf(HeldException.class);
+      lease.check();
+    }
+  }
+
+  private static PawlClient newClient() {
+    return PawlClient.builder().url(sidecar.url()).tokenFile(sidecar.tokenFile()).build();
+  }
+}

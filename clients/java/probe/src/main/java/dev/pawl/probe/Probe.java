@@ -1,0 +1,191 @@
+package dev.pawl.probe;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import com.google.gson.JsonElement;
+import com.google.gson.JsonObject;
+import com.google.gson.JsonParser;
+import dev.pawl.client.Lease;
+import dev.pawl.client.MemorySidecar;
+import dev.pawl.client.PawlClient;
+import java.io.BufferedReader;
+import java.io.IOException;
+import java.io.InputStreamReader;
+import java.io.PrintStream;
+import java.util.Map;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.logging.ConsoleHandler;
+import java.util.logging.Formatter;
+import java.util.logging.Level;
+import java.util.logging.LogRecord;
+import java.util.logging.Logger;
+
+/** Turns the commands of the conformance driver into calls of the client. It judges nothing. */
+public final class Probe {
+  private static final String THREAD_NAME = "probe-command";
+  private static final Logger CLIENT_LOG = Logger.getLogger("dev.pawl");
+
+  /** A command, and what later commands need of it. */
+  private static final class Call {
+    final JsonObject command;
+    volatile Thread thread;
+    volatile Lease lease;
+
+    /** Completes with the text of the work's error, or with null. */
+    volatile CompletableFuture<String> finish;
+
+    Call(JsonObject command) {
+      this.command = command;
+    }
+
+    String key() {
+      return command.get("key").getAsString();
+    }
+  }
+
+  private final Map<Long, Call> calls = new ConcurrentHashMap<>();
+  private final PrintStream output = new PrintStream(System.out, true, UTF_8);
+  private volatile PawlClient client;
+
+  private Probe() {}
+
+  /**
+   * Serves commands until the end of the input.
+   *
+   * @param arguments ignored
+   * @throws IOException if the input cannot be read
+   */
+  public static void main(String[] arguments) throws IOException {
+    logEverything();
+    var probe = new Probe();
+    var input = new BufferedReader(new InputStreamReader(System.in, UTF_8));
+
+    for (String line = input.readLine(); line != null; line = input.readLine()) {
+      probe.start(new Call(JsonParser.parseString(line).getAsJsonObject()));
+    }
+  }
+
+  private void start(Call call) {
+    calls.put(call.command.get("id").getAsLong(), call);
+    call.thread = new Thread(() -> reply(call), THREAD_NAME);
+    call.thread.setDaemon(true);
+    call.thread.start();
+  }
+
+  private void reply(Call call) {
+    var reply = new JsonObject();
+    try {
+      reply.add("ok", execute(call));
+    } catch (Exception error) {
+      reply.add("error", Protocol.error(error));
+    }
+    send(call, reply);
+  }
+
+  private JsonObject execute(Call call) throws Exception {
+    JsonObject command = call.command;
+    Call target = command.has("call") ? calls.get(command.get("call").getAsLong()) : null;
+    var result = new JsonObject();
+
+    switch (command.get("op").getAsString()) {
+      case "client" -> client = Protocol.client(command);
+      case "lock" ->
+          result = watch(call, client.lock(Protocol.keys(command), Protocol.options(command)));
+      case "tryLock" ->
+          result =
+              client
+                  .tryLock(Protocol.keys(command), Protocol.options(command))
+                  .map(lease -> watch(call, lease))
+                  .orElse(result);
+      case "once" ->
+          result.addProperty(
+              "ran",
+              client.once(call.key(), Protocol.options(command), lease -> work(call, lease)));
+      case "lead" -> client.lead(call.key(), Protocol.options(command), lease -> work(call, lease));
+      case "finish" ->
+          target.finish.complete(
+              Protocol.field(command, "error").map(JsonElement::getAsString).orElse(null));
+      case "cancel" -> target.thread.interrupt();
+      case "release" -> target.lease.close();
+      case "check" -> {
+        sleep(command, "busyMs");
+        target.lease.check();
+      }
+      case "remaining" -> result.addProperty("ms", target.lease.remaining().toNanos() / 1e6);
+      case "resources" -> result.addProperty("count", countThreads());
+      case "hold" -> MemorySidecar.shared().hold(call.key());
+      case "free" -> MemorySidecar.shared().free(call.key());
+      case "lose" -> MemorySidecar.shared().lose(call.key());
+      case "fail" -> MemorySidecar.shared().fail();
+      case "recover" -> MemorySidecar.shared().recover();
+      default -> throw new UnsupportedOperationException(command.toString());
+    }
+    return result;
+  }
+
+  private void work(Call call, Lease lease) throws Protocol.WorkException {
+    call.finish = new CompletableFuture<>();
+    JsonObject started = watch(call, lease);
+    started.addProperty("event", "started");
+    send(call, started);
+
+    // This ignores the interrupt of a loss, like work that is slow to stop.
+    String error = call.finish.join();
+    if (error != null) {
+      throw new Protocol.WorkException(error);
+    }
+  }
+
+  /** Records a lease, reports its loss, and returns the fields of its grant. */
+  private JsonObject watch(Call call, Lease lease) {
+    call.lease = lease;
+    lease.onLost(
+        lost -> {
+          var event = new JsonObject();
+          event.addProperty("event", "lost");
+          event.addProperty("reason", lost.reason());
+          event.addProperty("atMs", System.currentTimeMillis());
+          send(call, event);
+          sleep(call.command, "callbackMs");
+        });
+    return Protocol.grant(lease);
+  }
+
+  private void send(Call call, JsonObject message) {
+    message.add("id", call.command.get("id"));
+    output.println(message);
+  }
+
+  private static void sleep(JsonObject command, String field) {
+    try {
+      Thread.sleep(Protocol.field(command, field).map(JsonElement::getAsLong).orElse(0L));
+    } catch (InterruptedException e) {
+      Thread.currentThread().interrupt();
+    }
+  }
+
+  private static long countThreads() {
+    return Thread.getAllStackTraces().keySet().stream()
+        .filter(thread -> !thread.getName().equals(THREAD_NAME))
+        .count();
+  }
+
+  private static void logEverything() {
+    var handler = new ConsoleHandler();
+    handler.setLevel(Level.ALL);
+    handler.setFormatter(
+        new Formatter() {
+          @Override
+          public String format(LogRecord entry) {
+            return entry.getMessage()
+                + (entry.getThrown() == null ? "" : ": " + entry.getThrown())
+                + "\n";
+          }
+        });
+
+    CLIENT_LOG.setLevel(Level.ALL);
+    CLIENT_LOG.setUseParentHandlers(false);
+    CLIENT_LOG.addHandler(handler);
+  }
+}

@@ -1,0 +1,209 @@
+package dev.pawl.shedlock;
+
+import static java.lang.System.Logger.Level.WARNING;
+import static java.util.Objects.requireNonNull;
+import static java.util.concurrent.TimeUnit.NANOSECONDS;
+
+import dev.pawl.client.HeldException;
+import dev.pawl.client.JobRun;
+import dev.pawl.client.Lease;
+import dev.pawl.client.LockOptions;
+import dev.pawl.client.LostException;
+import dev.pawl.client.PawlClient;
+import dev.pawl.client.PawlException;
+import java.time.Duration;
+import java.time.Instant;
+import java.util.Map;
+import java.util.Optional;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentHashMap;
+import net.javacrumbs.shedlock.core.AbstractSimpleLock;
+import net.javacrumbs.shedlock.core.ClockProvider;
+import net.javacrumbs.shedlock.core.ExtensibleLockProvider;
+import net.javacrumbs.shedlock.core.LockConfiguration;
+import net.javacrumbs.shedlock.core.SimpleLock;
+import net.javacrumbs.shedlock.support.LockException;
+
+/**
+ * Provides ShedLock's locks through Pawl. The lock {@code NAME} has the key {@code shedlock/NAME}.
+ *
+ * <ul>
+ *   <li>{@code lockAtMostFor} ends the lock, even if the task still runs. If the JVM dies, the lock
+ *       is free at once.
+ *   <li>{@code lockAtLeastFor} is a mark that is written when the task ends, and may be up to 30
+ *       days. A JVM that dies during the task leaves no mark, so the task can run again sooner.
+ * </ul>
+ *
+ * <p>ShedLock cannot tell a task that its lock is lost. A task that needs to know, or needs its
+ * fencing token, asks for its {@link #lease}.
+ */
+public final class PawlLockProvider implements ExtensibleLockProvider {
+  private static final System.Logger LOG = System.getLogger(PawlLockProvider.class.getName());
+  private static final String KEY_PREFIX = "shedlock/";
+
+  /** A lease with a shorter {@code maxHold} could be lost before its grant has arrived. */
+  private static final Duration MIN_MAX_HOLD = Duration.ofSeconds(5);
+
+  private static final Duration MIN_KEEP = Duration.ofMillis(1);
+
+  private final PawlClient client;
+  private final LockOptions options;
+  private final Map<String, Lease> leases = new ConcurrentHashMap<>();
+
+  /**
+   * Creates a provider that uses the client's policy.
+   *
+   * @param client the client of the sidecar
+   */
+  public PawlLockProvider(PawlClient client) {
+    this(client, LockOptions.defaults());
+  }
+
+  /**
+   * Creates a provider with options.
+   *
+   * @param client the client of the sidecar
+   * @param options the policy, owner, ttl and margin of all locks
+   */
+  public PawlLockProvider(PawlClient client, LockOptions options) {
+    this.client = requireNonNull(client, "client");
+    this.options = options.withSkipIfHeld(true);
+  }
+
+  /**
+   * {@inheritDoc}
+   *
+   * @throws LockException if Pawl is unavailable or refuses the lock, or the thread is interrupted
+   */
+  @Override
+  public Optional<SimpleLock> lock(LockConfiguration configuration) {
+    String name = configuration.getName();
+    LockOptions runOptions =
+        options
+            .withMaxHold(max(configuration.getLockAtMostFor(), MIN_MAX_HOLD))
+            .withKeep(max(configuration.getLockAtLeastFor(), MIN_KEEP));
+
+    long requestedAt = System.nanoTime();
+    try {
+      Optional<JobRun> run = client.startOnce(KEY_PREFIX + name, runOptions);
+      run.ifPresent(lease -> leases.put(name, lease));
+      return run.map(lease -> new PawlLock(configuration, lease, requestedAt));
+    } catch (HeldException held) {
+      return Optional.empty();
+    } catch (PawlException error) {
+      throw new LockException("cannot lock " + name + ": " + error.getMessage(), error);
+    } catch (InterruptedException interrupt) {
+      Thread.currentThread().interrupt();
+      throw new LockException("interrupted while locking " + name, interrupt);
+    }
+  }
+
+  /**
+   * Returns the lease of a running task, which the task should ask for when it starts. It must not
+   * close the lease.
+   *
+   * @param name the name of the lock
+   * @return the lease, or nothing if this provider does not have the lock
+   */
+  public Optional<Lease> lease(String name) {
+    return Optional.ofNullable(leases.get(name));
+  }
+
+  private static Duration max(Duration first, Duration second) {
+    return first.compareTo(second) >= 0 ? first : second;
+  }
+
+  /** Returns the time until an instant of ShedLock's clock, or zero if it has passed. */
+  private static Duration timeUntil(Instant instant) {
+    return max(Duration.between(ClockProvider.now(), instant), Duration.ZERO);
+  }
+
+  /**
+   * A lock until it is unlocked or extended.
+   *
+   * <p>A timer ends it at {@code lockAtMostFor}, which may be shorter than any lease. The lease's
+   * {@code maxHold} does the same for a JVM that is stopped.
+   */
+  private final class PawlLock extends AbstractSimpleLock {
+    private final JobRun run;
+
+    /** Precedes the grant, from which {@code maxHold} counts. */
+    private final long requestedAt;
+
+    /** Completes with true at {@code lockAtMostFor}, unless an unlock or extension comes first. */
+    private final CompletableFuture<Boolean> hasExpired = new CompletableFuture<>();
+
+    PawlLock(LockConfiguration configuration, JobRun run, long requestedAt) {
+      super(configuration);
+      this.run = run;
+      this.requestedAt = requestedAt;
+
+      long nanos = timeUntil(configuration.getLockAtMostUntil()).toNanos();
+      var unused =
+          hasExpired
+              .completeOnTimeout(true, nanos, NANOSECONDS)
+              .thenAccept(
+                  isExpired -> {
+                    if (isExpired) {
+                      // The release blocks, and this timer thread is shared by the whole JVM.
+                      new Thread(this::expire, "pawl-shedlock-expiry").start();
+                    }
+                  });
+    }
+
+    @Override
+    protected void doUnlock() {
+      hasExpired.complete(false);
+      release(timeUntil(lockConfiguration.getLockAtLeastUntil()));
+    }
+
+    @Override
+    protected Optional<SimpleLock> doExtend(LockConfiguration next) {
+      if (timeUntil(lockConfiguration.getLockAtMostUntil()).isZero()) {
+        release(Duration.ZERO);
+        return Optional.empty();
+      }
+
+      try {
+        Duration heldFor = Duration.ofNanos(System.nanoTime() - requestedAt);
+        run.setMaxHold(heldFor.plus(max(next.getLockAtMostFor(), MIN_MAX_HOLD)));
+      } catch (LostException lost) {
+        // ShedLock never unlocks after this. The task still runs, so the timer closes the lease.
+        return Optional.empty();
+      } catch (PawlException error) {
+        throw new LockException(
+            "cannot extend " + next.getName() + ": " + error.getMessage(), error);
+      }
+
+      return hasExpired.complete(false)
+          ? Optional.of(new PawlLock(next, run, requestedAt))
+          : Optional.empty();
+    }
+
+    private void expire() {
+      release(Duration.ZERO);
+      LOG.log(
+          WARNING,
+          () ->
+              "the lock "
+                  + lockConfiguration.getName()
+                  + " has reached lockAtMostFor while its task still runs");
+    }
+
+    /**
+     * Logs a failure, because ShedLock unlocks in a finally block and would hide the task's own.
+     */
+    private void release(Duration keep) {
+      leases.remove(lockConfiguration.getName(), run);
+      try {
+        if (keep.isZero()) {
+          run.close();
+        } else {
+          run.markDone(keep);
+        }
+      } catch (PawlException error) {
+        LOG.log(WARNING, "the task " + lockConfiguration.getName() + " may run twice", error);
+      }
+    }
+  }
+}

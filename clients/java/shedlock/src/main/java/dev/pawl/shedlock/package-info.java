@@ -1,0 +1,2 @@
+/** A ShedLock provider that takes its locks from Pawl. */
+package dev.pawl.shedlock;
