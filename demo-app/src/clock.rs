@@ -1,6 +1,6 @@
 //! The only module that reads clocks.
 //!
-//! Lease deadlines use `CLOCK_BOOTTIME`, which never jumps and keeps counting while the machine is
+//! Instants are on `CLOCK_BOOTTIME`, which never jumps and keeps counting while the machine is
 //! suspended. All processes on a machine share this clock, so the race can compare instants from
 //! different replicas. Wall-clock time is used only for display.
 
@@ -41,7 +41,7 @@ impl Add<Duration> for BootInstant {
     }
 }
 
-/// Returns the current time on the boot clock. Use it for every decision about a lock.
+/// Returns the current time on the boot clock.
 pub fn now() -> BootInstant {
     BootInstant(read_micros(ClockId::Boottime))
 }

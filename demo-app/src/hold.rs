@@ -6,12 +6,13 @@
 use std::time::Duration;
 
 use clap::Args;
+use pawl_client::operation::Lock;
+use pawl_client::{Acquire, Error as LockError, Lease};
 use tokio_util::sync::CancellationToken;
 
 use crate::clock;
 use crate::error::{CommandError, command_error};
 use crate::locks::{self, LockProvider};
-use crate::pawl::{AcquireOptions, LockStream, PawlError, StreamEvent};
 use crate::units::parse_duration;
 
 /// The maximum pause between two attempts, before jitter is applied.
@@ -60,9 +61,9 @@ pub async fn run(options: &HoldOptions, stop: &CancellationToken) -> Result<(), 
         options,
     };
 
-    let result = stop.run_until_cancelled(holder.hold_lock()).await;
+    let result = holder.hold_lock(stop).await;
     holder.locks.close().await;
-    result.unwrap_or(Ok(()))
+    result
 }
 
 /// The state of one run of `pawl-demo hold`.
@@ -77,50 +78,59 @@ impl LockHolder<'_> {
         println!("{}: {text}", self.name);
     }
 
-    async fn hold_lock(&self) -> Result<(), CommandError> {
+    async fn hold_lock(&self, stop: &CancellationToken) -> Result<(), CommandError> {
         let name = &self.name;
         let key = &self.options.key;
         let started_at = clock::now();
 
-        let (acquired, error_suffix) = match self.options.retries {
-            Some(n) => (
-                self.try_lock_with_retries(n).await,
-                format!(" with {} tries", n + 1),
-            ),
-            None => (
-                self.acquire(&self.locks.acquire_options).await,
-                String::new(),
-            ),
+        let Some(lease) = stop.run_until_cancelled(self.acquire()).await.transpose()? else {
+            return Ok(());
         };
-        let to_command_error = command_error(format!(
-            "{name}: unable to acquire lock {key}{error_suffix}"
-        ));
-        let mut lock = acquired.map_err(to_command_error)?;
         let waited = started_at.elapsed().as_millis();
         self.print_step(&format!("got {key} after {waited} ms"));
 
-        // A timeout is the good case here: the lock was held for the whole duration.
-        let lost = tokio::time::timeout(self.options.duration, wait_for_loss(&mut lock)).await;
-        if let Ok(reason) = lost {
-            return Err(reason).map_err(command_error(format!("{name}: lost {key}")));
+        let pause = tokio::time::sleep(self.options.duration);
+        tokio::select! {
+            biased;
+            _ = lease.lost() => {}
+            // Print before the release, so that this line appears before the next holder's.
+            _ = stop.run_until_cancelled(pause) => self.print_step(&format!("releases {key}")),
         }
 
-        // Print before closing the stream, so that this line appears before the next holder's.
-        self.print_step(&format!("releases {key}"));
-        drop(lock);
-        Ok(())
+        let released = lease.release().await.map_err(|lost| lost.reason);
+        released.map_err(command_error(format!("{name}: lost {key}")))
+    }
+
+    async fn acquire(&self) -> Result<Lease, CommandError> {
+        let (name, key) = (self.name.clone(), self.options.key.clone());
+        let mut context = format!("{name}: unable to acquire lock {key}");
+        let lock = self.locks.lock(std::slice::from_ref(&key));
+
+        let acquired = match self.options.retries {
+            Some(retries) => {
+                context = format!("{context} with {} tries", retries + 1);
+                self.try_lock_with_retries(lock, retries).await
+            }
+            None => {
+                let print = move |place| println!("{name}: waits for {key} at place {place}");
+                lock.on_queued(print).await.map_err(describe_refusal)
+            }
+        };
+        acquired.map_err(command_error(context))
     }
 
     /// Sends a try-lock, and retries it up to `retries` times with exponential backoff.
-    async fn try_lock_with_retries(&self, retries: u32) -> Result<LockStream, PawlError> {
-        let acquire_options = AcquireOptions {
-            wait: Some(Duration::ZERO),
-            ..self.locks.acquire_options.clone()
-        };
+    async fn try_lock_with_retries(
+        &self,
+        lock: Acquire<Lock>,
+        retries: u32,
+    ) -> Result<Lease, String> {
+        let lock = lock.wait(Duration::ZERO);
+        let try_lock = async || lock.clone().await.map_err(describe_refusal);
 
         for attempt in 1..=retries {
-            let cause = match self.acquire(&acquire_options).await {
-                Ok(lock) => return Ok(lock),
+            let cause = match try_lock().await {
+                Ok(lease) => return Ok(lease),
                 Err(cause) => cause,
             };
 
@@ -130,49 +140,20 @@ impl LockHolder<'_> {
             tokio::time::sleep(delay).await;
         }
 
-        let last_attempt = self.acquire(&acquire_options).await;
-        last_attempt.inspect_err(|cause| {
+        try_lock().await.inspect_err(|cause| {
             self.print_step(&format!("try {}: {cause}; gives up", retries + 1));
         })
     }
-
-    /// Sends one acquire request, and prints each queue position that the sidecar reports until the
-    /// lock is granted.
-    async fn acquire(&self, acquire_options: &AcquireOptions) -> Result<LockStream, PawlError> {
-        let mut lock = self
-            .locks
-            .client
-            .acquire_stream(&self.options.key, acquire_options)
-            .await?;
-
-        while let Some(StreamEvent { name, data }) = lock.next().await {
-            match name.as_str() {
-                "granted" => return Ok(lock),
-                "queued" => {
-                    let key = &self.options.key;
-                    let position = &data["position"];
-                    self.print_step(&format!("waits for {key} at place {position}"));
-                }
-                "failed" | "lost" => return Err(PawlError::from_problem(&data)),
-                _ => {}
-            }
-        }
-
-        Err(PawlError::InvalidResponse(
-            "the stream ended before the grant",
-        ))
-    }
 }
 
-/// Waits until the lock is lost, and returns the reason.
-async fn wait_for_loss(lock: &mut LockStream) -> String {
-    while let Some(event) = lock.next().await {
-        if event.name == "lost" {
-            let reason = event.data["reason"].as_str();
-            return reason.unwrap_or("no reason given").to_owned();
-        }
+fn describe_refusal(error: LockError) -> String {
+    match error {
+        LockError::Held {
+            holder: Some(holder),
+            ..
+        } => format!("it is held by {}", holder.owner),
+        error => error.to_string(),
     }
-    "the sidecar is gone".to_owned()
 }
 
 /// Returns the delay after the given attempt, counting from 1. The delay doubles with each attempt.

@@ -1,8 +1,5 @@
 //! An HTTP/1.1 client for a single server. It wraps hyper-util's pooled client and adds timeouts
 //! and a size limit.
-//!
-//! Cancelling a request or dropping its response body closes the connection. A Pawl sidecar treats
-//! that as the caller disconnecting.
 
 use std::error::Error;
 use std::path::PathBuf;
@@ -96,8 +93,7 @@ impl HttpClient {
         })
     }
 
-    /// Starts building a request, to be passed to [`HttpClient::send`] or
-    /// [`HttpClient::send_streaming`].
+    /// Starts building a request, to be passed to [`HttpClient::send`].
     pub fn request(&self, method: Method, path: &str) -> Builder {
         let uri = format!("{}{path}", self.origin);
         Request::builder().method(method).uri(uri)
@@ -128,21 +124,6 @@ impl HttpClient {
         body: &Value,
         timeout: Duration,
     ) -> Result<Response<Bytes>, HttpError> {
-        let exchange = async {
-            self.read_body(self.send_streaming(head, body, timeout).await?)
-                .await
-        };
-        self.with_timeout(timeout, exchange).await
-    }
-
-    /// Like [`HttpClient::send`], but returns as soon as the response headers arrive, so that the
-    /// body can be streamed.
-    pub async fn send_streaming(
-        &self,
-        head: Builder,
-        body: &Value,
-        timeout: Duration,
-    ) -> Result<Response<Incoming>, HttpError> {
         let request = match body {
             Value::Null => head.body(String::new()),
             json => head
@@ -161,10 +142,15 @@ impl HttpClient {
             }
         });
 
-        self.with_timeout(timeout, response).await
+        let exchange = async { self.read_body(response.await?).await };
+        let timed_out =
+            |_| HttpError::NoResponse(self.address.clone(), format!("nothing within {timeout:?}"));
+        tokio::time::timeout(timeout, exchange)
+            .await
+            .map_err(timed_out)?
     }
 
-    /// Reads the body of a response that [`HttpClient::send_streaming`] returned.
+    /// Reads the body of a response, up to the size limit.
     pub async fn read_body(
         &self,
         response: Response<Incoming>,
@@ -173,18 +159,6 @@ impl HttpClient {
         let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await;
         let body = body.map_err(|error| self.no_response_error(&*error))?;
         Ok(Response::from_parts(head, body.to_bytes()))
-    }
-
-    async fn with_timeout<T>(
-        &self,
-        timeout: Duration,
-        call: impl Future<Output = Result<T, HttpError>>,
-    ) -> Result<T, HttpError> {
-        let timed_out =
-            |_| HttpError::NoResponse(self.address.clone(), format!("nothing within {timeout:?}"));
-        tokio::time::timeout(timeout, call)
-            .await
-            .map_err(timed_out)?
     }
 
     fn no_response_error(&self, error: &dyn Error) -> HttpError {

@@ -16,9 +16,8 @@
 //!   lock, because such a run proves nothing.
 //!
 //! # Must not depend on
-//! Any other Pawl crate. The demo uses Pawl only through the sidecar's HTTP API, as any application
-//! would. [`pawl`] is its client for that API, and doubles as the example client in the
-//! documentation.
+//! Any Pawl crate but `pawl-client`. The demo uses Pawl only through that library and the sidecar's
+//! HTTP API, as any application would.
 
 pub mod bank;
 pub mod cli;
@@ -28,7 +27,6 @@ pub mod hold;
 pub mod http;
 pub mod load;
 pub mod locks;
-pub mod pawl;
 pub mod race;
 mod retry;
 pub mod sidecar;

@@ -4,12 +4,17 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args, ValueEnum};
+use clap::Args;
+use pawl_client::operation::Lock;
+use pawl_client::{Acquire, Client};
 
 use crate::error::{CommandError, usage_error};
-use crate::pawl::{AcquireOptions, PawlClient};
 use crate::sidecar::{PolicyConfig, SidecarGroup, backend::BackendUrl};
 use crate::units::{parse_bool, parse_duration};
+
+mod inspector;
+
+pub use inspector::SidecarInspector;
 
 const DEFAULT_SIDECAR_URL: &str = "http://127.0.0.1:4600";
 /// The policy name for a sidecar that this program starts. Every process uses the same name, so
@@ -20,15 +25,6 @@ const DEFAULT_TTL: Duration = Duration::from_secs(10);
 /// The default lease ttl with Redlock. It is short because a Redlock node counts towards the quorum
 /// only after it has been up for longer than the maximum ttl.
 const REDLOCK_TTL: Duration = Duration::from_secs(3);
-
-/// How a lease is renewed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum RenewMode {
-    /// The sidecar renews the lease until it is released.
-    Auto,
-    /// The lease is not renewed and expires after its ttl.
-    Manual,
-}
 
 /// The options that select a sidecar and configure its locks.
 #[derive(Debug, Clone, Args)]
@@ -76,24 +72,36 @@ pub struct LockOptions {
     /// Maximum time that a request waits for its lock
     #[arg(long, env = "LOCK_WAIT", value_parser = parse_duration, default_value = "10s", value_name = "DURATION")]
     pub lock_wait: Duration,
-
-    /// How leases are renewed. Default: the policy's setting
-    #[arg(long, env = "LOCK_RENEW", value_enum)]
-    pub lock_renew: Option<RenewMode>,
 }
 
 /// A sidecar client, together with the options that a command acquires its locks with.
 #[derive(Debug)]
 pub struct LockProvider {
-    /// The client for the selected policy.
-    pub client: PawlClient,
-    /// The options to send with each acquire.
-    pub acquire_options: AcquireOptions,
+    client: Client,
+    /// Reads the state of the same sidecar.
+    pub inspector: SidecarInspector,
+    owner: String,
+    /// The ttl of each lease, unless it is the policy's.
+    pub ttl: Option<Duration>,
+    wait: Duration,
     /// The sidecar's process, if this program started it.
     own_sidecar: Option<SidecarGroup>,
 }
 
 impl LockProvider {
+    /// Prepares the acquire of all `keys`, with the command's options.
+    pub fn lock(&self, keys: &[String]) -> Acquire<Lock> {
+        let lock = self
+            .client
+            .lock_all(keys)
+            .owner(&self.owner)
+            .wait(self.wait);
+        match self.ttl {
+            Some(ttl) => lock.ttl(ttl),
+            None => lock,
+        }
+    }
+
     /// Shuts the sidecar down, if this program started it.
     pub async fn close(&self) {
         if let Some(child) = &self.own_sidecar {
@@ -131,24 +139,24 @@ impl LockOptions {
         let url = own_sidecar
             .as_ref()
             .map(|own_sidecar| own_sidecar.urls[0].as_str());
-        let client = PawlClient::new(
-            url.or(self.explicit_address())
-                .unwrap_or(DEFAULT_SIDECAR_URL),
-            name,
-        );
-        let client = client.map_err(usage_error("--sidecar"))?;
-        let client = client.with_token_file(self.token_file.clone());
+        let url = url.or(self.explicit_address());
+        let url = url.unwrap_or(DEFAULT_SIDECAR_URL);
+        let inspector = SidecarInspector::new(url, name, self.token_file.clone());
+        let inspector = inspector.map_err(usage_error("--sidecar"))?;
 
-        let acquire_options = AcquireOptions {
-            ttl: self.lock_ttl,
-            wait: Some(self.lock_wait),
-            owner: Some(owner.to_owned()),
-            auto_renew: self.lock_renew.map(|renew| renew == RenewMode::Auto),
-        };
+        // The commands report an outage at once, and leave the retries to their callers.
+        let mut client = Client::builder().retry_for(Duration::ZERO);
+        if let Some(path) = &self.token_file {
+            client = client.token_file(path);
+        }
+        let client = client.url(url).policy(name).build();
 
         Ok(LockProvider {
-            client,
-            acquire_options,
+            client: client.map_err(usage_error("--sidecar"))?,
+            inspector,
+            owner: owner.to_owned(),
+            ttl: self.lock_ttl,
+            wait: self.lock_wait,
             own_sidecar,
         })
     }

@@ -8,18 +8,18 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use pawl_client::Lease;
 use serde::Serialize;
 
 use super::operation::{BankOperation, CallerHeaders};
 use super::{Bank, mode::LockMode, problem::BankError};
 use crate::clock::{self, BootInstant};
 use crate::locks::LockProvider;
-use crate::pawl::{GrantedLease, PawlError};
 use crate::store::{
     FencingToken, Order, RowChanges, RowId, RowSnapshot, StoreError, Transaction, WriteContext,
 };
 
-/// The lease ttl for a request with `X-Simulate-Delay`, unless `LOCK_TTL` is set.
+/// How long the lease of a request with `X-Simulate-Delay` lasts, unless `LOCK_TTL` is set.
 const SIMULATED_DELAY_TTL: Duration = Duration::from_secs(1);
 
 /// The response to a successful write.
@@ -51,7 +51,7 @@ struct LockDetails {
     fencing_token: u64,
     waited_ms: u128,
     held_from: BootInstant,
-    /// The time of the release or the lease's deadline, whichever came first.
+    /// The time of the release or the lease's first deadline, whichever came first.
     held_until: BootInstant,
     /// Why the lock was lost, if that happened before the release.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -60,7 +60,7 @@ struct LockDetails {
 
 impl Bank {
     /// Executes an operation. Call this from a task that is never cancelled, so that the lock is
-    /// always released.
+    /// not released while a write is still on its way.
     pub(super) async fn execute(
         &self,
         operation: &BankOperation,
@@ -102,7 +102,8 @@ impl Bank {
                     order.last_token = lease.token().cast_signed();
                 }
                 let created = self.store.create_order(&order).await;
-                release(locks, &lease).await;
+                // A loss does not matter here, because the insert is atomic.
+                let _ = lease.release().await;
                 created?
             }
             _ => self.store.create_order(&order).await?,
@@ -141,7 +142,10 @@ impl Bank {
         operation: &BankOperation,
     ) -> Result<WriteReceipt, BankError> {
         let delay = operation.caller.delay;
+        let started_at = clock::now();
         let lease = acquire(locks, &operation.rows, delay).await?;
+        let held_from = clock::now();
+        let deadline = held_from + lease.remaining();
 
         let tokens = lease.tokens().iter().filter(|_| self.fencing);
         let tokens: Vec<FencingToken> =
@@ -152,10 +156,10 @@ impl Bank {
 
         let lock = LockDetails {
             fencing_token: lease.token(),
-            waited_ms: lease.waited.as_millis(),
-            held_from: lease.received_at,
-            held_until: clock::now().min(lease.deadline),
-            lost: release(locks, &lease).await,
+            waited_ms: held_from.duration_since(started_at).as_millis(),
+            held_from,
+            held_until: clock::now().min(deadline),
+            lost: lease.release().await.err().map(|lost| lost.reason),
         };
 
         Ok(WriteReceipt {
@@ -241,7 +245,7 @@ impl Bank {
         operation: &BankOperation,
         tokens: &[FencingToken],
         delay: Duration,
-        lease: Option<&GrantedLease>,
+        lease: Option<&Lease>,
     ) -> Result<WriteReceipt, BankError> {
         for (row, token) in operation.rows.iter().zip(tokens) {
             self.store.raise_fence(row, *token).await?;
@@ -250,7 +254,7 @@ impl Bank {
         let snapshot = self.store.read(&operation.rows).await?;
         let change = self.decide_and_pause(operation, snapshot).await?;
 
-        if lease.is_some_and(|lease| !lease.is_held()) {
+        if lease.is_some_and(|lease| lease.check().is_err()) {
             return Err(BankError::LockLost);
         }
         self.simulate_delay(delay).await;
@@ -336,34 +340,26 @@ fn lock_keys(rows: &[RowId]) -> Vec<String> {
     rows.iter().map(RowId::to_string).collect()
 }
 
-/// Acquires the locks for all rows.
+/// Acquires the locks for all rows, unless the backend becomes unavailable during the wait.
 ///
-/// A non-zero `delay` simulates a process that is stopped after acquiring its lock. The lease is
-/// then not renewed, unless `LOCK_RENEW` is `auto`.
+/// A non-zero `delay` simulates a process that is stopped together with its sidecar after acquiring
+/// its lock. The lease then ends after one ttl, as if nobody renewed it.
 async fn acquire(
     locks: &LockProvider,
     rows: &[RowId],
     delay: Duration,
-) -> Result<GrantedLease, PawlError> {
-    let mut options = locks.acquire_options.clone();
+) -> Result<Lease, BankError> {
+    let keys = lock_keys(rows);
+    let mut lock = locks.lock(&keys);
     if !delay.is_zero() {
-        options.ttl.get_or_insert(SIMULATED_DELAY_TTL);
-        options.auto_renew.get_or_insert(false);
+        let ttl = locks.ttl.unwrap_or(SIMULATED_DELAY_TTL);
+        lock = lock.ttl(ttl).max_hold(ttl);
     }
 
-    let keys = lock_keys(rows);
-    let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
-    locks.client.acquire_if_reachable(&keys, &options).await
-}
-
-/// Releases a lock. If the lock had already been lost, returns the reason.
-async fn release(locks: &LockProvider, lease: &GrantedLease) -> Option<String> {
-    match locks.client.release(lease).await {
-        Ok(()) => None,
-        Err(PawlError::Lost { reason }) => Some(reason),
-        Err(error) => {
-            tracing::warn!(%error, "failed to release a lock; it remains until it expires");
-            None
-        }
+    let first_key = keys.first().map_or("", String::as_str);
+    tokio::select! {
+        biased;
+        lease = lock => Ok(lease?),
+        detail = locks.inspector.wait_for_outage(first_key) => Err(BankError::LockOutage(detail)),
     }
 }

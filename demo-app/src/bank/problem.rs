@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use hyper::header::{ALLOW, HeaderValue, RETRY_AFTER};
 use hyper::{Response, StatusCode};
+use pawl_client::Error as LockError;
 use serde_json::json;
 
 use super::response::{build_response, json_line};
-use crate::pawl::PawlError;
 use crate::store::StoreError;
 
 /// The reason why a request failed. Unless stated otherwise, nothing was written.
@@ -52,7 +52,10 @@ pub(super) enum BankError {
     LockLost,
     /// The lock was not acquired.
     #[error("unable to acquire lock: {0}")]
-    Lock(#[from] PawlError),
+    Lock(#[from] LockError),
+    /// The request stopped waiting for its lock, because the sidecar's backend is unavailable.
+    #[error("unable to acquire lock: {0}")]
+    LockOutage(String),
     /// The store failed, or refused the write.
     #[error(transparent)]
     Store(#[from] StoreError),
@@ -82,10 +85,14 @@ impl BankError {
             Self::InsufficientFunds { .. } => (Http::PAYMENT_REQUIRED, "insufficient"),
             Self::InvalidTransition { .. } => (Http::CONFLICT, "status"),
             Self::Contended { .. } => (Http::SERVICE_UNAVAILABLE, "contended"),
-            Self::LockLost => (Http::SERVICE_UNAVAILABLE, "lock_lost"),
-            Self::Lock(PawlError::Held { .. }) => (Http::SERVICE_UNAVAILABLE, "lock_held"),
-            Self::Lock(e) if e.retry_after().is_none() => (Http::BAD_GATEWAY, "lock_failed"),
-            Self::Lock(_) => (Http::SERVICE_UNAVAILABLE, "lock_unavailable"),
+            Self::LockLost | Self::Lock(LockError::Lost(_)) => {
+                (Http::SERVICE_UNAVAILABLE, "lock_lost")
+            }
+            Self::Lock(LockError::Held { .. }) => (Http::SERVICE_UNAVAILABLE, "lock_held"),
+            Self::Lock(LockError::Invalid { .. }) => (Http::BAD_GATEWAY, "lock_failed"),
+            Self::Lock(LockError::Unavailable { .. }) | Self::LockOutage(_) => {
+                (Http::SERVICE_UNAVAILABLE, "lock_unavailable")
+            }
             Self::Store(StoreError::StaleToken { .. }) => (Http::CONFLICT, "stale"),
             Self::Store(StoreError::ConcurrentChange) => (Http::CONFLICT, "reopened"),
             Self::Store(StoreError::Overflow) => (Http::UNPROCESSABLE_ENTITY, "overflow"),
@@ -103,9 +110,11 @@ impl BankError {
     fn retry_after(&self) -> Option<Duration> {
         let (status, _) = self.status_and_code();
         match self {
-            Self::Lock(error) => error.retry_after(),
             _ if status != StatusCode::SERVICE_UNAVAILABLE => None,
-            Self::Store(_) => Some(Duration::from_secs(1)),
+            Self::Lock(
+                LockError::Held { retry_after, .. } | LockError::Unavailable { retry_after, .. },
+            ) => retry_after.or(Some(Duration::from_secs(1))),
+            Self::LockOutage(_) | Self::Store(_) => Some(Duration::from_secs(1)),
             _ => Some(Duration::from_millis(100)),
         }
     }

@@ -45,11 +45,13 @@ pub(super) async fn publish_loop(bank: &Bank, stop: &CancellationToken) {
 pub(super) async fn build_report(bank: &Bank) -> Value {
     let (sidecar, locks) = match &bank.locks {
         None => (Value::Null, Value::Null),
-        Some(locks) => match tokio::time::timeout(REPORT_INTERVAL, locks.client.list_locks()).await
-        {
-            Ok(Ok(locks)) => ("up".into(), summarize_locks(&locks)),
-            Ok(Err(_)) | Err(_) => ("down".into(), Value::Null),
-        },
+        Some(locks) => {
+            let listed = tokio::time::timeout(REPORT_INTERVAL, locks.inspector.list_locks());
+            match listed.await {
+                Ok(Some(locks)) => ("up".into(), summarize_locks(&locks)),
+                Ok(None) | Err(_) => ("down".into(), Value::Null),
+            }
+        }
     };
 
     json!({

@@ -3,10 +3,11 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use pawl_client::{Client, Error as LockError};
+
 use super::RaceOptions;
 use crate::clock::{self, BootInstant};
 use crate::error::{CommandError, command_error};
-use crate::pawl::{AcquireOptions, PawlClient};
 use crate::sidecar::{PolicyConfig, SidecarGroup, backend::BackendUrl, scratch_dir::ScratchDir};
 
 /// The name of the policy that the banks use.
@@ -88,24 +89,21 @@ impl<'a> RaceEnvironment<'a> {
 
     /// Waits until every sidecar has granted a lock.
     pub(super) async fn wait_for_backend(&self) -> Result<(), CommandError> {
-        let acquire_options = AcquireOptions {
-            wait: Some(Duration::from_secs(1)),
-            ..AcquireOptions::default()
-        };
         let started_at = clock::now();
         let mut has_printed_notice = false;
 
         for (index, url) in self.sidecars.urls.iter().enumerate() {
-            let pawl = PawlClient::new(url, POLICY_NAME)
-                .map_err(command_error("the sidecar's address"))?;
-            let key = format!("probe/{index}");
-            let probe = async || {
-                pawl.release(&pawl.acquire(&[&key], &acquire_options).await?)
-                    .await
+            let client = Client::builder().url(url).policy(POLICY_NAME);
+            let client = client.retry_for(Duration::ZERO).build();
+            let client = client.map_err(command_error("the sidecar's address"))?;
+            let probe = async || -> Result<(), LockError> {
+                let lock = client.lock(format!("probe/{index}"));
+                Ok(lock.wait(Duration::from_secs(1)).await?.release().await?)
             };
 
             while let Err(error) = probe().await {
-                if error.retry_after().is_none() || started_at.elapsed() > FIRST_LOCK_TIMEOUT {
+                let is_permanent = matches!(error, LockError::Invalid { .. });
+                if is_permanent || started_at.elapsed() > FIRST_LOCK_TIMEOUT {
                     return Err(error).map_err(command_error("the backend cannot be used"));
                 }
                 if !std::mem::replace(&mut has_printed_notice, true) {

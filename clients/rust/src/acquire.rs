@@ -1,0 +1,154 @@
+//! Acquires a lease, and retries while the sidecar is unavailable.
+
+use std::future::poll_fn;
+use std::time::Duration;
+
+use tracing::debug;
+
+use crate::client::Client;
+use crate::clock::Instant;
+use crate::error::Error;
+use crate::lease::Lease;
+use crate::request::{AcquireRequest, Wait};
+use crate::transport::{Event, EventStream, Grant, Transport};
+
+const INITIAL_RETRY_DELAY: Duration = Duration::from_millis(50);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Returns a lease that is held.
+///
+/// The future owns the stream, so dropping it leaves the queue and releases a grant that raced with
+/// the cancellation (invariant: Cancellation).
+pub(crate) async fn acquire(client: &Client, request: &AcquireRequest) -> Result<Lease, Error> {
+    request.validate()?;
+
+    let clock = client.transport.clock();
+    let wait_until = match request.wait {
+        Wait::Unlimited => None,
+        Wait::For(limit) => Some(clock.now() + limit),
+        Wait::ForDeadHolder => Some(clock.now()),
+    };
+    let mut request = request.clone();
+    let mut outage_limit = None;
+    let mut delay = INITIAL_RETRY_DELAY;
+
+    loop {
+        let started_at = clock.now();
+        let mut attempt = Attempt {
+            transport: &client.transport,
+            request: &request,
+            last_received: started_at,
+        };
+        let error = match attempt.run().await {
+            Err(error @ Error::Unavailable { .. }) => error,
+            result => return result,
+        };
+
+        // Time in the queue is not part of an outage, so a caller that has waited for hours still
+        // survives a restart of the sidecar.
+        let is_waiting = wait_until.is_none_or(|until| clock.now() < until);
+        let failed_at = if is_waiting {
+            attempt.last_received
+        } else {
+            started_at
+        };
+        if failed_at.since(started_at) > client.retry_for {
+            outage_limit = None;
+            delay = INITIAL_RETRY_DELAY;
+        }
+
+        let give_up_at = *outage_limit.get_or_insert(failed_at + client.retry_for);
+        if clock.now() >= give_up_at {
+            return Err(error);
+        }
+        debug!(keys = ?request.keys, %error, "retrying the acquire");
+
+        clock.sleep(delay.min(clock.until(give_up_at))).await;
+        delay = (2 * delay).min(MAX_RETRY_DELAY);
+        if let (Wait::For(rest), Some(until)) = (&mut request.wait, wait_until) {
+            *rest = clock.until(until);
+        }
+    }
+}
+
+/// One request for a lease.
+struct Attempt<'a> {
+    transport: &'a Transport,
+    request: &'a AcquireRequest,
+    /// When the sidecar last sent anything, or else when the attempt started.
+    last_received: Instant,
+}
+
+impl Attempt<'_> {
+    async fn run(&mut self) -> Result<Lease, Error> {
+        let mut stream = self.transport.open(self.request).await?;
+        let grant = self.wait_for_grant(stream.as_mut()).await?;
+        let margin = choose_margin(self.request.margin, &grant)?;
+        let lease = Lease::start(self.transport.clone(), stream, grant, margin);
+
+        // The process may have been paused since the grant was sent.
+        if let Err(lost) = lease.check() {
+            // This can only report the same loss again.
+            let _ = lease.release().await;
+            return Err(lost.into());
+        }
+
+        debug!(?lease, "acquired");
+        Ok(lease)
+    }
+
+    async fn wait_for_grant(&mut self, stream: &mut dyn EventStream) -> Result<Grant, Error> {
+        loop {
+            let event = self.next_event(stream).await?;
+            self.last_received = self.transport.clock().now();
+
+            match event {
+                Event::Granted(grant) => return Ok(grant),
+                Event::Refused(error) => return Err(error),
+                Event::Ended(end) => return Err(no_grant(&end.detail)),
+                Event::Queued(position) => {
+                    debug!(keys = ?self.request.keys, position, "queued");
+                    if let Some(callback) = &self.request.on_queued {
+                        callback.0(position);
+                    }
+                }
+                Event::Activity | Event::Extended(_) => {}
+            }
+        }
+    }
+
+    async fn next_event(&self, stream: &mut dyn EventStream) -> Result<Event, Error> {
+        let next = poll_fn(|cx| stream.poll_event(cx));
+        let event = match self.transport.max_silence() {
+            None => next.await,
+            Some(limit) => {
+                let clock = self.transport.clock();
+                let event = clock.timeout_at(self.last_received + limit, next).await;
+                event.ok_or_else(|| no_grant(&format!("it has sent nothing for {limit:?}")))?
+            }
+        };
+        event.ok_or_else(|| no_grant("the stream has ended"))
+    }
+}
+
+fn no_grant(cause: &str) -> Error {
+    Error::no_sidecar(format!("the sidecar granted no lease: {cause}"))
+}
+
+fn choose_margin(requested: Option<Duration>, grant: &Grant) -> Result<Duration, Error> {
+    let ttl = grant.ttl;
+    match requested {
+        // A grant has at least half of its ttl left, unless `max_hold` is shorter. Scale the margin
+        // down in that case, or the lease could be lost before the work starts.
+        None => Ok((ttl / 10).min(grant.expires_in / 5)),
+        // The sidecar renews only when two thirds of the ttl are left.
+        Some(margin) if margin > ttl / 2 => Err(Error::invalid(
+            "invalid_field",
+            format!(
+                "margin is {margin:?}, but must be at most half of the ttl, which is {ttl:?}; use \
+                 a smaller margin or a longer ttl"
+            ),
+        )),
+        Some(margin) => Ok(margin),
+    }
+}

@@ -1,0 +1,201 @@
+//! The transport to a real sidecar.
+//!
+//! hyper implements the protocol, but its connections are polled here and not by tasks of their
+//! own. A lease can then read its events synchronously, and dropping a stream closes it at once.
+
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue};
+use hyper::http::request::Builder;
+use hyper::{Request, StatusCode};
+
+use crate::clock::{Clock, Instant};
+use crate::error::{Error, Lost};
+use crate::request::AcquireRequest;
+use crate::transport::{Event, EventStream, Grant};
+
+mod address;
+mod exchange;
+mod pool;
+mod socket;
+mod sse;
+mod wire;
+
+use address::Address;
+use exchange::{Exchange, ResponsePart};
+use pool::ConnectionPool;
+use sse::SseParser;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Sends each acquire as a request for an event stream, and each release as a `DELETE`.
+#[derive(Debug)]
+pub(crate) struct HttpTransport {
+    pub(crate) clock: Clock,
+    url: String,
+    token_file: Option<PathBuf>,
+    pool: Arc<ConnectionPool>,
+}
+
+impl HttpTransport {
+    pub(crate) fn new(url: String, token_file: Option<PathBuf>) -> Result<Self, Error> {
+        let address = Address::parse(&url).ok_or_else(|| {
+            let forms = "http://HOST:PORT, unix:/PATH or memory:";
+            let detail = format!("the url (PAWL_URL) must be {forms}, but is {url:?}");
+            Error::invalid("invalid_url", detail)
+        })?;
+
+        Ok(Self {
+            clock: Clock::boot(),
+            url,
+            token_file,
+            pool: Arc::new(ConnectionPool::new(address)),
+        })
+    }
+
+    pub(crate) async fn open(&self, request: &AcquireRequest) -> Result<HttpStream, Error> {
+        let head = Request::post(wire::acquire_path(request))
+            .header(ACCEPT, "text/event-stream")
+            .header(CONTENT_TYPE, "application/json");
+        let body = wire::acquire_body(request);
+        let give_up_at = self.clock.now() + CONNECT_TIMEOUT;
+
+        Ok(HttpStream {
+            exchange: self.send(head, body, give_up_at).await?,
+            clock: self.clock,
+            keys: request.keys.clone(),
+            parser: SseParser::default(),
+            events: VecDeque::new(),
+            has_ended: false,
+        })
+    }
+
+    pub(crate) async fn release(
+        &self,
+        grant: &Grant,
+        is_done: bool,
+        give_up_at: Instant,
+    ) -> Result<(), Error> {
+        let head = Request::delete(wire::release_path(grant, is_done));
+        let mut exchange = self.send(head, String::new(), give_up_at).await?;
+
+        let response = async {
+            loop {
+                match poll_fn(|cx| exchange.poll_part(cx)).await {
+                    Ok(ResponsePart::Data(_)) => {}
+                    Ok(ResponsePart::End(StatusCode::NO_CONTENT, _)) => return Ok(()),
+                    Ok(ResponsePart::End(status, body)) => {
+                        return Err(wire::decode_error(status, &body, &grant.keys));
+                    }
+                    Err(cause) => return Err(self.unreachable(cause)),
+                }
+            }
+        };
+        let response = self.clock.timeout_at(give_up_at, response).await;
+        response.unwrap_or_else(|| Err(self.unreachable("timed out")))
+    }
+
+    /// Starts a request. Only connecting is limited by `give_up_at`.
+    async fn send(
+        &self,
+        head: Builder,
+        body: String,
+        give_up_at: Instant,
+    ) -> Result<Exchange, Error> {
+        let mut head = head.header(HOST, self.pool.address.host_header());
+        if let Some(path) = &self.token_file {
+            head = head.header(AUTHORIZATION, read_authorization(path)?);
+        }
+        let request = head.body(body).map_err(|error| {
+            let detail = format!("the key or the policy's name cannot be sent: {error}");
+            Error::invalid("invalid_key", detail)
+        })?;
+
+        let exchange = Exchange::start(&self.pool, request);
+        match self.clock.timeout_at(give_up_at, exchange).await {
+            Some(exchange) => exchange.map_err(|cause| self.unreachable(cause)),
+            None => Err(self.unreachable("timed out")),
+        }
+    }
+
+    fn unreachable(&self, cause: impl std::fmt::Display) -> Error {
+        Error::no_sidecar(format!(
+            "the sidecar at {} does not respond ({cause}); check that it runs, and that PAWL_URL \
+             is its address",
+            self.url
+        ))
+    }
+}
+
+/// Reads the bearer token. The sidecar creates the file when it starts, so it is not cached. It is
+/// tiny and local, so reading it is faster than a trip to the blocking pool.
+fn read_authorization(path: &Path) -> Result<HeaderValue, Error> {
+    let name = format!("the token file {} (PAWL_TOKEN_FILE)", path.display());
+    let token = std::fs::read_to_string(path).map_err(|error| match error.kind() {
+        ErrorKind::NotFound => {
+            Error::no_sidecar(format!("{name} does not exist; is the sidecar up?"))
+        }
+        _ => Error::invalid("unauthorized", format!("cannot read {name}: {error}")),
+    })?;
+
+    let mut value = HeaderValue::try_from(format!("Bearer {}", token.trim()))
+        .map_err(|_| Error::invalid("unauthorized", format!("{name} must contain one line")))?;
+    value.set_sensitive(true);
+    Ok(value)
+}
+
+/// The response to an acquire, which is either an event stream or an error.
+pub(crate) struct HttpStream {
+    exchange: Exchange,
+    clock: Clock,
+    keys: Vec<String>,
+    parser: SseParser,
+    events: VecDeque<Event>,
+    has_ended: bool,
+}
+
+impl HttpStream {
+    fn parse(&mut self, data: &[u8]) {
+        self.events.push_back(Event::Activity);
+
+        let Some(messages) = self.parser.feed(data) else {
+            return self.disconnect("an event is too long");
+        };
+        for message in messages {
+            let event = wire::decode_event(&message, &self.keys, self.clock);
+            self.events.extend(event);
+        }
+    }
+
+    fn disconnect(&mut self, detail: &str) {
+        self.end(Event::Ended(Lost::disconnected(&self.keys, detail)));
+    }
+
+    fn end(&mut self, last_event: Event) {
+        self.events.push_back(last_event);
+        self.has_ended = true;
+    }
+}
+
+impl EventStream for HttpStream {
+    fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<Option<Event>> {
+        while self.events.is_empty() && !self.has_ended {
+            match ready!(self.exchange.poll_part(cx)) {
+                Ok(ResponsePart::Data(data)) => self.parse(&data),
+                Ok(ResponsePart::End(StatusCode::OK, _)) => self.disconnect("the stream has ended"),
+                Ok(ResponsePart::End(status, body)) => {
+                    let error = wire::decode_error(status, &body, &self.keys);
+                    self.end(Event::Refused(error));
+                }
+                Err(cause) => self.disconnect(&format!("the connection has ended ({cause})")),
+            }
+        }
+        Poll::Ready(self.events.pop_front())
+    }
+}

@@ -1,0 +1,166 @@
+//! Releases a lease, and marks the run of a job.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tracing::debug;
+
+use super::{Lease, Shared};
+use crate::clock::Instant;
+use crate::error::{Error, Lost};
+
+/// How long a release waits for its response. Closing the stream releases the lease too.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the mark of a run is retried.
+const MARK_TIMEOUT: Duration = Duration::from_secs(10);
+const MARK_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// How long to wait for the end of the stream after a release, in order to reuse its connection.
+const STREAM_END_TIMEOUT: Duration = Duration::from_millis(250);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ReleaseKind {
+    Plain,
+    /// Also marks the job as done.
+    Mark,
+}
+
+impl Lease {
+    /// Releases the lease, for all of its clones. Call it when the work has ended, also after a
+    /// loss.
+    ///
+    /// It waits for the sidecar for at most about 2 s, and not beyond the deadline. Without a
+    /// response it still succeeds, because closing the connection releases the lease too. Calling
+    /// it on another clone sends nothing, and has the same result.
+    ///
+    /// # Errors
+    /// The lease was lost before this call, so the end of the work was not protected.
+    ///
+    /// # Cancel safety
+    /// Once the future has been polled, the release runs to its end in a task, and dropping the
+    /// future only discards the result. Before that, dropping the future drops the lease.
+    pub async fn release(self) -> Result<(), Lost> {
+        match self.end(ReleaseKind::Plain).await {
+            Err(Error::Lost(lost)) => Err(lost),
+            _ => Ok(()),
+        }
+    }
+
+    /// Like [`release`](Self::release), but succeeds only if the job is marked as done.
+    pub(crate) async fn mark_and_release(self) -> Result<(), Error> {
+        match self.end(ReleaseKind::Mark).await? {
+            ReleaseKind::Mark => Ok(()),
+            ReleaseKind::Plain => Err(Lost::released(self.keys()).into()),
+        }
+    }
+
+    /// Begins the release unless that has happened, and waits for its end. Returns its kind.
+    async fn end(&self, requested: ReleaseKind) -> Result<ReleaseKind, Error> {
+        let kind = self.0.begin_release(requested)?;
+
+        let lease = Arc::clone(&self.0);
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "a release must outlive a cancelled caller, and its timeouts bound the task"
+        )]
+        let task = tokio::spawn(async move {
+            let result = lease.release_result.get_or_init(|| lease.release(kind));
+            result.await.clone()
+        });
+        let result = task.await.unwrap_or_else(|error| Err(not_marked(error)));
+
+        match &self.0.state.lock().loss {
+            Some(lost) => Err(lost.clone().into()),
+            None => result.map(|()| kind),
+        }
+    }
+}
+
+impl Shared {
+    /// Records that the work has ended. The first call decides the kind of the release.
+    fn begin_release(&self, requested: ReleaseKind) -> Result<ReleaseKind, Lost> {
+        let mut state = self.refresh()?;
+
+        // A lost lease is released too, which tells the sidecar that the work has stopped. Its run
+        // is never marked, because the work may have returned early for that very reason.
+        let kind = match state.loss {
+            Some(_) => ReleaseKind::Plain,
+            None => requested,
+        };
+        let kind = *state.release.get_or_insert(kind);
+
+        self.changed.notify_waiters();
+        Ok(kind)
+    }
+
+    /// Sends the `DELETE`, and then closes the stream. It fails only if a mark is not confirmed.
+    async fn release(&self, kind: ReleaseKind) -> Result<(), Error> {
+        let response = match kind {
+            ReleaseKind::Mark => self.mark().await,
+            ReleaseKind::Plain => {
+                let give_up_at = self.give_up_after(RELEASE_TIMEOUT);
+                self.transport.release(&self.grant, false, give_up_at).await
+            }
+        };
+        debug!(keys = ?self.grant.keys, ?response, "released");
+
+        if response.is_ok() {
+            let give_up_at = self.give_up_after(STREAM_END_TIMEOUT);
+            let clock = self.transport.clock();
+            clock.timeout_at(give_up_at, self.stream_finished()).await;
+        }
+
+        let mut state = self.state.lock();
+        state.stream = None;
+        state.reader.abort_all();
+
+        match response {
+            Err(Error::Lost(lost)) => self.record_loss(&mut state, lost),
+            Err(error) if kind == ReleaseKind::Mark => return Err(not_marked(error)),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Marks the run. Repeating the request is safe, even if an earlier one took effect.
+    async fn mark(&self) -> Result<(), Error> {
+        let clock = self.transport.clock();
+        let give_up_at = self.give_up_after(MARK_TIMEOUT);
+
+        loop {
+            let error = match self.transport.release(&self.grant, true, give_up_at).await {
+                Err(error @ Error::Unavailable { .. }) => error,
+                response => return response,
+            };
+
+            let stream_end = self.refresh()?.stream_end.clone();
+            if let Some(lost) = stream_end.filter(|end| !end.is_release()) {
+                return Err(lost.into());
+            }
+            if clock.until(give_up_at) <= MARK_RETRY_DELAY {
+                return Err(error);
+            }
+            clock.sleep(MARK_RETRY_DELAY).await;
+        }
+    }
+
+    async fn stream_finished(&self) {
+        loop {
+            let changed = self.changed.notified();
+            if self.refresh().is_ok_and(|state| state.is_stream_finished) {
+                return;
+            }
+            changed.await;
+        }
+    }
+
+    /// Returns the end of a timeout that starts now. No call of a holder outlasts its deadline.
+    fn give_up_after(&self, timeout: Duration) -> Instant {
+        let deadline = self.state.lock().deadline;
+        deadline.min(self.transport.clock().now() + timeout)
+    }
+}
+
+fn not_marked(cause: impl std::fmt::Display) -> Error {
+    let detail = format!("the work succeeded, but may run again, because its mark failed: {cause}");
+    Error::unavailable("not_marked", detail)
+}

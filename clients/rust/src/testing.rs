@@ -1,0 +1,159 @@
+//! A test double, with which an application tests its use of locks without any server.
+//!
+//! ```
+//! use pawl_client::testing::MemorySidecar;
+//!
+//! # #[tokio::main]
+//! # async fn main() -> Result<(), pawl_client::Error> {
+//! let sidecar = MemorySidecar::new();
+//! let locks = sidecar.client();
+//!
+//! sidecar.hold("sync")?;
+//! assert!(locks.try_lock("sync").await?.is_none());
+//! # Ok(()) }
+//! ```
+
+use std::fmt;
+use std::sync::{Arc, LazyLock};
+
+use parking_lot::{Mutex, MutexGuard};
+
+use crate::client::Client;
+use crate::clock::Clock;
+use crate::error::Error;
+use crate::request::{AcquireRequest, ONLY_POLICY};
+use crate::transport::{Grant, Transport};
+
+mod stream;
+mod table;
+
+use stream::MemoryStream;
+use table::LockTable;
+
+const MAX_KEY_BYTES: usize = 253;
+
+/// Grants locks within this process. Clones refer to the same double.
+///
+/// It supports all operations and options, and refuses the keys that a sidecar refuses. It has no
+/// policies: it accepts every name, keeps their keys apart, and applies no limits. Its controls
+/// apply to a key in every policy. It does not exclude other processes, so it is never safe in
+/// production.
+///
+/// Only `max_hold` makes a lease expire, so a breakpoint does not. All times count on tokio's
+/// clock, so tests can [pause](https://docs.rs/tokio/1/tokio/time/fn.pause.html) and advance it.
+#[derive(Clone, Default)]
+pub struct MemorySidecar(Arc<Mutex<LockTable>>);
+
+impl MemorySidecar {
+    pub(crate) const CLOCK: Clock = Clock::Runtime;
+
+    /// Creates a double that shares nothing with others, so that tests can run in parallel.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Returns the double of all clients in this process whose URL is `memory:`.
+    pub fn shared() -> Self {
+        static SHARED: LazyLock<MemorySidecar> = LazyLock::new(MemorySidecar::new);
+        SHARED.clone()
+    }
+
+    /// Returns a client of this double, without reading the environment. For other settings, use
+    /// [`ClientBuilder::memory`](crate::ClientBuilder::memory).
+    pub fn client(&self) -> Client {
+        let transport = Transport::Memory(self.clone());
+        Client::new(transport, ONLY_POLICY.to_owned(), None)
+    }
+
+    /// Lets another owner hold a key, until [`free`](Self::free) is called.
+    ///
+    /// # Errors
+    /// [`Error::Held`] if the key is busy, and [`Error::Invalid`] if it is not a valid key.
+    pub fn hold(&self, key: &str) -> Result<(), Error> {
+        check_key(key)?;
+        self.table().hold(key)
+    }
+
+    /// Ends a [`hold`](Self::hold).
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if `hold` was not called for the key.
+    pub fn free(&self, key: &str) -> Result<(), Error> {
+        self.table().free(key)
+    }
+
+    /// Ends the application's leases of a key with the reason `not_owner`, and frees the key, as a
+    /// backend does that forgets the lock.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if the application does not hold the key, so the test would show nothing.
+    pub fn lose(&self, key: &str) -> Result<(), Error> {
+        self.table().lose(key)
+    }
+
+    /// Lets acquires, waiters and marks fail with [`Error::Unavailable`], until
+    /// [`recover`](Self::recover) is called. Leases stay valid.
+    pub fn fail(&self) {
+        self.table().set_failing(true);
+    }
+
+    /// Ends the effect of [`fail`](Self::fail).
+    pub fn recover(&self) {
+        self.table().set_failing(false);
+    }
+
+    /// Loses all leases, and forgets all holds, marks and failures.
+    pub fn reset(&self) {
+        self.table().reset();
+    }
+
+    pub(crate) fn open(&self, request: &AcquireRequest) -> Result<MemoryStream, Error> {
+        request.keys.iter().try_for_each(|key| check_key(key))?;
+
+        if request.occurrence.as_deref() == Some("") {
+            let detail = "occurrence is empty; name the run, or leave it out";
+            return Err(Error::invalid("invalid_field", detail));
+        }
+        if request.is_once && request.occurrence.is_none() && request.keep.is_none() {
+            let detail = "keep is required without an occurrence";
+            return Err(Error::invalid("invalid_field", detail));
+        }
+
+        Ok(MemoryStream::open(self.clone(), request))
+    }
+
+    pub(crate) fn release(&self, grant: &Grant, is_done: bool) -> Result<(), Error> {
+        let id = grant.lease_id.parse();
+        let id = id.expect("the double's lease ids are the numbers of their claims");
+        self.table().release(id, is_done)
+    }
+
+    /// Locks the table, and ends the claims whose time is over.
+    fn table(&self) -> MutexGuard<'_, LockTable> {
+        let mut table = self.0.lock();
+        table.expire(Self::CLOCK.now());
+        table
+    }
+}
+
+impl fmt::Debug for MemorySidecar {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("MemorySidecar").finish_non_exhaustive()
+    }
+}
+
+/// Refuses the keys that the sidecar refuses, so that an application's tests find them.
+fn check_key(key: &str) -> Result<(), Error> {
+    let is_valid = (1..=MAX_KEY_BYTES).contains(&key.len())
+        && !key.contains(char::is_control)
+        && !key.split('/').any(|segment| matches!(segment, "." | ".."));
+    if is_valid {
+        return Ok(());
+    }
+
+    let detail = format!(
+        "the key {key:?} is refused: a key has 1 to {MAX_KEY_BYTES} bytes, no control characters, \
+         and no segment . or .."
+    );
+    Err(Error::invalid("invalid_key", detail))
+}

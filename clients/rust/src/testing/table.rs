@@ -1,0 +1,305 @@
+//! The state of a test double: who holds and who waits for each key.
+
+use std::collections::{BTreeMap, HashMap};
+use std::task::Waker;
+
+use super::MemorySidecar;
+use crate::clock::Instant;
+use crate::error::{Error, Holder, Lost};
+use crate::request::{AcquireRequest, ONLY_POLICY};
+
+/// Identifies a claim and its stream. A later claim has a larger id.
+pub(super) type ClaimId = u64;
+
+/// The policy, the key and the occurrence of a job.
+type MarkId = (String, Vec<String>, Option<String>);
+
+/// The state of a test double. It has no task or timer: a change wakes all streams, and each of
+/// them then advances its own claim.
+#[derive(Default)]
+pub(super) struct LockTable {
+    /// In the order of their arrival, which is also the order of the queues.
+    claims: BTreeMap<ClaimId, Claim>,
+    streams: HashMap<ClaimId, OpenStream>,
+    /// The jobs that are done, and until when their marks count.
+    marks: HashMap<MarkId, Option<Instant>>,
+    is_failing: bool,
+    last_id: ClaimId,
+    last_token: u64,
+}
+
+struct Claim {
+    request: AcquireRequest,
+    stage: Stage,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Waiting,
+    Leased {
+        token: u64,
+        granted_at: Instant,
+    },
+    /// The lease has ended, but its `min_hold` has not.
+    MinHold {
+        until: Instant,
+    },
+    /// The test holds the key.
+    Foreign,
+}
+
+#[derive(Default)]
+struct OpenStream {
+    waker: Option<Waker>,
+    /// Why the stream's lease has ended.
+    end: Option<Lost>,
+}
+
+/// The result of a waiter's attempt to get its keys.
+pub(super) enum Admission {
+    Granted {
+        token: u64,
+    },
+    Busy {
+        error: Error,
+        position: u64,
+        /// When the claim that blocks the waiter ends by itself.
+        ends_at: Option<Instant>,
+    },
+    Refused(Error),
+}
+
+impl LockTable {
+    pub(super) fn open_stream(&mut self, request: &AcquireRequest) -> ClaimId {
+        let id = self.insert(request.clone(), Stage::Waiting);
+        self.streams.insert(id, OpenStream::default());
+        id
+    }
+
+    /// Leaves the queue, or releases the lease.
+    pub(super) fn close_stream(&mut self, id: ClaimId) {
+        self.streams.remove(&id);
+        self.end_claim(id, Lost::released);
+    }
+
+    /// Wakes `waker` at the next change. Returns why the stream's lease has ended, if it has.
+    pub(super) fn watch(&mut self, id: ClaimId, waker: &Waker) -> Option<Lost> {
+        let stream = self.streams.get_mut(&id)?;
+        stream.waker = Some(waker.clone());
+        stream.end.clone()
+    }
+
+    /// Grants a waiter its keys if nothing stands in its way.
+    pub(super) fn admit(&mut self, id: ClaimId, now: Instant) -> Admission {
+        let request = &self.claims[&id].request;
+        if self.is_failing {
+            return Admission::Refused(failure());
+        }
+        if request.is_once && self.marks.contains_key(&mark_id(request)) {
+            return Admission::Refused(Error::invalid("already_done", "the job is already done"));
+        }
+
+        if let Some(blocker) = self.blockers(id, request).next() {
+            let blockers = self.blockers(id, request);
+            let ahead = blockers.filter(|other| other.stage == Stage::Waiting);
+            return Admission::Busy {
+                error: blocker.held_error(),
+                position: ahead.count() as u64 + 1,
+                ends_at: blocker.ends_at(),
+            };
+        }
+
+        self.last_token += 1;
+        let token = self.last_token;
+        self.claims.entry(id).and_modify(|claim| {
+            claim.stage = Stage::Leased {
+                token,
+                granted_at: now,
+            };
+        });
+        self.wake_all();
+        Admission::Granted { token }
+    }
+
+    pub(super) fn release(&mut self, id: ClaimId, is_done: bool) -> Result<(), Error> {
+        if let Some(lost) = self.streams.get(&id).and_then(|stream| stream.end.clone()) {
+            return Err(lost.into());
+        }
+
+        if let Some(Claim { request, .. }) = self.claims.get(&id).filter(|_| is_done) {
+            if self.is_failing {
+                return Err(failure());
+            }
+            let until = request.keep.map(|keep| MemorySidecar::CLOCK.now() + keep);
+            self.marks.insert(mark_id(request), until);
+        }
+
+        self.end_claim(id, Lost::released);
+        Ok(())
+    }
+
+    /// Ends the leases, pauses and marks whose time is over.
+    pub(super) fn expire(&mut self, now: Instant) {
+        let is_over = |end: Option<Instant>| end.is_some_and(|end| end <= now);
+
+        self.marks.retain(|_, until| !is_over(*until));
+        for id in self.select(|claim| is_over(claim.ends_at())) {
+            self.end_claim(id, |keys| {
+                Lost::new(keys, "max_hold", "it reached its max_hold")
+            });
+        }
+    }
+
+    pub(super) fn hold(&mut self, key: &str) -> Result<(), Error> {
+        let request = AcquireRequest {
+            policy: ONLY_POLICY.to_owned(),
+            keys: vec![key.to_owned()],
+            owner: Some("another-owner".to_owned()),
+            ..AcquireRequest::default()
+        };
+        if let Some(blocker) = self.blockers(ClaimId::MAX, &request).next() {
+            return Err(blocker.held_error());
+        }
+
+        self.insert(request, Stage::Foreign);
+        Ok(())
+    }
+
+    pub(super) fn free(&mut self, key: &str) -> Result<(), Error> {
+        if self.revoke(|claim| claim.stage == Stage::Foreign && claim.has_key(key)) {
+            return Ok(());
+        }
+        let detail = format!("cannot free {key:?}, because hold() was not called for it");
+        Err(Error::invalid("not_held", detail))
+    }
+
+    pub(super) fn lose(&mut self, key: &str) -> Result<(), Error> {
+        if self.revoke(|claim| matches!(claim.stage, Stage::Leased { .. }) && claim.has_key(key)) {
+            return Ok(());
+        }
+        let detail = format!("cannot lose {key:?}, because no lease holds it");
+        Err(Error::invalid("not_held", detail))
+    }
+
+    pub(super) fn set_failing(&mut self, is_failing: bool) {
+        self.is_failing = is_failing;
+        self.wake_all();
+    }
+
+    pub(super) fn reset(&mut self) {
+        self.revoke(|claim| claim.stage != Stage::Waiting);
+        self.marks.clear();
+        self.set_failing(false);
+    }
+
+    fn insert(&mut self, request: AcquireRequest, stage: Stage) -> ClaimId {
+        self.last_id += 1;
+        self.claims.insert(self.last_id, Claim { request, stage });
+        self.last_id
+    }
+
+    fn select(&self, predicate: impl Fn(&Claim) -> bool) -> Vec<ClaimId> {
+        let selected = self.claims.iter().filter(|(_, claim)| predicate(claim));
+        selected.map(|(id, _)| *id).collect()
+    }
+
+    /// Returns the claims that keep a waiter from its keys. A claim is granted only after all
+    /// earlier ones that conflict with it have ended, so no later claim can be among them.
+    fn blockers(&self, id: ClaimId, request: &AcquireRequest) -> impl Iterator<Item = &Claim> {
+        let earlier = self.claims.range(..id).map(|(_, claim)| claim);
+        earlier.filter(move |claim| claim.conflicts_with(request))
+    }
+
+    /// Removes claims, whatever their `min_hold`. Returns whether there were any.
+    fn revoke(&mut self, predicate: impl Fn(&Claim) -> bool) -> bool {
+        let ids = self.select(predicate);
+        for id in &ids {
+            self.end_claim(*id, |keys| {
+                Lost::new(keys, "not_owner", "the test double ended the lease")
+            });
+            self.claims.remove(id);
+        }
+        !ids.is_empty()
+    }
+
+    /// Ends a claim, and tells its stream why. The keys stay closed for the rest of `min_hold`.
+    fn end_claim(&mut self, id: ClaimId, reason: impl FnOnce(&[String]) -> Lost) {
+        let Some(mut claim) = self.claims.remove(&id) else {
+            return;
+        };
+        if let Some(stream) = self.streams.get_mut(&id) {
+            stream.end.get_or_insert(reason(&claim.request.keys));
+        }
+
+        let closed_until = match claim.stage {
+            Stage::Leased { granted_at, .. } => claim.request.min_hold.map(|min| granted_at + min),
+            Stage::MinHold { until } => Some(until),
+            Stage::Waiting | Stage::Foreign => None,
+        };
+        if let Some(until) = closed_until.filter(|until| MemorySidecar::CLOCK.now() < *until) {
+            claim.stage = Stage::MinHold { until };
+            self.claims.insert(id, claim);
+        }
+        self.wake_all();
+    }
+
+    fn wake_all(&mut self) {
+        let streams = self.streams.values_mut();
+        for waker in streams.filter_map(|stream| stream.waker.take()) {
+            waker.wake();
+        }
+    }
+}
+
+impl Claim {
+    fn has_key(&self, key: &str) -> bool {
+        self.request.keys.iter().any(|own| own == key)
+    }
+
+    /// The policy `-` could stand for any policy, so it conflicts with all of them.
+    fn conflicts_with(&self, other: &AcquireRequest) -> bool {
+        let policies = [self.request.policy.as_str(), other.policy.as_str()];
+        (policies[0] == policies[1] || policies.contains(&ONLY_POLICY))
+            && other.keys.iter().any(|key| self.has_key(key))
+            && !(self.request.is_shared && other.is_shared)
+    }
+
+    /// Returns when the claim's stage ends by itself.
+    fn ends_at(&self) -> Option<Instant> {
+        match self.stage {
+            Stage::Leased { granted_at, .. } => self.request.max_hold.map(|max| granted_at + max),
+            Stage::MinHold { until } => Some(until),
+            Stage::Waiting | Stage::Foreign => None,
+        }
+    }
+
+    fn held_error(&self) -> Error {
+        let owner = self.request.owner.as_deref().unwrap_or("memory");
+        let keys = self.request.keys.join(", ");
+        let (reason, token) = match self.stage {
+            Stage::Leased { token, .. } => ("held", Some(token)),
+            Stage::MinHold { .. } => ("min_hold", None),
+            Stage::Waiting | Stage::Foreign => ("held", None),
+        };
+
+        Error::Held {
+            reason: reason.to_owned(),
+            holder: Some(Holder {
+                owner: owner.to_owned(),
+                token,
+            }),
+            detail: format!("the key {keys} is held by {owner}"),
+            retry_after: None,
+        }
+    }
+}
+
+fn mark_id(request: &AcquireRequest) -> MarkId {
+    let occurrence = request.occurrence.clone();
+    (request.policy.clone(), request.keys.clone(), occurrence)
+}
+
+fn failure() -> Error {
+    let detail = "the test double fails until recover() is called";
+    Error::unavailable("backend_unavailable", detail)
+}

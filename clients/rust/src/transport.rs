@@ -1,0 +1,96 @@
+//! The interface that both the sidecar's HTTP API and the test double implement.
+
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use crate::clock::{Clock, Instant};
+use crate::error::{Error, Lost};
+use crate::http::HttpTransport;
+use crate::request::AcquireRequest;
+use crate::testing::MemorySidecar;
+
+/// The sidecar writes to a waiting stream at least every 15 s.
+const MAX_SILENCE: Duration = Duration::from_secs(20);
+
+/// The terms of a lease. It does not implement `Debug`, because the lease id is a secret.
+pub(crate) struct Grant {
+    pub(crate) lease_id: String,
+    /// The keys of the request, in its order.
+    pub(crate) keys: Vec<String>,
+    /// One token for each key.
+    pub(crate) tokens: Vec<u64>,
+    pub(crate) ttl: Duration,
+    /// The time that was left when the sidecar sent the grant.
+    pub(crate) expires_in: Duration,
+    pub(crate) deadline: Instant,
+}
+
+/// What a stream reports.
+pub(crate) enum Event {
+    /// The sidecar has sent something, which may be only a keep-alive comment.
+    Activity,
+    /// The caller waits at this position.
+    Queued(u64),
+    Granted(Grant),
+    /// The acquire has failed.
+    Refused(Error),
+    /// The lease lasts until this deadline.
+    Extended(Instant),
+    /// The lease is lost or released, or the stream has broken.
+    Ended(Lost),
+}
+
+/// The events of one acquire and its lease. Dropping it leaves the queue, or releases the lease.
+pub(crate) trait EventStream: Send {
+    /// Returns the next event, or `None` after a final `Refused` or `Ended`.
+    ///
+    /// `Pending` means that no event has arrived, and not just that the runtime has seen none.
+    fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<Option<Event>>;
+}
+
+/// Opens streams and releases leases.
+#[derive(Debug, Clone)]
+pub(crate) enum Transport {
+    Http(Arc<HttpTransport>),
+    Memory(MemorySidecar),
+}
+
+impl Transport {
+    /// Returns the clock of the deadlines in this transport's events.
+    pub(crate) fn clock(&self) -> Clock {
+        match self {
+            Self::Http(http) => http.clock,
+            Self::Memory(_) => MemorySidecar::CLOCK,
+        }
+    }
+
+    /// Returns how long a waiting stream may be silent, if there is a limit.
+    pub(crate) fn max_silence(&self) -> Option<Duration> {
+        matches!(self, Self::Http(_)).then_some(MAX_SILENCE)
+    }
+
+    /// Sends an acquire.
+    pub(crate) async fn open(
+        &self,
+        request: &AcquireRequest,
+    ) -> Result<Box<dyn EventStream>, Error> {
+        Ok(match self {
+            Self::Http(http) => Box::new(http.open(request).await?),
+            Self::Memory(memory) => Box::new(memory.open(request)?),
+        })
+    }
+
+    /// Releases a lease, and with `is_done` marks its run. Makes a single attempt.
+    pub(crate) async fn release(
+        &self,
+        grant: &Grant,
+        is_done: bool,
+        give_up_at: Instant,
+    ) -> Result<(), Error> {
+        match self {
+            Self::Http(http) => http.release(grant, is_done, give_up_at).await,
+            Self::Memory(memory) => memory.release(grant, is_done),
+        }
+    }
+}
