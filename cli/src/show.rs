@@ -101,7 +101,7 @@ impl ShowOptions {
     }
 }
 
-/// Describes who holds a key, or why else it would be refused, given its state as the API returns it.
+/// Describes who holds a key, or why else it would be refused, given the API's state of the key.
 pub(crate) fn describe_key(state: &Value) -> String {
     let describe = |holder: &Value| {
         let owner = plain_text(&holder["owner"]);

@@ -186,8 +186,8 @@ impl<'a> CommandSupervisor<'a> {
         set_environment(&mut guard, options, sidecar, &grant.payload);
         let mut guard = guard.args(options.argv()).spawn()?;
 
-        // The witness comes last. Then `pkill` and `pidof`, which go by process id in opposite
-        // orders, both signal the guard before they have signalled both the wrapper and the witness.
+        // The witness comes last. `pkill` and `pidof` go by process id, in opposite orders. Either
+        // way, the guard has its signal by the time both the wrapper and the witness have theirs.
         let witness = WitnessHandle::start().inspect_err(|_| helper::kill(&mut guard))?;
 
         Ok(Self {
