@@ -35,7 +35,7 @@ use super::{
 const HEARTBEAT_GRACE: Duration = Duration::from_secs(5);
 /// How long the placeholder of a missing heartbeat is kept, unless it has been stopped. Deleting it
 /// restarts the observation of its holds, so it must outlast the time between two sweeps or tries.
-const MAX_PLACEHOLDER_AGE: Duration = Duration::from_hours(25);
+pub(super) const MAX_PLACEHOLDER_AGE: Duration = Duration::from_hours(25);
 /// How long a fence is kept after its last use.
 const MAX_FENCE_AGE: Duration = Duration::from_hours(31 * 24);
 /// How long a mark or a `minHold` is kept after it expires, in milliseconds. This allows for errors

@@ -6,7 +6,7 @@ use pawl_lock::{Backend as _, Key, lease::LeaseGrant};
 use tokio::time::{Instant, sleep};
 
 use super::{fleet::Fleet, new_waiter, plan::Flaw, sidecar::SimulatedSidecar, world::millis};
-use crate::cas::store::RecordName;
+use crate::cas::{store::RecordName, sweep::MAX_PLACEHOLDER_AGE};
 
 /// How long the faults of a world may still have effects: a partition, and then a late message.
 const FAULT_AFTERMATH: Duration = Duration::from_secs(9);
@@ -85,19 +85,32 @@ async fn acquire_abandoned_key(
 /// (invariant: Bounded resources).
 pub(super) async fn check_records_are_swept(fleet: &Fleet) -> Result<(), String> {
     fleet.kill_all();
+    run_jobs_until_swept(fleet, |name| !fleet.world.is_placeholder(name)).await?;
+
+    fleet.kill_all();
+    sleep(MAX_PLACEHOLDER_AGE).await;
+    run_jobs_until_swept(fleet, |_| true).await
+}
+
+/// Starts one short-lived sidecar after another, until no lock or heartbeat that `is_due` remains.
+async fn run_jobs_until_swept(
+    fleet: &Fleet,
+    is_due: impl Fn(&RecordName) -> bool,
+) -> Result<(), String> {
     let leftovers = || {
         let mut names = fleet.world.record_names();
         names.retain(|name| matches!(name, RecordName::Lock(_) | RecordName::Heartbeat(_)));
+        names.retain(&is_due);
         names
     };
 
     for _ in 0..20 {
-        let _job = fleet.start_sidecar();
-        // It takes a ttl and a lock delay to see a claim expire.
-        sleep(fleet.plan.workload.longest_ttl() + millis(2_000)).await;
         if leftovers().is_empty() {
             return Ok(());
         }
+        let _job = fleet.start_sidecar();
+        // It takes a ttl and a lock delay to see a claim expire.
+        sleep(fleet.plan.workload.longest_ttl() + millis(2_000)).await;
     }
     Err(format!("unused records remain: {:?}", leftovers()))
 }

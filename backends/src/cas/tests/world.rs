@@ -13,7 +13,10 @@ use std::{
 
 use parking_lot::Mutex;
 use pawl_kit::clock::Clock;
-use pawl_lock::{Instant as BootInstant, Key, record::RecordVersion};
+use pawl_lock::{
+    Instant as BootInstant, Key,
+    record::{RecordCodec as _, RecordVersion, heartbeat::HeartbeatRecord},
+};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use tokio::{
     sync::broadcast,
@@ -162,6 +165,15 @@ impl World {
 
     pub(super) fn record_names(&self) -> Vec<RecordName> {
         self.state.lock().records.keys().cloned().collect()
+    }
+
+    /// Returns whether the record stands in for a missing heartbeat.
+    pub(super) fn is_placeholder(&self, name: &RecordName) -> bool {
+        let heartbeat = self
+            .get(name)
+            .and_then(|stored| HeartbeatRecord::parse(&stored.value).ok());
+        matches!(name, RecordName::Heartbeat(_))
+            && heartbeat.is_some_and(|heartbeat| heartbeat.is_placeholder())
     }
 
     fn get(&self, name: &RecordName) -> Option<StoredRecord> {
