@@ -92,7 +92,7 @@ async fn the_double_follows_paused_time() {
     assert_eq!((refusal.code(), started_at.elapsed()), ("held", HOUR));
 
     lease.lost().await;
-    assert_eq!(started_at.elapsed(), 10 * HOUR - HOUR / 10);
+    assert_eq!(started_at.elapsed(), 9 * HOUR + 9 * HOUR / 10);
 
     let _next = locks.lock("k").await.unwrap();
     assert_eq!(started_at.elapsed(), 10 * HOUR);
