@@ -181,7 +181,7 @@
 - {name: ttl as a number, base: memory, set: {spec.lease.ttl: 10}, field: spec.lease.ttl, message: must be a duration such as 250ms, by: schema}
 - {name: ttl without unit, base: memory, set: {spec.lease.ttl: "10"}, field: spec.lease.ttl, message: needs a unit, by: schema}
 - {name: ttl in days, base: memory, set: {spec.lease.ttl: 1d}, field: spec.lease.ttl, message: only the units, by: schema}
-- {name: ttl with a fraction, base: memory, set: {spec.lease.ttl: 1.5s}, field: spec.lease.ttl, message: needs a unit, by: schema}
+- {name: ttl with a fraction, base: memory, set: {spec.lease.ttl: 1.5s}, field: spec.lease.ttl, message: only whole numbers, by: schema}
 - {name: negative ttl, base: memory, set: {spec.lease.ttl: -10s}, field: spec.lease.ttl, message: without sign, by: schema}
 - {name: endless ttl, base: memory, set: {spec.lease.ttl: "99999h99999h99999h99999h99999h"}, field: spec.lease.ttl, message: must have at most 28 characters, by: schema}
 - {name: unknown renew, base: memory, set: {spec.lease.renew: Never}, field: spec.lease.renew, message: "must be one of Auto, Manual", by: schema}

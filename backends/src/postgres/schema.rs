@@ -156,7 +156,7 @@ mod tests {
             (SCHEMA_VERSION, &*digest),
             (
                 1,
-                "7a7328d5ab9e4a595b22bed68843d4137493426b15aa352201824cfd51ec9334"
+                "871084dae35a3e2dc1627ca534409c24b8c50dd04e035c1b849ddde870504e67"
             ),
             "the SQL has changed. Before the first release, just update the digest. After it, also \
              raise SCHEMA_VERSION and the versions in the SQL, and decide how to migrate existing schemas."

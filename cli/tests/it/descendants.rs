@@ -82,7 +82,8 @@ fn an_interruption_ends_the_wait_for_leftovers() {
 
     wrapper.signal(Signal::TERM);
 
-    wrapper.assert_exit(0);
+    // The command has succeeded, but its work was cut short.
+    wrapper.assert_exit(128 + 15);
     assert_eq!(process_state(parse_pid(&fixture.read("pid"))), None);
 }
 
@@ -245,17 +246,6 @@ fn a_process_that_keeps_forking_and_exiting_is_killed_by_the_deadline() {
         .assert_exit(exit_max_hold);
 
     assert!(!fixture.path("survived").exists());
-}
-
-#[test]
-fn an_interruption_of_awaited_leftovers_is_no_success() {
-    let (fixture, _sidecar) = CliFixture::with_sidecar();
-    let mut wrapper = fixture.run("k", &daemon_script(""));
-    wrapper.wait_for_output("waiting for sh");
-
-    wrapper.signal(Signal::TERM);
-
-    wrapper.assert_exit(128 + 15);
 }
 
 #[test]

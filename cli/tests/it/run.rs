@@ -182,7 +182,7 @@ fn max_hold_ends_a_run_with_124_and_frees_the_key() {
         let start = now();
         fixture
             .run(args, "trap 'echo term; exit 0' TERM; sleep 60 & wait")
-            .assert_exit_with(124, "term\npawl: ended the command, because it would");
+            .assert_exit_with(124, "term\npawl: ended the command to stay within");
 
         assert!(now() >= start + Duration::from_millis(1_900));
         fixture.pawl("run k true").assert_exit(0);
