@@ -466,6 +466,7 @@ components:
       examples: [250ms, 1.5s, 10s, 1h30m]
     FencingToken:
       type: integer
+      format: int64
       description: Larger for every later grant of the key. Exact in a double.
       minimum: 1
       maximum: 9007199254740991
@@ -485,24 +486,31 @@ components:
       pattern: "^[^\\x00-\\x1f\\x7f-\\x9f]*$"
     Millis:
       type: integer
+      format: int64
       minimum: 0
 
-    # A field that has a default may also be `null`, which is the same as leaving it out.
+    # A field that has a default may also be `null`, which is the same as leaving it out. These
+    # schemas repeat the ones above, because generators turn `anyOf` into code that does not compile.
     OptionalDuration:
-      anyOf: [{ $ref: "#/components/schemas/Duration" }, { type: "null" }]
+      type: [string, "null"]
+      pattern: "^([0-9]+([.][0-9]+)?(d|h|m|s|ms))+$"
     OptionalOwner:
-      anyOf: [{ $ref: "#/components/schemas/Owner" }, { type: "null" }]
-    OptionalMode:
-      anyOf: [{ $ref: "#/components/schemas/Mode" }, { type: "null" }]
+      type: [string, "null"]
+      minLength: 1
+      maxLength: 128
+      pattern: "^[^\\x00-\\x1f\\x7f-\\x9f]+$"
     OptionalRenewer:
       description: Who renews the lease, the sidecar (`auto`) or the caller (`manual`).
+      type: [string, "null"]
       enum: [auto, manual, null]
     OptionalBind:
       description: The lease ends with the process that connected the socket. On the Unix socket alone; 422 on TCP.
+      type: [string, "null"]
       enum: [process, null]
     OptionalWait:
       description: A stream may wait for any time, also `unlimited`.
-      anyOf: [{ $ref: "#/components/schemas/Duration" }, { enum: [unlimited, null] }]
+      type: [string, "null"]
+      pattern: "^(([0-9]+([.][0-9]+)?(d|h|m|s|ms))+|unlimited)$"
     OptionalSkipIfHeld:
       description: >-
         Refuse as soon as the reason is `held` or `min_hold`, also while queued, and wait for any
@@ -513,14 +521,17 @@ components:
       description: |
         How long the key stays closed after `lost`, at least 100ms and at most until the last expiry that the owner
         received. Releasing the lost lease ends it early. On a stream alone; 422 otherwise.
-      $ref: "#/components/schemas/OptionalDuration"
+      type: [string, "null"]
+      pattern: "^([0-9]+([.][0-9]+)?(d|h|m|s|ms))+$"
     OptionalMinHold:
       description: |
         How long after the grant the key stays closed, even after a release. Default `lease.minHold`, at most `lease.maxTtl`.
         It raises a shorter ttl. In exclusive mode alone; 422 otherwise.
-      $ref: "#/components/schemas/OptionalDuration"
+      type: [string, "null"]
+      pattern: "^([0-9]+([.][0-9]+)?(d|h|m|s|ms))+$"
     OptionalEvents:
       description: With `last`, only `lost` or `released` follows the grant, and no comment. On a stream alone; 422 otherwise.
+      type: [string, "null"]
       enum: [all, last, null]
 
     Attempt:
@@ -537,8 +548,7 @@ components:
         owner:
           description: Default the sidecar's identity, which is the pod's name.
           $ref: "#/components/schemas/OptionalOwner"
-        mode:
-          $ref: "#/components/schemas/OptionalMode"
+        mode: { type: [string, "null"], enum: [exclusive, shared, null] }
         renew:
           description: Who renews, the sidecar or the caller. Default `lease.renew`.
           $ref: "#/components/schemas/OptionalRenewer"
@@ -564,7 +574,7 @@ components:
         wait: { $ref: "#/components/schemas/OptionalWait" }
         skipIfHeld: { $ref: "#/components/schemas/OptionalSkipIfHeld" }
         owner: { $ref: "#/components/schemas/OptionalOwner" }
-        mode: { $ref: "#/components/schemas/OptionalMode" }
+        mode: { type: [string, "null"], enum: [exclusive, shared, null] }
         renew: { $ref: "#/components/schemas/OptionalRenewer" }
         maxHold: { $ref: "#/components/schemas/OptionalDuration" }
         minHold: { $ref: "#/components/schemas/OptionalMinHold" }
@@ -577,7 +587,10 @@ components:
       properties:
         occurrence:
           description: The name of the run. Leave it out if the key itself names the run.
-          anyOf: [{ $ref: "#/components/schemas/Occurrence", minLength: 1 }, { type: "null" }]
+          type: [string, "null"]
+          minLength: 1
+          maxLength: 128
+          pattern: "^[^\\x00-\\x1f\\x7f-\\x9f]+$"
         keep:
           description: |
             How long a successful run counts as done, at least 1ms. With an occurrence, the default and the maximum are 400
@@ -587,7 +600,7 @@ components:
         wait: { $ref: "#/components/schemas/OptionalWait" }
         skipIfHeld: { $ref: "#/components/schemas/OptionalSkipIfHeld" }
         owner: { $ref: "#/components/schemas/OptionalOwner" }
-        mode: { enum: [exclusive, null] }
+        mode: { type: [string, "null"], enum: [exclusive, null] }
         renew: { $ref: "#/components/schemas/OptionalRenewer" }
         maxHold: { $ref: "#/components/schemas/OptionalDuration" }
         minHold: { $ref: "#/components/schemas/OptionalMinHold" }
@@ -613,9 +626,11 @@ components:
       properties:
         fencingToken: { $ref: "#/components/schemas/FencingToken" }
 
+    # A later version may add fields to any response. Some generators refuse those unless
+    # `additionalProperties` is explicitly true.
     Grant:
       type: object
-      additionalProperties: false
+      additionalProperties: true
       required: [leaseId, policy, key, fencingToken, mode, ttlMs, expiresInMs, validUntil, waitedMs]
       properties:
         leaseId: { $ref: "#/components/schemas/LeaseId" }
@@ -631,7 +646,7 @@ components:
         waitedMs: { $ref: "#/components/schemas/Millis" }
     GrantOfSeveral:
       type: object
-      additionalProperties: false
+      additionalProperties: true
       required: [leaseId, policy, mode, ttlMs, expiresInMs, validUntil, waitedMs, grants]
       properties:
         leaseId: { $ref: "#/components/schemas/LeaseId" }
@@ -649,18 +664,16 @@ components:
       maxItems: 64
       items:
         type: object
-        additionalProperties: false
+        additionalProperties: true
         required: [key, fencingToken]
         properties:
           key: { $ref: "#/components/schemas/Key" }
           fencingToken: { $ref: "#/components/schemas/FencingToken" }
     Lease:
       type: object
-      additionalProperties: false
+      additionalProperties: true
       required: [policy, state, owner, mode, renew, ttlMs, expiresInMs, validUntil, grantedAt, heldForMs]
-      oneOf:
-        - required: [key, fencingToken]
-        - required: [grants]
+      description: Has `key` and `fencingToken`, or `grants` if it was acquired for several keys.
       properties:
         policy: { $ref: "#/components/schemas/PolicyName" }
         key: { $ref: "#/components/schemas/Key" }
@@ -680,7 +693,7 @@ components:
         grants: { $ref: "#/components/schemas/KeyGrants" }
     Holder:
       type: object
-      additionalProperties: false
+      additionalProperties: true
       required: [owner, mode]
       properties:
         owner: { $ref: "#/components/schemas/Owner" }
@@ -692,7 +705,7 @@ components:
     Success:
       type: object
       description: The newest successful run of a key. `at` is on the server's clock.
-      additionalProperties: false
+      additionalProperties: true
       required: [occurrence, at, agoMs, owner, fencingToken]
       properties:
         occurrence: { $ref: "#/components/schemas/Occurrence" }
@@ -702,7 +715,7 @@ components:
         fencingToken: { $ref: "#/components/schemas/FencingToken" }
     KeyState:
       type: object
-      additionalProperties: false
+      additionalProperties: true
       required: [policy, key, held, waiters, local, confirmed, holders]
       properties:
         policy: { $ref: "#/components/schemas/PolicyName" }
@@ -711,6 +724,7 @@ components:
         reason:
           description: >-
             Why an exclusive acquire without `wait` would be refused. Absent if it would be granted.
+          type: string
           enum: [held, overdue, lock_delay, min_hold, reserved, contended, recovering]
         owner: { $ref: "#/components/schemas/Owner" }
         mode: { $ref: "#/components/schemas/Mode" }
@@ -740,7 +754,7 @@ components:
           type: string
     Overview:
       type: object
-      additionalProperties: false
+      additionalProperties: true
       required: [policy, backend, leases, leaseCount, holds, holdCount, waiters]
       properties:
         policy: { $ref: "#/components/schemas/PolicyName" }
@@ -750,7 +764,7 @@ components:
           maxItems: 1000
           items:
             type: object
-            additionalProperties: false
+            additionalProperties: true
             required: [key, owner, mode, state, fencingToken, heldForMs, expiresInMs]
             properties:
               key: { $ref: "#/components/schemas/Key" }
@@ -767,7 +781,7 @@ components:
           maxItems: 1000
           items:
             type: object
-            additionalProperties: false
+            additionalProperties: true
             required: [key, held, leases, waiters]
             properties:
               key: { $ref: "#/components/schemas/Key" }
@@ -780,7 +794,7 @@ components:
         waiters: { type: integer, minimum: 0 }
     Fence:
       type: object
-      additionalProperties: false
+      additionalProperties: true
       required: [policy, key, fencingToken, highest]
       properties:
         policy: { $ref: "#/components/schemas/PolicyName" }
@@ -800,6 +814,7 @@ components:
 
     Problem:
       type: object
+      additionalProperties: true
       required: [type, code, title, status, detail]
       properties:
         type:
@@ -818,13 +833,15 @@ components:
         highest: { $ref: "#/components/schemas/FencingToken" }
         done:
           description: The run that succeeded, or only its name if it is not the newest.
-          oneOf:
-            - $ref: "#/components/schemas/Success"
-            - type: object
-              additionalProperties: false
-              required: [occurrence]
-              properties:
-                occurrence: { $ref: "#/components/schemas/Occurrence" }
+          type: object
+          additionalProperties: true
+          required: [occurrence]
+          properties:
+            occurrence: { $ref: "#/components/schemas/Occurrence" }
+            at: { type: string, format: date-time }
+            agoMs: { $ref: "#/components/schemas/Millis" }
+            owner: { $ref: "#/components/schemas/Owner" }
+            fencingToken: { $ref: "#/components/schemas/FencingToken" }
         limit: { type: integer, minimum: 0 }
         policies: { type: array, items: { $ref: "#/components/schemas/PolicyName" } }
     Code:

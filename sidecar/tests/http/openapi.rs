@@ -5,6 +5,7 @@ use std::{
     fs,
     path::{Path, PathBuf},
     process::Command,
+    sync::Mutex,
 };
 
 use pawl_sidecar::api::Code;
@@ -14,6 +15,11 @@ use crate::sidecar::TestSidecar;
 
 /// The pinned version of Schemathesis, which generates requests from an OpenAPI document.
 const SCHEMATHESIS_VERSION: &str = "4.32.5";
+/// The pinned version of openapi-generator.
+const GENERATOR_VERSION: &str = "7.26.0";
+/// What each program in `generated_clients` prints: the granted key, the status of a second
+/// acquire, the state of the lease, and the largest token from a response with an unknown field.
+const GENERATED_CLIENT_OUTPUT: &str = "account/42 423 held 9007199254740991\n";
 /// The time limit of a Schemathesis run, in seconds.
 const MAX_RUN_SECONDS: &str = "90";
 
@@ -117,11 +123,17 @@ fn schemathesis_finds_nothing() {
     let sidecar = TestSidecar::start_with(&[("p", policy)], |_| ());
     let root = workspace_root();
 
-    let output = Command::new(install_schemathesis())
+    // Clients must accept unknown fields, but this version must not send any.
+    let closed_spec = sidecar.temp_dir.path().join("openapi.yaml");
+    let text = fs::read_to_string(root.join("docs/openapi.yaml")).unwrap();
+    let text = text.replace("additionalProperties: true", "additionalProperties: false");
+    fs::write(&closed_spec, text).unwrap();
+
+    let output = Command::new(install_from_pypi("schemathesis", SCHEMATHESIS_VERSION))
         .arg("--config-file")
         .arg(root.join("sidecar/tests/http/schemathesis.toml"))
         .arg("run")
-        .arg(root.join("docs/openapi.yaml"))
+        .arg(closed_spec)
         .args(["--url", &format!("http://{}", sidecar.address)])
         .args([
             "--seed",
@@ -162,28 +174,98 @@ fn schemathesis_finds_nothing() {
     );
 }
 
-/// Installs Schemathesis into a virtual environment under `target/` if necessary, and returns the
-/// path of its executable.
-fn install_schemathesis() -> PathBuf {
-    let venv = workspace_root()
-        .join("target")
-        .join(format!("schemathesis-{SCHEMATHESIS_VERSION}"));
-    let program = venv.join("bin/st");
+#[test]
+fn generated_go_client_takes_a_lock() {
+    let sidecar = TestSidecar::start();
+    let project = sidecar.temp_dir.path();
+    let options = "packageName=pawl,withGoMod=false";
+    generate_client("go", options, &project.join("pawl"));
+    fs::write(
+        project.join("go.mod"),
+        "module example.com/generated\ngo 1.23\n",
+    )
+    .unwrap();
+    fs::write(
+        project.join("main.go"),
+        include_str!("generated_clients/main.go"),
+    )
+    .unwrap();
 
+    // `make needs-all` installs Go there if the machine has none.
+    let installed = workspace_root().join("target/programs/go/bin/go");
+    let go = if installed.exists() {
+        installed
+    } else {
+        "go".into()
+    };
+    let output = run(Command::new(go)
+        .args(["run", "."])
+        .env("PAWL_URL", format!("http://{}", sidecar.address))
+        .current_dir(project));
+
+    assert_eq!(output, GENERATED_CLIENT_OUTPUT);
+}
+
+#[test]
+fn generated_java_client_takes_a_lock() {
+    let sidecar = TestSidecar::start();
+    let project = sidecar.temp_dir.path();
+    generate_client("java", "library=native", project);
+    fs::write(
+        project.join("Main.java"),
+        include_str!("generated_clients/Main.java"),
+    )
+    .unwrap();
+
+    run(Command::new("mvn")
+        .args(["--batch-mode", "--quiet"])
+        .arg("org.apache.maven.plugins:maven-compiler-plugin:3.14.0:compile")
+        .arg("org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies")
+        .current_dir(project));
+    let output = run(Command::new("java")
+        .args(["-cp", "target/classes:target/dependency/*", "Main.java"])
+        .env("PAWL_URL", format!("http://{}", sidecar.address))
+        .current_dir(project));
+
+    assert_eq!(output, GENERATED_CLIENT_OUTPUT);
+}
+
+fn generate_client(language: &str, options: &str, directory: &Path) {
+    run(Command::new(install_from_pypi(
+        "openapi-generator-cli",
+        GENERATOR_VERSION,
+    ))
+    .args(["generate", "--generator-name", language])
+    .args(["--additional-properties", options])
+    .args(["--global-property", "apiTests=false,modelTests=false"])
+    .arg("--input-spec")
+    .arg(workspace_root().join("docs/openapi.yaml"))
+    .arg("--output")
+    .arg(directory));
+}
+
+/// Installs a package into a virtual environment under `target/` if necessary, and returns the path
+/// of the program that has its name.
+fn install_from_pypi(package: &str, version: &str) -> PathBuf {
+    static INSTALLATION: Mutex<()> = Mutex::new(());
+    let _one_at_a_time = INSTALLATION.lock();
+
+    let venv = workspace_root().join(format!("target/{package}-{version}"));
+    let program = venv.join("bin").join(package);
     if !program.exists() {
-        run_install_step(Command::new("python3").args(["-m", "venv"]).arg(&venv));
-        let package = format!("schemathesis=={SCHEMATHESIS_VERSION}");
-        run_install_step(Command::new(venv.join("bin/pip")).args(["install", "--quiet", &package]));
+        run(Command::new("python3").args(["-m", "venv"]).arg(&venv));
+        let requirement = format!("{package}=={version}");
+        run(Command::new(venv.join("bin/pip")).args(["install", "--quiet", &requirement]));
     }
 
     program
 }
 
-fn run_install_step(command: &mut Command) {
-    let output = command.output();
-    let is_success = output.as_ref().is_ok_and(|output| output.status.success());
-    assert!(
-        is_success,
-        "{command:?}: {output:?}; this needs `apt-get install python3-venv` and access to PyPI"
-    );
+/// Runs a command that must succeed, and returns its standard output.
+fn run(command: &mut Command) -> String {
+    let output = command
+        .output()
+        .unwrap_or_else(|error| panic!("{command:?}: {error}; run `make needs-all`"));
+    assert!(output.status.success(), "{command:?}: {output:?}");
+    String::from_utf8(output.stdout).unwrap()
 }
