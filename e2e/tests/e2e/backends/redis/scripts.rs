@@ -40,7 +40,7 @@ fn find_script(name: &str) -> (&'static LazyLock<Script>, &'static [&'static str
 /// - `@` for the server's clock in milliseconds, optionally with an offset as in `@+60000`,
 /// - `~N` for a time that may differ from N by [`TOLERANCE_MS`].
 ///
-/// An attempt is `IDLE,MODE,TTL,ID,CHANNEL,OWNER ORDER,DELAY[,AGE,ENTRY_TTL,SEQUENCE] [PROPOSED]`.
+/// An attempt is `STATE,MODE,TTL,ID,CHANNEL,OWNER ORDER,DELAY[,AGE,ENTRY_TTL,SEQUENCE] [PROPOSED]`.
 /// The scripts in `backends/src/redis/scripts` describe these fields and their replies.
 const CASES: &[(&str, &[&str])] = &[
     (
@@ -48,8 +48,8 @@ const CASES: &[(&str, &[&str])] = &[
         &[
             "acquire 0,x,60000,aa,c1,me fifo,0 = granted @ 0",
             "acquire 0,x,60000,aa,c1,me fifo,0 = granted @ 0",
-            "acquire 0,x,60000,bb,c2,you fifo,0 = busy 0 ~60000 x @ ~0 ~60000 0 me",
-            "inspect = 0 / x @ ~0 ~60000 0 me",
+            "acquire 0,x,60000,bb,c2,you fifo,0 = busy hold 0 ~60000 x @ ~0 ~60000 0 aa me",
+            "inspect = 0 / x @ ~0 ~60000 0 aa me",
             "release bb = 0",
             "release aa = 1",
             "release aa = 0",
@@ -61,9 +61,9 @@ const CASES: &[(&str, &[&str])] = &[
         &[
             "acquire 0,s,60000,aa,c1,me fifo,0 = granted @ 0",
             "acquire 0,s,30000,bb,c2,you fifo,0 = granted @ @",
-            "acquire 0,x,60000,cc,c2,you fifo,0 = busy 0 ~60000 s @ ~0 ~30000 0 you",
+            "acquire 0,x,60000,cc,c2,you fifo,0 = busy hold 0 ~60000 s @ ~0 ~60000 0 aa me",
             "release aa = 1",
-            "acquire 0,x,60000,cc,c2,you fifo,0 = busy 0 ~30000 s @ ~0 ~30000 0 you",
+            "acquire 0,x,60000,cc,c2,you fifo,0 = busy hold 0 ~30000 s @ ~0 ~30000 0 bb you",
             "release bb = 1",
             "acquire 0,x,60000,cc,c2,you fifo,0 = granted @ @",
         ],
@@ -72,14 +72,14 @@ const CASES: &[(&str, &[&str])] = &[
         "the queue",
         &[
             "acquire 0,x,60000,aa,c1,me fifo,0 = granted @ 0",
-            "acquire 0,x,60000,bb,c2,you fifo,0,0,60000,0 = busy 0 ~60000 x @ ~0 ~60000 0 me",
+            "acquire 0,x,60000,bb,c2,you fifo,0,0,60000,0 = busy hold 0 ~60000 x @ ~0 ~60000 0 aa me",
             // This waiter arrived earlier, so it is first in the queue.
-            "acquire 0,x,60000,cc,c2,them fifo,0,20000,60000,0 = busy 0 ~60000 x @ ~0 ~60000 0 me",
+            "acquire 0,x,60000,cc,c2,them fifo,0,20000,60000,0 = busy hold 0 ~60000 x @ ~0 ~60000 0 aa me",
             "renew x,60000,aa,c1,me = extended 0 x ~20000",
-            "release aa 0,x,60000,dd,c1,me fifo,0 = 1 busy 2 ~60000",
-            "acquire 0,x,60000,bb,c2,you fifo,0,0,60000,0 = busy 1 ~60000",
+            "release aa 0,x,60000,dd,c1,me fifo,0 = 1 busy queue 2 ~60000",
+            "acquire 0,x,60000,bb,c2,you fifo,0,0,60000,0 = busy queue 1 ~60000",
             "acquire 0,x,60000,cc,c2,them fifo,0,20000,60000,0 = granted @ @ x ~0",
-            "inspect = 1 / x @ ~0 ~60000 0 them",
+            "inspect = 1 / x @ ~0 ~60000 0 cc them",
         ],
     ),
     (
@@ -96,15 +96,19 @@ const CASES: &[(&str, &[&str])] = &[
             "renew x,60000,aa,c1,me = ended",
             "acquire 0,x,10000,aa,c1,me fifo,0 = granted @ 0",
             "renew x,60000,aa,c1,me = extended 0",
-            "inspect = 0 / x @ ~0 ~60000 0 me",
+            "inspect = 0 / x @ ~0 ~60000 0 aa me",
             "renew x,60000,aa,c1,next,owner = extended 0",
-            "inspect = 0 / x @ ~0 ~60000 0 next owner",
+            "inspect = 0 / x @ ~0 ~60000 0 aa next owner",
             "renew clock,x,60000,aa,c1,me = extended @",
             // A proposed token is clamped to within one minute of the server's clock.
             "renew 8000000000000,x,60000,aa,c1,me = extended @+60000",
+            // A vacant hold changes its state, and keeps its token.
+            "renew state2,x,60000,aa,c1,me = extended 0",
+            "inspect = 0 / x @+60000 ~0 ~60000 2 aa me",
+            "renew state0,x,60000,aa,c1,me = extended 0",
             // A renewal never shortens a hold.
             "renew x,10000,aa,c1,me = extended 0",
-            "inspect = 0 / x @+60000 ~0 ~60000 0 me",
+            "inspect = 0 / x @+60000 ~0 ~60000 0 aa me",
         ],
     ),
     (
@@ -113,7 +117,7 @@ const CASES: &[(&str, &[&str])] = &[
             "acquire 0,x,60000,aa,c1,me fifo,0 = granted @ 0",
             "abandon aa 60000 = settled",
             "inspect = 0",
-            "acquire 0,x,60000,aa,c1,me fifo,0 = busy",
+            "acquire 0,x,60000,aa,c1,me fifo,0 = busy abandoned",
             "acquire 0,x,60000,bb,c1,me fifo,0 = granted @ @",
         ],
     ),
@@ -121,8 +125,8 @@ const CASES: &[(&str, &[&str])] = &[
         "a hold that may be idle",
         &[
             "acquire 1,x,60000,aa,c1,me fifo,0 = granted @ 0",
-            "acquire 0,x,60000,bb,c2,you fifo,0 = busy 0 ~60000 x @ ~0 ~60000 1 me",
-            "inspect = 0 / x @ ~0 ~60000 1 me",
+            "acquire 0,x,60000,bb,c2,you fifo,0 = busy hold 0 ~60000 x @ ~0 ~60000 1 aa me",
+            "inspect = 0 / x @ ~0 ~60000 1 aa me",
         ],
     ),
     (
