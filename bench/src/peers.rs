@@ -31,12 +31,6 @@ impl PeerProcess {
         Self::start(build_go_peer(bench)?.args([client, address]))
     }
 
-    /// Starts the Go program with the single-file Pawl client from the recipes, on the sidecar's
-    /// Unix socket.
-    pub(crate) fn go_client_file(bench: &Bench, socket: &Path) -> Result<Self, Error> {
-        Self::start(build_go_peer(bench)?.arg("pawl").env("PAWL_SOCKET", socket))
-    }
-
     /// Starts the Go program with both Pawl's Go client and redsync, for the command `paced`.
     pub(crate) fn go_paced(
         bench: &Bench,

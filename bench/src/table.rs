@@ -22,8 +22,8 @@ type TableRow = (&'static str, &'static str, &'static str, TargetBound);
 const ROWS: [TableRow; 31] = [
     ("redis-cold", "Redis: fresh key, Unix socket", "x", AtMost(1.1)),
     ("redis-repeated", "Redis: same key, Unix socket", "x", AtMost(0.6)),
-    ("go-cold", "Redis: fresh key, Go client file", "x", Unbounded),
-    ("go-repeated", "Redis: same key, Go client file", "x", Unbounded),
+    ("go-cold", "Redis: fresh key, Go client", "x", Unbounded),
+    ("go-repeated", "Redis: same key, Go client", "x", Unbounded),
     ("go-paced", "Redis 0.4 ms away: fresh key, Go client, think time", "x", AtMost(0.8)),
     ("far-cold", "Redis 1 ms away: fresh key", "x", AtMost(0.7)),
     ("far-repeated", "Redis 1 ms away: same key", "x", AtMost(0.05)),

@@ -31,9 +31,6 @@ require (
 	github.com/cespare/xxhash/v2 v2.3.0 // indirect
 	go.uber.org/atomic v1.12.0 // indirect
 	golang.org/x/sys v0.48.0 // indirect
-	pawl.dev/recipes v0.0.0
 )
 
 replace github.com/pawl-dev/pawl/clients/go => ../../../clients/go
-
-replace pawl.dev/recipes => ../../../docs/recipes/go

@@ -18,19 +18,10 @@ import (
 	"github.com/redis/go-redis/v9"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/concurrency"
-
-	"pawl.dev/recipes/pawl"
 )
 
 // A cycle acquires the lock of the key, works and releases it. Each of several workers has a connection with its own number.
 type cycle func(connection int, key string, work func()) error
-
-func withPawl(_ int, key string, work func()) error {
-	return pawl.WithLock(context.Background(), key, pawl.Ask{}, func(context.Context, *pawl.Lease) error {
-		work()
-		return nil
-	})
-}
 
 func withRedsync(address string) cycle {
 	locks := redsync.New(goredis.NewPool(redis.NewClient(&redis.Options{Addr: address, PoolSize: 64})))
@@ -105,7 +96,7 @@ func main() {
 	var paced *pacer
 	switch os.Args[1] {
 	case "pawl":
-		cycle = withPawl
+		cycle = withGoClient(os.Args[2])
 	case "redsync":
 		cycle = withRedsync(os.Args[2])
 	case "concurrency":

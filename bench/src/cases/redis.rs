@@ -43,7 +43,7 @@ async fn measure_local(bench: &mut Bench, redis: SocketAddr, socket: &Path) -> R
     let mut client = ApiClient::open(&ServerAddress::Unix(socket.to_owned())).await?;
     compare_cold_and_repeated(bench, "redis", &mut client, "redsync", &mut redsync).await?;
 
-    let mut go_client = PeerProcess::go_client_file(bench, socket)?;
+    let mut go_client = PeerProcess::go(bench, "pawl", &format!("unix:{}", socket.display()))?;
     compare_cold_and_repeated(bench, "go", &mut go_client, "redsync", &mut redsync).await
 }
 

@@ -18,5 +18,4 @@ mod flags;
 mod nemesis;
 mod operator;
 mod race;
-mod recipes;
 mod sidecar;
