@@ -41,6 +41,8 @@ async fn released_holds_are_not_renewed() {
                     // On a busy machine, the lease may be lost before or after it is granted. The
                     // sidecar reports both cases, and neither fails the test.
                     Err(error) if error.to_string().contains("lost_while_acquiring") => continue,
+                    // With this ttl, a backend call times out after 50 ms.
+                    Err(error) if error.to_string().contains("backend_no_answer") => continue,
                     Err(error) => return Err(error),
                 };
 

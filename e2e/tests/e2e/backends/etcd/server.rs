@@ -185,10 +185,15 @@ async fn a_revision_cached_before_a_restore_is_not_trusted() {
         a.abandon(&hold).await;
         a.expect_granted(&attempt_with_ttl_secs(30)).await;
 
-        let acquired = wait_for("an acquire to succeed")
-            .until_ok(async || b.backend.acquire(&attempt_with_ttl_secs(30)).await)
-            .await;
-        assert_busy(acquired);
+        // If the first sweep of `b` came after the backup, its writes make the revisions differ. The
+        // backend then notices the restore, and pauses.
+        let try_lock = async || match b.backend.acquire(&attempt_with_ttl_secs(30)).await {
+            Err(error) if error.recovers_at().is_some() => Ok(None),
+            result => result.map(Some),
+        };
+        if let Some(acquired) = wait_for("an acquire to succeed").until_ok(try_lock).await {
+            assert_busy(acquired);
+        }
     }
 }
 
