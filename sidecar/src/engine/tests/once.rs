@@ -257,7 +257,7 @@ fn a_long_min_hold_and_the_shared_mode_are_refused() {
 fn min_hold_also_blocks_local_waiters() {
     with_harness(SPEC, async |harness| {
         let job = harness.acquire_now("a", min_hold_secs(15)).unwrap();
-        assert_eq!(job.ttl.as_duration(), Duration::from_secs(15));
+        assert_eq!(job.ttl.as_duration(), Duration::from_millis(16_500));
         let mut next = harness.begin_acquire("a", wait_secs(30)).unwrap();
 
         harness.advance_secs(7).await;
