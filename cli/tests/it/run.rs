@@ -188,3 +188,15 @@ fn max_hold_ends_a_run_with_124_and_frees_the_key() {
         fixture.pawl("run k true").assert_exit(0);
     }
 }
+
+#[test]
+fn the_command_gets_the_url_even_if_there_is_also_a_socket() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+    let url = format!("unix:{}", fixture.path("api").display());
+
+    let mut command = fixture.command(PAWL_BINARY);
+    command.env("PAWL_URL", &url).env("PAWL_SOCKET", "/absent");
+    command.args(["run", "k", "printenv", "PAWL_URL"]);
+
+    assert_eq!(TestProcess::start(&mut command).assert_exit(0).trim(), url);
+}
