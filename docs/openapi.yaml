@@ -102,6 +102,25 @@ paths:
         "4XX": { $ref: "#/components/responses/Refused" }
         "5XX": { $ref: "#/components/responses/Refused" }
 
+  /v1/locks:
+    get:
+      operationId: listAll
+      tags: [locks]
+      summary: The leases and waiters of all policies
+      description: A policy that requires the pod's token is listed only with that token.
+      responses:
+        "200":
+          description: One overview for each policy, sorted by name.
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/OverviewOfAll"
+        "400": { $ref: "#/components/responses/BadRequest" }
+        "401": { $ref: "#/components/responses/Unauthorized" }
+        "404": { $ref: "#/components/responses/NoPolicy" }
+        "4XX": { $ref: "#/components/responses/Refused" }
+        "5XX": { $ref: "#/components/responses/Refused" }
+
   /v1/locks/{policy}:
     parameters:
       - $ref: "#/components/parameters/policy"
@@ -292,6 +311,14 @@ paths:
           in: query
           description: Overrides the `keep` of the acquire, within the same limits. Only with `done=true`; 400 otherwise.
           schema: { $ref: "#/components/schemas/Duration" }
+        - name: gaveUp
+          in: query
+          description: >-
+            The owner has stopped its work because the deadline was near. The lease is released, but counts as lost, and
+            the response is 410 with the cause. Not with `confirm` or `done`; 400 otherwise.
+          schema:
+            type: boolean
+            default: false
       responses:
         "202":
           description: Released, but the backend has not confirmed yet that the lock was held until then. Ask again.
@@ -364,6 +391,39 @@ paths:
         "401": { $ref: "#/components/responses/Unauthorized" }
         "404": { $ref: "#/components/responses/NoLease" }
         "410": { $ref: "#/components/responses/Gone" }
+        "4XX": { $ref: "#/components/responses/Refused" }
+        "5XX": { $ref: "#/components/responses/Refused" }
+
+  /v1/breaks/{policy}/{key}:
+    parameters:
+      - $ref: "#/components/parameters/policy"
+      - $ref: "#/components/parameters/key"
+    post:
+      operationId: breakLease
+      tags: [leases]
+      summary: End the lease of a holder that hangs
+      description: |
+        Must be sent to the holder's sidecar. The key stays closed until the last expiry that the holder was sent, or
+        until it releases the lease, and then for `lease.lockDelay`.
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              $ref: "#/components/schemas/BreakRequest"
+      responses:
+        "202":
+          description: The lease has ended.
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/BrokenLease"
+        "400": { $ref: "#/components/responses/BadRequest" }
+        "401": { $ref: "#/components/responses/Unauthorized" }
+        "404": { $ref: "#/components/responses/NothingToBreak" }
+        "409": { $ref: "#/components/responses/OtherLease" }
+        "415": { $ref: "#/components/responses/MediaType" }
+        "422": { $ref: "#/components/responses/Unprocessable" }
         "4XX": { $ref: "#/components/responses/Refused" }
         "5XX": { $ref: "#/components/responses/Refused" }
 
@@ -619,6 +679,13 @@ components:
             A new limit of the lease's whole life, counted from the grant. At most the policy's `lease.maxHold`. The
             lease does not end before an expiry that was already reported.
           $ref: "#/components/schemas/OptionalDuration"
+    BreakRequest:
+      type: object
+      additionalProperties: false
+      required: [fencingToken, reason]
+      properties:
+        fencingToken: { $ref: "#/components/schemas/FencingToken" }
+        reason: { description: "Why, for the sidecar's log.", type: string, minLength: 1, maxLength: 500 }
     FenceRequest:
       type: object
       additionalProperties: false
@@ -716,7 +783,7 @@ components:
     KeyState:
       type: object
       additionalProperties: true
-      required: [policy, key, held, waiters, local, confirmed, holders]
+      required: [policy, key, held, waiters, waitingCallers, local, confirmed, holders]
       properties:
         policy: { $ref: "#/components/schemas/PolicyName" }
         key: { $ref: "#/components/schemas/Key" }
@@ -734,6 +801,14 @@ components:
         expiresInMs: { $ref: "#/components/schemas/Millis" }
         waiters:
           description: Callers that wait, if the key is held here; else sidecars that wait, as the backend counts them.
+          type: integer
+          minimum: 0
+        waitingCallers:
+          description: Callers that wait at this sidecar.
+          type: integer
+          minimum: 0
+        waitingSidecars:
+          description: Sidecars in the backend's queue, each with any number of callers. Absent if the backend fails.
           type: integer
           minimum: 0
         local:
@@ -755,17 +830,18 @@ components:
     Overview:
       type: object
       additionalProperties: true
-      required: [policy, backend, leases, leaseCount, holds, holdCount, waiters]
+      required: [policy, backend, leases, leaseCount, holds, holdCount, waiting, waiters]
       properties:
         policy: { $ref: "#/components/schemas/PolicyName" }
         backend: { type: string }
         leases:
+          description: Oldest first.
           type: array
           maxItems: 1000
           items:
             type: object
             additionalProperties: true
-            required: [key, owner, mode, state, fencingToken, heldForMs, expiresInMs]
+            required: [key, owner, mode, state, fencingToken, heldForMs, expiresInMs, signOfLife]
             properties:
               key: { $ref: "#/components/schemas/Key" }
               owner: { $ref: "#/components/schemas/Owner" }
@@ -774,9 +850,14 @@ components:
               fencingToken: { $ref: "#/components/schemas/FencingToken" }
               heldForMs: { $ref: "#/components/schemas/Millis" }
               expiresInMs: { $ref: "#/components/schemas/Millis" }
+              signOfLife:
+                description: An open stream, a running process that the lease is bound to, or only the last call.
+                type: string
+                enum: [stream, process, call]
+              lastCallAgoMs: { $ref: "#/components/schemas/Millis" }
         leaseCount: { type: integer, minimum: 0 }
         holds:
-          description: The keys that this sidecar holds or waits for.
+          description: The keys that this sidecar holds or waits for, those with the most waiters first.
           type: array
           maxItems: 1000
           items:
@@ -791,7 +872,40 @@ components:
               leases: { type: integer, minimum: 0 }
               waiters: { type: integer, minimum: 0 }
         holdCount: { type: integer, minimum: 0 }
+        waiting:
+          description: The callers that wait, oldest first.
+          type: array
+          maxItems: 1000
+          items:
+            type: object
+            additionalProperties: true
+            required: [key, owner, mode, waitedMs]
+            properties:
+              key: { $ref: "#/components/schemas/Key" }
+              owner: { $ref: "#/components/schemas/Owner" }
+              mode: { $ref: "#/components/schemas/Mode" }
+              waitedMs: { $ref: "#/components/schemas/Millis" }
         waiters: { type: integer, minimum: 0 }
+    OverviewOfAll:
+      type: object
+      additionalProperties: true
+      required: [policies, hiddenPolicies]
+      properties:
+        policies: { type: array, items: { $ref: "#/components/schemas/Overview" } }
+        hiddenPolicies:
+          description: How many policies are left out because the request lacks the pod's token.
+          type: integer
+          minimum: 0
+    BrokenLease:
+      type: object
+      additionalProperties: true
+      required: [policy, key, fencingToken, owner, freeInMs]
+      properties:
+        policy: { $ref: "#/components/schemas/PolicyName" }
+        key: { $ref: "#/components/schemas/Key" }
+        fencingToken: { $ref: "#/components/schemas/FencingToken" }
+        owner: { $ref: "#/components/schemas/Owner" }
+        freeInMs: { $ref: "#/components/schemas/Millis" }
     Fence:
       type: object
       additionalProperties: true
@@ -858,9 +972,11 @@ components:
         - unknown_policy
         - ambiguous_policy
         - unknown_lease
+        - no_lease
         - method_not_allowed
         - request_timeout
         - stale_token
+        - other_lease
         - already_done
         - lease_lost
         - lease_released
@@ -914,6 +1030,12 @@ components:
       content: { application/problem+json: { schema: { $ref: "#/components/schemas/Problem" } } }
     NoLease:
       description: "`unknown_lease`: rely on the lease until the last expiry that you received, then acquire again."
+      content: { application/problem+json: { schema: { $ref: "#/components/schemas/Problem" } } }
+    NothingToBreak:
+      description: "`no_lease`, `unknown_policy`, `ambiguous_policy`"
+      content: { application/problem+json: { schema: { $ref: "#/components/schemas/Problem" } } }
+    OtherLease:
+      description: "`other_lease`"
       content: { application/problem+json: { schema: { $ref: "#/components/schemas/Problem" } } }
     Stale:
       description: "`stale_token`, with `highest`"

@@ -183,6 +183,10 @@ pub struct Args {
         help_heading = "Operation"
     )]
     on_term: OnTerm,
+    /// Show keys in warnings as the first 16 digits of their SHA-256, for keys that are personal
+    /// data. The debug log still has the keys
+    #[arg(long, env = "PAWL_HASH_KEYS", help_heading = "Operation")]
+    hash_keys: bool,
     #[command(flatten)]
     log: LogArgs,
 
@@ -251,6 +255,8 @@ pub struct SidecarConfig {
     pub drain_timeout: Duration,
     /// What happens to the leases that remain after `drain_timeout`.
     pub on_term: OnTerm,
+    /// Whether warnings show the digests of keys instead of the keys.
+    pub hash_keys: bool,
     /// The format of log lines.
     pub log_format: LogFormat,
     /// The filter that selects which events are logged.
@@ -299,6 +305,7 @@ impl TryFrom<Args> for SidecarConfig {
             admin,
             drain_timeout,
             on_term,
+            hash_keys,
             log,
             max_keys,
             max_leases,
@@ -341,6 +348,7 @@ impl TryFrom<Args> for SidecarConfig {
             admin: parse_address(ADMIN, &admin)?,
             drain_timeout: parse_drain_timeout(&drain_timeout)?,
             on_term,
+            hash_keys,
             log_format,
             log_filter,
             limits: EngineLimits {

@@ -42,11 +42,14 @@ use pawl_lock::Owner;
 
 pub use driver::EngineTaskError;
 pub use error::{EngineError, FieldError, LimitKind};
-pub use key_info::{HolderInfo, KeyInfo, KeySummary, LeaseSummary, PolicyView};
+pub use key_info::{
+    HolderInfo, KeyInfo, KeySummary, LeaseSummary, PolicyView, SignOfLife, WaiterSummary,
+};
 pub use lease_id::LeaseId;
 pub use lease_info::{KeyGrant, LeaseEvent, LeaseEvents, LeaseInfo};
 pub use operations::{
     apply_policy::{ApplyResult, SWITCH_TIMEOUT},
+    break_lease::BrokenLease,
     handle::{AttachGuard, WaiterHandle},
     owner_liveness::ConnectionGuard,
     renew::RenewOptions,
@@ -175,6 +178,11 @@ impl Engine {
     /// the borrow must not call back into the engine.
     fn state(&self) -> RefMut<'_, EngineState> {
         self.inner.state.borrow_mut()
+    }
+
+    /// Replaces the keys in warnings by their digests, for keys that are personal data.
+    pub fn hash_keys_in_warnings(&self) {
+        self.state().leases.losses.hashes_keys = true;
     }
 
     /// Returns the board from which `/status` reads the latest report.

@@ -7,8 +7,8 @@
 //! `docs/metrics.md` explains each metric.
 
 use prometheus::{
-    Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts,
-    Registry,
+    Gauge, GaugeVec, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge,
+    IntGaugeVec, Opts, Registry,
 };
 
 mod policy;
@@ -38,6 +38,8 @@ pub struct Metrics {
     acquires: IntCounterVec,
     held: IntGaugeVec,
     waiters: IntGaugeVec,
+    oldest_lease_seconds: GaugeVec,
+    oldest_waiter_seconds: GaugeVec,
     renewals: IntCounterVec,
     lost: IntCounterVec,
     fence_rejections: IntCounterVec,
@@ -87,6 +89,18 @@ impl Metrics {
                 "Callers that wait for a lease in this sidecar",
                 policy_labels,
             )?,
+            oldest_lease_seconds: float_gauge_vec(
+                registry,
+                "pawl_oldest_lease_age_seconds",
+                "Time since the grant of the oldest lease in this sidecar; 0 if there is none",
+                policy_labels,
+            )?,
+            oldest_waiter_seconds: float_gauge_vec(
+                registry,
+                "pawl_oldest_waiter_age_seconds",
+                "Time since the request of the oldest waiter in this sidecar; 0 if there is none",
+                policy_labels,
+            )?,
             renewals: counter_vec(
                 registry,
                 "pawl_lease_renewals_total",
@@ -105,13 +119,7 @@ impl Metrics {
                 "Fencing tokens that were presented and were not the newest",
                 policy_labels,
             )?,
-            request_seconds: histogram_vec(
-                registry,
-                "pawl_backend_request_seconds",
-                "Time of one call to the backend, failed ones included",
-                REQUEST_BUCKETS,
-                &["policy", "backend", "operation"],
-            )?,
+            request_seconds: register_request_seconds(registry)?,
             errors: counter_vec(
                 registry,
                 "pawl_backend_errors_total",
@@ -149,6 +157,16 @@ impl Metrics {
         // This fails only if the generation was never set.
         let _ = self.generation.remove_label_values(&[policy]);
     }
+}
+
+fn register_request_seconds(registry: &Registry) -> prometheus::Result<HistogramVec> {
+    histogram_vec(
+        registry,
+        "pawl_backend_request_seconds",
+        "Time of one call to the backend, failed ones included",
+        REQUEST_BUCKETS,
+        &["policy", "backend", "operation"],
+    )
 }
 
 fn register_reloads(registry: &Registry) -> prometheus::Result<IntCounterVec> {
@@ -197,6 +215,17 @@ fn gauge_vec(
     labels: &[&str],
 ) -> prometheus::Result<IntGaugeVec> {
     let metric = IntGaugeVec::new(Opts::new(name, help), labels)?;
+    registry.register(Box::new(metric.clone()))?;
+    Ok(metric)
+}
+
+fn float_gauge_vec(
+    registry: &Registry,
+    name: &str,
+    help: &str,
+    labels: &[&str],
+) -> prometheus::Result<GaugeVec> {
+    let metric = GaugeVec::new(Opts::new(name, help), labels)?;
     registry.register(Box::new(metric.clone()))?;
     Ok(metric)
 }

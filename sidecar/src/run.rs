@@ -193,6 +193,10 @@ fn create_engine(
         readiness,
     });
 
+    if config.hash_keys {
+        engine.hash_keys_in_warnings();
+    }
+
     if let Some(policy) = inline_policy {
         // Unlike a file, this policy cannot be corrected while the sidecar runs.
         let mut results = engine.apply_policies(vec![policy.settings().clone()]);

@@ -90,11 +90,16 @@ pub enum LossReason {
     PolicyRemoved,
     /// The lease covers several keys, and one of them was lost.
     Sibling,
+    /// The owner stopped its work because it had received no renewal, although the sidecar was
+    /// renewing the lease.
+    GivenUp,
+    /// A person ended the lease in order to free its key.
+    Broken,
 }
 
 impl LossReason {
     /// All reasons, for initializing metric labels and generating documentation.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 11] = [
         Self::Expired,
         Self::NotRenewed,
         Self::MaxHold,
@@ -104,6 +109,8 @@ impl LossReason {
         Self::Draining,
         Self::PolicyRemoved,
         Self::Sibling,
+        Self::GivenUp,
+        Self::Broken,
     ];
 
     /// Returns the name used in the API and in metrics.
@@ -118,6 +125,8 @@ impl LossReason {
             Self::Draining => "draining",
             Self::PolicyRemoved => "policy_removed",
             Self::Sibling => "sibling",
+            Self::GivenUp => "given_up",
+            Self::Broken => "broken",
         }
     }
 }

@@ -40,7 +40,7 @@ impl ApiState {
         Ok(id)
     }
 
-    fn check_token(&self, authorization: Option<&[u8]>) -> Result<(), ApiError> {
+    pub(super) fn check_token(&self, authorization: Option<&[u8]>) -> Result<(), ApiError> {
         let token = self.token.as_ref().ok_or(ApiError::TokenNotConfigured)?;
         let header = authorization.map(|bytes| str::from_utf8(bytes).unwrap_or_default());
 

@@ -16,6 +16,8 @@ use crate::engine::{AcquireOptions, RenewOptions};
 
 /// How many characters of an unknown field's name an error message quotes.
 const MAX_QUOTED_NAME_CHARS: usize = 64;
+/// The maximum length of the reason for a break, in characters.
+const MAX_REASON_CHARS: usize = 500;
 
 /// The parsed body of a request. It has the fields of all verbs, but only those of the request's
 /// verb can be set.
@@ -30,8 +32,10 @@ pub struct RequestBody {
     pub stream_options: StreamOptions,
     /// `keys`: the keys of a multi-key acquire.
     pub keys: Option<Vec<Key>>,
-    /// `fencingToken`: the token that a fence request presents.
+    /// `fencingToken`: the token that a fence request presents, or that of the lease to break.
     pub fencing_token: Option<FencingToken>,
+    /// `reason`: why a lease is broken.
+    pub reason: Option<String>,
 }
 
 /// The fields that apply only to an acquire with an event stream.
@@ -192,6 +196,7 @@ impl RequestBody {
             }
             "keys" => self.keys = Some(parse_keys(value)?),
             "fencingToken" => self.fencing_token = Some(parse_token(value)?),
+            "reason" => self.reason = Some(parse_reason(value)?),
             _ => unreachable!("every field of every verb is handled above"),
         }
 
@@ -213,6 +218,7 @@ fn example(field: &str) -> &'static str {
         "maxHold" => r#""1m""#,
         "owner" => r#""orders-7""#,
         "occurrence" => r#""2027-01-31""#,
+        "reason" => r#""INC-1234: the pod hangs""#,
         "keep" => r#""24h""#,
         "mode" => r#""shared""#,
         "renew" => r#""auto""#,
@@ -293,6 +299,14 @@ fn parse_occurrence(value: &Value) -> Result<Occurrence, String> {
         "" => Err("is empty".to_owned()),
         name => Occurrence::try_new(name).map_err(invalid_value),
     }
+}
+
+fn parse_reason(value: &Value) -> Result<String, String> {
+    let text = parse_string(value)?;
+    if !(1..=MAX_REASON_CHARS).contains(&text.chars().count()) {
+        return Err(format!("must have 1 to {MAX_REASON_CHARS} characters"));
+    }
+    Ok(text.to_owned())
 }
 
 fn parse_keys(value: &Value) -> Result<Vec<Key>, String> {

@@ -65,12 +65,16 @@ codes! {
     AmbiguousPolicy = NOT_FOUND "ambiguous_policy" "- stands for the only policy, and there is not exactly one",
     /// The lease does not exist, or it ended too long ago to be remembered.
     UnknownLease = NOT_FOUND "unknown_lease" "The lease is unknown here: rely on it until the last expiry that you received, then acquire again",
+    /// A lease was to be broken, but none of this sidecar holds the key.
+    NoLease = NOT_FOUND "no_lease" "No lease of this sidecar holds the key",
     /// The path exists, but does not allow this method.
     MethodNotAllowed = METHOD_NOT_ALLOWED "method_not_allowed" "The path does not have this method",
     /// The request took too long to arrive.
     RequestTimeout = REQUEST_TIMEOUT "request_timeout" "The request took too long to arrive",
     /// A higher fencing token has already been presented for the key.
     StaleToken = CONFLICT "stale_token" "A newer fencing token was seen",
+    /// A lease was to be broken, but the key is held with another token.
+    OtherLease = CONFLICT "other_lease" "The key is held with another token",
     /// The key's mark lists the occurrence of the `once` run.
     AlreadyDone = CONFLICT "already_done" "This run is done",
     /// The lease ended without being released.

@@ -63,8 +63,14 @@ pub(super) fn release(
         confirm,
         is_done,
         keep,
+        has_given_up,
         ..
     } = query;
+
+    // Repeating this has the same response, so it needs no idempotency key.
+    if has_given_up {
+        return Err(api.engine.give_up(&id).into());
+    }
 
     // A plain release often has nothing to wait for, and can then respond immediately.
     if idempotency_key.is_none() && !is_done {

@@ -2,6 +2,7 @@
 
 use std::{rc::Rc, time::Duration};
 
+use http::StatusCode;
 use pawl_lock::{Key, backend::FenceResult};
 
 use super::{
@@ -18,15 +19,25 @@ use crate::engine::Policy;
 pub(super) fn inspect(api: &ApiState, policy: Rc<Policy>, key: Key) -> NextStep {
     let engine = api.engine.clone();
     NextStep::Cancellable(Box::pin(async move {
-        // The mark is read first, so that the holders are current when the response is written
-        // (invariant: Local deadlines). They are reported even if the mark cannot be read.
-        let last_success = engine.last_success(&policy, &key).await;
+        // The holders are read last, so that they are current when the response is written
+        // (invariant: Local deadlines). They are reported even if the other reads fail.
+        let (last_success, remote_waiters) = tokio::join!(
+            engine.last_success(&policy, &key),
+            engine.remote_waiters_of_local_key(&policy, &key)
+        );
         let info = engine.inspect(&policy, &key).await?;
+        let waiting_sidecars = if info.is_local {
+            remote_waiters
+        } else {
+            Some(info.waiters)
+        };
+
         let now = engine.clock().wall();
         Ok(Response::json(view::render_key(
             policy.name(),
             &key,
             &info,
+            waiting_sidecars,
             &last_success,
             now,
         )))
@@ -52,6 +63,42 @@ pub(super) fn overview(api: &ApiState, policy: &Policy) -> NextStep {
     NextStep::Respond(Response::json(view::render_overview(
         &api.engine.overview(policy),
     )))
+}
+
+/// `GET /v1/locks`: returns the overview of each policy that the caller is authorized for.
+pub(super) fn overview_of_all(api: &ApiState, authorization: Option<&[u8]>) -> NextStep {
+    let has_token = api.check_token(authorization).is_ok();
+    let (allowed, hidden): (Vec<_>, Vec<_>) = api
+        .engine
+        .policies()
+        .into_iter()
+        .partition(|policy| has_token || !policy.requires_token());
+
+    let views: Vec<_> = allowed
+        .iter()
+        .map(|policy| api.engine.overview(policy))
+        .collect();
+    let body = view::render_overview_of_all(&views, hidden.len());
+    NextStep::Respond(Response::json(body))
+}
+
+/// `POST /v1/breaks/{policy}/{key}`: ends the lease that has the given token.
+pub(super) fn break_lease(
+    api: &ApiState,
+    policy: &Policy,
+    key: &Key,
+    body: RequestBody,
+) -> Result<NextStep, ApiError> {
+    let token = body
+        .fencing_token
+        .ok_or_else(|| BodyError::missing("fencingToken"))?;
+    let reason = body.reason.ok_or_else(|| BodyError::missing("reason"))?;
+
+    let broken = api.engine.break_lease(policy, key, token, &reason)?;
+    Ok(NextStep::Respond(Response {
+        status: StatusCode::ACCEPTED,
+        ..Response::json(view::render_break(policy.name(), key, token, &broken))
+    }))
 }
 
 /// `POST /v1/fences/{policy}/{key}`: compares a fencing token with the highest one seen so far.

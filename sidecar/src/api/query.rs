@@ -14,6 +14,8 @@ pub struct RequestQuery {
     pub is_done: bool,
     /// `keep`: how long that run counts as done.
     pub keep: Option<Duration>,
+    /// `gaveUp`: whether the owner releases because the lease's deadline was near.
+    pub has_given_up: bool,
     /// `wait`: how long forgetting a mark may wait for the key.
     pub wait: Option<Duration>,
 }
@@ -37,6 +39,9 @@ pub enum QueryError {
     /// A release has `keep`, but does not mark its run as done.
     #[error("the query parameter keep needs done=true")]
     KeepWithoutDone,
+    /// A release reports a loss, but also asks for something that needs a valid lease.
+    #[error("the query parameter gaveUp cannot be combined with confirm or done")]
+    GaveUpWithResult,
 }
 
 impl RequestQuery {
@@ -71,6 +76,9 @@ impl RequestQuery {
         if query.keep.is_some() && !query.is_done {
             return Err(QueryError::KeepWithoutDone);
         }
+        if query.has_given_up && (query.confirm || query.is_done) {
+            return Err(QueryError::GaveUpWithResult);
+        }
         Ok(query)
     }
 
@@ -80,6 +88,7 @@ impl RequestQuery {
         match name {
             "confirm" => self.confirm = boolean()?,
             "done" => self.is_done = boolean()?,
+            "gaveUp" => self.has_given_up = boolean()?,
             "keep" => self.keep = Some(parse_duration(&value.into())?),
             "wait" => self.wait = Some(parse_duration(&value.into())?),
             _ => unreachable!("every parameter of every verb is handled above"),

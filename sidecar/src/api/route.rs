@@ -23,6 +23,10 @@ pub enum ApiVerb {
     Inspect,
     /// List the leases, holds and waiters of a policy.
     Overview,
+    /// List the leases, holds and waiters of all policies.
+    OverviewOfAll,
+    /// End the lease that holds a key with a given token.
+    Break,
     /// Compare a fencing token with the highest one seen so far.
     Fence,
     /// Get the state of a lease.
@@ -97,9 +101,11 @@ impl ApiVerb {
             Self::Once => &ACQUIRE_FIELDS[1..],
             Self::Renew => &["ttl", "maxHold"],
             Self::Fence => &["fencingToken"],
+            Self::Break => &["fencingToken", "reason"],
             Self::Forget
             | Self::Inspect
             | Self::Overview
+            | Self::OverviewOfAll
             | Self::GetLease
             | Self::Release
             | Self::WatchLease => &[],
@@ -109,7 +115,7 @@ impl ApiVerb {
     /// Returns the parameters that this verb accepts in the query string.
     pub const fn parameters(self) -> &'static [&'static str] {
         match self {
-            Self::Release => &["confirm", "done", "keep"],
+            Self::Release => &["confirm", "done", "keep", "gaveUp"],
             Self::Forget => &["wait"],
             _ => &[],
         }
@@ -120,16 +126,20 @@ impl<'a> Route<'a> {
     /// Matches a path against the API's patterns. Returns `None` if the path is unknown.
     pub fn parse(method: &str, path: &'a str) -> Option<Self> {
         use ApiVerb::{
-            Acquire, AcquireMultiple, Fence, Forget, GetLease, Inspect, Once, Overview, Release,
-            Renew, WatchLease,
+            Acquire, AcquireMultiple, Break, Fence, Forget, GetLease, Inspect, Once, Overview,
+            OverviewOfAll, Release, Renew, WatchLease,
         };
 
         let mut segments = path.strip_prefix("/v1/")?.splitn(3, '/');
         let kind = segments.next()?;
-        let policy_or_lease_id = segments.next()?;
+        let policy_or_lease_id = segments.next();
         let rest = segments.next();
 
         let (pattern, verbs): (_, &[_]) = match (kind, rest) {
+            ("locks", None) if policy_or_lease_id.is_none() => {
+                ("/v1/locks", &[("GET", OverviewOfAll)])
+            }
+            _ if policy_or_lease_id.is_none() => return None,
             ("locks", None) => (
                 "/v1/locks/{policy}",
                 &[("GET", Overview), ("POST", AcquireMultiple)],
@@ -142,6 +152,7 @@ impl<'a> Route<'a> {
                 "/v1/once/{policy}/{key}",
                 &[("POST", Once), ("DELETE", Forget)],
             ),
+            ("breaks", Some(_)) => ("/v1/breaks/{policy}/{key}", &[("POST", Break)]),
             ("fences", Some(_)) => ("/v1/fences/{policy}/{key}", &[("POST", Fence)]),
             ("leases", None) => (
                 "/v1/leases/{leaseId}",
@@ -156,7 +167,7 @@ impl<'a> Route<'a> {
         let verb = verbs.iter().find(|(known, _)| *known == method);
         Some(Self {
             pattern,
-            policy_or_lease_id,
+            policy_or_lease_id: policy_or_lease_id.unwrap_or_default(),
             tail,
             verb: verb.map(|(_, verb)| *verb),
             verbs,
@@ -192,6 +203,7 @@ mod tests {
     #[test]
     fn known_paths_are_split_into_their_parts_and_others_are_rejected() {
         for (method, path, verb, policy_or_lease_id, tail) in [
+            ("GET", "/v1/locks", ApiVerb::OverviewOfAll, "", ""),
             ("GET", "/v1/locks/p", ApiVerb::Overview, "p", ""),
             ("GET", "/v1/locks/", ApiVerb::Overview, "", ""),
             ("POST", "/v1/locks/p/a/b", ApiVerb::Acquire, "p", "a/b"),
@@ -216,7 +228,7 @@ mod tests {
             "/v1/leases/7/",
             "/v1/leases/7/renew/",
             "/v1/fences/p",
-            "/v1/locks",
+            "/v1/leases",
             "/v1",
             "/v2/locks/p",
             "//v1/locks/p",

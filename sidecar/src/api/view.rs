@@ -11,7 +11,9 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::error::loss_detail;
-use crate::engine::{EngineError, HolderInfo, KeyGrant, KeyInfo, LeaseInfo, PolicyView};
+use crate::engine::{
+    BrokenLease, EngineError, HolderInfo, KeyGrant, KeyInfo, LeaseInfo, PolicyView, SignOfLife,
+};
 
 /// Renders a granted lease as of `now`, for a request that was received at `received_at`.
 pub(super) fn render_grant(
@@ -67,6 +69,7 @@ pub(super) fn render_key(
     policy: &PolicyName,
     key: &Key,
     info: &KeyInfo,
+    waiting_sidecars: Option<u32>,
     last_success: &Result<Option<LastSuccess>, EngineError>,
     now: WallTime,
 ) -> Vec<u8> {
@@ -88,6 +91,8 @@ pub(super) fn render_key(
             put_holder(json, first);
         }
         json.put("waiters", info.waiters);
+        json.put("waitingCallers", info.local_waiters);
+        json.put_some("waitingSidecars", waiting_sidecars);
         json.put("local", info.is_local);
         json.put("confirmed", info.is_certain);
         json.put_list("holders", &info.holders, put_holder);
@@ -111,27 +116,70 @@ pub(super) fn success_json(run: &LastSuccess) -> Value {
 
 /// Renders this sidecar's leases, holds and waiters for one policy.
 pub(super) fn render_overview(view: &PolicyView) -> Vec<u8> {
+    write_object(|json| put_overview(json, view))
+}
+
+/// Renders the overviews of several policies, and the number of those that are left out.
+pub(super) fn render_overview_of_all(views: &[PolicyView], hidden_count: usize) -> Vec<u8> {
     write_object(|json| {
-        json.put("policy", view.name.as_str());
-        json.put("backend", view.backend);
-        json.put_list("leases", &view.leases, |json, lease| {
-            json.put("key", lease.key.as_str());
-            json.put("owner", lease.owner.as_str());
-            json.put("mode", lease.mode.as_str());
-            json.put("state", lease_state(lease.is_uncertain));
-            json.put("fencingToken", lease.token.get());
-            json.put("heldForMs", millis(lease.held_for));
-            json.put("expiresInMs", millis(lease.expires_in));
-        });
-        json.put("leaseCount", view.lease_count);
-        json.put_list("holds", &view.keys, |json, key| {
-            json.put("key", key.key.as_str());
-            json.put("held", key.is_held);
-            json.put("leases", key.leases);
-            json.put("waiters", key.waiters);
-        });
-        json.put("holdCount", view.key_count);
-        json.put("waiters", view.waiter_count);
+        json.put_list("policies", views, put_overview);
+        json.put("hiddenPolicies", hidden_count);
+    })
+}
+
+fn put_overview(json: &mut JsonWriter, view: &PolicyView) {
+    json.put("policy", view.name.as_str());
+    json.put("backend", view.backend);
+
+    json.put_list("leases", &view.leases, |json, lease| {
+        json.put("key", lease.key.as_str());
+        json.put("owner", lease.owner.as_str());
+        json.put("mode", lease.mode.as_str());
+        json.put("state", lease_state(lease.is_uncertain));
+        json.put("fencingToken", lease.token.get());
+        json.put("heldForMs", millis(lease.held_for));
+        json.put("expiresInMs", millis(lease.expires_in));
+        match lease.sign_of_life {
+            SignOfLife::Stream => json.put("signOfLife", "stream"),
+            SignOfLife::Process => json.put("signOfLife", "process"),
+            SignOfLife::Call { ago } => {
+                json.put("signOfLife", "call");
+                json.put("lastCallAgoMs", millis(ago));
+            }
+        }
+    });
+    json.put("leaseCount", view.lease_count);
+
+    json.put_list("holds", &view.keys, |json, key| {
+        json.put("key", key.key.as_str());
+        json.put("held", key.is_held);
+        json.put("leases", key.leases);
+        json.put("waiters", key.waiters);
+    });
+    json.put("holdCount", view.key_count);
+
+    json.put_list("waiting", &view.waiters, |json, waiter| {
+        json.put("key", waiter.key.as_str());
+        json.put("owner", waiter.owner.as_str());
+        json.put("mode", waiter.mode.as_str());
+        json.put("waitedMs", millis(waiter.waited));
+    });
+    json.put("waiters", view.waiter_count);
+}
+
+/// Renders the response to a break.
+pub(super) fn render_break(
+    policy: &PolicyName,
+    key: &Key,
+    token: FencingToken,
+    broken: &BrokenLease,
+) -> Vec<u8> {
+    write_object(|json| {
+        json.put("policy", policy.as_str());
+        json.put("key", key.as_str());
+        json.put("fencingToken", token.get());
+        json.put("owner", broken.owner.as_str());
+        json.put("freeInMs", millis(broken.free_in));
     })
 }
 

@@ -76,6 +76,7 @@ impl Engine {
         };
 
         supervisors.shutdown().await;
+        self.state().leases.losses.report_suppressed();
         result
     }
 

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use pawl_lock::{
-    BackendError, Key, LossReason, Occurrence, PolicyName,
+    BackendError, FencingToken, Key, LossReason, Occurrence, PolicyName,
     backend::{BusyReason, Holder},
     mark::LastSuccess,
 };
@@ -61,6 +61,20 @@ pub enum EngineError {
         key: Key,
         /// The key patterns that the policy allows.
         allowed: Vec<String>,
+    },
+    /// A lease was to be broken, but no lease of this sidecar holds the key.
+    #[error("no lease of this sidecar holds the key {key}; ask the sidecar of its holder")]
+    NoLease {
+        /// The requested key.
+        key: Key,
+    },
+    /// A lease was to be broken, but the key is held with another token.
+    #[error("the key {key} is held with another token than {}, so nothing was broken", token.get())]
+    OtherLease {
+        /// The requested key.
+        key: Key,
+        /// The requested token.
+        token: FencingToken,
     },
     /// The key was still busy when the caller's wait time ran out, or the caller skips a held key.
     #[error("the key {key} {}", describe_busy_key(*reason, holder.as_deref()))]

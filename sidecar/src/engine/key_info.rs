@@ -16,6 +16,8 @@ pub struct KeyInfo {
     /// The number of waiters. If this sidecar holds the key, these are its local callers. Otherwise
     /// they are the sidecars in the backend's queue.
     pub waiters: u32,
+    /// The number of callers that wait at this sidecar.
+    pub local_waiters: u32,
     /// Whether a lease of this sidecar holds the key. If not, the view comes from the backend and
     /// is suitable for display only.
     pub is_local: bool,
@@ -57,23 +59,25 @@ impl From<Holder> for HolderInfo {
     }
 }
 
-/// The leases, keys and waiters that this sidecar has under one policy. Each list is sorted by key
-/// and has at most [`super::MAX_LISTED`] entries.
+/// The leases, keys and waiters that this sidecar has under one policy. Each list has at most
+/// [`super::MAX_LISTED`] entries.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PolicyView {
     /// The name of the policy.
     pub name: PolicyName,
     /// The backend's name, such as `redis`.
     pub backend: &'static str,
-    /// The active leases. A multi-key lease has one entry for each key.
+    /// The active leases, oldest first. A multi-key lease has one entry for each key.
     pub leases: Vec<LeaseSummary>,
     /// The total number of lease entries, including those that are not listed.
     pub lease_count: u64,
-    /// The keys that this sidecar holds or waits for.
+    /// The keys that this sidecar holds or waits for, those with the most waiters first.
     pub keys: Vec<KeySummary>,
     /// The total number of keys, including those that are not listed.
     pub key_count: u64,
-    /// The number of waiting callers.
+    /// The waiting callers, oldest first.
+    pub waiters: Vec<WaiterSummary>,
+    /// The total number of waiting callers, including those that are not listed.
     pub waiter_count: u64,
 }
 
@@ -94,6 +98,36 @@ pub struct LeaseSummary {
     pub held_for: Duration,
     /// The time until the lease expires unless it is renewed.
     pub expires_in: Duration,
+    /// What suggests that the owner still exists.
+    pub sign_of_life: SignOfLife,
+}
+
+/// The best evidence that the owner of a lease exists. None of it shows that the owner makes
+/// progress.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SignOfLife {
+    /// The owner has an event stream open.
+    Stream,
+    /// The lease is bound to a process that is running.
+    Process,
+    /// There is only the last request that referred to the lease, or else the grant.
+    Call {
+        /// The time since then.
+        ago: Duration,
+    },
+}
+
+/// A caller that waits for a key, as listed in a [`PolicyView`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct WaiterSummary {
+    /// The key that the caller is waiting for now. It may want others after that.
+    pub key: Key,
+    /// The display name of the caller.
+    pub owner: Owner,
+    /// Whether the caller wants an exclusive or a shared lease.
+    pub mode: LockMode,
+    /// The time since the request.
+    pub waited: Duration,
 }
 
 /// A key that this sidecar holds or waits for.

@@ -2,6 +2,7 @@
 
 pub(super) mod acquire;
 pub(super) mod apply_policy;
+pub(super) mod break_lease;
 pub(super) mod find_policy;
 pub(super) mod get_lease;
 pub(super) mod grant;
@@ -10,6 +11,7 @@ pub(super) mod inspect;
 pub(super) mod mark;
 pub(super) mod multi_key;
 pub(super) mod once;
+pub(super) mod overview;
 pub(super) mod owner_liveness;
 pub(super) mod release;
 pub(super) mod renew;

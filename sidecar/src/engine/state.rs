@@ -27,6 +27,7 @@ pub(super) mod calls;
 pub(super) mod ended_leases;
 pub(super) mod health;
 pub(super) mod lease_table;
+pub(super) mod losses;
 pub(super) mod mailbox;
 pub(super) mod policy;
 pub(super) mod policy_backend;

@@ -13,6 +13,7 @@ mod marks;
 mod max_hold;
 mod multi_key;
 mod multi_sidecar;
+mod on_call;
 mod once;
 mod overload;
 mod policies;

@@ -1,10 +1,13 @@
 //! The metrics of one policy on one backend.
 
-use std::{cell::Cell, time::Duration};
+use std::{
+    cell::{Cell, OnceCell},
+    time::Duration,
+};
 
 use pawl_lock::{LossReason, backend::ErrorCategory};
 
-use super::{Histogram, IntCounter, IntGauge, Metrics};
+use super::{Gauge, Histogram, HistogramVec, IntCounter, IntGauge, Metrics};
 
 /// The kind of a backend call, which is the value of the `operation` label.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -77,9 +80,12 @@ pub struct PolicyMetrics {
     policy: String,
     backend: &'static str,
     acquires_granted: IntCounter,
-    acquire_seconds: Histogram,
-    hold_seconds: Histogram,
-    request_seconds: [Histogram; BackendOperation::ALL.len()],
+    // A histogram has about 20 series, so it is only created by its first observation.
+    acquire_seconds: OnceCell<Histogram>,
+    hold_seconds: OnceCell<Histogram>,
+    request_seconds: [OnceCell<Histogram>; BackendOperation::ALL.len()],
+    oldest_lease_seconds: Gauge,
+    oldest_waiter_seconds: Gauge,
     renewals_extended: IntCounter,
     fence_rejections: IntCounter,
     /// Once set, no series is looked up by its labels, because that would create it again.
@@ -115,13 +121,11 @@ impl PolicyMetrics {
             acquires_granted: metrics
                 .acquires
                 .with_label_values(&[policy, backend, "granted"]),
-            acquire_seconds: metrics.acquire_seconds.with_label_values(&labels),
-            hold_seconds: metrics.hold_seconds.with_label_values(&labels),
-            request_seconds: BackendOperation::ALL.map(|operation| {
-                metrics
-                    .request_seconds
-                    .with_label_values(&[policy, backend, operation.as_str()])
-            }),
+            acquire_seconds: OnceCell::new(),
+            hold_seconds: OnceCell::new(),
+            request_seconds: Default::default(),
+            oldest_lease_seconds: metrics.oldest_lease_seconds.with_label_values(&labels),
+            oldest_waiter_seconds: metrics.oldest_waiter_seconds.with_label_values(&labels),
             renewals_extended: metrics
                 .renewals
                 .with_label_values(&[policy, backend, "extended"]),
@@ -138,7 +142,13 @@ impl PolicyMetrics {
     /// Counts a grant, and records how long its caller waited.
     pub fn record_grant(&self, waited: Duration) {
         self.acquires_granted.inc();
-        self.acquire_seconds.observe(waited.as_secs_f64());
+        let labels = [&self.policy, self.backend];
+        self.observe(
+            &self.acquire_seconds,
+            &self.metrics.acquire_seconds,
+            &labels,
+            waited,
+        );
     }
 
     /// Counts an acquire that finished without a grant.
@@ -153,17 +163,31 @@ impl PolicyMetrics {
             .inc();
     }
 
-    /// Records how long a lease was held and, if it was lost, counts the loss.
-    pub fn record_lease_end(&self, held_for: Duration, lost: Option<LossReason>) {
-        self.hold_seconds.observe(held_for.as_secs_f64());
-        if let Some(reason) = lost
-            && !self.is_closed.get()
-        {
+    /// Records how long a lease was held.
+    pub fn record_lease_end(&self, held_for: Duration) {
+        let labels = [&self.policy, self.backend];
+        self.observe(
+            &self.hold_seconds,
+            &self.metrics.hold_seconds,
+            &labels,
+            held_for,
+        );
+    }
+
+    /// Counts a lost lease.
+    pub fn record_loss(&self, reason: LossReason) {
+        if !self.is_closed.get() {
             self.metrics
                 .lost
                 .with_label_values(&[&self.policy, self.backend, reason.as_str()])
                 .inc();
         }
+    }
+
+    /// Sets the ages of the oldest lease and of the oldest waiter.
+    pub fn set_oldest_ages(&self, lease: Duration, waiter: Duration) {
+        self.oldest_lease_seconds.set(lease.as_secs_f64());
+        self.oldest_waiter_seconds.set(waiter.as_secs_f64());
     }
 
     /// Records the duration of a backend call and, if it failed, counts the error.
@@ -173,7 +197,10 @@ impl PolicyMetrics {
         elapsed: Duration,
         error: Option<ErrorCategory>,
     ) {
-        self.request_seconds[operation as usize].observe(elapsed.as_secs_f64());
+        let histogram = &self.request_seconds[operation as usize];
+        let labels = [&self.policy, self.backend, operation.as_str()];
+        self.observe(histogram, &self.metrics.request_seconds, &labels, elapsed);
+
         if let Some(category) = error
             && !self.is_closed.get()
         {
@@ -204,6 +231,20 @@ impl PolicyMetrics {
         self.fence_rejections.inc();
     }
 
+    /// Records a time in `histogram`, which is first taken from `family` if necessary.
+    fn observe(
+        &self,
+        histogram: &OnceCell<Histogram>,
+        family: &HistogramVec,
+        labels: &[&str],
+        time: Duration,
+    ) {
+        if !self.is_closed.get() {
+            let histogram = histogram.get_or_init(|| family.with_label_values(labels));
+            histogram.observe(time.as_secs_f64());
+        }
+    }
+
     /// Removes the policy's series. Anything that is recorded afterwards is not exported.
     pub fn close(&self) {
         self.is_closed.set(true);
@@ -217,6 +258,12 @@ impl PolicyMetrics {
             let _ = vec.remove_label_values(&policy_labels);
         }
         for vec in [&metrics.held, &metrics.waiters] {
+            let _ = vec.remove_label_values(&policy_labels);
+        }
+        for vec in [
+            &metrics.oldest_lease_seconds,
+            &metrics.oldest_waiter_seconds,
+        ] {
             let _ = vec.remove_label_values(&policy_labels);
         }
         let _ = metrics.fence_rejections.remove_label_values(&policy_labels);

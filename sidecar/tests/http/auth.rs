@@ -139,3 +139,28 @@ fn without_a_token_file_every_call_is_refused() {
     );
     assert_eq!(response.json()["reason"], "TokenMissing");
 }
+
+#[test]
+fn a_guarded_policy_is_listed_and_broken_only_with_the_token() {
+    let (sidecar, token) = start_with_token();
+    let list = |headers: &str| {
+        let mut connection = sidecar.connect();
+        let list = connection
+            .call_with_headers("GET", "/v1/locks", headers, "")
+            .json();
+        (
+            list["policies"][0]["policy"].clone(),
+            list["hiddenPolicies"].clone(),
+        )
+    };
+
+    assert_eq!(list(""), ("open".into(), 1.into()));
+    let header = format!("Authorization: Bearer {}\r\n", token.trim());
+    assert_eq!(list(&header), ("guarded".into(), 0.into()));
+
+    let body = r#"{"fencingToken":1,"reason":"r"}"#;
+    assert_eq!(
+        sidecar.call("POST", "/v1/breaks/guarded/k", body).status,
+        401
+    );
+}

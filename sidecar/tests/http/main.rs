@@ -16,6 +16,7 @@ mod golden;
 mod idempotency;
 mod key;
 mod metrics;
+mod on_call;
 mod once;
 mod openapi;
 mod owner_death;

@@ -1,7 +1,7 @@
 """Filters out generated values that break a rule which the specification cannot express.
 
 Keys, owners, occurrences and whole bodies are limited in bytes, but JSON Schema counts characters.
-The query parameter `keep` depends on another one.
+The query parameters `keep` and `gaveUp` depend on others.
 """
 
 import json
@@ -20,7 +20,12 @@ def filter_path_parameters(_context, parameters):
 
 @schemathesis.hook
 def filter_query(_context, query):
-    return not isinstance(query, dict) or "keep" not in query or query.get("done") in (True, "true")
+    if not isinstance(query, dict):
+        return True
+    enabled = {name for name, value in query.items() if value in (True, "true")}
+    if "gaveUp" in enabled and enabled & {"confirm", "done"}:
+        return False
+    return "keep" not in query or "done" in enabled
 
 
 @schemathesis.hook

@@ -191,9 +191,15 @@ impl Slot {
         reason: LossReason,
         actions: &mut Vec<SlotAction>,
     ) {
-        if let Some(revoked) = self.leases.remove(lease) {
-            self.end_lease(now, &revoked, reason, actions);
+        let Some(mut revoked) = self.leases.remove(lease) else {
+            return;
+        };
+
+        // A lease is broken because its owner hangs, and such an owner reads no `lost` event.
+        if reason == LossReason::Broken {
+            revoked.extend_notice(Duration::MAX);
         }
+        self.end_lease(now, &revoked, reason, actions);
     }
 
     /// Marks the hold as unconfirmed if it belongs to the lost session. The hold remains at the

@@ -119,6 +119,28 @@ impl Slot {
         deadline.remaining(now) >= Deadline::validity(lease.ttl) / 2 && hold.covers_min_hold()
     }
 
+    /// Returns why the deadline of a lease is near, for an owner that gives the lease up because of
+    /// that. Returns `None` if the lease is being renewed normally.
+    pub fn impending_loss(&self, now: Instant, lease: LeaseRef) -> Option<LossReason> {
+        let (Some(lease), SlotPhase::Holding(hold)) = (self.leases.get(lease), &self.phase) else {
+            return None;
+        };
+
+        // Renewals start when two thirds of the ttl remain.
+        let soon = now.saturating_add(lease.ttl.as_duration() / 2);
+        let is_overdue = hold.is_uncertain || hold.deadline.has_passed(soon);
+        lease
+            .end_reason(soon.min(hold.deadline.instant()))
+            .or(is_overdue.then_some(LossReason::Expired))
+    }
+
+    /// Returns until when the key stays closed for the owners of lost leases, including the lock
+    /// delay. The result is in the past if it does not.
+    pub fn closed_until(&self) -> Instant {
+        self.reserved_until()
+            .max(self.lock_delay_until.unwrap_or_default())
+    }
+
     /// Returns the deadline of the slot's hold, or `None` if it has none.
     pub const fn hold_deadline(&self) -> Option<Deadline> {
         match &self.phase {

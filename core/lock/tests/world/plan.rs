@@ -43,6 +43,7 @@ pub(crate) enum PlanStep {
     },
     Revoke {
         pick: usize,
+        is_broken: bool,
     },
     /// Suspends the sidecar's process for `ms` milliseconds.
     Suspend {
@@ -183,15 +184,14 @@ impl World {
                     self.send_event(sidecar, SlotEvent::Renew { lease, id, ttl });
                 }
             }
-            PlanStep::Revoke { pick } => {
+            PlanStep::Revoke { pick, is_broken } => {
                 if let Some((sidecar, lease)) = pick_item(self.leases.keys(), pick) {
-                    self.send_event(
-                        sidecar,
-                        SlotEvent::Revoke {
-                            lease,
-                            reason: LossReason::Sibling,
-                        },
-                    );
+                    let reason = if is_broken {
+                        LossReason::Broken
+                    } else {
+                        LossReason::Sibling
+                    };
+                    self.send_event(sidecar, SlotEvent::Revoke { lease, reason });
                 }
             }
             PlanStep::Suspend { sidecar, ms } => {

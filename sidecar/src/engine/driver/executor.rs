@@ -159,6 +159,9 @@ impl EngineState {
     fn finish_call(&mut self, now: Instant, call: &InFlightCall, response: CallResponse) {
         let backend = &call.backend;
         let result = debug_log::summarize(&response);
+        if let Err(error) = result {
+            backend.last_error.replace(Some((now, error.to_string())));
+        }
         let error = result.err().map(BackendError::category);
 
         backend

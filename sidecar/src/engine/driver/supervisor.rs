@@ -4,7 +4,7 @@
 use std::{rc::Rc, sync::Arc, time::Duration};
 
 use pawl_kit::clock::Clock;
-use pawl_lock::{BackendError, backend::EventHandler};
+use pawl_lock::{BackendError, Instant, backend::EventHandler};
 use rand::RngExt;
 
 use crate::{
@@ -36,6 +36,9 @@ const IDLE_POLLS: u32 = 6;
 /// The interval between health checks of a disconnected backend.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_mins(10);
 
+/// How often the gauges of the oldest lease and the oldest waiter are updated.
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+
 /// Supervises a backend until it is closed.
 pub(crate) async fn supervise(engine: Engine, backend: Rc<PolicyBackend>) {
     let clock = engine.clock();
@@ -45,6 +48,7 @@ pub(crate) async fn supervise(engine: Engine, backend: Rc<PolicyBackend>) {
             tokio::select! {
                 () = run_background_work(clock, &backend) => {}
                 () = health_check_loop(&engine, &backend) => {}
+                () = report_loop(&engine, &backend) => {}
                 () = disconnect_when_idle(clock, &backend) => {}
             }
 
@@ -110,6 +114,31 @@ async fn run_background_work(clock: &Clock, backend: &PolicyBackend) {
             "the backend's background work exited unexpectedly; restarting it"
         );
         clock.sleep(MIN_BACKOFF).await;
+    }
+}
+
+/// Reports what no event does: the ages of the oldest lease and the oldest waiter, and the number of
+/// losses that the log has suppressed. A backend that is disconnected has none of these.
+async fn report_loop(engine: &Engine, backend: &Rc<PolicyBackend>) {
+    loop {
+        engine.clock().sleep(REPORT_INTERVAL).await;
+
+        let now = engine.clock().now();
+        let mut state = engine.state();
+        state.leases.losses.report_suppressed();
+
+        let leases = state.leases.values();
+        let oldest_lease = leases
+            .filter(|lease| Rc::ptr_eq(&lease.backend, backend))
+            .map(|lease| lease.granted_instant)
+            .min();
+        let waiters = state.waiters.queued_at(backend);
+        let oldest_waiter = waiters.map(|waiter| waiter.started_at).min();
+
+        let age = |since: Option<Instant>| now.saturating_since(since.unwrap_or(now));
+        backend
+            .metrics
+            .set_oldest_ages(age(oldest_lease), age(oldest_waiter));
     }
 }
 

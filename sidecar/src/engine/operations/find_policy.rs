@@ -7,6 +7,13 @@ use pawl_lock::PolicyName;
 use crate::engine::{Engine, EngineError, Policy};
 
 impl Engine {
+    /// Returns the policies that requests can name, sorted by name.
+    pub fn policies(&self) -> Vec<Rc<Policy>> {
+        let state = self.state();
+        let visible = state.policies.values().filter(|policy| policy.is_visible());
+        visible.cloned().collect()
+    }
+
     /// Finds a policy by name. The name `-` selects the only policy. A policy whose backend could
     /// not be opened is found too, but operations on it fail with [`EngineError::PolicyRefused`].
     ///

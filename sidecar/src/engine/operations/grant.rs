@@ -110,6 +110,7 @@ impl EngineState {
             ttl: waiter.ttl,
             granted_instant: now,
             granted_at: self.clock.wall(),
+            last_call_at: now,
             keys,
             connections: Vec::new(),
             is_acknowledged: false,

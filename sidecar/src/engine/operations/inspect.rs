@@ -1,4 +1,4 @@
-//! Inspects keys and policies, and checks fencing tokens.
+//! Inspects keys, and checks fencing tokens.
 
 use pawl_lock::{
     BackendError, BackendToken, FencingToken, Instant, Key, backend::FenceResult, slot::SlotView,
@@ -7,13 +7,9 @@ use pawl_lock::{
 
 use crate::{
     engine::{
-        Engine, EngineError, FieldError, HolderInfo, KeyInfo, KeySummary, LeaseSummary, MAX_LISTED,
-        Policy, PolicyView, SlotId, debug_log,
-        state::{
-            EngineState,
-            policy_backend::PolicyBackend,
-            slots::{LeaseHolder, SlotEntry},
-        },
+        Engine, EngineError, FieldError, HolderInfo, KeyInfo, LeaseId, LeaseSummary, MAX_LISTED,
+        Policy, debug_log,
+        state::{EngineState, policy_backend::PolicyBackend},
     },
     metrics::BackendOperation,
 };
@@ -41,6 +37,7 @@ impl Engine {
         // A hold without a lease either keeps the key closed, or is only retained.
         let view = self.state().slot_view(now, &backend, key);
         let local_reason = view.as_ref().and_then(|view| view.busy_reason);
+        let local_waiters = view.as_ref().map_or(0, |view| view.waiters);
         let is_retained = local_reason.is_none() && view.is_some_and(|view| view.is_held);
 
         let call = backend.opened.client.inspect(key);
@@ -67,57 +64,24 @@ impl Engine {
                 .map(HolderInfo::from)
                 .collect(),
             waiters: inspection.waiters,
+            local_waiters,
             is_local: false,
             is_certain,
         })
     }
 
-    /// Lists the leases, holds and waiters that this sidecar has under a policy.
-    pub fn overview(&self, policy: &Policy) -> PolicyView {
-        let now = self.clock().now();
-        let state = self.state();
+    /// Returns the number of sidecars in the backend's queue of a key that a lease of this sidecar
+    /// holds. Returns `None` if no lease does, or if the backend fails.
+    pub async fn remote_waiters_of_local_key(&self, policy: &Policy, key: &Key) -> Option<u32> {
+        let backend = policy.serving_backend().ok()?;
+        self.state()
+            .local_key_info(self.clock().now(), &backend, key)?;
 
-        let mut view = PolicyView {
-            name: policy.name().clone(),
-            backend: policy.backend_name(),
-            leases: Vec::new(),
-            lease_count: 0,
-            keys: Vec::new(),
-            key_count: 0,
-            waiter_count: 0,
-        };
-        let Some(backend) = policy.backend() else {
-            return view;
-        };
-
-        let mut slots = Vec::from_iter(backend.slots.borrow().clone());
-        slots.sort_unstable();
-        view.waiter_count = backend.waiter_count.get() as u64;
-
-        for (key, slot) in slots {
-            let Some(entry) = state.slots.get(slot) else {
-                continue;
-            };
-
-            view.key_count += 1;
-            view.lease_count += u64::from(entry.usage.leases());
-
-            let room = MAX_LISTED - view.leases.len();
-            if room > 0 {
-                view.leases
-                    .extend(state.lease_summaries(now, slot, entry).take(room));
-            }
-            if view.keys.len() < MAX_LISTED {
-                view.keys.push(KeySummary {
-                    key,
-                    is_held: entry.slot.view(now).is_held,
-                    leases: entry.usage.leases(),
-                    waiters: entry.usage.waiters(),
-                });
-            }
-        }
-
-        view
+        let call = backend.opened.client.inspect(key);
+        let inspection = self
+            .call_with_timeout(&backend, key, BackendOperation::Inspect, call, |_| "ok")
+            .await;
+        Some(inspection.ok()?.waiters)
     }
 
     /// Compares a fencing token with the highest token presented for the key so far, and stores the
@@ -213,8 +177,8 @@ impl EngineState {
         let slot = *backend.slots.borrow().get(key)?;
         let entry = self.slots.get(slot)?;
 
-        let leases = self.lease_summaries(now, slot, entry);
-        let to_holder = |lease: LeaseSummary| HolderInfo {
+        let leases = self.lease_summaries(now, slot);
+        let to_holder = |(_, lease): (LeaseId, LeaseSummary)| HolderInfo {
             owner: lease.owner,
             mode: lease.mode,
             token: Some(lease.token),
@@ -227,6 +191,7 @@ impl EngineState {
             reason: entry.slot.view(now).busy_reason,
             holders,
             waiters: entry.usage.waiters(),
+            local_waiters: entry.usage.waiters(),
             is_local: true,
             is_certain: true,
         })
@@ -236,38 +201,5 @@ impl EngineState {
     fn slot_view(&self, now: Instant, backend: &PolicyBackend, key: &Key) -> Option<SlotView> {
         let slot = *backend.slots.borrow().get(key)?;
         Some(self.slots.get(slot)?.slot.view(now))
-    }
-
-    /// Returns the leases of a slot that applications hold and that are valid at `now`.
-    fn lease_summaries<'a>(
-        &'a self,
-        now: Instant,
-        slot: SlotId,
-        entry: &'a SlotEntry,
-    ) -> impl Iterator<Item = LeaseSummary> + 'a {
-        let leases = entry.slot.view(now).leases.into_iter();
-        leases.filter_map(move |(lease, view)| {
-            use pawl_lock::lease::LeaseState;
-
-            let is_uncertain = match view.state {
-                LeaseState::Held => false,
-                LeaseState::Uncertain => true,
-                LeaseState::Lost(_) | LeaseState::Released => return None,
-            };
-            let Some(LeaseHolder::Application(id)) = self.slots.holder(slot, lease) else {
-                return None;
-            };
-            let owner = self.leases.get(&id).ok()?.owner.clone();
-
-            Some(LeaseSummary {
-                key: entry.key.clone(),
-                owner,
-                mode: view.mode,
-                token: view.token,
-                is_uncertain,
-                held_for: now.saturating_since(view.granted_at),
-                expires_in: view.deadline.remaining(now),
-            })
-        })
     }
 }

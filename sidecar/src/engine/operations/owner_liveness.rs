@@ -47,6 +47,7 @@ impl Engine {
     pub fn record_acknowledgement(&self, id: &LeaseId) {
         if let Ok(lease) = self.state().leases.get_mut(id) {
             lease.is_acknowledged = true;
+            lease.last_call_at = self.clock().now();
         }
     }
 

@@ -81,6 +81,27 @@ impl Engine {
         }))
     }
 
+    /// Releases a lease whose owner has stopped its work because the deadline was near. The keys are
+    /// freed as by [`Engine::release`], but the lease counts as lost.
+    ///
+    /// Returns [`EngineError::Lost`] with the cause, or else how the lease had ended before.
+    pub fn give_up(&self, id: &LeaseId) -> EngineError {
+        let now = self.clock().now();
+        let mut state = self.state();
+
+        let keys = state.leases.get(id).map(|lease| lease.keys.ids());
+        let reason = keys
+            .into_iter()
+            .flatten()
+            .find_map(|(slot, lease)| state.slots.get(slot)?.slot.impending_loss(now, lease))
+            .unwrap_or(LossReason::GivenUp);
+
+        let confirm = false;
+        let result = state.release_keys(now, id, confirm, LeaseEnd::Lost(reason));
+        state.release_lost_keys(now, id);
+        result.err().unwrap_or(EngineError::Lost { reason })
+    }
+
     /// Releases a lease without waiting for the backend, for use in `Drop` when the owner is gone.
     /// Does nothing if the lease has ended.
     pub fn release_now(&self, id: &LeaseId) {
@@ -110,18 +131,30 @@ impl EngineState {
             return Ok(confirmations);
         }
 
+        self.release_keys(now, id, confirm, LeaseEnd::Released)?;
+        Ok(confirmations)
+    }
+
+    /// Releases every key of an active lease, and records that the lease ended as `end` says.
+    fn release_keys(
+        &mut self,
+        now: Instant,
+        id: &LeaseId,
+        confirm: bool,
+        end: LeaseEnd,
+    ) -> Result<(), EngineError> {
         self.push_lease_event(id, |lease| SlotEvent::Release { lease, confirm })?;
         self.settle(now);
 
         // A slot expires its leases before it handles an event. If the lease had expired at `now`,
         // it has just been closed as lost, and this call returns that error.
-        let lease = self.leases.close(now, id, LeaseEnd::Released)?;
+        let lease = self.leases.close(now, id, end)?;
         for leased in lease.keys.as_slice() {
             self.slots.remove_holder(leased.slot, leased.lease);
         }
         self.settle(now);
 
-        Ok(confirmations)
+        Ok(())
     }
 
     /// Ends the reservations of a lost lease. Only its owner's release may do that: the sidecar

@@ -16,6 +16,7 @@ use tokio::sync::{oneshot, watch};
 
 use super::{
     ended_leases::{EndedLeases, LeaseEnd},
+    losses::{LeaseDescription, LossLog},
     policy_backend::PolicyBackend,
 };
 use crate::engine::{
@@ -42,6 +43,8 @@ pub(crate) struct ActiveLease {
     pub(crate) granted_instant: Instant,
     /// The time of the grant on the wall clock.
     pub(crate) granted_at: WallTime,
+    /// When the last request referred to the lease, or else when it was granted.
+    pub(crate) last_call_at: Instant,
     pub(crate) keys: LeasedKeys,
     /// The connections that the grant was written to, except those that were reset.
     pub(crate) connections: Vec<Weak<()>>,
@@ -136,6 +139,8 @@ struct UnconfirmedRelease {
     /// The keys that have no final confirmation yet.
     pending_keys: Vec<(SlotId, LeaseRef)>,
     sender: watch::Sender<Option<ReleaseConfirmation>>,
+    /// Describes the lease in the log, if the backend reports it as lost.
+    description: LeaseDescription,
 }
 
 /// All leases of the engine, with the renewals and releases that are waiting for a result from a
@@ -144,6 +149,7 @@ struct UnconfirmedRelease {
 pub(crate) struct LeaseTable {
     active: IdMap<LeaseId, ActiveLease>,
     pub(crate) ended: EndedLeases,
+    pub(crate) losses: LossLog,
     /// The pending renewals, each with the channel to its caller and a clone of
     /// [`ActiveLease::renewal_counter`].
     renewals: IdMap<RenewId, (oneshot::Sender<RenewResult>, Rc<()>)>,
@@ -197,19 +203,14 @@ impl LeaseTable {
         self.ended.add(now, *id, end);
         lease.publish_end(end);
 
-        let loss_reason = match end {
-            LeaseEnd::Lost(reason) => {
-                self.remove_unconfirmed(id);
-                Some(reason)
-            }
-            LeaseEnd::Released | LeaseEnd::Confirmed | LeaseEnd::Done => None,
-        };
+        if let LeaseEnd::Lost(reason) = end {
+            self.remove_unconfirmed(id);
+            self.losses
+                .record(now, &LeaseDescription::of(&lease), reason);
+        }
 
         let held_for = now.saturating_since(lease.granted_instant);
-        lease
-            .backend
-            .metrics
-            .record_lease_end(held_for, loss_reason);
+        lease.backend.metrics.record_lease_end(held_for);
 
         Ok(lease)
     }
@@ -290,6 +291,7 @@ impl LeaseTable {
             UnconfirmedRelease {
                 pending_keys,
                 sender,
+                description: LeaseDescription::of(lease),
             },
         );
         Ok(Some(receiver))
@@ -320,7 +322,10 @@ impl LeaseTable {
                 }
                 Some(LeaseEnd::Confirmed)
             }
-            ReleaseConfirmation::Lost(reason) => Some(LeaseEnd::Lost(*reason)),
+            ReleaseConfirmation::Lost(reason) => {
+                self.losses.record(now, &release.description, *reason);
+                Some(LeaseEnd::Lost(*reason))
+            }
         };
 
         release.sender.send_replace(Some(confirmation));

@@ -187,6 +187,16 @@ impl WaiterTable {
         }
     }
 
+    /// Returns the waiters that are queued for a key of this backend, in no particular order.
+    pub(crate) fn queued_at<'a>(
+        &'a self,
+        backend: &'a Rc<PolicyBackend>,
+    ) -> impl Iterator<Item = &'a Waiter> {
+        self.entries
+            .values()
+            .filter(|waiter| waiter.queue_guard.is_some() && Rc::ptr_eq(&waiter.backend, backend))
+    }
+
     /// Returns the waiters that have no result yet, newest first. If `only_backend` is set, the
     /// list is limited to the waiters of that backend.
     pub(crate) fn pending_ids(&self, only_backend: Option<&Rc<PolicyBackend>>) -> Vec<WaiterId> {

@@ -26,7 +26,7 @@ public class Main {
     }
 
     Lease lease = leases.lease(grant.getLeaseId());
-    leases.release(grant.getLeaseId(), null, null, null, null);
+    leases.release(grant.getLeaseId(), null, null, null, null, null);
 
     String newer =
         """

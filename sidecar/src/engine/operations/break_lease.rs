@@ -1,0 +1,72 @@
+//! Breaks a lease: ends it at the request of somebody other than its owner, to free its key.
+
+use std::time::Duration;
+
+use pawl_lock::{FencingToken, Key, LossReason, Owner, slot::SlotEvent};
+
+use crate::engine::{Engine, EngineError, Policy};
+
+/// A lease that has just been broken.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct BrokenLease {
+    /// The display name of the lease's owner.
+    pub owner: Owner,
+    /// How long the key stays closed for that owner. A release by the owner shortens this. A
+    /// `minHold` or another shared lease can keep the key closed for longer.
+    pub free_in: Duration,
+}
+
+impl Engine {
+    /// Ends the lease that holds `key` with `token`, together with its other keys. `note` says why,
+    /// and is logged.
+    ///
+    /// The owner is notified, but may hang. So the keys stay closed until the last expiry that was
+    /// reported to it, and then for the lock delay (invariant: Reported expiries are binding).
+    ///
+    /// # Errors
+    /// Returns [`EngineError::NoLease`] if no lease of this sidecar holds the key, and
+    /// [`EngineError::OtherLease`] if none of them has this token.
+    pub fn break_lease(
+        &self,
+        policy: &Policy,
+        key: &Key,
+        token: FencingToken,
+        note: &str,
+    ) -> Result<BrokenLease, EngineError> {
+        let now = self.clock().now();
+        let mut state = self.state();
+        let no_lease = || EngineError::NoLease { key: key.clone() };
+
+        let backend = policy.backend().ok_or_else(no_lease)?;
+        let slot = backend.slots.borrow().get(key).copied();
+        let slot = slot.ok_or_else(no_lease)?;
+
+        let leases: Vec<_> = state.lease_summaries(now, slot).collect();
+        if leases.is_empty() {
+            return Err(no_lease());
+        }
+        let Some((id, lease)) = leases.into_iter().find(|(_, lease)| lease.token == token) else {
+            let key = key.clone();
+            return Err(EngineError::OtherLease { key, token });
+        };
+
+        tracing::warn!(
+            policy = %policy.name(),
+            key = state.leases.losses.format_key(key),
+            owner = lease.owner.as_str(),
+            token = token.get(),
+            reason = note,
+            "breaking a lease on request"
+        );
+        let reason = LossReason::Broken;
+        state.push_lease_event(&id, |lease| SlotEvent::Revoke { lease, reason })?;
+        state.settle(now);
+
+        let entry = state.slots.get(slot);
+        let closed_until = entry.map_or(now, |entry| entry.slot.closed_until());
+        Ok(BrokenLease {
+            owner: lease.owner,
+            free_in: closed_until.saturating_since(now),
+        })
+    }
+}

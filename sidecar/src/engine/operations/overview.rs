@@ -1,0 +1,133 @@
+//! Lists the leases and waiters of a policy, oldest first.
+
+use std::cmp::Reverse;
+
+use pawl_lock::{Instant, lease::LeaseState};
+
+use crate::engine::{
+    Engine, KeySummary, LeaseId, LeaseSummary, MAX_LISTED, Policy, PolicyView, SignOfLife, SlotId,
+    WaiterSummary,
+    state::{EngineState, lease_table::ActiveLease, slots::LeaseHolder},
+};
+
+impl Engine {
+    /// Lists the leases, holds and waiters that this sidecar has under a policy.
+    pub fn overview(&self, policy: &Policy) -> PolicyView {
+        let now = self.clock().now();
+        let state = self.state();
+
+        let mut view = PolicyView {
+            name: policy.name().clone(),
+            backend: policy.backend_name(),
+            leases: Vec::new(),
+            lease_count: 0,
+            keys: Vec::new(),
+            key_count: 0,
+            waiters: Vec::new(),
+            waiter_count: 0,
+        };
+        let Some(backend) = policy.backend() else {
+            return view;
+        };
+
+        for &slot in backend.slots.borrow().values() {
+            let Some(entry) = state.slots.get(slot) else {
+                continue;
+            };
+
+            view.key_count += 1;
+            view.lease_count += u64::from(entry.usage.leases());
+            let leases = state.lease_summaries(now, slot);
+            view.leases.extend(leases.map(|(_, lease)| lease));
+            view.keys.push(KeySummary {
+                key: entry.key.clone(),
+                is_held: entry.slot.view(now).is_held,
+                leases: entry.usage.leases(),
+                waiters: entry.usage.waiters(),
+            });
+        }
+
+        view.waiter_count = backend.waiter_count.get() as u64;
+        let waiters = state.waiters.queued_at(&backend).filter_map(|waiter| {
+            Some(WaiterSummary {
+                key: state.slots.get(waiter.slot)?.key.clone(),
+                owner: waiter.owner.clone(),
+                mode: waiter.mode,
+                waited: now.saturating_since(waiter.started_at),
+            })
+        });
+        view.waiters.extend(waiters);
+
+        keep_first(&mut view.leases, |lease| {
+            (Reverse(lease.held_for), lease.key.clone(), lease.token)
+        });
+        keep_first(&mut view.keys, |key| {
+            (Reverse(key.waiters), key.key.clone())
+        });
+        keep_first(&mut view.waiters, |waiter| {
+            (Reverse(waiter.waited), waiter.key.clone())
+        });
+        view
+    }
+}
+
+/// Keeps the [`MAX_LISTED`] items with the smallest sort keys, in that order. It sorts only those,
+/// because renewals wait in the meantime.
+fn keep_first<T, K: Ord>(items: &mut Vec<T>, sort_key: impl Fn(&T) -> K) {
+    if items.len() > MAX_LISTED {
+        items.select_nth_unstable_by_key(MAX_LISTED, &sort_key);
+        items.truncate(MAX_LISTED);
+    }
+    items.sort_unstable_by_key(sort_key);
+}
+
+impl EngineState {
+    /// Returns the leases of a slot that applications hold and that are valid at `now`.
+    pub(crate) fn lease_summaries(
+        &self,
+        now: Instant,
+        slot: SlotId,
+    ) -> impl Iterator<Item = (LeaseId, LeaseSummary)> {
+        let entry = self.slots.get(slot);
+        let leases = entry.map(|entry| entry.slot.view(now).leases);
+
+        leases
+            .into_iter()
+            .flatten()
+            .filter_map(move |(lease, view)| {
+                let is_uncertain = match view.state {
+                    LeaseState::Held => false,
+                    LeaseState::Uncertain => true,
+                    LeaseState::Lost(_) | LeaseState::Released => return None,
+                };
+                let Some(LeaseHolder::Application(id)) = self.slots.holder(slot, lease) else {
+                    return None;
+                };
+                let active = self.leases.get(&id).ok()?;
+
+                let summary = LeaseSummary {
+                    key: entry?.key.clone(),
+                    owner: active.owner.clone(),
+                    mode: view.mode,
+                    token: view.token,
+                    is_uncertain,
+                    held_for: now.saturating_since(view.granted_at),
+                    expires_in: view.deadline.remaining(now),
+                    sign_of_life: sign_of_life(now, active),
+                };
+                Some((id, summary))
+            })
+    }
+}
+
+fn sign_of_life(now: Instant, lease: &ActiveLease) -> SignOfLife {
+    if lease.attached_streams > 0 {
+        SignOfLife::Stream
+    } else if lease.is_bound {
+        SignOfLife::Process
+    } else {
+        SignOfLife::Call {
+            ago: now.saturating_since(lease.last_call_at),
+        }
+    }
+}

@@ -1,0 +1,153 @@
+//! Tests of what a person on call needs: the record of losses, the overview, and breaking a lease.
+
+use std::time::Duration;
+
+use pawl_lock::{
+    FencingToken, LossReason,
+    backend::{CallOutcome, ErrorCategory},
+};
+
+use super::harness::{Harness, ScriptedResponse, key, poll_once, wait_secs, with_harness};
+use crate::{
+    engine::{AcquireOptions, BrokenLease, EngineError, LeaseInfo, MAX_LISTED, SignOfLife},
+    metrics::BackendOperation,
+};
+
+const SPEC: &str = "{backend: {memory: {}}, lease: {ttl: 10s}, keys: {maxHeld: 2000}}";
+
+fn token(lease: &LeaseInfo) -> FencingToken {
+    lease.grants[0].token
+}
+
+fn break_lease(
+    harness: &Harness,
+    name: &str,
+    token: FencingToken,
+) -> Result<BrokenLease, EngineError> {
+    let engine = &harness.engine;
+    engine.break_lease(&harness.policy(), &key(name), token, "it hangs")
+}
+
+/// Returns the value of the only series of a metric whose line contains `label`.
+fn metric(harness: &Harness, name: &str, label: &str) -> f64 {
+    let lines = harness.metric_lines(name);
+    let line = lines.iter().find(|line| line.contains(label)).unwrap();
+    line.rsplit(' ').next().unwrap().parse().unwrap()
+}
+
+#[track_caller]
+fn assert_counted_once(harness: &Harness, error: &EngineError, expected: LossReason) {
+    assert!(
+        matches!(error, EngineError::Lost { reason } if *reason == expected),
+        "{error:?}"
+    );
+    let count = metric(harness, "pawl_leases_lost_total", expected.as_str());
+    assert_eq!(count.to_string(), "1");
+}
+
+#[test]
+fn a_lease_that_is_given_up_counts_as_lost_with_its_cause_and_frees_its_key() {
+    with_harness(SPEC, async |harness| {
+        let healthy = harness.grant("healthy").lease_id;
+        let error = harness.engine.give_up(&healthy);
+        assert_counted_once(&harness, &error, LossReason::GivenUp);
+        let repeated = harness.engine.give_up(&healthy);
+        assert_counted_once(&harness, &repeated, LossReason::GivenUp);
+        harness.grant("healthy");
+
+        let options = AcquireOptions {
+            max_hold: Some(Duration::from_secs(20)),
+            ..AcquireOptions::default()
+        };
+        let limited = harness.acquire_now("limited", options).unwrap().lease_id;
+        harness.advance_secs(19).await;
+        let error = harness.engine.give_up(&limited);
+        assert_counted_once(&harness, &error, LossReason::MaxHold);
+
+        let failing = harness.grant("failing").lease_id;
+        let failure = ScriptedResponse::Fail(ErrorCategory::Timeout, CallOutcome::Unknown);
+        harness.script.set(BackendOperation::Renew, failure);
+        harness.advance_secs(4).await;
+        let error = harness.engine.give_up(&failing);
+        assert_counted_once(&harness, &error, LossReason::Expired);
+    });
+}
+
+#[test]
+fn a_broken_lease_keeps_its_key_closed_until_its_reported_expiry_even_on_a_stream() {
+    let spec = "{backend: {memory: {}}, lease: {ttl: 10s, lockDelay: 3s}}";
+    with_harness(spec, async |harness| {
+        let lease = harness.grant("a");
+        let _stream = harness.engine.attach_stream(&lease.lease_id).unwrap();
+        let mut next = harness.begin_acquire("a", wait_secs(30)).unwrap();
+
+        let broken = break_lease(&harness, "a", token(&lease)).unwrap();
+
+        let expires_in = lease.deadline.remaining(harness.engine.clock().now());
+        assert_eq!(broken.free_in, expires_in + Duration::from_secs(3));
+        let error = harness.engine.get_lease(&lease.lease_id).unwrap_err();
+        assert_counted_once(&harness, &error, LossReason::Broken);
+
+        harness.advance_secs(12).await;
+        assert!(poll_once(&mut next).is_none());
+        harness.advance_secs(1).await;
+        assert!(token(&poll_once(&mut next).unwrap().unwrap()) > token(&lease));
+    });
+}
+
+#[test]
+fn the_owner_of_a_broken_lease_frees_the_key_by_releasing_it() {
+    with_harness(SPEC, async |harness| {
+        let lease = harness.grant("a");
+        let mut next = harness.begin_acquire("a", wait_secs(30)).unwrap();
+        break_lease(&harness, "a", token(&lease)).unwrap();
+
+        harness.release(&lease.lease_id).await.unwrap_err();
+
+        harness.advance(Duration::from_millis(100)).await;
+        poll_once(&mut next).unwrap().unwrap();
+    });
+}
+
+#[test]
+fn a_break_never_hits_the_next_holder() {
+    with_harness(SPEC, async |harness| {
+        let first = harness.grant("a");
+        harness.release(&first.lease_id).await.unwrap();
+        let result = break_lease(&harness, "a", token(&first));
+        assert!(matches!(result, Err(EngineError::NoLease { .. })));
+
+        let second = harness.grant("a");
+        let result = break_lease(&harness, "a", token(&first));
+        assert!(matches!(result, Err(EngineError::OtherLease { .. })));
+        harness.engine.get_lease(&second.lease_id).unwrap();
+    });
+}
+
+#[test]
+fn the_overview_and_the_gauges_show_the_oldest_lease_and_waiter() {
+    with_harness(SPEC, async |harness| {
+        // This key sorts after all others, so a limit by name would cut it off.
+        harness.grant("z");
+        harness.advance_secs(5).await;
+        let _waiter = harness.begin_acquire("z", wait_secs(30)).unwrap();
+        for number in 0..MAX_LISTED {
+            harness.grant(&format!("k{number}"));
+        }
+        harness.advance_secs(6).await;
+
+        let view = harness.engine.overview(&harness.policy());
+        assert_eq!(view.leases.len(), MAX_LISTED);
+        let keys = [&view.leases[0].key, &view.keys[0].key, &view.waiters[0].key];
+        assert_eq!(keys, [&key("z"); 3]);
+        let ago = Duration::from_secs(11);
+        assert_eq!(view.leases[0].sign_of_life, SignOfLife::Call { ago });
+        assert_eq!(view.waiters[0].waited, Duration::from_secs(6));
+
+        // The gauges are up to five seconds old.
+        let lease_age = metric(&harness, "pawl_oldest_lease_age_seconds", "memory");
+        let waiter_age = metric(&harness, "pawl_oldest_waiter_age_seconds", "memory");
+        assert!((6.0..=11.0).contains(&lease_age), "{lease_age}");
+        assert!((lease_age - waiter_age - 5.0).abs() < 0.001, "{waiter_age}");
+    });
+}

@@ -1,0 +1,105 @@
+//! The log of losses, the list of all policies, and breaking a lease.
+
+use serde_json::{Value, json};
+
+use crate::{
+    raw::RawConnection,
+    sidecar::{DEFAULT_POLICY, TestSidecar},
+};
+
+fn give_up(sidecar: &TestSidecar, grant: &Value) {
+    let id = grant["leaseId"].as_str().unwrap();
+    let response = sidecar.call("DELETE", &format!("/v1/leases/{id}?gaveUp=true"), "");
+    assert_eq!(response.json()["reason"], "given_up");
+}
+
+#[test]
+fn a_loss_is_logged_with_its_key_and_without_its_lease_id() {
+    let sidecar = TestSidecar::start();
+    let body = r#"{"owner":"ann","ttl":"1s","renew":"manual"}"#;
+    let grant = sidecar.acquire("p/account/42", body);
+
+    let line = sidecar.wait_for_log("lost a lease");
+
+    let token = grant["fencingToken"].to_string();
+    for part in [
+        "WARN",
+        "account/42",
+        "ann",
+        &token,
+        "held_for",
+        "not_renewed",
+    ] {
+        assert!(line.contains(part), "{part} is not in {line}");
+    }
+    assert!(!line.contains(grant["leaseId"].as_str().unwrap()));
+}
+
+#[test]
+fn a_flag_replaces_the_key_by_its_digest() {
+    let sidecar = TestSidecar::start_with(&[("p", DEFAULT_POLICY)], |command| {
+        command.arg("--hash-keys");
+    });
+    give_up(&sidecar, &sidecar.acquire("p/abc", ""));
+
+    let line = sidecar.wait_for_log("lost a lease");
+
+    // This is the first example of FIPS 180-2.
+    assert!(line.contains("sha256:ba7816bf8f01cfea"), "{line}");
+}
+
+#[test]
+fn losses_beyond_the_rate_limit_are_counted() {
+    let sidecar = TestSidecar::start();
+    for number in 0..103 {
+        sidecar.acquire(&format!("p/k{number}"), "");
+    }
+
+    sidecar.signal("TERM");
+
+    let line = sidecar.wait_for_log("lost more leases");
+    assert!(
+        line.contains("suppressed=3") || line.contains(r#""suppressed":3"#),
+        "{line}"
+    );
+}
+
+#[test]
+fn a_break_needs_the_token_of_the_lease_and_a_reason() {
+    let sidecar = TestSidecar::start();
+    let grant = sidecar.acquire("p/k", r#"{"owner":"ann"}"#);
+    let token = &grant["fencingToken"];
+    let send = |key: &str, body: Value| {
+        sidecar.call("POST", &format!("/v1/breaks/p/{key}"), &body.to_string())
+    };
+
+    for (key, body, status) in [
+        ("k", json!({"reason": "r"}), 422),
+        ("k", json!({"fencingToken": token}), 422),
+        ("k", json!({"fencingToken": token, "reason": ""}), 422),
+        ("k", json!({"fencingToken": 1, "reason": "r"}), 409),
+        ("free", json!({"fencingToken": token, "reason": "r"}), 404),
+    ] {
+        assert_eq!(send(key, body.clone()).status, status, "{body}");
+    }
+
+    let response = send("k", json!({"fencingToken": token, "reason": "INC-7"}));
+    assert_eq!(response.status, 202);
+    assert_eq!(response.json()["owner"], "ann");
+    assert!(response.json()["freeInMs"].as_u64() > Some(0));
+    sidecar.wait_for_log("INC-7");
+
+    let refusal = sidecar.call("POST", "/v1/locks/p/k", "").json();
+    assert_eq!(refusal["reason"], "reserved");
+}
+
+#[test]
+fn a_policy_that_was_never_used_has_few_metrics() {
+    let sidecar = TestSidecar::start();
+
+    let mut admin = RawConnection::connect(sidecar.admin);
+    let metrics = admin.call("GET", "/metrics", "").body;
+
+    let count = metrics.matches(r#"policy="p""#).count();
+    assert!((1..=50).contains(&count), "{metrics}");
+}
