@@ -6,12 +6,13 @@ use clap::{Parser, Subcommand};
 use clap_complete::Shell;
 use pawl_lock::Key;
 
-use crate::{forget::ForgetOptions, run::RunOptions, show::ShowOptions};
+use crate::{break_lease::BreakOptions, forget::ForgetOptions, run::RunOptions, show::ShowOptions};
 
 const EXIT_CODES: &str = "\
 Exit codes:
   the command's own, or 128+n if signal n ended it
   0    with --once-per or --once-for: the run was done before
+  1    with break: no lease was broken
   64   wrong usage, or the sidecar refuses the request
   69   no sidecar or no backend, or with -n: the key is refused although nobody is using it
   75   the key is busy
@@ -48,11 +49,13 @@ pub(crate) enum CliCommand {
         #[command(flatten)]
         options: ShowOptions,
     },
-    /// Show the leases and waiters of this sidecar
+    /// Show the leases and waiters of this sidecar, oldest first; without --policy, of all policies
     List {
         #[command(flatten)]
         options: ShowOptions,
     },
+    /// End the lease of a holder that hangs, so that its key becomes free
+    Break(BreakOptions),
     /// Remove the mark of a key, so that the occurrences that have succeeded can run again
     Forget(ForgetOptions),
     /// Check that no newer fencing token was presented for a key; exit with 76 if one was

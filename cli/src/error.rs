@@ -5,6 +5,8 @@ use std::{io, time::Duration};
 
 use crate::duration;
 
+/// `EXIT_FAILURE` in `stdlib.h`.
+const EXIT_FAILURE: u8 = 1;
 /// `EX_USAGE` in `sysexits.h`.
 pub(crate) const EXIT_USAGE: u8 = 64;
 /// `EX_UNAVAILABLE` in `sysexits.h`.
@@ -43,6 +45,12 @@ pub(crate) enum CliError {
     AlreadyDone(String),
     #[error("lost the lock: {0}")]
     Lost(String),
+    /// A loss as `pawl run` reports it, with the key.
+    #[error("lost the lock on {key}: {cause}")]
+    LostKey { key: String, cause: String },
+    /// `pawl break` has found no lease to break, or the user has declined.
+    #[error("{0}")]
+    NotBroken(String),
     #[error("the command succeeded, but was not marked as done, and may run again: {0}")]
     NotMarked(String),
     #[error("ended the command to stay within --max-hold {}", duration::format(*.0))]
@@ -63,7 +71,8 @@ impl CliError {
             Self::Usage(_) => EXIT_USAGE,
             Self::Unavailable(_) | Self::Recovering { .. } => EXIT_UNAVAILABLE,
             Self::Held(_) | Self::Blocked(_) => EXIT_BUSY,
-            Self::Lost(_) | Self::NotMarked(_) => EXIT_LOST,
+            Self::Lost(_) | Self::LostKey { .. } | Self::NotMarked(_) => EXIT_LOST,
+            Self::NotBroken(_) => EXIT_FAILURE,
             Self::MaxHold(_) => EXIT_TIMED_OUT,
             Self::Exec { source, .. } if source.kind() == io::ErrorKind::NotFound => EXIT_NOT_FOUND,
             Self::Exec { .. } | Self::System(_) => EXIT_CANNOT_EXECUTE,

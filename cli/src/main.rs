@@ -27,6 +27,7 @@ use crate::{
 };
 
 mod args;
+mod break_lease;
 mod clock;
 mod duration;
 mod error;
@@ -65,6 +66,7 @@ fn execute(subcommand: CliCommand) -> Result<u8, CliError> {
         CliCommand::Run(options) => return run::run(options),
         CliCommand::Who { key, options } => show::who(&options, &key)?,
         CliCommand::List { options } => show::list(&options)?,
+        CliCommand::Break(options) => break_lease::break_lease(&options)?,
         CliCommand::Forget(options) => forget::forget(&options)?,
         CliCommand::Fence {
             key,

@@ -108,11 +108,18 @@ fn acquire_and_run(
     loop {
         let result = waiter
             .acquire(&mut signals)
-            .and_then(|grant| supervise::supervise(options, sidecar, grant, &mut signals));
+            .and_then(|grant| supervise::supervise(options, sidecar, grant, &mut signals))
+            .map_err(|error| match error {
+                CliError::Lost(cause) => CliError::LostKey {
+                    key: options.key.as_str().into(),
+                    cause,
+                },
+                other => other,
+            });
 
         match result {
             Ok(exit) => return Ok(exit),
-            Err(lost @ CliError::Lost(_))
+            Err(lost @ CliError::LostKey { .. })
                 if options.standby && !options.is_interrupted_by(signals.seen) =>
             {
                 print_stderr(format_args!("{lost}; waiting for the next term"));

@@ -1,6 +1,6 @@
 //! The subcommands `who`, `list` and `fence`, which each send one request and print the result.
 
-use std::{fmt::Display, time::Duration};
+use std::{fmt::Display, iter, time::Duration};
 
 use pawl_lock::Key;
 use serde_json::{Value, json};
@@ -35,9 +35,9 @@ pub(crate) fn who(options: &ShowOptions, key: &Key) -> Result<(), CliError> {
     let state = sidecar.with_retries(|| sidecar.get(&path, RESPONSE_TIMEOUT))?;
 
     let mut lines = vec![format!(
-        "{}; waiters: {}",
+        "{}; {}",
         describe_key(&state),
-        state["waiters"]
+        describe_waiters(&state)
     )];
     if let Some(success) = state.get("lastSuccess") {
         lines.push(format!("last success: {}", describe_success(success)));
@@ -48,35 +48,78 @@ pub(crate) fn who(options: &ShowOptions, key: &Key) -> Result<(), CliError> {
     options.print(&state, lines.join("\n"))
 }
 
-/// Prints a table of the sidecar's leases.
+/// Describes who waits for a key. A sidecar knows its own callers, but the backend's queue has one
+/// entry for each sidecar, however many callers wait there.
+fn describe_waiters(state: &Value) -> String {
+    let callers = &state["waitingCallers"];
+    let sidecars = state["waitingSidecars"]
+        .as_u64()
+        .map_or_else(|| "unknown".to_owned(), |count| count.to_string());
+    format!("callers waiting here: {callers}; sidecars in the backend's queue: {sidecars}")
+}
+
+/// Prints the sidecar's leases and waiters, for the selected policy or else for all of them.
 pub(crate) fn list(options: &ShowOptions) -> Result<(), CliError> {
     let sidecar = SidecarClient::new(&options.sidecar)?;
-    let path = sidecar.policy_path("locks");
-    let overview = sidecar.with_retries(|| sidecar.get(&path, RESPONSE_TIMEOUT))?;
+    let get = |path: &str| sidecar.with_retries(|| sidecar.get(path, RESPONSE_TIMEOUT));
+    let response = if sidecar.has_named_policy() {
+        json!({ "policies": [get(&sidecar.policy_path("locks"))?], "hiddenPolicies": 0 })
+    } else {
+        get("/v1/locks")?
+    };
 
-    let mut rows = vec![["KEY", "OWNER", "MODE", "STATE", "TOKEN", "AGE"].map(String::from)];
-    rows.extend(array_items(&overview["leases"]).map(|lease| {
+    let mut sections: Vec<String> = array_items(&response["policies"])
+        .map(format_overview)
+        .collect();
+    if let Some(count @ 1..) = response["hiddenPolicies"].as_u64() {
+        sections.push(format!(
+            "policies that are not shown without the right --token-file (PAWL_TOKEN_FILE): {count}"
+        ));
+    } else if sections.is_empty() {
+        sections.push("the sidecar has no policy".into());
+    }
+
+    options.print(&response, sections.join("\n\n"))
+}
+
+/// Formats the counts of one policy, and a table each for its leases and its waiters.
+fn format_overview(overview: &Value) -> String {
+    let [policy, leases, waiters] =
+        ["policy", "leaseCount", "waiters"].map(|field| plain_text(&overview[field]));
+    let mut parts = vec![format!(
+        "policy {policy}; leases: {leases}; waiters: {waiters}"
+    )];
+
+    let header = [
+        "KEY",
+        "OWNER",
+        "MODE",
+        "STATE",
+        "TOKEN",
+        "AGE",
+        "SIGN OF LIFE",
+    ];
+    let leases = array_items(&overview["leases"]).map(|lease| {
         let [key, owner, mode, state, token] = ["key", "owner", "mode", "state", "fencingToken"]
             .map(|field| plain_text(&lease[field]));
-        [
-            key,
-            owner,
-            mode,
-            state,
-            token,
-            format_age(&lease["heldForMs"]).unwrap_or_default(),
-        ]
-    }));
+        let age = format_age(&lease["heldForMs"]).unwrap_or_default();
+        let sign_of_life = format_age(&lease["lastCallAgoMs"]).map_or_else(
+            || plain_text(&lease["signOfLife"]),
+            |age| format!("call {age} ago"),
+        );
+        [key, owner, mode, state, token, age, sign_of_life]
+    });
+    parts.extend(format_table(header, leases));
 
-    let leases = &overview["leaseCount"];
-    let waiters = &overview["waiters"];
-    options.print(
-        &overview,
-        format!(
-            "{}\nleases: {leases}; waiters: {waiters}",
-            format_table(&rows)
-        ),
-    )
+    let header = ["AWAITED KEY", "OWNER", "MODE", "WAITED"];
+    let waiters = array_items(&overview["waiting"]).map(|waiter| {
+        let [key, owner, mode] = ["key", "owner", "mode"].map(|field| plain_text(&waiter[field]));
+        let waited = format_age(&waiter["waitedMs"]).unwrap_or_default();
+        [key, owner, mode, waited]
+    });
+    parts.extend(format_table(header, waiters));
+
+    parts.join("\n")
 }
 
 /// Presents a fencing token for a key. Fails if a newer one was presented before.
@@ -159,7 +202,7 @@ pub(crate) fn describe_success(success: &Value) -> String {
 }
 
 /// Formats a number of milliseconds as a duration in whole seconds.
-fn format_age(millis: &Value) -> Option<String> {
+pub(crate) fn format_age(millis: &Value) -> Option<String> {
     let seconds = millis.as_u64()? / 1_000;
     Some(duration::format(Duration::from_secs(seconds)))
 }
@@ -173,8 +216,16 @@ pub(crate) fn plain_text(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), Into::into)
 }
 
-/// Formats rows as left-aligned columns.
-fn format_table<const N: usize>(rows: &[[String; N]]) -> String {
+/// Formats rows as left-aligned columns. Returns `None` if there are no rows.
+fn format_table<const N: usize>(
+    header: [&str; N],
+    rows: impl Iterator<Item = [String; N]>,
+) -> Option<String> {
+    let rows: Vec<_> = iter::once(header.map(String::from)).chain(rows).collect();
+    if rows.len() == 1 {
+        return None;
+    }
+
     let widths: [usize; N] = std::array::from_fn(|column| {
         let widths = rows.iter().map(|row| row[column].chars().count());
         widths.max().unwrap_or_default()
@@ -186,5 +237,5 @@ fn format_table<const N: usize>(rows: &[[String; N]]) -> String {
         cells.join("  ").trim_end().to_owned()
     };
 
-    rows.iter().map(format_row).collect::<Vec<_>>().join("\n")
+    Some(rows.iter().map(format_row).collect::<Vec<_>>().join("\n"))
 }

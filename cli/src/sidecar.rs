@@ -31,10 +31,11 @@ const NO_BODY: &str = "";
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The request fields that an option sets, each with that option.
-const FIELD_OPTIONS: [(&str, &str); 5] = [
+const FIELD_OPTIONS: [(&str, &str); 6] = [
     ("keep", "--keep"),
     ("maxHold", "--max-hold"),
     ("minHold", "--min-hold"),
+    ("reason", "--reason"),
     ("ttl", "--ttl"),
     ("wait", "--wait"),
 ];
@@ -152,12 +153,17 @@ impl<'a> SidecarClient<'a> {
         })
     }
 
+    /// Returns whether the user has selected a policy by its name.
+    pub(crate) fn has_named_policy(&self) -> bool {
+        self.options.policy != "-"
+    }
+
     /// Returns the path of the selected policy in an API collection, such as `locks`.
     pub(crate) fn policy_path(&self, collection: &str) -> String {
         format!("/v1/{collection}/{}", self.options.policy)
     }
 
-    /// Returns the path of a key in the collection `locks`, `once` or `fences`.
+    /// Returns the path of a key in the collection `locks`, `once`, `fences` or `breaks`.
     pub(crate) fn key_path(&self, collection: &str, key: &Key) -> String {
         let key = encode_key(key.as_str());
         format!("{}/{key}", self.policy_path(collection))
@@ -275,6 +281,9 @@ impl<'a> SidecarClient<'a> {
 
         match status {
             401 => CliError::Usage(format!("{detail}; check --token-file (PAWL_TOKEN_FILE)")),
+            404 | 409 if problem["code"] == "no_lease" || problem["code"] == "other_lease" => {
+                CliError::NotBroken(detail.into())
+            }
             404 if problem["code"] != "unknown_lease" => {
                 CliError::Usage(format!("{detail}; check --policy (PAWL_POLICY)"))
             }

@@ -161,6 +161,16 @@ impl HeldLease {
         }
     }
 
+    /// Releases a lease whose command was ended because the deadline was near, so that the sidecar
+    /// records a loss. Returns the cause, which only the sidecar knows.
+    pub(super) fn give_up(&self, sidecar: &SidecarClient<'_>) -> String {
+        let path = format!("{}?gaveUp=true", self.path());
+        match sidecar.delete(&path, REQUEST_TIMEOUT) {
+            Err(CliError::Lost(cause)) => cause,
+            _ => "the sidecar did not respond before the lease's deadline".into(),
+        }
+    }
+
     /// Releases the lease, and marks the run as done. Retries until the outcome is known or the
     /// deadline has passed.
     pub(super) fn release_and_mark_done(

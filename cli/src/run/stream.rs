@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// The reasons for a loss after which the sidecar keeps the key closed for the `notice` period.
-const REASONS_WITH_NOTICE: [&str; 3] = ["draining", "policy_removed", "max_hold"];
+const REASONS_WITH_NOTICE: [&str; 4] = ["draining", "policy_removed", "max_hold", "broken"];
 
 pub(super) enum StreamEvent {
     Queued {

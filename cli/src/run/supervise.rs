@@ -31,7 +31,6 @@ use crate::{
 };
 
 // Reasons for losing the lock, as they are shown to the user.
-const NOT_RENEWED_REASON: &str = "it was not renewed in time, because the sidecar or its backend does not respond, or the policy's lease.maxHold is reached";
 const PAUSED_REASON: &str = "pawl was stopped or blocked until the deadline";
 const GUARD_DIED_REASON: &str = "the process of pawl that enforces the deadline has died";
 
@@ -84,11 +83,13 @@ pub(super) fn supervise(
 ) -> Result<CommandExit, CliError> {
     // The stream stays open until all processes have exited (invariant: The work stops before the
     // lock moves).
-    let exit = run_command(options, sidecar, &mut grant, signals).inspect_err(|_| {
-        // After a loss, the sidecar keeps the key closed until it learns that the work has stopped.
-        // If that fails, the key is free at the deadline.
+    let status = run_command(options, sidecar, &mut grant, signals).inspect_err(|_| {
         let _ = grant.lease.release(sidecar);
     })?;
+    let (None, Some(exit)) = (&status.loss, status.exit) else {
+        return Err(release_after_loss(options, sidecar, status));
+    };
+    grant.lease = status.lease;
 
     // Many programs exit with 0 even if a signal made them stop early.
     signals.take();
@@ -104,14 +105,39 @@ pub(super) fn supervise(
     Ok(exit)
 }
 
-/// Runs the command, and updates the grant's deadline. When this returns, even with an error, none
-/// of the command's processes remains, except for those that `--close` leaves running.
+/// Releases a lease that was lost, and returns the error that explains the loss.
+///
+/// The sidecar keeps the key closed until it learns that the work has stopped. If the release fails,
+/// the key is free at the deadline.
+fn release_after_loss(
+    options: &RunOptions,
+    sidecar: &SidecarClient<'_>,
+    status: GuardStatus,
+) -> CliError {
+    let GuardStatus { lease, loss, .. } = status;
+    if let Some(LockLoss::Reported(cause)) = loss {
+        let _ = lease.release(sidecar);
+        return CliError::Lost(cause);
+    }
+
+    let cause = lease.give_up(sidecar);
+    match (loss, options.max_hold) {
+        (Some(LockLoss::NotRenewed), Some(limit)) if lease.has_reached(limit) => {
+            CliError::MaxHold(limit)
+        }
+        (Some(LockLoss::NotRenewed), _) => CliError::Lost(cause),
+        _ => CliError::Lost(PAUSED_REASON.into()),
+    }
+}
+
+/// Runs the command, and returns the guard's last status. When this returns, even with an error,
+/// none of the command's processes remains, except for those that `--close` leaves running.
 fn run_command(
     options: &RunOptions,
     sidecar: &SidecarClient<'_>,
     grant: &mut Grant<'_>,
     signals: &mut SignalQueue,
-) -> Result<CommandExit, CliError> {
+) -> Result<GuardStatus, CliError> {
     // The grant may be old, if this process was paused.
     if clock::now() >= grant.lease.refresh_at() {
         grant.lease.refresh(sidecar, lease::REQUEST_TIMEOUT);
@@ -122,18 +148,7 @@ fn run_command(
         _ => {}
     }
 
-    let status = CommandSupervisor::start(options, sidecar, grant, signals)?.run()?;
-    grant.lease = status.lease;
-
-    match (status.loss, status.exit, options.max_hold) {
-        (None, Some(exit), _) => Ok(exit),
-        (Some(LockLoss::NotRenewed), _, Some(limit)) if grant.lease.has_reached(limit) => {
-            Err(CliError::MaxHold(limit))
-        }
-        (Some(LockLoss::NotRenewed), ..) => Err(CliError::Lost(NOT_RENEWED_REASON.into())),
-        (Some(LockLoss::Reported(reason)), ..) => Err(CliError::Lost(reason)),
-        (Some(LockLoss::Paused) | None, ..) => Err(CliError::Lost(PAUSED_REASON.into())),
-    }
+    CommandSupervisor::start(options, sidecar, grant, signals)?.run()
 }
 
 /// Sets the variables for the command, which inherits the guard's environment.

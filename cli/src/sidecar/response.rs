@@ -20,7 +20,7 @@ pub(crate) struct PendingResponse {
     socket: Socket,
     /// The bytes that have been received and not yet returned.
     buffer: Vec<u8>,
-    /// Whether the status is 200 or 204, or `None` until the head has arrived.
+    /// Whether the response is a success, or `None` until the head has arrived.
     is_success: Option<bool>,
     is_closed: bool,
 }
@@ -110,7 +110,12 @@ impl PendingResponse {
             && let Some(head) = self.take_until(b"\r\n\r\n")
         {
             // The head starts with a status line, such as `HTTP/1.0 200 OK`.
-            self.is_success = Some(matches!(head.split(' ').nth(1), Some("200" | "204")));
+            let is_2xx = head
+                .split(' ')
+                .nth(1)
+                .is_some_and(|status| status.starts_with('2'));
+            // A release that is not confirmed yet has the status 202, and a problem as its body.
+            self.is_success = Some(is_2xx && !head.contains("application/problem+json"));
         }
     }
 

@@ -131,6 +131,26 @@ fn at_a_shutdown_the_key_is_free_as_soon_as_the_command_has_stopped() {
 }
 
 #[test]
+fn a_broken_lease_gives_the_command_term_first() {
+    assert_term_then_kill_before_successor(|pair| {
+        pair.local.pawl("break k --reason test -y").assert_exit(0);
+    });
+}
+
+#[test]
+fn a_frozen_backend_is_named_as_the_cause_by_pawl_and_by_the_sidecar() {
+    let pair = SidecarPair::new();
+    let (mut wrapper, _) = pair.local.start_holder("--ttl 4s k", "");
+
+    pair.redis.signal(Signal::STOP);
+
+    wrapper.assert_exit_with(EXIT_LOST, "lost the lock on k: the backend did not respond");
+    for part in ["lost a lease", "expired", "backend_error"] {
+        pair.sidecar.wait_for_output(part);
+    }
+}
+
+#[test]
 fn the_command_is_terminated_when_the_backend_hangs() {
     assert_term_then_kill_before_successor(|pair| {
         pair.redis.signal(Signal::STOP);

@@ -1,15 +1,19 @@
 //! The subcommands other than `run`.
 
+use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::support::{CliFixture, EXIT_LOST, EXIT_USAGE};
+use crate::{
+    loss::SidecarPair,
+    support::{CliFixture, EXIT_LOST, EXIT_USAGE},
+};
 
 #[test]
 fn who_and_list_show_the_holder() {
     let (fixture, _sidecar) = CliFixture::with_sidecar();
     assert_eq!(
         fixture.pawl("who k").assert_exit(0),
-        "k is free; waiters: 0\n"
+        "k is free; callers waiting here: 0; sidecars in the backend's queue: 0\n"
     );
 
     let _holder = fixture.start_holder("--owner ann k", "echo $PAWL_FENCING_TOKEN > token");
@@ -23,21 +27,68 @@ fn who_and_list_show_the_holder() {
     let list = fixture.pawl("list").assert_exit(0);
     let lines: Vec<&str> = list.lines().collect();
     assert!(
-        lines[0].starts_with("KEY  OWNER  MODE       STATE  TOKEN"),
+        lines[1].starts_with("KEY  OWNER  MODE       STATE  TOKEN"),
         "{list}"
     );
     assert!(
-        lines[1].starts_with(&format!(
+        lines[2].starts_with(&format!(
             "k    ann    exclusive  held   {}",
             fixture.wait_for_line("token")
         )),
         "{list}"
     );
-    assert_eq!(lines[2..], ["leases: 1; waiters: 0"]);
+    assert!(lines[0].ends_with("; leases: 1; waiters: 0"), "{list}");
+    assert!(lines[2].ends_with("stream"), "{list}");
+
+    let waiter = fixture.run("--owner bob k", "true");
+    waiter.wait_for_output("waiting");
+    let list = fixture.pawl("list").assert_exit(0);
+    assert!(list.contains("\nk            bob    exclusive  "), "{list}");
 
     let list: Value =
         serde_json::from_str(&fixture.pawl("list --output json").assert_exit(0)).unwrap();
-    assert_eq!(list["leases"][0]["key"], "k");
+    assert_eq!(list["policies"][0]["leases"][0]["key"], "k");
+}
+
+#[test]
+fn who_counts_the_waiters_of_other_sidecars() {
+    let pair = SidecarPair::new();
+    let _holder = pair.local.start_holder("k", "");
+    let _successor = pair.queue_successor();
+
+    let who = pair.local.pawl("who k").assert_exit(0);
+
+    assert!(who.contains("sidecars in the backend's queue: 1"), "{who}");
+}
+
+#[test]
+fn break_ends_only_the_lease_that_was_meant() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+    fixture
+        .pawl("break k --reason r -y")
+        .assert_exit_with(1, "k is free");
+
+    let setup = |name| format!("echo $PAWL_FENCING_TOKEN > {name}; exec sleep 60");
+    let mut first = fixture.run("-s k", &setup("first"));
+    let token = fixture.wait_for_line("first");
+    let mut second = fixture.run("-s k", &setup("second"));
+    fixture.wait_for_line("second");
+
+    for (args, code, text) in [
+        ("-y", EXIT_USAGE, "select one with --token"),
+        ("-y --token 1", 1, "no lease has the token 1"),
+        (&format!("--token {token}"), EXIT_USAGE, "add --yes"),
+        (&format!("-y --token {token}"), 0, "broke the lease"),
+    ] {
+        fixture
+            .pawl(&format!("break k --reason r {args}"))
+            .assert_exit_with(code, text);
+    }
+
+    first.assert_exit_with(EXIT_LOST, "lost the lock on k: somebody broke it");
+    assert!(second.is_running());
+    second.signal(Signal::TERM);
+    second.assert_exit(128 + 15);
 }
 
 #[test]
