@@ -10,7 +10,7 @@ groups:
         # What the backend or the network took away, not what the application gave up.
         expr: |
           sum by (namespace, policy, backend, reason) (
-            increase(pawl_leases_lost_total{reason=~"expired|not_owner|session_lost"}[5m])
+            increase(pawl_leases_lost_total{reason=~"expired|given_up|not_owner|session_lost"}[5m])
           ) > 0
         labels:
           severity: warning
@@ -47,19 +47,25 @@ groups:
             the newest in 15 minutes. Nothing was damaged; holders write after they have lost their lock.
           runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawlstalewritesrefused
       - alert: PawlWaitersStuck
+        # Callers wait all the time, and either nothing is granted or one lease stays the oldest.
         expr: |
           sum by (namespace, policy) (min_over_time(pawl_lock_waiters[5m])) > 0
-          unless
-          sum by (namespace, policy) (increase(pawl_lock_acquires_total{result="granted"}[5m])) > 0
+          unless (
+            sum by (namespace, policy) (increase(pawl_lock_acquires_total{result="granted"}[5m])) > 0
+            unless
+            count by (namespace, policy) (
+              min_over_time(pawl_oldest_lease_age_seconds[5m]) > 0 and resets(pawl_oldest_lease_age_seconds[5m]) == 0
+            )
+          )
         # Before the second scrape of a pod no increase is known, so waiters alone are no reason.
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: Nobody gets a lock of {{ $labels.namespace }}/{{ $labels.policy }}
+          summary: A lock of {{ $labels.namespace }}/{{ $labels.policy }} seems stuck
           description: >-
             {{ $value | printf "%.0f" }} callers have waited for locks of the policy {{ $labels.policy }} in
-            {{ $labels.namespace }} for ten minutes, and none was granted.
+            {{ $labels.namespace }} for ten minutes. A lease was held for all that time, or none was granted.
           runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawlwaitersstuck
       - alert: PawlLimitReached
         expr: |

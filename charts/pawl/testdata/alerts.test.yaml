@@ -127,8 +127,10 @@ tests:
         exp_alerts: &PawlWaitersStuck
           - exp_labels: { severity: warning, namespace: shop, policy: payments }
             exp_annotations:
-              summary: Nobody gets a lock of shop/payments
-              description: 3 callers have waited for locks of the policy payments in shop for ten minutes, and none was granted.
+              summary: A lock of shop/payments seems stuck
+              description: >-
+                3 callers have waited for locks of the policy payments in shop for ten minutes. A lease was held for all that
+                time, or none was granted.
               runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawlwaitersstuck
       - alertname: PawlWaitersStuck
         eval_time: 30m30s
@@ -136,6 +138,25 @@ tests:
       - alertname: PawlWaitersStuck
         eval_time: 31m
         exp_alerts: []
+  - name: one key is stuck while others are granted; a queue whose holders change is normal
+    interval: 30s
+    input_series:
+      - series: pawl_lock_waiters{namespace="shop",pod="b",policy="payments",backend="redis"}
+        values: 3x40
+      - series: pawl_oldest_lease_age_seconds{namespace="shop",pod="a",policy="payments",backend="redis"}
+        values: 10+30x40
+      - series: pawl_lock_acquires_total{namespace="shop",pod="c",policy="payments",backend="redis",result="granted"}
+        values: 0+100x40
+      - series: pawl_lock_waiters{namespace="shop",pod="a",policy="orders",backend="redis"}
+        values: 8x40
+      - series: pawl_oldest_lease_age_seconds{namespace="shop",pod="a",policy="orders",backend="redis"}
+        values: 1+30x5 1+30x5 1+30x5 1+30x5 1+30x5 1+30x5
+      - series: pawl_lock_acquires_total{namespace="shop",pod="a",policy="orders",backend="redis",result="granted"}
+        values: 0+5x40
+    alert_rule_test:
+      - alertname: PawlWaitersStuck
+        eval_time: 15m
+        exp_alerts: *PawlWaitersStuck
   - name: requests are refused at maxHeld for ten minutes; a burst of one minute is not told
     interval: 30s
     input_series:
