@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"os"
 	"time"
@@ -162,12 +163,13 @@ func (c *Client) TryLockAll(
 // Once runs work under the lock, unless this [Occurrence] of the job is already done, and reports
 // whether it called the work. It waits for another caller's run, and takes over if that run fails.
 //
-// The run is marked as done only if the work returns nil while the lease is held, so work that
-// stops early must return an error. If the process dies between the work and the mark, the work
-// runs again.
+// The run is marked as done only if the work returns nil while the lease is held and ctx is not
+// done. Work that stops early for another reason must return an error. If the process dies between
+// the work and the mark, the work runs again.
 //
 // The errors are those of [Client.WithLock], and [ErrUnavailable] with the code "not_marked" if the
-// work succeeded but its mark is not confirmed.
+// work succeeded but its mark is not confirmed. If the work returns nil after ctx is done, the
+// error matches ctx.Err().
 func (c *Client) Once(
 	ctx context.Context, key string, work Work, options ...Option,
 ) (ran bool, err error) {
@@ -179,9 +181,14 @@ func (c *Client) Once(
 		return false, err
 	}
 
-	return true, lease.run(ctx, func(ctx context.Context, lease *Lease) error {
-		if err := work(ctx, lease); err != nil {
+	return true, lease.run(ctx, func(workCtx context.Context, lease *Lease) error {
+		if err := work(workCtx, lease); err != nil {
 			return err
+		}
+
+		// The work may have returned early because of the cancellation.
+		if err := ctx.Err(); err != nil {
+			return fmt.Errorf("pawl: the run is not marked, and may run again: %w", err)
 		}
 		return lease.releaseAsDone()
 	})

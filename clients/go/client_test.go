@@ -134,6 +134,24 @@ func TestOnceDoesNotMarkWorkThatPanicsOrReleases(t *testing.T) {
 	}
 }
 
+func TestOnceDoesNotMarkCanceledWork(t *testing.T) {
+	locks, _ := newMemoryClient(t)
+	job := []pawl.Option{pawl.Occurrence("today"), pawl.Wait(0)}
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+
+	_, err := locks.Once(ctx, "k", func(ctx context.Context, _ *pawl.Lease) error {
+		cancel()
+		<-ctx.Done()
+		return nil
+	}, job...)
+	wantError(t, err, context.Canceled)
+
+	if ran, err := locks.Once(t.Context(), "k", succeed, job...); !ran || err != nil {
+		t.Errorf("got %v and %v, want another run", ran, err)
+	}
+}
+
 func TestContextDeadlineEndsWait(t *testing.T) {
 	locks, sidecar := newMemoryClient(t)
 	must(t, sidecar.Hold("k"))
