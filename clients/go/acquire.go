@@ -75,7 +75,7 @@ func (c *Client) attempt(ctx context.Context, r *request) (*Lease, error) {
 
 	// The process may have been paused since the grant was sent.
 	lease := newLease(ctx, r.keys, stream, grant, margin)
-	if lease.Check() != nil {
+	if lease.checkClock() != nil {
 		return nil, lease.Release()
 	}
 	return lease, nil

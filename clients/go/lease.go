@@ -71,9 +71,18 @@ func (l *Lease) Tokens() map[string]int64 { return maps.Clone(l.tokens) }
 func (l *Lease) Context() context.Context { return l.ctx }
 
 // Check returns an error that matches [ErrLost] unless the lease is held. It sends no request.
-// It reads the clock, so it is exact even right after a pause, when the context may not be canceled
-// yet. Once it has failed, it always fails.
+// It reads the clock and the events that have arrived, so it finds a loss even right after a pause,
+// when the context may not be canceled yet. Once it has failed, it always fails.
 func (l *Lease) Check() error {
+	// The connection of a lease that has ended may already serve another request.
+	if l.ctx.Err() == nil {
+		l.stream.catchUp()
+	}
+	return l.checkClock()
+}
+
+// checkClock is like Check, but saves the read of pending events unless the loss signal is due.
+func (l *Lease) checkClock() error {
 	l.poll()
 
 	l.mu.Lock()
@@ -143,7 +152,7 @@ func (l *Lease) bind(parent context.Context) context.Context {
 
 // releaseAsDone marks the run and releases the lease. It fails if the work has released it already.
 func (l *Lease) releaseAsDone() error {
-	if err := l.Check(); err != nil {
+	if err := l.checkClock(); err != nil {
 		return err
 	}
 	return l.release(true)

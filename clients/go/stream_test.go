@@ -59,6 +59,24 @@ func TestLossThatArrivesWithTheGrantStartsNoWork(t *testing.T) {
 	}
 }
 
+// A pausedStream has a loss that its goroutine has not read yet.
+type pausedStream struct {
+	stream
+	observer observer
+}
+
+func (s *pausedStream) follow(to observer) { s.observer = to }
+func (s *pausedStream) catchUp()           { s.observer.ended(leaseEnd{reason: "not_owner"}) }
+
+func TestCheckFindsAnUnreadLossLongBeforeTheDeadline(t *testing.T) {
+	g := grant{deadline: newDeadline(time.Hour, time.Now().Add(time.Hour))}
+	lease := newLease(t.Context(), []string{"k"}, new(pausedStream), g, time.Second)
+
+	if loss := asKind(lease.Check(), ErrLost); loss == nil || loss.Reason != "not_owner" {
+		t.Errorf("got %v, want the sidecar's loss", loss)
+	}
+}
+
 func TestFormattingNeverRevealsTheLeaseID(t *testing.T) {
 	lease, err := newScriptedClient(t, "", true).Lock(t.Context(), "k")
 	if err != nil {
