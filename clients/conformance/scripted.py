@@ -8,7 +8,7 @@ import socket
 import struct
 import threading
 import time
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 from .checks import QUIET, TIMEOUT, require, require_equal
@@ -17,7 +17,7 @@ from .checks import QUIET, TIMEOUT, require, require_equal
 def expiry(expires_in, valid_for=None):
     """Returns the fields of an expiry. `valid_for` lets `validUntil` disagree with the other."""
     seconds = expires_in if valid_for is None else valid_for
-    instant = datetime.fromtimestamp(time.time() + seconds, timezone.utc)
+    instant = datetime.fromtimestamp(time.time() + seconds, UTC)
     valid_until = instant.isoformat(timespec="milliseconds").replace("+00:00", "Z")
     return {"expiresInMs": round(expires_in * 1000), "validUntil": valid_until}
 

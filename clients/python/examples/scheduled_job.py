@@ -4,7 +4,7 @@ add_once_job(scheduler, pawl.Client(), "report", CronTrigger(hour=3, timezone="U
 """
 
 from collections.abc import Callable
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 
 from apscheduler.schedulers.base import BaseScheduler
 from apscheduler.triggers.cron import CronTrigger
@@ -31,7 +31,7 @@ def add_once_job(
     def run() -> None:
         # APScheduler does not tell a job its scheduled time. The current time would not do as the
         # name of the run, because it differs between replicas.
-        scheduled_at = last_fire_time(trigger, datetime.now(timezone.utc))
+        scheduled_at = last_fire_time(trigger, datetime.now(UTC))
         locks.once(key, lambda lease: work(lease, scheduled_at), occurrence=scheduled_at)
 
     scheduler.add_job(run, trigger, id=key, misfire_grace_time=int(GRACE.total_seconds()))

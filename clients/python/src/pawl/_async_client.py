@@ -4,20 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import sys
 from collections.abc import Awaitable, Callable, Generator, Sequence
 from datetime import date
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, Self, TypeVar, Unpack
 
 from ._base import BaseClient, BaseLease, OnceResult
 from ._errors import AlreadyDone, Held, Invalid, Lost
 from ._io import AsyncIo
 from ._lease import LeaseState
 from ._request import AcquireRequest, Duration, LeaseOptions, build_request, to_seconds
-
-if TYPE_CHECKING:
-    from typing_extensions import Self, Unpack
 
 T = TypeVar("T")
 
@@ -148,22 +144,15 @@ class _Block:
 
         self._task = task
         self._is_cancelled = False
-        if sys.version_info >= (3, 11):
-            self._earlier_cancellations = task.cancelling()
+        self._earlier_cancellations = task.cancelling()
 
     def cancel(self) -> None:
         self._is_cancelled = True
         self._task.cancel()
 
     def leave(self) -> bool:
-        """Returns whether the task was cancelled by `cancel`, and by nothing else.
-
-        Python 3.10 does not count cancellations, so there a simultaneous one is taken for ours.
-        """
-        if sys.version_info >= (3, 11):
-            return self._is_cancelled and self._task.uncancel() <= self._earlier_cancellations
-        else:
-            return self._is_cancelled
+        """Returns whether the task was cancelled by `cancel`, and by nothing else."""
+        return self._is_cancelled and self._task.uncancel() <= self._earlier_cancellations
 
 
 class PendingLease:

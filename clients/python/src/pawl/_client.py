@@ -8,16 +8,13 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import CancelledError
 from datetime import date
 from types import TracebackType
-from typing import TYPE_CHECKING, TypeVar
+from typing import Self, TypeVar, Unpack
 
 from ._base import BaseClient, BaseLease, OnceResult
 from ._errors import AlreadyDone, Held, Invalid, Lost
 from ._io import BlockingIo, block_on, run_blocking
 from ._lease import LeaseState
 from ._request import AcquireRequest, Duration, LeaseOptions, build_request, to_seconds
-
-if TYPE_CHECKING:
-    from typing_extensions import Self, Unpack
 
 T = TypeVar("T")
 

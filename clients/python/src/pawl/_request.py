@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass
-from datetime import date, datetime, timedelta, timezone
+from datetime import UTC, date, datetime, timedelta
 from typing import TypeAlias, TypedDict
 
 from ._errors import Invalid
@@ -134,7 +134,7 @@ def _to_keys(key: str | Sequence[str], is_once: bool) -> tuple[str, ...]:
 def _to_occurrence(occurrence: str | date | None) -> str | None:
     # Replicas in different time zones must give the same instant the same name.
     if isinstance(occurrence, datetime) and occurrence.tzinfo is not None:
-        return occurrence.astimezone(timezone.utc).isoformat().replace("+00:00", "Z")
+        return occurrence.astimezone(UTC).isoformat().replace("+00:00", "Z")
     if isinstance(occurrence, date):
         return occurrence.isoformat()
     return occurrence

@@ -1,14 +1,12 @@
 """What the conformance suite cannot see of `AsyncClient`, above all how it cancels tasks."""
 
 import asyncio
-import sys
+import contextlib
 import time
 
 import pytest
 
 import pawl
-
-needs_cancellation_counts = pytest.mark.skipif(sys.version_info < (3, 11), reason="needs 3.11")
 
 
 def test_a_loss_cancels_the_block_which_keeps_the_key_during_its_cleanup(sidecar):
@@ -27,7 +25,6 @@ def test_a_loss_cancels_the_block_which_keeps_the_key_during_its_cleanup(sidecar
     asyncio.run(main())
 
 
-@needs_cancellation_counts
 def test_the_task_is_not_cancelled_after_the_block(double):
     async def main():
         for pause in (None, 10):
@@ -44,7 +41,6 @@ def test_the_task_is_not_cancelled_after_the_block(double):
     asyncio.run(main())
 
 
-@needs_cancellation_counts
 def test_a_loss_does_not_hide_another_cancellation(double):
     async def main():
         async with pawl.AsyncClient(double).lock("k"):
@@ -69,6 +65,21 @@ def test_nested_blocks_report_the_outer_loss(double):
     with pytest.raises(pawl.Lost, match="outer"):
         asyncio.run(main())
     assert pawl.Client(double).try_lock("inner")
+
+
+def test_an_inner_loss_does_not_swallow_the_cancellation_of_the_outer_block(double):
+    async def main():
+        locks = pawl.AsyncClient(double)
+        async with locks.lock("outer") as outer:
+            with contextlib.suppress(pawl.Lost):
+                async with locks.lock("inner") as inner:
+                    double.reset()
+                    assert inner.lost and outer.lost
+                    await asyncio.sleep(10)
+            pytest.fail("the outer block has continued")
+
+    with pytest.raises(pawl.Lost, match="outer"):
+        asyncio.run(main())
 
 
 def test_the_end_of_the_loop_releases_the_leases_of_its_tasks(sidecar):

@@ -1,6 +1,6 @@
 """Tests the example for APScheduler."""
 
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 from apscheduler.schedulers.background import BackgroundScheduler
 from apscheduler.triggers.cron import CronTrigger
@@ -32,5 +32,5 @@ def test_three_replicas_run_each_scheduled_time_once(sidecar):
 
 
 def test_a_late_job_has_the_name_of_its_scheduled_time():
-    late = datetime(2027, 1, 31, 3, 0, 59, tzinfo=timezone.utc)
+    late = datetime(2027, 1, 31, 3, 0, 59, tzinfo=UTC)
     assert last_fire_time(CronTrigger(hour=3, timezone="UTC"), late) == late.replace(second=0)
