@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import inspect
 from collections.abc import Awaitable, Callable, Generator, Sequence
 from datetime import date
 from types import TracebackType
 from typing import Any, Self, TypeVar, Unpack
 
-from ._base import BaseClient, BaseLease, OnceResult
+from ._base import BaseClient, BaseLease, OnceResult, refuse_deferred_work
 from ._errors import AlreadyDone, Held, Invalid, Lost
 from ._io import AsyncIo
 from ._lease import LeaseState
@@ -213,7 +214,7 @@ class AsyncClient(BaseClient):
     async def once(
         self,
         key: str,
-        work: Callable[[AsyncLease], Awaitable[T]],
+        work: Callable[[AsyncLease], Awaitable[T] | T],
         *,
         occurrence: str | date | None = None,
         keep: Duration | None = None,
@@ -223,7 +224,7 @@ class AsyncClient(BaseClient):
     ) -> OnceResult[T]:
         """Awaits `work(lease)` unless the occurrence is done. A loss cancels the work.
 
-        See `Client.once`.
+        The work may also be a plain function, which blocks the event loop. See `Client.once`.
         """
         request = build_request(
             self._policy,
@@ -241,7 +242,7 @@ class AsyncClient(BaseClient):
             return OnceResult(ran=False)
 
         async with lease:
-            value = await work(lease)
+            value = await _call(work, lease)
             lease.check()
             await lease._release(done=True)
         return OnceResult(ran=True, value=value)
@@ -249,7 +250,7 @@ class AsyncClient(BaseClient):
     async def lead(
         self,
         key: str,
-        work: Callable[[AsyncLease], Awaitable[object]],
+        work: Callable[[AsyncLease], object],
         **options: Unpack[LeaseOptions],
     ) -> None:
         """Campaigns for a key, and awaits `work(lease)` in each term. A loss cancels the work.
@@ -263,7 +264,7 @@ class AsyncClient(BaseClient):
             lease = AsyncLease(await acquirer.campaign(last_loss))
             try:
                 async with lease:
-                    await work(lease)
+                    await _call(work, lease)
                 return
             except Lost as lost:
                 # The work may have lost another lock, which is an error like any other.
@@ -279,6 +280,15 @@ class AsyncClient(BaseClient):
 
     async def _acquire(self, request: AcquireRequest) -> AsyncLease:
         return AsyncLease(await self._acquirer(AsyncIo(), request).acquire())
+
+
+async def _call(work: Callable[[AsyncLease], Awaitable[T] | T], lease: AsyncLease) -> T:
+    """Calls the work, and awaits its result if that is awaitable."""
+    result = work(lease)
+    value: T = await result if inspect.isawaitable(result) else result
+
+    refuse_deferred_work(value)
+    return value
 
 
 def _refuse_reuse() -> Awaitable[AsyncLease]:

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
+import concurrent.futures
+import inspect
 import os
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -149,3 +152,23 @@ class BaseLease:
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self._state.tokens}>"
+
+
+def refuse_deferred_work(result: object) -> None:
+    """Raises `Invalid` if the result of the work stands for code that may not have run yet.
+
+    That code would run without the lock, or never, and `once` would mark it as done.
+    """
+    is_future = asyncio.isfuture(result) or isinstance(result, concurrent.futures.Future)
+    is_generator = inspect.isgenerator(result) or inspect.isasyncgen(result)
+
+    if inspect.iscoroutine(result):
+        result.close()
+    elif not (is_future or is_generator):
+        return
+
+    raise Invalid(
+        f"the work must be complete when it returns, but its result is of the type "
+        f"{type(result).__name__}; iterate over it or wait for it inside the work",
+        "invalid_field",
+    )

@@ -10,7 +10,7 @@ from datetime import date
 from types import TracebackType
 from typing import Self, TypeVar, Unpack
 
-from ._base import BaseClient, BaseLease, OnceResult
+from ._base import BaseClient, BaseLease, OnceResult, refuse_deferred_work
 from ._errors import AlreadyDone, Held, Invalid, Lost
 from ._io import BlockingIo, block_on, run_blocking
 from ._lease import LeaseState
@@ -193,6 +193,7 @@ class Client(BaseClient):
 
         Raises:
             Held: Another caller is still running the job.
+            Invalid: The work returned a generator, a future or an awaitable. It is not marked.
             Lost: The lease was lost before the run was marked.
             Unavailable: With the code `not_marked`, the work succeeded but may run again.
         """
@@ -263,9 +264,12 @@ class Client(BaseClient):
 
 
 def _call(work: Callable[[Lease], T], lease: Lease) -> T:
-    """Calls the work. A coroutine would count as a success although none of it has run."""
+    """Calls the work, which must be complete when it returns."""
     value = work(lease)
-    if inspect.iscoroutine(value):
-        value.close()
-        raise Invalid("the work is a coroutine function; use pawl.AsyncClient", "invalid_field")
+    if inspect.isawaitable(value):
+        if inspect.iscoroutine(value):
+            value.close()
+        raise Invalid("the work has returned an awaitable; use pawl.AsyncClient", "invalid_field")
+
+    refuse_deferred_work(value)
     return value

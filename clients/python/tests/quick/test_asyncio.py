@@ -137,3 +137,25 @@ def test_the_result_of_lock_serves_one_block(double):
                 await pending.__aenter__()
 
     asyncio.run(main())
+
+
+def test_once_marks_a_plain_function_but_no_work_that_is_deferred(double):
+    def generator(lease):
+        yield
+
+    async def async_generator(lease):
+        yield
+
+    async def missing_await(lease):
+        return asyncio.sleep(0)
+
+    async def main():
+        locks = pawl.AsyncClient(double)
+        for work in (generator, async_generator, missing_await):
+            with pytest.raises(pawl.Invalid, match="must be complete"):
+                await locks.once("k", work, keep=60)
+
+        assert (await locks.once("k", lambda lease: 42, keep=60)).value == 42
+        assert not await locks.once("k", lambda lease: 42, keep=60)
+
+    asyncio.run(main())

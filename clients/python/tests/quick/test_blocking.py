@@ -5,7 +5,7 @@ import queue
 import signal
 import subprocess
 import sys
-from concurrent.futures import ProcessPoolExecutor
+from concurrent.futures import Future, ProcessPoolExecutor
 from datetime import date, datetime, timedelta, timezone
 from pathlib import Path
 
@@ -108,6 +108,25 @@ def test_once_marks_neither_a_coroutine_nor_work_that_released_its_lease(double)
         locks.once("k", coroutine, keep=60)
     with pytest.raises(pawl.Lost, match="released"):
         locks.once("k", pawl.Lease.release, keep=60)
+
+    assert locks.once("k", lambda lease: None, keep=60)
+
+
+def test_once_does_not_mark_work_that_is_deferred(double):
+    def generator(lease):
+        yield
+
+    async def async_generator(lease):
+        yield
+
+    class Awaitable:
+        def __await__(self):
+            yield
+
+    locks = pawl.Client(double)
+    for work in (generator, async_generator, lambda lease: Future(), lambda lease: Awaitable()):
+        with pytest.raises(pawl.Invalid, match="the work"):
+            locks.once("k", work, keep=60)
 
     assert locks.once("k", lambda lease: None, keep=60)
 
