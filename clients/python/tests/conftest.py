@@ -1,4 +1,5 @@
 import pytest
+from conformance.scripted import ScriptedSidecar
 from conformance.servers import Sidecar
 
 from pawl.testing import MemorySidecar
@@ -13,3 +14,9 @@ def sidecar():
 @pytest.fixture
 def double():
     return MemorySidecar()
+
+
+@pytest.fixture
+def scripted():
+    with ScriptedSidecar() as scripted:
+        yield scripted

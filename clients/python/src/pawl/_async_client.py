@@ -51,7 +51,7 @@ class AsyncLease(BaseLease):
         """Releases the lease. Call it when the work has ended, also after a loss.
 
         It takes at most about 2 s, and does not outlast the deadline. A cancellation takes effect
-        only afterwards. Calling it again is harmless.
+        only afterwards. Another call, even a concurrent one, has the same result.
 
         Raises:
             Lost: The lease was lost before this call, so the end of the work was not protected.
@@ -109,16 +109,18 @@ class AsyncLease(BaseLease):
             self._block.cancel()
 
     async def _release(self, *, done: bool) -> None:
-        if not self._state.begin_release():
+        if self._state.is_inherited():
             return
 
+        # A concurrent call waits for the first one, whose response may report a loss.
+        if self._release_task:
+            if cancellation := await _wait_uncancelled(self._release_task):
+                raise cancellation
+            return
+
+        self._state.begin_release()
         task = self._release_task = self._loop.create_task(self._send_release(done))
-        cancellation = None
-        while not task.done():
-            try:
-                await asyncio.wait([task])
-            except asyncio.CancelledError as error:
-                cancellation = error
+        cancellation = await _wait_uncancelled(task)
 
         # Close the stream here, because the task may have been cancelled before it started.
         self._stop_watching()
@@ -293,6 +295,17 @@ async def _call(work: Callable[[AsyncLease], Awaitable[T] | T], lease: AsyncLeas
 
 def _refuse_reuse() -> Awaitable[AsyncLease]:
     raise Invalid("the result of lock() was already used; call lock() again", "invalid_field")
+
+
+async def _wait_uncancelled(task: asyncio.Task[None]) -> asyncio.CancelledError | None:
+    """Waits for a task even if the caller is cancelled, and returns that cancellation."""
+    cancellation = None
+    while not task.done():
+        try:
+            await asyncio.wait([task])
+        except asyncio.CancelledError as error:
+            cancellation = error
+    return cancellation
 
 
 async def _wait_for(event: asyncio.Event, timeout: float | None) -> None:

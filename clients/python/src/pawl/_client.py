@@ -33,6 +33,8 @@ class Lease(BaseLease):
     def __init__(self, state: LeaseState) -> None:
         try:
             super().__init__(state)
+            self._release_mutex = threading.Lock()
+            self._is_release_sent = False
             self._has_ended = threading.Event()
             state.subscribe(self._has_ended.set)
 
@@ -66,7 +68,8 @@ class Lease(BaseLease):
     def release(self) -> None:
         """Releases the lease. Call it when the work has ended, also after a loss.
 
-        It takes at most about 2 s, and does not outlast the deadline. Calling it again is harmless.
+        It takes at most about 2 s, and does not outlast the deadline. Another call, even a
+        concurrent one, has the same result.
 
         Raises:
             Lost: The lease was lost before this call, so the end of the work was not protected.
@@ -94,8 +97,19 @@ class Lease(BaseLease):
             block_on(self._state.stream.socket, timeout)
 
     def _release(self, *, done: bool) -> None:
-        if not self._state.begin_release():
+        if self._state.is_inherited():
             return
+
+        self._state.begin_release()
+
+        # A concurrent call waits for the first one, whose response may report a loss.
+        with self._release_mutex:
+            self._send_release(done)
+
+    def _send_release(self, done: bool) -> None:
+        if self._is_release_sent:
+            return
+        self._is_release_sent = True
 
         stream = self._state.stream
         try:

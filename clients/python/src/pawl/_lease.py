@@ -56,7 +56,7 @@ class LeaseState:
         finished. The stream must be read after a loss too: the sidecar would close it once its
         buffer is full, and so free the key while the work still runs.
         """
-        if self._is_inherited():
+        if self.is_inherited():
             return None
 
         with self._mutex:
@@ -80,7 +80,7 @@ class LeaseState:
 
     def subscribe(self, listener: Callable[[], None]) -> None:
         """Calls `listener` once, when the lease is lost or released. It must not block."""
-        if self._is_inherited():
+        if self.is_inherited():
             listener()
             return
 
@@ -90,7 +90,7 @@ class LeaseState:
 
     def loss(self) -> Lost | None:
         """Returns the loss that is known so far. A release of a valid lease is not a loss."""
-        loss = FORKED if self._is_inherited() else self._loss
+        loss = FORKED if self.is_inherited() else self._loss
         return self._error(loss) if loss else None
 
     def end(self) -> Lost | None:
@@ -101,18 +101,19 @@ class LeaseState:
     def remaining(self) -> float:
         return 0.0 if self.end() else time_until(self._deadline)
 
-    def begin_release(self) -> bool:
-        """Records that the work has ended. Returns whether the caller has to release the lease."""
-        if self._is_inherited():
-            return False
+    def is_inherited(self) -> bool:
+        """Returns whether this is a forked child, which must leave the lease alone.
 
+        Servers such as uWSGI fork in C, without Python's hooks. Call this before taking a mutex,
+        which another thread may have held during the fork.
+        """
+        return self._pid != os.getpid()
+
+    def begin_release(self) -> None:
+        """Records that the work has ended. Only the process that owns the lease may call it."""
         self.poll()
-        with self._mutex:
-            is_first = not self._is_released
-            self._is_released = True
-
+        self._is_released = True
         self._notify()
-        return is_first
 
     async def send_release(self, io: Io, *, done: bool) -> float:
         """Sends the `DELETE`. Returns how long to wait for the end of the stream.
@@ -177,11 +178,6 @@ class LeaseState:
 
     def _has_ended(self) -> bool:
         return self._loss is not None or self._is_released
-
-    def _is_inherited(self) -> bool:
-        # Servers such as uWSGI fork in C, without Python's hooks. Call this before taking the
-        # mutex, which another thread may have held during the fork.
-        return self._pid != os.getpid()
 
     def _error(self, end: Ended) -> Lost:
         message = f"the lock on {', '.join(self.keys)} is lost ({end.reason}): {end.detail}"

@@ -102,6 +102,23 @@ def test_the_end_of_the_loop_releases_the_leases_of_its_tasks(sidecar):
         assert sidecar.overview()["leaseCount"] == 0
 
 
+def test_concurrent_releases_have_the_same_result(scripted):
+    def serve():
+        scripted.grant()
+        scripted.expect("DELETE").refuse(410, "lease_lost", reason="not_owner")
+
+    async def main():
+        server = asyncio.create_task(asyncio.to_thread(serve))
+        async with pawl.AsyncClient(scripted.url) as locks:
+            lease = await locks.lock("k")
+            results = await asyncio.gather(lease.release(), lease.release(), return_exceptions=True)
+
+        await server
+        assert [type(result) for result in results] == [pawl.Lost] * 2
+
+    asyncio.run(main())
+
+
 def test_a_blocked_loop_keeps_its_lease(sidecar):
     async def main():
         async with pawl.AsyncClient(sidecar.url).lock("k", ttl=1.5) as lease:

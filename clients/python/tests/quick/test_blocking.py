@@ -5,7 +5,7 @@ import queue
 import signal
 import subprocess
 import sys
-from concurrent.futures import Future, ProcessPoolExecutor
+from concurrent.futures import Future, ProcessPoolExecutor, ThreadPoolExecutor
 from datetime import date, datetime, timedelta, timezone
 from pathlib import Path
 
@@ -70,6 +70,18 @@ def test_a_loop_over_a_released_lease_ends(double):
         assert not lease.lost
 
     assert lease.lost and lease.wait_lost()
+
+
+def test_concurrent_releases_have_the_same_result(scripted):
+    with pawl.Client(scripted.url) as locks, ThreadPoolExecutor(2) as pool:
+        acquire = pool.submit(locks.lock, "k")
+        scripted.grant()
+        releases = [pool.submit(acquire.result().release) for _ in range(2)]
+
+        request = scripted.expect("DELETE")
+        scripted.expect_nothing()
+        request.refuse(410, "lease_lost", reason="not_owner")
+        assert [type(release.exception()) for release in releases] == [pawl.Lost] * 2
 
 
 def test_an_interrupt_leaves_the_queue(sidecar):
