@@ -15,6 +15,7 @@ from ._errors import AlreadyDone, Held, Invalid, Lost
 from ._io import BlockingIo, block_on, run_blocking
 from ._lease import LeaseState
 from ._request import AcquireRequest, Duration, LeaseOptions, build_request, to_seconds
+from ._sync import Latch, Mutex
 
 T = TypeVar("T")
 
@@ -33,9 +34,9 @@ class Lease(BaseLease):
     def __init__(self, state: LeaseState) -> None:
         try:
             super().__init__(state)
-            self._release_mutex = threading.Lock()
+            self._release_mutex = Mutex()
             self._is_release_sent = False
-            self._has_ended = threading.Event()
+            self._has_ended = Latch()
             state.subscribe(self._has_ended.set)
 
             self._watcher = threading.Thread(target=self._watch, name="pawl-lease", daemon=True)
@@ -71,6 +72,9 @@ class Lease(BaseLease):
         It takes at most about 2 s, and does not outlast the deadline. Another call, even a
         concurrent one, has the same result.
 
+        A signal handler may call it. If the handler has interrupted another call of this lease, it
+        reports only a loss that is already known, and the key is freed after the handler has ended.
+
         Raises:
             Lost: The lease was lost before this call, so the end of the work was not protected.
         """
@@ -100,15 +104,23 @@ class Lease(BaseLease):
         if self._state.is_inherited():
             return
 
-        self._state.begin_release()
-
-        # A concurrent call waits for the first one, whose response may report a loss.
-        with self._release_mutex:
-            self._send_release(done)
+        # A signal handler cannot wait for the release or the poll that it has interrupted.
+        if self._release_mutex.is_entered():
+            self._state.begin_release()
+        elif self._state.is_reentered():
+            self._state.begin_release()
+            threading.Thread(
+                target=lambda: self._release(done=done), name="pawl-release", daemon=False
+            ).start()
+        else:
+            # A concurrent call waits for the first one, whose response may report a loss.
+            self._release_mutex.run(lambda: self._send_release(done))
 
     def _send_release(self, done: bool) -> None:
         if self._is_release_sent:
             return
+
+        self._state.begin_release()
         self._is_release_sent = True
 
         stream = self._state.stream

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import os
-import threading
+from collections import deque
 from collections.abc import Callable
 
 from ._clock import now, time_until
 from ._errors import Invalid, Lost, PawlError, Unavailable
 from ._io import Io
 from ._request import AcquireRequest
+from ._sync import Mutex
 from ._transport import Ended, Extended, Granted, Stream, Transport, poll_timeout
 
 # How long a release waits for its response. Closing the stream releases the lease too.
@@ -41,13 +42,13 @@ class LeaseState:
         self._margin = _choose_margin(request, grant)
         self._pid = os.getpid()
 
-        # Guards the stream and the fields below. It is never held while waiting.
-        self._mutex = threading.Lock()
+        # Serializes the reading of the stream. It is never held while waiting.
+        self._mutex = Mutex()
         self._deadline = grant.deadline
         self._stream_end: Ended | None = None
         self._loss: Ended | None = None
         self._is_released = False
-        self._listeners: list[Callable[[], None]] = []
+        self._listeners: deque[Callable[[], None]] = deque()
 
     def poll(self) -> float | None:
         """Reads the pending events and the clock, and reports a loss to the listeners.
@@ -59,24 +60,9 @@ class LeaseState:
         if self.is_inherited():
             return None
 
-        with self._mutex:
-            # Read the clock first. A pause then cannot hide a renewal that arrived in time.
-            polled_at = now()
-            while event := self.stream.next_event():
-                if isinstance(event, Extended):
-                    self._deadline = event.deadline
-                elif isinstance(event, Ended):
-                    self._stream_end = self._stream_end or event
-
-            signal_at = self._deadline - self._margin
-            if not self._has_ended():
-                self._loss = self._stream_end or (DEADLINE if polled_at >= signal_at else None)
-
-            timeout = IDLE_TIMEOUT if self._has_ended() else time_until(signal_at)
-            is_finished = self.stream.is_finished
-
+        timeout = self._mutex.run(self._read_events)
         self._notify()
-        return None if is_finished else poll_timeout(self.stream, timeout)
+        return timeout
 
     def subscribe(self, listener: Callable[[], None]) -> None:
         """Calls `listener` once, when the lease is lost or released. It must not block."""
@@ -84,8 +70,7 @@ class LeaseState:
             listener()
             return
 
-        with self._mutex:
-            self._listeners.append(listener)
+        self._listeners.append(listener)
         self._notify()
 
     def loss(self) -> Lost | None:
@@ -95,7 +80,7 @@ class LeaseState:
 
     def end(self) -> Lost | None:
         """Returns why the lease is not held at this instant, or `None` if it is."""
-        self.poll()
+        self._refresh()
         return self.loss() or (self._error(RELEASED) if self._is_released else None)
 
     def remaining(self) -> float:
@@ -109,9 +94,16 @@ class LeaseState:
         """
         return self._pid != os.getpid()
 
+    def is_reentered(self) -> bool:
+        """Returns whether the caller is a signal handler that has interrupted a call of this state.
+
+        The stream cannot be used until that handler has returned.
+        """
+        return self._mutex.is_entered()
+
     def begin_release(self) -> None:
         """Records that the work has ended. Only the process that owns the lease may call it."""
-        self.poll()
+        self._refresh()
         self._is_released = True
         self._notify()
 
@@ -167,14 +159,44 @@ class LeaseState:
 
             await io.wait(None, MARK_RETRY_DELAY)
 
-    def _notify(self) -> None:
-        with self._mutex:
-            if not self._has_ended():
-                return
-            listeners, self._listeners = self._listeners, []
+    def _refresh(self) -> None:
+        if self.is_reentered():
+            self._detect_loss(now())
+        else:
+            self.poll()
 
-        for listener in listeners:
+    def _read_events(self) -> float | None:
+        # Read the clock first. A pause then cannot hide a renewal that arrived in time.
+        polled_at = now()
+        while event := self.stream.next_event():
+            if isinstance(event, Extended):
+                self._deadline = event.deadline
+            elif isinstance(event, Ended):
+                self._stream_end = self._stream_end or event
+
+        self._detect_loss(polled_at)
+        if self.stream.is_finished:
+            return None
+
+        timeout = IDLE_TIMEOUT if self._has_ended() else time_until(self._deadline - self._margin)
+        return poll_timeout(self.stream, timeout)
+
+    def _detect_loss(self, instant: float) -> None:
+        is_late = instant >= self._deadline - self._margin
+        if (self._stream_end or is_late) and not self._has_ended():
+            self._loss = self._stream_end or DEADLINE
+
+    def _notify(self) -> None:
+        # After a re-entry, the next poll calls the listeners.
+        if self.is_reentered():
+            return
+
+        for listener in self._mutex.run(self._take_due_listeners):
             listener()
+
+    def _take_due_listeners(self) -> list[Callable[[], None]]:
+        count = len(self._listeners) if self._has_ended() else 0
+        return [self._listeners.popleft() for _ in range(count)]
 
     def _has_ended(self) -> bool:
         return self._loss is not None or self._is_released

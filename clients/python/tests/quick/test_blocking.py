@@ -5,6 +5,7 @@ import queue
 import signal
 import subprocess
 import sys
+import threading
 from concurrent.futures import Future, ProcessPoolExecutor, ThreadPoolExecutor
 from datetime import date, datetime, timedelta, timezone
 from pathlib import Path
@@ -82,6 +83,60 @@ def test_concurrent_releases_have_the_same_result(scripted):
         scripted.expect_nothing()
         request.refuse(410, "lease_lost", reason="not_owner")
         assert [type(release.exception()) for release in releases] == [pawl.Lost] * 2
+
+
+@pytest.fixture
+def signal_inside(monkeypatch):
+    """Runs a signal handler when the main thread next calls a method. A deadlock fails the test."""
+
+    def arrange(target, name, handler):
+        method = getattr(target, name)
+        signals = [signal.SIGUSR1]
+
+        def interrupted(*arguments, **options):
+            if threading.current_thread() is threading.main_thread() and signals:
+                signal.raise_signal(signals.pop())
+            return method(*arguments, **options)
+
+        signal.signal(signal.SIGUSR1, lambda *_: handler())
+        monkeypatch.setattr(target, name, interrupted)
+
+    previous = {number: signal.getsignal(number) for number in (signal.SIGUSR1, signal.SIGALRM)}
+    signal.signal(signal.SIGALRM, lambda *_: pytest.fail("the handler is deadlocked"))
+    signal.alarm(30)
+    yield arrange
+
+    signal.alarm(0)
+    for number, handler in previous.items():
+        signal.signal(number, handler)
+
+
+@pytest.mark.parametrize("exits", [False, True])
+def test_a_signal_handler_may_use_a_lease_that_is_being_polled(sidecar, signal_inside, exits):
+    def handler():
+        lease.check()
+        assert lease.remaining() > 0
+        lease.release()
+        assert lease.lost
+        if exits:
+            sys.exit()
+
+    with pawl.Client(sidecar.url) as locks:
+        lease = locks.lock("k")
+        signal_inside(lease._state.stream, "next_event", handler)
+        with pytest.raises(SystemExit if exits else pawl.Lost):
+            lease.check()
+
+        assert sidecar.acquire("k", wait=5)
+        lease.release()
+
+
+def test_a_signal_handler_may_release_a_lease_that_is_being_released(double, signal_inside):
+    locks = pawl.Client(double)
+    with locks.lock("k") as lease:
+        signal_inside(lease._state, "send_release", lease.release)
+
+    assert locks.try_lock("k")
 
 
 def test_an_interrupt_leaves_the_queue(sidecar):
