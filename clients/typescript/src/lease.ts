@@ -1,5 +1,6 @@
 /** A lease: its deadline, its loss and its release. */
 
+import { types } from "node:util";
 import { InvalidError, LostError, PawlError, UnavailableError } from "./errors.js";
 import { debug } from "./log.js";
 import type { AcquireRequest } from "./request.js";
@@ -65,7 +66,10 @@ export interface Lease extends AsyncDisposable {
   release(): Promise<void>;
 }
 
-/** A function that runs under a lock. It should stop when `lease.signal` is aborted. */
+/**
+ * A function that runs under a lock. It should stop when `lease.signal` is aborted. Returning a
+ * generator is an {@link InvalidError}.
+ */
 export type Work<T> = (lease: Lease) => T | PromiseLike<T>;
 
 /** The lease of a stream. Its state is private, so that printing it reveals no lease id. */
@@ -141,6 +145,7 @@ export class StreamLease implements Lease {
     try {
       this.check();
       value = await work(this);
+      refuseGenerator(value);
       if (done) {
         this.check();
       }
@@ -296,6 +301,17 @@ export class StreamLease implements Lease {
   /** Shortens a timeout, so that no call of the holder outlasts the deadline. */
   #bound(timeoutMs: number): number {
     return Math.min(timeoutMs, timeUntil(this.#deadline));
+  }
+}
+
+/** The body of a generator would run without the lock, or never, and `once` would mark it. */
+function refuseGenerator(result: unknown): void {
+  if (types.isGeneratorObject(result)) {
+    throw new InvalidError(
+      "the work must be complete when it returns, but its result is a generator; " +
+        "iterate over it inside the work",
+      "invalid_field",
+    );
   }
 }
 

@@ -113,6 +113,16 @@ test("once does not report success if its work has released the lease", async ()
   await assert.rejects(run, { name: "LostError", reason: "released" });
 });
 
+test("once does not mark a generator, whose body has not run", async () => {
+  const { locks } = setUp();
+  const run = (work: () => unknown) => locks.once("k", work, { keepMs: 60_000 });
+
+  for (const generator of [function* () {}, async function* () {}]) {
+    await assert.rejects(run(generator), { name: "InvalidError", message: /generator/ });
+  }
+  assert.equal((await run(() => {})).ran, true);
+});
+
 test("lead reports its own loss, but ends with that of another lock", async () => {
   const { sidecar, locks } = setUp();
   const reported: string[] = [];
