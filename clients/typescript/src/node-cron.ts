@@ -10,10 +10,14 @@
  * @packageDocumentation
  */
 
-import type { Client } from "./client.js";
+import type { Client, OnceResult } from "./client.js";
 import { HeldError, InvalidError } from "./errors.js";
-import type { Lease } from "./lease.js";
-import type { LeaseOptions } from "./options.js";
+import type { Lease, Work } from "./lease.js";
+import type { LeaseOptions, OnceOptions } from "./options.js";
+import { MAX_TIMER_MS } from "./time.js";
+
+/** Limits a run whose end node-cron never reports, such as a background task that is killed. */
+const DEFAULT_MAX_HOLD_MS = 3_600_000;
 
 /** node-cron's key of a run is the task's name, a colon, and the scheduled time. */
 const RUN_KEY = /^(.+):(\d{4}-\d\d-\d\dT[\d:.]+Z)$/s;
@@ -34,6 +38,10 @@ interface Run {
  * Runs of one task do not overlap. A replica waits for the key for the task's `distributedLease`,
  * and then skips its run. If the runner dies during that wait, the replica takes over. A task that
  * throws counts as done, because node-cron does not tell its coordinator the outcome.
+ *
+ * node-cron does not report the death of a background task's process either. A run therefore loses
+ * its lease after `maxHoldMs`, and is not marked. The default is one hour, or the policy's
+ * `lease.maxHold` if that is shorter. Raise it for a task that may take longer.
  */
 export class PawlCoordinator {
   readonly #client: Client;
@@ -79,7 +87,9 @@ export class PawlCoordinator {
             throw new HeldError(`the run ${key} has not ended yet`, "held");
           }
 
+          const stopWatching = onAbandoned(lease, endWork);
           const complete = () => {
+            stopWatching();
             endWork();
             return result;
           };
@@ -88,7 +98,7 @@ export class PawlCoordinator {
         });
 
       const options = { ...this.#options, occurrence: new Date(time), waitMs };
-      const result = this.#client.once(`cron/${name}`, work, options);
+      const result = this.#once(`cron/${name}`, work, options);
       result.then(
         () => resolve(false),
         (error) => (error instanceof HeldError ? resolve(false) : reject(error)),
@@ -102,4 +112,43 @@ export class PawlCoordinator {
     this.#runs.delete(key);
     await run?.complete();
   }
+
+  /** Calls `once` with a finite `maxHoldMs`. */
+  async #once(key: string, work: Work<void>, options: OnceOptions): Promise<OnceResult<void>> {
+    if (options.maxHoldMs === undefined) {
+      try {
+        return await this.#client.once(key, work, { ...options, maxHoldMs: DEFAULT_MAX_HOLD_MS });
+      } catch (error) {
+        // A policy with a shorter limit refuses the default, and then applies its own.
+        if (!(error instanceof InvalidError && error.message.includes("lease.maxHold"))) {
+          throw error;
+        }
+      }
+    }
+
+    return this.#client.once(key, work, options);
+  }
+}
+
+/**
+ * Calls `callback` when the lease is lost and its deadline has passed. An earlier release would
+ * free the key while a live task may still be stopping. Returns a function that cancels the call.
+ */
+function onAbandoned(lease: Lease, callback: () => void): () => void {
+  // A lost lease does not tell its deadline. That is at most a ttl away, and a new lease has at
+  // least half of its ttl left.
+  const delayMs = Math.min(2 * lease.remainingMs(), MAX_TIMER_MS);
+  let timer: NodeJS.Timeout | undefined;
+  const onLoss = () => {
+    timer = setTimeout(callback, delayMs);
+  };
+
+  const { signal } = lease;
+  signal.throwIfAborted();
+  signal.addEventListener("abort", onLoss);
+
+  return () => {
+    signal.removeEventListener("abort", onLoss);
+    clearTimeout(timer);
+  };
 }

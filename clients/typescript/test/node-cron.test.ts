@@ -97,6 +97,29 @@ test("a process does not start a run again while its lost task still runs", asyn
   await assert.rejects(first.onComplete(RUN), { name: "LostError" });
 });
 
+test("a run is limited to one hour by default", async (t) => {
+  const client = new Client({ sidecar: new MemorySidecar() });
+  const calls = t.mock.method(client, "once").mock;
+  const coordinator = new PawlCoordinator(client);
+
+  await coordinator.shouldRun(RUN, 0);
+  await coordinator.onComplete(RUN);
+  assert.equal(calls.calls[0]?.arguments[2]?.maxHoldMs, 3_600_000);
+});
+
+test("a run that never completes ends unmarked at the policy's shorter limit", async (t) => {
+  const { url } = await startSidecar(t, { lease: { ttl: "1s", maxHold: "1s" } });
+  const client = new Client({ url });
+  const calls = t.mock.method(client, "once").mock;
+
+  assert.equal(await new PawlCoordinator(client).shouldRun(RUN, 0), true);
+  await assert.rejects(async () => calls.calls.at(-1)?.result, { name: "LostError" });
+
+  const other = new PawlCoordinator(new Client({ url }));
+  assert.equal(await other.shouldRun(RUN, 10_000), true);
+  await other.onComplete(RUN);
+});
+
 test("an outage is an error, and not another replica's run", async () => {
   const { sidecar, first } = setUp();
   sidecar.fail();

@@ -35,11 +35,12 @@ export function temporaryDirectory(t: TestContext): string {
 }
 
 /** Starts a sidecar with the backend `memory`, which is killed after the test. */
-export async function startSidecar(t: TestContext): Promise<Sidecar> {
+export async function startSidecar(t: TestContext, spec: object = {}): Promise<Sidecar> {
   const cwd = temporaryDirectory(t);
   const socket = join(cwd, "pawl.sock");
   mkdirSync(join(cwd, "policies"));
-  writeFileSync(join(cwd, "policies/test.json"), JSON.stringify(POLICY));
+  const policy = { ...POLICY, spec: { ...POLICY.spec, ...spec } };
+  writeFileSync(join(cwd, "policies/test.json"), JSON.stringify(policy));
 
   const program = process.env.PAWL_SIDECAR ?? join(PACKAGE, "../../target/debug/pawl-sidecar");
   const files = ["--policies", "policies", "--token-file", "token", "--socket", socket];
