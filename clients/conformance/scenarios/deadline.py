@@ -10,17 +10,23 @@ from .release import scripted_lease
 DAY = 86_400
 
 
-@scenario(seconds=5, cases=["default", "custom"])
+@scenario(seconds=3, cases=["tenth_of_ttl", "fifth_of_expiry", "custom"])
 def the_signal_comes_a_margin_before_the_deadline(scene, case):
+    """In each case the right margin is 2 s. The other terms are at least 4 s."""
+    options, ttl, expires_in = {
+        "tenth_of_ttl": ({}, 20, 20),
+        "fifth_of_expiry": ({}, 60, 10),
+        "custom": ({"marginMs": 2000}, 60, 60),
+    }[case]
     sidecar = scene.scripted()
-    options, signal_after = ({"marginMs": 3000}, 2) if case == "custom" else ({}, 4)
     lease = scene.probe(sidecar).start("lock", "k", **options)
     stream = sidecar.expect("POST")
 
+    # `validUntil` brings the deadline forward, and does not affect the margin.
     watch = Stopwatch()
-    stream.send("granted", grant(ttl=10, expires_in=5))
+    stream.send("granted", grant(ttl=ttl, expires_in=expires_in, valid_for=4))
     lost = lease.event("lost")
-    require_between(watch.until(lost), signal_after - 0.1, signal_after + 0.8, "the signal's time")
+    require_between(watch.until(lost), 1.9, 2.8, "the signal's time")
     require_equal(lost["reason"], "deadline", "the reason")
 
 
