@@ -1,8 +1,18 @@
 package dev.pawl.client;
 
+import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
+
 /** Interrupts a thread when a lease is lost, but never after the lease has been closed. */
 final class Interrupter {
+  private static final ThreadLocal<Set<Interrupter>> FIRED =
+      ThreadLocal.withInitial(ConcurrentHashMap::newKeySet);
+
   private final Thread thread = Thread.currentThread();
+
+  /** The thread's interrupters whose leases are lost, but not closed yet. */
+  private final Set<Interrupter> fired = FIRED.get();
+
   private final Mutex mutex = new Mutex();
   private boolean isStopped;
   private boolean hasInterrupted;
@@ -10,22 +20,40 @@ final class Interrupter {
   void interrupt() {
     mutex.run(
         () -> {
+          if (isStopped) {
+            return;
+          }
+
+          // This comes first, so that whoever clears the status from now on also restores it.
+          fired.add(this);
+
           // An interrupt that is already pending belongs to somebody else, and must not be cleared.
-          if (!isStopped && !thread.isInterrupted()) {
+          if (!thread.isInterrupted()) {
             hasInterrupted = true;
             thread.interrupt();
           }
         });
   }
 
-  /** Prevents later interrupts. On the thread itself, it also clears the one that it has caused. */
+  /**
+   * Prevents later interrupts. On the thread itself, it also clears the one that it has caused, and
+   * repeats that of any other lost lease.
+   */
   void stop() {
+    boolean isOwnThread = thread.equals(Thread.currentThread());
     mutex.run(
         () -> {
-          if (!isStopped && hasInterrupted && thread.equals(Thread.currentThread())) {
+          if (!isStopped && hasInterrupted && isOwnThread) {
             Thread.interrupted();
           }
           isStopped = true;
+          fired.remove(this);
         });
+
+    // All leases share the thread's one status, so the work under this lease may have consumed the
+    // interrupt of an outer one.
+    if (isOwnThread) {
+      fired.forEach(Interrupter::interrupt);
+    }
   }
 }

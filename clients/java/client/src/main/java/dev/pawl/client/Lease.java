@@ -74,7 +74,8 @@ public sealed class Lease implements AutoCloseable permits JobRun {
    *
    * <p>If that thread closes the lease after such an interrupt, its interrupt status is cleared,
    * because the {@link LostException} takes its place. A thread has only one status, so this also
-   * clears another interrupt that came between the loss and the close.
+   * clears another interrupt that came between the loss and the close. If an outer lease that
+   * interrupts the thread is lost too, the close interrupts the thread again.
    *
    * @return this lease
    */

@@ -68,6 +68,26 @@ class InterruptionTest {
   }
 
   @Test
+  void aNestedLeaseDoesNotSwallowTheInterruptOfAnOuterOne() {
+    for (boolean isConsumed : new boolean[] {false, true}) {
+      for (boolean isOuterFirst : new boolean[] {false, true}) {
+        var outer = new Interrupter();
+        var inner = new Interrupter();
+        (isOuterFirst ? outer : inner).interrupt();
+        (isOuterFirst ? inner : outer).interrupt();
+        if (isConsumed) {
+          assertThat(Thread.interrupted()).isTrue();
+        }
+
+        inner.stop();
+        assertThat(Thread.currentThread().isInterrupted()).isTrue();
+        outer.stop();
+        assertThat(Thread.interrupted()).isFalse();
+      }
+    }
+  }
+
+  @Test
   void aLateSignalDoesNotInterruptAfterTheClose() {
     var interrupter = new Interrupter();
     interrupter.stop();
