@@ -1,6 +1,7 @@
 package pawl
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -9,7 +10,15 @@ import (
 	"unicode"
 )
 
-const maxKeyBytes = 253
+// The limits of every sidecar, whatever its policies.
+const (
+	maxKeyBytes              = 253
+	maxKeys                  = 64
+	maxOccurrenceBytes       = 128
+	minTTL                   = 100 * time.Millisecond
+	maxKeep                  = 400 * 24 * time.Hour
+	maxKeepWithoutOccurrence = 30 * 24 * time.Hour
+)
 
 var sharedMemorySidecar MemorySidecar
 
@@ -124,13 +133,8 @@ func (m *MemorySidecar) Reset() {
 func (m *MemorySidecar) closeIdleConnections() {}
 
 func (m *MemorySidecar) acquire(ctx context.Context, r *request) (stream, grant, error) {
-	for _, key := range r.keys {
-		if err := checkKey(key); err != nil {
-			return nil, grant{}, err
-		}
-	}
-	if r.op == opOnce && r.occurrence == "" && !r.keep.isSet {
-		return nil, grant{}, invalid("invalid_field", "Keep is required without an Occurrence")
+	if err := checkRequest(r); err != nil {
+		return nil, grant{}, err
 	}
 
 	c := m.newClaim(r)
@@ -228,7 +232,46 @@ func (m *MemorySidecar) wakeWaiters() {
 	}
 }
 
-// checkKey refuses the keys that a sidecar refuses, so that an application's tests find them.
+// checkRequest refuses what every sidecar refuses, so that an application's tests find it.
+func checkRequest(r *request) error {
+	for _, key := range r.keys {
+		if err := checkKey(key); err != nil {
+			return err
+		}
+	}
+
+	switch {
+	case len(r.keys) > maxKeys:
+		return invalid("invalid_field", "a lease has at most %d keys, but got %d",
+			maxKeys, len(r.keys))
+	case r.shared && r.minHold.isSet:
+		return invalid("invalid_field", "MinHold needs an exclusive lease; remove it or Shared")
+	case len(r.occurrence) > maxOccurrenceBytes:
+		return invalid("invalid_field", "Occurrence has more than %d bytes; use a shorter name",
+			maxOccurrenceBytes)
+	case r.op == opOnce && r.occurrence == "" && !r.keep.isSet:
+		return invalid("invalid_field", "Keep is required without an Occurrence")
+	}
+
+	keepLimit := maxKeep
+	if r.occurrence == "" {
+		keepLimit = maxKeepWithoutOccurrence
+	}
+	return cmp.Or(
+		checkRange("TTL", r.ttl, minTTL, maxDuration),
+		checkRange("MaxHold", r.maxHold, minTTL, maxDuration),
+		checkRange("Keep", r.keep, time.Millisecond, keepLimit),
+	)
+}
+
+func checkRange(name string, d optionalDuration, low, high time.Duration) error {
+	if d.isSet && (d.value < low || d.value > high) {
+		return invalid("invalid_field", "%s must be from %v to %v, but is %v",
+			name, low, high, d.value)
+	}
+	return nil
+}
+
 func checkKey(key string) error {
 	isDots := func(segment string) bool { return segment == "." || segment == ".." }
 

@@ -20,6 +20,12 @@ import java.util.stream.Stream;
 final class MemoryTransport implements Transport {
   private static final Duration DEFAULT_TTL = Duration.ofSeconds(10);
   private static final int MAX_KEY_BYTES = 253;
+  private static final int MAX_KEYS = 64;
+  private static final int MAX_OCCURRENCE_BYTES = 128;
+  private static final Duration MIN_TTL = Duration.ofMillis(100);
+  private static final Duration MIN_KEEP = Duration.ofMillis(1);
+  private static final Duration MAX_KEEP = Duration.ofDays(400);
+  private static final Duration MAX_KEEP_WITHOUT_OCCURRENCE = Duration.ofDays(30);
 
   /** The policy that matches every other. */
   private static final String ANY_POLICY = "-";
@@ -174,12 +180,47 @@ final class MemoryTransport implements Transport {
       }
     }
 
-    Optional<String> occurrence = request.options().get(Option.OCCURRENCE);
+    if (request.keys().size() > MAX_KEYS) {
+      throw InvalidException.field(
+          "a lease has at most " + MAX_KEYS + " keys, but got " + request.keys().size());
+    }
+
+    LockOptions options = request.options();
+    for (Option<Duration> option : List.of(Option.TTL, Option.MAX_HOLD)) {
+      options.get(option).ifPresent(value -> requireRange(option, value, MIN_TTL, Durations.MAX));
+    }
+    if (options.isSet(Option.SHARED) && options.get(Option.MIN_HOLD).isPresent()) {
+      throw InvalidException.field("minHold needs an exclusive lease; remove it or shared");
+    }
+    if (request.isOnce()) {
+      validateRun(options);
+    }
+  }
+
+  private static void validateRun(LockOptions options) {
+    Optional<String> occurrence = options.get(Option.OCCURRENCE);
     if (occurrence.filter(String::isEmpty).isPresent()) {
       throw InvalidException.field("occurrence is empty; name the run, or leave it out");
     }
-    if (request.isOnce() && occurrence.isEmpty() && request.options().get(Option.KEEP).isEmpty()) {
+    if (occurrence.orElse("").getBytes(UTF_8).length > MAX_OCCURRENCE_BYTES) {
+      throw InvalidException.field(
+          "occurrence has more than " + MAX_OCCURRENCE_BYTES + " bytes; use a shorter name");
+    }
+
+    Optional<Duration> keep = options.get(Option.KEEP);
+    if (occurrence.isEmpty() && keep.isEmpty()) {
       throw InvalidException.field("keep is required without an occurrence");
+    }
+    Duration maxKeep = occurrence.isEmpty() ? MAX_KEEP_WITHOUT_OCCURRENCE : MAX_KEEP;
+    keep.ifPresent(value -> requireRange(Option.KEEP, value, MIN_KEEP, maxKeep));
+  }
+
+  private static void requireRange(
+      Option<Duration> option, Duration value, Duration min, Duration max) {
+    // The sidecar would get the value rounded up to milliseconds.
+    if (value.compareTo(min.minusMillis(1)) <= 0 || value.compareTo(max) > 0) {
+      throw InvalidException.field(
+          option + " must be from " + min + " to " + max + ", but is " + value);
     }
   }
 
