@@ -13,6 +13,19 @@ public final class JobRun extends Lease {
   }
 
   /**
+   * Limits the rest of the run, for a framework that closes the lease after a timeout. The lease is
+   * lost with the reason {@code deadline} a margin before that time, but in its last fifth.
+   *
+   * <p>This sends no request, so the key stays locked until the lease is closed. A later call
+   * replaces the limit, unless the lease is already lost.
+   *
+   * @param time the time from now
+   */
+  public void expireAfter(Duration time) {
+    state().expireAfter(Durations.unbounded("time", time));
+  }
+
+  /**
    * Marks the run as done, and releases the lease. This is retried for up to 10 s, but not beyond
    * the deadline, and an interrupt does not end it.
    *

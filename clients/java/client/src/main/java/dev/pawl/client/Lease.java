@@ -126,6 +126,10 @@ public sealed class Lease implements AutoCloseable permits JobRun {
     return "Lease" + tokens();
   }
 
+  final LeaseState state() {
+    return state;
+  }
+
   final void finish(Consumer<LeaseState> release) {
     try {
       release.accept(state);

@@ -48,6 +48,12 @@ final class LeaseState {
   private volatile Event.Ended loss;
   private volatile boolean isReleased;
 
+  /** The holder's own limit of the lease, which the sidecar does not know. */
+  private volatile Moment expiresAt = Moment.after(Durations.MAX);
+
+  /** When the loss at {@link #expiresAt} is signalled. */
+  private Moment expirySignalAt = expiresAt;
+
   /** Null until the lease is started. */
   private Duration margin;
 
@@ -115,7 +121,7 @@ final class LeaseState {
   }
 
   Duration remaining() {
-    return isHeld() ? limitToDeadline(Durations.MAX) : Duration.ZERO;
+    return isHeld() ? limitToDeadline(expiresAt.remaining()) : Duration.ZERO;
   }
 
   void onLost(Consumer<? super LostException> handler) {
@@ -137,6 +143,16 @@ final class LeaseState {
       onEvent(new Event.Ended(lost.reason(), lost.getMessage()));
     }
     check();
+  }
+
+  void expireAfter(Duration time) {
+    mutex.run(
+        () -> {
+          // As with a short maxHold, the margin must leave most of the time to the work.
+          expiresAt = Moment.after(time);
+          expirySignalAt = expiresAt.plus(Durations.min(margin, time.dividedBy(5)).negated());
+          update();
+        });
   }
 
   /** Releases the lease, and reports a loss that came before the end of the work. */
@@ -237,7 +253,7 @@ final class LeaseState {
 
   /** Returns whether the lease is known to be either held or not. Needs the mutex. */
   private boolean isDecided() {
-    if (deadline.fromNow().compareTo(margin) <= 0) {
+    if (deadline.fromNow().compareTo(margin) <= 0 || expirySignalAt.hasPassed()) {
       update();
       return hasEnded() || catchUpUntil == null;
     }
@@ -253,7 +269,10 @@ final class LeaseState {
       return;
     }
 
-    Duration delay = streamEnd == null ? timeUntilLoss() : Duration.ZERO;
+    Duration delay =
+        streamEnd == null
+            ? Durations.min(timeUntilLoss(), expirySignalAt.remaining())
+            : Duration.ZERO;
     if (Durations.isPositive(delay)) {
       timer = Threads.schedule(delay, this::onTimer);
       return;

@@ -28,8 +28,8 @@ import net.javacrumbs.shedlock.support.LockException;
  * Provides ShedLock's locks through Pawl. The lock {@code NAME} has the key {@code shedlock/NAME}.
  *
  * <ul>
- *   <li>{@code lockAtMostFor} ends the lock, even if the task still runs. If the JVM dies, the lock
- *       is free at once.
+ *   <li>{@code lockAtMostFor} ends the lock, even if the task still runs. The lease signals the
+ *       loss a margin earlier. If the JVM dies, the lock is free at once.
  *   <li>{@code lockAtLeastFor} is a mark that is written when the task ends, and may be up to 30
  *       days. A JVM that dies during the task leaves no mark, so the task can run again sooner.
  * </ul>
@@ -43,6 +43,11 @@ public final class PawlLockProvider implements ExtensibleLockProvider {
 
   /** A lease with a shorter {@code maxHold} could be lost before its grant has arrived. */
   private static final Duration MIN_MAX_HOLD = Duration.ofSeconds(5);
+
+  /**
+   * ShedLock's test suite expects a lock even if {@code lockAtMostFor} is shorter than any call.
+   */
+  private static final Duration MIN_SLOW_ACQUIRE = Duration.ofSeconds(1);
 
   private static final Duration MIN_KEEP = Duration.ofMillis(1);
 
@@ -86,8 +91,7 @@ public final class PawlLockProvider implements ExtensibleLockProvider {
     long requestedAt = System.nanoTime();
     try {
       Optional<JobRun> run = client.startOnce(KEY_PREFIX + name, runOptions);
-      run.ifPresent(lease -> leases.put(name, lease));
-      return run.map(lease -> new PawlLock(configuration, lease, requestedAt));
+      return run.flatMap(lease -> toLock(configuration, lease, requestedAt));
     } catch (HeldException held) {
       return Optional.empty();
     } catch (PawlException error) {
@@ -107,6 +111,25 @@ public final class PawlLockProvider implements ExtensibleLockProvider {
    */
   public Optional<Lease> lease(String name) {
     return Optional.ofNullable(leases.get(name));
+  }
+
+  /** Returns nothing, and releases the run, if a slow acquire has used up {@code lockAtMostFor}. */
+  private Optional<SimpleLock> toLock(
+      LockConfiguration configuration, JobRun run, long requestedAt) {
+    String name = configuration.getName();
+    boolean wasSlow = System.nanoTime() - requestedAt >= MIN_SLOW_ACQUIRE.toNanos();
+    if (wasSlow && timeUntil(configuration.getLockAtMostUntil()).isZero()) {
+      LOG.log(WARNING, "skipping " + name + ", because its acquire has outlasted lockAtMostFor");
+      try {
+        run.close();
+      } catch (LostException lost) {
+        // No task has run under this lease.
+      }
+      return Optional.empty();
+    }
+
+    leases.put(name, run);
+    return Optional.of(new PawlLock(configuration, run, requestedAt));
   }
 
   private static Duration max(Duration first, Duration second) {
@@ -138,10 +161,11 @@ public final class PawlLockProvider implements ExtensibleLockProvider {
       this.run = run;
       this.requestedAt = requestedAt;
 
-      long nanos = timeUntil(configuration.getLockAtMostUntil()).toNanos();
+      Duration timeLeft = timeUntil(configuration.getLockAtMostUntil());
+      run.expireAfter(timeLeft);
       var unused =
           hasExpired
-              .completeOnTimeout(true, nanos, NANOSECONDS)
+              .completeOnTimeout(true, timeLeft.toNanos(), NANOSECONDS)
               .thenAccept(
                   isExpired -> {
                     if (isExpired) {
@@ -160,7 +184,7 @@ public final class PawlLockProvider implements ExtensibleLockProvider {
     @Override
     protected Optional<SimpleLock> doExtend(LockConfiguration next) {
       if (timeUntil(lockConfiguration.getLockAtMostUntil()).isZero()) {
-        release(Duration.ZERO);
+        expire();
         return Optional.empty();
       }
 
@@ -181,6 +205,8 @@ public final class PawlLockProvider implements ExtensibleLockProvider {
     }
 
     private void expire() {
+      // Closing a valid lease would signal no loss.
+      run.expireAfter(Duration.ZERO);
       release(Duration.ZERO);
       LOG.log(
           WARNING,

@@ -1,8 +1,12 @@
 package dev.pawl.shedlock;
 
+import static java.util.concurrent.TimeUnit.MILLISECONDS;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
+import dev.pawl.client.Holder;
+import dev.pawl.client.Lease;
+import dev.pawl.client.LockOptions;
 import dev.pawl.client.LostException;
 import dev.pawl.client.MemorySidecar;
 import dev.pawl.client.PawlClient;
@@ -14,6 +18,7 @@ import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Optional;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.atomic.AtomicInteger;
 import net.javacrumbs.shedlock.core.ExtensibleLockProvider;
 import net.javacrumbs.shedlock.core.SimpleLock;
@@ -120,6 +125,36 @@ class PawlLockProviderTest extends AbstractExtensibleLockProviderIntegrationTest
 
     lock.unlock();
     assertThat(provider.lease("report")).isEmpty();
+  }
+
+  @Test
+  void lockAtMostForSignalsTheLossBeforeItFreesTheKey() throws Exception {
+    PawlClient pawl = PawlClient.builder().sidecar(new MemorySidecar()).build();
+    var provider = new PawlLockProvider(pawl);
+    var configuration = lockConfig("report", Duration.ofSeconds(3), Duration.ZERO);
+    assertThat(provider.lock(configuration)).isPresent();
+
+    var holderAtSignal = new CompletableFuture<Optional<Holder>>();
+    Lease lease = provider.lease("report").orElseThrow();
+    lease.onLost(
+        lost -> holderAtSignal.complete(pawl.holder("shedlock/report", LockOptions.defaults())));
+    assertThat(lease.remaining()).isLessThanOrEqualTo(Duration.ofSeconds(3));
+
+    pawl.lock("shedlock/report").close();
+    assertThat(holderAtSignal).isDone();
+    assertThat(holderAtSignal.get()).isPresent();
+  }
+
+  @Test
+  void anAcquireThatOutlastsLockAtMostForReturnsNoLock() throws Exception {
+    var sidecar = new MemorySidecar();
+    PawlClient pawl = PawlClient.builder().sidecar(sidecar).retryFor(Duration.ofMinutes(1)).build();
+    var configuration = lockConfig("report", Duration.ofSeconds(1), Duration.ZERO);
+
+    sidecar.fail();
+    CompletableFuture.delayedExecutor(1500, MILLISECONDS).execute(sidecar::recover);
+    assertThat(new PawlLockProvider(pawl).lock(configuration)).isEmpty();
+    pawl.lock("shedlock/report", Duration.ZERO).close();
   }
 
   @Test
