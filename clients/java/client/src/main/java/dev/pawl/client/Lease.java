@@ -54,6 +54,9 @@ public sealed class Lease implements AutoCloseable permits JobRun {
    * Checks that the lease is held. This reads the clock, and sends no request. If the process was
    * paused beyond the margin, it waits for up to 250 ms for renewals that arrived in the meantime.
    *
+   * <p>Only the deadline is exact. Right after a pause, this can miss an earlier loss whose event
+   * has not been read yet.
+   *
    * @throws LostException if the lease is lost or closed
    */
   public void check() {
