@@ -74,7 +74,8 @@ def proxy_variables_are_ignored(scene):
     sidecar, proxy = scene.sidecar(), scene.scripted()
     names = ("HTTP_PROXY", "http_proxy", "ALL_PROXY", "all_proxy")
     variables = {**dict.fromkeys(names, proxy.url), "NO_PROXY": "", "no_proxy": ""}
-    probe = scene.bare_probe(PAWL_URL=sidecar.url, **variables)
+    # Node.js reads these variables only if it is told to.
+    probe = scene.bare_probe(PAWL_URL=sidecar.url, NODE_USE_ENV_PROXY="1", **variables)
 
     probe.call("client")
     probe.lock("k").release()
