@@ -6,7 +6,7 @@
 //!
 //! Ages are measured on the [server's clock](super::server_clock). If that clock jumps, records are
 //! deleted too early or too late. Leases and tokens survive this, but fences and marks may not. No
-//! claim is removed because of its age: it must be observed until it expires, as in an acquire.
+//! hold is removed because of its age: it must be observed until it expires, as in an acquire.
 
 use std::{
     cmp::Reverse,
@@ -246,8 +246,12 @@ impl<S: Store> CasBackend<S> {
                 let is_old = age(record.written_ms) > self.store.unused_after();
                 let is_marked = record.has_mark(wall_ms - MARK_GRACE_MS);
 
-                // A hold that was released needs no observation once its `minHold` is over.
+                // A hold that was released needs no observation once its `minHold` is over. Nor does
+                // a queue entry that its waiter has not rewritten, because it only affects the order.
                 let has_claims = record.claims.iter().any(|claim| {
+                    if !claim.is_held() {
+                        return age(record.written_ms) <= claim.lifetime();
+                    }
                     let until_ms = claim.min_hold_until_ms;
                     until_ms.is_none_or(|until_ms| until_ms > wall_ms - MARK_GRACE_MS)
                 });

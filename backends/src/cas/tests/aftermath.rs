@@ -10,6 +10,8 @@ use crate::cas::{store::RecordName, sweep::MAX_PLACEHOLDER_AGE};
 
 /// How long the faults of a world may still have effects: a partition, and then a late message.
 const FAULT_AFTERMATH: Duration = Duration::from_secs(9);
+/// A bound on the lifetime of a queue entry in a world. It grows with the length of the queue.
+const MAX_ENTRY_LIFETIME: Duration = Duration::from_mins(1);
 
 /// Checks that a new sidecar can acquire every key, with a token above all earlier ones, and that
 /// no queue entry stays.
@@ -29,7 +31,7 @@ pub(super) async fn check_keys_are_free(fleet: &Fleet) -> Result<(), String> {
 
         // The new sidecar must observe a dead sidecar's queue entry for its whole lifetime before
         // it treats the entry as expired.
-        let deadline = Instant::now() + fleet.plan.workload.longest_ttl() + FAULT_AFTERMATH;
+        let deadline = Instant::now() + MAX_ENTRY_LIFETIME + FAULT_AFTERMATH;
         loop {
             let inspected = newcomer.backend.inspect(key).await;
             if inspected.map_err(|error| error.to_string())?.waiters == 0 {
@@ -112,5 +114,11 @@ async fn run_jobs_until_swept(
         // It takes a ttl and a lock delay to see a claim expire.
         sleep(fleet.plan.workload.longest_ttl() + millis(2_000)).await;
     }
-    Err(format!("unused records remain: {:?}", leftovers()))
+
+    let describe = |name| match name {
+        RecordName::Lock(key) => fleet.world.describe_record(&key),
+        other => format!("{other:?}"),
+    };
+    let records: Vec<String> = leftovers().into_iter().map(describe).collect();
+    Err(format!("unused records remain: {}", records.join(", ")))
 }

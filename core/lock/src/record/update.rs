@@ -415,8 +415,9 @@ impl<'a> RecordUpdate<'a> {
     /// Removes the claims that have expired, and whose lock delay has passed. Also queues a query
     /// to stop each heartbeat that keeps an otherwise expired claim alive.
     ///
-    /// Returns when to repeat this, because the remaining claims run out or their lock delay ends.
-    /// Returns `None` if no claim remains.
+    /// Returns when to repeat this, because the remaining holds run out or their lock delay ends.
+    /// Returns `None` if no hold remains. Queue entries are not waited for: they can last much longer
+    /// than a hold, and a sweep deletes them by their age.
     pub fn remove_expired(&mut self) -> Option<Instant> {
         let context = self.context;
         self.query_heartbeats(|_| true);
@@ -429,7 +430,7 @@ impl<'a> RecordUpdate<'a> {
             let delay_end = context.reopens_at(claim, claim.lock_delay);
             delay_end.unwrap_or_else(|| context.expires_at(claim))
         };
-        self.record.claims.iter().map(next_step).max()
+        self.record.holds().map(next_step).max()
     }
 
     /// Returns the response to [`crate::Backend::inspect`].
