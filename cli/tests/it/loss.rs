@@ -140,8 +140,9 @@ fn a_broken_lease_gives_the_command_term_first() {
 #[test]
 fn a_frozen_backend_is_named_as_the_cause_by_pawl_and_by_the_sidecar() {
     let pair = SidecarPair::new();
-    let (mut wrapper, _) = pair.local.start_holder("--ttl 4s k", "");
+    let (mut wrapper, _) = pair.local.start_holder("--ttl 15s k", "");
 
+    // With this ttl, the first renewal times out well before the command gets TERM.
     pair.redis.signal(Signal::STOP);
 
     wrapper.assert_exit_with(EXIT_LOST, "lost the lock on k: the backend did not respond");

@@ -66,6 +66,11 @@ fn golden_metrics() {
         admin.call("GET", "/metrics", "").body
     };
 
+    // A histogram appears with its first observation.
+    let grant = sidecar.acquire("p/k", "");
+    let lease = format!("/v1/leases/{}", grant["leaseId"].as_str().unwrap());
+    sidecar.call("DELETE", &lease, "");
+
     sidecar.eventually("a backend call has failed", |_| {
         scrape().contains("pawl_backend_errors_total{")
     });

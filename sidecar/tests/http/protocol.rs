@@ -71,7 +71,6 @@ fn an_unknown_path_is_404() {
         "/",
         "/v1",
         "/v1/",
-        "/v1/locks",
         "/v1/leases",
         "/v1/leases/x/",
         "/v1/leases/x/y",

@@ -230,9 +230,13 @@ impl RawConnection {
     /// anything. If data does arrive, its first byte is discarded.
     pub(crate) fn is_silent_for(&mut self, duration: Duration) -> bool {
         self.stream.set_timeout(duration);
-        let read = retry_on_eintr(|| self.stream.read(&mut [0]));
+        let mut byte = [0];
+        let read = retry_on_eintr(|| self.stream.read(&mut byte));
         self.stream.set_timeout(TEST_TIMEOUT);
 
+        if matches!(read, Ok(1)) {
+            self.buffer.extend_from_slice(&byte);
+        }
         read.is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock)
     }
 

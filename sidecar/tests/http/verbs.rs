@@ -59,7 +59,7 @@ fn grant_describes_the_lease() {
     let free = sidecar.call("GET", "/v1/locks/p/free", "").json();
     assert_eq!(
         free,
-        json!({"policy": "p", "key": "free", "held": false, "waiters": 0, "local": false, "confirmed": true, "holders": []})
+        json!({"policy": "p", "key": "free", "held": false, "waiters": 0, "waitingCallers": 0, "waitingSidecars": 0, "local": false, "confirmed": true, "holders": []})
     );
 }
 
