@@ -18,9 +18,18 @@ const WARNING: &str = "only `pawl run` stops its work by force. Any other owner 
 /// The options of `pawl break`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct BreakOptions {
+    #[command(flatten)]
+    args: BreakArgs,
+    #[command(flatten)]
+    sidecar: SidecarOptions,
+}
+
+/// The arguments that `pawl break` and `kubectl pawl break` share.
+#[derive(Debug, clap::Args)]
+pub(crate) struct BreakArgs {
     /// Why the lease is broken, for the sidecar's log
     #[arg(long, value_name = "TEXT")]
-    reason: String,
+    pub(crate) reason: String,
     /// The fencing token of the lease; required if the key has several
     #[arg(long)]
     token: Option<u64>,
@@ -29,64 +38,86 @@ pub(crate) struct BreakOptions {
     yes: bool,
     /// The key to free
     #[arg(value_parser = Key::try_new)]
-    key: Key,
-    #[command(flatten)]
-    sidecar: SidecarOptions,
+    pub(crate) key: Key,
 }
 
 /// Executes `pawl break`. The request carries the token of the lease that the user was shown, so it
 /// cannot hit a later holder.
-pub(crate) fn break_lease(options: &BreakOptions) -> Result<(), CliError> {
-    let sidecar = SidecarClient::new(&options.sidecar)?;
-    let path = sidecar.key_path("locks", &options.key);
+pub(crate) fn break_lease(BreakOptions { args, sidecar }: &BreakOptions) -> Result<(), CliError> {
+    let sidecar = SidecarClient::new(sidecar)?;
+    let path = sidecar.key_path("locks", &args.key);
     let state = sidecar.with_retries(|| sidecar.get(&path, RESPONSE_TIMEOUT))?;
-
-    let holder = select_holder(&state, options.token)?;
-    let key = options.key.as_str();
-    print_stderr(format_args!("{key} is held by {}", describe_holder(holder)));
-    print_stderr(WARNING);
-    if !options.yes {
-        confirm()?;
+    if state["local"] != true {
+        return Err(CliError::Failed(format!(
+            "{}; only the holder's own sidecar can break a lease",
+            describe_key(&state)
+        )));
     }
 
+    let holders: Vec<Value> = array_items(&state["holders"]).cloned().collect();
+    let token_of = |holder: &Value| holder["fencingToken"].as_u64().unwrap_or(0);
+    let holder = args.select(&holders, token_of, describe_holder)?;
+    args.confirm(&describe_holder(holder))?;
+
     // This is not retried, because a repetition would find no lease, and hide the success.
-    let body = json!({ "fencingToken": holder["fencingToken"], "reason": options.reason });
-    let path = sidecar.key_path("breaks", &options.key);
+    let body = json!({ "fencingToken": token_of(holder), "reason": args.reason });
+    let path = sidecar.key_path("breaks", &args.key);
     let response = sidecar.post(&path, &body.to_string(), RESPONSE_TIMEOUT)?;
 
+    let key = args.key.as_str();
     let seconds = response["freeInMs"].as_u64().unwrap_or(0).div_ceil(1_000);
     print_stdout(format_args!(
         "broke the lease; {key} stays closed for {seconds}s, or less if its owner releases it"
     ))
 }
 
-/// Returns the holder that has the token, or the only holder if no token is given.
-fn select_holder(state: &Value, token: Option<u64>) -> Result<&Value, CliError> {
-    if state["local"] != true {
-        return Err(CliError::NotBroken(format!(
-            "{}; only the holder's own sidecar can break a lease",
-            describe_key(state)
-        )));
+impl BreakArgs {
+    /// Returns the lease that has the given token, or the only lease if no token is given.
+    pub(crate) fn select<'a, T>(
+        &self,
+        leases: &'a [T],
+        token_of: impl Fn(&T) -> u64,
+        describe: impl Fn(&T) -> String,
+    ) -> Result<&'a T, CliError> {
+        let matches: Vec<&T> = leases
+            .iter()
+            .filter(|lease| self.token.is_none_or(|token| token_of(lease) == token))
+            .collect();
+        if let [only] = matches[..] {
+            return Ok(only);
+        }
+
+        let list = leases.iter().map(describe).collect::<Vec<_>>().join("\n  ");
+        Err(match self.token {
+            Some(token) if matches.is_empty() => CliError::Failed(format!(
+                "no lease has the token {token}. The key is held by:\n  {list}"
+            )),
+            _ => CliError::Usage(format!(
+                "the key has several leases; select one with --token:\n  {list}"
+            )),
+        })
     }
 
-    let holders = || array_items(&state["holders"]);
-    let matches: Vec<&Value> = holders()
-        .filter(|holder| token.is_none_or(|token| holder["fencingToken"] == token))
-        .collect();
-    if let [only] = matches[..] {
-        return Ok(only);
-    }
+    /// Shows the holder and a warning. Fails unless the user confirms, or has given `--yes`.
+    pub(crate) fn confirm(&self, holder: &str) -> Result<(), CliError> {
+        print_stderr(format_args!("{} is held by {holder}", self.key.as_str()));
+        print_stderr(WARNING);
+        if self.yes {
+            return Ok(());
+        }
+        if !io::stdin().is_terminal() {
+            let message = "there is no terminal to ask for confirmation; add --yes";
+            return Err(CliError::Usage(message.into()));
+        }
 
-    let list: Vec<String> = holders().map(describe_holder).collect();
-    let list = list.join("\n  ");
-    Err(match token {
-        Some(token) => CliError::NotBroken(format!(
-            "no lease has the token {token}. The key is held by:\n  {list}"
-        )),
-        None => CliError::Usage(format!(
-            "the key has several leases; select one with --token:\n  {list}"
-        )),
-    })
+        print_stderr("break this lease? [y/N]");
+        let mut answer = String::new();
+        io::stdin().read_line(&mut answer)?;
+        match answer.trim().to_ascii_lowercase().as_str() {
+            "y" | "yes" => Ok(()),
+            _ => Err(CliError::Failed("nothing was broken".into())),
+        }
+    }
 }
 
 fn describe_holder(holder: &Value) -> String {
@@ -94,20 +125,4 @@ fn describe_holder(holder: &Value) -> String {
         ["owner", "mode", "fencingToken"].map(|field| plain_text(&holder[field]));
     let age = format_age(&holder["heldForMs"]).unwrap_or_default();
     format!("{owner} ({mode}) for {age}, with the token {token}")
-}
-
-/// Asks the user, and fails unless the answer is yes.
-fn confirm() -> Result<(), CliError> {
-    if !io::stdin().is_terminal() {
-        let message = "there is no terminal to ask for confirmation; add --yes";
-        return Err(CliError::Usage(message.into()));
-    }
-
-    print_stderr("break this lease? [y/N]");
-    let mut answer = String::new();
-    io::stdin().read_line(&mut answer)?;
-    match answer.trim().to_ascii_lowercase().as_str() {
-        "y" | "yes" => Ok(()),
-        _ => Err(CliError::NotBroken("nothing was broken".into())),
-    }
 }

@@ -48,9 +48,9 @@ pub(crate) enum CliError {
     /// A loss as `pawl run` reports it, with the key.
     #[error("lost the lock on {key}: {cause}")]
     LostKey { key: String, cause: String },
-    /// `pawl break` has found no lease to break, or the user has declined.
+    /// No lease was broken, or the plugin did not reach every pod.
     #[error("{0}")]
-    NotBroken(String),
+    Failed(String),
     #[error("the command succeeded, but was not marked as done, and may run again: {0}")]
     NotMarked(String),
     #[error("ended the command to stay within --max-hold {}", duration::format(*.0))]
@@ -72,7 +72,7 @@ impl CliError {
             Self::Unavailable(_) | Self::Recovering { .. } => EXIT_UNAVAILABLE,
             Self::Held(_) | Self::Blocked(_) => EXIT_BUSY,
             Self::Lost(_) | Self::LostKey { .. } | Self::NotMarked(_) => EXIT_LOST,
-            Self::NotBroken(_) => EXIT_FAILURE,
+            Self::Failed(_) => EXIT_FAILURE,
             Self::MaxHold(_) => EXIT_TIMED_OUT,
             Self::Exec { source, .. } if source.kind() == io::ErrorKind::NotFound => EXIT_NOT_FOUND,
             Self::Exec { .. } | Self::System(_) => EXIT_CANNOT_EXECUTE,

@@ -1,4 +1,5 @@
 //! The `pawl` command-line tool, which runs a command under a lock and shows who holds a key.
+//! Under the name `kubectl-pawl`, it is a [plugin of kubectl](kubectl).
 //!
 //! # Invariants
 //! * The command and all of its descendants have exited before the lease's deadline, as measured on
@@ -32,6 +33,7 @@ mod clock;
 mod duration;
 mod error;
 mod forget;
+mod kubectl;
 mod poll;
 mod run;
 mod show;
@@ -40,24 +42,29 @@ mod sidecar;
 fn main() -> ExitCode {
     // `pawl run` re-executes this program for its helper processes, which bypass clap.
     let result = run::helper::try_run(env::args_os().skip(1)).unwrap_or_else(|| {
-        match CliArgs::try_parse() {
-            Ok(args) => execute(args.subcommand),
-            Err(error) => {
-                // Printing only fails if the reader has closed the pipe.
-                let _ = error.print();
-                Ok(if error.use_stderr() {
-                    error::EXIT_USAGE
-                } else {
-                    0
-                })
-            }
-        }
+        let result = if kubectl::is_plugin() {
+            kubectl::PluginArgs::try_parse().map(kubectl::execute)
+        } else {
+            CliArgs::try_parse().map(|args| execute(args.subcommand))
+        };
+        result.unwrap_or_else(|error| Ok(print_usage(&error)))
     });
 
     ExitCode::from(result.unwrap_or_else(|error| {
         print_stderr(&error);
         error.exit_code()
     }))
+}
+
+/// Prints the help, the version or a usage error, and returns the exit code.
+fn print_usage(error: &clap::Error) -> u8 {
+    // Printing only fails if the reader has closed the pipe.
+    let _ = error.print();
+    if error.use_stderr() {
+        error::EXIT_USAGE
+    } else {
+        0
+    }
 }
 
 /// Executes a subcommand, and returns the exit code.

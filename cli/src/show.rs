@@ -23,7 +23,7 @@ pub(crate) struct ShowOptions {
 }
 
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
-enum OutputFormat {
+pub(crate) enum OutputFormat {
     Text,
     Json,
 }
@@ -201,10 +201,14 @@ pub(crate) fn describe_success(success: &Value) -> String {
     parts.join(", ")
 }
 
-/// Formats a number of milliseconds as a duration in whole seconds.
+/// Like [`format_millis`], but returns `None` if the value is not a number.
 pub(crate) fn format_age(millis: &Value) -> Option<String> {
-    let seconds = millis.as_u64()? / 1_000;
-    Some(duration::format(Duration::from_secs(seconds)))
+    millis.as_u64().map(format_millis)
+}
+
+/// Formats a number of milliseconds as a duration in whole seconds.
+pub(crate) fn format_millis(millis: u64) -> String {
+    duration::format(Duration::from_secs(millis / 1_000))
 }
 
 pub(crate) fn array_items(list: &Value) -> impl Iterator<Item = &Value> {
@@ -217,7 +221,7 @@ pub(crate) fn plain_text(value: &Value) -> String {
 }
 
 /// Formats rows as left-aligned columns. Returns `None` if there are no rows.
-fn format_table<const N: usize>(
+pub(crate) fn format_table<const N: usize>(
     header: [&str; N],
     rows: impl Iterator<Item = [String; N]>,
 ) -> Option<String> {

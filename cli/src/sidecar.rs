@@ -282,7 +282,7 @@ impl<'a> SidecarClient<'a> {
         match status {
             401 => CliError::Usage(format!("{detail}; check --token-file (PAWL_TOKEN_FILE)")),
             404 | 409 if problem["code"] == "no_lease" || problem["code"] == "other_lease" => {
-                CliError::NotBroken(detail.into())
+                CliError::Failed(detail.into())
             }
             404 if problem["code"] != "unknown_lease" => {
                 CliError::Usage(format!("{detail}; check --policy (PAWL_POLICY)"))

@@ -37,6 +37,7 @@ mod lifecycle;
 mod locks;
 mod mesh;
 mod monitoring;
+mod on_call;
 mod policies;
 mod secrets;
 mod upgrade;
@@ -75,6 +76,7 @@ const TESTS: &[NamedTest] = tests![
     holders::a_holder_that_dies_or_hangs_loses_its_lock,
     holders::a_crashed_application_reacquires_its_key_after_a_ttl,
     holders::existing_leases_survive_policy_changes,
+    on_call::one_command_finds_a_stuck_key_and_another_frees_it,
     mesh::locks_work_in_a_mesh_from_pod_startup_to_shutdown,
     secrets::a_rotated_password_is_used_without_a_restart,
     secrets::a_bad_certificate_is_refused_and_a_new_authority_trusted_without_a_restart,

@@ -1,0 +1,151 @@
+//! `kubectl pawl`, which is this program under the name `kubectl-pawl`.
+//!
+//! Only the sidecars know leases and callers. The plugin asks each of them by running `/pawl` in its
+//! container with `kubectl exec`. That uses the user's own rights, appears in the audit log, and
+//! needs no open port.
+
+use std::{env, path::Path};
+
+use clap::{Parser, Subcommand};
+use pawl_lock::Key;
+
+use self::{
+    cluster::{ClusterOptions, SidecarPod},
+    report::{KeyReport, PodLease, Report},
+};
+use crate::{
+    break_lease::BreakArgs, error::CliError, print_stderr, print_stdout, show::OutputFormat,
+};
+
+mod cluster;
+mod deadlock;
+mod report;
+mod text;
+
+/// The file name under which kubectl looks for the plugin.
+const PLUGIN_NAME: &str = "kubectl-pawl";
+
+const AFTER_HELP: &str = "\
+Examples:
+  kubectl pawl locks -n shop                 who holds what, and how many wait for it
+  kubectl pawl locks -n shop account/42      the same for one key, with each waiter
+  kubectl pawl break -n shop account/42 --reason 'INC-7: the pod hangs'
+
+It needs the rights to list pods and to create pods/exec.
+
+Exit codes:
+  1   a pod did not respond, or no lease was broken
+  64  wrong usage
+  69  kubectl cannot list the pods";
+
+/// Shows and breaks the locks of Pawl's sidecars in a cluster
+#[derive(Debug, Parser)]
+#[command(name = PLUGIN_NAME, bin_name = "kubectl pawl", version, after_help = AFTER_HELP)]
+pub(crate) struct PluginArgs {
+    #[command(subcommand)]
+    subcommand: PluginCommand,
+    #[command(flatten)]
+    cluster: ClusterOptions,
+}
+
+#[derive(Debug, Subcommand)]
+enum PluginCommand {
+    /// Show who holds and who waits for each key, oldest first
+    Locks {
+        /// Show only this key, and list its waiters
+        #[arg(value_parser = Key::try_new)]
+        key: Option<Key>,
+        /// The output format
+        #[arg(short, long, default_value = "text", value_name = "FORMAT")]
+        output: OutputFormat,
+    },
+    /// End the lease of a holder that hangs, so that its key becomes free
+    Break(BreakArgs),
+}
+
+/// Returns whether this program was started as the plugin.
+pub(crate) fn is_plugin() -> bool {
+    let program = env::args_os().next().unwrap_or_default();
+    Path::new(&program).file_name() == Some(PLUGIN_NAME.as_ref())
+}
+
+/// Executes the plugin, and returns the exit code.
+pub(crate) fn execute(args: PluginArgs) -> Result<u8, CliError> {
+    let PluginArgs {
+        subcommand,
+        cluster,
+    } = args;
+
+    match subcommand {
+        PluginCommand::Locks { key, output } => show_locks(&cluster, key.as_ref(), output)?,
+        PluginCommand::Break(args) => break_lease(&cluster, &args)?,
+    }
+    Ok(0)
+}
+
+fn show_locks(
+    cluster: &ClusterOptions,
+    key: Option<&Key>,
+    output: OutputFormat,
+) -> Result<(), CliError> {
+    let report = Report::collect(cluster, key)?;
+    match output {
+        OutputFormat::Json => print_stdout(serde_json::json!(report))?,
+        OutputFormat::Text => print_stdout(text::format_report(&report, key.is_some()))?,
+    }
+
+    warn_of_failures(&report);
+    match report.failures.len() {
+        0 => Ok(()),
+        count => Err(CliError::Failed(format!(
+            "the result is incomplete; pods that did not respond: {count}"
+        ))),
+    }
+}
+
+fn break_lease(cluster: &ClusterOptions, args: &BreakArgs) -> Result<(), CliError> {
+    let report = Report::collect(cluster, Some(&args.key))?;
+    warn_of_failures(&report);
+
+    let leases: Vec<(&KeyReport, &PodLease)> = report
+        .keys
+        .iter()
+        .flat_map(|key| key.leases.iter().map(move |lease| (key, lease)))
+        .collect();
+    if leases.is_empty() {
+        return Err(CliError::Failed(format!(
+            "none of the pods that responded holds {}; check -n and -l",
+            args.key.as_str()
+        )));
+    }
+
+    let describe = |(key, lease): &(&KeyReport, &PodLease)| text::describe_lease(key, lease);
+    let (key, lease) = *args.select(&leases, |(_, lease)| lease.lease.fencing_token, describe)?;
+    args.confirm(&describe(&(key, lease)))?;
+
+    // The token ensures that this cannot hit a later holder.
+    let output = cluster.run_pawl(
+        &lease.pod,
+        "break",
+        &[
+            &format!("--policy={}", key.policy),
+            &format!("--token={}", lease.lease.fencing_token),
+            &format!("--reason={}", args.reason),
+            "--yes",
+            "--",
+            &key.key,
+        ],
+    );
+    let output = output.map_err(|error| CliError::Failed(describe_failure(&lease.pod, &error)))?;
+    print_stdout(output.trim_end())
+}
+
+fn warn_of_failures(report: &Report) {
+    for failure in &report.failures {
+        print_stderr(describe_failure(&failure.pod, &failure.error));
+    }
+}
+
+fn describe_failure(pod: &SidecarPod, error: &str) -> String {
+    format!("pod {}/{}: {error}", pod.namespace, pod.name)
+}

@@ -1,0 +1,236 @@
+//! Finds the pods with sidecars, and runs `/pawl` in them. Both go through `kubectl`.
+
+use std::{
+    io::{self, IsTerminal as _, Write as _},
+    process::{Command, Stdio},
+    sync::{
+        atomic::{AtomicUsize, Ordering},
+        mpsc,
+    },
+    thread,
+    time::Duration,
+};
+
+use rustix::process::{Pid, Signal, kill_process};
+use serde::Serialize;
+use serde_json::Value;
+
+use crate::{
+    duration,
+    error::CliError,
+    show::{array_items, plain_text},
+};
+
+const SIDECAR_CONTAINER: &str = "pawl-sidecar";
+const POLICIES_ANNOTATION: &str = "pawl.dev/policies";
+const DEFAULT_ADDRESS: &str = "127.0.0.1:4600";
+/// How many pods are asked at the same time.
+const CONCURRENCY: usize = 16;
+/// The timeout for listing the pods, which may include an interactive login.
+const LIST_TIMEOUT: Duration = Duration::from_mins(5);
+
+/// The options that select a cluster and its pods.
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Pods")]
+pub(super) struct ClusterOptions {
+    /// The namespace of the pods. Default: that of the context
+    #[arg(short, long, global = true)]
+    namespace: Option<String>,
+    /// Ask the pods of all namespaces
+    #[arg(short = 'A', long, global = true, conflicts_with = "namespace")]
+    all_namespaces: bool,
+    /// Ask only the pods that match this label selector
+    #[arg(short = 'l', long, global = true)]
+    selector: Option<String>,
+    /// The context of the kubeconfig to use
+    #[arg(long, global = true)]
+    context: Option<String>,
+    /// The kubeconfig file to use
+    #[arg(long, global = true, value_name = "FILE")]
+    kubeconfig: Option<String>,
+    /// How long to wait for each pod
+    #[arg(long, global = true, default_value = "15s", value_name = "DURATION", value_parser = duration::parse)]
+    timeout: Duration,
+}
+
+/// A pod whose sidecar is running. The pod itself may be starting or terminating.
+#[derive(Clone, Debug, Serialize)]
+pub(super) struct SidecarPod {
+    pub(super) namespace: String,
+    pub(super) name: String,
+    /// The address of the lock API inside the pod.
+    #[serde(skip)]
+    address: String,
+}
+
+/// The selected pods that have to do with Pawl.
+#[derive(Debug, Default)]
+pub(super) struct PodList {
+    pub(super) with_sidecar: Vec<SidecarPod>,
+    /// The pods that name a policy but have no sidecar, as `NAMESPACE/NAME`.
+    pub(super) without_sidecar: Vec<String>,
+}
+
+impl ClusterOptions {
+    pub(super) fn list_pods(&self) -> Result<PodList, CliError> {
+        let mut kubectl = self.kubectl();
+        kubectl.args(["get", "pods", "--output=json"]);
+        kubectl.args(flag("namespace", self.namespace.as_ref()));
+        kubectl.args(flag("selector", self.selector.as_ref()));
+        kubectl.args(self.all_namespaces.then_some("--all-namespaces"));
+
+        let pods: Value = run(&mut kubectl, LIST_TIMEOUT)
+            .and_then(|output| serde_json::from_str(&output).map_err(|error| error.to_string()))
+            .map_err(|error| CliError::Unavailable(format!("cannot list the pods: {error}")))?;
+
+        let mut list = PodList::default();
+        for pod in array_items(&pods["items"]) {
+            list.add(pod);
+        }
+        Ok(list)
+    }
+
+    /// Runs a subcommand of `/pawl` in a pod's sidecar, and returns its output or the error. The
+    /// container's environment names the token file, if there is one.
+    pub(super) fn run_pawl(
+        &self,
+        pod: &SidecarPod,
+        subcommand: &str,
+        args: &[&str],
+    ) -> Result<String, String> {
+        let mut kubectl = self.kubectl();
+        kubectl
+            .args(["exec", "--namespace", &pod.namespace, &pod.name])
+            .args(["--container", SIDECAR_CONTAINER, "--", "/pawl", subcommand])
+            .arg(format!("--sidecar=http://{}", pod.address))
+            .arg("--connect=0s")
+            .args(args)
+            .stdin(Stdio::null());
+        run(&mut kubectl, self.timeout)
+    }
+
+    fn kubectl(&self) -> Command {
+        let mut kubectl = Command::new("kubectl");
+        kubectl.args(flag("context", self.context.as_ref()));
+        kubectl.args(flag("kubeconfig", self.kubeconfig.as_ref()));
+        kubectl
+    }
+}
+
+impl PodList {
+    /// Adds a pod, given as its API object, to the list that it belongs to, if any.
+    fn add(&mut self, pod: &Value) {
+        let [namespace, name] =
+            ["namespace", "name"].map(|field| plain_text(&pod["metadata"][field]));
+
+        let Some(container) = find_sidecar(&pod["spec"], ["initContainers", "containers"]) else {
+            let has_ended = matches!(
+                pod["status"]["phase"].as_str(),
+                Some("Succeeded" | "Failed")
+            );
+            if pod["metadata"]["annotations"][POLICIES_ANNOTATION].is_string() && !has_ended {
+                self.without_sidecar.push(format!("{namespace}/{name}"));
+            }
+            return;
+        };
+
+        // A sidecar that is not running has neither leases nor waiters.
+        let status = find_sidecar(
+            &pod["status"],
+            ["initContainerStatuses", "containerStatuses"],
+        );
+        if status.is_some_and(|status| status["state"]["running"].is_object()) {
+            let listen = array_items(&container["env"]).find(|env| env["name"] == "PAWL_LISTEN");
+            let address = listen.and_then(|listen| listen["value"].as_str());
+            self.with_sidecar.push(SidecarPod {
+                namespace,
+                name,
+                address: address.unwrap_or(DEFAULT_ADDRESS).into(),
+            });
+        }
+    }
+}
+
+/// Returns the sidecar's entry from one of two lists of containers.
+fn find_sidecar<'a>(parent: &'a Value, lists: [&str; 2]) -> Option<&'a Value> {
+    lists
+        .into_iter()
+        .flat_map(|list| array_items(&parent[list]))
+        .find(|container| container["name"] == SIDECAR_CONTAINER)
+}
+
+fn flag(name: &str, value: Option<&String>) -> Option<String> {
+    value.map(|value| format!("--{name}={value}"))
+}
+
+/// Runs kubectl, and returns its standard output. The error is the last message that it printed.
+fn run(kubectl: &mut Command, timeout: Duration) -> Result<String, String> {
+    let child = kubectl
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn();
+    let child = child.map_err(|error| format!("cannot run kubectl: {error}"))?;
+    let process = Pid::from_child(&child);
+
+    let (sender, receiver) = mpsc::channel();
+    thread::spawn(move || sender.send(child.wait_with_output()));
+    let Ok(output) = receiver.recv_timeout(timeout) else {
+        // This fails only if kubectl has just exited.
+        let _ = kill_process(process, Signal::KILL);
+        return Err(format!(
+            "no response within {}; the sidecar may be frozen, or its node unreachable",
+            duration::format(timeout)
+        ));
+    };
+
+    let output = output.map_err(|error| error.to_string())?;
+    if output.status.success() {
+        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+    }
+
+    let errors = String::from_utf8_lossy(&output.stderr);
+    let mut lines = errors.lines();
+    let message = lines.rfind(|line| !line.is_empty() && !line.starts_with("command terminated"));
+    Err(message.map_or_else(|| format!("kubectl failed: {}", output.status), Into::into))
+}
+
+/// Calls `ask` for each item, [`CONCURRENCY`] at a time, and returns the results in order. Shows the
+/// progress on a terminal.
+pub(super) fn ask_each<T: Sync, R: Send>(items: &[T], ask: impl Fn(&T) -> R + Sync) -> Vec<R> {
+    let next = AtomicUsize::new(0);
+    let (sender, receiver) = mpsc::channel();
+    let mut results = Vec::new();
+
+    thread::scope(|scope| {
+        for _ in 0..CONCURRENCY.min(items.len()) {
+            let (sender, next, ask) = (sender.clone(), &next, &ask);
+            scope.spawn(move || {
+                loop {
+                    let index = next.fetch_add(1, Ordering::Relaxed);
+                    let Some(item) = items.get(index) else {
+                        return;
+                    };
+                    // The receiver outlives all threads.
+                    let _ = sender.send((index, ask(item)));
+                }
+            });
+        }
+        drop(sender);
+
+        for result in receiver {
+            results.push(result);
+            show_progress(&format!("{} of {} pods", results.len(), items.len()));
+        }
+    });
+    show_progress("");
+
+    results.sort_unstable_by_key(|(index, _)| *index);
+    results.into_iter().map(|(_, result)| result).collect()
+}
+
+/// Replaces the terminal's current line. Does nothing if standard error is not a terminal.
+fn show_progress(text: &str) {
+    if io::stderr().is_terminal() {
+        let _ = write!(io::stderr(), "\r\x1b[K{text}");
+    }
+}
