@@ -1,8 +1,8 @@
 //! `kubectl pawl`, which is this program under the name `kubectl-pawl`.
 //!
-//! Only the sidecars know leases and callers. The plugin asks each of them by running `/pawl` in its
-//! container with `kubectl exec`. That uses the user's own rights, appears in the audit log, and
-//! needs no open port.
+//! Only the sidecars know leases and callers. The plugin asks each of them by running `/pawl` in
+//! its container with `kubectl exec`. That uses the user's own rights, appears in the audit log,
+//! and needs no open port.
 
 use std::{env, path::Path};
 

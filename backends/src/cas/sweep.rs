@@ -246,8 +246,9 @@ impl<S: Store> CasBackend<S> {
                 let is_old = age(record.written_ms) > self.store.unused_after();
                 let is_marked = record.has_mark(wall_ms - MARK_GRACE_MS);
 
-                // A hold that was released needs no observation once its `minHold` is over. Nor does
-                // a queue entry that its waiter has not rewritten, because it only affects the order.
+                // A hold that was released needs no observation once its `minHold` is over. Nor
+                // does a queue entry that its waiter has not rewritten, because it only affects the
+                // order.
                 let has_claims = record.claims.iter().any(|claim| {
                     if !claim.is_held() {
                         return age(record.written_ms) <= claim.lifetime();

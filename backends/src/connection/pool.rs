@@ -3,8 +3,8 @@
 //!
 //! A pooled connection carries one request at a time, and TCP detects a dead peer too late. So if a
 //! request fails or hangs, and no other request has succeeded in the meantime, the client is
-//! discarded with its whole pool: the cause (a proxy, a firewall, a node) usually affects all of its
-//! connections. A 5xx response counts as a failure, because the host name may resolve to other,
+//! discarded with its whole pool: the cause (a proxy, a firewall, a node) usually affects all of
+//! its connections. A 5xx response counts as a failure, because the host name may resolve to other,
 //! healthy servers. While other requests succeed, only the failed request's connection is closed.
 
 use std::{error::Error, time::Duration};

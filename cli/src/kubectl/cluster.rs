@@ -194,8 +194,8 @@ fn run(kubectl: &mut Command, timeout: Duration) -> Result<String, String> {
     Err(message.map_or_else(|| format!("kubectl failed: {}", output.status), Into::into))
 }
 
-/// Calls `ask` for each item, [`CONCURRENCY`] at a time, and returns the results in order. Shows the
-/// progress on a terminal.
+/// Calls `ask` for each item, [`CONCURRENCY`] at a time, and returns the results in order. Shows
+/// the progress on a terminal.
 pub(super) fn ask_each<T: Sync, R: Send>(items: &[T], ask: impl Fn(&T) -> R + Sync) -> Vec<R> {
     let next = AtomicUsize::new(0);
     let (sender, receiver) = mpsc::channel();

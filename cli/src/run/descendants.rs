@@ -122,8 +122,9 @@ impl Descendants {
         }
     }
 
-    /// Sends SIGKILL to the children of this process, and to those that it adopts meanwhile. This is
-    /// much faster than a scan of `/proc`, which a process that keeps forking and exiting can outrun.
+    /// Sends SIGKILL to the children of this process, and to those that it adopts meanwhile. This
+    /// is much faster than a scan of `/proc`, which a process that keeps forking and exiting can
+    /// outrun.
     fn kill_children(&self) {
         let mut handled: HashSet<Pid> = self.spared.iter().copied().collect();
 

@@ -80,7 +80,8 @@ impl HeldLease {
         lease
     }
 
-    /// Applies times that the sidecar reported no earlier than `reported_at`. No instant moves back.
+    /// Applies times that the sidecar reported no earlier than `reported_at`. No instant moves
+    /// back.
     fn extend(&mut self, times: LeaseTimes, reported_at: Instant) {
         let remaining = Duration::from_millis(times.expires_in_ms);
         self.lifetime = Duration::from_millis(times.held_for_ms).saturating_add(remaining);

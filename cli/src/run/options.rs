@@ -151,8 +151,8 @@ impl RunOptions {
         Ok(())
     }
 
-    /// Prints a progress message, unless `--quiet` is set or nobody reads the messages. A write to a
-    /// full pipe would block, and the sidecar would keep the key for a command that never starts.
+    /// Prints a progress message, unless `--quiet` is set or nobody reads the messages. A write to
+    /// a full pipe would block, and the sidecar would keep the key for a command that never starts.
     pub(super) fn report(&self, line: impl Display) {
         if !self.quiet && poll::is_writable(io::stderr().as_fd()) {
             print_stderr(line);

@@ -107,8 +107,8 @@ pub(super) fn supervise(
 
 /// Releases a lease that was lost, and returns the error that explains the loss.
 ///
-/// The sidecar keeps the key closed until it learns that the work has stopped. If the release fails,
-/// the key is free at the deadline.
+/// The sidecar keeps the key closed until it learns that the work has stopped. If the release
+/// fails, the key is free at the deadline.
 fn release_after_loss(
     options: &RunOptions,
     sidecar: &SidecarClient<'_>,

@@ -23,8 +23,8 @@ const MAX_REASON_CHARS: usize = 500;
 /// verb can be set.
 #[derive(PartialEq, Eq, Debug, Default)]
 pub struct RequestBody {
-    /// `ttl`, `wait`, `skipIfHeld`, `owner`, `mode`, `renew`, `maxHold`, `minHold`, `occurrence` and
-    /// `keep`.
+    /// `ttl`, `wait`, `skipIfHeld`, `owner`, `mode`, `renew`, `maxHold`, `minHold`, `occurrence`
+    /// and `keep`.
     pub options: AcquireOptions,
     /// `bind`: whether the lease is released when the caller's process exits.
     pub binds_to_process: bool,
@@ -97,8 +97,8 @@ pub enum BodyError {
 impl RequestBody {
     /// Parses the body of a request for `verb`.
     ///
-    /// An empty body and `null` are equivalent to `{}`, and a `null` field counts as absent. Many clients send
-    /// `{}` with every request, and `null` for unset values.
+    /// An empty body and `null` are equivalent to `{}`, and a `null` field counts as absent. Many
+    /// clients send `{}` with every request, and `null` for unset values.
     ///
     /// # Errors
     /// Returns a [`BodyError`] for the first problem found.

@@ -165,8 +165,8 @@ impl Engine {
 }
 
 impl EngineState {
-    /// Schedules a wake-up of the driver no later than the earliest timer, the earliest call timeout
-    /// and the earliest expiry of a queued call.
+    /// Schedules a wake-up of the driver no later than the earliest timer, the earliest call
+    /// timeout and the earliest expiry of a queued call.
     fn schedule_wakeup(&mut self, cx: &mut Context<'_>, now: Instant, sleep: &mut SleepFuture) {
         let timeout = self.calls.earliest_timeout().map(|(deadline, _)| deadline);
         let expiries = self

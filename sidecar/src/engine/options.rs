@@ -125,8 +125,8 @@ impl AcquireOptions {
             (LockMode::Shared, _) => return Err(EngineError::NotExclusive),
         };
 
-        // The ttl counts from the start of the call, and `minHold` from the grant. Without the extra
-        // tenth, the hold would always have to be renewed before the grant is sent.
+        // The ttl counts from the start of the call, and `minHold` from the grant. Without the
+        // extra tenth, the hold would always have to be renewed before the grant is sent.
         let ttl = ttl.max(Ttl::nearest(min_hold + min_hold / 10).min(settings.max_ttl));
 
         // A streaming acquire may wait longer: its open connection bounds the wait, and a retry

@@ -416,8 +416,8 @@ impl<'a> RecordUpdate<'a> {
     /// to stop each heartbeat that keeps an otherwise expired claim alive.
     ///
     /// Returns when to repeat this, because the remaining holds run out or their lock delay ends.
-    /// Returns `None` if no hold remains. Queue entries are not waited for: they can last much longer
-    /// than a hold, and a sweep deletes them by their age.
+    /// Returns `None` if no hold remains. Queue entries are not waited for: they can last much
+    /// longer than a hold, and a sweep deletes them by their age.
     pub fn remove_expired(&mut self) -> Option<Instant> {
         let context = self.context;
         self.query_heartbeats(|_| true);

@@ -20,8 +20,8 @@ use crate::{
 };
 
 impl Slot {
-    /// Starts a backend call, with a timeout that depends on `ttl`. If the call acquires or renews a
-    /// hold, the deadline counts from `now`.
+    /// Starts a backend call, with a timeout that depends on `ttl`. If the call acquires or renews
+    /// a hold, the deadline counts from `now`.
     pub(super) fn start_call(
         &mut self,
         now: Instant,

@@ -85,8 +85,8 @@ impl Slot {
     /// `min_hold` from `now`. This replaces the `min_hold` of an earlier call.
     ///
     /// Returns the id of the hold, which from now on identifies this lease alone, or `None` if the
-    /// slot does not have the lease. The hold may not last as long as `min_hold`, so the driver must
-    /// check [`Slot::is_fresh`] before it sends the grant.
+    /// slot does not have the lease. The hold may not last as long as `min_hold`, so the driver
+    /// must check [`Slot::is_fresh`] before it sends the grant.
     pub fn seal(&mut self, now: Instant, lease: LeaseRef, min_hold: Duration) -> Option<HoldId> {
         self.leases.get(lease)?;
         let SlotPhase::Holding(hold) = &mut self.phase else {

@@ -70,8 +70,8 @@ pub(super) fn check_runs(history: &[HistoryEntry]) -> Vec<Violation> {
     violations
 }
 
-/// Returns whether `run` was granted after `marked`, and no fault in between can have lost the mark.
-/// The tokens give the order, because a grant may reach its worker late.
+/// Returns whether `run` was granted after `marked`, and no fault in between can have lost the
+/// mark. The tokens give the order, because a grant may reach its worker late.
 fn is_repetition(history: &[HistoryEntry], marked: &Run<'_>, run: &Run<'_>) -> bool {
     let (Some((marked_at, marked_token)), Some((granted_at, token))) = (marked.grant, run.grant)
     else {

@@ -23,7 +23,8 @@ use crate::engine::{
 const MAX_POLLS_PER_ITERATION: usize = 128;
 
 impl EngineState {
-    /// Sends the call that a slot has requested, or queues it if too many of its kind are in flight.
+    /// Sends the call that a slot has requested, or queues it if too many of its kind are in
+    /// flight.
     pub(crate) fn start_call(&mut self, now: Instant, call: RequestedCall) {
         let Some(entry) = self.slots.get(call.slot) else {
             return;

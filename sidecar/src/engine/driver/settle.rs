@@ -13,9 +13,9 @@ use crate::engine::{
     },
 };
 
-/// The maximum number of timers that the driver fires before it yields to other tasks on the thread.
-/// This is more than the number of calls that it polls, so that under load due renewals wait in the
-/// call queue, where they are ordered by urgency.
+/// The maximum number of timers that the driver fires before it yields to other tasks on the
+/// thread. This is more than the number of calls that it polls, so that under load due renewals
+/// wait in the call queue, where they are ordered by urgency.
 const MAX_TIMERS_PER_ITERATION: usize = 512;
 
 impl EngineState {

@@ -117,8 +117,8 @@ async fn run_background_work(clock: &Clock, backend: &PolicyBackend) {
     }
 }
 
-/// Reports what no event does: the ages of the oldest lease and the oldest waiter, and the number of
-/// losses that the log has suppressed. A backend that is disconnected has none of these.
+/// Reports what no event does: the ages of the oldest lease and the oldest waiter, and the number
+/// of losses that the log has suppressed. A backend that is disconnected has none of these.
 async fn report_loop(engine: &Engine, backend: &Rc<PolicyBackend>) {
     loop {
         engine.clock().sleep(REPORT_INTERVAL).await;

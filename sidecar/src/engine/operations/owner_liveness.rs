@@ -55,8 +55,9 @@ impl Engine {
     /// the lease has ended.
     ///
     /// If this has happened to every connection that carried the grant, the owner has probably
-    /// died or given up, and does not know of the lease. An auto-renewed lease then expires after its
-    /// ttl unless there is new owner activity, even if it is bound to a process that still runs.
+    /// died or given up, and does not know of the lease. An auto-renewed lease then expires after
+    /// its ttl unless there is new owner activity, even if it is bound to a process that still
+    /// runs.
     pub fn record_connection_reset(&self, id: &LeaseId, connection: &ConnectionGuard) {
         let now = self.clock().now();
         let mut state = self.state();

@@ -81,8 +81,8 @@ impl Engine {
         }))
     }
 
-    /// Releases a lease whose owner has stopped its work because the deadline was near. The keys are
-    /// freed as by [`Engine::release`], but the lease counts as lost.
+    /// Releases a lease whose owner has stopped its work because the deadline was near. The keys
+    /// are freed as by [`Engine::release`], but the lease counts as lost.
     ///
     /// Returns [`EngineError::Lost`] with the cause, or else how the lease had ended before.
     pub fn give_up(&self, id: &LeaseId) -> EngineError {

@@ -1,8 +1,8 @@
 //! Backend events that concern every slot of a backend, such as a reconnect.
 //!
 //! There may be a hundred thousand slots, so an event reaches them over several iterations of the
-//! event loop. This is safe, because the backend itself learns of such an event only some time after
-//! its cause. No lease depends on when a slot is told.
+//! event loop. This is safe, because the backend itself learns of such an event only some time
+//! after its cause. No lease depends on when a slot is told.
 
 use std::{collections::VecDeque, rc::Rc};
 

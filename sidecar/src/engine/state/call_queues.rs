@@ -138,8 +138,8 @@ impl CallQueues {
         first_keys.map(|(expires_at, _)| *expires_at).min()
     }
 
-    /// Returns whether renewals are falling behind although the backend responds: a renewal is still
-    /// queued while less than half of its ttl is left.
+    /// Returns whether renewals are falling behind although the backend responds: a renewal is
+    /// still queued while less than half of its ttl is left.
     pub(crate) fn are_renewals_behind(&self, now: Instant) -> bool {
         let renewals = &self.queues[CallKind::Renew as usize].queued;
         let Some(((hold_deadline, _), first)) = renewals.first_key_value() else {

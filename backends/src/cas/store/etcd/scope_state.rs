@@ -3,7 +3,8 @@
 //! | name | key | lease | value |
 //! |---|---|---|---|
 //! | base key | `pawl/base/<scope>\|` | none | a [`BaseValue`] as JSON |
-//! | pause marker | `pawl/base/<scope>\|quiet/<ttl>` | that ttl | its expected end, in Unix milliseconds |
+//! | pause marker | `pawl/base/<scope>\|quiet/<ttl>` | that ttl | its expected end, in Unix
+//! milliseconds |
 //!
 //! Every write compares the revision of the base key, which changes when a sweep raises the floor
 //! before it deletes unused records. Pause markers are written after a restore, and no grant

@@ -185,8 +185,8 @@ async fn a_revision_cached_before_a_restore_is_not_trusted() {
         a.abandon(&hold).await;
         a.expect_granted(&attempt_with_ttl_secs(30)).await;
 
-        // If the first sweep of `b` came after the backup, its writes make the revisions differ. The
-        // backend then notices the restore, and pauses.
+        // If the first sweep of `b` came after the backup, its writes make the revisions differ.
+        // The backend then notices the restore, and pauses.
         let try_lock = async || match b.backend.acquire(&attempt_with_ttl_secs(30)).await {
             Err(error) if error.recovers_at().is_some() => Ok(None),
             result => result.map(Some),
