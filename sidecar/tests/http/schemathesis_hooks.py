@@ -1,7 +1,6 @@
 """Filters out generated values that break a rule which the specification cannot express.
 
 Keys, owners, occurrences and whole bodies are limited in bytes, but JSON Schema counts characters.
-The query parameters `keep` and `gaveUp` depend on others.
 """
 
 import json
@@ -16,16 +15,6 @@ def fits(text, max_bytes):
 @schemathesis.hook
 def filter_path_parameters(_context, parameters):
     return not parameters or fits(parameters.get("key"), 253)
-
-
-@schemathesis.hook
-def filter_query(_context, query):
-    if not isinstance(query, dict):
-        return True
-    enabled = {name for name, value in query.items() if value in (True, "true")}
-    if "gaveUp" in enabled and enabled & {"confirm", "done"}:
-        return False
-    return "keep" not in query or "done" in enabled
 
 
 @schemathesis.hook
