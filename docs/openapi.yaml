@@ -616,6 +616,13 @@ components:
           description: The cap on the lease's whole life. Default and most `lease.maxHold`, if the policy has one.
           $ref: "#/components/schemas/OptionalDuration"
         minHold: { $ref: "#/components/schemas/OptionalMinHold" }
+        permits:
+          description: |
+            Asks for one of this many permits, instead of the key itself. The grant has the permit's number and its key.
+            In exclusive mode alone; 422 otherwise.
+          type: [integer, "null"]
+          minimum: 1
+          maximum: 64
         bind: { $ref: "#/components/schemas/OptionalBind" }
         notice: { $ref: "#/components/schemas/OptionalNotice" }
         events: { $ref: "#/components/schemas/OptionalEvents" }
@@ -704,6 +711,7 @@ components:
         policy: { $ref: "#/components/schemas/PolicyName" }
         key: { $ref: "#/components/schemas/Key" }
         fencingToken: { $ref: "#/components/schemas/FencingToken" }
+        permit: { $ref: "#/components/schemas/Permit" }
         mode: { $ref: "#/components/schemas/Mode" }
         ttlMs: { $ref: "#/components/schemas/Millis" }
         expiresInMs:
@@ -724,6 +732,11 @@ components:
         validUntil: { type: string, format: date-time }
         waitedMs: { $ref: "#/components/schemas/Millis" }
         grants: { $ref: "#/components/schemas/KeyGrants" }
+    Permit:
+      description: The number of the permit, if the acquire had `permits`. `key` is then that permit's own key.
+      type: integer
+      minimum: 0
+      maximum: 63
     KeyGrants:
       type: array
       description: One a key, in the order of the keys' bytes.
@@ -745,6 +758,7 @@ components:
         policy: { $ref: "#/components/schemas/PolicyName" }
         key: { $ref: "#/components/schemas/Key" }
         fencingToken: { $ref: "#/components/schemas/FencingToken" }
+        permit: { $ref: "#/components/schemas/Permit" }
         state:
           description: "`uncertain`: the backend is silent or failing; the lease is good for `expiresInMs` all the same."
           type: string

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Parser, Subcommand};
 use clap_complete::Shell;
-use pawl_lock::Key;
+use pawl_lock::{Key, permit::PermitCount};
 
 use crate::{break_lease::BreakOptions, forget::ForgetOptions, run::RunOptions, show::ShowOptions};
 
@@ -26,7 +26,8 @@ Examples:
   pawl run deploy -- ./deploy                 wait for the key, then run
   pawl run -n -E 0 sync -- ./sync             skip the run if the key is held
   pawl run --once-per day report -- ./report  skip the run if it was done today
-  pawl run --standby leader -- ./work         run in one replica at a time";
+  pawl run --standby leader -- ./work         run in one replica at a time
+  pawl run -j 3 gpu -- ./train                run at most three at a time";
 
 /// Runs commands under Pawl's distributed locks
 #[derive(Debug, Parser)]
@@ -46,6 +47,9 @@ pub(crate) enum CliCommand {
         /// The key to look up
         #[arg(value_parser = Key::try_new)]
         key: Key,
+        /// Show the holders of the key's N permits
+        #[arg(short = 'j', long, value_name = "N")]
+        permits: Option<PermitCount>,
         #[command(flatten)]
         options: ShowOptions,
     },

@@ -52,7 +52,7 @@ pub(crate) struct PluginArgs {
 enum PluginCommand {
     /// Show who holds and who waits for each key, oldest first
     Locks {
-        /// Show only this key, and list its waiters
+        /// Show only this key and its permits, and list their waiters
         #[arg(value_parser = Key::try_new)]
         key: Option<Key>,
         /// The output format
@@ -110,6 +110,7 @@ fn break_lease(cluster: &ClusterOptions, args: &BreakArgs) -> Result<(), CliErro
     let leases: Vec<(&KeyReport, &PodLease)> = report
         .keys
         .iter()
+        .filter(|key| key.key == args.key.as_str())
         .flat_map(|key| key.leases.iter().map(move |lease| (key, lease)))
         .collect();
     if leases.is_empty() {

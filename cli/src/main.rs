@@ -71,7 +71,14 @@ fn print_usage(error: &clap::Error) -> u8 {
 fn execute(subcommand: CliCommand) -> Result<u8, CliError> {
     match subcommand {
         CliCommand::Run(options) => return run::run(options),
-        CliCommand::Who { key, options } => show::who(&options, &key)?,
+        CliCommand::Who {
+            key,
+            permits,
+            options,
+        } => match permits {
+            Some(count) => show::who_has_permits(&options, &key, count)?,
+            None => show::who(&options, &key)?,
+        },
         CliCommand::List { options } => show::list(&options)?,
         CliCommand::Break(options) => break_lease::break_lease(&options)?,
         CliCommand::Forget(options) => forget::forget(&options)?,

@@ -2,7 +2,7 @@
 
 use std::{fmt::Display, iter, time::Duration};
 
-use pawl_lock::Key;
+use pawl_lock::{Key, permit::PermitCount};
 use serde_json::{Value, json};
 
 use crate::{
@@ -46,6 +46,38 @@ pub(crate) fn who(options: &ShowOptions, key: &Key) -> Result<(), CliError> {
     }
 
     options.print(&state, lines.join("\n"))
+}
+
+/// Prints the holder of each permit of a key, and who waits for one.
+pub(crate) fn who_has_permits(
+    options: &ShowOptions,
+    key: &Key,
+    count: PermitCount,
+) -> Result<(), CliError> {
+    let keys = sidecar::semaphore_keys(key, count)?;
+    let sidecar = SidecarClient::new(&options.sidecar)?;
+    let inspect = |key: &Key| {
+        let path = sidecar.key_path("locks", key);
+        sidecar.with_retries(|| sidecar.get(&path, RESPONSE_TIMEOUT))
+    };
+    let permits: Vec<Value> = keys.permits.iter().map(inspect).collect::<Result<_, _>>()?;
+    let gate = keys.gate.as_ref().map(inspect).transpose()?;
+
+    let mut lines: Vec<String> = (0_u8..)
+        .zip(&permits)
+        .map(|(number, state)| format!("permit {number}: {}", describe_key(state)))
+        .collect();
+    lines.push(match &gate {
+        None => describe_waiters(&permits[0]),
+        Some(gate) if gate["held"] == true => format!(
+            "the first waiter is {}; behind it, {}",
+            plain_text(&gate["owner"]),
+            describe_waiters(gate)
+        ),
+        Some(_) => "nobody waits".into(),
+    });
+
+    options.print(&json!({ "permits": permits, "gate": gate }), lines.join("\n"))
 }
 
 /// Describes who waits for a key. A sidecar knows its own callers, but the backend's queue has one

@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use pawl_lock::{Instant, Key, PolicyName};
+use pawl_lock::{Instant, Key, PolicyName, permit::{PermitCount, SemaphoreKeys}};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -73,6 +73,15 @@ pub(crate) fn unless_empty(variable: &'static str) -> Option<&'static str> {
 /// Percent-encodes a key. The result has only letters, digits and `%`.
 pub(crate) fn encode_key(key: &str) -> impl Display {
     utf8_percent_encode(key, NON_ALPHANUMERIC)
+}
+
+/// Returns the keys that `-j` refers to.
+pub(crate) fn semaphore_keys(base: &Key, count: PermitCount) -> Result<SemaphoreKeys, CliError> {
+    SemaphoreKeys::new(base, count).map_err(|error| {
+        CliError::Usage(format!(
+            "-j adds a suffix such as ~1 to the key, and then {error}; use a shorter key"
+        ))
+    })
 }
 
 /// Validates the value of `--policy`.

@@ -68,6 +68,11 @@ pub enum HistoryEvent {
         /// The time that was left.
         expires_in_ms: u64,
     },
+    /// The grant of a permit had a number that was out of range, or the key of another permit.
+    InvalidPermit {
+        /// The number and the key in the grant.
+        permit: String,
+    },
     /// The acquire was refused.
     Refused {
         /// The HTTP status of the response.
@@ -167,6 +172,7 @@ impl HistoryEvent {
             Self::Acquire { .. } | Self::Release => "invoke",
             Self::Refused { .. }
             | Self::ShortGrant { .. }
+            | Self::InvalidPermit { .. }
             | Self::Stuck { .. }
             | Self::Died { .. }
             | Self::Write {

@@ -61,17 +61,17 @@ const MIN_FREE_TRY_LOCKS: usize = 2;
 /// Maximum number of violations of one kind that a report prints.
 const MAX_VIOLATIONS_PER_KIND: usize = 12;
 /// The roles of the workers at each sidecar. The two pollers use the same key.
-const WORKER_ROLES: [[WorkerRole; 7]; SIDECAR_COUNT] = {
-    use WorkerRole::{Contender, JobRunner, LongHolder, Poller};
+const WORKER_ROLES: [[WorkerRole; 8]; SIDECAR_COUNT] = {
+    use WorkerRole::{Contender, JobRunner, LongHolder, PermitUser, Poller};
     [
         [
-            Contender, Contender, Contender, Contender, LongHolder, Poller, JobRunner,
+            Contender, Contender, Contender, Contender, LongHolder, Poller, JobRunner, PermitUser,
         ],
         [
-            Contender, Contender, Contender, Contender, LongHolder, Poller, JobRunner,
+            Contender, Contender, Contender, Contender, LongHolder, Poller, JobRunner, PermitUser,
         ],
         [
-            Contender, Contender, Contender, Contender, Contender, LongHolder, JobRunner,
+            Contender, Contender, Contender, Contender, Contender, LongHolder, JobRunner, PermitUser,
         ],
     ]
 };

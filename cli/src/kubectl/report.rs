@@ -2,7 +2,7 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use pawl_lock::Key;
+use pawl_lock::{Key, permit};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -106,7 +106,7 @@ pub(super) struct Waiter {
 type KeyIndex = BTreeMap<(String, String, String), KeyReport>;
 
 impl Report {
-    /// Asks all selected pods. With `only_key`, the report is limited to that key.
+    /// Asks all selected pods. With `only_key`, the report is limited to that key and its permits.
     pub(super) fn collect(
         cluster: &ClusterOptions,
         only_key: Option<&Key>,
@@ -173,9 +173,10 @@ impl Report {
     }
 
     fn retain_key(&mut self, name: &str) {
-        self.keys.retain(|key| key.key == name);
+        let is_selected = |key: &str| key == name || permit::base_key(key) == Some(name);
+        self.keys.retain(|key| is_selected(&key.key));
         self.deadlocks
-            .retain(|cycle| cycle.iter().any(|blocked| blocked.key == name));
+            .retain(|cycle| cycle.iter().any(|blocked| is_selected(&blocked.key)));
     }
 
     /// Asks the backend about the keys that none of the pods holds, through a pod that waits.

@@ -98,17 +98,19 @@ fn holder_cells(PodLease { pod, lease }: &PodLease) -> [String; 4] {
 }
 
 fn format_waiters(keys: &[KeyReport]) -> Option<String> {
-    let rows = keys.iter().flat_map(|key| &key.waiters).map(|it| {
-        let waiter = &it.waiter;
-        let waited = format_millis(waiter.waited_ms);
-        [
-            it.pod.name.clone(),
-            waiter.owner.clone(),
-            waiter.mode.clone(),
-            waited,
-        ]
+    let rows = keys.iter().flat_map(|key| {
+        key.waiters.iter().map(|it| {
+            let waiter = &it.waiter;
+            [
+                it.pod.name.clone(),
+                waiter.owner.clone(),
+                key.key.clone(),
+                waiter.mode.clone(),
+                format_millis(waiter.waited_ms),
+            ]
+        })
     });
-    format_table(["WAITING POD", "OWNER", "MODE", "WAITED"], rows)
+    format_table(["WAITING POD", "OWNER", "KEY", "MODE", "WAITED"], rows)
 }
 
 fn format_deadlock(cycle: &[BlockedOwner]) -> String {

@@ -28,6 +28,7 @@ pub(super) struct GrantedPayload {
     pub(super) policy: String,
     pub(super) key: String,
     pub(super) fencing_token: u64,
+    pub(super) permit: Option<u8>,
     waited_ms: u64,
     #[serde(flatten)]
     times: LeaseTimes,

@@ -7,11 +7,11 @@ use std::env;
 
 use pawl_lock::Key;
 
-use super::lease::{GrantedPayload, REQUEST_TIMEOUT};
+use super::{RunOptions, lease::{GrantedPayload, REQUEST_TIMEOUT}};
 use crate::{
     error::CliError,
     show::{array_items, plain_text},
-    sidecar::{SidecarClient, encode_key},
+    sidecar::{SidecarClient, encode_key, semaphore_keys},
 };
 
 /// The leases of all enclosing runs, as space-separated entries of the form `POLICY/KEY=TOKEN`.
@@ -24,28 +24,38 @@ pub(super) fn env_var(grant: &GrantedPayload) -> (&'static str, String) {
     (VARIABLE, format!("{enclosing} {own}").trim_start().into())
 }
 
-/// Fails if an enclosing run holds `key`. This includes shared locks, because the inner run would
-/// queue behind any exclusive waiter, which in turn waits for the outer run.
-pub(super) fn check(sidecar: &SidecarClient<'_>, key: &Key) -> Result<(), CliError> {
+/// Fails if enclosing runs hold the key, or all of its permits. This includes shared locks, because
+/// the inner run would queue behind any exclusive waiter, which in turn waits for the outer run.
+pub(super) fn check(sidecar: &SidecarClient<'_>, options: &RunOptions) -> Result<(), CliError> {
+    let key = &options.key;
+    let keys = match options.permits {
+        Some(count) => semaphore_keys(key, count)?.permits,
+        None => vec![key.clone()],
+    };
+    for key in &keys {
+        if !is_held_by_enclosing_run(sidecar, key)? {
+            return Ok(());
+        }
+    }
+
+    Err(CliError::Usage(format!(
+        "the key {key} is held by the `pawl run` that started this one, and locks are not \
+         re-entrant; remove one of the two, or use another key"
+    )))
+}
+
+fn is_held_by_enclosing_run(sidecar: &SidecarClient<'_>, key: &Key) -> Result<bool, CliError> {
     let enclosing = env::var(VARIABLE).unwrap_or_default();
     if !enclosing.contains(&format!("/{}=", encode_key(key.as_str()))) {
-        return Ok(());
+        return Ok(false);
     }
 
     let state = sidecar.get(&sidecar.key_path("locks", key), REQUEST_TIMEOUT)?;
     let policy = plain_text(&state["policy"]);
-    let is_nested = array_items(&state["holders"])
+    Ok(array_items(&state["holders"])
         .filter_map(|holder| holder["fencingToken"].as_u64())
         .map(|token| format_entry(&policy, key.as_str(), token))
-        .any(|holder| enclosing.split(' ').any(|entry| entry == holder));
-
-    if is_nested {
-        return Err(CliError::Usage(format!(
-            "the key {key} is held by the `pawl run` that started this one, and locks are not \
-             re-entrant; remove one of the two, or use another key"
-        )));
-    }
-    Ok(())
+        .any(|holder| enclosing.split(' ').any(|entry| entry == holder)))
 }
 
 fn format_entry(policy: &str, key: &str, token: u64) -> String {

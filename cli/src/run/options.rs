@@ -3,7 +3,7 @@
 use std::{ffi::OsString, fmt::Display, io, os::fd::AsFd, time::Duration};
 
 use clap::ArgGroup;
-use pawl_lock::{Key, Occurrence, Owner};
+use pawl_lock::{Key, Occurrence, Owner, permit::PermitCount};
 use rustix::process::Signal;
 
 use super::{
@@ -31,6 +31,10 @@ pub(crate) struct RunOptions {
     /// Take an exclusive lock, which is the default
     #[arg(short = 'x', short_alias = 'e', long, overrides_with = "shared")]
     exclusive: bool,
+    /// Take one of N permits, so that at most N commands run at a time. The command gets its
+    /// permit's number, from 0 to N-1, in PAWL_PERMIT
+    #[arg(short = 'j', long, value_name = "N", conflicts_with_all = ["shared", "once"])]
+    pub(super) permits: Option<PermitCount>,
     /// The exit code if another owner holds the key, instead of 75
     #[arg(short = 'E', long, value_name = "CODE")]
     pub(super) conflict_exit_code: Option<u8>,
@@ -89,7 +93,7 @@ pub(crate) struct RunOptions {
     #[arg(value_parser = Key::try_new)]
     pub(super) key: Key,
     /// The command and its arguments. Its environment includes PAWL_FENCING_TOKEN, PAWL_KEY,
-    /// PAWL_POLICY, PAWL_URL and, if there is one, PAWL_OCCURRENCE
+    /// PAWL_POLICY, PAWL_URL and, if they apply, PAWL_OCCURRENCE and PAWL_PERMIT
     #[arg(
         trailing_var_arg = true,
         value_name = "COMMAND",

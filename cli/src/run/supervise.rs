@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use pawl_lock::Instant;
+use pawl_lock::{Instant, Occurrence};
 use rustix::process::{Pid, Signal};
 
 use super::{
@@ -166,11 +166,18 @@ fn set_environment(
         nesting::env_var(grant),
     ]);
 
-    match &options.occurrence {
-        Some(occurrence) => guard.env("PAWL_OCCURRENCE", occurrence.as_str()),
-        // An enclosing run may have set it.
-        None => guard.env_remove("PAWL_OCCURRENCE"),
-    };
+    let occurrence = options.occurrence.as_ref().map(Occurrence::as_str);
+    let permit = grant.permit.map(|number| number.to_string());
+    for (name, value) in [
+        ("PAWL_OCCURRENCE", occurrence),
+        ("PAWL_PERMIT", permit.as_deref()),
+    ] {
+        match value {
+            Some(value) => guard.env(name, value),
+            // An enclosing run may have set it.
+            None => guard.env_remove(name),
+        };
+    }
 }
 
 impl<'a> CommandSupervisor<'a> {

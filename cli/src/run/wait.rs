@@ -80,7 +80,7 @@ impl<'a> LeaseWaiter<'a> {
 
     /// Sends one acquire request, and waits for its result.
     pub(super) fn acquire(&mut self, signals: &mut SignalQueue) -> Result<Grant<'a>, CliError> {
-        nesting::check(self.sidecar, &self.options.key)?;
+        nesting::check(self.sidecar, self.options)?;
 
         let sent_at = clock::now();
         let mut stream = EventStream::new(self.sidecar, self.send_acquire()?);
@@ -146,12 +146,15 @@ impl<'a> LeaseWaiter<'a> {
             // event), so that it lasts until the deadline. A shorter notice would count from an
             // instant that a paused wrapper cannot know.
             "notice": duration::format(Ttl::MAX.as_duration()),
-            // The sidecar closes a stream whose buffer is full, and the command never reads from
-            // its inherited socket. So request no events between the grant and the final one.
+            // The command never reads from its inherited socket, and a full buffer would hold back
+            // the final event. So request no events between the grant and that one.
             "events": "last",
         });
         if options.skips_if_held() {
             body["skipIfHeld"] = true.into();
+        }
+        if let Some(permits) = options.permits {
+            body["permits"] = permits.get().into();
         }
 
         let mut collection = "locks";

@@ -12,6 +12,7 @@ mod input;
 mod loss;
 mod nemesis;
 mod once;
+mod permits;
 mod real_programs;
 mod refusals;
 mod run;

@@ -25,6 +25,7 @@ pub mod lease;
 pub mod mark;
 pub mod name;
 pub mod observation;
+pub mod permit;
 pub mod profile;
 pub mod quorum;
 pub mod record;

@@ -90,8 +90,8 @@ pub fn find_violations(history: &[HistoryEntry], level: GuaranteeLevel) -> Vec<V
     violations
 }
 
-/// Converts an entry that is a violation in itself, at every level: a short grant, a stuck key or
-/// a sidecar's exit.
+/// Converts an entry that is a violation in itself, at every level: a short grant, an invalid
+/// permit, a stuck key or a sidecar's exit.
 fn as_violation(entry: &HistoryEntry) -> Option<Violation> {
     match &entry.event {
         &HistoryEvent::ShortGrant {
@@ -101,6 +101,10 @@ fn as_violation(entry: &HistoryEntry) -> Option<Violation> {
             lease: entry.lease,
             ttl_ms,
             expires_in_ms,
+        }),
+        HistoryEvent::InvalidPermit { permit } => Some(Violation::InvalidPermit {
+            lease: entry.lease,
+            permit: permit.clone(),
         }),
         HistoryEvent::Stuck { key, last_error } => Some(Violation::StuckKey {
             key: key.clone(),

@@ -18,6 +18,9 @@ pub(super) const MAX_HOLD: Duration = Duration::from_secs(8);
 /// The interval between two occurrences of the job.
 pub(super) const OCCURRENCE_INTERVAL: Duration = Duration::from_millis(700);
 
+/// The number of permits of the semaphore. It is less than the number of its users.
+pub(super) const PERMIT_COUNT: u64 = 2;
+
 /// The kind of application that a worker simulates.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum WorkerRole {
@@ -29,6 +32,8 @@ pub(super) enum WorkerRole {
     Poller,
     /// Runs each occurrence of a job with `once`, as the job runners at the other sidecars do.
     JobRunner,
+    /// Takes permits of a semaphore that only this role uses.
+    PermitUser,
 }
 
 /// How a lock is acquired.
@@ -106,6 +111,8 @@ pub(super) struct LockOperation {
     pub(super) renews_manually: bool,
     /// The occurrence to run, if this is a `once` run.
     pub(super) occurrence: Option<String>,
+    /// Whether the lease is one of [`PERMIT_COUNT`] permits of the key.
+    pub(super) is_permit: bool,
     pub(super) release: ReleaseMethod,
 }
 
@@ -132,6 +139,7 @@ impl LockOperation {
             max_hold: None,
             renews_manually: false,
             occurrence: None,
+            is_permit: false,
             release: ReleaseMethod::Plain,
         };
 
@@ -146,6 +154,17 @@ impl LockOperation {
                 check: Some(LeaseCheck::Get),
                 hold_time: Duration::from_millis(rng.random_range(3000..6000)),
                 max_wait: Duration::from_secs(5),
+                ..try_lock
+            },
+            WorkerRole::PermitUser => Self {
+                keys: vec!["pool".to_owned()],
+                is_permit: true,
+                method: *[AcquireMethod::Plain, AcquireMethod::Stream]
+                    .choose(rng)
+                    .unwrap_or(&AcquireMethod::Plain),
+                check: Some(LeaseCheck::Get),
+                hold_time: Duration::from_millis(rng.random_range(200..1200)),
+                max_wait: Duration::from_secs(rng.random_range(0..4)),
                 ..try_lock
             },
             WorkerRole::JobRunner => Self {
@@ -223,6 +242,7 @@ impl LockOperation {
             max_hold: (ending == LeaseEnding::Leak && !renews_manually).then(|| backend.max_ttl()),
             renews_manually,
             occurrence: None,
+            is_permit: false,
             release: if rng.random_bool(0.3) {
                 ReleaseMethod::Confirmed
             } else {
@@ -265,6 +285,9 @@ impl LockOperation {
         }
         if let Some(max_hold) = self.max_hold {
             body["maxHold"] = format_millis(max_hold).into();
+        }
+        if self.is_permit {
+            body["permits"] = PERMIT_COUNT.into();
         }
         if let Some(occurrence) = &self.occurrence {
             body["occurrence"] = occurrence.as_str().into();

@@ -14,7 +14,7 @@ use tokio::{
 
 use super::{
     operation::{
-        AcquireMethod, LeaseCheck, LeaseEnding, LockOperation, OCCURRENCE_INTERVAL, ReleaseMethod,
+        AcquireMethod, LeaseCheck, LeaseEnding, LockOperation, OCCURRENCE_INTERVAL, PERMIT_COUNT, ReleaseMethod,
         WorkerRole,
     },
     plan::BackendSetup,
@@ -269,6 +269,10 @@ impl Worker {
                     tokens.push((key.clone(), token(grant)?));
                 }
             }
+            None if operation.is_permit => {
+                let key = self.permit_key(lease, &operation.keys[0], grant);
+                tokens.push((key, token(grant)?));
+            }
             None => tokens.push((operation.keys[0].clone(), token(grant)?)),
         }
         let id = grant["leaseId"]
@@ -312,6 +316,25 @@ impl Worker {
             connection,
             stream: None,
         })
+    }
+
+    /// Returns the key of a granted permit, and records a grant whose number is out of range or does
+    /// not match its key.
+    ///
+    /// The key is derived from the number. So if no two leases of a key overlap, no number is used
+    /// twice, and at most [`PERMIT_COUNT`] workers have a permit.
+    fn permit_key(&self, lease: u32, base: &str, grant: &Value) -> String {
+        let number = grant["permit"].as_u64().unwrap_or(u64::MAX);
+        let key = match number {
+            0 => base.to_owned(),
+            _ => format!("{base}~{number}"),
+        };
+
+        if number >= PERMIT_COUNT || grant["key"] != key {
+            let permit = format!("{} with the key {}", grant["permit"], grant["key"]);
+            self.record(lease, HistoryEvent::InvalidPermit { permit });
+        }
+        key
     }
 
     /// Writes to the resource of each key, whether or not the lease is still valid.

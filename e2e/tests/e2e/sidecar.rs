@@ -5,6 +5,7 @@ mod client;
 mod faults;
 mod fresh_grants;
 mod host_names;
+mod permits;
 mod pressure;
 mod readme;
 mod reasons;

@@ -7,6 +7,7 @@ use pawl_lock::{
     FencingToken, Key, Occurrence, Owner,
     duration::{self, DurationSyntax},
     lease::{LockMode, RenewMode},
+    permit::PermitCount,
 };
 use serde::de::{Deserializer, MapAccess, Visitor};
 use serde_json::Value;
@@ -23,8 +24,8 @@ const MAX_REASON_CHARS: usize = 500;
 /// verb can be set.
 #[derive(PartialEq, Eq, Debug, Default)]
 pub struct RequestBody {
-    /// `ttl`, `wait`, `skipIfHeld`, `owner`, `mode`, `renew`, `maxHold`, `minHold`, `occurrence`
-    /// and `keep`.
+    /// `ttl`, `wait`, `skipIfHeld`, `owner`, `mode`, `renew`, `maxHold`, `minHold`, `permits`,
+    /// `occurrence` and `keep`.
     pub options: AcquireOptions,
     /// `bind`: whether the lease is released when the caller's process exits.
     pub binds_to_process: bool,
@@ -166,6 +167,7 @@ impl RequestBody {
             }
             "maxHold" => options.max_hold = Some(parse_duration(value)?),
             "minHold" => options.min_hold = Some(parse_duration(value)?),
+            "permits" => options.permits = Some(parse_permits(value)?),
             "occurrence" => {
                 options.once.get_or_insert_default().occurrence = parse_occurrence(value)?;
             }
@@ -216,6 +218,7 @@ fn example(field: &str) -> &'static str {
         "wait" => r#""5s""#,
         "skipIfHeld" => "true",
         "maxHold" => r#""1m""#,
+        "permits" => "3",
         "owner" => r#""orders-7""#,
         "occurrence" => r#""2027-01-31""#,
         "reason" => r#""INC-1234: the pod hangs""#,
@@ -318,23 +321,30 @@ fn parse_keys(value: &Value) -> Result<Vec<Key>, String> {
         .collect()
 }
 
-/// Parses a fencing token. It also accepts forms such as `7.0` and `1e3`, because some languages
-/// have only floating-point numbers.
-#[expect(
-    clippy::cast_possible_truncation,
-    clippy::cast_sign_loss,
-    reason = "every token is exact as a double, and the cast saturates to invalid tokens"
-)]
+fn parse_permits(value: &Value) -> Result<PermitCount, String> {
+    PermitCount::try_new(parse_positive_integer(value)?).map_err(|error| error.to_string())
+}
+
 fn parse_token(value: &Value) -> Result<FencingToken, String> {
-    let number = value
-        .as_f64()
-        .ok_or_else(|| type_mismatch(value, "a number"))?;
-    let token = FencingToken::try_new(number as u64).ok();
-    token.filter(|_| number.fract() == 0.0).ok_or_else(|| {
+    FencingToken::try_new(parse_positive_integer(value)?).map_err(|_| {
         let min = FencingToken::MIN.get();
         let max = FencingToken::MAX.get();
         format!("is not a whole number from {min} to {max}")
     })
+}
+
+/// Parses a positive integer, and returns zero for any other number. It also accepts forms such as
+/// `7.0` and `1e3`, because some languages have only floating-point numbers.
+#[expect(
+    clippy::cast_possible_truncation,
+    clippy::cast_sign_loss,
+    reason = "every valid value is exact as a double, and the cast saturates to invalid ones"
+)]
+fn parse_positive_integer(value: &Value) -> Result<u64, String> {
+    let number = value
+        .as_f64()
+        .ok_or_else(|| type_mismatch(value, "a number"))?;
+    Ok(if number.fract() == 0.0 { number as u64 } else { 0 })
 }
 
 fn invalid_value(error: impl fmt::Display) -> String {

@@ -88,6 +88,7 @@ impl ApiVerb {
             "renew",
             "maxHold",
             "minHold",
+            "permits",
             "bind",
             "notice",
             "events",

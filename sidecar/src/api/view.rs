@@ -28,6 +28,7 @@ pub(super) fn render_grant(
         if !is_multi_key {
             put_key(json, &lease.grants[0]);
         }
+        json.put_some("permit", lease.permit);
         json.put("mode", lease.mode.as_str());
         json.put("ttlMs", lease.ttl.as_millis());
         put_expiry(json, lease.deadline.remaining(now), lease.valid_until);
@@ -50,6 +51,7 @@ pub(super) fn render_lease(lease: &LeaseInfo, now: Instant) -> Vec<u8> {
         if let [only] = &lease.grants[..] {
             put_key(json, only);
         }
+        json.put_some("permit", lease.permit);
         json.put("state", lease_state(lease.is_uncertain));
         json.put("owner", lease.owner.as_str());
         json.put("mode", lease.mode.as_str());

@@ -6,6 +6,7 @@ use pawl_lock::{
     BackendError, FencingToken, Key, LossReason, Occurrence, PolicyName,
     backend::{BusyReason, Holder},
     mark::LastSuccess,
+    permit::PermitCount,
 };
 
 /// The error returned by the operations of the engine.
@@ -77,7 +78,11 @@ pub enum EngineError {
         token: FencingToken,
     },
     /// The key was still busy when the caller's wait time ran out, or the caller skips a held key.
-    #[error("the key {key} {}", describe_busy_key(*reason, holder.as_deref()))]
+    #[error(
+        "{}the key {key} {}",
+        describe_busy_permits(*permits),
+        describe_busy_key(*reason, holder.as_deref())
+    )]
     Held {
         /// The key that could not be acquired.
         key: Key,
@@ -87,6 +92,9 @@ pub enum EngineError {
         holder: Option<Box<Holder>>,
         /// The longest delay that is worth waiting before a retry, if known.
         retry_after: Option<Duration>,
+        /// The number of permits, if the caller asked for one. The other fields then describe the
+        /// permit that is most likely to become free.
+        permits: Option<PermitCount>,
     },
     /// The key's mark lists the occurrence of the `once` run.
     #[error("the occurrence {occurrence:?} of {key} is done; use another one for another run")]
@@ -183,6 +191,14 @@ pub enum EngineError {
     },
 }
 
+/// Returns the start of the message for a refused permit, or nothing for an ordinary lock.
+fn describe_busy_permits(permits: Option<PermitCount>) -> String {
+    match permits.map(PermitCount::get) {
+        Some(count @ 2..) => format!("none of the {count} permits is free: "),
+        _ => String::new(),
+    }
+}
+
 /// Completes the sentence "The key K …".
 fn describe_busy_key(reason: BusyReason, holder: Option<&Holder>) -> String {
     let owner = holder.map_or("another owner", |holder| holder.owner.as_str());
@@ -238,6 +254,15 @@ pub enum FieldError {
     /// The list contains the same key twice.
     #[error("names a key twice")]
     Duplicate,
+    /// The field cannot be used with another part of the request.
+    #[error("cannot be combined with {other}")]
+    Conflict {
+        /// That part, as the caller would name it.
+        other: &'static str,
+    },
+    /// The key leaves no room for the suffixes of its permits.
+    #[error("needs a key of at most 250 bytes, because it adds a suffix such as ~12")]
+    KeyTooLong,
     /// The fencing token is larger than any token that could have been granted.
     #[error("is larger than every token that can have been granted")]
     NeverGranted,

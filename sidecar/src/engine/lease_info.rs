@@ -30,6 +30,8 @@ pub struct LeaseInfo {
     pub policy: PolicyName,
     /// The keys with their tokens, sorted bytewise by key. Never empty.
     pub grants: Vec<KeyGrant>,
+    /// The number of the permit, counted from 0, if the acquire asked for one.
+    pub permit: Option<u8>,
     /// The display name of the owner.
     pub owner: Owner,
     /// Whether the lease is exclusive or shared.

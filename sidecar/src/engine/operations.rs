@@ -13,5 +13,6 @@ pub(super) mod multi_key;
 pub(super) mod once;
 pub(super) mod overview;
 pub(super) mod owner_liveness;
+pub(super) mod permit;
 pub(super) mod release;
 pub(super) mod renew;

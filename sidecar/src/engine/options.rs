@@ -5,6 +5,7 @@ use std::time::Duration;
 use pawl_lock::{
     Key, Occurrence, Owner, Ttl,
     lease::{LockMode, RenewMode},
+    permit::PermitCount,
 };
 
 use super::{EngineError, FieldError, state::policy_backend::PolicyBackend};
@@ -48,6 +49,9 @@ pub struct AcquireOptions {
     /// for exclusive leases. Defaults to `lease.minHold`, and must not exceed `lease.maxTtl`. The
     /// ttl is raised to at least this value, so that the key also stays closed if the sidecar dies.
     pub min_hold: Option<Duration>,
+    /// If set, the key is the base key of a semaphore with this many permits, one of which is
+    /// granted. Only for one key in exclusive mode, without `once`.
+    pub permits: Option<PermitCount>,
     /// Setting this makes the acquire that of a `once` run.
     pub once: Option<OnceOptions>,
     /// Whether the caller keeps a stream open after the grant, which proves that the owner is

@@ -5,7 +5,7 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use pawl_backends::Scope;
 use pawl_crds::KeyPattern;
-use pawl_lock::{Backend, Key, Namespace, PolicyName, Ttl, lease::RenewMode, slot::SlotConfig};
+use pawl_lock::{Backend, Key, Namespace, PolicyName, Ttl, lease::RenewMode, permit, slot::SlotConfig};
 
 use super::EngineError;
 
@@ -104,11 +104,7 @@ pub struct PolicyOrigin {
 impl PolicySettings {
     /// Checks that the policy allows a key.
     pub(super) fn check_key_allowed(&self, key: &Key) -> Result<(), EngineError> {
-        if self
-            .allow
-            .iter()
-            .any(|pattern| pattern.matches(key.as_str()))
-        {
+        if self.allows(key.as_str()) {
             return Ok(());
         }
 
@@ -117,6 +113,19 @@ impl PolicySettings {
             key: key.clone(),
             allowed: self.allow.iter().map(ToString::to_string).collect(),
         })
+    }
+
+    /// Checks that a key can have been granted: the policy allows either the key itself, or the
+    /// base key of a semaphore that it belongs to.
+    pub(super) fn check_key_or_base_allowed(&self, key: &Key) -> Result<(), EngineError> {
+        if permit::base_key(key.as_str()).is_some_and(|base| self.allows(base)) {
+            return Ok(());
+        }
+        self.check_key_allowed(key)
+    }
+
+    fn allows(&self, key: &str) -> bool {
+        self.allow.iter().any(|pattern| pattern.matches(key))
     }
 }
 

@@ -16,5 +16,6 @@ mod multi_sidecar;
 mod on_call;
 mod once;
 mod overload;
+mod permits;
 mod policies;
 mod refusals;

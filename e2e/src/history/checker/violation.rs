@@ -62,6 +62,14 @@ pub enum Violation {
         /// The time that was left.
         expires_in_ms: u64,
     },
+    /// A permit had a number that was out of range, or the key of another permit.
+    #[error("lease {lease}: was granted the permit {permit}")]
+    InvalidPermit {
+        /// The number of the lease in the history.
+        lease: u32,
+        /// The number and the key in the grant.
+        permit: String,
+    },
     /// The command of a `pawl run` started while a process of another run of its job was alive.
     #[error("{occurrence} started while another run was in progress")]
     OverlappingRuns {
@@ -156,6 +164,7 @@ impl Violation {
             Self::StaleWrite { .. } => "stale write",
             Self::LostUpdate { .. } => "lost update",
             Self::ShortGrant { .. } => "short grant",
+            Self::InvalidPermit { .. } => "invalid permit",
             Self::OverlappingRuns { .. } => "overlapping runs",
             Self::SkippedAsHeld { .. } => "skipped as held",
             Self::HungRun { .. } => "hung run",

@@ -6,7 +6,9 @@ use hyper::{Method, body::Bytes};
 use pawl_e2e::{
     http::GrantedLease,
     server::{
+        bucket::{self, BucketServer},
         etcd::EtcdServer,
+        kubernetes::KubernetesServer,
         postgres::{PostgresOptions, PostgresServer},
         redis::{RedisOptions, RedisServer},
         zookeeper::ZookeeperServer,
@@ -18,7 +20,7 @@ use pawl_kit::clock::Clock;
 use pawl_lock::token::LEASES_PER_HOLD;
 use rustix::process::Signal;
 use serde_json::{Value, json};
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
+use tokio::{sync::OnceCell, time::{Instant, MissedTickBehavior, interval, sleep}};
 
 /// The servers that all tests in this module share. Each test uses its own keys.
 struct SharedServers {
@@ -45,6 +47,24 @@ fn zookeeper() -> &'static ZookeeperServer {
     SERVER.get_or_init(|| ZookeeperServer::start(tick))
 }
 
+/// See [`zookeeper`].
+fn minio() -> &'static BucketServer {
+    static SERVER: OnceLock<BucketServer> = OnceLock::new();
+    SERVER.get_or_init(|| BucketServer::minio(None))
+}
+
+/// Starts an API server as [`zookeeper`] does, and returns the path of its kubeconfig.
+async fn kubeconfig() -> OsString {
+    static SERVER: OnceCell<(KubernetesServer, OsString)> = OnceCell::const_new();
+    let start = async || {
+        let server = KubernetesServer::start();
+        server.create_namespace("e2e").await;
+        let path = server.kubeconfig(server.admin()).into();
+        (server, path)
+    };
+    SERVER.get_or_init(start).await.1.clone()
+}
+
 /// Returns the spec of a policy for one of the shared servers. `advisory` and `row` are the two
 /// modes of Postgres.
 fn spec(backend: &str) -> Value {
@@ -57,6 +77,10 @@ fn spec(backend: &str) -> Value {
         json!({ "postgres": { "url": url, "mode": mode } })
     };
 
+    let ttl = match backend {
+        "kubernetes" | "bucket" => "5s",
+        _ => "2s",
+    };
     let (backend, acquire) = match backend {
         "redis" => (
             json!({ "redis": { "url": servers.redis.url() } }),
@@ -83,18 +107,29 @@ fn spec(backend: &str) -> Value {
             let zookeeper = json!({ "servers": [server] });
             (json!({ "zookeeper": zookeeper }), json!({}))
         }
+        "kubernetes" => (json!({ "kubernetes": {} }), json!({})),
+        "bucket" => {
+            let endpoint = format!("http://127.0.0.1:{}", minio().port());
+            let bucket = json!({ "url": bucket::URL, "region": bucket::REGION, "endpoint": endpoint });
+            (json!({ "bucket": bucket }), json!({}))
+        }
         _ => (postgres("Row"), json!({})),
     };
 
-    json!({ "backend": backend, "lease": { "ttl": "2s", "maxTtl": "2s" }, "acquire": acquire })
+    json!({ "backend": backend, "lease": { "ttl": ttl, "maxTtl": ttl }, "acquire": acquire })
 }
 
 /// Starts two sidecars on the same backend, and waits until both can grant locks.
 pub(super) async fn start_two_sidecars(backend: &str) -> [SidecarProcess; 2] {
     let spec = spec(backend);
+    let environment: Vec<(&str, OsString)> = match backend {
+        "kubernetes" => vec![("KUBECONFIG", kubeconfig().await)],
+        "bucket" => bucket::CREDENTIALS_ENV.map(|(name, value)| (name, value.into())).into(),
+        _ => Vec::new(),
+    };
     let (one, other) = tokio::join!(
-        SidecarProcess::start_with_identity("one", &spec),
-        SidecarProcess::start_with_identity("other", &spec)
+        SidecarProcess::start_with_env(&environment, "one", &spec),
+        SidecarProcess::start_with_env(&environment, "other", &spec)
     );
 
     // The first acquire takes longer, because Postgres has to create its tables, and Redlock nodes

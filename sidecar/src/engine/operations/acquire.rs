@@ -43,11 +43,14 @@ impl Engine {
         let keys_to_log = debug_log::is_enabled().then(|| keys.clone());
 
         let result = options.resolve_durations(&backend).and_then(|durations| {
-            match (keys, options.once.clone()) {
-                (AcquireKeys::One(key), Some(once)) => {
+            match (keys, options.permits, options.once.clone()) {
+                (keys, Some(count), _) => {
+                    self.begin_permit(policy, keys, count, options, durations)
+                }
+                (AcquireKeys::One(key), None, Some(once)) => {
                     self.begin_once(policy, key, options, durations, once)
                 }
-                (keys, _) => self.enqueue(&backend, keys, options, durations),
+                (keys, ..) => self.enqueue(&backend, keys, options, durations),
             }
         });
         result.inspect_err(|error| {
@@ -108,8 +111,13 @@ impl EngineState {
     ) -> Result<WaiterId, EngineError> {
         let settings = backend.settings();
         let (key, remaining) = keys.into_first_and_remaining()?;
-        for key in std::iter::once(&key).chain(&remaining) {
-            settings.check_key_allowed(key)?;
+
+        // The keys of a semaphore are allowed if its base key is, which has already been checked.
+        let is_step = options.permits.is_some();
+        if !is_step {
+            for key in std::iter::once(&key).chain(&remaining) {
+                settings.check_key_allowed(key)?;
+            }
         }
         self.check_limits(now, &backend)?;
 
@@ -129,6 +137,7 @@ impl EngineState {
             renew: options.renew.unwrap_or(settings.renew),
             is_attached: options.is_attached,
             skips_if_held: options.skips_if_held,
+            is_step,
             ttl: durations.ttl,
             started_at: now,
             wait_until: now.saturating_add(durations.wait),
@@ -214,6 +223,7 @@ impl EngineState {
                 reason,
                 holder: holder.map(Box::new),
                 retry_after: retry_in,
+                permits: None,
             },
             AcquireRefusal::Backend(error) => entry.backend.wrap_error(now, error),
             AcquireRefusal::Draining(_) => self.draining_error(&entry.backend),
@@ -249,7 +259,7 @@ impl EngineState {
             self.dequeue(id);
             self.release_acquired_keys(id);
             if let Some(waiter) = self.waiters.remove(id) {
-                waiter.backend.metrics.record_refusal("cancelled");
+                waiter.record_refusal("cancelled");
             }
         }
 

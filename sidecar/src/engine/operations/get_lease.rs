@@ -6,7 +6,7 @@ use pawl_lock::{Instant, LeaseRef, LossReason, slot::SlotEvent};
 
 use crate::engine::{
     AttachGuard, Engine, EngineError, LeaseEvent, LeaseEvents, LeaseId, LeaseInfo,
-    state::{EngineState, lease_table::ActiveLease, slots::SlotTable},
+    state::{EngineState, lease_table::{ActiveLease, LeaseRole}, slots::SlotTable},
 };
 
 impl Engine {
@@ -65,6 +65,10 @@ impl ActiveLease {
             lease_id,
             policy: self.backend.settings.borrow().name.clone(),
             grants: self.keys.grants(),
+            permit: match self.role {
+                LeaseRole::Permit(number) => Some(number),
+                LeaseRole::Lock | LeaseRole::Step => None,
+            },
             owner: self.owner.clone(),
             mode: self.mode,
             renew: self.renew,

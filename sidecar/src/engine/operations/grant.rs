@@ -8,7 +8,7 @@ use crate::engine::{
     Engine, EngineError, LeaseId, LeaseInfo, RenewOptions, SlotId,
     state::{
         EngineState,
-        lease_table::{ActiveLease, LeasedKey, LeasedKeys},
+        lease_table::{ActiveLease, LeaseRole, LeasedKey, LeasedKeys},
         slots::LeaseHolder,
         waiters::AcquireResult,
     },
@@ -105,6 +105,11 @@ impl EngineState {
         let lease = ActiveLease {
             backend: Rc::clone(&waiter.backend),
             owner: waiter.owner.clone(),
+            role: if waiter.is_step {
+                LeaseRole::Step
+            } else {
+                LeaseRole::Lock
+            },
             mode: waiter.mode,
             renew: waiter.renew,
             ttl: waiter.ttl,
@@ -144,7 +149,9 @@ impl EngineState {
             return Err(lost_while_acquiring(&keys[0].key, LossReason::Expired));
         };
 
-        lease.backend.metrics.record_grant(waited);
+        if lease.role != LeaseRole::Step {
+            lease.backend.metrics.record_grant(waited);
+        }
         self.leases.insert(id, lease);
         Ok(granted)
     }

@@ -45,11 +45,11 @@ pub struct WaiterHandle {
 pub(crate) enum HandleState {
     /// An ordinary acquire, with its waiter and the `minHold` to apply to its lease.
     Queued(WaiterId, Duration),
-    /// The acquire of a [`once`](super::once) run, with the future that performs its steps and the
-    /// id of its waiter as soon as it has one.
-    Once(
+    /// The acquire of a [`once`](super::once) run or of a [`permit`](super::permit), with the future
+    /// that performs its steps, and its place in a queue as soon as it has one.
+    Composed(
         LocalBoxFuture<'static, AcquireResult>,
-        Rc<Cell<Option<WaiterId>>>,
+        Rc<Cell<Option<QueuePlace>>>,
     ),
     /// An ordinary acquire whose grant is being renewed before it is returned.
     Refreshing(LocalBoxFuture<'static, AcquireResult>),
@@ -57,15 +57,36 @@ pub(crate) enum HandleState {
     Finished,
 }
 
+/// Where an acquire is queued.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct QueuePlace {
+    waiter: WaiterId,
+    /// Whether the key's holder is itself a waiter, and so counts as being ahead.
+    is_behind_holder: bool,
+}
+
+impl QueuePlace {
+    /// Returns the same place, in the queue of a key whose holder is itself a waiter.
+    pub(crate) const fn behind_holder(self) -> Self {
+        Self {
+            is_behind_holder: true,
+            ..self
+        }
+    }
+}
+
 impl WaiterHandle {
     pub(crate) const fn new(engine: Engine, state: HandleState) -> Self {
         Self { engine, state }
     }
 
-    pub(crate) fn id(&self) -> Option<WaiterId> {
+    pub(crate) fn place(&self) -> Option<QueuePlace> {
         match &self.state {
-            HandleState::Queued(id, _) => Some(*id),
-            HandleState::Once(_, id) => id.get(),
+            HandleState::Queued(waiter, _) => Some(QueuePlace {
+                waiter: *waiter,
+                is_behind_holder: false,
+            }),
+            HandleState::Composed(_, place) => place.get(),
             HandleState::Refreshing(_) | HandleState::Finished => None,
         }
     }
@@ -75,7 +96,9 @@ impl WaiterHandle {
     ///
     /// Returns `None` for a try-lock, and while it is not yet known whether the key is free.
     pub fn waiters_ahead(&self) -> Option<u32> {
-        self.engine.state().waiters_ahead(self.id()?)
+        let place = self.place()?;
+        let ahead = self.engine.state().waiters_ahead(place.waiter)?;
+        Some(ahead.saturating_add(u32::from(place.is_behind_holder)))
     }
 }
 
@@ -85,7 +108,7 @@ impl Future for WaiterHandle {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let (id, min_hold) = match &mut self.state {
             HandleState::Queued(id, min_hold) => (*id, *min_hold),
-            HandleState::Once(steps, _) | HandleState::Refreshing(steps) => {
+            HandleState::Composed(steps, _) | HandleState::Refreshing(steps) => {
                 return steps.as_mut().poll(cx);
             }
             HandleState::Finished => unreachable!("a future must not be polled after completion"),
@@ -123,7 +146,7 @@ impl Drop for WaiterHandle {
 
 impl fmt::Debug for WaiterHandle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("WaiterHandle").field(&self.id()).finish()
+        f.debug_tuple("WaiterHandle").field(&self.place()).finish()
     }
 }
 

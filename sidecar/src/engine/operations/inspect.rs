@@ -27,7 +27,7 @@ impl Engine {
     /// [`EngineError::PolicyRefused`] or [`EngineError::PolicyDraining`].
     pub async fn inspect(&self, policy: &Policy, key: &Key) -> Result<KeyInfo, EngineError> {
         let backend = policy.serving_backend()?;
-        backend.settings().check_key_allowed(key)?;
+        backend.settings().check_key_or_base_allowed(key)?;
 
         let now = self.clock().now();
         if let Some(info) = self.state().local_key_info(now, &backend, key) {
@@ -98,7 +98,7 @@ impl Engine {
         token: FencingToken,
     ) -> Result<FenceResult, EngineError> {
         let backend = policy.serving_backend()?;
-        backend.settings().check_key_allowed(key)?;
+        backend.settings().check_key_or_base_allowed(key)?;
         if token > backend.highest_token.get().max(self.max_remote_token()) {
             return Err(EngineError::Invalid {
                 field: "fencingToken",

@@ -159,7 +159,7 @@ impl Engine {
         key: &Key,
     ) -> Result<Option<LastSuccess>, EngineError> {
         let backend = policy.serving_backend()?;
-        backend.settings().check_key_allowed(key)?;
+        backend.settings().check_key_or_base_allowed(key)?;
 
         let call = backend.opened.client.read_mark(key, None);
         let mark = self

@@ -9,9 +9,9 @@
 
 use std::{cell::Cell, rc::Rc, time::Duration};
 
-use pawl_lock::{Key, Occurrence, slot::WaiterId};
+use pawl_lock::{Key, Occurrence};
 
-use super::{grant::UndeliveredLease, handle::HandleState, mark::PendingMark};
+use super::{grant::UndeliveredLease, handle::{HandleState, QueuePlace}, mark::PendingMark};
 use crate::engine::{
     AcquireOptions, Engine, EngineError, OnceOptions, Policy, WaiterHandle,
     options::AcquireDurations, state::waiters::AcquireResult,
@@ -32,8 +32,8 @@ impl Engine {
 
         let engine = self.clone();
         let policy = Rc::clone(policy);
-        let waiter_id = Rc::<Cell<_>>::default();
-        let shared_waiter_id = Rc::clone(&waiter_id);
+        let place = Rc::<Cell<_>>::default();
+        let shared_place = Rc::clone(&place);
         let steps = async move {
             engine
                 .acquire_once(
@@ -42,20 +42,20 @@ impl Engine {
                     options,
                     durations,
                     (once.occurrence, keep),
-                    &shared_waiter_id,
+                    &shared_place,
                 )
                 .await
         };
 
         Ok(WaiterHandle::new(
             self.clone(),
-            HandleState::Once(Box::pin(steps), waiter_id),
+            HandleState::Composed(Box::pin(steps), place),
         ))
     }
 
     /// Acquires the lease of a run. Checks whether its occurrence is done before it queues, after
-    /// the grant, and before a refusal. Stores the id of the waiter in `waiter_id`, so that the
-    /// handle can report its queue position.
+    /// the grant, and before a refusal. Stores its place in the queue in `place`, so that the
+    /// handle can report its position.
     async fn acquire_once(
         &self,
         policy: &Policy,
@@ -63,7 +63,7 @@ impl Engine {
         options: AcquireOptions,
         durations: AcquireDurations,
         (occurrence, keep): (Occurrence, Duration),
-        waiter_id: &Cell<Option<WaiterId>>,
+        place: &Cell<Option<QueuePlace>>,
     ) -> AcquireResult {
         let started = self.clock().now();
         let backend = self.state().serving_backend(policy)?;
@@ -92,7 +92,7 @@ impl Engine {
         };
         let waiter =
             waiter.inspect_err(|error| backend.metrics.record_refusal(error.result_label()))?;
-        waiter_id.set(waiter.id());
+        place.set(waiter.place());
 
         let granted = match waiter.await {
             // The run may have completed in the meantime, with its `minHold` or the next holder

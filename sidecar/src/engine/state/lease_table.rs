@@ -36,6 +36,7 @@ const RENEWAL_RETRY_AFTER: Duration = Duration::from_millis(500);
 pub(crate) struct ActiveLease {
     pub(crate) backend: Rc<PolicyBackend>,
     pub(crate) owner: Owner,
+    pub(crate) role: LeaseRole,
     pub(crate) mode: LockMode,
     pub(crate) renew: RenewMode,
     pub(crate) ttl: Ttl,
@@ -63,6 +64,18 @@ pub(crate) struct ActiveLease {
     /// What to add to the mark when the run is done. Set only for the lease of a
     /// [`once`](crate::engine::operations::once) run.
     pub(crate) mark: Option<Box<PendingMark>>,
+}
+
+/// What a lease was granted for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum LeaseRole {
+    /// It is the result of an ordinary acquire, or of `once`.
+    Lock,
+    /// It is the permit with this number.
+    Permit(u8),
+    /// It is the result of one step of the acquire of a [permit](crate::engine::operations::permit).
+    /// No application knows of it, so it is left out of the metrics of leases and the log of losses.
+    Step,
 }
 
 /// One key of a lease.
@@ -202,6 +215,9 @@ impl LeaseTable {
             .ok_or_else(|| self.ended.error_for(id))?;
         self.ended.add(now, *id, end);
         lease.publish_end(end);
+        if lease.role == LeaseRole::Step {
+            return Ok(lease);
+        }
 
         if let LeaseEnd::Lost(reason) = end {
             self.remove_unconfirmed(id);

@@ -25,6 +25,8 @@ pub(crate) struct Waiter {
     /// Whether the caller keeps an event stream open.
     pub(crate) is_attached: bool,
     pub(crate) skips_if_held: bool,
+    /// Whether this is one step of the acquire of a [permit](crate::engine::operations::permit).
+    pub(crate) is_step: bool,
     pub(crate) ttl: Ttl,
     pub(crate) started_at: Instant,
     pub(crate) wait_until: Instant,
@@ -74,6 +76,13 @@ impl Waiter {
             owner: self.owner.clone(),
             may_retain,
             skips_if_held: self.skips_if_held,
+        }
+    }
+
+    /// Counts an acquire that has ended without a grant. A step is not an acquire of its own.
+    pub(crate) fn record_refusal(&self, result: &'static str) {
+        if !self.is_step {
+            self.backend.metrics.record_refusal(result);
         }
     }
 
@@ -156,7 +165,7 @@ impl WaiterTable {
         };
 
         if let Err(error) = &result {
-            waiter.backend.metrics.record_refusal(error.result_label());
+            waiter.record_refusal(error.result_label());
         }
 
         let done = WaiterState::Done(Box::new(result));

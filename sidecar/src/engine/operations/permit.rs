@@ -1,0 +1,344 @@
+//! Acquires one [permit](pawl_lock::permit) of a semaphore. This is composed of ordinary acquires,
+//! called *steps*, so each permit has its own tokens, renewal and loss on every backend.
+//!
+//! * A **try** asks for the permits one at a time, in random order. Asking for all at once would
+//!   make simultaneous callers refuse each other, although there are enough permits.
+//! * A **waiter** first takes the gate, which gives the policy's order. It then tries each permit,
+//!   queues at all of them, keeps the first grant, and leaves the gate. So only one waiter among all
+//!   sidecars has several queue entries. The limit does not depend on the gate: losing it costs only
+//!   the order.
+//! * A caller that **skips** if all permits are held bypasses the gate, because a place in that
+//!   queue says nothing about the permits.
+//!
+//! Each step counts towards the limits, but only the acquire as a whole appears in the metrics of
+//! acquires. Dropping a step gives back whatever it has been granted (invariant: Cancellation).
+
+use std::{cell::Cell, rc::Rc, time::Duration};
+
+use futures::{StreamExt as _, stream::FuturesUnordered};
+use pawl_lock::{
+    Instant, Key,
+    backend::{BusyReason, RetryAdvice},
+    lease::{LockMode, RenewMode},
+    permit::{PermitCount, SemaphoreKeys},
+};
+use rand::seq::SliceRandom as _;
+
+use super::{
+    grant::UndeliveredLease,
+    handle::{HandleState, QueuePlace},
+};
+use crate::engine::{
+    AcquireKeys, AcquireOptions, Engine, EngineError, FieldError, LeaseInfo, Policy, WaiterHandle,
+    options::AcquireDurations,
+    state::{lease_table::LeaseRole, policy_backend::PolicyBackend, waiters::AcquireResult},
+};
+
+/// How often a try goes through the permits while split votes leave one of them without a holder.
+const MAX_CONTENDED_ROUNDS: usize = 4;
+
+/// How long a caller that skips waits for one permit before it moves on to the next. This is enough
+/// for a slot to confirm that its key is held.
+const SKIP_STEP_WAIT: Duration = Duration::from_secs(1);
+
+/// The number of a permit and its lease, or why none was granted.
+type PermitResult = Result<(u8, LeaseInfo), EngineError>;
+
+/// An acquire of a permit that is in progress. Dropping it counts the acquire as cancelled, unless
+/// it has finished.
+struct PermitAcquire {
+    engine: Engine,
+    policy: Rc<Policy>,
+    /// The backend whose metrics count this acquire.
+    backend: Rc<PolicyBackend>,
+    count: PermitCount,
+    keys: SemaphoreKeys,
+    options: AcquireOptions,
+    durations: AcquireDurations,
+    started_at: Instant,
+    place: Rc<Cell<Option<QueuePlace>>>,
+    is_counted: bool,
+}
+
+impl Engine {
+    /// Validates the acquire of a permit, and returns a handle that performs it when polled.
+    pub(crate) fn begin_permit(
+        &self,
+        policy: &Rc<Policy>,
+        keys: AcquireKeys,
+        count: PermitCount,
+        options: AcquireOptions,
+        durations: AcquireDurations,
+    ) -> Result<WaiterHandle, EngineError> {
+        let invalid = |problem| EngineError::Invalid {
+            field: "permits",
+            problem,
+        };
+        let conflict = |other| Err(invalid(FieldError::Conflict { other }));
+
+        let base = match keys {
+            AcquireKeys::Multiple(_) => return conflict("keys"),
+            _ if options.once.is_some() => return conflict("once"),
+            _ if options.mode == LockMode::Shared => return conflict("the mode shared"),
+            AcquireKeys::One(base) => base,
+        };
+        policy.settings().check_key_allowed(&base)?;
+        let keys = SemaphoreKeys::new(&base, count).map_err(|_| invalid(FieldError::KeyTooLong))?;
+
+        let place = Rc::default();
+        let acquire = PermitAcquire {
+            engine: self.clone(),
+            policy: Rc::clone(policy),
+            backend: self.state().serving_backend(policy)?,
+            count,
+            keys,
+            options,
+            durations,
+            started_at: self.clock().now(),
+            place: Rc::clone(&place),
+            is_counted: false,
+        };
+
+        let state = HandleState::Composed(Box::pin(acquire.run()), place);
+        Ok(WaiterHandle::new(self.clone(), state))
+    }
+}
+
+impl PermitAcquire {
+    async fn run(mut self) -> AcquireResult {
+        let result = match self.obtain_permit().await {
+            Ok((number, granted)) => self.deliver(number, granted).await,
+            Err(mut error) => {
+                if let EngineError::Held { permits, .. } = &mut error {
+                    *permits = Some(self.count);
+                }
+                Err(error)
+            }
+        };
+
+        self.is_counted = true;
+        match &result {
+            Ok(_) => self.backend.metrics.record_grant(self.elapsed()),
+            Err(error) => self.backend.metrics.record_refusal(error.result_label()),
+        }
+        result
+    }
+
+    async fn obtain_permit(&self) -> PermitResult {
+        let Some(gate) = &self.keys.gate else {
+            return self.wait_for_any().await;
+        };
+
+        if self.durations.wait.is_zero() {
+            self.try_any().await
+        } else if self.options.skips_if_held {
+            self.wait_unless_all_held().await
+        } else {
+            self.wait_in_order(gate).await
+        }
+    }
+
+    /// Tries each permit, and repeats that if one of them may still be free.
+    async fn try_any(&self) -> PermitResult {
+        let mut result = self.ask_each(Duration::ZERO).await;
+        for _ in 1..MAX_CONTENDED_ROUNDS {
+            if refusal_reason(&result) == Some(BusyReason::Contended) {
+                result = self.ask_each(Duration::ZERO).await;
+            }
+        }
+        result
+    }
+
+    /// Waits for a permit until somebody is using each of them.
+    async fn wait_unless_all_held(&self) -> PermitResult {
+        // Look for a free permit first, because each of the later steps may wait.
+        match self.ask_each(Duration::ZERO).await {
+            Err(error) if may_end_by_waiting(&error) => {}
+            result => return result,
+        }
+
+        loop {
+            let result = self.ask_each(SKIP_STEP_WAIT).await;
+            let is_settled = refusal_reason(&result).is_some_and(BusyReason::allows_skip);
+            match result {
+                Err(error) if !is_settled && may_end_by_waiting(&error) && self.has_time() => {}
+                result => return result,
+            }
+        }
+    }
+
+    /// Waits for the gate, and then for a permit.
+    async fn wait_in_order(&self, gate: &Key) -> PermitResult {
+        let _gate = match self.begin_gate(gate)?.await {
+            Ok(lease) => Some(UndeliveredLease::new(&self.engine, lease.lease_id)),
+            // If the time is up, a permit may still be free: the gate's holder may be dead, or about
+            // to take another one. The try below finds that permit, or the true reason.
+            Err(EngineError::Held { .. } | EngineError::LostWhileAcquiring { .. }) => None,
+            Err(error) => return Err(error),
+        };
+
+        match self.try_any().await {
+            Err(error) if may_end_by_waiting(&error) && self.has_time() => {
+                self.wait_for_any().await
+            }
+            result => result,
+        }
+    }
+
+    /// Asks for one permit after another, in random order, and waits up to `max_wait` for each.
+    async fn ask_each(&self, max_wait: Duration) -> PermitResult {
+        let mut order: Vec<_> = (0..).zip(&self.keys.permits).collect();
+        order.shuffle(&mut rand::rng());
+
+        let mut refusals = Vec::new();
+        for (number, key) in order {
+            match self.begin_step(key, max_wait)?.await {
+                Ok(granted) => return Ok((number, granted)),
+                Err(refusal @ EngineError::Held { .. }) => refusals.push(refusal),
+                Err(error) => return Err(error),
+            }
+        }
+        Err(most_relevant(refusals))
+    }
+
+    /// Queues at all permits, and keeps the first grant.
+    async fn wait_for_any(&self) -> PermitResult {
+        let mut steps = FuturesUnordered::new();
+        for (number, key) in (0..).zip(&self.keys.permits) {
+            let step = self.begin_step(key, Duration::MAX)?;
+            self.place.set(step.place());
+            steps.push(async move { (number, step.await) });
+        }
+
+        let mut refusals = Vec::new();
+        while let Some((number, result)) = steps.next().await {
+            match result {
+                Ok(granted) => return Ok((number, granted)),
+                Err(refusal @ EngineError::Held { .. }) => refusals.push(refusal),
+                Err(error) => return Err(error),
+            }
+        }
+        Err(most_relevant(refusals))
+    }
+
+    /// Starts the acquire of one permit's key, which waits for at most `max_wait`.
+    fn begin_step(&self, key: &Key, max_wait: Duration) -> Result<WaiterHandle, EngineError> {
+        let durations = AcquireDurations {
+            wait: self.remaining_wait().min(max_wait),
+            // `minHold` applies only to the grant that the caller gets.
+            min_hold: Duration::ZERO,
+            ..self.durations
+        };
+        self.enqueue(key, self.options.clone(), durations)
+    }
+
+    /// Starts the acquire of the gate. Its lease belongs to this sidecar, so none of the caller's
+    /// limits applies to it.
+    fn begin_gate(&self, gate: &Key) -> Result<WaiterHandle, EngineError> {
+        let options = AcquireOptions {
+            renew: Some(RenewMode::Auto),
+            is_attached: true,
+            ..self.options.clone()
+        };
+        let durations = AcquireDurations {
+            // If this sidecar dies, the other waiters are delayed for this long.
+            ttl: self.durations.ttl.min(self.policy.settings().ttl),
+            wait: self.remaining_wait(),
+            max_hold: Duration::MAX,
+            min_hold: Duration::ZERO,
+        };
+
+        let step = self.enqueue(gate, options, durations)?;
+        self.place.set(step.place().map(QueuePlace::behind_holder));
+        Ok(step)
+    }
+
+    fn enqueue(
+        &self,
+        key: &Key,
+        options: AcquireOptions,
+        durations: AcquireDurations,
+    ) -> Result<WaiterHandle, EngineError> {
+        // The policy may have changed since the last step.
+        let backend = self.engine.state().serving_backend(&self.policy)?;
+        self.engine
+            .enqueue(&backend, key.clone().into(), options, durations)
+    }
+
+    /// Applies `minHold` to the grant of a step, and turns it into the caller's lease.
+    async fn deliver(&self, number: u8, granted: LeaseInfo) -> AcquireResult {
+        let engine = &self.engine;
+        let id = granted.lease_id;
+        let undelivered = UndeliveredLease::new(engine, id);
+
+        let now = engine.clock().now();
+        let min_hold = self.durations.min_hold;
+        let claimed = engine.state().claim_grant(now, granted, min_hold)?;
+        let granted = engine.refresh_grant(claimed).await?;
+        engine.state().leases.get_mut(&id)?.role = LeaseRole::Permit(number);
+
+        undelivered.mark_delivered();
+        Ok(LeaseInfo {
+            permit: Some(number),
+            ..granted
+        })
+    }
+
+    fn elapsed(&self) -> Duration {
+        self.engine.clock().now().saturating_since(self.started_at)
+    }
+
+    /// Returns what is left of the caller's `wait`, which covers all steps.
+    fn remaining_wait(&self) -> Duration {
+        self.durations.wait.saturating_sub(self.elapsed())
+    }
+
+    fn has_time(&self) -> bool {
+        !self.remaining_wait().is_zero()
+    }
+}
+
+impl Drop for PermitAcquire {
+    fn drop(&mut self) {
+        if !self.is_counted {
+            self.backend.metrics.record_refusal("cancelled");
+        }
+    }
+}
+
+/// Returns whether an ordinary acquire with time left would wait after this error.
+fn may_end_by_waiting(error: &EngineError) -> bool {
+    match error {
+        EngineError::Backend { error, .. } => {
+            error.retry_advice() == RetryAdvice::Backoff
+        }
+        other => matches!(other, EngineError::Held { .. }),
+    }
+}
+
+const fn refusal_reason(result: &PermitResult) -> Option<BusyReason> {
+    match result {
+        Err(EngineError::Held { reason, .. }) => Some(*reason),
+        _ => None,
+    }
+}
+
+/// Returns the refusal that stands for those of all permits. It lets the caller skip its work only
+/// if each of them does (invariant: No silent failure).
+fn most_relevant(refusals: Vec<EngineError>) -> EngineError {
+    let rank = |refusal: &EngineError| match refusal {
+        EngineError::Held {
+            reason,
+            retry_after,
+            ..
+        } => Some((
+            reason.allows_skip(),
+            *reason != BusyReason::Contended,
+            retry_after.unwrap_or(Duration::MAX),
+        )),
+        _ => None,
+    };
+
+    let refusal = refusals.into_iter().min_by_key(rank);
+    refusal.expect("a semaphore has at least one permit")
+}
