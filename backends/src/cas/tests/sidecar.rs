@@ -36,6 +36,9 @@ use crate::cas::CasBackend;
 /// How often a sidecar without work tries to disconnect.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
+/// How often a sidecar checks a backend that is disconnected.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_mins(10);
+
 /// A message from a caller to a slot.
 pub(super) enum SlotMessage {
     Event(SlotEvent),
@@ -199,7 +202,11 @@ async fn supervise(
 
         usage.is_connected.store(false, Ordering::Relaxed);
         while usage.is_idle() {
-            usage.slot_became_busy.notified().await;
+            tokio::select! {
+                biased;
+                () = usage.slot_became_busy.notified() => {}
+                () = sleep(IDLE_CHECK_INTERVAL) => backend.store.measure_server_clock(),
+            }
         }
     }
 }

@@ -55,6 +55,14 @@ impl SimulatedStore {
         Ok(response)
     }
 
+    /// Reads the server's clock, as a health check does. Without that, the estimate of an idle
+    /// process would drift by minutes in a day.
+    pub(in crate::cas::tests) fn measure_server_clock(&self) {
+        let now = self.server_clock.start_request();
+        let server_time = ServerTime::from_unix_millis(self.world.wall_clock_ms());
+        self.server_clock.observe(now, server_time);
+    }
+
     async fn time_out<T>(&self) -> Result<T, BackendError> {
         sleep(CONNECTION_TIMEOUT).await;
         self.process.wait_until_running().await;
