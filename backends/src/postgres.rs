@@ -39,9 +39,11 @@ use std::{
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
     pin::Pin,
     sync::Arc,
+    time::Duration,
 };
 
 use async_trait::async_trait;
+use pawl_crds::conditions::reasons;
 use pawl_lock::{
     Backend, BackendError, FencingToken, Key, Occurrence, Ttl,
     backend::{
@@ -204,11 +206,7 @@ impl Backend for PostgresBackend {
             Err(error) if error.category() == ErrorCategory::Unsafe => {
                 let reason = error.reason().ok_or_else(|| error.clone())?;
                 let message = error.to_string();
-                return Ok(vec![Finding {
-                    reason,
-                    is_fatal: true,
-                    message,
-                }]);
+                return Ok(vec![Finding::fatal(reason, message)]);
             }
             connection => connection?,
         };
@@ -238,6 +236,17 @@ impl Backend for PostgresBackend {
             .filter_map(|client| client.manager.current())
             .collect();
         findings.extend(cluster::check(context, &connections).await);
+
+        let pause_ms = connection.complete_call(connection.record_max_ttl()).await?;
+        if pause_ms > 0 {
+            let now = context.config.clock.now();
+            findings.push(Finding::recovering(
+                reasons::RECOVERING,
+                now.saturating_add(Duration::from_millis(pause_ms)),
+                "postgres recovered from a crash, or was promoted or restored, and may have lost \
+                 locks that have not expired yet",
+            ));
+        }
 
         Ok(findings)
     }

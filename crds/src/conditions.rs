@@ -73,9 +73,9 @@ reasons! {
     /// `BackendReady`: the database, schema, table or namespace is missing, and the user may not
     /// create it.
     SCHEMA_MISSING = "SchemaMissing",
-    /// `BackendReady`: etcd was restored to an older state, so no locks are granted until the
-    /// maximum ttl has passed.
-    ETCD_RESTORED = "EtcdRestored",
+    /// `BackendReady`: the server may have lost locks in a crash, a failover or a restore, so none
+    /// is granted until those have expired.
+    RECOVERING = "Recovering",
     /// `BackendReady`: a bucket demands other encryption headers or a checksum, or cannot use the
     /// encryption key.
     WRITE_REJECTED = "WriteRejected",
@@ -92,6 +92,9 @@ reasons! {
     DURABILITY_OFF = "DurabilityOff",
     /// Finding: a failover can lose locks, because no standby confirms them.
     REPLICATION_ASYNCHRONOUS = "ReplicationAsynchronous",
+    /// Finding: a Postgres server does not reveal its timeline, so a former primary that still
+    /// accepts writes cannot be detected.
+    TIMELINE_UNKNOWN = "TimelineUnknown",
     /// Finding: some servers of a quorum or a cluster do not respond.
     NODES_DOWN = "NodesDown",
     /// Finding: a Redlock node has replicas or is itself a replica.

@@ -45,6 +45,7 @@ pub struct Metrics {
     fence_rejections: IntCounterVec,
     request_seconds: HistogramVec,
     errors: IntCounterVec,
+    recovering: IntGaugeVec,
     generation: IntGaugeVec,
     reloads: IntCounterVec,
 }
@@ -125,6 +126,12 @@ impl Metrics {
                 "pawl_backend_errors_total",
                 "Calls to the backend that failed, by why",
                 &["policy", "backend", "operation", "reason"],
+            )?,
+            recovering: gauge_vec(
+                registry,
+                "pawl_backend_recovering",
+                "1 while the backend grants nothing because it may have lost locks, else 0",
+                policy_labels,
             )?,
             generation: gauge_vec(
                 registry,

@@ -153,14 +153,10 @@ pub(super) async fn check(
     for ServerReport { server, result } in query_all_servers(context).await {
         match result {
             Ok((member, _)) => members.push(member),
-            Err(error) if servers.len() > 1 => findings.push(Finding {
-                reason: reasons::NODES_DOWN,
-                is_fatal: false,
-                message: format!(
+            Err(error) if servers.len() > 1 => findings.push(Finding::warning(reasons::NODES_DOWN, format!(
                     "the server {} cannot take over from the primary: {error}",
                     servers[server]
-                ),
-            }),
+                ))),
             // If there is only one server, failing calls already report that it is down.
             Err(_) => {}
         }
@@ -177,11 +173,7 @@ pub(super) async fn check(
         Ok(_) | Err(ClusterError::PrimaryReplaced { .. }) => {}
         Err(ClusterError::NoPrimary) => return findings,
         Err(error) => {
-            findings.push(Finding {
-                reason: reasons::CLUSTER_SPLIT,
-                is_fatal: true,
-                message: error.to_string(),
-            });
+            findings.push(Finding::fatal(reasons::CLUSTER_SPLIT, error.to_string()));
             return findings;
         }
     }
@@ -204,11 +196,7 @@ pub(super) async fn check(
     {
         let message = "a former primary still accepts writes, and sidecars that cannot reach the new one get locks from it: stop \
                        it, or make it a standby of the new primary";
-        findings.push(Finding {
-            reason: reasons::CLUSTER_SPLIT,
-            is_fatal: false,
-            message: message.to_owned(),
-        });
+        findings.push(Finding::warning(reasons::CLUSTER_SPLIT, message.to_owned()));
     }
 
     findings

@@ -85,18 +85,11 @@ impl PostgresDialer {
             .await
             .map_err(|error| self.context.backend_error(error))?;
 
-        let recovery_pause_ms = session
+        // If this starts a recovery pause, the health check reports it.
+        session
             .record_max_ttl()
             .await
             .map_err(|error| self.context.backend_error(error))?;
-        if recovery_pause_ms > 0 {
-            tracing::warn!(
-                server = %self.context.config.endpoint,
-                recovery_pause_ms,
-                "postgres recovered from a crash, or was promoted or restored: no lock is granted \
-                 until all locks that it may have lost have expired"
-            );
-        }
 
         Ok(session)
     }

@@ -19,6 +19,7 @@ use std::{
     task::{Context, Poll},
 };
 
+use pawl_crds::conditions::reasons;
 use pawl_lock::backend::Finding;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_postgres::{
@@ -99,14 +100,10 @@ pub(super) fn collect_findings(
     let mut findings = Vec::new();
 
     if server.version < MIN_SERVER_VERSION {
-        findings.push(Finding {
-            reason: "VersionUnsupported",
-            is_fatal: true,
-            message: format!(
+        findings.push(Finding::fatal(reasons::VERSION_UNSUPPORTED, format!(
                 "the server's version is {}, and Pawl needs Postgres 12 or later",
                 server.version / 10_000
-            ),
-        });
+            )));
     }
 
     if is_pooled {
@@ -114,23 +111,13 @@ pub(super) fn collect_findings(
     }
 
     if !server.has_fsync || !server.has_full_page_writes {
-        findings.push(Finding {
-            reason: "DurabilityOff",
-            is_fatal: false,
-            message: "fsync or full_page_writes is off: a crash of the server's machine can lose locks and tokens; switch \
-                      both on"
-                .to_owned(),
-        });
+        findings.push(Finding::warning(reasons::DURABILITY_OFF, "fsync or full_page_writes is off: a crash of the server's machine can lose locks and tokens; switch \
+                      both on"));
     }
 
     if server.standby_count > 0 && !server.has_synchronous_standby {
-        findings.push(Finding {
-            reason: "ReplicationAsynchronous",
-            is_fatal: false,
-            message: "the server has standbys and synchronous_standby_names is empty: a failover can lose the latest holds \
-                      and tokens; name a synchronous standby"
-                .to_owned(),
-        });
+        findings.push(Finding::warning(reasons::REPLICATION_ASYNCHRONOUS, "the server has standbys and synchronous_standby_names is empty: a failover can lose the latest holds \
+                      and tokens; name a synchronous standby"));
     }
 
     findings
@@ -139,20 +126,10 @@ pub(super) fn collect_findings(
 /// Returns the finding for a detected pooler, which is only fatal in Advisory mode.
 fn pooler_finding(mode: PostgresMode) -> Finding {
     match mode {
-        PostgresMode::Advisory => Finding {
-            reason: "PoolerDetected",
-            is_fatal: true,
-            message: "there is a connection pooler (such as PgBouncer) before the server, and session locks do not work \
-                      through it: connect to the server itself, or use mode: Row"
-                .to_owned(),
-        },
-        PostgresMode::Row => Finding {
-            reason: "PoolerDetected",
-            is_fatal: false,
-            message: "there is a connection pooler before the server, which forwards no notifications: waiters poll; connect \
-                      to the server itself for a faster wake-up"
-                .to_owned(),
-        },
+        PostgresMode::Advisory => Finding::fatal(reasons::POOLER_DETECTED, "there is a connection pooler (such as PgBouncer) before the server, and session locks do not work \
+                      through it: connect to the server itself, or use mode: Row"),
+        PostgresMode::Row => Finding::warning(reasons::POOLER_DETECTED, "there is a connection pooler before the server, which forwards no notifications: waiters poll; connect \
+                      to the server itself for a faster wake-up"),
     }
 }
 

@@ -31,11 +31,7 @@ pub(crate) fn eviction_finding(server: &ServerInfo, is_allowed: bool) -> Option<
             .to_owned(),
     };
 
-    Some(Finding {
-        reason: "EvictionUnsafe",
-        is_fatal: !is_allowed,
-        message,
-    })
+    Some(Finding { is_fatal: !is_allowed, ..Finding::warning(reasons::EVICTION_UNSAFE, message) })
 }
 
 /// Returns a finding if the server has too few replicas, or if writes do not wait for them.
@@ -63,11 +59,7 @@ fn replica_finding(server: &ServerInfo, config: &RedisConfig) -> Option<Finding>
         return None;
     };
 
-    Some(Finding {
-        reason,
-        is_fatal: false,
-        message,
-    })
+    Some(Finding::warning(reason, message))
 }
 
 /// Returns a finding if the server's clock is implausibly far in the past.
@@ -83,13 +75,8 @@ pub(crate) fn clock_finding(clock_millis: u64) -> Option<Finding> {
 
 /// Returns the finding for a server on which hints cannot be published or received.
 pub(crate) fn hints_forbidden_finding() -> Finding {
-    Finding {
-        reason: "HintsForbidden",
-        is_fatal: false,
-        message: "waiters are not notified of a free key and poll for it: the Redis user needs &pawl:*, +publish and +subscribe, and \
-                  the server or proxy needs RESP3 (HELLO)"
-            .to_owned(),
-    }
+    Finding::warning(reasons::HINTS_FORBIDDEN, "waiters are not notified of a free key and poll for it: the Redis user needs &pawl:*, +publish and +subscribe, and \
+                  the server or proxy needs RESP3 (HELLO)")
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use parking_lot::{Mutex, MutexGuard};
+use pawl_crds::conditions::reasons;
 use pawl_lock::{
     BackendError, HoldId, Ttl,
     backend::{CallOutcome, ErrorCategory, Finding},
@@ -74,15 +75,11 @@ impl QuorumNode {
         allow_eviction: bool,
     ) -> Option<Finding> {
         if !quorum::is_eligible(connection.uptime(), longest_ttl) {
-            return Some(Finding {
-                reason: "NodeRestarted",
-                is_fatal: false,
-                message: format!(
+            return Some(Finding::warning(reasons::NODE_RESTARTED, format!(
                     "the Redis server {} has been running for less than lease.maxTtl and does not count yet, because it may \
                      have forgotten holds",
                     self.name()
-                ),
-            });
+                )));
         }
 
         health::eviction_finding(&connection.server_info(), allow_eviction)

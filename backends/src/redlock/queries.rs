@@ -2,6 +2,7 @@
 
 use std::{cmp::Reverse, sync::Arc, time::Duration};
 
+use pawl_crds::conditions::reasons;
 use pawl_lock::{
     BackendError, FencingToken, Key,
     backend::{CallOutcome, ErrorCategory, FenceResult, Finding, KeyInspection},
@@ -178,12 +179,14 @@ pub(super) async fn check(nodes: &Arc<NodeSet>) -> Result<Vec<Finding>, BackendE
     let mut eligible = 0;
     let mut responded = 0;
     let mut errors = Vec::new();
+    let mut ineligible = Vec::new();
     let mut down: Vec<String> = nodes.iter().map(super::node::QuorumNode::name).collect();
     while let Some((index, response)) = responses.next().await {
         match response {
-            Ok((is_eligible, node_findings)) => {
+            Ok((ineligibility, node_findings)) => {
                 responded += 1;
-                eligible += usize::from(is_eligible);
+                eligible += usize::from(ineligibility.is_none());
+                ineligible.extend(ineligibility);
                 let name = nodes.node(index).name();
                 down.retain(|other| *other != name);
                 findings.extend(node_findings);
@@ -207,24 +210,26 @@ pub(super) async fn check(nodes: &Arc<NodeSet>) -> Result<Vec<Finding>, BackendE
     if !down.is_empty() {
         down.sort();
         let cause = errors.iter().map(|error| format!("; {error}")).min();
-        findings.push(Finding {
-            reason: "NodesDown",
-            is_fatal: false,
-            message: format!(
+        findings.push(Finding::warning(reasons::NODES_DOWN, format!(
                 "{} of {} Redis servers do not respond: {}{}",
                 down.len(),
                 nodes.quorum.nodes(),
                 down.join(", "),
                 cause.unwrap_or_default()
-            ),
-        });
+            )));
     }
 
-    // As long as a majority may vote, findings about the other nodes are not fatal.
-    if nodes.quorum.is_majority(eligible) {
+    // As long as a majority may vote, or soon will, findings about single nodes are not fatal.
+    let recovery = nodes.recovery_error(eligible, &ineligible);
+    let recovers_at = recovery.and_then(BackendError::recovers_at);
+    if nodes.quorum.is_majority(eligible) || recovers_at.is_some() {
         for finding in &mut findings {
             finding.is_fatal = false;
         }
+        findings.extend(recovers_at.map(|until| {
+            let message = quorum_lost_finding(nodes, eligible).message;
+            Finding::recovering(reasons::RECOVERING, until, message)
+        }));
     } else if nodes.quorum.is_majority(responded) {
         findings.push(quorum_lost_finding(nodes, eligible));
     } else {
@@ -241,21 +246,17 @@ pub(super) async fn check(nodes: &Arc<NodeSet>) -> Result<Vec<Finding>, BackendE
 
 /// Returns the finding for when too few nodes may vote to grant any lock.
 fn quorum_lost_finding(nodes: &NodeSet, eligible: usize) -> Finding {
-    Finding {
-        reason: "QuorumLost",
-        is_fatal: true,
-        message: format!(
+    Finding::fatal(reasons::QUORUM_LOST, format!(
             "{eligible} of {} Redis servers count, and {} must: a server counts after it has been running for longer than \
              lease.maxTtl ({} s)",
             nodes.quorum.nodes(),
             nodes.quorum.majority(),
             nodes.longest_ttl.get().as_duration().as_secs_f32(),
-        ),
-    }
+        ))
 }
 
-/// Checks one node. Returns whether it may vote, and its findings.
-async fn check_node(nodes: &NodeSet, index: usize) -> Result<(bool, Vec<Finding>), BackendError> {
+/// Checks one node. Returns why it may not vote, if that is so, and its findings.
+async fn check_node(nodes: &NodeSet, index: usize) -> Result<(Option<BackendError>, Vec<Finding>), BackendError> {
     let node = nodes.node(index);
     let connection = node.connection().await?;
     connection.refresh_server_info().await?;
@@ -270,24 +271,19 @@ async fn check_node(nodes: &NodeSet, index: usize) -> Result<(bool, Vec<Finding>
         nodes.longest_ttl.get(),
         nodes.config.allow_eviction,
     );
-    let is_eligible = ineligibility.is_none();
 
     let mut findings: Vec<Finding> = ineligibility.into_iter().collect();
     findings.extend(health::clock_finding(clock_millis));
     if server.replicas > Some(0) || server.is_replica {
-        findings.push(Finding {
-            reason: "NodeReplicated",
-            is_fatal: false,
-            message: format!(
+        findings.push(Finding::warning(reasons::NODE_REPLICATED, format!(
                 "the Redis server {} has replicas or is one: a failover may lose holds without the wait that follows a \
                  restart; use independent servers",
                 node.name()
-            ),
-        });
+            )));
     }
     if !(can_publish && connection.receives_hints()) {
         findings.push(health::hints_forbidden_finding());
     }
 
-    Ok((is_eligible, findings))
+    Ok((nodes.ineligibility(index, &connection), findings))
 }

@@ -112,6 +112,18 @@ groups:
             Nearly all calls to {{ $labels.backend }} for the policy {{ $labels.policy }} in {{ $labels.namespace }} fail: no
             lock is given, and those that are held end with their ttl.
           runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawlbackenddown
+      - alert: PawlBackendRecovering
+        expr: |
+          max by (namespace, policy, backend) (pawl_backend_recovering) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: The backend of {{ $labels.namespace }}/{{ $labels.policy }} grants no locks while it recovers
+          description: >-
+            {{ $labels.backend }} may have lost locks in a crash, a failover or a restore. No lock of the policy
+            {{ $labels.policy }} in {{ $labels.namespace }} is granted until those have expired. The condition BackendReady of
+            the policy says when that is.
+          runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawlbackendrecovering
       - alert: PawlBackendMisconfigured
         expr: |
           sum by (namespace, policy, backend, reason) (

@@ -5,6 +5,32 @@ rule_files:
 evaluation_interval: 30s
 
 tests:
+  # ---- recovery
+  - name: Postgres pauses for 105 s after a failover
+    interval: 30s
+    input_series:
+      - series: pawl_backend_recovering{namespace="shop",pod="a",policy="payments",backend="postgres"}
+        values: 0x4 1x3 0x10
+      - series: pawl_backend_recovering{namespace="shop",pod="b",policy="payments",backend="postgres"}
+        values: 0x20
+    alert_rule_test:
+      - alertname: PawlBackendRecovering
+        eval_time: 2m
+        exp_alerts: []
+      - alertname: PawlBackendRecovering
+        eval_time: 2m30s
+        exp_alerts:
+          - exp_labels: { severity: warning, namespace: shop, policy: payments, backend: postgres }
+            exp_annotations:
+              summary: The backend of shop/payments grants no locks while it recovers
+              description: >-
+                postgres may have lost locks in a crash, a failover or a restore. No lock of the policy payments in shop is
+                granted until those have expired. The condition BackendReady of the policy says when that is.
+              runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawlbackendrecovering
+      - alertname: PawlBackendRecovering
+        eval_time: 4m30s
+        exp_alerts: []
+
   # ---- leases
   - name: a Redis that hung cost three leases; what applications gave up themselves does not count
     interval: 30s

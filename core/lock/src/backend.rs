@@ -30,7 +30,7 @@ use crate::{
     lease::{LockMode, QueueOrder},
     mark::{Mark, MarkRequest, MarkResponse},
     name::{HoldId, Key, Occurrence, Owner},
-    time::Ttl,
+    time::{Instant, Ttl},
     token::{BackendToken, FencingToken},
 };
 
@@ -112,7 +112,8 @@ pub trait Backend: Send + Sync + 'static {
     /// unreachable.
     ///
     /// This is called at startup, after a reconnect, and periodically. While a fatal finding
-    /// persists, `acquire` fails with [`ErrorCategory::Unsafe`].
+    /// persists, nothing is granted. `acquire` then fails with [`ErrorCategory::Unsafe`], unless the
+    /// finding is a [recovery pause](Finding::recovering).
     async fn check(&self) -> Result<Vec<Finding>, BackendError>;
 
     /// Applies a change to the policy's default and maximum ttl. Existing holds and calls in flight
@@ -404,6 +405,36 @@ pub struct Finding {
     pub is_fatal: bool,
     /// A sentence that describes the problem and how to fix it. It must not contain secrets.
     pub message: String,
+    /// When the recovery pause is expected to end, if the finding reports one.
+    pub recovers_at: Option<Instant>,
+}
+
+impl Finding {
+    /// Creates a finding that does not keep the backend from granting locks.
+    pub fn warning(reason: &'static str, message: impl Into<String>) -> Self {
+        Self {
+            reason,
+            is_fatal: false,
+            message: message.into(),
+            recovers_at: None,
+        }
+    }
+
+    /// Creates a finding that keeps the backend from granting locks until somebody fixes it.
+    pub fn fatal(reason: &'static str, message: impl Into<String>) -> Self {
+        Self {
+            is_fatal: true,
+            ..Self::warning(reason, message)
+        }
+    }
+
+    /// Creates the finding for a server that may have lost holds, and grants nothing before `until`.
+    pub fn recovering(reason: &'static str, until: Instant, message: impl Into<String>) -> Self {
+        Self {
+            recovers_at: Some(until),
+            ..Self::fatal(reason, message)
+        }
+    }
 }
 
 /// A notification from a backend.

@@ -374,6 +374,7 @@ pub(super) fn each_fault_fires_its_alert(kube: &KubeCluster) {
             inject_application_faults,
             inject_missing_sidecar,
             inject_slow_backend,
+            inject_recovery_pause,
             inject_stale_policy,
             inject_expiring_certificate,
         ] {
@@ -503,6 +504,25 @@ fn inject_slow_backend(kube: &KubeCluster) {
         "--grace-period=0",
         "--force",
     ]);
+}
+
+/// Uses Redlock nodes that have only just started.
+fn inject_recovery_pause(kube: &KubeCluster) {
+    let nodes = ["node-a", "node-b", "node-c"].map(|name| {
+        start_redis(kube, name);
+        json!({"url": format!("redis://{name}:6379")})
+    });
+    let backend = json!({"redlock": {"nodes": nodes}}).to_string();
+    let spec = "lease: {maxTtl: 1h}\n  acquire: {order: Any}";
+    kube.apply(FAULTS_NAMESPACE, &policy_manifest("fresh", &backend, spec));
+    kube.apply(FAULTS_NAMESPACE, &pod_manifest("early", "fresh", ""));
+
+    wait_for_alert(kube, &alert_selector("PawlBackendRecovering"));
+    kube.wait_until("the policy reports the pause", TIMEOUT_SECS, || {
+        let policy = kube.get(&["lockpolicy", "-n", FAULTS_NAMESPACE, "fresh"]);
+        let conditions = policy["status"]["conditions"].to_string();
+        (conditions.contains("Recovering") && conditions.contains("granted until 20")).then_some(())
+    });
 }
 
 /// Adds a sidecar to a pod manually and mounts the policy file with `subPath`, which the kubelet

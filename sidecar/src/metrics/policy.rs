@@ -88,6 +88,7 @@ pub struct PolicyMetrics {
     oldest_waiter_seconds: Gauge,
     renewals_extended: IntCounter,
     fence_rejections: IntCounter,
+    recovering: IntGauge,
     /// Once set, no series is looked up by its labels, because that would create it again.
     is_closed: Cell<bool>,
     /// The number of active leases. A multi-key lease counts once for each key.
@@ -130,6 +131,7 @@ impl PolicyMetrics {
                 .renewals
                 .with_label_values(&[policy, backend, "extended"]),
             fence_rejections: metrics.fence_rejections.with_label_values(&labels),
+            recovering: metrics.recovering.with_label_values(&labels),
             held: metrics.held.with_label_values(&labels),
             waiters: metrics.waiters.with_label_values(&labels),
             metrics: metrics.clone(),
@@ -188,6 +190,11 @@ impl PolicyMetrics {
     pub fn set_oldest_ages(&self, lease: Duration, waiter: Duration) {
         self.oldest_lease_seconds.set(lease.as_secs_f64());
         self.oldest_waiter_seconds.set(waiter.as_secs_f64());
+    }
+
+    /// Records whether the backend is in a recovery pause.
+    pub fn set_recovering(&self, is_recovering: bool) {
+        self.recovering.set(i64::from(is_recovering));
     }
 
     /// Records the duration of a backend call and, if it failed, counts the error.
@@ -257,7 +264,7 @@ impl PolicyMetrics {
         for vec in [&metrics.acquire_seconds, &metrics.hold_seconds] {
             let _ = vec.remove_label_values(&policy_labels);
         }
-        for vec in [&metrics.held, &metrics.waiters] {
+        for vec in [&metrics.held, &metrics.waiters, &metrics.recovering] {
             let _ = vec.remove_label_values(&policy_labels);
         }
         for vec in [

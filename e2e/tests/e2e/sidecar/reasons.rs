@@ -18,13 +18,13 @@ use pawl_e2e::{
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::client::{HttpResponse, acquire, call, start_redis};
+use super::client::{HttpResponse, acquire, call, metric, send_request, start_redis};
 
 const KEY: &str = "job";
 const SKIP_IF_HELD: &str = r#"{"skipIfHeld":true}"#;
 
 /// Long enough for a test to look at a recovery pause or a dead holder, even on a busy machine.
-const TTL: Duration = Duration::from_secs(3);
+const TTL: Duration = Duration::from_secs(5);
 
 fn spec(backend: &Value) -> Value {
     let ttl = format!("{}s", TTL.as_secs());
@@ -77,6 +77,9 @@ async fn expect_recovery_pause(sidecar: &SidecarProcess) {
     assert_eq!(first.body["code"], "backend_recovering", "{first:?}");
     assert_eq!(inspected_reason(sidecar).await, "recovering");
 
+    wait_for_condition(sidecar, "Recovering", "no lock is granted until 20").await;
+    assert_eq!(metric(sidecar, "pawl_backend_recovering").await, 1);
+
     let requested_at = Instant::now();
     let refused = lock(sidecar, r#"{"wait":"200ms"}"#).await;
     assert!(requested_at.elapsed() >= Duration::from_millis(200));
@@ -93,6 +96,25 @@ async fn expect_recovery_pause(sidecar: &SidecarProcess) {
         waited.abs_diff(remaining) < Duration::from_millis(1_500),
         "{remaining:?} were announced, but the pause took {waited:?}"
     );
+
+    wait_for_condition(sidecar, "Connected", "").await;
+    assert_eq!(metric(sidecar, "pawl_backend_recovering").await, 0);
+}
+
+/// Waits until `BackendReady` has this reason, and a message that starts with `message`.
+async fn wait_for_condition(sidecar: &SidecarProcess, reason: &str, message: &str) {
+    wait_for("BackendReady to change")
+        .until_ok(async || {
+            let status = send_request(sidecar.admin, "GET", "/status", "");
+            let condition = status.response().await.body["policies"][0]["conditions"][1].take();
+            let text = condition["message"].as_str().unwrap();
+            if condition["reason"] == reason && text.starts_with(message) {
+                Ok(())
+            } else {
+                Err(condition)
+            }
+        })
+        .await;
 }
 
 #[tokio::test]

@@ -2,7 +2,7 @@
 
 use std::{rc::Rc, task::Poll};
 
-use pawl_lock::{
+use pawl_lock::{backend::{AcquireResponse, BusyReason},
     BackendError, Deadline, Instant,
     backend::ErrorCategory,
     slot::{CallResponse, SlotEvent},
@@ -187,7 +187,12 @@ impl EngineState {
         // a ready backend, or succeeded on an unready one. The supervisor then logs the cause once,
         // instead of every failed call logging it.
         let was_ready = backend.health.borrow().is_ready() != Some(false);
-        if error.is_some() == was_ready {
+        let is_paused = matches!(
+            &response,
+            CallResponse::Acquire(Ok(AcquireResponse::Busy(busy)))
+                if busy.reason == BusyReason::Recovering
+        );
+        if (error.is_some() || is_paused) == was_ready {
             backend.check_now.notify_one();
         }
 

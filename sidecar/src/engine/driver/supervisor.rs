@@ -36,6 +36,9 @@ const IDLE_POLLS: u32 = 6;
 /// The interval between health checks of a disconnected backend.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_mins(10);
 
+/// How far two estimates of the end of a recovery pause may differ before the new one is reported.
+const RECOVERY_END_TOLERANCE: Duration = Duration::from_secs(5);
+
 /// How often the gauges of the oldest lease and the oldest waiter are updated.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -159,8 +162,11 @@ async fn health_check_loop(engine: &Engine, backend: &PolicyBackend) {
         // Always wait for the minimum delay first, so that a flapping backend is not checked
         // constantly.
         clock.sleep(MIN_BACKOFF).await;
+
+        let recovers_at = backend.health.borrow().recovers_at();
+        let pause = recovers_at.map_or(Duration::MAX, |at| at.saturating_since(clock.now()));
         tokio::select! {
-            () = clock.sleep(next_check_delay(failures)) => {}
+            () = clock.sleep(next_check_delay(failures).min(pause)) => {}
             () = backend.check_now.notified() => {}
         }
     }
@@ -171,6 +177,10 @@ async fn check_health(engine: &Engine, backend: &PolicyBackend) -> bool {
     let clock = engine.clock();
     let health = probe(clock, backend).await;
     let is_healthy = health.is_ready() == Some(true);
+
+    backend
+        .metrics
+        .set_recovering(health.recovers_at().is_some());
 
     let delivered_hints = backend.health.borrow().delivers_hints();
     if update_health(backend, health) {
@@ -192,7 +202,7 @@ async fn check_health(engine: &Engine, backend: &PolicyBackend) -> bool {
 async fn probe(clock: &Clock, backend: &PolicyBackend) -> BackendHealth {
     let start = clock.now();
     let timeout = backend.call_timeout().max(MIN_CHECK_TIMEOUT);
-    let result = tokio::select! {
+    let mut result = tokio::select! {
         biased;
         result = backend.opened.client.check() => result,
         () = clock.sleep(timeout) => Err(backend.timeout_error()),
@@ -206,6 +216,12 @@ async fn probe(clock: &Clock, backend: &PolicyBackend) -> BackendHealth {
     let summary = result.as_ref().map(|_| "ok");
     debug_log::call(backend, None, BackendOperation::Check, elapsed, summary);
 
+    for finding in result.iter_mut().flatten() {
+        if let Some(until) = finding.recovers_at {
+            let end = clock.wall_at(until);
+            finding.message = format!("no lock is granted until {end}: {}", finding.message);
+        }
+    }
     BackendHealth::from_check(result)
 }
 
@@ -230,7 +246,13 @@ fn update_health(policy_backend: &PolicyBackend, health: BackendHealth) -> bool 
     let reason = health.reason();
     let is_ready = health.is_ready();
 
+    let recovery_ends = previous.recovers_at().zip(health.recovers_at());
+    let has_end_moved = recovery_ends.is_some_and(|(old, new)| {
+        old.max(new).saturating_since(old.min(new)) > RECOVERY_END_TOLERANCE
+    });
+
     let is_unchanged = previous.is_ready() == is_ready
+        && !has_end_moved
         && previous.reason() == reason
         && finding_reasons(&previous).eq(finding_reasons(&health));
     if is_unchanged {

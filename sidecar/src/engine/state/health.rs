@@ -4,7 +4,7 @@ use std::fmt;
 
 use pawl_crds::conditions::reasons;
 use pawl_lock::{
-    BackendError,
+    BackendError, Instant,
     backend::{ErrorCategory, Finding},
 };
 
@@ -56,12 +56,20 @@ impl BackendHealth {
         match self {
             Self::Unknown => reasons::UNKNOWN,
             Self::Ready(_) => reasons::CONNECTED,
+            // A problem that somebody has to fix comes before a pause that ends by itself.
             Self::Unsafe(findings) => findings
                 .iter()
-                .find(|finding| finding.is_fatal)
+                .filter(|finding| finding.is_fatal)
+                .min_by_key(|finding| finding.recovers_at)
                 .map_or(reasons::UNKNOWN, |finding| finding.reason),
             Self::Down { reason, .. } => reason,
         }
+    }
+
+    /// Returns when the backend's recovery pause is expected to end, if it is in one.
+    pub(crate) fn recovers_at(&self) -> Option<Instant> {
+        let mut findings = self.findings().iter();
+        findings.find_map(|finding| finding.recovers_at)
     }
 
     /// Returns whether the backend delivers hints. Among other things, hints tell this sidecar that

@@ -20,11 +20,7 @@ impl BucketStore {
         let message = "the objects of unused keys stay in the bucket, because the sidecar may not delete them, or because the \
                        server does not compare versions at a deletion or after one: use a bounded set of keys, and let a lifecycle \
                        rule expire the objects heartbeat.* after a day";
-        let finding = Finding {
-            reason: reasons::SWEEP_FORBIDDEN,
-            is_fatal: false,
-            message: message.to_owned(),
-        };
+        let finding = Finding::warning(reasons::SWEEP_FORBIDDEN, message.to_owned());
 
         // Locks work without deletions, so an error is ignored here. The next check repeats the
         // probe.

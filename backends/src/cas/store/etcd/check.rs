@@ -1,5 +1,6 @@
 //! The health check, which reports problems with the cluster's state and configuration.
 
+use pawl_crds::conditions::reasons;
 use pawl_lock::{BackendError, backend::Finding};
 
 use super::{
@@ -14,11 +15,10 @@ impl EtcdStore {
         let (_, state) = self.read_scope_state(&connection).await?;
 
         let mut findings = Vec::new();
-        if let Some(error) = self.recovery_pause_error(&state) {
-            findings.push(Finding {
-                is_fatal: true,
-                ..warning("EtcdRestored", error.to_string())
-            });
+        if let Some(error) = self.recovery_pause_error(&state)
+            && let Some(until) = error.recovers_at()
+        {
+            findings.push(Finding::recovering(reasons::RECOVERING, until, error.to_string()));
         }
 
         // A proxy may forward only the calls that locks need, so a failure of the next two calls is
@@ -29,14 +29,11 @@ impl EtcdStore {
             .call_unary(&connection, method, StatusRequest {});
         let status: StatusResponse = status.await.unwrap_or_default();
         if status.errors.iter().any(|alarm| alarm.contains("NOSPACE")) {
-            findings.push(Finding {
-                is_fatal: true,
-                ..warning(
-                    "BackendFull",
+            findings.push(Finding::fatal(
+                    reasons::BACKEND_FULL,
                     "etcd is out of space (alarm NOSPACE): it grants and renews no lock; compact its history, defragment its members \
                      and disarm the alarm",
-                )
-            });
+            ));
         }
 
         let method = "/etcdserverpb.Cluster/MemberList";
@@ -46,8 +43,8 @@ impl EtcdStore {
         let members: MemberListResponse = members.await.unwrap_or_default();
         let voters = members.members.iter().filter(|member| !member.is_learner);
         if voters.count() == 1 {
-            findings.push(warning(
-                "ServerAlone",
+            findings.push(Finding::warning(
+                reasons::SERVER_ALONE,
                 "etcd has a single member: locks cannot be acquired or renewed while it is down, and are lost with its disk; use three \
                  members or more",
             ));
@@ -61,13 +58,5 @@ impl EtcdStore {
         findings.extend(self.connections.dialer().server_clock.finding());
 
         Ok(findings)
-    }
-}
-
-fn warning(reason: &'static str, message: impl Into<String>) -> Finding {
-    Finding {
-        reason,
-        is_fatal: false,
-        message: message.into(),
     }
 }

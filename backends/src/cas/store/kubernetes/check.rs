@@ -137,13 +137,9 @@ fn missing_verbs(missing: &[ApiOperation], operations: &[ApiOperation]) -> Optio
 fn permission_findings(missing: &[ApiOperation], namespace: &str) -> Vec<Finding> {
     let finding = |reason, operations: &[ApiOperation], consequence: &str| {
         let verbs = missing_verbs(missing, operations)?;
-        Some(Finding {
-            reason,
-            is_fatal: false,
-            message: format!(
+        Some(Finding::warning(reason, format!(
                 "the service account may not {verbs} leases.coordination.k8s.io in namespace {namespace}, so {consequence}"
-            ),
-        })
+            )))
     };
 
     let hints_finding = finding(

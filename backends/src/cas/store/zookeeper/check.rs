@@ -26,15 +26,11 @@ pub(super) async fn check_ensemble(store: &ZookeeperStore) -> Result<Vec<Finding
     if let [_sync, Ok(OpReply::Data(members, _))] = replies.as_slice()
         && has_single_voter(members)
     {
-        findings.push(Finding {
-            reason: reasons::SERVER_ALONE,
-            is_fatal: false,
-            message: format!(
+        findings.push(Finding::warning(reasons::SERVER_ALONE, format!(
                 "the ZooKeeper server {} has no other servers: locks cannot be acquired or renewed while it is down, and are lost \
                  with its disk; use an ensemble of three or more",
                 session.connection.server
-            ),
-        });
+            )));
     }
 
     let dialer = store.connections.dialer();

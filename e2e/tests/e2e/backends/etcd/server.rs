@@ -85,7 +85,7 @@ async fn a_replaced_cluster_grants_nothing_for_the_longest_ttl() {
     let error = wait_for("the backend to detect the replacement")
         .until_ok(async || {
             let error = b.expect_error(&attempt_with_ttl_secs(5)).await;
-            if error.reason() == Some("EtcdRestored") {
+            if error.reason() == Some("Recovering") {
                 Ok(error)
             } else {
                 Err(error)
@@ -99,7 +99,7 @@ async fn a_replaced_cluster_grants_nothing_for_the_longest_ttl() {
     // detected it.
     let fresh = spawn_backend(config);
     let error = fresh.expect_error(&attempt_with_ttl_secs(5)).await;
-    assert_eq!(error.reason(), Some("EtcdRestored"), "{error}");
+    assert_eq!(error.reason(), Some("Recovering"), "{error}");
 
     let next = b.acquire_until_granted(&attempt_with_ttl_secs(5)).await;
     assert!(
@@ -147,7 +147,7 @@ async fn a_restore_that_was_handled_causes_no_second_pause() {
             .until_ok(
                 async || match sidecar.backend.acquire(&attempt_with_ttl_secs(2)).await {
                     Ok(_) => Ok("served"),
-                    Err(error) if error.reason() == Some("EtcdRestored") => Ok("paused"),
+                    Err(error) if error.reason() == Some("Recovering") => Ok("paused"),
                     Err(error) => Err(error),
                 },
             )

@@ -22,16 +22,15 @@ use tokio::time::{Instant, sleep};
 
 use super::fixture::{SHORT_MAX_TTL, attempt, open_backend, open_backend_at};
 
-/// Returns whether the check reports that there is no quorum.
-async fn is_quorum_lost(sidecar: &BackendHandle) -> bool {
+/// Returns why the check reports that nothing is granted, if it does.
+async fn fatal_reason(sidecar: &BackendHandle) -> Option<&'static str> {
     let findings = sidecar.backend.check().await.unwrap();
-    findings
-        .iter()
-        .any(|finding| finding.reason == "QuorumLost" && finding.is_fatal)
+    let fatal = findings.iter().find(|finding| finding.is_fatal);
+    fatal.map(|finding| finding.reason)
 }
 
-/// The check reports a lost quorum right after all nodes have started, and while a majority of them
-/// is down.
+/// The check reports a recovery pause right after all nodes have started, and a lost quorum while a
+/// majority of them is down.
 #[tokio::test]
 async fn a_lost_quorum_is_reported() {
     let nodes = RedisNodes::start(3);
@@ -43,11 +42,11 @@ async fn a_lost_quorum_is_reported() {
         .within(3 * max_ttl)
         .every(Duration::from_millis(50))
         .until(async || {
-            let is_lost = is_quorum_lost(&a).await;
-            if is_lost {
+            let reason = fatal_reason(&a).await;
+            if reason == Some("Recovering") {
                 refused += u32::from(a.backend.acquire(&attempt(max_ttl)).await.is_err());
             }
-            !is_lost
+            reason.is_none()
         })
         .await;
     assert!(refused > 10, "only {refused} attempts were refused");
@@ -58,11 +57,11 @@ async fn a_lost_quorum_is_reported() {
     wait_for("two nodes to form a quorum")
         .within(4 * max_ttl)
         .every(Duration::from_millis(50))
-        .until(async || !is_quorum_lost(&a).await)
+        .until(async || fatal_reason(&a).await.is_none())
         .await;
 
     nodes[1].kill();
-    assert!(is_quorum_lost(&a).await);
+    assert_eq!(fatal_reason(&a).await, Some("QuorumLost"));
 }
 
 /// All connections go silent at once. Retried the way a sidecar would, the renewal succeeds on new
