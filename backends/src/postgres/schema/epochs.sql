@@ -62,6 +62,44 @@ $$;
 CREATE OR REPLACE FUNCTION "pawl".lost_until(p_replaced_at timestamptz, p_ttl_ms bigint) RETURNS timestamptz
 LANGUAGE sql STABLE AS $$ SELECT p_replaced_at + interval '45 s' + p_ttl_ms * interval '1 millisecond' $$;
 
+-- Returns a time that is provably not earlier than the crash recovery or promotion that changed the
+-- history from p_old to p_new. Returns null after a restore, and in any case of doubt.
+--
+-- Two things happen only after a recovery has ended: a checkpoint on the current timeline, and the
+-- start of the WAL writer, which only roles with pg_read_all_stats can see. The server's own start
+-- is no such proof, because it precedes a promotion and survives the crash of one process.
+CREATE OR REPLACE FUNCTION "pawl".recovered_by(p_old text, p_new text) RETURNS timestamptz
+LANGUAGE plpgsql AS $$
+DECLARE
+  -- The parts of a history are the cluster, the database, the timeline and the transaction.
+  v_old CONSTANT text[] := string_to_array(p_old, '/');
+  v_new CONSTANT text[] := string_to_array(p_new, '/');
+  v_recovered_by timestamptz;
+BEGIN
+  -- A recovery leaves the tables as they were, except that it empties the one with the canary.
+  IF v_old[1:2] <> v_new[1:2] OR (v_old[4] = v_new[4]) IS NOT TRUE OR EXISTS (SELECT FROM "pawl".canaries) THEN
+    RETURN NULL;
+  END IF;
+
+  -- A point-in-time restore also starts a timeline, and its original may stay in use for long after
+  -- that. Only a server that has been a streaming standby is known to have been promoted.
+  IF v_old[3] <> v_new[3] AND pg_last_wal_receive_lsn() IS NULL THEN
+    RETURN NULL;
+  END IF;
+
+  -- The time of a checkpoint is rounded down to seconds.
+  v_recovered_by := least(
+    (SELECT c.checkpoint_time + interval '1 s' FROM pg_control_checkpoint() c
+     WHERE lpad(upper(to_hex(c.timeline_id)), 8, '0') = v_new[3]),
+    (SELECT max(a.backend_start) FROM pg_stat_activity a WHERE a.backend_type = 'walwriter'));
+
+  -- A hosted server may start on new storage without any recovery, and keep its old checkpoint.
+  RETURN CASE WHEN v_recovered_by >= pg_postmaster_start_time() THEN v_recovered_by END;
+EXCEPTION WHEN OTHERS THEN
+  RETURN NULL;
+END
+$$;
+
 -- Starts the next epoch if the current canary is missing, and records a new longest ttl before it
 -- is first used.
 --
@@ -69,6 +107,8 @@ LANGUAGE sql STABLE AS $$ SELECT p_replaced_at + interval '45 s' + p_ttl_ms * in
 -- have expired. A promoted standby or a restored dump may be missing that record too. In that case
 -- the longest ttl that any policy allows is used instead. Sidecars record it when they connect,
 -- even during the recovery pause.
+--
+-- The pause counts from the recovery if its time is known, and otherwise from now.
 CREATE OR REPLACE FUNCTION "pawl".change_epoch(p_ttl_ms bigint, p_allowed_ms bigint) RETURNS "pawl".epochs
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -76,27 +116,30 @@ DECLARE
   v_system CONSTANT text := "pawl".system_id();
   v_history CONSTANT text := "pawl".history();
   v_now timestamptz;
+  v_is_new boolean;
+  v_since timestamptz;
 BEGIN
   PERFORM "pawl".commit_as(true);
   SELECT e.* INTO STRICT v_epoch FROM "pawl".epochs e FOR UPDATE;
   v_now := clock_timestamp();
 
-  IF NOT EXISTS (SELECT FROM "pawl".canaries m WHERE m.xmin = v_epoch.canary AND m.system = v_system) THEN
+  v_is_new := NOT EXISTS (SELECT FROM "pawl".canaries m WHERE m.xmin = v_epoch.canary AND m.system = v_system);
+  IF v_is_new THEN
+    v_since := least(v_now, "pawl".recovered_by(v_epoch.history, v_history));
     IF v_history <> v_epoch.history THEN
-      v_epoch.replaced_at := v_now;
+      v_epoch.replaced_at := greatest(v_epoch.replaced_at, v_since);
     END IF;
     v_epoch.number := v_epoch.number + 1;
     v_epoch.history := v_history;
     v_epoch.paused_until := greatest(
-      v_epoch.paused_until, "pawl".lost_until(v_epoch.replaced_at, 0),
-      v_now + greatest(v_epoch.served_ms, v_epoch.served_before_ms) * interval '1 millisecond');
+      v_epoch.paused_until, v_since + greatest(v_epoch.served_ms, v_epoch.served_before_ms) * interval '1 millisecond');
     DELETE FROM "pawl".canaries;
     INSERT INTO "pawl".canaries (system) VALUES (v_system) RETURNING xmin INTO v_epoch.canary;
   END IF;
 
   v_epoch.served_ms := greatest(v_epoch.served_ms, p_ttl_ms);
   v_epoch.allowed_ms := greatest(v_epoch.allowed_ms, p_allowed_ms);
-  IF v_epoch.paused_until > v_now THEN
+  IF v_is_new OR v_epoch.paused_until > v_now THEN
     v_epoch.paused_until := greatest(v_epoch.paused_until, "pawl".lost_until(v_epoch.replaced_at, greatest(
       v_epoch.served_ms, v_epoch.served_before_ms, v_epoch.allowed_ms, v_epoch.allowed_before_ms)));
   END IF;

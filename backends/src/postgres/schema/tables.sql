@@ -155,7 +155,7 @@ CREATE TABLE IF NOT EXISTS "pawl".epochs (
   history text NOT NULL,
   -- The end of the recovery pause, during which nothing is granted.
   paused_until timestamptz NOT NULL,
-  -- When the last promotion or restore was detected.
+  -- A time at or after the last promotion or restore.
   replaced_at timestamptz NOT NULL DEFAULT '-infinity',
   -- The longest ttl that was requested (served) and the longest that any policy allows (allowed),
   -- both since rotated_at and in the period before it.

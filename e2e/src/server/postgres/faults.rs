@@ -6,7 +6,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::Instant;
 
 use super::{
-    PostgresServer, SERVER_TIMEOUT, as_server_user, bin_dir, client_command, create_temp_dir,
+    PostgresOptions, PostgresServer, SERVER_TIMEOUT, as_server_user, bin_dir, client_command, create_temp_dir,
     free_port, path_str, run,
 };
 
@@ -136,6 +136,30 @@ impl PostgresServer {
     /// If the standby cannot be created.
     #[must_use]
     pub fn start_lagging_standby(&self) -> Self {
+        self.start_standby(self.options.clone())
+    }
+
+    /// Starts a standby that streams the server's changes, and waits until it does. The server's
+    /// `hba` must allow replication.
+    ///
+    /// # Panics
+    /// If the standby cannot be created.
+    #[must_use]
+    pub fn start_streaming_standby(&self) -> Self {
+        let mut options = self.options.clone();
+        let primary = format!("host={} port={} user=postgres", options.address, self.port);
+        options.settings.push(("primary_conninfo", primary));
+        let standby = self.start_standby(options);
+
+        let start = Instant::now();
+        while standby.sql("SELECT status FROM pg_stat_wal_receiver") != ["streaming"] {
+            assert!(start.elapsed() < SERVER_TIMEOUT, "{}", standby.log());
+            thread::sleep(Duration::from_millis(10));
+        }
+        standby
+    }
+
+    fn start_standby(&self, options: PostgresOptions) -> Self {
         let dir = create_temp_dir();
         let data = dir.path().join("data");
         run(
@@ -157,7 +181,7 @@ impl PostgresServer {
         let standby = Self {
             port: free_port(),
             dir,
-            options: self.options.clone(),
+            options,
             process: parking_lot::Mutex::new(None),
         };
         standby.configure();

@@ -6,6 +6,7 @@ mod heartbeats;
 mod holds;
 mod limits;
 mod marks;
+mod pause_start;
 mod recovery;
 mod sessions;
 mod setup;
