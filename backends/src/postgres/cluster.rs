@@ -11,6 +11,9 @@
 //! connection to a former primary. The recovery pause after a promotion is longer than the interval
 //! between two checks.
 //!
+//! Some servers, such as those of Aurora, do not reveal their timeline. Exactly one of them must then
+//! be writable, and the health check reports that a former primary cannot be detected.
+//!
 //! The first call to a new primary starts a new epoch (see `schema/epochs.sql`).
 
 use std::{sync::Arc, time::Duration};
@@ -19,7 +22,7 @@ use futures::{StreamExt as _, stream::FuturesUnordered};
 use pawl_crds::conditions::reasons;
 use pawl_lock::backend::Finding;
 use tokio::time::{Instant, timeout_at};
-use tokio_postgres::Row;
+use tokio_postgres::{Row, error::SqlState};
 
 use super::{
     connect::{self, RawConnection},
@@ -116,19 +119,47 @@ async fn query_server(
     server: usize,
 ) -> Result<(ClusterMember, RawConnection), PostgresError> {
     let connection = connect_to(context, server).await?;
-    let rows = connection.client.query_typed(MEMBER_SQL, &[]).await?;
-    Ok((parse_member(&rows)?, connection))
+    let client = &connection.client;
+    let rows = match client.query_typed(&member_sql(TIMELINE_SQL), &[]).await {
+        Err(error) if is_function_unavailable(&error) => {
+            client.query_typed(&member_sql("NULL::int8"), &[]).await
+        }
+        result => result,
+    };
+    Ok((parse_member(&rows?)?, connection))
 }
 
-/// Selects the fields of a [`ClusterMember`]. A standby takes its timeline from its last restart
-/// point, or from its connection to the primary if that is newer and the role is allowed to see it.
-const MEMBER_SQL: &str = "SELECT (SELECT system_identifier FROM pg_control_system()), \
-     CASE WHEN pg_is_in_recovery() \
-          THEN greatest((SELECT timeline_id FROM pg_control_checkpoint()), \
-                        (SELECT received_tli FROM pg_stat_wal_receiver))::int8 \
-          ELSE ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::int8 END, \
-     (extract(epoch FROM pg_postmaster_start_time()) * 1000000)::int8, \
-     NOT (pg_is_in_recovery() OR current_setting('transaction_read_only') = 'on')";
+/// Returns whether a query failed because it calls a function that the server lacks, does not
+/// support, or does not let this role execute.
+fn is_function_unavailable(error: &tokio_postgres::Error) -> bool {
+    error.code().is_some_and(|code| {
+        [
+            SqlState::UNDEFINED_FUNCTION,
+            SqlState::FEATURE_NOT_SUPPORTED,
+            SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE,
+            SqlState::INSUFFICIENT_PRIVILEGE,
+            SqlState::INTERNAL_ERROR,
+            SqlState::RAISE_EXCEPTION,
+        ]
+        .contains(code)
+    })
+}
+
+/// Computes the server's timeline. A standby takes it from its last restart point, or from its
+/// connection to the primary if that is newer and the role is allowed to see it.
+const TIMELINE_SQL: &str = "CASE WHEN pg_is_in_recovery() \
+     THEN greatest((SELECT timeline_id FROM pg_control_checkpoint()), \
+                   (SELECT received_tli FROM pg_stat_wal_receiver))::int8 \
+     ELSE ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::int8 END";
+
+/// Returns the query for the fields of a [`ClusterMember`], given the expression for its timeline.
+fn member_sql(timeline: &str) -> String {
+    format!(
+        "SELECT (SELECT system_identifier FROM pg_control_system()), {timeline}, \
+         (extract(epoch FROM pg_postmaster_start_time()) * 1000000)::int8, \
+         NOT (pg_is_in_recovery() OR current_setting('transaction_read_only') = 'on')"
+    )
+}
 
 fn parse_member(rows: &[Row]) -> Result<ClusterMember, PostgresError> {
     let row = rows.first().ok_or(PostgresError::Protocol("no member"))?;
@@ -178,8 +209,17 @@ pub(super) async fn check(
         }
     }
 
+    if members.iter().any(|member| member.timeline.is_none()) {
+        findings.push(Finding::warning(
+            reasons::TIMELINE_UNKNOWN,
+            "pg_current_wal_lsn() fails, so a former primary that still accepts writes cannot be \
+             detected: make sure that a failover shuts it off",
+        ));
+        return findings;
+    }
+
     for connection in connections {
-        let rows = connection.query(MEMBER_SQL).await.unwrap_or_default();
+        let rows = connection.query(&member_sql(TIMELINE_SQL)).await.unwrap_or_default();
         let Ok(member) = parse_member(&rows) else {
             continue;
         };

@@ -9,8 +9,9 @@ use super::errors::ClusterError;
 pub(super) struct ClusterMember {
     /// The system identifier of the database cluster. Standbys share it with their primary.
     pub(super) system_id: i64,
-    /// The WAL timeline, which increases with each promotion.
-    pub(super) timeline: i64,
+    /// The WAL timeline, which increases with each promotion. It is `None` if the server does not
+    /// reveal it, as on Aurora.
+    pub(super) timeline: Option<i64>,
     /// When the server started, in microseconds since the Unix epoch. This reveals whether two
     /// addresses lead to the same server.
     pub(super) started_us: i64,
@@ -21,7 +22,7 @@ pub(super) struct ClusterMember {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct KnownCluster {
     system_id: i64,
-    timeline: i64,
+    timeline: Option<i64>,
 }
 
 /// What this sidecar has learned about the cluster since it opened the policy's backend.
@@ -40,7 +41,8 @@ impl ClusterHistory {
     pub(super) fn is_replaced(&self, member: ClusterMember) -> bool {
         let seen = *self.0.lock();
         seen.is_some_and(|seen| {
-            seen.system_id != member.system_id || seen.timeline > member.timeline
+            seen.system_id != member.system_id
+                || (member.timeline.is_some() && seen.timeline > member.timeline)
         })
     }
 }
@@ -63,7 +65,7 @@ fn find_primary(
 
     // Remember the newest timeline even if no usable primary is found below.
     let timelines = members.iter().map(|member| member.timeline);
-    let newest = timelines.fold(known.timeline, i64::max);
+    let newest = timelines.fold(known.timeline, Option::max);
     *seen = Some(KnownCluster {
         timeline: newest,
         ..known
@@ -78,17 +80,17 @@ fn find_primary(
     let (index, primary) = writable()
         .max_by_key(|(_, member)| member.timeline)
         .ok_or(ClusterError::NoPrimary)?;
-    if primary.timeline < newest {
-        return Err(ClusterError::PrimaryReplaced {
-            timeline: primary.timeline,
-            newest,
-        });
+    if let Some((timeline, newest)) = primary.timeline.zip(newest)
+        && timeline < newest
+    {
+        return Err(ClusterError::PrimaryReplaced { timeline, newest });
     }
 
     // A writable member with a different start time is a second server, and not just a second
-    // address of the primary.
+    // address of the primary. Only an older timeline shows that it is a former primary.
     let is_rival = |member: &ClusterMember| {
-        member.timeline == newest && member.started_us != primary.started_us
+        let is_former = member.timeline.is_some() && member.timeline < newest;
+        !is_former && member.started_us != primary.started_us
     };
     if writable().any(|(_, member)| is_rival(member)) {
         return Err(ClusterError::TwoPrimaries);

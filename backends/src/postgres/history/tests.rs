@@ -2,14 +2,14 @@ use super::*;
 
 const PRIMARY: ClusterMember = ClusterMember {
     system_id: 7,
-    timeline: 1,
+    timeline: Some(1),
     started_us: 100,
     is_writable: true,
 };
 
 fn standby(timeline: i64) -> ClusterMember {
     ClusterMember {
-        timeline,
+        timeline: Some(timeline),
         started_us: 200,
         is_writable: false,
         ..PRIMARY
@@ -47,6 +47,21 @@ fn the_writable_server_on_the_newest_timeline_is_the_primary() {
         ),
     ] {
         assert_eq!(find_primary(&mut None, &members), expected, "{members:?}");
+    }
+}
+
+#[test]
+fn without_timelines_exactly_one_server_must_be_writable() {
+    let [primary, reader, rival] = [PRIMARY, standby(1), promoted(2)].map(|member| ClusterMember {
+        timeline: None,
+        ..member
+    });
+
+    assert_eq!(find_primary(&mut None, &[reader, primary]), Ok(1));
+    assert_eq!(find_primary(&mut None, &[standby(2), primary]), Ok(1));
+    for members in [[primary, rival], [PRIMARY, rival]] {
+        let result = find_primary(&mut None, &members);
+        assert_eq!(result, Err(ClusterError::TwoPrimaries));
     }
 }
 

@@ -293,3 +293,30 @@ async fn a_unix_socket_works() {
         .acquire_until_granted(&acquire_request("next").queued())
         .await;
 }
+
+/// Imitates Aurora, on which `pg_current_wal_lsn()` fails.
+#[tokio::test]
+async fn without_timelines_the_only_writable_server_is_used() {
+    let primary = start_primary();
+    primary.sql(
+        "CREATE OR REPLACE FUNCTION pg_catalog.pg_current_wal_lsn() RETURNS pg_lsn LANGUAGE plpgsql \
+         AS $$ BEGIN RAISE feature_not_supported; END $$",
+    );
+    let reader = primary.start_lagging_standby();
+    let both = multi_host_url(&[&reader, &primary]);
+
+    for url in [primary.url(), both.clone()] {
+        let sidecar = spawn_backend(config_at(&url, PostgresMode::Row));
+        assert_locking_works(&sidecar).await;
+
+        let findings = sidecar.backend.check().await.unwrap();
+        let is_reported = |finding: &Finding| finding.reason == "TimelineUnknown";
+        assert!(findings.iter().any(is_reported), "{url}: {findings:?}");
+        assert!(findings.iter().all(|finding| !finding.is_fatal));
+    }
+
+    assert_eq!(reader.sql("SELECT pg_promote()"), ["t"]);
+    let sidecar = open_backend(config_at(&both, PostgresMode::Row));
+    let error = sidecar.backend.acquire(&acquire_request("k")).await;
+    assert_eq!(error.unwrap_err().reason(), Some("ClusterSplit"));
+}
