@@ -156,7 +156,7 @@ mod tests {
             (SCHEMA_VERSION, &*digest),
             (
                 1,
-                "871084dae35a3e2dc1627ca534409c24b8c50dd04e035c1b849ddde870504e67"
+                "7ddf1542f0b33463e28c9fba11139269c5f8da235f56c60d2934643a3fa01381"
             ),
             "the SQL has changed. Before the first release, just update the digest. After it, also \
              raise SCHEMA_VERSION and the versions in the SQL, and decide how to migrate existing schemas."

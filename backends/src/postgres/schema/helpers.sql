@@ -121,14 +121,15 @@ BEGIN
 END
 $$;
 
--- Lists all current holds, for administrators.
+-- Lists all current holds, for administrators. fencing_token is that of a hold's first lease, as
+-- applications and logs see it. The hold's later leases count up from there.
 CREATE OR REPLACE VIEW "pawl".holds AS
 SELECT h.* FROM (
-  SELECT l.scope, l.key, false AS is_shared, l.owner, l.token, l.since, "pawl".ends_at(l.expires_at, l.heartbeat) AS expires_at,
-         l.may_idle, l.id, "pawl".hold_reason(l.hold, l.vacancy) AS reason
+  SELECT l.scope, l.key, false AS is_shared, l.owner, l.token * 1024 AS fencing_token, l.since,
+         "pawl".ends_at(l.expires_at, l.heartbeat) AS expires_at, l.may_idle, l.id, "pawl".hold_reason(l.hold, l.vacancy) AS reason
   FROM "pawl".locks l WHERE l.hold IS NOT NULL
   UNION ALL
-  SELECT l.scope, l.key, true, s.owner, s.token, s.since, s.expires_at, false, l.id, 'held'
+  SELECT l.scope, l.key, true, s.owner, s.token * 1024, s.since, s.expires_at, false, l.id, 'held'
   FROM "pawl".sharers s JOIN "pawl".locks l ON l.id = s.lock_id
 ) h WHERE h.expires_at > clock_timestamp();
 

@@ -123,7 +123,9 @@ async fn a_postgres_crash_is_a_recovery_pause() {
     let url = server.url().replace("postgres://", "postgres://postgres@");
     let backend = json!({ "postgres": { "url": url, "mode": "Advisory" } });
     let sidecar = SidecarProcess::start(&spec(&backend)).await;
-    acquire(&sidecar, "another", r#"{"wait":"10s"}"#).await;
+    let (_, token) = acquire(&sidecar, "another", r#"{"wait":"10s"}"#).await;
+    let shown = server.sql("SELECT fencing_token FROM pawl.holds");
+    assert_eq!(shown, [token.to_string()]);
 
     server.crash_and_restart();
     expect_recovery_pause(&sidecar).await;
