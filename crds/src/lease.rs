@@ -31,7 +31,8 @@ pub struct LeaseSpec {
     /// backends have a higher minimum: 1s for etcd and zookeeper, 5s for kubernetes and bucket.
     /// Default 10s.
     pub ttl: ApiDuration,
-    /// Maximum time to live that a caller may request. Between `ttl` and 1h. Default 5m.
+    /// Maximum time to live that a caller may request. After a failover or a restore, some backends
+    /// grant nothing for this long. Between `ttl` and 1h. Default 1m.
     pub max_ttl: ApiDuration,
     /// Who renews a lease if the caller does not specify it. With Auto, the sidecar renews every
     /// third of the ttl, until the lease is released or reaches `maxHold` or `idle`. With Manual,
@@ -68,7 +69,7 @@ impl Default for LeaseSpec {
     fn default() -> Self {
         Self {
             ttl: ApiDuration::from_secs(10),
-            max_ttl: ApiDuration::from_secs(300),
+            max_ttl: ApiDuration::from_secs(60),
             renew: RenewMode::Auto,
             max_hold: None,
             min_hold: None,

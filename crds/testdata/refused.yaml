@@ -168,7 +168,7 @@
 - {name: ttl below the least, base: memory, set: {spec.lease.ttl: 99ms}, field: spec.lease.ttl, message: must be between 100ms and 1h, by: rule}
 - {name: ttl of nothing, base: memory, set: {spec.lease.ttl: 0s}, field: spec.lease.ttl, message: must be between 100ms and 1h, by: rule}
 - {name: ttl above the most, base: memory, set: {spec.lease.ttl: 61m, spec.lease.maxTtl: 61m, spec.lease.maxHold: 2h}, field: spec.lease.ttl, message: must be between 100ms and 1h, by: rule}
-- {name: ttl above maxTtl, base: memory, set: {spec.lease.ttl: 301s}, field: spec.lease.ttl, message: must not be longer than lease.maxTtl, by: rule}
+- {name: ttl above maxTtl, base: memory, set: {spec.lease.ttl: 61s}, field: spec.lease.ttl, message: must not be longer than lease.maxTtl, by: rule}
 - {name: maxTtl with too many digits, base: memory, set: {spec.lease.maxTtl: 3600001ms}, field: spec.lease.maxTtl, message: at most 5 digits, by: schema}
 - {name: maxTtl above the most, base: memory, set: {spec.lease.maxTtl: 1h1ms}, field: spec.lease.maxTtl, message: must be between 100ms and 1h, by: rule}
 - {name: maxHold below the ttl, base: memory, set: {spec.lease.maxHold: 9s}, field: spec.lease.maxHold, message: must not be shorter than lease.ttl, by: rule}

@@ -120,7 +120,7 @@ fn the_command_is_terminated_when_the_sidecar_shuts_down() {
 #[test]
 fn at_a_shutdown_the_key_is_free_as_soon_as_the_command_has_stopped() {
     let pair = SidecarPair::new();
-    let (mut wrapper, _) = pair.local.start_holder("--ttl 2m k", "");
+    let (mut wrapper, _) = pair.local.start_holder("--ttl 1m k", "");
     let mut successor = pair.queue_successor();
 
     pair.sidecar.signal(Signal::TERM);
