@@ -14,7 +14,7 @@
 //!   replaced after that check, its successor is delivered through the same ConfigMap, so one of
 //!   the two writes conflicts.
 
-use k8s_openapi::api::core::v1::{ConfigMap, Pod};
+use k8s_openapi::api::core::v1::{ConfigMap, ObjectReference, Pod};
 use kube::{
     Api, Client, Resource as _, ResourceExt as _,
     api::{DeleteParams, Patch, Preconditions},
@@ -219,12 +219,12 @@ impl ApiWriter {
         }
     }
 
-    /// Publishes Kubernetes events about a policy. Failures are only logged.
-    pub(super) async fn publish_events(&self, policy: &ObservedPolicy, events: Vec<Event>) {
-        let reference = policy.object_ref(&());
+    /// Publishes Kubernetes events about an object. Failures are only logged.
+    pub(super) async fn publish_events(&self, object: &ObjectReference, events: Vec<Event>) {
         for event in events {
-            if let Err(error) = call(self.recorder.publish(&event, &reference)).await {
-                tracing::warn!(%error, reason = event.reason, policy = policy.name(), "failed to publish an event");
+            if let Err(error) = call(self.recorder.publish(&event, object)).await {
+                let (kind, name) = (object.kind.as_deref(), object.name.as_deref());
+                tracing::warn!(%error, reason = event.reason, kind, name, "failed to publish an event");
             }
         }
     }

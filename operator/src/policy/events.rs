@@ -1,10 +1,11 @@
-//! Kubernetes events for transitions of a policy's conditions.
+//! Kubernetes events for transitions of a policy's conditions, and for a pod's lost leases.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::runtime::events::{Event, EventType};
 use pawl_crds::{
     LockPolicyStatus,
     conditions::{READY, reasons},
+    names::SIDECAR_CONTAINER,
 };
 
 /// The maximum length of an event's note that the API server accepts.
@@ -36,6 +37,24 @@ pub(super) fn for_status_change(before: &LockPolicyStatus, after: &LockPolicySta
         .filter(needs_event)
         .map(condition_event)
         .collect()
+}
+
+/// Returns the event for a pod that has lost `count` leases. It has no keys, because more people may
+/// read events than logs.
+pub(super) fn for_losses(policy: &str, reason: &str, count: u64) -> Event {
+    let leases = if count == 1 { "lease" } else { "leases" };
+    Event {
+        type_: EventType::Warning,
+        reason: "LeasesLost".to_owned(),
+        note: Some(format!(
+            "lost {count} {leases} of the policy {policy} with the reason {reason}; the log of the \
+             container {SIDECAR_CONTAINER} has the keys and the backend's last error"
+        )),
+        // Events with the same reason and action are merged into a series, which keeps the first
+        // note. So the action must tell the causes apart.
+        action: format!("Hold/{policy}/{reason}"),
+        secondary: None,
+    }
 }
 
 fn condition_event(condition: &Condition) -> Event {

@@ -88,7 +88,7 @@ async fn update_objects(
     if !keeps_status && !status::is_equivalent(&before, &after) {
         context.writer.write_status(policy, &after).await?;
         let events = events::for_status_change(&before, &after);
-        context.writer.publish_events(policy, events).await;
+        context.writer.publish_events(&policy.object_ref(&()), events).await;
     }
 
     Ok(match delivery {

@@ -11,6 +11,7 @@ use pawl_crds::{
     conditions::{ACCEPTED, BACKEND_READY, reasons},
     names::MAX_POLICIES_PER_POD,
 };
+use pawl_lock::LossReason;
 use serde::Deserialize;
 
 /// The maximum length of a message that is copied into a condition.
@@ -23,7 +24,12 @@ const MAX_REASON_BYTES: usize = 64;
 pub struct SidecarReport {
     /// The report on each policy, keyed by policy name.
     pub policies: BTreeMap<String, PolicyReport>,
+    /// How many leases were lost since the sidecar opened each policy's backend.
+    pub losses: LossCounts,
 }
+
+/// Numbers of lost leases, keyed by the name of their policy and that of their [`LossReason`].
+pub type LossCounts = BTreeMap<(String, &'static str), u64>;
 
 /// What a sidecar reports about one policy.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -100,6 +106,8 @@ struct PolicyEntry {
     state: ServingState,
     #[serde(default)]
     conditions: Vec<ReportedCondition>,
+    #[serde(default)]
+    losses: BTreeMap<String, u64>,
 }
 
 #[derive(Deserialize)]
@@ -123,15 +131,22 @@ pub fn parse(body: &[u8], namespace: &str, name: &str) -> Result<SidecarReport, 
         return Err(ReportError::WrongPod);
     }
 
-    let policies = document
+    let entries = document
         .policies
         .into_iter()
         .filter(|entry| entry.namespace == namespace)
-        .take(MAX_POLICIES_PER_POD)
-        .map(|entry| (entry.name.clone(), entry.into()));
-    Ok(SidecarReport {
-        policies: policies.collect(),
-    })
+        .take(MAX_POLICIES_PER_POD);
+
+    let mut report = SidecarReport::default();
+    for entry in entries {
+        for reason in LossReason::ALL.map(LossReason::as_str) {
+            if let Some(count) = entry.losses.get(reason) {
+                report.losses.insert((entry.name.clone(), reason), *count);
+            }
+        }
+        report.policies.insert(entry.name.clone(), entry.into());
+    }
+    Ok(report)
 }
 
 impl From<PolicyEntry> for PolicyReport {

@@ -8,7 +8,7 @@ use pawl_lock::Instant;
 
 use super::{
     pod::{self, PodState},
-    report::{PolicyReport, SidecarReport},
+    report::{LossCounts, PolicyReport, SidecarReport},
 };
 
 /// The upper limit of `lease.maxTtl`. Every lease expires after this long without a renewal.
@@ -39,6 +39,8 @@ pub(super) struct SidecarState {
     /// Whether the sidecar was already running when this replica became the leader, and has since
     /// neither responded nor failed two polls.
     pub(super) awaits_first_report: bool,
+    /// The losses that need no further event.
+    known_losses: LossCounts,
 }
 
 impl SidecarTracker {
@@ -132,6 +134,24 @@ impl SidecarState {
     /// Returns whether the sidecar had read the newest policies when it was last polled.
     pub(super) fn is_in_sync(&self) -> bool {
         self.report.is_some() && self.out_of_sync_since.is_none()
+    }
+
+    /// Returns the losses that have occurred since the last report. Call this before
+    /// [`Self::record_poll`].
+    pub(super) fn take_new_losses(&mut self, report: &SidecarReport) -> LossCounts {
+        let known = std::mem::replace(&mut self.known_losses, report.losses.clone());
+        // The losses in the first report may be weeks old, and were left to the previous leader.
+        if self.awaits_first_report {
+            return LossCounts::new();
+        }
+
+        let increases = report.losses.iter().filter_map(|(id, count)| {
+            // A count that has fallen has restarted from zero.
+            let before = known.get(id).copied().unwrap_or(0);
+            let increase = count.checked_sub(before).unwrap_or(*count);
+            (increase > 0).then(|| (id.clone(), increase))
+        });
+        increases.collect()
     }
 
     /// Records the result of a poll, where `report` is `None` if the poll failed. Returns whether

@@ -1,5 +1,5 @@
 //! Keeps one pod in sync by polling its sidecar for the policies that it has read, and touching the
-//! pod while the sidecar is behind.
+//! pod while the sidecar is behind. The same poll reveals lost leases, which become events.
 //!
 //! The kubelet refreshes a pod's mounts about once a minute, but immediately when the pod changes.
 //! The operator therefore *touches* a pod that is behind by changing one of its annotations. The
@@ -10,12 +10,13 @@ use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use futures::SinkExt as _;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod};
-use kube::runtime::controller::Action;
+use kube::{Resource as _, runtime::controller::Action};
 use pawl_crds::names::annotations;
 use rand::RngExt as _;
 
 use super::{
     context::ReconcileContext,
+    events,
     pod::{self, PodState},
     render,
     report::{ServingState, SidecarReport},
@@ -87,6 +88,10 @@ pub(super) async fn sync_pod(
         .collect();
     let sync_state = sync_state(&rendered, report.as_ref().ok());
 
+    if let Ok(report) = &report {
+        publish_losses(&context, &pod, report).await;
+    }
+
     let now = context.clock.now();
     let (needs_reconcile, out_of_sync_since) = match context.sidecars.lock().get_mut(&pod) {
         Some(sidecar) => (
@@ -121,6 +126,23 @@ pub(super) async fn sync_pod(
     };
     let interval = (out_of_sync_for / 2).clamp(MIN_POLL_INTERVAL, max_interval);
     Ok(Action::requeue(interval))
+}
+
+/// Publishes an event about the pod for each kind of loss that is new in its sidecar's report.
+async fn publish_losses(context: &ReconcileContext, pod: &Pod, report: &SidecarReport) {
+    let losses = match context.sidecars.lock().get_mut(pod) {
+        Some(sidecar) => sidecar.take_new_losses(report),
+        None => return,
+    };
+
+    // The report is not trusted, so it must not put arbitrary text into an event.
+    let policies = pod::policy_names(pod);
+    let events = losses
+        .into_iter()
+        .filter(|((policy, _), _)| policies.contains(policy.as_str()))
+        .map(|((policy, reason), count)| events::for_losses(&policy, reason, count));
+    let events = events.collect();
+    context.writer.publish_events(&pod.object_ref(&()), events).await;
 }
 
 /// Compares a sidecar's report with the rendered ConfigMap of each of the pod's policies.

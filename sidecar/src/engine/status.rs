@@ -6,8 +6,8 @@ use std::{collections::BTreeMap, rc::Rc, sync::Arc};
 use arc_swap::ArcSwap;
 use pawl_crds::conditions::{ACCEPTED, BACKEND_READY, reasons};
 use pawl_kit::admin::{HealthConcern, Readiness, StatusSource};
-use pawl_lock::{Owner, PolicyName, backend::SafetyClass};
-use prometheus::IntGauge;
+use pawl_lock::{LossReason, Owner, PolicyName, backend::SafetyClass};
+use prometheus::{IntCounter, IntGauge};
 use serde::Serialize;
 use serde_json::Value;
 
@@ -78,6 +78,7 @@ struct PolicyReport {
     /// The number of keys that applications hold.
     held: LiveGauge,
     waiters: LiveGauge,
+    losses: LiveLosses,
 }
 
 /// A status condition in the style of Kubernetes.
@@ -106,6 +107,19 @@ struct LiveGauge(Option<IntGauge>);
 impl Serialize for LiveGauge {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_i64(self.0.as_ref().map_or(0, IntGauge::get))
+    }
+}
+
+/// The counters of lost leases, which are read during serialization. They serialize as an object
+/// with a member for each reason that has occurred.
+#[derive(Debug)]
+struct LiveLosses(Vec<(LossReason, IntCounter)>);
+
+impl Serialize for LiveLosses {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let counts = self.0.iter();
+        let counts = counts.map(|(reason, count)| (reason.as_str(), count.get()));
+        serializer.collect_map(counts.filter(|(_, count)| *count > 0))
     }
 }
 
@@ -277,6 +291,7 @@ impl StatusReporter {
             findings: health.findings().iter().map(to_report).collect(),
             held: gauge(|metrics| &metrics.held),
             waiters: gauge(|metrics| &metrics.waiters),
+            losses: LiveLosses(backend.map_or_else(Vec::new, |it| it.metrics.losses.to_vec())),
         }
     }
 }

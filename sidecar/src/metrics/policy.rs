@@ -95,6 +95,8 @@ pub struct PolicyMetrics {
     pub held: IntGauge,
     /// The number of callers that are waiting for a lease.
     pub waiters: IntGauge,
+    /// The number of lost leases, for each reason.
+    pub losses: [(LossReason, IntCounter); LossReason::ALL.len()],
 }
 
 impl PolicyMetrics {
@@ -102,11 +104,10 @@ impl PolicyMetrics {
         let labels = [policy, backend];
 
         // Initialize the series to 0, because rate() misses the increment that creates a series.
-        for reason in LossReason::ALL {
-            metrics
-                .lost
-                .with_label_values(&[policy, backend, reason.as_str()]);
-        }
+        let losses = LossReason::ALL.map(|reason| {
+            let labels = [policy, backend, reason.as_str()];
+            (reason, metrics.lost.with_label_values(&labels))
+        });
         for result in ACQUIRE_RESULTS {
             metrics
                 .acquires
@@ -134,6 +135,7 @@ impl PolicyMetrics {
             recovering: metrics.recovering.with_label_values(&labels),
             held: metrics.held.with_label_values(&labels),
             waiters: metrics.waiters.with_label_values(&labels),
+            losses,
             metrics: metrics.clone(),
             is_closed: Cell::new(false),
             policy: policy.to_owned(),
@@ -178,11 +180,8 @@ impl PolicyMetrics {
 
     /// Counts a lost lease.
     pub fn record_loss(&self, reason: LossReason) {
-        if !self.is_closed.get() {
-            self.metrics
-                .lost
-                .with_label_values(&[&self.policy, self.backend, reason.as_str()])
-                .inc();
+        if let Some((_, count)) = self.losses.iter().find(|(other, _)| *other == reason) {
+            count.inc();
         }
     }
 

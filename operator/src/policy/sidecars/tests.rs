@@ -142,3 +142,33 @@ fn exit_times_older_than_the_maximum_ttl_are_dropped() {
     // Only the exits of the last hour remain, which are ten minutes apart.
     assert_eq!(sidecars.last_exits.len(), 7);
 }
+
+#[test]
+fn each_loss_is_new_once() {
+    let new_losses = |sidecar: &mut SidecarState, count: u64| {
+        let losses = json!({"expired": count, "not a reason": 9});
+        let entry = json!({"name": "p", "namespace": "shop", "state": "Serving", "losses": losses});
+        let body = json!({"identity": "a", "policies": [entry]}).to_string();
+        let report = report::parse(body.as_bytes(), "shop", "a").unwrap();
+
+        let new = sidecar.take_new_losses(&report);
+        sidecar.record_poll(Some(report), IN_SYNC, at_secs(0));
+        new.into_values().sum::<u64>()
+    };
+
+    let mut sidecar = SidecarState::default();
+    assert_eq!(new_losses(&mut sidecar, 2), 2);
+    for _ in 0..3 {
+        sidecar.record_poll(None, OUT_OF_SYNC, at_secs(0));
+    }
+    assert_eq!(new_losses(&mut sidecar, 2), 0);
+    assert_eq!(new_losses(&mut sidecar, 5), 3);
+    assert_eq!(new_losses(&mut sidecar, 1), 1, "the sidecar has restarted");
+
+    let mut inherited = SidecarState {
+        awaits_first_report: true,
+        ..SidecarState::default()
+    };
+    assert_eq!(new_losses(&mut inherited, 7), 0);
+    assert_eq!(new_losses(&mut inherited, 8), 1);
+}

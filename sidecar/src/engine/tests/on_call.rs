@@ -43,6 +43,8 @@ fn assert_counted_once(harness: &Harness, error: &EngineError, expected: LossRea
     );
     let count = metric(harness, "pawl_leases_lost_total", expected.as_str());
     assert_eq!(count.to_string(), "1");
+    let status = harness.status();
+    assert_eq!(status["policies"][0]["losses"][expected.as_str()], 1);
 }
 
 #[test]
