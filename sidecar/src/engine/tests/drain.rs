@@ -125,7 +125,7 @@ fn a_lapsing_lease_is_valid_until_its_reported_expiry_unless_it_has_a_stream() {
     );
 }
 
-/// The ttl is 5 minutes, so a key that was left to expire stays held until the end of the test.
+/// The ttl is a minute, so a key that was left to expire stays held until the end of the test.
 #[test]
 fn the_drain_waits_for_a_notice_or_the_release_but_not_for_ever() {
     // The notice, whether the owner releases its lost lease, when the engine stops, and how many
@@ -137,7 +137,7 @@ fn the_drain_waits_for_a_notice_or_the_release_but_not_for_ever() {
         run_unstarted(&harness, async |harness| {
             let engine = harness.start_engine();
             let options = AcquireOptions {
-                ttl: Some(Duration::from_mins(5)),
+                ttl: Some(Duration::from_mins(1)),
                 is_attached: true,
                 ..AcquireOptions::default()
             };

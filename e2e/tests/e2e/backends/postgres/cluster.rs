@@ -306,10 +306,10 @@ async fn without_timelines_the_only_writable_server_is_used() {
     let both = multi_host_url(&[&reader, &primary]);
 
     for url in [primary.url(), both.clone()] {
-        let sidecar = spawn_backend(config_at(&url, PostgresMode::Row));
-        assert_locking_works(&sidecar).await;
+        let config = config_at(&url, PostgresMode::Row);
+        assert_locking_works(config.clone()).await;
 
-        let findings = sidecar.backend.check().await.unwrap();
+        let findings = open_backend(config).backend.check().await.unwrap();
         let is_reported = |finding: &Finding| finding.reason == "TimelineUnknown";
         assert!(findings.iter().any(is_reported), "{url}: {findings:?}");
         assert!(findings.iter().all(|finding| !finding.is_fatal));
