@@ -178,6 +178,14 @@ impl BufferedSocket {
         written.map_err(|error| self.record_error(error))
     }
 
+    /// Like [`BufferedSocket::write`], but waits for as long as the caller stays connected.
+    pub(crate) async fn write_without_timeout(&mut self, bytes: Vec<u8>) -> io::Result<()> {
+        let written = self.inner.write_all(&bytes).await;
+
+        self.pool.recycle(bytes);
+        written.map_err(|error| self.record_error(error))
+    }
+
     /// Shuts down the write side. If `linger` is set, it then discards input until the caller
     /// closes its side.
     ///

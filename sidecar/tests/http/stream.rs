@@ -474,3 +474,28 @@ fn one_connection_serves_one_stream_after_another() {
         assert_ends_and_can_be_reused(&mut connection);
     }
 }
+
+/// A Unix socket is full after a few hundred events, and a blocked write of a response times out
+/// after 10 s.
+#[test]
+fn an_owner_that_reads_nothing_keeps_its_lease() {
+    let sidecar = TestSidecar::start();
+    let mut owner = RawConnection::connect_unix(&sidecar.socket_path());
+    owner.send(format_request("POST", "/v1/locks/p/k", ACCEPT_STREAM, ""));
+    expect_stream_head(&mut owner);
+    let (_, grant) = read_event(&mut owner);
+
+    // Each renewal causes an event.
+    let lease = format!("/v1/leases/{}", grant["leaseId"].as_str().unwrap());
+    let mut other = sidecar.connect();
+    for _ in 0..1_500 {
+        assert_eq!(other.call("POST", &format!("{lease}/renew"), "").status, 200);
+    }
+    std::thread::sleep(Duration::from_secs(11));
+    assert_eq!(other.call("GET", &lease, "").status, 200);
+
+    drop(owner);
+    sidecar.eventually("the lease is released", |sidecar| {
+        sidecar.call("GET", &lease, "").status == 410
+    });
+}
