@@ -104,6 +104,8 @@ pub enum HistoryEvent {
     /// reported expiry.
     #[serde(rename = "leave")]
     Leak,
+    /// Somebody other than the worker broke the lease. The worker does not know that yet.
+    Broken,
     /// The work of a `once` run has succeeded, so the release that follows asks for a mark.
     RunSucceeded,
     /// The worker sends a release, or closes the stream that the lease is bound to.
@@ -179,7 +181,7 @@ impl HistoryEvent {
                 is_applied: false, ..
             } => "fail",
             Self::Unknown => "unknown",
-            Self::Leak | Self::RunSucceeded | Self::Fault { .. } | Self::KeyDeleted { .. } => {
+            Self::Leak | Self::Broken | Self::RunSucceeded | Self::Fault { .. } | Self::KeyDeleted { .. } => {
                 "info"
             }
             Self::Granted { .. }
@@ -218,6 +220,8 @@ pub struct HistoryStats {
     pub skipped_runs: u32,
     /// Leases whose holder learned of their loss.
     pub lost: u32,
+    /// Leases that were broken on request.
+    pub broken: u32,
     /// Writes that a resource accepted.
     pub applied_writes: u32,
     /// Late writes that a resource rejected because of their token.
@@ -247,6 +251,7 @@ pub fn count_events(history: &[HistoryEntry]) -> HistoryStats {
             HistoryEvent::Refused { code, .. } if code == ALREADY_DONE => &mut stats.skipped_runs,
             HistoryEvent::Refused { .. } | HistoryEvent::Unknown => &mut stats.failed,
             HistoryEvent::Lost { .. } => &mut stats.lost,
+            HistoryEvent::Broken => &mut stats.broken,
             HistoryEvent::Write {
                 is_applied: true, ..
             } => &mut stats.applied_writes,

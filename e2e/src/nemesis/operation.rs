@@ -94,6 +94,7 @@ impl ReleaseMethod {
 
 /// The parameters of one use of a lock, from the acquire to the release.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent choices")]
 pub(super) struct LockOperation {
     pub(super) policy: &'static str,
     pub(super) keys: Vec<String>,
@@ -113,6 +114,8 @@ pub(super) struct LockOperation {
     pub(super) occurrence: Option<String>,
     /// Whether the lease is one of [`PERMIT_COUNT`] permits of the key.
     pub(super) is_permit: bool,
+    /// Whether somebody breaks the lease right after its grant, without telling the worker.
+    pub(super) is_broken: bool,
     pub(super) release: ReleaseMethod,
 }
 
@@ -140,6 +143,7 @@ impl LockOperation {
             renews_manually: false,
             occurrence: None,
             is_permit: false,
+            is_broken: false,
             release: ReleaseMethod::Plain,
         };
 
@@ -159,6 +163,7 @@ impl LockOperation {
             WorkerRole::PermitUser => Self {
                 keys: vec!["pool".to_owned()],
                 is_permit: true,
+                is_broken: rng.random_bool(0.1),
                 method: *[AcquireMethod::Plain, AcquireMethod::Stream]
                     .choose(rng)
                     .unwrap_or(&AcquireMethod::Plain),
@@ -243,6 +248,7 @@ impl LockOperation {
             renews_manually,
             occurrence: None,
             is_permit: false,
+            is_broken: rng.random_bool(0.1),
             release: if rng.random_bool(0.3) {
                 ReleaseMethod::Confirmed
             } else {

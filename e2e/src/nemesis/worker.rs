@@ -58,6 +58,8 @@ pub(super) struct HeldLease {
     lease: u32,
     /// The `leaseId` that identifies the lease in the API.
     id: String,
+    /// The first key and its token.
+    first_grant: (String, u64),
     /// Each key with its token and the counter value that the worker read. Empty for a shared
     /// lease, which writes nothing.
     keys: Vec<(String, u64, i64)>,
@@ -147,11 +149,27 @@ impl Worker {
         };
 
         let mut held = response?;
+        if operation.is_broken {
+            // If the sidecar is paused, the break happens later or not at all.
+            let _ = timeout(CHECK_INTERVAL, self.break_lease(operation, &held)).await;
+        }
         match held.stream.take() {
             Some(stream) => self.hold_on_stream(operation, held, stream).await,
             None => self.hold(operation, held).await,
         }
         Some(())
+    }
+
+    /// Breaks a lease, as a person on call would. The worker keeps relying on the lease until it
+    /// learns of the loss in its usual way.
+    async fn break_lease(&self, operation: &LockOperation, held: &HeldLease) {
+        let (key, token) = &held.first_grant;
+        let path = format!("/v1/breaks/{}/{key}", operation.policy);
+        let body = format!(r#"{{"fencingToken":{token},"reason":"nemesis"}}"#);
+
+        if let Ok((StatusCode::ACCEPTED, _)) = self.send_request(Method::POST, &path, &body).await {
+            self.record(held.lease, HistoryEvent::Broken);
+        }
     }
 
     /// Sends the acquire. Returns `None` if it was refused, and an error if its outcome is unknown.
@@ -299,6 +317,7 @@ impl Worker {
             self.record(lease, event);
         }
 
+        let first_grant = tokens[0].clone();
         let keys = if operation.is_shared {
             Vec::new()
         } else {
@@ -311,6 +330,7 @@ impl Worker {
         Ok(HeldLease {
             lease,
             id,
+            first_grant,
             keys: keys.collect(),
             expiry: expiry.from_expires_in,
             connection,
