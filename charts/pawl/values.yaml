@@ -201,7 +201,7 @@ rbac:
 # ValidatingAdmissionPolicies that narrow what RBAC cannot.
 admissionPolicies:
   # Whether they are made. They confine the operator to its own ConfigMaps and two annotations of pods, and sidecars to
-  # Leases named `pawl.*`.
+  # Leases named `pawl.*`. Whoever sets a policy's backend needs the right to read the Secrets that it names.
   enabled: true
 
 # The webhook that puts the sidecar into pods.

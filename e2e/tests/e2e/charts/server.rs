@@ -14,6 +14,7 @@ mod changes;
 mod locks;
 mod objects;
 mod release;
+mod secrets;
 
 pub(super) const NAMESPACE: &str = "pawl-system";
 

@@ -17,7 +17,7 @@ use kube::{
 use pawl_operator::check::check;
 use serde_json::{Value, json};
 
-use super::{ChartHarness, NAMESPACE, locks};
+use super::{ChartHarness, NAMESPACE, locks, secrets};
 
 /// The service account of the operator.
 pub(super) const OPERATOR_ACCOUNT: &str = "system:serviceaccount:pawl-system:pawl-operator";
@@ -33,6 +33,7 @@ async fn each_account_has_only_the_permissions_that_it_needs() {
     the_operator_may_write_its_own_config_maps(&harness).await;
     the_operator_may_use_its_own_lease_and_read_no_secret(&harness).await;
     locks::lock_accounts_may_write_only_prefixed_leases(&harness).await;
+    secrets::editors_may_name_only_secrets_that_they_can_read(&harness).await;
     assert_check_fails_with(&harness, "failed calling webhook").await;
 
     // No operator is running, so the webhook would reject every labelled pod. Remove it.
