@@ -52,7 +52,7 @@ pub(crate) struct SidecarOptions {
     #[arg(long, env = unless_empty("PAWL_POLICY"), default_value = "-", value_name = "NAME", value_parser = parse_policy)]
     policy: String,
     /// The sidecar's address, http://HOST:PORT or unix:/PATH. Default: the socket in PAWL_SOCKET,
-    /// or else port 4600
+    /// the address in PAWL_LISTEN, or else port 4600
     #[arg(long, env = unless_empty("PAWL_URL"), value_name = "URL")]
     sidecar: Option<String>,
     /// The file that contains the bearer token, if the policy requires one
@@ -142,11 +142,13 @@ impl SidecarAddress {
 
 impl<'a> SidecarClient<'a> {
     pub(crate) fn new(options: &'a SidecarOptions) -> Result<Self, CliError> {
-        let socket = unless_empty("PAWL_SOCKET").and_then(|variable| env::var(variable).ok());
+        // These are the sidecar's own variables, so `pawl` needs no options in its container.
+        let variable = |name| unless_empty(name).and_then(|name| env::var(name).ok());
         let url = options
             .sidecar
             .clone()
-            .or(socket.map(|path| format!("unix:{path}")))
+            .or(variable("PAWL_SOCKET").map(|path| format!("unix:{path}")))
+            .or(variable("PAWL_LISTEN").map(|address| format!("http://{address}")))
             .unwrap_or_else(|| DEFAULT_URL.into());
 
         let address = SidecarAddress::parse(&url).map_err(|error| {

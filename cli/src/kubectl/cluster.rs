@@ -23,7 +23,6 @@ use crate::{
 
 const SIDECAR_CONTAINER: &str = "pawl-sidecar";
 const POLICIES_ANNOTATION: &str = "pawl.dev/policies";
-const DEFAULT_ADDRESS: &str = "127.0.0.1:4600";
 /// How many pods are asked at the same time.
 const CONCURRENCY: usize = 16;
 /// The timeout for listing the pods, which may include an interactive login.
@@ -48,6 +47,9 @@ pub(super) struct ClusterOptions {
     /// The kubeconfig file to use
     #[arg(long, global = true, value_name = "FILE")]
     kubeconfig: Option<String>,
+    /// The user to impersonate
+    #[arg(long = "as", global = true, value_name = "USER")]
+    impersonated_user: Option<String>,
     /// How long to wait for each pod
     #[arg(long, global = true, default_value = "15s", value_name = "DURATION", value_parser = duration::parse)]
     timeout: Duration,
@@ -58,9 +60,6 @@ pub(super) struct ClusterOptions {
 pub(super) struct SidecarPod {
     pub(super) namespace: String,
     pub(super) name: String,
-    /// The address of the lock API inside the pod.
-    #[serde(skip)]
-    address: String,
 }
 
 /// The selected pods that have to do with Pawl.
@@ -91,7 +90,7 @@ impl ClusterOptions {
     }
 
     /// Runs a subcommand of `/pawl` in a pod's sidecar, and returns its output or the error. The
-    /// container's environment names the token file, if there is one.
+    /// container's environment has the sidecar's address, and the token file if there is one.
     pub(super) fn run_pawl(
         &self,
         pod: &SidecarPod,
@@ -102,7 +101,6 @@ impl ClusterOptions {
         kubectl
             .args(["exec", "--namespace", &pod.namespace, &pod.name])
             .args(["--container", SIDECAR_CONTAINER, "--", "/pawl", subcommand])
-            .arg(format!("--sidecar=http://{}", pod.address))
             .arg("--connect=0s")
             .args(args)
             .stdin(Stdio::null());
@@ -113,6 +111,7 @@ impl ClusterOptions {
         let mut kubectl = Command::new("kubectl");
         kubectl.args(flag("context", self.context.as_ref()));
         kubectl.args(flag("kubeconfig", self.kubeconfig.as_ref()));
+        kubectl.args(flag("as", self.impersonated_user.as_ref()));
         kubectl
     }
 }
@@ -123,7 +122,7 @@ impl PodList {
         let [namespace, name] =
             ["namespace", "name"].map(|field| plain_text(&pod["metadata"][field]));
 
-        let Some(container) = find_sidecar(&pod["spec"], ["initContainers", "containers"]) else {
+        if find_sidecar(&pod["spec"], ["initContainers", "containers"]).is_none() {
             let has_ended = matches!(
                 pod["status"]["phase"].as_str(),
                 Some("Succeeded" | "Failed")
@@ -132,7 +131,7 @@ impl PodList {
                 self.without_sidecar.push(format!("{namespace}/{name}"));
             }
             return;
-        };
+        }
 
         // A sidecar that is not running has neither leases nor waiters.
         let status = find_sidecar(
@@ -140,13 +139,7 @@ impl PodList {
             ["initContainerStatuses", "containerStatuses"],
         );
         if status.is_some_and(|status| status["state"]["running"].is_object()) {
-            let listen = array_items(&container["env"]).find(|env| env["name"] == "PAWL_LISTEN");
-            let address = listen.and_then(|listen| listen["value"].as_str());
-            self.with_sidecar.push(SidecarPod {
-                namespace,
-                name,
-                address: address.unwrap_or(DEFAULT_ADDRESS).into(),
-            });
+            self.with_sidecar.push(SidecarPod { namespace, name });
         }
     }
 }
