@@ -82,20 +82,26 @@ sql 'INSERT INTO versions VALUES (42)'"#
     kube.run(&["delete", "namespace", NAMESPACE, "--wait=false"]);
 }
 
-fn start_database(kube: &KubeCluster) {
-    kube.create_namespace(NAMESPACE);
+/// Starts Postgres as the pod and Service `db`, with its login in the Secret `db`. Other processes
+/// in the pod can send signals to the server.
+pub(super) fn start_postgres(kube: &KubeCluster, namespace: &str) {
+    kube.create_namespace(namespace);
     let login = [("username", "app"), ("password", "secret")];
-    kube.apply(NAMESPACE, &secret_manifest("db", &login));
+    kube.apply(namespace, &secret_manifest("db", &login));
 
     let container = json!({
         "env": [{"name": "POSTGRES_USER", "value": "app"}, {"name": "POSTGRES_PASSWORD", "value": "secret"}],
         "volumeMounts": [{"name": "data", "mountPath": "/var/lib/postgresql"}],
     });
-    let spec = json!({"volumes": [{"name": "data", "emptyDir": {}}]});
+    let spec = json!({"shareProcessNamespace": true, "volumes": [{"name": "data", "emptyDir": {}}]});
     kube.apply(
-        NAMESPACE,
+        namespace,
         &server_manifest("db", POSTGRES, 5432, &container, &spec),
     );
+}
+
+fn start_database(kube: &KubeCluster) {
+    start_postgres(kube, NAMESPACE);
 
     let tables = "CREATE TABLE runs (key text, token bigint, pod text); CREATE TABLE gates (key text); \
                   CREATE TABLE versions (version int); \

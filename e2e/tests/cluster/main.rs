@@ -77,6 +77,7 @@ const TESTS: &[NamedTest] = tests![
     holders::a_crashed_application_reacquires_its_key_after_a_ttl,
     holders::existing_leases_survive_policy_changes,
     on_call::one_command_finds_a_stuck_key_and_another_frees_it,
+    on_call::a_lost_lock_leaves_a_log_line_a_count_an_event_and_an_alert,
     mesh::locks_work_in_a_mesh_from_pod_startup_to_shutdown,
     secrets::a_rotated_password_is_used_without_a_restart,
     secrets::a_bad_certificate_is_refused_and_a_new_authority_trusted_without_a_restart,

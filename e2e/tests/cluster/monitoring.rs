@@ -22,14 +22,17 @@ use super::{
     install,
     kube::{KubeCluster, TIMEOUT_SECS, has_condition},
     locks::{acquire, hold_with_stream, run_json, wait_for_grant},
+    on_call,
     secrets::secret_manifest,
 };
 
 const NAMESPACE: &str = "monitoring";
 
 /// The namespaces in which sidecars are discovered.
-const WATCHED_NAMESPACES: [&str; 5] = [
+const WATCHED_NAMESPACES: [&str; 7] = [
     "bank",
+    on_call::STUCK_NAMESPACE,
+    on_call::LOSS_NAMESPACE,
     FAULTS_NAMESPACE,
     "tls",
     "alone",

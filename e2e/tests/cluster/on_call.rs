@@ -1,4 +1,5 @@
-//! Stages an incident, and handles it with `kubectl pawl`.
+//! Stages two incidents, and handles them with what a person on call has: alerts, events, logs and
+//! `kubectl pawl`.
 
 use std::{os::unix::fs::symlink, process::Command};
 
@@ -7,11 +8,17 @@ use serde_json::Value;
 
 use super::{
     holders::allow_lease_access,
-    injection::{pod_manifest, pod_without_injection, policy_manifest},
+    injection::{pod_manifest, pod_with_script, pod_without_injection, policy_manifest},
+    jobs::start_postgres,
     kube::{KubeCluster, TIMEOUT_SECS},
+    monitoring::{self, wait_for_alert, wait_for_value},
 };
 
-const NAMESPACE: &str = "on-call";
+/// The namespace of the first incident, in which a key is stuck.
+pub(super) const STUCK_NAMESPACE: &str = "on-call";
+/// The namespace of the second incident, in which a job loses its lock.
+pub(super) const LOSS_NAMESPACE: &str = "night";
+
 /// Lets curl send the pod's bearer token, which the policy requires.
 const CURL: &str = r#"curl -sS -X POST -H "Authorization: Bearer $(cat $PAWL_TOKEN_FILE)" -H 'Content-Type: application/json'"#;
 
@@ -26,7 +33,7 @@ fn kubectl_pawl(kube: &KubeCluster, args: &str) -> (i32, String, String) {
     let output = Command::new(kubernetes_dir().join("kubectl"))
         .arg("pawl")
         .args(args.split(' '))
-        .args(["-n", NAMESPACE])
+        .args(["-n", STUCK_NAMESPACE])
         .env("PATH", path)
         .env("KUBECONFIG", kube.kubeconfig())
         .output()
@@ -42,7 +49,7 @@ fn start_callers(kube: &KubeCluster, pod: &str, key: &str, count: u32) {
     let script = format!(
         r#"for ((i = 0; i < {count}; i++)); do {CURL} -d '{{"wait":"3m"}}' $PAWL_URL/v1/locks/guarded/{key} >/dev/null 2>&1 </dev/null & done"#
     );
-    kube.exec(NAMESPACE, pod, &script).unwrap();
+    kube.exec(STUCK_NAMESPACE, pod, &script).unwrap();
 }
 
 /// Returns the plugin's JSON for a key, or null if nobody holds or awaits it.
@@ -58,35 +65,77 @@ fn wait_for_holder(kube: &KubeCluster, key: &str, pod: &str) {
     });
 }
 
-/// The pod `one` hangs with `account`, for which `two` has five callers. `two` and `three` wait for
-/// each other's keys. The policy requires a token, and `two` uses another port.
+/// The pod `one` hangs with `account`, for which `two` and `three` have ten callers each. Those
+/// two also wait for each other's keys, while `healthy` keeps locking another one. The policy
+/// requires a token, and `two` uses another port.
 fn stage_incident(kube: &KubeCluster) {
-    kube.create_namespace(NAMESPACE);
-    allow_lease_access(kube, NAMESPACE);
+    kube.create_namespace(STUCK_NAMESPACE);
+    allow_lease_access(kube, STUCK_NAMESPACE);
     let spec = "acquire: {maxWait: 5m}\n  sidecar: {auth: Token}";
     kube.apply(
-        NAMESPACE,
+        STUCK_NAMESPACE,
         &policy_manifest("guarded", "{kubernetes: {}}", spec),
     );
 
     let pods = [("one", ""), ("two", "pawl.dev/port: '5600'"), ("three", "")];
     for (pod, annotation) in pods {
-        kube.apply(NAMESPACE, &pod_manifest(pod, "guarded", annotation));
+        kube.apply(STUCK_NAMESPACE, &pod_manifest(pod, "guarded", annotation));
     }
-    kube.apply(NAMESPACE, &pod_without_injection("forgotten", "guarded"));
+    kube.apply(STUCK_NAMESPACE, &pod_without_injection("forgotten", "guarded"));
+
+    // This pod can send signals to its own sidecar.
+    let work = "while :; do pawl run -q other sleep 0.1; sleep 1; done";
+    let healthy = pod_with_script("healthy", "guarded", "pawl.dev/cli: 'true'", work)
+        .replace("runAsUser: 1000", "runAsUser: 65532")
+        .replace("\nspec:\n", "\nspec:\n  shareProcessNamespace: true\n");
+    kube.apply(STUCK_NAMESPACE, &healthy);
 
     for (pod, key) in [("one", "account"), ("two", "left"), ("three", "right")] {
-        kube.wait_for_pod(NAMESPACE, pod);
+        kube.wait_for_pod(STUCK_NAMESPACE, pod);
         start_callers(kube, pod, key, 1);
         wait_for_holder(kube, key, pod);
     }
     start_callers(kube, "two", "right", 1);
     start_callers(kube, "three", "left", 1);
-    start_callers(kube, "two", "account", 5);
+    for pod in ["two", "three"] {
+        start_callers(kube, pod, "account", 10);
+    }
+}
+
+/// Checks the messages for a user without the right to run commands in pods, and for a frozen
+/// sidecar.
+fn check_unreachable_sidecars(kube: &KubeCluster) {
+    for create in [
+        "create role viewer --verb=get,list --resource=pods",
+        "create rolebinding viewer --role=viewer --user=viewer",
+    ] {
+        let args: Vec<&str> = create.split(' ').chain(["-n", STUCK_NAMESPACE]).collect();
+        kube.run(&args);
+    }
+    let (code, _, errors) = kubectl_pawl(kube, "locks --as viewer");
+    assert!(code == 1 && errors.contains("pods/exec"), "{errors}");
+
+    let freeze = r#"for process in /proc/[0-9]*; do
+        if [ "$(cat $process/comm 2>&1)" = pawl-sidecar ]; then kill -STOP "${process#/proc/}"; fi
+    done"#;
+    kube.exec(STUCK_NAMESPACE, "healthy", freeze).unwrap();
+    let (code, output, errors) = kubectl_pawl(kube, "locks --timeout 5s");
+    assert!(
+        code == 1 && errors.contains("pod on-call/healthy: no response within 5s"),
+        "{errors}"
+    );
+    assert!(output.contains("account"), "{output}");
 }
 
 pub(super) fn one_command_finds_a_stuck_key_and_another_frees_it(kube: &KubeCluster) {
+    monitoring::install(kube);
     stage_incident(kube);
+
+    let grants = format!(
+        r#"sum(increase(pawl_lock_acquires_total{{namespace="{STUCK_NAMESPACE}",result="granted"}}[15s]))"#
+    );
+    let alert = format!(r#"ALERTS{{namespace="{STUCK_NAMESPACE}",alertname="PawlWaitersStuck",alertstate="firing"}}"#);
+    wait_for_value(kube, &format!("{grants} and on() {alert}"), |count| count > 2.0);
 
     let report = kube.wait_until("the deadlock is reported", TIMEOUT_SECS, || {
         let (_, output, _) = kubectl_pawl(kube, "locks");
@@ -95,7 +144,7 @@ pub(super) fn one_command_finds_a_stuck_key_and_another_frees_it(kube: &KubeClus
     println!("{report}");
     let oldest: Vec<&str> = report.lines().nth(1).unwrap().split_whitespace().collect();
     assert_eq!(oldest[..3], ["guarded", "account", "one"]);
-    assert_eq!(oldest[oldest.len() - 2], "5");
+    assert_eq!(oldest[oldest.len() - 2], "20");
     for part in [
         "two in two waits for right, held by three in three",
         "three in three waits for left, held by two in two",
@@ -105,12 +154,11 @@ pub(super) fn one_command_finds_a_stuck_key_and_another_frees_it(kube: &KubeClus
     }
 
     // If the holder is not among the selected pods, the backend knows it.
-    kube.run(&["label", "pod", "-n", NAMESPACE, "two", "role=waiter"]);
+    kube.run(&["label", "pod", "-n", STUCK_NAMESPACE, "two", "role=waiter"]);
     let (_, output, _) = kubectl_pawl(kube, "locks account -l role=waiter");
     assert!(output.contains("account is held by one"), "{output}");
 
     for (args, expected_code, text) in [
-        ("locks --timeout 1ms", 1, "pod on-call/two: no response"),
         ("break account --reason r", 64, "add --yes"),
         ("break account --reason r -y --token 1", 1, "no lease has"),
         ("break account --reason INC-7 -y", 0, "broke the lease"),
@@ -121,11 +169,64 @@ pub(super) fn one_command_finds_a_stuck_key_and_another_frees_it(kube: &KubeClus
     }
 
     wait_for_holder(kube, "account", "two");
-    let log = kube.run(&["logs", "-n", NAMESPACE, "one", "-c", "pawl-sidecar"]);
+    kube.wait_for_pod(STUCK_NAMESPACE, "one");
+    let log = kube.run(&["logs", "-n", STUCK_NAMESPACE, "one", "-c", "pawl-sidecar"]);
     assert!(
         log.contains("INC-7") && log.contains("lost a lease"),
         "{log}"
     );
+
+    check_unreachable_sidecars(kube);
+    kube.run(&["delete", "namespace", STUCK_NAMESPACE, "--wait=false"]);
+}
+
+/// Postgres is frozen while a job runs under `pawl run`.
+pub(super) fn a_lost_lock_leaves_a_log_line_a_count_an_event_and_an_alert(kube: &KubeCluster) {
+    const NAMESPACE: &str = LOSS_NAMESPACE;
+
+    monitoring::install(kube);
+    start_postgres(kube, NAMESPACE);
+    let backend = "{postgres: {url: 'postgres://db:5432/app', credentialsSecretRef: {name: db}}}";
+    kube.apply(NAMESPACE, &policy_manifest("jobs", backend, ""));
+    kube.wait_for_pod(NAMESPACE, "db");
+
+    let script = "pawl run nightly -c 'echo started; sleep 600'; echo exit $?; sleep 600";
+    let job = pod_with_script("job", "jobs", "pawl.dev/cli: 'true'", script);
+    kube.apply(NAMESPACE, &job);
+    kube.wait_for_pod(NAMESPACE, "job");
+    let held = format!(r#"sum(pawl_locks_held{{namespace="{NAMESPACE}"}})"#);
+    wait_for_value(kube, &held, |count| count > 0.5);
+
+    let signal_postgres = |signal: &str| {
+        let script = format!("kill -{signal} -1");
+        kube.run(&["exec", "-n", NAMESPACE, "db", "--", "bash", "-c", &script]);
+    };
+    signal_postgres("STOP");
+    let output = kube.wait_until("the job has ended", TIMEOUT_SECS, || {
+        Some(kube.log(NAMESPACE, "job")).filter(|log| log.contains("exit 76"))
+    });
+    signal_postgres("CONT");
+    assert!(output.contains("lost the lock on nightly"), "{output}");
+
+    let log = kube.run(&["logs", "-n", NAMESPACE, "job", "-c", "pawl-sidecar"]);
+    let lines: Vec<&str> = log.lines().filter(|it| it.contains("lost a lease")).collect();
+    println!("{output}{}", lines.join("\n"));
+    assert_eq!(lines.len(), 1, "{log}");
+    for part in [r#""key":"nightly""#, r#""reason":"expired""#, "db:5432"] {
+        assert!(lines[0].contains(part), "{part}");
+    }
+
+    let labels = format!(r#"namespace="{NAMESPACE}",reason="expired""#);
+    let losses = format!("sum(pawl_leases_lost_total{{{labels}}})");
+    wait_for_value(kube, &losses, |count| (count - 1.0).abs() < 0.5);
+    wait_for_alert(kube, &format!(r#"{labels},alertname="PawlLeasesLost""#));
+
+    let events = kube.wait_until("the pod has an event", TIMEOUT_SECS, || {
+        let events = kube.run(&["events", "-n", NAMESPACE, "--for=pod/job", "--types=Warning"]);
+        events.contains("LeasesLost").then_some(events)
+    });
+    println!("{events}");
+    assert!(events.contains("the reason expired") && !events.contains("nightly"));
 
     kube.run(&["delete", "namespace", NAMESPACE, "--wait=false"]);
 }
