@@ -6,7 +6,7 @@ use clap::{Parser, Subcommand};
 use clap_complete::Shell;
 use pawl_lock::{Key, permit::PermitCount};
 
-use crate::{break_lease::BreakOptions, forget::ForgetOptions, run::RunOptions, show::ShowOptions};
+use crate::{break_lease::BreakOptions, database_guard::GuardedDatabase, forget::ForgetOptions, run::RunOptions, show::ShowOptions};
 
 const EXIT_CODES: &str = "\
 Exit codes:
@@ -71,6 +71,11 @@ pub(crate) enum CliCommand {
         token: u64,
         #[command(flatten)]
         options: ShowOptions,
+    },
+    /// Print the SQL that lets a database refuse the writes of a former lock holder
+    Guard {
+        /// The kind of database that has the data. It need not be the backend of the locks
+        database: GuardedDatabase,
     },
     /// Print a shell completion script
     Completions {

@@ -30,6 +30,7 @@ use crate::{
 mod args;
 mod break_lease;
 mod clock;
+mod database_guard;
 mod duration;
 mod error;
 mod forget;
@@ -87,6 +88,7 @@ fn execute(subcommand: CliCommand) -> Result<u8, CliError> {
             token,
             options,
         } => show::fence(&options, &key, token)?,
+        CliCommand::Guard { database } => print_stdout(database.sql().trim_end())?,
         CliCommand::Completions { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut CliArgs::command(), "pawl", &mut script);

@@ -10,7 +10,7 @@ use super::{
     occurrence::{self, Period},
     signals::{self, SignalSet},
 };
-use crate::{duration, error::CliError, poll, print_stderr, sidecar::SidecarOptions};
+use crate::{database_guard::GuardedDatabase, duration, error::CliError, poll, print_stderr, sidecar::SidecarOptions};
 
 /// The options of `pawl run`. Those that `flock` has too accept all of its spellings.
 #[derive(Debug, clap::Args)]
@@ -62,6 +62,10 @@ pub(crate) struct RunOptions {
     /// Hold the key for at most this long: end the command in time, and exit with 124
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     pub(super) max_hold: Option<Duration>,
+    /// Make the command's database connections present the key and the fencing token to the guard
+    /// that `pawl guard` prints. For postgres, this extends PGOPTIONS
+    #[arg(long = "guard", value_name = "DATABASE", conflicts_with_all = ["shared", "permits"])]
+    pub(super) guarded_database: Option<GuardedDatabase>,
     /// A further signal that interrupts a run, as TERM, INT and HUP do, such as QUIT for nginx. Can
     /// be repeated
     #[arg(long = "stop-signal", value_name = "SIGNAL", value_parser = signals::parse)]

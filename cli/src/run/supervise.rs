@@ -165,6 +165,8 @@ fn set_environment(
         ("PAWL_URL", sidecar.url.clone()),
         nesting::env_var(grant),
     ]);
+    let database = options.guarded_database;
+    guard.envs(database.map(|database| database.env_var(&grant.key, grant.fencing_token)));
 
     let occurrence = options.occurrence.as_ref().map(Occurrence::as_str);
     let permit = grant.permit.map(|number| number.to_string());

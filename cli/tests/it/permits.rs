@@ -55,6 +55,8 @@ fn bad_input_is_a_usage_error() {
         ("-j 65 k", "from 1 to 64"),
         ("-j 2 -s k", "cannot be used with"),
         ("-j 2 --once-per day k", "cannot be used with"),
+        ("-j 2 --guard postgres k", "cannot be used with"),
+        ("-s --guard postgres k", "cannot be used with"),
         (&long_key, "use a shorter key"),
     ] {
         fixture.run(args, "true").assert_exit_with(EXIT_USAGE, text);

@@ -15,6 +15,7 @@ mod charts;
 mod conformance;
 mod dashboards;
 mod flags;
+mod guard;
 mod nemesis;
 mod operator;
 mod race;
