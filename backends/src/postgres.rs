@@ -237,7 +237,9 @@ impl Backend for PostgresBackend {
             .collect();
         findings.extend(cluster::check(context, &connections).await);
 
-        let pause_ms = connection.complete_call(connection.record_max_ttl()).await?;
+        let pause_ms = connection
+            .complete_call(connection.record_max_ttl())
+            .await?;
         if pause_ms > 0 {
             let now = context.config.clock.now();
             findings.push(Finding::recovering(

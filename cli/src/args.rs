@@ -6,7 +6,10 @@ use clap::{Parser, Subcommand};
 use clap_complete::Shell;
 use pawl_lock::{Key, permit::PermitCount};
 
-use crate::{break_lease::BreakOptions, database_guard::GuardedDatabase, forget::ForgetOptions, run::RunOptions, show::ShowOptions};
+use crate::{
+    break_lease::BreakOptions, database_guard::GuardedDatabase, forget::ForgetOptions,
+    run::RunOptions, show::ShowOptions,
+};
 
 const EXIT_CODES: &str = "\
 Exit codes:

@@ -77,7 +77,10 @@ pub(crate) fn who_has_permits(
         Some(_) => "nobody waits".into(),
     });
 
-    options.print(&json!({ "permits": permits, "gate": gate }), lines.join("\n"))
+    options.print(
+        &json!({ "permits": permits, "gate": gate }),
+        lines.join("\n"),
+    )
 }
 
 /// Describes who waits for a key. A sidecar knows its own callers, but the backend's queue has one

@@ -14,7 +14,10 @@ use std::{
     time::Duration,
 };
 
-use pawl_lock::{Instant, Key, PolicyName, permit::{PermitCount, SemaphoreKeys}};
+use pawl_lock::{
+    Instant, Key, PolicyName,
+    permit::{PermitCount, SemaphoreKeys},
+};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

@@ -181,9 +181,11 @@ impl HistoryEvent {
                 is_applied: false, ..
             } => "fail",
             Self::Unknown => "unknown",
-            Self::Leak | Self::Broken | Self::RunSucceeded | Self::Fault { .. } | Self::KeyDeleted { .. } => {
-                "info"
-            }
+            Self::Leak
+            | Self::Broken
+            | Self::RunSucceeded
+            | Self::Fault { .. }
+            | Self::KeyDeleted { .. } => "info",
             Self::Granted { .. }
             | Self::ExpiryReported(_)
             | Self::Write { .. }

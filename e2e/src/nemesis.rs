@@ -71,7 +71,8 @@ const WORKER_ROLES: [[WorkerRole; 8]; SIDECAR_COUNT] = {
             Contender, Contender, Contender, Contender, LongHolder, Poller, JobRunner, PermitUser,
         ],
         [
-            Contender, Contender, Contender, Contender, Contender, LongHolder, JobRunner, PermitUser,
+            Contender, Contender, Contender, Contender, Contender, LongHolder, JobRunner,
+            PermitUser,
         ],
     ]
 };

@@ -55,6 +55,7 @@ impl Metrics {
     ///
     /// # Errors
     /// Fails if one of the metrics is already registered.
+    #[expect(clippy::too_many_lines, reason = "a table")]
     pub fn register(registry: &Registry) -> prometheus::Result<Self> {
         let policy_labels = &["policy", "backend"];
         Ok(Self {
@@ -120,7 +121,13 @@ impl Metrics {
                 "Fencing tokens that were presented and were not the newest",
                 policy_labels,
             )?,
-            request_seconds: register_request_seconds(registry)?,
+            request_seconds: histogram_vec(
+                registry,
+                "pawl_backend_request_seconds",
+                "Time of one call to the backend, failed ones included",
+                REQUEST_BUCKETS,
+                &["policy", "backend", "operation"],
+            )?,
             errors: counter_vec(
                 registry,
                 "pawl_backend_errors_total",
@@ -164,16 +171,6 @@ impl Metrics {
         // This fails only if the generation was never set.
         let _ = self.generation.remove_label_values(&[policy]);
     }
-}
-
-fn register_request_seconds(registry: &Registry) -> prometheus::Result<HistogramVec> {
-    histogram_vec(
-        registry,
-        "pawl_backend_request_seconds",
-        "Time of one call to the backend, failed ones included",
-        REQUEST_BUCKETS,
-        &["policy", "backend", "operation"],
-    )
 }
 
 fn register_reloads(registry: &Registry) -> prometheus::Result<IntCounterVec> {

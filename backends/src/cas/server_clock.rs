@@ -121,8 +121,13 @@ impl ServerClock {
     /// Returns a warning if the clocks differ by more than [`MAX_PLAUSIBLE_SKEW`]. One of them is
     /// wrong, and it may be the server's.
     pub(crate) fn finding(&self) -> Option<Finding> {
-        (self.correction() > MAX_PLAUSIBLE_SKEW).then(|| Finding::warning(reasons::CLOCK_IMPLAUSIBLE, "the clocks of the sidecar and the server differ by more than a minute; \
-                      tokens, marks and minHold follow the server's: synchronize both"))
+        (self.correction() > MAX_PLAUSIBLE_SKEW).then(|| {
+            Finding::warning(
+                reasons::CLOCK_IMPLAUSIBLE,
+                "the clocks of the sidecar and the server differ by more than a minute; \
+                      tokens, marks and minHold follow the server's: synchronize both",
+            )
+        })
     }
 
     fn correction(&self) -> Duration {

@@ -184,10 +184,13 @@ pub(super) async fn check(
     for ServerReport { server, result } in query_all_servers(context).await {
         match result {
             Ok((member, _)) => members.push(member),
-            Err(error) if servers.len() > 1 => findings.push(Finding::warning(reasons::NODES_DOWN, format!(
+            Err(error) if servers.len() > 1 => findings.push(Finding::warning(
+                reasons::NODES_DOWN,
+                format!(
                     "the server {} cannot take over from the primary: {error}",
                     servers[server]
-                ))),
+                ),
+            )),
             // If there is only one server, failing calls already report that it is down.
             Err(_) => {}
         }
@@ -219,7 +222,10 @@ pub(super) async fn check(
     }
 
     for connection in connections {
-        let rows = connection.query(&member_sql(TIMELINE_SQL)).await.unwrap_or_default();
+        let rows = connection
+            .query(&member_sql(TIMELINE_SQL))
+            .await
+            .unwrap_or_default();
         let Ok(member) = parse_member(&rows) else {
             continue;
         };

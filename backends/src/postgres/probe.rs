@@ -100,10 +100,13 @@ pub(super) fn collect_findings(
     let mut findings = Vec::new();
 
     if server.version < MIN_SERVER_VERSION {
-        findings.push(Finding::fatal(reasons::VERSION_UNSUPPORTED, format!(
+        findings.push(Finding::fatal(
+            reasons::VERSION_UNSUPPORTED,
+            format!(
                 "the server's version is {}, and Pawl needs Postgres 12 or later",
                 server.version / 10_000
-            )));
+            ),
+        ));
     }
 
     if is_pooled {
@@ -126,10 +129,16 @@ pub(super) fn collect_findings(
 /// Returns the finding for a detected pooler, which is only fatal in Advisory mode.
 fn pooler_finding(mode: PostgresMode) -> Finding {
     match mode {
-        PostgresMode::Advisory => Finding::fatal(reasons::POOLER_DETECTED, "there is a connection pooler (such as PgBouncer) before the server, and session locks do not work \
-                      through it: connect to the server itself, or use mode: Row"),
-        PostgresMode::Row => Finding::warning(reasons::POOLER_DETECTED, "there is a connection pooler before the server, which forwards no notifications: waiters poll; connect \
-                      to the server itself for a faster wake-up"),
+        PostgresMode::Advisory => Finding::fatal(
+            reasons::POOLER_DETECTED,
+            "there is a connection pooler (such as PgBouncer) before the server, and session locks do not work \
+                      through it: connect to the server itself, or use mode: Row",
+        ),
+        PostgresMode::Row => Finding::warning(
+            reasons::POOLER_DETECTED,
+            "there is a connection pooler before the server, which forwards no notifications: waiters poll; connect \
+                      to the server itself for a faster wake-up",
+        ),
     }
 }
 

@@ -31,7 +31,10 @@ pub(crate) fn eviction_finding(server: &ServerInfo, is_allowed: bool) -> Option<
             .to_owned(),
     };
 
-    Some(Finding { is_fatal: !is_allowed, ..Finding::warning(reasons::EVICTION_UNSAFE, message) })
+    Some(Finding {
+        is_fatal: !is_allowed,
+        ..Finding::warning(reasons::EVICTION_UNSAFE, message)
+    })
 }
 
 /// Returns a finding if the server has too few replicas, or if writes do not wait for them.
@@ -64,19 +67,21 @@ fn replica_finding(server: &ServerInfo, config: &RedisConfig) -> Option<Finding>
 
 /// Returns a finding if the server's clock is implausibly far in the past.
 pub(crate) fn clock_finding(clock_millis: u64) -> Option<Finding> {
-    (clock_millis < MIN_PLAUSIBLE_CLOCK_MILLIS).then(|| Finding {
-        reason: "ClockImplausible",
-        is_fatal: false,
-        message:
-            "the clock of the Redis server is before the year 2020: set it; holds then end early once"
-                .to_owned(),
+    (clock_millis < MIN_PLAUSIBLE_CLOCK_MILLIS).then(|| {
+        Finding::warning(
+            reasons::CLOCK_IMPLAUSIBLE,
+            "the clock of the Redis server is before the year 2020: set it; holds then end early once",
+        )
     })
 }
 
 /// Returns the finding for a server on which hints cannot be published or received.
 pub(crate) fn hints_forbidden_finding() -> Finding {
-    Finding::warning(reasons::HINTS_FORBIDDEN, "waiters are not notified of a free key and poll for it: the Redis user needs &pawl:*, +publish and +subscribe, and \
-                  the server or proxy needs RESP3 (HELLO)")
+    Finding::warning(
+        reasons::HINTS_FORBIDDEN,
+        "waiters are not notified of a free key and poll for it: the Redis user needs &pawl:*, +publish and +subscribe, and \
+                  the server or proxy needs RESP3 (HELLO)",
+    )
 }
 
 #[cfg(test)]

@@ -75,11 +75,14 @@ impl QuorumNode {
         allow_eviction: bool,
     ) -> Option<Finding> {
         if !quorum::is_eligible(connection.uptime(), longest_ttl) {
-            return Some(Finding::warning(reasons::NODE_RESTARTED, format!(
+            return Some(Finding::warning(
+                reasons::NODE_RESTARTED,
+                format!(
                     "the Redis server {} has been running for less than lease.maxTtl and does not count yet, because it may \
                      have forgotten holds",
                     self.name()
-                )));
+                ),
+            ));
         }
 
         health::eviction_finding(&connection.server_info(), allow_eviction)

@@ -210,13 +210,16 @@ pub(super) async fn check(nodes: &Arc<NodeSet>) -> Result<Vec<Finding>, BackendE
     if !down.is_empty() {
         down.sort();
         let cause = errors.iter().map(|error| format!("; {error}")).min();
-        findings.push(Finding::warning(reasons::NODES_DOWN, format!(
+        findings.push(Finding::warning(
+            reasons::NODES_DOWN,
+            format!(
                 "{} of {} Redis servers do not respond: {}{}",
                 down.len(),
                 nodes.quorum.nodes(),
                 down.join(", "),
                 cause.unwrap_or_default()
-            )));
+            ),
+        ));
     }
 
     // As long as a majority may vote, or soon will, findings about single nodes are not fatal.
@@ -246,17 +249,23 @@ pub(super) async fn check(nodes: &Arc<NodeSet>) -> Result<Vec<Finding>, BackendE
 
 /// Returns the finding for when too few nodes may vote to grant any lock.
 fn quorum_lost_finding(nodes: &NodeSet, eligible: usize) -> Finding {
-    Finding::fatal(reasons::QUORUM_LOST, format!(
+    Finding::fatal(
+        reasons::QUORUM_LOST,
+        format!(
             "{eligible} of {} Redis servers count, and {} must: a server counts after it has been running for longer than \
              lease.maxTtl ({} s)",
             nodes.quorum.nodes(),
             nodes.quorum.majority(),
             nodes.longest_ttl.get().as_duration().as_secs_f32(),
-        ))
+        ),
+    )
 }
 
 /// Checks one node. Returns why it may not vote, if that is so, and its findings.
-async fn check_node(nodes: &NodeSet, index: usize) -> Result<(Option<BackendError>, Vec<Finding>), BackendError> {
+async fn check_node(
+    nodes: &NodeSet,
+    index: usize,
+) -> Result<(Option<BackendError>, Vec<Finding>), BackendError> {
     let node = nodes.node(index);
     let connection = node.connection().await?;
     connection.refresh_server_info().await?;

@@ -7,7 +7,10 @@ use std::env;
 
 use pawl_lock::Key;
 
-use super::{RunOptions, lease::{GrantedPayload, REQUEST_TIMEOUT}};
+use super::{
+    RunOptions,
+    lease::{GrantedPayload, REQUEST_TIMEOUT},
+};
 use crate::{
     error::CliError,
     show::{array_items, plain_text},

@@ -10,7 +10,10 @@ use super::{
     occurrence::{self, Period},
     signals::{self, SignalSet},
 };
-use crate::{database_guard::GuardedDatabase, duration, error::CliError, poll, print_stderr, sidecar::SidecarOptions};
+use crate::{
+    database_guard::GuardedDatabase, duration, error::CliError, poll, print_stderr,
+    sidecar::SidecarOptions,
+};
 
 /// The options of `pawl run`. Those that `flock` has too accept all of its spellings.
 #[derive(Debug, clap::Args)]

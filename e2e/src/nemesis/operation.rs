@@ -94,7 +94,10 @@ impl ReleaseMethod {
 
 /// The parameters of one use of a lock, from the acquire to the release.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[expect(clippy::struct_excessive_bools, reason = "they are independent choices")]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "they are independent choices"
+)]
 pub(super) struct LockOperation {
     pub(super) policy: &'static str,
     pub(super) keys: Vec<String>,

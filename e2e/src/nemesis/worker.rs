@@ -14,8 +14,8 @@ use tokio::{
 
 use super::{
     operation::{
-        AcquireMethod, LeaseCheck, LeaseEnding, LockOperation, OCCURRENCE_INTERVAL, PERMIT_COUNT, ReleaseMethod,
-        WorkerRole,
+        AcquireMethod, LeaseCheck, LeaseEnding, LockOperation, OCCURRENCE_INTERVAL, PERMIT_COUNT,
+        ReleaseMethod, WorkerRole,
     },
     plan::BackendSetup,
     round::RoundContext,

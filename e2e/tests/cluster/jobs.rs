@@ -93,7 +93,8 @@ pub(super) fn start_postgres(kube: &KubeCluster, namespace: &str) {
         "env": [{"name": "POSTGRES_USER", "value": "app"}, {"name": "POSTGRES_PASSWORD", "value": "secret"}],
         "volumeMounts": [{"name": "data", "mountPath": "/var/lib/postgresql"}],
     });
-    let spec = json!({"shareProcessNamespace": true, "volumes": [{"name": "data", "emptyDir": {}}]});
+    let spec =
+        json!({"shareProcessNamespace": true, "volumes": [{"name": "data", "emptyDir": {}}]});
     kube.apply(
         namespace,
         &server_manifest("db", POSTGRES, 5432, &container, &spec),

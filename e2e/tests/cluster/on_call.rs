@@ -81,7 +81,10 @@ fn stage_incident(kube: &KubeCluster) {
     for (pod, annotation) in pods {
         kube.apply(STUCK_NAMESPACE, &pod_manifest(pod, "guarded", annotation));
     }
-    kube.apply(STUCK_NAMESPACE, &pod_without_injection("forgotten", "guarded"));
+    kube.apply(
+        STUCK_NAMESPACE,
+        &pod_without_injection("forgotten", "guarded"),
+    );
 
     // This pod can send signals to its own sidecar.
     let work = "while :; do pawl run -q other sleep 0.1; sleep 1; done";
@@ -134,8 +137,12 @@ pub(super) fn one_command_finds_a_stuck_key_and_another_frees_it(kube: &KubeClus
     let grants = format!(
         r#"sum(increase(pawl_lock_acquires_total{{namespace="{STUCK_NAMESPACE}",result="granted"}}[15s]))"#
     );
-    let alert = format!(r#"ALERTS{{namespace="{STUCK_NAMESPACE}",alertname="PawlWaitersStuck",alertstate="firing"}}"#);
-    wait_for_value(kube, &format!("{grants} and on() {alert}"), |count| count > 2.0);
+    let alert = format!(
+        r#"ALERTS{{namespace="{STUCK_NAMESPACE}",alertname="PawlWaitersStuck",alertstate="firing"}}"#
+    );
+    wait_for_value(kube, &format!("{grants} and on() {alert}"), |count| {
+        count > 2.0
+    });
 
     let report = kube.wait_until("the deadlock is reported", TIMEOUT_SECS, || {
         let (_, output, _) = kubectl_pawl(kube, "locks");
@@ -209,7 +216,10 @@ pub(super) fn a_lost_lock_leaves_a_log_line_a_count_an_event_and_an_alert(kube: 
     assert!(output.contains("lost the lock on nightly"), "{output}");
 
     let log = kube.run(&["logs", "-n", NAMESPACE, "job", "-c", "pawl-sidecar"]);
-    let lines: Vec<&str> = log.lines().filter(|it| it.contains("lost a lease")).collect();
+    let lines: Vec<&str> = log
+        .lines()
+        .filter(|it| it.contains("lost a lease"))
+        .collect();
     println!("{output}{}", lines.join("\n"));
     assert_eq!(lines.len(), 1, "{log}");
     for part in [r#""key":"nightly""#, r#""reason":"expired""#, "db:5432"] {
@@ -222,7 +232,13 @@ pub(super) fn a_lost_lock_leaves_a_log_line_a_count_an_event_and_an_alert(kube: 
     wait_for_alert(kube, &format!(r#"{labels},alertname="PawlLeasesLost""#));
 
     let events = kube.wait_until("the pod has an event", TIMEOUT_SECS, || {
-        let events = kube.run(&["events", "-n", NAMESPACE, "--for=pod/job", "--types=Warning"]);
+        let events = kube.run(&[
+            "events",
+            "-n",
+            NAMESPACE,
+            "--for=pod/job",
+            "--types=Warning",
+        ]);
         events.contains("LeasesLost").then_some(events)
     });
     println!("{events}");

@@ -82,7 +82,10 @@ async fn each_kind_of_bad_token_has_its_sqlstate() {
         ("SELECT pawl_guard('', 6)".to_owned(), Some(MISSING)),
         ("SELECT pawl_guard('k', NULL)".to_owned(), Some(MISSING)),
         ("SELECT pawl_guard('k', 0)".to_owned(), Some(MISSING)),
-        (format!("SELECT pawl_guard('k', {in_two_days})"), Some(MISSING)),
+        (
+            format!("SELECT pawl_guard('k', {in_two_days})"),
+            Some(MISSING),
+        ),
         // The trigger accepts the settings, or a call earlier in the same transaction.
         (UPDATE.to_owned(), Some(MISSING)),
         ("TRUNCATE counter".to_owned(), Some(MISSING)),
@@ -90,9 +93,18 @@ async fn each_kind_of_bad_token_has_its_sqlstate() {
         (settings("k", "4"), Some(STALE)),
         (settings("k", "five"), Some(MISSING)),
         (settings("other", "6"), Some(MISSING)),
-        (format!("SELECT pawl_guard('k', 5), pawl_guard('other', 4); {UPDATE}"), None),
-        (format!("SELECT pawl_guard('other', 4); {UPDATE}"), Some(MISSING)),
-        (format!("BEGIN; SELECT pawl_guard('k', 5); COMMIT; {UPDATE}"), Some(MISSING)),
+        (
+            format!("SELECT pawl_guard('k', 5), pawl_guard('other', 4); {UPDATE}"),
+            None,
+        ),
+        (
+            format!("SELECT pawl_guard('other', 4); {UPDATE}"),
+            Some(MISSING),
+        ),
+        (
+            format!("BEGIN; SELECT pawl_guard('k', 5); COMMIT; {UPDATE}"),
+            Some(MISSING),
+        ),
         (
             format!("BEGIN; SAVEPOINT s; SELECT pawl_guard('k', 5); ROLLBACK TO s; {UPDATE}"),
             Some(MISSING),

@@ -16,7 +16,7 @@
 
 use k8s_openapi::api::core::v1::{ConfigMap, ObjectReference, Pod};
 use kube::{
-    Api, Client, Resource as _, ResourceExt as _,
+    Api, Client, ResourceExt as _,
     api::{DeleteParams, Patch, Preconditions},
     runtime::events::{Event, Recorder, Reporter},
 };

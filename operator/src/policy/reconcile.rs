@@ -2,7 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use kube::runtime::{controller::Action, reflector::ObjectRef};
+use kube::{
+    Resource as _,
+    runtime::{controller::Action, reflector::ObjectRef},
+};
 use pawl_crds::SelectedBackend;
 use rand::RngExt as _;
 
@@ -88,7 +91,10 @@ async fn update_objects(
     if !keeps_status && !status::is_equivalent(&before, &after) {
         context.writer.write_status(policy, &after).await?;
         let events = events::for_status_change(&before, &after);
-        context.writer.publish_events(&policy.object_ref(&()), events).await;
+        context
+            .writer
+            .publish_events(&policy.object_ref(&()), events)
+            .await;
     }
 
     Ok(match delivery {

@@ -142,7 +142,10 @@ async fn publish_losses(context: &ReconcileContext, pod: &Pod, report: &SidecarR
         .filter(|((policy, _), _)| policies.contains(policy.as_str()))
         .map(|((policy, reason), count)| events::for_losses(&policy, reason, count));
     let events = events.collect();
-    context.writer.publish_events(&pod.object_ref(&()), events).await;
+    context
+        .writer
+        .publish_events(&pod.object_ref(&()), events)
+        .await;
 }
 
 /// Compares a sidecar's report with the rendered ConfigMap of each of the pod's policies.

@@ -344,7 +344,11 @@ fn parse_positive_integer(value: &Value) -> Result<u64, String> {
     let number = value
         .as_f64()
         .ok_or_else(|| type_mismatch(value, "a number"))?;
-    Ok(if number.fract() == 0.0 { number as u64 } else { 0 })
+    Ok(if number.fract() == 0.0 {
+        number as u64
+    } else {
+        0
+    })
 }
 
 fn invalid_value(error: impl fmt::Display) -> String {

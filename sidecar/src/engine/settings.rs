@@ -5,7 +5,9 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use pawl_backends::Scope;
 use pawl_crds::KeyPattern;
-use pawl_lock::{Backend, Key, Namespace, PolicyName, Ttl, lease::RenewMode, permit, slot::SlotConfig};
+use pawl_lock::{
+    Backend, Key, Namespace, PolicyName, Ttl, lease::RenewMode, permit, slot::SlotConfig,
+};
 
 use super::EngineError;
 

@@ -226,7 +226,7 @@ fn a_restart_ends_a_lease_from_just_before_it_but_none_from_after_it() {
     assert!(is_held(&sidecar, "after"), "renewed beyond its ttl");
 }
 
-fn start_with_unix_socket() -> TestSidecar {
+pub(crate) fn start_with_unix_socket() -> TestSidecar {
     TestSidecar::start_with(&[("p", crate::sidecar::DEFAULT_POLICY)], |command| {
         let policies = policy_dir_argument(command);
         command

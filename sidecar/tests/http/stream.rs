@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::{
+    owner_death::start_with_unix_socket,
     raw::{RawConnection, format_request},
     sidecar::{DEFAULT_POLICY, TestSidecar},
 };
@@ -479,7 +480,7 @@ fn one_connection_serves_one_stream_after_another() {
 /// after 10 s.
 #[test]
 fn an_owner_that_reads_nothing_keeps_its_lease() {
-    let sidecar = TestSidecar::start();
+    let sidecar = start_with_unix_socket();
     let mut owner = RawConnection::connect_unix(&sidecar.socket_path());
     owner.send(format_request("POST", "/v1/locks/p/k", ACCEPT_STREAM, ""));
     expect_stream_head(&mut owner);
@@ -489,7 +490,10 @@ fn an_owner_that_reads_nothing_keeps_its_lease() {
     let lease = format!("/v1/leases/{}", grant["leaseId"].as_str().unwrap());
     let mut other = sidecar.connect();
     for _ in 0..1_500 {
-        assert_eq!(other.call("POST", &format!("{lease}/renew"), "").status, 200);
+        assert_eq!(
+            other.call("POST", &format!("{lease}/renew"), "").status,
+            200
+        );
     }
     std::thread::sleep(Duration::from_secs(11));
     assert_eq!(other.call("GET", &lease, "").status, 200);

@@ -6,8 +6,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::Instant;
 
 use super::{
-    PostgresOptions, PostgresServer, SERVER_TIMEOUT, as_server_user, bin_dir, client_command, create_temp_dir,
-    free_port, path_str, run,
+    PostgresOptions, PostgresServer, SERVER_TIMEOUT, as_server_user, bin_dir, client_command,
+    create_temp_dir, free_port, path_str, run,
 };
 
 impl PostgresServer {

@@ -53,7 +53,10 @@ struct Holder {
 impl Holder {
     async fn connect(server: &PostgresServer, token: u64) -> Self {
         let session = Session::open(server).await;
-        let row = session.client.query_one("SELECT pg_backend_pid()", &[]).await;
+        let row = session
+            .client
+            .query_one("SELECT pg_backend_pid()", &[])
+            .await;
         Self {
             backend_pid: row.unwrap().get(0),
             session,
@@ -79,7 +82,9 @@ impl Holder {
         );
         loop {
             match self.session.run(&sql).await {
-                Err(state) if state == SERIALIZATION_FAILURE => self.session.run("ROLLBACK").await?,
+                Err(state) if state == SERIALIZATION_FAILURE => {
+                    self.session.run("ROLLBACK").await?;
+                }
                 result => return result,
             }
         }
@@ -155,8 +160,11 @@ async fn loses_update(
             while !(late.is_stalled(monitor).await && new.is_stalled(monitor).await) {}
         }
     };
-    let (has_late_written, has_new_written, ()) =
-        tokio::join!(late.write(protection, stale_value + 1), run_new, run_schedule);
+    let (has_late_written, has_new_written, ()) = tokio::join!(
+        late.write(protection, stale_value + 1),
+        run_new,
+        run_schedule
+    );
 
     let is_ours = protection.function == "pawl_guard";
     assert!(has_new_written || !is_ours, "the new holder was refused");

@@ -84,7 +84,12 @@ async fn cancelled_waiters_leave_nothing(sidecars: &[SidecarProcess; 2], backend
 
     let mut waiters = Vec::new();
     for (sidecar, queued_at) in [(other, &path), (holder, &gate)] {
-        waiters.push(send_request(sidecar.api, "POST", &path, &request_body("25s")));
+        waiters.push(send_request(
+            sidecar.api,
+            "POST",
+            &path,
+            &request_body("25s"),
+        ));
         wait_for("the caller to be queued")
             .until(async || {
                 inspect(sidecar, &gate).await["held"] == true

@@ -20,7 +20,10 @@ use pawl_kit::clock::Clock;
 use pawl_lock::token::LEASES_PER_HOLD;
 use rustix::process::Signal;
 use serde_json::{Value, json};
-use tokio::{sync::OnceCell, time::{Instant, MissedTickBehavior, interval, sleep}};
+use tokio::{
+    sync::OnceCell,
+    time::{Instant, MissedTickBehavior, interval, sleep},
+};
 
 /// The servers that all tests in this module share. Each test uses its own keys.
 struct SharedServers {
@@ -110,7 +113,8 @@ fn spec(backend: &str) -> Value {
         "kubernetes" => (json!({ "kubernetes": {} }), json!({})),
         "bucket" => {
             let endpoint = format!("http://127.0.0.1:{}", minio().port());
-            let bucket = json!({ "url": bucket::URL, "region": bucket::REGION, "endpoint": endpoint });
+            let bucket =
+                json!({ "url": bucket::URL, "region": bucket::REGION, "endpoint": endpoint });
             (json!({ "bucket": bucket }), json!({}))
         }
         _ => (postgres("Row"), json!({})),
@@ -124,7 +128,9 @@ pub(super) async fn start_two_sidecars(backend: &str) -> [SidecarProcess; 2] {
     let spec = spec(backend);
     let environment: Vec<(&str, OsString)> = match backend {
         "kubernetes" => vec![("KUBECONFIG", kubeconfig().await)],
-        "bucket" => bucket::CREDENTIALS_ENV.map(|(name, value)| (name, value.into())).into(),
+        "bucket" => bucket::CREDENTIALS_ENV
+            .map(|(name, value)| (name, value.into()))
+            .into(),
         _ => Vec::new(),
     };
     let (one, other) = tokio::join!(

@@ -2,9 +2,10 @@
 
 use std::{rc::Rc, task::Poll};
 
-use pawl_lock::{backend::{AcquireResponse, BusyReason},
+use pawl_lock::{
     BackendError, Deadline, Instant,
     backend::ErrorCategory,
+    backend::{AcquireResponse, BusyReason},
     slot::{CallResponse, SlotEvent},
 };
 

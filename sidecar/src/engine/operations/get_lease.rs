@@ -6,7 +6,11 @@ use pawl_lock::{Instant, LeaseRef, LossReason, slot::SlotEvent};
 
 use crate::engine::{
     AttachGuard, Engine, EngineError, LeaseEvent, LeaseEvents, LeaseId, LeaseInfo,
-    state::{EngineState, lease_table::{ActiveLease, LeaseRole}, slots::SlotTable},
+    state::{
+        EngineState,
+        lease_table::{ActiveLease, LeaseRole},
+        slots::SlotTable,
+    },
 };
 
 impl Engine {

@@ -11,7 +11,11 @@ use std::{cell::Cell, rc::Rc, time::Duration};
 
 use pawl_lock::{Key, Occurrence};
 
-use super::{grant::UndeliveredLease, handle::{HandleState, QueuePlace}, mark::PendingMark};
+use super::{
+    grant::UndeliveredLease,
+    handle::{HandleState, QueuePlace},
+    mark::PendingMark,
+};
 use crate::engine::{
     AcquireOptions, Engine, EngineError, OnceOptions, Policy, WaiterHandle,
     options::AcquireDurations, state::waiters::AcquireResult,

@@ -309,9 +309,7 @@ impl Drop for PermitAcquire {
 /// Returns whether an ordinary acquire with time left would wait after this error.
 fn may_end_by_waiting(error: &EngineError) -> bool {
     match error {
-        EngineError::Backend { error, .. } => {
-            error.retry_advice() == RetryAdvice::Backoff
-        }
+        EngineError::Backend { error, .. } => error.retry_advice() == RetryAdvice::Backoff,
         other => matches!(other, EngineError::Held { .. }),
     }
 }

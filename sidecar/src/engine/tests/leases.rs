@@ -57,7 +57,12 @@ fn a_free_key_is_granted_on_the_first_poll_and_a_reused_key_needs_no_backend_cal
 fn no_hold_is_retained_without_notifications() {
     let harness = Harness::new(EngineLimits::default());
     // Behind a connection pooler, a backend receives no notifications.
-    harness.script.findings.lock().unwrap().push(Finding::warning(reasons::POOLER_DETECTED, String::new()));
+    harness
+        .script
+        .findings
+        .lock()
+        .unwrap()
+        .push(Finding::warning(reasons::POOLER_DETECTED, String::new()));
 
     harness.apply_policies(vec![settings("p", SPEC)]);
     harness.run(async |harness| {

@@ -18,7 +18,11 @@ impl EtcdStore {
         if let Some(error) = self.recovery_pause_error(&state)
             && let Some(until) = error.recovers_at()
         {
-            findings.push(Finding::recovering(reasons::RECOVERING, until, error.to_string()));
+            findings.push(Finding::recovering(
+                reasons::RECOVERING,
+                until,
+                error.to_string(),
+            ));
         }
 
         // A proxy may forward only the calls that locks need, so a failure of the next two calls is

@@ -137,9 +137,12 @@ fn missing_verbs(missing: &[ApiOperation], operations: &[ApiOperation]) -> Optio
 fn permission_findings(missing: &[ApiOperation], namespace: &str) -> Vec<Finding> {
     let finding = |reason, operations: &[ApiOperation], consequence: &str| {
         let verbs = missing_verbs(missing, operations)?;
-        Some(Finding::warning(reason, format!(
+        Some(Finding::warning(
+            reason,
+            format!(
                 "the service account may not {verbs} leases.coordination.k8s.io in namespace {namespace}, so {consequence}"
-            )))
+            ),
+        ))
     };
 
     let hints_finding = finding(

@@ -97,9 +97,13 @@ pub(super) async fn editors_may_name_only_secrets_that_they_can_read(harness: &C
     create(&admin, &json!({"postgres": postgres}), false)
         .await
         .unwrap();
-    merge_patch(&editor, "secrets", json!({"spec": {"lease": {"ttl": "20s"}}}))
-        .await
-        .unwrap();
+    merge_patch(
+        &editor,
+        "secrets",
+        json!({"spec": {"lease": {"ttl": "20s"}}}),
+    )
+    .await
+    .unwrap();
 
     let moved = json!({"spec": {"backend": {"postgres": {"url": "postgres://thief/app"}}}});
     let rejection = merge_patch(&editor, "secrets", moved).await.unwrap_err();
