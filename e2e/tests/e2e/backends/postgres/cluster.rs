@@ -299,7 +299,8 @@ async fn a_unix_socket_works() {
 async fn without_timelines_the_only_writable_server_is_used() {
     let primary = start_primary();
     primary.sql(
-        "CREATE OR REPLACE FUNCTION pg_catalog.pg_current_wal_lsn() RETURNS pg_lsn LANGUAGE plpgsql \
+        "ALTER FUNCTION pg_current_wal_lsn RENAME TO unused; \
+         CREATE FUNCTION pg_catalog.pg_current_wal_lsn() RETURNS pg_lsn LANGUAGE plpgsql \
          AS $$ BEGIN RAISE feature_not_supported; END $$",
     );
     let reader = primary.start_lagging_standby();
