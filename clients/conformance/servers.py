@@ -3,6 +3,7 @@
 import http.client
 import json
 import os
+import re
 import shutil
 import signal
 import socket
@@ -175,6 +176,12 @@ class Sidecar(Server):
 
     def overview(self, policy=POLICY):
         return self.request("GET", f"/v1/locks/{policy}")[1]
+
+    def losses(self):
+        """Returns how many leases the sidecar has counted as lost, by reason."""
+        metrics = _request(self._admin_port, "GET", "/metrics")[1].decode()
+        samples = re.findall(r'^pawl_leases_lost_total{.*reason="(\w+)".*} (\d+)$', metrics, re.M)
+        return {reason: int(count) for reason, count in samples if count != "0"}
 
     def wait_for_waiters(self, count):
         wait_until(lambda: self.overview()["waiters"] == count, f"{count} callers wait")

@@ -13,6 +13,9 @@ import (
 const (
 	// releaseTimeout is how long a release waits for its response.
 	releaseTimeout = 2 * time.Second
+	// giveUpTimeout is the same for a lease that is given up. Its deadline does not apply, because
+	// it may have passed.
+	giveUpTimeout = 500 * time.Millisecond
 	// markTimeout is how long the mark of a run is retried, at intervals of markRetryDelay.
 	markTimeout    = 10 * time.Second
 	markRetryDelay = 100 * time.Millisecond
@@ -106,8 +109,8 @@ func (l *Lease) Remaining() time.Duration {
 // error that matches [ErrLost] if the lease was lost, so that the end of the work was not
 // protected, and no other error.
 //
-// It cannot be canceled, takes at most 2 s, and does not outlast the deadline. A repeated call has
-// the same result, so a deferred call can be combined with one whose result is checked.
+// It cannot be canceled, takes at most 2 s, and ends at most 0.5 s after the deadline. A repeated
+// call has the same result, so a deferred call can be combined with one whose result is checked.
 func (l *Lease) Release() error { return l.release(false) }
 
 // String returns the keys and their tokens. It never reveals the lease's id.
@@ -194,9 +197,18 @@ func (l *Lease) release(done bool) error {
 }
 
 func (l *Lease) sendRelease() error {
-	ctx, cancel := context.WithTimeout(context.Background(), min(releaseTimeout, l.untilDeadline()))
+	l.mu.Lock()
+	loss := asKind(l.loss, ErrLost)
+	l.mu.Unlock()
+
+	kind, timeout := releasePlain, min(releaseTimeout, l.untilDeadline())
+	if loss != nil && loss.Reason == endDeadline.reason {
+		kind, timeout = releaseGiveUp, giveUpTimeout
+	}
+
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
-	return l.stream.release(ctx, false)
+	return l.stream.release(ctx, kind)
 }
 
 // sendMark marks the run. Repeating the request is safe, even if an earlier one took effect.
@@ -205,7 +217,7 @@ func (l *Lease) sendMark() error {
 	defer cancel()
 
 	for {
-		err := l.stream.release(ctx, true)
+		err := l.stream.release(ctx, releaseMark)
 		if !errors.Is(err, ErrUnavailable) {
 			return err
 		}

@@ -71,7 +71,7 @@ func (c *claim) catchUp() {
 	}
 }
 
-func (c *claim) release(_ context.Context, done bool) error {
+func (c *claim) release(_ context.Context, kind releaseKind) error {
 	m := c.sidecar
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -79,7 +79,7 @@ func (c *claim) release(_ context.Context, done bool) error {
 	if c.state == ended {
 		return &Error{Kind: ErrLost, Reason: c.lastEvent.reason, Detail: c.lastEvent.detail}
 	}
-	if done {
+	if kind == releaseMark {
 		if m.isFailing {
 			return failingError()
 		}

@@ -156,10 +156,13 @@ func (s *httpStream) catchUp() {
 	}
 }
 
-func (s *httpStream) release(ctx context.Context, done bool) error {
+func (s *httpStream) release(ctx context.Context, kind releaseKind) error {
 	target := *s.leasePath
-	if done {
+	switch kind {
+	case releaseMark:
 		target += "?done=true"
+	case releaseGiveUp:
+		target += "?gaveUp=true"
 	}
 
 	response, err := s.transport.send(ctx, http.MethodDelete, target, nil, http.StatusNoContent)

@@ -19,11 +19,22 @@ type stream interface {
 	// catchUp returns when the events that have already arrived are delivered. It does not wait for
 	// the sidecar.
 	catchUp()
-	// release makes one attempt to release the lease, and with done to mark its run.
-	release(ctx context.Context, done bool) error
+	// release makes one attempt to release the lease.
+	release(ctx context.Context, kind releaseKind) error
 	// close ends the stream, which releases the lease too.
 	close()
 }
+
+// A releaseKind is what a release tells the sidecar.
+type releaseKind int
+
+const (
+	releasePlain releaseKind = iota
+	// releaseMark marks the run of a job as done.
+	releaseMark
+	// releaseGiveUp reports a loss that the client has declared, which the sidecar logs and counts.
+	releaseGiveUp
+)
 
 // An observer receives the events of a stream in order. Its methods must not call the stream.
 type observer interface {

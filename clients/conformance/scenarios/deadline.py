@@ -55,6 +55,9 @@ def a_grant_that_has_expired_on_its_way_starts_no_work(scene):
     run.error("Lost")
     require(not run.has("started"), "the work has started")
 
+    # The sidecar may still be renewing the lease, so it has to be told even after the deadline.
+    require(sidecar.expect("DELETE").path.endswith("?gaveUp=true"), "the loss was not reported")
+
 
 @scenario(seconds=3)
 def an_uncertain_lease_lasts_until_its_deadline(scene):

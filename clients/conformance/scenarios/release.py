@@ -73,13 +73,27 @@ def a_release_without_a_response_ends_after_two_seconds(scene):
 
 
 @scenario(seconds=3)
-def a_release_does_not_outlast_the_deadline(scene):
+def a_release_near_the_deadline_does_not_wait_for_two_seconds(scene):
     _, _, lease = scripted_lease(scene, ttl=2)
     lease.event("lost")
 
     watch = Stopwatch()
     lease.then("release").error("Lost")
     require_between(watch.elapsed(), 0, 1.5, "the time of a release 0.2 s before the deadline")
+
+
+@scenario(seconds=2)
+def giving_up_counts_as_a_loss(scene):
+    """The signal comes after 1.5 s, long before the sidecar would end the lease itself."""
+    sidecar = scene.sidecar()
+    probe = scene.probe(sidecar)
+    probe.lock("valid").release()
+    lease = probe.lock("k", ttlMs=60_000, maxHoldMs=20_000, marginMs=18_500)
+
+    lease.event("lost")
+    require_equal(lease.then("release").error("Lost")["reason"], "deadline", "the reason")
+    require(sidecar.acquire("k", wait=2), "the key is still held")
+    require_equal(sidecar.losses(), {"max_hold": 1}, "the sidecar's count of losses")
 
 
 @scenario()

@@ -124,6 +124,15 @@ impl Lost {
         Self::new(keys, "released", "the lease was released")
     }
 
+    pub(crate) fn deadline(keys: &[String]) -> Self {
+        let detail = "the lease was not renewed in time, or has reached its max_hold";
+        Self::new(keys, "deadline", detail)
+    }
+
+    pub(crate) fn is_deadline(&self) -> bool {
+        self.reason == "deadline"
+    }
+
     pub(crate) fn is_release(&self) -> bool {
         self.reason == "released"
     }

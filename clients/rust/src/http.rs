@@ -18,7 +18,7 @@ use hyper::{Request, StatusCode};
 use crate::clock::{Clock, Instant};
 use crate::error::{Error, Lost};
 use crate::request::AcquireRequest;
-use crate::transport::{Event, EventStream, Grant};
+use crate::transport::{Event, EventStream, Grant, ReleaseKind};
 
 mod address;
 mod exchange;
@@ -79,10 +79,10 @@ impl HttpTransport {
     pub(crate) async fn release(
         &self,
         grant: &Grant,
-        is_done: bool,
+        kind: ReleaseKind,
         give_up_at: Instant,
     ) -> Result<(), Error> {
-        let head = Request::delete(wire::release_path(grant, is_done));
+        let head = Request::delete(wire::release_path(grant, kind));
         let mut exchange = self.send(head, String::new(), give_up_at).await?;
 
         let response = async {

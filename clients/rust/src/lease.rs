@@ -14,11 +14,9 @@ use tracing::debug;
 use crate::clock::Instant;
 use crate::error::{Error, Lost};
 use crate::process::Creator;
-use crate::transport::{Event, EventStream, Grant, Transport};
+use crate::transport::{Event, EventStream, Grant, ReleaseKind, Transport};
 
 mod release;
-
-use release::ReleaseKind;
 
 /// A lock that this process holds. The sidecar renews it until it is released or lost.
 ///
@@ -36,6 +34,7 @@ use release::ReleaseKind;
 /// no runtime. Prefer `release`, because a drop:
 ///
 /// - does not report whether the lease was lost before the work ended,
+/// - does not let the sidecar log and count a loss with the reason `deadline`,
 /// - does not wait until the key is free, so an immediate `try_lock` may still be refused,
 /// - leaves the key closed until the deadline, if the sidecar has already reported a loss,
 /// - and gives up a connection that could have been reused.
@@ -236,8 +235,7 @@ impl Shared {
         self.read_events(&mut state);
 
         if now >= state.deadline - self.margin && state.is_held() {
-            let detail = "the lease was not renewed in time, or has reached its max_hold";
-            self.record_loss(&mut state, Lost::new(keys, "deadline", detail));
+            self.record_loss(&mut state, Lost::deadline(keys));
         }
         Ok(state)
     }

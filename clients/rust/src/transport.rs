@@ -26,6 +26,16 @@ pub(crate) struct Grant {
     pub(crate) deadline: Instant,
 }
 
+/// What a release tells the sidecar.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ReleaseKind {
+    Plain,
+    /// The run of a job is done.
+    Mark,
+    /// The client has declared the lease lost, which the sidecar logs and counts.
+    GiveUp,
+}
+
 /// What a stream reports.
 pub(crate) enum Event {
     /// The sidecar has sent something, which may be only a keep-alive comment.
@@ -81,16 +91,16 @@ impl Transport {
         })
     }
 
-    /// Releases a lease, and with `is_done` marks its run. Makes a single attempt.
+    /// Releases a lease. Makes a single attempt.
     pub(crate) async fn release(
         &self,
         grant: &Grant,
-        is_done: bool,
+        kind: ReleaseKind,
         give_up_at: Instant,
     ) -> Result<(), Error> {
         match self {
-            Self::Http(http) => http.release(grant, is_done, give_up_at).await,
-            Self::Memory(memory) => memory.release(grant, is_done),
+            Self::Http(http) => http.release(grant, kind, give_up_at).await,
+            Self::Memory(memory) => memory.release(grant, kind == ReleaseKind::Mark),
         }
     }
 }

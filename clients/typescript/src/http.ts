@@ -7,8 +7,14 @@ import { createParser } from "eventsource-parser";
 import { InvalidError, systemCode, UnavailableError } from "./errors.js";
 import type { AcquireRequest } from "./request.js";
 import { flush, readAvailable } from "./socket.js";
-import { disconnected, Stream, type StreamEvent, type Transport } from "./transport.js";
-import { decodeError, decodeEvent, encodeAcquire } from "./wire.js";
+import {
+  disconnected,
+  type ReleaseKind,
+  Stream,
+  type StreamEvent,
+  type Transport,
+} from "./transport.js";
+import { decodeError, decodeEvent, encodeAcquire, encodeRelease } from "./wire.js";
 
 const MAX_IDLE_CONNECTIONS = 16;
 /** The sidecar writes to a waiting stream at least every 15 s. */
@@ -45,9 +51,8 @@ export class HttpTransport implements Transport {
     }
   }
 
-  async release(leaseId: string, done: boolean, timeoutMs: number): Promise<void> {
-    const path = `/v1/leases/${encodeURIComponent(leaseId)}${done ? "?done=true" : ""}`;
-    const request = this.#request("DELETE", path, {}).end();
+  async release(leaseId: string, kind: ReleaseKind, timeoutMs: number): Promise<void> {
+    const request = this.#request("DELETE", encodeRelease(leaseId, kind), {}).end();
     let timer: NodeJS.Timeout | undefined;
 
     try {
@@ -132,8 +137,8 @@ class HttpStream extends Stream {
     }
   }
 
-  release(done: boolean, timeoutMs: number): Promise<void> {
-    return this.#transport.release(this.#leaseId, done, timeoutMs);
+  release(kind: ReleaseKind, timeoutMs: number): Promise<void> {
+    return this.#transport.release(this.#leaseId, kind, timeoutMs);
   }
 
   close(): void {

@@ -9,6 +9,8 @@ import { type Ended, type Granted, RELEASED, type Stream } from "./transport.js"
 
 /** How long a release waits for its response. Closing the stream releases the lease too. */
 const RELEASE_TIMEOUT_MS = 2000;
+/** The same for a lease that is given up. Its deadline does not apply, because it may be over. */
+const GIVE_UP_TIMEOUT_MS = 500;
 /** How long the mark of a `once` run is retried, and at what interval. */
 const MARK_TIMEOUT_MS = 10_000;
 const MARK_RETRY_DELAY_MS = 100;
@@ -59,7 +61,7 @@ export interface Lease extends AsyncDisposable {
 
   /**
    * Releases the lease. Call it when the work has ended, also after a loss. It takes at most about
-   * 2 s, and does not outlast the deadline. Calling it again has the same result.
+   * 2 s, and ends at most 0.5 s after the deadline. Calling it again has the same result.
    *
    * @throws {@link LostError} if the lease was lost, so the end of the work was not protected.
    */
@@ -239,7 +241,7 @@ export class StreamLease implements Lease {
   /** A lost lease is released too, which tells the sidecar that the work has stopped. */
   async #sendRelease(done: boolean): Promise<void> {
     try {
-      await (done ? this.#mark() : this.#stream.release(false, this.#bound(RELEASE_TIMEOUT_MS)));
+      await (done ? this.#mark() : this.#releaseUnmarked());
       await this.#waitForStreamEnd();
     } catch (error) {
       if (!(error instanceof PawlError)) {
@@ -262,13 +264,19 @@ export class StreamLease implements Lease {
     }
   }
 
+  #releaseUnmarked(): Promise<void> {
+    return this.#loss?.reason === DEADLINE.reason
+      ? this.#stream.release("giveUp", GIVE_UP_TIMEOUT_MS)
+      : this.#stream.release("plain", this.#bound(RELEASE_TIMEOUT_MS));
+  }
+
   /** Marks the run. Repeating the request is safe, also if an earlier one took effect. */
   async #mark(): Promise<void> {
     const giveUpAt = performance.now() + this.#bound(MARK_TIMEOUT_MS);
 
     while (true) {
       try {
-        return await this.#stream.release(true, Math.max(0, giveUpAt - performance.now()));
+        return await this.#stream.release("mark", Math.max(0, giveUpAt - performance.now()));
       } catch (error) {
         if (!(error instanceof UnavailableError)) {
           throw error;

@@ -14,6 +14,7 @@ import {
   disconnected,
   type Ended,
   RELEASED,
+  type ReleaseKind,
   Stream,
   type StreamEvent,
   type Transport,
@@ -156,12 +157,12 @@ export class MemoryStream extends Stream {
     }
   }
 
-  async release(done: boolean): Promise<void> {
+  async release(kind: ReleaseKind): Promise<void> {
     if (this.#loss) {
       throw new LostError(this.#loss.detail, this.#loss.reason);
     }
 
-    if (done) {
+    if (kind === "mark") {
       if (this.#transport.isFailing) {
         throw failure();
       }

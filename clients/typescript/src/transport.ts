@@ -29,6 +29,12 @@ export const RELEASED: Ended = {
   detail: "the lease was released",
 };
 
+/**
+ * What a release tells the sidecar: nothing more, that the run of a job is done, or that the client
+ * has declared the lease lost, which the sidecar logs and counts.
+ */
+export type ReleaseKind = "plain" | "mark" | "giveUp";
+
 /** Opens streams. */
 export interface Transport {
   /** Sends an acquire. Throws an `UnavailableError` or `InvalidError` if it cannot be sent. */
@@ -57,8 +63,8 @@ export abstract class Stream {
   /** Receives what the event loop has not delivered yet. Never blocks, and never throws. */
   abstract readPending(): void;
 
-  /** Releases the granted lease, and with `done` marks its run. Makes a single attempt. */
-  abstract release(done: boolean, timeoutMs: number): Promise<void>;
+  /** Releases the granted lease. Makes a single attempt. */
+  abstract release(kind: ReleaseKind, timeoutMs: number): Promise<void>;
 
   /** Ends the stream, and frees its resources. */
   abstract close(): void;

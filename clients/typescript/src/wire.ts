@@ -9,7 +9,13 @@ import {
 } from "./errors.js";
 import type { AcquireRequest } from "./request.js";
 import type { Instant } from "./time.js";
-import { disconnected, type Granted, RELEASED, type StreamEvent } from "./transport.js";
+import {
+  disconnected,
+  type Granted,
+  RELEASED,
+  type ReleaseKind,
+  type StreamEvent,
+} from "./transport.js";
 
 /**
  * The longest notice. After a `lost` event, it keeps the key closed until the lease's deadline or
@@ -44,6 +50,12 @@ export function encodeAcquire(request: AcquireRequest): { path: string; body: st
     notice: NOTICE,
   });
   return { path: `/v1/${segments.map(encodeURIComponent).join("/")}`, body };
+}
+
+/** Returns the path and the query of a release. */
+export function encodeRelease(leaseId: string, kind: ReleaseKind): string {
+  const query = { plain: "", mark: "?done=true", giveUp: "?gaveUp=true" }[kind];
+  return `/v1/leases/${encodeURIComponent(leaseId)}${query}`;
 }
 
 /** Rounds up to milliseconds. The API accepts no fractions, and five digits for each unit. */

@@ -50,8 +50,8 @@ class AsyncLease(BaseLease):
     async def release(self) -> None:
         """Releases the lease. Call it when the work has ended, also after a loss.
 
-        It takes at most about 2 s, and does not outlast the deadline. A cancellation takes effect
-        only afterwards. Another call, even a concurrent one, has the same result.
+        It takes at most about 2 s, and ends at most 0.5 s after the deadline. A cancellation takes
+        effect only afterwards. Another call, even a concurrent one, has the same result.
 
         Raises:
             Lost: The lease was lost before this call, so the end of the work was not protected.

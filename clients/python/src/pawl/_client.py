@@ -69,7 +69,7 @@ class Lease(BaseLease):
     def release(self) -> None:
         """Releases the lease. Call it when the work has ended, also after a loss.
 
-        It takes at most about 2 s, and does not outlast the deadline. Another call, even a
+        It takes at most about 2 s, and ends at most 0.5 s after the deadline. Another call, even a
         concurrent one, has the same result.
 
         A signal handler may call it. If the handler has interrupted another call of this lease, it

@@ -13,8 +13,8 @@ from ._connection import CONNECTION_ERRORS, Address, Connection, ConnectionPool
 from ._errors import Invalid, Unavailable
 from ._io import Io
 from ._request import AcquireRequest
-from ._transport import Ended, Event, Refused
-from ._wire import EventParser, decode_error, encode_acquire
+from ._transport import Ended, Event, Refused, ReleaseKind
+from ._wire import EventParser, decode_error, encode_acquire, encode_release
 
 # How long connecting and sending an acquire may take.
 SEND_TIMEOUT = 5.0
@@ -35,8 +35,8 @@ class HttpTransport:
         connection = await self._send(io, "POST", path, headers, body, now() + SEND_TIMEOUT)
         return HttpStream(self._pool, connection)
 
-    async def release(self, io: Io, lease_id: str, *, done: bool, give_up_at: float) -> None:
-        path = f"/v1/leases/{lease_id}{'?done=true' if done else ''}"
+    async def release(self, io: Io, lease_id: str, kind: ReleaseKind, give_up_at: float) -> None:
+        path = encode_release(lease_id, kind)
         connection = await self._send(io, "DELETE", path, [], b"", give_up_at)
 
         status, body = 0, b""

@@ -11,10 +11,12 @@ from ._errors import Invalid, Lost, PawlError, Unavailable
 from ._io import Io
 from ._request import AcquireRequest
 from ._sync import Mutex
-from ._transport import Ended, Extended, Granted, Stream, Transport, poll_timeout
+from ._transport import Ended, Extended, Granted, ReleaseKind, Stream, Transport, poll_timeout
 
 # How long a release waits for its response. Closing the stream releases the lease too.
 RELEASE_TIMEOUT = 2.0
+# The same for a lease that is given up. Its deadline does not apply, because it may have passed.
+GIVE_UP_TIMEOUT = 0.5
 # How long the mark of a `once` run is retried, and at what interval.
 MARK_TIMEOUT = 10.0
 MARK_RETRY_DELAY = 0.1
@@ -119,9 +121,12 @@ class LeaseState:
         try:
             if done and not self._loss:
                 await self._mark(io)
+            elif self._loss is DEADLINE:
+                give_up_at = now() + GIVE_UP_TIMEOUT
+                await self._transport.release(io, self._lease_id, ReleaseKind.GIVE_UP, give_up_at)
             else:
                 give_up_at = min(self._deadline, now() + RELEASE_TIMEOUT)
-                await self._transport.release(io, self._lease_id, done=False, give_up_at=give_up_at)
+                await self._transport.release(io, self._lease_id, ReleaseKind.PLAIN, give_up_at)
         except Lost as lost:
             self._loss = self._loss or Ended(lost.reason, str(lost))
             return 0.0
@@ -148,7 +153,7 @@ class LeaseState:
         give_up_at = min(self._deadline, now() + MARK_TIMEOUT)
         while True:
             try:
-                await self._transport.release(io, self._lease_id, done=True, give_up_at=give_up_at)
+                await self._transport.release(io, self._lease_id, ReleaseKind.MARK, give_up_at)
                 return
             except Unavailable:
                 self.poll()

@@ -17,7 +17,7 @@ from ._clock import now
 from ._errors import AlreadyDone, Held, Holder, Invalid, Lost, Unavailable
 from ._io import Io
 from ._request import AcquireRequest
-from ._transport import Ended, Event, Extended, Granted, Refused
+from ._transport import Ended, Event, Extended, Granted, Refused, ReleaseKind
 
 DEFAULT_TTL = 10.0
 MAX_KEY_BYTES = 253
@@ -70,9 +70,9 @@ class MemoryTransport:
             self.streams[stream.lease_id] = stream
         return stream
 
-    async def release(self, io: Io, lease_id: str, *, done: bool, give_up_at: float) -> None:
+    async def release(self, io: Io, lease_id: str, kind: ReleaseKind, give_up_at: float) -> None:
         with self.mutex:
-            self.streams[lease_id].release(done)
+            self.streams[lease_id].release(done=kind is ReleaseKind.MARK)
 
     def close(self) -> None:
         pass

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from enum import Enum, auto
 from socket import socket
 from typing import Protocol, TypeAlias
 
@@ -50,6 +51,16 @@ class Refused:
 Event: TypeAlias = Granted | Extended | Ended | Refused
 
 
+class ReleaseKind(Enum):
+    """What a release tells the sidecar."""
+
+    PLAIN = auto()
+    MARK = auto()
+    """The run of a job is done."""
+    GIVE_UP = auto()
+    """The client has declared the lease lost, which the sidecar logs and counts."""
+
+
 class Stream(Protocol):
     """The events of one acquire and its lease. Closing the stream cancels or releases it."""
 
@@ -81,8 +92,8 @@ class Transport(Protocol):
     async def open(self, io: Io, request: AcquireRequest) -> Stream:
         """Sends an acquire. Raises `Unavailable` or `Invalid` if it cannot be sent."""
 
-    async def release(self, io: Io, lease_id: str, *, done: bool, give_up_at: float) -> None:
-        """Releases a lease, and with `done` marks its run. Makes a single attempt."""
+    async def release(self, io: Io, lease_id: str, kind: ReleaseKind, give_up_at: float) -> None:
+        """Releases a lease. Makes a single attempt."""
 
     def close(self) -> None:
         """Closes the idle connections."""

@@ -12,7 +12,7 @@ from urllib.parse import quote
 from ._clock import now
 from ._errors import AlreadyDone, Held, Holder, Invalid, Lost, Unavailable
 from ._request import AcquireRequest
-from ._transport import Ended, Event, Extended, Granted, Refused
+from ._transport import Ended, Event, Extended, Granted, Refused, ReleaseKind
 
 # The longest notice. After a `lost` event, it keeps the key closed until the lease's deadline or
 # its release (invariant: Reported expiries are binding).
@@ -43,6 +43,12 @@ def encode_acquire(request: AcquireRequest) -> tuple[str, bytes]:
     }
     body = {name: value for name, value in fields.items() if value is not None}
     return path, json.dumps(body).encode()
+
+
+def encode_release(lease_id: str, kind: ReleaseKind) -> str:
+    """Returns the path and the query of a release."""
+    queries = {ReleaseKind.MARK: "?done=true", ReleaseKind.GIVE_UP: "?gaveUp=true"}
+    return f"/v1/leases/{lease_id}{queries.get(kind, '')}"
 
 
 def format_duration(seconds: float | None) -> str | None:

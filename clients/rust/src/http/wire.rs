@@ -12,7 +12,7 @@ use super::sse::SseMessage;
 use crate::clock::{Clock, Instant};
 use crate::error::{Error, Holder, Lost};
 use crate::request::{AcquireRequest, Wait};
-use crate::transport::{Event, Grant};
+use crate::transport::{Event, Grant, ReleaseKind};
 
 /// The longest notice. After a `lost` event, it keeps the key closed until the lease's deadline or
 /// its release (invariant: Reported expiries are binding).
@@ -34,8 +34,12 @@ pub(super) fn acquire_path(request: &AcquireRequest) -> String {
     }
 }
 
-pub(super) fn release_path(grant: &Grant, is_done: bool) -> String {
-    let query = if is_done { "?done=true" } else { "" };
+pub(super) fn release_path(grant: &Grant, kind: ReleaseKind) -> String {
+    let query = match kind {
+        ReleaseKind::Plain => "",
+        ReleaseKind::Mark => "?done=true",
+        ReleaseKind::GiveUp => "?gaveUp=true",
+    };
     format!("/v1/leases/{}{query}", segment(&grant.lease_id))
 }
 

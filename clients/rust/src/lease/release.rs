@@ -8,29 +8,25 @@ use tracing::debug;
 use super::{Lease, Shared};
 use crate::clock::Instant;
 use crate::error::{Error, Lost};
+use crate::transport::ReleaseKind;
 
 /// How long a release waits for its response. Closing the stream releases the lease too.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The same for a lease that is given up. Its deadline does not apply, because it may have passed.
+const GIVE_UP_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long the mark of a run is retried.
 const MARK_TIMEOUT: Duration = Duration::from_secs(10);
 const MARK_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long to wait for the end of the stream after a release, in order to reuse its connection.
 const STREAM_END_TIMEOUT: Duration = Duration::from_millis(250);
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum ReleaseKind {
-    Plain,
-    /// Also marks the job as done.
-    Mark,
-}
-
 impl Lease {
     /// Releases the lease, for all of its clones. Call it when the work has ended, also after a
     /// loss.
     ///
-    /// It waits for the sidecar for at most about 2 s, and not beyond the deadline. Without a
-    /// response it still succeeds, because closing the connection releases the lease too. Calling
-    /// it on another clone sends nothing, and has the same result.
+    /// It waits for the sidecar for at most about 2 s, and at most 0.5 s beyond the deadline.
+    /// Without a response it still succeeds, because closing the connection releases the lease too.
+    /// Calling it on another clone sends nothing, and has the same result.
     ///
     /// # Errors
     /// The lease was lost before this call, so the end of the work was not protected.
@@ -49,7 +45,7 @@ impl Lease {
     pub(crate) async fn mark_and_release(self) -> Result<(), Error> {
         match self.end(ReleaseKind::Mark).await? {
             ReleaseKind::Mark => Ok(()),
-            ReleaseKind::Plain => Err(Lost::released(self.keys()).into()),
+            ReleaseKind::Plain | ReleaseKind::GiveUp => Err(Lost::released(self.keys()).into()),
         }
     }
 
@@ -82,7 +78,8 @@ impl Shared {
 
         // A lost lease is released too, which tells the sidecar that the work has stopped. Its run
         // is never marked, because the work may have returned early for that very reason.
-        let kind = match state.loss {
+        let kind = match &state.loss {
+            Some(lost) if lost.is_deadline() => ReleaseKind::GiveUp,
             Some(_) => ReleaseKind::Plain,
             None => requested,
         };
@@ -98,7 +95,11 @@ impl Shared {
             ReleaseKind::Mark => self.mark().await,
             ReleaseKind::Plain => {
                 let give_up_at = self.give_up_after(RELEASE_TIMEOUT);
-                self.transport.release(&self.grant, false, give_up_at).await
+                self.transport.release(&self.grant, kind, give_up_at).await
+            }
+            ReleaseKind::GiveUp => {
+                let give_up_at = self.transport.clock().now() + GIVE_UP_TIMEOUT;
+                self.transport.release(&self.grant, kind, give_up_at).await
             }
         };
         debug!(keys = ?self.grant.keys, ?response, "released");
@@ -127,7 +128,10 @@ impl Shared {
         let give_up_at = self.give_up_after(MARK_TIMEOUT);
 
         loop {
-            let error = match self.transport.release(&self.grant, true, give_up_at).await {
+            let request = self
+                .transport
+                .release(&self.grant, ReleaseKind::Mark, give_up_at);
+            let error = match request.await {
                 Err(error @ Error::Unavailable { .. }) => error,
                 response => return response,
             };

@@ -59,6 +59,11 @@ final class HttpStream implements LeaseStream {
   }
 
   @Override
+  public void giveUp(Duration timeout) {
+    delete("?gaveUp=true", timeout);
+  }
+
+  @Override
   public void mark(Optional<Duration> keep, Duration timeout) {
     delete("?done=true" + keep.map(time -> "&keep=" + Durations.format(time)).orElse(""), timeout);
   }

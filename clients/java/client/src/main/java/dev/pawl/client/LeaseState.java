@@ -22,6 +22,9 @@ final class LeaseState {
   private static final Duration CATCH_UP_INTERVAL = Duration.ofMillis(1);
   private static final Duration RELEASE_TIMEOUT = Duration.ofSeconds(2);
 
+  /** The deadline does not limit the release of a lease that is given up, as it may be over. */
+  private static final Duration GIVE_UP_TIMEOUT = Duration.ofMillis(500);
+
   /** How long a renewal may take, and how long a mark is retried. */
   private static final Duration WRITE_TIMEOUT = Duration.ofSeconds(10);
 
@@ -216,7 +219,11 @@ final class LeaseState {
    */
   private Optional<PawlException> sendRelease() {
     try {
-      stream.release(limitToDeadline(RELEASE_TIMEOUT));
+      if (DEADLINE.equals(loss)) {
+        stream.giveUp(GIVE_UP_TIMEOUT);
+      } else {
+        stream.release(limitToDeadline(RELEASE_TIMEOUT));
+      }
     } catch (UnavailableException | InvalidException | HeldException error) {
       LOG.log(
           DEBUG,

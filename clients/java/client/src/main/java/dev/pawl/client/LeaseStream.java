@@ -22,6 +22,9 @@ interface LeaseStream {
 
   void release(Duration timeout);
 
+  /** Releases a lease that the client has declared lost, which the sidecar logs and counts. */
+  void giveUp(Duration timeout);
+
   /** Marks the run as done, and releases the lease. {@code keep} overrides that of the acquire. */
   void mark(Optional<Duration> keep, Duration timeout);
 

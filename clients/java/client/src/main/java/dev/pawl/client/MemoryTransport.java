@@ -304,6 +304,11 @@ final class MemoryTransport implements Transport {
     }
 
     @Override
+    public void giveUp(Duration timeout) {
+      release(timeout);
+    }
+
+    @Override
     public void mark(Optional<Duration> keep, Duration timeout) {
       change(
           () -> {
