@@ -63,6 +63,21 @@ def a_backend_that_forgets_the_lock_ends_the_lease(scene):
     require_equal(lease.then("release").error("Lost")["reason"], "not_owner", "the reason")
 
 
+@scenario()
+def a_broken_lease_is_lost_and_keeps_its_key_until_the_release(scene):
+    sidecar = scene.sidecar(lease={"ttl": "1m"})
+    lease = scene.probe(sidecar).lock("k")
+
+    body = {"fencingToken": lease.token, "reason": "it hangs"}
+    require_equal(sidecar.request("POST", "/v1/breaks/test/k", body)[0], 202, "the break's status")
+    require_equal(lease.event("lost")["reason"], "broken", "the reason")
+    require(not sidecar.acquire("k"), "the key moved while the work was running")
+
+    require_equal(lease.then("release").error("Lost")["reason"], "broken", "the reason")
+    require(sidecar.acquire("k", wait=5), "the key is still closed")
+    require_equal(sidecar.losses(), {"broken": 1}, "the sidecar's count of losses")
+
+
 @scenario(cases=["lost", "released", "end", "disconnect"])
 def every_end_of_the_stream_is_a_loss(scene, case):
     sidecar, stream, lease = scripted_lease(scene)
