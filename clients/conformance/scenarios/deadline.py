@@ -133,6 +133,21 @@ def a_paused_process_does_not_trust_old_renewals(scene):
     lease.event("lost", timeout=1.5)
 
 
+@scenario(seconds=2)
+def a_backlog_of_expired_renewals_does_not_extend_the_deadline(scene):
+    """Without a margin, the check passes if such an event counts even until it has been read."""
+    sidecar = scene.scripted()
+    lease = scene.probe(sidecar).start("lock", "k", marginMs=0)
+    stream = sidecar.grant(ttl=1.5)
+    lease.result()
+
+    check = lease.then("check", busyMs=1600)
+    time.sleep(QUIET)
+    for _ in range(300):
+        stream.send("renewed", expiry(60, valid_for=0.5))
+    require_equal(check.error("Lost")["reason"], "deadline", "the reason")
+
+
 @scenario(double=True, seconds=3)
 def max_hold_below_a_third_of_the_ttl(scene):
     """No renewal comes before the end, and a tenth of the ttl is longer than the whole lease."""

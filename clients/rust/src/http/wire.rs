@@ -139,7 +139,11 @@ fn decode_deadline(event: &Value, clock: Clock) -> Option<Instant> {
     // In this order, a pause between the two clock reads can only make the deadline earlier.
     let arrived_at = clock.now();
     let valid_for = valid_until.duration_since(Timestamp::now());
-    Some(arrived_at + expires_in.min(valid_for.try_into().unwrap_or_default()))
+    Some(if valid_for.is_negative() {
+        arrived_at - valid_for.unsigned_abs()
+    } else {
+        arrived_at + expires_in.min(valid_for.unsigned_abs())
+    })
 }
 
 fn decode_millis(value: &Value) -> Option<Duration> {
