@@ -116,8 +116,7 @@ func (s *httpStream) waitForGrant(r *request, silence *silenceWatch) (grant, err
 	}
 }
 
-// follow keeps reading after a loss. The sidecar would close a stream whose buffer is full, and so
-// free the key while the work still runs.
+// follow keeps reading after a loss, so that no events pile up in the socket.
 func (s *httpStream) follow(to observer) {
 	hasMoreEvents := s.body.Buffered() > 0
 

@@ -115,7 +115,7 @@ def a_loss_is_final_and_the_stream_stays_open_until_the_work_ends(scene, op):
 
 @scenario(seconds=3)
 def the_stream_is_still_read_after_a_loss(scene):
-    """A sidecar closes a stream whose buffer is full, which would free the key."""
+    """Otherwise the events would pile up in the socket for as long as the work runs."""
     _, stream, lease = scripted_lease(scene, ttl=2)
     lease.event("lost")
 

@@ -158,8 +158,7 @@ impl fmt::Debug for Lease {
     }
 }
 
-/// Reads a lease's stream until it ends, also after a loss. The sidecar closes a stream whose
-/// buffer is full, which would free the key while the work still runs.
+/// Reads a lease's stream until it ends, also after a loss, so that no events pile up in the socket.
 ///
 /// The reference is weak, so that dropping the last [`Lease`] closes the stream at once.
 async fn read_stream(lease: Weak<Shared>) {

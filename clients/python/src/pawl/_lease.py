@@ -56,8 +56,7 @@ class LeaseState:
         """Reads the pending events and the clock, and reports a loss to the listeners.
 
         Returns how long to wait for the stream before the next call, or `None` if the stream has
-        finished. The stream must be read after a loss too: the sidecar would close it once its
-        buffer is full, and so free the key while the work still runs.
+        finished. The stream is read after a loss too, so that no events pile up in the socket.
         """
         if self.is_inherited():
             return None
