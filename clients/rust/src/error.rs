@@ -102,6 +102,7 @@ pub struct Lost {
     /// - `disconnected`: the connection to the sidecar has ended.
     /// - `released`: the lease was released.
     /// - `forked`: the lease belongs to the parent process.
+    /// - `cancelled`: the future of `once` or `lead` was dropped, or its work panicked.
     pub reason: String,
     /// An explanation for people.
     pub detail: String,

@@ -117,7 +117,8 @@ impl Lease {
     ///
     /// That happens when the sidecar reports a loss, when the connection ends, or a
     /// [margin](crate::Acquire::margin) before the deadline. If another clone releases the lease,
-    /// this one no longer protects anything either, and the reason is `released`.
+    /// this one no longer protects anything either, and the reason is `released`. If the future of
+    /// `once` or `lead` is dropped, the reason is `cancelled`.
     ///
     /// In `select!`, write `biased;` and put this branch first. After a pause, the work then does
     /// not take another step before the loss is noticed.
@@ -133,6 +134,11 @@ impl Lease {
                 Err(lost) => return lost,
             };
         }
+    }
+
+    /// Returns a guard whose drop tells all clones to stop, unless the lease has ended by then.
+    pub(crate) fn cancel_on_drop(&self) -> CancelGuard {
+        CancelGuard(Arc::clone(&self.0))
     }
 
     /// Takes over a stream that has delivered its grant.
@@ -158,7 +164,23 @@ impl fmt::Debug for Lease {
     }
 }
 
-/// Reads a lease's stream until it ends, also after a loss, so that no events pile up in the socket.
+/// Signals a loss when the future of `once` or `lead` is dropped, which does not stop the tasks and
+/// threads that its work has started. Their clones keep the key until they have ended.
+pub(crate) struct CancelGuard(Arc<Shared>);
+
+impl Drop for CancelGuard {
+    fn drop(&mut self) {
+        if let Ok(mut state) = self.0.refresh()
+            && state.is_held()
+        {
+            let detail = "the call of once or lead was cancelled, or its work panicked";
+            let lost = Lost::new(&self.0.grant.keys, "cancelled", detail);
+            self.0.record_loss(&mut state, lost);
+        }
+    }
+}
+
+/// Reads a lease's stream until it ends, also after a loss, so that no events pile up.
 ///
 /// The reference is weak, so that dropping the last [`Lease`] closes the stream at once.
 async fn read_stream(lease: Weak<Shared>) {

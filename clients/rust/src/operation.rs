@@ -232,8 +232,9 @@ impl Acquire<Once> {
     ///   succeeded, but its mark is not confirmed within 10 s or by the lease's deadline.
     ///
     /// # Cancel safety
-    /// Dropping the future drops the work, and leaves no mark unless the work had succeeded. The
-    /// key is freed when the last clone of the lease is dropped.
+    /// Dropping the future drops the work, and leaves no mark unless the work had succeeded. Clones
+    /// of the lease report a loss with the reason `cancelled`, and the key is freed when the last
+    /// one is dropped.
     pub async fn run<T, E, Fut>(
         mut self,
         work: impl FnOnce(Lease) -> Fut,
@@ -247,6 +248,7 @@ impl Acquire<Once> {
             result => result?,
         };
 
+        let _guard = lease.cancel_on_drop();
         match work(lease.clone()).await {
             Ok(value) => {
                 lease.mark_and_release().await?;
@@ -283,8 +285,8 @@ impl Acquire<Lead> {
     /// option is invalid. A loss, an outage, and the work's error after a loss are only logged.
     ///
     /// # Cancel safety
-    /// Drop the future to step down. That drops the work, and the key is freed when the last clone
-    /// of the lease is dropped.
+    /// Drop the future to step down. That drops the work. Clones of the lease report a loss with
+    /// the reason `cancelled`, and the key is freed when the last one is dropped.
     pub async fn run<T, E, Fut>(self, mut work: impl FnMut(Lease) -> Fut) -> Result<T, RunError<E>>
     where
         Fut: Future<Output = Result<T, E>>,
@@ -293,6 +295,7 @@ impl Acquire<Lead> {
         loop {
             let term = async {
                 let lease = acquire(&self.client, &self.request).await?;
+                let _guard = lease.cancel_on_drop();
                 let result = work(lease.clone()).await;
                 release_after(lease, result).await
             };

@@ -38,7 +38,7 @@ async fn a_release_stops_the_work_of_other_clones() {
 }
 
 #[tokio::test]
-async fn a_cancelled_leader_keeps_its_key_until_its_thread_has_ended() {
+async fn a_cancelled_leader_tells_its_thread_and_keeps_its_key_until_that_has_ended() {
     let locks = MemorySidecar::new().client();
     let (stop, stopped) = mpsc::channel::<()>();
     let (started, has_started) = oneshot::channel();
@@ -57,8 +57,24 @@ async fn a_cancelled_leader_keeps_its_key_until_its_thread_has_ended() {
     assert!(locks.try_lock("k").await.unwrap().is_none());
 
     stop.send(()).unwrap();
-    assert_eq!(thread.join().unwrap(), Ok(Ok(())));
+    let check = thread.join().unwrap().unwrap();
+    assert_eq!(check.unwrap_err().reason, "cancelled");
     assert!(locks.try_lock("k").await.unwrap().is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cancelled_job_wakes_the_task_that_it_has_spawned() {
+    let job = MemorySidecar::new().client().once("k").keep(HOUR);
+    let mut tasks = JoinSet::new();
+
+    let run = job.ttl(10 * HOUR).run(|lease| {
+        tasks.spawn(async move { lease.lost().await });
+        pending::<Result<(), ()>>()
+    });
+    timeout(HOUR, run).await.unwrap_err();
+
+    let lost = timeout(HOUR, tasks.join_next()).await.unwrap();
+    assert_eq!(lost.unwrap().unwrap().reason, "cancelled");
 }
 
 #[tokio::test(start_paused = true)]
