@@ -5,8 +5,6 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"strconv"
-	"strings"
 	"testing"
 	"time"
 
@@ -200,37 +198,6 @@ func TestInvalidArguments(t *testing.T) {
 	wantError(t, err, pawl.ErrInvalid)
 	_, err = pawl.NewClient(pawl.WithURL("http://localhost:99999"))
 	wantError(t, err, pawl.ErrInvalid)
-}
-
-func TestMemorySidecarRefusesWhatEverySidecarRefuses(t *testing.T) {
-	const day = 24 * time.Hour
-	locks, _ := newMemoryClient(t)
-	ctx := t.Context()
-
-	var keys []string
-	for i := range 65 {
-		keys = append(keys, strconv.Itoa(i))
-	}
-	_, err := locks.LockAll(ctx, keys)
-	wantError(t, err, pawl.ErrInvalid)
-	_, err = locks.Lock(ctx, "k", pawl.Shared(), pawl.MinHold(time.Second))
-	wantError(t, err, pawl.ErrInvalid)
-
-	for _, options := range [][]pawl.Option{
-		{pawl.Keep(day), pawl.TTL(99 * time.Millisecond)},
-		{pawl.Keep(day), pawl.MaxHold(0)},
-		{pawl.Keep(0)},
-		{pawl.Keep(31 * day)},
-		{pawl.Keep(401 * day), pawl.Occurrence("today")},
-		{pawl.Occurrence(strings.Repeat("x", 129))},
-	} {
-		_, err = locks.Once(ctx, "k", succeed, options...)
-		wantError(t, err, pawl.ErrInvalid)
-	}
-
-	longest := pawl.Occurrence(strings.Repeat("x", 128))
-	_, err = locks.Once(ctx, "k", succeed, longest, pawl.Keep(400*day))
-	must(t, err)
 }
 
 func TestResetForgetsEverything(t *testing.T) {

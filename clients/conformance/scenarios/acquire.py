@@ -143,6 +143,29 @@ def odd_keys_arrive_unchanged(scene):
         probe.start("lock", key, waitMs=0).error("Invalid")
 
 
+@scenario(double=True)
+def options_beyond_the_limits_of_every_sidecar_are_invalid(scene):
+    probe = scene.probe()
+    day_ms = 24 * UNITS_MS["h"]
+    keys = [f"k{number}" for number in range(65)]
+
+    probe.start("lock", keys).error("Invalid")
+    for options in ({"ttlMs": 99}, {"maxHoldMs": 99}, {"shared": True, "minHoldMs": 1000}):
+        probe.start("lock", "k", **options).error("Invalid")
+    for options in (
+        {"keepMs": 0},
+        {"keepMs": 30 * day_ms + 1},
+        {"keepMs": 400 * day_ms + 1, "occurrence": "today"},
+        {"occurrence": ""},
+        {"occurrence": "ü" * 64 + "x"},
+    ):
+        probe.start("once", "k", **options).error("Invalid")
+
+    probe.lock(keys[:64])
+    probe.work("once", "message", keepMs=30 * day_ms)
+    probe.work("once", "job", keepMs=400 * day_ms, occurrence="ü" * 64)
+
+
 @scenario()
 def odd_durations_are_rounded_up_to_milliseconds(scene):
     sidecar = scene.scripted()

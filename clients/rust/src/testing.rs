@@ -24,20 +24,20 @@ use crate::error::Error;
 use crate::request::{AcquireRequest, ONLY_POLICY};
 use crate::transport::{Grant, Transport};
 
+mod limits;
 mod stream;
 mod table;
 
+use limits::{check_key, check_request};
 use stream::MemoryStream;
 use table::LockTable;
 
-const MAX_KEY_BYTES: usize = 253;
-
 /// Grants locks within this process. Clones refer to the same double.
 ///
-/// It supports all operations and options, and refuses the keys that a sidecar refuses. It has no
-/// policies: it accepts every name, keeps their keys apart, and applies no limits. Its controls
-/// apply to a key in every policy. It does not exclude other processes, so it is never safe in
-/// production.
+/// It supports all operations and options, and refuses the keys and ranges that every sidecar
+/// refuses. It has no policies: it accepts every name, keeps their keys apart, and applies none of
+/// their limits. Its controls apply to a key in every policy. It does not exclude other processes,
+/// so it is never safe in production.
 ///
 /// Only `max_hold` makes a lease expire, so a breakpoint does not. All times count on tokio's
 /// clock, so tests can [pause](https://docs.rs/tokio/1/tokio/time/fn.pause.html) and advance it.
@@ -108,17 +108,7 @@ impl MemorySidecar {
     }
 
     pub(crate) fn open(&self, request: &AcquireRequest) -> Result<MemoryStream, Error> {
-        request.keys.iter().try_for_each(|key| check_key(key))?;
-
-        if request.occurrence.as_deref() == Some("") {
-            let detail = "occurrence is empty; name the run, or leave it out";
-            return Err(Error::invalid("invalid_field", detail));
-        }
-        if request.is_once && request.occurrence.is_none() && request.keep.is_none() {
-            let detail = "keep is required without an occurrence";
-            return Err(Error::invalid("invalid_field", detail));
-        }
-
+        check_request(request)?;
         Ok(MemoryStream::open(self.clone(), request))
     }
 
@@ -140,20 +130,4 @@ impl fmt::Debug for MemorySidecar {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("MemorySidecar").finish_non_exhaustive()
     }
-}
-
-/// Refuses the keys that the sidecar refuses, so that an application's tests find them.
-fn check_key(key: &str) -> Result<(), Error> {
-    let is_valid = (1..=MAX_KEY_BYTES).contains(&key.len())
-        && !key.contains(char::is_control)
-        && !key.split('/').any(|segment| matches!(segment, "." | ".."));
-    if is_valid {
-        return Ok(());
-    }
-
-    let detail = format!(
-        "the key {key:?} is refused: a key has 1 to {MAX_KEY_BYTES} bytes, no control characters, \
-         and no segment . or .."
-    );
-    Err(Error::invalid("invalid_key", detail))
 }

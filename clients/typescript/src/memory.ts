@@ -1,13 +1,7 @@
 /** The transport of the test double, which keeps its locks in this thread. */
 
-import { inspect } from "node:util";
-import {
-  AlreadyDoneError,
-  HeldError,
-  InvalidError,
-  LostError,
-  UnavailableError,
-} from "./errors.js";
+import { AlreadyDoneError, HeldError, LostError, UnavailableError } from "./errors.js";
+import { checkRequest } from "./limits.js";
 import type { AcquireRequest } from "./request.js";
 import { type Instant, MAX_TIMER_MS, now } from "./time.js";
 import {
@@ -21,7 +15,6 @@ import {
 } from "./transport.js";
 
 const DEFAULT_TTL_MS = 10_000;
-const MAX_KEY_BYTES = 253;
 
 /** A waiter, a lease, a key that a test holds, or the rest of a lease's `minHold`. */
 export class Claim {
@@ -68,13 +61,7 @@ export class MemoryTransport implements Transport {
   #timer: NodeJS.Timeout | undefined;
 
   open(request: AcquireRequest): Stream {
-    request.keys.forEach(checkKey);
-    if (request.occurrence === "") {
-      throw new InvalidError("occurrence is empty; name the run, or leave it out", "invalid_field");
-    }
-    if (request.isOnce && request.occurrence === undefined && request.keepMs === undefined) {
-      throw new InvalidError("keepMs is required without an occurrence", "invalid_field");
-    }
+    checkRequest(request);
 
     const stream = new MemoryStream(this, request);
     this.claims.add(stream.claim);
@@ -228,23 +215,6 @@ export class MemoryStream extends Stream {
     if (!this.claim.isGranted) {
       this.#transport.claims.delete(this.claim);
     }
-  }
-}
-
-/** Refuses the keys that the sidecar refuses, so that an application's tests find them. */
-export function checkKey(key: string): void {
-  const hasDotSegment = key.split("/").some((segment) => segment === "." || segment === "..");
-  if (
-    key === "" ||
-    Buffer.byteLength(key) > MAX_KEY_BYTES ||
-    /\p{Cc}/u.test(key) ||
-    hasDotSegment
-  ) {
-    throw new InvalidError(
-      `the key ${inspect(key)} is refused: a key has 1 to ${MAX_KEY_BYTES} bytes, no control ` +
-        "characters, and no segment . or ..",
-      "invalid_key",
-    );
   }
 }
 

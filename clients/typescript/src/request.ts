@@ -5,7 +5,7 @@ import { InvalidError } from "./errors.js";
 import type { LockOptions, OnceOptions } from "./options.js";
 
 /** The longest duration that the API can express. */
-const MAX_DURATION_MS = 99_999 * 3_600_000;
+export const MAX_DURATION_MS = 99_999 * 3_600_000;
 
 const LEASE_OPTIONS = ["policy", "owner", "ttlMs", "maxHoldMs", "minHoldMs", "marginMs", "signal"];
 const OPTIONS = {

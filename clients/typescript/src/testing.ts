@@ -12,7 +12,8 @@
  */
 
 import { InvalidError } from "./errors.js";
-import { Claim, checkKey, type MemoryStream, MemoryTransport } from "./memory.js";
+import { checkKey } from "./limits.js";
+import { Claim, type MemoryStream, MemoryTransport } from "./memory.js";
 
 let shared: MemorySidecar | undefined;
 

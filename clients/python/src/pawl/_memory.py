@@ -16,11 +16,19 @@ from dataclasses import dataclass, field
 from ._clock import now
 from ._errors import AlreadyDone, Held, Holder, Invalid, Lost, Unavailable
 from ._io import Io
-from ._request import AcquireRequest
+from ._request import MAX_SECONDS, AcquireRequest, to_millis
 from ._transport import Ended, Event, Extended, Granted, Refused, ReleaseKind
 
 DEFAULT_TTL = 10.0
+
+# The limits of every sidecar, whatever its policies.
 MAX_KEY_BYTES = 253
+MAX_KEYS = 64
+MAX_OCCURRENCE_BYTES = 128
+MIN_TTL = 0.1
+MIN_KEEP = 0.001
+MAX_KEEP = 400 * 86_400
+MAX_KEEP_WITHOUT_OCCURRENCE = 30 * 86_400
 
 
 @dataclass(eq=False)
@@ -57,12 +65,7 @@ class MemoryTransport:
         self._tokens = itertools.count(1)
 
     async def open(self, io: Io, request: AcquireRequest) -> MemoryStream:
-        for key in request.keys:
-            check_key(key)
-        if request.occurrence == "":
-            raise Invalid("occurrence is empty; name the run, or leave it out", "invalid_field")
-        if request.is_once and request.occurrence is None and request.keep is None:
-            raise Invalid("keep is required without an occurrence", "invalid_field")
+        _check_request(request)
 
         with self.mutex:
             stream = MemoryStream(self, request)
@@ -193,8 +196,36 @@ def held_error(blocker: Claim) -> Held:
     return Held(message, blocker.reason, holder)
 
 
+def _check_request(request: AcquireRequest) -> None:
+    """Refuses what every sidecar refuses, so that an application's tests find it."""
+    for key in request.keys:
+        check_key(key)
+    if len(request.keys) > MAX_KEYS:
+        raise _invalid(f"a lease has at most {MAX_KEYS} keys, but got {len(request.keys)}")
+
+    _check_range("ttl", request.ttl, MIN_TTL, MAX_SECONDS)
+    _check_range("max_hold", request.max_hold, MIN_TTL, MAX_SECONDS)
+    if request.shared and request.min_hold is not None:
+        raise _invalid("min_hold needs an exclusive lease; remove it or shared")
+    if request.is_once:
+        _check_run(request.occurrence, request.keep)
+
+
+def _check_run(occurrence: str | None, keep: float | None) -> None:
+    if occurrence is None and keep is None:
+        raise _invalid("keep is required without an occurrence")
+    if occurrence is not None and not 0 < len(occurrence.encode()) <= MAX_OCCURRENCE_BYTES:
+        raise _invalid(f"occurrence must have 1 to {MAX_OCCURRENCE_BYTES} bytes, or be left out")
+    _check_range("keep", keep, MIN_KEEP, MAX_KEEP if occurrence else MAX_KEEP_WITHOUT_OCCURRENCE)
+
+
+def _check_range(name: str, seconds: float | None, low: float, high: float) -> None:
+    if seconds is not None and not to_millis(low) <= to_millis(seconds) <= to_millis(high):
+        raise _invalid(f"{name} must be from {low} to {high} s, but is {seconds} s")
+
+
 def check_key(key: str) -> None:
-    """Refuses the keys that the sidecar refuses, so that an application's tests find them."""
+    """Refuses the keys that the sidecar refuses."""
     has_control = any(unicodedata.category(character) == "Cc" for character in key)
     if has_control or not 0 < len(key.encode()) <= MAX_KEY_BYTES or {".", ".."} & {*key.split("/")}:
         raise Invalid(
@@ -202,6 +233,10 @@ def check_key(key: str) -> None:
             "characters, and no segment . or ..",
             "invalid_key",
         )
+
+
+def _invalid(message: str) -> Invalid:
+    return Invalid(message, "invalid_field")
 
 
 def _failure() -> Unavailable:

@@ -114,6 +114,12 @@ def to_seconds(
     )
 
 
+def to_millis(seconds: float) -> int:
+    """Rounds up to the milliseconds that the sidecar gets."""
+    # Round to microseconds first, because 1.1 * 1000 is slightly more than 1100.
+    return math.ceil(round(seconds * 1000, 3))
+
+
 def _to_keys(key: str | Sequence[str], is_once: bool) -> tuple[str, ...]:
     is_list = isinstance(key, Sequence) and not isinstance(key, str | bytes) and not is_once
     keys = []

@@ -11,7 +11,7 @@ from urllib.parse import quote
 
 from ._clock import now
 from ._errors import AlreadyDone, Held, Holder, Invalid, Lost, Unavailable
-from ._request import AcquireRequest
+from ._request import AcquireRequest, to_millis
 from ._transport import Ended, Event, Extended, Granted, Refused, ReleaseKind
 
 # The longest notice. After a `lost` event, it keeps the key closed until the lease's deadline or
@@ -56,8 +56,7 @@ def format_duration(seconds: float | None) -> str | None:
     if seconds is None:
         return None
 
-    # Round to microseconds first, because 1.1 * 1000 is slightly more than 1100.
-    hours, millis = divmod(math.ceil(round(seconds * 1000, 3)), 3_600_000)
+    hours, millis = divmod(to_millis(seconds), 3_600_000)
     return f"{hours}h{millis // 1000}s{millis % 1000}ms"
 
 

@@ -109,8 +109,7 @@ impl MemoryStream {
 
     /// Schedules the next renewal, and returns the new deadline.
     fn renew(&mut self, granted_at: Instant, now: Instant) -> Instant {
-        // The lower limit keeps a tiny ttl from making every poll a renewal.
-        let renew_at = now + (self.ttl / 3).max(Duration::from_millis(1));
+        let renew_at = now + self.ttl / 3;
         self.phase = Phase::Leased {
             granted_at,
             renew_at,

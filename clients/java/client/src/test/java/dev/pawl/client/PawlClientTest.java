@@ -8,7 +8,6 @@ import java.time.Duration;
 import java.time.Instant;
 import java.time.temporal.ChronoUnit;
 import java.util.List;
-import java.util.stream.IntStream;
 import org.junit.jupiter.api.Test;
 
 /** What the Java client adds to the contract of all clients. */
@@ -27,32 +26,6 @@ class PawlClientTest {
         .isInstanceOf(InvalidException.class);
     assertThatThrownBy(() -> pawl.lead("k", DEFAULTS.withShared(true), lease -> {}))
         .isInstanceOf(InvalidException.class);
-  }
-
-  @Test
-  void theDoubleRefusesWhatEverySidecarRefuses() throws Exception {
-    List<String> keys = IntStream.range(0, 65).mapToObj(Integer::toString).toList();
-    assertThatThrownBy(() -> pawl.lock(keys, DEFAULTS)).isInstanceOf(InvalidException.class);
-    pawl.lock(keys.subList(0, 64), DEFAULTS).close();
-
-    for (LockOptions options :
-        List.of(
-            DEFAULTS.withTtl(Duration.ofMillis(99)),
-            DEFAULTS.withMaxHold(Duration.ZERO),
-            DEFAULTS.withShared(true).withMinHold(Duration.ofSeconds(1)))) {
-      assertThatThrownBy(() -> pawl.tryLock("k", options)).isInstanceOf(InvalidException.class);
-    }
-
-    for (LockOptions options :
-        List.of(
-            DEFAULTS.withKeep(Duration.ZERO),
-            DEFAULTS.withKeep(Duration.ofDays(31)),
-            DEFAULTS.withOccurrence("today").withKeep(Duration.ofDays(401)),
-            DEFAULTS.withOccurrence("x".repeat(129)))) {
-      assertThatThrownBy(() -> pawl.startOnce("k", options)).isInstanceOf(InvalidException.class);
-    }
-    LockOptions longest = DEFAULTS.withOccurrence("x".repeat(128)).withKeep(Duration.ofDays(400));
-    assertThat(pawl.once("k", longest, lease -> {})).isTrue();
   }
 
   @Test

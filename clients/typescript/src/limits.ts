@@ -1,0 +1,67 @@
+/** The limits of every sidecar, whatever its policies. Only the test double checks them. */
+
+import { inspect } from "node:util";
+import { InvalidError } from "./errors.js";
+import { type AcquireRequest, MAX_DURATION_MS } from "./request.js";
+
+const MAX_KEY_BYTES = 253;
+const MAX_KEYS = 64;
+const MAX_OCCURRENCE_BYTES = 128;
+const MIN_TTL_MS = 100;
+const MAX_KEEP_MS = 400 * 86_400_000;
+const MAX_KEEP_WITHOUT_OCCURRENCE_MS = 30 * 86_400_000;
+
+/** Refuses what every sidecar refuses, so that an application's tests find it. */
+export function checkRequest(request: AcquireRequest): void {
+  request.keys.forEach(checkKey);
+  if (request.keys.length > MAX_KEYS) {
+    throw invalid(`a lease has at most ${MAX_KEYS} keys, but got ${request.keys.length}`);
+  }
+
+  checkRange("ttlMs", request.ttlMs, MIN_TTL_MS, MAX_DURATION_MS);
+  checkRange("maxHoldMs", request.maxHoldMs, MIN_TTL_MS, MAX_DURATION_MS);
+  if (request.shared && request.minHoldMs !== undefined) {
+    throw invalid("minHoldMs needs an exclusive lease; remove it or shared");
+  }
+  if (request.isOnce) {
+    checkRun(request);
+  }
+}
+
+/** Refuses the keys that the sidecar refuses. */
+export function checkKey(key: string): void {
+  const hasDotSegment = key.split("/").some((segment) => segment === "." || segment === "..");
+  if (
+    key === "" ||
+    Buffer.byteLength(key) > MAX_KEY_BYTES ||
+    /\p{Cc}/u.test(key) ||
+    hasDotSegment
+  ) {
+    throw new InvalidError(
+      `the key ${inspect(key)} is refused: a key has 1 to ${MAX_KEY_BYTES} bytes, no control ` +
+        "characters, and no segment . or ..",
+      "invalid_key",
+    );
+  }
+}
+
+function checkRun({ occurrence, keepMs }: AcquireRequest): void {
+  if (occurrence === undefined && keepMs === undefined) {
+    throw invalid("keepMs is required without an occurrence");
+  }
+  if (occurrence === "" || Buffer.byteLength(occurrence ?? "") > MAX_OCCURRENCE_BYTES) {
+    throw invalid(`occurrence must have 1 to ${MAX_OCCURRENCE_BYTES} bytes, or be left out`);
+  }
+  checkRange("keepMs", keepMs, 1, occurrence ? MAX_KEEP_MS : MAX_KEEP_WITHOUT_OCCURRENCE_MS);
+}
+
+/** The sidecar would get the value rounded up to a whole number. */
+function checkRange(name: string, value: number | undefined, min: number, max: number): void {
+  if (value !== undefined && (Math.ceil(value) < min || value > max)) {
+    throw invalid(`${name} must be from ${min} to ${max}, but is ${value}`);
+  }
+}
+
+function invalid(message: string): InvalidError {
+  return new InvalidError(message, "invalid_field");
+}
