@@ -74,8 +74,10 @@ def proxy_variables_are_ignored(scene):
     sidecar, proxy = scene.sidecar(), scene.scripted()
     names = ("HTTP_PROXY", "http_proxy", "ALL_PROXY", "all_proxy")
     variables = {**dict.fromkeys(names, proxy.url), "NO_PROXY": "", "no_proxy": ""}
+    # Go never uses a proxy for a loopback address or for `localhost` in lower case.
+    url = f"http://LOCALHOST:{sidecar.port}"
     # Node.js reads these variables only if it is told to.
-    probe = scene.bare_probe(PAWL_URL=sidecar.url, NODE_USE_ENV_PROXY="1", **variables)
+    probe = scene.bare_probe(PAWL_URL=url, NODE_USE_ENV_PROXY="1", **variables)
 
     probe.call("client")
     probe.lock("k").release()
