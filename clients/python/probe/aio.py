@@ -1,9 +1,11 @@
 """The conformance probe of `pawl.AsyncClient`. Each command runs in its own task."""
 
 import asyncio
+import contextlib
 import json
 import sys
 
+import forks
 import protocol
 
 import pawl
@@ -93,8 +95,21 @@ class Probe:
                 # asyncio has no public list of its timers.
                 timers = [t for t in asyncio.get_running_loop()._scheduled if not t.cancelled()]
                 return {"count": len(asyncio.all_tasks()) + len(timers)}
+            case "fork":
+                # The parent still uses this loop's selector, so the child needs a loop of its own.
+                return forks.fork(command, lambda: asyncio.run(self.run_child(command, target)))
             case _:
                 return protocol.run_common(command, client, target and target.lease)
+
+    async def run_child(self, command, target):
+        if target:
+            lost = protocol.loss_of(target.lease)
+            protocol.write(command, event="inherited", reason=lost and lost.reason)
+            with contextlib.suppress(pawl.Lost):
+                await target.lease.release()
+            await self.client.lock(command["key"])
+        protocol.write(command, event="ready")
+        await asyncio.sleep(60)
 
 
 asyncio.run(Probe().serve())

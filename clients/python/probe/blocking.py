@@ -2,29 +2,16 @@
 
 import contextlib
 import json
-import os
 import queue
 import sys
 import threading
 import time
 from dataclasses import dataclass, field
 
-runs_fork_hooks = True
+import forks
+import protocol
 
-
-def register_at_fork(register=os.register_at_fork, **hooks):
-    """Lets `fork` skip the client's hook, as a server does that forks in C."""
-    hook = hooks.get("after_in_child")
-    if getattr(hook, "__module__", None) and hook.__module__.startswith("pawl"):
-        hooks["after_in_child"] = lambda: runs_fork_hooks and hook()
-    register(**hooks)
-
-
-os.register_at_fork = register_at_fork
-
-import protocol  # noqa: E402
-
-import pawl  # noqa: E402
+import pawl
 
 
 @dataclass
@@ -92,27 +79,18 @@ class Probe:
             case "resources":
                 return {"count": threading.active_count()}
             case "fork":
-                return self.fork(command, target)
+                return forks.fork(command, lambda: self.run_child(command, target))
             case _:
                 return protocol.run_common(command, client, target and target.lease)
 
-    def fork(self, command, target):
-        global runs_fork_hooks
-        runs_fork_hooks = command["hooks"]
-        if pid := os.fork():
-            return {"pid": pid}
-
-        try:
-            if target:
-                lost = protocol.loss_of(target.lease)
-                protocol.write(command, event="inherited", reason=lost and lost.reason)
-                with contextlib.suppress(pawl.Lost):
-                    target.lease.release()
-                self.client.lock(command["key"])
-            protocol.write(command, event="ready")
-            time.sleep(60)
-        finally:
-            os._exit(0)
+    def run_child(self, command, target):
+        if target:
+            lost = protocol.loss_of(target.lease)
+            protocol.write(command, event="inherited", reason=lost and lost.reason)
+            with contextlib.suppress(pawl.Lost):
+                target.lease.release()
+            self.client.lock(command["key"])
+        protocol.write(command, event="ready")
 
 
 Probe().serve()
