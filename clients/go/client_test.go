@@ -179,6 +179,18 @@ func TestTryLockReportsWhetherItAcquired(t *testing.T) {
 	}
 }
 
+func TestTokenIsThatOfThePermit(t *testing.T) {
+	locks, sidecar := newMemoryClient(t)
+	must(t, sidecar.Hold("k"))
+
+	lease, err := locks.Lock(t.Context(), "k", pawl.Permits(2))
+	must(t, err)
+	defer lease.Release()
+	if token := lease.Token(); token == 0 || token != lease.Tokens()["k~1"] {
+		t.Errorf("got the token %d of %v, want that of k~1", token, lease.Tokens())
+	}
+}
+
 func TestInvalidArguments(t *testing.T) {
 	locks, _ := newMemoryClient(t)
 	ctx := t.Context()

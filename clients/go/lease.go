@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"slices"
 	"sync"
 	"time"
 )
@@ -26,6 +27,7 @@ const (
 type Lease struct {
 	keys   []string
 	tokens map[string]int64
+	permit *int
 	margin time.Duration
 	stream stream
 	ctx    context.Context
@@ -46,6 +48,9 @@ type Lease struct {
 
 func newLease(ctx context.Context, keys []string, s stream, g grant, margin time.Duration) *Lease {
 	l := &Lease{keys: keys, tokens: g.tokens, margin: margin, stream: s, deadline: g.deadline}
+	if g.permit != nil {
+		l.permit, l.keys = g.permit, slices.Collect(maps.Keys(g.tokens))
+	}
 	l.ctx = l.bind(context.WithoutCancel(ctx))
 	s.follow(l)
 
@@ -64,8 +69,17 @@ func newLease(ctx context.Context, keys []string, s stream, g grant, margin time
 // ignores a loss, or that was paused.
 func (l *Lease) Token() int64 { return l.tokens[l.keys[0]] }
 
-// Tokens returns the fencing token of each key.
+// Tokens returns the fencing token of each key. A permit has its own key, such as "gpu~1".
 func (l *Lease) Tokens() map[string]int64 { return maps.Clone(l.tokens) }
+
+// Permit returns the number of the permit, from 0. It reports false if the acquire did not have the
+// option [Permits].
+func (l *Lease) Permit() (permit int, ok bool) {
+	if l.permit == nil {
+		return 0, false
+	}
+	return *l.permit, true
+}
 
 // Context returns a context that is canceled when the work has to stop. After a loss, its
 // [context.Cause] matches [ErrLost]. After the release of a valid lease, it is [context.Canceled].

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -14,6 +15,7 @@ import (
 const (
 	maxKeyBytes              = 253
 	maxKeys                  = 64
+	maxPermits               = 64
 	maxOccurrenceBytes       = 128
 	minTTL                   = 100 * time.Millisecond
 	maxKeep                  = 400 * 24 * time.Hour
@@ -30,6 +32,8 @@ var sharedMemorySidecar MemorySidecar
 //
 // Its methods apply to a key in every policy. One that would have no effect fails, so that a test
 // cannot pass by accident.
+//
+// It grants the lowest free permit. To its methods, each permit is a key: "k", "k~1", and so on.
 type MemorySidecar struct {
 	mu sync.Mutex
 	// claims is in the order of arrival.
@@ -174,8 +178,11 @@ func (m *MemorySidecar) waitForTurn(ctx context.Context, c *claim) error {
 		if timeout <= 0 {
 			return blocker.heldError()
 		}
-		if blocker.state == ended {
-			timeout = min(timeout, time.Until(blocker.closedUntil))
+		// Not only the blocker matters, because any permit may become free first.
+		for _, other := range m.claims {
+			if other.state == ended {
+				timeout = min(timeout, time.Until(other.closedUntil))
+			}
 		}
 
 		m.mu.Unlock()
@@ -191,10 +198,19 @@ func (m *MemorySidecar) waitForTurn(ctx context.Context, c *claim) error {
 	return ctx.Err()
 }
 
-// findBlocker returns a conflicting claim that has the key, or else one that is ahead in the queue.
+// findBlocker brings the claims up to date, and returns the one that keeps c from its keys.
 func (m *MemorySidecar) findBlocker(c *claim) *claim {
 	m.removeEndedClaims()
+	for _, other := range m.claims {
+		if other.state == waiting && other.permits != nil {
+			other.selectPermit()
+		}
+	}
+	return m.findConflict(c)
+}
 
+// findConflict returns a claim that has a key of c, or else one that is ahead in its queue.
+func (m *MemorySidecar) findConflict(c *claim) *claim {
 	var waiter *claim
 	isAhead := true
 	for _, other := range m.claims {
@@ -261,7 +277,30 @@ func checkRequest(r *request) error {
 		checkRange("TTL", r.ttl, minTTL, maxDuration),
 		checkRange("MaxHold", r.maxHold, minTTL, maxDuration),
 		checkRange("Keep", r.keep, time.Millisecond, keepLimit),
+		checkPermits(r),
 	)
+}
+
+func checkPermits(r *request) error {
+	switch {
+	case r.permits == nil:
+		return nil
+	case *r.permits < 1 || *r.permits > maxPermits:
+		return invalid("invalid_field", "Permits must be from 1 to %d, but is %d",
+			maxPermits, *r.permits)
+	case r.shared || len(r.keys) > 1:
+		return invalid("invalid_field", "Permits needs an exclusive lease of one key")
+	default:
+		// The suffix of the sidecar's queue, "~q", is as long as that of permit 1.
+		return checkKey(permitKey(r.keys[0], max(*r.permits-1, 1)))
+	}
+}
+
+func permitKey(key string, permit int) string {
+	if permit == 0 {
+		return key
+	}
+	return key + "~" + strconv.Itoa(permit)
 }
 
 func checkRange(name string, d optionalDuration, low, high time.Duration) error {

@@ -28,6 +28,10 @@ type claim struct {
 	sidecar *MemorySidecar
 	wake    chan struct{}
 
+	// permit is the one that the claim holds or waits for, and keys then has its key.
+	permit  *int
+	baseKey string
+
 	state claimState
 	// hasFailed fails a waiter even if the double has recovered by the time that it wakes up.
 	hasFailed   bool
@@ -41,7 +45,7 @@ type claim struct {
 }
 
 func (m *MemorySidecar) newClaim(r *request) *claim {
-	return &claim{request: *r, sidecar: m, wake: make(chan struct{}, 1)}
+	return &claim{request: *r, sidecar: m, baseKey: r.keys[0], wake: make(chan struct{}, 1)}
 }
 
 func (c *claim) follow(to observer) {
@@ -99,6 +103,17 @@ func (c *claim) close() {
 	c.end(endReleased)
 }
 
+// selectPermit lets a waiter wait for the lowest permit that is free, or else for permit 0.
+func (c *claim) selectPermit() {
+	for permit := range *c.permits {
+		c.permit, c.keys = &permit, []string{permitKey(c.baseKey, permit)}
+		if c.sidecar.findConflict(c) == nil {
+			return
+		}
+	}
+	c.permit, c.keys = nil, []string{c.baseKey}
+}
+
 func (c *claim) assignTokens() {
 	c.tokens = make(map[string]int64, len(c.keys))
 	for _, key := range c.keys {
@@ -115,7 +130,13 @@ func (c *claim) lease() grant {
 	c.closedUntil = now.Add(c.minHold.value)
 
 	d := c.deadline()
-	return grant{tokens: c.tokens, ttl: c.grantedTTL(), expiresIn: d.remaining(now), deadline: d}
+	return grant{
+		tokens:    c.tokens,
+		permit:    c.permit,
+		ttl:       c.grantedTTL(),
+		expiresIn: d.remaining(now),
+		deadline:  d,
+	}
 }
 
 func (c *claim) grantedTTL() time.Duration {

@@ -80,6 +80,15 @@ func Shared() Option {
 	})
 }
 
+// Permits lets up to n callers of Lock, TryLock and Lead hold the key at once, where n is from 1 to
+// 64. Each gets its own [Lease.Permit]. It needs a single key, and excludes [Shared].
+func Permits(n int) Option {
+	return onlyFor("Permits", []operation{opLock, opTryLock, opLead}, func(r *request) error {
+		r.permits = &n
+		return nil
+	})
+}
+
 // Occurrence names the run of Once, for example with a date. All replicas must use the same name
 // for the same run, so format times in UTC. Leave it out if the key itself names a single run, as
 // the id of a message does.
@@ -137,6 +146,7 @@ type request struct {
 	occurrence string
 	shared     bool
 	skipIfHeld bool
+	permits    *int
 
 	wait, ttl, maxHold, minHold, margin, keep optionalDuration
 }

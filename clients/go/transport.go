@@ -44,6 +44,7 @@ type observer interface {
 
 type grant struct {
 	tokens map[string]int64
+	permit *int
 	ttl    time.Duration
 	// expiresIn is the time that was left when the sidecar sent the grant.
 	expiresIn time.Duration

@@ -20,6 +20,7 @@ type acquireBody struct {
 	Wait       string   `json:"wait,omitempty"`
 	SkipIfHeld bool     `json:"skipIfHeld,omitempty"`
 	Mode       string   `json:"mode,omitempty"`
+	Permits    *int     `json:"permits,omitempty"`
 	Owner      string   `json:"owner,omitempty"`
 	TTL        string   `json:"ttl,omitempty"`
 	MaxHold    string   `json:"maxHold,omitempty"`
@@ -35,6 +36,7 @@ func encodeAcquire(r *request) (path string, body []byte) {
 	fields := acquireBody{
 		Wait:       formatDuration(r.wait),
 		SkipIfHeld: r.skipIfHeld,
+		Permits:    r.permits,
 		Owner:      r.owner,
 		TTL:        formatDuration(r.ttl),
 		MaxHold:    formatDuration(r.maxHold),
@@ -128,6 +130,7 @@ func decodeGrant(data []byte) (g grant, leaseID string, ok bool) {
 		expiryData
 		tokenData
 		LeaseID string      `json:"leaseId"`
+		Permit  *int        `json:"permit"`
 		TTLMs   int64       `json:"ttlMs"`
 		Grants  []tokenData `json:"grants"`
 	}
@@ -145,6 +148,7 @@ func decodeGrant(data []byte) (g grant, leaseID string, ok bool) {
 
 	return grant{
 		tokens:    tokens,
+		permit:    fields.Permit,
 		ttl:       milliseconds(fields.TTLMs),
 		expiresIn: milliseconds(fields.ExpiresInMs),
 		deadline:  fields.deadline(),

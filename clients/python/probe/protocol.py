@@ -15,6 +15,7 @@ OPTIONS = {
     "policy": "policy",
     "owner": "owner",
     "shared": "shared",
+    "permits": "permits",
     "occurrence": "occurrence",
     "skipIfHeld": "skip_if_held",
     "url": "url",
@@ -57,7 +58,7 @@ def write_loss(command, lost):
 
 
 def describe_lease(lease):
-    return {"tokens": lease.tokens, "text": repr(lease)}
+    return {"tokens": lease.tokens, "permit": lease.permit, "text": repr(lease)}
 
 
 def describe_error(error):

@@ -169,6 +169,10 @@ impl HttpStream {
         };
         for message in messages {
             let event = wire::decode_event(&message, &self.keys, self.clock);
+            // The key of a permit is not the one that was requested.
+            if let Some(Event::Granted(grant)) = &event {
+                self.keys.clone_from(&grant.keys);
+            }
             self.events.extend(event);
         }
     }

@@ -91,9 +91,15 @@ impl Lease {
         &self.0.grant.tokens
     }
 
-    /// Returns the keys in the order in which they were requested, without duplicates.
+    /// Returns the keys in the order in which they were requested, without duplicates. A permit has
+    /// its own key, such as `gpu~1`.
     pub fn keys(&self) -> &[String] {
         &self.0.grant.keys
+    }
+
+    /// Returns the number of the permit, from 0, if the acquire had the option `permits`.
+    pub fn permit(&self) -> Option<u32> {
+        self.0.grant.permit
     }
 
     /// Fails unless the lease is held at this instant.

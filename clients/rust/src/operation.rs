@@ -147,6 +147,13 @@ impl Acquire<Lock> {
         self.request.is_shared = true;
         self
     }
+
+    /// Lets up to `count` callers hold the key at once, from 1 to 64. Each gets its own
+    /// [`Lease::permit`]. It needs a single key, and excludes `shared`.
+    pub fn permits(mut self, count: u32) -> Self {
+        self.request.permits = Some(count);
+        self
+    }
 }
 
 impl IntoFuture for Acquire<Lock> {
@@ -162,6 +169,13 @@ impl Acquire<TryLock> {
     /// Holds the key alongside other shared leases, and excludes only exclusive ones.
     pub fn shared(mut self) -> Self {
         self.request.is_shared = true;
+        self
+    }
+
+    /// Lets up to `count` callers hold the key at once, from 1 to 64. Each gets its own
+    /// [`Lease::permit`]. It needs a single key, and excludes `shared`.
+    pub fn permits(mut self, count: u32) -> Self {
+        self.request.permits = Some(count);
         self
     }
 }
@@ -260,6 +274,13 @@ impl Acquire<Once> {
 }
 
 impl Acquire<Lead> {
+    /// Lets up to `count` callers lead at once, from 1 to 64. Each term gets a [`Lease::permit`],
+    /// which may differ from that of the last term.
+    pub fn permits(mut self, count: u32) -> Self {
+        self.request.permits = Some(count);
+        self
+    }
+
     /// Campaigns for the key, and runs `work` in each term.
     ///
     /// A loss does not cancel the work, which has to watch [`Lease::lost`]. The next campaign

@@ -19,6 +19,7 @@ pub(crate) struct AcquireRequest {
     pub(crate) wait: Wait,
     pub(crate) skip_if_held: bool,
     pub(crate) is_shared: bool,
+    pub(crate) permits: Option<u32>,
     pub(crate) owner: Option<String>,
     pub(crate) ttl: Option<Duration>,
     pub(crate) max_hold: Option<Duration>,

@@ -39,6 +39,8 @@ use table::LockTable;
 /// their limits. Its controls apply to a key in every policy. It does not exclude other processes,
 /// so it is never safe in production.
 ///
+/// It grants the lowest free permit. To its controls, each permit is a key: `k`, `k~1`, and so on.
+///
 /// Only `max_hold` makes a lease expire, so a breakpoint does not. All times count on tokio's
 /// clock, so tests can [pause](https://docs.rs/tokio/1/tokio/time/fn.pause.html) and advance it.
 #[derive(Clone, Default)]

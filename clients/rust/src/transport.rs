@@ -16,10 +16,11 @@ const MAX_SILENCE: Duration = Duration::from_secs(20);
 /// The terms of a lease. It does not implement `Debug`, because the lease id is a secret.
 pub(crate) struct Grant {
     pub(crate) lease_id: String,
-    /// The keys of the request, in its order.
+    /// The keys of the request, in its order, or else the key of the permit.
     pub(crate) keys: Vec<String>,
     /// One token for each key.
     pub(crate) tokens: Vec<u64>,
+    pub(crate) permit: Option<u32>,
     pub(crate) ttl: Duration,
     /// The time that was left when the sidecar sent the grant.
     pub(crate) expires_in: Duration,

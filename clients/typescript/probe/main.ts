@@ -60,7 +60,7 @@ function adopt({ id, callbackMs }: Command, call: Call, lease: Lease): object {
   }
 
   const text = inspect(lease, { depth: null, showHidden: true, getters: true });
-  return { tokens: Object.fromEntries(lease.tokens), text };
+  return { tokens: Object.fromEntries(lease.tokens), permit: lease.permit, text };
 }
 
 function work(command: Command, call: Call, lease: Lease): Promise<void> {

@@ -22,5 +22,6 @@ export type {
   LeaseOptions,
   LockOptions,
   OnceOptions,
+  PermitOptions,
   TryLockOptions,
 } from "./options.js";

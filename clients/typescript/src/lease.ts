@@ -38,8 +38,11 @@ export interface Lease extends AsyncDisposable {
    */
   readonly token: number;
 
-  /** The fencing token of each key. */
+  /** The fencing token of each key. A permit has its own key, such as `gpu~1`. */
   readonly tokens: ReadonlyMap<string, number>;
+
+  /** The number of the permit, from 0, if the acquire had the option `permits`. */
+  readonly permit: number | undefined;
 
   /**
    * Is aborted with a {@link LostError} when the lease is lost, but not when a valid lease is
@@ -77,6 +80,7 @@ export type Work<T> = (lease: Lease) => T | PromiseLike<T>;
 /** The lease of a stream. Its state is private, so that printing it reveals no lease id. */
 export class StreamLease implements Lease {
   readonly tokens: ReadonlyMap<string, number>;
+  readonly permit: number | undefined;
 
   readonly #stream: Stream;
   readonly #name: string;
@@ -90,8 +94,9 @@ export class StreamLease implements Lease {
 
   constructor(stream: Stream, request: AcquireRequest, grant: Granted) {
     this.tokens = grant.tokens;
+    this.permit = grant.permit;
     this.#stream = stream;
-    this.#name = request.keys.join(", ");
+    this.#name = [...grant.tokens.keys()].join(", ");
     this.#marginMs = chooseMargin(request, grant);
     this.#deadline = grant.deadline;
 

@@ -6,6 +6,7 @@ import { type AcquireRequest, MAX_DURATION_MS } from "./request.js";
 
 const MAX_KEY_BYTES = 253;
 const MAX_KEYS = 64;
+const MAX_PERMITS = 64;
 const MAX_OCCURRENCE_BYTES = 128;
 const MIN_TTL_MS = 100;
 const MAX_KEEP_MS = 400 * 86_400_000;
@@ -26,6 +27,14 @@ export function checkRequest(request: AcquireRequest): void {
   if (request.isOnce) {
     checkRun(request);
   }
+  if (request.permits !== undefined) {
+    checkPermits(request, request.permits);
+  }
+}
+
+/** Returns the key that the sidecar gives a permit. */
+export function permitKey(key: string, permit: number): string {
+  return permit === 0 ? key : `${key}~${permit}`;
 }
 
 /** Refuses the keys that the sidecar refuses. */
@@ -43,6 +52,16 @@ export function checkKey(key: string): void {
       "invalid_key",
     );
   }
+}
+
+function checkPermits({ keys, shared }: AcquireRequest, permits: number): void {
+  checkRange("permits", permits, 1, MAX_PERMITS);
+  if (shared || keys.length > 1) {
+    throw invalid("permits needs an exclusive lease of one key");
+  }
+
+  // The suffix of the sidecar's queue, `~q`, is as long as that of permit 1.
+  checkKey(permitKey(keys[0], Math.max(permits - 1, 1)));
 }
 
 function checkRun({ occurrence, keepMs }: AcquireRequest): void {

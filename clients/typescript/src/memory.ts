@@ -1,7 +1,7 @@
 /** The transport of the test double, which keeps its locks in this thread. */
 
 import { AlreadyDoneError, HeldError, LostError, UnavailableError } from "./errors.js";
-import { checkRequest } from "./limits.js";
+import { checkRequest, permitKey } from "./limits.js";
 import type { AcquireRequest } from "./request.js";
 import { type Instant, MAX_TIMER_MS, now } from "./time.js";
 import {
@@ -25,7 +25,8 @@ export class Claim {
 
   constructor(
     readonly policy: string,
-    readonly keys: readonly string[],
+    /** With permits, this is the key of the one that the claim holds or waits for. */
+    public keys: readonly string[],
     readonly owner: string,
     readonly shared = false,
   ) {}
@@ -171,6 +172,7 @@ export class MemoryStream extends Stream {
 
   advanceWaiter(): void {
     const transport = this.#transport;
+    const permit = this.#selectPermit();
     const blocker = transport.findBlocker(this.claim);
     this.lastReceived = performance.now();
 
@@ -179,13 +181,27 @@ export class MemoryStream extends Stream {
     } else if (this.#request.isOnce && performance.now() < (transport.marks.get(this.#mark) ?? 0)) {
       this.#end({ type: "refused", error: new AlreadyDoneError() });
     } else if (!blocker) {
-      this.#grant();
+      this.#grant(permit);
     } else if (performance.now() >= this.waitUntil) {
       this.#end({ type: "refused", error: blocker.toError() });
     }
   }
 
-  #grant(): void {
+  /** Lets the claim wait for the lowest permit that is free, or else for permit 0. */
+  #selectPermit(): number | undefined {
+    const { keys, permits = 0 } = this.#request;
+    for (let permit = 0; permit < permits; permit++) {
+      this.claim.keys = [permitKey(keys[0], permit)];
+      if (!this.#transport.findBlocker(this.claim)) {
+        return permit;
+      }
+    }
+
+    this.claim.keys = keys;
+    return undefined;
+  }
+
+  #grant(permit: number | undefined): void {
     const maxHoldMs = this.#request.maxHoldMs || Infinity;
     this.#transport.grant(this.claim);
     this.claim.endsAt = performance.now() + maxHoldMs;
@@ -194,6 +210,7 @@ export class MemoryStream extends Stream {
     this.push({
       type: "granted",
       tokens: new Map(this.claim.tokens),
+      permit,
       ttlMs: this.#ttlMs,
       expiresInMs: Math.min(this.#ttlMs, maxHoldMs),
       deadline: this.#renew(),

@@ -41,8 +41,17 @@ export interface LeaseOptions {
   signal?: AbortSignal | undefined;
 }
 
+/** The options that all operations but `once` accept. */
+export interface PermitOptions extends LeaseOptions {
+  /**
+   * How many callers may hold the key at once, from 1 to 64. Each gets its own `lease.permit`. It
+   * needs a single key, and excludes `shared`.
+   */
+  permits?: number | undefined;
+}
+
 /** The options of `tryLock`. */
-export interface TryLockOptions extends LeaseOptions {
+export interface TryLockOptions extends PermitOptions {
   /** Lets other shared leases hold the key at the same time. */
   shared?: boolean | undefined;
 }
@@ -66,7 +75,7 @@ export interface OnceOptions extends LeaseOptions {
 }
 
 /** The options of `lead`. */
-export interface LeadOptions extends LeaseOptions {
+export interface LeadOptions extends PermitOptions {
   /**
    * Receives each loss or outage that leads to a new campaign. If it throws, `lead` rejects with
    * that error. Default: `process.emitWarning`.

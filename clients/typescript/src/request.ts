@@ -9,10 +9,10 @@ export const MAX_DURATION_MS = 99_999 * 3_600_000;
 
 const LEASE_OPTIONS = ["policy", "owner", "ttlMs", "maxHoldMs", "minHoldMs", "marginMs", "signal"];
 const OPTIONS = {
-  lock: [...LEASE_OPTIONS, "shared", "waitMs"],
-  tryLock: [...LEASE_OPTIONS, "shared"],
+  lock: [...LEASE_OPTIONS, "permits", "shared", "waitMs"],
+  tryLock: [...LEASE_OPTIONS, "permits", "shared"],
   once: [...LEASE_OPTIONS, "occurrence", "keepMs", "waitMs", "skipIfHeld"],
-  lead: [...LEASE_OPTIONS, "onError"],
+  lead: [...LEASE_OPTIONS, "permits", "onError"],
 };
 
 export type Operation = keyof typeof OPTIONS;
@@ -48,6 +48,7 @@ export function buildRequest(
     isOnce,
     skipIfHeld,
     shared: options.shared,
+    permits: toPermits(options.permits),
     owner: options.owner,
     signal: options.signal,
     occurrence: toOccurrence(options.occurrence),
@@ -88,6 +89,15 @@ function toDuration(name: string, ms: number | undefined): number | undefined {
     `${name} must be a number of milliseconds from 0 to ${MAX_DURATION_MS}, but is ${inspect(ms)}`,
     "invalid_field",
   );
+}
+
+/** JSON would turn `NaN` into `null`, which the sidecar could take for a plain lock. */
+function toPermits(permits: number | undefined): number | undefined {
+  if (permits !== undefined && !Number.isInteger(permits)) {
+    const message = `permits must be an integer, but is ${inspect(permits)}`;
+    throw new InvalidError(message, "invalid_field");
+  }
+  return permits;
 }
 
 function toText(name: string, text: unknown, code: string): string {

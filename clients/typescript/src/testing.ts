@@ -23,6 +23,8 @@ let shared: MemorySidecar | undefined;
  * It supports all operations and options, but enforces no limits of a policy. It excludes neither
  * other processes nor worker threads, so it is never safe in production. Its methods apply to a key
  * in every policy.
+ *
+ * It grants the lowest free permit. To its methods, each permit is a key: `k`, `k~1`, and so on.
  */
 export class MemorySidecar {
   /** @internal */

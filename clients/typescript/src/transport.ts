@@ -7,6 +7,7 @@ import type { Instant } from "./time.js";
 export interface Granted {
   type: "granted";
   tokens: ReadonlyMap<string, number>;
+  permit: number | undefined;
   ttlMs: number;
   /** The time that was left when the sidecar sent the grant. */
   expiresInMs: number;

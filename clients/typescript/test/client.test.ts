@@ -79,6 +79,7 @@ test("arguments that only JavaScript can pass are invalid", async () => {
   for (const options of [{ wait: 5 }, { waitMs: "5s" }, { ttlMs: Number.NaN }, 5000, null]) {
     await assert.rejects(locks.lock("k", options as never), { code: "invalid_field" });
   }
+  await assert.rejects(locks.lock("k", { permits: Number.NaN }), { code: "invalid_field" });
   for (const key of [42, undefined, "\ud800", ["a", null]]) {
     await assert.rejects(locks.lock(key as never), { code: "invalid_key" });
   }

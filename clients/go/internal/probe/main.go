@@ -173,7 +173,11 @@ func (p *probe) record(ctx context.Context, c *call, lease *pawl.Lease) object {
 	})
 
 	text := fmt.Sprintf("%+v %#v %+v", lease, lease, lease.Context())
-	return object{"tokens": lease.Tokens(), "text": text}
+	grant := object{"tokens": lease.Tokens(), "text": text}
+	if permit, ok := lease.Permit(); ok {
+		grant["permit"] = permit
+	}
+	return grant
 }
 
 // countGoroutines leaves out the two goroutines that package http runs for each connection. The

@@ -43,6 +43,7 @@ func (c command) workResult() error {
 type options struct {
 	URL, Policy, TokenFile, Owner string
 	Occurrence                    *string
+	Permits                       *int
 	Shared, SkipIfHeld            bool
 
 	RetryForMs, WaitMs, TTLMs, MaxHoldMs, MinHoldMs, MarginMs, KeepMs *millis
@@ -75,6 +76,9 @@ func (o options) forCall() []pawl.Option {
 
 	if o.Occurrence != nil {
 		list = append(list, pawl.Occurrence(*o.Occurrence))
+	}
+	if o.Permits != nil {
+		list = append(list, pawl.Permits(*o.Permits))
 	}
 	if o.Shared {
 		list = append(list, pawl.Shared())

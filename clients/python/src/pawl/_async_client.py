@@ -197,17 +197,27 @@ class AsyncClient(BaseClient):
         *,
         wait: Duration | None = None,
         shared: bool = False,
+        permits: int | None = None,
         **options: Unpack[LeaseOptions],
     ) -> PendingLease:
         """Waits for a key, as `Client.lock` does. Use the result in `async with`, or await it."""
-        request = build_request(self._policy, key, options, wait=wait, shared=shared)
+        request = build_request(
+            self._policy, key, options, wait=wait, shared=shared, permits=permits
+        )
         return PendingLease(lambda: self._acquire(request))
 
     async def try_lock(
-        self, key: str | Sequence[str], *, shared: bool = False, **options: Unpack[LeaseOptions]
+        self,
+        key: str | Sequence[str],
+        *,
+        shared: bool = False,
+        permits: int | None = None,
+        **options: Unpack[LeaseOptions],
     ) -> AsyncLease | None:
         """Returns the lease of a key, or `None` if somebody holds it. See `Client.try_lock`."""
-        request = build_request(self._policy, key, options, skip_if_held=True, shared=shared)
+        request = build_request(
+            self._policy, key, options, skip_if_held=True, shared=shared, permits=permits
+        )
         try:
             return await self._acquire(request)
         except Held:
@@ -253,13 +263,16 @@ class AsyncClient(BaseClient):
         self,
         key: str,
         work: Callable[[AsyncLease], object],
+        *,
+        permits: int | None = None,
         **options: Unpack[LeaseOptions],
     ) -> None:
         """Campaigns for a key, and awaits `work(lease)` in each term. A loss cancels the work.
 
         Cancel the task to step down. See `Client.lead`.
         """
-        acquirer = self._acquirer(AsyncIo(), build_request(self._policy, key, options))
+        request = build_request(self._policy, key, options, permits=permits)
+        acquirer = self._acquirer(AsyncIo(), request)
         last_loss = None
 
         while True:

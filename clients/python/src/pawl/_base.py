@@ -127,8 +127,13 @@ class BaseLease:
 
     @property
     def tokens(self) -> Mapping[str, int]:
-        """The fencing token of each key."""
+        """The fencing token of each key. A permit has its own key, such as `gpu~1`."""
         return dict(self._state.tokens)
+
+    @property
+    def permit(self) -> int | None:
+        """The number of the permit, from 0, or `None` if the acquire had no `permits`."""
+        return self._state.permit
 
     @property
     def lost(self) -> bool:

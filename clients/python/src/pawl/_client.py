@@ -150,6 +150,7 @@ class Client(BaseClient):
         *,
         wait: Duration | None = None,
         shared: bool = False,
+        permits: int | None = None,
         cancel: threading.Event | None = None,
         **options: Unpack[LeaseOptions],
     ) -> Lease:
@@ -159,13 +160,17 @@ class Client(BaseClient):
             key: The key, or up to 64 keys that are acquired all or none.
             wait: How long to wait. Default: without limit.
             shared: Whether other shared leases may hold the key at the same time.
+            permits: How many callers may hold the key at once, from 1 to 64. Each gets its own
+                `Lease.permit`. It needs a single key, and excludes `shared`.
             cancel: An event that ends the wait. It has no effect after the grant.
             **options: See `LeaseOptions`.
 
         Raises:
             Held: The key is still busy after `wait`.
         """
-        request = build_request(self._policy, key, options, wait=wait, shared=shared)
+        request = build_request(
+            self._policy, key, options, wait=wait, shared=shared, permits=permits
+        )
         return self._acquire(request, cancel)
 
     def try_lock(
@@ -173,6 +178,7 @@ class Client(BaseClient):
         key: str | Sequence[str],
         *,
         shared: bool = False,
+        permits: int | None = None,
         cancel: threading.Event | None = None,
         **options: Unpack[LeaseOptions],
     ) -> Lease | None:
@@ -181,7 +187,9 @@ class Client(BaseClient):
         If the holder seems to have died, it waits for up to two ttls until the key is free. The
         arguments are those of `lock`.
         """
-        request = build_request(self._policy, key, options, skip_if_held=True, shared=shared)
+        request = build_request(
+            self._policy, key, options, skip_if_held=True, shared=shared, permits=permits
+        )
         try:
             return self._acquire(request, cancel)
         except Held:
@@ -249,6 +257,7 @@ class Client(BaseClient):
         key: str,
         work: Callable[[Lease], object],
         *,
+        permits: int | None = None,
         cancel: threading.Event | None = None,
         **options: Unpack[LeaseOptions],
     ) -> None:
@@ -257,8 +266,11 @@ class Client(BaseClient):
         The work must return when `lease.lost` becomes true. Only then does the next campaign begin.
         Losses and outages are logged, and never end this call. It ends when the work returns or
         raises while it still leads, and it returns when `cancel` is set outside of a term.
+
+        With `permits`, that many callers lead at once, and each term may have another permit.
         """
-        acquirer = self._acquirer(BlockingIo(cancel), build_request(self._policy, key, options))
+        request = build_request(self._policy, key, options, permits=permits)
+        acquirer = self._acquirer(BlockingIo(cancel), request)
         last_loss = None
 
         while not (cancel and cancel.is_set()):

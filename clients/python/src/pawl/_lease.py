@@ -37,8 +37,9 @@ class LeaseState:
         self, transport: Transport, stream: Stream, request: AcquireRequest, grant: Granted
     ) -> None:
         self.stream = stream
-        self.keys = request.keys
+        self.keys = request.keys if grant.permit is None else tuple(grant.tokens)
         self.tokens = grant.tokens
+        self.permit = grant.permit
         self._transport = transport
         self._lease_id = grant.lease_id
         self._margin = _choose_margin(request, grant)

@@ -11,6 +11,7 @@ import secrets
 import threading
 import unicodedata
 from collections import deque
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from ._clock import now
@@ -24,6 +25,7 @@ DEFAULT_TTL = 10.0
 # The limits of every sidecar, whatever its policies.
 MAX_KEY_BYTES = 253
 MAX_KEYS = 64
+MAX_PERMITS = 64
 MAX_OCCURRENCE_BYTES = 128
 MIN_TTL = 0.1
 MIN_KEEP = 0.001
@@ -43,14 +45,17 @@ class Claim:
     tokens: dict[str, int] = field(default_factory=dict)
     """Empty until the claim is granted."""
     ends_at: float = math.inf
+    permit_keys: tuple[str, ...] = ()
+    """The key of each permit. `keys` then has the one that the claim holds or waits for."""
 
-    def covers(self, policy: str, key: str) -> bool:
-        """Returns whether the claim is for this key. The policy `-` matches every policy."""
-        return key in self.keys and (policy == self.policy or "-" in (policy, self.policy))
+    @property
+    def permit(self) -> int | None:
+        return self.permit_keys.index(self.keys[0]) if self.permit_keys else None
 
-    def conflicts_with(self, other: Claim) -> bool:
-        overlaps = any(self.covers(other.policy, key) for key in other.keys)
-        return overlaps and not (self.shared and other.shared)
+    def excludes(self, other: Claim) -> bool:
+        """Returns whether the claims cannot have the same key. The policy `-` matches any other."""
+        is_same_policy = self.policy == other.policy or "-" in (self.policy, other.policy)
+        return is_same_policy and not (self.shared and other.shared)
 
 
 class MemoryTransport:
@@ -84,12 +89,24 @@ class MemoryTransport:
         """Returns a conflicting claim that is granted, or that is ahead in the queue."""
         self.claims = [other for other in self.claims if now() < other.ends_at]
 
-        ahead = itertools.takewhile(lambda other: other is not claim, self.claims)
-        granted = (other for other in self.claims if other.tokens)
-        return next(filter(claim.conflicts_with, itertools.chain(granted, ahead)), None)
+        # A waiter for a permit waits for the lowest one that is free, or else for permit 0.
+        for waiter in self.claims:
+            if waiter.permit_keys and not waiter.tokens:
+                busy = {key for rival in self._find_rivals(waiter) for key in rival.keys}
+                free = (key for key in waiter.permit_keys if key not in busy)
+                waiter.keys = (next(free, waiter.permit_keys[0]),)
+
+        rivals = self._find_rivals(claim)
+        return next((rival for rival in rivals if {*rival.keys} & {*claim.keys}), None)
 
     def grant(self, claim: Claim) -> None:
         claim.tokens = {key: next(self._tokens) for key in claim.keys}
+
+    def _find_rivals(self, claim: Claim) -> Iterator[Claim]:
+        """Returns the claims whose keys `claim` cannot have."""
+        ahead = itertools.takewhile(lambda other: other is not claim, self.claims)
+        granted = (other for other in self.claims if other.tokens)
+        return filter(claim.excludes, itertools.chain(granted, ahead))
 
 
 class MemoryStream:
@@ -100,6 +117,9 @@ class MemoryStream:
     def __init__(self, transport: MemoryTransport, request: AcquireRequest) -> None:
         self.lease_id = secrets.token_hex(16)
         self.claim = Claim(request.policy, request.keys, request.owner or "memory", request.shared)
+        self.claim.permit_keys = tuple(
+            _permit_key(request.keys[0], permit) for permit in range(request.permits or 0)
+        )
         self.loss: Ended | None = None
         self._transport = transport
         self._request = request
@@ -167,7 +187,8 @@ class MemoryStream:
             self._closed_until = now() + (request.min_hold or 0)
 
             deadline = self._renew()
-            grant = Granted(self.lease_id, self.claim.tokens, self._ttl, deadline - now(), deadline)
+            tokens, permit = self.claim.tokens, self.claim.permit
+            grant = Granted(self.lease_id, tokens, permit, self._ttl, deadline - now(), deadline)
             self._events.append(grant)
 
     def _advance_lease(self) -> None:
@@ -209,6 +230,22 @@ def _check_request(request: AcquireRequest) -> None:
         raise _invalid("min_hold needs an exclusive lease; remove it or shared")
     if request.is_once:
         _check_run(request.occurrence, request.keep)
+    if request.permits is not None:
+        _check_permits(request, request.permits)
+
+
+def _check_permits(request: AcquireRequest, permits: int) -> None:
+    if not 1 <= permits <= MAX_PERMITS:
+        raise _invalid(f"permits must be from 1 to {MAX_PERMITS}, but is {permits}")
+    if request.shared or len(request.keys) > 1:
+        raise _invalid("permits needs an exclusive lease of one key")
+
+    # The suffix of the sidecar's queue, `~q`, is as long as that of permit 1.
+    check_key(_permit_key(request.keys[0], max(permits - 1, 1)))
+
+
+def _permit_key(key: str, permit: int) -> str:
+    return f"{key}~{permit}" if permit else key
 
 
 def _check_run(occurrence: str | None, keep: float | None) -> None:

@@ -45,6 +45,7 @@ class AcquireRequest:
     """Infinite for an unlimited wait, and `None` for the sidecar's default."""
     skip_if_held: bool
     shared: bool
+    permits: int | None
     owner: str | None
     ttl: float | None
     max_hold: float | None
@@ -63,6 +64,7 @@ def build_request(
     wait: Duration | None = None,
     skip_if_held: bool = False,
     shared: bool = False,
+    permits: int | None = None,
     is_once: bool = False,
     occurrence: str | date | None = None,
     keep: Duration | None = None,
@@ -71,6 +73,9 @@ def build_request(
     for name in options.keys() - LeaseOptions.__annotations__.keys():
         known = ", ".join(LeaseOptions.__annotations__)
         raise TypeError(f"unexpected keyword argument {name!r}; the options are {known}")
+
+    if isinstance(permits, bool) or not isinstance(permits, int | None):
+        raise Invalid(f"permits must be an integer, but is {permits!r}", "invalid_field")
 
     wait_seconds = to_seconds("wait", wait, is_unlimited_allowed=True)
     if wait_seconds is None and not skip_if_held:
@@ -82,6 +87,7 @@ def build_request(
         wait=wait_seconds,
         skip_if_held=skip_if_held,
         shared=shared,
+        permits=permits,
         owner=options.get("owner"),
         ttl=to_seconds("ttl", options.get("ttl")),
         max_hold=to_seconds("max_hold", options.get("max_hold")),

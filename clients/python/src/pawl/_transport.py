@@ -20,6 +20,7 @@ class Granted:
 
     lease_id: str = field(repr=False)
     tokens: dict[str, int]
+    permit: int | None
     ttl: float
     expires_in: float
     """The time that was left when the sidecar sent the grant."""

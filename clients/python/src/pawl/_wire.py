@@ -31,6 +31,7 @@ def encode_acquire(request: AcquireRequest) -> tuple[str, bytes]:
         "wait": "unlimited" if request.wait == math.inf else format_duration(request.wait),
         "skipIfHeld": request.skip_if_held or None,
         "mode": "shared" if request.shared else None,
+        "permits": request.permits,
         "owner": request.owner,
         "ttl": format_duration(request.ttl),
         "maxHold": format_duration(request.max_hold),
@@ -110,7 +111,8 @@ def _decode_event(name: bytes, data: bytes) -> Event | None:
 def _decode_grant(grant: Any) -> Granted:
     tokens = {each["key"]: int(each["fencingToken"]) for each in grant.get("grants", [grant])}
     ttl, expires_in = grant["ttlMs"] / 1000, grant["expiresInMs"] / 1000
-    return Granted(grant["leaseId"], tokens, ttl, expires_in, _decode_deadline(grant))
+    deadline = _decode_deadline(grant)
+    return Granted(grant["leaseId"], tokens, grant.get("permit"), ttl, expires_in, deadline)
 
 
 def _decode_deadline(event: Any) -> float:

@@ -22,6 +22,8 @@ class MemorySidecar:
 
     It supports all operations and options, but enforces no limits of a policy. It does not exclude
     other processes, so it is never safe in production. Its methods apply to a key in every policy.
+
+    It grants the lowest free permit. To its methods, each permit is a key: `k`, `k~1`, and so on.
     """
 
     def __init__(self) -> None:

@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use pawl_client::operation::{Lock, Once, TryLock};
+use pawl_client::operation::{Lead, Lock, Once, TryLock};
 use pawl_client::testing::MemorySidecar;
 use pawl_client::{Acquire, Client, ClientBuilder, Lease, OnceOutcome};
 use serde_json::{Value, json};
@@ -149,17 +149,20 @@ impl Call {
         let options = &self.command["options"];
         let flag = |name: &str| (options[name] == true).then_some(());
         let wait = duration(&options["waitMs"])?;
+        let permits = options["permits"].as_u64().and_then(|n| n.try_into().ok());
 
         match self.op() {
             "lock" => {
                 let lock = configure(client.lock_all(self.keys()), options)?;
                 let lock = set(lock, wait, Acquire::<Lock>::wait);
                 let lock = set(lock, flag("shared"), |lock, ()| lock.shared());
+                let lock = set(lock, permits, Acquire::<Lock>::permits);
                 Ok(self.adopt(&lock.await?))
             }
             "tryLock" => {
                 let lock: Acquire<TryLock> = configure(client.try_lock_all(self.keys()), options)?;
                 let lock = set(lock, flag("shared"), |lock, ()| lock.shared());
+                let lock = set(lock, permits, Acquire::<TryLock>::permits);
                 Ok(lock.await?.map_or(json!({}), |lease| self.adopt(&lease)))
             }
             "once" => {
@@ -173,6 +176,7 @@ impl Call {
             }
             _ => {
                 let campaign = configure(client.lead(self.key()), options)?;
+                let campaign = set(campaign, permits, Acquire::<Lead>::permits);
                 campaign.run(|lease| self.work(lease)).await?;
                 Ok(json!({}))
             }

@@ -59,7 +59,11 @@ pub(crate) fn write(id: u64, mut message: Value) {
 
 pub(crate) fn describe_lease(lease: &Lease) -> Value {
     let tokens = lease.keys().iter().zip(lease.tokens().iter().copied());
-    json!({"tokens": tokens.collect::<Value>(), "text": format!("{lease:#?}")})
+    json!({
+        "tokens": tokens.collect::<Value>(),
+        "permit": lease.permit(),
+        "text": format!("{lease:#?}"),
+    })
 }
 
 /// Converts a number of milliseconds, which may be absent.

@@ -60,6 +60,7 @@ pub(super) fn acquire_body(request: &AcquireRequest) -> String {
         ("wait", wait),
         ("skipIfHeld", request.skip_if_held.then(|| true.into())),
         ("mode", request.is_shared.then(|| "shared".into())),
+        ("permits", request.permits.map(Value::from)),
         ("owner", request.owner.as_deref().map(Value::from)),
         ("ttl", request.ttl.map(encode_duration)),
         ("maxHold", request.max_hold.map(encode_duration)),
@@ -109,6 +110,14 @@ pub(super) fn decode_event(message: &SseMessage, keys: &[String], clock: Clock) 
 }
 
 fn decode_grant(grant: &Value, keys: &[String], clock: Clock) -> Option<Grant> {
+    let (permit, keys) = match grant["permit"].as_u64() {
+        Some(permit) => {
+            let key = grant["key"].as_str()?.to_owned();
+            (Some(permit.try_into().ok()?), vec![key])
+        }
+        None => (None, keys.to_vec()),
+    };
+
     // A grant of several keys lists them, in the sidecar's order.
     let entries = match grant["grants"].as_array() {
         Some(entries) => entries.as_slice(),
@@ -121,8 +130,9 @@ fn decode_grant(grant: &Value, keys: &[String], clock: Clock) -> Option<Grant> {
 
     Some(Grant {
         lease_id: grant["leaseId"].as_str()?.to_owned(),
-        keys: keys.to_vec(),
         tokens: keys.iter().map(token_of).collect::<Option<_>>()?,
+        keys,
+        permit,
         ttl: decode_millis(&grant["ttlMs"])?,
         expires_in: decode_millis(&grant["expiresInMs"])?,
         deadline: decode_deadline(grant, clock)?,

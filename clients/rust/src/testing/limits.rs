@@ -8,6 +8,7 @@ use crate::request::AcquireRequest;
 
 const MAX_KEY_BYTES: usize = 253;
 const MAX_KEYS: usize = 64;
+const MAX_PERMITS: u32 = 64;
 const MAX_OCCURRENCE_BYTES: usize = 128;
 const MIN_TTL: Duration = Duration::from_millis(100);
 const MIN_KEEP: Duration = Duration::from_millis(1);
@@ -32,7 +33,18 @@ pub(super) fn check_request(request: &AcquireRequest) -> Result<(), Error> {
     if request.is_once {
         check_run(request.occurrence.as_deref(), request.keep)?;
     }
+    if let Some(permits) = request.permits {
+        check_permits(request, permits)?;
+    }
     Ok(())
+}
+
+/// Returns the key that the sidecar gives a permit.
+pub(super) fn permit_key(key: &str, permit: u32) -> String {
+    match permit {
+        0 => key.to_owned(),
+        _ => format!("{key}~{permit}"),
+    }
 }
 
 /// Refuses the keys that the sidecar refuses.
@@ -49,6 +61,20 @@ pub(super) fn check_key(key: &str) -> Result<(), Error> {
          and no segment . or .."
     );
     Err(Error::invalid("invalid_key", detail))
+}
+
+fn check_permits(request: &AcquireRequest, permits: u32) -> Result<(), Error> {
+    if !(1..=MAX_PERMITS).contains(&permits) {
+        return refuse(format!(
+            "permits must be from 1 to {MAX_PERMITS}, but is {permits}"
+        ));
+    }
+
+    match request.keys.as_slice() {
+        // The suffix of the sidecar's queue, `~q`, is as long as that of permit 1.
+        [key] if !request.is_shared => check_key(&permit_key(key, (permits - 1).max(1))),
+        _ => refuse("permits needs an exclusive lease of one key"),
+    }
 }
 
 fn check_run(occurrence: Option<&str>, keep: Option<Duration>) -> Result<(), Error> {

@@ -15,7 +15,6 @@ const DEFAULT_TTL: Duration = Duration::from_secs(10);
 pub(crate) struct MemoryStream {
     sidecar: MemorySidecar,
     id: ClaimId,
-    keys: Vec<String>,
     ttl: Duration,
     max_hold: Option<Duration>,
     phase: Phase,
@@ -55,7 +54,6 @@ impl MemoryStream {
         Self {
             sidecar,
             id,
-            keys: request.keys.clone(),
             ttl: ttl.max(request.min_hold.unwrap_or_default()),
             max_hold: request.max_hold,
             phase,
@@ -79,7 +77,11 @@ impl MemoryStream {
         };
 
         match admission {
-            Admission::Granted { token } => Poll::Ready(Event::Granted(self.grant(token, now))),
+            Admission::Granted {
+                keys,
+                permit,
+                token,
+            } => Poll::Ready(Event::Granted(self.grant(keys, permit, token, now))),
             Admission::Refused(error) => Poll::Ready(Event::Refused(error)),
             Admission::Busy { error, .. } if until.is_some_and(|until| until <= now) => {
                 Poll::Ready(Event::Refused(error))
@@ -95,12 +97,13 @@ impl MemoryStream {
         }
     }
 
-    fn grant(&mut self, token: u64, now: Instant) -> Grant {
+    fn grant(&mut self, keys: Vec<String>, permit: Option<u32>, token: u64, now: Instant) -> Grant {
         let deadline = self.renew(now, now);
         Grant {
             lease_id: self.id.to_string(),
-            keys: self.keys.clone(),
-            tokens: vec![token; self.keys.len()],
+            tokens: vec![token; keys.len()],
+            keys,
+            permit,
             ttl: self.ttl,
             expires_in: deadline.since(now),
             deadline,

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::task::Waker;
 
 use super::MemorySidecar;
+use super::limits::permit_key;
 use crate::clock::Instant;
 use crate::error::{Error, Holder, Lost};
 use crate::request::{AcquireRequest, ONLY_POLICY};
@@ -31,6 +32,9 @@ pub(super) struct LockTable {
 struct Claim {
     request: AcquireRequest,
     stage: Stage,
+    /// The keys of the request, or else that of the permit that the claim holds or waits for.
+    keys: Vec<String>,
+    permit: Option<u32>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -58,12 +62,14 @@ struct OpenStream {
 /// The result of a waiter's attempt to get its keys.
 pub(super) enum Admission {
     Granted {
+        keys: Vec<String>,
+        permit: Option<u32>,
         token: u64,
     },
     Busy {
         error: Error,
         position: u64,
-        /// When the claim that blocks the waiter ends by itself.
+        /// When the next claim ends by itself, which may free a key or a permit.
         ends_at: Option<Instant>,
     },
     Refused(Error),
@@ -91,7 +97,13 @@ impl LockTable {
 
     /// Grants a waiter its keys if nothing stands in its way.
     pub(super) fn admit(&mut self, id: ClaimId, now: Instant) -> Admission {
-        let request = &self.claims[&id].request;
+        self.select_permits();
+        let Claim {
+            request,
+            keys,
+            permit,
+            ..
+        } = &self.claims[&id];
         if self.is_failing {
             return Admission::Refused(failure());
         }
@@ -99,16 +111,17 @@ impl LockTable {
             return Admission::Refused(Error::invalid("already_done", "the job is already done"));
         }
 
-        if let Some(blocker) = self.blockers(id, request).next() {
-            let blockers = self.blockers(id, request);
+        if let Some(blocker) = self.blockers(id, request, keys).next() {
+            let blockers = self.blockers(id, request, keys);
             let ahead = blockers.filter(|other| other.stage == Stage::Waiting);
             return Admission::Busy {
                 error: blocker.held_error(),
                 position: ahead.count() as u64 + 1,
-                ends_at: blocker.ends_at(),
+                ends_at: self.claims.values().filter_map(Claim::ends_at).min(),
             };
         }
 
+        let (keys, permit) = (keys.clone(), *permit);
         self.last_token += 1;
         let token = self.last_token;
         self.claims.entry(id).and_modify(|claim| {
@@ -118,7 +131,11 @@ impl LockTable {
             };
         });
         self.wake_all();
-        Admission::Granted { token }
+        Admission::Granted {
+            keys,
+            permit,
+            token,
+        }
     }
 
     pub(super) fn release(&mut self, id: ClaimId, is_done: bool) -> Result<(), Error> {
@@ -157,7 +174,8 @@ impl LockTable {
             owner: Some("another-owner".to_owned()),
             ..AcquireRequest::default()
         };
-        if let Some(blocker) = self.blockers(ClaimId::MAX, &request).next() {
+        self.select_permits();
+        if let Some(blocker) = self.blockers(ClaimId::MAX, &request, &request.keys).next() {
             return Err(blocker.held_error());
         }
 
@@ -194,7 +212,13 @@ impl LockTable {
 
     fn insert(&mut self, request: AcquireRequest, stage: Stage) -> ClaimId {
         self.last_id += 1;
-        self.claims.insert(self.last_id, Claim { request, stage });
+        let claim = Claim {
+            keys: request.keys.clone(),
+            permit: None,
+            request,
+            stage,
+        };
+        self.claims.insert(self.last_id, claim);
         self.last_id
     }
 
@@ -203,11 +227,40 @@ impl LockTable {
         selected.map(|(id, _)| *id).collect()
     }
 
-    /// Returns the claims that keep a waiter from its keys. A claim is granted only after all
-    /// earlier ones that conflict with it have ended, so no later claim can be among them.
-    fn blockers(&self, id: ClaimId, request: &AcquireRequest) -> impl Iterator<Item = &Claim> {
-        let earlier = self.claims.range(..id).map(|(_, claim)| claim);
-        earlier.filter(move |claim| claim.conflicts_with(request))
+    /// Lets each waiter for a permit wait for the lowest one that is free, or else for permit 0.
+    fn select_permits(&mut self) {
+        for id in self.select(|claim| claim.stage == Stage::Waiting) {
+            let request = &self.claims[&id].request;
+            let Some(permits) = request.permits else {
+                continue;
+            };
+
+            let keys_of = |permit| vec![permit_key(&request.keys[0], permit)];
+            let is_free = |permit: &u32| {
+                self.blockers(id, request, &keys_of(*permit))
+                    .next()
+                    .is_none()
+            };
+            let permit = (0..permits).find(is_free).unwrap_or(0);
+            let keys = keys_of(permit);
+            self.claims
+                .entry(id)
+                .and_modify(|claim| (claim.keys, claim.permit) = (keys, Some(permit)));
+        }
+    }
+
+    /// Returns the claims that keep a waiter from `keys`: those that have one, and earlier waiters.
+    fn blockers(
+        &self,
+        id: ClaimId,
+        request: &AcquireRequest,
+        keys: &[String],
+    ) -> impl Iterator<Item = &Claim> {
+        self.claims
+            .iter()
+            .filter(move |(other, claim)| **other < id || claim.stage != Stage::Waiting)
+            .map(|(_, claim)| claim)
+            .filter(move |claim| claim.conflicts_with(request, keys))
     }
 
     /// Removes claims, whatever their `min_hold`. Returns whether there were any.
@@ -228,7 +281,7 @@ impl LockTable {
             return;
         };
         if let Some(stream) = self.streams.get_mut(&id) {
-            stream.end.get_or_insert(reason(&claim.request.keys));
+            stream.end.get_or_insert(reason(&claim.keys));
         }
 
         let closed_until = match claim.stage {
@@ -253,14 +306,14 @@ impl LockTable {
 
 impl Claim {
     fn has_key(&self, key: &str) -> bool {
-        self.request.keys.iter().any(|own| own == key)
+        self.keys.iter().any(|own| own == key)
     }
 
     /// The policy `-` could stand for any policy, so it conflicts with all of them.
-    fn conflicts_with(&self, other: &AcquireRequest) -> bool {
+    fn conflicts_with(&self, other: &AcquireRequest, keys: &[String]) -> bool {
         let policies = [self.request.policy.as_str(), other.policy.as_str()];
         (policies[0] == policies[1] || policies.contains(&ONLY_POLICY))
-            && other.keys.iter().any(|key| self.has_key(key))
+            && keys.iter().any(|key| self.has_key(key))
             && !(self.request.is_shared && other.is_shared)
     }
 
@@ -275,7 +328,7 @@ impl Claim {
 
     fn held_error(&self) -> Error {
         let owner = self.request.owner.as_deref().unwrap_or("memory");
-        let keys = self.request.keys.join(", ");
+        let keys = self.keys.join(", ");
         let (reason, token) = match self.stage {
             Stage::Leased { token, .. } => ("held", Some(token)),
             Stage::MinHold { .. } => ("min_hold", None),

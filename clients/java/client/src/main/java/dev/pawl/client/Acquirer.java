@@ -64,7 +64,7 @@ final class Acquirer {
       throw new InterruptedException();
     }
 
-    var lease = new LeaseState(request, stream);
+    var lease = new LeaseState(stream);
     boolean isStarted = false;
     try {
       stream.open(lease::onEvent);

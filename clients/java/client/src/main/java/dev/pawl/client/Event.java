@@ -2,11 +2,17 @@ package dev.pawl.client;
 
 import java.time.Duration;
 import java.util.Map;
+import java.util.OptionalInt;
 
 /** What a {@link LeaseStream} reports. */
 sealed interface Event {
   /** The caller has the lease. {@code expiresIn} was left when the sidecar sent the grant. */
-  record Granted(Map<String, Long> tokens, Duration ttl, Duration expiresIn, Deadline deadline)
+  record Granted(
+      Map<String, Long> tokens,
+      OptionalInt permit,
+      Duration ttl,
+      Duration expiresIn,
+      Deadline deadline)
       implements Event {}
 
   /** The lease has a new deadline. */

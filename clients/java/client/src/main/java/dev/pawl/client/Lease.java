@@ -4,6 +4,7 @@ import static java.util.Objects.requireNonNull;
 
 import java.time.Duration;
 import java.util.Map;
+import java.util.OptionalInt;
 import java.util.Queue;
 import java.util.concurrent.ConcurrentLinkedQueue;
 import java.util.function.Consumer;
@@ -40,9 +41,18 @@ public sealed class Lease implements AutoCloseable permits JobRun {
     return tokens().values().iterator().next();
   }
 
-  /** {@return the fencing token of each key, as an unmodifiable map} */
+  /**
+   * Returns the fencing token of each key. A permit has its own key, such as {@code gpu~1}.
+   *
+   * @return an unmodifiable map
+   */
   public Map<String, Long> tokens() {
-    return state.tokens();
+    return state.grant().tokens();
+  }
+
+  /** {@return the number of the permit, from 0, if the acquire had the option {@code permits}} */
+  public OptionalInt permit() {
+    return state.grant().permit();
   }
 
   /** {@return whether the lease is neither lost nor closed} Once it is false, it stays false. */

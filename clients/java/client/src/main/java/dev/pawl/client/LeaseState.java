@@ -7,7 +7,6 @@ import static java.util.Objects.requireNonNullElse;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
-import java.util.Map;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Future;
@@ -33,7 +32,6 @@ final class LeaseState {
       new Event.Ended("deadline", "the lease was not renewed in time, or has reached its maxHold");
   private static final System.Logger LOG = System.getLogger(LeaseState.class.getName());
 
-  private final AcquireRequest request;
   private final LeaseStream stream;
   private final CompletableFuture<Event> outcome = new CompletableFuture<>();
 
@@ -65,8 +63,7 @@ final class LeaseState {
 
   private Future<?> timer;
 
-  LeaseState(AcquireRequest request, LeaseStream stream) {
-    this.request = request;
+  LeaseState(LeaseStream stream) {
     this.stream = stream;
   }
 
@@ -75,8 +72,8 @@ final class LeaseState {
     return outcome;
   }
 
-  Map<String, Long> tokens() {
-    return ((Event.Granted) outcome.join()).tokens();
+  Event.Granted grant() {
+    return (Event.Granted) outcome.join();
   }
 
   void onEvent(Event event) {
@@ -189,7 +186,7 @@ final class LeaseState {
         stream.close(limitToDeadline(Durations.MAX));
         release.complete(failure);
       }
-      LOG.log(DEBUG, () -> "released " + request.describeKeys());
+      LOG.log(DEBUG, () -> "released " + describeKeys());
     }
 
     Optional<PawlException> failure = release.join();
@@ -227,11 +224,7 @@ final class LeaseState {
     } catch (UnavailableException | InvalidException | HeldException error) {
       LOG.log(
           DEBUG,
-          () ->
-              "closing the stream of "
-                  + request.describeKeys()
-                  + " releases it: "
-                  + error.getMessage());
+          () -> "closing the stream of " + describeKeys() + " releases it: " + error.getMessage());
     }
     return Optional.of(lostError());
   }
@@ -332,16 +325,15 @@ final class LeaseState {
     return Durations.max(Durations.min(timeout, deadline.fromNow()), Duration.ZERO);
   }
 
+  private String describeKeys() {
+    return String.join(", ", grant().tokens().keySet());
+  }
+
   /** Returns a new exception each time, because one cannot be suppressed by itself. */
   private LostException lostError() {
     Event.Ended end = requireNonNullElse(loss, Event.Ended.RELEASED);
     String message =
-        "the lock on "
-            + request.describeKeys()
-            + " is lost ("
-            + end.reason()
-            + "): "
-            + end.detail();
+        "the lock on " + describeKeys() + " is lost (" + end.reason() + "): " + end.detail();
     return new LostException(message, end.reason());
   }
 }

@@ -115,6 +115,17 @@ public final class LockOptions {
   }
 
   /**
+   * Lets several callers of {@code lock}, {@code tryLock} or {@code lead} hold the key at once.
+   * Each gets its own {@link Lease#permit}. This needs a single key, and excludes {@code shared}.
+   *
+   * @param permits the number of holders, from 1 to 64
+   * @return the new options
+   */
+  public LockOptions withPermits(int permits) {
+    return with(Option.PERMITS, permits);
+  }
+
+  /**
    * Names the run of {@code once}.
    *
    * @param occurrence 1 to 128 bytes that are the same on all replicas, such as a date

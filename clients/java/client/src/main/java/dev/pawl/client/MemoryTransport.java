@@ -12,6 +12,7 @@ import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
+import java.util.OptionalInt;
 import java.util.concurrent.Future;
 import java.util.function.Consumer;
 import java.util.stream.Stream;
@@ -21,6 +22,7 @@ final class MemoryTransport implements Transport {
   private static final Duration DEFAULT_TTL = Duration.ofSeconds(10);
   private static final int MAX_KEY_BYTES = 253;
   private static final int MAX_KEYS = 64;
+  private static final int MAX_PERMITS = 64;
   private static final int MAX_OCCURRENCE_BYTES = 128;
   private static final Duration MIN_TTL = Duration.ofMillis(100);
   private static final Duration MIN_KEEP = Duration.ofMillis(1);
@@ -84,7 +86,7 @@ final class MemoryTransport implements Transport {
           }
           claims.add(claim);
           holds.put(key, claim);
-          claim.grant();
+          claim.grant(OptionalInt.empty());
         });
   }
 
@@ -165,21 +167,7 @@ final class MemoryTransport implements Transport {
 
   /** Refuses what the sidecar refuses, so that an application's tests find it. */
   private static void validate(AcquireRequest request) {
-    for (String key : request.keys()) {
-      if (key.isEmpty()
-          || key.getBytes(UTF_8).length > MAX_KEY_BYTES
-          || key.chars().anyMatch(Character::isISOControl)
-          || ("/" + key + "/").contains("/./")
-          || ("/" + key + "/").contains("/../")) {
-        throw InvalidException.key(
-            "the key \""
-                + key
-                + "\" is refused: a key has 1 to "
-                + MAX_KEY_BYTES
-                + " bytes, no control characters, and no segment . or ..");
-      }
-    }
-
+    request.keys().forEach(MemoryTransport::validateKey);
     if (request.keys().size() > MAX_KEYS) {
       throw InvalidException.field(
           "a lease has at most " + MAX_KEYS + " keys, but got " + request.keys().size());
@@ -195,6 +183,39 @@ final class MemoryTransport implements Transport {
     if (request.isOnce()) {
       validateRun(options);
     }
+    options.get(Option.PERMITS).ifPresent(permits -> validatePermits(request, permits));
+  }
+
+  private static void validateKey(String key) {
+    if (key.isEmpty()
+        || key.getBytes(UTF_8).length > MAX_KEY_BYTES
+        || key.chars().anyMatch(Character::isISOControl)
+        || ("/" + key + "/").contains("/./")
+        || ("/" + key + "/").contains("/../")) {
+      throw InvalidException.key(
+          "the key \""
+              + key
+              + "\" is refused: a key has 1 to "
+              + MAX_KEY_BYTES
+              + " bytes, no control characters, and no segment . or ..");
+    }
+  }
+
+  private static void validatePermits(AcquireRequest request, int permits) {
+    if (permits < 1 || permits > MAX_PERMITS) {
+      throw InvalidException.field(
+          "permits must be from 1 to " + MAX_PERMITS + ", but is " + permits);
+    }
+    if (request.options().isSet(Option.SHARED) || request.keys().size() > 1) {
+      throw InvalidException.field("permits needs an exclusive lease of one key");
+    }
+
+    // The suffix of the sidecar's queue, "~q", is as long as that of permit 1.
+    validateKey(permitKey(request.keys().get(0), Math.max(permits - 1, 1)));
+  }
+
+  private static String permitKey(String key, int permit) {
+    return permit == 0 ? key : key + "~" + permit;
   }
 
   private static void validateRun(LockOptions options) {
@@ -241,6 +262,9 @@ final class MemoryTransport implements Transport {
     /** The end of the wait, of {@code maxHold}, or of {@code minHold}, depending on the stage. */
     private Moment stageEnd;
 
+    /** With permits, this is the key of the one that the claim holds or waits for. */
+    private List<String> keys;
+
     private Moment grantedAt;
     private Deadline deadline;
     private Event.Ended loss;
@@ -248,6 +272,7 @@ final class MemoryTransport implements Transport {
     Claim(AcquireRequest request) {
       validate(request);
       this.request = request;
+      this.keys = request.keys();
       this.options = request.options();
       this.ttl = Durations.max(options.get(Option.TTL).orElse(DEFAULT_TTL), minHold());
 
@@ -330,6 +355,7 @@ final class MemoryTransport implements Transport {
 
     private void tryGrant() {
       Moment doneUntil = request.isOnce() ? marks.get(markKey()) : null;
+      OptionalInt permit = selectPermit();
       Optional<Claim> blocker = findBlocker();
 
       if (isFailing) {
@@ -337,21 +363,36 @@ final class MemoryTransport implements Transport {
       } else if (doneUntil != null && !doneUntil.hasPassed()) {
         end(new Event.AlreadyDone());
       } else if (blocker.isEmpty()) {
-        grant();
+        grant(permit);
       } else if (stageEnd.hasPassed()) {
         end(new Event.Refused(blocker.get().heldError()));
       }
     }
 
-    private void grant() {
-      request.keys().forEach(key -> tokens.put(key, ++lastToken));
+    /** Lets the claim wait for the lowest permit that is free, or else for permit 0. */
+    private OptionalInt selectPermit() {
+      int permits = options.get(Option.PERMITS).orElse(0);
+      for (int permit = 0; permit < permits; permit++) {
+        keys = List.of(permitKey(request.keys().get(0), permit));
+        if (findBlocker().isEmpty()) {
+          return OptionalInt.of(permit);
+        }
+      }
+
+      keys = request.keys();
+      return OptionalInt.empty();
+    }
+
+    private void grant(OptionalInt permit) {
+      keys.forEach(key -> tokens.put(key, ++lastToken));
       stage = Stage.GRANTED;
       grantedAt = Moment.now();
       stageEnd = grantedAt.plus(options.get(Option.MAX_HOLD).orElse(Durations.MAX));
 
       Deadline first = renew();
       listener.accept(
-          new Event.Granted(Collections.unmodifiableMap(tokens), ttl, first.fromNow(), first));
+          new Event.Granted(
+              Collections.unmodifiableMap(tokens), permit, ttl, first.fromNow(), first));
     }
 
     private Deadline renew() {
@@ -390,13 +431,12 @@ final class MemoryTransport implements Transport {
 
     private boolean conflictsWith(Claim other) {
       boolean areShared = options.isSet(Option.SHARED) && other.options.isSet(Option.SHARED);
-      return !areShared
-          && request.keys().stream().anyMatch(key -> other.covers(request.policy(), key));
+      return !areShared && keys.stream().anyMatch(key -> other.covers(request.policy(), key));
     }
 
     private boolean covers(String policy, String key) {
       String own = request.policy();
-      return request.keys().contains(key)
+      return keys.contains(key)
           && (own.equals(policy) || own.equals(ANY_POLICY) || policy.equals(ANY_POLICY));
     }
 
@@ -421,7 +461,7 @@ final class MemoryTransport implements Transport {
     }
 
     private HeldException heldError() {
-      String message = "the key " + request.describeKeys() + " is held by " + holder().owner();
+      String message = "the key " + String.join(", ", keys) + " is held by " + holder().owner();
       return new HeldException(message, stage == Stage.ENDED ? "min_hold" : "held", holder());
     }
   }

@@ -88,7 +88,7 @@ public final class PawlClient {
    * Waits for a key.
    *
    * @param key the key to lock
-   * @param options the options of the lease, and {@code wait} and {@code shared}
+   * @param options the options of the lease, and {@code wait}, {@code shared} and {@code permits}
    * @return the lease, which the caller must close
    * @throws HeldException if the key is still busy after the wait
    * @throws InterruptedException if the thread is interrupted before the grant
@@ -107,7 +107,7 @@ public final class PawlClient {
    * @throws InterruptedException if the thread is interrupted before the grant
    */
   public Lease lock(Collection<String> keys, LockOptions options) throws InterruptedException {
-    options.requireOnly("lock", Option.WAIT, Option.SHARED);
+    options.requireOnly("lock", Option.WAIT, Option.SHARED, Option.PERMITS);
     return acquire(keys, options);
   }
 
@@ -127,7 +127,7 @@ public final class PawlClient {
    * Does the same as {@link #tryLock(String)}, with options.
    *
    * @param key the key to lock
-   * @param options the options of the lease, and {@code shared}
+   * @param options the options of the lease, and {@code shared} and {@code permits}
    * @return the lease, which the caller must close, or nothing if the key is held
    * @throws InterruptedException if the thread is interrupted before the grant
    */
@@ -145,7 +145,7 @@ public final class PawlClient {
    */
   public Optional<Lease> tryLock(Collection<String> keys, LockOptions options)
       throws InterruptedException {
-    options.requireOnly("tryLock", Option.SHARED);
+    options.requireOnly("tryLock", Option.SHARED, Option.PERMITS);
     try {
       return Optional.of(acquire(keys, options.withSkipIfHeld(true)));
     } catch (HeldException held) {
@@ -255,7 +255,7 @@ public final class PawlClient {
    *
    * @param <E> the checked exception of the work
    * @param key the name of the role
-   * @param options the options of each term's lease
+   * @param options the options of each term's lease, and {@code permits}
    * @param work the work of each term
    * @throws E if the work fails while it leads
    * @throws InterruptedException if the thread is interrupted
@@ -263,7 +263,7 @@ public final class PawlClient {
   public <E extends Exception> void lead(String key, LockOptions options, Work<E> work)
       throws E, InterruptedException {
     requireNonNull(work, "work");
-    options.requireOnly("lead");
+    options.requireOnly("lead", Option.PERMITS);
 
     while (true) {
       Optional<LostException> loss = Term.run(campaign(key, options), work);

@@ -49,6 +49,7 @@ final class Wire {
     if (options.isSet(Option.SKIP_IF_HELD)) {
       body.addProperty("skipIfHeld", true);
     }
+    options.get(Option.PERMITS).ifPresent(permits -> body.addProperty("permits", permits));
 
     request
         .waitLimit()
@@ -155,6 +156,7 @@ final class Wire {
 
     return new Event.Granted(
         Collections.unmodifiableMap(tokens),
+        number(data, "permit").stream().mapToInt(Math::toIntExact).findFirst(),
         millis(data, "ttlMs"),
         millis(data, "expiresInMs"),
         decodeDeadline(data));

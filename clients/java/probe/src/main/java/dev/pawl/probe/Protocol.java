@@ -69,6 +69,7 @@ final class Protocol {
             case "marginMs" -> options.withMargin(duration(value));
             case "waitMs" -> options.withWait(duration(value));
             case "shared" -> options.withShared(value.getAsBoolean());
+            case "permits" -> options.withPermits(value.getAsInt());
             case "occurrence" -> options.withOccurrence(value.getAsString());
             case "keepMs" -> options.withKeep(duration(value));
             case "skipIfHeld" -> options.withSkipIfHeld(value.getAsBoolean());
@@ -84,6 +85,7 @@ final class Protocol {
 
     var grant = new JsonObject();
     grant.add("tokens", tokens);
+    lease.permit().ifPresent(permit -> grant.addProperty("permit", permit));
     grant.addProperty("text", lease.toString());
     return grant;
   }
