@@ -1070,7 +1070,7 @@ spec:
               lease:
                 default:
                   lockDelay: 0s
-                  maxTtl: 5m
+                  maxTtl: 1m
                   renew: Auto
                   retain: 1s
                   ttl: 10s
@@ -1096,8 +1096,8 @@ spec:
                     pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                     type: string
                   maxTtl:
-                    default: 5m
-                    description: Maximum time to live that a caller may request. Between ttl and 1h. Default 5m.
+                    default: 1m
+                    description: Maximum time to live that a caller may request. After a failover or a restore, some backends grant nothing for this long. Between ttl and 1h. Default 1m.
                     maxLength: 28
                     minLength: 2
                     pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
