@@ -97,7 +97,7 @@ fn durations_take_days_fractions_and_any_number_of_digits() {
     let (fixture, _sidecar) = CliFixture::with_sidecar();
 
     fixture
-        .pawl("run -w 7d --ttl 120000ms --max-hold 1.5h k true")
+        .pawl("run -w 7d --ttl 060000ms --max-hold 1.5h k true")
         .assert_exit(0);
 }
 

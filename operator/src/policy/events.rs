@@ -10,6 +10,8 @@ use pawl_crds::{
 
 /// The maximum length of an event's note that the API server accepts.
 const MAX_NOTE_BYTES: usize = 1024;
+/// The reason of the event about a pod that has lost leases.
+const LEASES_LOST: &str = "LeasesLost";
 /// Reasons that produce no event, because they occur in every rollout.
 const TRANSIENT_REASONS: [&str; 3] = [reasons::UNKNOWN, reasons::PENDING, reasons::NO_PODS];
 
@@ -39,19 +41,18 @@ pub(super) fn for_status_change(before: &LockPolicyStatus, after: &LockPolicySta
         .collect()
 }
 
-/// Returns the event for a pod that has lost `count` leases. It has no keys, because more people may
-/// read events than logs.
-pub(super) fn for_losses(policy: &str, reason: &str, count: u64) -> Event {
-    let leases = if count == 1 { "lease" } else { "leases" };
+/// Returns the event for a pod that has lost leases. It has no keys, because more people may read
+/// events than logs.
+pub(super) fn for_losses(policy: &str, reason: &str) -> Event {
     Event {
         type_: EventType::Warning,
-        reason: "LeasesLost".to_owned(),
+        reason: LEASES_LOST.to_owned(),
         note: Some(format!(
-            "lost {count} {leases} of the policy {policy} with the reason {reason}; the log of the \
+            "lost leases of the policy {policy} with the reason {reason}; the log of the \
              container {SIDECAR_CONTAINER} has the keys and the backend's last error"
         )),
         // Events with the same reason and action are merged into a series, which keeps the first
-        // note. So the action must tell the causes apart.
+        // note. So the action must tell the causes apart, and the note must not have a count.
         action: format!("Hold/{policy}/{reason}"),
         secondary: None,
     }

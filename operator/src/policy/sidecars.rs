@@ -41,14 +41,21 @@ pub(super) struct SidecarState {
     pub(super) awaits_first_report: bool,
     /// The losses that need no further event.
     known_losses: LossCounts,
+    /// Whether the sidecar was already running when this replica became the leader, and has not
+    /// responded since. The losses in its next report may then be weeks old.
+    has_inherited_losses: bool,
 }
 
 impl SidecarTracker {
     /// Creates a tracker from the initial list of pods.
     pub(super) fn new<'a>(pods: impl Iterator<Item = &'a Pod>, listed_at: Instant) -> Self {
-        let initial_state = |pod: &Pod| SidecarState {
-            awaits_first_report: matches!(pod::state(pod), PodState::Running(_)),
-            ..SidecarState::default()
+        let initial_state = |pod: &Pod| {
+            let is_running = matches!(pod::state(pod), PodState::Running(_));
+            SidecarState {
+                awaits_first_report: is_running,
+                has_inherited_losses: is_running,
+                ..SidecarState::default()
+            }
         };
         let by_uid = pods
             .filter(|pod| !pod::has_terminated(pod))
@@ -136,12 +143,10 @@ impl SidecarState {
         self.report.is_some() && self.out_of_sync_since.is_none()
     }
 
-    /// Returns the losses that have occurred since the last report. Call this before
-    /// [`Self::record_poll`].
+    /// Returns the losses that have occurred since the last report.
     pub(super) fn take_new_losses(&mut self, report: &SidecarReport) -> LossCounts {
         let known = std::mem::replace(&mut self.known_losses, report.losses.clone());
-        // The losses in the first report may be weeks old, and were left to the previous leader.
-        if self.awaits_first_report {
+        if std::mem::take(&mut self.has_inherited_losses) {
             return LossCounts::new();
         }
 

@@ -140,7 +140,7 @@ async fn publish_losses(context: &ReconcileContext, pod: &Pod, report: &SidecarR
     let events = losses
         .into_iter()
         .filter(|((policy, _), _)| policies.contains(policy.as_str()))
-        .map(|((policy, reason), count)| events::for_losses(&policy, reason, count));
+        .map(|((policy, reason), _)| events::for_losses(&policy, reason));
     let events = events.collect();
     context
         .writer

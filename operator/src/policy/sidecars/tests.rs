@@ -166,9 +166,12 @@ fn each_loss_is_new_once() {
     assert_eq!(new_losses(&mut sidecar, 1), 1, "the sidecar has restarted");
 
     let mut inherited = SidecarState {
-        awaits_first_report: true,
+        has_inherited_losses: true,
         ..SidecarState::default()
     };
+    for _ in 0..3 {
+        inherited.record_poll(None, OUT_OF_SYNC, at_secs(0));
+    }
     assert_eq!(new_losses(&mut inherited, 7), 0);
     assert_eq!(new_losses(&mut inherited, 8), 1);
 }
