@@ -162,7 +162,7 @@ impl EngineState {
         let backend = &call.backend;
         let result = debug_log::summarize(&response);
         if let Err(error) = result {
-            backend.last_error.replace(Some((now, error.to_string())));
+            backend.last_error.replace(Some((now, error.clone())));
         }
         let error = result.err().map(BackendError::category);
 

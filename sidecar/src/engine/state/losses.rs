@@ -2,7 +2,7 @@
 
 use std::{rc::Rc, time::Duration};
 
-use pawl_lock::{FencingToken, Instant, Key, LossReason, Owner};
+use pawl_lock::{FencingToken, Instant, Key, LossReason, Owner, backend::BackendError};
 use sha2::{Digest as _, Sha256};
 
 use super::{lease_table::ActiveLease, policy_backend::PolicyBackend};
@@ -64,7 +64,7 @@ impl LossLog {
         let backend_error = last_error
             .as_ref()
             .filter(|(at, _)| *at >= lease.granted_at && now.saturating_since(*at) <= MAX_ERROR_AGE)
-            .map(|(_, message)| message.as_str());
+            .map(|(_, error)| self.format_error(error));
 
         tracing::warn!(
             policy = %backend.settings().name,
@@ -90,6 +90,15 @@ impl LossLog {
             .iter()
             .fold(0_u64, |prefix, byte| prefix << 8 | u64::from(*byte));
         format!("sha256:{prefix:016x}")
+    }
+
+    /// Returns the error as warnings may show it. Its message can contain any key.
+    fn format_error(&self, error: &BackendError) -> String {
+        if self.hashes_keys {
+            error.category().as_str().to_owned()
+        } else {
+            error.to_string()
+        }
     }
 
     /// Logs how many losses were suppressed since the last call, if there were any.

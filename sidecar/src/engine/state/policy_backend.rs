@@ -43,8 +43,8 @@ pub(crate) struct PolicyBackend {
     /// The most recent settings. Active leases keep the settings that they were granted with.
     pub(crate) settings: RefCell<Rc<PolicySettings>>,
     pub(crate) health: RefCell<BackendHealth>,
-    /// When the last call of a slot failed, and with which message.
-    pub(crate) last_error: RefCell<Option<(Instant, String)>>,
+    /// When the last call of a slot failed, and with which error.
+    pub(crate) last_error: RefCell<Option<(Instant, BackendError)>>,
     /// Limits the slots' calls in flight.
     pub(crate) call_queues: RefCell<CallQueues>,
     /// Limits the calls in flight that belong to no slot, such as inspections.
