@@ -62,39 +62,44 @@ $$;
 CREATE OR REPLACE FUNCTION "pawl".lost_until(p_replaced_at timestamptz, p_ttl_ms bigint) RETURNS timestamptz
 LANGUAGE sql STABLE AS $$ SELECT p_replaced_at + interval '45 s' + p_ttl_ms * interval '1 millisecond' $$;
 
--- Returns a time that is provably not earlier than the crash recovery or promotion that changed the
--- history from p_old to p_new. Returns null after a restore, and in any case of doubt.
+-- Returns a time that is provably not earlier than the crash recovery or promotion that has ended
+-- the epoch p_ended, and led to the history p_history. Returns null after a restore, whose original
+-- may stay in use for long, and in any case of doubt.
+--
+-- A backup that is started looks like a server that was restarted after a crash. So the proof that
+-- this is no restore is that this server was already running while the epoch was current.
 --
 -- Two things happen only after a recovery has ended: a checkpoint on the current timeline, and the
 -- start of the WAL writer, which only roles with pg_read_all_stats can see. The server's own start
 -- is no such proof, because it precedes a promotion and survives the crash of one process.
-CREATE OR REPLACE FUNCTION "pawl".recovered_by(p_old text, p_new text) RETURNS timestamptz
+CREATE OR REPLACE FUNCTION "pawl".recovered_by(p_ended "pawl".epochs, p_history text) RETURNS timestamptz
 LANGUAGE plpgsql AS $$
 DECLARE
   -- The parts of a history are the cluster, the database, the timeline and the transaction.
-  v_old CONSTANT text[] := string_to_array(p_old, '/');
-  v_new CONSTANT text[] := string_to_array(p_new, '/');
-  v_recovered_by timestamptz;
+  v_old CONSTANT text[] := string_to_array(p_ended.history, '/');
+  v_new CONSTANT text[] := string_to_array(p_history, '/');
+  v_was_running boolean;
 BEGIN
   -- A recovery leaves the tables as they were, except that it empties the one with the canary.
   IF v_old[1:2] <> v_new[1:2] OR (v_old[4] = v_new[4]) IS NOT TRUE OR EXISTS (SELECT FROM "pawl".canaries) THEN
     RETURN NULL;
   END IF;
 
-  -- A point-in-time restore also starts a timeline, and its original may stay in use for long after
-  -- that. Only a server that has been a streaming standby is known to have been promoted.
-  IF v_old[3] <> v_new[3] AND pg_last_wal_receive_lsn() IS NULL THEN
+  IF v_old[3] = v_new[3] THEN
+    v_was_running := p_ended.server_started_at = pg_postmaster_start_time();
+  ELSE
+    -- It was a streaming standby, and has replayed a transaction that is younger than itself.
+    v_was_running := pg_last_wal_receive_lsn() IS NOT NULL AND pg_last_xact_replay_timestamp() > pg_postmaster_start_time();
+  END IF;
+  IF v_was_running IS NOT TRUE THEN
     RETURN NULL;
   END IF;
 
   -- The time of a checkpoint is rounded down to seconds.
-  v_recovered_by := least(
+  RETURN least(
     (SELECT c.checkpoint_time + interval '1 s' FROM pg_control_checkpoint() c
      WHERE lpad(upper(to_hex(c.timeline_id)), 8, '0') = v_new[3]),
     (SELECT max(a.backend_start) FROM pg_stat_activity a WHERE a.backend_type = 'walwriter'));
-
-  -- A hosted server may start on new storage without any recovery, and keep its old checkpoint.
-  RETURN CASE WHEN v_recovered_by >= pg_postmaster_start_time() THEN v_recovered_by END;
 EXCEPTION WHEN OTHERS THEN
   RETURN NULL;
 END
@@ -125,7 +130,7 @@ BEGIN
 
   v_is_new := NOT EXISTS (SELECT FROM "pawl".canaries m WHERE m.xmin = v_epoch.canary AND m.system = v_system);
   IF v_is_new THEN
-    v_since := least(v_now, "pawl".recovered_by(v_epoch.history, v_history));
+    v_since := least(v_now, "pawl".recovered_by(v_epoch, v_history));
     IF v_history <> v_epoch.history THEN
       v_epoch.replaced_at := greatest(v_epoch.replaced_at, v_since);
     END IF;
@@ -137,6 +142,7 @@ BEGIN
     INSERT INTO "pawl".canaries (system) VALUES (v_system) RETURNING xmin INTO v_epoch.canary;
   END IF;
 
+  v_epoch.server_started_at := pg_postmaster_start_time();
   v_epoch.served_ms := greatest(v_epoch.served_ms, p_ttl_ms);
   v_epoch.allowed_ms := greatest(v_epoch.allowed_ms, p_allowed_ms);
   IF v_is_new OR v_epoch.paused_until > v_now THEN
@@ -146,7 +152,8 @@ BEGIN
 
   UPDATE "pawl".epochs e
   SET canary = v_epoch.canary, number = v_epoch.number, history = v_epoch.history, paused_until = v_epoch.paused_until,
-      replaced_at = v_epoch.replaced_at, served_ms = v_epoch.served_ms, allowed_ms = v_epoch.allowed_ms
+      replaced_at = v_epoch.replaced_at, served_ms = v_epoch.served_ms, allowed_ms = v_epoch.allowed_ms,
+      server_started_at = v_epoch.server_started_at
   WHERE e.* IS DISTINCT FROM v_epoch;
   RETURN v_epoch;
 END

@@ -153,6 +153,8 @@ CREATE TABLE IF NOT EXISTS "pawl".epochs (
   -- A value that changes with a promotion or a restore, but not with a restart (see the function
   -- history).
   history text NOT NULL,
+  -- When the server started that last wrote this row.
+  server_started_at timestamptz,
   -- The end of the recovery pause, during which nothing is granted.
   paused_until timestamptz NOT NULL,
   -- A time at or after the last promotion or restore.

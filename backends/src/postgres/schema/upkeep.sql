@@ -16,7 +16,7 @@ BEGIN
   WHERE p_made_us <> "pawl".microseconds(v_made_at) AND e.number = 1;
 
   v_epoch := "pawl".enter_epoch(0);
-  IF v_epoch.allowed_ms < p_max_ttl_ms THEN
+  IF v_epoch.allowed_ms < p_max_ttl_ms OR v_epoch.server_started_at IS DISTINCT FROM pg_postmaster_start_time() THEN
     v_epoch := "pawl".change_epoch(0, p_max_ttl_ms);
   END IF;
 

@@ -136,7 +136,7 @@ impl PostgresServer {
     /// If the standby cannot be created.
     #[must_use]
     pub fn start_lagging_standby(&self) -> Self {
-        self.start_standby(self.options.clone())
+        self.start_copy(self.options.clone(), Some("standby.signal"))
     }
 
     /// Starts a standby that streams the server's changes, and waits until it does. The server's
@@ -149,7 +149,7 @@ impl PostgresServer {
         let mut options = self.options.clone();
         let primary = format!("host={} port={} user=postgres", options.address, self.port);
         options.settings.push(("primary_conninfo", primary));
-        let standby = self.start_standby(options);
+        let standby = self.start_copy(options, Some("standby.signal"));
 
         let start = Instant::now();
         while standby.sql("SELECT status FROM pg_stat_wal_receiver") != ["streaming"] {
@@ -159,7 +159,24 @@ impl PostgresServer {
         standby
     }
 
-    fn start_standby(&self, options: PostgresOptions) -> Self {
+    /// Starts a base backup of this server, with further `settings`. Without a signal file, it
+    /// recovers as after a crash. The server's `hba` must allow replication.
+    ///
+    /// # Panics
+    /// If the backup cannot be created.
+    #[must_use]
+    pub fn start_backup(
+        &self,
+        settings: &[(&'static str, &str)],
+        signal_file: Option<&str>,
+    ) -> Self {
+        let mut options = self.options.clone();
+        let settings = settings.iter().map(|&(name, value)| (name, value.into()));
+        options.settings.extend(settings);
+        self.start_copy(options, signal_file)
+    }
+
+    fn start_copy(&self, options: PostgresOptions, signal_file: Option<&str>) -> Self {
         let dir = create_temp_dir();
         let data = dir.path().join("data");
         run(
@@ -178,15 +195,17 @@ impl PostgresServer {
             ]),
         );
 
-        let standby = Self {
+        let copy = Self {
             port: free_port(),
             dir,
             options,
             process: parking_lot::Mutex::new(None),
         };
-        standby.configure();
-        standby.write_file("standby.signal", "");
-        standby.launch();
-        standby
+        copy.configure();
+        if let Some(name) = signal_file {
+            copy.write_file(name, "");
+        }
+        copy.launch();
+        copy
     }
 }

@@ -63,6 +63,14 @@ async fn connect_later(user: &'static str, server: &PostgresServer) -> (f64, f64
     (connected_at, end)
 }
 
+/// Starts a standby that has streamed a transaction, and has then been idle for [`IDLE_TIME`].
+async fn start_long_running_standby(primary: &PostgresServer) -> PostgresServer {
+    let standby = primary.start_streaming_standby();
+    primary.sql("CREATE TABLE streamed ()");
+    sleep(IDLE_TIME).await;
+    standby
+}
+
 /// The server's start time survives this crash.
 #[tokio::test]
 async fn the_pause_after_the_crash_of_one_process_counts_from_the_recovery() {
@@ -82,8 +90,7 @@ async fn the_pause_after_the_crash_of_one_process_counts_from_the_recovery() {
 async fn the_pause_after_a_promotion_counts_from_the_promotion() {
     for user in USERS {
         let primary = start_used_server(user).await;
-        let standby = primary.start_streaming_standby();
-        sleep(IDLE_TIME).await;
+        let standby = start_long_running_standby(&primary).await;
 
         primary.crash();
         let promoted_at = now(&standby);
@@ -98,17 +105,51 @@ async fn the_pause_after_a_promotion_counts_from_the_promotion() {
     }
 }
 
-/// A server that has never streamed from its primary may be a restored backup, whose original is
-/// still in use.
+/// Until the checkpoint after a promotion is complete, the last one is from before the promotion.
+#[tokio::test]
+async fn a_checkpoint_from_before_the_promotion_does_not_start_the_pause() {
+    let primary = start_used_server("app").await;
+    let standby = start_long_running_standby(&primary).await;
+    // Leave many pages to write, so that the throttled checkpoint takes minutes.
+    primary.sql("CREATE TABLE pages AS SELECT generate_series(1, 100000)");
+    while standby.sql("SELECT to_regclass('pages') IS NULL") == ["t"] {
+        sleep(Duration::from_millis(20)).await;
+    }
+
+    primary.crash();
+    assert_eq!(standby.sql("SELECT pg_promote()"), ["t"]);
+
+    let (connected_at, end) = connect_later("app", &standby).await;
+    let timeline = standby.sql("SELECT timeline_id FROM pg_control_checkpoint()");
+    assert_eq!(timeline, ["1"], "the checkpoint was too fast for this test");
+    assert!(end >= connected_at + LONG_PAUSE_SECS);
+}
+
+/// The original of a restored backup may still be in use. A backup that was taken with `-R` asks for
+/// a stream, although it never gets one.
 #[tokio::test]
 async fn the_pause_after_a_physical_restore_counts_from_the_first_connection() {
     let original = start_used_server("postgres").await;
-    let restored = original.start_lagging_standby();
-    assert_eq!(restored.sql("SELECT pg_promote()"), ["t"]);
-    restored.sql("CHECKPOINT");
+
+    for primary in ["", "host=127.0.0.1 port=1"] {
+        let restored =
+            original.start_backup(&[("primary_conninfo", primary)], Some("standby.signal"));
+        assert_eq!(restored.sql("SELECT pg_promote()"), ["t"]);
+        restored.sql("CHECKPOINT");
+
+        let (connected_at, end) = connect_later("postgres", &restored).await;
+        assert!(end >= connected_at + LONG_PAUSE_SECS, "{primary:?}");
+    }
+}
+
+/// This backup keeps its timeline, so only the server's start time tells it from a crash.
+#[tokio::test]
+async fn the_pause_after_starting_a_plain_backup_counts_from_the_first_connection() {
+    let original = start_used_server("postgres").await;
+    let restored = original.start_backup(&[], None);
 
     let (connected_at, end) = connect_later("postgres", &restored).await;
-    assert!(end >= connected_at + LONG_PAUSE_SECS);
+    assert!(end >= connected_at + TTL.as_secs_f64());
 }
 
 /// The crash empties the canary's table, and so hides one of the signs of the restore.
