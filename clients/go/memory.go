@@ -291,8 +291,8 @@ func checkPermits(r *request) error {
 	case r.shared || len(r.keys) > 1:
 		return invalid("invalid_field", "Permits needs an exclusive lease of one key")
 	default:
-		// The suffix of the sidecar's queue, "~q", is as long as that of permit 1.
-		return checkKey(permitKey(r.keys[0], max(*r.permits-1, 1)))
+		// The last permit has the longest key.
+		return checkKey(permitKey(r.keys[0], *r.permits-1))
 	}
 }
 

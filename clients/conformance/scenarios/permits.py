@@ -61,11 +61,12 @@ def bad_input_is_invalid(scene):
         ("k", {"permits": 65}),
         ("k", {"permits": 2, "shared": True}),
         (["a", "b"], {"permits": 2}),
-        ("x" * 252, {"permits": 1}),
+        ("x" * 252, {"permits": 2}),
         ("x" * 251, {"permits": 11}),
     ]:
         probe.start("lock", key, **options).error("Invalid")
 
+    probe.lock("x" * 253, permits=1)
     probe.lock("x" * 251, permits=10)
     probe.lock("y" * 250, permits=64)
 

@@ -60,8 +60,8 @@ function checkPermits({ keys, shared }: AcquireRequest, permits: number): void {
     throw invalid("permits needs an exclusive lease of one key");
   }
 
-  // The suffix of the sidecar's queue, `~q`, is as long as that of permit 1.
-  checkKey(permitKey(keys[0], Math.max(permits - 1, 1)));
+  // The last permit has the longest key.
+  checkKey(permitKey(keys[0], permits - 1));
 }
 
 function checkRun({ occurrence, keepMs }: AcquireRequest): void {

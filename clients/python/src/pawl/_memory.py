@@ -240,8 +240,8 @@ def _check_permits(request: AcquireRequest, permits: int) -> None:
     if request.shared or len(request.keys) > 1:
         raise _invalid("permits needs an exclusive lease of one key")
 
-    # The suffix of the sidecar's queue, `~q`, is as long as that of permit 1.
-    check_key(_permit_key(request.keys[0], max(permits - 1, 1)))
+    # The last permit has the longest key.
+    check_key(_permit_key(request.keys[0], permits - 1))
 
 
 def _permit_key(key: str, permit: int) -> str:

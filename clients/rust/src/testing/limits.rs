@@ -71,8 +71,8 @@ fn check_permits(request: &AcquireRequest, permits: u32) -> Result<(), Error> {
     }
 
     match request.keys.as_slice() {
-        // The suffix of the sidecar's queue, `~q`, is as long as that of permit 1.
-        [key] if !request.is_shared => check_key(&permit_key(key, (permits - 1).max(1))),
+        // The last permit has the longest key.
+        [key] if !request.is_shared => check_key(&permit_key(key, permits - 1)),
         _ => refuse("permits needs an exclusive lease of one key"),
     }
 }

@@ -210,8 +210,8 @@ final class MemoryTransport implements Transport {
       throw InvalidException.field("permits needs an exclusive lease of one key");
     }
 
-    // The suffix of the sidecar's queue, "~q", is as long as that of permit 1.
-    validateKey(permitKey(request.keys().get(0), Math.max(permits - 1, 1)));
+    // The last permit has the longest key.
+    validateKey(permitKey(request.keys().get(0), permits - 1));
   }
 
   private static String permitKey(String key, int permit) {
