@@ -98,6 +98,17 @@ impl Engine {
     }
 }
 
+impl PolicyBackend {
+    /// Fails if the policy has no room for another waiter.
+    pub(super) fn check_max_waiters(&self) -> Result<(), EngineError> {
+        let max = self.settings.borrow().max_waiters as usize;
+        if self.waiter_count.get() >= max {
+            return Err(EngineError::limit_reached(LimitKind::MaxWaiters, max));
+        }
+        Ok(())
+    }
+}
+
 impl EngineState {
     /// Checks the keys and limits, creates a waiter, and sends it to the slot of its first key. If
     /// no round trip to a server is needed, the waiter already has its result when this returns.
@@ -112,12 +123,14 @@ impl EngineState {
         let settings = backend.settings();
         let (key, remaining) = keys.into_first_and_remaining()?;
 
-        // The keys of a semaphore are allowed if its base key is, which has already been checked.
+        // A semaphore has passed these checks as a whole. Repeating them for its steps would refuse
+        // a waiter just when it reaches the head of the queue.
         let is_step = options.permits.is_some();
         if !is_step {
             for key in std::iter::once(&key).chain(&remaining) {
                 settings.check_key_allowed(key)?;
             }
+            backend.check_max_waiters()?;
         }
         self.check_limits(now, &backend)?;
 
@@ -154,7 +167,7 @@ impl EngineState {
         Ok(id)
     }
 
-    /// Fails if the policy or the sidecar has no room for another waiter or lease.
+    /// Fails if the sidecar has no room for another waiter or lease.
     fn check_limits(&self, now: Instant, backend: &PolicyBackend) -> Result<(), EngineError> {
         // Refuse new work before old work is lost (invariant: Bounded resources).
         if backend.call_queues.borrow().are_renewals_behind(now) {
@@ -163,14 +176,7 @@ impl EngineState {
             });
         }
 
-        let max_waiters = backend.settings.borrow().max_waiters as usize;
-
         for (limit, used, max) in [
-            (
-                LimitKind::MaxWaiters,
-                backend.waiter_count.get(),
-                max_waiters,
-            ),
             (LimitKind::Waiters, self.waiters.len(), self.limits.waiters),
             (LimitKind::Leases, self.leases.len(), self.limits.leases),
         ] {

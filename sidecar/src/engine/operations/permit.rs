@@ -37,8 +37,8 @@ use crate::engine::{
 /// How often a try goes through the permits while split votes leave one of them without a holder.
 const MAX_CONTENDED_ROUNDS: usize = 4;
 
-/// How long a caller that skips waits for one permit before it moves on to the next. This is enough
-/// for a slot to confirm that its key is held.
+/// How long a caller that skips queues at the permits before it starts over. This is enough for a
+/// slot to confirm that its key is held, and it limits the age of such a confirmation.
 const SKIP_STEP_WAIT: Duration = Duration::from_secs(1);
 
 /// The number of a permit and its lease, or why none was granted.
@@ -85,11 +85,14 @@ impl Engine {
         policy.settings().check_key_allowed(&base)?;
         let keys = SemaphoreKeys::new(&base, count).map_err(|_| invalid(FieldError::KeyTooLong))?;
 
+        let backend = self.state().serving_backend(policy)?;
+        backend.check_max_waiters()?;
+
         let place = Rc::default();
         let acquire = PermitAcquire {
             engine: self.clone(),
             policy: Rc::clone(policy),
-            backend: self.state().serving_backend(policy)?,
+            backend,
             count,
             keys,
             options,
@@ -126,7 +129,7 @@ impl PermitAcquire {
 
     async fn obtain_permit(&self) -> PermitResult {
         let Some(gate) = &self.keys.gate else {
-            return self.wait_for_any().await;
+            return self.wait_for_any(Duration::MAX).await;
         };
 
         if self.durations.wait.is_zero() {
@@ -140,10 +143,10 @@ impl PermitAcquire {
 
     /// Tries each permit, and repeats that if one of them may still be free.
     async fn try_any(&self) -> PermitResult {
-        let mut result = self.ask_each(Duration::ZERO).await;
+        let mut result = self.try_each().await;
         for _ in 1..MAX_CONTENDED_ROUNDS {
             if refusal_reason(&result) == Some(BusyReason::Contended) {
-                result = self.ask_each(Duration::ZERO).await;
+                result = self.try_each().await;
             }
         }
         result
@@ -151,17 +154,20 @@ impl PermitAcquire {
 
     /// Waits for a permit until somebody is using each of them.
     async fn wait_unless_all_held(&self) -> PermitResult {
-        // Look for a free permit first, because each of the later steps may wait.
-        match self.ask_each(Duration::ZERO).await {
-            Err(error) if may_end_by_waiting(&error) => {}
-            result => return result,
-        }
-
+        let mut are_all_held = false;
         loop {
-            let result = self.ask_each(SKIP_STEP_WAIT).await;
-            let is_settled = refusal_reason(&result).is_some_and(BusyReason::allows_skip);
+            // A permit may have become free since it was confirmed as held, so a try has the last
+            // word.
+            match self.try_each().await {
+                result if are_all_held && allows_skip(&result) => return result,
+                Err(error) if may_end_by_waiting(&error) && self.has_time() => {}
+                result => return result,
+            }
+
+            let result = self.wait_for_any(SKIP_STEP_WAIT).await;
+            are_all_held = allows_skip(&result);
             match result {
-                Err(error) if !is_settled && may_end_by_waiting(&error) && self.has_time() => {}
+                Err(error) if may_end_by_waiting(&error) => {}
                 result => return result,
             }
         }
@@ -179,20 +185,20 @@ impl PermitAcquire {
 
         match self.try_any().await {
             Err(error) if may_end_by_waiting(&error) && self.has_time() => {
-                self.wait_for_any().await
+                self.wait_for_any(Duration::MAX).await
             }
             result => result,
         }
     }
 
-    /// Asks for one permit after another, in random order, and waits up to `max_wait` for each.
-    async fn ask_each(&self, max_wait: Duration) -> PermitResult {
+    /// Tries one permit after another, in random order.
+    async fn try_each(&self) -> PermitResult {
         let mut order: Vec<_> = (0..).zip(&self.keys.permits).collect();
         order.shuffle(&mut rand::rng());
 
         let mut refusals = Vec::new();
         for (number, key) in order {
-            match self.begin_step(key, max_wait)?.await {
+            match self.begin_step(key, Duration::ZERO)?.await {
                 Ok(granted) => return Ok((number, granted)),
                 Err(refusal @ EngineError::Held { .. }) => refusals.push(refusal),
                 Err(error) => return Err(error),
@@ -201,11 +207,11 @@ impl PermitAcquire {
         Err(most_relevant(refusals))
     }
 
-    /// Queues at all permits, and keeps the first grant.
-    async fn wait_for_any(&self) -> PermitResult {
+    /// Queues at all permits for at most `max_wait`, and keeps the first grant.
+    async fn wait_for_any(&self, max_wait: Duration) -> PermitResult {
         let mut steps = FuturesUnordered::new();
         for (number, key) in (0..).zip(&self.keys.permits) {
-            let step = self.begin_step(key, Duration::MAX)?;
+            let step = self.begin_step(key, max_wait)?;
             self.place.set(step.place());
             steps.push(async move { (number, step.await) });
         }
@@ -319,6 +325,10 @@ const fn refusal_reason(result: &PermitResult) -> Option<BusyReason> {
         Err(EngineError::Held { reason, .. }) => Some(*reason),
         _ => None,
     }
+}
+
+fn allows_skip(result: &PermitResult) -> bool {
+    refusal_reason(result).is_some_and(BusyReason::allows_skip)
 }
 
 /// Returns the refusal that stands for those of all permits. It lets the caller skip its work only

@@ -261,6 +261,49 @@ fn a_caller_skips_only_if_every_permit_is_in_use() {
     });
 }
 
+/// The backend is slow, so that the permits cannot all be confirmed at the same instant.
+#[test]
+fn a_caller_does_not_skip_on_old_confirmations() {
+    with_harness(SPEC, async |harness| {
+        let other = harness.another_sidecar();
+        other.apply_policies(vec![settings("p", SPEC)]);
+        let _engine = other.start_engine();
+        let leases = take_all(&other, 8).await;
+        harness.set_latency(BackendOperation::Acquire, Duration::from_millis(100));
+
+        let skipping = AcquireOptions {
+            skips_if_held: true,
+            ..permits(8, 30)
+        };
+        let mut waiter = harness.begin_acquire("gpu", skipping).unwrap();
+        // This is enough for the first try, and for the confirmation of at least one permit.
+        for _ in 0..19 {
+            assert!(poll_once(&mut waiter).is_none());
+            harness.advance(Duration::from_millis(50)).await;
+        }
+
+        for lease in &leases {
+            other.engine.release_now(&lease.lease_id);
+        }
+        harness.finish(waiter).await.unwrap();
+    });
+}
+
+#[test]
+fn the_first_waiter_counts_for_each_permit_but_is_never_evicted() {
+    let spec = "{backend: {memory: {}}, keys: {maxWaiters: 3}}";
+    with_harness(spec, async |harness| {
+        let leases = take_all(&harness, 4).await;
+        let first = start_waiter(&harness, permits(4, 30)).await;
+
+        let error = harness.begin_acquire("gpu", permits(4, 30)).unwrap_err();
+        assert!(error.to_string().contains("maxWaiters"), "{error}");
+
+        harness.release(&leases[3].lease_id).await.unwrap();
+        assert_eq!(harness.finish(first).await.unwrap().permit, Some(3));
+    });
+}
+
 #[test]
 fn a_backend_error_is_not_reported_as_a_busy_permit() {
     with_harness(SPEC, async |harness| {
