@@ -17,7 +17,7 @@ CREATE TABLE IF NOT EXISTS pawl_guard_tokens (
 
 -- Call this first in each transaction under a lock, also in one that only reads.
 CREATE OR REPLACE FUNCTION pawl_guard(p_key text, p_token bigint) RETURNS void
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql AS $$
 DECLARE
   v_highest bigint;
 BEGIN
@@ -51,7 +51,7 @@ $$;
 
 -- The same, with the settings pawl.key and pawl.token, which `pawl run --guard postgres` provides.
 CREATE OR REPLACE FUNCTION pawl_guard() RETURNS void
-LANGUAGE sql SET search_path FROM CURRENT AS $$
+LANGUAGE sql AS $$
   SELECT pawl_guard(current_setting('pawl.key', true),
                     substring(current_setting('pawl.token', true) FROM '^[0-9]{1,18}$')::bigint)
 $$;
@@ -61,7 +61,7 @@ $$;
 --   CREATE TRIGGER pawl_guard BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE ON reports
 --   FOR EACH STATEMENT EXECUTE FUNCTION pawl_guard_writes('KEY');
 CREATE OR REPLACE FUNCTION pawl_guard_writes() RETURNS trigger
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql AS $$
 BEGIN
   -- Before a row is written, returning null would silently skip the write.
   IF TG_NARGS <> 1 OR TG_LEVEL <> 'STATEMENT' THEN
@@ -80,5 +80,16 @@ BEGIN
   END IF;
   PERFORM pawl_guard();
   RETURN NULL;
+END
+$$;
+
+-- All roles must use the same table, whatever their own search path is.
+DO $$
+DECLARE
+  v_function text;
+BEGIN
+  FOREACH v_function IN ARRAY ARRAY['pawl_guard(text, bigint)', 'pawl_guard()', 'pawl_guard_writes()'] LOOP
+    EXECUTE format('ALTER FUNCTION %1$I.%2$s SET search_path = %1$I, pg_temp', current_schema(), v_function);
+  END LOOP;
 END
 $$;

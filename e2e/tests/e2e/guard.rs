@@ -115,6 +115,20 @@ async fn each_kind_of_bad_token_has_its_sqlstate() {
     }
 }
 
+/// The default search path starts with the role's own schema.
+#[test]
+fn all_roles_use_the_same_table() {
+    let server = start_server();
+    server.sql(
+        "CREATE ROLE app SUPERUSER; CREATE SCHEMA app; \
+         CREATE TABLE app.pawl_guard_tokens (LIKE pawl_guard_tokens INCLUDING ALL); \
+         SET ROLE app; SELECT pawl_guard('k', 5)",
+    );
+
+    let tokens = server.sql("SELECT highest FROM public.pawl_guard_tokens");
+    assert_eq!(tokens, ["5"]);
+}
+
 /// The first holder's statement waits in the database, where it outlives `pawl run` and psql. It
 /// continues after the next holder has written. Without the trigger, it must overwrite that value,
 /// or this test would prove nothing.

@@ -183,13 +183,14 @@ async fn no_interleaving_loses_an_update_unless_the_guard_is_wrong() {
     let schedules: Vec<u8> = (0..128_u8).filter(|bits| bits.count_ones() == 3).collect();
     assert_eq!(schedules.len(), 35);
 
-    for (function, guards_reads, isolation, is_safe) in [
-        ("pawl_guard", false, "read committed", false),
-        ("unlocked", true, "read committed", false),
-        ("unwritten", true, "repeatable read", false),
-        ("pawl_guard", true, "read committed", true),
-        ("pawl_guard", true, "repeatable read", true),
-        ("pawl_guard", true, "serializable", true),
+    // These are the figures in docs/guard.md.
+    for (function, guards_reads, isolation, expected_losses) in [
+        ("pawl_guard", false, "read committed", 24),
+        ("unlocked", true, "read committed", 14),
+        ("unwritten", true, "repeatable read", 14),
+        ("pawl_guard", true, "read committed", 0),
+        ("pawl_guard", true, "repeatable read", 0),
+        ("pawl_guard", true, "serializable", 0),
     ] {
         let protection = Protection {
             function,
@@ -201,7 +202,6 @@ async fn no_interleaving_loses_an_update_unless_the_guard_is_wrong() {
             losses += u32::from(loses_update(&monitor, &holders, protection, *schedule).await);
         }
 
-        println!("{protection:?}: {losses} interleavings lose an update");
-        assert_eq!(losses == 0, is_safe, "{protection:?}: {losses}");
+        assert_eq!(losses, expected_losses, "{protection:?}");
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{rc::Rc, time::Duration};
 
-use pawl_lock::{FencingToken, Instant, Key, LossReason, Owner, backend::BackendError};
+use pawl_lock::{BackendError, FencingToken, Instant, Key, LossReason, Owner};
 use sha2::{Digest as _, Sha256};
 
 use super::{lease_table::ActiveLease, policy_backend::PolicyBackend};
