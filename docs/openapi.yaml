@@ -108,6 +108,8 @@ paths:
       tags: [locks]
       summary: The leases and waiters of all policies
       description: A policy that requires the pod's token is listed only with that token.
+      parameters:
+        - $ref: "#/components/parameters/onlyKey"
       responses:
         "200":
           description: One overview for each policy, sorted by name.
@@ -175,6 +177,8 @@ paths:
       operationId: list
       tags: [locks]
       summary: The leases, holds and waiters of this sidecar
+      parameters:
+        - $ref: "#/components/parameters/onlyKey"
       responses:
         "200":
           description: At most 1000 entries a list; the counts are of all.
@@ -488,6 +492,12 @@ components:
       required: true
       description: The secret handle of a lease.
       schema: { $ref: "#/components/schemas/LeaseId" }
+    onlyKey:
+      name: key
+      in: query
+      required: false
+      description: Limits the lists and the counts to this key and its permits. It is encoded as in a path, so a space is `%20`.
+      schema: { $ref: "#/components/schemas/Key" }
     idempotencyKey:
       name: Idempotency-Key
       in: header

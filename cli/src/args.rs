@@ -58,6 +58,9 @@ pub(crate) enum CliCommand {
     },
     /// Show the leases and waiters of this sidecar, oldest first; without --policy, of all policies
     List {
+        /// Show only this key and its permits
+        #[arg(value_parser = Key::try_new)]
+        key: Option<Key>,
         #[command(flatten)]
         options: ShowOptions,
     },

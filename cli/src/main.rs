@@ -80,7 +80,7 @@ fn execute(subcommand: CliCommand) -> Result<u8, CliError> {
             Some(count) => show::who_has_permits(&options, &key, count)?,
             None => show::who(&options, &key)?,
         },
-        CliCommand::List { options } => show::list(&options)?,
+        CliCommand::List { key, options } => show::list(&options, key.as_ref())?,
         CliCommand::Break(options) => break_lease::break_lease(&options)?,
         CliCommand::Forget(options) => forget::forget(&options)?,
         CliCommand::Fence {

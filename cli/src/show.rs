@@ -94,9 +94,15 @@ fn describe_waiters(state: &Value) -> String {
 }
 
 /// Prints the sidecar's leases and waiters, for the selected policy or else for all of them.
-pub(crate) fn list(options: &ShowOptions) -> Result<(), CliError> {
+pub(crate) fn list(options: &ShowOptions, only_key: Option<&Key>) -> Result<(), CliError> {
     let sidecar = SidecarClient::new(&options.sidecar)?;
-    let get = |path: &str| sidecar.with_retries(|| sidecar.get(path, RESPONSE_TIMEOUT));
+    let query = only_key.map_or_else(String::new, |key| {
+        format!("?key={}", crate::sidecar::encode_key(key.as_str()))
+    });
+    let get = |path: &str| {
+        sidecar.with_retries(|| sidecar.get(&format!("{path}{query}"), RESPONSE_TIMEOUT))
+    };
+
     let response = if sidecar.has_named_policy() {
         json!({ "policies": [get(&sidecar.policy_path("locks"))?], "hiddenPolicies": 0 })
     } else {

@@ -100,6 +100,11 @@ pub fn base_key(key: &str) -> Option<&str> {
     (is_permit || suffix == GATE_SUFFIX).then_some(base)
 }
 
+/// Returns whether `key` is `base` itself, one of its permits, or its gate.
+pub fn belongs_to(key: &str, base: &str) -> bool {
+    key == base || base_key(key) == Some(base)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

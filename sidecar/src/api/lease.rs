@@ -57,7 +57,7 @@ pub(super) fn release(
     api: &Rc<ApiState>,
     idempotency_key: Option<IdempotencyKey<'_>>,
     id: LeaseId,
-    query: RequestQuery,
+    query: &RequestQuery,
 ) -> Result<NextStep, ApiError> {
     let RequestQuery {
         confirm,
@@ -65,7 +65,7 @@ pub(super) fn release(
         keep,
         has_given_up,
         ..
-    } = query;
+    } = *query;
 
     // Repeating this has the same response, so it needs no idempotency key.
     if has_given_up {

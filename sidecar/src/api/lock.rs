@@ -59,14 +59,20 @@ pub(super) fn forget(
 }
 
 /// `GET /v1/locks/{policy}`: returns this sidecar's leases, holds and waiters.
-pub(super) fn overview(api: &ApiState, policy: &Policy) -> NextStep {
-    NextStep::Respond(Response::json(view::render_overview(
-        &api.engine.overview(policy),
-    )))
+pub(super) fn overview(api: &ApiState, policy: Rc<Policy>, only_key: Option<Key>) -> NextStep {
+    let engine = api.engine.clone();
+    NextStep::Cancellable(Box::pin(async move {
+        let view = engine.overview(&policy, only_key.as_ref()).await;
+        Ok(Response::json(view::render_overview(&view)))
+    }))
 }
 
 /// `GET /v1/locks`: returns the overview of each policy that the caller is authorized for.
-pub(super) fn overview_of_all(api: &ApiState, authorization: Option<&[u8]>) -> NextStep {
+pub(super) fn overview_of_all(
+    api: &ApiState,
+    authorization: Option<&[u8]>,
+    only_key: Option<Key>,
+) -> NextStep {
     let has_token = api.check_token(authorization).is_ok();
     let (allowed, hidden): (Vec<_>, Vec<_>) = api
         .engine
@@ -74,12 +80,16 @@ pub(super) fn overview_of_all(api: &ApiState, authorization: Option<&[u8]>) -> N
         .into_iter()
         .partition(|policy| has_token || !policy.requires_token());
 
-    let views: Vec<_> = allowed
-        .iter()
-        .map(|policy| api.engine.overview(policy))
-        .collect();
-    let body = view::render_overview_of_all(&views, hidden.len());
-    NextStep::Respond(Response::json(body))
+    let engine = api.engine.clone();
+    NextStep::Cancellable(Box::pin(async move {
+        let mut views = Vec::new();
+        for policy in allowed {
+            views.push(engine.overview(&policy, only_key.as_ref()).await);
+        }
+
+        let body = view::render_overview_of_all(&views, hidden.len());
+        Ok(Response::json(body))
+    }))
 }
 
 /// `POST /v1/breaks/{policy}/{key}`: ends the lease that has the given token.

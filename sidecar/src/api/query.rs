@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
-use super::{body::parse_duration, route::ApiVerb};
+use pawl_lock::Key;
+
+use super::{body::parse_duration, route::{ApiVerb, decode_key}};
 
 /// The parsed query string of a request. It has the parameters of all verbs, but only those of the
 /// request's verb can be set.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RequestQuery {
     /// `confirm`: whether a release waits for the backend to confirm it.
     pub confirm: bool,
@@ -18,6 +20,8 @@ pub struct RequestQuery {
     pub has_given_up: bool,
     /// `wait`: how long forgetting a mark may wait for the key.
     pub wait: Option<Duration>,
+    /// `key`: the only key that a list covers, with its permits.
+    pub key: Option<Key>,
 }
 
 /// Why a query string is invalid. The messages never repeat the input.
@@ -91,6 +95,7 @@ impl RequestQuery {
             "gaveUp" => self.has_given_up = boolean()?,
             "keep" => self.keep = Some(parse_duration(&value.into())?),
             "wait" => self.wait = Some(parse_duration(&value.into())?),
+            "key" => self.key = Some(decode_key(value).map_err(|_| "is not a valid key")?),
             _ => unreachable!("every parameter of every verb is handled above"),
         }
 

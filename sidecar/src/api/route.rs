@@ -118,6 +118,7 @@ impl ApiVerb {
         match self {
             Self::Release => &["confirm", "done", "keep", "gaveUp"],
             Self::Forget => &["wait"],
+            Self::Overview | Self::OverviewOfAll => &["key"],
             _ => &[],
         }
     }

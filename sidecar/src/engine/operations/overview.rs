@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use pawl_lock::{Instant, lease::LeaseState};
+use pawl_lock::{Instant, Key, lease::LeaseState, permit};
 
 use crate::engine::{
     Engine, KeySummary, LeaseId, LeaseSummary, MAX_LISTED, Policy, PolicyView, SignOfLife, SlotId,
@@ -10,12 +10,16 @@ use crate::engine::{
     state::{EngineState, lease_table::ActiveLease, slots::LeaseHolder},
 };
 
-impl Engine {
-    /// Lists the leases, holds and waiters that this sidecar has under a policy.
-    pub fn overview(&self, policy: &Policy) -> PolicyView {
-        let now = self.clock().now();
-        let state = self.state();
+/// How many slots are listed in one turn of the event loop, during which renewals wait.
+const SLOTS_PER_TURN: usize = 1_000;
 
+impl Engine {
+    /// Lists the leases, holds and waiters that this sidecar has under a policy. With `only_key`,
+    /// the lists and counts cover only that key and its permits.
+    ///
+    /// A long list takes several turns of the event loop, so it is no snapshot of one instant. This
+    /// method is cancel safe.
+    pub async fn overview(&self, policy: &Policy, only_key: Option<&Key>) -> PolicyView {
         let mut view = PolicyView {
             name: policy.name().clone(),
             backend: policy.backend_name(),
@@ -30,40 +34,35 @@ impl Engine {
             return view;
         };
 
-        for &slot in backend.slots.borrow().values() {
-            let Some(entry) = state.slots.get(slot) else {
-                continue;
-            };
+        let is_selected =
+            |key: &Key| only_key.is_none_or(|only| permit::belongs_to(key.as_str(), only.as_str()));
+        // All ages refer to the same instant, so that entries from different turns are comparable.
+        let now = self.clock().now();
 
-            view.key_count += 1;
-            view.lease_count += u64::from(entry.usage.leases());
-            let leases = state.lease_summaries(now, slot);
-            view.leases.extend(leases.map(|(_, lease)| lease));
-            view.keys.push(KeySummary {
-                key: entry.key.clone(),
-                is_held: entry.slot.view(now).is_held,
-                leases: entry.usage.leases(),
-                waiters: entry.usage.waiters(),
-            });
+        let slots: Vec<SlotId> = backend.slots.borrow().values().copied().collect();
+        for (turn, slots) in slots.chunks(SLOTS_PER_TURN).enumerate() {
+            if turn > 0 {
+                tokio::task::yield_now().await;
+            }
+            self.state().list_slots(now, slots, is_selected, &mut view);
         }
 
-        view.waiter_count = backend.waiter_count.get() as u64;
+        let state = self.state();
         let waiters = state.waiters.queued_at(&backend).filter_map(|waiter| {
-            Some(WaiterSummary {
-                key: state.slots.get(waiter.slot)?.key.clone(),
+            let key = &state.slots.get(waiter.slot)?.key;
+            is_selected(key).then(|| WaiterSummary {
+                key: key.clone(),
                 owner: waiter.owner.clone(),
                 mode: waiter.mode,
                 waited: now.saturating_since(waiter.started_at),
             })
         });
         view.waiters.extend(waiters);
+        view.waiter_count = match only_key {
+            Some(_) => view.waiters.len() as u64,
+            None => backend.waiter_count.get() as u64,
+        };
 
-        keep_first(&mut view.leases, |lease| {
-            (Reverse(lease.held_for), lease.key.clone(), lease.token)
-        });
-        keep_first(&mut view.keys, |key| {
-            (Reverse(key.waiters), key.key.clone())
-        });
         keep_first(&mut view.waiters, |waiter| {
             (Reverse(waiter.waited), waiter.key.clone())
         });
@@ -82,6 +81,40 @@ fn keep_first<T, K: Ord>(items: &mut Vec<T>, sort_key: impl Fn(&T) -> K) {
 }
 
 impl EngineState {
+    /// Adds the keys and leases of these slots to `view`, whose lists stay sorted and limited.
+    fn list_slots(
+        &self,
+        now: Instant,
+        slots: &[SlotId],
+        is_selected: impl Fn(&Key) -> bool,
+        view: &mut PolicyView,
+    ) {
+        for &slot in slots {
+            let entry = self.slots.get(slot);
+            let Some(entry) = entry.filter(|entry| is_selected(&entry.key)) else {
+                continue;
+            };
+
+            view.key_count += 1;
+            view.lease_count += u64::from(entry.usage.leases());
+            let leases = self.lease_summaries(now, slot);
+            view.leases.extend(leases.map(|(_, lease)| lease));
+            view.keys.push(KeySummary {
+                key: entry.key.clone(),
+                is_held: entry.slot.view(now).is_held,
+                leases: entry.usage.leases(),
+                waiters: entry.usage.waiters(),
+            });
+        }
+
+        keep_first(&mut view.leases, |lease| {
+            (Reverse(lease.held_for), lease.key.clone(), lease.token)
+        });
+        keep_first(&mut view.keys, |key| {
+            (Reverse(key.waiters), key.key.clone())
+        });
+    }
+
     /// Returns the leases of a slot that applications hold and that are valid at `now`.
     pub(crate) fn lease_summaries(
         &self,

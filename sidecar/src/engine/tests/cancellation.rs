@@ -134,7 +134,7 @@ fn ten_thousand_waiters_leave_no_state_behind() {
             .map(|_| harness.begin_acquire("a", wait_secs(60)).unwrap())
             .collect();
         assert_eq!(
-            harness.engine.overview(&harness.policy()).waiter_count,
+            harness.overview().waiter_count,
             10_000
         );
         assert_eq!(waiters[9_999].waiters_ahead(), Some(9_999));
@@ -149,7 +149,7 @@ fn ten_thousand_waiters_leave_no_state_behind() {
             .unwrap();
 
         waiters.truncate(1);
-        assert_eq!(harness.engine.overview(&harness.policy()).waiter_count, 1);
+        assert_eq!(harness.overview().waiter_count, 1);
         harness.release(&first.lease_id).await.unwrap();
         assert!(
             poll_once(&mut waiters[0])

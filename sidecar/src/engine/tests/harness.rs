@@ -532,6 +532,12 @@ impl Harness {
     }
 
     /// Returns the number of slots in the engine.
+    pub(super) fn overview(&self) -> PolicyView {
+        let policy = self.policy();
+        let view = poll_once(&mut Box::pin(self.engine.overview(&policy, None)));
+        view.expect("a short list takes one turn")
+    }
+
     pub(super) fn slot_count(&self) -> usize {
         self.engine.state().slots.len()
     }

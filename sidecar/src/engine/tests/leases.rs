@@ -118,7 +118,7 @@ fn a_wait_that_times_out_reports_the_key_as_held() {
 }
 
 fn waiter_count(harness: &Harness) -> u64 {
-    harness.engine.overview(&harness.policy()).waiter_count
+    harness.overview().waiter_count
 }
 
 #[test]

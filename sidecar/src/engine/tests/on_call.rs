@@ -127,6 +127,30 @@ fn a_break_never_hits_the_next_holder() {
 }
 
 #[test]
+fn a_long_overview_yields_and_a_key_finds_what_it_leaves_out() {
+    with_harness("{backend: {memory: {}}}", async |harness| {
+        let (engine, policy) = (&harness.engine, harness.policy());
+        for number in 0..2_500 {
+            harness.grant(&format!("old/{number}"));
+        }
+        harness.advance_secs(1).await;
+        for name in ["young", "young~1", "younger"] {
+            harness.grant(name);
+        }
+
+        let mut overview = Box::pin(engine.overview(&policy, None));
+        assert!(poll_once(&mut overview).is_none());
+        let view = overview.await;
+        assert_eq!((view.leases.len(), view.lease_count), (1_000, 2_503));
+        assert!(view.leases.iter().all(|it| it.held_for.as_secs() == 1));
+
+        let view = engine.overview(&policy, Some(&key("young"))).await;
+        let keys: Vec<_> = view.leases.iter().map(|it| it.key.as_str()).collect();
+        assert_eq!((keys, view.lease_count), (vec!["young", "young~1"], 2));
+    });
+}
+
+#[test]
 fn the_overview_and_the_gauges_show_the_oldest_lease_and_waiter() {
     with_harness(SPEC, async |harness| {
         // This key sorts after all others, so a limit by name would cut it off.
@@ -138,7 +162,7 @@ fn the_overview_and_the_gauges_show_the_oldest_lease_and_waiter() {
         }
         harness.advance_secs(6).await;
 
-        let view = harness.engine.overview(&harness.policy());
+        let view = harness.overview();
         assert_eq!(view.leases.len(), MAX_LISTED);
         let keys = [&view.leases[0].key, &view.keys[0].key, &view.waiters[0].key];
         assert_eq!(keys, [&key("z"); 3]);
