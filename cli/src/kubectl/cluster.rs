@@ -227,3 +227,48 @@ fn show_progress(text: &str) {
         let _ = write!(io::stderr(), "\r\x1b[K{text}");
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_pod_is_asked_whenever_its_sidecar_runs() {
+        let mut list = PodList::default();
+        for (name, phase, state) in [
+            ("starting", "Pending", "running"),
+            ("pulling", "Pending", "waiting"),
+            ("terminating", "Running", "running"),
+            ("done", "Succeeded", "terminated"),
+        ] {
+            let status = json!({ "name": SIDECAR_CONTAINER, "state": { state: {} } });
+            list.add(&json!({
+                "metadata": { "namespace": "shop", "name": name },
+                "spec": { "initContainers": [{ "name": SIDECAR_CONTAINER }] },
+                "status": { "phase": phase, "initContainerStatuses": [status] },
+            }));
+        }
+
+        let names: Vec<_> = list.with_sidecar.iter().map(|pod| &pod.name).collect();
+        assert_eq!(names, ["starting", "terminating"]);
+    }
+
+    #[test]
+    fn many_pods_are_asked_in_parallel_but_not_all_at_once() {
+        let (running, peak) = (AtomicUsize::new(0), AtomicUsize::new(0));
+        let pods: Vec<usize> = (0..4 * CONCURRENCY).collect();
+
+        let results = ask_each(&pods, |pod| {
+            let count = running.fetch_add(1, Ordering::SeqCst) + 1;
+            peak.fetch_max(count, Ordering::SeqCst);
+            thread::sleep(Duration::from_millis(50));
+            running.fetch_sub(1, Ordering::SeqCst);
+            *pod
+        });
+
+        assert_eq!(results, pods);
+        assert!((2..=CONCURRENCY).contains(&peak.into_inner()));
+    }
+}

@@ -112,11 +112,7 @@ impl Report {
         only_key: Option<&Key>,
     ) -> Result<Self, CliError> {
         let pods = cluster.list_pods()?;
-        let responses = ask_each(&pods.with_sidecar, |pod| {
-            let output = cluster.run_pawl(pod, "list", &["--output=json"])?;
-            serde_json::from_str::<SidecarOverview>(&output)
-                .map_err(|error| format!("the sidecar's response is not understood: {error}"))
-        });
+        let responses = ask_each(&pods.with_sidecar, |pod| list(cluster, pod, only_key));
 
         let mut report = Self {
             asked_pods: responses.len(),
@@ -143,8 +139,7 @@ impl Report {
 
     fn add_overview(&mut self, index: &mut KeyIndex, pod: &SidecarPod, overview: SidecarOverview) {
         for policy in overview.policies {
-            self.omitted += (policy.lease_count + policy.waiter_count)
-                .saturating_sub(policy.leases.len() + policy.waiting.len());
+            self.omitted += policy.omitted();
 
             for lease in policy.leases {
                 let key = key_report(index, pod, &policy.policy, &lease.key);
@@ -173,7 +168,7 @@ impl Report {
     }
 
     fn retain_key(&mut self, name: &str) {
-        let is_selected = |key: &str| key == name || permit::base_key(key) == Some(name);
+        let is_selected = |key: &str| permit::belongs_to(key, name);
         self.keys.retain(|key| is_selected(&key.key));
         self.deadlocks
             .retain(|cycle| cycle.iter().any(|blocked| is_selected(&blocked.key)));
@@ -197,6 +192,35 @@ impl Report {
                 Err(error) => format!("the state of {} is unknown: {error}", key.key),
             });
         }
+    }
+}
+
+impl PolicyOverview {
+    /// Returns how many leases and waiters the sidecar has left out because of its limit.
+    const fn omitted(&self) -> usize {
+        (self.lease_count + self.waiter_count)
+            .saturating_sub(self.leases.len() + self.waiting.len())
+    }
+}
+
+/// Returns the list of a pod. It has all keys, which are needed to find deadlocks, unless the
+/// sidecar's limit may hide `only_key` then.
+fn list(
+    cluster: &ClusterOptions,
+    pod: &SidecarPod,
+    only_key: Option<&Key>,
+) -> Result<SidecarOverview, String> {
+    let run = |args: &[&str]| {
+        serde_json::from_str::<SidecarOverview>(&cluster.run_pawl(pod, "list", args)?)
+            .map_err(|error| format!("the sidecar's response is not understood: {error}"))
+    };
+
+    let overview = run(&["--output=json"])?;
+    match only_key {
+        Some(key) if overview.policies.iter().any(|it| it.omitted() > 0) => {
+            run(&["--output=json", "--", key.as_str()])
+        }
+        _ => Ok(overview),
     }
 }
 
