@@ -195,7 +195,7 @@ pub struct Args {
         long,
         env = "PAWL_MAX_KEYS",
         value_name = "N",
-        default_value = "100000",
+        default_value = "50000",
         help_heading = "Limits"
     )]
     max_keys: String,
@@ -204,7 +204,7 @@ pub struct Args {
         long,
         env = "PAWL_MAX_LEASES",
         value_name = "N",
-        default_value = "100000",
+        default_value = "50000",
         help_heading = "Limits"
     )]
     max_leases: String,
@@ -213,7 +213,7 @@ pub struct Args {
         long,
         env = "PAWL_MAX_WAITERS",
         value_name = "N",
-        default_value = "20000",
+        default_value = "10000",
         help_heading = "Limits"
     )]
     max_waiters: String,

@@ -137,9 +137,9 @@ pub struct EngineLimits {
 impl Default for EngineLimits {
     fn default() -> Self {
         Self {
-            keys: 100_000,
-            leases: 100_000,
-            waiters: 20_000,
+            keys: 50_000,
+            leases: 50_000,
+            waiters: 10_000,
         }
     }
 }

@@ -62,6 +62,51 @@ pub fn exists(network: ClusterNetwork) -> bool {
         .any(|hierarchy| group_path(hierarchy, network).exists())
 }
 
+/// A cgroup that limits the memory of one process, as a container's does. Dropping it removes the
+/// cgroup, so the process must have exited by then.
+#[derive(Debug)]
+pub struct MemoryCgroup {
+    dir: PathBuf,
+}
+
+impl MemoryCgroup {
+    /// Moves a process into a new cgroup, where the kernel kills it if it needs more than `bytes`.
+    /// Memory that it already has is not counted.
+    pub fn confine(pid: i32, bytes: u64) -> Result<Self> {
+        let (hierarchy, limit_file) = if is_unified() {
+            (PathBuf::from(ROOT), "memory.max")
+        } else {
+            (Path::new(ROOT).join("memory"), "memory.limit_in_bytes")
+        };
+
+        let dir = hierarchy.join(format!("pawl-test-{pid}"));
+        fs::create_dir(&dir).map_err(file_error(&dir))?;
+        let cgroup = Self { dir };
+
+        for (name, value) in [
+            (limit_file, bytes.to_string()),
+            ("cgroup.procs", pid.to_string()),
+        ] {
+            let file = cgroup.dir.join(name);
+            fs::write(&file, value).map_err(file_error(&file))?;
+        }
+        Ok(cgroup)
+    }
+
+    /// Returns the most memory that the process has used, including the kernel's memory for it.
+    pub fn peak_bytes(&self) -> Option<u64> {
+        let files = ["memory.peak", "memory.max_usage_in_bytes"].into_iter();
+        let mut texts = files.filter_map(|name| fs::read_to_string(self.dir.join(name)).ok());
+        texts.next()?.trim().parse().ok()
+    }
+}
+
+impl Drop for MemoryCgroup {
+    fn drop(&mut self) {
+        remove_tree(&self.dir);
+    }
+}
+
 fn group_path(hierarchy: &Path, network: ClusterNetwork) -> PathBuf {
     hierarchy.join(parent_cgroup(network).trim_start_matches('/'))
 }

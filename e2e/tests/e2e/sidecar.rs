@@ -5,6 +5,7 @@ mod client;
 mod faults;
 mod fresh_grants;
 mod host_names;
+mod memory_limit;
 mod permits;
 mod pressure;
 mod readme;

@@ -1,4 +1,4 @@
-//! Strict parsing of query strings. Only the two `DELETE` verbs have parameters.
+//! Strict parsing of query strings. Only the two `DELETE` verbs and the lists have parameters.
 
 use std::time::Duration;
 

@@ -7,7 +7,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::{lease_table::ActiveLease, policy_backend::PolicyBackend};
 
-/// How many losses are logged within one [`RATE_WINDOW`]. An outage can end 100,000 leases at once.
+/// How many losses are logged within one [`RATE_WINDOW`]. An outage can end all leases at once.
 const MAX_LINES_PER_WINDOW: u32 = 100;
 const RATE_WINDOW: Duration = Duration::from_secs(10);
 /// How long after a failed backend call it is still reported as a possible cause of a loss.

@@ -37,7 +37,7 @@ use crate::{
     engine::{
         AcquireOptions, ApplyResult, BackendConfig, BackendOpener, Engine, EngineConfig,
         EngineError, EngineLimits, EngineTaskError, LeaseId, LeaseInfo, OnTerm, OpenError, Policy,
-        PolicyOrigin, PolicySettings, RenewOptions, ShutdownOptions, WaiterHandle,
+        PolicyOrigin, PolicySettings, PolicyView, RenewOptions, ShutdownOptions, WaiterHandle,
     },
     metrics::{BackendOperation, Metrics},
     policy,
@@ -531,13 +531,13 @@ impl Harness {
         self.engine.status_board().status()
     }
 
-    /// Returns the number of slots in the engine.
     pub(super) fn overview(&self) -> PolicyView {
         let policy = self.policy();
         let view = poll_once(&mut Box::pin(self.engine.overview(&policy, None)));
         view.expect("a short list takes one turn")
     }
 
+    /// Returns the number of slots in the engine.
     pub(super) fn slot_count(&self) -> usize {
         self.engine.state().slots.len()
     }
