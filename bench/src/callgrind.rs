@@ -146,7 +146,7 @@ pub fn exec(dir: &Path, flags: &[OsString]) -> Result<(), Error> {
 
     let error = Command::new("valgrind")
         .args(valgrind_arguments(dir))
-        .arg(std::env::current_exe()?.with_file_name("pawl-sidecar"))
+        .arg(pawl_e2e::programs::find("pawl-sidecar").ok_or("pawl-sidecar is not built")?)
         .args(flags)
         .exec();
     Err(format!("valgrind: {error}").into())

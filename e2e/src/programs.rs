@@ -5,6 +5,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
+/// The environment variable with a directory that is searched first, such as that of a release
+/// build.
+const PROGRAMS_DIR_ENV: &str = "PAWL_PROGRAMS";
+
 /// The environment variable that overrides [`DEFAULT_KUBERNETES_DIR`].
 const KUBERNETES_DIR_ENV: &str = "PAWL_KUBERNETES";
 
@@ -21,8 +25,8 @@ pub fn kubernetes_dir() -> PathBuf {
 
 /// Finds a program by name.
 ///
-/// Searches this workspace's build output, the Kubernetes binaries, the bucket servers, `PATH`,
-/// `/usr/sbin` and `/sbin`, in that order.
+/// Searches `PAWL_PROGRAMS`, this workspace's build output, the Kubernetes binaries, the bucket
+/// servers, `PATH`, `/usr/sbin` and `/sbin`, in that order.
 pub fn find(name: &str) -> Option<PathBuf> {
     let current_binary = current_exe().unwrap_or_default();
     // A test binary is in `deps/`, one level below the workspace's other binaries.
@@ -36,7 +40,10 @@ pub fn find(name: &str) -> Option<PathBuf> {
     let search_path = var_os("PATH").unwrap_or_default();
     let system_dirs = ["/usr/sbin", "/sbin"].map(PathBuf::from);
 
-    build_dirs
+    let first_dir = var_os(PROGRAMS_DIR_ENV).map(PathBuf::from);
+    first_dir
+        .into_iter()
+        .chain(build_dirs)
         .chain([kubernetes_dir()])
         .chain(bucket_dirs)
         .chain(split_paths(&search_path))

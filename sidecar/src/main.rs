@@ -2,7 +2,7 @@
 
 use std::{io, process::ExitCode, time::Duration};
 
-use pawl_kit::{daemon, telemetry, watchdog::Watchdog};
+use pawl_kit::{crash, daemon, telemetry, watchdog::Watchdog};
 use pawl_sidecar::{
     check,
     cli::{PROGRAM, PolicySource, SidecarConfig},
@@ -16,6 +16,9 @@ use tokio::runtime::{Builder, LocalOptions};
 const WATCHDOG_TIMEOUT: Duration = Duration::from_secs(30);
 
 fn main() -> ExitCode {
+    // The leases of a sidecar that has ended expire safely.
+    crash::exit_on_panic();
+
     let first_argument = std::env::args_os().nth(1);
     if first_argument.is_some_and(|argument| argument == probe::FLAG) {
         return probe::main();

@@ -1,7 +1,7 @@
 //! Infrastructure shared by Pawl's daemons, the sidecar and the operator: the skeleton of `main`,
 //! command-line parsing, configuration errors, the clock, logs, traces and metrics, the admin
 //! server, problem+json responses, TCP listeners, graceful shutdown, TLS, secret files, directory
-//! watching and a watchdog.
+//! watching, a watchdog and the handling of panics.
 //!
 //! # Invariants
 //! * No task is detached: each has an owner that waits for it ([`drain::TaskSet`]). A function that
@@ -18,6 +18,7 @@ pub mod admin;
 pub mod cli;
 pub mod clock;
 pub mod config;
+pub mod crash;
 pub mod daemon;
 pub mod drain;
 pub mod listen;
