@@ -4,10 +4,7 @@ use std::io::Write as _;
 
 use pawl_e2e::{http::GrantedLease, sidecar::SidecarProcess};
 
-use crate::{
-    Error,
-    wire::{RawConnection, ServerAddress},
-};
+use crate::{Error, wire::RawConnection};
 
 /// A connection to a sidecar's API.
 #[derive(Debug)]
@@ -18,16 +15,12 @@ pub(crate) struct ApiClient {
 }
 
 impl ApiClient {
-    pub(crate) async fn open(address: &ServerAddress) -> Result<Self, Error> {
-        Ok(Self {
-            connection: RawConnection::open(address).await?,
-            request: Vec::new(),
-        })
-    }
-
     /// Connects to the TCP address of a sidecar.
     pub(crate) async fn connect_to(sidecar: &SidecarProcess) -> Result<Self, Error> {
-        Self::open(&ServerAddress::Tcp(sidecar.api)).await
+        Ok(Self {
+            connection: RawConnection::open(sidecar.api).await?,
+            request: Vec::new(),
+        })
     }
 
     /// Acquires the lock at `path`. `body` is JSON or empty.

@@ -21,7 +21,7 @@ use seccompiler::{
 use tempfile::TempDir;
 
 use crate::{
-    Error, api_client::ApiClient, cases::redis_spec, cycles::CycleRunner, peers::run_command,
+    Error, api_client::ApiClient, cases::redis_spec, peers::run_command,
 };
 
 /// The C library functions whose calls count as allocations.

@@ -21,7 +21,6 @@ use crate::{
     api_client::ApiClient,
     bench::Bench,
     callgrind::{self, Profiler},
-    cycles::CycleRunner,
     results::Measurement,
 };
 

@@ -8,7 +8,7 @@ use tempfile::NamedTempFile;
 use tokio::{process::Command, time::sleep};
 
 use super::key_variants;
-use crate::{Error, api_client::ApiClient, cases::redis_spec, cycles::CycleRunner};
+use crate::{Error, api_client::ApiClient, cases::redis_spec};
 
 const CYCLES: u32 = 5_000;
 

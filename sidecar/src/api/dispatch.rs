@@ -74,7 +74,11 @@ fn call_handler(
         ApiVerb::Forget => Ok(lock::forget(api, policy()?, key()?, query.wait)),
         ApiVerb::Inspect => Ok(lock::inspect(api, policy()?, key()?)),
         ApiVerb::Overview => Ok(lock::overview(api, policy()?, query.key)),
-        ApiVerb::OverviewOfAll => Ok(lock::overview_of_all(api, request.headers.authorization, query.key)),
+        ApiVerb::OverviewOfAll => Ok(lock::overview_of_all(
+            api,
+            request.headers.authorization,
+            query.key,
+        )),
         ApiVerb::Break => lock::break_lease(api, &*policy()?, &key()?, body?),
         ApiVerb::Fence => lock::fence(api, policy()?, key()?, body?),
         ApiVerb::GetLease => lease::get(api, &lease()?).map(NextStep::Respond),

@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use pawl_lock::Key;
 
-use super::{body::parse_duration, route::{ApiVerb, decode_key}};
+use super::{
+    body::parse_duration,
+    route::{ApiVerb, decode_key},
+};
 
 /// The parsed query string of a request. It has the parameters of all verbs, but only those of the
 /// request's verb can be set.

@@ -133,10 +133,7 @@ fn ten_thousand_waiters_leave_no_state_behind() {
         let mut waiters: Vec<_> = (0..10_000)
             .map(|_| harness.begin_acquire("a", wait_secs(60)).unwrap())
             .collect();
-        assert_eq!(
-            harness.overview().waiter_count,
-            10_000
-        );
+        assert_eq!(harness.overview().waiter_count, 10_000);
         assert_eq!(waiters[9_999].waiters_ahead(), Some(9_999));
         assert!(
             harness.engine.state().timers.len() < 10,

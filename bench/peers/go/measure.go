@@ -1,0 +1,97 @@
+package main
+
+import (
+	"fmt"
+	"os"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// queueDelay is how long a holder waits before it releases, so that the waiter has time to queue.
+const queueDelay = 5 * time.Millisecond
+
+var lastKey atomic.Int64
+
+// freshKey returns a key that no client has used before.
+func freshKey() string {
+	return fmt.Sprintf("fresh/%d/%d", os.Getpid(), lastKey.Add(1))
+}
+
+func medianMicros(times []time.Duration) float64 {
+	slices.Sort(times)
+	return float64(times[len(times)/2]) / float64(time.Microsecond)
+}
+
+// cycles measures how long a caller waits, with a pause before each cycle. An empty sameKey means a
+// fresh key each time.
+func cycles(lock client, count int, thinkTime time.Duration, sameKey string) []any {
+	var acquires, releases, totals []time.Duration
+	for range count {
+		key := sameKey
+		if key == "" {
+			key = freshKey()
+		}
+		time.Sleep(thinkTime)
+
+		start := time.Now()
+		release := lock(0, key)
+		acquired := time.Since(start)
+		release()
+		total := time.Since(start)
+
+		acquires = append(acquires, acquired)
+		releases = append(releases, total-acquired)
+		totals = append(totals, total)
+	}
+	return []any{medianMicros(acquires), medianMicros(releases), medianMicros(totals)}
+}
+
+// load counts the cycles that concurrent callers complete in the given time.
+func load(lock client, connections int, duration time.Duration) []any {
+	end := time.Now().Add(duration)
+	var completed atomic.Int64
+	var callers sync.WaitGroup
+
+	for connection := range connections {
+		callers.Go(func() {
+			for {
+				lock(connection, freshKey())()
+				if time.Now().After(end) {
+					return
+				}
+				completed.Add(1)
+			}
+		})
+	}
+	callers.Wait()
+	return []any{completed.Load()}
+}
+
+// handover passes a key back and forth, and measures from the start of a release to the next grant.
+func handover(holder, waiter client, duration time.Duration) []any {
+	key := freshKey()
+	release := holder(0, key)
+
+	var times []time.Duration
+	for end := time.Now().Add(duration); len(times) == 0 || time.Now().Before(end); {
+		var grantedAt time.Time
+		granted := make(chan func())
+		go func() {
+			next := waiter(0, key)
+			grantedAt = time.Now()
+			granted <- next
+		}()
+
+		time.Sleep(queueDelay)
+		releasedAt := time.Now()
+		release()
+		release = <-granted
+
+		times = append(times, grantedAt.Sub(releasedAt))
+		holder, waiter = waiter, holder
+	}
+	release()
+	return []any{len(times), medianMicros(times)}
+}

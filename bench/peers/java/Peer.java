@@ -1,0 +1,128 @@
+import java.io.BufferedInputStream;
+import java.io.IOException;
+import java.io.InputStream;
+import java.net.Socket;
+import java.nio.charset.StandardCharsets;
+import java.util.Arrays;
+import java.util.HashMap;
+import java.util.Scanner;
+import java.util.concurrent.locks.LockSupport;
+import org.apache.curator.framework.CuratorFrameworkFactory;
+import org.apache.curator.framework.recipes.locks.InterProcessMutex;
+import org.apache.curator.retry.ExponentialBackoffRetry;
+
+/**
+ * Runs and times the cycles of Apache Curator and of a lean client for Pawl in one process. It has
+ * the commands {@code open} and {@code cycles} of the Go program next to it.
+ */
+final class Peer {
+  /** Acquires a key, and returns what releases it. */
+  interface Client {
+    AutoCloseable lock(String key) throws Exception;
+  }
+
+  private static long lastKey;
+
+  public static void main(String[] args) throws Exception {
+    var clients = new HashMap<String, Client>();
+    for (var lines = new Scanner(System.in); lines.hasNextLine(); ) {
+      String[] words = lines.nextLine().split(" ");
+      if (words[0].equals("open")) {
+        clients.put(words[1], words[2].equals("lean") ? new Lean(words[3]) : curator(words[3]));
+        System.out.println("done");
+      } else {
+        int count = Integer.parseInt(words[2]);
+        long thinkNanos = Long.parseLong(words[3]) * 1000;
+        String sameKey = words.length > 4 ? words[4] : null;
+        System.out.println("done " + cycles(clients.get(words[1]), count, thinkNanos, sameKey));
+      }
+    }
+    System.exit(0);
+  }
+
+  private static String cycles(Client client, int count, long thinkNanos, String sameKey)
+      throws Exception {
+    long[] acquires = new long[count];
+    long[] releases = new long[count];
+    long[] totals = new long[count];
+
+    for (int i = 0; i < count; i++) {
+      String key = sameKey != null ? sameKey : "fresh/" + ++lastKey;
+      LockSupport.parkNanos(thinkNanos);
+
+      long start = System.nanoTime();
+      AutoCloseable lock = client.lock(key);
+      acquires[i] = System.nanoTime() - start;
+      lock.close();
+      totals[i] = System.nanoTime() - start;
+      releases[i] = totals[i] - acquires[i];
+    }
+    return medianMicros(acquires) + " " + medianMicros(releases) + " " + medianMicros(totals);
+  }
+
+  private static double medianMicros(long[] nanos) {
+    Arrays.sort(nanos);
+    return nanos[nanos.length / 2] / 1000.0;
+  }
+
+  private static Client curator(String address) {
+    var client = CuratorFrameworkFactory.newClient(address, new ExponentialBackoffRetry(1000, 3));
+    client.start();
+    return key -> {
+      var mutex = new InterProcessMutex(client, "/curator/" + key);
+      mutex.acquire();
+      return mutex::release;
+    };
+  }
+
+  /** Speaks just enough HTTP/1.1 for the sidecar's responses. */
+  private static final class Lean implements Client {
+    private static final String LENGTH_HEADER = "content-length: ";
+    private static final String LEASE_FIELD = "\"leaseId\":\"";
+
+    private final Socket socket;
+    private final InputStream input;
+
+    Lean(String address) throws IOException {
+      String[] hostAndPort = address.split(":");
+      socket = new Socket(hostAndPort[0], Integer.parseInt(hostAndPort[1]));
+      socket.setTcpNoDelay(true);
+      input = new BufferedInputStream(socket.getInputStream());
+    }
+
+    @Override
+    public AutoCloseable lock(String key) throws IOException {
+      String grant = send("POST /v1/locks/-/" + key, " 200 ");
+      int start = grant.indexOf(LEASE_FIELD) + LEASE_FIELD.length();
+      String leaseId = grant.substring(start, grant.indexOf('"', start));
+      return () -> send("DELETE /v1/leases/" + leaseId, " 204 ");
+    }
+
+    private String send(String methodAndPath, String expectedStatus) throws IOException {
+      String request = methodAndPath + " HTTP/1.1\r\nhost: localhost\r\n\r\n";
+      socket.getOutputStream().write(request.getBytes(StandardCharsets.UTF_8));
+
+      String statusLine = readLine();
+      int length = 0;
+      for (String line = readLine(); !line.isEmpty(); line = readLine()) {
+        if (line.regionMatches(true, 0, LENGTH_HEADER, 0, LENGTH_HEADER.length())) {
+          length = Integer.parseInt(line.substring(LENGTH_HEADER.length()));
+        }
+      }
+
+      String body = new String(input.readNBytes(length), StandardCharsets.UTF_8);
+      if (!statusLine.contains(expectedStatus)) {
+        throw new IOException(statusLine + ": " + body);
+      }
+      return body;
+    }
+
+    private String readLine() throws IOException {
+      var line = new StringBuilder();
+      for (int next = input.read(); next != '\n' && next >= 0; next = input.read()) {
+        line.append((char) next);
+      }
+      return line.toString().strip();
+    }
+  }
+}

@@ -1,0 +1,189 @@
+//! Compares a client of Pawl with a reference client in the same peer program.
+//!
+//! The two run in alternating rounds, so that a slowdown of the machine affects both. A sidecar can
+//! serve a cycle without its backend, so each comparison also counts the backend calls, and fails
+//! if they contradict its workload.
+
+use std::time::Duration;
+
+use pawl_e2e::sidecar::SidecarProcess;
+use tokio::time::sleep;
+
+use crate::{
+    Error,
+    bench::{Bench, RunSettings, median},
+    metrics::BackendCalls,
+    peers::PeerProcess,
+    results::Measurement,
+    table::format_number,
+};
+
+/// The pause before each cycle. Cycles that run back to back keep every process awake, and make an
+/// acquire wait for the previous release. An application does other things between its locks.
+const THINK_TIME: Duration = Duration::from_millis(2);
+
+/// The number of callers in [`Workload::Throughput`].
+const CONNECTIONS: usize = 64;
+
+/// After this time, a sidecar has released the keys that it retained by default.
+const SETTLE_TIME: Duration = Duration::from_millis(1_200);
+
+/// What the clients do in a round.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Workload {
+    /// One caller with think time, and a fresh key each time. The result is a time.
+    FreshKey,
+    /// The same, with one key.
+    SameKey,
+    /// Many callers without think time, and a fresh key each time. The result is a rate.
+    Throughput,
+    /// The clients `NAME` and `NAME-2` pass a key back and forth. The result is a time.
+    Handover,
+}
+
+/// One row to measure.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Comparison<'a> {
+    pub(crate) row: &'a str,
+    pub(crate) workload: Workload,
+    /// The name of Pawl's client in the peer program.
+    pub(crate) ours: &'a str,
+    /// The sidecars that this client uses.
+    pub(crate) sidecars: &'a [&'a SidecarProcess],
+    /// The name of the reference client, which also appears in the results.
+    pub(crate) theirs: &'a str,
+}
+
+/// The result of one client's round.
+#[derive(Clone, Copy, Debug)]
+struct Round {
+    cycles: f64,
+    /// The median time in µs, or the cycles per second.
+    value: f64,
+    /// The median times of the acquire and of the release, if they were measured.
+    parts: Option<[f64; 2]>,
+}
+
+impl Comparison<'_> {
+    /// Measures the row, and records the median of the rounds' ratios.
+    pub(crate) async fn run(self, bench: &mut Bench, peer: &mut PeerProcess) -> Result<(), Error> {
+        let settings = bench.settings;
+        for client in [self.ours, self.theirs] {
+            self.run_round(peer, client, settings).await?;
+        }
+        let calls_before = self.settled_calls().await?;
+
+        let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+        for _ in 0..settings.rounds {
+            ours.push(self.run_round(peer, self.ours, settings).await?);
+            theirs.push(self.run_round(peer, self.theirs, settings).await?);
+        }
+
+        let calls = self.settled_calls().await?;
+        let cycles: f64 = ours.iter().map(|round| round.cycles).sum();
+        let acquires_per_cycle = (calls.acquires - calls_before.acquires) / cycles;
+        self.workload
+            .check_acquires(acquires_per_cycle)
+            .map_err(|error| format!("{}: {error}", self.row))?;
+
+        let mut ratios: Vec<f64> = std::iter::zip(&ours, &theirs)
+            .map(|(ours, theirs)| ours.value / theirs.value)
+            .collect();
+        let [ours, theirs] = [ours, theirs].map(|rounds| self.workload.describe(&rounds));
+        let details = format!("{ours}; {} {theirs}", self.theirs);
+
+        let mut measurement = Measurement::new(median(&mut ratios), details);
+        // `median` has sorted the ratios.
+        measurement.range = Some([ratios[0], ratios[ratios.len() - 1]]);
+        measurement.backend_calls = Some((calls.total - calls_before.total) / cycles);
+        bench.record(self.row, measurement)
+    }
+
+    async fn settled_calls(self) -> Result<BackendCalls, Error> {
+        sleep(SETTLE_TIME).await;
+        BackendCalls::of(self.sidecars).await
+    }
+
+    async fn run_round(
+        self,
+        peer: &mut PeerProcess,
+        client: &str,
+        settings: RunSettings,
+    ) -> Result<Round, Error> {
+        let millis = settings.round_duration.as_millis();
+        let (cycles, value, parts) = match self.workload {
+            Workload::FreshKey | Workload::SameKey => {
+                let is_same_key = self.workload == Workload::SameKey;
+                let key = if is_same_key { self.row } else { "" };
+                let (count, think_us) = (settings.cycles / 10, THINK_TIME.as_micros());
+
+                let command = format!("cycles {client} {count} {think_us} {key}");
+                let [acquire, release, total] = peer.send(&command).await?;
+                (f64::from(count), total, Some([acquire, release]))
+            }
+            Workload::Throughput => {
+                let command = format!("load {client} {CONNECTIONS} {millis}");
+                let [cycles] = peer.send(&command).await?;
+                (cycles, cycles / settings.round_duration.as_secs_f64(), None)
+            }
+            Workload::Handover => {
+                let command = format!("handover {client} {client}-2 {millis}");
+                let [cycles, time] = peer.send(&command).await?;
+                (cycles, time, None)
+            }
+        };
+
+        Ok(Round {
+            cycles,
+            value,
+            parts,
+        })
+    }
+}
+
+impl Workload {
+    /// Fails unless this many acquires at the backend for each cycle fit the workload's name.
+    fn check_acquires(self, per_cycle: f64) -> Result<(), String> {
+        let (is_plausible, expected) = match self {
+            Self::SameKey => (per_cycle <= 0.25, "at most 0.25"),
+            _ => (per_cycle >= 0.99, "at least 1"),
+        };
+        if is_plausible {
+            return Ok(());
+        }
+
+        Err(format!(
+            "expected {expected} acquires at the backend for each cycle of {self:?}, but counted \
+             {per_cycle:.2}"
+        ))
+    }
+
+    /// Describes a client's median round.
+    fn describe(self, rounds: &[Round]) -> String {
+        let mut rounds = rounds.to_vec();
+        rounds.sort_by(|a, b| a.value.total_cmp(&b.value));
+        let round = rounds[rounds.len() / 2];
+
+        match (self, round.parts) {
+            (_, Some(parts)) => format!("{} µs", parts.map(format_number).join(" + ")),
+            (Self::Throughput, None) => format!("{} cycles/s", format_number(round.value)),
+            (_, None) => format!("{} µs", format_number(round.value)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The first figure is that of a throughput row that used to replay retained keys.
+    #[test]
+    fn a_row_fails_if_its_backend_calls_contradict_its_name() {
+        assert!(Workload::Throughput.check_acquires(0.14).is_err());
+        assert!(Workload::FreshKey.check_acquires(f64::NAN).is_err());
+        assert!(Workload::SameKey.check_acquires(1.0).is_err());
+
+        assert!(Workload::FreshKey.check_acquires(1.0).is_ok());
+        assert!(Workload::SameKey.check_acquires(0.01).is_ok());
+    }
+}
