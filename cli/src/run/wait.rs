@@ -208,11 +208,12 @@ impl<'a> LeaseWaiter<'a> {
         }
 
         let position = queue_position.map(|position| format!(" at position {position}"));
-        self.report(&format!(
-            "waiting{}: {}",
-            position.unwrap_or_default(),
-            show::describe_key(&state)
-        ));
+        let position = position.unwrap_or_default();
+        // The state is only that of permit 0, which says nothing about the others.
+        self.report(&match self.options.permits.map(PermitCount::get) {
+            Some(count @ 2..) => format!("waiting{position} for one of {count} permits"),
+            _ => format!("waiting{position}: {}", show::describe_key(&state)),
+        });
         Ok(REPORT_INTERVAL)
     }
 

@@ -18,7 +18,7 @@ fn at_most_n_commands_run_and_each_has_its_own_number() {
         .assert_exit_with(EXIT_BUSY, "none of the 2 permits is free");
 
     let mut waiter = fixture.run("-j 2 --owner bob gpu", "echo got $PAWL_PERMIT");
-    waiter.wait_for_output("waiting at position 1");
+    waiter.wait_for_output("waiting at position 1 for one of 2 permits");
     let who = fixture.pawl("who -j 2 gpu").assert_exit(0);
     let lines: Vec<&str> = who.lines().collect();
     assert!(
