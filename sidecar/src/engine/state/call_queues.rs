@@ -138,6 +138,11 @@ impl CallQueues {
         first_keys.map(|(expires_at, _)| *expires_at).min()
     }
 
+    /// Returns whether a renewal has been sent, and has neither got its response nor timed out.
+    pub(crate) const fn has_renewal_in_flight(&self) -> bool {
+        self.queues[CallKind::Renew as usize].in_flight > 0
+    }
+
     /// Returns whether renewals are falling behind although the backend responds: a renewal is
     /// still queued while less than half of its ttl is left.
     pub(crate) fn are_renewals_behind(&self, now: Instant) -> bool {

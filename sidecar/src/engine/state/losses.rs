@@ -66,6 +66,13 @@ impl LossLog {
             .filter(|(at, _)| *at >= lease.granted_at && now.saturating_since(*at) <= MAX_ERROR_AGE)
             .map(|(_, error)| self.format_error(error));
 
+        // A lease can expire before the call to a frozen server has timed out.
+        let backend_error = backend_error.or_else(|| {
+            let is_unanswered = reason == LossReason::Expired
+                && backend.call_queues.borrow().has_renewal_in_flight();
+            is_unanswered.then(|| "no response to a renewal yet".to_owned())
+        });
+
         tracing::warn!(
             policy = %backend.settings().name,
             key = self.format_key(&lease.key),
