@@ -76,6 +76,7 @@ BEGIN
 
   IF current_setting('pawl.key', true) IS DISTINCT FROM TG_ARGV[0] THEN
     RAISE 'writes to % need the lock %', TG_TABLE_NAME, TG_ARGV[0] USING ERRCODE = 'PW002',
+      DETAIL = format('The setting pawl.key of this connection is %L.', current_setting('pawl.key', true)),
       HINT = 'Call pawl_guard(key, token) first in the transaction, or use pawl run --guard postgres.';
   END IF;
   PERFORM pawl_guard();
