@@ -66,7 +66,7 @@ sidecar:
   # @schema {"type":"object","additionalProperties":false,"properties":{"requests":{"type":"object"},"limits":{"type":"object"}}}
   resources:
     requests:
-      cpu: 10m
+      cpu: 50m
       memory: 16Mi
     limits:
       memory: 256Mi

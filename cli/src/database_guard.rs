@@ -25,8 +25,8 @@ impl GuardedDatabase {
     }
 }
 
-/// Appends the key and the token to the current `PGOPTIONS`. The server splits that value at spaces,
-/// unless they follow a backslash, and the last value of a setting wins. See
+/// Appends the key and the token to the current `PGOPTIONS`. The server splits that value at
+/// spaces, unless they follow a backslash, and the last value of a setting wins. See
 /// <https://www.postgresql.org/docs/current/libpq-connect.html#LIBPQ-CONNECT-OPTIONS>.
 fn postgres_options(key: &str, token: u64) -> OsString {
     // A key has no other white space that the server knows, because it has no control characters.

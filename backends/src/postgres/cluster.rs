@@ -11,8 +11,8 @@
 //! connection to a former primary. The recovery pause after a promotion is longer than the interval
 //! between two checks.
 //!
-//! Some servers, such as those of Aurora, do not reveal their timeline. Exactly one of them must then
-//! be writable, and the health check reports that a former primary cannot be detected.
+//! Some servers, such as those of Aurora, do not reveal their timeline. Exactly one of them must
+//! then be writable, and the health check reports that a former primary cannot be detected.
 //!
 //! The first call to a new primary starts a new epoch (see `schema/epochs.sql`).
 

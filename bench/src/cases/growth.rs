@@ -1,5 +1,5 @@
-//! Measures how a sidecar's memory, CPU time and stalls grow with its leases, both at rest and after
-//! its connections to the backend have been cut.
+//! Measures how a sidecar's memory, CPU time and stalls grow with its leases, both at rest and
+//! after its connections to the backend have been cut.
 
 use std::{
     fs,

@@ -2,7 +2,7 @@
 
 use std::{os::fd::AsFd, time::Duration};
 
-use pawl_lock::{Instant, Owner, Ttl};
+use pawl_lock::{Instant, Owner, Ttl, permit::PermitCount};
 use rustix::process::{WaitOptions, wait};
 use serde_json::{Value, json};
 

@@ -112,8 +112,8 @@ pub trait Backend: Send + Sync + 'static {
     /// unreachable.
     ///
     /// This is called at startup, after a reconnect, and periodically. While a fatal finding
-    /// persists, nothing is granted. `acquire` then fails with [`ErrorCategory::Unsafe`], unless the
-    /// finding is a [recovery pause](Finding::recovering).
+    /// persists, nothing is granted. `acquire` then fails with [`ErrorCategory::Unsafe`], unless
+    /// the finding is a [recovery pause](Finding::recovering).
     async fn check(&self) -> Result<Vec<Finding>, BackendError>;
 
     /// Applies a change to the policy's default and maximum ttl. Existing holds and calls in flight
@@ -428,7 +428,8 @@ impl Finding {
         }
     }
 
-    /// Creates the finding for a server that may have lost holds, and grants nothing before `until`.
+    /// Creates the finding for a server that may have lost holds, and grants nothing before
+    /// `until`.
     pub fn recovering(reason: &'static str, until: Instant, message: impl Into<String>) -> Self {
         Self {
             recovers_at: Some(until),

@@ -1,8 +1,8 @@
 //! The keys of a semaphore, which lets at most N owners work at a time.
 //!
-//! Each *permit* is an ordinary exclusive key. Permit 0 of the *base key* `gpu` is `gpu` itself, and
-//! the others are `gpu~1`, `gpu~2` and so on. The keys do not depend on N, so callers that disagree
-//! on N never exceed the largest one, and a plain lock is a semaphore with one permit.
+//! Each *permit* is an ordinary exclusive key. Permit 0 of the *base key* `gpu` is `gpu` itself,
+//! and the others are `gpu~1`, `gpu~2` and so on. The keys do not depend on N, so callers that
+//! disagree on N never exceed the largest one, and a plain lock is a semaphore with one permit.
 //!
 //! Waiters queue for the *gate*, the key `gpu~q`. Only its holder waits for the permits.
 

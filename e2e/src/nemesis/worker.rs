@@ -338,8 +338,8 @@ impl Worker {
         })
     }
 
-    /// Returns the key of a granted permit, and records a grant whose number is out of range or does
-    /// not match its key.
+    /// Returns the key of a granted permit, and records a grant whose number is out of range or
+    /// does not match its key.
     ///
     /// The key is derived from the number. So if no two leases of a key overlap, no number is used
     /// twice, and at most [`PERMIT_COUNT`] workers have a permit.

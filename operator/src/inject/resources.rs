@@ -13,7 +13,7 @@ use super::{pod::RawPod, refusal::PodRefusal};
 /// The sidecar's default resources, as JSON. There is no CPU limit, because a throttled sidecar
 /// renews late.
 pub const DEFAULT_RESOURCES: &str =
-    r#"{"requests":{"cpu":"10m","memory":"16Mi"},"limits":{"memory":"256Mi"}}"#;
+    r#"{"requests":{"cpu":"50m","memory":"16Mi"},"limits":{"memory":"256Mi"}}"#;
 
 /// The resources that are suggested for a sidecar in a pod of the QoS class `Guaranteed`. The CPU
 /// limit is high, because a throttled sidecar renews late.
@@ -193,7 +193,7 @@ mod tests {
             json!({"limits": {"memory": "1Gi"}})
         );
 
-        assert_eq!(choose(None, &policies[2..])["requests"]["cpu"], "10m");
+        assert_eq!(choose(None, &policies[2..])["requests"]["cpu"], "50m");
     }
 
     #[test]

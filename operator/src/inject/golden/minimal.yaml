@@ -46,7 +46,7 @@ spec:
       limits:
         memory: 256Mi
       requests:
-        cpu: 10m
+        cpu: 50m
         memory: 16Mi
     restartPolicy: Always
     securityContext:

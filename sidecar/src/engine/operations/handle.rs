@@ -45,8 +45,8 @@ pub struct WaiterHandle {
 pub(crate) enum HandleState {
     /// An ordinary acquire, with its waiter and the `minHold` to apply to its lease.
     Queued(WaiterId, Duration),
-    /// The acquire of a [`once`](super::once) run or of a [`permit`](super::permit), with the future
-    /// that performs its steps, and its place in a queue as soon as it has one.
+    /// The acquire of a [`once`](super::once) run or of a [`permit`](super::permit), with the
+    /// future that performs its steps, and its place in a queue as soon as it has one.
     Composed(
         LocalBoxFuture<'static, AcquireResult>,
         Rc<Cell<Option<QueuePlace>>>,

@@ -177,8 +177,8 @@ impl PermitAcquire {
     async fn wait_in_order(&self, gate: &Key) -> PermitResult {
         let _gate = match self.begin_gate(gate)?.await {
             Ok(lease) => Some(UndeliveredLease::new(&self.engine, lease.lease_id)),
-            // If the time is up, a permit may still be free: the gate's holder may be dead, or about
-            // to take another one. The try below finds that permit, or the true reason.
+            // If the time is up, a permit may still be free: the gate's holder may be dead, or
+            // about to take another one. The try below finds that permit, or the true reason.
             Err(EngineError::Held { .. } | EngineError::LostWhileAcquiring { .. }) => None,
             Err(error) => return Err(error),
         };

@@ -73,8 +73,9 @@ pub(crate) enum LeaseRole {
     Lock,
     /// It is the permit with this number.
     Permit(u8),
-    /// It is the result of one step of the acquire of a [permit](crate::engine::operations::permit).
-    /// No application knows of it, so it is left out of the metrics of leases and the log of losses.
+    /// It is the result of one step of the acquire of a
+    /// [permit](crate::engine::operations::permit). No application knows of it, so it is left out
+    /// of the metrics of leases and the log of losses.
     Step,
 }
 

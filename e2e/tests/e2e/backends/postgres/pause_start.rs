@@ -125,8 +125,8 @@ async fn a_checkpoint_from_before_the_promotion_does_not_start_the_pause() {
     assert!(end >= connected_at + LONG_PAUSE_SECS);
 }
 
-/// The original of a restored backup may still be in use. A backup that was taken with `-R` asks for
-/// a stream, although it never gets one.
+/// The original of a restored backup may still be in use. A backup that was taken with `-R` asks
+/// for a stream, although it never gets one.
 #[tokio::test]
 async fn the_pause_after_a_physical_restore_counts_from_the_first_connection() {
     let original = start_used_server("postgres").await;
