@@ -134,7 +134,7 @@ tests:
     interval: 30s
     input_series:
       - series: pawl_lock_waiters{namespace="shop",pod="a",policy="payments",backend="redis"}
-        values: 0x10 3x40
+        values: 0x10 3x40 stale
       - series: pawl_lock_acquires_total{namespace="shop",pod="a",policy="payments",backend="redis",result="granted"}
         values: 0+1x10 10x40
       - series: pawl_lock_waiters{namespace="shop",pod="a",policy="orders",backend="redis"}
@@ -164,6 +164,17 @@ tests:
       - alertname: PawlWaitersStuck
         eval_time: 31m
         exp_alerts: []
+  - name: the callers that wait for a stuck key move between pods
+    interval: 30s
+    input_series:
+      - series: pawl_lock_waiters{namespace="shop",pod="a",policy="payments",backend="redis"}
+        values: 3x5 0x5 3x5 0x5 3x5
+      - series: pawl_lock_waiters{namespace="shop",pod="b",policy="payments",backend="redis"}
+        values: 0x5 3x5 0x5 3x5 0x5
+    alert_rule_test:
+      - alertname: PawlWaitersStuck
+        eval_time: 13m
+        exp_alerts: *PawlWaitersStuck
   - name: one key is stuck while others are granted; a queue whose holders change is normal
     interval: 30s
     input_series:

@@ -162,7 +162,7 @@ fn the_overview_and_the_gauges_show_the_oldest_lease_and_waiter() {
         }
         harness.advance_secs(6).await;
 
-        let view = harness.overview();
+        let view = harness.engine.overview(&harness.policy(), None).await;
         assert_eq!(view.leases.len(), MAX_LISTED);
         let keys = [&view.leases[0].key, &view.keys[0].key, &view.waiters[0].key];
         assert_eq!(keys, [&key("z"); 3]);

@@ -297,7 +297,7 @@ fn the_first_waiter_counts_for_each_permit_but_is_never_evicted() {
         let first = start_waiter(&harness, permits(4, 30)).await;
 
         let error = harness.begin_acquire("gpu", permits(4, 30)).unwrap_err();
-        assert!(error.to_string().contains("maxWaiters"), "{error}");
+        assert!(error.to_string().contains("max_waiters"), "{error}");
 
         harness.release(&leases[3].lease_id).await.unwrap();
         assert_eq!(harness.finish(first).await.unwrap().permit, Some(3));
