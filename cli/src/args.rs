@@ -30,7 +30,8 @@ Examples:
   pawl run -n -E 0 sync -- ./sync             skip the run if the key is held
   pawl run --once-per day report -- ./report  skip the run if it was done today
   pawl run --standby leader -- ./work         run in one replica at a time
-  pawl run -j 3 gpu -- ./train                run at most three at a time";
+  pawl run -j 3 gpu -- ./train                run at most three at a time
+  pawl run --backend redis://cache k -- ./x   run without a running sidecar";
 
 /// Runs commands under Pawl's distributed locks
 #[derive(Debug, Parser)]

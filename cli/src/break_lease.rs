@@ -44,7 +44,7 @@ pub(crate) struct BreakArgs {
 /// Executes `pawl break`. The request carries the token of the lease that the user was shown, so it
 /// cannot hit a later holder.
 pub(crate) fn break_lease(BreakOptions { args, sidecar }: &BreakOptions) -> Result<(), CliError> {
-    let sidecar = SidecarClient::new(sidecar)?;
+    let sidecar = SidecarClient::for_running_sidecar(sidecar)?;
     let path = sidecar.key_path("locks", &args.key);
     let state = sidecar.with_retries(|| sidecar.get(&path, RESPONSE_TIMEOUT))?;
     if state["local"] != true {

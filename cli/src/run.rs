@@ -23,6 +23,9 @@
 //! deadline, the wrapper does. Wrapper, guard and command share the socket of the lease's event
 //! stream, so the lease outlasts each of them (invariant: The work stops before the lock moves).
 //!
+//! With `--backend`, the wrapper also starts a private sidecar, in a process group of its own. The
+//! pipe that keeps that sidecar alive goes wherever the socket of the lease goes.
+//!
 //! Each process has one thread. A signal handler has therefore run before the next system call
 //! returns, and the process never acts on an event without knowing the signals that preceded it.
 
@@ -56,6 +59,8 @@ pub(crate) fn run(mut options: RunOptions) -> Result<u8, CliError> {
     let sidecar = SidecarClient::new(&options.sidecar)?;
 
     let result = acquire_and_run(&options, &sidecar);
+    // This waits for a private sidecar, which would not happen if the signal below came first.
+    drop(sidecar);
 
     // A calling script continues after Ctrl-C unless its child was killed by SIGINT, so the wrapper
     // has to die the same way. PID 1 cannot.
@@ -125,6 +130,7 @@ fn acquire_and_run(
                 print_stderr(format_args!("{lost}; waiting for the next term"));
                 waiter.wait_before_next_term(&mut signals)?;
             }
+            Err(error) if sidecar.has_lost_private_sidecar() => return Err(error),
             Err(error) => waiter.wait_before_retry(error, &mut signals)?,
         }
     }

@@ -95,7 +95,7 @@ fn describe_waiters(state: &Value) -> String {
 
 /// Prints the sidecar's leases and waiters, for the selected policy or else for all of them.
 pub(crate) fn list(options: &ShowOptions, only_key: Option<&Key>) -> Result<(), CliError> {
-    let sidecar = SidecarClient::new(&options.sidecar)?;
+    let sidecar = SidecarClient::for_running_sidecar(&options.sidecar)?;
     let query = only_key.map_or_else(String::new, |key| {
         format!("?key={}", crate::sidecar::encode_key(key.as_str()))
     });

@@ -3,6 +3,7 @@
 //! It speaks HTTP/1.0, so a response is never chunked and simply ends when the connection closes.
 
 use std::{
+    borrow::Cow,
     env,
     fmt::Display,
     fs,
@@ -22,9 +23,14 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-pub(crate) use self::response::PendingResponse;
+use self::private::BackendUrl;
+pub(crate) use self::{
+    private::{BACKEND_VARIABLE, PrivateSidecar},
+    response::PendingResponse,
+};
 use crate::{clock, duration, error::CliError, show::describe_success};
 
+mod private;
 mod response;
 
 const DEFAULT_URL: &str = "http://127.0.0.1:4600";
@@ -58,12 +64,40 @@ pub(crate) struct SidecarOptions {
     /// the address in PAWL_LISTEN, or else port 4600
     #[arg(long, env = unless_empty("PAWL_URL"), value_name = "URL")]
     sidecar: Option<String>,
+    /// Start a private sidecar on this backend, such as redis://cache or s3://bucket/prefix. The
+    /// variable may contain a password, and counts only without --sidecar [env: PAWL_BACKEND]
+    // The variable is not left to clap, which does not tell it apart from an argument.
+    #[arg(long, value_name = "URL")]
+    #[serde(skip)]
+    backend: Option<String>,
+    /// Set a field of the private sidecar's policy, such as keys.prefix=shop. Can be repeated
+    /// [env: PAWL_SET]
+    #[arg(long = "set", value_name = "FIELD=VALUE")]
+    #[serde(skip)]
+    policy_fields: Vec<String>,
     /// The file that contains the bearer token, if the policy requires one
     #[arg(long, env = unless_empty("PAWL_TOKEN_FILE"), value_name = "FILE")]
     token_file: Option<PathBuf>,
     /// How long to retry while the sidecar or its backend is unavailable
     #[arg(long, default_value = "10s", value_name = "DURATION", value_parser = duration::parse)]
     connect: Duration,
+}
+
+impl SidecarOptions {
+    /// Returns the backend of a private sidecar, if the options call for one. `PAWL_URL` wins over
+    /// `PAWL_BACKEND`, so that a nested run uses the sidecar of the enclosing one.
+    fn private_backend(&self) -> Option<BackendUrl> {
+        let from_variable = || variable(BACKEND_VARIABLE).filter(|_| self.sidecar.is_none());
+        Some(BackendUrl {
+            url: self.backend.clone().or_else(from_variable)?,
+            is_argument: self.backend.is_some(),
+        })
+    }
+}
+
+/// Returns the value of an environment variable, unless it is empty.
+fn variable(name: &'static str) -> Option<String> {
+    env::var(unless_empty(name)?).ok()
 }
 
 /// Returns the name of an environment variable, or `None` if it is empty. Templates often set a
@@ -100,7 +134,10 @@ fn parse_policy(name: &str) -> Result<String, pawl_lock::name::InvalidNameError>
 pub(crate) struct SidecarClient<'a> {
     pub(crate) url: String,
     address: SidecarAddress,
-    options: &'a SidecarOptions,
+    /// The options with which another process reaches the same sidecar.
+    pub(crate) options: Cow<'a, SidecarOptions>,
+    /// The sidecar itself, if this client has started it.
+    pub(crate) private: Option<PrivateSidecar>,
 }
 
 #[derive(Debug)]
@@ -144,9 +181,46 @@ impl SidecarAddress {
 }
 
 impl<'a> SidecarClient<'a> {
+    /// Creates a client for the sidecar that the options select, and starts it if it is a private
+    /// one.
     pub(crate) fn new(options: &'a SidecarOptions) -> Result<Self, CliError> {
+        let Some(backend) = options.private_backend() else {
+            return Self::for_running_sidecar(options);
+        };
+
+        let private = PrivateSidecar::start(&backend, &options.policy_fields)?;
+        // The policy and the token file in the environment belong to another sidecar.
+        let options = SidecarOptions {
+            policy: "-".into(),
+            sidecar: Some(private.url().into()),
+            token_file: None,
+            ..options.clone()
+        };
+        Self::with_options(Cow::Owned(options), Some(private))
+    }
+
+    /// Creates a client for a sidecar that is already running.
+    pub(crate) fn for_running_sidecar(options: &'a SidecarOptions) -> Result<Self, CliError> {
+        if options.backend.is_some() {
+            return Err(CliError::Usage(
+                "--backend starts a new sidecar, which has no leases; name a running one with \
+                 --sidecar, or look the key up with `pawl who`"
+                    .into(),
+            ));
+        } else if !options.policy_fields.is_empty() {
+            return Err(CliError::Usage(
+                "--set cannot change the policy of a running sidecar; add --backend, or remove it"
+                    .into(),
+            ));
+        }
+        Self::with_options(Cow::Borrowed(options), None)
+    }
+
+    fn with_options(
+        options: Cow<'a, SidecarOptions>,
+        private: Option<PrivateSidecar>,
+    ) -> Result<Self, CliError> {
         // These are the sidecar's own variables, so `pawl` needs no options in its container.
-        let variable = |name| unless_empty(name).and_then(|name| env::var(name).ok());
         let url = options
             .sidecar
             .clone()
@@ -164,7 +238,15 @@ impl<'a> SidecarClient<'a> {
             url,
             address,
             options,
+            private,
         })
+    }
+
+    /// Returns whether this client's private sidecar has exited. No retry can succeed then.
+    pub(crate) fn has_lost_private_sidecar(&self) -> bool {
+        self.private
+            .as_ref()
+            .is_some_and(PrivateSidecar::has_exited)
     }
 
     /// Returns whether the user has selected a policy by its name.
@@ -183,7 +265,7 @@ impl<'a> SidecarClient<'a> {
         format!("{}/{key}", self.policy_path(collection))
     }
 
-    pub(crate) const fn backoff(&self) -> RetryBackoff {
+    pub(crate) fn backoff(&self) -> RetryBackoff {
         RetryBackoff {
             max_outage: self.options.connect,
             failing_since: None,
@@ -327,9 +409,13 @@ impl<'a> SidecarClient<'a> {
             _ => error.to_string(),
         };
 
+        if self.has_lost_private_sidecar() {
+            return CliError::Unavailable("the private sidecar has exited".into());
+        }
+
         CliError::Unavailable(format!(
             "no response from a sidecar at {}: {cause}; start pawl-sidecar, give the pod the label pawl.dev/inject, \
-             or set PAWL_URL",
+             or set PAWL_URL or --backend",
             self.url
         ))
     }

@@ -21,7 +21,7 @@ use serde::{Serialize, de::DeserializeOwned};
 /// The maximum size of a message. The largest one contains two paths.
 const MAX_MESSAGE_BYTES: usize = 16 << 10;
 /// The maximum number of file descriptors in a message.
-const MAX_FDS: usize = 3;
+const MAX_FDS: usize = 4;
 
 /// One end of a pair of datagram sockets. Each message is JSON, and can carry file descriptors.
 pub(super) struct Channel(OwnedFd);

@@ -22,8 +22,8 @@ use serde::{Deserialize, Serialize};
 use super::{channel::Channel, helper, linux};
 use crate::error::{CliError, signal_exit_code};
 
-/// The lowest file descriptor to use for the inherited socket. Shell scripts use the lower ones for
-/// redirections, which would close it.
+/// The lowest file descriptor to use for those that the command inherits. Shell scripts use the
+/// lower ones for redirections, which would close them.
 const MIN_INHERITED_FD: i32 = 10;
 
 /// How the command's own process ended.
@@ -71,10 +71,9 @@ impl StartGate {
         Ok((pid, Self { channel, stdin }))
     }
 
-    /// Lets the command run. If `lease` is given, the command inherits that socket.
-    pub(super) fn open(self, lease: Option<BorrowedFd<'_>>) -> io::Result<()> {
-        let mut fds = vec![self.stdin.as_fd()];
-        fds.extend(lease);
+    /// Lets the command run. It inherits the given file descriptors, which keep the lease alive.
+    pub(super) fn open(self, inherited: &[BorrowedFd<'_>]) -> io::Result<()> {
+        let fds = [&[self.stdin.as_fd()], inherited].concat();
         match self.channel.send(&(), &fds) {
             // A signal has ended the process. The guard finds that out when it reaps it.
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => Ok(()),
@@ -93,10 +92,11 @@ pub(super) fn exec_command(guard: Pid, argv: &[OsString]) -> Result<(), CliError
     }
 
     let ((), fds) = helper::parent_socket::<Channel>()?.receive()?;
-    let ([stdin, lease @ ..], [program, args @ ..]) = (&fds[..], argv) else {
+    let ([stdin, inherited @ ..], [program, args @ ..]) = (&fds[..], argv) else {
         return Err(io::Error::other("the guard sent no command or no input").into());
     };
-    let _inherited = lease.first().map(make_inheritable).transpose()?;
+    let copies = inherited.iter().map(make_inheritable);
+    let _copies = copies.collect::<io::Result<Vec<_>>>()?;
 
     let exec = |program: &OsStr, args: &[OsString]| match stdin.try_clone() {
         Ok(stdin) => Command::new(program).args(args).stdin(stdin).exec(),

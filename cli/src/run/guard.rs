@@ -36,8 +36,9 @@ use crate::{
 /// `tee` needs a moment to write the command's last output.
 const LEFTOVER_GRACE: Duration = Duration::from_millis(300);
 
-/// The first message to the guard. It carries three file descriptors: the wrapper's end of the
-/// channel, the command's standard input, and the socket of the lease.
+/// The first message to the guard. Its file descriptors are the wrapper's end of the channel, the
+/// command's standard input, the socket of the lease, and the keepalive pipe of a private sidecar
+/// if there is one.
 #[derive(Serialize, Deserialize)]
 pub(super) struct GuardConfig {
     pub(super) sidecar: SidecarOptions,
@@ -84,6 +85,8 @@ struct Guard<'a> {
     config: &'a GuardConfig,
     sidecar: &'a SidecarClient<'a>,
     stream: EventStream<'a>,
+    /// The pipe that keeps a private sidecar alive.
+    keepalive: Option<OwnedFd>,
     signals: SignalQueue,
     wrapper: WrapperLink,
     descendants: Descendants,
@@ -124,10 +127,11 @@ pub(super) fn run_guard(
 
     // The wrapper has sent the configuration before it started this process.
     let channel: Channel = helper::parent_socket()?;
-    let (config, fds): (GuardConfig, _) = channel.receive()?;
+    let (config, mut fds): (GuardConfig, _) = channel.receive()?;
+    let keepalive = fds.drain(fds.len().min(3)..).next();
     let [wrapper_end, stdin, socket] = <[OwnedFd; 3]>::try_from(fds)
         .map_err(|_| io::Error::other("the guard did not receive its file descriptors"))?;
-    let sidecar = SidecarClient::new(&config.sidecar)?;
+    let sidecar = SidecarClient::for_running_sidecar(&config.sidecar)?;
     let stream = EventStream::new(&sidecar, PendingResponse::resume(socket.into())?);
 
     let descendants = Descendants::adopt()?;
@@ -136,6 +140,7 @@ pub(super) fn run_guard(
         config: &config,
         sidecar: &sidecar,
         stream,
+        keepalive,
         signals,
         wrapper: WrapperLink {
             pid: wrapper,
@@ -304,9 +309,14 @@ impl Guard<'_> {
         // The signals so far may date from the time in the caller's group.
         self.signals.seen = SignalSet::default();
 
-        let inherits_lease = self.config.command_inherits_lease;
+        let mut inherited = Vec::new();
+        if self.config.command_inherits_lease {
+            inherited.push(self.stream.socket());
+            inherited.extend(self.keepalive.as_ref().map(AsFd::as_fd));
+        }
+
         match self.gate.take_if(|_| self.status.loss.is_none()) {
-            Some(gate) => gate.open(inherits_lease.then(|| self.stream.socket())),
+            Some(gate) => gate.open(&inherited),
             None => Ok(()),
         }
     }

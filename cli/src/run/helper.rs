@@ -17,7 +17,7 @@ use std::{
 use rustix::process::{Pid, getpid};
 
 use super::{command, guard, linux, witness};
-use crate::error::CliError;
+use crate::{error::CliError, sidecar::BACKEND_VARIABLE};
 
 pub(super) const EXEC_ROLE: &str = "__exec";
 pub(super) const GUARD_ROLE: &str = "__guard";
@@ -45,6 +45,7 @@ pub(super) fn command(role: &str, socket: impl Into<OwnedFd>) -> Command {
     command
         .arg0("pawl")
         .args([role, &getpid().as_raw_pid().to_string()])
+        .env_remove(BACKEND_VARIABLE)
         .stdin(socket.into());
     command
 }

@@ -27,7 +27,7 @@ use super::{
 use crate::{
     clock::{self, POLL_INTERVAL},
     error::CliError,
-    sidecar::SidecarClient,
+    sidecar::{PrivateSidecar, SidecarClient},
 };
 
 // Reasons for losing the lock, as they are shown to the user.
@@ -165,6 +165,10 @@ fn set_environment(
         ("PAWL_URL", sidecar.url.clone()),
         nesting::env_var(grant),
     ]);
+    if sidecar.private.is_some() {
+        guard.env_remove("PAWL_TOKEN_FILE");
+    }
+
     let database = options.guarded_database;
     guard.envs(database.map(|database| database.env_var(&grant.key, grant.fencing_token)));
 
@@ -195,7 +199,7 @@ impl<'a> CommandSupervisor<'a> {
         descendants.spare_children();
 
         let config = GuardConfig {
-            sidecar: options.sidecar.clone(),
+            sidecar: sidecar.options.clone().into_owned(),
             lease: grant.lease.clone(),
             command_inherits_lease: !options.close,
             kill_after: options.kill_after,
@@ -203,7 +207,8 @@ impl<'a> CommandSupervisor<'a> {
         let (channel, guard_end) = Channel::pair()?;
         let guard_end = OwnedFd::from(guard_end);
         let stdin = io::stdin();
-        let fds = [channel.as_fd(), stdin.as_fd(), grant.stream.socket()];
+        let mut fds = vec![channel.as_fd(), stdin.as_fd(), grant.stream.socket()];
+        fds.extend(sidecar.private.as_ref().map(PrivateSidecar::keepalive));
         channel.send(&config, &fds)?;
 
         let mut guard = helper::command(helper::GUARD_ROLE, guard_end.try_clone()?);

@@ -278,6 +278,14 @@ impl<'a> LeaseWaiter<'a> {
     }
 
     fn report(&mut self, line: &str) {
+        // A wrong server or prefix excludes nobody, so name them before the first message.
+        if let Some(private) = &self.sidecar.private
+            && self.report_at == Instant::default()
+        {
+            let location = private.location();
+            self.options.report(format_args!("using {location}"));
+        }
+
         self.options.report(line);
         self.report_at = clock::now().saturating_add(REPORT_INTERVAL);
     }

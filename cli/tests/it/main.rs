@@ -13,6 +13,7 @@ mod loss;
 mod nemesis;
 mod once;
 mod permits;
+mod private_sidecar;
 mod real_programs;
 mod refusals;
 mod run;

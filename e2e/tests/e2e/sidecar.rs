@@ -8,6 +8,7 @@ mod host_names;
 mod memory_limit;
 mod permits;
 mod pressure;
+mod private_sidecars;
 mod readme;
 mod reasons;
 mod refusals;

@@ -73,6 +73,9 @@ pub(super) struct PolicySourceArgs {
     /// serve only a new Unix socket, print its address, and drain when standard input closes
     #[arg(long, conflicts_with_all = ["check", "backend"], help_heading = "Policies")]
     private: bool,
+    /// With --private: refuse a password in the URL, because the parent has it from an argument
+    #[arg(long, requires = "private", help_heading = "Policies")]
+    from_argument: bool,
 }
 
 /// Where the sidecar's policies come from.
@@ -113,17 +116,19 @@ impl PolicySourceArgs {
         match (self.policies, url, self.dev) {
             (Some(_), None, false) if !assignments.is_empty() => conflict(SET, POLICIES),
             (Some(dir), None, false) => check_directory(POLICIES, dir).map(PolicySource::Directory),
-            (None, Some(url), false) if self.private => {
-                private_policy(&url, &assignments).map(PolicySource::Private)
-            }
             (None, Some(url), false) => {
                 let url = parse_url(&url)?;
-                if self.backend.is_some() && url.login.password.is_some() {
+                if (self.backend.is_some() || self.from_argument) && url.login.password.is_some() {
                     let problem = "the argument contains a password, which other users can read";
                     let remedy = "put the URL into the environment variable PAWL_BACKEND instead";
                     return Err(ConfigError::new(BACKEND, problem, remedy));
                 }
-                build_policy(url, &assignments).map(PolicySource::Backend)
+
+                if self.private {
+                    private_policy(url, &assignments).map(PolicySource::Private)
+                } else {
+                    build_policy(url, &assignments).map(PolicySource::Backend)
+                }
             }
             (None, None, true) => dev_policy(&assignments).map(PolicySource::Dev),
             (None, None, false) => {
@@ -137,8 +142,8 @@ impl PolicySourceArgs {
     }
 }
 
-fn private_policy(url: &str, assignments: &[&String]) -> Result<InlinePolicy, ConfigError> {
-    let policy = build_policy(parse_url(url)?, assignments)?;
+fn private_policy(url: BackendUrl, assignments: &[&String]) -> Result<InlinePolicy, ConfigError> {
+    let policy = build_policy(url, assignments)?;
     if policy.is_in_memory() {
         let problem = "locks in the memory of a private sidecar would exclude nobody";
         return Err(ConfigError::new(BACKEND, problem, "name a server"));

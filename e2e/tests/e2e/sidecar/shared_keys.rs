@@ -70,7 +70,7 @@ async fn kubeconfig() -> OsString {
 
 /// Returns the spec of a policy for one of the shared servers. `advisory` and `row` are the two
 /// modes of Postgres.
-fn spec(backend: &str) -> Value {
+pub(super) fn spec(backend: &str) -> Value {
     let servers = servers();
     let postgres = |mode: &str| {
         let url = servers
@@ -123,16 +123,21 @@ fn spec(backend: &str) -> Value {
     json!({ "backend": backend, "lease": { "ttl": ttl, "maxTtl": ttl }, "acquire": acquire })
 }
 
-/// Starts two sidecars on the same backend, and waits until both can grant locks.
-pub(super) async fn start_two_sidecars(backend: &str) -> [SidecarProcess; 2] {
-    let spec = spec(backend);
-    let environment: Vec<(&str, OsString)> = match backend {
+/// Returns the variables with which a sidecar reaches one of the shared servers.
+pub(super) async fn environment(backend: &str) -> Vec<(&'static str, OsString)> {
+    match backend {
         "kubernetes" => vec![("KUBECONFIG", kubeconfig().await)],
         "bucket" => bucket::CREDENTIALS_ENV
             .map(|(name, value)| (name, value.into()))
             .into(),
         _ => Vec::new(),
-    };
+    }
+}
+
+/// Starts two sidecars on the same backend, and waits until both can grant locks.
+pub(super) async fn start_two_sidecars(backend: &str) -> [SidecarProcess; 2] {
+    let spec = spec(backend);
+    let environment = environment(backend).await;
     let (one, other) = tokio::join!(
         SidecarProcess::start_with_env(&environment, "one", &spec),
         SidecarProcess::start_with_env(&environment, "other", &spec)
