@@ -1,5 +1,5 @@
 //! Tests of Pawl in a real cluster, with an API server, a kubelet and containers. The images of the
-//! operator and the sidecars are built from the same Dockerfiles as those of a release.
+//! operator and the sidecars are built from the same Dockerfile as those of a release.
 //!
 //! The tests share one cluster and run sequentially in the order of [`TESTS`], so that the load on
 //! the machine is the same in every run. If `PAWL_CLUSTER_KUBECONFIG` is set, they use that
