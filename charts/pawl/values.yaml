@@ -132,10 +132,12 @@ operator:
   # @schema {"type":"object","additionalProperties":{"type":"string"}}
   nodeSelector:
     kubernetes.io/os: linux
-  # Taints that the pods tolerate.
+  # Taints that the pods tolerate. By default, a pod leaves a failed node after 30 s instead of 300 s.
   # @schema {"type":"array","items":{"type":"object"}}
-  tolerations: []
-  # Affinity of the pods.
+  tolerations:
+    - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 30}
+    - {key: node.kubernetes.io/not-ready, operator: Exists, effect: NoExecute, tolerationSeconds: 30}
+  # Affinity of the pods. Empty means a strong preference for different nodes.
   # @schema {"type":"object","additionalProperties":true}
   affinity: {}
   # How the pods are spread. Empty with more than one replica means: over nodes and zones, as far as possible.

@@ -150,10 +150,21 @@ spec:
       tolerations:
         {{- toYaml . | nindent 8 }}
       {{- end }}
-      {{- with .Values.operator.affinity }}
       affinity:
+        {{- with .Values.operator.affinity }}
         {{- toYaml . | nindent 8 }}
-      {{- end }}
+        {{- else }}
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels:
+                    {{- include "pawl.selector" (dict "root" $ "component" "operator") | nindent 20 }}
+                # Ignore the pods that a rollout is about to replace.
+                matchLabelKeys: [pod-template-hash]
+        {{- end }}
       {{- if .Values.operator.topologySpreadConstraints }}
       topologySpreadConstraints:
         {{- toYaml .Values.operator.topologySpreadConstraints | nindent 8 }}
