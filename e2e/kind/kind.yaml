@@ -1,6 +1,11 @@
-# A single node with the same minor version of Kubernetes as the tests' own cluster.
+# Two nodes, both of which run ordinary pods.
 kind: Cluster
 apiVersion: kind.x-k8s.io/v1alpha4
 nodes:
   - role: control-plane
-    image: kindest/node:v1.34.0
+    kubeadmConfigPatches:
+      - |
+        kind: InitConfiguration
+        nodeRegistration:
+          taints: []
+  - role: worker

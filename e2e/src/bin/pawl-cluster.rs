@@ -38,7 +38,11 @@ enum ClusterCommand {
     /// Build the test images and load them into the cluster.
     Images,
     /// Build the test images and print the paths of their archives, for use in another cluster.
-    Archives,
+    Archives {
+        /// Leave out Pawl's own images.
+        #[arg(long)]
+        without_pawl: bool,
+    },
     /// Run as the node's init process. Used by `up`.
     #[command(hide = true)]
     Node,
@@ -79,9 +83,11 @@ async fn execute(layout: &ClusterLayout, command: ClusterCommand) -> Result<()> 
             images::build_and_load(layout, &images::TestImage::ALL)?;
             images::tag_public_aliases(layout)
         }
-        ClusterCommand::Archives => {
-            for archive in images::build_all(layout)? {
-                println!("{}", archive.display());
+        ClusterCommand::Archives { without_pawl } => {
+            for image in images::TestImage::ALL {
+                if !(without_pawl && image.is_pawl()) {
+                    println!("{}", images::build(layout, &image.recipe()?)?.display());
+                }
             }
             Ok(())
         }

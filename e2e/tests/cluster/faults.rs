@@ -18,10 +18,7 @@ use super::{
 /// While the API server is paused, the owner of a lock that is stored there learns of the loss
 /// within the ttl. Locks on another backend are not affected.
 pub(super) fn a_lease_is_lost_in_time_while_the_api_server_is_gone(kube: &KubeCluster) {
-    let Some(cluster) = kube.own_layout() else {
-        println!("skipped: the API server of an external cluster must not be paused");
-        return;
-    };
+    let cluster = kube.own_layout().unwrap();
 
     let namespace = "gone";
     kube.create_namespace(namespace);
@@ -142,11 +139,6 @@ fn find_operator_pid(pod: &str) -> i32 {
 /// Another replica takes over when the leader is paused for longer than its Lease lasts. The former
 /// leader writes nothing when it resumes.
 pub(super) fn a_paused_leader_writes_nothing_when_it_resumes(kube: &KubeCluster) {
-    if kube.own_layout().is_none() {
-        println!("skipped: the processes of an external cluster must not be paused");
-        return;
-    }
-
     monitoring::install(kube);
     let namespace = "still";
     kube.create_namespace(namespace);

@@ -13,12 +13,7 @@ use super::{
 /// Covers every connection: from the API server to the webhook, from the operator to the API server
 /// and to sidecars, from a sidecar to the API server, and from the kubelet to the operator and the
 /// sidecar. The application uses the IPv4 loopback address, which pods always have.
-pub(super) fn locks_work_in_an_ipv6_only_cluster(kube: &KubeCluster) {
-    if kube.own_layout().is_none() {
-        println!("skipped: an external cluster cannot be switched to IPv6");
-        return;
-    }
-
+pub(super) fn locks_work_in_an_ipv6_only_cluster(_: &KubeCluster) {
     let kube = KubeCluster::start_ipv6();
     install::install(&kube);
 

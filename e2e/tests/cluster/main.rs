@@ -32,6 +32,7 @@ mod injection;
 mod install;
 mod ipv6;
 mod jobs;
+mod kind;
 mod kube;
 mod lifecycle;
 mod locks;
@@ -85,12 +86,36 @@ const TESTS: &[NamedTest] = tests![
     faults::locks_go_on_without_the_operator,
     faults::a_paused_leader_writes_nothing_when_it_resumes,
     faults::a_lease_is_lost_in_time_while_the_api_server_is_gone,
+    kind::pawl_runs_in_an_image_without_glibc,
+    kind::a_failing_search_domain_does_not_hide_the_server,
+    kind::locks_move_and_pods_start_while_a_node_is_frozen,
     upgrade::the_chart_is_upgraded_under_load,
     documents::the_readme_and_the_tutorials_work_as_written,
     documents::documented_install_upgrade_and_uninstall_work,
     install::uninstall_leaves_nothing,
     ipv6::locks_work_in_an_ipv6_only_cluster,
 ];
+
+/// The tests that pause processes on the node, or change its network. They run only in a cluster
+/// that this program has started.
+const OWN_CLUSTER_TESTS: &[NamedTest] = tests![
+    mesh::locks_work_in_a_mesh_from_pod_startup_to_shutdown,
+    faults::a_paused_leader_writes_nothing_when_it_resumes,
+    faults::a_lease_is_lost_in_time_while_the_api_server_is_gone,
+    ipv6::locks_work_in_an_ipv6_only_cluster,
+];
+
+/// Returns why a test cannot run in this cluster, if it cannot.
+fn reason_to_ignore(name: &str, kube: &KubeCluster) -> Option<&'static str> {
+    let needs_own_cluster = OWN_CLUSTER_TESTS.iter().any(|(other, _)| *other == name);
+    if needs_own_cluster && kube.own_layout().is_none() {
+        Some("it changes the node, so only `make cluster-test` runs it")
+    } else if name.starts_with("kind::") && kind::cluster_name().is_none() {
+        Some("only `make kind-test` runs it")
+    } else {
+        None
+    }
+}
 
 /// The images that the tests of `make test` need.
 const QUICK_TEST_IMAGES: &[TestImage] = &[
@@ -149,7 +174,7 @@ fn main() -> ExitCode {
     println!("running {} tests", selected.len());
     let clock = Clock::system();
     let suite_start = clock.now();
-    let mut failed = 0;
+    let (mut failed, mut ignored) = (0, 0);
     // The cluster is stopped at the end of this block, before the check for leftovers.
     {
         let needs_all_images = selected.iter().any(|(name, _)| is_slow(name));
@@ -158,10 +183,17 @@ fn main() -> ExitCode {
         } else {
             QUICK_TEST_IMAGES
         });
+        kind::tag_public_aliases();
         // Install the chart up front, so that any test can run on its own.
         install::install(&kube);
 
         for (name, test) in &selected {
+            if let Some(reason) = reason_to_ignore(name, &kube) {
+                println!("test {name} ... ignored, {reason}");
+                ignored += 1;
+                continue;
+            }
+
             let start = clock.now();
             let has_passed = catch_unwind(AssertUnwindSafe(|| test(&kube))).is_ok();
             let seconds = clock.now().saturating_since(start).as_secs_f64();
@@ -183,8 +215,8 @@ fn main() -> ExitCode {
         ("FAILED", ExitCode::FAILURE)
     };
     println!(
-        "test result: {result}. {} passed; {failed} failed; 0 ignored; 0 measured; {} filtered out; finished in {:.1}s",
-        selected.len() - failed,
+        "test result: {result}. {} passed; {failed} failed; {ignored} ignored; 0 measured; {} filtered out; finished in {:.1}s",
+        selected.len() - failed - ignored,
         TESTS.len() - selected.len(),
         clock.now().saturating_since(suite_start).as_secs_f64()
     );

@@ -27,10 +27,7 @@ const EXCLUDE_OUTBOUND_PORTS: &str = "traffic.sidecar.istio.io/excludeOutboundPo
 /// ordinary container. In both cases an init container can acquire a lock, the operator can read
 /// the sidecar's status, and the release at shutdown succeeds.
 pub(super) fn locks_work_in_a_mesh_from_pod_startup_to_shutdown(kube: &KubeCluster) {
-    let Some(cluster) = kube.own_layout() else {
-        println!("skipped: the nodes of an external cluster must not be changed");
-        return;
-    };
+    let cluster = kube.own_layout().unwrap();
 
     let injector = MeshInjector::start(cluster.network().unwrap().host_ip());
     kube.apply("default", &injector.configuration());
