@@ -23,6 +23,8 @@ use crate::{
 };
 
 const CONNECTIONS: usize = 64;
+const MAX_RETRIES: usize = 300;
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// How many times a lock is renewed within one ttl.
 const RENEWALS_PER_TTL: f64 = 3.0;
@@ -134,11 +136,25 @@ pub(super) async fn acquire_all(
         let mut leases = Vec::new();
         for key in keys.clone().skip(first).step_by(CONNECTIONS) {
             let path = SidecarProcess::lock_path(&format!("held/{key}"));
-            leases.push(client.acquire(&path, "").await?.id);
+            leases.push(acquire_with_retries(&mut client, &path).await?);
         }
         Ok::<_, Error>(leases)
     });
     Ok(try_join_all(connections).await?.concat())
+}
+
+/// Acquires a key, and returns its lease id. Retries if the sidecar sheds load or the server is
+/// slow.
+async fn acquire_with_retries(client: &mut ApiClient, path: &str) -> Result<String, Error> {
+    let mut result = client.acquire(path, "").await;
+    for _ in 0..MAX_RETRIES {
+        if result.is_ok() {
+            break;
+        }
+        sleep(RETRY_DELAY).await;
+        result = client.acquire(path, "").await;
+    }
+    Ok(result?.id)
 }
 
 /// Releases the leases. Fails if one was lost, because missing renewals would make the result look
