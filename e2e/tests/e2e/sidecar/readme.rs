@@ -1,4 +1,4 @@
-//! Runs the example request at the top of the README, as a reader would type it.
+//! Runs the example request in the README, as a reader would type it.
 
 use std::process::Command;
 
