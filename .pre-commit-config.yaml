@@ -11,8 +11,13 @@ repos:
         types: [rust]
         pass_filenames: false
       - id: lint-docs
-        name: links and names in the documentation
+        name: paths and names in the documentation
         entry: scripts/lint-docs
+        language: system
+        pass_filenames: false
+      - id: lint-links
+        name: links in the documentation
+        entry: scripts/lint-links
         language: system
         pass_filenames: false
       - id: lint-text
