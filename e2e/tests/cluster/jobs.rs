@@ -122,12 +122,14 @@ fn sql(kube: &KubeCluster, statement: &str) -> String {
     try_sql(kube, statement).unwrap_or_else(|error| panic!("{statement}: {error}"))
 }
 
-/// Applies the objects in the first YAML block of a documentation page, with `script` in place of
-/// the reader's program.
+/// Applies the objects in the last here-document of a documentation page, with `script` in place of
+/// the example's program.
 fn apply_page(kube: &KubeCluster, page: &str, script: &str) {
     let text = read_file(&repo_root().join(format!("docs/{page}.md")));
-    let (_, block) = text.split_once("```yaml\n").unwrap();
-    for document in block.split("```").next().unwrap().split("\n---\n") {
+    let (_, rest) = text.rsplit_once("<<'END'\n").unwrap();
+    let (manifest, _) = rest.split_once("\nEND\n").unwrap();
+
+    for document in manifest.split("\n---\n") {
         let mut object: Value = serde_yaml::from_str(document).unwrap();
         for pointer in ["/spec/template", "/spec/jobTemplate/spec/template"] {
             if let Some(template) = object.pointer_mut(pointer) {
@@ -150,7 +152,8 @@ fn adapt_pod_spec(pod: &mut Value, script: &str) {
                 "runAsNonRoot": true, "runAsUser": 1000, "readOnlyRootFilesystem": true, "allowPrivilegeEscalation": false,
                 "capabilities": {"drop": ["ALL"]}, "seccompProfile": {"type": "RuntimeDefault"},
             });
-            if let Some(args) = container["command"].as_array_mut() {
+            if container["command"][0] == "pawl" {
+                let args = container["command"].as_array_mut().unwrap();
                 args.truncate(args.iter().position(|arg| arg == "--").unwrap() + 1);
                 args.extend(["bash", "-c", &format!("{SQL_FUNCTION}\n{script}")].map(Value::from));
                 container["image"] = POSTGRES.into();
