@@ -214,10 +214,13 @@ zookeeper:
 load:
   # Whether they run.
   enabled: false
-  # Deductions per second.
+  # Deductions per second. Under a lock, an account serves fewer than one per `bank.thinkTime`, and the rest queue until they are refused.
   # @schema {"minimum":1,"maximum":1000}
-  rate: 50
-  # Accounts that they are spread over. On one account every two of them race.
+  rate: 10
+  # Deductions that start at the same instant on the same account. Without a lock, they overwrite each other.
+  # @schema {"minimum":1,"maximum":1000}
+  burst: 2
+  # Accounts that they are spread over.
   # @schema {"minimum":1,"maximum":1000}
   accounts: 1
   # How much each takes.

@@ -29,7 +29,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
 EXAMPLES
-  pawl-demo load --url http://127.0.0.1:8080 --rate 50 --for 30s
+  pawl-demo load --url http://127.0.0.1:8080 --burst 2 --for 30s
   pawl-demo load --url http://bank-1:8080 --url http://bank-2:8080 --rate 500 --for 1m --json
 
 Latency counts from when an operation was due, so a stalled server is not measured too kindly.
@@ -40,8 +40,13 @@ pub struct LoadOptions {
     pub url: Vec<String>,
 
     /// Operations per second, 1 to 100000
-    #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub rate: u32,
+
+    /// Start this many operations at the same instant, on the same account. They overlap even at a
+    /// rate that is far too low to saturate a lock
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1000))]
+    pub burst: u32,
 
     /// How long to run
     #[arg(long = "for", value_parser = parse_duration, default_value = "30s", value_name = "DURATION")]
@@ -103,8 +108,14 @@ pub async fn run(options: &LoadOptions, stop: &CancellationToken) -> Result<(), 
     eprintln!("{planned} operations at {rate} a second for {duration:?} …");
 
     let started_at = clock::now();
-    let schedule = (0..planned).map(|index| started_at + Duration::from_secs(index.into()) / rate);
-    let targets = clients.iter().cycle().zip(users.iter().cycle());
+    let schedule = (0..planned).map(|index| {
+        let first_of_burst = index - index % options.burst;
+        started_at + Duration::from_secs(first_of_burst.into()) / rate
+    });
+    let burst = |user| std::iter::repeat_n(user, options.burst as usize);
+    let accounts = users.iter().cycle().flat_map(burst);
+    let targets = clients.iter().cycle().zip(accounts);
+
     let results = futures::stream::iter(schedule.zip(targets))
         .then(async |(due, target)| {
             // Even a zero-length sleep waits for the timer's next millisecond tick, which would cap
@@ -273,6 +284,7 @@ mod tests {
         LoadOptions {
             url: vec![],
             rate,
+            burst: 1,
             duration,
             user: "load".to_owned(),
             accounts: 1,

@@ -35,6 +35,7 @@ spec:
             - load
             - --url=http://{{ include "demo.fullname" . }}:{{ .Values.service.port }}
             - --rate={{ .Values.load.rate }}
+            - --burst={{ .Values.load.burst }}
             - --for=24h
             - --user=load
             - --accounts={{ .Values.load.accounts }}

@@ -55,6 +55,31 @@ async fn a_bank_is_driven_at_the_configured_rate() {
 }
 
 #[tokio::test]
+async fn a_burst_overlaps_on_one_account() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = ["--lock-mode", "none", "--think", "800ms"];
+    let bank = BankProcess::start(&sqlite_store(dir.path()), &options).await;
+
+    // Without the burst, the two operations would be a second apart, and on different accounts.
+    let options = [
+        "--rate",
+        "1",
+        "--burst",
+        "2",
+        "--for",
+        "2s",
+        "--accounts",
+        "2",
+    ];
+    let (code, stderr, _) = run_load(&bank.url, &options).await;
+    assert_eq!(code, 0, "{stderr}");
+
+    let (_, account) = bank.get("/api/balance/load-1").await;
+    assert_eq!(account["deductions"], 2);
+    assert_eq!(account["lostUpdates"], 1);
+}
+
+#[tokio::test]
 async fn latency_is_measured_from_when_an_operation_was_due() {
     let dir = tempfile::tempdir().unwrap();
     // Operations run one at a time and take 100 ms each, but one is due every 50 ms. The last one

@@ -27,11 +27,8 @@ fn chart_values(lock_mode: &str, replicas: u32) -> String {
     };
     let [postgres, redis, etcd, zookeeper] = [POSTGRES, REDIS, ETCD, ZOOKEEPER].map(repository_of);
 
-    // Without a lock, the rate must be high enough for deductions to overlap. With a lock, it must
-    // not exceed the lock's throughput.
-    let rate = if lock_mode == "none" { 100 } else { 20 };
     format!(
-        "bank.lockMode={lock_mode},bank.replicas={replicas},load.enabled=true,load.rate={rate},\
+        "bank.lockMode={lock_mode},bank.replicas={replicas},load.enabled=true,\
          postgres.image.repository={postgres},\
          redis.image.repository={redis},etcd.image.repository={etcd},\
          zookeeper.image.repository={zookeeper}"
