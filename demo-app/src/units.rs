@@ -1,4 +1,4 @@
-//! Parses and formats human-readable durations and booleans.
+//! Parses and formats human-readable durations, booleans and amounts of money.
 
 use std::time::Duration;
 
@@ -68,6 +68,14 @@ pub fn rounded_millis(duration: Duration) -> f64 {
     (duration.as_secs_f64() * 100_000.0).round() / 100.0
 }
 
+/// Formats an amount of money with thousands separators, such as `4,000`.
+pub fn format_amount(amount: i64) -> String {
+    match amount / 1000 {
+        0 => amount.to_string(),
+        thousands => format!("{},{:03}", format_amount(thousands), (amount % 1000).abs()),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -92,6 +100,12 @@ mod tests {
             Ok(Duration::from_millis(1500))
         );
         assert_eq!(format_duration(Duration::from_secs(3)), "3s");
+    }
+
+    #[test]
+    fn amounts_have_thousands_separators() {
+        let formatted = [0, 999, 4000, -3050, 1_000_007].map(format_amount);
+        assert_eq!(formatted, ["0", "999", "4,000", "-3,050", "1,000,007"]);
     }
 
     #[test]

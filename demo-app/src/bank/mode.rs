@@ -30,4 +30,14 @@ impl LockMode {
             Self::Optimistic => "optimistic",
         }
     }
+
+    /// Returns the name that the race's output and the live page's timeline show.
+    pub const fn label(self) -> &'static str {
+        match self {
+            Self::None => "No lock",
+            Self::Sidecar => "Pawl",
+            Self::Row => "Row lock",
+            Self::Optimistic => "Optimistic",
+        }
+    }
 }

@@ -7,19 +7,21 @@ use serde_json::{Value, json};
 
 use super::environment::RaceEnvironment;
 use super::round::{DEDUCTION_AMOUNT, INITIAL_BALANCE, RaceRound};
+use crate::bank::mode::LockMode;
 use crate::clock;
+use crate::units::format_amount;
 
 /// A table column: its header, and a function that formats its cell for a round.
 type TableColumn = (&'static str, fn(&RaceRound) -> String);
 
 const COLUMNS: [TableColumn; 11] = [
-    ("lock mode", |round| round.mode.name().to_owned()),
+    ("lock mode", |round| round.mode.label().to_owned()),
     ("replicas", |round| round.replicas.to_string()),
-    ("at once", |round| round.operations.to_string()),
-    ("applied", |round| round.applied.to_string()),
-    ("expected", |round| round.expected.to_string()),
-    ("actual", |round| round.actual.to_string()),
-    ("lost", |round| round.lost_updates.to_string()),
+    ("payments", |round| round.operations.to_string()),
+    ("declined", |round| round.declined.to_string()),
+    ("paid out", |round| format_amount(round.paid_out())),
+    ("booked", |round| format_amount(round.booked())),
+    ("lost updates", |round| round.lost_updates.to_string()),
     ("p50 ms", |round| format!("{:.0}", round.p50_ms)),
     ("p99 ms", |round| format!("{:.0}", round.p99_ms)),
     ("wait p50", |round| format!("{:.0}", round.p50_wait_ms)),
@@ -42,7 +44,7 @@ impl RaceReport {
     pub(super) fn new(env: &RaceEnvironment<'_>, rounds: Vec<RaceRound>) -> Self {
         let mut failures = Vec::new();
         for round in &rounds {
-            let name = format!("mode {}, {} replicas", round.mode.name(), round.replicas);
+            let name = format!("{}, {} replicas", round.mode.label(), round.replicas);
             failures.extend(
                 round
                     .failures
@@ -61,7 +63,40 @@ impl RaceReport {
         }
     }
 
-    /// Renders the title, the table, and whether the run passed.
+    /// Describes what each round does, and where Pawl keeps its locks, in one line each.
+    pub(super) fn describe_setup(&self) -> [String; 2] {
+        let initial = format_amount(INITIAL_BALANCE);
+        let payments = format!(
+            "An account holds {initial}. The bank's replicas are all asked to pay {DEDUCTION_AMOUNT} from it at the same instant."
+        );
+
+        let backend = match self.backend {
+            "memory" => "Pawl's backend is \"memory\": one sidecar keeps the locks of all replicas, so no server is needed.".to_owned(),
+            kind => format!("Pawl's backend is \"{kind}\", and each replica has its own sidecar."),
+        };
+        [payments, backend]
+    }
+
+    /// Says what happened to the money in the largest round without a lock, and in the one with
+    /// Pawl.
+    pub(super) fn describe_outcome(&self) -> Vec<String> {
+        let describe = |(mode, condition)| {
+            let round = self.rounds.iter().rfind(|round| round.mode == mode)?;
+            let [paid_out, initial, booked] =
+                [round.paid_out(), INITIAL_BALANCE, round.booked()].map(format_amount);
+            Some(format!(
+                "{condition}, {paid_out} was paid out of an account of {initial}, and {booked} was booked."
+            ))
+        };
+
+        let compared = [
+            (LockMode::None, "Without a lock"),
+            (LockMode::Sidecar, "With Pawl"),
+        ];
+        compared.into_iter().filter_map(describe).collect()
+    }
+
+    /// Renders the setup, the table, the outcome, and whether the run passed.
     pub(super) fn render_table(&self) -> String {
         let cells = |round| COLUMNS.map(|(_, cell)| cell(round));
         let mut table = Table::new();
@@ -82,10 +117,9 @@ impl RaceReport {
             [] => "PASSED: no lock mode lost an update, and the unlocked mode did.".to_owned(),
             failures => format!("FAILED\n  {}", failures.join("\n  ")),
         };
-        let backend = self.backend;
-        format!(
-            "Deductions of {DEDUCTION_AMOUNT} from a balance of {INITIAL_BALANCE}, all at the same instant; Pawl's backend is {backend}\n{table}\n{summary}"
-        )
+        let setup = self.describe_setup().join("\n");
+        let outcome = self.describe_outcome().join("\n");
+        format!("{setup}\n{table}\n{outcome}\n{summary}")
     }
 
     /// Returns the contents of `race.json`.

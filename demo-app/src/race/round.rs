@@ -9,7 +9,7 @@ use futures::future::join_all;
 use super::banks::{AccountSummary, DeductionOutcome, ReplicaClient};
 use crate::bank::mode::LockMode;
 use crate::error::CommandError;
-use crate::units::rounded_millis;
+use crate::units::{format_amount, rounded_millis};
 
 pub(super) const INITIAL_BALANCE: i64 = 1000;
 pub(super) const DEDUCTION_AMOUNT: i64 = 100;
@@ -68,6 +68,16 @@ impl RaceRound {
         ))
     }
 
+    /// Returns the sum of the deductions that the bank acknowledged.
+    pub(super) fn paid_out(&self) -> i64 {
+        INITIAL_BALANCE - self.expected
+    }
+
+    /// Returns the amount by which the account's balance has fallen.
+    pub(super) fn booked(&self) -> i64 {
+        INITIAL_BALANCE - self.actual
+    }
+
     fn from_outcomes(
         mode: LockMode,
         replicas: usize,
@@ -110,16 +120,15 @@ impl RaceRound {
 /// Formats the round as a line of progress output.
 impl fmt::Display for RaceRound {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mode = self.mode.name();
+        let mode = self.mode.label();
         let replicas = self.replicas;
         let operations = self.operations;
-        let expected = self.expected;
-        let actual = self.actual;
-        let lost = self.lost_updates;
+        let [paid_out, initial, booked] =
+            [self.paid_out(), INITIAL_BALANCE, self.booked()].map(format_amount);
 
         write!(
             f,
-            "{mode:<10} {replicas:>2} replicas, {operations:>2} deductions: expected {expected:>5}, is {actual:>4}, {lost:>2} lost"
+            "{mode:<10} {replicas:>2} replicas, {operations:>2} payments: {paid_out:>5} paid out of {initial}, and {booked:>5} booked"
         )
     }
 }

@@ -7,6 +7,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use pawl_demo::http::HttpClient;
+use pawl_demo::units::format_amount;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -56,10 +57,21 @@ async fn only_the_unlocked_mode_loses_money() {
     }
 
     let svg = std::fs::read_to_string(out.path().join("race.svg")).unwrap();
-    assert!(svg.contains("memory: passed"), "{svg}");
+    for text in ["Without a lock, ", ">Pawl<", "no server is needed"] {
+        assert!(svg.contains(text), "{text}: {svg}");
+    }
     let bars = ["bad", "good"].map(|class| svg.matches(&format!(r#"class="{class}"/>"#)).count());
     assert_eq!(bars, [2, 6], "{svg}");
 
+    // How much the unlocked bank pays out and books depends on the timing.
+    let taken = |field: &str| format_amount(1000 - rows[1][field].as_i64().unwrap());
+    let outcome = format!(
+        "Without a lock, {} was paid out of an account of 1,000, and {} was booked.\n\
+         With Pawl, 1,000 was paid out of an account of 1,000, and 1,000 was booked.\n",
+        taken("expected"),
+        taken("actual")
+    );
+    assert!(printed.contains(&outcome), "{printed}");
     assert_readme_matches_output(&printed);
 }
 
@@ -67,7 +79,7 @@ async fn only_the_unlocked_mode_loses_money() {
 /// and spacing.
 fn assert_readme_matches_output(printed: &str) {
     let normalize =
-        |line: &str| line.replace(|c: char| c.is_ascii_digit() || " .-".contains(c), "");
+        |line: &str| line.replace(|c: char| c.is_ascii_digit() || " .,-".contains(c), "");
     let printed: Vec<String> = printed.lines().map(normalize).collect();
 
     let readme = include_str!("../../../README.md");
@@ -141,12 +153,9 @@ async fn a_broken_lock_fails_the_race_and_the_output_names_the_mode() {
     // The broken lock can show up in two ways: as concurrent holders, or as stale writes that
     // fencing rejected to protect the money.
     let names_cause = failures.contains("the lock at once") || failures.contains("stale");
+    assert!(failures.contains("\n  Pawl, ") && names_cause, "{printed}");
     assert!(
-        failures.contains("mode sidecar, ") && names_cause,
-        "{printed}"
-    );
-    assert!(
-        !failures.contains("mode row") && !failures.contains("mode optimistic"),
+        !failures.contains("Row lock") && !failures.contains("Optimistic"),
         "{printed}"
     );
 }
