@@ -31,6 +31,7 @@ mod report;
 mod response;
 mod route;
 mod server;
+mod timeline;
 
 use mode::LockMode;
 pub use options::BankOptions;

@@ -199,6 +199,39 @@ impl BankStore {
         Ok(rows.iter().filter_map(report).collect())
     }
 
+    /// Adds a sample to the timeline unless it has one for the second of `at_ms`, and deletes the
+    /// samples that are more than `max_age_ms` older.
+    pub async fn add_sample(
+        &self,
+        at_ms: i64,
+        sample: &Value,
+        max_age_ms: i64,
+    ) -> Result<(), StoreError> {
+        let start_of_second = at_ms - at_ms % 1000;
+        let sql = "DELETE FROM timeline WHERE at < $1";
+        self.write(sql, json!([start_of_second - max_age_ms]))
+            .await?;
+
+        let sql = "INSERT INTO timeline (at, sample) VALUES ($1, $2) ON CONFLICT (at) DO NOTHING";
+        let values = json!([start_of_second, sample.to_string()]);
+        self.write(sql, values).await.map(drop)
+    }
+
+    /// Returns the samples of the timeline, oldest first.
+    pub async fn samples(&self) -> Result<Vec<Value>, StoreError> {
+        let sql = "SELECT sample FROM timeline ORDER BY at";
+        let rows: Vec<Value> = self.select(sql, json!([])).await?;
+        let sample = |row: &Value| serde_json::from_str(row["sample"].as_str()?).ok();
+        Ok(rows.iter().filter_map(sample).collect())
+    }
+
+    /// Returns the lock modes of the deductions since the start of the newest sample's second.
+    pub async fn modes_since_last_sample(&self) -> Result<Vec<Value>, StoreError> {
+        let sql = "SELECT DISTINCT mode FROM ledger WHERE at >= (SELECT MAX(at) FROM timeline)";
+        let rows: Vec<Value> = self.select(sql, json!([])).await?;
+        Ok(rows.iter().map(|row| row["mode"].clone()).collect())
+    }
+
     /// Runs a read-only statement. `values` is an array of the values for `$1`, `$2`, and so on.
     pub async fn select<T: DeserializeOwned>(
         &self,

@@ -1,4 +1,4 @@
-//! The live page, which consists of three files that are embedded in the executable.
+//! The live page, which consists of four files that are embedded in the executable.
 
 /// Allows only the page's own files, and forbids inline scripts and framing.
 pub(super) const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self' data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
@@ -12,6 +12,10 @@ pub(super) fn file(name: &str) -> Option<(&'static str, &'static str)> {
         "page.js" => Some((
             "text/javascript; charset=utf-8",
             include_str!("page/page.js"),
+        )),
+        "timeline.js" => Some((
+            "text/javascript; charset=utf-8",
+            include_str!("page/timeline.js"),
         )),
         _ => None,
     }

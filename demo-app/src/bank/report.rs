@@ -12,17 +12,18 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
-use super::{Bank, api, problem::BankError};
+use super::{Bank, api, problem::BankError, timeline};
 use crate::clock;
 
 /// How often a replica writes its report.
 const REPORT_INTERVAL: Duration = Duration::from_millis(700);
 /// A replica whose last report is older than this is not displayed.
-const MAX_REPORT_AGE_MS: i64 = 4000;
+pub(super) const MAX_REPORT_AGE_MS: i64 = 4000;
 /// The maximum number of accounts, and of locks per replica, that the page displays.
 const MAX_DISPLAYED: usize = 24;
 
-/// Publishes this replica's report periodically until `stop` is cancelled, and then deletes it.
+/// Publishes this replica's report and extends the timeline periodically until `stop` is cancelled,
+/// and then deletes the report.
 pub(super) async fn publish_loop(bank: &Bank, stop: &CancellationToken) {
     while !stop.is_cancelled() {
         if let Err(error) = bank
@@ -32,6 +33,10 @@ pub(super) async fn publish_loop(bank: &Bank, stop: &CancellationToken) {
         {
             tracing::warn!(%error, "failed to write the replica's report");
         }
+        if let Err(error) = timeline::record_sample(bank).await {
+            tracing::warn!(%error, "failed to record a sample for the timeline");
+        }
+
         stop.run_until_cancelled(tokio::time::sleep(REPORT_INTERVAL))
             .await;
     }

@@ -14,7 +14,7 @@ use super::limits::{MAX_BODY_BYTES, MAX_DELAY, MAX_TOKEN, READ_TIMEOUT};
 use super::response::{build_response, json_line};
 use super::{
     Bank, api, fields::RequestFields, metrics, operation::CallerHeaders, page, problem::BankError,
-    report,
+    report, timeline,
 };
 use crate::store::DEFAULT_USER_ID;
 use crate::units::parse_duration;
@@ -57,7 +57,7 @@ fn allowed_methods(path: &[&str]) -> Option<&'static str> {
         }
         ["api", "order" | "orders", _] => Some("GET, POST, PATCH"),
         ["api", "balance", _]
-        | ["api", "balance" | "status" | "overview"]
+        | ["api", "balance" | "status" | "overview" | "timeline"]
         | ["livez" | "readyz" | "metrics"] => Some("GET"),
         [name] => page::file(name).map(|_| "GET"),
         _ => None,
@@ -72,6 +72,7 @@ async fn handle_read(bank: &Bank, path: &[&str]) -> Result<Response<String>, Ban
         ["api", "order" | "orders", id] => ok_json(&api::get_order(bank, id).await?),
         ["api", "status"] => ok_json(&report::build_report(bank).await),
         ["api", "overview"] => ok_json(&report::overview(bank).await?),
+        ["api", "timeline"] => ok_json(&timeline::history(bank).await?),
         ["livez"] => ok_json(&json!({"status": "ok"})),
         ["readyz"] => {
             // The bank is ready if a query on its store succeeds.

@@ -10,10 +10,12 @@ CREATE TABLE IF NOT EXISTS ledger (
     user_id TEXT NOT NULL, amount BIGINT NOT NULL, balance_read BIGINT NOT NULL, balance_written BIGINT NOT NULL,
     order_id TEXT, token BIGINT, mode TEXT NOT NULL, replica TEXT NOT NULL, at BIGINT NOT NULL);
 CREATE INDEX IF NOT EXISTS ledger_of_user ON ledger (user_id);
+CREATE INDEX IF NOT EXISTS ledger_by_time ON ledger (at);
 CREATE TABLE IF NOT EXISTS orders (
     id TEXT PRIMARY KEY, amount BIGINT NOT NULL, status TEXT NOT NULL, version BIGINT NOT NULL DEFAULT 1,
     last_token BIGINT NOT NULL DEFAULT 0, caller_token BIGINT NOT NULL DEFAULT 0, user_id TEXT NOT NULL);
-CREATE TABLE IF NOT EXISTS replicas (name TEXT PRIMARY KEY, seen_at BIGINT NOT NULL, report TEXT NOT NULL)";
+CREATE TABLE IF NOT EXISTS replicas (name TEXT PRIMARY KEY, seen_at BIGINT NOT NULL, report TEXT NOT NULL);
+CREATE TABLE IF NOT EXISTS timeline (at BIGINT PRIMARY KEY, sample TEXT NOT NULL)";
 
 pub(super) const ADD_ACCOUNT: &str = "
 INSERT INTO accounts (user_id, initial, balance, opened_at) VALUES ($1, $2, $2, $3) ON CONFLICT (user_id) DO NOTHING";

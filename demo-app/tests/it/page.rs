@@ -1,12 +1,16 @@
 //! Tests of the bank's live web page in a real browser.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use hyper::Method;
-use serde_json::json;
+use rustix::process::Signal;
+use serde_json::{Value, json};
 
-use crate::support::{BankProcess, run_to_completion, sqlite_store, start_sidecar, wait_until};
+use crate::support::{
+    BankProcess, ChildGuard, demo_command, run_to_completion, sqlite_store, start_sidecar,
+    wait_until,
+};
 
 /// Loads `url` in headless Chromium, and lets its scripts run for four seconds of virtual time.
 /// Returns the resulting DOM and the path of a screenshot.
@@ -96,6 +100,122 @@ fn table_rows(dom: &str, id: &str) -> Vec<String> {
         .skip(1)
         .map(|row| strip_tags(&format!("<tr{row}")))
         .collect()
+}
+
+/// Returns the numeric attribute `name` of each element whose start tag begins with `start`.
+fn attributes(dom: &str, start: &str, name: &str) -> Vec<f64> {
+    let attribute = |element: &str| {
+        let (_, rest) = element.split_once(&format!(" {name}=\"")).unwrap();
+        rest.split_once('"').unwrap().0.parse().unwrap()
+    };
+    dom.split(start).skip(1).map(attribute).collect()
+}
+
+/// Returns the y coordinates of the timeline's line with the given class.
+fn line_heights(dom: &str, class: &str) -> Vec<f64> {
+    let start = format!("<polyline class=\"{class}\" points=\"");
+    let (_, rest) = dom.split_once(&start).unwrap();
+    let points = rest.split_once('"').unwrap().0.split(' ');
+    points
+        .map(|point| point.split_once(',').unwrap().1.parse().unwrap())
+        .collect()
+}
+
+/// Sends pairs of concurrent deductions from the account `ann` until the guard is dropped.
+fn start_load(bank: &BankProcess) -> ChildGuard {
+    let mut command = demo_command(&["load", "--url", &bank.url, "--user", "ann"]);
+    command.args(["--rate", "4", "--burst", "2", "--for", "1h"]);
+    ChildGuard(command.stderr(Stdio::null()).spawn().unwrap())
+}
+
+/// Waits until the timeline has `count` samples that match `condition`.
+async fn wait_for_samples(bank: &BankProcess, count: usize, condition: impl Fn(&Value) -> bool) {
+    wait_until("the timeline has enough samples", async || {
+        let (_, timeline) = bank.get("/api/timeline").await;
+        let samples = timeline["samples"].as_array().unwrap().iter();
+        samples.filter(|sample| condition(sample)).count() >= count
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn the_timeline_shows_that_the_losses_end_where_the_lock_begins() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = sqlite_store(dir.path());
+    let (sidecar, _process) = start_sidecar(dir.path()).await;
+
+    // While updates are being lost, the page is red.
+    let mut unlocked =
+        BankProcess::start(&store, &["--lock-mode", "none", "--think", "100ms"]).await;
+    let load = start_load(&unlocked);
+    wait_for_samples(&unlocked, 3, |sample| {
+        sample["totals"]["lostUpdates"] != 0.0
+    })
+    .await;
+
+    let (dom, _) = render_page(&unlocked.url, "timeline-unlocked", false).await;
+    assert!(dom.contains(r#"class="tile bad" id="lost-tile""#), "{dom}");
+    assert!(dom.contains(r#"<tr class="wrong">"#), "{dom}");
+    assert!(!dom.contains(r#"class="marker""#), "{dom}");
+
+    // Replace the replica with one that uses Pawl, so the history can come only from the store.
+    drop(load);
+    unlocked.process.signal(Signal::TERM);
+    unlocked.process.wait().await;
+    let locked = BankProcess::start(&store, &["--sidecar", &sidecar, "--policy", "accounts"]).await;
+
+    let deduct = || locked.post("/api/deduct", json!({"userId": "ann", "amount": 1}));
+    let (first, second) = tokio::join!(deduct(), deduct());
+    assert_eq!((first.0, second.0), (200, 200));
+
+    // The page stays red for five seconds after the last loss, and there is one sample a second.
+    wait_for_samples(&locked, 7, |sample| sample["modes"] == json!(["sidecar"])).await;
+
+    let (dom, _) = render_page(&locked.url, "timeline-locked", true).await;
+    assert!(dom.contains(r#"class="tile good" id="lost-tile""#), "{dom}");
+    assert!(!dom.contains(r#"<tr class="wrong">"#), "{dom}");
+    assert_eq!(element_text(&dom, "lost-recently"), "0");
+    assert_ne!(element_text(&dom, "lost"), "0");
+
+    // The two modes may share a second, which makes a short phase between them.
+    assert!(dom.contains("Lock modes: No lock, then "), "{dom}");
+    assert!(dom.contains(", then Pawl\""), "{dom}");
+    let markers = attributes(&dom, r#"<line class="marker""#, "x1");
+    let losses = attributes(&dom, r#"<rect class="lost""#, "x");
+    assert!((1..=2).contains(&markers.len()), "{dom}");
+    assert!(losses.len() >= 2, "{dom}");
+    assert!(losses.iter().all(|x| x < markers.last().unwrap()), "{dom}");
+
+    // The lost deductions leave the actual balance above the expected one, and y grows downwards.
+    let [actual, expected] = ["actual", "expected"].map(|class| line_heights(&dom, class));
+    let gaps: Vec<f64> = std::iter::zip(actual, expected)
+        .map(|(actual, expected)| expected - actual)
+        .collect();
+    assert!(gaps.last().unwrap() > &(gaps[0] + 10.0), "{gaps:?}");
+}
+
+#[tokio::test]
+async fn the_timeline_has_the_mode_of_a_replica_that_writes_while_it_shuts_down() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = sqlite_store(dir.path());
+    let locked = BankProcess::start(&store, &["--lock-mode", "row"]).await;
+    let unlocked = BankProcess::start(&store, &["--lock-mode", "none"]).await;
+
+    // The replica deletes its report at SIGTERM, seconds before the stalled request writes.
+    let delay = [("x-simulate-delay", "4s")];
+    let write = unlocked.send(Method::POST, "/api/deduct", r#"{"amount":100}"#, &delay);
+    let shut_down = async {
+        let is_stalled = async || unlocked.get("/api/status").await.1["delayed"] == 1;
+        wait_until("the request is stalled", is_stalled).await;
+        unlocked.process.signal(Signal::TERM);
+    };
+    let ((status, _), ()) = tokio::join!(write, shut_down);
+    assert_eq!(status, 200);
+
+    wait_for_samples(&locked, 1, |sample| {
+        sample["totals"]["balance"] == 900.0 && sample["modes"] == json!(["none", "row"])
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -198,6 +318,7 @@ async fn the_page_loads_nothing_from_other_hosts() {
         ("/", "text/html"),
         ("/page.css", "text/css"),
         ("/page.js", "text/javascript"),
+        ("/timeline.js", "text/javascript"),
     ] {
         let response = bank.send_raw(Method::GET, path, "", &[]).await;
         assert_eq!(response.status(), 200);

@@ -116,6 +116,7 @@ async fn run_checks(store: &BankStore, second: &BankStore) {
     a_dropped_transaction_unlocks_its_rows_and_writes_nothing(store, second).await;
     sums_do_not_overflow(store).await;
     replica_reports_are_replaced_removed_and_expire(store, second).await;
+    the_timeline_keeps_one_sample_per_second_and_drops_old_ones(store, second).await;
 }
 
 async fn lost_updates_are_counted_exactly(store: &BankStore, second: &BankStore) {
@@ -327,6 +328,29 @@ async fn replica_reports_are_replaced_removed_and_expire(store: &BankStore, seco
     let newest = store.newest_accounts(2).await.unwrap();
     assert_eq!(newest.len(), 2);
     assert_eq!(newest[0].user_id, "much", "{newest:?}");
+}
+
+async fn the_timeline_keeps_one_sample_per_second_and_drops_old_ones(
+    store: &BankStore,
+    second: &BankStore,
+) {
+    let max_age_ms = 5000;
+    for at_ms in [3000, 1200, 1900] {
+        let sample = json!(at_ms);
+        store.add_sample(at_ms, &sample, max_age_ms).await.unwrap();
+    }
+    assert_eq!(second.samples().await.unwrap(), [1200, 3000]);
+
+    let sample = json!(7000);
+    second.add_sample(7000, &sample, max_age_ms).await.unwrap();
+    assert_eq!(store.samples().await.unwrap(), [3000, 7000]);
+
+    // The earlier checks made deductions long after these samples, but not after a future one.
+    let modes = store.modes_since_last_sample().await.unwrap();
+    assert!(modes.contains(&json!(PLAIN_WRITER.mode)), "{modes:?}");
+    let future = clock::wall_ms() + 2000;
+    store.add_sample(future, &sample, max_age_ms).await.unwrap();
+    assert!(store.modes_since_last_sample().await.unwrap().is_empty());
 }
 
 /// Opens a new database from twelve stores at once, as replicas do at startup, and runs all checks

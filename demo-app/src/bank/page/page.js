@@ -1,8 +1,11 @@
-"use strict";
-// Fetches the overview of all replicas from this replica every second, and displays it. Data is inserted as text, never as HTML.
-const SVG = "http://www.w3.org/2000/svg";
+// Fetches the overview of all replicas and the timeline from this replica every second, and
+// displays them. Data is inserted as text, never as HTML.
+import { drawTimeline, number, svgElement } from "/timeline.js";
+
+// The page is red only while updates are being lost, which means within this many seconds.
+const RECENT_SECONDS = 5;
+
 const $ = (id) => document.getElementById(id);
-const number = new Intl.NumberFormat("en");
 
 function element(name, text, className) {
   const e = document.createElement(name);
@@ -26,19 +29,13 @@ function tag(text, kind) {
   return element("span", text, `tag ${kind}`);
 }
 
-// Draws the balance as a bar. A line marks the expected balance, and any excess over it is red.
+// Draws the balance as a bar. A line marks the expected balance, and any excess stands out.
 function bar(account) {
   const fullScale = Math.max(account.initial, account.balance, account.expected, 1);
   const x = (value) => Math.max(0, Math.min(100, (100 * value) / fullScale));
-  const svg = document.createElementNS(SVG, "svg");
-  svg.setAttribute("class", "bar");
-  svg.setAttribute("viewBox", "0 0 100 8");
-  svg.setAttribute("preserveAspectRatio", "none");
-  svg.setAttribute("aria-hidden", "true");
+  const svg = svgElement("svg", { class: "bar", viewBox: "0 0 100 8", preserveAspectRatio: "none", "aria-hidden": true });
   const rect = (className, from, to) => {
-    const r = document.createElementNS(SVG, "rect");
-    for (const [k, v] of Object.entries({ class: className, x: from, y: 0, width: Math.max(0, to - from), height: 8 })) r.setAttribute(k, v);
-    svg.append(r);
+    svg.append(svgElement("rect", { class: className, x: from, y: 0, width: Math.max(0, to - from), height: 8 }));
   };
   rect("track", 0, 100);
   rect("kept", 0, x(Math.min(account.balance, account.expected)));
@@ -47,27 +44,35 @@ function bar(account) {
   return svg;
 }
 
-function showTotals(data) {
-  const lost = data.totals.lostUpdates;
+// Returns the number of updates that were lost in the last RECENT_SECONDS.
+function countRecentlyLost(data, samples) {
+  const since = data.nowMs - RECENT_SECONDS * 1000;
+  const before = samples.findLast((sample) => sample.atMs <= since) ?? samples[0] ?? data;
+  return Math.max(0, data.totals.lostUpdates - before.totals.lostUpdates);
+}
+
+function showTotals(data, recentlyLost) {
   $("balance").textContent = number.format(data.totals.balance);
   $("expected").textContent = number.format(data.totals.expected);
-  $("lost").textContent = number.format(lost);
-  $("lost-tile").className = `tile ${lost > 0 ? "bad" : "good"}`;
-  $("lost-hint").textContent = lost > 0 ? "acknowledged, but in no balance" : "every deduction is in its balance";
+  $("lost").textContent = number.format(data.totals.lostUpdates);
+  $("lost-recently").textContent = number.format(recentlyLost);
+  $("recent-seconds").textContent = RECENT_SECONDS;
+  $("lost-tile").className = `tile ${recentlyLost > 0 ? "bad" : "good"}`;
   $("count").textContent = number.format(data.replicas.length);
   $("modes").textContent = [...new Set(data.replicas.map((r) => r.mode))].join(", ") || "none is there";
 }
 
-function showAccounts(accounts) {
+function showAccounts(accounts, isLosing) {
   $("no-accounts").hidden = accounts.length > 0;
   $("accounts").replaceChildren(...accounts.map((a) => {
     const off = a.balance - a.expected;
-    const lost = a.lostUpdates > 0 ? tag(number.format(a.lostUpdates), "bad") : tag("0", "good");
+    const isWrong = isLosing && a.lostUpdates > 0;
+    const lost = tag(number.format(a.lostUpdates), isWrong ? "bad" : "quiet");
     const sign = off > 0 ? "+" : "";
     return row([
-      [a.userId], [bar(a)], [number.format(a.balance), "n"], [number.format(a.expected), "n"],
-      [off === 0 ? "–" : sign + number.format(off), "n"], [number.format(a.deductions), "n"], [lost, "n"],
-    ], a.lostUpdates > 0 ? "wrong" : "");
+      [a.userId], [bar(a), "wide-only"], [number.format(a.balance), "n"], [number.format(a.expected), "n"],
+      [off === 0 ? "–" : sign + number.format(off), "n wide-only"], [number.format(a.deductions), "n wide-only"], [lost, "n"],
+    ], isWrong ? "wrong" : "");
   }));
 }
 
@@ -108,13 +113,21 @@ function showConnection(text, kind) {
   $("link").className = `pill ${kind}`;
 }
 
+async function fetchJson(path) {
+  const response = await fetch(path, { cache: "no-store", signal: AbortSignal.timeout(5000) });
+  if (!response.ok) throw new Error(String(response.status));
+  return response.json();
+}
+
 async function refresh() {
   try {
-    const response = await fetch("/api/overview", { cache: "no-store", signal: AbortSignal.timeout(5000) });
-    if (!response.ok) throw new Error(String(response.status));
-    const data = await response.json();
-    showTotals(data);
-    showAccounts(data.accounts);
+    const [data, timeline] = await Promise.all(["/api/overview", "/api/timeline"].map(fetchJson));
+    const recentlyLost = countRecentlyLost(data, timeline.samples);
+
+    showTotals(data, recentlyLost);
+    drawTimeline($("timeline"), timeline);
+    window.onresize = () => drawTimeline($("timeline"), timeline);
+    showAccounts(data.accounts, recentlyLost > 0);
     showReplicas(data.replicas);
     showLocks(data.replicas);
     $("replica").textContent = data.replica;
