@@ -2,14 +2,9 @@
 
 use std::time::Duration;
 
+#[cfg(target_os = "macos")]
+use pawl_darwin::time_since_boot;
 use pawl_lock::Instant;
-use rustix::time::{ClockId, clock_gettime};
-
-#[cfg(target_os = "linux")]
-const BOOT_CLOCK: ClockId = ClockId::Boottime;
-/// On macOS, the monotonic clock includes the time spent suspended.
-#[cfg(not(target_os = "linux"))]
-const BOOT_CLOCK: ClockId = ClockId::Monotonic;
 
 /// The maximum time to sleep while a command is running. System timeouts do not advance while the
 /// machine is suspended, so this bounds how long a command can outlive its deadline after the
@@ -17,9 +12,15 @@ const BOOT_CLOCK: ClockId = ClockId::Monotonic;
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(crate) fn now() -> Instant {
-    let since_boot =
-        Duration::try_from(clock_gettime(BOOT_CLOCK)).expect("the time since boot is not negative");
-    Instant::default().saturating_add(since_boot)
+    Instant::default().saturating_add(time_since_boot())
+}
+
+#[cfg(target_os = "linux")]
+fn time_since_boot() -> Duration {
+    use rustix::time::{ClockId, clock_gettime};
+
+    Duration::try_from(clock_gettime(ClockId::Boottime))
+        .expect("the time since boot is not negative")
 }
 
 /// Reads the wall clock. It may jump, so it is only used to name the period of `--once-per`.

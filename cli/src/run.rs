@@ -26,12 +26,19 @@
 //! With `--backend`, the wrapper also starts a private sidecar, in a process group of its own. The
 //! pipe that keeps that sidecar alive goes wherever the socket of the lease goes.
 //!
+//! What differs between systems is in `run/linux.rs` and `run/macos.rs`. On macOS the guard cannot
+//! adopt orphans, and has to search for them (`run/lineage.rs`).
+//!
 //! Each process has one thread. A signal handler has therefore run before the next system call
 //! returns, and the process never acts on an event without knowing the signals that preceded it.
 
 use rustix::process::{Signal, getpid};
 use signal_hook::low_level::emulate_default_handler;
 
+#[cfg(target_os = "linux")]
+use self::linux as platform;
+#[cfg(target_os = "macos")]
+use self::macos as platform;
 pub(crate) use self::options::RunOptions;
 use self::{command::CommandExit, signals::SignalQueue, wait::LeaseWaiter};
 use crate::{error::CliError, print_stderr, sidecar::SidecarClient};
@@ -42,7 +49,12 @@ mod descendants;
 mod guard;
 pub(crate) mod helper;
 mod lease;
+#[cfg(any(target_os = "macos", test))]
+mod lineage;
+#[cfg(target_os = "linux")]
 mod linux;
+#[cfg(target_os = "macos")]
+mod macos;
 mod nesting;
 mod occurrence;
 mod options;
@@ -55,7 +67,7 @@ mod witness;
 /// Executes `pawl run`, and returns the exit code.
 pub(crate) fn run(mut options: RunOptions) -> Result<u8, CliError> {
     options.resolve_occurrence()?;
-    linux::check_proc()?;
+    platform::check_process_list()?;
     let sidecar = SidecarClient::new(&options.sidecar)?;
 
     let result = acquire_and_run(&options, &sidecar);

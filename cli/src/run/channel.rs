@@ -3,10 +3,7 @@
 use std::{
     io::{self, IoSlice, IoSliceMut},
     mem::MaybeUninit,
-    os::{
-        fd::{AsFd, BorrowedFd, OwnedFd},
-        unix::net::UnixDatagram,
-    },
+    os::fd::{AsFd, BorrowedFd, OwnedFd},
 };
 
 use rustix::{
@@ -18,8 +15,10 @@ use rustix::{
 };
 use serde::{Serialize, de::DeserializeOwned};
 
+use super::platform;
+
 /// The maximum size of a message. The largest one contains two paths.
-const MAX_MESSAGE_BYTES: usize = 16 << 10;
+pub(super) const MAX_MESSAGE_BYTES: usize = 16 << 10;
 /// The maximum number of file descriptors in a message.
 const MAX_FDS: usize = 4;
 
@@ -28,7 +27,7 @@ pub(super) struct Channel(OwnedFd);
 
 impl Channel {
     pub(super) fn pair() -> io::Result<(Self, Self)> {
-        let (first, second) = UnixDatagram::pair()?;
+        let (first, second) = platform::datagram_pair()?;
         Ok((Self(first.into()), Self(second.into())))
     }
 
@@ -42,7 +41,7 @@ impl Channel {
         }
 
         let data = [IoSlice::new(&bytes)];
-        sendmsg(&self.0, &data, &mut control, SendFlags::DONTWAIT)?;
+        sendmsg(&self.0, &data, &mut control, SendFlags::DONTWAIT).map_err(platform::send_error)?;
         Ok(())
     }
 

@@ -19,7 +19,7 @@ use rustix::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{channel::Channel, helper, linux};
+use super::{channel::Channel, helper, platform};
 use crate::error::{CliError, signal_exit_code};
 
 /// The lowest file descriptor to use for those that the command inherits. Shell scripts use the
@@ -84,14 +84,18 @@ impl StartGate {
 
 /// The entry point of the helper that becomes the command. It only returns if it fails.
 pub(super) fn exec_command(guard: Pid, argv: &[OsString]) -> Result<(), CliError> {
-    linux::signal_on_parent_death(Signal::KILL)?;
+    platform::signal_on_parent_death(Signal::KILL)?;
     if getppid() != Some(guard) {
         return Err(CliError::Lost(
             "pawl ended before the command started".into(),
         ));
     }
 
-    let ((), fds) = helper::parent_socket::<Channel>()?.receive()?;
+    let ((), fds) = {
+        let channel: Channel = helper::parent_socket()?;
+        platform::watch_parent_until_readable(guard, channel.as_fd())?;
+        channel.receive()?
+    };
     let ([stdin, inherited @ ..], [program, args @ ..]) = (&fds[..], argv) else {
         return Err(io::Error::other("the guard sent no command or no input").into());
     };

@@ -1,19 +1,19 @@
 //! The processes below the wrapper or the guard.
 
-use std::{collections::HashSet, io, thread, time::Duration};
+use std::{collections::HashSet, io, os::fd::BorrowedFd, thread, time::Duration};
 
 use rustix::{
     io::Errno,
     process::{Pid, RawPid, Signal, WaitOptions, WaitStatus, kill_process, wait},
 };
 
-use super::linux::{self, ProcessInfo};
+use super::platform::{self, DescendantTracker, ProcessInfo};
 use crate::{clock, print_stderr};
 
 /// The bounds for the delay between two rounds of SIGKILL.
 const MIN_KILL_DELAY: Duration = Duration::from_millis(1);
 const MAX_KILL_DELAY: Duration = Duration::from_secs(1);
-/// How often the children are listed and killed before all of `/proc` is scanned.
+/// How often the children are listed and killed before all processes are scanned.
 const MAX_CHILD_ROUNDS: usize = 16;
 /// How long processes may survive SIGKILL before they are reported.
 const SURVIVOR_REPORT_DELAY: Duration = Duration::from_secs(2);
@@ -24,18 +24,24 @@ const MAX_NAMED_PROCESSES: usize = 10;
 pub(super) struct Descendants {
     /// The children that do not count, along with their own descendants.
     spared: Vec<Pid>,
+    tracker: DescendantTracker,
 }
 
 impl Descendants {
-    /// Starts adopting orphans, so that no process can stop being a descendant.
-    pub(super) fn adopt() -> io::Result<Self> {
-        linux::adopt_orphans()?;
-        Ok(Self { spared: Vec::new() })
+    /// Starts tracking the descendants, including those that become orphans. `lease` is the socket
+    /// that they inherit.
+    pub(super) fn track(lease: BorrowedFd<'_>) -> io::Result<Self> {
+        Ok(Self {
+            spared: Vec::new(),
+            tracker: DescendantTracker::start(lease)?,
+        })
     }
 
     /// Reaps the children that have exited. Calls `on_change` for each of them, and for each child
-    /// that has stopped or continued. Returns whether any child remains.
+    /// that has stopped or continued. Returns whether any child or other descendant remains.
     pub(super) fn reap(&mut self, mut on_change: impl FnMut(Pid, WaitStatus)) -> bool {
+        self.tracker.update(&self.spared);
+
         loop {
             match wait(WaitOptions::NOHANG | WaitOptions::UNTRACED | WaitOptions::CONTINUED) {
                 Ok(Some((child, status))) => {
@@ -44,15 +50,15 @@ impl Descendants {
                     }
                     on_change(child, status);
                 }
-                Ok(None) => return true,
-                Err(error) => return error != Errno::CHILD,
+                Err(Errno::CHILD) => return self.tracker.has_orphans(),
+                Ok(None) | Err(_) => return true,
             }
         }
     }
 
     /// Spares all current children.
     pub(super) fn spare_children(&mut self) {
-        self.spared = linux::children();
+        self.spared = platform::children();
     }
 
     /// Reaps children, and returns whether `guard` is still alive. If so, all other children are
@@ -60,7 +66,7 @@ impl Descendants {
     /// the witness, those that the wrapper had at its start, and the orphans of PID 1.
     pub(super) fn spare_all_except(&mut self, guard: Pid) -> bool {
         // List the children first. If the guard is alive afterwards, none of them came from it.
-        let mut others = linux::children();
+        let mut others = platform::children();
         others.retain(|child| *child != guard);
 
         let mut is_guard_alive = true;
@@ -80,7 +86,7 @@ impl Descendants {
     /// Sends SIGTERM to every descendant, and SIGCONT so that a stopped one can handle it. The
     /// members of `terminated_group` already have SIGTERM, and a second one often means to quit
     /// without cleaning up.
-    pub(super) fn terminate(&self, terminated_group: Option<RawPid>) {
+    pub(super) fn terminate(&mut self, terminated_group: Option<RawPid>) {
         // List them first, to leave alone the processes that they start in order to clean up.
         for process in self.list() {
             if Some(process.group) != terminated_group {
@@ -102,13 +108,13 @@ impl Descendants {
             self.kill_children();
 
             let mut has_found_any = false;
-            let scan = linux::for_each_descendant(&self.spared, |process| {
+            let scan = self.tracker.for_each(&self.spared, |process| {
                 has_found_any = true;
                 process.signal(Signal::KILL);
             });
 
-            // Spared children never let the loop's condition end it. But every descendant is below
-            // some child, and a scan misses no child, so an empty scan proves the same.
+            // Spared children never let the loop's condition end it. But a scan that succeeds
+            // finds at least one descendant if any remains, so an empty scan proves the same.
             if scan.is_ok() && !has_found_any && !self.spared.is_empty() {
                 return;
             }
@@ -123,13 +129,13 @@ impl Descendants {
     }
 
     /// Sends SIGKILL to the children of this process, and to those that it adopts meanwhile. This
-    /// is much faster than a scan of `/proc`, which a process that keeps forking and exiting can
-    /// outrun.
+    /// is much faster than a scan of all processes, which a process that keeps forking and exiting
+    /// can outrun.
     fn kill_children(&self) {
         let mut handled: HashSet<Pid> = self.spared.iter().copied().collect();
 
         for _ in 0..MAX_CHILD_ROUNDS {
-            let mut children = linux::children();
+            let mut children = platform::children();
             children.retain(|child| handled.insert(*child));
             if children.is_empty() {
                 return;
@@ -143,21 +149,23 @@ impl Descendants {
     }
 
     /// Names the descendants, for a message.
-    pub(super) fn describe(&self) -> String {
+    pub(super) fn describe(&mut self) -> String {
         describe(&self.list())
     }
 
     /// Names the descendants other than `guard`, for a message.
-    pub(super) fn describe_except(&self, guard: Pid) -> String {
+    pub(super) fn describe_except(&mut self, guard: Pid) -> String {
         let mut processes = self.list();
         processes.retain(|process| process.pid != guard);
         describe(&processes)
     }
 
-    fn list(&self) -> Vec<ProcessInfo> {
+    fn list(&mut self) -> Vec<ProcessInfo> {
         let mut processes = Vec::new();
         // After an error the list is incomplete, which only `kill_all` cannot accept.
-        let _ = linux::for_each_descendant(&self.spared, |process| processes.push(process));
+        let _ = self
+            .tracker
+            .for_each(&self.spared, |process| processes.push(process));
         processes
     }
 }
@@ -170,7 +178,10 @@ fn describe(processes: &[ProcessInfo]) -> String {
         .join(", ");
 
     match processes.len() {
-        0 => "processes that /proc does not show".into(),
+        0 => format!(
+            "processes that {} does not show",
+            platform::PROCESS_LIST_NAME
+        ),
         1..=MAX_NAMED_PROCESSES => names,
         count => format!("{names} and {} more", count - MAX_NAMED_PROCESSES),
     }

@@ -22,7 +22,7 @@ use super::{
     descendants::Descendants,
     helper,
     lease::HeldLease,
-    linux,
+    platform,
     signals::{SignalQueue, SignalSet},
     stream::{EventStream, StreamEvent},
 };
@@ -123,7 +123,7 @@ pub(super) fn run_guard(
     // SIGCHLD merely wakes the event loop, which then checks its parent.
     let signals = SignalQueue::new()?;
     signals.catch_job_control()?;
-    linux::signal_on_parent_death(Signal::CHILD)?;
+    platform::signal_on_parent_death(Signal::CHILD)?;
 
     // The wrapper has sent the configuration before it started this process.
     let channel: Channel = helper::parent_socket()?;
@@ -134,7 +134,7 @@ pub(super) fn run_guard(
     let sidecar = SidecarClient::for_running_sidecar(&config.sidecar)?;
     let stream = EventStream::new(&sidecar, PendingResponse::resume(socket.into())?);
 
-    let descendants = Descendants::adopt()?;
+    let descendants = Descendants::track(stream.socket())?;
     let (command, gate) = StartGate::spawn(argv, stdin)?;
     let mut guard = Guard {
         config: &config,
@@ -152,7 +152,7 @@ pub(super) fn run_guard(
         descendants,
         command,
         gate: Some(gate),
-        caller_group: linux::process_group(getpid()),
+        caller_group: platform::process_group(getpid()),
         is_group_terminated: false,
         exited_at: None,
         status: GuardStatus {
@@ -213,7 +213,7 @@ impl Guard<'_> {
         }
     }
 
-    /// Handles the children that have changed their state. Returns whether any child remains.
+    /// Handles the children that have changed their state. Returns whether any descendant remains.
     fn reap(&mut self) -> bool {
         self.descendants.reap(|child, change| {
             // The caller sees only the wrapper, so that has to stop and continue with the command.
@@ -322,7 +322,7 @@ impl Guard<'_> {
     }
 
     fn forward(&mut self, signal: i32, is_witnessed: bool) {
-        let Some(signal) = linux::signal_from_raw(signal) else {
+        let Some(signal) = platform::signal_from_raw(signal) else {
             return;
         };
 
@@ -333,7 +333,7 @@ impl Guard<'_> {
         self.is_group_terminated |= has_reached_group && signal == Signal::TERM;
 
         let has_reached_command =
-            has_reached_group && linux::process_group(self.command) == self.caller_group;
+            has_reached_group && platform::process_group(self.command) == self.caller_group;
         if !has_reached_command {
             self.signal_command(signal);
         }

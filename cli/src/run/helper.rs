@@ -16,7 +16,7 @@ use std::{
 
 use rustix::process::{Pid, getpid};
 
-use super::{command, guard, linux, witness};
+use super::{command, guard, platform, witness};
 use crate::{error::CliError, sidecar::BACKEND_VARIABLE};
 
 pub(super) const EXEC_ROLE: &str = "__exec";
@@ -41,7 +41,7 @@ pub(crate) fn try_run(mut args: impl Iterator<Item = OsString>) -> Option<Result
 
 /// Builds the command for a helper, which gets `socket` as its standard input.
 pub(super) fn command(role: &str, socket: impl Into<OwnedFd>) -> Command {
-    let mut command = Command::new(linux::OWN_BINARY);
+    let mut command = Command::new(platform::own_binary());
     command
         .arg0("pawl")
         .args([role, &getpid().as_raw_pid().to_string()])

@@ -5,6 +5,8 @@ use std::{
     collections::HashMap,
     fmt, fs,
     io::{self, ErrorKind},
+    os::{fd::BorrowedFd, unix::net::UnixDatagram},
+    path::PathBuf,
 };
 
 use rustix::{
@@ -19,12 +21,18 @@ use rustix_libc_wrappers::process::SignalExt;
 use super::signals::SignalSet;
 use crate::error::CliError;
 
-/// This program's binary. The link still works if the file was replaced while the wrapper waited.
-pub(super) const OWN_BINARY: &str = "/proc/self/exe";
+/// What messages call the source of the list of processes.
+pub(super) const PROCESS_LIST_NAME: &str = "/proc";
+
+/// Returns a link to this program's binary. It still works if the file was replaced while the
+/// wrapper waited.
+pub(super) fn own_binary() -> PathBuf {
+    "/proc/self/exe".into()
+}
 
 /// Fails unless `/proc` belongs to this process's PID namespace. Otherwise its process ids would
 /// name the wrong processes.
-pub(super) fn check_proc() -> Result<(), CliError> {
+pub(super) fn check_process_list() -> Result<(), CliError> {
     let own_id = getpid().as_raw_pid().to_string();
     if fs::read_link("/proc/self").is_ok_and(|link| link.as_os_str() == own_id.as_str()) {
         return Ok(());
@@ -37,14 +45,24 @@ pub(super) fn check_proc() -> Result<(), CliError> {
     ))
 }
 
-/// Makes this process the parent of every descendant whose own parent exits.
-pub(super) fn adopt_orphans() -> io::Result<()> {
-    Ok(set_child_subreaper(Some(getpid()))?)
-}
-
 /// Requests `signal` when the parent dies. It is not sent if the parent has died already.
 pub(super) fn signal_on_parent_death(signal: Signal) -> io::Result<()> {
     Ok(set_parent_process_death_signal(Some(signal))?)
+}
+
+/// Returns at once, because [`signal_on_parent_death`] already ends a read from `socket`.
+pub(super) fn watch_parent_until_readable(_parent: Pid, _socket: BorrowedFd<'_>) -> io::Result<()> {
+    Ok(())
+}
+
+/// Creates the sockets of a channel.
+pub(super) fn datagram_pair() -> io::Result<(UnixDatagram, UnixDatagram)> {
+    UnixDatagram::pair()
+}
+
+/// Converts the error of sending a datagram.
+pub(super) fn send_error(error: Errno) -> io::Error {
+    error.into()
 }
 
 /// Converts a signal number, which may be that of a real-time signal.
@@ -73,16 +91,41 @@ pub(super) fn process_group(pid: Pid) -> Option<RawPid> {
     Some(ProcessInfo::read(pid).ok()??.group)
 }
 
+/// Finds the descendants of this process. It needs no state, because they stay below a subreaper.
+pub(super) struct DescendantTracker;
+
+#[expect(clippy::unused_self, reason = "the tracker for macOS has state")]
+impl DescendantTracker {
+    /// Makes this process the parent of every descendant whose own parent exits.
+    pub(super) fn start(_lease: BorrowedFd<'_>) -> io::Result<Self> {
+        set_child_subreaper(Some(getpid()))?;
+        Ok(Self)
+    }
+
+    pub(super) fn update(&mut self, _spared: &[Pid]) {}
+
+    /// Returns whether a descendant may remain, given that this process has no child.
+    pub(super) fn has_orphans(&mut self) -> bool {
+        false
+    }
+
+    /// See [`for_each_descendant`].
+    pub(super) fn for_each(
+        &mut self,
+        spared: &[Pid],
+        visit: impl FnMut(ProcessInfo),
+    ) -> io::Result<()> {
+        for_each_descendant(spared, visit)
+    }
+}
+
 /// Calls `visit` for each descendant of this process, parents before their children. The processes
 /// in `spared` and their descendants are left out.
 ///
 /// The result is no snapshot: a process that starts or changes its parent meanwhile may be missed.
 /// But a child of this process is always found, if it existed at the start. `visit` is called
 /// during the scan, which gives it a chance to catch a process that keeps forking and exiting.
-pub(super) fn for_each_descendant(
-    spared: &[Pid],
-    mut visit: impl FnMut(ProcessInfo),
-) -> io::Result<()> {
+fn for_each_descendant(spared: &[Pid], mut visit: impl FnMut(ProcessInfo)) -> io::Result<()> {
     // The start times of this process and of the descendants found so far.
     let mut ancestors = HashMap::from([(getpid().as_raw_pid(), 0)]);
     // The other processes, by parent. Ids wrap around, so a child can come before its parent.

@@ -15,7 +15,7 @@ use signal_hook::{
     low_level::signal_name,
 };
 
-use super::linux;
+use super::platform;
 use crate::poll;
 
 /// The highest signal number.
@@ -56,7 +56,7 @@ impl SignalSet {
         was_present
     }
 
-    const fn insert(&mut self, signal: Signal) {
+    pub(super) const fn insert(&mut self, signal: Signal) {
         self.0 |= Self::bit(signal);
     }
 
@@ -92,7 +92,7 @@ impl SignalQueue {
         let child = [Signal::CHILD.as_raw()];
         let queue = Self {
             delivery: SignalDelivery::with_pipe(read, write, WithOrigin::default(), child)?,
-            ignored: linux::ignored_signals()?,
+            ignored: platform::ignored_signals()?,
             has_child_event: false,
             seen: SignalSet::default(),
         };
@@ -118,7 +118,7 @@ impl SignalQueue {
     pub(super) fn take(&mut self) -> Vec<CaughtSignal> {
         let mut caught = Vec::new();
         for origin in self.delivery.pending() {
-            match linux::signal_from_raw(origin.signal) {
+            match platform::signal_from_raw(origin.signal) {
                 Some(Signal::CHILD) => self.has_child_event = true,
                 Some(signal) => {
                     self.seen.insert(signal);
@@ -164,6 +164,6 @@ pub(super) fn parse(text: &str) -> Result<Signal, &'static str> {
 
 fn forwarded_signals() -> impl Iterator<Item = Signal> {
     (1..=MAX_SIGNAL)
-        .filter_map(linux::signal_from_raw)
+        .filter_map(platform::signal_from_raw)
         .filter(|signal| !NEVER_FORWARDED.contains(signal))
 }

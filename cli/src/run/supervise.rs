@@ -195,7 +195,7 @@ impl<'a> CommandSupervisor<'a> {
         signals: &'a mut SignalQueue,
     ) -> io::Result<Self> {
         signals.catch_job_control()?;
-        let mut descendants = Descendants::adopt()?;
+        let mut descendants = Descendants::track(grant.stream.socket())?;
         descendants.spare_children();
 
         let config = GuardConfig {
@@ -348,10 +348,13 @@ impl<'a> CommandSupervisor<'a> {
             caught.extend(new_signals);
         }
 
-        // The guard sends SIGCONT to the wrapper when the command has been continued.
+        // The guard sends SIGCONT to the wrapper when the command has been continued. Check the
+        // signal too, because macOS reports the latest sender for all pending signals.
         caught
             .into_iter()
-            .filter(|caught| caught.sender != Some(self.guard_pid()))
+            .filter(|caught| {
+                caught.signal != Signal::CONT || caught.sender != Some(self.guard_pid())
+            })
             .map(|caught| (caught.signal, witnessed.contains(caught.signal)))
             .collect()
     }

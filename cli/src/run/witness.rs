@@ -6,8 +6,8 @@
 //! is in the group too, and nobody addresses it alone.
 //!
 //! The wrapper writes one byte, and the witness responds with the signals that it has caught since
-//! its last response. Linux signals the newest member of a group first, so the witness has a signal
-//! by the time the wrapper asks about it.
+//! its last response. Linux and macOS 15 signal the newest member of a group first, so the witness
+//! has a signal by the time the wrapper asks about it.
 
 use std::{
     io::{self, Read, Write},

@@ -7,8 +7,9 @@
 
 use std::{fmt, str::FromStr, sync::Arc, time::Duration};
 
+#[cfg(target_os = "macos")]
+use pawl_darwin::time_since_boot;
 use pawl_lock::Instant;
-use rustix::time::{ClockId, clock_gettime};
 use serde::{Serialize, Serializer};
 use tokio::sync::watch;
 
@@ -51,7 +52,8 @@ const MAX_SAMPLES: usize = 8;
 const UNINTERRUPTED_THRESHOLD: Duration = Duration::from_micros(50);
 
 impl Clock {
-    /// Returns the machine's clock, `CLOCK_BOOTTIME` (see `clock_gettime(2)`).
+    /// Returns the machine's clock, `CLOCK_BOOTTIME` (see `clock_gettime(2)`). On macOS, it is
+    /// `CLOCK_MONOTONIC_RAW`, which has the same properties there.
     pub const fn system() -> Self {
         Self(ClockSource::System)
     }
@@ -76,12 +78,7 @@ impl Clock {
     /// time spent suspended.
     pub fn now(&self) -> Instant {
         match &self.0 {
-            ClockSource::System => {
-                let time = clock_gettime(ClockId::Boottime);
-                let seconds = u64::try_from(time.tv_sec).unwrap_or(0);
-                let nanos = u64::try_from(time.tv_nsec).unwrap_or(0);
-                Instant::from_nanos(seconds.saturating_mul(1_000_000_000).saturating_add(nanos))
-            }
+            ClockSource::System => Instant::from_nanos(saturating_nanos(time_since_boot())),
             ClockSource::Manual(receiver) => Instant::from_nanos(*receiver.borrow()),
             ClockSource::Simulated(now) => now(),
         }
@@ -266,6 +263,13 @@ impl Serialize for WallTime {
 
 fn saturating_nanos(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
+}
+
+#[cfg(target_os = "linux")]
+fn time_since_boot() -> Duration {
+    use rustix::time::{ClockId, clock_gettime};
+
+    Duration::try_from(clock_gettime(ClockId::Boottime)).unwrap_or_default()
 }
 
 #[cfg(test)]

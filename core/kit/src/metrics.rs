@@ -38,7 +38,10 @@ pub fn registry(build: BuildInfo) -> prometheus::Result<Registry> {
         .set(1);
 
     register(&registry, info)?;
-    register(&registry, ProcessCollector::new()?)?;
+    // Without `/proc`, these metrics would all be reported as zero.
+    if cfg!(target_os = "linux") {
+        register(&registry, ProcessCollector::new()?)?;
+    }
     Ok(registry)
 }
 

@@ -40,8 +40,8 @@ impl ProcessWatcher {
 
     /// Returns a future that completes when the process at the other end of `socket` exits.
     ///
-    /// The process is identified by a pidfd, which works across PID namespaces and never refers to
-    /// a later process that reuses the PID.
+    /// On Linux, the process is identified by a pidfd, which works across PID namespaces and never
+    /// refers to a later process that reuses the PID. On macOS, a kqueue takes its place.
     pub(super) fn watch(&self, socket: &Socket) -> Result<ProcessExit, ApiError> {
         // `Socket::Right` is a Unix stream.
         let Socket::Right(socket) = socket else {
@@ -54,11 +54,13 @@ impl ProcessWatcher {
         }
 
         let pidfd =
-            pawl_peer::peer_pidfd(socket).map_err(|error| match Errno::from_io_error(&error) {
-                Some(Errno::NOPROTOOPT) => {
-                    ApiError::CannotBind("needs Linux 6.5 or newer (SO_PEERPIDFD)")
+            pawl_peer::watch_peer_exit(socket).map_err(|error| {
+                match Errno::from_io_error(&error) {
+                    Some(Errno::NOPROTOOPT) => {
+                        ApiError::CannotBind("needs Linux 6.5 or newer (SO_PEERPIDFD)")
+                    }
+                    _ => ApiError::CannotBind("found no living process at the other end"),
                 }
-                _ => ApiError::CannotBind("found no living process at the other end"),
             })?;
         #[expect(
             deprecated,

@@ -1,9 +1,11 @@
 //! Dials a server at a known address: opens the socket, performs the TLS handshake, logs in, reads
 //! the server's properties, and subscribes.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
+#[cfg(target_os = "macos")]
+use pawl_darwin::set_retransmission_timeout;
 use pawl_kit::tls::find_tls_reason;
 use pawl_lock::backend::{CallOutcome, ErrorCategory};
 use redis::{
@@ -109,14 +111,14 @@ async fn connect_with_protocol(
             return redis_handshake(endpoint, subscription, protocol, closed, stream).await;
         }
         ServerAddress::SentinelPrimary(_) => {
-            return Err(to_dial_error(std::io::ErrorKind::AddrNotAvailable.into()).into());
+            return Err(to_dial_error(io::ErrorKind::AddrNotAvailable.into()).into());
         }
     };
 
     let resolved = resolve(endpoint, address).await?;
     let stream = TcpStream::connect(&*resolved).await;
     let stream = stream.map_err(to_dial_error)?;
-    set_tcp_options(&stream).map_err(|error| to_dial_error(error.into()))?;
+    set_tcp_options(&stream).map_err(to_dial_error)?;
 
     if let Some(tls) = &endpoint.tls {
         let stream = tls_handshake(endpoint, tls, address, stream).await?;
@@ -155,7 +157,7 @@ async fn resolve(
     })
 }
 
-fn unreachable_error(endpoint: &RedisEndpoint, error: &std::io::Error) -> RedisBackendError {
+fn unreachable_error(endpoint: &RedisEndpoint, error: &io::Error) -> RedisBackendError {
     let name = endpoint.name();
     // The error kind has the clearer message, but only an error of the system has a specific kind.
     let reason = match error.raw_os_error() {
@@ -196,7 +198,7 @@ async fn tls_handshake(
             Ok(stream) => return Ok(stream),
             Err(error) => error,
         },
-        Err(_) => std::io::ErrorKind::TimedOut.into(),
+        Err(_) => io::ErrorKind::TimedOut.into(),
     };
 
     Err(match find_tls_reason(&error) {
@@ -257,7 +259,7 @@ async fn speaks_tls(address: (&str, u16)) -> bool {
 /// function reads the alert first.
 async fn check_client_cert_accepted<S: AsyncRead + AsyncWrite + Unpin>(
     mut stream: S,
-) -> std::io::Result<S> {
+) -> io::Result<S> {
     let written = async {
         stream.write_all(b"PING\r\n").await?;
         stream.flush().await
@@ -275,15 +277,19 @@ async fn check_client_cert_accepted<S: AsyncRead + AsyncWrite + Unpin>(
     }
 }
 
-fn set_tcp_options(stream: &TcpStream) -> rustix::io::Result<()> {
-    let millis = u32::try_from(TCP_USER_TIMEOUT.as_millis()).unwrap_or(u32::MAX);
-
+fn set_tcp_options(stream: &TcpStream) -> io::Result<()> {
     sockopt::set_tcp_nodelay(stream, true)?;
     sockopt::set_socket_keepalive(stream, true)?;
     sockopt::set_tcp_keepidle(stream, KEEPALIVE_IDLE)?;
     sockopt::set_tcp_keepintvl(stream, KEEPALIVE_INTERVAL)?;
     sockopt::set_tcp_keepcnt(stream, KEEPALIVE_PROBES)?;
-    sockopt::set_tcp_user_timeout(stream, millis)
+    set_retransmission_timeout(stream, TCP_USER_TIMEOUT)
+}
+
+#[cfg(target_os = "linux")]
+fn set_retransmission_timeout(stream: &TcpStream, timeout: Duration) -> io::Result<()> {
+    let millis = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
+    Ok(sockopt::set_tcp_user_timeout(stream, millis)?)
 }
 
 /// Logs in, reads the server's properties, and subscribes.
