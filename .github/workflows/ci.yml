@@ -49,6 +49,10 @@ jobs:
             target/cluster/test/run/log/
           if-no-files-found: ignore
 
+  macos:
+    name: macOS
+    uses: ./.github/workflows/macos.yml
+
   commits:
     if: github.event_name == 'pull_request'
     runs-on: ubuntu-24.04

@@ -54,10 +54,14 @@ jobs:
           cache-key: test
       - run: make test-all
 
+  macos:
+    name: macOS
+    uses: ./.github/workflows/macos.yml
+
   publish:
     name: make publish
     if: github.ref_type == 'tag'
-    needs: [make, test]
+    needs: [make, test, macos]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     # Required approvals are configured in this environment.
@@ -84,6 +88,14 @@ jobs:
       - uses: actions/attest-build-provenance@a2bbfa25375fe432b6a289bc6b6cd05ecd0c4c32 # v4.1.0
         with:
           subject-checksums: target/release-files/SHA256SUMS
+      - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
+        with:
+          pattern: macos-files-*
+          merge-multiple: true
+          path: target/macos-files/
+      - uses: actions/attest-build-provenance@a2bbfa25375fe432b6a289bc6b6cd05ecd0c4c32 # v4.1.0
+        with:
+          subject-path: target/macos-files/*.tar.gz
       - name: Log in to the registry
         run: |
           echo "$TOKEN" | skopeo login ghcr.io --username "$GITHUB_ACTOR" --password-stdin --authfile "$HOME/.docker/config.json"
@@ -96,6 +108,8 @@ jobs:
           COSIGN_PRIVATE_KEY: ${{ secrets.COSIGN_PRIVATE_KEY }}
           COSIGN_PASSWORD: ${{ secrets.COSIGN_PASSWORD }}
       - name: Create the GitHub release
-        run: gh release create "$GITHUB_REF_NAME" --verify-tag --notes-file target/release-files/notes.md target/release-files/*
+        run: >-
+          gh release create "$GITHUB_REF_NAME" --verify-tag --notes-file target/release-files/notes.md
+          target/release-files/* target/macos-files/*
         env:
           GH_TOKEN: ${{ github.token }}
