@@ -156,7 +156,7 @@ mod tests {
             (SCHEMA_VERSION, &*digest),
             (
                 1,
-                "7ddf1542f0b33463e28c9fba11139269c5f8da235f56c60d2934643a3fa01381"
+                "4a3592f0119b916c1aca892226ec7d8d7e1fe17e867c7d7c586f8207e1ec4cbf"
             ),
             "the SQL has changed. Before the first release, just update the digest. After it, also \
              raise SCHEMA_VERSION and the versions in the SQL, and decide how to migrate existing schemas."

@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
+use k8s_openapi::api::admissionregistration::v1::ValidatingAdmissionPolicyBinding;
 use kube::{
     Api,
-    api::{ApiResource, DynamicObject, Patch, PatchParams},
+    api::{ApiResource, DeleteParams, DynamicObject, Patch, PatchParams},
     core::GroupVersionKind,
 };
 use pawl_e2e::server::kubernetes::{ApiProxy, InjectedError};
 use serde_json::json;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::harness::{OperatorHarness, condition};
 
@@ -32,6 +33,11 @@ async fn invalid_policies_do_not_block_valid_ones() {
         },
     });
     harness.server.apply(&definition.to_string()).await;
+    // The chart's admission policy relies on the real schema.
+    Api::<ValidatingAdmissionPolicyBinding>::all(harness.client.clone())
+        .delete("pawl-policy-secrets", &DeleteParams::default())
+        .await
+        .unwrap();
 
     let kind = GroupVersionKind::gvk("pawl.dev", "v1alpha1", "LockPolicy");
     let raw: Api<DynamicObject> = Api::namespaced_with(
@@ -47,9 +53,14 @@ async fn invalid_policies_do_not_block_valid_ones() {
             object[field] = value.clone();
         }
         let params = PatchParams::apply("tests").force();
-        raw.patch(name, &params, &Patch::Apply(object))
-            .await
-            .unwrap();
+        let patch = Patch::Apply(object);
+
+        // The server notices the two changes above with a delay.
+        let start = Instant::now();
+        while let Err(error) = raw.patch(name, &params, &patch).await {
+            assert!(start.elapsed() < Duration::from_secs(30), "{error}");
+            sleep(Duration::from_millis(20)).await;
+        }
     };
 
     let wait_for_accepted = async |name: &str, expected: &str| {
