@@ -49,7 +49,7 @@ groups:
       - alert: PawlWaitersStuck
         # Callers wait all the time, and either nothing is granted or one lease stays the oldest.
         expr: |
-          min_over_time((sum by (namespace, policy) (pawl_lock_waiters))[5m:15s]) > 0
+          min_over_time((sum by (namespace, policy) (pawl_lock_waiters))[5m:]) > 0
           unless (
             sum by (namespace, policy) (increase(pawl_lock_acquires_total{result="granted"}[5m])) > 0
             unless

@@ -84,6 +84,7 @@ fn shortened_rules() -> Value {
         let seconds = minutes * 60 / SPEEDUP;
         text = text
             .replace(&format!("[{minutes}m]"), &format!("[{seconds}s]"))
+            .replace(&format!("[{minutes}m:]"), &format!("[{seconds}s:]"))
             .replace(&format!("for: {minutes}m\n"), &format!("for: {seconds}s\n"));
     }
     serde_yaml::from_str(&text).unwrap()
