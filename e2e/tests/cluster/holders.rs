@@ -403,6 +403,14 @@ pub(super) fn existing_leases_survive_policy_changes(kube: &KubeCluster) {
         |ttl: &str| policy_manifest("first", "{memory: {}}", &format!("lease: {{ttl: {ttl}}}"));
     kube.apply(namespace, &first_policy("10s"));
     kube.apply(namespace, &policy_manifest("second", "{memory: {}}", ""));
+    // A pod that starts before a policy is rendered does not have that policy at first.
+    for policy in ["first", "second"] {
+        let map = format!("pawl-policy-{policy}");
+        kube.wait_until("the policy is rendered", TIMEOUT_SECS, || {
+            let map = kube.get(&["configmap", "-n", namespace, &map]);
+            map.is_object().then_some(())
+        });
+    }
     kube.apply(namespace, &pod_manifest("app", "'first,second'", ""));
     kube.wait_for_pod(namespace, "app");
 

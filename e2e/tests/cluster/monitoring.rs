@@ -380,12 +380,13 @@ pub(super) fn each_fault_fires_its_alert(kube: &KubeCluster) {
             inject_slow_backend,
             inject_recovery_pause,
             inject_stale_policy,
-            inject_expiring_certificate,
         ] {
             scope.spawn(move || inject(kube));
         }
     });
     inject_backend_outage(kube);
+    // This replaces the webhook's certificate authority, during which no pod can be created.
+    inject_expiring_certificate(kube);
 
     wait_for_alert(
         kube,
