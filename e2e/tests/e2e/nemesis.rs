@@ -5,6 +5,7 @@
 //! first.
 
 use std::{
+    collections::BTreeMap,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -68,6 +69,9 @@ async fn run_rounds(backend: BackendSetup, packets: Option<PacketFilter>) -> u32
 
     let mut nemesis = Nemesis::start(backend, packets).await;
     let mut failed = 0;
+    // With a random seed, the faults of a round may leave no quiet moment for some of the checks.
+    // So each level of guarantees needs only one round that has tested enough.
+    let mut is_tested_by_level = BTreeMap::new();
     let regression_rounds = regression_seeds(backend).count();
     for (round, seed) in regression_seeds(backend).chain(first_seed..).enumerate() {
         let plans = [
@@ -81,7 +85,8 @@ async fn run_rounds(backend: BackendSetup, packets: Option<PacketFilter>) -> u32
                 .run_round(plan, fencing_enabled, &history_directory())
                 .await;
             eprintln!("{backend}: {report}");
-            failed += u32::from(!report.violations.is_empty() || !report.is_meaningful());
+            failed += u32::from(!report.violations.is_empty());
+            *is_tested_by_level.entry(report.plan.level).or_insert(false) |= report.is_meaningful();
         }
 
         if round >= regression_rounds && clock.now().saturating_since(start) >= duration {
@@ -89,6 +94,12 @@ async fn run_rounds(backend: BackendSetup, packets: Option<PacketFilter>) -> u32
         }
     }
 
+    for (level, is_tested) in is_tested_by_level {
+        if !is_tested {
+            eprintln!("{backend}: no round has tested enough of {level:?}");
+            failed += 1;
+        }
+    }
     failed
 }
 
