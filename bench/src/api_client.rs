@@ -4,7 +4,10 @@ use std::io::Write as _;
 
 use pawl_e2e::{http::GrantedLease, sidecar::SidecarProcess};
 
-use crate::{Error, wire::RawConnection};
+use crate::{
+    Error,
+    wire::{RawConnection, ServerAddress},
+};
 
 /// A connection to a sidecar's API.
 #[derive(Debug)]
@@ -15,12 +18,16 @@ pub(crate) struct ApiClient {
 }
 
 impl ApiClient {
-    /// Connects to the TCP address of a sidecar.
-    pub(crate) async fn connect_to(sidecar: &SidecarProcess) -> Result<Self, Error> {
+    pub(crate) async fn open(address: &ServerAddress) -> Result<Self, Error> {
         Ok(Self {
-            connection: RawConnection::open(sidecar.api).await?,
+            connection: RawConnection::open(address).await?,
             request: Vec::new(),
         })
+    }
+
+    /// Connects to the TCP address of a sidecar.
+    pub(crate) async fn connect_to(sidecar: &SidecarProcess) -> Result<Self, Error> {
+        Self::open(&ServerAddress::Tcp(sidecar.api)).await
     }
 
     /// Acquires the lock at `path`. `body` is JSON or empty.

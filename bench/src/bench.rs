@@ -1,4 +1,4 @@
-//! A benchmark run: how much it measures, and where it stores results.
+//! A benchmark run: how much it measures, how it compares two clients, and where it stores results.
 
 use std::{
     fs,
@@ -9,7 +9,7 @@ use std::{
 use crate::{
     Error,
     results::{BenchResults, Measurement},
-    table,
+    table::{self, format_number},
 };
 
 /// How much work a run does.
@@ -20,35 +20,31 @@ pub struct RunSettings {
     pub(crate) rounds: usize,
     /// The duration of a round.
     pub(crate) round_duration: Duration,
-    /// The number of cycles that are counted. A round with think time has a tenth as many.
+    /// The number of cycles that are counted, or that are run to warm up a client.
     pub(crate) cycles: u32,
     /// The number of locks for the "10,000 held" rows.
     pub(crate) held_locks: u32,
     /// The ttl of those locks.
     pub(crate) ttl: Duration,
-    /// The numbers of leases in the growth case.
-    pub(crate) growth_steps: &'static [u32],
 }
 
 impl RunSettings {
     /// The settings for results that can be published.
     pub const FULL: Self = Self {
-        rounds: 9,
+        rounds: 7,
         round_duration: Duration::from_millis(400),
         cycles: 1_000,
         held_locks: 10_000,
         ttl: Duration::from_secs(10),
-        growth_steps: &[1_000, 10_000, 100_000],
     };
 
     /// Just enough to show that each case runs, even in a debug build. The results are meaningless.
     pub const TRIAL: Self = Self {
         rounds: 1,
         round_duration: Duration::from_millis(300),
-        cycles: 200,
+        cycles: 20,
         held_locks: 100,
         ttl: Duration::from_secs(3),
-        growth_steps: &[100],
     };
 }
 
@@ -88,6 +84,44 @@ impl Bench {
         eprintln!("  {line}");
         self.results.figures.insert(row.to_owned(), measurement);
         self.results.write(&self.dir)
+    }
+
+    /// Compares Pawl with the reference client `name`, and records the median of the rounds'
+    /// ratios.
+    ///
+    /// The two sides run in alternating rounds, so that a slowdown of the machine affects both.
+    /// Each round returns a value in `unit`.
+    pub(crate) async fn compare(
+        &mut self,
+        row: &str,
+        unit: &str,
+        mut ours: impl AsyncFnMut() -> Result<f64, Error>,
+        (name, mut theirs): (&str, impl AsyncFnMut() -> Result<f64, Error>),
+    ) -> Result<(), Error> {
+        // Warm up both sides.
+        ours().await?;
+        theirs().await?;
+
+        let mut pawl = Vec::new();
+        let mut reference = Vec::new();
+        let mut ratios = Vec::new();
+        for _ in 0..self.settings.rounds {
+            let our_value = ours().await?;
+            let their_value = theirs().await?;
+            pawl.push(our_value);
+            reference.push(their_value);
+            ratios.push(our_value / their_value);
+        }
+
+        // `median` sorts the ratios, so the lowest and the highest are at the ends.
+        let ratio = median(&mut ratios);
+        let pawl = format_number(median(&mut pawl));
+        let reference = format_number(median(&mut reference));
+        let lowest = format_number(ratios[0]);
+        let highest = format_number(ratios[ratios.len() - 1]);
+
+        let details = format!("{pawl} {unit}; {name} {reference}; {lowest}x to {highest}x");
+        self.record(row, Measurement::new(ratio, details))
     }
 }
 

@@ -20,7 +20,9 @@ use seccompiler::{
 };
 use tempfile::TempDir;
 
-use crate::{Error, api_client::ApiClient, cases::redis_spec, peers::run_command};
+use crate::{
+    Error, api_client::ApiClient, cases::redis_spec, cycles::CycleRunner, peers::run_command,
+};
 
 /// The C library functions whose calls count as allocations.
 const ALLOCATORS: [&str; 4] = ["malloc", "calloc", "realloc", "posix_memalign"];

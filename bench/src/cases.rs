@@ -1,7 +1,9 @@
 //! The benchmark cases. Each starts its own servers and measures some rows of the
 //! [table](crate::table).
 
-mod growth;
+mod fleet;
+mod go;
+mod handover;
 mod held;
 mod instructions;
 mod memory;
@@ -9,30 +11,26 @@ mod postgres;
 mod redis;
 mod stores;
 
-use std::{net::Ipv4Addr, time::Duration};
-
 use pawl_e2e::server::redis::RedisServer;
 use serde_json::{Value, json};
-use tokio::process::Child;
 
-use crate::{Error, bench::Bench, delay};
-
-/// The added round trip to a server one network hop away, as within one availability zone.
-const ONE_HOP: Duration = Duration::from_micros(400);
+use crate::{Error, bench::Bench};
 
 /// A group of measurements that can be selected on the command line.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
 pub enum BenchCase {
-    /// Cycles, throughput and the hand-over on Redis, against redsync.
+    /// One connection to Redis, local and with added latency, and the handover, against redsync.
     Redis,
-    /// Cycles and the hand-over on Postgres, against advisory locks with pgx.
+    /// The Go client with think time and Redis 0.4 ms away, against redsync in the same process.
+    Go,
+    /// 64 connections and 10,000 keys on Redis, with one sidecar and with four, against redsync.
+    Fleet,
+    /// One connection to Postgres, and the handover, against hand-written advisory locks.
     Postgres,
-    /// Cycles on etcd, against the `concurrency` package of its Go client.
+    /// One connection to etcd, against the `concurrency` package of its Go client.
     Etcd,
-    /// Cycles on ZooKeeper, against Curator.
+    /// One connection to ZooKeeper, against Curator.
     Zookeeper,
-    /// A sidecar's memory, CPU and stalls with up to 100,000 leases, on Redis, Postgres and etcd.
-    Growth,
     /// The load that 10,000 held locks put on each kind of server.
     Held,
     /// The instructions that Redis and the sidecar execute.
@@ -46,21 +44,16 @@ impl BenchCase {
     pub async fn run(self, bench: &mut Bench) -> Result<(), Error> {
         match self {
             Self::Redis => redis::measure(bench).await,
+            Self::Go => go::measure(bench).await,
+            Self::Fleet => fleet::measure(bench).await,
             Self::Postgres => postgres::measure(bench).await,
             Self::Etcd => stores::measure_etcd(bench).await,
             Self::Zookeeper => stores::measure_zookeeper(bench).await,
-            Self::Growth => growth::measure(bench).await,
             Self::Held => held::measure(bench).await,
             Self::Instructions => instructions::measure(bench).await,
             Self::Memory => memory::measure(bench).await,
         }
     }
-}
-
-/// Starts a relay that puts a local port one hop away. Returns the relay's port and its process.
-async fn one_hop_to(port: u16) -> Result<(u16, Child), Error> {
-    let (relay, process) = delay::start((Ipv4Addr::LOCALHOST, port).into(), ONE_HOP).await?;
-    Ok((relay.port(), process))
 }
 
 /// Returns a policy spec for `backend`.

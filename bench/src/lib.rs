@@ -8,15 +8,14 @@
 //! [`table`] defines the result rows and their targets, and each of the [`cases`] measures some of
 //! those rows. [`quick`] measures the counts that CI checks.
 
+mod advisory_client;
 mod api_client;
 pub mod bench;
 pub mod callgrind;
 pub mod cases;
-mod charts;
-mod compare;
 mod cycles;
 pub mod delay;
-mod metrics;
+mod load;
 mod peers;
 pub mod quick;
 pub mod results;

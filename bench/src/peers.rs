@@ -1,10 +1,10 @@
-//! Drives the programs in `bench/peers`. Each runs and times several lock clients in one process,
-//! so that they share a runtime and a place on the cores. `go/main.go` describes their commands.
+//! Drives the programs in `bench/peers`, which run cycles with other lock clients on request.
 
 use std::{
-    fmt::Display,
+    net::SocketAddr,
     path::{Path, PathBuf},
     process::{Command, Stdio},
+    time::Duration,
 };
 
 use tokio::{
@@ -12,7 +12,11 @@ use tokio::{
     process::{Child, ChildStdin, ChildStdout},
 };
 
-use crate::{Error, bench::Bench};
+use crate::{
+    Error,
+    bench::Bench,
+    load::{CONNECTIONS, KeySequence},
+};
 
 /// A running peer program. Dropping it kills the process.
 pub(crate) struct PeerProcess {
@@ -22,20 +26,23 @@ pub(crate) struct PeerProcess {
 }
 
 impl PeerProcess {
-    /// Builds and starts the Go program.
-    pub(crate) fn go(bench: &Bench) -> Result<Self, Error> {
-        let program = bench.dir.join("go-peer");
-        run_command(
-            Command::new("go")
-                .args(["build", "-o"])
-                .arg(&program)
-                .current_dir(source_dir().join("go")),
-        )?;
-        Self::start(&mut tokio::process::Command::new(program))
+    /// Starts the Go program with the lock library `client`, for the server at `address`.
+    pub(crate) fn go(bench: &Bench, client: &str, address: &str) -> Result<Self, Error> {
+        Self::start(build_go_peer(bench)?.args([client, address]))
     }
 
-    /// Starts the Java program. Downloads its dependencies on first use.
-    pub(crate) fn java(bench: &Bench) -> Result<Self, Error> {
+    /// Starts the Go program with both Pawl's Go client and redsync, for the command `paced`.
+    pub(crate) fn go_paced(
+        bench: &Bench,
+        sidecar_url: &str,
+        redis: SocketAddr,
+    ) -> Result<Self, Error> {
+        Self::start(build_go_peer(bench)?.args(["paced", sidecar_url, &redis.to_string()]))
+    }
+
+    /// Starts the Apache Curator program, for the ZooKeeper at `address`. Downloads its
+    /// dependencies on first use.
+    pub(crate) fn curator(bench: &Bench, address: &str) -> Result<Self, Error> {
         let packages = bench.dir.join("curator");
         if !packages.exists() {
             run_command(
@@ -48,7 +55,10 @@ impl PeerProcess {
 
         let mut java = tokio::process::Command::new("java");
         java.arg("-cp").arg(packages.join("*"));
-        Self::start(java.arg(source_dir().join("java/Peer.java")))
+        Self::start(
+            java.arg(source_dir().join("java/Curator.java"))
+                .arg(address),
+        )
     }
 
     fn start(command: &mut tokio::process::Command) -> Result<Self, Error> {
@@ -65,33 +75,48 @@ impl PeerProcess {
         })
     }
 
-    /// Creates a client of the given kind, to which later commands refer by `name`.
-    pub(crate) async fn open(
+    /// Locks the keys from many connections for one round, and returns the cycles per second.
+    pub(crate) async fn run_load(
         &mut self,
-        name: &str,
-        kind: &str,
-        address: impl Display,
-    ) -> Result<(), Error> {
-        let [] = self.send(&format!("open {name} {kind} {address}")).await?;
-        Ok(())
+        keys: &KeySequence,
+        round: Duration,
+    ) -> Result<f64, Error> {
+        let command = format!(
+            "load {} {CONNECTIONS} {}",
+            keys.file.display(),
+            round.as_millis()
+        );
+        let cycles: f64 = self.send(&command).await?.trim().parse()?;
+        Ok(cycles / round.as_secs_f64())
     }
 
-    /// Sends a command, and returns its results. The program writes its errors to standard error.
-    pub(crate) async fn send<const N: usize>(&mut self, command: &str) -> Result<[f64; N], Error> {
-        let line = format!("{}\n", command.trim_end());
-        self.input.write_all(line.as_bytes()).await?;
+    /// Sends a command, and returns the part of the reply that follows `done`. The program writes
+    /// its own errors to standard error.
+    pub(crate) async fn send(&mut self, command: &str) -> Result<String, Error> {
+        self.input
+            .write_all(format!("{command}\n").as_bytes())
+            .await?;
 
-        let reply = self.output.next_line().await?;
-        let parse = |reply: &str| {
-            let words = reply.strip_prefix("done")?.split_whitespace();
-            let numbers: Option<Vec<f64>> = words.map(|word| word.parse().ok()).collect();
-            numbers?.try_into().ok()
-        };
-        reply.as_deref().and_then(parse).ok_or_else(|| {
-            format!("a peer answered `{command}` with {reply:?}, expected `done` and {N} numbers")
-                .into()
-        })
+        let line = self.output.next_line().await?;
+        match line.as_deref().and_then(|line| line.strip_prefix("done")) {
+            Some(rest) => Ok(rest.to_owned()),
+            None => {
+                Err(format!("a peer answered `{command}` with {line:?}, expected `done`").into())
+            }
+        }
     }
+}
+
+/// Builds the Go program, and returns the command that starts it.
+fn build_go_peer(bench: &Bench) -> Result<tokio::process::Command, Error> {
+    let program = bench.dir.join("go-peer");
+    run_command(
+        Command::new("go")
+            .args(["build", "-o"])
+            .arg(&program)
+            .current_dir(source_dir().join("go")),
+    )?;
+    Ok(tokio::process::Command::new(program))
 }
 
 fn source_dir() -> PathBuf {

@@ -17,6 +17,7 @@ use crate::{
     bench::to_f64,
     callgrind,
     cases::{redis_spec, script_calls},
+    cycles::CycleRunner,
     table::format_number,
 };
 

@@ -5,24 +5,17 @@ use std::{collections::BTreeMap, fs, io::ErrorKind, path::Path};
 use pawl_kit::clock::Clock;
 use serde::{Deserialize, Serialize};
 
-use crate::{Error, charts, table};
+use crate::{Error, table};
 
 /// The name of the file with the results.
 pub const RESULTS_FILE: &str = "bench.json";
 
 type TableRenderer = fn(&BenchResults) -> String;
-type ChartRenderer = fn(&BenchResults) -> Result<String, Error>;
 
 /// The pages in `docs`, each with the function that renders its table.
 const PAGES: [(&str, TableRenderer); 2] = [
     ("performance.md", table::render_summary),
     ("development/measurements.md", table::render_all),
-];
-
-/// The charts in `docs`, each with the function that draws it.
-const CHARTS: [(&str, ChartRenderer); 2] = [
-    ("performance/ratios.svg", charts::draw_ratios),
-    ("performance/growth.svg", charts::draw_growth),
 ];
 
 /// The markers that enclose the generated part of a page.
@@ -36,33 +29,6 @@ pub struct BenchResults {
     pub machine: String,
     /// The results, keyed by row id.
     pub figures: BTreeMap<String, Measurement>,
-    /// The results of the growth case, keyed by the name of the server.
-    #[serde(default)]
-    pub growth: BTreeMap<String, Vec<GrowthPoint>>,
-}
-
-/// What a sidecar needs for a number of leases.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct GrowthPoint {
-    /// The number of leases that were granted.
-    pub leases: u32,
-    /// The usage during one ttl without any event.
-    pub at_rest: SidecarUsage,
-    /// The usage during the ttl after the connections to the backend were cut.
-    pub after_cut: SidecarUsage,
-    /// How many leases the sidecar has lost since it started.
-    pub lost: f64,
-}
-
-/// What a sidecar has used during a period.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct SidecarUsage {
-    /// The peak of its resident memory.
-    pub memory_mib: f64,
-    /// Its mean use of the CPU.
-    pub cpu_millicores: f64,
-    /// The longest time that it took to respond to a trivial request.
-    pub longest_stall_ms: f64,
 }
 
 /// The result for one row.
@@ -70,12 +36,6 @@ pub struct SidecarUsage {
 pub struct Measurement {
     /// The value, in the unit of its row.
     pub value: f64,
-    /// The lowest and the highest value among the rounds, if there were several.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub range: Option<[f64; 2]>,
-    /// How many calls to its backend the sidecar has made for each cycle, if the row has cycles.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub backend_calls: Option<f64>,
     /// What the value was computed from, such as the two sides of a ratio.
     pub details: String,
     /// The date of the measurement, as `YYYY-MM-DD`.
@@ -91,8 +51,6 @@ impl Measurement {
 
         Self {
             value,
-            range: None,
-            backend_calls: None,
             details,
             date,
         }
@@ -123,7 +81,7 @@ impl BenchResults {
 /// keep their published values.
 pub fn publish(from: &Path, docs: &Path) -> Result<(), Error> {
     let new = BenchResults::read(from)?;
-    if new.figures.is_empty() && new.growth.is_empty() {
+    if new.figures.is_empty() {
         return Err(format!("no results in {}: run `make bench` first", from.display()).into());
     }
 
@@ -131,16 +89,11 @@ pub fn publish(from: &Path, docs: &Path) -> Result<(), Error> {
     let mut published = BenchResults::read(&dir)?;
     published.machine = new.machine;
     published.figures.extend(new.figures);
-    published.figures.retain(|id, _| table::has_row(id));
-    published.growth.extend(new.growth);
 
     for (page, table) in PAGES {
         let page = docs.join(page);
         let updated = replace_table(&fs::read_to_string(&page)?, &table(&published))?;
         fs::write(&page, updated)?;
-    }
-    for (file, draw) in CHARTS {
-        fs::write(docs.join(file), draw(&published)?)?;
     }
     published.write(&dir)
 }
@@ -166,9 +119,6 @@ mod tests {
             let updated = replace_table(&page, &table(&results)).unwrap();
             expect_test::expect_file![docs.join(name)].assert_eq(&updated);
         }
-        for (name, draw) in CHARTS {
-            expect_test::expect_file![docs.join(name)].assert_eq(&draw(&results).unwrap());
-        }
     }
 
     #[test]
@@ -187,11 +137,8 @@ mod tests {
 
         for (id, value) in [("ready", 7.0), ("program", 8.0), ("ready", 9.0)] {
             let figures = [(id.to_owned(), Measurement::new(value, ""))].into();
-            let results = BenchResults {
-                figures,
-                ..BenchResults::default()
-            };
-            results.write(run.path()).unwrap();
+            let machine = String::new();
+            BenchResults { machine, figures }.write(run.path()).unwrap();
             publish(run.path(), docs.path()).unwrap();
         }
 

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 
 use TargetBound::{AtLeast, AtMost, Unbounded};
 
-use crate::results::{BenchResults, Measurement, SidecarUsage};
+use crate::results::{BenchResults, Measurement};
 
 /// The target that a row's result should meet.
 #[derive(Clone, Copy)]
@@ -20,27 +20,25 @@ type TableRow = (&'static str, &'static str, &'static str, TargetBound);
 
 #[rustfmt::skip]
 const ROWS: [TableRow; 31] = [
-    ("redis-hop-fresh", "Redis, one hop: fresh key", "x", AtMost(0.75)),
-    ("redis-hop-fresh-go", "Redis, one hop: fresh key, Go client", "x", AtMost(0.8)),
-    ("redis-hop-same", "Redis, one hop: same key", "x", Unbounded),
-    ("redis-hop-handover", "Redis, one hop: hand-over", "x", AtMost(0.05)),
-    ("redis-local-fresh", "Redis, loopback: fresh key", "x", AtMost(1.3)),
-    ("redis-local-fresh-go", "Redis, loopback: fresh key, Go client", "x", Unbounded),
-    ("redis-local-same", "Redis, loopback: same key", "x", AtMost(0.6)),
-    ("redis-local-throughput", "Redis, loopback: throughput of 64 callers, fresh keys", "x", AtLeast(0.8)),
-    ("redis-local-throughput-go", "Redis, loopback: the same, Go client", "x", Unbounded),
-    ("postgres-hop-fresh", "Postgres, one hop: fresh key", "x", Unbounded),
-    ("postgres-hop-fresh-row", "Postgres, one hop: fresh key, mode Row", "x", Unbounded),
-    ("postgres-hop-same", "Postgres, one hop: same key", "x", Unbounded),
-    ("postgres-hop-handover", "Postgres, one hop: hand-over", "x", AtMost(4.0)),
-    ("postgres-local-fresh", "Postgres, loopback: fresh key", "x", Unbounded),
-    ("postgres-local-fresh-nextval", "Postgres, loopback: the same, against a lock with a token", "x", Unbounded),
-    ("postgres-local-fresh-row", "Postgres, loopback: fresh key, mode Row", "x", Unbounded),
-    ("postgres-cpu", "Postgres: the server's CPU time for a fresh key", "x", Unbounded),
-    ("etcd-hop-fresh", "etcd, one hop: fresh key", "x", AtMost(1.15)),
-    ("etcd-local-fresh", "etcd, loopback: fresh key", "x", AtMost(1.15)),
-    ("zookeeper-hop-fresh", "ZooKeeper, one hop: fresh key", "x", AtMost(1.15)),
-    ("zookeeper-local-fresh", "ZooKeeper, loopback: fresh key", "x", AtMost(1.15)),
+    ("redis-cold", "Redis: fresh key, Unix socket", "x", AtMost(1.1)),
+    ("redis-repeated", "Redis: same key, Unix socket", "x", AtMost(0.6)),
+    ("go-cold", "Redis: fresh key, Go client", "x", Unbounded),
+    ("go-repeated", "Redis: same key, Go client", "x", Unbounded),
+    ("go-paced", "Redis 0.4 ms away: fresh key, Go client, think time", "x", AtMost(0.8)),
+    ("far-cold", "Redis 1 ms away: fresh key", "x", AtMost(0.7)),
+    ("far-repeated", "Redis 1 ms away: same key", "x", AtMost(0.05)),
+    ("one-sidecar", "Redis, 64 connections: 1 sidecar", "x", AtLeast(2.2)),
+    ("four-sidecars", "Redis, 64 connections: 4 sidecars", "x", AtLeast(0.85)),
+    ("four-sidecars-go", "Redis, 64 connections: 4 sidecars, Go `net/http`", "x", AtLeast(0.6)),
+    ("redis-handover", "Redis: hand-over", "x", AtMost(0.05)),
+    ("advisory-cold", "Postgres, Advisory: fresh key", "x", AtMost(3.0)),
+    ("row-cold", "Postgres, Row: fresh key", "x", AtMost(5.0)),
+    ("advisory-repeated", "Postgres, Advisory: same key", "x", AtMost(1.0)),
+    ("advisory-handover", "Postgres, Advisory: hand-over", "x", AtMost(4.0)),
+    ("etcd-cold", "etcd: fresh key", "x", AtMost(1.15)),
+    ("etcd-repeated", "etcd: same key", "x", AtMost(0.1)),
+    ("zookeeper-cold", "ZooKeeper: fresh key", "x", AtMost(1.15)),
+    ("zookeeper-repeated", "ZooKeeper: same key", "x", AtMost(0.1)),
     ("redis-held", "10,000 held: Redis", " scripts/s", AtMost(30.0)),
     ("postgres-held", "10,000 held: CPU time of Postgres for a renewal", " ms", AtMost(0.0)),
     ("etcd-held", "10,000 held: etcd", " writes/s", AtMost(2.0)),
@@ -48,121 +46,74 @@ const ROWS: [TableRow; 31] = [
     ("redis-cycle", "Instructions of Redis: a cycle", "k", AtMost(100.0)),
     ("redis-renewal", "Instructions of Redis: a renewal", "k", AtMost(70.0)),
     ("sidecar-cycle", "Instructions of the sidecar: a cycle", "k", AtMost(75.0)),
-    ("memory-idle", "Resident memory when idle", " MiB", Unbounded),
+    ("memory-0", "Resident memory: idle", " MiB", Unbounded),
+    ("memory-1000", "Resident memory: 1,000 leases", " MiB", Unbounded),
+    ("memory-10000", "Resident memory: 10,000 leases", " MiB", Unbounded),
     ("ready", "Ready after the start", " ms", AtMost(20.0)),
     ("program", "Size of the program", " MB", Unbounded),
 ];
 
 /// The ids of the rows in the summary for users, with descriptions that need no further context.
 #[rustfmt::skip]
-const SUMMARY_ROWS: [(&str, &str); 13] = [
-    ("redis-hop-fresh", "**A cycle on Redis, one hop away**"),
-    ("redis-hop-fresh-go", "The same with the Go client"),
-    ("redis-hop-same", "The same key again"),
-    ("redis-hop-handover", "From a release to a waiter in another pod"),
-    ("redis-local-fresh", "The worst case: Redis on the same machine"),
-    ("redis-local-throughput", "Throughput of 64 callers there (more is better)"),
-    ("postgres-hop-fresh", "A cycle on Postgres, one hop away"),
-    ("postgres-local-fresh", "The worst case: Postgres on the same machine"),
-    ("postgres-cpu", "The CPU time of Postgres for a cycle"),
-    ("etcd-hop-fresh", "A cycle on etcd, one hop away"),
-    ("zookeeper-hop-fresh", "A cycle on ZooKeeper, one hop away"),
-    ("memory-idle", "Resident memory of an idle sidecar"),
+const SUMMARY_ROWS: [(&str, &str); 10] = [
+    ("go-cold", "A cycle on a local Redis, from Go"),
+    ("go-repeated", "The same key again"),
+    ("far-cold", "A cycle on a Redis 1 ms away"),
+    ("redis-handover", "From a release to a waiter in another pod, on Redis"),
+    ("one-sidecar", "Throughput of 64 callers, on Redis"),
+    ("advisory-cold", "A cycle on Postgres, against an advisory lock"),
+    ("etcd-cold", "A cycle on etcd"),
+    ("zookeeper-cold", "A cycle on ZooKeeper"),
+    ("memory-0", "Resident memory of an idle sidecar"),
     ("ready", "From the start of a sidecar until it is ready"),
 ];
 
-fn find_row(id: &str) -> Option<TableRow> {
-    ROWS.into_iter().find(|(row_id, ..)| *row_id == id)
-}
-
-pub(crate) fn has_row(id: &str) -> bool {
-    find_row(id).is_some()
-}
-
-/// Returns the description and the result of each measured row that has the time of a cycle with a
-/// fresh key.
-pub(crate) fn fresh_key_rows(results: &BenchResults) -> Vec<(&'static str, &Measurement)> {
-    ROWS.into_iter()
-        .filter(|(id, ..)| id.ends_with("-fresh") || id.ends_with("-fresh-go"))
-        .filter_map(|(id, description, ..)| Some((description, results.figures.get(id)?)))
-        .collect()
-}
-
 /// Renders the summary for users as Markdown, without targets.
 pub fn render_summary(results: &BenchResults) -> String {
-    let mut text = "| | result | backend calls | details |\n|---|---|---|---|\n".to_owned();
+    let mut text = "| | result | details |\n|---|---|---|\n".to_owned();
     for (id, description) in SUMMARY_ROWS {
-        if let Some(((_, _, unit, _), measurement)) = find_row(id).zip(results.figures.get(id)) {
-            let result = format_range(measurement, unit)
-                .unwrap_or_else(|| format_number(measurement.value) + unit);
-            let (calls, details) = (format_calls(measurement), &measurement.details);
-            // Writing to a string cannot fail.
-            let _ = writeln!(text, "| {description} | {result} | {calls} | {details} |");
+        let row = ROWS.into_iter().find(|(row_id, ..)| *row_id == id);
+        if let Some(((_, _, unit, _), measurement)) = row.zip(results.figures.get(id)) {
+            // Drop the third part of the details, which is the range of the ratios.
+            let sides: Vec<&str> = measurement.details.split("; ").take(2).collect();
+            let sides = sides.join("; ");
+            let value = format_number(measurement.value);
+            let _ = writeln!(text, "| {description} | {value}{unit} | {sides} |");
         }
     }
 
     text + "\nThe machine: " + &results.machine + ".\n"
 }
 
-/// Renders all rows, and the growth of a sidecar, as Markdown.
+/// Renders all rows as Markdown.
 pub fn render_all(results: &BenchResults) -> String {
-    let mut text = "| | median | bound | | range | backend calls | details | measured |\n\
-                    |---|---|---|---|---|---|---|---|\n"
-        .to_owned();
+    let mut text =
+        "| | result | bound | | details | measured |\n|---|---|---|---|---|---|\n".to_owned();
     for row @ (id, description, ..) in ROWS {
+        // Writing to a string cannot fail.
         let _ = match results.figures.get(id) {
-            Some(measurement) => {
-                let cells = format_cells(row, measurement);
-                writeln!(text, "| {cells} | {} |", measurement.date)
-            }
-            None => {
-                let bound = format_bound(row);
-                writeln!(text, "| {description} | | {bound} | | | | | not yet |")
-            }
+            Some(measurement) => writeln!(
+                text,
+                "| {} | {} |",
+                format_cells(row, measurement),
+                measurement.date
+            ),
+            None => writeln!(
+                text,
+                "| {} | | {} | | | not yet |",
+                description,
+                format_bound(row)
+            ),
         };
     }
 
-    text + &render_growth(results) + "\nThe machine: " + &results.machine + ".\n"
-}
-
-fn render_growth(results: &BenchResults) -> String {
-    let mut text = "\nEach cell has the figure at rest, and then that after a cut connection.\n\n\
-                    | server | leases | memory in MiB | CPU in millicores | longest stall in ms | lost leases |\n\
-                    |---|---|---|---|---|---|\n"
-        .to_owned();
-
-    for (server, points) in &results.growth {
-        for point in points {
-            let cell = |figure: fn(SidecarUsage) -> f64| {
-                let figures = [point.at_rest, point.after_cut].map(figure);
-                figures.map(format_number).join(", ")
-            };
-            let _ = writeln!(
-                text,
-                "| {server} | {} | {} | {} | {} | {} |",
-                point.leases,
-                cell(|usage| usage.memory_mib),
-                cell(|usage| usage.cpu_millicores),
-                cell(|usage| usage.longest_stall_ms),
-                point.lost
-            );
-        }
-    }
-    text
-}
-
-fn format_range(measurement: &Measurement, unit: &str) -> Option<String> {
-    Some(measurement.range?.map(format_number).join(" to ") + unit)
-}
-
-fn format_calls(measurement: &Measurement) -> String {
-    let calls = measurement.backend_calls;
-    calls.map(|calls| format!("{calls:.2}")).unwrap_or_default()
+    text + "\nThe machine: " + &results.machine + ".\n"
 }
 
 /// Formats one result for the terminal. Returns `None` if the table has no row `id`.
 pub(crate) fn format_line(id: &str, measurement: &Measurement) -> Option<String> {
-    Some(format_cells(find_row(id)?, measurement))
+    let row = ROWS.into_iter().find(|(row_id, ..)| *row_id == id)?;
+    Some(format_cells(row, measurement))
 }
 
 fn format_cells(
@@ -179,9 +130,7 @@ fn format_cells(
     let value = format_number(measurement.value);
     let bound = format_bound(row);
     format!(
-        "{description} | {value}{unit} | {bound} | {status} | {} | {} | {}",
-        format_range(measurement, unit).unwrap_or_default(),
-        format_calls(measurement),
+        "{description} | {value}{unit} | {bound} | {status} | {}",
         measurement.details
     )
 }
@@ -214,16 +163,16 @@ mod tests {
     fn a_missed_bound_is_marked() {
         let formatted = |id, value| format_line(id, &Measurement::new(value, "")).unwrap();
 
-        assert!(formatted("redis-local-fresh", 1.3).contains("| 1.3x | ≤ 1.3x | reached |"));
-        assert!(formatted("redis-local-fresh", 1.4).contains("**missed**"));
-        assert!(formatted("redis-local-fresh", f64::NAN).contains("**missed**"));
-        assert!(formatted("redis-local-throughput", 0.7).contains("| ≥ 0.8x | **missed** |"));
+        assert!(formatted("redis-cold", 1.1).contains("| 1.1x | ≤ 1.1x | reached |"));
+        assert!(formatted("redis-cold", 1.2).contains("**missed**"));
+        assert!(formatted("redis-cold", f64::NAN).contains("**missed**"));
+        assert!(formatted("one-sidecar", 2.1).contains("| ≥ 2.2x | **missed** |"));
     }
 
     #[test]
     fn the_rows_for_users_are_rows_of_the_table() {
         for (id, _) in SUMMARY_ROWS {
-            assert!(has_row(id), "{id}");
+            assert!(ROWS.iter().any(|(row_id, ..)| *row_id == id), "{id}");
         }
     }
 

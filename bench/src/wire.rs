@@ -1,25 +1,45 @@
 //! A raw connection that sends one request at a time and waits for its response.
 
-use std::net::SocketAddr;
+use std::{net::SocketAddr, path::PathBuf};
 
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
-    net::TcpStream,
+    net::{TcpStream, UnixStream},
 };
 
 use crate::Error;
 
-/// A TCP connection, with a reusable buffer for responses.
+/// The address of a server.
+#[derive(Clone, Debug)]
+pub(crate) enum ServerAddress {
+    Tcp(SocketAddr),
+    /// The path of a Unix socket.
+    Unix(PathBuf),
+}
+
+/// A TCP or Unix connection, with a reusable buffer for responses.
 #[derive(Debug)]
 pub(crate) struct RawConnection {
-    stream: TcpStream,
+    stream: SocketStream,
     received: Vec<u8>,
 }
 
+#[derive(Debug)]
+enum SocketStream {
+    Tcp(TcpStream),
+    Unix(UnixStream),
+}
+
 impl RawConnection {
-    pub(crate) async fn open(address: SocketAddr) -> Result<Self, Error> {
-        let stream = TcpStream::connect(address).await?;
-        stream.set_nodelay(true)?;
+    pub(crate) async fn open(address: &ServerAddress) -> Result<Self, Error> {
+        let stream = match address {
+            ServerAddress::Tcp(address) => {
+                let stream = TcpStream::connect(address).await?;
+                stream.set_nodelay(true)?;
+                SocketStream::Tcp(stream)
+            }
+            ServerAddress::Unix(path) => SocketStream::Unix(UnixStream::connect(path).await?),
+        };
 
         Ok(Self {
             stream,
@@ -34,13 +54,21 @@ impl RawConnection {
         request: &[u8],
         parse: impl Fn(&[u8]) -> Result<Option<T>, Error>,
     ) -> Result<T, Error> {
-        self.stream.write_all(request).await?;
+        match &mut self.stream {
+            SocketStream::Tcp(stream) => stream.write_all(request).await?,
+            SocketStream::Unix(stream) => stream.write_all(request).await?,
+        }
 
         self.received.clear();
         loop {
-            if self.stream.read_buf(&mut self.received).await? == 0 {
+            let read = match &mut self.stream {
+                SocketStream::Tcp(stream) => stream.read_buf(&mut self.received).await?,
+                SocketStream::Unix(stream) => stream.read_buf(&mut self.received).await?,
+            };
+            if read == 0 {
                 return Err("the server closed the connection".into());
             }
+
             if let Some(response) = parse(&self.received)? {
                 return Ok(response);
             }

@@ -244,14 +244,6 @@ impl SidecarProcess {
         self.read_memory_size("VmRSS:")
     }
 
-    /// Returns the peak of [`Self::resident_bytes`] (`VmHWM`).
-    ///
-    /// # Panics
-    /// If the process has exited.
-    pub fn peak_resident_bytes(&self) -> u64 {
-        self.read_memory_size("VmHWM:")
-    }
-
     /// Returns the part of [`Self::resident_bytes`] that is not backed by a file such as the
     /// executable (`RssAnon`).
     ///

@@ -1,11 +1,11 @@
 //! Measures the load on the server from renewing 10,000 locks that one sidecar holds.
 
-use std::{ops::Range, time::Duration};
+use std::{collections::HashMap, fs, ops::Range, time::Duration};
 
 use futures::future::try_join_all;
 use pawl_e2e::{
     server::{
-        etcd::EtcdServer,
+        postgres::PostgresServer,
         redis::{RedisOptions, RedisServer},
     },
     sidecar::SidecarProcess,
@@ -22,7 +22,7 @@ use crate::{
     table::format_number,
 };
 
-const CONNECTIONS: usize = 64;
+const CONNECTIONS: usize = 16;
 
 /// How many times a lock is renewed within one ttl.
 const RENEWALS_PER_TTL: f64 = 3.0;
@@ -54,15 +54,13 @@ async fn measure_redis(bench: &mut Bench) -> Result<(), Error> {
 }
 
 async fn measure_etcd(bench: &mut Bench) -> Result<(), Error> {
-    let etcd = EtcdServer::start();
-    let spec = stores::etcd_spec(etcd.port());
+    let (etcd, spec) = stores::start_etcd();
     let writes = async || etcd.counter("etcd_server_proposals_committed_total").await;
     measure_request_rate(bench, "etcd-held", spec, writes).await
 }
 
 async fn measure_zookeeper(bench: &mut Bench) -> Result<(), Error> {
-    let zookeeper = stores::start_zookeeper();
-    let spec = stores::zookeeper_spec(zookeeper.port());
+    let (zookeeper, spec) = stores::start_zookeeper();
     measure_request_rate(bench, "zookeeper-held", spec, async || {
         zookeeper.last_zxid()
     })
@@ -96,18 +94,16 @@ async fn measure_request_rate(
 /// of one lock. The result is rounded to 10 ms, because smaller differences are noise.
 async fn measure_postgres(bench: &mut Bench) -> Result<(), Error> {
     let ttl = bench.settings.ttl;
-    let server = postgres::start_postgres();
-    let sidecar = start_sidecar(postgres::spec(server.port(), "Advisory"), ttl).await;
-    let millis_per_renewal =
-        async || postgres::cpu_millis(&server, sleep(ttl)).await.1 / RENEWALS_PER_TTL;
+    let (server, spec) = postgres::start_postgres("Advisory");
+    let sidecar = start_sidecar(spec, ttl).await;
 
     let mut leases = acquire_all(&sidecar, 0..1).await?;
     sleep(ttl / 2).await;
-    let one_lock_ms = millis_per_renewal().await;
+    let one_lock_ms = cpu_millis(&server, ttl).await / RENEWALS_PER_TTL;
 
     leases.extend(acquire_all(&sidecar, 1..bench.settings.held_locks).await?);
     sleep(ttl).await;
-    let all_locks_ms = millis_per_renewal().await;
+    let all_locks_ms = cpu_millis(&server, ttl).await / RENEWALS_PER_TTL;
     release_all(&sidecar, &leases).await?;
 
     let details = format!(
@@ -117,6 +113,28 @@ async fn measure_postgres(bench: &mut Bench) -> Result<(), Error> {
     );
     let extra_ms = ((all_locks_ms - one_lock_ms).max(0.0) / 10.0).round() * 10.0;
     bench.record("postgres-held", Measurement::new(extra_ms, details))
+}
+
+/// Returns the CPU time, in ms, that the server's processes use during `period`. It is read from
+/// the first field of `/proc/<pid>/schedstat`, which is in nanoseconds (Linux,
+/// Documentation/scheduler/sched-stats.rst).
+async fn cpu_millis(server: &PostgresServer, period: Duration) -> f64 {
+    let read_cpu_nanos = || -> HashMap<String, f64> {
+        let pids = server.sql("SELECT pid FROM pg_stat_activity WHERE pid <> pg_backend_pid()");
+        let times = pids.into_iter().filter_map(|pid| {
+            let stat = fs::read_to_string(format!("/proc/{pid}/schedstat")).ok()?;
+            Some((pid, stat.split(' ').next()?.parse().ok()?))
+        });
+        times.collect()
+    };
+
+    let before = read_cpu_nanos();
+    sleep(period).await;
+
+    let spent = read_cpu_nanos()
+        .into_iter()
+        .map(|(pid, nanos)| nanos - before.get(&pid).unwrap_or(&0.0));
+    spent.sum::<f64>() / 1e6
 }
 
 async fn start_sidecar(mut spec: Value, ttl: Duration) -> SidecarProcess {

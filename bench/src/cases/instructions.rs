@@ -21,6 +21,7 @@ use crate::{
     api_client::ApiClient,
     bench::Bench,
     callgrind::{self, Profiler},
+    cycles::CycleRunner,
     results::Measurement,
 };
 

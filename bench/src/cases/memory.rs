@@ -1,4 +1,5 @@
-//! Measures an idle sidecar on Redis: its memory use, its startup time and its binary size.
+//! Measures a sidecar on Redis: its memory use with and without leases, its startup time and its
+//! binary size.
 
 use std::fs;
 
@@ -8,7 +9,7 @@ use pawl_e2e::{
 };
 use tokio::time::sleep;
 
-use super::redis_spec;
+use super::{held::acquire_all, redis_spec};
 use crate::{
     Error,
     bench::{Bench, median, to_f64},
@@ -38,10 +39,26 @@ pub(super) async fn measure(bench: &mut Bench) -> Result<(), Error> {
     let binary_size = fs::metadata(format!("/proc/{}/exe", sidecar.pid()))?.len();
     bench.record("program", Measurement::new(to_f64(binary_size) / 1e6, ""))?;
 
-    // Give the sidecar time to check its server.
-    sleep(bench.settings.ttl / 2).await;
-    let [resident, anonymous] =
-        [sidecar.resident_bytes(), sidecar.anonymous_bytes()].map(|bytes| to_f64(bytes) / MIB);
-    let details = format!("{} MiB without files", format_number(anonymous));
-    bench.record("memory-idle", Measurement::new(resident, details))
+    let total = bench.settings.held_locks;
+    for (row, keys) in [
+        ("memory-0", 0..0),
+        ("memory-1000", 0..total / 10),
+        ("memory-10000", total / 10..total),
+    ] {
+        if !keys.is_empty() {
+            acquire_all(&sidecar, keys).await?;
+        }
+
+        // Give the sidecar time to check its server and to renew each lease.
+        sleep(bench.settings.ttl / 2).await;
+        let details = format!(
+            "{} MiB without files",
+            format_number(to_f64(sidecar.anonymous_bytes()) / MIB)
+        );
+        bench.record(
+            row,
+            Measurement::new(to_f64(sidecar.resident_bytes()) / MIB, details),
+        )?;
+    }
+    Ok(())
 }

@@ -1,160 +1,68 @@
-//! Measures Pawl on Postgres in both modes, against advisory locks with pgx on the same server.
-
-use std::{collections::HashMap, fs, time::Duration};
+//! Measures one connection to Postgres in both modes, against hand-written advisory locks on the
+//! same server.
 
 use pawl_e2e::{
     server::postgres::{PostgresOptions, PostgresServer},
     sidecar::SidecarProcess,
 };
 use serde_json::{Value, json};
-use tokio::time::sleep;
 
-use super::{one_hop_to, policy_spec};
+use super::{handover, policy_spec};
 use crate::{
     Error,
+    advisory_client::AdvisoryLockClient,
+    api_client::ApiClient,
     bench::Bench,
-    compare::{
-        Comparison,
-        Workload::{FreshKey, Handover, SameKey},
-    },
-    metrics::BackendCalls,
-    peers::PeerProcess,
-    results::Measurement,
-    table::format_number,
+    cycles::{compare_cold_and_repeated, compare_cycle_time},
 };
 
 pub(super) async fn measure(bench: &mut Bench) -> Result<(), Error> {
-    let server = start_postgres();
-    let (relay_port, _relay) = one_hop_to(server.port()).await?;
+    let (server, spec) = start_postgres("Advisory");
+    let sidecar = SidecarProcess::start(&spec).await;
+    let mut advisory = AdvisoryLockClient::open(&url(&server)).await?;
+    compare_cold_and_repeated(
+        bench,
+        "advisory",
+        &mut ApiClient::connect_to(&sidecar).await?,
+        "by hand",
+        &mut advisory,
+    )
+    .await?;
+    drop(sidecar);
 
-    for (place, port, rows) in [
-        (
-            "hop",
-            relay_port,
-            [
-                ("fresh", FreshKey, "advisory", "pgx"),
-                ("fresh-row", FreshKey, "row", "pgx"),
-                ("same", SameKey, "advisory", "pgx"),
-                ("handover", Handover, "advisory", "pgx-wait"),
-            ]
-            .as_slice(),
-        ),
-        (
-            "local",
-            server.port(),
-            &[
-                ("fresh", FreshKey, "advisory", "pgx"),
-                ("fresh-nextval", FreshKey, "advisory", "pgx-nextval"),
-                ("fresh-row", FreshKey, "row", "pgx"),
-            ],
-        ),
-    ] {
-        let first = SidecarProcess::start_with_identity("first", &spec(port, "Advisory")).await;
-        let second = SidecarProcess::start_with_identity("second", &spec(port, "Advisory")).await;
-        let row = SidecarProcess::start_with_identity("row", &spec(port, "Row")).await;
+    let reference = (
+        "`pg_advisory_lock`",
+        [advisory, AdvisoryLockClient::open(&url(&server)).await?],
+    );
+    handover::measure(bench, "advisory-handover", &spec, reference).await?;
+    drop(server);
 
-        let mut peer = PeerProcess::go(bench)?;
-        for (name, sidecar) in [("advisory", &first), ("advisory-2", &second), ("row", &row)] {
-            peer.open(name, "lean", sidecar.api).await?;
-        }
-        for name in ["pgx", "pgx-nextval", "pgx-wait", "pgx-wait-2"] {
-            peer.open(name, name.trim_end_matches("-2"), url(port))
-                .await?;
-        }
-
-        for &(name, workload, ours, theirs) in rows {
-            let comparison = Comparison {
-                row: &format!("postgres-{place}-{name}"),
-                workload,
-                ours,
-                sidecars: &[&first, &second, &row],
-                theirs,
-            };
-            comparison.run(bench, &mut peer).await?;
-        }
-
-        if port == server.port() {
-            measure_server_cpu(bench, &server, &mut peer, &first).await?;
-        }
-    }
-    Ok(())
+    let (server, spec) = start_postgres("Row");
+    let sidecar = SidecarProcess::start(&spec).await;
+    let mut advisory = AdvisoryLockClient::open(&url(&server)).await?;
+    let mut client = ApiClient::connect_to(&sidecar).await?;
+    compare_cycle_time(
+        bench,
+        "row-cold",
+        None,
+        &mut client,
+        "by hand",
+        &mut advisory,
+    )
+    .await
 }
 
-/// Compares the CPU time that the server spends on a cycle with a fresh key.
-async fn measure_server_cpu(
-    bench: &mut Bench,
-    server: &PostgresServer,
-    peer: &mut PeerProcess,
-    sidecar: &SidecarProcess,
-) -> Result<(), Error> {
-    let cycles = bench.settings.cycles * 5;
-    let calls_before = BackendCalls::of(&[sidecar]).await?;
-
-    let mut micros = Vec::new();
-    for client in ["advisory", "pgx"] {
-        let work = async {
-            let result = peer.send::<3>(&format!("cycles {client} {cycles} 0")).await;
-            // Include the releases of the keys that the sidecar has retained.
-            sleep(Duration::from_millis(1_200)).await;
-            result
-        };
-        let (result, millis) = cpu_millis(server, work).await;
-        result?;
-        micros.push(millis * 1e3 / f64::from(cycles));
-    }
-
-    let [ours, theirs] = [micros[0], micros[1]].map(format_number);
-    let details = format!("{ours} µs; pgx {theirs} µs");
-    let mut measurement = Measurement::new(micros[0] / micros[1], details);
-    let calls = BackendCalls::of(&[sidecar]).await?.total - calls_before.total;
-    measurement.backend_calls = Some(calls / f64::from(cycles));
-    bench.record("postgres-cpu", measurement)
-}
-
-/// Returns the output of `work`, and the CPU time in ms that the server's processes have used in
-/// the meantime.
-pub(super) async fn cpu_millis<T>(
-    server: &PostgresServer,
-    work: impl Future<Output = T>,
-) -> (T, f64) {
-    let read_cpu_nanos = || -> HashMap<String, f64> {
-        let pids = server.sql("SELECT pid FROM pg_stat_activity WHERE pid <> pg_backend_pid()");
-        let times = pids.into_iter().filter_map(|pid| {
-            let nanos = cpu_nanos(&pid)?;
-            Some((pid, nanos))
-        });
-        times.collect()
-    };
-
-    let before = read_cpu_nanos();
-    let output = work.await;
-
-    let spent = read_cpu_nanos()
-        .into_iter()
-        .map(|(pid, nanos)| nanos - before.get(&pid).unwrap_or(&0.0));
-    (output, spent.sum::<f64>() / 1e6)
-}
-
-/// Returns the CPU time of a process's main thread, which is the first field of its `schedstat`
-/// (Linux, Documentation/scheduler/sched-stats.rst).
-pub(super) fn cpu_nanos(pid: &str) -> Option<f64> {
-    let stat = fs::read_to_string(format!("/proc/{pid}/schedstat")).ok()?;
-    stat.split(' ').next()?.parse().ok()
-}
-
-/// Starts a server that, unlike those in tests, syncs its commits to disk.
-pub(super) fn start_postgres() -> PostgresServer {
-    PostgresServer::start(PostgresOptions {
+/// Starts a server that, unlike those in tests, syncs its commits to disk. Returns it with a policy
+/// spec for it.
+pub(super) fn start_postgres(mode: &str) -> (PostgresServer, Value) {
+    let server = PostgresServer::start(PostgresOptions {
         settings: vec![("fsync", "on".to_owned())],
         ..PostgresOptions::default()
-    })
+    });
+    let spec = policy_spec(json!({ "postgres": { "url": url(&server), "mode": mode } }));
+    (server, spec)
 }
 
-/// Returns a policy spec for the server on a local port.
-pub(super) fn spec(port: u16, mode: &str) -> Value {
-    policy_spec(json!({ "postgres": { "url": url(port), "mode": mode } }))
-}
-
-fn url(port: u16) -> String {
-    format!("postgres://postgres@127.0.0.1:{port}/postgres")
+fn url(server: &PostgresServer) -> String {
+    format!("postgres://postgres@127.0.0.1:{}/postgres", server.port())
 }

@@ -1,71 +1,64 @@
-//! Measures Pawl on Redis, against redsync on the same server.
+//! Measures one connection to Redis, against redsync on the same server.
+
+use std::{net::SocketAddr, path::Path, time::Duration};
 
 use pawl_e2e::{
     server::redis::{RedisOptions, RedisServer},
     sidecar::SidecarProcess,
 };
+use tempfile::TempDir;
 
-use super::{one_hop_to, redis_spec};
+use super::{handover, redis_spec};
 use crate::{
-    Error,
-    bench::Bench,
-    compare::{
-        Comparison,
-        Workload::{FreshKey, Handover, SameKey, Throughput},
-    },
-    peers::PeerProcess,
+    Error, api_client::ApiClient, bench::Bench, cycles::compare_cold_and_repeated, delay,
+    peers::PeerProcess, wire::ServerAddress,
 };
 
 pub(super) async fn measure(bench: &mut Bench) -> Result<(), Error> {
     let redis = RedisServer::start(RedisOptions::default());
-    let (relay_port, _relay) = one_hop_to(redis.port()).await?;
+    let address = SocketAddr::from(([127, 0, 0, 1], redis.port()));
+    let dir = TempDir::with_prefix("pawl-bench-")?;
 
-    for (place, port, rows) in [
-        (
-            "hop",
-            relay_port,
-            [
-                ("fresh", FreshKey, "lean"),
-                ("fresh-go", FreshKey, "go"),
-                ("same", SameKey, "lean"),
-                ("handover", Handover, "lean"),
-            ]
-            .as_slice(),
-        ),
-        (
-            "local",
-            redis.port(),
-            &[
-                ("fresh", FreshKey, "lean"),
-                ("fresh-go", FreshKey, "go"),
-                ("same", SameKey, "lean"),
-                ("throughput", Throughput, "lean"),
-                ("throughput-go", Throughput, "go"),
-            ],
-        ),
-    ] {
-        let first = SidecarProcess::start_with_identity("first", &redis_spec(port)).await;
-        let second = SidecarProcess::start_with_identity("second", &redis_spec(port)).await;
+    measure_local(bench, address, &dir.path().join("pawl.sock")).await?;
+    measure_with_latency(bench, address).await?;
 
-        let mut peer = PeerProcess::go(bench)?;
-        peer.open("lean", "lean", first.api).await?;
-        peer.open("lean-2", "lean", second.api).await?;
-        peer.open("go", "pawl", first.api).await?;
-        for name in ["redsync", "redsync-2"] {
-            peer.open(name, "redsync", format!("127.0.0.1:{port}"))
-                .await?;
-        }
+    let redsync = || PeerProcess::go(bench, "redsync", &address.to_string());
+    let reference = ("redsync", [redsync()?, redsync()?]);
+    handover::measure(
+        bench,
+        "redis-handover",
+        &redis_spec(redis.port()),
+        reference,
+    )
+    .await
+}
 
-        for &(row, workload, ours) in rows {
-            let comparison = Comparison {
-                row: &format!("redis-{place}-{row}"),
-                workload,
-                ours,
-                sidecars: &[&first, &second],
-                theirs: "redsync",
-            };
-            comparison.run(bench, &mut peer).await?;
-        }
-    }
-    Ok(())
+/// Measures against a local Redis. Pawl's clients use the sidecar's Unix socket.
+async fn measure_local(bench: &mut Bench, redis: SocketAddr, socket: &Path) -> Result<(), Error> {
+    let environment = [("PAWL_SOCKET", socket.into())];
+    let _sidecar =
+        SidecarProcess::start_with_env(&environment, "sidecar", &redis_spec(redis.port())).await;
+    let mut redsync = PeerProcess::go(bench, "redsync", &redis.to_string())?;
+
+    let mut client = ApiClient::open(&ServerAddress::Unix(socket.to_owned())).await?;
+    compare_cold_and_repeated(bench, "redis", &mut client, "redsync", &mut redsync).await?;
+
+    let mut go_client = PeerProcess::go(bench, "pawl", &format!("unix:{}", socket.display()))?;
+    compare_cold_and_repeated(bench, "go", &mut go_client, "redsync", &mut redsync).await
+}
+
+/// Measures with both sides reaching Redis through a relay that adds latency.
+async fn measure_with_latency(bench: &mut Bench, redis: SocketAddr) -> Result<(), Error> {
+    let (relay, _process) = delay::start(redis, Duration::from_millis(1)).await?;
+    let sidecar = SidecarProcess::start(&redis_spec(relay.port())).await;
+    let mut redsync = PeerProcess::go(bench, "redsync", &relay.to_string())?;
+
+    compare_cold_and_repeated(
+        bench,
+        "far",
+        &mut ApiClient::connect_to(&sidecar).await?,
+        "redsync",
+        &mut redsync,
+    )
+    .await
 }

@@ -1,4 +1,4 @@
-//! Measures Pawl on etcd and on ZooKeeper, each against its standard lock client.
+//! Measures one connection to etcd and to ZooKeeper, each against its standard lock client.
 
 use std::time::Duration;
 
@@ -8,78 +8,56 @@ use pawl_e2e::{
 };
 use serde_json::{Value, json};
 
-use super::{one_hop_to, policy_spec};
+use super::policy_spec;
 use crate::{
     Error,
+    api_client::ApiClient,
     bench::Bench,
-    compare::{Comparison, Workload},
+    cycles::{CycleRunner, compare_cold_and_repeated},
     peers::PeerProcess,
 };
 
 pub(super) async fn measure_etcd(bench: &mut Bench) -> Result<(), Error> {
-    let server = EtcdServer::start();
-    let peer = PeerProcess::go(bench)?;
-    measure(
+    let (server, spec) = start_etcd();
+    let sidecar = SidecarProcess::start(&spec).await;
+    let mut peer = PeerProcess::go(bench, "concurrency", &server.url())?;
+
+    compare_cold_and_repeated(
         bench,
-        peer,
-        ("etcd", "concurrency"),
-        server.port(),
-        etcd_spec,
+        "etcd",
+        &mut ApiClient::connect_to(&sidecar).await?,
+        "`concurrency`",
+        &mut peer,
     )
     .await
 }
 
 pub(super) async fn measure_zookeeper(bench: &mut Bench) -> Result<(), Error> {
-    let server = start_zookeeper();
-    let peer = PeerProcess::java(bench)?;
-    let names = ("zookeeper", "Curator");
-    measure(bench, peer, names, server.port(), zookeeper_spec).await
+    let (server, spec) = start_zookeeper();
+    let sidecar = SidecarProcess::start(&spec).await;
+    let mut peer = PeerProcess::curator(bench, &format!("127.0.0.1:{}", server.port()))?;
+    let mut client = ApiClient::connect_to(&sidecar).await?;
+
+    // Warm up the JIT compilers of the server and of the Java client.
+    peer.run(bench.settings.cycles, None).await?;
+    client.run(bench.settings.cycles, None).await?;
+
+    compare_cold_and_repeated(bench, "zookeeper", &mut client, "Curator", &mut peer).await
 }
 
-/// Measures the server on `port`, both one hop away and on the loopback.
-async fn measure(
-    bench: &mut Bench,
-    mut peer: PeerProcess,
-    (server, theirs): (&str, &str),
-    port: u16,
-    spec: fn(u16) -> Value,
-) -> Result<(), Error> {
-    let (relay_port, _relay) = one_hop_to(port).await?;
-
-    for (place, port) in [("local", port), ("hop", relay_port)] {
-        let sidecar = SidecarProcess::start(&spec(port)).await;
-        peer.open("lean", "lean", sidecar.api).await?;
-        peer.open(theirs, theirs, format!("127.0.0.1:{port}"))
-            .await?;
-
-        // Warm up the JIT compilers of Java.
-        for client in ["lean", theirs] {
-            let command = format!("cycles {client} {} 0", bench.settings.cycles);
-            peer.send::<3>(&command).await?;
-        }
-
-        let comparison = Comparison {
-            row: &format!("{server}-{place}-fresh"),
-            workload: Workload::FreshKey,
-            ours: "lean",
-            sidecars: &[&sidecar],
-            theirs,
-        };
-        comparison.run(bench, &mut peer).await?;
-    }
-    Ok(())
+/// Starts etcd, and returns it with a policy spec for it.
+pub(super) fn start_etcd() -> (EtcdServer, Value) {
+    let server = EtcdServer::start();
+    let spec = policy_spec(json!({ "etcd": { "endpoints": [server.url()] } }));
+    (server, spec)
 }
 
-pub(super) fn start_zookeeper() -> ZookeeperServer {
-    ZookeeperServer::start(Duration::from_secs(2))
-}
-
-/// Returns a policy spec for the etcd on a local port.
-pub(super) fn etcd_spec(port: u16) -> Value {
-    policy_spec(json!({ "etcd": { "endpoints": [format!("http://127.0.0.1:{port}")] } }))
-}
-
-/// Returns a policy spec for the ZooKeeper on a local port.
-pub(super) fn zookeeper_spec(port: u16) -> Value {
-    policy_spec(json!({ "zookeeper": { "servers": [format!("127.0.0.1:{port}")] } }))
+/// Starts ZooKeeper, and returns it with a policy spec for it.
+pub(super) fn start_zookeeper() -> (ZookeeperServer, Value) {
+    let server = ZookeeperServer::start(Duration::from_secs(2));
+    let servers = [format!("127.0.0.1:{}", server.port())];
+    (
+        server,
+        policy_spec(json!({ "zookeeper": { "servers": servers } })),
+    )
 }

@@ -8,7 +8,7 @@ use tempfile::NamedTempFile;
 use tokio::{process::Command, time::sleep};
 
 use super::key_variants;
-use crate::{Error, api_client::ApiClient, cases::redis_spec};
+use crate::{Error, api_client::ApiClient, cases::redis_spec, cycles::CycleRunner};
 
 const CYCLES: u32 = 5_000;
 
