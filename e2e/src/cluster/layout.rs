@@ -32,7 +32,8 @@ impl ClusterLayout {
     /// The layout of a cluster in `home`. Clusters in different directories can run side by side.
     pub fn new(home: &Path) -> Self {
         Self {
-            home: home.to_owned(),
+            // The node's first process is recognized by this path among its arguments.
+            home: std::path::absolute(home).unwrap_or_else(|_| home.to_owned()),
         }
     }
 
