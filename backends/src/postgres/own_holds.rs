@@ -1,10 +1,10 @@
 //! Tracks the holds of this sidecar, based on the server's responses.
 
-use std::collections::HashMap;
+use std::{collections::HashMap, time::Duration};
 
 use parking_lot::Mutex;
 use pawl_lock::{
-    HoldId, Instant, Key, Owner, Ttl,
+    HoldId, Instant, Key, Owner,
     backend::{AcquireRequest, RenewRequest},
     lease::LockMode,
 };
@@ -28,6 +28,8 @@ struct HoldTable {
     /// Whether a hold that may be attached to a heartbeat was lost or expired locally without being
     /// released. Further beats would keep such an orphan alive at the server indefinitely.
     has_orphan: bool,
+    /// No hold expires before this instant, so that most beats need not scan the table.
+    earliest_expiry: Instant,
 }
 
 struct TrackedHold {
@@ -48,8 +50,8 @@ pub(super) type AdvisoryLock = (Key, LockMode);
 impl OwnHolds {
     pub(super) fn record_grant(&self, request: &AcquireRequest, now: Instant) {
         let mut holds = self.table.lock();
-        let hold = holds.get_or_insert(request.hold, &request.key, request.mode, now);
-        hold.extend(request.ttl, now);
+        let ttl = request.ttl.as_duration();
+        holds.insert_or_extend(request.hold, &request.key, request.mode, now, ttl);
         self.changed.notify_one();
     }
 
@@ -76,7 +78,8 @@ impl OwnHolds {
         };
 
         let hold = holds.by_id.get_mut(&request.hold).filter(is_attached);
-        hold.map(|hold| hold.extend(request.ttl, now)).is_some()
+        let ttl = request.ttl.as_duration();
+        hold.map(|hold| hold.extend(ttl, now)).is_some()
     }
 
     /// Records that a renewal is about to be sent. Returns the heartbeat that the hold was last
@@ -87,7 +90,13 @@ impl OwnHolds {
         now: Instant,
     ) -> Option<HeartbeatRowId> {
         let mut holds = self.table.lock();
-        let hold = holds.get_or_insert(request.hold, &request.key, request.mode, now);
+        let hold = holds.insert_or_extend(
+            request.hold,
+            &request.key,
+            request.mode,
+            now,
+            Duration::ZERO,
+        );
         hold.may_have_heartbeat = request.mode == LockMode::Exclusive;
         hold.confirmed_heartbeat
             .as_ref()
@@ -102,10 +111,10 @@ impl OwnHolds {
         now: Instant,
     ) {
         let mut holds = self.table.lock();
-        let hold = holds.get_or_insert(request.hold, &request.key, request.mode, now);
+        let ttl = request.ttl.as_duration();
+        let hold = holds.insert_or_extend(request.hold, &request.key, request.mode, now, ttl);
         hold.may_have_heartbeat = request.mode == LockMode::Exclusive;
         hold.confirmed_heartbeat = heartbeat.map(|heartbeat| (heartbeat, request.owner.clone()));
-        hold.extend(request.ttl, now);
     }
 
     /// Records that a renewal found the hold expired or missing.
@@ -118,10 +127,17 @@ impl OwnHolds {
 
     /// Removes the holds that were not renewed in time.
     pub(super) fn remove_expired(&self, now: Instant) {
-        let HoldTable { by_id, has_orphan } = &mut *self.table.lock();
-        for (_, expired) in by_id.extract_if(|_, hold| hold.expires_at <= now) {
-            *has_orphan |= expired.may_have_heartbeat;
+        let holds = &mut *self.table.lock();
+        if now < holds.earliest_expiry {
+            return;
         }
+
+        for (_, expired) in holds.by_id.extract_if(|_, hold| hold.expires_at <= now) {
+            holds.has_orphan |= expired.may_have_heartbeat;
+        }
+
+        let expiries = holds.by_id.values().map(|hold| hold.expires_at);
+        holds.earliest_expiry = expiries.min().unwrap_or(now);
     }
 
     /// Returns whether a hold was orphaned since the last call. If so, the current heartbeats must
@@ -161,26 +177,32 @@ impl OwnHolds {
 }
 
 impl HoldTable {
-    fn get_or_insert(
+    /// Returns the hold, which is then tracked for at least `ttl`.
+    fn insert_or_extend(
         &mut self,
         id: HoldId,
         key: &Key,
         mode: LockMode,
         now: Instant,
+        ttl: Duration,
     ) -> &mut TrackedHold {
-        self.by_id.entry(id).or_insert_with(|| TrackedHold {
+        let hold = self.by_id.entry(id).or_insert_with(|| TrackedHold {
             key: key.clone(),
             mode,
             granted_at: now,
             expires_at: now,
             may_have_heartbeat: false,
             confirmed_heartbeat: None,
-        })
+        });
+        hold.extend(ttl, now);
+
+        self.earliest_expiry = self.earliest_expiry.min(hold.expires_at);
+        hold
     }
 }
 
 impl TrackedHold {
-    fn extend(&mut self, ttl: Ttl, now: Instant) {
-        self.expires_at = self.expires_at.max(now.saturating_add(ttl.as_duration()));
+    fn extend(&mut self, ttl: Duration, now: Instant) {
+        self.expires_at = self.expires_at.max(now.saturating_add(ttl));
     }
 }

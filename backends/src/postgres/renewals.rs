@@ -2,7 +2,8 @@
 //!
 //! The first renewal of an exclusive hold updates its row, and attaches it to this sidecar's
 //! *heartbeat* for that ttl. From then on, one write of the heartbeat's row, a *beat*, extends all
-//! attached holds. Renewals that are due at the same time share one beat.
+//! attached holds. Only one beat is in flight at a time, and the renewals that arrive meanwhile
+//! share the next one. So a slow server gets fewer beats, instead of a growing queue of them.
 //!
 //! A heartbeat that could not be extended never beats again. A new one replaces it, and each hold
 //! that has not expired moves to the new one at its next renewal. So neither a locked heartbeat row
@@ -14,13 +15,14 @@ use std::{
 };
 
 use futures::future::join_all;
+use parking_lot::Mutex;
 use pawl_lock::{
     BackendError, Instant, Ttl,
     backend::{BusyReason, RenewRequest, RenewResponse},
     lease::LockMode,
 };
 use serde_json::{Value, json};
-use tokio::{sync::Mutex, time::sleep};
+use tokio::time::sleep;
 use tokio_postgres::types::Type;
 
 use super::{
@@ -44,8 +46,7 @@ const MAX_LOCKED_ROW_TRIES: u32 = 8;
 /// waiting for. The set is `None` if there were too many to list.
 type BeatResponse = Arc<(HeartbeatRowId, Option<HashSet<String>>)>;
 
-/// The current heartbeat for each ttl, and when it expires without another beat. The mutex is held
-/// for the duration of a beat.
+/// The current heartbeat for each ttl, and when it expires without another beat.
 type HeartbeatsByTtl = Mutex<HashMap<Ttl, (HeartbeatRowId, Instant)>>;
 
 /// Renews holds over one connection.
@@ -61,7 +62,7 @@ impl RenewalClient {
         Self {
             manager,
             heartbeats: Arc::default(),
-            beats: Batcher::new(usize::MAX),
+            beats: Batcher::serial(usize::MAX),
             row_renewals: Batcher::new(MAX_BATCH_SIZE),
         }
     }
@@ -177,18 +178,19 @@ async fn send_beats(
     heartbeats: &HeartbeatsByTtl,
     ttls: &[Ttl],
 ) -> Vec<Result<BeatResponse, BackendError>> {
-    let mut heartbeats = heartbeats.lock().await;
     let context = &manager.dialer().context;
 
     // Drop expired heartbeats. If a hold was orphaned (lost without a release), drop all
     // heartbeats, so that none of them keeps that hold alive at the server.
     let now = context.now();
     let has_orphan = context.own_holds.take_orphan_flag(now);
-    heartbeats.retain(|_, (_, expires_at)| now < *expires_at && !has_orphan);
+    heartbeats
+        .lock()
+        .retain(|_, (_, expires_at)| now < *expires_at && !has_orphan);
 
     let distinct_ttls: BTreeSet<_> = ttls.iter().copied().collect();
     let beats = distinct_ttls.into_iter().map(|ttl| {
-        let current = heartbeats.get(&ttl).map(|(heartbeat, _)| *heartbeat);
+        let current = heartbeats.lock().get(&ttl).map(|(heartbeat, _)| *heartbeat);
         async move { (ttl, send_beat(manager, current, ttl).await) }
     });
     let beats: HashMap<_, _> = join_all(beats).await.into_iter().collect();
@@ -197,7 +199,7 @@ async fn send_beats(
         if let Ok(beat) = beat {
             let (heartbeat, _) = **beat;
             let expires_at = context.now().saturating_add(ttl.as_duration());
-            heartbeats.insert(*ttl, (heartbeat, expires_at));
+            heartbeats.lock().insert(*ttl, (heartbeat, expires_at));
         }
     }
 

@@ -8,13 +8,17 @@ use pawl_e2e::{
     harness::{
         AcquireRequestExt as _, BackendHandle, acquire_request, release_request, renew_request,
     },
-    server::postgres::{PostgresOptions, PostgresServer},
+    server::{
+        postgres::{PostgresOptions, PostgresServer},
+        proxy::{ProxyFault, TcpProxy},
+    },
 };
 use pawl_lock::backend::{AcquireRequest, HoldGrant, RenewResponse};
 use tokio::time::{Instant, sleep};
 
 use super::fixture::{
-    EXTENDED, MODES, TRY_LOCK, acquire_sql, run_during_transaction, spawn_backend_at,
+    EXTENDED, MODES, TRY_LOCK, acquire_sql, config_at, run_during_transaction, spawn_backend,
+    spawn_backend_at,
 };
 
 /// A ttl that leaves time for several runs of `psql` on a busy machine.
@@ -99,6 +103,37 @@ async fn renewals_write_no_lock_rows_and_holds_expire_once_renewals_stop() {
             RenewResponse::NotOwner
         );
     }
+}
+
+/// With a beat for each of them, renewals that arrive one by one would queue up behind a slow
+/// server until all of them time out.
+#[tokio::test]
+async fn renewals_that_arrive_during_a_beat_share_the_next_one() {
+    let server = PostgresServer::start(PostgresOptions::default());
+    let proxy = TcpProxy::start(server.port()).await;
+    let url = format!("postgres://127.0.0.1:{}/postgres", proxy.port());
+    let mut config = config_at(&url, PostgresMode::Advisory);
+    config.ttl = config.max_ttl;
+    let sidecar = spawn_backend(config);
+    let held = acquire_on_heartbeat(&sidecar, numbered_keys(100)).await;
+
+    // Each beat is a transaction that writes, and so uses up one id.
+    let next_transaction = || server.sql("SELECT txid_current()")[0].parse::<u64>();
+    let before = next_transaction().unwrap();
+
+    proxy.set_fault(ProxyFault::DelayResponses);
+    let renewals = held.chunks(1).zip(0..).map(async |(held, index)| {
+        sleep(Duration::from_millis(3) * index).await;
+        renew_once(&sidecar, held).await;
+    });
+    let end_delay = async {
+        sleep(Duration::from_millis(400)).await;
+        proxy.set_fault(ProxyFault::None);
+    };
+    tokio::join!(join_all(renewals), end_delay);
+
+    let transactions = next_transaction().unwrap() - before;
+    assert!(transactions < 10, "{transactions} transactions");
 }
 
 #[tokio::test]
