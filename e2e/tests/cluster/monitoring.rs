@@ -603,10 +603,12 @@ fn inject_expiring_certificate(kube: &KubeCluster) {
     ];
     kube.helm(&[&upgrade[..], &options[..]].concat())
         .unwrap_or_else(|error| panic!("helm upgrade: {error}"));
+    install::wait_until_old_pods_are_gone(kube);
 
     wait_for_alert(kube, "alertname=\"PawlCertificateExpiring\"");
 
     install::install(kube);
+    install::wait_until_old_pods_are_gone(kube);
     kube.wait_until("the alert resolves", TIMEOUT_SECS, || {
         firing_alerts(kube, "alertname=\"PawlCertificateExpiring\"")
             .is_empty()
