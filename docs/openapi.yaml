@@ -7,7 +7,7 @@ info:
     The lock API of `pawl-sidecar`. It listens on `http://127.0.0.1:4600`, `http://[::1]:4600`, and on a Unix socket if
     asked. `docs/api.md` shows each call by `curl`, `docs/errors.md` explains each code.
 
-    Times in requests are Gateway-API duration strings (`250ms`, `10s`, `1h30m`); in answers they are whole milliseconds
+    Times in requests are Gateway-API duration strings (`250ms`, `10s`, `1h30m`); in responses they are whole milliseconds
     or RFC 3339 instants.
   license:
     name: Apache-2.0
@@ -301,7 +301,7 @@ paths:
         - $ref: "#/components/parameters/idempotencyKey"
         - name: confirm
           in: query
-          description: Ask the backend whether the lock was held until now, and wait for its answer.
+          description: Ask the backend whether the lock was held until now, and wait for its response.
           schema:
             type: boolean
             default: false
@@ -325,7 +325,7 @@ paths:
             default: false
       responses:
         "202":
-          description: Released, but the backend has not confirmed yet that the lock was held until then. Ask again.
+          description: Released, but the backend has not confirmed yet that the lock was held until then. Retry the request.
           content:
             application/problem+json:
               schema:
@@ -1032,7 +1032,7 @@ components:
 
   headers:
     RetryAfter:
-      description: When to ask again, in seconds.
+      description: When to retry, in seconds.
       schema: { type: integer, minimum: 0 }
     Authenticate:
       description: The scheme that is asked for.

@@ -1,4 +1,4 @@
-# Every value is described here. README.md and values.schema.json are made from this file by the test `charts`
+# Every value is described here. README.md and values.schema.json are generated from this file by the test `charts`
 # (`make bless` regenerates them). A line `@schema {…}` adds to the JSON schema that is inferred from the default.
 
 # Values that a parent chart shares with all of its charts. Other keys are ignored.
@@ -14,7 +14,7 @@ nameOverride: ""
 # Used instead of the release's name in the names of all objects.
 # @schema {"maxLength":40}
 fullnameOverride: ""
-# Labels that every object gets, beside `app.kubernetes.io/*`.
+# Labels that every object gets, in addition to `app.kubernetes.io/*`.
 # @schema {"type":"object","additionalProperties":{"type":"string"}}
 commonLabels: {}
 # Secrets with credentials for the registry, such as `[{name: registry}]`.
@@ -23,23 +23,23 @@ imagePullSecrets: []
 
 # The bank.
 bank:
-  # Its image.
+  # The container image.
   image:
     # Repository of the image, with the registry.
     # @schema {"minLength":1}
     repository: ghcr.io/pawl-dev/pawl-demo
     # Tag of the image. Empty means the chart's `appVersion`.
     tag: ""
-    # Digest of the image, `sha256:…`. Wins over the tag.
+    # Digest of the image, `sha256:…`. Takes precedence over the tag.
     # @schema {"pattern":"^(sha256:[0-9a-f]{64})?$"}
     digest: ""
-    # When the kubelet pulls it.
+    # The pull policy of the image.
     # @schema {"enum":["Always","IfNotPresent","Never"]}
     pullPolicy: IfNotPresent
   # Replicas of the bank, which all write to the same books.
   # @schema {"minimum":0,"maximum":100}
   replicas: 1
-  # What keeps two deductions apart: `none` (nothing: money is lost), `sidecar` (Pawl), `row` (the database's own lock)
+  # What prevents lost updates: `none` (nothing: money is lost), `sidecar` (Pawl), `row` (the database's own lock)
   # or `optimistic` (the write compares a version).
   # @schema {"enum":["none","sidecar","row","optimistic"]}
   lockMode: sidecar
@@ -56,10 +56,10 @@ bank:
   # Time to live of a lease. Empty means the policy's.
   # @schema {"pattern":"^(([0-9]{1,5}(h|m|s|ms)){1,4})?$"}
   lockTtl: ""
-  # Further environment variables of the container.
+  # Extra environment variables of the container.
   # @schema {"type":"array","items":{"type":"object","required":["name"]}}
   extraEnv: []
-  # Further annotations of the pods, such as `pawl.dev/socket`.
+  # Extra annotations of the pods, such as `pawl.dev/socket`.
   # @schema {"type":"object","additionalProperties":{"type":"string"}}
   podAnnotations: {}
   # Resources of the container.
@@ -71,7 +71,7 @@ bank:
     limits:
       memory: 128Mi
 
-# The policy that the bank locks by, in the lock mode `sidecar`.
+# The policy that the bank uses, in the lock mode `sidecar`.
 policy:
   # Where the locks are kept: `postgres-advisory`, `postgres-row`, `redis`, `redlock`, `etcd`, `zookeeper` or
   # `kubernetes`. There is no `memory`, which would keep them in each pod by itself.
@@ -80,17 +80,17 @@ policy:
   # Name of the LockPolicy. Empty means `<release>-<backend>`, so that a change of the backend is a new policy.
   # @schema {"pattern":"^([a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?)?$"}
   name: ""
-  # Whether the chart makes the LockPolicy. Set it to false to bind the bank to one of yours, by `name`.
+  # Whether the chart creates the LockPolicy. Set it to false to bind the bank to one of yours, by `name`.
   create: true
   # Merged over the LockPolicy's `spec`, such as `{lease: {ttl: 30s}}`.
   # @schema {"type":"object","additionalProperties":true}
   spec: {}
-  # ClusterRole that is bound to the bank's service account with the backend `kubernetes`; the chart `pawl` makes it.
+  # ClusterRole that is bound to the bank's service account with the backend `kubernetes`; the chart `pawl` creates it.
   kubernetesLocksClusterRole: pawl-kubernetes-locks
 
-# Postgres for trying out: it has the books of the bank, and locks. It keeps nothing when its pod is gone.
+# Postgres for trying out: it stores the accounts and the locks. Its data is lost with its pod.
 postgres:
-  # Its image. It is told user, password and database as the official one is: by `POSTGRES_USER`, `POSTGRES_PASSWORD`,
+  # Its image. Like the official one, it must read `POSTGRES_USER`, `POSTGRES_PASSWORD`,
   # `POSTGRES_DB`, and `PGDATA`.
   image:
     # Repository of the image, with the registry.
@@ -99,10 +99,10 @@ postgres:
     # Tag of the image.
     # @schema {"minLength":1}
     tag: "17"
-    # Digest of the image, `sha256:…`. Wins over the tag.
+    # Digest of the image, `sha256:…`. Takes precedence over the tag.
     # @schema {"pattern":"^(sha256:[0-9a-f]{64})?$"}
     digest: ""
-    # When the kubelet pulls it.
+    # The pull policy of the image.
     # @schema {"enum":["Always","IfNotPresent","Never"]}
     pullPolicy: IfNotPresent
   # User that the program runs as: `postgres` of the image.
@@ -120,9 +120,9 @@ postgres:
     limits:
       memory: 512Mi
 
-# Redis for trying out, with the backends `redis` and `redlock`. It keeps nothing when its pod is gone.
+# Redis for trying out, with the backends `redis` and `redlock`. Its data is lost with its pod.
 redis:
-  # Its image. It is told everything by a configuration file, its first argument.
+  # Its image. Its first argument is a configuration file.
   image:
     # Repository of the image, with the registry.
     # @schema {"minLength":1}
@@ -130,10 +130,10 @@ redis:
     # Tag of the image.
     # @schema {"minLength":1}
     tag: "8.2"
-    # Digest of the image, `sha256:…`. Wins over the tag.
+    # Digest of the image, `sha256:…`. Takes precedence over the tag.
     # @schema {"pattern":"^(sha256:[0-9a-f]{64})?$"}
     digest: ""
-    # When the kubelet pulls it.
+    # The pull policy of the image.
     # @schema {"enum":["Always","IfNotPresent","Never"]}
     pullPolicy: IfNotPresent
   # User that the program runs as.
@@ -154,7 +154,7 @@ redis:
     limits:
       memory: 128Mi
 
-# etcd for trying out, with the backend `etcd`. It keeps nothing when its pod is gone.
+# etcd for trying out, with the backend `etcd`. Its data is lost with its pod.
 etcd:
   # Its image. It has the program `etcd`.
   image:
@@ -164,10 +164,10 @@ etcd:
     # Tag of the image.
     # @schema {"minLength":1}
     tag: "v3.6.7"
-    # Digest of the image, `sha256:…`. Wins over the tag.
+    # Digest of the image, `sha256:…`. Takes precedence over the tag.
     # @schema {"pattern":"^(sha256:[0-9a-f]{64})?$"}
     digest: ""
-    # When the kubelet pulls it.
+    # The pull policy of the image.
     # @schema {"enum":["Always","IfNotPresent","Never"]}
     pullPolicy: IfNotPresent
   # User that the program runs as.
@@ -182,7 +182,7 @@ etcd:
     limits:
       memory: 512Mi
 
-# ZooKeeper for trying out, with the backend `zookeeper`. It keeps nothing when its pod is gone.
+# ZooKeeper for trying out, with the backend `zookeeper`. Its data is lost with its pod.
 zookeeper:
   # Its image. It reads `/conf/zoo.cfg`, as the official one does.
   image:
@@ -192,10 +192,10 @@ zookeeper:
     # Tag of the image.
     # @schema {"minLength":1}
     tag: "3.9"
-    # Digest of the image, `sha256:…`. Wins over the tag.
+    # Digest of the image, `sha256:…`. Takes precedence over the tag.
     # @schema {"pattern":"^(sha256:[0-9a-f]{64})?$"}
     digest: ""
-    # When the kubelet pulls it.
+    # The pull policy of the image.
     # @schema {"enum":["Always","IfNotPresent","Never"]}
     pullPolicy: IfNotPresent
   # User that the program runs as.
@@ -210,7 +210,7 @@ zookeeper:
     limits:
       memory: 1Gi
 
-# Deductions without end, by `pawl-demo load`.
+# A continuous load of deductions, from `pawl-demo load`.
 load:
   # Whether they run.
   enabled: false
@@ -246,7 +246,7 @@ service:
 
 # A ServiceMonitor for the bank; the chart `pawl` has the PodMonitor for the sidecars.
 serviceMonitor:
-  # Whether it is made: `true`, `false`, or `auto`: where the cluster has the definitions of the Prometheus operator.
+  # Whether to create it: `true`, `false`, or `auto`: where the cluster has the CRDs of the Prometheus operator.
   # @schema {"type":["boolean","string"],"enum":[true,false,"auto"]}
   enabled: auto
   # Its labels, by which a Prometheus selects it.
@@ -256,7 +256,7 @@ serviceMonitor:
   # @schema {"minLength":2}
   interval: 5s
 
-# Further objects that belong to the release, such as a LockPolicy or a NetworkPolicy. Each is an object, or a text that may use templates
+# Extra objects that belong to the release, such as a LockPolicy or a NetworkPolicy. Each is an object, or a string that may use templates
 # and the values.
 # @schema {"type":"array","items":{"type":["object","string"]}}
 extraObjects: []

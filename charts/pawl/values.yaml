@@ -1,4 +1,4 @@
-# Every value is described here. README.md and values.schema.json are made from this file by the test `charts`
+# Every value is described here. README.md and values.schema.json are generated from this file by the test `charts`
 # (`make bless` regenerates them). A line `@schema {…}` adds to the JSON schema that is inferred from the default.
 
 # Values that a parent chart shares with all of its charts. Other keys are ignored.
@@ -14,14 +14,14 @@ nameOverride: ""
 # Replaces the release's name in the names of objects, such as `pawl` in `pawl-operator`.
 # @schema {"maxLength":40}
 fullnameOverride: ""
-# Labels that every object gets, beside `app.kubernetes.io/*`.
+# Labels that every object gets, in addition to `app.kubernetes.io/*`.
 # @schema {"type":"object","additionalProperties":{"type":"string"}}
 commonLabels: {}
 # Pull secrets for the operator's image, such as `[{name: registry}]`.
 # @schema {"type":"array","items":{"type":"object","additionalProperties":false,"required":["name"],"properties":{"name":{"type":"string"}}}}
 imagePullSecrets: []
 
-# The definition of LockPolicy.
+# The CustomResourceDefinition of LockPolicy.
 crds:
   # Whether the chart installs and upgrades it. Set it to false in all releases of a cluster but one, or if you apply it
   # yourself.
@@ -37,28 +37,28 @@ watchNamespaces: []
 # @schema {"type":["boolean","string"],"enum":[true,false,"auto"]}
 openshift: auto
 
-# The sidecar that is put into pods.
+# The sidecar that is injected into pods.
 sidecar:
-  # Its image.
+  # The container image.
   image:
     # Repository of the image, with the registry.
     # @schema {"minLength":1}
     repository: ghcr.io/pawl-dev/pawl-sidecar
     # Tag of the image. Empty means the chart's `appVersion`.
     tag: ""
-    # Digest of the image, `sha256:…`. Wins over the tag.
+    # Digest of the image, `sha256:…`. Takes precedence over the tag.
     # @schema {"pattern":"^(sha256:[0-9a-f]{64})?$"}
     digest: ""
-    # When the kubelet pulls it.
+    # The pull policy of the image.
     # @schema {"enum":["Always","IfNotPresent","Never"]}
     pullPolicy: IfNotPresent
-  # Pull secrets that injected pods get beside their own. Each namespace needs a Secret of that name.
+  # Pull secrets that injected pods get in addition to their own. Each namespace needs a Secret of that name.
   # @schema {"type":"array","items":{"type":"object","additionalProperties":false,"required":["name"],"properties":{"name":{"type":"string"}}}}
   imagePullSecrets: []
-  # Its log level: `error`, `warn`, `info`, `debug`, `trace`, or a list such as `info,pawl_sidecar=debug`.
+  # The log level: `error`, `warn`, `info`, `debug`, `trace`, or a list such as `info,pawl_sidecar=debug`.
   # @schema {"minLength":1}
   logLevel: info
-  # Further environment variables, such as `OTEL_EXPORTER_OTLP_ENDPOINT`. They replace the webhook's own.
+  # Extra environment variables, such as `OTEL_EXPORTER_OTLP_ENDPOINT`. They replace the webhook's own.
   # @schema {"type":"array","items":{"type":"object","required":["name"]}}
   extraEnv: []
   # Its resources, unless the pod or its policies set them. A CPU limit can lose leases, because a throttled sidecar
@@ -80,17 +80,17 @@ sidecar:
 
 # The operator.
 operator:
-  # Its image.
+  # The container image.
   image:
     # Repository of the image, with the registry.
     # @schema {"minLength":1}
     repository: ghcr.io/pawl-dev/pawl-operator
     # Tag of the image. Empty means the chart's `appVersion`.
     tag: ""
-    # Digest of the image, `sha256:…`. Wins over the tag.
+    # Digest of the image, `sha256:…`. Takes precedence over the tag.
     # @schema {"pattern":"^(sha256:[0-9a-f]{64})?$"}
     digest: ""
-    # When the kubelet pulls it.
+    # The pull policy of the image.
     # @schema {"enum":["Always","IfNotPresent","Never"]}
     pullPolicy: IfNotPresent
   # Number of pods. While none runs, pods with the label `pawl.dev/inject` cannot be created.
@@ -99,13 +99,13 @@ operator:
   # Format of log lines: `text` or `json`.
   # @schema {"enum":["text","json"]}
   logFormat: json
-  # Its log level, as for the sidecar.
+  # The log level, as for the sidecar.
   # @schema {"minLength":1}
   logLevel: info
-  # Further arguments of `pawl-operator`.
+  # Extra arguments of `pawl-operator`.
   # @schema {"type":"array","items":{"type":"string"}}
   extraArgs: []
-  # Further environment variables of the container, such as `OTEL_EXPORTER_OTLP_ENDPOINT`.
+  # Extra environment variables of the container, such as `OTEL_EXPORTER_OTLP_ENDPOINT`.
   # @schema {"type":"array","items":{"type":"object","required":["name"]}}
   extraEnv: []
   # Resources of the container.
@@ -123,7 +123,7 @@ operator:
     rollingUpdate:
       maxSurge: 1
       maxUnavailable: 0
-  # How long a pod may take to end.
+  # How long a pod may take to shut down.
   # @schema {"minimum":1,"maximum":600}
   terminationGracePeriodSeconds: 30
   # Priority of the pods, such as `system-cluster-critical`.
@@ -175,7 +175,7 @@ operator:
   hostNetwork: false
   # The pods' disruption budget, with more than one replica.
   podDisruptionBudget:
-    # Whether it is made.
+    # Whether to create it.
     enabled: true
     # How many pods may be down at a time, a number or a percentage.
     # @schema {"type":["integer","string"]}
@@ -183,7 +183,7 @@ operator:
 
 # The operator's service account.
 serviceAccount:
-  # Whether the chart makes it.
+  # Whether the chart creates it.
   create: true
   # Its name. Empty means that of the operator, or `default` if `create` is false.
   name: ""
@@ -193,32 +193,32 @@ serviceAccount:
 
 # Roles and bindings.
 rbac:
-  # Whether the chart makes the operator's roles and bindings.
+  # Whether the chart creates the operator's roles and bindings.
   create: true
   # Whether the built-in role `view` may read LockPolicies, and `edit` and `admin` may write them.
   aggregateToDefaultRoles: true
-  # Whether the chart makes the ClusterRole `<release>-kubernetes-locks`, which pods need for the backend `kubernetes`.
+  # Whether the chart creates the ClusterRole `<release>-kubernetes-locks`, which pods need for the backend `kubernetes`.
   kubernetesLocks: true
 
 # ValidatingAdmissionPolicies that narrow what RBAC cannot.
 admissionPolicies:
-  # Whether they are made. They confine the operator to its own ConfigMaps and two annotations of pods, and sidecars to
+  # Whether to create them. They confine the operator to its own ConfigMaps and two annotations of pods, and sidecars to
   # Leases named `pawl.*`. Whoever sets a policy's backend needs the right to read the Secrets that it names.
   enabled: true
 
-# The webhook that puts the sidecar into pods.
+# The webhook that injects the sidecar into pods.
 webhook:
   # Port that the pods listen on.
   # @schema {"minimum":1024,"maximum":65535}
   port: 8443
-  # While the webhook does not answer, `Fail` refuses pods with the label `pawl.dev/inject`, and `Ignore` starts them
+  # While the webhook does not respond, `Fail` refuses pods with the label `pawl.dev/inject`, and `Ignore` starts them
   # without a sidecar.
   # @schema {"enum":["Fail","Ignore"]}
   failurePolicy: Fail
-  # How long the API server waits for an answer, in seconds.
+  # How long the API server waits for a response, in seconds.
   # @schema {"minimum":1,"maximum":30}
   timeoutSeconds: 5
-  # Selects the namespaces whose pods are injected, beside `watchNamespaces`. With a selector, name a namespace for the check in
+  # Selects the namespaces whose pods are injected, in addition to `watchNamespaces`. With a selector, name a namespace for the check in
   # `startupCheck.namespace`.
   # @schema {"type":"object","additionalProperties":true}
   namespaceSelector: {}
@@ -227,18 +227,18 @@ webhook:
   annotations: {}
   # Where the certificate comes from.
   certificates:
-    # `self`: each pod makes its own. `certManager`: cert-manager issues it. `secret`: you provide it.
+    # `self`: each pod generates its own. `certManager`: cert-manager issues it. `secret`: you provide it.
     # @schema {"enum":["self","certManager","secret"]}
     mode: self
-    # Mode `certManager`: what the Certificate asks for.
+    # Mode `certManager`: the settings of the Certificate.
     certManager:
-      # Issuer to use, with `name`, and perhaps `kind` and `group`. Empty means a self-signed one that the chart makes.
+      # Issuer to use, with `name`, and perhaps `kind` and `group`. Empty means a self-signed one that the chart creates.
       # @schema {"type":"object","additionalProperties":false,"properties":{"name":{"type":"string"},"kind":{"type":"string"},"group":{"type":"string"}}}
       issuerRef: {}
       # How long a certificate is valid.
       # @schema {"minLength":2}
       duration: 2160h
-      # How long before its end it is renewed.
+      # How long before its expiry a certificate is renewed.
       # @schema {"minLength":2}
       renewBefore: 720h
     # Mode `secret`: your certificate.
@@ -260,22 +260,22 @@ admin:
 
 # A Job that makes `helm install` and `helm upgrade` wait until the API server reaches the webhook.
 startupCheck:
-  # Whether the Job is there.
+  # Whether to run the Job.
   enabled: true
-  # The namespace in which it tries. Empty means the first of `watchNamespaces`, or that of the release. With
+  # The namespace in which the check runs. Empty means the first of `watchNamespaces`, or that of the release. With
   # `webhook.namespaceSelector`, name one that it selects; otherwise there is no check.
   # @schema {"pattern":"^([a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?)?$"}
   namespace: ""
-  # How long it tries.
+  # How long the check retries.
   # @schema {"pattern":"^([0-9]{1,5}(h|m|s|ms)){1,4}$"}
   timeout: 1m
-  # How often Kubernetes starts its pod again.
+  # How many times Kubernetes retries the Job.
   # @schema {"minimum":0,"maximum":20}
   backoffLimit: 4
 
 # NetworkPolicies for the operator's pods.
 networkPolicy:
-  # Whether they are made.
+  # Whether to create them.
   enabled: false
   # The sources that may reach the webhook, as `from` of a NetworkPolicy. Empty means all.
   # @schema {"type":"array","items":{"type":"object"}}
@@ -289,15 +289,15 @@ networkPolicy:
   # Ports of the API server.
   # @schema {"type":"array","minItems":1,"items":{"type":"integer","minimum":1,"maximum":65535}}
   apiServerPorts: [443, 6443]
-  # Further `egress` rules, for example to a telemetry collector.
+  # Extra `egress` rules, for example to a telemetry collector.
   # @schema {"type":"array","items":{"type":"object"}}
   extraEgress: []
 
-# Prometheus and Grafana. `auto` means: where the cluster has the definitions of the Prometheus operator.
+# Prometheus and Grafana. `auto` means: where the cluster has the CRDs of the Prometheus operator.
 metrics:
   # A ServiceMonitor for the operator.
   serviceMonitor:
-    # Whether it is made: `true`, `false` or `auto`.
+    # Whether to create it: `true`, `false` or `auto`.
     # @schema {"type":["boolean","string"],"enum":[true,false,"auto"]}
     enabled: auto
     # Its labels, by which a Prometheus selects it.
@@ -307,7 +307,7 @@ metrics:
     interval: ""
   # A PodMonitor for the sidecars, in all namespaces that are served.
   podMonitor:
-    # Whether it is made: `true`, `false` or `auto`.
+    # Whether to create it: `true`, `false` or `auto`.
     # @schema {"type":["boolean","string"],"enum":[true,false,"auto"]}
     enabled: auto
     # Its labels, by which a Prometheus selects it.
@@ -317,7 +317,7 @@ metrics:
     interval: ""
   # Alert rules. docs/troubleshooting.md explains each.
   prometheusRule:
-    # Whether they are made: `true`, `false` or `auto`.
+    # Whether to create them: `true`, `false` or `auto`.
     # @schema {"type":["boolean","string"],"enum":[true,false,"auto"]}
     enabled: auto
     # Labels of the PrometheusRule, by which a Prometheus selects it.
@@ -325,7 +325,7 @@ metrics:
     labels: {}
   # The Grafana dashboard, as a ConfigMap that Grafana's sidecar finds.
   dashboard:
-    # Whether it is made: `true`, `false` or `auto`.
+    # Whether to create it: `true`, `false` or `auto`.
     # @schema {"type":["boolean","string"],"enum":[true,false,"auto"]}
     enabled: auto
     # Labels of the ConfigMap, by which Grafana's sidecar finds it.
@@ -336,6 +336,6 @@ metrics:
     # @schema {"type":"object","additionalProperties":{"type":"string"}}
     annotations: {}
 
-# Further objects of the release, such as a LockPolicy. Each is an object, or a text that may use templates.
+# Extra objects of the release, such as a LockPolicy. Each is an object, or a string that may use templates.
 # @schema {"type":"array","items":{"type":["object","string"]}}
 extraObjects: []

@@ -25,7 +25,7 @@ const DEPLOYMENTS: [(&str, &str, BackendProfile); 10] = [
     ("memory", "", BackendProfile::MEMORY),
 ];
 const START_MARKER: &str = "<!-- Generated from the profiles of the backends by the test `definition`; `make bless` regenerates it. -->\n\n";
-const END_MARKER: &str = "\n<!-- The end of what is made. -->\n";
+const END_MARKER: &str = "\n<!-- End of the generated section. -->\n";
 
 /// Reads a file, given its path relative to the repository root.
 fn read_repo_file(path: &str) -> String {

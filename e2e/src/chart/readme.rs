@@ -10,7 +10,7 @@ use super::values::ValuesField;
 pub const BEGIN_MARKER: &str =
     "<!-- Generated from values.yaml by the test `charts`; `make bless` regenerates it. -->";
 /// The HTML comment that follows the generated list.
-pub const END_MARKER: &str = "<!-- End of what is made. -->";
+pub const END_MARKER: &str = "<!-- End of the generated section. -->";
 
 /// Returns `page` with the list between the two markers regenerated from `fields`.
 ///
