@@ -44,10 +44,14 @@ struct WatchStream {
     last_id: i64,
     /// The id of each record's watch. [`BASE_KEY_WATCH_ID`] is not listed here.
     ids: HashMap<RecordName, i64>,
+    /// The reverse of `ids`. The server confirms each cancellation, so a search for its id would
+    /// make the release of many keys take quadratic time.
+    names: HashMap<i64, RecordName>,
 }
 
 impl WatchStream {
-    /// Starts watching `key` from `start_revision`. `name` is `None` for the scope's base key.
+    /// Starts watching `key` from `start_revision`, in place of any earlier watch on the record.
+    /// `name` is `None` for the scope's base key.
     fn start(&mut self, name: Option<RecordName>, key: Vec<u8>, start_revision: i64) {
         self.last_id += 1;
         let create = WatchCreateRequest {
@@ -61,22 +65,26 @@ impl WatchStream {
             create: Some(create),
             cancel: None,
         });
-        self.ids.extend(name.map(|name| (name, self.last_id)));
+        if let Some(name) = name {
+            self.cancel(&name);
+            self.ids.insert(name.clone(), self.last_id);
+            self.names.insert(self.last_id, name);
+        }
     }
 
     /// Returns whether the watch with this id has been started and not cancelled by this process.
     fn is_active(&self, watch_id: i64) -> bool {
-        watch_id == BASE_KEY_WATCH_ID || self.ids.values().any(|id| *id == watch_id)
+        watch_id == BASE_KEY_WATCH_ID || self.names.contains_key(&watch_id)
     }
 
     /// Returns the record that the watch with this id is on, unless this process has cancelled it.
     fn record_of(&self, watch_id: i64) -> Option<RecordName> {
-        let (name, _) = self.ids.iter().find(|(_, id)| **id == watch_id)?;
-        Some(name.clone())
+        self.names.get(&watch_id).cloned()
     }
 
     fn cancel(&mut self, name: &RecordName) {
         if let Some(watch_id) = self.ids.remove(name) {
+            self.names.remove(&watch_id);
             self.send(WatchRequest {
                 create: None,
                 cancel: Some(WatchCancelRequest { watch_id }),
@@ -119,6 +127,7 @@ impl EtcdStore {
             requests,
             last_id: 0,
             ids: HashMap::new(),
+            names: HashMap::new(),
         };
 
         // The server does not accept the stream until it receives the first watch request, so start
@@ -158,7 +167,6 @@ impl EtcdStore {
                                 .compact_revision
                                 .max(self.restore_detector.highest_revision());
                             let key = keys::record_key(&self.config.scope, &name);
-                            watches.cancel(&name);
                             watches.start(Some(name.clone()), key, revision + 1);
                             reads.push(read_and_report(name));
                         }
