@@ -52,6 +52,24 @@ struct CallQueue {
     queued: BTreeMap<(Instant, u64), Box<RequestedCall>>,
 }
 
+impl CallQueue {
+    /// If there is room, removes the first call that has more than `margin` left, or else the last
+    /// one that has not expired. That call then counts as in flight.
+    fn start_next(&mut self, now: Instant, margin: Duration) -> Option<RequestedCall> {
+        if self.in_flight >= self.max_in_flight {
+            return None;
+        }
+
+        let expiring_after = |instant| self.queued.range((instant, u64::MAX)..);
+        let in_time = expiring_after(now.saturating_add(margin)).next();
+        let (&key, _) = in_time.or_else(|| expiring_after(now).next_back())?;
+
+        let call = self.queued.remove(&key)?;
+        self.in_flight += 1;
+        Some(*call)
+    }
+}
+
 impl CallQueues {
     pub(crate) fn new(profile: &BackendProfile) -> Self {
         let queues = CallKind::ALL.map(|kind| CallQueue {
@@ -96,7 +114,10 @@ impl CallQueues {
             .insert((expires_at, self.last_sequence), Box::new(call));
     }
 
-    /// Removes a call of this kind that has expired, or for which there is room now.
+    /// Removes a call of this kind for which there is room now, or else one that has expired.
+    ///
+    /// Sending comes first. A sidecar that is short of CPU time would otherwise spend all of it on
+    /// failing calls, which their slots then retry.
     ///
     /// The call that expires first is sent first. The exception is a renewal that expires within
     /// `renewal_margin`, which waits until no other one is left. Its response would probably be too
@@ -108,25 +129,17 @@ impl CallQueues {
         renewal_margin: Duration,
     ) -> Option<QueueStep> {
         let queue = &mut self.queues[kind as usize];
+        let margin = match kind {
+            CallKind::Renew => renewal_margin,
+            _ => Duration::ZERO,
+        };
+        if let Some(call) = queue.start_next(now, margin) {
+            return Some(QueueStep::Send(call));
+        }
+
         let first = queue.queued.first_entry()?;
         let (expires_at, _) = *first.key();
-        if expires_at <= now {
-            return Some(QueueStep::Fail(*first.remove()));
-        }
-        if queue.in_flight >= queue.max_in_flight {
-            return None;
-        }
-
-        let earliest_expiry = match kind {
-            CallKind::Renew => now.saturating_add(renewal_margin),
-            _ => now,
-        };
-        let in_time = queue.queued.range((earliest_expiry, 0)..).next();
-        let (&key, _) = in_time.or_else(|| queue.queued.last_key_value())?;
-
-        let call = queue.queued.remove(&key)?;
-        queue.in_flight += 1;
-        Some(QueueStep::Send(*call))
+        (expires_at <= now).then(|| QueueStep::Fail(*first.remove()))
     }
 
     /// Returns when the first queued call expires, or `None` if no call is queued.
@@ -157,5 +170,46 @@ impl CallQueues {
         // If nothing has succeeded since then, the backend is unreachable instead of overloaded.
         let late_since = hold_deadline.saturating_sub(request.ttl.as_duration() / 2);
         late_since <= now && late_since <= self.last_success_at
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use pawl_lock::{HoldId, Key, Ttl, backend::AbandonRequest, lease::LockMode};
+
+    use super::*;
+
+    fn abandon_call(id: u64) -> RequestedCall {
+        let request = AbandonRequest {
+            key: Key::try_new("k").unwrap(),
+            hold: HoldId::from_bits(id.into()),
+            mode: LockMode::Exclusive,
+            ttl: Ttl::MIN,
+        };
+        RequestedCall {
+            slot: SlotId::default(),
+            id: CallId(id),
+            call: BackendCall::Abandon(request),
+            timeout: Duration::from_secs(1),
+        }
+    }
+
+    #[test]
+    fn calls_that_have_expired_do_not_delay_one_that_can_be_sent() {
+        let at = |seconds| Instant::default().saturating_add(Duration::from_secs(seconds));
+        let mut queues = CallQueues::new(&BackendProfile::MEMORY);
+        for (id, expires_at) in [(1, at(1)), (2, at(2)), (3, at(3))] {
+            queues.push(abandon_call(id), expires_at);
+        }
+
+        let steps: Vec<_> =
+            std::iter::from_fn(|| queues.next_step(at(2), CallKind::Abandon, Duration::ZERO))
+                .map(|step| match step {
+                    QueueStep::Send(call) => ("send", call.id.0),
+                    QueueStep::Fail(call) => ("fail", call.id.0),
+                })
+                .collect();
+
+        assert_eq!(steps, [("send", 3), ("fail", 1), ("fail", 2)]);
     }
 }
