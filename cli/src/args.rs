@@ -8,7 +8,7 @@ use pawl_lock::{Key, permit::PermitCount};
 
 use crate::{
     break_lease::BreakOptions, database_guard::GuardedDatabase, forget::ForgetOptions,
-    run::RunOptions, show::ShowOptions,
+    run::RunOptions, show::ShowOptions, sidecar::hide_private_sidecar_option,
 };
 
 const EXIT_CODES: &str = "\
@@ -58,6 +58,7 @@ pub(crate) enum CliCommand {
         options: ShowOptions,
     },
     /// Show the leases and waiters of this sidecar, oldest first; without --policy, of all policies
+    #[command(mut_args = hide_private_sidecar_option)]
     List {
         /// Show only this key and its permits
         #[arg(value_parser = Key::try_new)]
@@ -66,6 +67,7 @@ pub(crate) enum CliCommand {
         options: ShowOptions,
     },
     /// End the lease of a holder that hangs, so that its key becomes free
+    #[command(mut_args = hide_private_sidecar_option)]
     Break(BreakOptions),
     /// Remove the mark of a key, so that the occurrences that have succeeded can run again
     Forget(ForgetOptions),

@@ -12,8 +12,8 @@ use crate::{
     sidecar::{RESPONSE_TIMEOUT, SidecarClient, SidecarOptions},
 };
 
-const WARNING: &str = "only `pawl run` stops its work by force. Any other owner may work on next to \
-    the key's next holder, until the fencing token stops it";
+const WARNING: &str = "only `pawl run` stops its work by force. Any other owner may keep working \
+    while the next holder has the key, until the fencing token stops it";
 
 /// The options of `pawl break`.
 #[derive(Debug, clap::Args)]
@@ -48,10 +48,13 @@ pub(crate) fn break_lease(BreakOptions { args, sidecar }: &BreakOptions) -> Resu
     let path = sidecar.key_path("locks", &args.key);
     let state = sidecar.with_retries(|| sidecar.get(&path, RESPONSE_TIMEOUT))?;
     if state["local"] != true {
-        return Err(CliError::Failed(format!(
-            "{}; only the holder's own sidecar can break a lease",
-            describe_key(&state)
-        )));
+        let remedy = if array_items(&state["holders"]).next().is_some() {
+            "only the holder's own sidecar can break a lease"
+        } else {
+            "if it is held in another policy, name that with --policy"
+        };
+        let found = describe_key(&state);
+        return Err(CliError::Failed(format!("{found}; {remedy}")));
     }
 
     let holders: Vec<Value> = array_items(&state["holders"]).cloned().collect();

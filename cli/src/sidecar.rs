@@ -95,6 +95,14 @@ impl SidecarOptions {
     }
 }
 
+/// Hides `--backend` and `--set` from the help of a subcommand that needs a running sidecar.
+pub(crate) fn hide_private_sidecar_option(option: clap::Arg) -> clap::Arg {
+    match option.get_long() {
+        Some("backend" | "set") => option.hide(true),
+        _ => option,
+    }
+}
+
 /// Returns the value of an environment variable, unless it is empty.
 fn variable(name: &'static str) -> Option<String> {
     env::var(unless_empty(name)?).ok()

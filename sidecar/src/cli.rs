@@ -71,8 +71,8 @@ Exit codes:
 pub struct Args {
     #[command(flatten)]
     policies: PolicySourceArgs,
-    /// Directory of secrets: DIR/<policy>/{username,password,ca.crt,tls.crt,tls.key}; re-read when
-    /// they change
+    /// Directory of secrets: DIR/<policy>/{username,password,ca.crt,tls.crt,tls.key}, and
+    /// sentinel-username and sentinel-password; re-read when they change
     #[arg(
         long,
         env = "PAWL_SECRETS",
