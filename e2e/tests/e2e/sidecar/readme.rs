@@ -22,7 +22,7 @@ async fn the_readme_request_returns_the_documented_fields() {
     let page = read_file(&repo_root().join("README.md"));
     let (_, rest) = page.split_once("```console\n$ ").unwrap();
     let (block, _) = rest.split_once("```").unwrap();
-    let (request, documented) = block.split_once('\n').unwrap();
+    let (request, documented) = block.split_at(block.find("\n{").unwrap());
 
     let request = request
         .replace("localhost:4600", &sidecar.api.to_string())
