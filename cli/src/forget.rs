@@ -28,6 +28,7 @@ pub(crate) struct ForgetOptions {
 /// Executes `pawl forget`. It also succeeds if the key had no mark.
 pub(crate) fn forget(options: &ForgetOptions) -> Result<(), CliError> {
     let sidecar = SidecarClient::new(&options.sidecar)?;
+    sidecar.report_location();
     let path = sidecar.key_path("once", &options.key);
     let path = format!("{path}?wait={}", duration::format(options.wait));
 

@@ -23,7 +23,7 @@
 //! deadline, the wrapper does. Wrapper, guard and command share the socket of the lease's event
 //! stream, so the lease outlasts each of them (invariant: The work stops before the lock moves).
 //!
-//! With `--backend`, the wrapper also starts a private sidecar, in a process group of its own. The
+//! With `--backend`, the wrapper also starts a private sidecar, in a session of its own. The
 //! pipe that keeps that sidecar alive goes wherever the socket of the lease goes.
 //!
 //! What differs between systems is in `run/linux.rs` and `run/macos.rs`. On macOS the guard cannot

@@ -31,6 +31,7 @@ pub(crate) enum OutputFormat {
 /// Prints the holders of a key, the number of its waiters, and its last success.
 pub(crate) fn who(options: &ShowOptions, key: &Key) -> Result<(), CliError> {
     let sidecar = SidecarClient::new(&options.sidecar)?;
+    sidecar.report_location();
     let path = sidecar.key_path("locks", key);
     let state = sidecar.with_retries(|| sidecar.get(&path, RESPONSE_TIMEOUT))?;
 
@@ -56,6 +57,7 @@ pub(crate) fn who_has_permits(
 ) -> Result<(), CliError> {
     let keys = sidecar::semaphore_keys(key, count)?;
     let sidecar = SidecarClient::new(&options.sidecar)?;
+    sidecar.report_location();
     let inspect = |key: &Key| {
         let path = sidecar.key_path("locks", key);
         sidecar.with_retries(|| sidecar.get(&path, RESPONSE_TIMEOUT))

@@ -28,7 +28,7 @@ pub(crate) use self::{
     private::{BACKEND_VARIABLE, PrivateSidecar},
     response::PendingResponse,
 };
-use crate::{clock, duration, error::CliError, show::describe_success};
+use crate::{clock, duration, error::CliError, print_stderr, show::describe_success};
 
 mod private;
 mod response;
@@ -92,6 +92,23 @@ impl SidecarOptions {
             url: self.backend.clone().or_else(from_variable)?,
             is_argument: self.backend.is_some(),
         })
+    }
+
+    /// Refuses the arguments that a private sidecar would ignore, because the lock would then not
+    /// be the one that the user meant. Their variables are meant for another sidecar.
+    fn check_private(&self) -> Result<(), CliError> {
+        if self.policy != "-" && variable("PAWL_POLICY").as_ref() != Some(&self.policy) {
+            return Err(CliError::Usage(format!(
+                "--policy cannot select the policy of a private sidecar; write --set \
+                 metadata.name={}, or --set keys.prefix with that policy's prefix",
+                self.policy
+            )));
+        }
+        if self.sidecar.is_some() && self.sidecar != variable("PAWL_URL") {
+            let message = "--sidecar cannot be combined with --backend; remove one of them";
+            return Err(CliError::Usage(message.into()));
+        }
+        Ok(())
     }
 }
 
@@ -193,9 +210,13 @@ impl<'a> SidecarClient<'a> {
     /// one.
     pub(crate) fn new(options: &'a SidecarOptions) -> Result<Self, CliError> {
         let Some(backend) = options.private_backend() else {
+            if variable(BACKEND_VARIABLE).is_some() {
+                print_stderr("PAWL_BACKEND is ignored, because --sidecar (PAWL_URL) is set");
+            }
             return Self::for_running_sidecar(options);
         };
 
+        options.check_private()?;
         let private = PrivateSidecar::start(&backend, &options.policy_fields)?;
         // The policy and the token file in the environment belong to another sidecar.
         let options = SidecarOptions {
@@ -237,6 +258,8 @@ impl<'a> SidecarClient<'a> {
             .unwrap_or_else(|| DEFAULT_URL.into());
 
         let address = SidecarAddress::parse(&url).map_err(|error| {
+            // A backend's URL that was put here by mistake may contain a password.
+            let url = url.rsplit('@').next().unwrap_or_default();
             CliError::Usage(format!(
                 "--sidecar (PAWL_URL): `{url}` is no address ({error}); give http://HOST:PORT or unix:/PATH"
             ))
@@ -248,6 +271,14 @@ impl<'a> SidecarClient<'a> {
             options,
             private,
         })
+    }
+
+    /// Prints where a private sidecar keeps its locks, because a wrong server or prefix makes every
+    /// key look free.
+    pub(crate) fn report_location(&self) {
+        if let Some(private) = &self.private {
+            print_stderr(format_args!("using {}", private.location()));
+        }
     }
 
     /// Returns whether this client's private sidecar has exited. No retry can succeed then.

@@ -5,10 +5,12 @@
 //! `docs/development/private-sidecar.md` describes this interface for the parent's author.
 
 use std::{
+    env,
     fs::Permissions,
     io::{self, BufRead as _, Read as _, Write as _},
     os::unix::fs::PermissionsExt as _,
     path::PathBuf,
+    time::Duration,
 };
 
 use pawl_kit::drain::Drain;
@@ -19,6 +21,20 @@ use crate::{api::ListenAddress, policy::InlinePolicy};
 
 /// The maximum length of the line with the URL. It has room for a JSON key as the password.
 const MAX_URL_BYTES: u64 = 64 * 1024;
+
+/// The maximum length of `TMPDIR` that leaves room for the rest of a socket's path. macOS has the
+/// lower limit, of 104 bytes (`sun_path` in unix(4)).
+const MAX_TEMP_DIR_BYTES: usize = 80;
+/// How long the drain waits for the streams of a parent that was killed. The kernel closes the
+/// parent's pipe and its sockets in no particular order.
+const STREAM_CLOSE_DELAY: Duration = Duration::from_millis(100);
+
+/// Starts a new session, so that the terminal can neither stop this process nor signal it. The
+/// parent's command still needs its lock after Ctrl-C or Ctrl-Z.
+pub(crate) fn leave_terminal() {
+    // This fails only if the parent has already given this process a group of its own.
+    let _ = rustix::process::setsid();
+}
 
 /// Reads the first line of standard input, without its line break. Blocks until it is complete.
 pub(crate) fn read_backend_url() -> io::Result<String> {
@@ -41,12 +57,17 @@ pub(crate) fn read_backend_url() -> io::Result<String> {
 pub(crate) struct SocketDirectory(TempDir);
 
 impl SocketDirectory {
-    /// Creates a new directory in `TMPDIR`.
+    /// Creates a new directory in `TMPDIR`, or in `/tmp` if that is relative or too long.
     pub(crate) fn create() -> io::Result<Self> {
+        let mut parent = env::temp_dir();
+        if parent.is_relative() || parent.as_os_str().len() > MAX_TEMP_DIR_BYTES {
+            parent = "/tmp".into();
+        }
+
         tempfile::Builder::new()
             .prefix("pawl-")
             .permissions(Permissions::from_mode(0o700))
-            .tempdir()
+            .tempdir_in(parent)
             .map(Self)
     }
 
@@ -64,13 +85,17 @@ impl SocketDirectory {
     }
 }
 
-/// Starts the drain once every process has closed the other end of standard input.
-pub(crate) async fn drain_when_input_closes(drain: Drain) {
+/// Starts the drain when the parent writes another byte to standard input, or when every process
+/// has closed the other end.
+pub(crate) async fn drain_when_parent_is_done(drain: Drain) {
     // A read from standard input cannot be cancelled, but `main` does not wait for this thread.
-    let read_to_end = || io::copy(&mut io::stdin().lock(), &mut io::sink());
-    // After an error, the end could no longer be noticed, so treat the error as the end.
-    drop(tokio::task::spawn_blocking(read_to_end).await);
+    let read = tokio::task::spawn_blocking(|| io::stdin().read_exact(&mut [0])).await;
 
-    tracing::info!("standard input was closed; draining");
+    // After an error, the end could no longer be noticed, so treat any error as the end.
+    if !matches!(read, Ok(Ok(()))) {
+        tokio::time::sleep(STREAM_CLOSE_DELAY).await;
+    }
+
+    tracing::info!("the parent is done; draining");
     drain.start();
 }

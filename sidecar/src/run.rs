@@ -117,7 +117,11 @@ pub async fn run(config: SidecarConfig) -> Result<(), RunError> {
     let api_signal = api_stopped.signal();
 
     let mut tasks = TaskSet::new();
-    tasks.spawn_auxiliary("signals", signals.run(drain.clone()));
+    // A private sidecar ignores signals. A service manager sends TERM to all processes at once, and
+    // the command still needs its lock while it cleans up.
+    if !is_private {
+        tasks.spawn_auxiliary("signals", signals.run(drain.clone()));
+    }
 
     // The latch and the sender are dropped after the first load, which lets `/readyz` succeed and
     // starts the lock API.
@@ -138,7 +142,7 @@ pub async fn run(config: SidecarConfig) -> Result<(), RunError> {
 
     if let (PolicySource::Private(policy), Some(socket_dir)) = (&config.policies, &socket_dir) {
         socket_dir.announce(policy);
-        tasks.spawn_auxiliary("parent", private::drain_when_input_closes(drain.clone()));
+        tasks.spawn_auxiliary("parent", private::drain_when_parent_is_done(drain.clone()));
     }
 
     let signal = drain.signal();

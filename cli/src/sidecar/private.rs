@@ -4,13 +4,10 @@
 
 use std::{
     cell::RefCell,
-    env,
+    env, fs,
     io::{self, BufRead as _, BufReader, PipeWriter, Write as _},
-    os::{
-        fd::{AsFd as _, BorrowedFd},
-        unix::process::CommandExt as _,
-    },
-    path::PathBuf,
+    os::fd::{AsFd as _, BorrowedFd},
+    path::{Path, PathBuf},
     process::{Child, Command, Stdio},
 };
 
@@ -25,9 +22,13 @@ pub(crate) const BACKEND_VARIABLE: &str = "PAWL_BACKEND";
 const PROGRAM: &str = "pawl-sidecar";
 const LOG_LEVEL_VARIABLE: &str = "PAWL_LOG_LEVEL";
 /// The variables that are meant for another sidecar, such as that of an enclosing run.
-const FOREIGN_VARIABLES: [&str; 4] = [
+const FOREIGN_VARIABLES: [&str; 8] = [
+    "PAWL_ADMIN",
+    "PAWL_CHECK",
+    "PAWL_CONNECT",
     "PAWL_COPY_CLI",
     "PAWL_DEV",
+    "PAWL_LISTEN",
     "PAWL_POLICIES",
     "PAWL_TOKEN_FILE",
 ];
@@ -50,7 +51,7 @@ struct Announcement {
 #[derive(Debug)]
 pub(crate) struct PrivateSidecar {
     process: RefCell<Child>,
-    /// The sidecar drains when the last copy of this pipe is closed.
+    /// The sidecar drains after a second line on this pipe, or when its last copy is closed.
     input: PipeWriter,
     announcement: Announcement,
 }
@@ -120,11 +121,16 @@ impl Drop for PrivateSidecar {
         // Closing the pipe would not be enough if a stray process has a copy of it.
         if !self.has_exited() {
             let process = self.process.get_mut();
-            // None of these calls can fail for a child that has not been reaped.
-            for signal in [Signal::TERM, Signal::CONT] {
-                let _ = kill_process(Pid::from_child(process), signal);
-            }
+            // These calls fail only if the sidecar has just exited.
+            let _ = writeln!(self.input);
+            let _ = kill_process(Pid::from_child(process), Signal::CONT);
             let _ = process.wait();
+        }
+
+        // The sidecar removes these itself, unless it was killed.
+        if let Some(socket) = self.url().strip_prefix("unix:").map(Path::new) {
+            let _ = fs::remove_file(socket);
+            let _ = socket.parent().map(fs::remove_dir);
         }
     }
 }
@@ -135,9 +141,7 @@ fn command(backend: &BackendUrl, fields: &[String]) -> Command {
         .arg("--private")
         .args(backend.is_argument.then_some("--from-argument"))
         .args(fields.iter().map(|field| format!("--set={field}")))
-        .stdout(Stdio::piped())
-        // Ctrl-C must not reach it, because the command still needs the lock while it cleans up.
-        .process_group(0);
+        .stdout(Stdio::piped());
 
     for name in FOREIGN_VARIABLES.into_iter().chain([BACKEND_VARIABLE]) {
         command.env_remove(name);

@@ -61,6 +61,12 @@ fn a_waiter_names_the_server_and_the_prefix() {
     let mut who = setup.command("who --backend URL --set keys.prefix=shop k");
     TestProcess::start(&mut who).assert_exit_with(0, "k is held by ann");
     setup.run("-n k", "true").assert_exit(0);
+    let mut who = setup.command("who --backend URL k");
+    TestProcess::start(&mut who).assert_exit_with(0, "using redis at");
+
+    // A flag adds to the variable, and does not replace it.
+    let mut second = setup.command("run -n --backend URL --set lease.ttl=30s k true");
+    TestProcess::start(second.env("PAWL_SET", "keys.prefix=shop")).assert_exit(EXIT_BUSY);
 
     let mut waiter = setup.run("--set keys.prefix=shop k", "true");
     waiter.wait_for_output(&format!("using redis at {}, keys.prefix shop", setup.url));
@@ -114,7 +120,8 @@ fn the_argument_wins_over_the_url_which_wins_over_the_variable() {
 
     let mut command = setup.command("run --connect 0 k true");
     command.envs(unreachable).env("PAWL_BACKEND", &setup.url);
-    TestProcess::start(&mut command).assert_exit_with(EXIT_UNAVAILABLE, "unix:/none");
+    let output = TestProcess::start(&mut command).assert_exit(EXIT_UNAVAILABLE);
+    assert!(output.contains("unix:/none") && output.contains("PAWL_BACKEND is ignored"));
 }
 
 #[test]
@@ -124,6 +131,11 @@ fn wrong_usage_is_explained() {
         ("run --backend memory k true", "would exclude nobody"),
         ("run --backend URL --set lease.tl=1s k true", "lease.tl"),
         ("run --set lease.ttl=1s k true", "add --backend"),
+        (
+            "run --backend URL --policy jobs k true",
+            "metadata.name=jobs",
+        ),
+        ("run --backend URL --sidecar unix:/s k true", "remove one"),
         ("list --backend URL", "has no leases"),
     ] {
         TestProcess::start(&mut setup.command(args)).assert_exit_with(EXIT_USAGE, text);
@@ -143,6 +155,35 @@ fn the_lock_lasts_while_the_command_cleans_up_after_ctrl_c() {
 
     setup.fixture.touch("go");
     wrapper.assert_exit(0);
+}
+
+/// This is how systemd stops a service.
+#[test]
+fn the_lock_lasts_while_the_command_cleans_up_after_term_to_every_process() {
+    let setup = Setup::new();
+    let mut wrapper = setup.run("k", &format!("trap 'echo > caught' TERM; {WORK_SCRIPT}"));
+    setup.fixture.wait_for_line("pid");
+
+    kill_process(private_sidecar(&wrapper), Signal::TERM).unwrap();
+    wrapper.signal(Signal::TERM);
+    setup.fixture.wait_for_line("caught");
+    setup.run("-n k", "true").assert_exit(EXIT_BUSY);
+
+    setup.fixture.touch("go");
+    assert_eq!(wrapper.assert_exit(0), "");
+    setup.run("-w 0.5 k", "true").assert_exit(0);
+}
+
+#[test]
+fn an_unusable_temporary_directory_and_the_variables_of_a_server_do_no_harm() {
+    let setup = Setup::new();
+    for variable in [
+        ("TMPDIR", format!("/{}", "x".repeat(100))),
+        ("PAWL_LISTEN", "0.0.0.0:4600".into()),
+    ] {
+        let mut command = setup.command("run --backend URL k true");
+        TestProcess::start(command.envs([variable])).assert_exit(0);
+    }
 }
 
 /// Nothing ends the daemon, because the wrapper and the guard are killed together.
@@ -174,4 +215,5 @@ fn a_standby_does_not_wait_for_a_private_sidecar_that_has_died() {
 
     kill_process(private_sidecar(&wrapper), Signal::KILL).unwrap();
     wrapper.assert_exit_with(EXIT_UNAVAILABLE, "the private sidecar has exited");
+    setup.assert_no_socket_is_left();
 }

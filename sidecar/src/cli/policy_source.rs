@@ -50,15 +50,10 @@ pub(super) struct PolicySourceArgs {
     )]
     backend: Option<String>,
     /// With --backend or --dev: set a field of the policy, such as lease.ttl=30s, keys.prefix=shop
-    /// or metadata.name=jobs. Can be repeated; the variable takes one field per line
-    #[arg(
-        long,
-        env = "PAWL_SET",
-        value_name = "FIELD=VALUE",
-        value_delimiter = '\n',
-        hide_env_values = true,
-        help_heading = "Policies"
-    )]
+    /// or metadata.name=jobs. Can be repeated. The variable takes one field per line, and is
+    /// applied first [env: PAWL_SET]
+    // The variable is not left to clap, which would drop all of it if the flag is given.
+    #[arg(long, value_name = "FIELD=VALUE", help_heading = "Policies")]
     set: Vec<String>,
     /// For an application's tests, not for production: serve every policy name from memory, and
     /// accept any --listen address and any Host
@@ -94,8 +89,13 @@ pub enum PolicySource {
 impl PolicySourceArgs {
     /// Validates the flags. With `--private`, this blocks until the parent has sent the URL.
     pub(super) fn into_source(self) -> Result<PolicySource, ConfigError> {
-        let assignments: Vec<_> = self.set.iter().filter(|line| !line.is_empty()).collect();
+        let set_variable = std::env::var(SET.env).unwrap_or_default();
+        let flags = self.set.iter().map(String::as_str);
+        let assignments = set_variable.lines().chain(flags);
+        let assignments: Vec<_> = assignments.filter(|line| !line.is_empty()).collect();
+
         let url = if self.private {
+            private::leave_terminal();
             Some(private::read_backend_url().map_err(|error| {
                 let problem = format!("no URL could be read from standard input: {error}");
                 ConfigError::new(BACKEND, problem, "write it on one line")
@@ -142,7 +142,7 @@ impl PolicySourceArgs {
     }
 }
 
-fn private_policy(url: BackendUrl, assignments: &[&String]) -> Result<InlinePolicy, ConfigError> {
+fn private_policy(url: BackendUrl, assignments: &[&str]) -> Result<InlinePolicy, ConfigError> {
     let policy = build_policy(url, assignments)?;
     if policy.is_in_memory() {
         let problem = "locks in the memory of a private sidecar would exclude nobody";
@@ -151,7 +151,7 @@ fn private_policy(url: BackendUrl, assignments: &[&String]) -> Result<InlinePoli
     Ok(policy)
 }
 
-fn dev_policy(assignments: &[&String]) -> Result<InlinePolicy, ConfigError> {
+fn dev_policy(assignments: &[&str]) -> Result<InlinePolicy, ConfigError> {
     let policy = build_policy(parse_url("memory")?, assignments)?;
     // Anybody may be able to reach this sidecar, so it must give no access to a real backend.
     if !policy.is_in_memory() {
@@ -167,7 +167,7 @@ fn parse_url(url: &str) -> Result<BackendUrl, ConfigError> {
 }
 
 /// Builds the document that a policy file would contain, and validates it like one.
-fn build_policy(url: BackendUrl, assignments: &[&String]) -> Result<InlinePolicy, ConfigError> {
+fn build_policy(url: BackendUrl, assignments: &[&str]) -> Result<InlinePolicy, ConfigError> {
     let kind = url.kind;
     let mut document = json!({
         "apiVersion": API_VERSION,
@@ -221,7 +221,7 @@ fn set_field(
         !name.is_empty()
             && name
                 .chars()
-                .all(|char| char.is_ascii_alphanumeric() || char == '-')
+                .all(|char| char.is_ascii_alphanumeric() || matches!(char, '-' | '_'))
     };
     if field.len() > MAX_FIELD_LENGTH || !field.split('.').all(is_name) {
         let remedy = "write FIELD=VALUE, such as lease.ttl=30s";

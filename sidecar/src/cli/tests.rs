@@ -107,8 +107,8 @@ fn every_flag_has_an_environment_variable_and_help_text() {
         if name == "help" || name == "version" {
             continue;
         }
-        // `PAWL_BACKEND` is read without clap, and a private sidecar must not be inherited.
-        if name != "backend" && name != "private" {
+        // Two variables are read without clap, and a private sidecar must not be inherited.
+        if !["backend", "set", "private", "from_argument"].contains(&name) {
             let env = argument.get_env().and_then(|env| env.to_str()).unwrap();
             assert_eq!(env, format!("PAWL_{}", name.to_uppercase()));
         }

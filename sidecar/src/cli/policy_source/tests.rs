@@ -3,10 +3,8 @@ use pawl_crds::BackendSpec;
 use super::*;
 
 fn build(url: &str, assignments: &[&str]) -> Result<InlinePolicy, String> {
-    let assignments: Vec<String> = assignments.iter().map(ToString::to_string).collect();
-    let assignments: Vec<&String> = assignments.iter().collect();
     parse_url(url)
-        .and_then(|url| build_policy(url, &assignments))
+        .and_then(|url| build_policy(url, assignments))
         .map_err(|error| error.to_string())
 }
 
