@@ -195,7 +195,7 @@ pub struct Args {
         long,
         env = "PAWL_MAX_KEYS",
         value_name = "N",
-        default_value = "50000",
+        default_value = "40000",
         help_heading = "Limits"
     )]
     max_keys: String,
@@ -204,7 +204,7 @@ pub struct Args {
         long,
         env = "PAWL_MAX_LEASES",
         value_name = "N",
-        default_value = "50000",
+        default_value = "40000",
         help_heading = "Limits"
     )]
     max_leases: String,

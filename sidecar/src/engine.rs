@@ -137,8 +137,8 @@ pub struct EngineLimits {
 impl Default for EngineLimits {
     fn default() -> Self {
         Self {
-            keys: 50_000,
-            leases: 50_000,
+            keys: 40_000,
+            leases: 40_000,
             waiters: 10_000,
         }
     }

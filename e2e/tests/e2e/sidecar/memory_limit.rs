@@ -20,7 +20,7 @@ const MEMORY_LIMIT: u64 = 256 << 20;
 /// The default of `--max-waiters`.
 const MAX_WAITERS: usize = 10_000;
 /// The default of `--max-leases`.
-const MAX_LEASES: usize = 50_000;
+const MAX_LEASES: usize = 40_000;
 const CONNECTIONS: usize = 16;
 
 /// Returns a key of nearly the greatest length.
