@@ -108,6 +108,8 @@ impl BackendProfile {
         name: "postgres",
         class: SafetyClass::Safe,
         exception: "its clock is stepped ahead, or a former primary is not shut off",
+        // A renewal that writes its row is expensive, and every later call waits behind it.
+        max_renewals: 256,
         ..Self::REDIS
     };
 
@@ -125,8 +127,6 @@ impl BackendProfile {
     /// servers.
     pub const ZOOKEEPER: Self = Self {
         name: "zookeeper",
-        // The server responds in order, so a heartbeat waits for every call that is in flight.
-        max_renewals: 256,
         exception: "its nodes are edited or deleted, or a backup is restored",
         ..Self::ETCD
     };

@@ -31,6 +31,7 @@ pub(super) mod losses;
 pub(super) mod mailbox;
 pub(super) mod policy;
 pub(super) mod policy_backend;
+mod renewal_window;
 pub(super) mod slot_usage;
 pub(super) mod slots;
 pub(super) mod timers;

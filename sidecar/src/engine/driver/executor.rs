@@ -13,14 +13,14 @@ use crate::engine::{
     debug_log,
     state::{
         EngineState,
-        call_queues::{QueueStep, RequestedCall},
+        call_queues::RequestedCall,
         calls::{CallKind, InFlightCall},
         policy_backend::PolicyBackend,
     },
 };
 
 /// The maximum number of calls that the driver polls before it yields to other tasks on the thread.
-/// It also takes at most this many calls from each queue.
+/// It also sends and fails at most this many calls of each queue.
 const MAX_POLLS_PER_ITERATION: usize = 128;
 
 impl EngineState {
@@ -91,28 +91,31 @@ impl EngineState {
             .retain(|backend| backend.call_queues.borrow().next_expiry().is_some());
     }
 
+    /// Sends and fails calls in turns. If failing came first, a sidecar that is short of CPU time
+    /// would spend all of it on failing calls, which their slots then retry.
     fn serve_queue(&mut self, now: Instant, backend: &PolicyBackend, kind: CallKind) {
-        let renewal_margin = backend.call_timeout() / 2;
+        let call_timeout = backend.call_timeout();
 
         for _ in 0..MAX_POLLS_PER_ITERATION {
-            let step = backend
-                .call_queues
-                .borrow_mut()
-                .next_step(now, kind, renewal_margin);
-            match step {
-                Some(QueueStep::Send(mut call)) => {
-                    self.slots
-                        .record_delayed_call(now, call.slot, &mut call.call);
-                    self.send_call(now, call);
-                }
-                Some(QueueStep::Fail(call)) => {
-                    let finished = SlotEvent::CallFinished {
-                        call: call.id,
-                        response: kind.error_response(queue_timeout_error()),
-                    };
-                    self.slots.push(call.slot, finished);
-                }
-                None => return,
+            let mut queues = backend.call_queues.borrow_mut();
+            let started = queues.start_next(now, kind, call_timeout);
+            let expired = queues.take_expired(now, kind);
+            drop(queues);
+            if started.is_none() && expired.is_none() {
+                return;
+            }
+
+            if let Some(mut call) = started {
+                self.slots
+                    .record_delayed_call(now, call.slot, &mut call.call);
+                self.send_call(now, call);
+            }
+            if let Some(call) = expired {
+                let finished = SlotEvent::CallFinished {
+                    call: call.id,
+                    response: kind.error_response(queue_timeout_error()),
+                };
+                self.slots.push(call.slot, finished);
             }
         }
 
@@ -166,10 +169,13 @@ impl EngineState {
         }
         let error = result.err().map(BackendError::category);
 
-        backend
-            .call_queues
-            .borrow_mut()
-            .finish(now, call.kind, error.is_none());
+        backend.call_queues.borrow_mut().finish(
+            now,
+            call.kind,
+            call.started_at,
+            error.is_none(),
+            backend.call_timeout(),
+        );
 
         let elapsed = now.saturating_since(call.started_at);
         let operation = call.kind.operation();

@@ -170,7 +170,11 @@ impl EngineState {
     /// Fails if the sidecar has no room for another waiter or lease.
     fn check_limits(&self, now: Instant, backend: &PolicyBackend) -> Result<(), EngineError> {
         // Refuse new work before old work is lost (invariant: Bounded resources).
-        if backend.call_queues.borrow().are_renewals_behind(now) {
+        if backend
+            .call_queues
+            .borrow()
+            .is_overloaded(now, backend.call_timeout())
+        {
             return Err(EngineError::Overloaded {
                 retry_after: DEFAULT_RETRY_AFTER,
             });

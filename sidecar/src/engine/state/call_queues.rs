@@ -12,7 +12,10 @@ use pawl_lock::{
     slot::{BackendCall, CallId},
 };
 
-use super::calls::CallKind;
+use super::{
+    calls::CallKind,
+    renewal_window::{MIN_WINDOW, RenewalSample, RenewalWindow},
+};
 use crate::engine::SlotId;
 
 /// A call that a slot has requested, and that has not been sent yet.
@@ -25,20 +28,13 @@ pub(crate) struct RequestedCall {
     pub(crate) timeout: Duration,
 }
 
-/// What to do next about the queued calls of a backend.
-#[derive(Debug)]
-pub(crate) enum QueueStep {
-    /// Send this call. It already counts as in flight.
-    Send(RequestedCall),
-    /// Fail this call without sending it, because it has expired in the queue.
-    Fail(RequestedCall),
-}
-
 /// The call queues of one backend.
 #[derive(Debug)]
 pub(crate) struct CallQueues {
     /// One queue for each kind, in the order of [`CallKind::ALL`].
     queues: [CallQueue; CallKind::ALL.len()],
+    /// Sets the limit of the queue for renewals.
+    renewal_window: RenewalWindow,
     last_sequence: u64,
     /// When a call last succeeded.
     last_success_at: Instant,
@@ -50,24 +46,6 @@ struct CallQueue {
     max_in_flight: usize,
     /// The queued calls, by the instant at which they expire and a unique sequence number.
     queued: BTreeMap<(Instant, u64), Box<RequestedCall>>,
-}
-
-impl CallQueue {
-    /// If there is room, removes the first call that has more than `margin` left, or else the last
-    /// one that has not expired. That call then counts as in flight.
-    fn start_next(&mut self, now: Instant, margin: Duration) -> Option<RequestedCall> {
-        if self.in_flight >= self.max_in_flight {
-            return None;
-        }
-
-        let expiring_after = |instant| self.queued.range((instant, u64::MAX)..);
-        let in_time = expiring_after(now.saturating_add(margin)).next();
-        let (&key, _) = in_time.or_else(|| expiring_after(now).next_back())?;
-
-        let call = self.queued.remove(&key)?;
-        self.in_flight += 1;
-        Some(*call)
-    }
 }
 
 impl CallQueues {
@@ -85,6 +63,7 @@ impl CallQueues {
 
         Self {
             queues,
+            renewal_window: RenewalWindow::new(profile.max_renewals),
             last_sequence: 0,
             last_success_at: Instant::default(),
         }
@@ -99,8 +78,26 @@ impl CallQueues {
     }
 
     /// Records that a call in flight has finished.
-    pub(crate) fn finish(&mut self, now: Instant, kind: CallKind, is_success: bool) {
-        self.queues[kind as usize].in_flight -= 1;
+    pub(crate) fn finish(
+        &mut self,
+        now: Instant,
+        kind: CallKind,
+        started_at: Instant,
+        is_success: bool,
+        call_timeout: Duration,
+    ) {
+        let queue = &mut self.queues[kind as usize];
+        if kind == CallKind::Renew && (is_success || started_at < self.last_success_at) {
+            let sample = RenewalSample {
+                started_at,
+                is_success,
+                in_flight: queue.in_flight,
+            };
+            self.renewal_window.record(now, sample, call_timeout);
+            queue.max_in_flight = self.renewal_window.size();
+        }
+
+        queue.in_flight -= 1;
         if is_success {
             self.last_success_at = now;
         }
@@ -114,32 +111,40 @@ impl CallQueues {
             .insert((expires_at, self.last_sequence), Box::new(call));
     }
 
-    /// Removes a call of this kind for which there is room now, or else one that has expired.
+    /// Removes an unexpired call of this kind if there is room for it, and counts it as in flight.
     ///
-    /// Sending comes first. A sidecar that is short of CPU time would otherwise spend all of it on
-    /// failing calls, which their slots then retry.
-    ///
-    /// The call that expires first is sent first. The exception is a renewal that expires within
-    /// `renewal_margin`, which waits until no other one is left. Its response would probably be too
-    /// late, and if every renewal were sent that late, every hold would be lost.
-    pub(crate) fn next_step(
+    /// The call that expires first is sent first. The exception is a renewal whose response would
+    /// probably be too late, which waits until no other one is left. If every renewal were sent
+    /// that late, every hold would be lost.
+    pub(crate) fn start_next(
         &mut self,
         now: Instant,
         kind: CallKind,
-        renewal_margin: Duration,
-    ) -> Option<QueueStep> {
+        call_timeout: Duration,
+    ) -> Option<RequestedCall> {
         let queue = &mut self.queues[kind as usize];
-        let margin = match kind {
-            CallKind::Renew => renewal_margin,
-            _ => Duration::ZERO,
-        };
-        if let Some(call) = queue.start_next(now, margin) {
-            return Some(QueueStep::Send(call));
+        if queue.in_flight >= queue.max_in_flight {
+            return None;
         }
 
-        let first = queue.queued.first_entry()?;
+        let earliest_expiry = match kind {
+            CallKind::Renew => now.saturating_add(self.renewal_window.margin(call_timeout)),
+            _ => now,
+        };
+        let expiring_after = |instant| queue.queued.range((instant, u64::MAX)..);
+        let in_time = expiring_after(earliest_expiry).next();
+        let (&key, _) = in_time.or_else(|| expiring_after(now).next_back())?;
+
+        let call = queue.queued.remove(&key)?;
+        queue.in_flight += 1;
+        Some(*call)
+    }
+
+    /// Removes a call of this kind that has expired in the queue.
+    pub(crate) fn take_expired(&mut self, now: Instant, kind: CallKind) -> Option<RequestedCall> {
+        let first = self.queues[kind as usize].queued.first_entry()?;
         let (expires_at, _) = *first.key();
-        (expires_at <= now).then(|| QueueStep::Fail(*first.remove()))
+        (expires_at <= now).then(|| *first.remove())
     }
 
     /// Returns when the first queued call expires, or `None` if no call is queued.
@@ -156,9 +161,25 @@ impl CallQueues {
         self.queues[CallKind::Renew as usize].in_flight > 0
     }
 
-    /// Returns whether renewals are falling behind although the backend responds: a renewal is
-    /// still queued while less than half of its ttl is left.
-    pub(crate) fn are_renewals_behind(&self, now: Instant) -> bool {
+    /// Returns whether a new acquire would endanger the renewals, although the backend responds.
+    pub(crate) fn is_overloaded(&self, now: Instant, call_timeout: Duration) -> bool {
+        // A backend that has stopped responding is unreachable instead of overloaded.
+        if now.saturating_since(self.last_success_at) >= call_timeout {
+            return false;
+        }
+
+        // At the server, renewals wait behind the other calls that are in flight.
+        let other_calls: usize = [CallKind::Acquire, CallKind::Release]
+            .map(|kind| self.queues[kind as usize].in_flight)
+            .iter()
+            .sum();
+        let is_competing = self.renewal_window.is_slow(now) && other_calls > MIN_WINDOW;
+
+        is_competing || self.are_renewals_behind(now)
+    }
+
+    /// Returns whether a renewal is still queued while less than half of its ttl is left.
+    fn are_renewals_behind(&self, now: Instant) -> bool {
         let renewals = &self.queues[CallKind::Renew as usize].queued;
         let Some(((hold_deadline, _), first)) = renewals.first_key_value() else {
             return false;
@@ -167,7 +188,7 @@ impl CallQueues {
             return false;
         };
 
-        // If nothing has succeeded since then, the backend is unreachable instead of overloaded.
+        // If nothing has succeeded since then, an outage is the cause.
         let late_since = hold_deadline.saturating_sub(request.ttl.as_duration() / 2);
         late_since <= now && late_since <= self.last_success_at
     }
@@ -202,14 +223,11 @@ mod tests {
             queues.push(abandon_call(id), expires_at);
         }
 
-        let steps: Vec<_> =
-            std::iter::from_fn(|| queues.next_step(at(2), CallKind::Abandon, Duration::ZERO))
-                .map(|step| match step {
-                    QueueStep::Send(call) => ("send", call.id.0),
-                    QueueStep::Fail(call) => ("fail", call.id.0),
-                })
-                .collect();
+        let mut start_next = || queues.start_next(at(2), CallKind::Abandon, Duration::ZERO);
+        assert_eq!(start_next().unwrap().id, CallId(3));
+        assert!(start_next().is_none());
 
-        assert_eq!(steps, [("send", 3), ("fail", 1), ("fail", 2)]);
+        let expired = std::iter::from_fn(|| queues.take_expired(at(2), CallKind::Abandon));
+        assert!(expired.map(|call| call.id.0).eq([1, 2]));
     }
 }

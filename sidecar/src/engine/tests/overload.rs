@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use pawl_lock::{backend::BackendProfile, lease::LockMode, token::LEASES_PER_HOLD};
 
-use super::harness::{Harness, ScriptedResponse, poll_once, run_tasks, wait_secs, with_harness};
+use super::harness::{
+    Harness, ScriptedResponse, key, poll_once, run_tasks, settings, wait_secs, with_harness,
+};
 use crate::{
     engine::{AcquireOptions, EngineError, LeaseId},
     metrics::BackendOperation,
@@ -101,6 +103,30 @@ fn new_acquires_are_refused_while_renewals_are_behind_and_no_lease_is_lost() {
     });
 }
 
+/// With so few leases, no renewal is ever queued in the sidecar.
+#[test]
+fn while_renewals_are_slow_only_their_own_backend_admits_few_acquires() {
+    with_harness(SPEC, async |harness| {
+        harness.apply_policies(vec![settings("p", SPEC), settings("other", SPEC)]);
+        let _leases = grant_many(&harness, 1);
+        harness.set_latency(BackendOperation::Renew, Duration::from_millis(1_200));
+        harness.set_latency(BackendOperation::Acquire, Duration::from_millis(1_200));
+        harness.advance_secs(5).await;
+
+        let results: Vec<_> = (0..MAX_CALLS)
+            .map(|number| harness.begin_acquire(&number.to_string(), AcquireOptions::default()))
+            .collect();
+        let admitted = results.iter().filter(|result| result.is_ok()).count();
+        assert!((1..MAX_CALLS / 8).contains(&admitted), "{admitted}");
+        assert!(is_shedding(&harness));
+
+        let other = harness.engine.find_policy("other").unwrap();
+        let options = AcquireOptions::default();
+        let result = harness.engine.begin_acquire(&other, key("k"), options);
+        assert!(result.is_ok());
+    });
+}
+
 #[test]
 fn a_sidecar_that_cannot_renew_all_leases_keeps_as_many_as_it_can() {
     with_harness(SPEC, async |harness| {
@@ -111,6 +137,20 @@ fn a_sidecar_that_cannot_renew_all_leases_keeps_as_many_as_it_can() {
         harness.advance_secs(30).await;
         let held = count_held(&harness, &leases);
         assert!((4 * MAX_RENEWALS..leases.len()).contains(&held), "{held}");
+
+        // Cleanup has had its share in the meantime.
+        let cleanups = [BackendOperation::Abandon, BackendOperation::Release];
+        let cleanups: u64 = cleanups.map(|call| harness.script.calls(call)).iter().sum();
+        assert!(cleanups >= (leases.len() - held) as u64, "{cleanups}");
+
+        // Within one ttl after the pressure has ended, everything is back to normal.
+        harness
+            .script
+            .set(BackendOperation::Renew, ScriptedResponse::Forward);
+        harness.advance_secs(10).await;
+        assert_eq!(count_held(&harness, &leases), held);
+        assert_eq!(harness.slot_count(), held);
+        assert!(!is_shedding(&harness));
     });
 }
 
