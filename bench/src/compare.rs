@@ -20,7 +20,7 @@ use crate::{
 
 /// The pause before each cycle. Cycles that run back to back keep every process awake, and make an
 /// acquire wait for the previous release. An application does other things between its locks.
-const THINK_TIME: Duration = Duration::from_millis(2);
+pub(crate) const THINK_TIME: Duration = Duration::from_millis(2);
 
 /// The number of callers in [`Workload::Throughput`].
 const CONNECTIONS: usize = 64;
@@ -143,7 +143,7 @@ impl Comparison<'_> {
 
 impl Workload {
     /// Fails unless this many acquires at the backend for each cycle fit the workload's name.
-    fn check_acquires(self, per_cycle: f64) -> Result<(), String> {
+    pub(crate) fn check_acquires(self, per_cycle: f64) -> Result<(), String> {
         let (is_plausible, expected) = match self {
             Self::SameKey => (per_cycle <= 0.25, "at most 0.25"),
             _ => (per_cycle >= 0.99, "at least 1"),

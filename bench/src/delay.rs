@@ -2,8 +2,10 @@
 //! the same time.
 
 use std::{
-    net::{Ipv4Addr, SocketAddr},
+    io::{self, Read as _, Write as _},
+    net::{self, Ipv4Addr, SocketAddr},
     process::Stdio,
+    thread,
     time::Duration,
 };
 
@@ -14,20 +16,71 @@ use tokio::{
     net::{TcpListener, TcpStream, tcp::OwnedReadHalf, tcp::OwnedWriteHalf},
     process::{Child, Command},
     sync::mpsc,
-    task::JoinSet,
+    task::{JoinSet, spawn_blocking},
 };
 
-use crate::{Error, timer::PreciseTimer};
+use crate::{Error, compare::THINK_TIME, timer::PreciseTimer};
 
 /// The maximum number of chunks in flight in each direction.
 const MAX_CHUNKS_IN_FLIGHT: usize = 4096;
 
+/// How many round trips the calibration measures at a time.
+const CALIBRATION_PINGS: usize = 301;
+
 /// Starts the relay in a child process, and returns its address and the process. `round_trip` is
 /// the added latency of both directions together.
+///
+/// The relay's own system calls and wake-ups take time too. They are measured first, and subtracted
+/// from the time that it waits.
 pub(crate) async fn start(
     server: SocketAddr,
     round_trip: Duration,
 ) -> Result<(SocketAddr, Child), Error> {
+    let overhead = added_latency(round_trip).await?.saturating_sub(round_trip);
+    let wait = round_trip.saturating_sub(overhead);
+
+    let added = added_latency(wait).await?;
+    eprintln!("  The relay waits for {wait:.0?}, and adds {added:.0?} to a round trip.");
+    spawn(server, wait).await
+}
+
+/// Returns by how much a relay that waits for `wait` lengthens the round trip to an echo server.
+async fn added_latency(wait: Duration) -> Result<Duration, Error> {
+    let listener = net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+    let direct = listener.local_addr()?;
+    let (relayed, _relay) = spawn(direct, wait).await?;
+
+    // The server ends after the two connections below.
+    thread::spawn(move || {
+        for connection in listener.incoming().take(2).flatten() {
+            let _ = io::copy(&mut &connection, &mut &connection);
+        }
+    });
+
+    let direct = spawn_blocking(move || median_round_trip(direct)).await??;
+    let relayed = spawn_blocking(move || median_round_trip(relayed)).await??;
+    Ok(relayed.saturating_sub(direct))
+}
+
+fn median_round_trip(echo_server: SocketAddr) -> io::Result<Duration> {
+    let clock = Clock::system();
+    let mut connection = net::TcpStream::connect(echo_server)?;
+    connection.set_nodelay(true)?;
+
+    let mut times = Vec::new();
+    for _ in 0..CALIBRATION_PINGS {
+        thread::sleep(THINK_TIME);
+        let start = clock.now();
+        connection.write_all(&[0])?;
+        connection.read_exact(&mut [0])?;
+        times.push(clock.now().saturating_since(start));
+    }
+
+    times.sort();
+    Ok(times[CALIBRATION_PINGS / 2])
+}
+
+async fn spawn(server: SocketAddr, round_trip: Duration) -> Result<(SocketAddr, Child), Error> {
     let mut process = Command::new(std::env::current_exe()?)
         .args(["delay", &server.to_string()])
         .arg(round_trip.as_micros().to_string())

@@ -55,15 +55,19 @@ const ROWS: [TableRow; 31] = [
 
 /// The ids of the rows in the summary for users, with descriptions that need no further context.
 #[rustfmt::skip]
-const SUMMARY_ROWS: [(&str, &str); 13] = [
+const SUMMARY_ROWS: [(&str, &str); 17] = [
     ("redis-hop-fresh", "**A cycle on Redis, one hop away**"),
     ("redis-hop-fresh-go", "The same with the Go client"),
     ("redis-hop-same", "The same key again"),
-    ("redis-hop-handover", "From a release to a waiter in another pod"),
-    ("redis-local-fresh", "The worst case: Redis on the same machine"),
+    ("redis-hop-handover", "From a release to a waiter in another pod, on Redis"),
+    ("redis-local-fresh", "A cycle on Redis on the same machine"),
+    ("redis-local-fresh-go", "The same with the Go client"),
     ("redis-local-throughput", "Throughput of 64 callers there (more is better)"),
+    ("redis-local-throughput-go", "The same with the Go client"),
     ("postgres-hop-fresh", "A cycle on Postgres, one hop away"),
-    ("postgres-local-fresh", "The worst case: Postgres on the same machine"),
+    ("postgres-hop-handover", "From a release to a waiter, on Postgres"),
+    ("postgres-local-fresh", "A cycle on Postgres on the same machine"),
+    ("postgres-local-fresh-row", "The same in mode Row"),
     ("postgres-cpu", "The CPU time of Postgres for a cycle"),
     ("etcd-hop-fresh", "A cycle on etcd, one hop away"),
     ("zookeeper-hop-fresh", "A cycle on ZooKeeper, one hop away"),

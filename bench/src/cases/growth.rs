@@ -84,6 +84,9 @@ async fn measure_server(
             lost: lost_leases(&sidecar).await?,
         };
         eprintln!("  {server}: {point:.1?}");
+        if point.lost > 0.0 {
+            return Err(format!("{server} lost {} of {leases} leases", point.lost).into());
+        }
         points.push(point);
     }
 

@@ -106,8 +106,9 @@ async fn measure_server_cpu(
     let [ours, theirs] = [micros[0], micros[1]].map(format_number);
     let details = format!("{ours} µs; pgx {theirs} µs");
     let mut measurement = Measurement::new(micros[0] / micros[1], details);
-    let calls = BackendCalls::of(&[sidecar]).await?.total - calls_before.total;
-    measurement.backend_calls = Some(calls / f64::from(cycles));
+    let calls = BackendCalls::of(&[sidecar]).await?;
+    FreshKey.check_acquires((calls.acquires - calls_before.acquires) / f64::from(cycles))?;
+    measurement.backend_calls = Some((calls.total - calls_before.total) / f64::from(cycles));
     bench.record("postgres-cpu", measurement)
 }
 
