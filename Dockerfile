@@ -7,7 +7,7 @@
 
 # The image that compiles the programs. It must be a Debian with Rust and a C compiler.
 ARG BUILD_IMAGE=docker.io/library/rust:1.95.0-bookworm
-# The image that the programs are added to.
+# The image that the programs are added to. Its /lib must not be a symbolic link.
 ARG BASE_IMAGE=scratch
 # With `prebuilt`, nothing is compiled, and the context is the output of scripts/image-files.
 ARG FILES=compiled

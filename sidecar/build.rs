@@ -1,10 +1,9 @@
-//! Has addresses in the program packed (`DT_RELR`): half a megabyte less of it, on disk and in
-//! memory. The C libraries read them since glibc 2.36 and musl 1.2.4; a linker that cannot write
-//! them says so and goes on.
+//! Packs the program's relocations (`DT_RELR`), which saves half a megabyte on disk and in memory.
+//! glibc supports that since 2.36. The static builds leave it out, because Zig links them.
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
-    if std::env::var("CARGO_CFG_TARGET_OS").as_deref() == Ok("linux") {
+    if std::env::var("TARGET").is_ok_and(|target| target.ends_with("-linux-gnu")) {
         println!("cargo::rustc-link-arg-bins=-Wl,-z,pack-relative-relocs");
     }
 }

@@ -81,5 +81,4 @@ jobs:
       - uses: ./.github/actions/prepare
         with:
           cache-key: kind
-      - run: go install sigs.k8s.io/kind@v0.30.0
       - run: make kind-test

@@ -17,6 +17,10 @@ jobs:
     name: make release
     runs-on: ubuntu-24.04
     timeout-minutes: 90
+    # The images get the C library of this system, so it is the one that the tests run on.
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
@@ -54,6 +58,20 @@ jobs:
           cache-key: test
       - run: make test-all
 
+  # The container above has no Docker, so `make test-all` skips kind there.
+  kind:
+    name: make kind-test
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/prepare
+        with:
+          cache-key: kind
+      - run: make kind-test
+
   macos:
     name: macOS
     uses: ./.github/workflows/macos.yml
@@ -61,7 +79,7 @@ jobs:
   publish:
     name: make publish
     if: github.ref_type == 'tag'
-    needs: [make, test, macos]
+    needs: [make, test, kind, macos]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     # Required approvals are configured in this environment.
