@@ -10,8 +10,8 @@ pub const EX_PANIC: u8 = 101;
 /// From now on, a panic on any thread prints its message and location, and then exits with
 /// [`EX_PANIC`]. No destructor runs, so nothing is released on the basis of a corrupt state.
 ///
-/// The process's memory has passwords, so no crash leaves a core dump. A panic exits before it can
-/// abort, because a handler in `core_pattern` may ignore the limit on dumps (core(5)).
+/// The process's memory has passwords, so this also sets the limit on core dumps to zero. A handler
+/// in `core_pattern` may ignore that limit (core(5)), so a panic exits before it can abort.
 pub fn exit_on_panic() {
     let no_dumps = Rlimit {
         current: Some(0),

@@ -114,7 +114,7 @@ impl RaceReport {
         }
 
         let summary = match &self.failures[..] {
-            [] => "PASSED: no lock mode lost an update, and the unlocked mode did.".to_owned(),
+            [] => "PASSED: updates were lost only without a lock.".to_owned(),
             failures => format!("FAILED\n  {}", failures.join("\n  ")),
         };
         let setup = self.describe_setup().join("\n");

@@ -26,8 +26,7 @@ struct ConsoleExample {
     expected: Vec<String>,
 }
 
-/// Extracts the commands from all `console` blocks. A line that starts with `> ` continues the
-/// previous command.
+/// Extracts the commands from all `console` blocks.
 fn parse_examples(page: &str) -> Vec<ConsoleExample> {
     let mut examples: Vec<ConsoleExample> = Vec::new();
     let mut in_block = false;
@@ -47,15 +46,21 @@ fn parse_examples(page: &str) -> Vec<ConsoleExample> {
             });
         } else if in_block {
             let last = examples.last_mut().expect("a block begins with a command");
-            match line.strip_prefix("> ") {
-                Some(continuation) if last.expected.is_empty() => {
-                    last.command = [last.command.as_str(), continuation].join("\n");
-                }
-                _ => last.expected.push(line.to_owned()),
+            if is_incomplete(&last.command) {
+                last.command = [last.command.as_str(), line].join("\n");
+            } else {
+                last.expected.push(line.to_owned());
             }
         }
     }
     examples
+}
+
+/// Returns whether a command has an open here-document or loop.
+fn is_incomplete(command: &str) -> bool {
+    let first_line = command.lines().next().unwrap_or_default();
+    (first_line.ends_with("<<END") && !command.ends_with("\nEND"))
+        || (first_line.ends_with("; do") && !command.contains("\ndone"))
 }
 
 /// Returns whether a line of output matches the expected line, in which `…` matches any text.
