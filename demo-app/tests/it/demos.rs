@@ -101,7 +101,7 @@ fn lines_match(actual: &[&str], expected: &[String]) -> bool {
 
 #[test]
 fn the_page_is_parsed_and_compared() {
-    let page = "text\n```console\n$ for i in 1 2; do\n>   echo $i\n> done\n1\n…\n$ true\n```\n";
+    let page = "text\n```console\n$ for i in 1 2; do\n  echo $i\ndone\n1\n…\n$ true\n```\n";
     let [echo, _] = &parse_examples(page)[..] else {
         panic!("two commands");
     };
