@@ -411,7 +411,7 @@ async fn a_bank_and_a_race_run_on_postgres() {
         String::from_utf8_lossy(&output.stderr)
     );
     assert!(
-        stdout.contains("optimistic") && stdout.contains("PASSED"),
+        stdout.contains("Optimistic") && stdout.contains("PASSED"),
         "{stdout}"
     );
 }
