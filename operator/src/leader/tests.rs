@@ -270,7 +270,8 @@ async fn a_replica_that_loses_the_race_stays_a_follower() {
         harness
             .api
             .race_next_write(LEASE_PATH, lease_held_by("second"));
-        harness.sleep_secs(18.0).await;
+        // A follower polls every 1 to 2 s, which delays both its first read and the takeover.
+        harness.sleep_secs(18.6).await;
         assert!(!harness.is_leader());
         assert_eq!(single_call(harness.api.take_writes()).code, 409);
         assert_eq!(harness.holder(), "second");
