@@ -120,6 +120,8 @@ impl BackendProfile {
         min_ttl: Ttl::nearest(Duration::from_secs(1)),
         exception: "its keys are edited or deleted, or a restore is not detected",
         expiry: ExpiryMode::Observed,
+        // After a reconnect every record is read, which needs large batches.
+        max_renewals: 1024,
         ..Self::POSTGRES
     };
 
@@ -127,6 +129,8 @@ impl BackendProfile {
     /// servers.
     pub const ZOOKEEPER: Self = Self {
         name: "zookeeper",
+        // The server responds in order, so a heartbeat waits for every call that is in flight.
+        max_renewals: 256,
         exception: "its nodes are edited or deleted, or a backup is restored",
         ..Self::ETCD
     };
