@@ -25,7 +25,7 @@ use crate::{Error, compare::THINK_TIME, timer::PreciseTimer};
 const MAX_CHUNKS_IN_FLIGHT: usize = 4096;
 
 /// How many round trips the calibration measures at a time.
-const CALIBRATION_PINGS: usize = 301;
+const CALIBRATION_PINGS: usize = 101;
 
 /// Starts the relay in a child process, and returns its address and the process. `round_trip` is
 /// the added latency of both directions together.
@@ -36,8 +36,13 @@ pub(crate) async fn start(
     server: SocketAddr,
     round_trip: Duration,
 ) -> Result<(SocketAddr, Child), Error> {
-    let overhead = added_latency(round_trip).await?.saturating_sub(round_trip);
-    let wait = round_trip.saturating_sub(overhead);
+    let mut overheads = [Duration::ZERO; 5];
+    for overhead in &mut overheads {
+        let trial_wait = round_trip / 2;
+        *overhead = added_latency(trial_wait).await?.saturating_sub(trial_wait);
+    }
+    overheads.sort();
+    let wait = round_trip.saturating_sub(overheads[overheads.len() / 2]);
 
     let added = added_latency(wait).await?;
     eprintln!("  The relay waits for {wait:.0?}, and adds {added:.0?} to a round trip.");
