@@ -4,9 +4,13 @@ use std::{fs, process::Command};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::{
-    CliFixture, EXIT_BUSY, EXIT_UNAVAILABLE, EXIT_USAGE, MEMORY_BACKEND, PAWL_BINARY, TestProcess,
-    WORK_SCRIPT, daemon_script, find_helper, parse_pid, process_state, start_redis, wait_until,
+use crate::{
+    support::{
+        CliFixture, EXIT_BUSY, EXIT_UNAVAILABLE, EXIT_USAGE, MEMORY_BACKEND, PAWL_BINARY,
+        TestProcess, WORK_SCRIPT, daemon_script, find_helper, parse_pid, process_state,
+        start_redis, wait_until,
+    },
+    terminal::spawn_terminal,
 };
 
 /// A fixture without a sidecar, and a Redis server.
@@ -155,6 +159,18 @@ fn the_lock_lasts_while_the_command_cleans_up_after_ctrl_c() {
 
     setup.fixture.touch("go");
     wrapper.assert_exit(0);
+}
+
+/// With `tostop`, a terminal stops each background process of its session that writes to it.
+#[test]
+fn the_terminal_does_not_stop_a_sidecar_that_logs() {
+    let setup = Setup::new();
+    let line = format!(
+        "stty tostop; PAWL_LOG_LEVEL=info pawl run --backend {} k true",
+        setup.url
+    );
+
+    spawn_terminal(&setup.fixture, &line).assert_exit_with(0, "the parent is done");
 }
 
 /// This is how systemd stops a service.

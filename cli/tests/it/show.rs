@@ -66,7 +66,7 @@ fn break_ends_only_the_lease_that_was_meant() {
     let (fixture, _sidecar) = CliFixture::with_sidecar();
     fixture
         .pawl("break k --reason r -y")
-        .assert_exit_with(1, "k is free");
+        .assert_exit_with(1, "name that with --policy");
 
     let setup = |name| format!("echo $PAWL_FENCING_TOKEN > {name}; exec sleep 60");
     let mut first = fixture.run("-s k", &setup("first"));

@@ -16,7 +16,7 @@ const CTRL_C: &str = "\x03";
 const CTRL_Z: &str = "\x1a";
 
 /// Runs a command line on a new pseudo-terminal.
-fn spawn_terminal(fixture: &CliFixture, line: &str) -> TestProcess {
+pub(crate) fn spawn_terminal(fixture: &CliFixture, line: &str) -> TestProcess {
     let mut command = fixture.command("script");
     command.args(["--quiet", "--return", "--command", line, "/dev/null"]);
     TestProcess::start(command.env("HISTFILE", "/dev/null").stdin(Stdio::piped()))
