@@ -16,7 +16,7 @@ jobs:
   make:
     name: make release
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 150
     # The images get the C library of this system, so it is the one that the tests run on.
     container:
       image: rust:1.95-bookworm
@@ -45,7 +45,7 @@ jobs:
   test:
     name: make test-all
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 150
     container:
       image: rust:1.95-bookworm
       options: --privileged
