@@ -64,9 +64,10 @@ fn who_counts_the_waiters_of_other_sidecars() {
 #[test]
 fn break_ends_only_the_lease_that_was_meant() {
     let (fixture, _sidecar) = CliFixture::with_sidecar();
-    fixture
-        .pawl("break k --reason r -y")
-        .assert_exit_with(1, "name that with --policy");
+    let refusal = fixture.pawl("break k --reason r -y").assert_exit(1);
+    for text in ["k is free", "name that with --policy"] {
+        assert!(refusal.contains(text), "{refusal}");
+    }
 
     let setup = |name| format!("echo $PAWL_FENCING_TOKEN > {name}; exec sleep 60");
     let mut first = fixture.run("-s k", &setup("first"));
