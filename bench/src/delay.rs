@@ -19,13 +19,16 @@ use tokio::{
     task::{JoinSet, spawn_blocking},
 };
 
-use crate::{Error, compare::THINK_TIME, timer::PreciseTimer};
+use crate::{Error, bench::median, compare::THINK_TIME, timer::PreciseTimer};
 
 /// The maximum number of chunks in flight in each direction.
 const MAX_CHUNKS_IN_FLIGHT: usize = 4096;
 
 /// How many round trips the calibration measures at a time.
 const CALIBRATION_PINGS: usize = 101;
+
+/// How many times the calibration measures the relay's overhead. It uses the median.
+const CALIBRATION_TRIALS: usize = 5;
 
 /// Starts the relay in a child process, and returns its address and the process. `round_trip` is
 /// the added latency of both directions together.
@@ -36,13 +39,13 @@ pub(crate) async fn start(
     server: SocketAddr,
     round_trip: Duration,
 ) -> Result<(SocketAddr, Child), Error> {
-    let mut overheads = [Duration::ZERO; 5];
-    for overhead in &mut overheads {
-        let trial_wait = round_trip / 2;
-        *overhead = added_latency(trial_wait).await?.saturating_sub(trial_wait);
+    let trial_wait = round_trip / 2;
+    let mut overheads = Vec::new();
+    for _ in 0..CALIBRATION_TRIALS {
+        let overhead = added_latency(trial_wait).await?.saturating_sub(trial_wait);
+        overheads.push(overhead.as_secs_f64());
     }
-    overheads.sort();
-    let wait = round_trip.saturating_sub(overheads[overheads.len() / 2]);
+    let wait = round_trip.saturating_sub(Duration::from_secs_f64(median(&mut overheads)));
 
     let added = added_latency(wait).await?;
     eprintln!("  The relay waits for {wait:.0?}, and adds {added:.0?} to a round trip.");
@@ -78,11 +81,10 @@ fn median_round_trip(echo_server: SocketAddr) -> io::Result<Duration> {
         let start = clock.now();
         connection.write_all(&[0])?;
         connection.read_exact(&mut [0])?;
-        times.push(clock.now().saturating_since(start));
+        times.push(clock.now().saturating_since(start).as_secs_f64());
     }
 
-    times.sort();
-    Ok(times[CALIBRATION_PINGS / 2])
+    Ok(Duration::from_secs_f64(median(&mut times)))
 }
 
 async fn spawn(server: SocketAddr, round_trip: Duration) -> Result<(SocketAddr, Child), Error> {
