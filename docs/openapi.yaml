@@ -19,8 +19,6 @@ tags:
     description: Take a lock, and see who has it.
   - name: leases
     description: What was granted.
-  - name: fences
-    description: Refuse a holder that is late.
 security:
   - {}
   - podToken: []
@@ -431,39 +429,6 @@ paths:
         "4XX": { $ref: "#/components/responses/Refused" }
         "5XX": { $ref: "#/components/responses/Refused" }
 
-  /v1/fences/{policy}/{key}:
-    parameters:
-      - $ref: "#/components/parameters/policy"
-      - $ref: "#/components/parameters/key"
-    post:
-      operationId: fence
-      tags: [fences]
-      summary: Is this token the newest that was seen?
-      description: Remembers the highest, in one atomic step, for all sidecars of the policy.
-      requestBody:
-        required: true
-        content:
-          application/json:
-            schema:
-              $ref: "#/components/schemas/FenceRequest"
-      responses:
-        "200":
-          description: It is.
-          content:
-            application/json:
-              schema:
-                $ref: "#/components/schemas/Fence"
-        "400": { $ref: "#/components/responses/BadRequest" }
-        "401": { $ref: "#/components/responses/Unauthorized" }
-        "403": { $ref: "#/components/responses/Forbidden" }
-        "404": { $ref: "#/components/responses/NoPolicy" }
-        "409": { $ref: "#/components/responses/Stale" }
-        "415": { $ref: "#/components/responses/MediaType" }
-        "422": { $ref: "#/components/responses/Unprocessable" }
-        "503": { $ref: "#/components/responses/Unavailable" }
-        "4XX": { $ref: "#/components/responses/Refused" }
-        "5XX": { $ref: "#/components/responses/Refused" }
-
 components:
   securitySchemes:
     podToken:
@@ -703,12 +668,6 @@ components:
       properties:
         fencingToken: { $ref: "#/components/schemas/FencingToken" }
         reason: { description: "Why, for the sidecar's log.", type: string, minLength: 1, maxLength: 500 }
-    FenceRequest:
-      type: object
-      additionalProperties: false
-      required: [fencingToken]
-      properties:
-        fencingToken: { $ref: "#/components/schemas/FencingToken" }
 
     # A later version may add fields to any response. Some generators refuse those unless
     # `additionalProperties` is explicitly true.
@@ -930,15 +889,6 @@ components:
         fencingToken: { $ref: "#/components/schemas/FencingToken" }
         owner: { $ref: "#/components/schemas/Owner" }
         freeInMs: { $ref: "#/components/schemas/Millis" }
-    Fence:
-      type: object
-      additionalProperties: true
-      required: [policy, key, fencingToken, highest]
-      properties:
-        policy: { $ref: "#/components/schemas/PolicyName" }
-        key: { $ref: "#/components/schemas/Key" }
-        fencingToken: { $ref: "#/components/schemas/FencingToken" }
-        highest: { $ref: "#/components/schemas/FencingToken" }
     EventStream:
       type: object
       required: [event, data]
@@ -968,7 +918,6 @@ components:
         traceId: { type: string, pattern: "^[0-9a-f]{32}$" }
         field: { type: string }
         key: { $ref: "#/components/schemas/Key" }
-        highest: { $ref: "#/components/schemas/FencingToken" }
         done:
           description: The run that succeeded, or only its name if it is not the newest.
           type: object
@@ -999,7 +948,6 @@ components:
         - no_lease
         - method_not_allowed
         - request_timeout
-        - stale_token
         - other_lease
         - already_done
         - lease_lost
@@ -1060,9 +1008,6 @@ components:
       content: { application/problem+json: { schema: { $ref: "#/components/schemas/Problem" } } }
     OtherLease:
       description: "`other_lease`"
-      content: { application/problem+json: { schema: { $ref: "#/components/schemas/Problem" } } }
-    Stale:
-      description: "`stale_token`, with `highest`"
       content: { application/problem+json: { schema: { $ref: "#/components/schemas/Problem" } } }
     Done:
       description: "`already_done`, with `done`"

@@ -23,16 +23,15 @@ use parking_lot::Mutex;
 use pawl_crds::conditions::reasons;
 use pawl_kit::clock::Clock;
 use pawl_lock::{
-    Backend, BackendError, FencingToken, HoldId, Instant, Key, Occurrence, Ttl,
+    Backend, BackendError, HoldId, Instant, Key, Occurrence, Ttl,
     backend::{
         AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, BackendProfile,
-        CallOutcome, ErrorCategory, EventHandler, FenceResult, Finding, KeyInspection,
-        ReleaseRequest, ReleaseResponse, RenewRequest, RenewResponse,
+        CallOutcome, ErrorCategory, EventHandler, Finding, KeyInspection, ReleaseRequest,
+        ReleaseResponse, RenewRequest, RenewResponse,
     },
     mark::{Mark, MarkRequest, MarkResponse},
     record::{
-        CapacityError, FenceRecord, HeartbeatQuery, RecordCodec as _, RecordParseError,
-        RecordUpdate,
+        CapacityError, HeartbeatQuery, RecordCodec as _, RecordParseError, RecordUpdate,
         heartbeat::{self, HeartbeatTable},
     },
     slot::MAX_CALL_TIMEOUT,
@@ -429,56 +428,6 @@ impl<S: Store> Backend for CasBackend<S> {
         Ok(inspection)
     }
 
-    async fn fence(&self, key: &Key, token: FencingToken) -> Result<FenceResult, BackendError> {
-        self.store.admit().await?;
-        let name = RecordName::Fence(key.clone());
-        let parse = |stored: StoredRecord| match FenceRecord::parse(&stored.value)? {
-            fence if fence.key == key.as_str() => Ok((fence, stored.version)),
-            fence => Err(RecordParseError::WrongKey(fence.key)),
-        };
-
-        // Most checks repeat the highest token, and need no write.
-        let read = self.store.read(&name).await;
-        let mut current = read.map_err(|error| error.with_outcome(CallOutcome::NotApplied))?;
-
-        for tries in 0..MAX_TRIES {
-            let latest = current
-                .map(parse)
-                .transpose()
-                .map_err(|error| unreadable_record_error(&self.store, &name, &error))?;
-
-            let floor = self.store.floor().await?;
-            let fence = latest.as_ref().map(|(fence, _)| fence);
-            let (result, fence) =
-                FenceRecord::check_token(key, fence, token, self.store.wall_clock_ms());
-            // `check_token` returns a record only if the fence must be written.
-            let Some(fence) = fence else {
-                return Ok(result);
-            };
-
-            let write = ConditionalWrite::new(
-                &name,
-                fence.encode(),
-                latest.as_ref().map(|(_, version)| version),
-                floor,
-            );
-            current = match self.store.write(write).await? {
-                WriteResult::Applied(_) => return Ok(result),
-                WriteResult::ConflictWith(current) => current,
-                WriteResult::Conflict => {
-                    sleep(self.conflict_backoff(tries)).await;
-                    self.store.read(&name).await?
-                }
-            };
-        }
-
-        let message = format!("too many programs present tokens for {key} at once");
-        Err(BackendError::not_applied(
-            ErrorCategory::Unavailable,
-            message,
-        ))
-    }
-
     async fn read_mark(
         &self,
         key: &Key,
@@ -537,7 +486,6 @@ pub(super) fn unreadable_record_error(
 ) -> BackendError {
     let subject = match name {
         RecordName::Lock(key) => format!("the record of {key}"),
-        RecordName::Fence(key) => format!("the fence of {key}"),
         RecordName::Heartbeat(_) => "the heartbeat of a holder".to_owned(),
         RecordName::Sweep | RecordName::Floor => "the record of the policy".to_owned(),
     };

@@ -45,11 +45,11 @@ use std::{
 use async_trait::async_trait;
 use pawl_crds::conditions::reasons;
 use pawl_lock::{
-    Backend, BackendError, FencingToken, Key, Occurrence, Ttl,
+    Backend, BackendError, Key, Occurrence, Ttl,
     backend::{
         AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, BackendProfile,
-        ErrorCategory, EventHandler, FenceResult, Finding, KeyInspection, ReleaseRequest,
-        ReleaseResponse, RenewRequest, RenewResponse,
+        ErrorCategory, EventHandler, Finding, KeyInspection, ReleaseRequest, ReleaseResponse,
+        RenewRequest, RenewResponse,
     },
     mark::{Mark, MarkRequest, MarkResponse},
 };
@@ -173,12 +173,6 @@ impl Backend for PostgresBackend {
     async fn inspect(&self, key: &Key) -> Result<KeyInspection, BackendError> {
         let manager = &self.holds(key).manager;
         let call = manager.call(|connection| async move { connection.inspect(key).await });
-        Ok(call.await?.response)
-    }
-
-    async fn fence(&self, key: &Key, token: FencingToken) -> Result<FenceResult, BackendError> {
-        let manager = &self.holds(key).manager;
-        let call = manager.call(|connection| async move { connection.fence(key, token).await });
         Ok(call.await?.response)
     }
 

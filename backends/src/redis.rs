@@ -4,9 +4,8 @@
 //! The *head* of a lock is the string `pawl:{<scope>|<key>}`. It stores the last token and the
 //! exclusive hold, outlives that hold, and is all that an uncontended lock needs. Shared holds,
 //! queue entries and tombstones (which reject the late calls of abandoned attempts) are the
-//! *entries* of a sorted set with the suffix `:e`. The fence is a string with the suffix `:f`, and
-//! the mark is a string with the suffix `:d`. All these names share a hash tag, so a cluster stores
-//! them in the same hash slot.
+//! *entries* of a sorted set with the suffix `:e`. The mark is a string with the suffix `:d`. All
+//! these names share a hash tag, so a cluster stores them in the same hash slot.
 //!
 //! `scripts/prelude.lua` and `scripts/mark.lua` describe the formats. A value in any other format
 //! causes an error and is never overwritten.
@@ -47,11 +46,11 @@ use std::{pin::Pin, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use pawl_lock::{
-    Backend, BackendError, FencingToken, HoldId, Key, Occurrence, Ttl,
+    Backend, BackendError, HoldId, Key, Occurrence, Ttl,
     backend::{
         AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, BackendEvent,
-        BackendProfile, CallOutcome, ErrorCategory, EventHandler, FenceResult, Finding,
-        KeyInspection, ReleaseRequest, ReleaseResponse, RenewRequest, RenewResponse,
+        BackendProfile, CallOutcome, ErrorCategory, EventHandler, Finding, KeyInspection,
+        ReleaseRequest, ReleaseResponse, RenewRequest, RenewResponse,
     },
     lease::LockMode,
     mark::{Mark, MarkRequest, MarkResponse},
@@ -462,13 +461,6 @@ impl Backend for RedisBackend {
         let call = self
             .manager
             .call(|connection| async move { self.scripts.inspect(&connection, key).await });
-        Ok(call.await?.response)
-    }
-
-    async fn fence(&self, key: &Key, token: FencingToken) -> Result<FenceResult, BackendError> {
-        let call = self
-            .manager
-            .call(|connection| async move { self.scripts.fence(&connection, key, token).await });
         Ok(call.await?.response)
     }
 

@@ -34,11 +34,11 @@ use async_trait::async_trait;
 use futures::future::join_all;
 use pawl_kit::clock::Clock;
 use pawl_lock::{
-    Backend, BackendError, FencingToken, Key, Occurrence, Ttl,
+    Backend, BackendError, Key, Occurrence, Ttl,
     backend::{
         AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, BackendEvent,
-        BackendProfile, EventHandler, FenceResult, Finding, KeyInspection, ReleaseRequest,
-        ReleaseResponse, RenewRequest, RenewResponse,
+        BackendProfile, EventHandler, Finding, KeyInspection, ReleaseRequest, ReleaseResponse,
+        RenewRequest, RenewResponse,
     },
     mark::{Mark, MarkRequest, MarkResponse},
     quorum::Quorum,
@@ -179,11 +179,6 @@ impl Backend for RedlockBackend {
     async fn inspect(&self, key: &Key) -> Result<KeyInspection, BackendError> {
         self.nodes.ensure_connected().await;
         queries::inspect(&self.nodes, key).await
-    }
-
-    async fn fence(&self, key: &Key, token: FencingToken) -> Result<FenceResult, BackendError> {
-        self.nodes.ensure_connected().await;
-        queries::fence(&self.nodes, key, token).await
     }
 
     async fn read_mark(

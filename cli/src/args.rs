@@ -19,7 +19,7 @@ Exit codes:
   64   wrong usage, or the sidecar refuses the request
   69   no sidecar or no backend, or with -n: the key is refused although nobody is using it
   75   the key is busy
-  76   the lock was lost, the run is not marked as done, or the token is stale
+  76   the lock was lost, or the run is not marked as done
   124  the run reached --max-hold
   126  the command cannot be executed
   127  the command is not found";
@@ -71,16 +71,6 @@ pub(crate) enum CliCommand {
     Break(BreakOptions),
     /// Remove the mark of a key, so that the occurrences that have succeeded can run again
     Forget(ForgetOptions),
-    /// Check that no newer fencing token was presented for a key; exit with 76 if one was
-    Fence {
-        /// The key that the token was issued for
-        #[arg(value_parser = Key::try_new)]
-        key: Key,
-        /// The token to check, such as $PAWL_FENCING_TOKEN
-        token: u64,
-        #[command(flatten)]
-        options: ShowOptions,
-    },
     /// Print the SQL that lets a database refuse the writes of a former lock holder
     Guard {
         /// The kind of database that has the data. It need not be the backend of the locks

@@ -83,11 +83,6 @@ fn execute(subcommand: CliCommand) -> Result<u8, CliError> {
         CliCommand::List { key, options } => show::list(&options, key.as_ref())?,
         CliCommand::Break(options) => break_lease::break_lease(&options)?,
         CliCommand::Forget(options) => forget::forget(&options)?,
-        CliCommand::Fence {
-            key,
-            token,
-            options,
-        } => show::fence(&options, &key, token)?,
         CliCommand::Guard { database } => print_stdout(database.sql().trim_end())?,
         CliCommand::Completions { shell } => {
             let mut script = Vec::new();

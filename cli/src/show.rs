@@ -1,4 +1,4 @@
-//! The subcommands `who`, `list` and `fence`, which each send one request and print the result.
+//! The subcommands `who` and `list`, which each send one request and print the result.
 
 use std::{fmt::Display, iter, time::Duration};
 
@@ -12,7 +12,7 @@ use crate::{
     sidecar::{self, RESPONSE_TIMEOUT, SidecarClient},
 };
 
-/// The options that `who`, `list` and `fence` share.
+/// The options that `who` and `list` share.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ShowOptions {
     /// The output format: text, or json for the API's response
@@ -163,19 +163,6 @@ fn format_overview(overview: &Value) -> String {
     parts.extend(format_table(header, waiters));
 
     parts.join("\n")
-}
-
-/// Presents a fencing token for a key. Fails if a newer one was presented before.
-pub(crate) fn fence(options: &ShowOptions, key: &Key, token: u64) -> Result<(), CliError> {
-    let sidecar = SidecarClient::new(&options.sidecar)?;
-    let body = json!({ "fencingToken": token }).to_string();
-    let path = sidecar.key_path("fences", key);
-    let response = sidecar.with_retries(|| sidecar.post(&path, &body, RESPONSE_TIMEOUT))?;
-
-    options.print(
-        &response,
-        format!("{token} is the newest token of {}", key.as_str()),
-    )
 }
 
 impl ShowOptions {

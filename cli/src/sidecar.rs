@@ -298,7 +298,7 @@ impl<'a> SidecarClient<'a> {
         format!("/v1/{collection}/{}", self.options.policy)
     }
 
-    /// Returns the path of a key in the collection `locks`, `once`, `fences` or `breaks`.
+    /// Returns the path of a key in the collection `locks`, `once` or `breaks`.
     pub(crate) fn key_path(&self, collection: &str, key: &Key) -> String {
         let key = encode_key(key.as_str());
         format!("{}/{key}", self.policy_path(collection))

@@ -270,8 +270,6 @@ macro_rules! conformance {
             inspection::inspect_shows_holders_and_waiters,
             inspection::renewal_shows_the_new_owner,
             inspection::a_busy_response_shows_the_holder,
-            inspection::a_fence_remembers_the_highest_token,
-            inspection::a_fence_is_shared_by_all_sidecars,
             inspection::a_healthy_server_has_no_fatal_finding,
             contention::exclusive_holds_under_load,
             contention::shared_and_exclusive_holds_under_load,

@@ -42,7 +42,6 @@ pub struct Metrics {
     oldest_waiter_seconds: GaugeVec,
     renewals: IntCounterVec,
     lost: IntCounterVec,
-    fence_rejections: IntCounterVec,
     request_seconds: HistogramVec,
     errors: IntCounterVec,
     recovering: IntGaugeVec,
@@ -114,12 +113,6 @@ impl Metrics {
                 "pawl_leases_lost_total",
                 "Leases that ended without release, by why",
                 &["policy", "backend", "reason"],
-            )?,
-            fence_rejections: counter_vec(
-                registry,
-                "pawl_fence_rejections_total",
-                "Fencing tokens that were presented and were not the newest",
-                policy_labels,
             )?,
             request_seconds: histogram_vec(
                 registry,

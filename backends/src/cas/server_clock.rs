@@ -1,6 +1,6 @@
 //! The server's wall clock, which all sidecars of a scope share.
 //!
-//! No lease depends on wall time. But marks, fences and `minHold` outlive the processes that could
+//! No lease depends on wall time. But marks and `minHold` outlive the processes that could
 //! observe their age, so they are stamped with a time, and another machine compares it later. Both
 //! sides use the server's clock for that, so a node whose own clock is wrong harms nobody.
 //!

@@ -6,7 +6,7 @@ use std::{future::Future, time::Duration};
 use pawl_lock::{
     BackendError, Instant, Key, Ttl,
     backend::{BackendProfile, Finding},
-    record::{FenceRecord, LockRecord, RecordCodec as _, RecordVersion, heartbeat::HeartbeatId},
+    record::{LockRecord, RecordCodec as _, RecordVersion, heartbeat::HeartbeatId},
 };
 use sha2::{Digest as _, Sha256};
 
@@ -27,8 +27,6 @@ pub(super) const DEFAULT_QUEUE_WRITE_INTERVAL: Duration = Duration::from_millis(
 pub enum RecordName {
     /// The holders and waiters of a key.
     Lock(Key),
-    /// The highest token that was presented for a key.
-    Fence(Key),
     /// The heartbeat that extends one process's holds with one ttl.
     Heartbeat(HeartbeatId),
     /// The schedule and the progress of the sweeps of unused records.
@@ -63,19 +61,18 @@ impl RecordName {
 
         match self {
             Self::Lock(key) => name_for_key(key),
-            Self::Fence(key) => format!("fence.{}", name_for_key(key)),
             Self::Heartbeat(id) => format!("heartbeat.{id}"),
             Self::Sweep => "sweep".to_owned(),
             Self::Floor => "floor".to_owned(),
         }
     }
 
-    /// Recovers the name of a lock, a fence or a heartbeat from its [short name](Self::short_name)
+    /// Recovers the name of a lock or a heartbeat from its [short name](Self::short_name)
     /// and its stored value. Returns `None` for any other record.
     pub(crate) fn from_short_name(scope: &Scope, short: &str, value: &[u8]) -> Option<Self> {
         let name = match short.split_once('.') {
             Some(("heartbeat", id)) => Self::Heartbeat(id.parse().ok()?),
-            Some(_) => Self::Fence(Key::try_new(&FenceRecord::parse(value).ok()?.key).ok()?),
+            Some(_) => return None,
             None => Self::Lock(Key::try_new(&LockRecord::parse(value).ok()?.key).ok()?),
         };
         (name.short_name(scope) == short).then_some(name)

@@ -1,12 +1,12 @@
-//! Deletes unused records: those of free keys without a mark, silent heartbeats, and old fences.
+//! Deletes unused records: those of free keys without a mark, and silent heartbeats.
 //!
 //! This must work even if every process lives for only a few seconds. So a process checks whether a
 //! sweep is due as soon as it starts, deletes page by page, and stores its progress in the
 //! [`SweepRecord`] for the next process to continue.
 //!
 //! Ages are measured on the [server's clock](super::server_clock). If that clock jumps, records are
-//! deleted too early or too late. Leases and tokens survive this, but fences and marks may not. No
-//! hold is removed because of its age: it must be observed until it expires, as in an acquire.
+//! deleted too early or too late. Leases and tokens survive this, but marks may not. No hold is
+//! removed because of its age: it must be observed until it expires, as in an acquire.
 
 use std::{
     cmp::Reverse,
@@ -17,7 +17,7 @@ use std::{
 use pawl_lock::{
     BackendError, Instant, Key,
     record::{
-        FenceRecord, RecordCodec as _, SweepRecord,
+        RecordCodec as _, SweepRecord,
         heartbeat::{HeartbeatId, HeartbeatRecord},
     },
 };
@@ -36,8 +36,6 @@ const HEARTBEAT_GRACE: Duration = Duration::from_secs(5);
 /// How long the placeholder of a missing heartbeat is kept, unless it has been stopped. Deleting it
 /// restarts the observation of its holds, so it must outlast the time between two sweeps or tries.
 pub(super) const MAX_PLACEHOLDER_AGE: Duration = Duration::from_hours(25);
-/// How long a fence is kept after its last use.
-const MAX_FENCE_AGE: Duration = Duration::from_hours(31 * 24);
 /// How long a mark or a `minHold` is kept after it expires, in milliseconds. This allows for errors
 /// in the estimates of the server's clock.
 const MARK_GRACE_MS: i64 = 60_000;
@@ -285,14 +283,6 @@ impl<S: Store> CasBackend<S> {
                     sweep.live_heartbeats.insert(*id);
                 }
                 Verdict::Recent
-            }
-            RecordName::Fence(_) => {
-                let fence = FenceRecord::parse(&stored.value).ok()?;
-                if age(fence.written_ms) > MAX_FENCE_AGE {
-                    Verdict::Unused { floor: 0 }
-                } else {
-                    Verdict::LongLived
-                }
             }
             RecordName::Sweep | RecordName::Floor => Verdict::LongLived,
         })

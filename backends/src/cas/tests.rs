@@ -20,7 +20,6 @@ use std::{sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use pawl_lock::{
     Backend as _, Key, Owner, Ttl,
-    backend::FenceResult,
     lease::{LockMode, QueueOrder, RenewMode},
     slot::{Backoff, NewWaiter, SlotConfig, WaiterId},
 };
@@ -91,6 +90,7 @@ fn new_waiter(id: u64, ttl_ms: u64, wait_until: pawl_lock::Instant) -> NewWaiter
 /// Runs a world, and then checks the invariants.
 async fn simulate(plan: WorldPlan, flaw: Flaw) -> Result<(), String> {
     let fleet = Fleet::new(plan.clone(), flaw);
+    aftermath::store_mark(&fleet).await;
 
     if plan.course == Course::Long {
         for _ in 0..between(2, 4) {
@@ -122,6 +122,7 @@ async fn simulate(plan: WorldPlan, flaw: Flaw) -> Result<(), String> {
 
     fleet.history.check()?;
     aftermath::check_keys_are_free(&fleet).await?;
+    aftermath::check_mark_is_kept(&fleet).await?;
     // Without a server clock, a record may be stamped days into the future.
     if plan.store.has_server_clock && matches!(plan.course, Course::Jobs | Course::Long) {
         aftermath::check_records_are_swept(&fleet).await?;

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use pawl_lock::{
-    BackendError, BackendToken, FencingToken, Instant, Key,
+    BackendError, BackendToken, Instant, Key,
     backend::{
-        AbandonRequest, AcquireRequest, AcquireResponse, BusyInfo, BusyReason, FenceResult,
-        HoldGrant, Holder, KeyInspection, ReleaseRequest, ReleaseResponse, RemoteWaiter,
+        AbandonRequest, AcquireRequest, AcquireResponse, BusyInfo, BusyReason, HoldGrant, Holder,
+        KeyInspection, ReleaseRequest, ReleaseResponse, RemoteWaiter,
     },
     lease::{LockMode, QueueOrder},
 };
@@ -41,7 +41,6 @@ pub(super) enum SqlCall {
     Abandon,
     Beat,
     Renew,
-    Fence,
     Inspect,
     MirrorHolds,
     AllowTtl,
@@ -91,7 +90,6 @@ impl SqlCall {
             Self::Abandon => ("abandon_lock($1, $2, $3::uuid, $4)", DURABLE),
             Self::Beat => ("beat($1, $2, $3)", is_row_mode),
             Self::Renew => ("renew_locks($1, $2::json, $3)", is_row_mode),
-            Self::Fence => ("fence($1, $2, $3)", DURABLE),
             Self::Inspect => ("inspect($1, $2)", NOT_DURABLE),
             Self::MirrorHolds => ("show_holds($1, $2::json)", NOT_DURABLE),
             Self::AllowTtl => ("allow_ttl($1, $2)", NOT_DURABLE),
@@ -340,27 +338,6 @@ impl Connection {
         let extra_params: [SqlParam<'_>; 2] = [(&hold, Type::TEXT), (&ttl_ms, Type::INT8)];
         self.call_for_key(SqlCall::Abandon, &request.key, &extra_params)
             .await
-    }
-
-    pub(super) async fn fence(
-        &self,
-        key: &Key,
-        token: FencingToken,
-    ) -> Result<FenceResult, BackendError> {
-        let presented = token.get().cast_signed();
-        let extra_params: [SqlParam<'_>; 1] = [(&presented, Type::INT8)];
-
-        let highest = self
-            .call_for_key(SqlCall::Fence, key, &extra_params)
-            .await?;
-
-        match FencingToken::try_new(highest) {
-            Ok(highest) if highest == token => Ok(FenceResult::Newest),
-            Ok(highest) => Ok(FenceResult::Stale { highest }),
-            Err(_) => Err(self
-                .context
-                .backend_error(PostgresError::Protocol("a fence's token"))),
-        }
     }
 
     pub(super) async fn inspect(&self, key: &Key) -> Result<KeyInspection, BackendError> {

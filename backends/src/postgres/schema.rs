@@ -35,7 +35,7 @@ pub fn grants_sql(schema: &SchemaName, role: &str) -> String {
         "GRANT USAGE ON SCHEMA {schema} TO {role};\n\
          GRANT SELECT ON {schema}.schema_version, {schema}.holds TO {role};\n\
          GRANT SELECT, INSERT, UPDATE, DELETE ON {schema}.locks, {schema}.sharers, {schema}.waiters, \
-         {schema}.abandoned, {schema}.fences, {schema}.marks, {schema}.heartbeats, {schema}.epochs, {schema}.canaries TO {role};\n\
+         {schema}.abandoned, {schema}.marks, {schema}.heartbeats, {schema}.epochs, {schema}.canaries TO {role};\n\
          GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA {schema} TO {role};\n"
     )
 }
@@ -156,7 +156,7 @@ mod tests {
             (SCHEMA_VERSION, &*digest),
             (
                 1,
-                "4a3592f0119b916c1aca892226ec7d8d7e1fe17e867c7d7c586f8207e1ec4cbf"
+                "405cd8f71d36f066707bdbe5db2a1f167bad8552a86c4d0388772f45eb55b83a"
             ),
             "the SQL has changed. Before the first release, just update the digest. After it, also \
              raise SCHEMA_VERSION and the versions in the SQL, and decide how to migrate existing schemas."

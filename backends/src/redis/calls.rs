@@ -3,11 +3,10 @@
 use std::{fmt::Display, time::Duration};
 
 use pawl_lock::{
-    BackendError, BackendToken, FencingToken, HoldId, Key, Occurrence, Owner, Ttl,
+    BackendError, BackendToken, HoldId, Key, Occurrence, Owner, Ttl,
     backend::{
-        AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, FenceResult,
-        KeyInspection, QueueEntry, ReleaseRequest, ReleaseResponse, RenewRequest, RenewResponse,
-        Vacancy,
+        AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, KeyInspection,
+        QueueEntry, ReleaseRequest, ReleaseResponse, RenewRequest, RenewResponse, Vacancy,
     },
     lease::{LockMode, QueueOrder},
     mark::{MAX_OCCURRENCES, Mark, MarkChange, MarkRequest, MarkResponse, OccurrenceDigest},
@@ -19,19 +18,15 @@ use super::{
     hash_slot,
     reply::{self, ProbeReport},
     scripts::{
-        ABANDON, ACQUIRE, CHANGE_MARK, FENCE, INSPECT, PROBE, RAISE_TOKEN, READ_MARK, RELEASE,
+        ABANDON, ACQUIRE, CHANGE_MARK, INSPECT, PROBE, RAISE_TOKEN, READ_MARK, RELEASE,
         RELEASE_WITH_MIN_HOLD, RENEW, Script, UNDO_GRANT,
     },
 };
 use crate::Scope;
 
-/// How long a fence is kept after its last use.
-const FENCE_TTL: Duration = Duration::from_hours(30 * 24);
-
 // The suffixes of a lock's Redis keys.
 const HEAD_SUFFIX: &str = "";
 const ENTRIES_SUFFIX: &str = ":e";
-const FENCE_SUFFIX: &str = ":f";
 const MARK_SUFFIX: &str = ":d";
 
 /// The suffixes of the Redis keys that every lock script receives as `KEYS`.
@@ -342,18 +337,6 @@ impl ScriptClient {
         reply::decode(&connection.invoke(&script).await?, reply::parse_inspection)
     }
 
-    pub(crate) async fn fence(
-        &self,
-        connection: &RedisConnection,
-        key: &Key,
-        token: FencingToken,
-    ) -> Result<FenceResult, BackendError> {
-        let mut script = ScriptInvocation::new(&FENCE, 1);
-        script.arg(self.redis_key(key.as_str(), FENCE_SUFFIX));
-        script.arg(millis(FENCE_TTL)).arg(token);
-        reply::decode(&connection.invoke(&script).await?, reply::parse_fence)
-    }
-
     /// Runs every command that the scripts use, so that a missing permission is detected early.
     pub(crate) async fn probe(
         &self,
@@ -387,7 +370,7 @@ mod tests {
             let scope = Scope::for_policy(&team, &PolicyName::try_new("p").unwrap());
             let scripts = ScriptClient::new(&scope, 0, Duration::ZERO, ServerRole::Standalone);
             let names = |key| {
-                [HEAD_SUFFIX, ENTRIES_SUFFIX, FENCE_SUFFIX, MARK_SUFFIX]
+                [HEAD_SUFFIX, ENTRIES_SUFFIX, MARK_SUFFIX]
                     .map(|suffix| scripts.redis_key(key, suffix).to_string())
             };
 

@@ -27,11 +27,11 @@ use futures::{
 };
 use parking_lot::Mutex;
 use pawl_lock::{
-    Backend, BackendError, FencingToken, Key, Occurrence,
+    Backend, BackendError, Key, Occurrence,
     backend::{
         AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, BackendProfile,
-        CallOutcome, ErrorCategory, EventHandler, FenceResult, Finding, KeyInspection,
-        ReleaseRequest, ReleaseResponse, RenewRequest, RenewResponse,
+        CallOutcome, ErrorCategory, EventHandler, Finding, KeyInspection, ReleaseRequest,
+        ReleaseResponse, RenewRequest, RenewResponse,
     },
     mark::{Mark, MarkRequest, MarkResponse},
 };
@@ -390,11 +390,6 @@ impl Backend for RedisClusterBackend {
 
     async fn inspect(&self, key: &Key) -> Result<KeyInspection, BackendError> {
         self.call_owner(key, move |node| async move { node.inspect(key).await })
-            .await
-    }
-
-    async fn fence(&self, key: &Key, token: FencingToken) -> Result<FenceResult, BackendError> {
-        self.call_owner(key, move |node| async move { node.fence(key, token).await })
             .await
     }
 

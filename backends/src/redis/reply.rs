@@ -10,8 +10,7 @@ use pawl_lock::{
     BackendError, BackendToken, FencingToken,
     backend::{
         AbandonResponse, AcquireResponse, BusyInfo, BusyReason, CallOutcome, ErrorCategory,
-        FenceResult, HoldGrant, Holder, KeyInspection, ReleaseResponse, RemoteWaiter,
-        RenewResponse,
+        HoldGrant, Holder, KeyInspection, ReleaseResponse, RemoteWaiter, RenewResponse,
     },
     lease::LockMode,
     mark::{LastSuccess, Mark, MarkResponse},
@@ -194,16 +193,6 @@ pub fn parse_inspection(text: &str) -> Option<KeyInspection> {
         lost_for: parse_millis(lost_for),
         holders: lines.filter_map(parse_holder).collect(),
         ..KeyInspection::default()
-    })
-}
-
-/// Parses the reply of the fence script: 0 if the token is the newest, or else the highest token.
-pub fn parse_fence(text: &str) -> Option<FenceResult> {
-    Some(match text.parse().ok()? {
-        0 => FenceResult::Newest,
-        highest => FenceResult::Stale {
-            highest: FencingToken::try_new(highest).ok()?,
-        },
     })
 }
 

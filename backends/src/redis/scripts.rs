@@ -1,10 +1,10 @@
 //! The Lua scripts, each concatenated from shared parts. `scripts/prelude.lua` describes what they
 //! store.
 //!
-//! A server that is out of memory refuses the scripts that store something new (`acquire`, `fence`
-//! and `probe`). The scripts that act on an existing hold or attempt, such as `release`, `renew`
-//! and `abandon`, have the `allow-oom` flag and still run, so a full server does not cause the loss
-//! of a held lock. A release that includes the next attempt needs no more memory than it frees.
+//! A server that is out of memory refuses the scripts that store something new (`acquire` and
+//! `probe`). The scripts that act on an existing hold or attempt, such as `release`, `renew` and
+//! `abandon`, have the `allow-oom` flag and still run, so a full server does not cause the loss of
+//! a held lock. A release that includes the next attempt needs no more memory than it frees.
 
 use std::sync::LazyLock;
 
@@ -130,9 +130,6 @@ pub static INSPECT: LazyLock<Script> = script!(
     include_str!("scripts/common.lua"),
     include_str!("scripts/inspect.lua")
 );
-
-/// Compares a token with the highest one presented so far.
-pub static FENCE: LazyLock<Script> = script!(include_str!("scripts/fence.lua"));
 
 /// Runs every command that the other scripts use, to detect missing permissions.
 pub static PROBE: LazyLock<Script> = script!(

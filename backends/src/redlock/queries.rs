@@ -1,11 +1,11 @@
-//! The calls that involve no hold: inspections, fences and health checks.
+//! The calls that involve no hold: inspections and health checks.
 
 use std::{cmp::Reverse, sync::Arc, time::Duration};
 
 use pawl_crds::conditions::reasons;
 use pawl_lock::{
-    BackendError, FencingToken, Key,
-    backend::{CallOutcome, ErrorCategory, FenceResult, Finding, KeyInspection},
+    BackendError, Key,
+    backend::{ErrorCategory, Finding, KeyInspection},
 };
 
 use super::{
@@ -13,9 +13,6 @@ use super::{
     votes::{majority_holders, may_gain_majority},
 };
 use crate::redis::{health, reply::ProbeReport};
-
-/// The maximum number of rounds in which one call presents a token to the nodes.
-const MAX_FENCE_ROUNDS: u32 = 4;
 
 /// Returns the state of a key as a majority of the nodes reports it, and the highest waiter count
 /// that any node reports.
@@ -85,86 +82,6 @@ pub(super) async fn inspect(
         is_recovering: nodes.recovery_error(voters, &errors).is_some(),
         holders,
     })
-}
-
-/// Checks whether a token is the newest, which means that no node in a majority has seen a larger
-/// one. If a node has, that larger token is written to a majority before it is reported, so that
-/// every later majority knows it.
-pub(super) async fn fence(
-    nodes: &Arc<NodeSet>,
-    key: &Key,
-    token: FencingToken,
-) -> Result<FenceResult, BackendError> {
-    let mut presented = token;
-    // Each round presents the largest token seen so far. Further rounds are only needed while other
-    // callers present even larger ones.
-    for _ in 0..MAX_FENCE_ROUNDS {
-        let (highest_count, highest) = present_token(nodes, key, presented).await?;
-        if highest <= presented {
-            return Ok(if presented > token {
-                FenceResult::Stale { highest: presented }
-            } else {
-                FenceResult::Newest
-            });
-        }
-        if nodes.quorum.is_majority(highest_count) {
-            return Ok(FenceResult::Stale { highest });
-        }
-        presented = highest;
-    }
-
-    Err(BackendError::new(
-        ErrorCategory::Unavailable,
-        CallOutcome::Unknown,
-        "the fence's highest token changes too fast to be read: try again",
-    ))
-}
-
-/// Presents a token to all nodes, and waits for a majority. Returns how many of those nodes have
-/// the highest token, and that token.
-async fn present_token(
-    nodes: &Arc<NodeSet>,
-    key: &Key,
-    token: FencingToken,
-) -> Result<(usize, FencingToken), BackendError> {
-    let quorum = nodes.quorum;
-    let mut responses = nodes.broadcast(nodes.config.timeout_without_ttl(), |nodes, index| {
-        let key = key.clone();
-        async move {
-            let node = nodes.node(index);
-            let call = async {
-                let connection = node.connection().await?;
-                let result = nodes.scripts.fence(&connection, &key, token).await?;
-                // A node that may not vote still gets the token, so that it knows the token once it
-                // may vote again. Its response does not count.
-                match nodes.ineligibility(index, &connection) {
-                    None => Ok(result),
-                    Some(error) => Err(error.with_outcome(CallOutcome::Unknown)),
-                }
-            };
-            (index, call.await)
-        }
-    });
-
-    let mut tokens = Vec::new();
-    let mut errors = Vec::new();
-    while !quorum.is_majority(tokens.len()) {
-        match responses.next().await {
-            Some((_, Ok(FenceResult::Newest))) => tokens.push(token),
-            Some((_, Ok(FenceResult::Stale { highest }))) => tokens.push(highest),
-            Some((_, Err(error))) => errors.push(error),
-            None => break,
-        }
-    }
-    nodes.read_in_background(responses);
-
-    if !quorum.is_majority(tokens.len()) {
-        return Err(nodes.quorum_error(tokens.len(), &errors));
-    }
-
-    let highest = tokens.iter().copied().max().unwrap_or(token);
-    let highest_count = tokens.iter().filter(|other| **other == highest).count();
-    Ok((highest_count, highest))
 }
 
 /// Checks the health of all nodes.

@@ -35,17 +35,6 @@ groups:
             Leases of the policy {{ $labels.policy }} in {{ $labels.namespace }} ended at a limit ({{ $labels.reason }}):
             applications die, hang, or work longer than the policy lets them.
           runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawlleasesoverrun
-      - alert: PawlStaleWritesRefused
-        expr: |
-          sum by (namespace, policy) (increase(pawl_fence_rejections_total[15m])) > 0
-        labels:
-          severity: info
-        annotations:
-          summary: Late writes under {{ $labels.namespace }}/{{ $labels.policy }} were refused
-          description: >-
-            {{ $value | printf "%.0f" }} fencing tokens of the policy {{ $labels.policy }} in {{ $labels.namespace }} were not
-            the newest in 15 minutes. Nothing was damaged; holders write after they have lost their lock.
-          runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawlstalewritesrefused
       - alert: PawlWaitersStuck
         # Callers wait all the time, and either nothing is granted or one lease stays the oldest.
         expr: |

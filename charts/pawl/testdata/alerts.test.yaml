@@ -100,36 +100,6 @@ tests:
       - alertname: PawlLeasesOverrun
         eval_time: 20m30s
         exp_alerts: []
-  - name: a late writer was stopped
-    interval: 30s
-    input_series:
-      - series: pawl_fence_rejections_total{namespace="shop",pod="a",policy="payments",backend="redis"}
-        values: 0x10 4x30
-      - series: pawl_fence_rejections_total{namespace="shop",pod="a",policy="orders",backend="redis"}
-        values: 9x40
-    alert_rule_test:
-      - alertname: PawlStaleWritesRefused
-        eval_time: 4m
-        exp_alerts: []
-      - alertname: PawlStaleWritesRefused
-        eval_time: 5m
-        exp_alerts: []
-      - alertname: PawlStaleWritesRefused
-        eval_time: 5m30s
-        exp_alerts: &PawlStaleWritesRefused
-          - exp_labels: { severity: info, namespace: shop, policy: payments }
-            exp_annotations:
-              summary: Late writes under shop/payments were refused
-              description: >-
-                4 fencing tokens of the policy payments in shop were not the newest in 15 minutes. Nothing was damaged; holders
-                write after they have lost their lock.
-              runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawlstalewritesrefused
-      - alertname: PawlStaleWritesRefused
-        eval_time: 20m
-        exp_alerts: *PawlStaleWritesRefused
-      - alertname: PawlStaleWritesRefused
-        eval_time: 20m30s
-        exp_alerts: []
   - name: callers wait for a lock that nobody gives back; where grants go on, waiting is normal
     interval: 30s
     input_series:

@@ -93,29 +93,6 @@ fn break_ends_only_the_lease_that_was_meant() {
 }
 
 #[test]
-fn fence_refuses_an_older_token_with_76() {
-    let (fixture, _sidecar) = CliFixture::with_sidecar();
-
-    assert_eq!(
-        fixture.pawl("fence k 42").assert_exit(0),
-        "42 is the newest token of k\n"
-    );
-    assert!(
-        fixture
-            .pawl("fence k 43 -o json")
-            .assert_exit(0)
-            .contains("\"highest\":43")
-    );
-
-    fixture
-        .pawl("fence k 42")
-        .assert_exit_with(EXIT_LOST, "43 was presented before");
-    fixture
-        .pawl("fence k 0")
-        .assert_exit_with(EXIT_USAGE, "fencingToken");
-}
-
-#[test]
 fn completions_and_man_pages_list_the_options() {
     let fixture = CliFixture::new("");
 

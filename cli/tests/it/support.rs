@@ -25,7 +25,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) const EXIT_USAGE: i32 = 64;
 pub(crate) const EXIT_UNAVAILABLE: i32 = 69;
 pub(crate) const EXIT_BUSY: i32 = 75;
-/// The lock was lost, or a fence has rejected the token.
+/// The lock was lost.
 pub(crate) const EXIT_LOST: i32 = 76;
 
 /// A script that writes its process id to the file `pid`, and then runs until the file `go` appears

@@ -31,7 +31,7 @@ use crate::{
     mark::{Mark, MarkRequest, MarkResponse},
     name::{HoldId, Key, Occurrence, Owner},
     time::{Instant, Ttl},
-    token::{BackendToken, FencingToken},
+    token::BackendToken,
 };
 
 mod error;
@@ -83,11 +83,6 @@ pub trait Backend: Send + Sync + 'static {
     /// Returns the holders of a key, the number of its waiters, and whatever else would keep it
     /// from being granted.
     async fn inspect(&self, key: &Key) -> Result<KeyInspection, BackendError>;
-
-    /// Checks that `token` is at least as high as every token previously presented for `key`, and
-    /// stores the highest one. The check and the update are one atomic step across all sidecars of
-    /// the scope.
-    async fn fence(&self, key: &Key, token: FencingToken) -> Result<FenceResult, BackendError>;
 
     /// Returns the key's [mark](crate::mark), which says whether `occurrence` is done. Returns
     /// `None` if the key has no mark, or if all of its occurrences have expired. The result
@@ -382,18 +377,6 @@ pub struct KeyInspection {
     pub is_contended: bool,
     /// Whether the server is in its recovery pause.
     pub is_recovering: bool,
-}
-
-/// The result of a fencing check.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum FenceResult {
-    /// No larger token has been presented. This one is now stored as the highest.
-    Newest,
-    /// A larger token has already been presented.
-    Stale {
-        /// The largest token presented so far.
-        highest: FencingToken,
-    },
 }
 
 /// A problem that [`Backend::check`] found in the server or its configuration.

@@ -29,8 +29,8 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Map, Value};
 
 use crate::{
-    FencingToken, HoldId, Key, Owner, Ttl,
-    backend::{AcquireRequest, FenceResult, Vacancy},
+    HoldId, Owner, Ttl,
+    backend::{AcquireRequest, Vacancy},
     lease::LockMode,
 };
 pub use expiry::{HeartbeatQuery, RecordObservations};
@@ -313,55 +313,6 @@ impl Claim {
             self.ttl
         } else {
             self.queue_entry_ttl.max(self.busy_entry_ttl)
-        }
-    }
-}
-
-/// The age at which a fence is written again although its token is unchanged, so that a sweep sees
-/// that it is in use.
-const FENCE_REFRESH_MS: u64 = 12 * 3_600_000;
-
-/// The highest fencing token that was presented for a key. It is stored separately from the
-/// [`LockRecord`], so that fencing checks do not conflict with the lock's writes.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct FenceRecord {
-    format: u32,
-    /// The full key, because some stores name the record only by a hash of it.
-    pub key: String,
-    highest: u64,
-    /// When the record was written, in milliseconds since the Unix epoch.
-    pub written_ms: i64,
-}
-
-impl RecordCodec for FenceRecord {}
-
-impl FenceRecord {
-    /// Compares `token` with the highest token in the `stored` record. Returns the result and,
-    /// if the token is larger or the record is old, the new record to store.
-    pub fn check_token(
-        key: &Key,
-        stored: Option<&Self>,
-        token: FencingToken,
-        wall_ms: i64,
-    ) -> (FenceResult, Option<Self>) {
-        let highest = stored.map_or(0, |stored| stored.highest);
-        let is_recent = |stored: &Self| wall_ms.abs_diff(stored.written_ms) < FENCE_REFRESH_MS;
-
-        match FencingToken::try_new(highest) {
-            Ok(highest) if token < highest => (FenceResult::Stale { highest }, None),
-            Ok(highest) if token == highest && stored.is_some_and(is_recent) => {
-                (FenceResult::Newest, None)
-            }
-            _ => {
-                let fence = Self {
-                    format: FORMAT_VERSION,
-                    key: key.to_string(),
-                    highest: token.get(),
-                    written_ms: wall_ms,
-                };
-                (FenceResult::Newest, Some(fence))
-            }
         }
     }
 }

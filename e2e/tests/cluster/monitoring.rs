@@ -400,8 +400,7 @@ pub(super) fn each_fault_fires_its_alert(kube: &KubeCluster) {
     }
 }
 
-/// Misuses locks in four ways: overrun leases, a stale fencing token, stuck waiters and too many
-/// held keys.
+/// Misuses locks in three ways: overrun leases, stuck waiters and too many held keys.
 fn inject_application_faults(kube: &KubeCluster) {
     let manual = json!({"renew": "manual"});
     for name in ["one", "two"] {
@@ -415,16 +414,6 @@ fn inject_application_faults(kube: &KubeCluster) {
             .is_empty()
             .then_some(())
     });
-
-    let fence = |token: u32| {
-        let script = format!(
-            "curl -sS -X POST -H 'Content-Type: application/json' -d '{{\"fencingToken\":{token}}}' $PAWL_URL/v1/fences/jobs/guarded"
-        );
-        run_json(kube, FAULTS_NAMESPACE, "one", &script)
-    };
-    assert_eq!(fence(42)["highest"], 42);
-    assert_eq!(fence(41)["status"], 409);
-    wait_for_alert(kube, &alert_selector("PawlStaleWritesRefused"));
 
     hold_with_stream(
         kube,

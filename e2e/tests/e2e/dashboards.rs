@@ -3,14 +3,13 @@
 
 use std::time::Duration;
 
-use hyper::Method;
 use pawl_e2e::{
     chart::{chart_dir, read_file, repo_root},
     server::{
         prometheus::{PrometheusServer, ScrapeTarget},
         redis::{RedisOptions, RedisServer},
     },
-    sidecar::{POLICY_NAME, SidecarProcess},
+    sidecar::SidecarProcess,
 };
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -133,7 +132,6 @@ async fn each_query_of_the_dashboard_returns_data_after_some_locks() {
         "{sidecar_count}"
     );
     assert!(query_number("sum(pawl_lock_acquires_total{result=\"granted\"})").await >= 2.0);
-    assert!(query_number("sum(pawl_fence_rejections_total)").await >= 1.0);
     assert!(query_number("sum(pawl_leases_lost_total)").await >= 1.0);
     assert!(query_number("sum(pawl_backend_errors_total)").await >= 1.0);
 }
@@ -168,8 +166,8 @@ async fn each_query_about_the_operator_is_valid() {
     assert!(checked >= 4, "only {checked} queries");
 }
 
-/// Generates one round of traffic: locks are acquired, waited for, fenced and lost. In the first
-/// round, the server also stops responding for a while.
+/// Generates one round of traffic: locks are acquired, waited for and lost. In the first round, the
+/// server also stops responding for a while.
 async fn generate_traffic(sidecars: &[SidecarProcess; 2], redis: &RedisServer, round: usize) {
     let path = SidecarProcess::lock_path("account/42");
     let mut a = sidecars[0]
@@ -195,12 +193,7 @@ async fn generate_traffic(sidecars: &[SidecarProcess; 2], redis: &RedisServer, r
     let ((), second) = tokio::join!(hold_and_release, wait_for_lock);
 
     if let Ok(lease) = second {
-        let fence = format!("/v1/fences/{POLICY_NAME}/account/42");
-        let newest = json!({"fencingToken": lease.token}).to_string();
-        let stale = json!({"fencingToken": lease.token - 1}).to_string();
         let _ = b.release(&lease.id).await;
-        let _ = a.send(Method::POST, &fence, newest).await;
-        let _ = a.send(Method::POST, &fence, stale).await;
     }
 
     // This lease is not renewed, so it is lost after its ttl.

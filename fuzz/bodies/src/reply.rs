@@ -5,10 +5,8 @@ use pawl_backends::{
     redlock::votes::{VoteCounter, majority_holders},
 };
 use pawl_lock::{
-    BackendToken, FencingToken,
-    backend::{
-        AcquireResponse, BusyReason, CallOutcome, ErrorCategory, FenceResult, RenewResponse,
-    },
+    BackendToken,
+    backend::{AcquireResponse, BusyReason, CallOutcome, ErrorCategory, RenewResponse},
     mark::MarkResponse,
     quorum::{Quorum, VoteResult},
 };
@@ -135,9 +133,6 @@ fn check_single_reply(value: &Value) {
     );
     if let Ok(Some(raised)) = reply::decode(value, reply::parse_raise) {
         assert!(raised.get() > 0);
-    }
-    if let Ok(FenceResult::Stale { highest }) = reply::decode(value, reply::parse_fence) {
-        assert!(FencingToken::try_new(highest.get()).is_ok());
     }
     let _ = reply::decode(value, reply::parse_probe);
 

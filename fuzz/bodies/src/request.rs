@@ -93,14 +93,14 @@ fn check_body(bytes: &[u8]) {
         ApiVerb::AcquireMultiple,
         ApiVerb::Once,
         ApiVerb::Renew,
-        ApiVerb::Fence,
+        ApiVerb::Break,
         ApiVerb::Release,
     ] {
         match RequestBody::parse(Some(b"application/json"), bytes, verb) {
             Ok(body) => {
                 assert!(body.keys.is_none() || verb == ApiVerb::AcquireMultiple);
                 assert!(body.options.once.is_none() || verb == ApiVerb::Once);
-                assert!(body.fencing_token.is_none() || verb == ApiVerb::Fence);
+                assert!(body.fencing_token.is_none() || verb == ApiVerb::Break);
                 assert!(body == RequestBody::default() || verb != ApiVerb::Release);
             }
             Err(error) => assert!(error.to_string().len() < 1024, "{error}"),

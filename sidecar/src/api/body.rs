@@ -33,7 +33,7 @@ pub struct RequestBody {
     pub stream_options: StreamOptions,
     /// `keys`: the keys of a multi-key acquire.
     pub keys: Option<Vec<Key>>,
-    /// `fencingToken`: the token that a fence request presents, or that of the lease to break.
+    /// `fencingToken`: the token of the lease to break.
     pub fencing_token: Option<FencingToken>,
     /// `reason`: why a lease is broken.
     pub reason: Option<String>,

@@ -71,8 +71,6 @@ codes! {
     MethodNotAllowed = METHOD_NOT_ALLOWED "method_not_allowed" "The path does not have this method",
     /// The request took too long to arrive.
     RequestTimeout = REQUEST_TIMEOUT "request_timeout" "The request took too long to arrive",
-    /// A higher fencing token has already been presented for the key.
-    StaleToken = CONFLICT "stale_token" "A newer fencing token was seen",
     /// A lease was to be broken, but the key is held with another token.
     OtherLease = CONFLICT "other_lease" "The key is held with another token",
     /// The key's mark lists the occurrence of the `once` run.

@@ -80,7 +80,6 @@ fn call_handler(
             query.key,
         )),
         ApiVerb::Break => lock::break_lease(api, &*policy()?, &key()?, body?),
-        ApiVerb::Fence => lock::fence(api, policy()?, key()?, body?),
         ApiVerb::GetLease => lease::get(api, &lease()?).map(NextStep::Respond),
         ApiVerb::Renew => lease::renew(api, lease()?, body?.renew_options(), idempotency_key()?),
         ApiVerb::Release => lease::release(api, idempotency_key()?, lease()?, &query),

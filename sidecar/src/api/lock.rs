@@ -3,7 +3,7 @@
 use std::{rc::Rc, time::Duration};
 
 use http::StatusCode;
-use pawl_lock::{Key, backend::FenceResult};
+use pawl_lock::Key;
 
 use super::{
     ApiState,
@@ -109,31 +109,4 @@ pub(super) fn break_lease(
         status: StatusCode::ACCEPTED,
         ..Response::json(view::render_break(policy.name(), key, token, &broken))
     }))
-}
-
-/// `POST /v1/fences/{policy}/{key}`: compares a fencing token with the highest one seen so far.
-pub(super) fn fence(
-    api: &ApiState,
-    policy: Rc<Policy>,
-    key: Key,
-    body: RequestBody,
-) -> Result<NextStep, ApiError> {
-    let presented = body
-        .fencing_token
-        .ok_or_else(|| BodyError::missing("fencingToken"))?;
-
-    let engine = api.engine.clone();
-    Ok(NextStep::Uncancellable(Box::pin(async move {
-        match engine.fence(&policy, &key, presented).await? {
-            FenceResult::Newest => Ok(Response::json(view::render_fence(
-                policy.name(),
-                &key,
-                presented,
-            ))),
-            FenceResult::Stale { highest } => Err(ApiError::StaleToken {
-                presented: presented.get(),
-                highest: highest.get(),
-            }),
-        }
-    })))
 }

@@ -27,8 +27,6 @@ pub enum ApiVerb {
     OverviewOfAll,
     /// End the lease that holds a key with a given token.
     Break,
-    /// Compare a fencing token with the highest one seen so far.
-    Fence,
     /// Get the state of a lease.
     GetLease,
     /// Renew a lease.
@@ -101,7 +99,6 @@ impl ApiVerb {
             Self::Acquire => &ACQUIRE_FIELDS[1..ACQUIRE_FIELDS.len() - 2],
             Self::Once => &ACQUIRE_FIELDS[1..],
             Self::Renew => &["ttl", "maxHold"],
-            Self::Fence => &["fencingToken"],
             Self::Break => &["fencingToken", "reason"],
             Self::Forget
             | Self::Inspect
@@ -128,7 +125,7 @@ impl<'a> Route<'a> {
     /// Matches a path against the API's patterns. Returns `None` if the path is unknown.
     pub fn parse(method: &str, path: &'a str) -> Option<Self> {
         use ApiVerb::{
-            Acquire, AcquireMultiple, Break, Fence, Forget, GetLease, Inspect, Once, Overview,
+            Acquire, AcquireMultiple, Break, Forget, GetLease, Inspect, Once, Overview,
             OverviewOfAll, Release, Renew, WatchLease,
         };
 
@@ -155,7 +152,6 @@ impl<'a> Route<'a> {
                 &[("POST", Once), ("DELETE", Forget)],
             ),
             ("breaks", Some(_)) => ("/v1/breaks/{policy}/{key}", &[("POST", Break)]),
-            ("fences", Some(_)) => ("/v1/fences/{policy}/{key}", &[("POST", Fence)]),
             ("leases", None) => (
                 "/v1/leases/{leaseId}",
                 &[("GET", GetLease), ("DELETE", Release)],
@@ -219,7 +215,7 @@ mod tests {
                 "7",
                 "events",
             ),
-            ("POST", "/v1/fences/p/renew", ApiVerb::Fence, "p", "renew"),
+            ("POST", "/v1/breaks/p/renew", ApiVerb::Break, "p", "renew"),
         ] {
             let route = Route::parse(method, path).unwrap();
             let found = (route.verb, route.policy_or_lease_id, route.tail);
@@ -229,7 +225,7 @@ mod tests {
         for path in [
             "/v1/leases/7/",
             "/v1/leases/7/renew/",
-            "/v1/fences/p",
+            "/v1/breaks/p",
             "/v1/leases",
             "/v1",
             "/v2/locks/p",

@@ -185,16 +185,6 @@ pub(super) fn render_break(
     })
 }
 
-/// Renders the response to a fence request whose token was accepted.
-pub(super) fn render_fence(policy: &PolicyName, key: &Key, token: FencingToken) -> Vec<u8> {
-    write_object(|json| {
-        json.put("policy", policy.as_str());
-        json.put("key", key.as_str());
-        json.put("fencingToken", token.get());
-        json.put("highest", token.get());
-    })
-}
-
 /// Renders the data of a `queued` event. The position starts at 1.
 pub(super) fn render_queued(ahead: u32) -> Vec<u8> {
     write_object(|json| json.put("position", u64::from(ahead) + 1))

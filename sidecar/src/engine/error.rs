@@ -263,9 +263,6 @@ pub enum FieldError {
     /// The key leaves no room for the suffixes of its permits.
     #[error("needs a key of at most 250 bytes, because it adds a suffix such as ~12")]
     KeyTooLong,
-    /// The fencing token is larger than any token that could have been granted.
-    #[error("is larger than every token that can have been granted")]
-    NeverGranted,
 }
 
 /// Identifies the limit that a request ran into.

@@ -22,8 +22,6 @@ pub enum BackendOperation {
     Abandon,
     /// Reads the holders and waiters of a key.
     Inspect,
-    /// Compares a fencing token with the key's fence.
-    Fence,
     /// Reads or changes a key's mark.
     Mark,
     /// Checks the backend's health.
@@ -32,13 +30,12 @@ pub enum BackendOperation {
 
 impl BackendOperation {
     /// All operations, ordered so that `operation as usize` is an operation's index.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 7] = [
         Self::Acquire,
         Self::Renew,
         Self::Release,
         Self::Abandon,
         Self::Inspect,
-        Self::Fence,
         Self::Mark,
         Self::Check,
     ];
@@ -51,7 +48,6 @@ impl BackendOperation {
             Self::Release => "release",
             Self::Abandon => "abandon",
             Self::Inspect => "inspect",
-            Self::Fence => "fence",
             Self::Mark => "mark",
             Self::Check => "check",
         }
@@ -87,7 +83,6 @@ pub struct PolicyMetrics {
     oldest_lease_seconds: Gauge,
     oldest_waiter_seconds: Gauge,
     renewals_extended: IntCounter,
-    fence_rejections: IntCounter,
     recovering: IntGauge,
     /// Once set, no series is looked up by its labels, because that would create it again.
     is_closed: Cell<bool>,
@@ -131,7 +126,6 @@ impl PolicyMetrics {
             renewals_extended: metrics
                 .renewals
                 .with_label_values(&[policy, backend, "extended"]),
-            fence_rejections: metrics.fence_rejections.with_label_values(&labels),
             recovering: metrics.recovering.with_label_values(&labels),
             held: metrics.held.with_label_values(&labels),
             waiters: metrics.waiters.with_label_values(&labels),
@@ -232,11 +226,6 @@ impl PolicyMetrics {
         }
     }
 
-    /// Counts a fence request that presented a stale token.
-    pub fn record_stale_token(&self) {
-        self.fence_rejections.inc();
-    }
-
     /// Records a time in `histogram`, which is first taken from `family` if necessary.
     fn observe(
         &self,
@@ -272,7 +261,6 @@ impl PolicyMetrics {
         ] {
             let _ = vec.remove_label_values(&policy_labels);
         }
-        let _ = metrics.fence_rejections.remove_label_values(&policy_labels);
 
         for result in ACQUIRE_RESULTS {
             let _ = metrics.acquires.remove_label_values(&labels_with(result));

@@ -18,14 +18,14 @@ fn start_with_token() -> (TestSidecar, String) {
 }
 
 #[test]
-fn lock_and_fence_calls_require_the_token() {
+fn lock_calls_require_the_token() {
     let (sidecar, token) = start_with_token();
     for (method, path, body) in [
         ("POST", "/v1/locks/guarded/k", ""),
         ("POST", "/v1/locks/guarded", "{\"keys\":[\"k\"]}"),
         ("GET", "/v1/locks/guarded/k", ""),
         ("GET", "/v1/locks/guarded", ""),
-        ("POST", "/v1/fences/guarded/k", "{\"fencingToken\":1}"),
+        ("POST", "/v1/breaks/guarded/k", "{\"fencingToken\":1}"),
     ] {
         for header in [
             "",

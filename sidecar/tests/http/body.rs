@@ -420,7 +420,7 @@ fn null_is_treated_as_an_absent_field() {
     for (path, body, field) in [
         ("/v1/locks/p", "{\"keys\":null}", "keys"),
         ("/v1/locks/p", "{\"keys\":[null]}", "keys"),
-        ("/v1/fences/p/k", "{\"fencingToken\":null}", "fencingToken"),
+        ("/v1/breaks/p/k", "{\"fencingToken\":null}", "fencingToken"),
     ] {
         let response = sidecar.call("POST", path, body);
         assert_eq!(

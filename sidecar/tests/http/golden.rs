@@ -18,7 +18,7 @@ pub(crate) fn normalize_json(value: &mut Value) {
                 match &**name {
                     "leaseId" => *value = "LEASE".into(),
                     // Small tokens are chosen by the test, and are the same in every run.
-                    "fencingToken" | "highest" if value.as_u64() > Some(1_000) => *value = 1.into(),
+                    "fencingToken" if value.as_u64() > Some(1_000) => *value = 1.into(),
                     "validUntil" | "since" | "grantedAt" | "at" => *value = "TIME".into(),
                     name if name.ends_with("Ms") && name != "ttlMs" => *value = 1.into(),
                     _ => normalize_json(value),
@@ -136,15 +136,6 @@ fn record_lease_lifecycle(
     record("renew", sidecar.call("POST", &format!("{lease}/renew"), ""));
     record("key", sidecar.call("GET", "/v1/locks/p/k", ""));
     record("list", sidecar.call("GET", "/v1/locks/p", ""));
-
-    record(
-        "fence",
-        sidecar.call("POST", "/v1/fences/p/f", "{\"fencingToken\":7}"),
-    );
-    record(
-        "stale_token",
-        sidecar.call("POST", "/v1/fences/p/f", "{\"fencingToken\":6}"),
-    );
 
     record(
         "done without once",

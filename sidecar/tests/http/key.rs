@@ -62,9 +62,9 @@ fn invalid_key_is_400() {
         for (method, path) in [
             ("POST", "/v1/locks/p/"),
             ("GET", "/v1/locks/p/"),
-            ("POST", "/v1/fences/p/"),
+            ("POST", "/v1/breaks/p/"),
         ] {
-            let body = if path.contains("fences") {
+            let body = if path.contains("breaks") {
                 "{\"fencingToken\":1}"
             } else {
                 ""

@@ -1,5 +1,4 @@
-//! Who may renew or release a lease, and what happens after it has ended. Also covers fences and
-//! draining.
+//! Who may renew or release a lease, and what happens after it has ended. Also covers draining.
 
 use serde_json::json;
 
@@ -153,91 +152,42 @@ fn renewal_extends_the_lease_and_keeps_its_token() {
 }
 
 #[test]
-fn fence_rejects_stale_and_invalid_tokens() {
+fn a_break_needs_one_valid_token() {
     let sidecar = TestSidecar::start();
-    let fence = |token: &str| {
-        sidecar.call(
-            "POST",
-            "/v1/fences/p/k",
-            &format!("{{\"fencingToken\":{token}}}"),
-        )
+    let send_break = |fields: &str| {
+        let body = format!(r#"{{{fields}"reason":"test"}}"#);
+        let response = sidecar.call("POST", "/v1/breaks/p/k", &body);
+        (response.status, response.problem_code())
     };
-
-    let accepted = fence("100");
-    assert_eq!(
-        (accepted.status, accepted.json()),
-        (
-            200,
-            json!({"policy": "p", "key": "k", "fencingToken": 100, "highest": 100})
-        )
-    );
-    assert_eq!(
-        fence("100").status,
-        200,
-        "the highest token may be repeated"
-    );
-
-    let stale = fence("99");
-    assert_eq!((stale.status, &*stale.problem_code()), (409, "stale_token"));
-    assert_eq!(stale.json()["highest"], 100);
 
     for invalid in [
         "-1",
         "0",
         "1.5",
         "9007199254740992",
-        "1e400",
         "\"100\"",
         "null",
         "true",
         "[]",
         "18446744073709551616",
     ] {
-        let response = fence(invalid);
-        let expected = if invalid == "1e400" {
-            (400, "invalid_json")
-        } else {
-            (422, "invalid_field")
-        };
-        assert_eq!(
-            (response.status, &*response.problem_code()),
-            expected,
-            "{invalid}"
-        );
+        let response = send_break(&format!(r#""fencingToken":{invalid},"#));
+        assert_eq!(response, (422, "invalid_field".into()), "{invalid}");
     }
 
-    for (body, code) in [
-        ("", "invalid_field"),
-        ("{}", "invalid_field"),
-        ("{\"token\":1}", "unknown_field"),
-        ("{\"fencingToken\":1,\"fencingToken\":2}", "duplicate_field"),
+    for (fields, status, code) in [
+        (r#""fencingToken":9007199254740991,"#, 404, "no_lease"),
+        (r#""fencingToken":1e400,"#, 400, "invalid_json"),
+        ("", 422, "invalid_field"),
+        (r#""token":1,"#, 422, "unknown_field"),
+        (
+            r#""fencingToken":1,"fencingToken":2,"#,
+            422,
+            "duplicate_field",
+        ),
     ] {
-        let response = sidecar.call("POST", "/v1/fences/p/k", body);
-        assert_eq!(
-            (response.status, &*response.problem_code()),
-            (422, code),
-            "{body}"
-        );
+        assert_eq!(send_break(fields), (status, code.into()), "{fields}");
     }
-
-    // This is the largest valid token (2^53 - 1), which was never granted. If it were accepted, the
-    // fence would reject the tokens of all later grants.
-    let never_granted = fence("9007199254740991");
-    assert_eq!(
-        (never_granted.status, &*never_granted.problem_code()),
-        (422, "invalid_field")
-    );
-    assert_eq!(fence("101").status, 200);
-
-    let granted_token = sidecar.acquire("p/other", "")["fencingToken"]
-        .as_u64()
-        .unwrap();
-    let response = sidecar.call(
-        "POST",
-        "/v1/fences/p/other",
-        &format!("{{\"fencingToken\":{granted_token}}}"),
-    );
-    assert_eq!(response.status, 200);
 }
 
 #[test]

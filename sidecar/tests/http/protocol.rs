@@ -34,7 +34,7 @@ fn a_wrong_method_is_405_with_allow() {
         ("/v1/leases/x", "GET, DELETE"),
         ("/v1/leases/x/renew", "POST"),
         ("/v1/leases/x/events", "GET"),
-        ("/v1/fences/p/k", "POST"),
+        ("/v1/breaks/p/k", "POST"),
     ] {
         for method in [
             "GET", "POST", "PUT", "PATCH", "DELETE", "OPTIONS", "TRACE", "get", "BREW",

@@ -127,7 +127,7 @@ impl BucketStore {
         Ok(value.map(|value| StoredRecord::new(value.into(), version)))
     }
 
-    /// Reads an object. Returns `None` unless it is a lock, a fence or a heartbeat of the scope.
+    /// Reads an object. Returns `None` unless it is a lock or a heartbeat of the scope.
     async fn get_named_record(
         &self,
         path: Path,

@@ -6,9 +6,7 @@
 //!   backend was created, plus the boot time that has elapsed since. So they keep increasing across
 //!   restarts, unless the wall clock was set back in between.
 //! * **Bounds:** the record of a free key without a mark is deleted immediately, and the policy
-//!   limits the number of keys in use. Only their `keep` bounds the marks. [`MAX_FENCES`] limits
-//!   the fenced keys. Beyond it new fences are refused, because evicting an old one would let a
-//!   stale token pass.
+//!   limits the number of keys in use. Only their `keep` bounds the marks.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -19,11 +17,7 @@ use std::{
 
 use parking_lot::Mutex;
 use pawl_kit::clock::Clock;
-use pawl_lock::{
-    BackendError, Instant,
-    backend::{BackendProfile, CallOutcome, ErrorCategory},
-    record::RecordVersion,
-};
+use pawl_lock::{BackendError, Instant, backend::BackendProfile, record::RecordVersion};
 use tokio::sync::broadcast::{self, error::RecvError};
 
 use super::{ConditionalWrite, RecordName, RecordPage, Store, StoredRecord, WriteResult};
@@ -32,8 +26,6 @@ use crate::{
     cas::{CasBackend, store::StoreWatcher},
 };
 
-/// The maximum number of fenced keys in one scope.
-const MAX_FENCES: usize = 100_000;
 /// How many change notifications are buffered for a backend that lags behind.
 const CHANGE_BUFFER_SIZE: usize = 1_000;
 /// The number of records per page of a listing.
@@ -67,7 +59,6 @@ struct SharedRecords {
 struct ScopeState {
     records: BTreeMap<RecordName, MemoryRecord>,
     last_version: u64,
-    fence_count: usize,
     /// The highest token of all deleted records.
     floor: u64,
 }
@@ -120,11 +111,6 @@ impl ScopeState {
             age: now.saturating_since(record.written_at),
         })
     }
-
-    fn remove(&mut self, name: &RecordName) {
-        self.records.remove(name);
-        self.fence_count -= usize::from(matches!(name, RecordName::Fence(_)));
-    }
 }
 
 impl Store for ScopedMemoryStore {
@@ -154,17 +140,6 @@ impl Store for ScopedMemoryStore {
             return Ok(WriteResult::ConflictWith(current));
         }
 
-        let is_new_fence = current.is_none() && matches!(write.name, RecordName::Fence(_));
-        if is_new_fence && state.fence_count == MAX_FENCES {
-            let message = "the memory backend cannot fence any more keys";
-            return Err(BackendError::new(
-                ErrorCategory::Full,
-                CallOutcome::NotApplied,
-                message,
-            ));
-        }
-
-        state.fence_count += usize::from(is_new_fence);
         state.last_version += 1;
         let version = state.last_version;
 
@@ -172,7 +147,7 @@ impl Store for ScopedMemoryStore {
         let free = write.lock.filter(|lock| lock.claims.is_empty());
         if let Some(unused) = free.filter(|lock| !lock.has_mark(self.wall_clock_ms())) {
             state.floor = state.floor.max(unused.token);
-            state.remove(write.name);
+            state.records.remove(write.name);
         } else {
             let record = MemoryRecord {
                 value: write.value,
@@ -252,7 +227,7 @@ impl Store for ScopedMemoryStore {
         for (name, version) in records {
             let stored = state.get(&name, now);
             if stored.is_some_and(|stored| stored.version == version) {
-                state.remove(&name);
+                state.records.remove(&name);
             }
         }
         Ok(())

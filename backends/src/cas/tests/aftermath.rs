@@ -5,13 +5,39 @@ use std::time::Duration;
 use pawl_lock::{Backend as _, Key, lease::LeaseGrant};
 use tokio::time::{Instant, sleep};
 
-use super::{fleet::Fleet, new_waiter, plan::Flaw, sidecar::SimulatedSidecar, world::millis};
+use super::{
+    fleet::Fleet, new_waiter, plan::Flaw, scenarios::new_backend, sidecar::SimulatedSidecar,
+    world::millis,
+};
 use crate::cas::{store::RecordName, sweep::MAX_PLACEHOLDER_AGE};
 
 /// How long the faults of a world may still have effects: a partition, and then a late message.
 const FAULT_AFTERMATH: Duration = Duration::from_secs(9);
 /// A bound on the lifetime of a queue entry in a world. It grows with the length of the queue.
 const MAX_ENTRY_LIFETIME: Duration = Duration::from_mins(1);
+
+/// The key of a job that has succeeded before the applications start.
+const MARKED_KEY: &str = "job";
+/// How long its mark is kept. That exceeds the longest world, which lasts about eight days, plus the
+/// errors of two wall clocks that no server corrects, which are up to three days each.
+const MARK_KEEP: Duration = Duration::from_hours(15 * 24);
+
+/// Stores the mark that [`check_mark_is_kept`] looks for.
+pub(super) async fn store_mark(fleet: &Fleet) {
+    let key = Key::try_new(MARKED_KEY).unwrap();
+    new_backend(&fleet.world).mark(key, MARK_KEEP).await;
+}
+
+/// Checks that no sweep has deleted a valid mark, and that a new sidecar sees it as valid.
+pub(super) async fn check_mark_is_kept(fleet: &Fleet) -> Result<(), String> {
+    let key = Key::try_new(MARKED_KEY).unwrap();
+    let mark = new_backend(&fleet.world).read_mark(&key, None).await;
+    if mark.map_err(|error| error.to_string())?.is_none() {
+        let record = fleet.world.describe_record(&key);
+        return Err(format!("a mark has ended early: {record}"));
+    }
+    Ok(())
+}
 
 /// Checks that a new sidecar can acquire every key, with a token above all earlier ones, and that
 /// no queue entry stays.
@@ -102,6 +128,7 @@ async fn run_jobs_until_swept(
     let leftovers = || {
         let mut names = fleet.world.record_names();
         names.retain(|name| matches!(name, RecordName::Lock(_) | RecordName::Heartbeat(_)));
+        names.retain(|name| !matches!(name, RecordName::Lock(key) if key.as_str() == MARKED_KEY));
         names.retain(&is_due);
         names
     };

@@ -3,8 +3,7 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use pawl_lock::{
-    Backend as _, FencingToken, Key, LeaseRef,
-    backend::FenceResult,
+    Key, LeaseRef,
     lease::{LeaseGrant, LockMode, RenewMode},
     slot::{NewWaiter, SlotEvent, WaiterId},
 };
@@ -15,7 +14,7 @@ use tokio::{
 
 use super::{
     fleet::Fleet,
-    history::{AcceptedToken, LeasePeriod, WorldHistory},
+    history::{LeasePeriod, WorldHistory},
     new_waiter,
     sidecar::{SimulatedSidecar, SlotMessage},
     world::{between, chance, millis, random_index},
@@ -26,7 +25,6 @@ use super::{
 pub(super) async fn run_application(fleet: Arc<Fleet>, pod: usize, stop_at: Instant) {
     let workload = fleet.plan.workload;
     let history = &fleet.history;
-    let mut last_fenced = None;
 
     loop {
         sleep(millis(between(0, workload.max_think_ms))).await;
@@ -61,19 +59,7 @@ pub(super) async fn run_application(fleet: Arc<Fleet>, pod: usize, stop_at: Inst
         let is_long = chance(workload.long_lease_percent);
         let max_use_ms = if is_long { workload.ttls_ms[0] * 3 } else { 50 };
         let end = Instant::now() + millis(between(0, max_use_ms));
-        // Only one key is fenced, which concentrates the checks.
-        let is_fenced = key_index == 0 && chance(workload.fenced_percent);
-        if is_fenced {
-            present_token(&sidecar, key, key_index, grant.token, history).await;
-        }
         poll_lease(&sidecar, key, grant.lease, end, history, index).await;
-        if is_fenced {
-            // The lease may be lost by now, which is the case that fencing exists for. Some writes
-            // are so late that they belong to an earlier lease.
-            let earlier = last_fenced.replace(grant.token).filter(|_| chance(50));
-            let token = earlier.unwrap_or(grant.token);
-            present_token(&sidecar, key, key_index, token, history).await;
-        }
 
         // Some applications forget to release.
         if chance(93) {
@@ -141,27 +127,6 @@ async fn poll_lease(
             Ok(Ok(None)) => break,
             _ => {}
         }
-    }
-}
-
-/// Presents a token to the key's fence, and records it in the history if it is accepted.
-async fn present_token(
-    sidecar: &SimulatedSidecar,
-    key: &Key,
-    key_index: usize,
-    token: FencingToken,
-    history: &WorldHistory,
-) {
-    let presented_at = Instant::now();
-    let result = timeout(millis(800), sidecar.backend.fence(key, token)).await;
-    if let Ok(Ok(FenceResult::Newest)) = result {
-        let accepted = AcceptedToken {
-            key_index,
-            token: token.get(),
-            presented_at,
-            accepted_at: Instant::now(),
-        };
-        history.accepted_tokens.lock().push(accepted);
     }
 }
 

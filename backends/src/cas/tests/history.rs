@@ -21,19 +21,10 @@ pub(super) struct LeasePeriod {
     pub(super) released_at: Option<Instant>,
 }
 
-/// A token that passed the fence check of a key.
-pub(super) struct AcceptedToken {
-    pub(super) key_index: usize,
-    pub(super) token: u64,
-    pub(super) presented_at: Instant,
-    pub(super) accepted_at: Instant,
-}
-
 /// What the applications of one world observed.
 #[derive(Default)]
 pub(super) struct WorldHistory {
     pub(super) leases: Mutex<Vec<LeasePeriod>>,
-    pub(super) accepted_tokens: Mutex<Vec<AcceptedToken>>,
     pub(super) next_waiter_id: AtomicU64,
 }
 
@@ -46,12 +37,9 @@ impl LeasePeriod {
 }
 
 impl WorldHistory {
-    /// Forgets the leases that ended, and the tokens that were accepted, before `start`.
+    /// Forgets the leases that ended before `start`.
     pub(super) fn forget_before(&self, start: Instant) {
         self.leases.lock().retain(|lease| lease.end() > start);
-        self.accepted_tokens
-            .lock()
-            .retain(|accepted| accepted.accepted_at > start);
     }
 
     pub(super) fn highest_token(&self, key_index: usize) -> Option<u64> {
@@ -61,8 +49,7 @@ impl WorldHistory {
     }
 
     pub(super) fn check(&self) -> Result<(), String> {
-        check_exclusion_and_token_order(&self.leases.lock())?;
-        check_fences(&self.accepted_tokens.lock())
+        check_exclusion_and_token_order(&self.leases.lock())
     }
 }
 
@@ -91,24 +78,6 @@ fn check_exclusion_and_token_order(leases: &[LeasePeriod]) -> Result<(), String>
             if overlap && !one.mode.is_compatible(other.mode) {
                 return violation("two conflicting leases overlap");
             }
-        }
-    }
-    Ok(())
-}
-
-/// Checks that no fence accepted a token that was presented after a higher one had been accepted.
-fn check_fences(accepted: &[AcceptedToken]) -> Result<(), String> {
-    for one in accepted {
-        let supersedes = |other: &&AcceptedToken| {
-            other.key_index == one.key_index
-                && other.token > one.token
-                && other.accepted_at < one.presented_at
-        };
-        if let Some(newer) = accepted.iter().find(supersedes) {
-            return Err(format!(
-                "a fence accepted {} after {}",
-                one.token, newer.token
-            ));
         }
     }
     Ok(())

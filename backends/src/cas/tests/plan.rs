@@ -52,8 +52,6 @@ pub(super) struct Workload {
     /// The share of leases that are used for up to three ttls instead of a moment.
     pub(super) long_lease_percent: u64,
     pub(super) try_lock_percent: u64,
-    /// The share of the first key's leases whose tokens are presented to its fence.
-    pub(super) fenced_percent: u64,
 }
 
 /// What happens to a world over time.
@@ -230,7 +228,6 @@ impl WorldPlan {
             Flaw::IgnoresServerClock => {
                 self.aim_at_takeovers(&[Kill]);
                 self.store.has_server_clock = true;
-                self.workload.fenced_percent = 100;
             }
             Flaw::HandsOver => self.workload.ttls_ms = [2_000, 6_000],
             Flaw::EvictsObservations => {
@@ -250,7 +247,6 @@ impl WorldPlan {
             max_think_ms: 2_000,
             long_lease_percent: 100,
             try_lock_percent: 70,
-            fenced_percent: 0,
             ..Workload::CONTENDED
         };
         self.config.lock_delay = Duration::ZERO;
@@ -303,7 +299,6 @@ impl Workload {
         max_think_ms: 300,
         long_lease_percent: 30,
         try_lock_percent: 25,
-        fenced_percent: 40,
     };
 
     /// Long leases with many waiters, which target the moment when a hold ends.

@@ -1,12 +1,12 @@
 //! Scripted scenarios for orderings of events that the random worlds reach too rarely.
 
 use pawl_lock::{
-    Backend as _, BackendToken, Deadline, HoldId, Occurrence,
+    Backend as _, BackendToken, Deadline, FencingToken, HoldId, Occurrence,
     backend::{
         AcquireRequest, AcquireResponse, BackendEvent, EventHandler, QueueEntry, ReleaseRequest,
         RenewRequest, RenewResponse,
     },
-    mark::{MarkChange, MarkRequest},
+    mark::{MarkChange, MarkRequest, MarkResponse},
     record::{LockRecord, RecordCodec as _},
 };
 
@@ -132,6 +132,30 @@ impl CasBackend<SimulatedStore> {
             .await
             .unwrap()?;
         Some(LockRecord::parse(&stored.value).unwrap())
+    }
+
+    /// Runs a job that succeeds, which leaves its key free and marked for `keep`.
+    pub(super) async fn mark(&self, key: Key, keep: Duration) {
+        let job = AcquireRequest {
+            key,
+            ..polling_request()
+        };
+        assert!(self.try_acquire(&job).await);
+
+        let request = MarkRequest {
+            key: job.key.clone(),
+            hold: job.hold,
+            token: FencingToken::MIN,
+            change: MarkChange::Add {
+                occurrence: Occurrence::default(),
+                owner: job.owner.clone(),
+                keep,
+            },
+        };
+        let response = self.change_mark(&request).await.unwrap();
+        assert_eq!(response, MarkResponse::Applied);
+
+        self.release_hold(&job).await;
     }
 
     pub(super) async fn release_hold(&self, request: &AcquireRequest) {
@@ -310,32 +334,6 @@ async fn readers_remove_the_claim_of_a_dead_reader() {
     assert_eq!(reader.read_record(&lost.key).await.unwrap().claims, []);
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_fence_is_written_only_for_a_larger_token_or_when_it_is_old() {
-    let [a] = backends();
-    let key = short_ttl_request().key;
-    let check = async |token| {
-        let (before, _) = a.store.world.load();
-        let token = pawl_lock::FencingToken::try_new(token).unwrap();
-        let checks = futures::future::join_all((0..64).map(|_| a.fence(&key, token))).await;
-        assert!(
-            checks
-                .iter()
-                .all(|result| matches!(result, Ok(FenceResult::Newest))),
-            "{checks:?}"
-        );
-        a.store.world.load().0 - before
-    };
-
-    assert_eq!(check(7).await, 1);
-    assert_eq!(check(7).await, 0);
-    assert_eq!(check(8).await, 1);
-
-    // A fence that is in use must stay young, or a sweep would delete it.
-    sleep(Duration::from_hours(25)).await;
-    assert_eq!(check(8).await, 1);
-}
-
 /// The heartbeat keeps beating, because another hold is still being renewed.
 #[tokio::test(start_paused = true)]
 async fn a_hold_whose_release_is_lost_ends_after_its_ttl_and_its_lock_delay() {
@@ -393,20 +391,7 @@ async fn a_record_is_kept_until_its_mark_expires_and_the_next_job_sweeps_it() {
     let job = short_ttl_request();
     let name = RecordName::Lock(job.key.clone());
 
-    assert!(a.try_acquire(&job).await);
-    let occurrence = Occurrence::default();
-    let request = MarkRequest {
-        key: job.key.clone(),
-        hold: job.hold,
-        token: pawl_lock::FencingToken::MIN,
-        change: MarkChange::Add {
-            occurrence: occurrence.clone(),
-            owner: job.owner.clone(),
-            keep: Duration::from_hours(24),
-        },
-    };
-    a.change_mark(&request).await.unwrap();
-    a.release_hold(&job).await;
+    a.mark(job.key.clone(), Duration::from_hours(24)).await;
 
     let running = run_in_background(&a, Arc::default());
     sleep(Duration::from_hours(23)).await;

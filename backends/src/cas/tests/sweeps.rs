@@ -2,7 +2,7 @@
 //! tokens that follow it (invariant: Increasing tokens).
 
 use pawl_lock::{
-    BackendToken, FencingToken,
+    BackendToken,
     backend::{AcquireRequest, AcquireResponse, CallOutcome, ReleaseRequest},
 };
 
@@ -55,10 +55,11 @@ impl CasBackend<SimulatedStore> {
         }
     }
 
-    async fn write_fences(&self, count: usize) {
+    /// Marks `count` keys, whose records are listed before all others.
+    async fn write_marks(&self, count: usize) {
         for number in 0..count {
-            let key = Key::try_new(&format!("fenced/{number}")).unwrap();
-            self.fence(&key, FencingToken::MIN).await.unwrap();
+            let key = Key::try_new(&format!("marked/{number}")).unwrap();
+            self.mark(key, Duration::from_hours(24)).await;
         }
     }
 }
@@ -86,7 +87,7 @@ async fn jobs_that_live_for_seconds_clean_up_after_each_other() {
     }
 }
 
-/// The fences are listed first, and no job lives long enough to get past them.
+/// The marks are listed first, and no job lives long enough to get past them.
 #[tokio::test(start_paused = true)]
 async fn the_next_job_continues_an_unfinished_sweep() {
     let page_size = 1;
@@ -98,7 +99,7 @@ async fn the_next_job_continues_an_unfinished_sweep() {
         Flaw::None,
     );
     let earlier = new_backend(&world);
-    earlier.write_fences(1_000).await;
+    earlier.write_marks(1_000).await;
     let request = polling_request();
     assert!(earlier.try_acquire(&request).await);
     earlier.release_hold(&request).await;
@@ -134,8 +135,8 @@ async fn a_sidecar_that_runs_many_jobs_leaves_few_heartbeats() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn many_fences_are_read_rarely() {
-    const FENCES: usize = 1_800;
+async fn many_marks_are_read_rarely() {
+    const MARKS: usize = 1_800;
     let unused_after = Duration::from_mins(2);
     let world = World::new(
         StorePlan {
@@ -145,7 +146,7 @@ async fn many_fences_are_read_rarely() {
         Flaw::None,
     );
     let sidecar = new_backend(&world);
-    sidecar.write_fences(FENCES).await;
+    sidecar.write_marks(MARKS).await;
     let _running = run_in_background(&sidecar, Arc::default());
     sleep(Duration::from_hours(1)).await;
 
@@ -153,7 +154,7 @@ async fn many_fences_are_read_rarely() {
     sleep(Duration::from_hours(2)).await;
 
     // That is one sweep every half hour.
-    let sweeps = world.requests.lock().reads / FENCES;
+    let sweeps = world.requests.lock().reads / MARKS;
     assert!((3..=4).contains(&sweeps), "{sweeps} sweeps");
 }
 

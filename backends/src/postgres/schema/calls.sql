@@ -544,13 +544,3 @@ BEGIN
   RETURN '[' || array_to_string(v_responses, ',') || ']';
 END
 $$;
-
--- Records a token that was presented for a key, and returns the highest one presented so far.
-CREATE OR REPLACE FUNCTION "pawl".fence(p_scope text, p_key text, p_token bigint, OUT highest text)
-LANGUAGE plpgsql AS $$
-BEGIN
-  INSERT INTO "pawl".fences AS f (scope, key, highest) VALUES (p_scope, p_key, p_token)
-  ON CONFLICT (scope, key) DO UPDATE SET highest = greatest(f.highest, excluded.highest), used_on = excluded.used_on
-  RETURNING f.highest::text INTO highest;
-END
-$$;

@@ -114,16 +114,6 @@ CREATE TABLE IF NOT EXISTS "pawl".abandoned (
 );
 CREATE INDEX IF NOT EXISTS abandoned_keep_until ON "pawl".abandoned (keep_until);
 
--- The highest fencing token that has been presented for each key.
-CREATE TABLE IF NOT EXISTS "pawl".fences (
-  scope text NOT NULL,
-  key text NOT NULL,
-  highest bigint NOT NULL,
-  used_on date NOT NULL DEFAULT (clock_timestamp() AT TIME ZONE 'UTC')::date,
-  PRIMARY KEY (scope, key)
-) WITH (fillfactor = 70, autovacuum_vacuum_scale_factor = 0.05);
-CREATE INDEX IF NOT EXISTS fences_used_on ON "pawl".fences (used_on);
-
 -- The mark of each key whose `once` runs have succeeded (see pawl_lock::mark). It does not depend
 -- on the key's row in the table locks, which is deleted much sooner.
 CREATE TABLE IF NOT EXISTS "pawl".marks (

@@ -126,11 +126,6 @@ BEGIN
   DELETE FROM "pawl".marks WHERE ctid = ANY (ARRAY(
     SELECT m.ctid FROM "pawl".marks m WHERE m.keep_until <= v_now LIMIT p_max_rows FOR UPDATE SKIP LOCKED));
   GET DIAGNOSTICS v_rows = ROW_COUNT;
-  v_deleted := greatest(v_deleted, v_rows);
-
-  DELETE FROM "pawl".fences WHERE ctid = ANY (ARRAY(
-    SELECT f.ctid FROM "pawl".fences f WHERE f.used_on < v_today - 30 LIMIT p_max_rows FOR UPDATE SKIP LOCKED));
-  GET DIAGNOSTICS v_rows = ROW_COUNT;
 
   RETURN greatest(v_deleted, v_rows)::text;
 END

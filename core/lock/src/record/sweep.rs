@@ -38,7 +38,7 @@ pub struct SweepRecord {
     is_running: bool,
     /// The store's cursor of the next page, or `None` for the first.
     pub cursor: Option<String>,
-    /// The number of long-lived records that the sweep has found, such as fences and marks.
+    /// The number of long-lived records that the sweep has found, such as those with marks.
     pub kept: u32,
     /// The number of unused records that the sweep has found.
     pub unused: u32,

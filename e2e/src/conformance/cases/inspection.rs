@@ -1,14 +1,12 @@
-//! Inspecting keys, checking fences, and checking the server.
+//! Inspecting keys, and checking the server.
 
 use std::time::Duration;
 
-use pawl_lock::{FencingToken, Key, backend::FenceResult, lease::LockMode};
+use pawl_lock::lease::LockMode;
 
 use crate::{
     conformance::CaseContext,
-    harness::{
-        AcquireRequestExt as _, BackendHandle, LONG_TTL, assert_extended, owner, renew_request,
-    },
+    harness::{AcquireRequestExt as _, LONG_TTL, assert_extended, owner, renew_request},
 };
 
 /// An inspection lists all holders of a key, if any, and counts its waiters.
@@ -111,61 +109,6 @@ pub async fn a_busy_response_shows_the_holder(cx: &CaseContext) {
         "{:?}",
         busy.retry_in
     );
-}
-
-async fn present_token(sidecar: &BackendHandle, key: &Key, token: u64) -> FenceResult {
-    let token = FencingToken::try_new(token).expect("a valid token");
-    sidecar
-        .backend
-        .fence(key, token)
-        .await
-        .expect("the fence call should succeed")
-}
-
-fn stale(highest: u64) -> FenceResult {
-    FenceResult::Stale {
-        highest: FencingToken::try_new(highest).expect("a valid token"),
-    }
-}
-
-/// An equal or larger token passes and is remembered, and a smaller one is stale. This also holds
-/// at the limits of the token range.
-pub async fn a_fence_remembers_the_highest_token(cx: &CaseContext) {
-    let a = cx.sidecar().await;
-    let key = cx.new_key();
-    let other_key = cx.new_key();
-    let max = FencingToken::MAX.get();
-
-    for (token, expected) in [
-        (10, FenceResult::Newest),
-        (10, FenceResult::Newest),
-        (9, stale(10)),
-        (11, FenceResult::Newest),
-        (10, stale(11)),
-        (max - 1, FenceResult::Newest),
-        (max - 2, stale(max - 1)),
-        (max, FenceResult::Newest),
-        (max - 1, stale(max)),
-    ] {
-        assert_eq!(
-            present_token(&a, &key, token).await,
-            expected,
-            "token {token}"
-        );
-    }
-    assert_eq!(present_token(&a, &other_key, 1).await, FenceResult::Newest);
-}
-
-/// All sidecars share the fence, and it does not depend on holds or waiters.
-pub async fn a_fence_is_shared_by_all_sidecars(cx: &CaseContext) {
-    let [a, b] = cx.sidecars().await;
-    let key = cx.new_key();
-    a.expect_granted(&cx.attempt(&key, &a.profile())).await;
-
-    assert_eq!(present_token(&a, &key, 1000).await, FenceResult::Newest);
-    assert_eq!(present_token(&b, &key, 999).await, stale(1000));
-    assert_eq!(present_token(&b, &key, 1001).await, FenceResult::Newest);
-    assert_eq!(present_token(&a, &key, 1000).await, stale(1001));
 }
 
 /// A server with the suite's configuration has no fatal finding.

@@ -11,7 +11,7 @@ use pawl_backends::{
 };
 use pawl_e2e::{
     harness::{
-        AcquireRequestExt as _, BackendHandle, acquire_request, done_request, key, release_request,
+        AcquireRequestExt as _, BackendHandle, acquire_request, done_request, release_request,
     },
     server::{
         bucket::{self, BucketServer},
@@ -21,14 +21,14 @@ use pawl_e2e::{
 };
 use pawl_kit::clock::Clock;
 use pawl_lock::{
-    Backend, BackendToken, FencingToken,
-    backend::{AcquireResponse, FenceResult, ReleaseRequest, RenewResponse},
+    Backend, BackendToken,
+    backend::{AcquireResponse, ReleaseRequest, RenewResponse},
 };
 use tokio::time::{Instant, sleep};
 
 use super::{etcd, kubernetes, zookeeper};
 
-/// A skew that is longer than the lifetime of a fence.
+/// A skew that is longer than the lifetime of any record in these tests.
 const SKEW_DAYS: i64 = 40;
 /// Makes the sidecars sweep about once a second.
 const UNUSED_AFTER: Duration = Duration::from_secs(2);
@@ -49,12 +49,8 @@ async fn assert_records_survive(name: &str, writer: &BackendHandle, reader: &Bac
     let attempt = |kind: &str| acquire_request(&format!("{name}/{kind}"));
     let short_ttl = Duration::from_secs(5);
 
-    // The fence call is the writer's first, so it cannot rely on an earlier call to learn the
-    // server's time.
-    let fenced = key(&format!("{name}/fenced"));
-    let highest = FencingToken::try_new(2_048).unwrap();
-    writer.backend.fence(&fenced, highest).await.unwrap();
-
+    // This is the writer's first call, so it cannot rely on an earlier one to learn the server's
+    // time.
     let job = attempt("job");
     let granted = writer.expect_granted(&job).await;
     let done = done_request(&job, granted.token, "monday", MINUTE);
@@ -86,8 +82,6 @@ async fn assert_records_survive(name: &str, writer: &BackendHandle, reader: &Bac
         sleep(Duration::from_millis(500)).await;
     }
 
-    let stale = reader.backend.fence(&fenced, FencingToken::MIN).await;
-    assert_eq!(stale.unwrap(), FenceResult::Stale { highest }, "{name}");
     let next_job = attempt("job");
     let next_token = reader.expect_granted(&next_job).await.token;
     let done = done_request(&next_job, next_token, "tuesday", MINUTE);

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use pawl_backends::redlock::{RedlockBackend, RedlockConfig};
 use pawl_e2e::{
     harness::{
-        AcquireRequestExt as _, BackendHandle, LONG_TTL, TIMEOUT, assert_extended, key, wait_for,
+        AcquireRequestExt as _, BackendHandle, LONG_TTL, TIMEOUT, assert_extended, wait_for,
     },
     server::{
         free_port,
@@ -14,8 +14,8 @@ use pawl_e2e::{
 };
 use pawl_kit::clock::Clock;
 use pawl_lock::{
-    BackendToken, Deadline, FencingToken, Ttl,
-    backend::{AbandonResponse, AcquireResponse, CallOutcome, FenceResult},
+    BackendToken, Deadline, Ttl,
+    backend::{AbandonResponse, AcquireResponse, CallOutcome},
     profile::BackendProfile,
 };
 use tokio::time::{Instant, sleep};
@@ -67,12 +67,6 @@ async fn two_of_five_nodes_down_have_no_effect() {
         start.elapsed() < 10 * (NODE_TIMEOUT + TOLERANCE),
         "{:?}",
         start.elapsed()
-    );
-
-    let token = FencingToken::try_new(9).unwrap();
-    assert_eq!(
-        a.backend.fence(&key("key/a"), token).await.unwrap(),
-        FenceResult::Newest
     );
 
     let findings = b.backend.check().await.unwrap();

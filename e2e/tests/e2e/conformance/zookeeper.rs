@@ -159,7 +159,6 @@ mod on_an_ensemble {
         queue::a_dead_waiter_does_not_block_the_queue,
         events::a_release_wakes_the_first_waiter,
         events::a_holder_is_notified_of_a_waiter,
-        inspection::a_fence_is_shared_by_all_sidecars,
         contention::exclusive_holds_under_load,
         contention::shared_and_exclusive_holds_under_load,
         contention::all_waiters_are_served_under_load,

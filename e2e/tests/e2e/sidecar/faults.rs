@@ -100,22 +100,6 @@ async fn a_holder_is_notified_of_the_loss_by_its_deadline() {
         let old_token = &grant["fencingToken"];
         let new_token = &next.body["fencingToken"];
         assert!(new_token.as_u64() > old_token.as_u64(), "{key}");
-
-        // A fence accepts the new token, and then rejects the old one.
-        let fence = format!("/v1/fences/{}/{key}", pawl_e2e::sidecar::POLICY_NAME);
-        let fence_body = |token: &Value| format!("{{\"fencingToken\":{token}}}");
-        assert_eq!(
-            call(&sidecar, "POST", &fence, &fence_body(new_token))
-                .await
-                .status,
-            200
-        );
-        assert_eq!(
-            call(&sidecar, "POST", &fence, &fence_body(old_token))
-                .await
-                .status,
-            409
-        );
     }
 }
 

@@ -25,7 +25,7 @@ fn each_field_is_read_and_its_example_is_valid() {
     }
 
     assert_ne!(
-        parse(example("fencingToken"), ApiVerb::Fence).unwrap(),
+        parse(example("fencingToken"), ApiVerb::Break).unwrap(),
         RequestBody::default()
     );
 }
@@ -143,7 +143,7 @@ fn fencing_tokens_must_be_integers_in_range() {
         ("1e308", None),
         ("\"1\"", None),
     ] {
-        let body = parse(format!("{{\"fencingToken\":{text}}}"), ApiVerb::Fence);
+        let body = parse(format!("{{\"fencingToken\":{text}}}"), ApiVerb::Break);
         let token = body.ok().and_then(|body| body.fencing_token);
         assert_eq!(token.map(FencingToken::get), expected, "{text}");
     }

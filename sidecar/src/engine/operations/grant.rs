@@ -58,9 +58,6 @@ impl EngineState {
             return;
         };
 
-        let highest = &waiter.backend.highest_token;
-        highest.set(highest.get().max(token));
-
         let Some(key) = self.slots.get(slot).map(|entry| entry.key.clone()) else {
             return;
         };

@@ -1,22 +1,15 @@
-//! Inspects keys, and checks fencing tokens.
+//! Inspects keys.
 
-use pawl_lock::{
-    BackendError, BackendToken, FencingToken, Instant, Key, backend::FenceResult, slot::SlotView,
-    token::LEASES_PER_HOLD,
-};
+use pawl_lock::{BackendError, Instant, Key, slot::SlotView};
 
 use crate::{
     engine::{
-        Engine, EngineError, FieldError, HolderInfo, KeyInfo, LeaseId, LeaseSummary, MAX_LISTED,
-        Policy, debug_log,
+        Engine, EngineError, HolderInfo, KeyInfo, LeaseId, LeaseSummary, MAX_LISTED, Policy,
+        debug_log,
         state::{EngineState, policy_backend::PolicyBackend},
     },
     metrics::BackendOperation,
 };
-
-/// How far a server's clock may be ahead of this machine's. One day is enough to cover a
-/// misconfigured time zone.
-const MAX_CLOCK_SKEW_MS: i64 = 24 * 3_600 * 1_000;
 
 impl Engine {
     /// Returns the holders and waiters of a key. If a lease of this sidecar holds the key, the
@@ -82,57 +75,6 @@ impl Engine {
             .call_with_timeout(&backend, key, BackendOperation::Inspect, call, |_| "ok")
             .await;
         Some(inspection.ok()?.waiters)
-    }
-
-    /// Compares a fencing token with the highest token presented for the key so far, and stores the
-    /// higher of the two. If the future is dropped, the call may still take effect.
-    ///
-    /// # Errors
-    /// Returns [`EngineError::Invalid`] for a token that cannot have been granted. Can also return
-    /// [`EngineError::KeyNotAllowed`], [`EngineError::Backend`], [`EngineError::PolicyRefused`] or
-    /// [`EngineError::PolicyDraining`].
-    pub async fn fence(
-        &self,
-        policy: &Policy,
-        key: &Key,
-        token: FencingToken,
-    ) -> Result<FenceResult, EngineError> {
-        let backend = policy.serving_backend()?;
-        backend.settings().check_key_or_base_allowed(key)?;
-        if token > backend.highest_token.get().max(self.max_remote_token()) {
-            return Err(EngineError::Invalid {
-                field: "fencingToken",
-                problem: FieldError::NeverGranted,
-            });
-        }
-
-        let call = backend.opened.client.fence(key, token);
-        let result =
-            self.call_with_timeout(&backend, key, BackendOperation::Fence, call, |result| {
-                match result {
-                    FenceResult::Newest => "newest",
-                    FenceResult::Stale { .. } => "stale",
-                }
-            })
-            .await?;
-        if matches!(result, FenceResult::Stale { .. }) {
-            backend.metrics.record_stale_token();
-        }
-
-        Ok(result)
-    }
-
-    /// Returns an upper bound for the fencing tokens that other sidecars can have been granted.
-    /// Backends derive a hold's token from the wall-clock time in milliseconds. The bound assumes a
-    /// hold that is granted [`MAX_CLOCK_SKEW_MS`] from now, and is the highest fencing token that
-    /// this hold could issue.
-    fn max_remote_token(&self) -> FencingToken {
-        let latest = self.clock().wall().unix_millis() + MAX_CLOCK_SKEW_MS;
-        let token = u64::try_from(latest).ok().map(BackendToken::try_new);
-        token
-            .and_then(Result::ok)
-            .and_then(|token| token.fencing_token(LEASES_PER_HOLD - 1))
-            .unwrap_or(FencingToken::MAX)
     }
 
     /// Runs a backend call that does not belong to a slot. Applies the policy's call timeout and

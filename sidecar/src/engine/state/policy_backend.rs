@@ -9,7 +9,7 @@ use std::{
 };
 
 use pawl_lock::{
-    Backend, BackendError, FencingToken, Instant, Key,
+    Backend, BackendError, Instant, Key,
     backend::{BackendProfile, CallOutcome, ErrorCategory, RetryAdvice},
     slot::{RetentionStats, SlotConfig},
 };
@@ -51,8 +51,6 @@ pub(crate) struct PolicyBackend {
     pub(crate) query_permits: Semaphore,
     /// How often retained holds were reused, which decides whether holds are retained.
     pub(crate) retention: RefCell<RetentionStats>,
-    /// The highest fencing token that this backend has granted to this sidecar.
-    pub(crate) highest_token: Cell<FencingToken>,
     /// Tells the supervisor to run a health check early.
     pub(crate) check_now: Notify,
     /// Whether the backend has been used since the supervisor's last idle check.
@@ -106,7 +104,6 @@ impl PolicyBackend {
             health: RefCell::default(),
             last_error: RefCell::default(),
             retention: RefCell::default(),
-            highest_token: Cell::new(FencingToken::MIN),
             check_now: Notify::new(),
             was_used: Cell::new(false),
             used: Notify::new(),

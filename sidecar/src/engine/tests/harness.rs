@@ -22,11 +22,11 @@ use pawl_kit::{
     drain::Drain,
 };
 use pawl_lock::{
-    Backend, BackendError, FencingToken, Key, Occurrence, Owner,
+    Backend, BackendError, Key, Occurrence, Owner,
     backend::{
         AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, BackendProfile,
-        CallOutcome, ErrorCategory, EventHandler, FenceResult, Finding, KeyInspection,
-        ReleaseRequest, ReleaseResponse, RenewRequest, RenewResponse,
+        CallOutcome, ErrorCategory, EventHandler, Finding, KeyInspection, ReleaseRequest,
+        ReleaseResponse, RenewRequest, RenewResponse,
     },
     mark::{Mark, MarkRequest, MarkResponse},
 };
@@ -187,12 +187,6 @@ impl Backend for ScriptedBackend {
     async fn inspect(&self, key: &Key) -> Result<KeyInspection, BackendError> {
         self.script
             .intercept(BackendOperation::Inspect, self.memory.inspect(key))
-            .await
-    }
-
-    async fn fence(&self, key: &Key, token: FencingToken) -> Result<FenceResult, BackendError> {
-        self.script
-            .intercept(BackendOperation::Fence, self.memory.fence(key, token))
             .await
     }
 

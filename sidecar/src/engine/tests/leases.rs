@@ -5,7 +5,7 @@ use std::time::Duration;
 use pawl_crds::conditions::reasons;
 use pawl_lock::{
     LossReason,
-    backend::{CallOutcome, ErrorCategory, FenceResult, Finding},
+    backend::{CallOutcome, ErrorCategory, Finding},
     lease::{LockMode, RenewMode},
 };
 
@@ -572,36 +572,5 @@ fn leases_from_before_an_application_restart_expire_after_their_ttl() {
         harness.advance_secs(2).await;
         let alive = [dead, open, used, new].map(|id| harness.engine.state().leases.contains(&id));
         assert_eq!(alive, [false, true, true, true]);
-    });
-}
-
-#[test]
-fn a_fence_accepts_the_newest_token_and_rejects_an_older_one() {
-    with_harness(SPEC, async |harness| {
-        let policy = harness.policy();
-        let old = harness.grant("a");
-        harness.release(&old.lease_id).await.unwrap();
-        let new = harness.grant("a");
-
-        let fence = async |token| {
-            harness
-                .engine
-                .fence(&policy, &key("a"), token)
-                .await
-                .unwrap()
-        };
-        assert_eq!(fence(new.grants[0].token).await, FenceResult::Newest);
-        assert_eq!(fence(new.grants[0].token).await, FenceResult::Newest);
-        let highest = new.grants[0].token;
-        assert_eq!(
-            fence(old.grants[0].token).await,
-            FenceResult::Stale { highest }
-        );
-
-        let rejections = harness.metric_lines("pawl_fence_rejections_total");
-        assert_eq!(
-            rejections,
-            [r#"pawl_fence_rejections_total{backend="memory",policy="p"} 1"#]
-        );
     });
 }

@@ -235,14 +235,6 @@ fn keys_outside_of_the_policy_are_refused_with_its_patterns() {
 
             let policy = harness.policy();
             assert!(harness.engine.inspect(&policy, &key("c")).await.is_err());
-            let token = pawl_lock::FencingToken::MIN;
-            assert!(
-                harness
-                    .engine
-                    .fence(&policy, &key("c"), token)
-                    .await
-                    .is_err()
-            );
 
             harness.grant("b/1/2");
         },

@@ -329,10 +329,6 @@ fn the_base_key_decides_what_is_allowed() {
         let granted = take_all(&harness, 2).await.remove(1).grants.remove(0);
         engine.inspect(&policy, &granted.key).await.unwrap();
         engine.last_success(&policy, &granted.key).await.unwrap();
-        engine
-            .fence(&policy, &granted.key, granted.token)
-            .await
-            .unwrap();
 
         for error in [
             harness.begin_acquire("cpu", permits(2, 0)).unwrap_err(),

@@ -1,6 +1,5 @@
-//! Maps record names to etcd keys: `pawl/lock/<scope>|<key>`, `pawl/fence/<scope>|<key>` and
-//! `pawl/heartbeat/<scope>|<id>`. The floor is stored in `pawl/base/<scope>|`, and the state of the
-//! sweeps in `pawl/sweep/<scope>`.
+//! Maps record names to etcd keys: `pawl/lock/<scope>|<key>` and `pawl/heartbeat/<scope>|<id>`. The
+//! floor is stored in `pawl/base/<scope>|`, and the state of the sweeps in `pawl/sweep/<scope>`.
 
 use pawl_lock::Key;
 
@@ -8,14 +7,13 @@ use super::RecordName;
 use crate::Scope;
 
 /// The key prefixes, in the order in which etcd lists them. Pagination relies on this order.
-const RECORD_PREFIXES: [&str; 3] = ["pawl/fence/", "pawl/heartbeat/", "pawl/lock/"];
+const RECORD_PREFIXES: [&str; 2] = ["pawl/heartbeat/", "pawl/lock/"];
 const SWEEP_PREFIX: &str = "pawl/sweep/";
 
 /// Returns the etcd key of a record.
 pub(super) fn record_key(scope: &Scope, name: &RecordName) -> Vec<u8> {
-    let [fence, heartbeat, lock] = RECORD_PREFIXES;
+    let [heartbeat, lock] = RECORD_PREFIXES;
     let etcd_key = match name {
-        RecordName::Fence(key) => format!("{fence}{}", scope.qualify(key)),
         RecordName::Lock(key) => format!("{lock}{}", scope.qualify(key)),
         RecordName::Heartbeat(id) => format!("{heartbeat}{scope}|{id}"),
         RecordName::Floor => format!("pawl/base/{scope}|"),
@@ -24,8 +22,7 @@ pub(super) fn record_key(scope: &Scope, name: &RecordName) -> Vec<u8> {
     etcd_key.into_bytes()
 }
 
-/// Returns the name of the lock, fence or heartbeat with this etcd key, or `None` for any other
-/// key.
+/// Returns the name of the lock or heartbeat with this etcd key, or `None` for any other key.
 pub(super) fn parse_record_key(scope: &Scope, etcd_key: &[u8]) -> Option<RecordName> {
     let etcd_key = std::str::from_utf8(etcd_key).ok()?;
     let suffix_after = |prefix| {
@@ -35,10 +32,7 @@ pub(super) fn parse_record_key(scope: &Scope, etcd_key: &[u8]) -> Option<RecordN
         rest.strip_prefix('|')
     };
 
-    let [fence, heartbeat, lock] = RECORD_PREFIXES;
-    if let Some(key) = suffix_after(fence) {
-        return Key::try_new(key).ok().map(RecordName::Fence);
-    }
+    let [heartbeat, lock] = RECORD_PREFIXES;
     if let Some(key) = suffix_after(lock) {
         return Key::try_new(key).ok().map(RecordName::Lock);
     }
@@ -83,11 +77,7 @@ mod tests {
     fn pagination_covers_all_records_of_a_scope() {
         let scope = Scope::with_prefix("s").unwrap();
         let key = Key::try_new("a|b/c").unwrap();
-        let names = [
-            RecordName::Fence(key.clone()),
-            RecordName::Heartbeat(0x1f),
-            RecordName::Lock(key),
-        ];
+        let names = [RecordName::Heartbeat(0x1f), RecordName::Lock(key)];
 
         let mut last = None;
         for (index, name) in names.iter().enumerate() {
@@ -108,7 +98,7 @@ mod tests {
         }
 
         let remaining = ranges_after(&scope, last);
-        let last_key = record_key(&scope, &names[2]);
+        let last_key = record_key(&scope, &names[1]);
         assert!(remaining.into_iter().all(|(start, _)| start > last_key));
     }
 }

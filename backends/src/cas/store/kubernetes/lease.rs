@@ -57,8 +57,8 @@ impl LeaseMapper {
         )
     }
 
-    /// Returns the name and the contents of the record in a Lease, or `None` if it is not a lock,
-    /// fence or heartbeat of this scope.
+    /// Returns the name and the contents of the record in a Lease, or `None` if it is not a lock
+    /// or heartbeat of this scope.
     pub(super) fn named_record(&self, lease: Lease) -> Option<(RecordName, StoredRecord)> {
         let lease_name = lease.metadata.name.clone()?;
         let short_name = lease_name.strip_prefix(&format!("pawl.{}.", self.policy_segment))?;

@@ -2,11 +2,8 @@
 
 use std::time::Duration;
 
-use pawl_e2e::harness::{AcquireRequestExt as _, TIMEOUT, assert_extended, key, wait_for};
-use pawl_lock::{
-    FencingToken,
-    backend::{BackendEvent, CallOutcome, ErrorCategory, RenewResponse},
-};
+use pawl_e2e::harness::{AcquireRequestExt as _, TIMEOUT, assert_extended, done_request, wait_for};
+use pawl_lock::backend::{BackendEvent, CallOutcome, ErrorCategory, RenewResponse};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -155,7 +152,7 @@ async fn times_in_the_object_are_not_trusted() {
     }
 }
 
-/// Unused objects are deleted. The objects of held or fenced keys remain.
+/// Unused objects are deleted. The objects of held or marked keys remain.
 #[tokio::test]
 async fn unused_objects_are_swept() {
     let namespace = TestNamespace::new(shared_server()).await;
@@ -168,10 +165,12 @@ async fn unused_objects_are_swept() {
     let held_token = a.expect_granted(&held).await.token;
     let token = a.expect_granted(&free).await.token;
     a.release(&free, token).await;
-    a.backend
-        .fence(&key("fenced"), FencingToken::MIN)
-        .await
-        .unwrap();
+
+    let marked = attempt(Duration::from_secs(6)).with_key("marked");
+    let marked_token = a.expect_granted(&marked).await.token;
+    let done = done_request(&marked, marked_token, "monday", Duration::from_hours(1));
+    a.expect_applied(&done).await;
+    a.release(&marked, marked_token).await;
 
     wait_for("the unused object to be swept")
         .within(TIMEOUT * 2)
@@ -185,7 +184,7 @@ async fn unused_objects_are_swept() {
         })
         .await;
 
-    assert_eq!(stored_keys(&namespace).await, ["fenced", "held"]);
+    assert_eq!(stored_keys(&namespace).await, ["held", "marked"]);
     let next = attempt(Duration::from_secs(6)).with_key("free");
     assert!(
         a.expect_granted(&next).await.token > token,

@@ -229,7 +229,7 @@ impl RestoreMethod {
             }
             Self::DataOnly => {
                 server.sql(
-                    "TRUNCATE pawl.schema_version, pawl.locks, pawl.sharers, pawl.waiters, pawl.abandoned, pawl.fences, \
+                    "TRUNCATE pawl.schema_version, pawl.locks, pawl.sharers, pawl.waiters, pawl.abandoned, \
                      pawl.heartbeats, pawl.epochs, pawl.canaries",
                 );
                 pg_restore("postgres", &["--data-only"]);

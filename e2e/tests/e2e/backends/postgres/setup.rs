@@ -310,14 +310,7 @@ async fn the_purge_deletes_only_expired_rows() {
             .parse()
             .unwrap()
     };
-    let tables = [
-        "locks",
-        "waiters",
-        "abandoned",
-        "heartbeats",
-        "fences",
-        "marks",
-    ];
+    let tables = ["locks", "waiters", "abandoned", "heartbeats", "marks"];
     let initial_counts = tables.map(count_rows);
     assert_eq!(server.sql("SELECT pawl.purge(100)"), ["0"]);
     assert_eq!(
@@ -325,14 +318,13 @@ async fn the_purge_deletes_only_expired_rows() {
         initial_counts,
         "all rows are still in use"
     );
-    assert_eq!(initial_counts, [3, 1, 1, 1, 0, 0]);
+    assert_eq!(initial_counts, [3, 1, 1, 1, 0]);
 
     for sql in [
         "UPDATE pawl.locks SET used_on = used_on - 2",
         "UPDATE pawl.abandoned SET keep_until = clock_timestamp()",
         "INSERT INTO pawl.heartbeats SELECT n, 1, clock_timestamp() - interval '1 hour' FROM generate_series(1, 25) n",
         "INSERT INTO pawl.locks (id, scope, key, used_on) SELECT n, 'old', n, '2020-01-01' FROM generate_series(1, 25) n",
-        "INSERT INTO pawl.fences (scope, key, highest, used_on) SELECT 'old', n, 1, '2020-01-01' FROM generate_series(1, 25) n",
         "INSERT INTO pawl.marks SELECT 'old', n, '', 'me', 1, '2020-01-01', '{}', '{}', now() + (n - 24) * interval '1 hour' FROM generate_series(1, 25) n",
         // This key's token is ahead of the clock, so deleting its row would make the next token
         // smaller.
@@ -349,7 +341,7 @@ async fn the_purge_deletes_only_expired_rows() {
     while server.sql("SELECT pawl.purge(10)") != ["0"] {}
     assert_eq!(
         tables.map(count_rows),
-        [2, 1, 0, 1, 0, 1],
+        [2, 1, 0, 1, 1],
         "rows that are held, waited for or ahead of the clock should remain"
     );
 

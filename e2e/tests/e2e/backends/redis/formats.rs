@@ -6,14 +6,12 @@ use pawl_e2e::{
     server::redis::RedisServer,
 };
 use pawl_lock::{
-    BackendError, FencingToken,
+    BackendError,
     backend::{AcquireRequest, CallOutcome, ErrorCategory, RenewResponse},
     lease::LockMode,
 };
 
 use super::fixture::{ENTRIES_KEY, HEAD_KEY, KEY, attempt, open_backend_at, start_server};
-
-const FENCE_KEY: &str = "pawl:{faults/redis|key/a}:f";
 
 fn shared_attempt() -> AcquireRequest {
     attempt().with_mode(LockMode::Shared)
@@ -22,7 +20,7 @@ fn shared_attempt() -> AcquireRequest {
 /// Returns the value and the remaining ttl of each Redis key of the lock.
 fn snapshot(server: &RedisServer) -> Vec<(Option<Vec<u8>>, i64)> {
     let dump = |name| (server.run(&["DUMP", name]), server.run(&["PTTL", name]));
-    [HEAD_KEY, ENTRIES_KEY, FENCE_KEY].map(dump).to_vec()
+    [HEAD_KEY, ENTRIES_KEY].map(dump).to_vec()
 }
 
 fn assert_unsupported_format(error: &BackendError) {
@@ -101,16 +99,6 @@ async fn an_unknown_format_is_refused_and_never_rewritten() {
         );
         assert_eq!(snapshot(&server), before, "{command:?}");
     }
-
-    let before = replace_data(&["SET", FENCE_KEY, "pawl2 7"]);
-    assert_unsupported_format(
-        &sidecar
-            .backend
-            .fence(&key(KEY), FencingToken::MIN)
-            .await
-            .unwrap_err(),
-    );
-    assert_eq!(snapshot(&server), before);
 }
 
 /// Once the head is deleted, the key may be granted to anyone, so the remaining entries must never

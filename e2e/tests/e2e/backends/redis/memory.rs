@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use pawl_backends::redis::RedisConfig;
 use pawl_e2e::harness::{AcquireRequestExt as _, assert_extended, key, release_request};
-use pawl_lock::{
-    FencingToken,
-    backend::{AcquireResponse, CallOutcome, ErrorCategory, ReleaseRequest, RenewResponse},
+use pawl_lock::backend::{
+    AcquireResponse, CallOutcome, ErrorCategory, ReleaseRequest, RenewResponse,
 };
 
 use super::fixture::{KEY, attempt, open_backend, open_backend_at, start_server};
@@ -85,12 +84,6 @@ async fn a_full_server_refuses_new_locks_and_keeps_existing_ones() {
         (error.category(), error.outcome()),
         (ErrorCategory::Full, CallOutcome::NotApplied)
     );
-    let error = a
-        .backend
-        .fence(&key(KEY), FencingToken::MIN)
-        .await
-        .unwrap_err();
-    assert_eq!(error.category(), ErrorCategory::Full);
 
     assert!(matches!(
         a.renew(&hold, granted.token).await,

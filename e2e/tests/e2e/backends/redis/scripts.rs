@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::LazyLock};
 
 use pawl_backends::redis::scripts::{
-    ABANDON, ACQUIRE, FENCE, INSPECT, PROBE, RAISE_TOKEN, RELEASE, RENEW, Script, UNDO_GRANT,
+    ABANDON, ACQUIRE, INSPECT, PROBE, RAISE_TOKEN, RELEASE, RENEW, Script, UNDO_GRANT,
 };
 use pawl_e2e::server::redis::RedisServer;
 
@@ -12,7 +12,7 @@ use super::fixture::start_server;
 /// How far a time in a reply may be from the expected one.
 const TOLERANCE_MS: i64 = 5_000;
 
-/// The first argument of every script: how long the head or the fence is kept, here one day.
+/// The first argument of every script: how long the head is kept, here one day.
 const KEEP_TOKENS_MS: &str = "86400000";
 
 /// The suffixes of a lock's two Redis keys: its head and its entries.
@@ -28,7 +28,6 @@ fn find_script(name: &str) -> (&'static LazyLock<Script>, &'static [&'static str
         "take_back" => (&UNDO_GRANT, &LOCK_SUFFIXES),
         "raise" => (&RAISE_TOKEN, &LOCK_SUFFIXES),
         "inspect" => (&INSPECT, &LOCK_SUFFIXES),
-        "fence" => (&FENCE, &[":f"]),
         "probe" => (&PROBE, &LOCK_SUFFIXES),
         other => panic!("there is no script {other}"),
     }
@@ -147,16 +146,6 @@ const CASES: &[(&str, &[&str])] = &[
             "raise aa 7000000000000 = 7000000000000",
             // Another hold may already have the smaller token.
             "raise aa 6000000000000 = 7000000000001",
-        ],
-    ),
-    (
-        "fencing",
-        &[
-            "fence 5 = 0",
-            "fence 4 = 5",
-            "fence 5 = 0",
-            "fence 6 = 0",
-            "fence 5 = 6",
         ],
     ),
     ("the probe", &["probe c1 = @ 1"]),

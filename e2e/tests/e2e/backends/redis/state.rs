@@ -14,7 +14,6 @@ use pawl_e2e::{
     },
 };
 use pawl_lock::{
-    FencingToken,
     backend::{AbandonResponse, RenewResponse},
     lease::LockMode,
 };
@@ -237,7 +236,6 @@ async fn everything_expires() {
         .await;
 
     a.abandon(&attempt()).await;
-    a.backend.fence(&key(KEY), FencingToken::MIN).await.unwrap();
     a.backend.check().await.unwrap();
 
     for name in server.run::<Vec<String>>(&["KEYS", "*"]) {
