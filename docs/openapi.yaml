@@ -538,10 +538,6 @@ components:
       description: Who renews the lease, the sidecar (`auto`) or the caller (`manual`).
       type: [string, "null"]
       enum: [auto, manual, null]
-    OptionalBind:
-      description: The lease ends with the process that connected the socket. On the Unix socket alone; 422 on TCP.
-      type: [string, "null"]
-      enum: [process, null]
     OptionalWait:
       description: A stream may wait for any time, also `unlimited`.
       type: [string, "null"]
@@ -598,7 +594,6 @@ components:
           type: [integer, "null"]
           minimum: 1
           maximum: 64
-        bind: { $ref: "#/components/schemas/OptionalBind" }
         notice: { $ref: "#/components/schemas/OptionalNotice" }
         events: { $ref: "#/components/schemas/OptionalEvents" }
     AcquireSeveralRequest:
@@ -620,7 +615,6 @@ components:
         renew: { $ref: "#/components/schemas/OptionalRenewer" }
         maxHold: { $ref: "#/components/schemas/OptionalDuration" }
         minHold: { $ref: "#/components/schemas/OptionalMinHold" }
-        bind: { $ref: "#/components/schemas/OptionalBind" }
         notice: { $ref: "#/components/schemas/OptionalNotice" }
         events: { $ref: "#/components/schemas/OptionalEvents" }
     OnceRequest:
@@ -646,7 +640,6 @@ components:
         renew: { $ref: "#/components/schemas/OptionalRenewer" }
         maxHold: { $ref: "#/components/schemas/OptionalDuration" }
         minHold: { $ref: "#/components/schemas/OptionalMinHold" }
-        bind: { $ref: "#/components/schemas/OptionalBind" }
         notice: { $ref: "#/components/schemas/OptionalNotice" }
         events: { $ref: "#/components/schemas/OptionalEvents" }
     RenewRequest:
@@ -834,9 +827,9 @@ components:
               heldForMs: { $ref: "#/components/schemas/Millis" }
               expiresInMs: { $ref: "#/components/schemas/Millis" }
               signOfLife:
-                description: An open stream, a running process that the lease is bound to, or only the last call.
+                description: An open stream, or only the last call.
                 type: string
-                enum: [stream, process, call]
+                enum: [stream, call]
               lastCallAgoMs: { $ref: "#/components/schemas/Millis" }
         leaseCount: { type: integer, minimum: 0 }
         holds:

@@ -59,8 +59,8 @@ pub struct LeaseSpec {
     pub retain: ApiDuration,
     /// The sidecar stops renewing a lease when no request has referred to it for this long, because
     /// the application has probably died or hung. This does not apply while the lease has an open
-    /// event stream, or is bound to a running process. 1s to 24h, and at most `maxHold`. If unset,
-    /// the limit is 10m for a lease without `maxHold`, and other leases have no limit.
+    /// event stream. 1s to 24h, and at most `maxHold`. If unset, the limit is 10m for a lease
+    /// without `maxHold`, and other leases have no limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub idle: Option<ApiDuration>,
 }

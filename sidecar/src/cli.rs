@@ -173,7 +173,7 @@ pub struct Args {
     /// applications may still be running, so each key stays locked until the expiry reported to its
     /// owner; a lease on an event stream gets `lost` and is released. release: assume that their
     /// applications have exited, so leases of Efficiency policies are released, unless the owner is
-    /// still connected or its process is still running; all other leases lapse
+    /// still connected; all other leases lapse
     #[arg(
         long,
         env = "PAWL_ON_TERM",

@@ -100,22 +100,6 @@ fn the_wrapper_kills_the_work_if_the_guard_dies() {
 }
 
 #[test]
-fn only_a_bound_lease_ends_with_its_process() {
-    let fixture = SmokeFixture::new();
-    for (key, body) in [("plain", "{}"), ("bound", r#"{"bind":"process"}"#)] {
-        let acquire = format!(
-            "curl -fsS -o grant --unix-socket api -H 'Content-Type: application/json' -d '{body}' \
-             http://localhost/v1/locks/-/{key}"
-        );
-        assert_eq!(fixture.run(&acquire), Some(0));
-    }
-
-    // The wait is shorter than a ttl.
-    assert_eq!(fixture.run("pawl run -w 5s bound true"), Some(0));
-    assert_eq!(fixture.run("pawl run -n plain true"), EXIT_BUSY);
-}
-
-#[test]
 fn private_sidecars_exclude_each_other() {
     let fixture = SmokeFixture::new();
     let (_redis, port) = fixture.start_redis();

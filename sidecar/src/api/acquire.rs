@@ -17,10 +17,7 @@ use super::{
     stream::EventStream,
     view,
 };
-use crate::{
-    engine::{AcquireKeys, LeaseInfo, Policy},
-    transport::Socket,
-};
+use crate::engine::{AcquireKeys, LeaseInfo, Policy};
 
 /// The properties of a request that affect how its grant is rendered. A replayed grant uses those
 /// of the retry, not those of the original request.
@@ -64,7 +61,6 @@ pub(super) fn start(
     key: Option<Key>,
     body: RequestBody,
     request: &Request<'_>,
-    socket: &Socket,
 ) -> Result<NextStep, ApiError> {
     let context = GrantContext {
         received_at: api.engine.clock().now(),
@@ -74,10 +70,6 @@ pub(super) fn start(
         .map(AcquireKeys::One)
         .or(body.keys.map(AcquireKeys::Multiple));
     let keys = keys.ok_or_else(|| BodyError::missing("keys"))?;
-    let process_exit = body
-        .binds_to_process
-        .then(|| api.process_watcher.watch(socket))
-        .transpose()?;
 
     let mut options = body.options;
     options.is_attached = request.headers.accept.is_some_and(prefers_event_stream);
@@ -88,10 +80,8 @@ pub(super) fn start(
     match (options.is_attached, IdempotencyKey::from_request(request)?) {
         (false, None) => {
             let waiter = api.engine.begin_acquire(&policy, keys, options)?;
-            Ok(NextStep::Acquire(waiter, context, process_exit))
+            Ok(NextStep::Acquire(waiter, context))
         }
-        // There is no need to watch the process: its exit closes the connection, which releases the
-        // lease.
         (true, None) => {
             let waiter = api.engine.begin_acquire(&policy, keys, options)?;
             Ok(NextStep::Stream(Box::new(EventStream::Acquire(
@@ -106,7 +96,7 @@ pub(super) fn start(
             // releases the lease if no caller receives the grant.
             let work = |cache_entry| async move {
                 let id = engine.acquire(&policy, keys, options).await?.lease_id;
-                let delivery = GrantDelivery::new(&engine, id, process_exit, Some(cache_entry));
+                let delivery = GrantDelivery::new(&engine, id, Some(cache_entry));
                 Ok((id, Some(delivery)))
             };
 

@@ -27,8 +27,6 @@ pub struct RequestBody {
     /// `ttl`, `wait`, `skipIfHeld`, `owner`, `mode`, `renew`, `maxHold`, `minHold`, `permits`,
     /// `occurrence` and `keep`.
     pub options: AcquireOptions,
-    /// `bind`: whether the lease is released when the caller's process exits.
-    pub binds_to_process: bool,
     /// `notice` and `events`.
     pub stream_options: StreamOptions,
     /// `keys`: the keys of a multi-key acquire.
@@ -190,7 +188,6 @@ impl RequestBody {
                     &[("auto", RenewMode::Auto), ("manual", RenewMode::Manual)],
                 )?);
             }
-            "bind" => self.binds_to_process = parse_choice(value, &[("process", true)])?,
             "notice" => self.stream_options.notice = Some(parse_duration(value)?),
             "events" => {
                 self.stream_options.is_quiet =
@@ -225,7 +222,6 @@ fn example(field: &str) -> &'static str {
         "keep" => r#""24h""#,
         "mode" => r#""shared""#,
         "renew" => r#""auto""#,
-        "bind" => r#""process""#,
         "events" => r#""last""#,
         "keys" => r#"["account/1","account/2"]"#,
         "fencingToken" => r#"{"fencingToken":42}"#,

@@ -6,7 +6,6 @@ use super::{
     ApiState,
     error::ApiError,
     idempotency::{self, IdempotencyKey, RequestState, WorkResult},
-    process::ProcessExit,
     step::{HandlerResult, NextStep, ResponseFuture},
 };
 use crate::engine::{ConnectionGuard, Engine, LeaseId};
@@ -31,19 +30,12 @@ pub(super) struct GrantDelivery {
 }
 
 impl GrantDelivery {
-    /// Creates the guard for a new grant. If `process_exit` is given, the lease is released when
-    /// the watched process exits.
+    /// Creates the guard for a new grant.
     pub(super) fn new(
         engine: &Engine,
         lease: LeaseId,
-        process_exit: Option<ProcessExit>,
         cache_entry: Option<EntryHandle>,
     ) -> Rc<Self> {
-        if let Some(exit) = process_exit {
-            // An error means that the lease has already ended.
-            let _ = engine.release_on_exit(&lease, exit);
-        }
-
         Rc::new(Self {
             engine: engine.clone(),
             lease,
@@ -55,7 +47,7 @@ impl GrantDelivery {
     /// Creates the guard for a grant that an earlier request has already delivered. Dropping it
     /// does not release the lease.
     pub(super) fn for_replay(engine: &Engine, lease: LeaseId) -> Rc<Self> {
-        let delivery = Self::new(engine, lease, None, None);
+        let delivery = Self::new(engine, lease, None);
         delivery.is_delivered.set(true);
         delivery
     }

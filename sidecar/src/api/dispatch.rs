@@ -14,20 +14,15 @@ use super::{
     step::NextStep,
     trace::OptionalTrace,
 };
-use crate::transport::Socket;
 
 /// Calls the handler for a request. Returns the next step, which is an error response if the
 /// request is invalid, and the request's trace.
-pub(super) fn handle(
-    api: &Rc<ApiState>,
-    request: &Request<'_>,
-    socket: &Socket,
-) -> (NextStep, OptionalTrace) {
+pub(super) fn handle(api: &Rc<ApiState>, request: &Request<'_>) -> (NextStep, OptionalTrace) {
     let route = Route::parse(request.method, request.path);
     let trace = OptionalTrace::start(request, route.map_or("", |route| route.pattern));
 
     let step = match route {
-        Some(route) => call_handler(api, request, route, socket),
+        Some(route) => call_handler(api, request, route),
         None => Err(ApiError::UnknownPath),
     };
     let step = step.unwrap_or_else(|error| NextStep::Respond(error.response(&trace)));
@@ -38,7 +33,6 @@ fn call_handler(
     api: &Rc<ApiState>,
     request: &Request<'_>,
     route: Route<'_>,
-    socket: &Socket,
 ) -> Result<NextStep, ApiError> {
     let verb = route
         .verb
@@ -62,14 +56,14 @@ fn call_handler(
         ApiVerb::Acquire | ApiVerb::AcquireMultiple => {
             let policy = policy()?;
             let key = (verb == ApiVerb::Acquire).then(key).transpose()?;
-            acquire::start(api, policy, key, body?, request, socket)
+            acquire::start(api, policy, key, body?, request)
         }
         ApiVerb::Once => {
             let policy = policy()?;
             let key = key()?;
             let mut body = body?;
             body.options.once.get_or_insert_default();
-            acquire::start(api, policy, Some(key), body, request, socket)
+            acquire::start(api, policy, Some(key), body, request)
         }
         ApiVerb::Forget => Ok(lock::forget(api, policy()?, key()?, query.wait)),
         ApiVerb::Inspect => Ok(lock::inspect(api, policy()?, key()?)),

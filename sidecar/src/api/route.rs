@@ -87,7 +87,6 @@ impl ApiVerb {
             "maxHold",
             "minHold",
             "permits",
-            "bind",
             "notice",
             "events",
             "occurrence",

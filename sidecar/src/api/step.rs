@@ -2,10 +2,7 @@
 
 use futures::future::LocalBoxFuture;
 
-use super::{
-    acquire::GrantContext, error::ApiError, process::ProcessExit, response::Response,
-    stream::EventStream,
-};
+use super::{acquire::GrantContext, error::ApiError, response::Response, stream::EventStream};
 use crate::engine::WaiterHandle;
 
 /// The result of a verb's handler.
@@ -19,9 +16,8 @@ pub(super) type ResponseFuture = LocalBoxFuture<'static, HandlerResult>;
 pub(super) enum NextStep {
     /// Send this response immediately.
     Respond(Response),
-    /// Wait for a lease and, if a process is given, bind the lease to it. Cancelled if the caller
-    /// disconnects.
-    Acquire(WaiterHandle, GrantContext, Option<ProcessExit>),
+    /// Wait for a lease. Cancelled if the caller disconnects.
+    Acquire(WaiterHandle, GrantContext),
     /// Await a future that is cancelled if the caller disconnects.
     Cancellable(ResponseFuture),
     /// Await a future that runs to completion even if the caller disconnects.

@@ -143,7 +143,6 @@ fn put_overview(json: &mut JsonWriter, view: &PolicyView) {
         json.put("expiresInMs", millis(lease.expires_in));
         match lease.sign_of_life {
             SignOfLife::Stream => json.put("signOfLife", "stream"),
-            SignOfLife::Process => json.put("signOfLife", "process"),
             SignOfLife::Call { ago } => {
                 json.put("signOfLife", "call");
                 json.put("lastCallAgoMs", millis(ago));

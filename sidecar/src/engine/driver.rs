@@ -121,7 +121,6 @@ impl Engine {
 
         let now = self.clock().now();
         state.settle(now);
-        state.release_leases_of_exited_owners(cx, now);
         let now = state.poll_calls(now);
         state.fire_timers(now);
         state.settle(now);

@@ -108,8 +108,6 @@ pub struct LeaseSummary {
 pub enum SignOfLife {
     /// The owner has an event stream open.
     Stream,
-    /// The lease is bound to a process that is running.
-    Process,
     /// There is only the last request that referred to the lease, or else the grant.
     Call {
         /// The time since then.

@@ -51,7 +51,6 @@ pub enum OnTerm {
     Lapse,
     /// Assume that the applications have exited, as when a pod is deleted, and release the leases
     /// of `Efficiency` policies. A lease still lapses if its policy is for `Correctness` or if its
-    /// owner is known to be alive, which means that the connection it was granted on is still open
-    /// or the process it is bound to is still running.
+    /// owner is known to be alive, which means that the connection it was granted on is still open.
     Release,
 }

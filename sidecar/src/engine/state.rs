@@ -7,12 +7,11 @@
 
 use std::{collections::BTreeMap, rc::Rc, sync::Arc};
 
-use futures::{future::LocalBoxFuture, stream::FuturesUnordered};
 use pawl_kit::clock::Clock;
 use pawl_lock::{Owner, PolicyName, slot::SlotAction};
 
 use super::{
-    EngineError, EngineLimits, LeaseId,
+    EngineError, EngineLimits,
     shutdown::OnTerm,
     state::{
         broadcasts::BroadcastQueue, calls::CallTable, lease_table::LeaseTable, mailbox::Wakeups,
@@ -54,9 +53,6 @@ pub(crate) struct EngineState {
     pub(crate) calls: CallTable,
     /// The backends whose [`CallQueues`](call_queues::CallQueues) have queued calls.
     pub(crate) congested_backends: Vec<Rc<PolicyBackend>>,
-    /// One future for each lease that is bound to a process. It resolves to the lease's id when the
-    /// process exits, or to `None` if the lease ends first.
-    pub(crate) process_watches: FuturesUnordered<LocalBoxFuture<'static, Option<LeaseId>>>,
     /// Backends that were just opened. The driver starts a supervisor for each.
     pub(crate) new_backends: Vec<Rc<PolicyBackend>>,
     pub(crate) lifecycle: EngineLifecycle,
@@ -97,7 +93,6 @@ impl EngineState {
             timers: TimerQueue::new(Arc::clone(&wakeups)),
             calls: CallTable::new(Arc::clone(&wakeups)),
             congested_backends: Vec::new(),
-            process_watches: FuturesUnordered::new(),
             new_backends: Vec::new(),
             lifecycle: EngineLifecycle::Serving,
             actions: Vec::new(),

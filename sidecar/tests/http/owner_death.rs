@@ -3,19 +3,13 @@
 //! A lease is *orphaned* if the connection was reset before its grant was read. The sidecar then
 //! stops renewing it, until the owner uses it again.
 
-use std::{
-    io::{BufRead, BufReader, Write},
-    net::TcpStream,
-    os::unix::net::UnixStream,
-    process::{Command, Stdio},
-    time::Duration,
-};
+use std::{io::Write, net::TcpStream, os::unix::net::UnixStream, time::Duration};
 
 use pawl_kit::clock::Clock;
 use serde_json::Value;
 
 use crate::{
-    raw::{RawConnection, format_request},
+    raw::format_request,
     sidecar::{TEST_TIMEOUT, TestSidecar, policy_dir_argument},
 };
 
@@ -235,90 +229,13 @@ pub(crate) fn start_with_unix_socket() -> TestSidecar {
     })
 }
 
-/// A Python script that acquires a lease with `"bind": "process"`, prints the status, closes the
-/// connection, and runs until it is killed.
-const HOLDER_SCRIPT: &str = "\
-import http.client, socket, sys
-class Connection(http.client.HTTPConnection):
-    def connect(self):
-        self.sock = socket.socket(socket.AF_UNIX)
-        self.sock.connect(sys.argv[1])
-connection = Connection('localhost')
-connection.request('POST', '/v1/locks/p/k', '{\"bind\":\"process\"}', {'Content-Type': 'application/json'})
-print(connection.getresponse().status, flush=True)
-connection.close()
-sys.stdin.read()
-";
-
-#[test]
-fn lease_bound_to_a_process_ends_when_the_process_exits() {
-    let sidecar = start_with_unix_socket();
-    let mut holder = Command::new("python3")
-        .args(["-c", HOLDER_SCRIPT])
-        .arg(sidecar.socket_path())
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .spawn()
-        .expect("this test needs python3: apt-get install python3");
-
-    let mut response = String::new();
-    let stdout = holder.stdout.take().unwrap();
-    BufReader::new(stdout).read_line(&mut response).unwrap();
-    assert_eq!(response.trim(), "200");
-
-    std::thread::sleep(Duration::from_millis(300));
-    assert!(
-        is_held(&sidecar, "k"),
-        "the lease must outlive the connection"
-    );
-
-    let clock = Clock::system();
-    holder.kill().unwrap();
-    holder.wait().unwrap();
-    let start = clock.now();
-
-    sidecar.eventually("the key is free", |sidecar| !is_held(sidecar, "k"));
-    let elapsed = clock.now().saturating_since(start);
-    assert!(elapsed < Duration::from_millis(100), "{elapsed:?}");
-}
-
-#[test]
-fn binding_to_a_process_requires_the_unix_socket() {
-    let sidecar = start_with_unix_socket();
-    let bound_body = "{\"bind\":\"process\"}";
-
-    let refused = sidecar.call("POST", "/v1/locks/p/k", bound_body);
-    assert_eq!(
-        (refused.status, &*refused.problem_code()),
-        (422, "invalid_field")
-    );
-    assert_eq!(refused.json()["field"], "bind");
-
-    let mut unix_connection = RawConnection::connect_unix(&sidecar.socket_path());
-    let grant = unix_connection
-        .call("POST", "/v1/locks/p/k", bound_body)
-        .json();
-    let unknown = unix_connection.call("POST", "/v1/locks/p/k", "{\"bind\":\"thread\"}");
-    assert_eq!(unknown.status, 422);
-
-    drop(unix_connection);
-    let lease = format!("/v1/leases/{}", grant["leaseId"].as_str().unwrap());
-    assert_eq!(
-        sidecar.call("GET", &lease, "").status,
-        200,
-        "this process is still alive"
-    );
-    assert_eq!(sidecar.call("DELETE", &lease, "").status, 204);
-}
-
 /// The process lives on, but does not know of the lease, so it would never release it.
 #[test]
-fn a_bound_lease_whose_grant_was_never_read_expires_after_its_ttl() {
+fn a_grant_that_was_never_read_on_the_unix_socket_expires_after_its_ttl() {
     let sidecar = start_with_unix_socket();
-    let body = r#"{"bind":"process","ttl":"1s"}"#;
 
     let mut socket = UnixStream::connect(sidecar.socket_path()).unwrap();
-    let request = format_request("POST", "/v1/locks/p/k", "", body);
+    let request = format_request("POST", "/v1/locks/p/k", "", SHORT_TTL_BODY);
     socket.write_all(request.as_bytes()).unwrap();
     sidecar.eventually("the key is held", |sidecar| is_held(sidecar, "k"));
 

@@ -38,8 +38,6 @@ pub(super) struct ActiveLease {
     pub(super) is_attached: bool,
     /// How long the owner needs to stop working after a stream has reported the loss.
     notice: Duration,
-    /// Whether the driver watches the owner's process, which is then known to be running.
-    pub(super) is_process_watched: bool,
     /// When the owner last showed that it is alive.
     last_activity: Instant,
     /// The latest expiry that was reported to the owner (rule: Reported expiries).
@@ -82,7 +80,6 @@ impl ActiveLease {
             orphan_deadline: None,
             is_attached,
             notice: DEFAULT_NOTICE,
-            is_process_watched: false,
             last_activity: now,
             reported_expiry: now,
             config,
@@ -112,7 +109,7 @@ impl ActiveLease {
 
     /// Returns when the lease reaches its idle limit, or `None` if no idle limit applies.
     fn idle_limit_reached_at(&self) -> Option<Instant> {
-        if self.manual_deadline.is_some() || self.is_attached || self.is_process_watched {
+        if self.manual_deadline.is_some() || self.is_attached {
             return None;
         }
 

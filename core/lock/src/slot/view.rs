@@ -53,14 +53,6 @@ impl Slot {
         }
     }
 
-    /// Records that the driver watches the process that owns a lease. From now on, the idle limit
-    /// does not apply. The driver must release the lease when the process exits.
-    pub fn bind_to_process(&mut self, lease: LeaseRef) {
-        if let Some(lease) = self.leases.get_mut(lease) {
-            lease.is_process_watched = true;
-        }
-    }
-
     /// Raises the lease's notice: how long the key stays closed after a stream has reported the
     /// lease as lost. The notice never extends past the reported expiry.
     pub fn extend_notice(&mut self, lease: LeaseRef, notice: Duration) {

@@ -118,7 +118,6 @@ impl EngineState {
             is_acknowledged: false,
             // If the acquire came with an event stream, that stream is the first attached one.
             attached_streams: u32::from(waiter.is_attached),
-            is_bound: false,
             renewal_counter: None,
             events: None,
             mark: None,

@@ -156,8 +156,6 @@ impl EngineState {
 fn sign_of_life(now: Instant, lease: &ActiveLease) -> SignOfLife {
     if lease.attached_streams > 0 {
         SignOfLife::Stream
-    } else if lease.is_bound {
-        SignOfLife::Process
     } else {
         SignOfLife::Call {
             ago: now.saturating_since(lease.last_call_at),

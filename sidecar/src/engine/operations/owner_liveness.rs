@@ -1,24 +1,15 @@
 //! Tracks whether the owner of a lease is alive, based on the connections that the grant was
-//! written to and the process that the lease is bound to.
+//! written to.
 
 use std::{
     collections::HashSet,
-    future::Future,
     rc::{Rc, Weak},
-    task::{Context, Poll},
     time::Duration,
 };
 
-use futures::{
-    StreamExt,
-    future::{Either, select},
-};
-use pawl_lock::{
-    Instant,
-    slot::{Slot, SlotEvent},
-};
+use pawl_lock::{Instant, slot::SlotEvent};
 
-use crate::engine::{Engine, EngineError, LeaseId, SlotId, state::EngineState};
+use crate::engine::{Engine, LeaseId, SlotId, state::EngineState};
 
 /// Represents a caller's connection. The engine considers the connection open until this value is
 /// dropped.
@@ -56,8 +47,7 @@ impl Engine {
     ///
     /// If this has happened to every connection that carried the grant, the owner has probably
     /// died or given up, and does not know of the lease. An auto-renewed lease then expires after
-    /// its ttl unless there is new owner activity, even if it is bound to a process that still
-    /// runs.
+    /// its ttl unless there is new owner activity.
     pub fn record_connection_reset(&self, id: &LeaseId, connection: &ConnectionGuard) {
         let now = self.clock().now();
         let mut state = self.state();
@@ -82,8 +72,8 @@ impl Engine {
     /// `since`.
     ///
     /// An auto-renewed lease that no request has used since then expires after its ttl. This does
-    /// not apply if a request uses it in time, or if it still has an open stream, an open
-    /// connection or a running process.
+    /// not apply if a request uses it in time, or if it still has an open stream or an open
+    /// connection.
     pub fn record_owner_restart(&self, since: Instant) {
         let now = self.clock().now();
         let mut state = self.state();
@@ -108,36 +98,6 @@ impl Engine {
                 .update_slots(&lease.keys, |slot, lease| slot.extend_notice(lease, notice));
         }
     }
-
-    /// Binds a lease to its owner's process, and releases the lease as soon as `exited` resolves.
-    /// Until then, the owner is considered alive.
-    ///
-    /// # Errors
-    /// Returns the same errors as [`Engine::get_lease`].
-    pub fn release_on_exit(
-        &self,
-        id: &LeaseId,
-        exited: impl Future<Output = ()> + 'static,
-    ) -> Result<(), EngineError> {
-        let mut events = self.subscribe(id)?;
-        let id = *id;
-        let watch = async move {
-            let lease_ended = async { while events.next().await.is_some() {} };
-            match select(Box::pin(exited), Box::pin(lease_ended)).await {
-                Either::Left(((), _)) => Some(id),
-                Either::Right(((), _)) => None,
-            }
-        };
-
-        let state = &mut *self.state();
-        let lease = state.leases.get_mut(&id)?;
-        lease.is_bound = true;
-        state.slots.update_slots(&lease.keys, Slot::bind_to_process);
-
-        state.process_watches.push(Box::pin(watch));
-        state.wakeups.driver.wake();
-        Ok(())
-    }
 }
 
 impl EngineState {
@@ -146,14 +106,5 @@ impl EngineState {
         let alive = self.leases.values().filter(|lease| lease.is_owner_alive());
         let keys = alive.flat_map(|lease| lease.keys.as_slice());
         keys.map(|leased| leased.slot).collect()
-    }
-
-    /// Releases the leases that are bound to a process that has exited.
-    pub(crate) fn release_leases_of_exited_owners(&mut self, cx: &mut Context<'_>, now: Instant) {
-        while let Poll::Ready(Some(orphan)) = self.process_watches.poll_next_unpin(cx) {
-            if let Some(id) = orphan {
-                self.release_now(now, &id);
-            }
-        }
     }
 }

@@ -53,9 +53,6 @@ pub(crate) struct ActiveLease {
     pub(crate) is_acknowledged: bool,
     /// The number of open streams that prove that the owner is alive.
     pub(crate) attached_streams: u32,
-    /// Whether the lease is bound to a process. The lease is released when that process exits, so
-    /// the process of an active lease is running.
-    pub(crate) is_bound: bool,
     /// Each pending renewal of one key holds a clone of this `Rc`, so its reference count limits
     /// the renewals. Created by the first renewal.
     pub(crate) renewal_counter: Option<Rc<()>>,
@@ -121,11 +118,11 @@ impl LeasedKeys {
 }
 
 impl ActiveLease {
-    /// Returns whether the owner is known to be alive. That is the case if the lease is bound to a
-    /// process, has an attached stream, or was granted on a connection that is still open.
+    /// Returns whether the owner is known to be alive. That is the case if the lease has an
+    /// attached stream, or was granted on a connection that is still open.
     pub(crate) fn is_owner_alive(&self) -> bool {
         let is_open = |connection: &Weak<()>| connection.strong_count() > 0;
-        self.is_bound || self.attached_streams > 0 || self.connections.iter().any(is_open)
+        self.attached_streams > 0 || self.connections.iter().any(is_open)
     }
 
     /// Publishes the final event. No other event can follow, because the sender is dropped with the

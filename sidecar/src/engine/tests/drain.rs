@@ -174,10 +174,9 @@ fn on_term_release_frees_leases_without_a_live_owner_after_three_seconds() {
         &harness_with_shutdown(Duration::ZERO, OnTerm::Release),
         async |harness| {
             let engine = harness.start_engine();
-            // The owner of `ended` has closed its connection. The owner of `connected` has not, and
-            // `bound` is tied to a process that is still running.
-            let [ended, connected, bound, released] =
-                ["ended", "connected", "bound", "released"].map(|key| harness.grant(key));
+            // The owner of `ended` has closed its connection. The owner of `connected` has not.
+            let [ended, connected, released] =
+                ["ended", "connected", "released"].map(|key| harness.grant(key));
             let connection = ConnectionGuard::default();
             harness
                 .engine
@@ -185,11 +184,6 @@ fn on_term_release_frees_leases_without_a_live_owner_after_three_seconds() {
             harness
                 .engine
                 .record_delivery(&ended.lease_id, &ConnectionGuard::default());
-            let process = std::future::pending();
-            harness
-                .engine
-                .release_on_exit(&bound.lease_id, process)
-                .unwrap();
             run_tasks().await;
 
             harness.drain.start();
@@ -215,7 +209,6 @@ fn on_term_release_frees_leases_without_a_live_owner_after_three_seconds() {
             engine.await.unwrap().unwrap();
             assert_eq!(harness.holder_count("ended").await, 0);
             assert_eq!(harness.holder_count("connected").await, 1);
-            assert_eq!(harness.holder_count("bound").await, 1);
             drop(connection);
         },
     );

@@ -387,9 +387,6 @@ fn only_a_lease_without_owner_activity_expires_after_ten_minutes() {
     with_harness(UNLIMITED_SPEC, async |harness| {
         let plain = harness.grant("plain").lease_id;
         let used = harness.grant("used").lease_id;
-        let bound = harness.grant("bound").lease_id;
-        let never_exits = std::future::pending();
-        harness.engine.release_on_exit(&bound, never_exits).unwrap();
         let options = AcquireOptions {
             is_attached: true,
             ..AcquireOptions::default()
@@ -402,10 +399,7 @@ fn only_a_lease_without_owner_activity_expires_after_ten_minutes() {
             harness.engine.get_lease(&used).unwrap();
         }
 
-        for (lease, name) in [(bound, "bound"), (stream, "stream")] {
-            let state = harness.engine.get_lease(&lease);
-            assert!(state.is_ok(), "{name}: {state:?}");
-        }
+        harness.engine.get_lease(&stream).unwrap();
         assert_eq!(loss_reason(&harness, &plain), Some(LossReason::Idle));
     });
 }
