@@ -297,12 +297,6 @@ paths:
       summary: Release a lease
       parameters:
         - $ref: "#/components/parameters/idempotencyKey"
-        - name: confirm
-          in: query
-          description: Ask the backend whether the lock was held until now, and wait for its response.
-          schema:
-            type: boolean
-            default: false
         - name: done
           in: query
           description: Mark the run of a lease from `/v1/once` as done. 204 means that the backend has the mark.
@@ -317,17 +311,11 @@ paths:
           in: query
           description: >-
             The owner has stopped its work because the deadline was near. The lease is released, but counts as lost, and
-            the response is 410 with the cause. Not with `confirm` or `done`; 400 otherwise.
+            the response is 410 with the cause. Not with `done`; 400 otherwise.
           schema:
             type: boolean
             default: false
       responses:
-        "202":
-          description: Released, but the backend has not confirmed yet that the lock was held until then. Retry the request.
-          content:
-            application/problem+json:
-              schema:
-                $ref: "#/components/schemas/Problem"
         "204":
           description: Released.
         "400": { $ref: "#/components/responses/BadRequest" }
@@ -966,7 +954,6 @@ components:
         - backend_tls
         - backend_unsafe
         - lost_while_acquiring
-        - unconfirmed
         - policy_not_ready
         - draining
         - http_version_not_supported
@@ -1029,7 +1016,7 @@ components:
       description: >-
         `backend_unavailable`, `backend_no_answer`, `backend_recovering` (`retryAfterMs` is the rest
         of the pause), `backend_full`, `backend_record_full`, `backend_config`, `backend_tls`,
-        `backend_unsafe`, `lost_while_acquiring`, `unconfirmed`, `policy_not_ready`, `draining`
+        `backend_unsafe`, `lost_while_acquiring`, `policy_not_ready`, `draining`
       headers: { Retry-After: { $ref: "#/components/headers/RetryAfter" } }
       content: { application/problem+json: { schema: { $ref: "#/components/schemas/Problem" } } }
     Refused:

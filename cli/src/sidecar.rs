@@ -435,8 +435,7 @@ impl<'a> SidecarClient<'a> {
                 remaining: Duration::from_millis(problem["retryAfterMs"].as_u64().unwrap_or(0)),
             },
             422 => CliError::Usage(name_option(detail, &problem["field"])),
-            // 202 means that the backend has not confirmed a release yet, so it is retried too.
-            202 | 408 | 429 | 500.. => CliError::Unavailable(detail.into()),
+            408 | 429 | 500.. => CliError::Unavailable(detail.into()),
             _ => CliError::Usage(detail.into()),
         }
     }

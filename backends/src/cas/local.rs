@@ -274,7 +274,7 @@ impl LocalState {
         let claim = state.cache.get(&request.key)?.record.claim(request.hold)?;
 
         let is_unchanged = !request.needs_new_token
-            && !request.is_confirming
+            && !request.bypasses_heartbeat
             && claim.vacancy == request.vacancy
             && claim.ttl >= request.ttl.as_duration()
             && claim.owner == request.owner;

@@ -52,7 +52,7 @@ impl<S: Store> CasBackend<S> {
 
             // The write below can only attach the hold to a heartbeat that is beating. If the first
             // beat finds the heartbeat retired, the second one starts a new heartbeat.
-            if !request.is_confirming && self.send_beat(ttl).await?.is_none() {
+            if !request.bypasses_heartbeat && self.send_beat(ttl).await?.is_none() {
                 self.send_beat(ttl).await?;
             }
         }

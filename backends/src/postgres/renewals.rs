@@ -74,11 +74,11 @@ impl RenewalClient {
         let context = &self.manager.dialer().context;
         self.manager.record_ttl(request.ttl.as_duration());
 
-        // A beat only extends exclusive holds. It cannot issue a new token, confirm that a
-        // particular hold still exists, or record that it is vacant.
+        // A beat only extends exclusive holds. It cannot issue a new token, guarantee the
+        // whole ttl, or record that a hold is vacant.
         if request.mode == LockMode::Shared
             || request.needs_new_token
-            || request.is_confirming
+            || request.bypasses_heartbeat
             || request.vacancy.is_some()
         {
             return self.renew_row(request, None).await;

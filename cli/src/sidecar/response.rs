@@ -114,8 +114,7 @@ impl PendingResponse {
                 .split(' ')
                 .nth(1)
                 .is_some_and(|status| status.starts_with('2'));
-            // A release that is not confirmed yet has the status 202, and a problem as its body.
-            self.is_success = Some(is_2xx && !head.contains("application/problem+json"));
+            self.is_success = Some(is_2xx);
         }
     }
 

@@ -69,8 +69,7 @@
 //!   owner is notified on a stream, it stays reserved only for the lease's notice (100 ms by
 //!   default). Either reservation ends early if the owner releases the lost lease.
 //! * **Unconfirmed holds.** After a failed renewal, a lost session or a reconnect, the server may
-//!   have lost the hold. The hold then serves no new lease until the backend has confirmed it. The
-//!   same applies after a release whose caller requested a confirmation.
+//!   have lost the hold. The hold then serves no new lease until the backend has confirmed it.
 //! * **Try-lock grace period.** The previous holder's release may still be on its way to the
 //!   backend, so a try-lock that finds the key held is retried once, after 10 ms or two round
 //!   trips, whichever is longer (invariant: Prompt release). If the conflicting hold may be idle,
@@ -95,9 +94,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-pub use action::{
-    AcquireRefusal, BackendCall, LeaseChange, ReleaseConfirmation, RenewRefusal, SlotAction,
-};
+pub use action::{AcquireRefusal, BackendCall, LeaseChange, RenewRefusal, SlotAction};
 pub use event::{
     Backoff, CallId, CallResponse, MAX_CALL_TIMEOUT, NewWaiter, RenewId, ShutdownMode, SlotConfig,
     SlotEvent, WaiterId,
@@ -121,7 +118,6 @@ use crate::{
 mod action;
 mod busy;
 mod calls;
-mod confirm;
 mod end;
 mod event;
 mod jitter;
@@ -241,8 +237,6 @@ pub struct Slot {
     reservations: Vec<(LeaseRef, Instant)>,
     /// Lease renewals that are waiting for a renewal of the hold, each with its arrival time.
     pending_renewals: Vec<(RenewId, LeaseRef, Instant)>,
-    /// Released leases whose callers are waiting for the backend's confirmation.
-    confirmations: Vec<(LeaseRef, confirm::ConfirmationProgress)>,
     /// How long a try-lock waits for a conflicting hold (rule: Try-lock grace period). Zero if
     /// waiting cannot help.
     try_lock_grace: Duration,
@@ -296,7 +290,6 @@ impl Slot {
             lock_delay_until: None,
             reservations: Vec::new(),
             pending_renewals: Vec::new(),
-            confirmations: Vec::new(),
             try_lock_grace: Duration::ZERO,
             last_acquire_at: Instant::default(),
             last_used_at: None,
@@ -342,9 +335,7 @@ impl Slot {
                     lease.mark_orphaned(now, since);
                 }
             }
-            SlotEvent::Release { lease, confirm } => {
-                self.release_lease(now, lease, confirm, actions);
-            }
+            SlotEvent::Release(lease) => self.release_lease(now, lease, actions),
             SlotEvent::ReleaseLost(lease) => self.reservations.retain(|(lost, _)| *lost != lease),
             SlotEvent::Revoke { lease, reason } => self.revoke(now, lease, reason, actions),
             SlotEvent::CallFinished { call, response } => {
@@ -381,7 +372,6 @@ impl Slot {
         }
 
         self.advance(now, actions);
-        self.finish_confirmations(self.drain_reason.unwrap_or(LossReason::Expired), actions);
     }
 
     /// Grants a new waiter a lease immediately if the hold can serve it, and queues it otherwise. A
@@ -600,11 +590,7 @@ impl Slot {
             && self.latest_instant < delay_end
         {
             wake = wake.min(delay_end);
-        } else if self.leases.is_empty()
-            && self.queue.is_empty()
-            && self.call_in_flight.is_none()
-            && !self.is_confirming()
-        {
+        } else if self.leases.is_empty() && self.queue.is_empty() && self.call_in_flight.is_none() {
             wake = wake.min(self.retained_until(hold));
         }
 

@@ -118,7 +118,7 @@ async fn renew_until_lost(
 ) -> &'static str {
     let renew = RenewRequest {
         needs_new_token: false,
-        is_confirming: false,
+        bypasses_heartbeat: false,
         vacancy: None,
         key: request.key.clone(),
         hold: request.hold,

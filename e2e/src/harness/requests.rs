@@ -61,7 +61,7 @@ pub fn renew_request(attempt: &AcquireRequest, token: BackendToken) -> RenewRequ
         ttl: attempt.ttl,
         owner: attempt.owner.clone(),
         needs_new_token: false,
-        is_confirming: false,
+        bypasses_heartbeat: false,
         vacancy: None,
     }
 }

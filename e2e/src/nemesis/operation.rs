@@ -76,8 +76,6 @@ pub(super) enum LeaseEnding {
 pub(super) enum ReleaseMethod {
     /// Without waiting for the backend.
     Plain,
-    /// With `?confirm=true`.
-    Confirmed,
     /// With `?done=true`, which marks the run as done.
     Done,
 }
@@ -86,7 +84,6 @@ impl ReleaseMethod {
     pub(super) const fn query(self) -> &'static str {
         match self {
             Self::Plain => "",
-            Self::Confirmed => "?confirm=true",
             Self::Done => "?done=true",
         }
     }
@@ -252,11 +249,7 @@ impl LockOperation {
             occurrence: None,
             is_permit: false,
             is_broken: rng.random_bool(0.1),
-            release: if rng.random_bool(0.3) {
-                ReleaseMethod::Confirmed
-            } else {
-                ReleaseMethod::Plain
-            },
+            release: ReleaseMethod::Plain,
         }
     }
 

@@ -333,7 +333,7 @@ pub(super) fn a_holder_that_dies_or_hangs_loses_its_lock(kube: &KubeCluster) {
         last_token = token;
 
         let lease = grant["leaseId"].as_str().unwrap();
-        let release = format!("curl -sS -X DELETE $PAWL_URL/v1/leases/{lease}?confirm=true");
+        let release = format!("curl -sS -X DELETE $PAWL_URL/v1/leases/{lease}");
         kube.exec(namespace, "two", &release).unwrap();
         if signal == "STOP" {
             send_signal(kube, namespace, "one", "CONT", holder_pid);

@@ -77,7 +77,7 @@ fn check_query(text: &str) {
     for verb in [ApiVerb::Release, ApiVerb::Forget, ApiVerb::Once] {
         match RequestQuery::parse(text, verb) {
             Ok(query) => {
-                assert!(!(query.confirm || query.is_done) || verb == ApiVerb::Release);
+                assert!(!query.is_done || verb == ApiVerb::Release);
                 assert!(query.keep.is_none() || query.is_done);
                 assert!(query.wait.is_none() || verb == ApiVerb::Forget);
             }

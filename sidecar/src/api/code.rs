@@ -121,8 +121,6 @@ codes! {
     BackendUnsafe = SERVICE_UNAVAILABLE "backend_unsafe" "The backend's set-up makes locks unsafe",
     /// A key was lost before its lease was delivered, or before its mark was removed.
     LostWhileAcquiring = SERVICE_UNAVAILABLE "lost_while_acquiring" "The lease was lost before it could be granted",
-    /// The backend has not confirmed a release yet.
-    Unconfirmed = ACCEPTED "unconfirmed" "Released, but the backend has not confirmed it yet",
     /// The policy was refused, or is switching to another backend.
     PolicyNotReady = SERVICE_UNAVAILABLE "policy_not_ready" "The policy cannot be served now",
     /// The sidecar is shutting down.

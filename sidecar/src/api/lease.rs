@@ -2,6 +2,8 @@
 
 use std::rc::Rc;
 
+use futures::FutureExt as _;
+
 use super::{
     ApiState, delivery,
     error::ApiError,
@@ -60,7 +62,6 @@ pub(super) fn release(
     query: &RequestQuery,
 ) -> Result<NextStep, ApiError> {
     let RequestQuery {
-        confirm,
         is_done,
         keep,
         has_given_up,
@@ -74,10 +75,10 @@ pub(super) fn release(
 
     // A plain release often has nothing to wait for, and can then respond immediately.
     if idempotency_key.is_none() && !is_done {
-        let Some(pending) = api.engine.begin_release(&id, confirm)? else {
+        let Some(sent) = api.engine.begin_release(&id)? else {
             return Ok(NextStep::Respond(Response::no_content()));
         };
-        return Ok(no_content_after(pending));
+        return Ok(no_content_after(sent.map(Ok)));
     }
 
     let engine = api.engine.clone();
@@ -85,7 +86,7 @@ pub(super) fn release(
         if is_done {
             engine.mark_done(&id, keep).await
         } else {
-            engine.release(&id, confirm).await
+            engine.release(&id).await
         }
     };
     let Some(idempotency_key) = idempotency_key else {

@@ -13,8 +13,6 @@ use super::{
 /// request's verb can be set.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RequestQuery {
-    /// `confirm`: whether a release waits for the backend to confirm it.
-    pub confirm: bool,
     /// `done`: whether a release marks its `once` run as done.
     pub is_done: bool,
     /// `keep`: how long that run counts as done.
@@ -46,9 +44,9 @@ pub enum QueryError {
     /// A release has `keep`, but does not mark its run as done.
     #[error("the query parameter keep needs done=true")]
     KeepWithoutDone,
-    /// A release reports a loss, but also asks for something that needs a valid lease.
-    #[error("the query parameter gaveUp cannot be combined with confirm or done")]
-    GaveUpWithResult,
+    /// A release reports a loss, but also marks its run as done.
+    #[error("the query parameter gaveUp cannot be combined with done=true")]
+    GaveUpWithDone,
 }
 
 impl RequestQuery {
@@ -83,8 +81,8 @@ impl RequestQuery {
         if query.keep.is_some() && !query.is_done {
             return Err(QueryError::KeepWithoutDone);
         }
-        if query.has_given_up && (query.confirm || query.is_done) {
-            return Err(QueryError::GaveUpWithResult);
+        if query.has_given_up && query.is_done {
+            return Err(QueryError::GaveUpWithDone);
         }
         Ok(query)
     }
@@ -93,7 +91,6 @@ impl RequestQuery {
     fn set_parameter(&mut self, name: &str, value: &str) -> Result<(), String> {
         let boolean = || value.parse().map_err(|_| "is neither true nor false");
         match name {
-            "confirm" => self.confirm = boolean()?,
             "done" => self.is_done = boolean()?,
             "gaveUp" => self.has_given_up = boolean()?,
             "keep" => self.keep = Some(parse_duration(&value.into())?),

@@ -112,7 +112,7 @@ impl ApiVerb {
     /// Returns the parameters that this verb accepts in the query string.
     pub const fn parameters(self) -> &'static [&'static str] {
         match self {
-            Self::Release => &["confirm", "done", "keep", "gaveUp"],
+            Self::Release => &["done", "keep", "gaveUp"],
             Self::Forget => &["wait"],
             Self::Overview | Self::OverviewOfAll => &["key"],
             _ => &[],

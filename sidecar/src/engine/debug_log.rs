@@ -61,8 +61,8 @@ pub(super) fn event(entry: &SlotEntry, now: Instant, event: &SlotEvent) {
         ),
         SlotEvent::Cancel(waiter) => slot_debug!(entry, waiter = waiter.0, "acquire cancelled"),
         SlotEvent::Renew { lease, .. } => slot_debug!(entry, lease = lease.0, "renewal requested"),
-        SlotEvent::Release { lease, confirm } => {
-            slot_debug!(entry, lease = lease.0, confirm, "lease released");
+        SlotEvent::Release(lease) => {
+            slot_debug!(entry, lease = lease.0, "lease released");
         }
         SlotEvent::ReleaseLost(lease) => slot_debug!(entry, lease = lease.0, "lost lease released"),
         SlotEvent::Orphaned { lease, .. } => {
@@ -138,7 +138,6 @@ pub(super) fn action(entry: &SlotEntry, now: Instant, action: &SlotAction) {
         // A call is logged when it finishes. The other actions only report a result.
         SlotAction::Call { .. }
         | SlotAction::RenewFinished { .. }
-        | SlotAction::ReleaseConfirmed { .. }
         | SlotAction::RetentionEnded { .. } => {}
     }
 }

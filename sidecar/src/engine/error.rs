@@ -182,13 +182,6 @@ pub enum EngineError {
         /// How long the caller should wait before it retries.
         retry_after: Duration,
     },
-    /// The lease is released, but the backend has not yet confirmed that it was held up to the
-    /// release.
-    #[error("released, but the backend has not confirmed it yet: {error}")]
-    Unconfirmed {
-        /// The error of the release call.
-        error: Arc<BackendError>,
-    },
 }
 
 /// Returns the start of the message for a refused permit, or nothing for an ordinary lock.

@@ -149,7 +149,7 @@ fn forgetting_takes_the_lock_and_lets_the_occurrence_run_again() {
     sidecar.eventually("the request waits", |sidecar| {
         sidecar.waiter_count("p") == 1
     });
-    release(&sidecar, &holder, "confirm=true");
+    release(&sidecar, &holder, "done=false");
     assert_eq!(waiting.read_response().status, 204);
 
     assert_eq!(inspect(&sidecar).get("lastSuccess"), None);

@@ -106,14 +106,36 @@ fn an_unknown_path_is_404() {
     }
 }
 
+/// These options existed before the first release. A caller that still relies on one must find out.
+#[test]
+fn removed_options_are_refused_and_change_nothing() {
+    let sidecar = TestSidecar::start();
+    let grant = sidecar.acquire("p/held", "");
+    let lease = format!("/v1/leases/{}", grant["leaseId"].as_str().unwrap());
+
+    let confirmed_release = format!("{lease}?confirm=true");
+    let bind = r#"{"bind":"process"}"#;
+    for (method, path, body, code) in [
+        ("DELETE", &*confirmed_release, "", "invalid_parameter"),
+        ("POST", "/v1/locks/p/free", bind, "unknown_field"),
+        ("POST", "/v1/once/p/free", bind, "unknown_field"),
+        ("POST", "/v1/fences/p/held", "", "unknown_path"),
+    ] {
+        assert_eq!(sidecar.call(method, path, body).problem_code(), code);
+    }
+
+    assert_eq!(sidecar.call("GET", &lease, "").status, 200);
+    assert_eq!(sidecar.call("POST", "/v1/locks/p/free", "").status, 200);
+}
+
 #[test]
 fn unknown_query_parameters_are_400() {
     let sidecar = TestSidecar::start();
     for (method, path) in [
         ("GET", "/v1/locks/p?x=1"),
         ("POST", "/v1/locks/p/k?ttl=1s"),
-        ("DELETE", "/v1/leases/x?confirm=yes"),
-        ("DELETE", "/v1/leases/x?confirm=true&x=1"),
+        ("DELETE", "/v1/leases/x?gaveUp=yes"),
+        ("DELETE", "/v1/leases/x?gaveUp=true&x=1"),
         ("DELETE", "/v1/leases/x?done"),
         ("DELETE", "/v1/leases/x?done=true&done=true"),
         ("DELETE", "/v1/leases/x?done=true&keep=soon"),

@@ -121,10 +121,7 @@ fn shared_leases_coexist() {
     assert_eq!(holders["holders"].as_array().unwrap().len(), 2, "{holders}");
 
     for grant in [first, second] {
-        let path = format!(
-            "/v1/leases/{}?confirm=true",
-            grant["leaseId"].as_str().unwrap()
-        );
+        let path = format!("/v1/leases/{}", grant["leaseId"].as_str().unwrap());
         assert_eq!(sidecar.call("DELETE", &path, "").status, 204);
     }
     assert_eq!(sidecar.call("POST", "/v1/locks/p/k", "").status, 200);

@@ -64,10 +64,7 @@ pub(super) async fn run_application(fleet: Arc<Fleet>, pod: usize, stop_at: Inst
         // Some applications forget to release.
         if chance(93) {
             history.leases.lock()[index].released_at = Some(Instant::now());
-            let release = SlotEvent::Release {
-                lease: grant.lease,
-                confirm: chance(30),
-            };
+            let release = SlotEvent::Release(grant.lease);
             sidecar.send(key, SlotMessage::Event(release));
         }
     }
@@ -160,8 +157,7 @@ pub(super) async fn hold_private_key(
             }
         }
 
-        let confirm = false;
-        let release = SlotEvent::Release { lease, confirm };
+        let release = SlotEvent::Release(lease);
         sidecar.send(&key, SlotMessage::Event(release));
     }
 }

@@ -159,8 +159,7 @@ async fn slow_polls_prolong_a_wait_by_a_fifth_at_most_and_never_outlast_it() {
         let (_waiter, granted) = start();
 
         sleep(millis(held_ms)).await;
-        let confirm = false;
-        let release = SlotMessage::Event(SlotEvent::Release { lease, confirm });
+        let release = SlotMessage::Event(SlotEvent::Release(lease));
         holder.send(&Key::try_new("a").unwrap(), release);
 
         let limit = millis((held_ms / 5).clamp(1_000, 10_000) + 200);

@@ -79,7 +79,7 @@ fn renewal_for(request: &AcquireRequest) -> RenewRequest {
         owner: request.owner.clone(),
         token: BackendToken::MAX,
         needs_new_token: false,
-        is_confirming: false,
+        bypasses_heartbeat: false,
         vacancy: None,
     }
 }
@@ -409,7 +409,7 @@ async fn a_record_is_kept_until_its_mark_expires_and_the_next_job_sweeps_it() {
 pub(super) const DAY_MS: i64 = 24 * 3_600 * 1_000;
 
 #[tokio::test(start_paused = true)]
-async fn a_confirming_renewal_attaches_no_claim_to_a_silent_heartbeat() {
+async fn a_renewal_that_bypasses_a_silent_heartbeat_attaches_no_claim_to_it() {
     let [a] = backends();
     let earlier = short_ttl_request();
     assert!(a.try_acquire(&earlier).await);
@@ -420,7 +420,7 @@ async fn a_confirming_renewal_attaches_no_claim_to_a_silent_heartbeat() {
     let hold = short_ttl_request();
     assert!(a.try_acquire(&hold).await);
     a.assert_renews(RenewRequest {
-        is_confirming: true,
+        bypasses_heartbeat: true,
         ..renewal_for(&hold)
     })
     .await;

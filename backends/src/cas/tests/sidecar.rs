@@ -29,7 +29,7 @@ use tokio::{
 
 use super::{
     plan::Flaw,
-    world::{SimulatedProcess, SimulatedStore, World, random},
+    world::{SimulatedProcess, SimulatedStore, World, chance, random},
 };
 use crate::cas::CasBackend;
 
@@ -276,10 +276,7 @@ async fn drive_slot(
                     let lease = grant.lease;
                     let waiter = waiters.remove(&waiter);
                     if waiter.is_none_or(|waiter| waiter.send(Some(grant)).is_err()) {
-                        let release = SlotEvent::Release {
-                            lease,
-                            confirm: false,
-                        };
+                        let release = SlotEvent::Release(lease);
                         slot.handle(process.now(), release, &mut actions);
                     }
                 }
@@ -339,7 +336,10 @@ async fn execute_call(
             }
             CallResponse::Acquire(result)
         }
-        BackendCall::Renew(request) => {
+        BackendCall::Renew(mut request) => {
+            // A slot does this for a `minHold`, which the simulated applications do not use.
+            let is_random_world = backend.store.world.is_faulty.load(Ordering::Relaxed);
+            request.bypasses_heartbeat |= is_random_world && chance(10);
             CallResponse::Renew(with_timeout(limit, backend.renew(&request)).await)
         }
         BackendCall::Release(request) => {

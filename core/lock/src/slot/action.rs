@@ -55,31 +55,12 @@ pub enum SlotAction {
         /// What happened to it.
         change: LeaseChange,
     },
-    /// The response to a [`super::SlotEvent::Release`] that had `confirm` set.
-    ReleaseConfirmed {
-        /// The released lease.
-        lease: LeaseRef,
-        /// Whether the backend still had the hold. The result is final unless it is
-        /// [`ReleaseConfirmation::Unknown`].
-        result: ReleaseConfirmation,
-    },
     /// A retained hold is needed again, locally or by another sidecar. The driver records this in
     /// its [`super::RetentionStats`].
     RetentionEnded {
         /// `true` if the hold serves another local lease, `false` if another sidecar wants the key.
         is_reused: bool,
     },
-}
-
-/// Whether the backend still had the hold when a lease was released.
-#[derive(Clone, Debug)]
-pub enum ReleaseConfirmation {
-    /// The hold existed until the release. It has now been released too, or serves other leases.
-    Released,
-    /// The hold was already gone, or expired before the backend responded.
-    Lost(LossReason),
-    /// The call to the backend failed. The slot retries until the hold expires.
-    Unknown(Arc<BackendError>),
 }
 
 /// A backend method to call, with its request.

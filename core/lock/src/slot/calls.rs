@@ -5,7 +5,6 @@ use std::{sync::Arc, time::Duration};
 use super::{
     Slot,
     action::{BackendCall, LeaseChange, RenewRefusal, SlotAction},
-    confirm::ConfirmationProgress,
     event::{CallId, CallResponse},
     jitter::ABANDON_BACKOFF,
     phase::{AttemptState, Hold, RemoteWaiterState, SlotPhase},
@@ -413,10 +412,6 @@ impl Slot {
                 }
 
                 self.finish_renewals(now, &hold, started_at, actions);
-                self.advance_confirmations(
-                    ConfirmationProgress::RenewalSent,
-                    ConfirmationProgress::Confirmed,
-                );
                 SlotPhase::Holding(hold)
             }
             Ok(RenewResponse::NotOwner) => {
@@ -461,7 +456,6 @@ impl Slot {
                     let result = Err(RenewRefusal::Backend(Arc::clone(&error)));
                     actions.push(SlotAction::RenewFinished { id, result });
                 }
-                self.report_confirmations_unknown(&error, actions);
 
                 self.last_error = Some(error);
                 SlotPhase::Holding(hold)

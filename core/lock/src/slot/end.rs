@@ -5,7 +5,6 @@ use std::{sync::Arc, time::Duration};
 use super::{
     Slot,
     action::{AcquireRefusal, LeaseChange, RenewRefusal, SlotAction},
-    confirm::ConfirmationProgress,
     event::{RenewId, ShutdownMode},
     leases::{ActiveLease, DEFAULT_NOTICE},
     phase::{Hold, SlotPhase},
@@ -84,7 +83,6 @@ impl Slot {
         while let Some(lease) = self.leases.pop() {
             self.report_lost(lease.id, reason, actions);
         }
-        self.finish_confirmations(reason, actions);
 
         // With the hold gone, it is up to the backend to enforce the lock delay.
         self.lock_delay_until = None;
@@ -168,7 +166,6 @@ impl Slot {
         &mut self,
         now: Instant,
         lease: LeaseRef,
-        confirm: bool,
         actions: &mut Vec<SlotAction>,
     ) {
         if self.leases.remove(lease).is_none() {
@@ -177,10 +174,6 @@ impl Slot {
 
         self.mark_idle_if_empty(now);
         self.refuse_renewals(lease, &RenewRefusal::Unknown, actions);
-        if confirm {
-            self.confirmations
-                .push((lease, ConfirmationProgress::Requested));
-        }
     }
 
     /// Ends a lease at the driver's request. Unknown leases are ignored.
@@ -280,8 +273,6 @@ impl Slot {
             // Forget the hold without releasing it, so that it expires at the backend.
             self.start_draining(reason, actions);
             self.phase = SlotPhase::Free { retry_at: None };
-            self.report_confirmations_unknown(&Arc::new(crate::BackendError::timeout()), actions);
-            self.confirmations.clear();
             self.lose_all_leases(reason, actions);
         } else {
             self.drain(now, reason, actions);

@@ -142,13 +142,7 @@ pub enum SlotEvent {
         since: Instant,
     },
     /// A caller releases its lease.
-    Release {
-        /// The lease to release.
-        lease: LeaseRef,
-        /// Whether to check that the backend still has the hold, and report the result in
-        /// [`super::SlotAction::ReleaseConfirmed`].
-        confirm: bool,
-    },
+    Release(LeaseRef),
     /// The owner of a lost lease releases it, which shows that it has stopped its work. The key is
     /// no longer reserved for it, but a lock delay still applies.
     ReleaseLost(LeaseRef),

@@ -5,7 +5,6 @@ use std::{sync::Arc, time::Duration};
 use super::{
     Slot,
     action::{BackendCall, SlotAction},
-    confirm::ConfirmationProgress,
     leases::ActiveLease,
     phase::{Hold, RemoteWaiterState, SlotPhase},
     queue::LocalWaiter,
@@ -54,9 +53,6 @@ impl Slot {
         // A reserved hold counts as in use, because an owner may not know yet that its lease has
         // ended.
         let is_free = self.leases.is_empty() && now >= self.reserved_until();
-        if is_free && self.is_confirming() {
-            return Admission::NeedsRenewal;
-        }
 
         // The hold cannot serve the waiter if the modes differ, if a remote waiter goes first, or
         // if it has run out of tokens. Only a shared hold can get new ones with a renewal.
@@ -244,14 +240,13 @@ impl Slot {
         if self.call_in_flight.is_some() {
             return false;
         }
-        if self.leases.is_empty() && !self.is_confirming() && self.is_release_due(now, hold) {
+        if self.leases.is_empty() && self.is_release_due(now, hold) {
             self.release_hold(now, actions);
             return true;
         }
 
         let is_renewal_requested = matches!(admission, Some(Admission::NeedsRenewal))
             || !self.pending_renewals.is_empty()
-            || self.is_confirming()
             || hold.must_announce_vacancy;
         let is_renewal_due = self.renewal_due_at().is_some_and(|due| due <= now);
         // After a failed renewal, even a requested one waits for the backoff.
@@ -279,7 +274,6 @@ impl Slot {
 
         hold.leases_served == 0
             || !hold.is_retained
-            || !self.confirmations.is_empty()
             || self.blocked_remote_since(hold).is_some()
             || now >= self.retained_until(hold)
     }
@@ -335,7 +329,6 @@ impl Slot {
         // before the hold's deadline.
         let is_needed = is_renewal_requested
             || !self.leases.is_empty()
-            || !self.confirmations.is_empty()
             || self.needed_until(hold) > hold.deadline.instant();
 
         // An uncertain hold must be confirmed, even if it already lasts long enough.
@@ -345,17 +338,12 @@ impl Slot {
     /// Starts a renewal. It raises the ttl to cover all leases and the first waiter, and requests a
     /// new token if that waiter needs one.
     fn renew_hold(&mut self, now: Instant, actions: &mut Vec<SlotAction>) {
-        self.advance_confirmations(
-            ConfirmationProgress::Requested,
-            ConfirmationProgress::RenewalSent,
-        );
-        let is_confirming = self.is_confirming();
         let SlotPhase::Holding(hold) = &mut self.phase else {
             return;
         };
 
         // A heartbeat may be older than the call, and would then give less than the whole ttl.
-        let is_confirming = is_confirming || !hold.covers_min_hold();
+        let bypasses_heartbeat = !hold.covers_min_hold();
 
         let front = self.queue.front();
         let needs_new_token = front.is_some_and(|front| {
@@ -382,7 +370,7 @@ impl Slot {
             ttl,
             owner: attempt.owner.clone(),
             needs_new_token,
-            is_confirming,
+            bypasses_heartbeat,
             vacancy: hold.vacancy,
         };
         self.start_call(now, BackendCall::Renew(request), effective_ttl, actions);

@@ -298,10 +298,7 @@ impl Model for DrainModel {
             }
             DrainAction::Release => {
                 let lease = LeaseRef(state.lease.take()?);
-                state.send_event(SlotEvent::Release {
-                    lease,
-                    confirm: true,
-                });
+                state.send_event(SlotEvent::Release(lease));
             }
             DrainAction::Drain => {
                 state.drain_started_at = Some(state.now);

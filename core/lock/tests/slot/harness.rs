@@ -190,12 +190,8 @@ impl SlotHarness {
         (harness, lease)
     }
 
-    /// Releases a lease without requesting a confirmation.
     pub(crate) fn release(&mut self, lease: LeaseRef) -> &mut Self {
-        self.handle(SlotEvent::Release {
-            lease,
-            confirm: false,
-        })
+        self.handle(SlotEvent::Release(lease))
     }
 }
 

@@ -6,7 +6,6 @@
 
 #![allow(missing_docs, clippy::unwrap_used, clippy::panic, reason = "test code")]
 
-mod confirmed_releases;
 mod harness;
 mod holds;
 mod leases;

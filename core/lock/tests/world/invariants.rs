@@ -27,13 +27,7 @@ impl World {
         if self.racing_cancellations.remove(&waiter) {
             let is_suspended = self.now < self.sidecars[index].suspended_until;
             assert!(!is_suspended, "a suspended sidecar must not grant a lease");
-            self.send_event(
-                index,
-                SlotEvent::Release {
-                    lease: grant.lease,
-                    confirm: false,
-                },
-            );
+            self.send_event(index, SlotEvent::Release(grant.lease));
             return;
         }
 

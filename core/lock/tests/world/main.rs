@@ -68,7 +68,7 @@ fn acquire_step(shared_probability: f64) -> impl Strategy<Value = PlanStep> {
 fn caller_step(shared_probability: f64) -> impl Strategy<Value = PlanStep> {
     prop_oneof![
         5 => acquire_step(shared_probability),
-        4 => (any::<usize>(), any::<bool>()).prop_map(|(pick, confirm)| PlanStep::Release { pick, confirm }),
+        4 => any::<usize>().prop_map(|pick| PlanStep::Release { pick }),
         1 => any::<usize>().prop_map(|pick| PlanStep::Cancel { pick }),
         1 => (any::<usize>(), prop::option::of(200_u64..4_000)).prop_map(|(pick, ttl_ms)| PlanStep::Renew { pick, ttl_ms }),
         1 => (any::<usize>(), any::<bool>()).prop_map(|(pick, is_attached)| PlanStep::Attach { pick, is_attached }),

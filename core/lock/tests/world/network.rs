@@ -174,7 +174,7 @@ impl World {
                     );
                 }
             },
-            SlotAction::ReleaseConfirmed { .. } | SlotAction::RetentionEnded { .. } => {}
+            SlotAction::RetentionEnded { .. } => {}
         }
     }
 }

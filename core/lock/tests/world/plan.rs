@@ -35,7 +35,6 @@ pub(crate) enum PlanStep {
     },
     Release {
         pick: usize,
-        confirm: bool,
     },
     Renew {
         pick: usize,
@@ -165,11 +164,11 @@ impl World {
                     self.send_event(sidecar, SlotEvent::Cancel(id));
                 }
             }
-            PlanStep::Release { pick, confirm } => {
+            PlanStep::Release { pick } => {
                 if let Some((sidecar, lease)) = pick_item(self.leases.keys(), pick) {
                     self.leases.remove(&(sidecar, lease));
                     self.reported_expiries.remove(&(sidecar, lease));
-                    self.send_event(sidecar, SlotEvent::Release { lease, confirm });
+                    self.send_event(sidecar, SlotEvent::Release(lease));
                 }
             }
             PlanStep::Renew { pick, ttl_ms } => {

@@ -255,13 +255,7 @@ impl World {
             for (sidecar, lease) in held {
                 self.leases.remove(&(sidecar, lease));
                 self.reported_expiries.remove(&(sidecar, lease));
-                self.send_event(
-                    sidecar,
-                    SlotEvent::Release {
-                        lease,
-                        confirm: false,
-                    },
-                );
+                self.send_event(sidecar, SlotEvent::Release(lease));
             }
 
             let next = self.now.saturating_add(Duration::from_secs(1));

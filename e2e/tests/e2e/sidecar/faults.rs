@@ -119,14 +119,15 @@ async fn an_inspection_shows_a_local_holder_although_the_mark_cannot_be_read() {
     assert!(inspection.body["lastSuccessError"].is_string());
 }
 
-/// The server loses a lock, and another sidecar acquires it. The first owner finds out from its
-/// confirmed release, and the lost hold is not passed on to the local waiter.
+/// The server loses a lock, and another sidecar acquires it. The first owner finds out when it marks
+/// its run as done, and the lost hold is not passed on to the local waiter.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_confirmed_release_reports_that_the_lock_was_lost() {
+async fn marking_a_run_reports_that_the_lock_was_lost() {
     let server = start_redis(&[]);
     let one = SidecarProcess::start(&redis_spec(&server.url())).await;
     let two = SidecarProcess::start(&redis_spec(&server.url())).await;
-    let (lease, _) = acquire(&one, "job", "{\"ttl\":\"30s\"}").await;
+    let run = call(&one, "POST", "/v1/once/-/job", "{\"ttl\":\"30s\"}").await;
+    let lease = format!("/v1/leases/{}", run.body["leaseId"].as_str().unwrap());
     let local_waiter = send_request(
         one.api,
         "POST",
@@ -138,7 +139,7 @@ async fn a_confirmed_release_reports_that_the_lock_was_lost() {
     let _: () = server.run(&["EVAL", delete, "0"]);
     let (other_lease, _) = acquire(&two, "job", "{\"ttl\":\"5s\"}").await;
 
-    let release = format!("{lease}?confirm=true");
+    let release = format!("{lease}?done=true");
     for _ in 0..2 {
         let lost = call(&one, "DELETE", &release, "").await;
         assert_eq!(
@@ -156,6 +157,7 @@ async fn a_confirmed_release_reports_that_the_lock_was_lost() {
     assert_eq!(call(&two, "DELETE", &other_lease, "").await.status, 204);
     let next = local_waiter.response().await;
     assert_eq!(next.status, 200, "{next:?}");
+    assert!(next.body["fencingToken"].as_u64() > inspection.body["fencingToken"].as_u64());
 }
 
 /// A caller disconnects while its acquire hangs. When the server resumes, the acquire is undone

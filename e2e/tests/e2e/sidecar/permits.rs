@@ -25,8 +25,8 @@ async fn acquire(sidecar: &SidecarProcess, path: &str, wait: &str) -> HttpRespon
 
 async fn release(sidecar: &SidecarProcess, grant: &HttpResponse) {
     let path = format!("/v1/leases/{}", grant.body["leaseId"].as_str().unwrap());
-    let response = call(sidecar, "DELETE", &format!("{path}?confirm=true"), "").await;
-    assert!(matches!(response.status, 202 | 204), "{response:?}");
+    let response = call(sidecar, "DELETE", &path, "").await;
+    assert_eq!(response.status, 204, "{response:?}");
 }
 
 fn permit(grant: &HttpResponse) -> u64 {

@@ -37,10 +37,9 @@ fn normalize(value: &mut Value, port: &str) {
 /// Asserts that the response is the problem `code`, and formats it as a section of the golden file.
 /// `port` is the backend server's port, which is masked in the output.
 fn render_problem(code: &str, port: u16, mut response: HttpResponse) -> String {
-    let status = if code == "unconfirmed" { 202 } else { 503 };
     assert_eq!(
         (response.status, &response.body["code"]),
-        (status, &json!(code)),
+        (503, &json!(code)),
         "{response:?}"
     );
     assert!(
@@ -72,12 +71,11 @@ async fn try_lock(sidecar: &SidecarProcess) -> HttpResponse {
 async fn unreachable_server_problems() -> String {
     let server = start_redis(&[]);
     let sidecar = SidecarProcess::start(&redis_spec(&server.url())).await;
-    let (lease, _) = acquire(&sidecar, "held", "{\"ttl\":\"500ms\"}").await;
+    // This opens the connection.
+    acquire(&sidecar, "held", "{\"ttl\":\"500ms\"}").await;
 
     server.pause();
-    let release = format!("{lease}?confirm=true");
-    let (unconfirmed, unknown) =
-        futures::join!(call(&sidecar, "DELETE", &release, ""), try_lock(&sidecar));
+    let unknown = try_lock(&sidecar).await;
 
     server.resume();
     server.kill();
@@ -89,8 +87,7 @@ async fn unreachable_server_problems() -> String {
     }
 
     let port = server.port();
-    render_problem("unconfirmed", port, unconfirmed)
-        + &render_problem("backend_no_answer", port, unknown)
+    render_problem("backend_no_answer", port, unknown)
         + &render_problem("backend_unavailable", port, unavailable)
 }
 

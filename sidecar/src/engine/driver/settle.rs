@@ -62,10 +62,6 @@ impl EngineState {
             SlotAction::LeaseChanged { lease, change } => {
                 self.handle_lease_change(now, slot, lease, change);
             }
-            SlotAction::ReleaseConfirmed { lease, result } => {
-                self.leases
-                    .record_release_confirmation(now, (slot, lease), result);
-            }
             SlotAction::RetentionEnded { is_reused } => {
                 if let Some(entry) = self.slots.get(slot) {
                     entry.backend.retention.borrow_mut().record(is_reused);

@@ -79,8 +79,7 @@ impl Engine {
 
         // An error only means that the lease has ended in the meantime. The backend's response to
         // the mark decides the result.
-        let confirm = false;
-        let _ = self.release(id, confirm).await;
+        let _ = self.release(id).await;
 
         let now = self.clock().now();
         let ended = &mut self.state().leases.ended;
@@ -139,8 +138,7 @@ impl Engine {
         let response = self.change_mark(&backend, &request, retry_until).await?;
 
         // As in `mark_done`, the backend's response decides the result.
-        let confirm = false;
-        let _ = self.release(&id, confirm).await;
+        let _ = self.release(&id).await;
 
         match response {
             MarkResponse::Applied => Ok(()),

@@ -1,82 +1,57 @@
 //! Ends leases, either because the owner releases them or because they are lost.
 
-use pawl_lock::{
-    Instant, LeaseRef, LossReason,
-    slot::{ReleaseConfirmation, SlotEvent},
-};
+use pawl_lock::{Instant, LeaseRef, LossReason, slot::SlotEvent};
 
 use crate::engine::{
     Engine, EngineError, LeaseId, SlotId,
-    state::{EngineState, ended_leases::LeaseEnd, lease_table::ConfirmationReceiver},
+    state::{EngineState, ended_leases::LeaseEnd},
 };
 
 impl Engine {
     /// Releases a lease. The lease ends on the first poll, and dropping the future after that does
     /// not cancel the release.
     ///
-    /// The hold is released, passed to the next waiter or retained in the background. With
-    /// `confirm`, the call waits for the backend to confirm the release. If the lease was lost, its
-    /// keys are no longer reserved for its owner, although the call fails.
+    /// The hold is released, passed to the next waiter or retained in the background. If the lease
+    /// was lost, its keys are no longer reserved for its owner, although the call fails.
     ///
     /// # Errors
     /// * [`EngineError::Lost`] if the lease had already been lost, because the caller must know
-    ///   that its latest work was not protected. With `confirm`, this includes a loss that only the
-    ///   backend knew about.
-    /// * [`EngineError::Released`] if the lease had already been released, unless both calls use
-    ///   `confirm`.
+    ///   that its latest work was not protected.
+    /// * [`EngineError::Released`] if the lease had already been released.
     /// * [`EngineError::UnknownLease`] if the lease never existed or is no longer remembered.
-    /// * [`EngineError::Unconfirmed`], only with `confirm`, if the lease has ended but the backend
-    ///   has not responded. Repeating the call waits for the backend's next response.
-    pub async fn release(&self, id: &LeaseId, confirm: bool) -> Result<(), EngineError> {
-        match self.begin_release(id, confirm)? {
-            Some(pending) => pending.await,
-            None => Ok(()),
+    pub async fn release(&self, id: &LeaseId) -> Result<(), EngineError> {
+        if let Some(sent) = self.begin_release(id)? {
+            sent.await;
         }
+        Ok(())
     }
 
-    /// Performs the synchronous part of [`Engine::release`]. Ends the lease, and returns a future
-    /// if the caller has to wait for the backend.
+    /// Performs the synchronous part of [`Engine::release`], which ends the lease. If that starts a
+    /// backend call, returns a future that gives the call time to be sent.
     ///
     /// # Errors
     /// Returns the same errors as [`Engine::release`].
     pub fn begin_release(
         &self,
         id: &LeaseId,
-        confirm: bool,
-    ) -> Result<Option<impl Future<Output = Result<(), EngineError>> + use<>>, EngineError> {
+    ) -> Result<Option<impl Future<Output = ()> + use<>>, EngineError> {
         let now = self.clock().now();
         let mut state = self.state();
         state.release_lost_keys(now, id);
 
-        // There is nothing to wait for unless the release starts a backend call or needs a
-        // confirmation.
         let calls_before = state.calls.len();
-        let confirmations = state.release(now, id, confirm)?;
-        if state.calls.len() == calls_before && confirmations.is_none() {
+        state.release_keys(now, id, LeaseEnd::Released)?;
+        if state.calls.len() == calls_before {
             return Ok(None);
         }
 
-        Ok(Some(async move {
+        Ok(Some(async {
             // Let the release reach the backend before responding. The caller may notify another
             // process next, whose request must not arrive at the server first. This takes two
             // iterations of the event loop: one to batch concurrent releases, and one to write
             // them.
             for _ in 0..2 {
                 tokio::task::yield_now().await;
-            }
-
-            let Some(mut confirmations) = confirmations else {
-                return Ok(());
-            };
-
-            // This fails only if the final confirmation has already been seen.
-            let _ = confirmations.changed().await;
-            match confirmations.borrow().clone() {
-                Some(ReleaseConfirmation::Lost(reason)) => Err(EngineError::Lost { reason }),
-                Some(ReleaseConfirmation::Unknown(error)) => {
-                    Err(EngineError::Unconfirmed { error })
-                }
-                Some(ReleaseConfirmation::Released) | None => Ok(()),
             }
         }))
     }
@@ -96,8 +71,7 @@ impl Engine {
             .find_map(|(slot, lease)| state.slots.get(slot)?.slot.impending_loss(now, lease))
             .unwrap_or(LossReason::GivenUp);
 
-        let confirm = false;
-        let result = state.release_keys(now, id, confirm, LeaseEnd::Lost(reason));
+        let result = state.release_keys(now, id, LeaseEnd::Lost(reason));
         state.release_lost_keys(now, id);
         result.err().unwrap_or(EngineError::Lost { reason })
     }
@@ -111,39 +85,14 @@ impl Engine {
 }
 
 impl EngineState {
-    /// Releases every key of a lease.
-    ///
-    /// With `confirm`, returns a receiver for the backend's confirmation, or `None` if the backend
-    /// has already confirmed the release. Repeating such a release is not an error.
-    fn release(
-        &mut self,
-        now: Instant,
-        id: &LeaseId,
-        confirm: bool,
-    ) -> Result<Option<ConfirmationReceiver>, EngineError> {
-        let confirmations = if confirm {
-            self.leases.subscribe_to_confirmation(id)?
-        } else {
-            None
-        };
-        // This repeats a confirmed release, so the slots have already been told.
-        if confirm && !self.leases.contains(id) {
-            return Ok(confirmations);
-        }
-
-        self.release_keys(now, id, confirm, LeaseEnd::Released)?;
-        Ok(confirmations)
-    }
-
     /// Releases every key of an active lease, and records that the lease ended as `end` says.
     fn release_keys(
         &mut self,
         now: Instant,
         id: &LeaseId,
-        confirm: bool,
         end: LeaseEnd,
     ) -> Result<(), EngineError> {
-        self.push_lease_event(id, |lease| SlotEvent::Release { lease, confirm })?;
+        self.push_lease_event(id, SlotEvent::Release)?;
         self.settle(now);
 
         // A slot expires its leases before it handles an event. If the lease had expired at `now`,
@@ -171,11 +120,10 @@ impl EngineState {
         self.settle(now);
     }
 
-    /// Releases a lease whose owner is gone, without confirmation.
+    /// Releases a lease whose owner is gone.
     pub(crate) fn release_now(&mut self, now: Instant, id: &LeaseId) {
-        let confirm = false;
         // An error only means that the lease has already ended.
-        let _ = self.release(now, id, confirm);
+        let _ = self.release_keys(now, id, LeaseEnd::Released);
     }
 
     /// Ends a lease because one of its keys was lost, and revokes its other keys.

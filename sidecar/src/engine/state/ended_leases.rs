@@ -12,8 +12,6 @@ pub(crate) enum LeaseEnd {
     Lost(LossReason),
     /// Released by its owner.
     Released,
-    /// Released, and the backend has confirmed the release.
-    Confirmed,
     /// Released after the backend stored the mark of its `once` run.
     Done,
 }
@@ -22,7 +20,7 @@ impl From<LeaseEnd> for EngineError {
     fn from(end: LeaseEnd) -> Self {
         match end {
             LeaseEnd::Lost(reason) => Self::Lost { reason },
-            LeaseEnd::Released | LeaseEnd::Confirmed | LeaseEnd::Done => Self::Released,
+            LeaseEnd::Released | LeaseEnd::Done => Self::Released,
         }
     }
 }
@@ -65,9 +63,7 @@ impl EndedLeases {
     pub(crate) fn add(&mut self, now: Instant, id: LeaseId, end: LeaseEnd) {
         let (queue, limits) = match end {
             LeaseEnd::Lost(_) => (&mut self.lost, LOST_LIMITS),
-            LeaseEnd::Released | LeaseEnd::Confirmed | LeaseEnd::Done => {
-                (&mut self.released, RELEASED_LIMITS)
-            }
+            LeaseEnd::Released | LeaseEnd::Done => (&mut self.released, RELEASED_LIMITS),
         };
         queue.push_back((now, id));
         self.ends.insert(id, end);

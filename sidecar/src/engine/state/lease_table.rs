@@ -1,5 +1,4 @@
-//! The table of leases that applications hold, with their pending renewals and release
-//! confirmations.
+//! The table of leases that applications hold, with their pending renewals.
 
 use std::{
     rc::{Rc, Weak},
@@ -10,13 +9,13 @@ use pawl_kit::clock::WallTime;
 use pawl_lock::{
     Deadline, FencingToken, Instant, Key, LeaseRef, Owner, Ttl,
     lease::{LockMode, RenewMode},
-    slot::{ReleaseConfirmation, RenewId, RenewRefusal},
+    slot::{RenewId, RenewRefusal},
 };
 use tokio::sync::{oneshot, watch};
 
 use super::{
     ended_leases::{EndedLeases, LeaseEnd},
-    losses::{LeaseDescription, LossLog},
+    losses::LossLog,
     policy_backend::PolicyBackend,
 };
 use crate::engine::{
@@ -131,7 +130,7 @@ impl ActiveLease {
         if let Some(events) = &self.events {
             events.send_replace(Some(match end {
                 LeaseEnd::Lost(reason) => LeaseEvent::Lost { reason },
-                LeaseEnd::Released | LeaseEnd::Confirmed | LeaseEnd::Done => LeaseEvent::Released,
+                LeaseEnd::Released | LeaseEnd::Done => LeaseEvent::Released,
             }));
         }
     }
@@ -140,22 +139,7 @@ impl ActiveLease {
 /// The result of renewing one key of a lease.
 pub(crate) type RenewResult = Result<Deadline, RenewRefusal>;
 
-/// Receives the backend's confirmations of a release. Every value except
-/// [`ReleaseConfirmation::Unknown`] is final.
-pub(crate) type ConfirmationReceiver = watch::Receiver<Option<ReleaseConfirmation>>;
-
-/// A release whose caller wants the backend to confirm that the lease was held until the end.
-#[derive(Debug)]
-struct UnconfirmedRelease {
-    /// The keys that have no final confirmation yet.
-    pending_keys: Vec<(SlotId, LeaseRef)>,
-    sender: watch::Sender<Option<ReleaseConfirmation>>,
-    /// Describes the lease in the log, if the backend reports it as lost.
-    description: LeaseDescription,
-}
-
-/// All leases of the engine, with the renewals and releases that are waiting for a result from a
-/// slot.
+/// All leases of the engine, with the renewals that are waiting for a result from a slot.
 #[derive(Debug, Default)]
 pub(crate) struct LeaseTable {
     active: IdMap<LeaseId, ActiveLease>,
@@ -165,9 +149,6 @@ pub(crate) struct LeaseTable {
     /// [`ActiveLease::renewal_counter`].
     renewals: IdMap<RenewId, (oneshot::Sender<RenewResult>, Rc<()>)>,
     last_renew_id: u64,
-    unconfirmed: IdMap<LeaseId, UnconfirmedRelease>,
-    /// Maps each key in [`UnconfirmedRelease::pending_keys`] back to its lease.
-    unconfirmed_keys: IdMap<(SlotId, LeaseRef), LeaseId>,
 }
 
 impl LeaseTable {
@@ -218,9 +199,7 @@ impl LeaseTable {
         }
 
         if let LeaseEnd::Lost(reason) = end {
-            self.remove_unconfirmed(id);
-            self.losses
-                .record(now, &LeaseDescription::of(&lease), reason);
+            self.losses.record(now, &lease, reason);
         }
 
         let held_for = now.saturating_since(lease.granted_instant);
@@ -277,86 +256,6 @@ impl LeaseTable {
         }
     }
 
-    /// Subscribes to the backend's confirmation for a lease that is about to be released.
-    ///
-    /// If the lease has already been released with confirmation, the receiver yields the next
-    /// confirmation of that release. Returns `None` if the backend has already confirmed it.
-    pub(crate) fn subscribe_to_confirmation(
-        &mut self,
-        id: &LeaseId,
-    ) -> Result<Option<ConfirmationReceiver>, EngineError> {
-        if let Some(release) = self.unconfirmed.get(id) {
-            return Ok(Some(release.sender.subscribe()));
-        }
-        let Some(lease) = self.active.get(id) else {
-            return self
-                .ended
-                .ensure_ended_as(id, LeaseEnd::Confirmed)
-                .map(|()| None);
-        };
-
-        let pending_keys = lease.keys.ids();
-        self.unconfirmed_keys
-            .extend(pending_keys.iter().map(|leased| (*leased, *id)));
-
-        let (sender, receiver) = watch::channel(None);
-        self.unconfirmed.insert(
-            *id,
-            UnconfirmedRelease {
-                pending_keys,
-                sender,
-                description: LeaseDescription::of(lease),
-            },
-        );
-        Ok(Some(receiver))
-    }
-
-    /// Records the backend's confirmation for one key of a released lease. The caller is notified
-    /// as soon as one key is lost or has an unknown outcome, or once all keys are released.
-    pub(crate) fn record_release_confirmation(
-        &mut self,
-        now: Instant,
-        leased: (SlotId, LeaseRef),
-        confirmation: ReleaseConfirmation,
-    ) {
-        let Some(id) = self.unconfirmed_keys.get(&leased).copied() else {
-            return;
-        };
-        let Some(release) = self.unconfirmed.get_mut(&id) else {
-            return;
-        };
-
-        let end = match &confirmation {
-            ReleaseConfirmation::Unknown(_) => None,
-            ReleaseConfirmation::Released => {
-                self.unconfirmed_keys.remove(&leased);
-                release.pending_keys.retain(|pending| *pending != leased);
-                if !release.pending_keys.is_empty() {
-                    return;
-                }
-                Some(LeaseEnd::Confirmed)
-            }
-            ReleaseConfirmation::Lost(reason) => {
-                self.losses.record(now, &release.description, *reason);
-                Some(LeaseEnd::Lost(*reason))
-            }
-        };
-
-        release.sender.send_replace(Some(confirmation));
-        if let Some(end) = end {
-            self.ended.replace(now, id, end);
-            self.remove_unconfirmed(&id);
-        }
-    }
-
-    /// Stops tracking the confirmation of a lease's release.
-    fn remove_unconfirmed(&mut self, id: &LeaseId) {
-        let release = self.unconfirmed.remove(id);
-        for leased in release.into_iter().flat_map(|release| release.pending_keys) {
-            self.unconfirmed_keys.remove(&leased);
-        }
-    }
-
     /// Returns the capacity of each collection, for tests that check for leaks. For `ended`, it
     /// returns the length instead.
     #[cfg(test)]
@@ -365,8 +264,6 @@ impl LeaseTable {
             self.active.capacity(),
             self.ended.len(),
             self.renewals.capacity(),
-            self.unconfirmed.capacity(),
-            self.unconfirmed_keys.capacity(),
         ]
     }
 }

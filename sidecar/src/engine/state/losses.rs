@@ -1,11 +1,11 @@
 //! Records each lost lease in the log and in the metrics.
 
-use std::{rc::Rc, time::Duration};
+use std::time::Duration;
 
-use pawl_lock::{BackendError, FencingToken, Instant, Key, LossReason, Owner};
+use pawl_lock::{BackendError, Instant, Key, LossReason};
 use sha2::{Digest as _, Sha256};
 
-use super::{lease_table::ActiveLease, policy_backend::PolicyBackend};
+use super::lease_table::ActiveLease;
 
 /// How many losses are logged within one [`RATE_WINDOW`]. An outage can end all leases at once.
 const MAX_LINES_PER_WINDOW: u32 = 100;
@@ -14,31 +14,6 @@ const RATE_WINDOW: Duration = Duration::from_secs(10);
 const MAX_ERROR_AGE: Duration = Duration::from_mins(1);
 /// How many bytes of its SHA-256 digest stand for a key.
 const DIGEST_BYTES: usize = 8;
-
-/// What the log says about a lease. A lease of several keys is described by its first one.
-#[derive(Debug)]
-pub(crate) struct LeaseDescription {
-    backend: Rc<PolicyBackend>,
-    key: Key,
-    key_count: usize,
-    owner: Owner,
-    token: FencingToken,
-    granted_at: Instant,
-}
-
-impl LeaseDescription {
-    pub(crate) fn of(lease: &ActiveLease) -> Self {
-        let keys = lease.keys.as_slice();
-        Self {
-            backend: Rc::clone(&lease.backend),
-            key: keys[0].key.clone(),
-            key_count: keys.len(),
-            owner: lease.owner.clone(),
-            token: keys[0].token,
-            granted_at: lease.granted_instant,
-        }
-    }
-}
 
 /// Writes one warning for each lost lease, up to a rate limit.
 #[derive(Debug, Default)]
@@ -52,8 +27,8 @@ pub(crate) struct LossLog {
 }
 
 impl LossLog {
-    /// Counts and logs the loss of a lease.
-    pub(crate) fn record(&mut self, now: Instant, lease: &LeaseDescription, reason: LossReason) {
+    /// Counts and logs the loss of a lease. A lease of several keys is described by its first one.
+    pub(crate) fn record(&mut self, now: Instant, lease: &ActiveLease, reason: LossReason) {
         let backend = &lease.backend;
         backend.metrics.record_loss(reason);
         if !self.admit_line(now) {
@@ -63,7 +38,9 @@ impl LossLog {
         let last_error = backend.last_error.borrow();
         let backend_error = last_error
             .as_ref()
-            .filter(|(at, _)| *at >= lease.granted_at && now.saturating_since(*at) <= MAX_ERROR_AGE)
+            .filter(|(at, _)| {
+                *at >= lease.granted_instant && now.saturating_since(*at) <= MAX_ERROR_AGE
+            })
             .map(|(_, error)| self.format_error(error));
 
         // A lease can expire before the call to a frozen server has timed out.
@@ -73,13 +50,14 @@ impl LossLog {
             is_unanswered.then(|| "no response to a renewal yet".to_owned())
         });
 
+        let keys = lease.keys.as_slice();
         tracing::warn!(
             policy = %backend.settings().name,
-            key = self.format_key(&lease.key),
-            other_keys = (lease.key_count > 1).then(|| lease.key_count - 1),
+            key = self.format_key(&keys[0].key),
+            other_keys = (keys.len() > 1).then(|| keys.len() - 1),
             owner = lease.owner.as_str(),
-            token = lease.token.get(),
-            held_for = ?now.saturating_since(lease.granted_at),
+            token = keys[0].token.get(),
+            held_for = ?now.saturating_since(lease.granted_instant),
             reason = reason.as_str(),
             backend_error,
             "lost a lease"

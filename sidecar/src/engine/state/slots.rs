@@ -198,15 +198,13 @@ impl SlotTable {
 
     /// Queues the release of a lease that has no holder, ahead of all other events.
     pub(crate) fn release_unclaimed(&mut self, slot: SlotId, lease: LeaseRef) {
-        let confirm = false;
-        let release = SlotEvent::Release { lease, confirm };
+        let release = SlotEvent::Release(lease);
         self.events.push_front((slot, release));
     }
 
     /// Queues the release of a lease, and removes its holder.
     pub(crate) fn release(&mut self, slot: SlotId, lease: LeaseRef) {
-        let confirm = false;
-        self.push(slot, SlotEvent::Release { lease, confirm });
+        self.push(slot, SlotEvent::Release(lease));
         self.remove_holder(slot, lease);
     }
 

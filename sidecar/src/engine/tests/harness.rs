@@ -446,16 +446,8 @@ impl Harness {
             .await
     }
 
-    /// Releases a lease without waiting for the backend to confirm the release.
     pub(super) async fn release(&self, lease: &LeaseId) -> Result<(), EngineError> {
-        let confirm = false;
-        self.engine.release(lease, confirm).await
-    }
-
-    /// Releases a lease, and waits for the backend to confirm the release.
-    pub(super) async fn release_confirmed(&self, lease: &LeaseId) -> Result<(), EngineError> {
-        let confirm = true;
-        self.engine.release(lease, confirm).await
+        self.engine.release(lease).await
     }
 
     /// Advances the clock in steps that are shorter than the timers of the tests, and runs all

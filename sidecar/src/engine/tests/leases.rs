@@ -276,7 +276,7 @@ fn the_end_of_a_lease_is_remembered() {
             Err(EngineError::UnknownLease)
         ));
         assert!(matches!(
-            harness.release_confirmed(&forged).await,
+            harness.release(&forged).await,
             Err(EngineError::UnknownLease)
         ));
     });
@@ -483,7 +483,7 @@ fn a_release_reaches_the_backend_before_it_returns() {
 }
 
 #[test]
-fn a_confirmed_release_waits_for_the_backend() {
+fn a_release_does_not_wait_for_the_backend() {
     with_harness(
         "{backend: {memory: {}}, lease: {retain: 0s}}",
         async |harness| {
@@ -494,51 +494,18 @@ fn a_confirmed_release_waits_for_the_backend() {
             );
             let lease = harness.grant("a").lease_id;
 
-            let mut release = Box::pin(harness.release_confirmed(&lease));
-            assert!(poll_once(&mut release).is_none());
-            run_tasks().await;
-            assert!(poll_once(&mut release).is_none());
+            harness.release(&lease).await.unwrap();
             assert!(matches!(
                 harness.engine.get_lease(&lease),
                 Err(EngineError::Released)
             ));
+            assert_eq!(harness.slot_count(), 1, "the call is still in flight");
 
             gate.open();
-            release.await.unwrap();
+            run_tasks().await;
             assert_eq!(harness.holder_count("a").await, 0);
         },
     );
-}
-
-#[test]
-fn an_unconfirmed_release_can_be_retried_until_it_is_confirmed() {
-    with_harness(SPEC, async |harness| {
-        let lease = harness.grant("a").lease_id;
-        harness.script.set_all(&ScriptedResponse::Fail(
-            ErrorCategory::Connection,
-            CallOutcome::Unknown,
-        ));
-
-        let unconfirmed = harness.release_confirmed(&lease).await;
-        assert!(
-            matches!(unconfirmed, Err(EngineError::Unconfirmed { .. })),
-            "{unconfirmed:?}"
-        );
-
-        let mut retry = Box::pin(harness.release_confirmed(&lease));
-        assert!(
-            poll_once(&mut retry).is_none(),
-            "the retry waits for the next response"
-        );
-
-        harness.script.set_all(&ScriptedResponse::Forward);
-        harness.advance_secs(1).await;
-        retry.await.unwrap();
-
-        harness.release_confirmed(&lease).await.unwrap();
-        let plain = harness.release(&lease).await;
-        assert!(matches!(plain, Err(EngineError::Released)), "{plain:?}");
-    });
 }
 
 #[test]

@@ -40,7 +40,8 @@ fn all_keys_are_granted_as_one_lease_in_bytewise_order() {
             granted.grants
         );
 
-        harness.release_confirmed(&granted.lease_id).await.unwrap();
+        harness.release(&granted.lease_id).await.unwrap();
+        harness.advance_secs(2).await;
         assert_eq!(harness.slot_count(), 0);
     });
 }

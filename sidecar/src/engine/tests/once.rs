@@ -129,7 +129,7 @@ fn a_run_that_is_released_or_lost_is_free_again() {
         let mut next = harness.begin_acquire("a", once_waiting_secs(9)).unwrap();
         assert!(poll_once(&mut next).is_none());
 
-        harness.release_confirmed(&failed).await.unwrap();
+        harness.release(&failed).await.unwrap();
         assert!(matches!(
             harness.engine.mark_done(&failed, None).await,
             Err(EngineError::Released)

@@ -229,19 +229,19 @@ async fn a_hold_that_is_gone_is_lost_at_its_next_renewal() {
     }
 }
 
-/// The renewal before a confirmed release reads the hold's row, because a beat alone does not
-/// notice that the hold was removed from it.
+/// Such a renewal reads the hold's row, whereas a beat alone does not notice that the hold was
+/// removed from it.
 #[tokio::test]
-async fn a_confirmation_does_not_rely_on_the_heartbeat() {
+async fn a_renewal_can_bypass_the_heartbeat() {
     let server = PostgresServer::start(PostgresOptions::default());
     let a = spawn_backend_at(&server, PostgresMode::Row);
     let held = acquire_on_heartbeat(&a, numbered_keys(1)).await;
     let (hold, granted) = &held[0];
 
     server.sql("UPDATE pawl.locks SET hold = NULL");
-    let mut confirming = renew_request(hold, granted.token);
-    confirming.is_confirming = true;
-    let renewed = a.backend.renew(&confirming).await;
+    let mut request = renew_request(hold, granted.token);
+    request.bypasses_heartbeat = true;
+    let renewed = a.backend.renew(&request).await;
     assert_eq!(renewed.unwrap(), RenewResponse::NotOwner);
 }
 
