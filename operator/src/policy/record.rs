@@ -72,8 +72,7 @@ impl LocationRecord {
     }
 
     /// Derives the same information from the ConfigMap that sidecars mount. This covers the
-    /// policies that have no stored location record, because their purpose was `Efficiency` or an
-    /// older operator rendered them.
+    /// policies that have no stored location record, because their purpose was `Efficiency`.
     pub fn from_rendered(map: &ConfigMap) -> Option<Self> {
         let policy = pawl_crds::parse(map.data.as_ref()?.values().next()?).ok()?;
         Some(Self {

@@ -194,8 +194,6 @@ impl EtcdStore {
                 return Ok(());
             }
 
-            self.reject_legacy_keys(connection).await?;
-
             // The next iteration reads what was written, by this sidecar or by a faster one.
             let mut writes = Vec::new();
             if needs_pause {
@@ -233,32 +231,6 @@ impl EtcdStore {
             CallOutcome::NotApplied,
             message,
         ))
-    }
-
-    /// Fails if the scope has locks in the legacy key format, because lock records would not
-    /// exclude their holders.
-    async fn reject_legacy_keys(
-        &self,
-        connection: &OpenEtcdConnection,
-    ) -> Result<(), BackendError> {
-        let prefix = format!("pawl/{}|", self.config.scope);
-        let request = RangeRequest {
-            limit: 1,
-            ..RangeRequest::new(keys::prefix_range(prefix.clone()))
-        };
-        let response: RangeResponse = self
-            .connections
-            .call_unary(connection, RANGE_METHOD, request)
-            .await?;
-        if response.kvs.is_empty() {
-            return Ok(());
-        }
-
-        let message = format!(
-            "etcd has locks of this policy in an earlier format; stop the sidecars that use them, then remove them: etcdctl del --prefix '{prefix}'"
-        );
-        Err(BackendError::not_applied(ErrorCategory::Config, message)
-            .with_reason("VersionUnsupported"))
     }
 
     /// Creates an etcd lease that lasts at least `ttl` from when the server receives the request,

@@ -27,7 +27,7 @@ const MAX_STRETCH: u32 = 60;
 
 /// The stored state of the current or the last sweep.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[serde(rename_all = "camelCase")]
 pub struct SweepRecord {
     format: u32,
     /// When the sweep last reported progress, or ended, in milliseconds since the Unix epoch.

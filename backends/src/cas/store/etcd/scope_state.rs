@@ -40,7 +40,6 @@ struct BaseValue {
     cluster: u64,
     /// The highest fencing token of all deleted records.
     floor: u64,
-    #[serde(default)]
     last_restore: HandledRestore,
 }
 

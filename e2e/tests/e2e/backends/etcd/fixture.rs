@@ -27,28 +27,32 @@ pub(super) fn start_server(flags: &[&str]) -> EtcdServer {
     })
 }
 
-/// Enables authentication. The user `app` may access Pawl's keys, and the user `other` has no
-/// permissions.
+/// Enables authentication. The user `app` may access only the keys of the tests' scope, as
+/// `docs/development/servers.md` lists them. The user `other` has no permissions.
 pub(super) async fn enable_auth(server: &EtcdServer) {
-    let key = |text: &str| BASE64_STANDARD.encode(text);
     for (method, body) in [
         ("auth/user/add", json!({"name": "root", "password": "r"})),
         ("auth/user/grant", json!({"user": "root", "role": "root"})),
         ("auth/user/add", json!({"name": "app", "password": "a"})),
         ("auth/user/add", json!({"name": "other", "password": "o"})),
         ("auth/role/add", json!({"name": "pawl"})),
-        (
-            "auth/role/grant",
-            json!({"name": "pawl", "perm": {
-                // `0` is the character after `/`, so this range covers the prefix `pawl/`.
-                "permType": "READWRITE", "key": key("pawl/"), "range_end": key("pawl0"),
-            }}),
-        ),
         ("auth/user/grant", json!({"user": "app", "role": "pawl"})),
-        ("auth/enable", json!({})),
     ] {
         server.call(method, &body).await;
     }
+
+    for kind in ["base", "heartbeat", "lock", "sweep"] {
+        // This range covers the prefix `pawl/<kind>/=faults`, because `t` follows `s`.
+        let permission = json!({
+            "permType": "READWRITE",
+            "key": BASE64_STANDARD.encode(format!("pawl/{kind}/=faults")),
+            "range_end": BASE64_STANDARD.encode(format!("pawl/{kind}/=faultt")),
+        });
+        let grant = json!({"name": "pawl", "perm": permission});
+        server.call("auth/role/grant", &grant).await;
+    }
+
+    server.call("auth/enable", &json!({})).await;
 }
 
 pub(crate) fn config(url: impl Into<String>) -> EtcdConfig {

@@ -179,20 +179,3 @@ async fn unused_keys_leave_nothing_behind() {
         .expect_busy(&attempt_with_ttl_secs(60))
         .await;
 }
-
-#[tokio::test]
-async fn keys_in_the_old_format_are_refused_with_the_command_that_removes_them() {
-    let server = EtcdServer::start();
-    let key = json!({"key": BASE64_STANDARD.encode("pawl/=faults|key/a\ttoken")});
-    server.call("kv/put", &key).await;
-
-    let a = spawn_backend_at(server.url());
-    let error = a.expect_error(&attempt_with_ttl_secs(60)).await.to_string();
-    assert!(
-        error.contains("etcdctl del --prefix 'pawl/=faults|'"),
-        "{error}"
-    );
-
-    server.call("kv/deleterange", &key).await;
-    a.expect_granted(&attempt_with_ttl_secs(60)).await;
-}

@@ -123,23 +123,23 @@ async fn a_single_server_is_a_finding() {
     assert_eq!(reasons, ["ServerAlone"]);
 }
 
-/// The old format is recognized by a scope node that has no data.
+/// The scope's node stores the token floor, so one without it is never used.
 #[tokio::test]
-async fn nodes_in_the_old_format_are_refused_with_the_command_that_removes_them() {
-    shared_server().run_cli(&["create", "/earlier"]);
-    shared_server().run_cli(&["create", "/earlier/%3Dold"]);
+async fn a_foreign_node_is_refused_with_the_command_that_removes_it() {
+    shared_server().run_cli(&["create", "/foreign"]);
+    shared_server().run_cli(&["create", "/foreign/%3Dshop"]);
 
     let sidecar = spawn_backend(ZookeeperConfig {
-        chroot: "/earlier".to_owned(),
+        chroot: "/foreign".to_owned(),
         ..config(
             &[shared_server().port()],
-            &Scope::with_prefix("old").unwrap(),
+            &Scope::with_prefix("shop").unwrap(),
         )
     });
 
     let error = sidecar.expect_error(&attempt()).await.to_string();
     assert!(
-        error.ends_with("zkCli.sh deleteall /earlier/%3Dold"),
+        error.ends_with("zkCli.sh deleteall /foreign/%3Dshop"),
         "{error}"
     );
 }
