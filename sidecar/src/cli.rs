@@ -47,7 +47,7 @@ Examples:
 
   Are these policies valid, and do their backends grant locks?
     pawl-sidecar --check policies
-    pawl-sidecar --check policies --connect --secrets secrets
+    pawl-sidecar --check policies --check-backends --secrets secrets
 
 Signals:
   SIGTERM or SIGINT drains: acquires are refused with 503, leases end after --drain-timeout as --on-term says,
@@ -102,11 +102,11 @@ pub struct Args {
     /// they grant locks
     #[arg(
         long,
-        env = "PAWL_CONNECT",
+        env = "PAWL_CHECK_BACKENDS",
         requires = "check",
         help_heading = "Policies"
     )]
-    connect: bool,
+    check_backends: bool,
 
     /// Address of the lock API, which must be a loopback address except with --dev. With 127.0.0.1
     /// it also listens on [::1] if the machine has IPv6
@@ -142,12 +142,7 @@ pub struct Args {
     shared_files: bool,
     /// Copy the `pawl` binary from this program's directory to this path before serving; an
     /// existing file is kept
-    #[arg(
-        long,
-        env = "PAWL_COPY_CLI",
-        value_name = "PATH",
-        help_heading = "Lock API"
-    )]
+    #[arg(long, env = "PAWL_COPY_CLI", value_name = "PATH", hide = true)]
     copy_cli: Option<PathBuf>,
 
     /// Address of /livez, /readyz, /metrics and /status
@@ -295,7 +290,7 @@ impl TryFrom<Args> for SidecarConfig {
             policies,
             secrets,
             check,
-            connect,
+            check_backends,
             identity,
             listen,
             socket,
@@ -316,7 +311,7 @@ impl TryFrom<Args> for SidecarConfig {
         let parse_limit = |flag, env, text: &str| {
             parse_number(SettingName::new(flag, env), text, 1..=1_000_000_usize)
         };
-        let scope = if connect {
+        let scope = if check_backends {
             CheckScope::Backends
         } else {
             CheckScope::Files

@@ -25,7 +25,7 @@ const LOG_LEVEL_VARIABLE: &str = "PAWL_LOG_LEVEL";
 const FOREIGN_VARIABLES: [&str; 8] = [
     "PAWL_ADMIN",
     "PAWL_CHECK",
-    "PAWL_CONNECT",
+    "PAWL_CHECK_BACKENDS",
     "PAWL_COPY_CLI",
     "PAWL_DEV",
     "PAWL_LISTEN",

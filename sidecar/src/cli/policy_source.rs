@@ -66,10 +66,10 @@ pub(super) struct PolicySourceArgs {
     dev: bool,
     /// For a program that starts a sidecar of its own: read the backend's URL from standard input,
     /// serve only a new Unix socket, print its address, and drain when standard input closes
-    #[arg(long, conflicts_with_all = ["check", "backend"], help_heading = "Policies")]
+    #[arg(long, conflicts_with_all = ["check", "backend"], hide = true)]
     private: bool,
     /// With --private: refuse a password in the URL, because the parent has it from an argument
-    #[arg(long, requires = "private", help_heading = "Policies")]
+    #[arg(long, requires = "private", hide = true)]
     from_argument: bool,
 }
 

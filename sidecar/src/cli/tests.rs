@@ -102,13 +102,13 @@ fn errors_name_the_invalid_setting() {
 #[test]
 fn every_flag_has_an_environment_variable_and_help_text() {
     let command = Args::command();
-    for argument in command.get_arguments() {
+    for argument in command.get_arguments().filter(|it| !it.is_hide_set()) {
         let name = argument.get_id().as_str();
         if name == "help" || name == "version" {
             continue;
         }
-        // Two variables are read without clap, and a private sidecar must not be inherited.
-        if !["backend", "set", "private", "from_argument"].contains(&name) {
+        // Two variables are read without clap.
+        if !["backend", "set"].contains(&name) {
             let env = argument.get_env().and_then(|env| env.to_str()).unwrap();
             assert_eq!(env, format!("PAWL_{}", name.to_uppercase()));
         }
@@ -123,11 +123,11 @@ fn check_needs_no_other_flag_and_connects_only_on_request() {
     assert_eq!(directory(&config), "/c");
     assert_eq!(config.check, Some(CheckScope::Files));
 
-    let config = parse(&["--check", "/c", "--connect", "--policies", "/p"]).unwrap();
+    let config = parse(&["--check", "/c", "--check-backends", "--policies", "/p"]).unwrap();
     assert_eq!(directory(&config), "/c");
     assert_eq!(config.check, Some(CheckScope::Backends));
 
-    assert!(parse(&["--policies", "/p", "--connect"]).is_err());
+    assert!(parse(&["--policies", "/p", "--check-backends"]).is_err());
 }
 
 #[test]
@@ -142,6 +142,11 @@ fn help_has_all_sections_and_a_valid_example() {
         "Exit codes:",
     ] {
         assert!(help.contains(part), "{part} in {help}");
+    }
+
+    // Only `pawl` and the operator pass these.
+    for internal in ["--private", "--from-argument", "--copy-cli"] {
+        assert!(!help.contains(internal), "{internal} in {help}");
     }
 
     let mut commands = EXAMPLES

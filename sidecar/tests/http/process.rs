@@ -325,10 +325,10 @@ fn check_prints_one_line_per_file_and_sets_the_exit_code() {
     let valid = "p.yaml: the policy p is valid; its backend is memory\nr.yaml: the policy r is valid; its backend is redis\n";
     assert_eq!(run_check(dir.path(), &[]), (Some(0), valid.to_owned()));
 
-    // With `--connect`, an unreachable backend fails the check.
+    // With `--check-backends`, an unreachable backend fails the check.
     let redis = redis.replace(", credentialsSecretRef: {name: r}", "");
     std::fs::write(dir.path().join("r.yaml"), redis).unwrap();
-    let (code, text) = run_check(dir.path(), &["--connect"]);
+    let (code, text) = run_check(dir.path(), &["--check-backends"]);
     assert_eq!(code, Some(1), "{text}");
     assert!(
         text.contains("memory, which grants locks (Connected)"),
@@ -339,7 +339,7 @@ fn check_prints_one_line_per_file_and_sets_the_exit_code() {
         "{text}"
     );
     std::fs::remove_file(dir.path().join("r.yaml")).unwrap();
-    let (code, text) = run_check(dir.path(), &["--connect"]);
+    let (code, text) = run_check(dir.path(), &["--check-backends"]);
     assert_eq!(code, Some(0), "{text}");
 
     // An invalid policy and a duplicate name both fail the check.

@@ -2,7 +2,7 @@
 
 use std::{fs, net::TcpListener, process::Command};
 
-/// Runs `--check --connect` on the policy `p` with this `backend`, and returns the report. `files`
+/// Runs `--check --check-backends` on the policy `p` with this `backend`, and returns the report. `files`
 /// are the policy's secret files. `ADDRESS` in the backend stands for a port that accepts
 /// connections.
 fn check(backend: &str, files: &[(&str, &str)], is_in_pod: bool) -> String {
@@ -20,7 +20,7 @@ fn check(backend: &str, files: &[(&str, &str)], is_in_pod: bool) -> String {
     }
 
     let output = Command::new(env!("CARGO_BIN_EXE_pawl-sidecar"))
-        .args(["--check", ".", "--connect", "--secrets", "mount"])
+        .args(["--check", ".", "--check-backends", "--secrets", "mount"])
         .current_dir(dir.path())
         .env_clear()
         .envs(is_in_pod.then_some(("KUBERNETES_SERVICE_HOST", "10.0.0.1")))

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 /// A loopback address at which no name server runs, so that look-ups fail immediately.
 const ABSENT_NAME_SERVER: &str = "127.0.53.1";
 
-/// Runs `--check --connect` on one policy for each of the `backends`, and returns the report's line
+/// Runs `--check --check-backends` on one policy for each of the `backends`, and returns the report's line
 /// for each. `server.test.` is the only name that resolves without `name_server`.
 fn check(backends: &[Value], name_server: &str, authority: &str) -> Vec<String> {
     let dir = tempfile::tempdir().unwrap();
@@ -42,7 +42,7 @@ fn check(backends: &[Value], name_server: &str, authority: &str) -> Vec<String> 
     }
 
     let script = "mount --bind hosts /etc/hosts && mount --bind resolv.conf /etc/resolv.conf \
-                  && exec \"$0\" --check . --connect";
+                  && exec \"$0\" --check . --check-backends";
     let output = Command::new("unshare")
         .args(["--mount", "sh", "-c", script])
         .arg(find("pawl-sidecar").expect("cargo build --workspace --bins"))

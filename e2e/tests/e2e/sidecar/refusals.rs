@@ -203,7 +203,8 @@ fn an_unknown_ca_is_reported_without_a_system_trust_store() {
     });
     std::fs::write(directory.path().join("p.json"), policy.to_string()).unwrap();
 
-    let hide_trust_store = "mount -t tmpfs none /etc/ssl && exec \"$0\" --check \"$1\" --connect";
+    let hide_trust_store =
+        "mount -t tmpfs none /etc/ssl && exec \"$0\" --check \"$1\" --check-backends";
     let output = Command::new("unshare")
         .args(["--mount", "sh", "-c", hide_trust_store])
         .arg(find("pawl-sidecar").expect("cargo build --workspace --bins"))
