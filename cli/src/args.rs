@@ -58,7 +58,7 @@ pub(crate) enum CliCommand {
         options: ShowOptions,
     },
     /// Show the leases and waiters of this sidecar, oldest first; without --policy, of all policies
-    #[command(mut_args = hide_private_sidecar_option)]
+    #[command(mut_args = hide_private_sidecar_option, visible_alias = "locks")]
     List {
         /// Show only this key and its permits
         #[arg(value_parser = Key::try_new)]

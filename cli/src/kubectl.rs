@@ -51,6 +51,7 @@ pub(crate) struct PluginArgs {
 #[derive(Debug, Subcommand)]
 enum PluginCommand {
     /// Show who holds and who waits for each key, oldest first
+    #[command(visible_alias = "list")]
     Locks {
         /// Show only this key and its permits, and list their waiters
         #[arg(value_parser = Key::try_new)]
@@ -149,4 +150,21 @@ fn warn_of_failures(report: &Report) {
 
 fn describe_failure(pod: &SidecarPod, error: &str) -> String {
     format!("pod {}/{}: {error}", pod.namespace, pod.name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::args::{CliArgs, CliCommand};
+
+    #[test]
+    fn both_programs_accept_both_names_of_the_listing() {
+        for name in ["list", "locks"] {
+            let plugin = PluginArgs::try_parse_from([PLUGIN_NAME, name]).unwrap();
+            assert!(matches!(plugin.subcommand, PluginCommand::Locks { .. }));
+
+            let cli = CliArgs::try_parse_from(["pawl", name]).unwrap();
+            assert!(matches!(cli.subcommand, CliCommand::List { .. }));
+        }
+    }
 }
