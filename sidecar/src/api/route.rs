@@ -71,32 +71,24 @@ pub enum PathKeyError {
     InvalidName(#[from] InvalidNameError),
 }
 
+/// Lists the given fields, and then those that every acquire accepts.
+macro_rules! acquire_fields {
+    ($($field:literal),*) => {
+        &[
+            $($field,)*
+            "ttl", "wait", "skipIfHeld", "owner", "mode", "renew", "maxHold", "minHold", "permits",
+            "notice", "events",
+        ]
+    };
+}
+
 impl ApiVerb {
     /// Returns the fields that this verb accepts in the request body.
     pub fn fields(self) -> &'static [&'static str] {
-        // Only `AcquireMultiple` accepts the first field, `keys`. Only `Once` accepts the last two,
-        // `occurrence` and `keep`.
-        const ACQUIRE_FIELDS: &[&str] = &[
-            "keys",
-            "ttl",
-            "wait",
-            "skipIfHeld",
-            "owner",
-            "mode",
-            "renew",
-            "maxHold",
-            "minHold",
-            "permits",
-            "notice",
-            "events",
-            "occurrence",
-            "keep",
-        ];
-
         match self {
-            Self::AcquireMultiple => &ACQUIRE_FIELDS[..ACQUIRE_FIELDS.len() - 2],
-            Self::Acquire => &ACQUIRE_FIELDS[1..ACQUIRE_FIELDS.len() - 2],
-            Self::Once => &ACQUIRE_FIELDS[1..],
+            Self::Acquire => acquire_fields![],
+            Self::AcquireMultiple => acquire_fields!["keys"],
+            Self::Once => acquire_fields!["occurrence", "keep"],
             Self::Renew => &["ttl", "maxHold"],
             Self::Break => &["fencingToken", "reason"],
             Self::Forget
