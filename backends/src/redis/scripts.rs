@@ -64,7 +64,6 @@ pub static RELEASE: LazyLock<Script> = script!(
 pub static RENEW: LazyLock<Script> = script!(
     "#!lua flags=allow-oom\n",
     include_str!("scripts/prelude.lua"),
-    include_str!("scripts/renew_free.lua"),
     include_str!("scripts/common.lua"),
     include_str!("scripts/renew.lua")
 );

@@ -10,9 +10,9 @@
 -- * "extended TOKEN [MODE AGE]", where TOKEN is 0 if the hold keeps its token.
 -- * "ended" if the hold no longer exists. A renewal never acquires it again.
 -- * "failed" after an error. The caller must renew that hold on its own to see the error.
-local function renew(request, head)
+local function renew(request)
   local prefix, ttl, id, owner = match(request, '^(%w-) ?[xs] (%d+) (%x+) %x+ (.*)')
-  load_head(head)
+  load_head(call('GET', HEAD))
 
   local hold, reply = find_hold(id), 'ended'
   if hold then
@@ -28,18 +28,12 @@ local function renew(request, head)
   return reply
 end
 
-local function renew_in_batch(request)
-  local reply, head = renew_uncontended(request)
-  return reply or renew(request, head)
-end
-
--- For a single lock, renew_free.lua has already tried the fast path.
-if #KEYS == 2 then return renew(ARGV[2], stored_head) end
+if #KEYS == 2 then return renew(ARGV[2]) end
 
 local replies = {}
 for i = 1, #KEYS / 2 do
   HEAD, ENTRIES = KEYS[2 * i - 1], KEYS[2 * i]
-  local ok, reply = pcall(renew_in_batch, ARGV[i + 1])
+  local ok, reply = pcall(renew, ARGV[i + 1])
   replies[i] = ok and reply or 'failed'
 end
 return table.concat(replies, '\n')
