@@ -1,12 +1,13 @@
 //! Manages the single connection that all calls of a backend share.
 //!
-//! The connection is opened on first use. It is *discarded* when it breaks, when the server
-//! responds that it no longer serves these calls, or when it goes *silent*: calls get no response
-//! for a fraction of the shortest ttl ([`ResponseTimeout`]). The next call then opens a new
-//! connection, to the next member of the cluster. Calls wait briefly for that connection. During
-//! the [`backoff`] after repeated failures they fail immediately with the last error.
+//! The connection is opened on first use. It is *discarded* when it breaks, or when the server
+//! responds that it no longer serves these calls. It also goes out of use when it goes *silent*:
+//! calls get no response for a fraction of the shortest ttl ([`ResponseTimeout`]). The next call
+//! then opens a new connection, to the next member of the cluster. Calls wait briefly for that
+//! connection. During the [`backoff`] after repeated failures they fail immediately with the last
+//! error.
 //!
-//! The number of sockets is therefore bounded: one in use, one being opened, and discarded ones on
+//! The number of sockets is therefore bounded: one in use, one being opened, and former ones on
 //! which a call is still waiting. A call whose future is dropped may still reach the server.
 
 use std::{
@@ -31,9 +32,10 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
+use tracing::debug;
 
 use super::{backoff, response_timeout::ResponseTimeout};
-pub(crate) use open::OpenConnection;
+pub(crate) use open::{ConnectionLabel, OpenConnection};
 
 mod open;
 #[cfg(test)]
@@ -68,6 +70,9 @@ pub struct Login {
 pub trait Dialer: Send + Sync + 'static {
     /// A connection that is ready for calls.
     type Connection: Send + Sync + 'static;
+
+    /// The kind of server, for the debug log.
+    const SERVER: &'static str;
 
     /// Returns the number of cluster members. They are dialed in round-robin order.
     fn member_count(&self) -> usize {
@@ -239,6 +244,9 @@ impl<D: Dialer> ConnectionManager<D> {
             match state {
                 ConnectionState::Connected(connection) if !connection.is_in_use() => {
                     delay = connection.reconnect_delay();
+                    let cause = if connection.is_slow() { "silent" } else { "closed or discarded" };
+                    debug!(connection = %connection.label(), cause, ?delay, "replacing a connection");
+
                     *self.inner.slow_connection.lock() =
                         connection.is_slow().then(|| Arc::clone(connection));
                 }
@@ -311,14 +319,14 @@ impl<D: Dialer> ConnectionManager<D> {
     pub async fn maintain(&self) {
         loop {
             let connection = self.wait_until_connected().await;
-            while timeout(PROBE_INTERVAL, connection.discarded())
+            while timeout(PROBE_INTERVAL, connection.out_of_use())
                 .await
                 .is_err()
             {
-                connection
-                    .discarded
-                    .run_until_cancelled(D::probe(&connection))
-                    .await;
+                tokio::select! {
+                    () = connection.out_of_use() => {}
+                    _ = D::probe(&connection) => {}
+                }
             }
         }
     }
@@ -436,10 +444,18 @@ impl<D: Dialer> ManagerInner<D> {
 
         for _ in 0..member_count {
             let member = self.dial_count.fetch_add(1, Ordering::Relaxed) % member_count;
+            let label = ConnectionLabel::next(D::SERVER);
             let closed = CancellationToken::new();
+
             match self.dialer.dial(member, &closed).await {
-                Ok(connection) => return Ok(OpenConnection::new(connection, closed)),
-                Err(error) => last_error = error,
+                Ok(connection) => {
+                    debug!(connection = %label, member, "opened a connection");
+                    return Ok(OpenConnection::new(connection, label, &closed));
+                }
+                Err(error) => {
+                    debug!(connection = %label, member, %error, "failed to open a connection");
+                    last_error = error;
+                }
             }
         }
         Err(last_error)

@@ -161,6 +161,7 @@ mod tests {
     use tokio_util::sync::CancellationToken;
 
     use super::*;
+    use crate::connection::manager::ConnectionLabel;
 
     type TestResponse = Result<Response<Empty<Bytes>>, Infallible>;
 
@@ -172,7 +173,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_cancelled_request_discards_the_pool_only_if_nothing_responds() {
-        let client = OpenConnection::new((), CancellationToken::new());
+        let client =
+            OpenConnection::new((), ConnectionLabel::next("test"), &CancellationToken::new());
 
         cancel_after(&client, MIN_TIMEOUT / 2).await;
         assert!(client.is_in_use());

@@ -51,6 +51,8 @@ pub(super) fn dial_timeout(context: &BackendContext) -> Duration {
 impl Dialer for PostgresDialer {
     type Connection = PostgresSession;
 
+    const SERVER: &'static str = "postgres";
+
     fn secrets_fingerprint(&self) -> Option<Fingerprint> {
         (self.context.config.secrets_fingerprint)()
     }

@@ -32,7 +32,7 @@ impl PostgresBackend {
                 let connection = self.main_connection().wait_until_connected().await;
                 tokio::select! {
                     () = mirror_holds(&connection) => {}
-                    () = connection.discarded() => {}
+                    () = connection.out_of_use() => {}
                 }
             }
         };

@@ -205,7 +205,7 @@ impl ZookeeperStore {
                     result?;
                     *failures = 0;
                 }
-                () = session.discarded() => return Ok(()),
+                () = session.out_of_use() => return Ok(()),
             }
         }
     }

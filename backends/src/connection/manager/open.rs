@@ -1,8 +1,12 @@
 //! An established connection, and the detection of its silence.
 
 use std::{
+    fmt,
     ops::Deref,
-    sync::{Arc, Weak},
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
@@ -12,22 +16,44 @@ use tokio::{
     time::{Instant, sleep},
 };
 use tokio_util::sync::CancellationToken;
+use tracing::debug;
 
 use crate::connection::{backoff, response_timeout, response_timeout::ResponseTimeout};
 
-/// An established connection, which may have been discarded since. Dereferences to the connection
-/// that the dialer returned.
+/// How many turns of the event loop a response may need from the socket to its caller: one each
+/// for the I/O driver, the connection's task, the task of an HTTP/2 stream, and the caller.
+const TURNS_TO_READ_A_RESPONSE: usize = 4;
+
+/// An established connection, which may be out of use by now. Dereferences to the connection that
+/// the dialer returned.
 pub struct OpenConnection<C> {
     connection: Arc<C>,
+    label: ConnectionLabel,
     opened_at: Instant,
-    /// Cancelled when the connection closes or is known to be unusable.
-    closed: CancellationToken,
-    /// Cancelled when new calls must stop using the connection, because it has closed or gone
-    /// silent.
-    pub(super) discarded: CancellationToken,
-    /// Cancelled when calls have gone without a response for too long.
+    /// Cancelled when the connection closes or is known to be unusable. That is final.
+    discarded: CancellationToken,
+    /// Cancelled when calls have gone without a response for too long. The connection may just be
+    /// slow, and can be [revived](Self::revive).
     pub(super) silent: CancellationToken,
     pending: Mutex<PendingCalls>,
+}
+
+/// Names a connection in the debug log, as in `redis#3`.
+#[derive(Clone, Copy)]
+pub(crate) struct ConnectionLabel {
+    /// See [`Dialer::SERVER`](super::Dialer::SERVER).
+    server: &'static str,
+    /// Unique in this process, which may have several backends of one kind.
+    number: u64,
+}
+
+impl ConnectionLabel {
+    /// Creates the label of a new attempt to connect.
+    pub(crate) fn next(server: &'static str) -> Self {
+        static NEXT_NUMBER: AtomicU64 = AtomicU64::new(0);
+        let number = NEXT_NUMBER.fetch_add(1, Ordering::Relaxed);
+        Self { server, number }
+    }
 }
 
 #[derive(Default)]
@@ -46,16 +72,12 @@ struct PendingCallGuard<'a>(&'a Mutex<PendingCalls>);
 
 impl<C> OpenConnection<C> {
     /// Wraps a connection that cancels `closed` when it closes.
-    pub(crate) fn new(connection: C, closed: CancellationToken) -> Self {
-        Self::from_parts(Arc::new(connection), Instant::now(), closed)
-    }
-
-    fn from_parts(connection: Arc<C>, opened_at: Instant, closed: CancellationToken) -> Self {
+    pub(crate) fn new(connection: C, label: ConnectionLabel, closed: &CancellationToken) -> Self {
         Self {
-            connection,
-            opened_at,
+            connection: Arc::new(connection),
+            label,
+            opened_at: Instant::now(),
             discarded: closed.child_token(),
-            closed,
             silent: CancellationToken::new(),
             pending: Mutex::default(),
         }
@@ -64,16 +86,24 @@ impl<C> OpenConnection<C> {
     /// Returns a fresh handle to the same connection, to put it back into use after it proved to be
     /// merely slow.
     pub(super) fn revive(&self) -> Self {
-        Self::from_parts(
-            Arc::clone(&self.connection),
-            self.opened_at,
-            self.closed.clone(),
-        )
+        debug!(connection = %self.label, age = ?self.age(), "revived a silent connection");
+        Self {
+            connection: Arc::clone(&self.connection),
+            label: self.label,
+            opened_at: self.opened_at,
+            discarded: self.discarded.clone(),
+            silent: CancellationToken::new(),
+            pending: Mutex::default(),
+        }
     }
 
-    /// Returns whether the connection was discarded only because it went silent.
+    pub(super) const fn label(&self) -> ConnectionLabel {
+        self.label
+    }
+
+    /// Returns whether the connection is out of use only because it went silent.
     pub(super) fn is_slow(&self) -> bool {
-        self.silent.is_cancelled() && !self.closed.is_cancelled()
+        self.silent.is_cancelled() && !self.discarded.is_cancelled()
     }
 
     /// Returns the time since the connection was opened.
@@ -83,19 +113,22 @@ impl<C> OpenConnection<C> {
 
     /// Returns whether new calls may use the connection.
     pub(crate) fn is_in_use(&self) -> bool {
-        // `silent` is cancelled first. A call that it wakes on another thread must already see the
-        // connection as unusable, or it would be repeated on the same one.
         !self.discarded.is_cancelled() && !self.silent.is_cancelled()
     }
 
-    /// Stops new calls from using the connection. Calls in flight continue.
+    /// Stops new calls from using the connection, for good. Calls in flight continue.
     pub(crate) fn discard(&self) {
-        self.closed.cancel();
+        if !self.discarded.is_cancelled() {
+            debug!(connection = %self.label, age = ?self.age(), "discarded a connection");
+        }
+        self.discarded.cancel();
     }
 
-    /// Waits until the connection is discarded. Cancel safe.
-    pub(crate) async fn discarded(&self) {
-        self.discarded.cancelled().await;
+    /// Waits until the connection is discarded or goes silent. Cancel safe.
+    pub(crate) async fn out_of_use(&self) {
+        self.discarded
+            .run_until_cancelled(self.silent.cancelled())
+            .await;
     }
 
     /// Waits for the response to a call, and tracks how long it is outstanding. A single task
@@ -139,8 +172,8 @@ impl<C> OpenConnection<C> {
         since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
-    /// Discards the connection when it goes silent. Returns after that, or once the connection has
-    /// been dropped.
+    /// Takes the connection out of use when it goes silent. Returns after that, or once the
+    /// connection has been dropped.
     pub(super) async fn monitor_silence(connection: Weak<Self>, timeout: &ResponseTimeout) {
         let mut next_check_in = response_timeout::MIN_TIMEOUT;
         loop {
@@ -150,23 +183,35 @@ impl<C> OpenConnection<C> {
             };
 
             let limit = timeout.current(Instant::now());
-            // On a busy machine the response may have arrived without being read yet, so let the
-            // reading tasks run first.
-            for _ in 0..4 {
-                if connection.silent_for() >= limit {
-                    yield_now().await;
-                }
-            }
-            if connection.silent_for() >= limit {
+            let silent_for = connection.silent_for_after_reading(limit).await;
+            if silent_for >= limit {
+                debug!(connection = %connection.label, ?silent_for, "a connection went silent");
                 timeout.record_silence(Instant::now());
-                connection.silent.cancel();
-                return connection.discarded.cancel();
+                return connection.silent.cancel();
             }
 
-            next_check_in = limit
-                .saturating_sub(connection.silent_for())
-                .min(response_timeout::MIN_TIMEOUT);
+            next_check_in = response_timeout::MIN_TIMEOUT.min(limit.saturating_sub(silent_for));
         }
+    }
+
+    /// Like [`Self::silent_for`], but first lets the other tasks read what has arrived, if the
+    /// result would reach `limit`. After a stall of this process, a timer fires together with the
+    /// responses that arrived in time. A sleep would not do, because a busy event loop can pass any
+    /// short sleep in one turn.
+    async fn silent_for_after_reading(&self, limit: Duration) -> Duration {
+        for _ in 0..TURNS_TO_READ_A_RESPONSE {
+            if self.silent_for() < limit {
+                break;
+            }
+            yield_now().await;
+        }
+        self.silent_for()
+    }
+}
+
+impl fmt::Display for ConnectionLabel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}#{}", self.server, self.number)
     }
 }
 

@@ -14,6 +14,8 @@ struct FakeCluster {
 impl Dialer for FakeCluster {
     type Connection = u32;
 
+    const SERVER: &'static str = "fake";
+
     fn member_count(&self) -> usize {
         2
     }
@@ -121,6 +123,51 @@ async fn a_slow_connection_is_reused_while_no_other_can_be_opened() {
     assert!(!connection.is_in_use());
 
     assert_eq!(**manager.connection().await.unwrap(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_response_that_arrived_during_a_stall_is_not_silence() {
+    let manager = new_manager();
+    let connection = manager.connection().await.unwrap();
+
+    // The clock jumps past the timeout. The response then needs a few turns to reach its caller.
+    connection
+        .track_response(async {
+            tokio::time::advance(Duration::from_mins(1)).await;
+            for _ in 0..2 {
+                tokio::task::yield_now().await;
+            }
+        })
+        .await;
+
+    sleep(Duration::from_millis(1)).await;
+    assert!(connection.is_in_use());
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_debug_log_follows_a_connection() {
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let subscriber = tracing_subscriber::fmt()
+        .with_max_level(tracing::Level::DEBUG)
+        .with_ansi(false)
+        .with_writer(Arc::new(log.reopen().unwrap()));
+    let _default = tracing::subscriber::set_default(subscriber.finish());
+
+    let manager = new_manager();
+    let connection = manager.connection().await.unwrap();
+    manager.dialer().is_down.store(true, Ordering::Relaxed);
+    let slow_response = sleep(Duration::from_secs(2));
+    connection.track_response(slow_response).await;
+    manager.connection().await.unwrap().discard();
+
+    let log = std::fs::read_to_string(log).unwrap();
+    let label = format!("connection={} ", connection.label());
+    let lines: Vec<_> = log.lines().filter(|it| it.contains(&label)).collect();
+    let events = ["opened", "went silent", "replacing", "revived", "discarded"];
+    assert_eq!(lines.len(), events.len(), "{log}");
+    for (line, event) in lines.iter().zip(events) {
+        assert!(line.contains(event), "{log}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

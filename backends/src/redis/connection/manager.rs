@@ -53,6 +53,8 @@ impl RedisConnectionManager {
 impl Dialer for RedisDialer {
     type Connection = RedisSocket;
 
+    const SERVER: &'static str = "redis";
+
     fn secrets_fingerprint(&self) -> Option<Fingerprint> {
         (self.endpoint.credentials.secrets_fingerprint)()
     }

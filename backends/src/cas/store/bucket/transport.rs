@@ -62,6 +62,8 @@ struct BucketDialer {
 impl Dialer for BucketDialer {
     type Connection = PooledClient;
 
+    const SERVER: &'static str = "bucket";
+
     async fn dial(&self, _: usize, _: &CancellationToken) -> Result<PooledClient, BackendError> {
         let Self { connector, tls } = self;
         Ok(pool::client_builder(IDLE_TIMEOUT).build((connector.clone(), tls()?).into()))

@@ -76,6 +76,8 @@ impl tower::Service<http::Request<Body>> for GrpcChannel {
 impl Dialer for EtcdDialer {
     type Connection = EtcdConnection;
 
+    const SERVER: &'static str = "etcd";
+
     fn member_count(&self) -> usize {
         self.endpoints.len()
     }

@@ -139,7 +139,7 @@ impl EtcdStore {
             responses = connection.streaming(WATCH_METHOD, requests) => {
                 responses.map_err(|status| errors::from_status(&connection.address(), &status))?
             }
-            () = connection.discarded() => return Err(errors::connect_timeout(&connection.address())),
+            () = connection.out_of_use() => return Err(errors::connect_timeout(&connection.address())),
         };
 
         // The stream has no watches on records yet, so make the watcher request them all again.
@@ -237,7 +237,7 @@ async fn next_response(
         response = responses.message() => {
             response.map_err(|status| errors::from_status(&connection.address(), &status))?
         }
-        () = connection.discarded() => None,
+        () = connection.out_of_use() => None,
     };
 
     if response.is_some() {

@@ -28,6 +28,8 @@ impl Dialer for ApiAccess {
     /// The client reloads tokens and certificates when their files change.
     type Connection = Client;
 
+    const SERVER: &'static str = "kubernetes";
+
     async fn dial(&self, _: usize, _: &CancellationToken) -> Result<Client, BackendError> {
         let config = match self {
             Self::Explicit(config) => (**config).clone(),

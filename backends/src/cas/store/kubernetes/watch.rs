@@ -167,7 +167,7 @@ impl KubernetesStore {
                 }
                 error => errors::from_transport_error(&error),
             }),
-            () = client.discarded() => Ok(()),
+            () = client.out_of_use() => Ok(()),
             () = sleep(WATCH_TIMEOUT) => Ok(()),
         }
     }

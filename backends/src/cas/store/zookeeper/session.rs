@@ -64,6 +64,8 @@ pub(super) struct ScopeNode {
 impl Dialer for ZookeeperDialer {
     type Connection = ZookeeperSession;
 
+    const SERVER: &'static str = "zookeeper";
+
     fn member_count(&self) -> usize {
         self.config.servers.len()
     }
