@@ -20,14 +20,13 @@ use std::{collections::HashMap, pin::Pin, sync::Arc, time::Duration};
 use async_trait::async_trait;
 use futures::future::try_join_all;
 use parking_lot::Mutex;
-use pawl_crds::conditions::reasons;
 use pawl_kit::clock::Clock;
 use pawl_lock::{
     Backend, BackendError, HoldId, Instant, Key, Occurrence, Ttl,
     backend::{
         AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, BackendProfile,
         CallOutcome, ErrorCategory, EventHandler, Finding, KeyInspection, ReleaseRequest,
-        ReleaseResponse, RenewRequest, RenewResponse,
+        ReleaseResponse, RenewRequest, RenewResponse, status_reasons,
     },
     mark::{Mark, MarkRequest, MarkResponse},
     record::{
@@ -500,7 +499,7 @@ pub(super) fn unreadable_record_error(
 
     let message = format!("{subject} cannot be used: {error}{remedy}");
     BackendError::not_applied(ErrorCategory::Config, message)
-        .with_reason(reasons::VERSION_UNSUPPORTED)
+        .with_reason(status_reasons::VERSION_UNSUPPORTED)
 }
 
 #[cfg(test)]

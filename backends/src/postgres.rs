@@ -43,13 +43,12 @@ use std::{
 };
 
 use async_trait::async_trait;
-use pawl_crds::conditions::reasons;
 use pawl_lock::{
     Backend, BackendError, Key, Occurrence, Ttl,
     backend::{
         AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, BackendProfile,
         ErrorCategory, EventHandler, Finding, KeyInspection, ReleaseRequest, ReleaseResponse,
-        RenewRequest, RenewResponse,
+        RenewRequest, RenewResponse, status_reasons,
     },
     mark::{Mark, MarkRequest, MarkResponse},
 };
@@ -237,7 +236,7 @@ impl Backend for PostgresBackend {
         if pause_ms > 0 {
             let now = context.config.clock.now();
             findings.push(Finding::recovering(
-                reasons::RECOVERING,
+                status_reasons::RECOVERING,
                 now.saturating_add(Duration::from_millis(pause_ms)),
                 "postgres recovered from a crash, or was promoted or restored, and may have lost \
                  locks that have not expired yet",

@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use pawl_crds::conditions::reasons;
 use regex_lite::Regex;
 
 /// The directories whose code emits reasons.
@@ -16,6 +15,25 @@ const SOURCE_DIRS: [&str; 4] = [
     "sidecar/src/policy",
     "operator/src/policy",
 ];
+
+/// The files that declare reasons.
+const DECLARING_FILES: [&str; 2] = [
+    "core/lock/src/backend/status_reasons.rs",
+    "crds/src/conditions.rs",
+];
+
+/// Returns the name and the value of each declared reason.
+fn declared_reasons() -> Vec<(String, String)> {
+    let [backend, conditions] =
+        DECLARING_FILES.map(|file| fs::read_to_string(repo_root().join(file)).unwrap());
+    let (_, conditions) = conditions.split_once("pub mod reasons").unwrap();
+
+    let constant = Regex::new(r#"pub const (\w+): &str = "(\w+)""#).unwrap();
+    constant
+        .captures_iter(&(backend + conditions))
+        .map(|captures| (captures[1].to_owned(), captures[2].to_owned()))
+        .collect()
+}
 
 fn repo_root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
@@ -50,14 +68,15 @@ fn emitted_reasons() -> BTreeSet<String> {
     }
 
     // A constant after `==` or `!=`, or in a list, is part of a comparison and is not emitted.
-    let comparison = Regex::new(r"[!=]=\s*reasons::[A-Z_]+|\[\s*reasons::[^\]]*\]").unwrap();
+    let comparison = Regex::new(r"[!=]=\s*\w*reasons::[A-Z_]+|\[\s*\w*reasons::[^\]]*\]").unwrap();
     let text = comparison.replace_all(&text, "");
 
+    let all = declared_reasons();
     let constant = Regex::new(r"reasons::([A-Z][A-Z_]+)").unwrap();
     let from_constants = constant.captures_iter(&text).map(|captures| {
-        let declared = reasons::ALL.iter().find(|(name, _)| *name == &captures[1]);
+        let declared = all.iter().find(|(name, _)| *name == captures[1]);
         let (_, reason) = declared.unwrap();
-        (*reason).to_owned()
+        reason.clone()
     });
 
     let literal =
@@ -72,15 +91,9 @@ fn emitted_reasons() -> BTreeSet<String> {
 
 #[test]
 fn each_reason_is_declared_emitted_and_documented() {
-    let declared: BTreeSet<_> = reasons::ALL
-        .iter()
-        .map(|(_, text)| (*text).to_owned())
-        .collect();
-    assert_eq!(
-        declared.len(),
-        reasons::ALL.len(),
-        "a reason is declared twice"
-    );
+    let all = declared_reasons();
+    let declared: BTreeSet<_> = all.iter().map(|(_, text)| text.clone()).collect();
+    assert_eq!(declared.len(), all.len(), "a reason is declared twice");
 
     // `BestEffort` is a backend's safety class and not a reason, but it matches the pattern for
     // string literals.
@@ -90,7 +103,7 @@ fn each_reason_is_declared_emitted_and_documented() {
         .collect();
     assert_eq!(
         emitted, declared,
-        "the emitted reasons differ from those declared in crds/src/conditions.rs"
+        "the emitted reasons differ from those declared in {DECLARING_FILES:?}"
     );
 
     let page = fs::read_to_string(repo_root().join("docs/troubleshooting.md")).unwrap();

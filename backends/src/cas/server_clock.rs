@@ -11,9 +11,11 @@ use std::time::Duration;
 
 use k8s_openapi::jiff::fmt::rfc2822;
 use parking_lot::Mutex;
-use pawl_crds::conditions::reasons;
 use pawl_kit::clock::Clock;
-use pawl_lock::{Instant, backend::Finding};
+use pawl_lock::{
+    Instant,
+    backend::{Finding, status_reasons},
+};
 
 /// How far outside the measured bounds the local clock may be, in milliseconds. A synchronized
 /// clock is more precise than a `Date` header, which web servers cache for up to a second, and the
@@ -123,7 +125,7 @@ impl ServerClock {
     pub(crate) fn finding(&self) -> Option<Finding> {
         (self.correction() > MAX_PLAUSIBLE_SKEW).then(|| {
             Finding::warning(
-                reasons::CLOCK_IMPLAUSIBLE,
+                status_reasons::CLOCK_IMPLAUSIBLE,
                 "the clocks of the sidecar and the server differ by more than a minute; \
                       tokens, marks and minHold follow the server's: synchronize both",
             )

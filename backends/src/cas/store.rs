@@ -407,7 +407,8 @@ mod tests {
             let other = RecordName::Lock(other).short_name(&scope);
             let short = one.short_name(&scope);
 
-            prop_assert!(pawl_crds::is_policy_name(&short), "{short}");
+            // A policy's name follows the same rules as that of a Lease.
+            prop_assert!(pawl_lock::PolicyName::try_new(&short).is_ok(), "{short}");
             prop_assert_eq!(RecordName::from_short_name(&scope, &short, &record.encode()), Some(one));
             prop_assert_eq!(RecordName::from_short_name(&scope, &other, &record.encode()), None);
         }

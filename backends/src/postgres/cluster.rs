@@ -19,8 +19,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::{StreamExt as _, stream::FuturesUnordered};
-use pawl_crds::conditions::reasons;
-use pawl_lock::backend::Finding;
+use pawl_lock::backend::{Finding, status_reasons};
 use tokio::time::{Instant, timeout_at};
 use tokio_postgres::{Row, error::SqlState};
 
@@ -185,7 +184,7 @@ pub(super) async fn check(
         match result {
             Ok((member, _)) => members.push(member),
             Err(error) if servers.len() > 1 => findings.push(Finding::warning(
-                reasons::NODES_DOWN,
+                status_reasons::NODES_DOWN,
                 format!(
                     "the server {} cannot take over from the primary: {error}",
                     servers[server]
@@ -207,14 +206,17 @@ pub(super) async fn check(
         Ok(_) | Err(ClusterError::PrimaryReplaced { .. }) => {}
         Err(ClusterError::NoPrimary) => return findings,
         Err(error) => {
-            findings.push(Finding::fatal(reasons::CLUSTER_SPLIT, error.to_string()));
+            findings.push(Finding::fatal(
+                status_reasons::CLUSTER_SPLIT,
+                error.to_string(),
+            ));
             return findings;
         }
     }
 
     if members.iter().any(|member| member.timeline.is_none()) {
         findings.push(Finding::warning(
-            reasons::TIMELINE_UNKNOWN,
+            status_reasons::TIMELINE_UNKNOWN,
             "pg_current_wal_lsn() fails, so a former primary that still accepts writes cannot be \
              detected: make sure that a failover shuts it off",
         ));
@@ -242,7 +244,10 @@ pub(super) async fn check(
     {
         let message = "a former primary still accepts writes, and sidecars that cannot reach the new one get locks from it: stop \
                        it, or make it a standby of the new primary";
-        findings.push(Finding::warning(reasons::CLUSTER_SPLIT, message.to_owned()));
+        findings.push(Finding::warning(
+            status_reasons::CLUSTER_SPLIT,
+            message.to_owned(),
+        ));
     }
 
     findings

@@ -2,11 +2,10 @@
 
 use std::error::Error as StdError;
 
-use pawl_crds::conditions::reasons;
 use pawl_kit::tls::{find_tls_reason, tls_explanation};
 use pawl_lock::{
     BackendError,
-    backend::{CallOutcome, ErrorCategory, Finding},
+    backend::{CallOutcome, ErrorCategory, Finding, status_reasons},
 };
 use tokio_postgres::error::{DbError, Severity, SqlState};
 
@@ -177,12 +176,12 @@ impl PostgresError {
     /// enough.
     fn reason(&self) -> Option<&'static str> {
         match self {
-            Self::Credentials(_) => Some(reasons::SECRET_MISSING),
-            Self::SchemaMissing { .. } => Some(reasons::SCHEMA_MISSING),
-            Self::SchemaVersionMismatch { .. } => Some(reasons::VERSION_UNSUPPORTED),
+            Self::Credentials(_) => Some(status_reasons::SECRET_MISSING),
+            Self::SchemaMissing { .. } => Some(status_reasons::SCHEMA_MISSING),
+            Self::SchemaVersionMismatch { .. } => Some(status_reasons::VERSION_UNSUPPORTED),
             Self::Unsafe(finding) => Some(finding.reason),
             Self::Cluster(ClusterError::NoPrimary) => None,
-            Self::Cluster(_) => Some(reasons::CLUSTER_SPLIT),
+            Self::Cluster(_) => Some(status_reasons::CLUSTER_SPLIT),
             Self::Server(error) => {
                 let is_missing = [
                     SqlState::INVALID_CATALOG_NAME,
@@ -191,7 +190,7 @@ impl PostgresError {
                     SqlState::INVALID_SCHEMA_NAME,
                 ]
                 .contains(error.code()?);
-                is_missing.then_some(reasons::SCHEMA_MISSING)
+                is_missing.then_some(status_reasons::SCHEMA_MISSING)
             }
             _ => None,
         }

@@ -19,8 +19,7 @@ use std::{
     task::{Context, Poll},
 };
 
-use pawl_crds::conditions::reasons;
-use pawl_lock::backend::Finding;
+use pawl_lock::backend::{Finding, status_reasons};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_postgres::{
     CancelToken, Row,
@@ -101,7 +100,7 @@ pub(super) fn collect_findings(
 
     if server.version < MIN_SERVER_VERSION {
         findings.push(Finding::fatal(
-            reasons::VERSION_UNSUPPORTED,
+            status_reasons::VERSION_UNSUPPORTED,
             format!(
                 "the server's version is {}, and Pawl needs Postgres 12 or later",
                 server.version / 10_000
@@ -114,12 +113,12 @@ pub(super) fn collect_findings(
     }
 
     if !server.has_fsync || !server.has_full_page_writes {
-        findings.push(Finding::warning(reasons::DURABILITY_OFF, "fsync or full_page_writes is off: a crash of the server's machine can lose locks and tokens; switch \
+        findings.push(Finding::warning(status_reasons::DURABILITY_OFF, "fsync or full_page_writes is off: a crash of the server's machine can lose locks and tokens; switch \
                       both on"));
     }
 
     if server.standby_count > 0 && !server.has_synchronous_standby {
-        findings.push(Finding::warning(reasons::REPLICATION_ASYNCHRONOUS, "the server has standbys and synchronous_standby_names is empty: a failover can lose the latest holds \
+        findings.push(Finding::warning(status_reasons::REPLICATION_ASYNCHRONOUS, "the server has standbys and synchronous_standby_names is empty: a failover can lose the latest holds \
                       and tokens; name a synchronous standby"));
     }
 
@@ -130,12 +129,12 @@ pub(super) fn collect_findings(
 fn pooler_finding(mode: PostgresMode) -> Finding {
     match mode {
         PostgresMode::Advisory => Finding::fatal(
-            reasons::POOLER_DETECTED,
+            status_reasons::POOLER_DETECTED,
             "there is a connection pooler (such as PgBouncer) before the server, and session locks do not work \
                       through it: connect to the server itself, or use mode: Row",
         ),
         PostgresMode::Row => Finding::warning(
-            reasons::POOLER_DETECTED,
+            status_reasons::POOLER_DETECTED,
             "there is a connection pooler before the server, which forwards no notifications: waiters poll; connect \
                       to the server itself for a faster wake-up",
         ),

@@ -2,11 +2,10 @@
 
 use std::borrow::Cow;
 
-use pawl_crds::conditions::reasons;
 use pawl_kit::tls::{find_tls_reason, tls_explanation};
 use pawl_lock::{
     BackendError,
-    backend::{CallOutcome, ErrorCategory},
+    backend::{CallOutcome, ErrorCategory, status_reasons},
 };
 use redis::{ErrorKind, RedisError};
 
@@ -103,7 +102,7 @@ impl RedisBackendError {
             )
         } else if detail_contains("DB index") {
             connect_error(ErrorCategory::Config, "has no such database")
-                .with_reason(reasons::SCHEMA_MISSING)
+                .with_reason(status_reasons::SCHEMA_MISSING)
         } else {
             connect_error(ErrorCategory::Protocol, "does not speak as Redis does")
         };
@@ -121,7 +120,7 @@ impl RedisBackendError {
             CallOutcome::NotApplied,
             format!("the Redis server {server} is older than 7.0"),
         )
-        .with_reason(reasons::VERSION_UNSUPPORTED)
+        .with_reason(status_reasons::VERSION_UNSUPPORTED)
     }
 
     /// Creates the error for a Sentinel that was configured as a data server.
@@ -131,7 +130,7 @@ impl RedisBackendError {
             CallOutcome::NotApplied,
             format!("the server {server} is a Sentinel: name it in redis.sentinel.nodes instead of redis.url"),
         )
-        .with_reason(reasons::UNREACHABLE)
+        .with_reason(status_reasons::UNREACHABLE)
     }
 
     /// Creates the error for a cluster node that was configured as a standalone server. Such a node
@@ -142,7 +141,7 @@ impl RedisBackendError {
             CallOutcome::NotApplied,
             format!("the server {server} is a node of a Redis Cluster: name the cluster's nodes in redis.cluster"),
         )
-        .with_reason(reasons::UNREACHABLE)
+        .with_reason(status_reasons::UNREACHABLE)
     }
 
     /// Creates the error for a failed TLS handshake. `reason` comes from [`find_tls_reason`].
@@ -167,7 +166,7 @@ impl RedisBackendError {
                  (rename-command), or a proxy does not pass it on"
             ),
         )
-        .with_reason(reasons::VERSION_UNSUPPORTED)
+        .with_reason(status_reasons::VERSION_UNSUPPORTED)
     }
 
     /// Classifies the errors that have a specific meaning and message. Returns `None` for all
@@ -223,7 +222,7 @@ impl RedisBackendError {
                  version of Pawl in all sidecars that share the key, or stop the program that wrote it and delete it (\"Names\" \
                  in docs/backends/redis.md has them)",
             )
-            .map(|classified| classified.with_reason(reasons::VERSION_UNSUPPORTED)),
+            .map(|classified| classified.with_reason(status_reasons::VERSION_UNSUPPORTED)),
             // A script may fail on a forbidden command after earlier commands have taken effect.
             code if code == "NOPERM" || is_forbidden_in_script(error) => Some(Self::new(
                 Config,

@@ -1,7 +1,6 @@
 //! The findings that a health check reports about a Redis server.
 
-use pawl_crds::conditions::reasons;
-use pawl_lock::backend::Finding;
+use pawl_lock::backend::{Finding, status_reasons};
 
 use super::{
     RedisConfig,
@@ -33,7 +32,7 @@ pub(crate) fn eviction_finding(server: &ServerInfo, is_allowed: bool) -> Option<
 
     Some(Finding {
         is_fatal: !is_allowed,
-        ..Finding::warning(reasons::EVICTION_UNSAFE, message)
+        ..Finding::warning(status_reasons::EVICTION_UNSAFE, message)
     })
 }
 
@@ -47,17 +46,17 @@ fn replica_finding(server: &ServerInfo, config: &RedisConfig) -> Option<Finding>
         let message = format!(
             "the Redis server has {connected} replicas and waitReplicas is {required}, so no lock is granted: add replicas or lower it"
         );
-        (reasons::REPLICAS_UNCONFIRMED, message)
+        (status_reasons::REPLICAS_UNCONFIRMED, message)
     } else if connected == 0 && expects_failover {
         let message = "a Redis primary has no replica, so no server replaces it when it fails, and its locks are lost with its data: \
                        add replicas";
-        (reasons::SERVER_ALONE, message.to_owned())
+        (status_reasons::SERVER_ALONE, message.to_owned())
     } else if connected > 0 && required == 0 && !server.needs_replicas {
         let message = format!(
             "the Redis server has {connected} replicas and grants do not wait for them, so a failover may lose a lock: set \
              waitReplicas to 1 or more, or min-replicas-to-write at the server"
         );
-        (reasons::REPLICAS_UNCONFIRMED, message)
+        (status_reasons::REPLICAS_UNCONFIRMED, message)
     } else {
         return None;
     };
@@ -69,7 +68,7 @@ fn replica_finding(server: &ServerInfo, config: &RedisConfig) -> Option<Finding>
 pub(crate) fn clock_finding(clock_millis: u64) -> Option<Finding> {
     (clock_millis < MIN_PLAUSIBLE_CLOCK_MILLIS).then(|| {
         Finding::warning(
-            reasons::CLOCK_IMPLAUSIBLE,
+            status_reasons::CLOCK_IMPLAUSIBLE,
             "the clock of the Redis server is before the year 2020: set it; holds then end early once",
         )
     })
@@ -78,7 +77,7 @@ pub(crate) fn clock_finding(clock_millis: u64) -> Option<Finding> {
 /// Returns the finding for a server on which hints cannot be published or received.
 pub(crate) fn hints_forbidden_finding() -> Finding {
     Finding::warning(
-        reasons::HINTS_FORBIDDEN,
+        status_reasons::HINTS_FORBIDDEN,
         "waiters are not notified of a free key and poll for it: the Redis user needs &pawl:*, +publish and +subscribe, and \
                   the server or proxy needs RESP3 (HELLO)",
     )

@@ -3,10 +3,9 @@
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use parking_lot::{Mutex, MutexGuard};
-use pawl_crds::conditions::reasons;
 use pawl_lock::{
     BackendError, HoldId, Ttl,
-    backend::{CallOutcome, ErrorCategory, Finding},
+    backend::{CallOutcome, ErrorCategory, Finding, status_reasons},
     quorum,
 };
 use tokio::time::Instant;
@@ -76,7 +75,7 @@ impl QuorumNode {
     ) -> Option<Finding> {
         if !quorum::is_eligible(connection.uptime(), longest_ttl) {
             return Some(Finding::warning(
-                reasons::NODE_RESTARTED,
+                status_reasons::NODE_RESTARTED,
                 format!(
                     "the Redis server {} has been running for less than lease.maxTtl and does not count yet, because it may \
                      have forgotten holds",

@@ -10,11 +10,10 @@ use std::{
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use parking_lot::Mutex;
-use pawl_crds::conditions::reasons;
 use pawl_kit::clock::Clock;
 use pawl_lock::{
     BackendError, Ttl,
-    backend::{CallOutcome, ErrorCategory},
+    backend::{CallOutcome, ErrorCategory, status_reasons},
     quorum::{self, Quorum},
 };
 use tokio::{
@@ -136,7 +135,7 @@ impl NodeSet {
         let finding =
             node.ineligibility_finding(connection, longest_ttl, self.config.allow_eviction)?;
 
-        let error = if finding.reason == reasons::NODE_RESTARTED {
+        let error = if finding.reason == status_reasons::NODE_RESTARTED {
             let remaining = quorum::restart_pause(longest_ttl).saturating_sub(connection.uptime());
             BackendError::recovering(self.clock.now().saturating_add(remaining), finding.message)
         } else {
@@ -229,10 +228,10 @@ impl NodeSet {
         let cause = recovery.or(cause);
         let category = cause.map_or(ErrorCategory::Timeout, BackendError::category);
         let reason = match category {
-            ErrorCategory::Config => reasons::AUTH_FAILED,
-            ErrorCategory::Tls => reasons::TLS_FAILED,
-            ErrorCategory::Full => reasons::BACKEND_FULL,
-            _ => reasons::QUORUM_LOST,
+            ErrorCategory::Config => status_reasons::AUTH_FAILED,
+            ErrorCategory::Tls => status_reasons::TLS_FAILED,
+            ErrorCategory::Full => status_reasons::BACKEND_FULL,
+            _ => status_reasons::QUORUM_LOST,
         };
         // The node's own reason is more specific, such as a missing database or an old version.
         let reason = cause.and_then(BackendError::reason).unwrap_or(reason);

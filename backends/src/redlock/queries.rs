@@ -2,10 +2,9 @@
 
 use std::{cmp::Reverse, sync::Arc, time::Duration};
 
-use pawl_crds::conditions::reasons;
 use pawl_lock::{
     BackendError, Key,
-    backend::{ErrorCategory, Finding, KeyInspection},
+    backend::{ErrorCategory, Finding, KeyInspection, status_reasons},
 };
 
 use super::{
@@ -128,7 +127,7 @@ pub(super) async fn check(nodes: &Arc<NodeSet>) -> Result<Vec<Finding>, BackendE
         down.sort();
         let cause = errors.iter().map(|error| format!("; {error}")).min();
         findings.push(Finding::warning(
-            reasons::NODES_DOWN,
+            status_reasons::NODES_DOWN,
             format!(
                 "{} of {} Redis servers do not respond: {}{}",
                 down.len(),
@@ -148,7 +147,7 @@ pub(super) async fn check(nodes: &Arc<NodeSet>) -> Result<Vec<Finding>, BackendE
         }
         findings.extend(recovers_at.map(|until| {
             let message = quorum_lost_finding(nodes, eligible).message;
-            Finding::recovering(reasons::RECOVERING, until, message)
+            Finding::recovering(status_reasons::RECOVERING, until, message)
         }));
     } else if nodes.quorum.is_majority(responded) {
         findings.push(quorum_lost_finding(nodes, eligible));
@@ -167,7 +166,7 @@ pub(super) async fn check(nodes: &Arc<NodeSet>) -> Result<Vec<Finding>, BackendE
 /// Returns the finding for when too few nodes may vote to grant any lock.
 fn quorum_lost_finding(nodes: &NodeSet, eligible: usize) -> Finding {
     Finding::fatal(
-        reasons::QUORUM_LOST,
+        status_reasons::QUORUM_LOST,
         format!(
             "{eligible} of {} Redis servers count, and {} must: a server counts after it has been running for longer than \
              lease.maxTtl ({} s)",
@@ -201,7 +200,7 @@ async fn check_node(
     let mut findings: Vec<Finding> = ineligibility.into_iter().collect();
     findings.extend(health::clock_finding(clock_millis));
     if server.replicas > Some(0) || server.is_replica {
-        findings.push(Finding::warning(reasons::NODE_REPLICATED, format!(
+        findings.push(Finding::warning(status_reasons::NODE_REPLICATED, format!(
                 "the Redis server {} has replicas or is one: a failover may lose holds without the wait that follows a \
                  restart; use independent servers",
                 node.name()

@@ -36,6 +36,7 @@ use crate::{
 
 mod error;
 mod reason;
+pub mod status_reasons;
 
 /// A client of a lock server. Each instance is bound to one scope (a namespace and policy, or a
 /// custom prefix), which separates its keys from those of other policies.

@@ -2,10 +2,9 @@
 
 use std::error::Error as _;
 
-use pawl_crds::conditions::reasons;
 use pawl_lock::{
     BackendError,
-    backend::{CallOutcome, ErrorCategory},
+    backend::{CallOutcome, ErrorCategory, status_reasons},
 };
 use redis::RedisError;
 
@@ -40,12 +39,12 @@ pub(super) fn explain_slots_error(error: BackendError, address: &str) -> Backend
         let message = format!(
             "the node {address} of the Redis Cluster denies the user `CLUSTER SLOTS`: grant it +cluster|slots"
         );
-        (reasons::AUTH_FAILED, message)
+        (status_reasons::AUTH_FAILED, message)
     } else if format!("{source}").contains("cluster support disabled") {
         let message = format!(
             "the server {address} belongs to no Redis Cluster: name it in redis.url instead of redis.cluster"
         );
-        (reasons::UNREACHABLE, message)
+        (status_reasons::UNREACHABLE, message)
     } else {
         return error;
     };

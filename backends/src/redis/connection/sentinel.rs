@@ -21,8 +21,7 @@ use std::{
 };
 
 use futures::{StreamExt as _, stream::FuturesUnordered};
-use pawl_crds::conditions::reasons;
-use pawl_lock::backend::{CallOutcome, ErrorCategory};
+use pawl_lock::backend::{CallOutcome, ErrorCategory, status_reasons};
 use rand::RngExt as _;
 use redis::{Cmd, RedisError, Value};
 use tokio::{
@@ -184,7 +183,7 @@ impl SentinelClient {
         let detail_contains = |part| error.detail().is_some_and(|detail| detail.contains(part));
         let config_error = |problem: String| {
             RedisBackendError::new(ErrorCategory::Config, CallOutcome::NotApplied, problem)
-                .with_reason(reasons::UNREACHABLE)
+                .with_reason(status_reasons::UNREACHABLE)
         };
 
         if detail_contains("No such master") {
@@ -203,7 +202,7 @@ impl SentinelClient {
                 "the Sentinel {} denies its user `SENTINEL MASTER`: grant it +sentinel|master",
                 node.name()
             ))
-            .with_reason(reasons::AUTH_FAILED)
+            .with_reason(status_reasons::AUTH_FAILED)
         } else {
             RedisBackendError::from_connect(&node.name(), error)
         }

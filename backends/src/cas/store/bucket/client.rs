@@ -7,11 +7,10 @@ use object_store::{
     gcp::GoogleCloudStorageBuilder,
 };
 use parking_lot::Mutex;
-use pawl_crds::conditions::reasons;
 use pawl_kit::secrets::Fingerprint;
 use pawl_lock::{
     BackendError,
-    backend::{CallOutcome, ErrorCategory},
+    backend::{CallOutcome, ErrorCategory, status_reasons},
 };
 
 use super::{BucketConfig, transport::BucketTransport};
@@ -83,7 +82,7 @@ impl BucketClient {
                 self.config.url
             );
             BackendError::new(ErrorCategory::Config, CallOutcome::Unknown, message)
-                .with_reason(reasons::VERSION_UNSUPPORTED)
+                .with_reason(status_reasons::VERSION_UNSUPPORTED)
         })
     }
 

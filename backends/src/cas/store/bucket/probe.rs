@@ -2,10 +2,9 @@
 //! servers ignore them and report success.
 
 use object_store::path::Path;
-use pawl_crds::conditions::reasons;
 use pawl_lock::{
     BackendError,
-    backend::{ErrorCategory, Finding},
+    backend::{ErrorCategory, Finding, status_reasons},
     record::RecordVersion,
 };
 
@@ -20,7 +19,7 @@ impl BucketStore {
         let message = "the objects of unused keys stay in the bucket, because the sidecar may not delete them, or because the \
                        server does not compare versions at a deletion or after one: use a bounded set of keys, and let a lifecycle \
                        rule expire the objects heartbeat.* after a day";
-        let finding = Finding::warning(reasons::SWEEP_FORBIDDEN, message.to_owned());
+        let finding = Finding::warning(status_reasons::SWEEP_FORBIDDEN, message.to_owned());
 
         // Locks work without deletions, so an error is ignored here. The next check repeats the
         // probe.
@@ -50,7 +49,7 @@ impl BucketStore {
             let message = "the bucket's server accepts a write whose condition (If-Match, If-None-Match) does not hold, so a key \
                            could have two holders: use a server with conditional writes";
             Err(BackendError::not_applied(ErrorCategory::Unsafe, message)
-                .with_reason(reasons::VERSION_UNSUPPORTED))
+                .with_reason(status_reasons::VERSION_UNSUPPORTED))
         };
         self.writes_verified.get_or_try_init(probe).await.copied()
     }
@@ -73,7 +72,7 @@ impl BucketStore {
 
         let message = "the bucket's server refuses a write whose condition (If-Match) holds: use a server with conditional writes";
         Err(BackendError::not_applied(ErrorCategory::Config, message)
-            .with_reason(reasons::VERSION_UNSUPPORTED))
+            .with_reason(status_reasons::VERSION_UNSUPPORTED))
     }
 
     /// Returns whether deleting records is safe: the server deletes only the expected version, and

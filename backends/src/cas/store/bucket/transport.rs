@@ -15,11 +15,10 @@ use object_store::{
         HttpResponse, HttpService,
     },
 };
-use pawl_crds::conditions::reasons;
 use pawl_kit::tls::tls_explanation;
 use pawl_lock::{
     BackendError,
-    backend::{CallOutcome, ErrorCategory},
+    backend::{CallOutcome, ErrorCategory, status_reasons},
 };
 use tokio_util::sync::CancellationToken;
 
@@ -190,7 +189,7 @@ fn classify_response(
             ));
         }
         _ if !is_bucket => (
-            reasons::AUTH_FAILED,
+            status_reasons::AUTH_FAILED,
             "refuses it: check the role of the service account",
         ),
         _ => explain_refusal(status, code, explanation, is_write),
@@ -212,7 +211,7 @@ fn explain_refusal(
 
     match (status, code) {
         (_, "NoSuchBucket" | "ContainerNotFound") => (
-            reasons::SCHEMA_MISSING,
+            status_reasons::SCHEMA_MISSING,
             "does not exist: create it, or correct url",
         ),
         (
@@ -220,48 +219,51 @@ fn explain_refusal(
             "PermanentRedirect"
             | "AuthorizationHeaderMalformed"
             | "IllegalLocationConstraintException",
-        ) => (reasons::UNREACHABLE, "is in another region: correct region"),
+        ) => (
+            status_reasons::UNREACHABLE,
+            "is in another region: correct region",
+        ),
         (_, "ExpiredToken" | "TokenRefreshRequired") => (
-            reasons::AUTH_FAILED,
+            status_reasons::AUTH_FAILED,
             "refuses expired credentials: renew them",
         ),
         (_, "RequestTimeTooSkewed") => (
-            reasons::AUTH_FAILED,
+            status_reasons::AUTH_FAILED,
             "refuses the time of the request: set the node's clock",
         ),
         (403, "AccessDenied") if mentions("kms:") => (
-            reasons::AUTH_FAILED,
+            status_reasons::AUTH_FAILED,
             "denies access to its key: allow kms:GenerateDataKey and kms:Decrypt",
         ),
         // S3 does not say which statement of a policy denied the write.
         (403, "AccessDenied") if is_write => (
-            reasons::AUTH_FAILED,
+            status_reasons::AUTH_FAILED,
             "denies a write: allow to put objects, or, if the bucket's policy demands encryption \
              headers, set serverSideEncryption and kmsKeyId to match it",
         ),
         (400 | 501, _) if mentions("content-md5") => (
-            reasons::WRITE_REJECTED,
+            status_reasons::WRITE_REJECTED,
             "demands a checksum with each write: set checksum: SHA256",
         ),
         (400 | 501, _) if mentions("checksum") => (
-            reasons::WRITE_REJECTED,
+            status_reasons::WRITE_REJECTED,
             "refuses the write's checksum: set or remove checksum",
         ),
         (400 | 404 | 501, _) if mentions("kms") || mentions("encrypt") => (
-            reasons::WRITE_REJECTED,
+            status_reasons::WRITE_REJECTED,
             "refuses the encryption: correct serverSideEncryption and kmsKeyId, and check that the \
              key exists and is enabled",
         ),
         (403, "AccessDenied" | "AuthorizationPermissionMismatch") => (
-            reasons::AUTH_FAILED,
+            status_reasons::AUTH_FAILED,
             "denies access: allow to list the bucket, and to get, put and delete objects",
         ),
         (401 | 403, _) => (
-            reasons::AUTH_FAILED,
+            status_reasons::AUTH_FAILED,
             "refuses the credentials: correct or renew them",
         ),
         _ => (
-            reasons::VERSION_UNSUPPORTED,
+            status_reasons::VERSION_UNSUPPORTED,
             "does not respond as a bucket with conditional writes does: check endpoint",
         ),
     }

@@ -1,7 +1,9 @@
 //! The health check, which reports problems with the cluster's state and configuration.
 
-use pawl_crds::conditions::reasons;
-use pawl_lock::{BackendError, backend::Finding};
+use pawl_lock::{
+    BackendError,
+    backend::{Finding, status_reasons},
+};
 
 use super::{
     EtcdStore,
@@ -19,7 +21,7 @@ impl EtcdStore {
             && let Some(until) = error.recovers_at()
         {
             findings.push(Finding::recovering(
-                reasons::RECOVERING,
+                status_reasons::RECOVERING,
                 until,
                 error.to_string(),
             ));
@@ -34,7 +36,7 @@ impl EtcdStore {
         let status: StatusResponse = status.await.unwrap_or_default();
         if status.errors.iter().any(|alarm| alarm.contains("NOSPACE")) {
             findings.push(Finding::fatal(
-                    reasons::BACKEND_FULL,
+                    status_reasons::BACKEND_FULL,
                     "etcd is out of space (alarm NOSPACE): it grants and renews no lock; compact its history, defragment its members \
                      and disarm the alarm",
             ));
@@ -48,7 +50,7 @@ impl EtcdStore {
         let voters = members.members.iter().filter(|member| !member.is_learner);
         if voters.count() == 1 {
             findings.push(Finding::warning(
-                reasons::SERVER_ALONE,
+                status_reasons::SERVER_ALONE,
                 "etcd has a single member: locks cannot be acquired or renewed while it is down, and are lost with its disk; use three \
                  members or more",
             ));

@@ -9,10 +9,9 @@
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-use pawl_crds::conditions::reasons;
 use pawl_lock::{
     BackendError,
-    backend::{CallOutcome, ErrorCategory},
+    backend::{CallOutcome, ErrorCategory, status_reasons},
 };
 use serde::{Deserialize, Serialize};
 
@@ -170,7 +169,7 @@ impl EtcdStore {
             pause_length(self.max_ttl()).as_secs()
         );
         let until = now.saturating_add(remaining.max(MIN_REMAINING_PAUSE));
-        Some(BackendError::recovering(until, message).with_reason(reasons::RECOVERING))
+        Some(BackendError::recovering(until, message).with_reason(status_reasons::RECOVERING))
     }
 }
 

@@ -4,11 +4,10 @@ use std::error::Error as StdError;
 
 use http::StatusCode;
 use kube::core::Status;
-use pawl_crds::conditions::reasons;
 use pawl_kit::tls::tls_explanation;
 use pawl_lock::{
     BackendError,
-    backend::{CallOutcome, ErrorCategory},
+    backend::{CallOutcome, ErrorCategory, status_reasons},
 };
 
 use crate::connection::pool;
@@ -142,7 +141,7 @@ pub(super) fn from_response(
 
     let error = BackendError::new(category, outcome, message);
     if status == StatusCode::NOT_FOUND {
-        error.with_reason(reasons::SCHEMA_MISSING)
+        error.with_reason(status_reasons::SCHEMA_MISSING)
     } else {
         error
     }

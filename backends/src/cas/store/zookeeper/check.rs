@@ -1,7 +1,9 @@
 //! The health check, which reports the problems that a client can see in an ensemble.
 
-use pawl_crds::conditions::reasons;
-use pawl_lock::{BackendError, backend::Finding};
+use pawl_lock::{
+    BackendError,
+    backend::{Finding, status_reasons},
+};
 
 use super::{
     ZookeeperStore,
@@ -26,7 +28,7 @@ pub(super) async fn check_ensemble(store: &ZookeeperStore) -> Result<Vec<Finding
     if let [_sync, Ok(OpReply::Data(members, _))] = replies.as_slice()
         && has_single_voter(members)
     {
-        findings.push(Finding::warning(reasons::SERVER_ALONE, format!(
+        findings.push(Finding::warning(status_reasons::SERVER_ALONE, format!(
                 "the ZooKeeper server {} has no other servers: locks cannot be acquired or renewed while it is down, and are lost \
                  with its disk; use an ensemble of three or more",
                 session.connection.server

@@ -3,9 +3,11 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::{Buf as _, BytesMut};
-use pawl_crds::conditions::reasons;
 use pawl_kit::tls::{find_tls_reason, tls_explanation};
-use pawl_lock::{BackendError, backend::ErrorCategory};
+use pawl_lock::{
+    BackendError,
+    backend::{ErrorCategory, status_reasons},
+};
 use rustls::pki_types::ServerName;
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
@@ -79,7 +81,7 @@ pub(super) async fn read_session_timeout(
             ErrorCategory::Config,
             "does not speak ZooKeeper's protocol",
         )
-        .with_reason(reasons::VERSION_UNSUPPORTED)
+        .with_reason(status_reasons::VERSION_UNSUPPORTED)
     };
 
     let body = loop {

@@ -1,9 +1,8 @@
 //! Converts ZooKeeper's error codes and connection failures to [`BackendError`]s.
 
-use pawl_crds::conditions::reasons;
 use pawl_lock::{
     BackendError,
-    backend::{CallOutcome, ErrorCategory},
+    backend::{CallOutcome, ErrorCategory, status_reasons},
 };
 
 /// A ZooKeeper error code (`KeeperException.Code`).
@@ -49,12 +48,12 @@ impl ErrorCode {
                      password is wrong"
                 ),
             )
-            .with_reason(reasons::AUTH_FAILED),
+            .with_reason(status_reasons::AUTH_FAILED),
             Self::AUTH_FAILED | Self::INVALID_ACL => not_applied(
                 ErrorCategory::Config,
                 format!("the ZooKeeper server {server} does not accept the login"),
             )
-            .with_reason(reasons::AUTH_FAILED),
+            .with_reason(status_reasons::AUTH_FAILED),
             Self::SESSION_EXPIRED | Self::SESSION_MOVED => not_applied(
                 ErrorCategory::Connection,
                 format!("the session at the ZooKeeper server {server} has expired"),

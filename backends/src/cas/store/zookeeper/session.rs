@@ -8,11 +8,10 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use pawl_crds::conditions::reasons;
 use pawl_kit::secrets::Fingerprint;
 use pawl_lock::{
     BackendError,
-    backend::{CallOutcome, ErrorCategory},
+    backend::{CallOutcome, ErrorCategory, status_reasons},
     record::{FloorRecord, RecordCodec as _, RecordVersion},
 };
 use tokio::time::timeout;
@@ -205,7 +204,7 @@ impl ZookeeperSession {
         let floor = FloorRecord::parse(&data).map_err(|error| {
             let message = format!("the node {path} cannot be used: {error}; stop the programs that use it, then remove it: zkCli.sh deleteall {path}");
             BackendError::not_applied(ErrorCategory::Config, message)
-                .with_reason(reasons::VERSION_UNSUPPORTED)
+                .with_reason(status_reasons::VERSION_UNSUPPORTED)
         })?;
 
         let scope_node = ScopeNode {

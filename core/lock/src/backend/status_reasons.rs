@@ -1,0 +1,58 @@
+//! The reasons that a backend gives in a [`Finding`](super::Finding) or an error.
+//!
+//! They appear in a policy's status, where dashboards and alerts match on them. The first group
+//! makes the condition `BackendReady` false, and the second one is for warnings.
+
+/// The policy references a Secret or a key that is not available to the sidecar. Sidecars report
+/// this, because the operator does not read Secrets. It can also be the reason of `Accepted`.
+pub const SECRET_MISSING: &str = "SecretMissing";
+/// No server responds at the address, or it is the wrong kind of server.
+pub const UNREACHABLE: &str = "Unreachable";
+/// The server rejected the credentials, or the user lacks a permission.
+pub const AUTH_FAILED: &str = "AuthFailed";
+/// The certificate has expired, is for a different name, or was issued by an unknown authority.
+pub const TLS_FAILED: &str = "TlsFailed";
+/// The server may evict keys (`maxmemory-policy` other than `noeviction`).
+pub const EVICTION_UNSAFE: &str = "EvictionUnsafe";
+/// A transaction pooler is in front of the server, which `mode: Advisory` cannot use.
+pub const POOLER_DETECTED: &str = "PoolerDetected";
+/// The servers of a Postgres URL are not one cluster with one primary.
+pub const CLUSTER_SPLIT: &str = "ClusterSplit";
+/// Too few replicas confirm writes, or grants do not wait for them, so a failover may lose a lock.
+pub const REPLICAS_UNCONFIRMED: &str = "ReplicasUnconfirmed";
+/// The server's version lacks a feature that the backend needs.
+pub const VERSION_UNSUPPORTED: &str = "VersionUnsupported";
+/// Fewer than a quorum of the nodes respond.
+pub const QUORUM_LOST: &str = "QuorumLost";
+/// The database, schema, table or namespace is missing, and the user may not create it.
+pub const SCHEMA_MISSING: &str = "SchemaMissing";
+/// The server may have lost locks in a crash, a failover or a restore, so none is granted until
+/// those have expired.
+pub const RECOVERING: &str = "Recovering";
+/// A bucket demands other encryption headers or a checksum, or cannot use the encryption key.
+pub const WRITE_REJECTED: &str = "WriteRejected";
+/// The server has run out of memory, connections or disk space.
+pub const BACKEND_FULL: &str = "BackendFull";
+
+/// The server's clock differs from the sidecar's by an implausible amount.
+pub const CLOCK_IMPLAUSIBLE: &str = "ClockImplausible";
+/// Waiters cannot be notified, so they learn of a free key only when they poll.
+pub const HINTS_FORBIDDEN: &str = "HintsForbidden";
+/// The records of unused keys cannot be deleted.
+pub const SWEEP_FORBIDDEN: &str = "SweepForbidden";
+/// A crash of the server's machine can lose locks.
+pub const DURABILITY_OFF: &str = "DurabilityOff";
+/// A failover can lose locks, because no standby confirms them.
+pub const REPLICATION_ASYNCHRONOUS: &str = "ReplicationAsynchronous";
+/// A Postgres server does not reveal its timeline, so a former primary that still accepts writes
+/// cannot be detected.
+pub const TIMELINE_UNKNOWN: &str = "TimelineUnknown";
+/// Some servers of a quorum or a cluster do not respond.
+pub const NODES_DOWN: &str = "NodesDown";
+/// A Redlock node has replicas or is itself a replica.
+pub const NODE_REPLICATED: &str = "NodeReplicated";
+/// A Redlock node has restarted, and does not count towards the quorum until `lease.maxTtl` has
+/// passed.
+pub const NODE_RESTARTED: &str = "NodeRestarted";
+/// The locks are stored on only one server.
+pub const SERVER_ALONE: &str = "ServerAlone";
