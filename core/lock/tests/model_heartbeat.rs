@@ -1,5 +1,8 @@
-//! A model check of the heartbeat protocol in `pawl_lock::record::heartbeat`. A *holder* has the
-//! key, and a *contender* tries to take it over.
+//! A model check of the design of heartbeats, as `pawl_lock::record::heartbeat` describes it. A
+//! *holder* has the key, and a *contender* tries to take it over.
+//!
+//! The model runs no code of the product, so it cannot find a bug in that code. The simulation in
+//! `backends/src/cas/tests.rs` runs the real records.
 //!
 //! Every write and every response may arrive at any later time, or never. Time is counted in ticks.
 //! Both sides read the same clock. Differences between real clocks are covered by the margin of
