@@ -62,7 +62,7 @@ use renewals::RenewalClient;
 
 pub use config::{
     Credentials, CredentialsSource, InvalidSchemaName, PostgresConfig, PostgresMode, SchemaName,
-    SourceError, TlsSource, read_value_file,
+    SourceError, TlsSource,
 };
 pub use endpoint::{Endpoint, InvalidEndpoint};
 pub use schema::{grants_sql, schema_sql};

@@ -66,11 +66,6 @@ impl ApiDuration {
     pub const fn as_std(self) -> Duration {
         Duration::from_millis(self.millis)
     }
-
-    /// Returns whether the duration is `0s`.
-    pub const fn is_zero(self) -> bool {
-        self.millis == 0
-    }
 }
 
 impl From<ApiDuration> for Duration {

@@ -2,8 +2,6 @@
 //!
 //! These names are part of the API. Renaming one breaks running pods.
 
-/// API version, without the group.
-pub const VERSION: &str = "v1alpha1";
 /// `apiVersion` of a policy document.
 pub const API_VERSION: &str = "pawl.dev/v1alpha1";
 /// `kind` of a policy document.

@@ -116,11 +116,6 @@ impl Quantity {
     /// resources. Signs and exponents are not allowed.
     pub(crate) const PATTERN: &'static str = "^[0-9]{1,12}([.][0-9]{1,3})?(m|k|M|G|Ki|Mi|Gi)?$";
 
-    /// Returns the quantity as it was written, such as `32Mi`.
-    pub fn as_str(&self) -> &str {
-        &self.0
-    }
-
     /// Returns whether the quantity matches the schema's pattern. Deserialization does not check
     /// this.
     pub fn is_valid(&self) -> bool {

@@ -1,6 +1,6 @@
 //! The configuration of the Postgres backend.
 
-use std::{error::Error as StdError, fmt, path::Path, sync::Arc};
+use std::{error::Error as StdError, fmt, sync::Arc};
 
 use pawl_kit::clock::Clock;
 use pawl_lock::Ttl;
@@ -124,17 +124,6 @@ impl Default for SchemaName {
     fn default() -> Self {
         Self("pawl".to_owned())
     }
-}
-
-/// Reads a file that contains a single value, and strips trailing line breaks.
-///
-/// # Errors
-/// Fails if the file cannot be read or is not UTF-8. The error includes the path, but never the
-/// content.
-pub fn read_value_file(path: &Path) -> Result<String, SourceError> {
-    let text = std::fs::read_to_string(path)
-        .map_err(|error| format!("{}: {}", path.display(), error.kind()))?;
-    Ok(text.trim_end_matches(['\r', '\n']).to_owned())
 }
 
 #[cfg(test)]

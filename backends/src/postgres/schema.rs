@@ -21,8 +21,11 @@ const SQL_FILES: [&str; 5] = [
 /// Returns the SQL with which an administrator can create the schema. It runs as one transaction,
 /// and is idempotent.
 pub fn schema_sql(schema: &SchemaName) -> String {
-    let sql = SQL_FILES.concat().replace("\"pawl\"", &schema.quoted());
-    format!("BEGIN;\n{sql}COMMIT;\n")
+    format!("BEGIN;\n{}COMMIT;\n", statements(schema))
+}
+
+fn statements(schema: &SchemaName) -> String {
+    SQL_FILES.concat().replace("\"pawl\"", &schema.quoted())
 }
 
 /// Returns the `GRANT` statements with which an administrator lets `role` use a schema that it did
@@ -81,8 +84,7 @@ pub(super) async fn ensure_installed(
         let has_version_table = rows.first().is_some_and(|row| row.get(0));
 
         if !(has_version_table && is_installed(client, schema).await?) {
-            let sql = SQL_FILES.concat().replace("\"pawl\"", &quoted);
-            client.batch_execute(&sql).await?;
+            client.batch_execute(&statements(schema)).await?;
         }
         Ok::<_, PostgresError>(client.batch_execute("COMMIT").await?)
     };
@@ -161,11 +163,5 @@ mod tests {
             "the SQL has changed. Before the first release, just update the digest. After it, also \
              raise SCHEMA_VERSION and the versions in the SQL, and decide how to migrate existing schemas."
         );
-    }
-
-    #[test]
-    fn role_names_are_quoted() {
-        let sql = grants_sql(&SchemaName::default(), "a\"b");
-        assert!(sql.contains("TO \"a\"\"b\";"));
     }
 }

@@ -304,7 +304,7 @@ impl ScriptClient {
         connection.invoke(script.arg(request.hold)).await.map(drop)
     }
 
-    /// Requests a token for a hold (see [`pawl_lock::quorum::raise_token`]). Returns the token that
+    /// Requests a token for a hold (see [`pawl_lock::quorum`]). Returns the token that
     /// the hold has afterwards, or `None` if the hold does not exist.
     pub(crate) async fn raise_token(
         &self,

@@ -86,27 +86,12 @@ impl Drain {
     }
 }
 
-/// Notifies a component when the drain begins. Await it (`signal.await` or
-/// `signal.draining().await`) or check its phase.
+/// Notifies a component when the drain begins. Await it with `signal.await` or
+/// `signal.draining().await`.
 #[derive(Clone, Debug)]
 pub struct DrainSignal(watch::Receiver<DrainPhase>);
 
 impl DrainSignal {
-    /// Returns the current phase. Once every [`Drain`] is dropped, it is at least `Draining`.
-    pub fn phase(&self) -> DrainPhase {
-        let phase = *self.0.borrow();
-        if self.0.has_changed().is_err() {
-            phase.max(DrainPhase::Draining)
-        } else {
-            phase
-        }
-    }
-
-    /// Returns whether the drain has begun.
-    pub fn is_draining(&self) -> bool {
-        self.phase() >= DrainPhase::Draining
-    }
-
     /// Waits until the drain begins. Returns immediately if it already has, or if every [`Drain`]
     /// was dropped. Cancel safe.
     pub fn draining(&self) -> impl Future<Output = ()> + Send + 'static {

@@ -96,24 +96,9 @@ impl Problem {
         self
     }
 
-    /// Returns the stable code, which is also the last segment of `type`.
-    pub const fn code(&self) -> &'static str {
-        self.code
-    }
-
     /// Returns the HTTP status of the response.
     pub const fn status(&self) -> StatusCode {
         self.status
-    }
-
-    /// Returns the human-readable explanation of this occurrence, if there is one.
-    pub fn detail(&self) -> Option<&str> {
-        self.detail.as_deref()
-    }
-
-    /// Returns the machine-readable cause, if there is one.
-    pub fn reason(&self) -> Option<&str> {
-        self.reason.as_deref()
     }
 
     /// Returns the time to wait before a retry, if it is known.

@@ -117,11 +117,6 @@ impl DirectoryWatch {
         watch
     }
 
-    /// Returns the absolute path of the watched directory.
-    pub fn dir(&self) -> &Path {
-        &self.dir
-    }
-
     /// Waits for the next change.
     ///
     /// Cancel safe: if the future is dropped, the next call reports the changes seen so far.

@@ -141,8 +141,6 @@ pub enum LeaseState {
     Uncertain,
     /// The deadline has passed, or the lease ended earlier. This state is final.
     Lost(LossReason),
-    /// The owner released the lease. This state is final.
-    Released,
 }
 
 /// A newly granted lease.

@@ -2,7 +2,7 @@
 //! fencing tokens.
 //!
 //! Like the rest of this crate, this module is pure: it computes a result from the votes of the
-//! nodes. The model checks in `tests/model_redlock.rs` use the same functions.
+//! nodes. The model checks in `tests/model_redlock/` use the same functions.
 //!
 //! # Why it is correct
 //! * **Exclusion.** A hold is granted once a majority of nodes has granted it. Any two majorities
@@ -31,10 +31,6 @@ use crate::{
 /// The granularity of a node's uptime. A node computes its uptime from whole seconds, so the value
 /// may be almost one second too large.
 pub const UPTIME_GRANULARITY: Duration = Duration::from_secs(1);
-
-/// How far a caller's clock may differ from a node's before the node clamps the number that the
-/// caller proposes.
-pub const CLOCK_TOLERANCE: Duration = Duration::from_mins(1);
 
 /// The number of nodes that vote. It is odd, and from 3 to 15.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -217,39 +213,6 @@ pub fn restart_pause(max_ttl: Ttl) -> Duration {
 /// Returns whether a grant that was requested at `start` with this `ttl` is still valid at `now`.
 pub fn is_still_valid(start: Instant, now: Instant, ttl: Ttl) -> bool {
     !Deadline::after(start, ttl).has_passed(now)
-}
-
-/// Clamps a caller's proposed number to within [`CLOCK_TOLERANCE`] of the node's own clock,
-/// `clock_millis`.
-///
-/// A caller whose clock is off by years can therefore neither exhaust a key's numbers, nor make
-/// them decrease after the node has deleted the key's record.
-pub fn clamp_proposal(proposed: u64, clock_millis: u64) -> u64 {
-    let tolerance = u64::try_from(CLOCK_TOLERANCE.as_millis()).unwrap_or(u64::MAX);
-    proposed.clamp(
-        clock_millis.saturating_sub(tolerance),
-        clock_millis.saturating_add(tolerance),
-    )
-}
-
-/// Returns the number that a node assigns to a new hold. It is above the node's `last` number, and
-/// at least `proposed` (after [`clamp_proposal`]).
-///
-/// Callers propose their wall clock in milliseconds. This keeps numbers increasing even if a node
-/// loses its data, and usually makes all nodes choose the same number.
-pub fn assign(last: u64, proposed: u64) -> u64 {
-    proposed.max(last.saturating_add(1))
-}
-
-/// Returns the number that a node assigns when a hold with the number `current` is to be raised to
-/// `requested` (see [`VoteResult::TokensDiffer`]). The result is `requested` if that equals
-/// `current` or is above the node's `last` number, and `last + 1` otherwise.
-pub fn raise(last: u64, current: u64, requested: u64) -> u64 {
-    if requested == current {
-        current
-    } else {
-        assign(last, requested)
-    }
 }
 
 #[cfg(test)]

@@ -284,32 +284,6 @@ impl EtcdServer {
         self.call("kv/compaction", &compaction).await;
     }
 
-    /// The number of bytes in use in the database.
-    ///
-    /// # Panics
-    /// If the server does not respond.
-    pub async fn size_in_use(&self) -> u64 {
-        let status = self.call("maintenance/status", &json!({})).await;
-        let size = status["dbSizeInUse"]
-            .as_str()
-            .and_then(|size| size.parse().ok());
-        size.expect("the status includes the size")
-    }
-
-    /// The number of keys with this prefix.
-    ///
-    /// # Panics
-    /// If the server does not respond.
-    pub async fn count_keys(&self, prefix: &str) -> u64 {
-        let mut range = prefix_range(prefix);
-        range["count_only"] = true.into();
-        let response = self.call("kv/range", &range).await;
-
-        // The gateway omits the count if it is zero.
-        let count = response["count"].as_str().map(str::parse);
-        count.map_or(0, |count| count.expect("the count is a number"))
-    }
-
     /// Lists the keys with this prefix, and whether each is attached to an etcd lease.
     ///
     /// # Panics
@@ -344,19 +318,6 @@ impl EtcdServer {
         kvs.iter()
             .map(|kv| read(kv).expect("the key is UTF-8"))
             .collect()
-    }
-
-    /// Returns whether the binary is etcd 3.4, as in Debian. That version can revoke the leases of
-    /// live holders (etcd issue 15247).
-    ///
-    /// # Panics
-    /// If the binary cannot be run.
-    pub fn has_lease_revocation_bug(&self) -> bool {
-        let output = std::process::Command::new(ETCD.name)
-            .arg("--version")
-            .output()
-            .expect("etcd prints its version");
-        String::from_utf8_lossy(&output.stdout).contains("etcd Version: 3.4.")
     }
 
     /// Reads a counter from `/metrics`, summed over all labels.

@@ -118,11 +118,6 @@ impl KubernetesServer {
         self.port
     }
 
-    /// The PEM-encoded certificate of the CA that issued the server's certificate.
-    pub fn authority(&self) -> &str {
-        &self.authority_pem
-    }
-
     /// The server's certificate and key.
     pub(super) fn identity(&self) -> &TlsIdentity {
         &self.identity
@@ -219,16 +214,6 @@ impl KubernetesServer {
     /// Resumes the API server (SIGCONT).
     pub fn resume(&self) {
         with_process(&self.api, |process| process.signal(Signal::CONT));
-    }
-
-    /// Pauses etcd. The API server still accepts requests, but cannot read or write objects.
-    pub fn pause_etcd(&self) {
-        with_process(&self.etcd, |process| process.signal(Signal::STOP));
-    }
-
-    /// Resumes etcd.
-    pub fn resume_etcd(&self) {
-        with_process(&self.etcd, |process| process.signal(Signal::CONT));
     }
 
     /// Kills the API server (SIGKILL) and waits for it to exit. Stored objects are kept.

@@ -27,7 +27,7 @@ local call, match = redis.call, string.match
 local HEAD, ENTRIES, keep_tokens = KEYS[1], KEYS[2], ARGV[1]
 
 local MAX_TOKEN = 8796093022207 -- 2^43 - 1
--- How far a caller's clock may differ from the server's (pawl_lock::quorum::CLOCK_TOLERANCE).
+-- How far a caller's clock may differ from the server's.
 local CLOCK_TOLERANCE = 60000
 
 -- TIME returns seconds, and microseconds without leading zeros.

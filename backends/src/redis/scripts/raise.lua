@@ -1,5 +1,5 @@
 
--- Raises the token of a hold, so that Redlock nodes can agree on one (pawl_lock::quorum::raise).
+-- Raises the token of a hold, so that Redlock nodes can agree on one (see pawl_lock::quorum).
 -- The hold gets the requested token if it already has it, or if that token is larger than any
 -- assigned so far. Otherwise the hold gets the last token plus 1.
 --

@@ -2,6 +2,8 @@ use std::time::Duration;
 
 use tokio::sync::oneshot::error::TryRecvError;
 
+use futures::FutureExt as _;
+
 use super::*;
 
 const LONG_GRACE: Duration = Duration::from_mins(1);
@@ -22,25 +24,24 @@ async fn every_clone_of_a_signal_is_notified_even_a_later_one() {
     let drain = Drain::new();
     let signal = drain.signal();
     let early = signal.draining();
-    assert!(!signal.is_draining());
+    assert!(signal.draining().now_or_never().is_none());
 
     drain.clone().start();
     drain.start();
     early.await;
     signal.clone().await;
-    assert_eq!(drain.signal().phase(), DrainPhase::Draining);
+    assert!(drain.signal().draining().now_or_never().is_some());
+    assert!(signal.forced().now_or_never().is_none());
 
     drain.force();
     drain.start();
     signal.forced().await;
-    assert_eq!(signal.phase(), DrainPhase::Forced);
 }
 
 #[tokio::test]
 async fn a_drain_that_was_dropped_counts_as_begun_but_not_as_forced() {
     let signal = Drain::new().signal();
     signal.draining().await;
-    assert_eq!(signal.phase(), DrainPhase::Draining);
     let forced = tokio::time::timeout(Duration::from_millis(20), signal.forced()).await;
     assert!(forced.is_err());
 }
@@ -170,7 +171,7 @@ async fn two_signals() {
     tasks.spawn_background("sender", async move {
         send_signal("TERM");
         drain_signal.clone().await;
-        assert_eq!(drain_signal.phase(), DrainPhase::Draining);
+        assert!(drain_signal.forced().now_or_never().is_none());
         send_signal("INT");
     });
 

@@ -1,6 +1,10 @@
 use proptest::{collection::vec, prelude::*, sample::select};
 
 use super::*;
+use node::{assign, raise};
+
+#[path = "../../tests/model_redlock/node.rs"]
+mod node;
 
 fn quorum(nodes: usize) -> Quorum {
     Quorum::try_new(nodes).unwrap()
@@ -53,19 +57,6 @@ fn result_is_decided_as_early_as_possible() {
         (&[low, Silent, Silent, Silent], VoteResult::Unreachable),
     ] {
         assert_eq!(result_of(5, votes), expected, "{votes:?}");
-    }
-}
-
-#[test]
-fn proposal_from_a_wrong_clock_is_clamped() {
-    let minute = 60_000;
-    for (proposed, expected) in [
-        (1_000_000, 1_000_000),
-        (1_000_000 + minute, 1_000_000 + minute),
-        (u64::MAX, 1_000_000 + minute),
-        (0, 1_000_000 - minute),
-    ] {
-        assert_eq!(clamp_proposal(proposed, 1_000_000), expected);
     }
 }
 

@@ -18,8 +18,6 @@ pub type RbacRule = PolicyRule;
 pub struct AccountPermissions {
     /// The rules that apply in the account's own namespace.
     pub rules: Vec<RbacRule>,
-    /// The rules that apply cluster-wide.
-    pub cluster_rules: Vec<RbacRule>,
 }
 
 /// A service account or the administrator, with a token that authenticates it.
@@ -36,13 +34,6 @@ impl AccountPermissions {
     #[must_use]
     pub fn allow(mut self, group: &str, resources: &[&str], verbs: &[&str]) -> Self {
         self.rules.push(rule(group, resources, verbs));
-        self
-    }
-
-    /// Like [`Self::allow`], but cluster-wide.
-    #[must_use]
-    pub fn allow_cluster_wide(mut self, group: &str, resources: &[&str], verbs: &[&str]) -> Self {
-        self.cluster_rules.push(rule(group, resources, verbs));
         self
     }
 }
@@ -137,7 +128,7 @@ impl KubernetesServer {
     }
 }
 
-/// Builds the service account, its roles and their bindings.
+/// Builds the service account, its role and their binding.
 fn account_objects(namespace: &str, name: &str, permissions: &AccountPermissions) -> Vec<Value> {
     let subject = json!([{"kind": "ServiceAccount", "name": name, "namespace": namespace}]);
     let rbac = "rbac.authorization.k8s.io";
@@ -154,13 +145,7 @@ fn account_objects(namespace: &str, name: &str, permissions: &AccountPermissions
         object
     };
 
-    // Cluster-scoped objects have no namespace, so their name includes it instead.
-    let cluster_scoped_name = format!("{namespace}:{name}");
     let role_ref = |kind: &str, name: &str| json!({"apiGroup": rbac, "kind": kind, "name": name});
-    let cluster_scoped = |mut object: Value| {
-        object["metadata"] = json!({"name": cluster_scoped_name});
-        object
-    };
 
     vec![
         json!({
@@ -170,21 +155,7 @@ fn account_objects(namespace: &str, name: &str, permissions: &AccountPermissions
         with_fields(object("Role", name), &[("rules", json!(permissions.rules))]),
         with_fields(
             object("RoleBinding", name),
-            &[
-                ("roleRef", role_ref("Role", name)),
-                ("subjects", subject.clone()),
-            ],
+            &[("roleRef", role_ref("Role", name)), ("subjects", subject)],
         ),
-        cluster_scoped(with_fields(
-            object("ClusterRole", &cluster_scoped_name),
-            &[("rules", json!(permissions.cluster_rules))],
-        )),
-        cluster_scoped(with_fields(
-            object("ClusterRoleBinding", &cluster_scoped_name),
-            &[
-                ("roleRef", role_ref("ClusterRole", &cluster_scoped_name)),
-                ("subjects", subject),
-            ],
-        )),
     ]
 }

@@ -131,7 +131,7 @@ impl EngineState {
                 let is_uncertain = match view.state {
                     LeaseState::Held => false,
                     LeaseState::Uncertain => true,
-                    LeaseState::Lost(_) | LeaseState::Released => return None,
+                    LeaseState::Lost(_) => return None,
                 };
                 let Some(LeaseHolder::Application(id)) = self.slots.holder(slot, lease) else {
                     return None;

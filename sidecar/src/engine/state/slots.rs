@@ -277,7 +277,7 @@ impl SlotTable {
             let is_uncertain = match view.state {
                 LeaseState::Held => false,
                 LeaseState::Uncertain => true,
-                LeaseState::Lost(_) | LeaseState::Released => return None,
+                LeaseState::Lost(_) => return None,
             };
 
             let so_far = combined.get_or_insert(LeaseValidity {

@@ -15,9 +15,13 @@ use std::time::Duration;
 
 use pawl_lock::{
     BackendToken, Deadline, Instant, Ttl,
-    quorum::{Ballot, Quorum, Vote, VoteResult, assign, is_eligible, is_still_valid, raise},
+    quorum::{Ballot, Quorum, Vote, VoteResult, is_eligible, is_still_valid},
 };
 use stateright::{Checker as _, HasDiscoveries, Model, Property};
+
+use node::{assign, raise};
+
+mod node;
 
 const NODES: usize = 3;
 const CLIENTS: usize = 2;
