@@ -186,6 +186,9 @@ mod tests {
     #[test]
     fn dropping_the_watchdog_stops_its_thread() {
         let watchdog = Watchdog::start(Duration::from_hours(1)).unwrap();
+        let heartbeats = Arc::clone(&watchdog.heartbeats);
+
         drop(watchdog);
+        assert_eq!(Arc::strong_count(&heartbeats), 1, "the thread still runs");
     }
 }

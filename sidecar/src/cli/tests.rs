@@ -83,15 +83,11 @@ fn errors_name_the_invalid_setting() {
             ["--max-waiters", "1000001"],
             "--max-waiters (PAWL_MAX_WAITERS)",
         ),
-        // An empty expectation means that the value may be accepted.
-        (["--secrets", "/dev/null/x"], ""),
-        (["--secrets", file!()], ""),
+        (["--secrets", "Cargo.toml"], "--secrets (PAWL_SECRETS)"),
     ] {
         let args = [&["--policies", "/p"], &args[..]].concat();
-        match parse(&args) {
-            Err(error) => assert!(error.contains(expected), "{args:?}: {error}"),
-            Ok(_) => assert!(expected.is_empty(), "{args:?} was accepted"),
-        }
+        let error = parse(&args).unwrap_err();
+        assert!(error.contains(expected), "{args:?}: {error}");
     }
 
     let file = tempfile::NamedTempFile::new().unwrap();

@@ -294,6 +294,7 @@ fn endless_chunked_body_is_413_and_closes_the_connection() {
             );
         }
     }
+    assert!(sent >= 600 * chunk.len(), "closed before the 413 was read");
 }
 
 #[test]

@@ -63,13 +63,15 @@ fn lease_id_is_not_revealed_to_other_callers() {
     let grant = sidecar.acquire("p/k", "");
     let id = grant["leaseId"].as_str().unwrap();
 
-    for path in ["/v1/locks/p", "/v1/locks/p/k"] {
-        assert!(!sidecar.call("GET", path, "").body.contains(id));
+    for (method, path, status) in [
+        ("GET", "/v1/locks/p", 200),
+        ("GET", "/v1/locks/p/k", 200),
+        ("POST", "/v1/locks/p/k", 423),
+    ] {
+        let response = sidecar.call(method, path, "");
+        assert_eq!(response.status, status, "{response:?}");
+        assert!(!response.body.contains(id), "{response:?}");
     }
-    assert!(
-        !sidecar.call("POST", "/v1/locks/p/k", "").body.contains(id),
-        "a 423 response must not reveal the lease id"
-    );
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use pawl_lock::{
-    BackendError, BackendToken, Instant, LossReason, Ttl,
+    BackendError, BackendToken, LossReason, Ttl,
     backend::{AcquireResponse, HoldGrant, RenewResponse},
     lease::{LeaseRef, LeaseState, LockMode, QueueOrder, RenewMode},
     slot::{BackendCall, CallResponse, LeaseChange, RenewId, SlotAction, SlotConfig, SlotEvent},
@@ -232,32 +232,36 @@ fn lease_is_not_orphaned_if_it_was_used_after_the_suspected_death() {
 fn max_hold_ends_a_lease_despite_renewals() {
     let (mut harness, lease) = SlotHarness::with_lease(7);
 
-    for _ in 0..400 {
-        harness.advance_ms(3_000).handle(SlotEvent::Tick);
-        if let Some(SlotAction::Call {
-            id,
-            call: BackendCall::Renew(_),
-            ..
-        }) = harness.actions.pop()
-        {
-            harness.respond(
-                id,
-                CallResponse::Renew(Ok(RenewResponse::Extended {
-                    remote_waiter: None,
-                    token: None,
-                    valid_for: None,
-                })),
-            );
-        }
+    // `maxHold` is 600 s, and a renewal is due in each step.
+    for _ in 0..119 {
+        harness.advance_ms(5_000).handle(SlotEvent::Tick);
+        let (id, call) = harness.take_call();
+        assert!(matches!(call, BackendCall::Renew(_)), "{call:?}");
 
-        if harness.slot.lease(harness.now, lease).is_none() {
-            // The clock starts at 1 s, `maxHold` is 600 s, and a step takes 3 s.
-            assert!(harness.now <= Instant::from_nanos(604_000_000_000));
-            return;
-        }
+        let extended = RenewResponse::Extended {
+            remote_waiter: None,
+            token: None,
+            valid_for: None,
+        };
+        harness.respond(id, CallResponse::Renew(Ok(extended)));
     }
 
-    panic!("the lease outlived its maxHold");
+    harness.advance_ms(4_999).handle(SlotEvent::Tick);
+    assert!(harness.slot.lease(harness.now, lease).is_some());
+
+    harness.advance_ms(1).handle(SlotEvent::Tick);
+    let losses: Vec<_> = harness
+        .actions
+        .iter()
+        .filter_map(|action| match action {
+            SlotAction::LeaseChanged {
+                change: LeaseChange::Lost(reason),
+                ..
+            } => Some(*reason),
+            _ => None,
+        })
+        .collect();
+    assert_eq!(losses, [LossReason::MaxHold]);
 }
 
 #[test]

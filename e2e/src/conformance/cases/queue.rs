@@ -29,9 +29,7 @@ pub async fn fifo_serves_in_the_order_of_arrival(cx: &CaseContext) {
     for n in 0..6 {
         let waiter = cx.waiter(&key, &profile, Duration::ZERO);
         let busy = sidecars[n % 3].expect_busy(&waiter).await;
-        if let Some(ahead) = busy.ahead {
-            assert_eq!(ahead as usize, n, "entries ahead");
-        }
+        assert_eq!(busy.ahead, u32::try_from(n).ok(), "entries ahead");
         waiters.push((n % 3, waiter));
         // Queue entries are ordered by a clock with a resolution of one millisecond.
         sleep(Duration::from_millis(3)).await;

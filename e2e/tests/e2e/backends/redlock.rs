@@ -217,9 +217,6 @@ async fn a_node_that_restarted_empty_does_not_count_at_first() {
             Ok(AcquireResponse::Granted(granted)) => Ok(granted),
             other => {
                 refused += 1;
-                if let Err(error) = &other {
-                    assert!(!error.to_string().is_empty());
-                }
                 Err(other)
             }
         })

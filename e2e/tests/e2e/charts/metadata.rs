@@ -36,11 +36,13 @@ fn artifact_hub_shows_the_images_that_the_chart_uses() {
         let output = helm.template(chart, &[]).expect("the chart renders");
         let listed: Vec<Value> = annotation_list(&chart_metadata(chart), "images");
         let listed: Vec<&str> = listed.iter().filter_map(|i| i["image"].as_str()).collect();
+        assert!(!listed.is_empty(), "{chart}");
 
         for image in &listed {
             assert!(output.contains(image), "{chart} does not use {image}");
         }
 
+        assert!(output.contains("ghcr.io/pawl-dev/"), "{chart}");
         let used = output.match_indices("ghcr.io/pawl-dev/");
         for (offset, _) in used {
             let image = output[offset..].split(['"', '\n', ' ']).next();

@@ -63,6 +63,7 @@ fn rendering_is_deterministic() {
     for chart in ALL_CHARTS {
         for (path, arguments) in value_sets(chart) {
             let first = helm.template(chart, &as_strs(&arguments));
+            assert!(first.is_ok(), "{first:?}");
             assert_eq!(
                 first,
                 helm.template(chart, &as_strs(&arguments)),
@@ -80,7 +81,7 @@ fn rendering_is_deterministic() {
             let text = if path.is_file() {
                 read_file(&path)
             } else {
-                String::new()
+                super::values::read_templates(&path)
             };
 
             for word in [

@@ -48,7 +48,7 @@ fn every_value_is_used() {
 }
 
 /// Concatenates all files in a directory and its subdirectories.
-fn read_templates(directory: &std::path::Path) -> String {
+pub(super) fn read_templates(directory: &std::path::Path) -> String {
     let mut text = String::new();
     for entry in std::fs::read_dir(directory).expect("the templates directory exists") {
         let path = entry.expect("the directory is readable").path();

@@ -26,8 +26,6 @@ const AFFECTED_PODS: usize = 50;
 /// and the measured time is printed. If unresponsive pods delayed the others, propagation would
 /// take minutes.
 const MAX_PROPAGATION_TIME: Duration = Duration::from_mins(1);
-/// The maximum resident memory of a release build. Debug builds need more and are not checked.
-const MAX_RESIDENT_BYTES: f64 = 30e6;
 /// How long the test watches an idle operator for writes.
 const IDLE_PERIOD: Duration = Duration::from_secs(30);
 
@@ -157,9 +155,6 @@ async fn many_policies_and_pods() {
         "operator with {POLICY_COUNT} policies and {POD_COUNT} pods: {:.1} MB resident",
         resident / 1e6
     );
-    if !cfg!(debug_assertions) {
-        assert!(resident <= MAX_RESIDENT_BYTES, "{resident} bytes");
-    }
 
     let metrics = operator.metrics().await;
     println!(

@@ -69,6 +69,7 @@ async fn released_holds_are_not_renewed() {
     // Wait longer than the policy's `lease.retain`, so that the last idle holds have been released.
     sleep(Duration::from_secs(2)).await;
     let renewals = metric(&sidecar, "pawl_lease_renewals_total").await;
+    assert!(renewals > 0, "no hold was ever renewed");
     let other = SidecarProcess::start(&redis_spec(&server.url())).await;
     for key in 0..10 {
         let path = SidecarProcess::lock_path(&format!("k/{key}"));

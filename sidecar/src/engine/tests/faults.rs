@@ -131,7 +131,7 @@ fn a_grant_that_is_fetched_after_its_deadline_fails() {
 }
 
 #[test]
-fn a_failing_backend_is_logged_once_and_retried_with_a_backoff_until_it_recovers() {
+fn a_failing_backend_is_retried_with_a_backoff_until_it_recovers() {
     with_harness(SPEC, async |harness| {
         let down = ScriptedResponse::Fail(ErrorCategory::Connection, CallOutcome::NotApplied);
         harness.script.set_all(&down);
@@ -162,7 +162,9 @@ fn a_failing_backend_is_logged_once_and_retried_with_a_backoff_until_it_recovers
         );
 
         for _ in 0..100 {
-            let _ = harness.acquire_now("a", AcquireOptions::default());
+            harness
+                .acquire_now("a", AcquireOptions::default())
+                .unwrap_err();
         }
         harness.advance_secs(60).await;
         let checks = harness.script.calls(BackendOperation::Check) - before;

@@ -99,6 +99,7 @@ mod tests {
 
         let remaining = ranges_after(&scope, last);
         let last_key = record_key(&scope, &names[1]);
-        assert!(remaining.into_iter().all(|(start, _)| start > last_key));
+        let starts: Vec<_> = remaining.map(|(start, _)| start).collect();
+        assert_eq!(starts, [[last_key, vec![0]].concat()]);
     }
 }

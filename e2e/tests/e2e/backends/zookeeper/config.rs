@@ -107,11 +107,11 @@ async fn a_wrong_login_is_reported() {
     let other = spawn_backend(as_user("other", "right", other_scope));
     other.expect_granted(&attempt()).await;
 
-    for config in [as_user("pawl", "wrong", anonymous.clone()), anonymous] {
+    for config in [as_user("pawl", "hunter2", anonymous.clone()), anonymous] {
         let error = spawn_backend(config).expect_error(&attempt()).await;
         assert_eq!(error.category(), ErrorCategory::Config, "{error}");
         assert_eq!(error.reason(), Some("AuthFailed"));
-        assert!(!error.to_string().contains("wrong,"), "{error}");
+        assert!(!format!("{error} {error:?}").contains("hunter2"), "{error}");
     }
 }
 
