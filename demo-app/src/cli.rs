@@ -9,6 +9,7 @@ use tokio_util::sync::CancellationToken;
 use tracing_subscriber::EnvFilter;
 
 use crate::error::{CommandError, command_error};
+use crate::output::print_stderr;
 use crate::supervisor::child;
 use crate::{bank, hold, load, race};
 
@@ -97,7 +98,7 @@ pub fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     };
 
-    eprintln!("pawl-demo: {error}");
+    print_stderr(format_args!("pawl-demo: {error}"));
     match error {
         CommandError::Usage(_) => ExitCode::from(EXIT_USAGE),
         CommandError::Failed(_) => ExitCode::FAILURE,
@@ -143,6 +144,8 @@ fn init_logging(format: LogFormat, default_filter: &str) {
         EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(default_filter));
     let subscriber = tracing_subscriber::fmt()
         .with_env_filter(filter)
+        // If standard error is closed, reporting that there would panic.
+        .log_internal_errors(false)
         .with_writer(std::io::stderr);
 
     match format {

@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 use crate::clock;
 use crate::error::{CommandError, command_error};
 use crate::locks::{self, LockProvider};
+use crate::output::print_stdout;
 use crate::units::parse_duration;
 
 /// The maximum pause between two attempts, before jitter is applied.
@@ -75,7 +76,7 @@ struct LockHolder<'a> {
 
 impl LockHolder<'_> {
     fn print_step(&self, text: &str) {
-        println!("{}: {text}", self.name);
+        print_stdout(format_args!("{}: {text}", self.name));
     }
 
     async fn hold_lock(&self, stop: &CancellationToken) -> Result<(), CommandError> {
@@ -112,7 +113,9 @@ impl LockHolder<'_> {
                 self.try_lock_with_retries(lock, retries).await
             }
             None => {
-                let print = move |place| println!("{name}: waits for {key} at place {place}");
+                let print = move |place| {
+                    print_stdout(format_args!("{name}: waits for {key} at place {place}"));
+                };
                 lock.on_queued(print).await.map_err(describe_refusal)
             }
         };

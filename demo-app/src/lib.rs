@@ -19,6 +19,8 @@
 //! Any Pawl crate but `pawl-client`. The demo uses Pawl only through that library and the sidecar's
 //! HTTP API, as any application would.
 
+#![deny(clippy::print_stdout, clippy::print_stderr)]
+
 pub mod bank;
 pub mod cli;
 pub mod clock;
@@ -27,6 +29,7 @@ pub mod hold;
 pub mod http;
 pub mod load;
 pub mod locks;
+mod output;
 pub mod race;
 mod retry;
 pub mod sidecar;

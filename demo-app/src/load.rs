@@ -19,6 +19,7 @@ use crate::bank::limits::MAX_AMOUNT;
 use crate::clock;
 use crate::error::{CommandError, command_error, usage_error};
 use crate::http::{HttpClient, HttpError};
+use crate::output::{print_stderr, print_stdout};
 use crate::retry::retry_with_timeout;
 use crate::units::{parse_duration, rounded_millis};
 
@@ -105,7 +106,9 @@ pub async fn run(options: &LoadOptions, stop: &CancellationToken) -> Result<(), 
 
     let rate = options.rate;
     let duration = options.duration;
-    eprintln!("{planned} operations at {rate} a second for {duration:?} …");
+    print_stderr(format_args!(
+        "{planned} operations at {rate} a second for {duration:?} …"
+    ));
 
     let started_at = clock::now();
     let schedule = (0..planned).map(|index| {
@@ -259,20 +262,25 @@ fn print_report(options: &LoadOptions, stats: &LoadStats, elapsed: Duration) {
             "p99Ms": p99,
             "maxMs": max,
         });
-        println!("{report}");
+        print_stdout(report);
         return;
     }
 
-    println!("operations  {issued} issued, {done} done in {seconds:.1} s");
-    println!("rate        {rate} a second of {} requested", options.rate);
-    println!(
+    print_stdout(format_args!(
+        "operations  {issued} issued, {done} done in {seconds:.1} s"
+    ));
+    print_stdout(format_args!(
+        "rate        {rate} a second of {} requested",
+        options.rate
+    ));
+    print_stdout(format_args!(
         "latency     p50 {p50} ms, p90 {p90} ms, p99 {p99} ms, max {max} ms (from when it was due)"
-    );
+    ));
     if stats.errors.is_empty() {
-        println!("errors      none");
+        print_stdout("errors      none");
     }
     for (kind, count) in &stats.errors {
-        println!("errors      {count} × {kind}");
+        print_stdout(format_args!("errors      {count} × {kind}"));
     }
 }
 

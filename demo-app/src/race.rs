@@ -20,6 +20,7 @@ pub use options::RaceOptions;
 
 use crate::bank::mode::LockMode;
 use crate::error::{CommandError, command_error};
+use crate::output::print_stdout;
 use crate::sidecar::backend::BackendUrl;
 use banks::ReplicaGroup;
 use environment::RaceEnvironment;
@@ -53,12 +54,12 @@ async fn run_and_report(
 ) -> Result<(), CommandError> {
     let report = RaceReport::new(env, run_until_stopped(stop, run_all_modes(env)).await?);
 
-    println!("\n{}\n", report.render_table());
+    print_stdout(format_args!("\n{}\n", report.render_table()));
     let json = format!("{:#}\n", report.to_json());
     for (name, text) in [("race.json", json), ("race.svg", chart::draw(&report))] {
         let path = env.options.out.join(name);
         std::fs::write(&path, text).map_err(command_error(path.display()))?;
-        println!("{}", path.display());
+        print_stdout(path.display());
     }
 
     if let Some(address) = page_address {

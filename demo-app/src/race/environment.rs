@@ -8,6 +8,7 @@ use pawl_client::{Client, Error as LockError};
 use super::RaceOptions;
 use crate::clock::{self, BootInstant};
 use crate::error::{CommandError, command_error};
+use crate::output::print_stderr;
 use crate::sidecar::{PolicyConfig, SidecarGroup, backend::BackendUrl, scratch_dir::ScratchDir};
 
 /// The name of the policy that the banks use.
@@ -84,7 +85,10 @@ impl<'a> RaceEnvironment<'a> {
 
     /// Prints a progress line to stderr, prefixed with the time since the start.
     pub(super) fn print_progress(&self, text: &str) {
-        eprintln!("{:>6.1}s  {text}", self.started_at.elapsed().as_secs_f64());
+        print_stderr(format_args!(
+            "{:>6.1}s  {text}",
+            self.started_at.elapsed().as_secs_f64()
+        ));
     }
 
     /// Waits until every sidecar has granted a lock.

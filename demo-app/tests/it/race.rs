@@ -160,6 +160,21 @@ async fn a_broken_lock_fails_the_race_and_the_output_names_the_mode() {
     );
 }
 
+/// This is what `pawl-demo race 2>&1 | head` does.
+#[tokio::test]
+async fn the_race_finishes_if_nobody_reads_its_output() {
+    let dir = tempfile::tempdir().unwrap();
+    let (reader, writer) = std::io::pipe().unwrap();
+    drop(reader);
+
+    let mut command = race_command(dir.path(), &["--replicas", "3"]);
+    command.stdout(writer.try_clone().unwrap()).stderr(writer);
+    let mut race = ChildGuard(command.spawn().unwrap());
+
+    assert_eq!(race.wait().await.code(), Some(0));
+    assert!(dir.path().join("race.json").exists());
+}
+
 #[tokio::test]
 async fn no_child_outlives_the_race() {
     for signal in [Signal::INT, Signal::KILL] {
