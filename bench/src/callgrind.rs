@@ -14,10 +14,6 @@ use pawl_e2e::{
     server::redis::RedisServer,
     sidecar::{PROGRAM_ENV_VAR, SidecarProcess},
 };
-use seccompiler::{
-    BpfProgram, SeccompAction, SeccompCmpArgLen as ArgLen, SeccompCmpOp as Operator,
-    SeccompCondition, SeccompFilter, SeccompRule, apply_filter,
-};
 use tempfile::TempDir;
 
 use crate::{Error, api_client::ApiClient, cases::redis_spec, peers::run_command};
@@ -133,6 +129,24 @@ fn write_wrapper_script(dir: &Path) -> Result<PathBuf, Error> {
 /// # Errors
 /// Fails if the filter is rejected or valgrind is missing. On success it does not return.
 pub fn exec(dir: &Path, flags: &[OsString]) -> Result<(), Error> {
+    #[cfg(target_os = "linux")]
+    refuse_get_auxv()?;
+
+    let error = Command::new("valgrind")
+        .args(valgrind_arguments(dir))
+        .arg(pawl_e2e::programs::find("pawl-sidecar").ok_or("pawl-sidecar is not built")?)
+        .args(flags)
+        .exec();
+    Err(format!("valgrind: {error}").into())
+}
+
+#[cfg(target_os = "linux")]
+fn refuse_get_auxv() -> Result<(), Error> {
+    use seccompiler::{
+        BpfProgram, SeccompAction, SeccompCmpArgLen as ArgLen, SeccompCmpOp as Operator,
+        SeccompCondition, SeccompFilter, SeccompRule, apply_filter,
+    };
+
     const PR_GET_AUXV: u64 = 0x4155_5856;
 
     let is_get_auxv = SeccompCondition::new(0, ArgLen::Dword, Operator::Eq, PR_GET_AUXV)?;
@@ -141,13 +155,7 @@ pub fn exec(dir: &Path, flags: &[OsString]) -> Result<(), Error> {
     let architecture = std::env::consts::ARCH.try_into()?;
     let filter = SeccompFilter::new(rules.into(), SeccompAction::Allow, refuse, architecture)?;
     apply_filter(&BpfProgram::try_from(filter)?)?;
-
-    let error = Command::new("valgrind")
-        .args(valgrind_arguments(dir))
-        .arg(pawl_e2e::programs::find("pawl-sidecar").ok_or("pawl-sidecar is not built")?)
-        .args(flags)
-        .exec();
-    Err(format!("valgrind: {error}").into())
+    Ok(())
 }
 
 /// Parses a callgrind profile. `totals: N` is the number of instructions, and `calls=N POSITION`

@@ -10,6 +10,12 @@ use std::time::Duration;
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 
+#[cfg(target_os = "linux")]
+const BOOT_CLOCK: ClockId = ClockId::Boottime;
+/// On macOS, this clock counts while the machine sleeps.
+#[cfg(not(target_os = "linux"))]
+const BOOT_CLOCK: ClockId = ClockId::Monotonic;
+
 /// An instant on `CLOCK_BOOTTIME`, in microseconds since boot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
@@ -43,7 +49,7 @@ impl Add<Duration> for BootInstant {
 
 /// Returns the current time on the boot clock.
 pub fn now() -> BootInstant {
-    BootInstant(read_micros(ClockId::Boottime))
+    BootInstant(read_micros(BOOT_CLOCK))
 }
 
 /// Returns the milliseconds since the Unix epoch. This clock can jump, so no decision about a lock

@@ -2,14 +2,15 @@
 //! any reason.
 //!
 //! A parent cannot set the parent-death signal for its child without unsafe code. So this command
-//! sets the signal for itself and then calls `exec`, which preserves the setting.
+//! sets the signal for itself and then calls `exec`, which preserves the setting. Only Linux has
+//! that signal, so on other systems the program outlives a parent that is killed.
 
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::Command;
 
 use clap::Args;
-use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
+use rustix::process::{Pid, getppid};
 
 use crate::error::{CommandError, command_error};
 
@@ -27,7 +28,8 @@ pub struct ChildOptions {
 
 /// Replaces this process with the program. Returns only on failure.
 pub fn run(options: &ChildOptions) -> Result<(), CommandError> {
-    set_parent_process_death_signal(Some(Signal::KILL))
+    #[cfg(target_os = "linux")]
+    rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))
         .map_err(command_error("cannot be tied to the parent"))?;
 
     // If the parent exited before the signal was set, the kernel would never kill this process.

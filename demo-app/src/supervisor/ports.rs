@@ -3,9 +3,7 @@
 //! The ports are below the ephemeral range, so none of this program's outgoing connections can take
 //! a port before the child binds it.
 
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
-use std::os::linux::net::SocketAddrExt;
-use std::os::unix::net::{self as unix, UnixListener};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 
 use crate::error::CommandError;
 
@@ -19,15 +17,14 @@ pub fn free_address() -> Result<SocketAddr, CommandError> {
         .ok_or_else(|| CommandError::Failed(message.to_owned()))
 }
 
-/// Reserves a free port against other demo processes, by binding an abstract Unix socket that is
-/// named after it. Returns `None` if the port is reserved or in use.
+/// Reserves a free TCP port against other demo processes, by binding the UDP port with its number.
+/// Returns `None` if the port is reserved or in use.
 fn reserve(port: u16) -> Option<SocketAddr> {
-    let name = unix::SocketAddr::from_abstract_name(format!("pawl-demo-port-{port}")).ok()?;
-    let reservation = UnixListener::bind_addr(&name).ok()?;
+    let reservation = UdpSocket::bind((Ipv4Addr::LOCALHOST, port)).ok()?;
     let probe = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok()?;
 
-    // Keep the reservation for the life of the process. The kernel releases an abstract socket
-    // however the process exits.
+    // Keep the reservation for the life of the process. The kernel closes the socket however the
+    // process exits.
     std::mem::forget(reservation);
     probe.local_addr().ok()
 }
