@@ -22,7 +22,22 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        run: [test, lint, bench CASE=quick]
+        run:
+          - test
+          - test SERVER=bucket
+          - test SERVER=etcd
+          - test SERVER=kubernetes
+          - test SERVER=postgres
+          - test SERVER=redis
+          - test SERVER=redlock
+          - test SERVER=zookeeper
+          - test CLIENT=go
+          - test CLIENT=java
+          - test CLIENT=python
+          - test CLIENT=rust
+          - test CLIENT=typescript
+          - lint
+          - bench CASE=quick
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     # A plain Debian, which the README says is sufficient. rust-toolchain.toml selects the compiler.
@@ -36,12 +51,13 @@ jobs:
           persist-credentials: false
       - uses: ./.github/actions/prepare
         with:
-          cache-key: ${{ matrix.run }}
+          # The test jobs compile the same dependencies.
+          cache-key: ${{ startsWith(matrix.run, 'test') && 'test' || matrix.run }}
       - run: make ${{ matrix.run }}
       - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
         if: failure()
         with:
-          name: logs
+          name: logs-${{ strategy.job-index }}
           # The full test output, the nemesis histories, and the logs of the test cluster.
           path: |
             target/test.log

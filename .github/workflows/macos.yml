@@ -36,14 +36,14 @@ jobs:
       - uses: ./.github/actions/prepare
         with:
           cache-key: macos
-      - run: cargo clippy --locked -p pawl-cli -p pawl-sidecar -- -D warnings
-      - run: cargo build --locked -p pawl-cli -p pawl-sidecar
+      - run: cargo clippy --locked --all-targets -- -D warnings
+      - run: cargo build --locked --bins --examples
       # The other suites need /proc, namespaces, or Debian's servers.
       - name: Run the unit tests
         run: >-
           cargo test --locked --no-fail-fast --lib --bins -p pawl-darwin -p pawl-cli -p pawl-sidecar
       - name: Run pawl against a sidecar
-        run: cargo test --locked -p pawl-cli --test smoke
+        run: cargo test --locked --test smoke
       - run: scripts/package-macos
       - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
         with:

@@ -14,9 +14,11 @@ FEATURES = {"close", "fork", "setenv", "unix"}
 class Language:
     name: str
     directory: Path
+    toolchain: str
+    """A command that succeeds if the machine can build the language."""
+    install: list
     build: list
-    quick_tests: list | None
-    """The language's own tests for `make test`, or `None` if only `make test-all` runs it."""
+    quick_tests: list
     slow_tests: list
     probes: list
     jobs: int
@@ -28,7 +30,7 @@ class Language:
 
     @property
     def variables(self):
-        # `make needs-all` installs Go there if the machine has none.
+        # scripts/need-go installs Go there if the machine has none.
         path = f"{os.environ['PATH']}:{ROOT}/target/programs/go/bin"
         return {"BUILD_DIR": str(self.build_directory), "PATH": path}
 
@@ -48,13 +50,16 @@ def find_languages():
 
 def _load(path):
     fields = json.loads(path.read_text(encoding="utf-8"))
-    _check_names(path, "field", fields, {"build", "quickTests", "slowTests", "probes", "jobs"})
+    known = {"toolchain", "install", "build", "quickTests", "slowTests", "probes", "jobs"}
+    _check_names(path, "field", fields, known)
 
     language = Language(
         name=path.parent.name,
         directory=path.parent,
+        toolchain=fields["toolchain"],
+        install=fields.get("install", []),
         build=fields.get("build", []),
-        quick_tests=fields.get("quickTests"),
+        quick_tests=fields.get("quickTests", []),
         slow_tests=fields.get("slowTests", []),
         probes=[],
         # Scenarios mostly wait, so their number hardly depends on the number of cores.

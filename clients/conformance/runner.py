@@ -9,13 +9,36 @@ from concurrent.futures import ThreadPoolExecutor, as_completed
 from . import scenarios
 from .scene import SCENARIOS, Scene
 
+# The short pass of `make test`: one scenario for each part of the contract, without the doubles.
+SHORT_PASS = {
+    "acquire.tokens_increase_under_eight_callers",
+    "acquire.a_try_and_a_bounded_wait",
+    "acquire.a_cancelled_waiter_leaves_the_queue[lock]",
+    "release.the_stream_ends_after_the_response_to_the_delete[undisturbed]",
+    "release.a_killed_holder_frees_its_key_within_a_second",
+    "deadline.the_signal_comes_a_margin_before_the_deadline[tenth_of_ttl]",
+    "deadline.a_lease_outlives_its_ttl",
+    "errors.the_status_selects_the_error[response]",
+    "loss.the_signal_comes_before_the_next_grant[lock,kill]",
+    "loss.the_signal_comes_before_the_next_grant[lock,freeze]",
+    "loss.a_backend_that_forgets_the_lock_ends_the_lease",
+    "lead.the_next_term_begins_after_the_work_has_ended[returns]",
+    "once.each_occurrence_runs_once",
+    "once.a_lost_run_is_not_done_and_keeps_the_error_of_its_work[returns]",
+    "permits.eight_callers_share_three_permits",
+}
 
-def select(probes, patterns):
+
+def select(probes, patterns, is_short_pass):
     """Returns the name, probe and scenario of each run whose name contains one of the patterns."""
     for module in pkgutil.iter_modules(scenarios.__path__):
         importlib.import_module(f"{scenarios.__name__}.{module.name}")
 
-    runs = [(f"{probe.name}:{each.name}", probe, each) for probe in probes for each in SCENARIOS]
+    if unknown := SHORT_PASS - {each.name for each in SCENARIOS}:
+        raise SystemExit(f"SHORT_PASS names scenarios that do not exist: {sorted(unknown)}")
+
+    chosen = [each for each in SCENARIOS if not is_short_pass or each.name in SHORT_PASS]
+    runs = [(f"{probe.name}:{each.name}", probe, each) for probe in probes for each in chosen]
     return [run for run in runs if not patterns or any(part in run[0] for part in patterns)]
 
 

@@ -22,7 +22,7 @@ def sidecar_program():
     path = Path(os.environ.get("PAWL_SIDECAR") or ROOT / "target/debug/pawl-sidecar")
     if not path.is_file():
         raise FileNotFoundError(
-            f"{path} does not exist; run `cargo build --workspace --bins`, or set PAWL_SIDECAR"
+            f"{path} does not exist; run `cargo build --bins --examples`, or set PAWL_SIDECAR"
         )
     return path.resolve()
 

@@ -17,7 +17,7 @@
 //! server. The other cases share one server per test process, and each of them uses its own scope.
 //!
 //! A case may not apply to a backend because of its [`BackendProfile`] or [`ServerCapabilities`].
-//! The test file lists such a case with the reason, and the test is reported as ignored:
+//! The test file lists such a case with the reason, and the case gets no test:
 //!
 //! ```ignore
 //! pawl_e2e::conformance!(
@@ -26,7 +26,7 @@
 //! );
 //! ```
 //!
-//! If a listed case does apply, the test `ignored_cases_skip_themselves` fails. If an unlisted case
+//! If a listed case does apply, the test `the_exceptions_do_not_apply` fails. If an unlisted case
 //! does not apply, its own test fails.
 //!
 //! [`BackendProfile`]: pawl_lock::backend::BackendProfile
@@ -105,10 +105,13 @@ pub struct ServerCapabilities {
     pub can_cut_connections: bool,
 }
 
+/// The server that the cases of one setup share, once the first of them has started it.
+pub type SharedServer = OnceLock<Arc<dyn TestServer>>;
+
 /// Whether a case shares its server with other cases.
 pub enum ServerSharing {
     /// The case uses the server of the test process, which is started on first use.
-    Shared(&'static OnceLock<Arc<dyn TestServer>>),
+    Shared(&'static SharedServer),
     /// The case starts a server of its own.
     Dedicated,
 }
@@ -139,14 +142,14 @@ where
     });
 }
 
-/// Asserts that an ignored case skips itself with exactly the listed reason.
+/// Asserts that an exception skips itself with exactly the listed reason.
 ///
 /// # Panics
 /// If the case applies, or does not apply for another reason.
 pub fn assert_does_not_apply<F>(
     case: &str,
     reason: &str,
-    shared: &'static OnceLock<Arc<dyn TestServer>>,
+    shared: &'static SharedServer,
     start: fn() -> Arc<dyn TestServer>,
     run_case: F,
 ) where
@@ -168,83 +171,121 @@ pub fn assert_does_not_apply<F>(
 
 /// Generates a `#[test]` for each case of the suite.
 ///
-/// The first argument is a `fn() -> Arc<dyn TestServer>`, and the exceptions follow it. To run only
-/// some cases, write `conformance!(@shared start; group::case, ...)` or
-/// `conformance!(@dedicated start; group::case, ...)`.
+/// The first argument is a `fn() -> Arc<dyn TestServer>`, and the exceptions follow it. Further
+/// forms:
+/// * `conformance!(@essential_core start)` puts the core of the suite into a module `essential`,
+///   which `make test` runs.
+/// * `conformance!(@shared start; group::case, ...)` and `conformance!(@dedicated start; ...)` run
+///   only some cases.
 #[macro_export]
 macro_rules! conformance {
-    ($start:path $(, except $reason:literal: [$($group:ident::$case:ident),* $(,)?])* $(,)?) => {
-        #[test]
-        fn ignored_cases_skip_themselves() {
-            $($(
-                $crate::conformance::assert_does_not_apply(
-                    stringify!($case), $reason, &SHARED, $start, $crate::conformance::cases::$group::$case,
-                );
-            )*)*
-        }
-
-        $crate::conformance!(@define_test_macro ($) $start; $([$reason $($group $case)*])*; @@all);
+    ($start:path $(, except $reason:literal: $cases:tt)* $(,)?) => {
+        $crate::conformance!(@@prepare ($) $start; $($reason $cases)*);
+        $crate::conformance!(@@core);
+        $crate::conformance!(@@rest);
     };
-    // Defines the macro `conformance_test!`, then expands `$then`, which uses it. That macro
-    // generates the test of one case, and marks it as ignored if it is an exception. `$d` stands
-    // for a dollar sign, which a nested macro definition cannot write directly.
-    (@define_test_macro ($d:tt) $start:path; $([$reason:literal $($group:ident $case:ident)*])*; $($then:tt)*) => {
-        macro_rules! conformance_test {
-            $($(
-                ($d sharing:expr, $group $case) => {
-                    #[test]
-                    #[ignore = $reason]
-                    fn $case() {
-                        $crate::conformance::run(&$d sharing, $start, $crate::conformance::cases::$group::$case);
-                    }
-                };
-            )*)*
+    (@essential_core $start:path $(, except $reason:literal: $cases:tt)* $(,)?) => {
+        $crate::conformance!(@@prepare ($) $start; $($reason $cases)*);
+        mod essential {
+            use super::*;
+
+            $crate::conformance!(@@core);
+        }
+        $crate::conformance!(@@rest);
+    };
+    (@shared $start:path; $($group:ident::$case:ident),* $(,)?) => {
+        static SHARED: $crate::conformance::SharedServer = std::sync::OnceLock::new();
+        $($crate::conformance!(@@test $start, Shared(&SHARED), $group $case);)*
+    };
+    (@dedicated $start:path; $($group:ident::$case:ident),* $(,)?) => {
+        $($crate::conformance!(@@test $start, Dedicated, $group $case);)*
+    };
+
+    // The rules that start with `@@` are internal.
+    (@@test $start:path, $sharing:expr, $group:ident $case:ident) => {
+        #[test]
+        fn $case() {
+            use $crate::conformance::ServerSharing::*;
+            $crate::conformance::run(&$sharing, $start, $crate::conformance::cases::$group::$case);
+        }
+    };
+    // Defines the shared server, and the macro `case_test!`, which generates the test of one case
+    // unless that is an exception. `$d` stands for a dollar sign, which a nested macro definition
+    // cannot write directly.
+    (@@prepare ($d:tt) $start:path; $($reason:literal [$($group:ident::$case:ident),+ $(,)?])*) => {
+        static SHARED: $crate::conformance::SharedServer = std::sync::OnceLock::new();
+
+        macro_rules! case_test {
+            $($(($d sharing:expr, $group $case) => {};)+)*
             ($d sharing:expr, $d group:ident $d case:ident) => {
-                #[test]
-                fn $d case() {
-                    $crate::conformance::run(&$d sharing, $start, $crate::conformance::cases::$d group::$d case);
-                }
+                $crate::conformance!(@@test $start, $d sharing, $d group $d case);
             };
         }
 
-        $crate::conformance!($($then)*);
+        $crate::conformance!(@@exceptions $start; $($($reason $group $case)+)*);
     };
-    // Rules that start with `@@` are internal, and need `conformance_test!` to be defined. This one
-    // lists every case of the suite.
-    (@@all) => {
-        $crate::conformance!(@@shared
+    (@@exceptions $start:path;) => {};
+    (@@exceptions $start:path; $($reason:literal $group:ident $case:ident)+) => {
+        #[test]
+        fn the_exceptions_do_not_apply() {
+            $($crate::conformance::assert_does_not_apply(
+                stringify!($case), $reason, &SHARED, $start, $crate::conformance::cases::$group::$case,
+            );)+
+        }
+    };
+    (@@on_shared $($group:ident::$case:ident,)*) => {
+        $(case_test!(Shared(&SHARED), $group $case);)*
+    };
+    (@@on_dedicated $($group:ident::$case:ident,)*) => {
+        $(case_test!(Dedicated, $group $case);)*
+    };
+    (@@core) => {
+        $crate::conformance!(@@on_shared
             exclusion::exclusive_holds_exclude_each_other,
             exclusion::shared_holds_coexist_and_exclude_exclusive_ones,
+            jobs::a_mark_outlasts_its_hold_and_plain_locks_ignore_it,
+            jobs::only_the_holder_changes_a_mark,
+            expiry::a_hold_without_renewals_expires,
+            expiry::renewal_extends_a_hold,
+            expiry::a_lost_hold_is_never_renewed,
+            late_calls::a_late_call_does_not_shorten_a_hold,
+            tokens::tokens_increase_across_sidecars_and_expiry,
+            reasons::a_hold_in_use_is_held,
+            release::release_with_another_id_does_nothing,
+            release::no_call_takes_effect_after_an_abandon_has_settled,
+            queue::fifo_serves_in_the_order_of_arrival,
+            events::a_release_wakes_the_first_waiter,
+            inspection::a_healthy_server_has_no_fatal_finding,
+            contention::exclusive_holds_under_load,
+            contention::shared_and_exclusive_holds_under_load,
+        );
+        $crate::conformance!(@@on_dedicated
+            faults::a_hold_survives_a_restart_or_is_reported_lost,
+        );
+    };
+    (@@rest) => {
+        $crate::conformance!(@@on_shared
             exclusion::an_exclusive_hold_excludes_shared_ones,
             exclusion::different_keys_are_independent,
             exclusion::scopes_are_independent_unless_they_have_the_same_prefix,
             exclusion::every_allowed_key_can_be_locked,
-            jobs::a_mark_outlasts_its_hold_and_plain_locks_ignore_it,
-            jobs::only_the_holder_changes_a_mark,
             jobs::each_occurrence_expires_on_its_own,
             jobs::a_mark_lists_the_last_occurrences,
             jobs::forgetting_removes_all_occurrences,
             jobs::a_key_stays_closed_for_its_remaining_min_hold,
-            expiry::a_hold_without_renewals_expires,
-            expiry::renewal_extends_a_hold,
-            expiry::a_lost_hold_is_never_renewed,
             expiry::a_repeated_acquire_extends_a_hold,
             expiry::the_lock_delay_follows_a_loss,
             expiry::no_lock_delay_follows_a_release,
-            late_calls::a_late_call_does_not_shorten_a_hold,
             tokens::a_repeated_acquire_returns_the_same_token,
             tokens::tokens_increase_from_hold_to_hold,
-            tokens::tokens_increase_across_sidecars_and_expiry,
             tokens::shared_tokens_are_unique_and_increase,
             tokens::a_renewal_can_request_a_new_token,
             try_locks::a_hold_shows_whether_it_may_be_idle,
-            reasons::a_hold_in_use_is_held,
             reasons::a_released_hold_reports_its_min_hold,
             reasons::a_vacant_hold_reports_why_it_is_kept,
             reasons::a_dead_holder_is_not_held_after_its_ttl,
             reasons::an_expired_hold_reports_the_lock_delay,
             reasons::a_key_that_is_kept_for_a_waiter_is_reserved,
-            release::release_with_another_id_does_nothing,
             release::a_second_release_finds_no_hold,
             release::release_grants_the_next_attempt_in_the_same_call,
             release::release_queues_the_next_attempt_behind_older_waiters,
@@ -252,8 +293,6 @@ macro_rules! conformance {
             release::abandon_of_an_unknown_attempt_settles,
             release::abandon_releases_a_hold,
             release::abandon_removes_a_queue_entry,
-            release::no_call_takes_effect_after_an_abandon_has_settled,
-            queue::fifo_serves_in_the_order_of_arrival,
             queue::fifo_backdates_queue_entries,
             queue::fifo_keeps_newcomers_behind_waiters,
             queue::an_unordered_queue_lets_newcomers_overtake,
@@ -262,7 +301,6 @@ macro_rules! conformance {
             queue::shared_newcomers_do_not_starve_an_exclusive_waiter,
             queue::shared_waiters_do_not_overtake_an_exclusive_one,
             queue::shared_waiters_at_the_front_are_served_together,
-            events::a_release_wakes_the_first_waiter,
             events::shared_waiters_are_notified_together,
             events::abandoning_the_first_waiter_wakes_the_second,
             events::a_holder_is_notified_of_a_waiter,
@@ -270,33 +308,14 @@ macro_rules! conformance {
             inspection::inspect_shows_holders_and_waiters,
             inspection::renewal_shows_the_new_owner,
             inspection::a_busy_response_shows_the_holder,
-            inspection::a_healthy_server_has_no_fatal_finding,
-            contention::exclusive_holds_under_load,
-            contention::shared_and_exclusive_holds_under_load,
             contention::all_waiters_are_served_under_load,
         );
-        $crate::conformance!(@@dedicated
+        $crate::conformance!(@@on_dedicated
             faults::tokens_increase_across_a_restart,
-            faults::a_hold_survives_a_restart_or_is_reported_lost,
             faults::calls_work_again_after_a_pause,
             faults::a_call_cancelled_during_a_pause_leaves_no_hold,
             faults::connections_cut_under_load,
             faults::hints_resume_after_connections_are_cut,
         );
-    };
-    // The public forms `@shared` and `@dedicated`, which take a list of cases without exceptions.
-    // They continue with `@@shared` and `@@dedicated` respectively.
-    (@$sharing:ident $start:path; $($group:ident::$case:ident),* $(,)?) => {
-        $crate::conformance!(@define_test_macro ($) $start; ; @@$sharing $($group::$case,)*);
-    };
-    // Generates tests that all use one server.
-    (@@shared $($group:ident::$case:ident,)*) => {
-        static SHARED: std::sync::OnceLock<std::sync::Arc<dyn $crate::conformance::TestServer>> =
-            std::sync::OnceLock::new();
-        $(conformance_test!($crate::conformance::ServerSharing::Shared(&SHARED), $group $case);)*
-    };
-    // Generates tests that each start their own server.
-    (@@dedicated $($group:ident::$case:ident,)*) => {
-        $(conformance_test!($crate::conformance::ServerSharing::Dedicated, $group $case);)*
     };
 }

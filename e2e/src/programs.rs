@@ -1,13 +1,11 @@
 //! Finds the programs that tests start.
 
 use std::{
-    env::{current_exe, split_paths, var_os},
+    env::{split_paths, var_os},
     path::{Path, PathBuf},
 };
 
-/// The environment variable with directories that are searched first, such as that of a release
-/// build. It has the format of `PATH`.
-const PROGRAMS_DIR_ENV: &str = "PAWL_PROGRAMS";
+pub use pawl_fixtures::programs::find_built;
 
 /// The environment variable that overrides [`DEFAULT_KUBERNETES_DIR`].
 const KUBERNETES_DIR_ENV: &str = "PAWL_KUBERNETES";
@@ -21,20 +19,6 @@ pub fn kubernetes_dir() -> PathBuf {
     root.join(
         var_os(KUBERNETES_DIR_ENV).map_or_else(|| DEFAULT_KUBERNETES_DIR.into(), PathBuf::from),
     )
-}
-
-/// Finds one of this workspace's programs, in `PAWL_PROGRAMS` or else in the build output.
-pub fn find_built(name: &str) -> Option<PathBuf> {
-    let first_dirs = var_os(PROGRAMS_DIR_ENV).unwrap_or_default();
-    let current_binary = current_exe().unwrap_or_default();
-    // A test binary is in `deps/`, one level below the workspace's other binaries.
-    let build_dirs = current_binary.ancestors().skip(1).take(2);
-
-    split_paths(&first_dirs)
-        .filter(|dir| dir.is_absolute())
-        .chain(build_dirs.map(Path::to_owned))
-        .map(|dir| dir.join(name))
-        .find(|path| path.is_file())
 }
 
 /// Finds a program by name.

@@ -20,6 +20,8 @@ use crate::{
     server::{ChildProcess, ProgramSpec, free_port},
 };
 
+pub mod requests;
+
 /// If a sidecar's `environment` has this variable, its value is the program to run instead of the
 /// `pawl-sidecar` that was built with the tests. Benchmarks use it for a wrapper script that
 /// measures the sidecar.

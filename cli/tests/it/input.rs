@@ -2,8 +2,8 @@
 
 use std::{fs, time::Duration};
 
-use crate::support::{
-    CliFixture, EXIT_UNAVAILABLE, EXIT_USAGE, MEMORY_BACKEND, PAWL_BINARY, TestProcess, now,
+use pawl_fixtures::cli::{
+    CliFixture, EXIT_UNAVAILABLE, EXIT_USAGE, MEMORY_BACKEND, TestProcess, now, pawl_binary,
 };
 
 #[test]
@@ -157,7 +157,7 @@ fn the_bearer_token_is_sent_over_tcp() {
         .next()
         .unwrap();
     let run = |file: &str| {
-        let mut command = fixture.command(PAWL_BINARY);
+        let mut command = fixture.command(pawl_binary());
         command.env("PAWL_URL", url).env("PAWL_TOKEN_FILE", file);
         TestProcess::start(command.args(["run", "k", "--", "printenv", "PAWL_URL"]))
     };

@@ -9,52 +9,11 @@ use std::{
     time::Duration,
 };
 
-use rustix::process::{Signal, kill_process};
-
-use crate::support::{
-    CliFixture, EXIT_BUSY, EXIT_LOST, MEMORY_BACKEND, TestProcess, daemon_script, now, parse_pid,
-    process_state, start_redis, wait_until,
+use pawl_fixtures::cli::{
+    CliFixture, EXIT_BUSY, EXIT_LOST, IGNORE_TERM_SCRIPT, MEMORY_BACKEND, TestProcess,
+    daemon_script, now, parse_pid, process_state, wait_until,
 };
-
-/// A script that records TERM in the file `term` and keeps running. It also locks the file
-/// `running`, which the kernel unlocks once all of its processes have exited. One of them is in a
-/// session of its own, and has lost its parent.
-const IGNORE_TERM_SCRIPT: &str = "exec 9> running; flock 9
-    (trap '' TERM; setsid sleep 60 &); trap 'echo > term' TERM";
-
-/// Two sidecars that share one Redis. Faults are injected at the local one, while a successor waits
-/// at the remote one.
-pub(crate) struct SidecarPair {
-    pub(crate) local: CliFixture,
-    remote: CliFixture,
-    pub(crate) sidecar: TestProcess,
-    redis: TestProcess,
-    _remote_sidecar: TestProcess,
-}
-
-impl SidecarPair {
-    pub(crate) fn new() -> Self {
-        let (redis, backend) = start_redis();
-        let local = CliFixture::new(&backend);
-        let remote = CliFixture::new(&backend);
-
-        Self {
-            sidecar: local.start_sidecar(&[]),
-            _remote_sidecar: remote.start_sidecar(&[]),
-            local,
-            remote,
-            redis,
-        }
-    }
-
-    /// Queues a command that fails if the file `running` is still locked when it starts.
-    pub(crate) fn queue_successor(&self) -> TestProcess {
-        let line = format!("flock -n {} true", self.local.path("running").display());
-        let successor = self.remote.run("k", &line);
-        successor.wait_for_output("waiting");
-        successor
-    }
-}
+use rustix::process::{Signal, kill_process};
 
 /// Forwards connections from the socket `relay` to the fixture's sidecar, and passes what the
 /// sidecar sends through `rewrite`. Returns the connections of the clients, as they arrive.
@@ -88,78 +47,6 @@ fn start_relay(fixture: &CliFixture, rewrite: fn(String) -> String) -> mpsc::Rec
     connections
 }
 
-/// Injects a fault while a command holds the lock. Asserts that the command gets TERM, and is
-/// killed before its successor starts.
-fn assert_term_then_kill_before_successor(inject_fault: impl FnOnce(&SidecarPair)) {
-    let pair = SidecarPair::new();
-    let (mut wrapper, _) = pair.local.start_holder("--ttl 2s k", IGNORE_TERM_SCRIPT);
-    let mut successor = pair.queue_successor();
-
-    inject_fault(&pair);
-
-    successor.assert_exit(0);
-    wrapper.assert_exit_with(EXIT_LOST, "lost the lock");
-    assert!(pair.local.path("term").exists());
-}
-
-#[test]
-fn the_command_is_terminated_when_the_sidecar_is_killed() {
-    assert_term_then_kill_before_successor(|pair| pair.sidecar.signal(Signal::KILL));
-}
-
-#[test]
-fn the_command_is_terminated_when_the_sidecar_hangs() {
-    assert_term_then_kill_before_successor(|pair| pair.sidecar.signal(Signal::STOP));
-}
-
-#[test]
-fn the_command_is_terminated_when_the_sidecar_shuts_down() {
-    assert_term_then_kill_before_successor(|pair| pair.sidecar.signal(Signal::TERM));
-}
-
-#[test]
-fn at_a_shutdown_the_key_is_free_as_soon_as_the_command_has_stopped() {
-    let pair = SidecarPair::new();
-    let (mut wrapper, _) = pair.local.start_holder("--ttl 1m k", "");
-    let mut successor = pair.queue_successor();
-
-    pair.sidecar.signal(Signal::TERM);
-
-    // The lease's deadline is beyond the test's timeout.
-    wrapper.assert_exit(EXIT_LOST);
-    successor.assert_exit(0);
-}
-
-#[test]
-fn a_broken_lease_gives_the_command_term_first() {
-    assert_term_then_kill_before_successor(|pair| {
-        pair.local.pawl("break k --reason test -y").assert_exit(0);
-    });
-}
-
-#[test]
-fn a_frozen_backend_is_named_as_the_cause_by_pawl_and_by_the_sidecar() {
-    let pair = SidecarPair::new();
-    let (mut wrapper, _) = pair.local.start_holder("--ttl 15s k", "");
-
-    // With this ttl, the first renewal times out well before the command gets TERM.
-    pair.redis.signal(Signal::STOP);
-
-    wrapper.assert_exit_with(EXIT_LOST, "lost the lock on k: the backend did not respond");
-    for part in ["lost a lease", "expired", "backend_error"] {
-        pair.sidecar.wait_for_output(part);
-    }
-}
-
-#[test]
-fn the_command_is_terminated_when_the_backend_hangs() {
-    assert_term_then_kill_before_successor(|pair| {
-        pair.redis.signal(Signal::STOP);
-        pair.local.wait_for_line("term");
-        pair.redis.signal(Signal::CONT);
-    });
-}
-
 #[test]
 fn max_hold_terminates_the_command_in_time_even_if_the_ttl_is_longer() {
     let fixture = CliFixture::new(&format!(
@@ -171,25 +58,6 @@ fn max_hold_terminates_the_command_in_time_even_if_the_ttl_is_longer() {
     fixture.run("k", "flock -n running true").assert_exit(0);
     wrapper.assert_exit_with(EXIT_LOST, "maxHold");
     assert!(fixture.path("term").exists());
-}
-
-#[test]
-fn the_command_gets_kill_without_term_if_the_backend_loses_the_lock() {
-    let pair = SidecarPair::new();
-    let (mut wrapper, _) = pair.local.start_holder("--ttl 3s k", IGNORE_TERM_SCRIPT);
-
-    let policy = pair.local.read("policies/p.yaml");
-    // The URL is the only quoted string in the policy.
-    let url = policy.split('\'').nth(1).unwrap();
-    TestProcess::start(
-        pair.local
-            .command("redis-cli")
-            .args(["-u", url, "flushall"]),
-    )
-    .assert_exit(0);
-
-    wrapper.assert_exit(EXIT_LOST);
-    assert!(!pair.local.path("term").exists());
 }
 
 #[test]
@@ -218,49 +86,6 @@ fn a_command_can_outlast_the_ttl_of_a_policy_with_manual_renewal() {
     ));
     let _sidecar = fixture.start_sidecar(&[]);
     fixture.pawl("run k -- sleep 2.5").assert_exit(0);
-}
-
-#[test]
-fn the_guard_enforces_the_deadline_while_the_wrapper_is_stopped() {
-    let pair = SidecarPair::new();
-    let (mut wrapper, _) = pair.local.start_holder("--ttl 2s k", IGNORE_TERM_SCRIPT);
-    let mut successor = pair.queue_successor();
-
-    wrapper.signal(Signal::STOP);
-    pair.sidecar.signal(Signal::KILL);
-
-    successor.assert_exit(0);
-
-    wrapper.signal(Signal::CONT);
-    wrapper.assert_exit(EXIT_LOST);
-}
-
-#[test]
-fn the_wrapper_enforces_the_deadline_while_the_guard_is_stopped() {
-    let pair = SidecarPair::new();
-    let (mut wrapper, _) = pair.local.start_holder("--ttl 2s k", IGNORE_TERM_SCRIPT);
-    let mut successor = pair.queue_successor();
-
-    kill_process(wrapper.guard(), Signal::STOP).unwrap();
-    pair.sidecar.signal(Signal::KILL);
-
-    successor.assert_exit(0);
-    wrapper.assert_exit_with(EXIT_LOST, "stopped or blocked");
-}
-
-#[test]
-fn the_deadline_holds_while_the_callers_whole_group_is_stopped() {
-    let pair = SidecarPair::new();
-    let (mut wrapper, _) = pair.local.start_holder("--ttl 2s k", IGNORE_TERM_SCRIPT);
-    let mut successor = pair.queue_successor();
-
-    wrapper.signal_group(Signal::STOP);
-    pair.sidecar.signal(Signal::KILL);
-
-    successor.assert_exit(0);
-
-    wrapper.signal_group(Signal::CONT);
-    wrapper.assert_exit(EXIT_LOST);
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! `pawl run -j` and `pawl who -j`.
 
-use crate::support::{CliFixture, EXIT_BUSY, EXIT_USAGE};
+use pawl_fixtures::cli::{CliFixture, EXIT_BUSY, EXIT_USAGE};
 
 /// Reports its permit in the file `held-NUMBER`, and runs until the file `end-NUMBER` appears.
 const HOLD_SCRIPT: &str = "echo $PAWL_KEY > held-$PAWL_PERMIT; \

@@ -7,11 +7,8 @@ use std::{
     thread,
 };
 
+use pawl_fixtures::cli::{CliFixture, EXIT_BUSY, EXIT_UNAVAILABLE, MEMORY_BACKEND, wait_until};
 use serde_json::{Value, json};
-
-use crate::support::{
-    CliFixture, EXIT_BUSY, EXIT_UNAVAILABLE, MEMORY_BACKEND, start_redis, wait_until,
-};
 
 /// Stands in for the fixture's sidecar, and responds to each acquire with the next of `problems`.
 /// Returns the bodies of those requests. A real sidecar gives most of these responses only after a
@@ -109,23 +106,6 @@ fn connect_does_not_limit_the_wait_through_a_recovery_pause() {
             .run(&format!("{options} k"), "true")
             .assert_exit_with(EXIT_BUSY, "retrying: the backend is recovering");
     }
-}
-
-#[test]
-fn nonblock_runs_the_job_after_a_lock_delay_which_who_reports() {
-    let (_redis, backend) = start_redis();
-    let spec = format!("{backend}, lease: {{ttl: 1s, lockDelay: 4s}}");
-    let [local, remote] = [CliFixture::new(&spec), CliFixture::new(&spec)];
-    let sidecar = local.start_sidecar(&[]);
-    let _remote_sidecar = remote.start_sidecar(&[]);
-    let _holder = local.start_holder("k", "");
-
-    drop(sidecar);
-    wait_until("the lock delay begins", || {
-        remote.pawl("who k").assert_exit(0).contains("lock_delay")
-    });
-
-    remote.run("-n -E 0 k", "exit 4").assert_exit(4);
 }
 
 #[test]

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::support::{
-    CliFixture, EXIT_BUSY, EXIT_USAGE, MEMORY_BACKEND, PAWL_BINARY, TestProcess, now,
+use pawl_fixtures::cli::{
+    CliFixture, EXIT_BUSY, EXIT_USAGE, MEMORY_BACKEND, TestProcess, now, pawl_binary,
 };
 
 #[test]
@@ -167,7 +167,7 @@ fn a_run_inside_a_run_of_the_same_key_exits_with_64() {
     // A variable that has outlived its lease does not count, although the key is held again.
     let stale = fixture.pawl("run k printenv PAWL_HELD").assert_exit(0);
     let _holder = fixture.start_holder("k", "");
-    let mut command = fixture.command(PAWL_BINARY);
+    let mut command = fixture.command(pawl_binary());
     command.env("PAWL_HELD", stale.trim());
     TestProcess::start(command.args(["run", "-w", "50ms", "k", "true"])).assert_exit(EXIT_BUSY);
 }
@@ -194,7 +194,7 @@ fn the_command_gets_the_url_even_if_there_is_also_a_socket() {
     let (fixture, _sidecar) = CliFixture::with_sidecar();
     let url = format!("unix:{}", fixture.path("api").display());
 
-    let mut command = fixture.command(PAWL_BINARY);
+    let mut command = fixture.command(pawl_binary());
     command.env("PAWL_URL", &url).env("PAWL_SOCKET", "/absent");
     command.args(["run", "k", "printenv", "PAWL_URL"]);
 

@@ -1,12 +1,8 @@
 //! The subcommands other than `run`.
 
+use pawl_fixtures::cli::{CliFixture, EXIT_LOST, EXIT_USAGE};
 use rustix::process::Signal;
 use serde_json::Value;
-
-use crate::{
-    loss::SidecarPair,
-    support::{CliFixture, EXIT_LOST, EXIT_USAGE},
-};
 
 #[test]
 fn who_and_list_show_the_holder() {
@@ -48,17 +44,6 @@ fn who_and_list_show_the_holder() {
     let list: Value =
         serde_json::from_str(&fixture.pawl("list --output json").assert_exit(0)).unwrap();
     assert_eq!(list["policies"][0]["leases"][0]["key"], "k");
-}
-
-#[test]
-fn who_counts_the_waiters_of_other_sidecars() {
-    let pair = SidecarPair::new();
-    let _holder = pair.local.start_holder("k", "");
-    let _successor = pair.queue_successor();
-
-    let who = pair.local.pawl("who k").assert_exit(0);
-
-    assert!(who.contains("sidecars in the backend's queue: 1"), "{who}");
 }
 
 #[test]

@@ -157,6 +157,7 @@ mod tests {
     /// A test cannot suspend the machine. A time namespace sets the boot clock a day ahead of the
     /// monotonic clock instead, and the test above runs in it.
     #[test]
+    #[ignore = "needs user and time namespaces"]
     fn time_spent_suspended_counts() {
         let output = std::process::Command::new("unshare")
             .args(["--user", "--map-root-user", "--time", "--boottime", "86400"])

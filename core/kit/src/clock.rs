@@ -295,30 +295,6 @@ mod tests {
         }
     }
 
-    /// A test cannot suspend the machine. Instead, it uses a time namespace to set the boot clock a
-    /// day ahead of the monotonic clock, as a day's suspension would. It then reruns the test
-    /// above, which compares the clock with the boot clock in /proc/uptime.
-    #[test]
-    fn time_spent_suspended_counts() {
-        let output = std::process::Command::new("unshare")
-            .args(["--user", "--map-root-user", "--time", "--boottime", "86400"])
-            .arg(std::env::current_exe().unwrap())
-            .args([
-                "--exact",
-                "clock::tests::the_system_clock_is_the_boot_clock_and_never_goes_back",
-            ])
-            .output()
-            .expect("unshare, from the package util-linux, is installed");
-
-        let stdout = String::from_utf8_lossy(&output.stdout);
-        let stderr = String::from_utf8_lossy(&output.stderr);
-        assert!(
-            output.status.success(),
-            "needs user and time namespaces: {stderr}{stdout}"
-        );
-        assert!(stdout.contains("1 passed"), "{stdout}");
-    }
-
     #[tokio::test]
     async fn sleeping_on_the_system_clock_never_returns_early() {
         let clock = Clock::system();

@@ -533,6 +533,7 @@ mod larger_bounds {
     };
 
     #[test]
+    #[ignore = "takes a minute or more"]
     fn heartbeats_preserve_mutual_exclusion_over_more_ticks() {
         assert_properties_hold(HeartbeatModel {
             last_tick: 4,
@@ -541,6 +542,7 @@ mod larger_bounds {
     }
 
     #[test]
+    #[ignore = "takes a minute or more"]
     fn deleting_a_heartbeat_preserves_mutual_exclusion() {
         assert_properties_hold(HeartbeatModel {
             allows_deletion: true,
@@ -549,6 +551,7 @@ mod larger_bounds {
     }
 
     #[test]
+    #[ignore = "takes a minute or more"]
     fn beating_without_a_version_check_breaks_mutual_exclusion() {
         assert_violation_found(ModelFlaw::BeatsAnyVersion, 5);
     }

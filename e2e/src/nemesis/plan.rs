@@ -1,6 +1,6 @@
 //! Generates the faults of a round from a seed.
 
-use std::{fmt, str::FromStr, time::Duration};
+use std::{fmt, time::Duration};
 
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::SliceRandom as _};
 
@@ -236,16 +236,6 @@ impl BackendSetup {
         }
     }
 
-    /// Returns whether `make nemesis` runs the backend only if `BACKEND` names it. These backends
-    /// either have much longer rounds, or start so many servers that they would slow down the
-    /// others.
-    pub const fn is_optional(self) -> bool {
-        matches!(
-            self,
-            Self::Kubernetes | Self::Bucket | Self::Sentinel | Self::Cluster
-        )
-    }
-
     /// Returns the `lease.ttl` of the backend's policies.
     pub const fn ttl(self) -> Duration {
         match self {
@@ -366,14 +356,5 @@ impl Fault {
 impl fmt::Display for BackendSetup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())
-    }
-}
-
-impl FromStr for BackendSetup {
-    type Err = String;
-
-    fn from_str(name: &str) -> Result<Self, String> {
-        let found = Self::ALL.into_iter().find(|backend| backend.name() == name);
-        found.ok_or_else(|| format!("no backend {name}: it is one of {:?}", Self::ALL))
     }
 }

@@ -65,13 +65,8 @@ impl ChildProcess {
             .expect("the log can be written");
         let stderr = stdout.try_clone().expect("a file can be opened twice");
 
-        let mut command = Command::new("setpriv");
-        if let Some(user) = user {
-            command.args(["--reuid", user, "--regid", user, "--init-groups"]);
-        }
+        let mut command = command_for(&path, user);
         command
-            .args(["--pdeathsig", "KILL", "--"])
-            .arg(path)
             .args(arguments)
             .envs(environment.iter().map(|(name, value)| (name, value)))
             .stdin(Stdio::null())
@@ -152,6 +147,21 @@ impl Drop for ChildProcess {
     fn drop(&mut self) {
         self.kill();
     }
+}
+
+/// Builds the command that runs `program` as `user`, and lets the kernel kill it with its parent.
+fn command_for(program: &Path, user: Option<&str>) -> Command {
+    // Only the smoke test runs on another system, which can do neither.
+    if !cfg!(target_os = "linux") {
+        return Command::new(program);
+    }
+
+    let mut command = Command::new("setpriv");
+    if let Some(user) = user {
+        command.args(["--reuid", user, "--regid", user, "--init-groups"]);
+    }
+    command.args(["--pdeathsig", "KILL", "--"]).arg(program);
+    command
 }
 
 /// Spawns the command from a thread that lives as long as this process.

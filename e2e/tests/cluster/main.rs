@@ -7,7 +7,7 @@
 //! a cluster in a separate directory, and stop it after the last test, even if a test fails.
 //!
 //! As with the standard test harness, arguments select tests by substrings of their names, and
-//! `--skip` excludes tests.
+//! `--skip` excludes tests. Long tests are ignored without `--include-ignored`.
 
 #![allow(
     clippy::unwrap_used,
@@ -45,60 +45,94 @@ mod upgrade;
 
 use kube::KubeCluster;
 
-/// A test's name and function.
-type NamedTest = (&'static str, fn(&KubeCluster));
+struct ClusterTest {
+    name: &'static str,
+    run: fn(&KubeCluster),
+    /// Why the test is ignored by default, if it is.
+    long_because: Option<&'static str>,
+}
 
-/// Pairs each test with its name.
+/// Lists tests. `test => "reason"` takes the place of the attribute `#[ignore = "reason"]`.
 macro_rules! tests {
-    ($($test:path),+ $(,)?) => {
-        &[$((stringify!($test), $test)),+]
+    ($($test:path $(=> $reason:literal)?),+ $(,)?) => {
+        &[$(ClusterTest {
+            name: stringify!($test),
+            run: $test,
+            long_because: tests!(@reason $($reason)?),
+        }),+]
     };
+    (@reason) => { None };
+    (@reason $reason:literal) => { Some($reason) };
 }
 
 /// All tests, in the order in which they run. They need the chart, which `main` installs first. The
 /// second to last test uninstalls it, and the last one starts its own cluster.
-const TESTS: &[NamedTest] = tests![
-    install::one_replica_leads_at_any_replica_count,
+const TESTS: &[ClusterTest] = tests![
+    install::one_replica_leads_at_any_replica_count
+        => "scales the operator several times",
     install::helm_test_passes,
-    monitoring::prometheus_finds_both_operators,
-    policies::every_example_is_accepted,
-    policies::every_invalid_policy_is_refused_with_its_message,
+    monitoring::prometheus_finds_both_operators
+        => "needs Prometheus and its alerts",
+    policies::every_example_is_accepted
+        => "repeats what `kubernetes` tests",
+    policies::every_invalid_policy_is_refused_with_its_message
+        => "repeats what `kubernetes` tests",
     policies::a_change_is_live_within_five_seconds,
     injection::a_pod_without_the_label_gets_no_sidecar,
     injection::a_job_locks_with_its_first_request_and_completes,
     injection::a_pod_with_a_bad_annotation_is_refused_with_the_reason,
-    jobs::documented_migration_cron_job_and_leader_election_work,
-    bank::money_is_lost_without_a_lock,
+    jobs::documented_migration_cron_job_and_leader_election_work
+        => "waits for a CronJob",
+    bank::money_is_lost_without_a_lock
+        => "repeats the bank with other settings",
     bank::nothing_is_lost_while_scaling_up_and_down,
-    bank::nothing_is_lost_with_any_backend,
-    holders::an_evicted_holder_hands_over,
+    bank::nothing_is_lost_with_any_backend
+        => "repeats the bank with other settings",
+    holders::an_evicted_holder_hands_over
+        => "waits for ttls and restarts",
     holders::a_deleted_holder_hands_over,
     holders::an_application_that_ignores_sigterm_keeps_its_key,
-    holders::a_holder_that_dies_or_hangs_loses_its_lock,
-    holders::a_crashed_application_reacquires_its_key_after_a_ttl,
-    holders::existing_leases_survive_policy_changes,
-    on_call::one_command_finds_a_stuck_key_and_another_frees_it,
-    on_call::a_lost_lock_leaves_a_log_line_a_count_an_event_and_an_alert,
-    mesh::locks_work_in_a_mesh_from_pod_startup_to_shutdown,
-    secrets::a_rotated_password_is_used_without_a_restart,
-    secrets::a_bad_certificate_is_refused_and_a_new_authority_trusted_without_a_restart,
-    monitoring::each_fault_fires_its_alert,
-    faults::locks_go_on_without_the_operator,
-    faults::a_paused_leader_writes_nothing_when_it_resumes,
-    faults::a_lease_is_lost_in_time_while_the_api_server_is_gone,
+    holders::a_holder_that_dies_or_hangs_loses_its_lock
+        => "waits for ttls and restarts",
+    holders::a_crashed_application_reacquires_its_key_after_a_ttl
+        => "waits for ttls and restarts",
+    holders::existing_leases_survive_policy_changes
+        => "waits for ttls and restarts",
+    on_call::one_command_finds_a_stuck_key_and_another_frees_it
+        => "stages a whole incident",
+    on_call::a_lost_lock_leaves_a_log_line_a_count_an_event_and_an_alert
+        => "stages a whole incident",
+    mesh::locks_work_in_a_mesh_from_pod_startup_to_shutdown
+        => "installs a mesh",
+    secrets::a_rotated_password_is_used_without_a_restart
+        => "waits for the kubelet to update a Secret",
+    secrets::a_bad_certificate_is_refused_and_a_new_authority_trusted_without_a_restart
+        => "waits for the kubelet to update a Secret",
+    monitoring::each_fault_fires_its_alert
+        => "needs Prometheus and its alerts",
+    faults::locks_go_on_without_the_operator
+        => "waits out an outage",
+    faults::a_paused_leader_writes_nothing_when_it_resumes
+        => "waits out an outage",
+    faults::a_lease_is_lost_in_time_while_the_api_server_is_gone
+        => "waits out an outage",
     kind::pawl_runs_in_an_image_without_glibc,
     kind::a_failing_search_domain_does_not_hide_the_server,
     kind::locks_move_and_pods_start_while_a_node_is_frozen,
-    upgrade::the_chart_is_upgraded_under_load,
-    documents::the_readme_and_the_tutorials_work_as_written,
-    documents::documented_install_upgrade_and_uninstall_work,
+    upgrade::the_chart_is_upgraded_under_load
+        => "runs an upgrade under load",
+    documents::the_readme_and_the_tutorials_work_as_written
+        => "follows whole pages of the documentation",
+    documents::documented_install_upgrade_and_uninstall_work
+        => "follows whole pages of the documentation",
     install::uninstall_leaves_nothing,
-    ipv6::locks_work_in_an_ipv6_only_cluster,
+    ipv6::locks_work_in_an_ipv6_only_cluster
+        => "starts a second cluster",
 ];
 
 /// The tests that pause processes on the node, or change its network. They run only in a cluster
 /// that this program has started.
-const OWN_CLUSTER_TESTS: &[NamedTest] = tests![
+const OWN_CLUSTER_TESTS: &[ClusterTest] = tests![
     mesh::locks_work_in_a_mesh_from_pod_startup_to_shutdown,
     faults::a_paused_leader_writes_nothing_when_it_resumes,
     faults::a_lease_is_lost_in_time_while_the_api_server_is_gone,
@@ -107,7 +141,7 @@ const OWN_CLUSTER_TESTS: &[NamedTest] = tests![
 
 /// Returns why a test cannot run in this cluster, if it cannot.
 fn reason_to_ignore(name: &str, kube: &KubeCluster) -> Option<&'static str> {
-    let needs_own_cluster = OWN_CLUSTER_TESTS.iter().any(|(other, _)| *other == name);
+    let needs_own_cluster = OWN_CLUSTER_TESTS.iter().any(|other| other.name == name);
     if needs_own_cluster && kube.own_layout().is_none() {
         Some("it changes the node, so only `make cluster-test` runs it")
     } else if name.starts_with("kind::") && kind::cluster_name().is_none() {
@@ -127,16 +161,8 @@ const QUICK_TEST_IMAGES: &[TestImage] = &[
     TestImage::Prometheus,
 ];
 
-/// Returns whether a test runs only in `make test-all`, and not in `make test`.
-fn is_slow(name: &str) -> bool {
-    include_str!("../../../scripts/slow-tests.txt")
-        .lines()
-        .filter(|line| !line.is_empty() && !line.starts_with('#'))
-        .any(|pattern| name.contains(pattern))
-}
-
 /// Returns the tests that the command-line arguments select.
-fn selected_tests() -> Vec<&'static NamedTest> {
+fn selected_tests() -> Vec<&'static ClusterTest> {
     let mut filters = Vec::new();
     let mut skipped = Vec::new();
     let mut arguments = std::env::args().skip(1);
@@ -151,7 +177,7 @@ fn selected_tests() -> Vec<&'static NamedTest> {
     let matches_any = |name: &str, parts: &[String]| parts.iter().any(|part| name.contains(part));
     TESTS
         .iter()
-        .filter(|(name, _)| {
+        .filter(|ClusterTest { name, .. }| {
             (filters.is_empty() || matches_any(name, &filters)) && !matches_any(name, &skipped)
         })
         .collect()
@@ -160,8 +186,8 @@ fn selected_tests() -> Vec<&'static NamedTest> {
 fn main() -> ExitCode {
     let selected = selected_tests();
     if std::env::args().any(|argument| argument == "--list") {
-        for (name, _) in &selected {
-            println!("{name}: test");
+        for test in &selected {
+            println!("{}: test", test.name);
         }
         return ExitCode::SUCCESS;
     }
@@ -177,7 +203,9 @@ fn main() -> ExitCode {
     let (mut failed, mut ignored) = (0, 0);
     // The cluster is stopped at the end of this block, before the check for leftovers.
     {
-        let needs_all_images = selected.iter().any(|(name, _)| is_slow(name));
+        let runs_long_tests = std::env::args().any(|argument| argument == "--include-ignored");
+        let needs_all_images =
+            runs_long_tests && selected.iter().any(|test| test.long_because.is_some());
         let kube = KubeCluster::start(if needs_all_images {
             &TestImage::ALL
         } else {
@@ -187,15 +215,17 @@ fn main() -> ExitCode {
         // Install the chart up front, so that any test can run on its own.
         install::install(&kube);
 
-        for (name, test) in &selected {
-            if let Some(reason) = reason_to_ignore(name, &kube) {
+        for test in &selected {
+            let name = test.name;
+            let long_because = test.long_because.filter(|_| !runs_long_tests);
+            if let Some(reason) = long_because.or_else(|| reason_to_ignore(name, &kube)) {
                 println!("test {name} ... ignored, {reason}");
                 ignored += 1;
                 continue;
             }
 
             let start = clock.now();
-            let has_passed = catch_unwind(AssertUnwindSafe(|| test(&kube))).is_ok();
+            let has_passed = catch_unwind(AssertUnwindSafe(|| (test.run)(&kube))).is_ok();
             let seconds = clock.now().saturating_since(start).as_secs_f64();
 
             println!(

@@ -3,7 +3,7 @@
 //!
 //! All durations in the rules are divided by [`SPEEDUP`], and nothing else is changed. One rule
 //! also runs with its original durations, against a fault that lasts from the first of these tests
-//! to the last. `e2e/tests/e2e/charts/alerts.rs` tests the original durations of all rules with
+//! to the last. `e2e/tests/kubernetes/charts/alerts.rs` tests the original durations of all rules with
 //! promtool.
 
 use std::{thread, time::Duration};
@@ -21,7 +21,7 @@ use super::{
     injection::{pod_manifest, pod_without_injection, policy_manifest, server_manifest},
     install,
     kube::{KubeCluster, TIMEOUT_SECS, has_condition},
-    locks::{acquire, hold_with_stream, run_json, wait_for_grant},
+    locks::{acquire, hold_with_stream, wait_for_grant},
     on_call,
     secrets::secret_manifest,
 };

@@ -1,6 +1,6 @@
 //! Bearer token authentication, which a policy enables with `sidecar.auth: Token`.
 
-use crate::sidecar::{DEFAULT_POLICY, TestSidecar, policy_dir_argument};
+use pawl_fixtures::sidecar::{DEFAULT_POLICY, TestSidecar, policy_dir_argument};
 
 /// Starts a sidecar with the policy `guarded`, which requires a token, and the policy `open`, which
 /// does not. Also returns the token.
@@ -25,7 +25,11 @@ fn lock_calls_require_the_token() {
         ("POST", "/v1/locks/guarded", "{\"keys\":[\"k\"]}"),
         ("GET", "/v1/locks/guarded/k", ""),
         ("GET", "/v1/locks/guarded", ""),
-        ("POST", "/v1/breaks/guarded/k", "{\"fencingToken\":1}"),
+        (
+            "POST",
+            "/v1/breaks/guarded/k",
+            r#"{"fencingToken":1,"reason":"test"}"#,
+        ),
     ] {
         for header in [
             "",
@@ -51,13 +55,14 @@ fn lock_calls_require_the_token() {
             assert!(!response.body.contains(&token));
         }
 
-        // The scheme is case-insensitive. An earlier iteration may already hold the key (423).
+        // The scheme is case-insensitive. An earlier iteration may already hold the key (423),
+        // with another token (409).
         let header = format!("Authorization: bearer {token}\r\n");
         let response = sidecar
             .connect()
             .call_with_headers(method, path, &header, body);
         assert!(
-            matches!(response.status, 200 | 423),
+            matches!(response.status, 200 | 409 | 423),
             "{method} {path}: {response:?}"
         );
     }

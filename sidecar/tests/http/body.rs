@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use crate::{
+use pawl_fixtures::sidecar::{
+    DEFAULT_POLICY, TestSidecar,
     raw::{HttpResponse, RawConnection, format_request},
-    sidecar::{DEFAULT_POLICY, TestSidecar},
 };
 
 const PATH: &str = "/v1/locks/p/k";
@@ -407,7 +407,8 @@ fn calls_without_a_body_accept_only_an_empty_object() {
 #[test]
 fn null_is_treated_as_an_absent_field() {
     let sidecar = TestSidecar::start();
-    let all_null = "{\"ttl\":null,\"wait\":null,\"owner\":null,\"mode\":null,\"renew\":null,\"maxHold\":null,\"bind\":null}";
+    let all_null =
+        "{\"ttl\":null,\"wait\":null,\"owner\":null,\"mode\":null,\"renew\":null,\"maxHold\":null}";
     let grant = sidecar.acquire("p/null", all_null);
     assert_eq!(
         (&grant["ttlMs"], &grant["mode"]),

@@ -3,9 +3,9 @@
 
 use std::{net::TcpStream, time::Duration};
 
-use crate::{
+use pawl_fixtures::sidecar::{
+    DEFAULT_POLICY, TestSidecar,
     raw::{RawConnection, format_request},
-    sidecar::{DEFAULT_POLICY, TestSidecar},
 };
 
 /// Returns the sidecar's resident memory in bytes.
@@ -258,6 +258,7 @@ fn a_waiter_costs_less_than_12_kb() {
 /// After 100,000 distinct keys, neither memory usage nor the number of metric series may have kept
 /// growing.
 #[test]
+#[ignore = "locks 100,000 keys"]
 fn many_distinct_keys_leave_nothing_behind() {
     let sidecar = TestSidecar::start();
     let count_series = || {

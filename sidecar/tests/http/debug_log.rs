@@ -1,6 +1,6 @@
 //! Tests that the debug log lets a reader follow one key.
 
-use crate::sidecar::{DEFAULT_POLICY, TestSidecar};
+use pawl_fixtures::sidecar::{DEFAULT_POLICY, TestSidecar};
 
 #[test]
 fn debug_log_follows_a_key_without_showing_lease_ids() {

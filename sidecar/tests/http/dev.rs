@@ -2,7 +2,9 @@
 
 use std::process::Stdio;
 
-use crate::sidecar::{FREE_PORTS, TEST_TIMEOUT, TestSidecar, sidecar_command, spawn_line_reader};
+use pawl_fixtures::sidecar::{
+    FREE_PORTS, TEST_TIMEOUT, TestSidecar, sidecar_command, spawn_line_reader,
+};
 
 fn start() -> TestSidecar {
     TestSidecar::start_without_files(|command| {

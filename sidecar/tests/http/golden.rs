@@ -3,32 +3,10 @@
 
 use std::path::PathBuf;
 
-use serde_json::Value;
-
-use crate::{
+use pawl_fixtures::sidecar::{
+    DEFAULT_POLICY, TestSidecar, normalize_json, policy_dir_argument,
     raw::{HttpResponse, format_request},
-    sidecar::{DEFAULT_POLICY, TestSidecar, policy_dir_argument},
 };
-
-/// Replaces the times, tokens and ids in a JSON value, because they differ between runs.
-pub(crate) fn normalize_json(value: &mut Value) {
-    match value {
-        Value::Object(fields) => {
-            for (name, value) in fields.iter_mut() {
-                match &**name {
-                    "leaseId" => *value = "LEASE".into(),
-                    // Small tokens are chosen by the test, and are the same in every run.
-                    "fencingToken" if value.as_u64() > Some(1_000) => *value = 1.into(),
-                    "validUntil" | "since" | "grantedAt" | "at" => *value = "TIME".into(),
-                    name if name.ends_with("Ms") && name != "ttlMs" => *value = 1.into(),
-                    _ => normalize_json(value),
-                }
-            }
-        }
-        Value::Array(items) => items.iter_mut().for_each(normalize_json),
-        _ => {}
-    }
-}
 
 /// Formats a response as one section of the golden file.
 fn format_response(name: &str, response: &HttpResponse) -> String {

@@ -1,11 +1,10 @@
 //! The `Idempotency-Key` header: a repeated request gets the result of the first one.
 
-use serde_json::Value;
-
-use crate::{
+use pawl_fixtures::sidecar::{
+    TestSidecar,
     raw::{HttpResponse, format_request},
-    sidecar::TestSidecar,
 };
+use serde_json::Value;
 
 const PATH: &str = "/v1/locks/p/k";
 const MAX_IDEMPOTENCY_KEY_LENGTH: usize = 128;

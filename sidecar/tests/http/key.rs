@@ -1,9 +1,6 @@
 //! Keys in request paths: the allowed characters, lengths and encodings.
 
-use crate::{
-    raw::format_request,
-    sidecar::{DEFAULT_POLICY, TestSidecar},
-};
+use pawl_fixtures::sidecar::{DEFAULT_POLICY, TestSidecar, raw::format_request};
 
 const MAX_KEY_BYTES: usize = 253;
 

@@ -1,5 +1,6 @@
 //! Tests of the lock API. They start the real `pawl-sidecar` binary, and exchange raw bytes with it
-//! over real sockets.
+//! over real sockets. Those that need a server or a foreign program are in
+//! `e2e/tests/programs/sidecar/`.
 //!
 //! The golden files are in `tests/golden`. Run `make bless` to regenerate them.
 
@@ -11,7 +12,6 @@ mod body;
 mod capacity;
 mod debug_log;
 mod dev;
-mod examples;
 mod golden;
 mod idempotency;
 mod key;
@@ -22,12 +22,8 @@ mod openapi;
 mod owner_death;
 mod ownership;
 mod policy;
-mod private;
 mod process;
 mod protocol;
-mod raw;
-mod redis;
 mod secrets;
-mod sidecar;
 mod stream;
 mod verbs;

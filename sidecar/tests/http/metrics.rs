@@ -6,11 +6,11 @@ use std::{
     fmt::Write as _,
 };
 
-use crate::{
-    golden::assert_golden,
-    raw::RawConnection,
-    sidecar::{DEFAULT_POLICY, TestSidecar, policy_dir_argument},
+use pawl_fixtures::sidecar::{
+    DEFAULT_POLICY, TestSidecar, policy_dir_argument, raw::RawConnection,
 };
+
+use crate::golden::assert_golden;
 
 /// A policy whose server is unreachable. Some metrics appear only after the first backend error.
 const UNREACHABLE_POLICY: &str = "\

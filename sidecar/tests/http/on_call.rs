@@ -1,11 +1,7 @@
 //! The log of losses, the list of all policies, and breaking a lease.
 
+use pawl_fixtures::sidecar::{DEFAULT_POLICY, TestSidecar, raw::RawConnection};
 use serde_json::{Value, json};
-
-use crate::{
-    raw::RawConnection,
-    sidecar::{DEFAULT_POLICY, TestSidecar},
-};
 
 fn give_up(sidecar: &TestSidecar, grant: &Value) {
     let id = grant["leaseId"].as_str().unwrap();

@@ -1,11 +1,10 @@
 //! Tests of `once` runs, of their marks in an inspection, and of forgetting them.
 
-use serde_json::{Value, json};
-
-use crate::{
+use pawl_fixtures::sidecar::{
+    DEFAULT_POLICY, TestSidecar, policy_dir_argument,
     raw::{HttpResponse, format_request},
-    sidecar::{DEFAULT_POLICY, TestSidecar, policy_dir_argument},
 };
+use serde_json::{Value, json};
 
 const JOB: &str = "/v1/once/p/job";
 

@@ -5,13 +5,9 @@
 
 use std::{io::Write, net::TcpStream, os::unix::net::UnixStream, time::Duration};
 
+use pawl_fixtures::sidecar::{TEST_TIMEOUT, TestSidecar, policy_dir_argument, raw::format_request};
 use pawl_kit::clock::Clock;
 use serde_json::Value;
-
-use crate::{
-    raw::format_request,
-    sidecar::{TEST_TIMEOUT, TestSidecar, policy_dir_argument},
-};
 
 const SHORT_TTL_BODY: &str = "{\"ttl\":\"1s\"}";
 
@@ -47,7 +43,8 @@ fn send_without_reading(
 
     let mut buffer = [0; 4096];
     loop {
-        let length = crate::raw::retry_on_eintr(|| socket.peek(&mut buffer)).unwrap();
+        let length =
+            pawl_fixtures::sidecar::raw::retry_on_eintr(|| socket.peek(&mut buffer)).unwrap();
         let text = String::from_utf8_lossy(&buffer[..length]);
         let bodies = text.split("\r\n\r\n").skip(1);
         let bodies = bodies.map(|body| body.split("HTTP/1.1 ").next().unwrap());
@@ -221,12 +218,15 @@ fn a_restart_ends_a_lease_from_just_before_it_but_none_from_after_it() {
 }
 
 pub(crate) fn start_with_unix_socket() -> TestSidecar {
-    TestSidecar::start_with(&[("p", crate::sidecar::DEFAULT_POLICY)], |command| {
-        let policies = policy_dir_argument(command);
-        command
-            .arg("--socket")
-            .arg(policies.with_file_name("pawl.sock"));
-    })
+    TestSidecar::start_with(
+        &[("p", pawl_fixtures::sidecar::DEFAULT_POLICY)],
+        |command| {
+            let policies = policy_dir_argument(command);
+            command
+                .arg("--socket")
+                .arg(policies.with_file_name("pawl.sock"));
+        },
+    )
 }
 
 /// The process lives on, but does not know of the lease, so it would never release it.

@@ -1,8 +1,7 @@
 //! Who may renew or release a lease, and what happens after it has ended. Also covers draining.
 
+use pawl_fixtures::sidecar::{DEFAULT_POLICY, TestSidecar};
 use serde_json::json;
-
-use crate::sidecar::{DEFAULT_POLICY, TestSidecar};
 
 #[test]
 fn a_forged_lease_id_is_404() {
@@ -199,7 +198,7 @@ fn acquire_during_a_drain_is_503() {
     });
     let grant = sidecar.acquire("p/k", "");
     let mut waiting = sidecar.connect();
-    waiting.send(crate::raw::format_request(
+    waiting.send(pawl_fixtures::sidecar::raw::format_request(
         "POST",
         "/v1/locks/p/k",
         "",

@@ -3,7 +3,7 @@
 
 use std::{fs, path::PathBuf};
 
-use crate::sidecar::TestSidecar;
+use pawl_fixtures::sidecar::TestSidecar;
 
 const INVALID_POLICY: &str = "apiVersion: pawl.dev/v1alpha1\nkind: LockPolicy\nmetadata: {name: wrong}\nspec: {backend: {memory: {}}, lease: {ttl: 1d}}\n";
 

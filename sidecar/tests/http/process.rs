@@ -3,18 +3,20 @@
 use std::{
     io::{BufRead, BufReader, Read, Write},
     net::{SocketAddr, TcpStream},
-    path::Path,
-    process::{Child, ChildStderr, Command, Stdio},
+    path::{Path, PathBuf},
+    process::{Child, Command, Stdio},
     sync::mpsc,
     time::Duration,
 };
+
+use pawl_fixtures::sidecar::{send_signal, spawn_line_reader};
 
 /// How long a test waits for a log line.
 const LOG_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A running sidecar, which is killed when this value is dropped.
 ///
-/// Unlike the harness in `sidecar.rs`, it waits only for the admin server, so tests can start it
+/// Unlike `TestSidecar`, it waits only for the admin server, so tests can start it
 /// with broken policies.
 struct SidecarProcess {
     child: Child,
@@ -78,28 +80,8 @@ impl SidecarProcess {
     }
 
     fn signal(&self, name: &str) {
-        let pid = self.child.id().to_string();
-        assert!(
-            Command::new("kill")
-                .args(["-s", name, &pid])
-                .status()
-                .unwrap()
-                .success()
-        );
+        send_signal(&self.child, name);
     }
-}
-
-/// Reads `log` on a background thread, and forwards its lines to the returned channel.
-fn spawn_line_reader(log: ChildStderr) -> mpsc::Receiver<String> {
-    let (sender, receiver) = mpsc::channel();
-    std::thread::spawn(move || {
-        for line in BufReader::new(log).lines().map_while(Result::ok) {
-            if sender.send(line).is_err() {
-                return;
-            }
-        }
-    });
-    receiver
 }
 
 /// Waits for a log line that contains `text`, and returns it. Earlier lines are discarded.
@@ -227,16 +209,30 @@ fn sighup_reloads_the_policies_and_user_signals_are_ignored() {
     assert_eq!(sidecar.child.wait().unwrap().code(), Some(0));
 }
 
-/// A Python script that takes a Linux file lease (`F_SETLEASE`). Opening the file then blocks, as
-/// it would on a file system that hangs.
-const HOLD_FILE_LEASE_SCRIPT: &str = "\
-import fcntl, signal, sys
-signal.signal(signal.SIGIO, signal.SIG_IGN)
-file = open(sys.argv[1], 'r+')
-fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_WRLCK)
-print('held', flush=True)
-sys.stdin.read()
-";
+/// A program that takes a Linux file lease (`F_SETLEASE`). Opening the file then blocks, as it would
+/// on a file system that hangs.
+const FILE_LEASE_SOURCE: &str = r#"
+#define _GNU_SOURCE
+#include <fcntl.h>
+#include <signal.h>
+#include <stdio.h>
+
+int main(int argc, char **argv) {
+    signal(SIGIO, SIG_IGN);
+    if (fcntl(open(argv[1], O_RDWR), F_SETLEASE, F_WRLCK) != 0) return 1;
+    puts("held");
+    fflush(stdout);
+    return getchar();
+}
+"#;
+
+/// Compiles a C program in `dir`, and returns its path.
+fn compile(dir: &Path, source: &str) -> PathBuf {
+    std::fs::write(dir.join("main.c"), source).unwrap();
+    let status = Command::new("cc").arg("main.c").current_dir(dir).status();
+    assert!(status.unwrap().success());
+    dir.join("a.out")
+}
 
 #[test]
 fn fifos_and_deeply_nested_files_do_not_block_other_policies() {
@@ -269,13 +265,13 @@ fn hanging_file_system_delays_neither_readiness_nor_shutdown() {
     let mut sidecar = SidecarProcess::start(sidecar_command(dir.path()));
     wait_for_log(&sidecar.log, "policy loaded");
 
-    let mut holder = Command::new("python3")
-        .args(["-c", HOLD_FILE_LEASE_SCRIPT])
+    let build_dir = tempfile::tempdir().unwrap();
+    let mut holder = Command::new(compile(build_dir.path(), FILE_LEASE_SOURCE))
         .arg(&file)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()
-        .expect("this test needs python3: apt-get install python3");
+        .unwrap();
     let mut line = String::new();
     let out = holder.stdout.take().unwrap();
     BufReader::new(out).read_line(&mut line).unwrap();
@@ -518,6 +514,7 @@ fn probe_waits_for_the_sidecar_and_explains_why_it_is_not_ready() {
 /// Nothing reads the log pipe, and the invalid files produce enough lines to fill it. The event
 /// loop then blocks on its next log line, until the watchdog terminates the process.
 #[test]
+#[ignore = "waits 30 s for the watchdog"]
 fn blocked_event_loop_exits_with_70() {
     let dir = policy_dir(&[]);
     for n in 0..900 {

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use crate::{
+use pawl_fixtures::sidecar::{
+    TestSidecar,
     raw::{HttpResponse, RawConnection, format_request},
-    sidecar::TestSidecar,
 };
 
 /// Sends a request that must be rejected, and returns the status and the problem code. Asserts that

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use pawl_fixtures::sidecar::{
+    DEFAULT_POLICY, TestSidecar,
+    raw::{RawConnection, format_request},
+};
 use serde_json::{Value, json};
 
-use crate::{
-    owner_death::start_with_unix_socket,
-    raw::{RawConnection, format_request},
-    sidecar::{DEFAULT_POLICY, TestSidecar},
-};
+use crate::owner_death::start_with_unix_socket;
 
 const ACCEPT_STREAM: &str = "Accept: text/event-stream\r\n";
 
@@ -479,6 +479,7 @@ fn one_connection_serves_one_stream_after_another() {
 /// A Unix socket is full after a few hundred events, and a blocked write of a response times out
 /// after 10 s.
 #[test]
+#[ignore = "waits for the timeout of a write"]
 fn an_owner_that_reads_nothing_keeps_its_lease() {
     let sidecar = start_with_unix_socket();
     let mut owner = RawConnection::connect_unix(&sidecar.socket_path());

@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
-use serde_json::json;
-
-use crate::{
+use pawl_fixtures::sidecar::{
+    DEFAULT_POLICY, TestSidecar, policy_dir_argument,
     raw::{RawConnection, format_request},
-    sidecar::{DEFAULT_POLICY, TestSidecar, policy_dir_argument},
 };
+use serde_json::json;
 
 const WAIT_BODY: &str = "{\"wait\":\"1m\"}";
 

@@ -191,6 +191,7 @@ mod at_scale {
     use super::*;
 
     #[tokio::test(start_paused = true)]
+    #[ignore = "takes a minute or more"]
     async fn fifty_waiters_cause_a_bounded_write_load() {
         // The bucket's limit is 30 writes of the lock record, plus the holder's 20 beats, which go
         // to another object.
@@ -222,6 +223,7 @@ mod at_scale {
     }
 
     #[tokio::test(start_paused = true)]
+    #[ignore = "takes a minute or more"]
     async fn a_full_record_refuses_waiters_until_queue_entries_expire() {
         let backend = crate::cas::store::memory::MemoryStore::new(
             SimulatedProcess::new(&fault_free_world(Duration::ZERO), 1).clock(),

@@ -207,9 +207,10 @@ async fn the_drain_does_not_wait_for_auxiliary_tasks() {
 
 /// Sends a signal to this process. [`ShutdownSignals`] must already be installed.
 fn send_signal(name: &str) {
-    let pid = std::process::id().to_string();
-    let sent = std::process::Command::new("kill")
-        .args(["-s", name, &pid])
+    // Use the shell's own `kill`, because the program is not on every machine.
+    let script = format!("kill -s {name} {}", std::process::id());
+    let sent = std::process::Command::new("sh")
+        .args(["-c", &script])
         .status()
         .unwrap();
     assert!(sent.success());

@@ -1,5 +1,5 @@
 //! How a node of the model chooses its numbers. The real nodes do this in Lua, which
-//! `e2e/tests/e2e/backends/redis/scripts.rs` tests.
+//! `e2e/tests/servers/redis/scripts.rs` tests.
 
 /// Returns the number that a node assigns to a new hold. It is above the node's `last` number, and
 /// at least `proposed`.

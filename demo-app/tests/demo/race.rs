@@ -1,0 +1,242 @@
+//! Tests of `pawl-demo race`: its results, its detection of a broken lock, and the cleanup of its
+//! child processes.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use pawl_demo::http::HttpClient;
+use pawl_demo::units::format_amount;
+use pawl_fixtures::demo::{
+    ChildGuard, child_pids, demo_command, free_port, is_running, run_to_completion, wait_until,
+    write_script,
+};
+use pawl_fixtures::programs::require_built;
+use rustix::process::Signal;
+use serde_json::{Value, json};
+
+/// Builds a `pawl-demo race` command that writes its results to `out`.
+fn race_command(out: &Path, arguments: &[&str]) -> Command {
+    let mut command = demo_command(&["race", "--out", out.to_str().unwrap()]);
+    command.args(arguments);
+    command
+}
+
+/// Runs the race, and returns its exit code, its output and the contents of `race.json`.
+async fn run_race(out: &Path, arguments: &[&str]) -> (Option<i32>, String, Value) {
+    let output = run_to_completion(race_command(out, arguments)).await;
+    let printed = String::from_utf8([output.stderr, output.stdout].concat()).unwrap();
+
+    let json = std::fs::read_to_string(out.join("race.json"));
+    let json = json.unwrap_or_else(|error| panic!("{error}\n{printed}"));
+    let json = serde_json::from_str(&json).unwrap();
+    (output.status.code(), printed, json)
+}
+
+#[tokio::test]
+async fn only_the_unlocked_mode_loses_money() {
+    let out = tempfile::tempdir().unwrap();
+    let (code, printed, report) = run_race(out.path(), &[]).await;
+
+    assert_eq!(code, Some(0), "{printed}");
+    assert_report_fields_are_documented(&report);
+    let summary = json!([report["backend"], report["passed"], report["failures"]]);
+    assert_eq!(summary, json!(["memory", true, []]));
+
+    let rows = report["acts"]["race"].as_array().unwrap();
+    let modes: Vec<&Value> = rows.iter().map(|row| &row["mode"]).collect();
+    let expected_modes = ["none", "sidecar", "row", "optimistic"].map(|mode| [mode; 2]);
+    assert_eq!(modes, expected_modes.as_flattened());
+    for row in rows {
+        let is_locked = row["mode"] != "none";
+        assert_eq!(row["lostUpdates"] == 0, is_locked, "{row}");
+        assert_eq!(row["expected"] == row["actual"], is_locked, "{row}");
+        let expected = if row["replicas"] == 2 { 800 } else { 0 };
+        assert!(!is_locked || row["expected"] == expected, "{row}");
+    }
+
+    let svg = std::fs::read_to_string(out.path().join("race.svg")).unwrap();
+    for text in ["Without a lock, ", ">Pawl<", "no server is needed"] {
+        assert!(svg.contains(text), "{text}: {svg}");
+    }
+    let bars = ["bad", "good"].map(|class| svg.matches(&format!(r#"class="{class}"/>"#)).count());
+    assert_eq!(bars, [2, 6], "{svg}");
+
+    // How much the unlocked bank pays out and books depends on the timing.
+    let taken = |field: &str| format_amount(1000 - rows[1][field].as_i64().unwrap());
+    let outcome = format!(
+        "Without a lock, {} was paid out of an account of 1,000, and {} was booked.\n\
+         With Pawl, 1,000 was paid out of an account of 1,000, and 1,000 was booked.\n",
+        taken("expected"),
+        taken("actual")
+    );
+    assert!(printed.contains(&outcome), "{printed}");
+    assert_readme_matches_output(&printed);
+}
+
+/// Asserts that the sample output in the project's README matches the real output, ignoring numbers
+/// and spacing.
+fn assert_readme_matches_output(printed: &str) {
+    let normalize =
+        |line: &str| line.replace(|c: char| c.is_ascii_digit() || " .,-".contains(c), "");
+    let printed: Vec<String> = printed.lines().map(normalize).collect();
+
+    let readme = include_str!("../../../README.md");
+    let (_, sample) = readme.split_once("$ make race\n").unwrap();
+    for line in sample.lines().take_while(|line| *line != "```") {
+        assert!(printed.contains(&normalize(line)), "{line}\n{printed:#?}");
+    }
+}
+
+/// Asserts that a row of `race.json` has exactly the expected fields, and that the demo's README
+/// documents every field of the file.
+fn assert_report_fields_are_documented(json: &serde_json::Value) {
+    let row: Vec<&String> = json["acts"]["race"][0]
+        .as_object()
+        .unwrap()
+        .keys()
+        .collect();
+    let expected_fields = [
+        "actual",
+        "expected",
+        "lostUpdates",
+        "mode",
+        "operations",
+        "p50Ms",
+        "p99Ms",
+        "replicas",
+    ];
+    assert_eq!(row, expected_fields);
+
+    let readme = include_str!("../../README.md");
+    for field in field_names(json).iter().filter(|field| *field != "acts") {
+        let is_documented = readme.contains(&format!("`{field}`"))
+            || readme.contains(&format!("`acts.{field}[]`"))
+            || readme.contains(&format!("`{field}[]`"));
+        assert!(is_documented, "README.md does not describe {field}");
+    }
+}
+
+/// Returns the names of all fields in a JSON value, at any depth.
+fn field_names(value: &serde_json::Value) -> BTreeSet<String> {
+    match value {
+        serde_json::Value::Object(object) => {
+            let nested = object.values().flat_map(field_names);
+            object.keys().cloned().chain(nested).collect()
+        }
+        serde_json::Value::Array(list) => list.iter().flat_map(field_names).collect(),
+        _ => BTreeSet::new(),
+    }
+}
+
+#[tokio::test]
+async fn a_broken_lock_fails_the_race_and_the_output_names_the_mode() {
+    let dir = tempfile::tempdir().unwrap();
+    // The race starts a sidecar for each replica. This wrapper replaces the backend, so that each
+    // sidecar keeps its locks in its own memory and excludes nobody else.
+    let text = format!(
+        "PAWL_BACKEND=memory exec '{}' \"$@\"",
+        require_built("pawl-sidecar").display()
+    );
+    let sidecar = write_script(dir.path(), &text);
+
+    let arguments = ["--backend", "redis://unused", "--sidecar-bin", &sidecar];
+    let arguments = [&arguments[..], &["--replicas", "3", "--think", "100ms"]].concat();
+    let (code, printed, report) = run_race(dir.path(), &arguments).await;
+
+    assert_eq!((code, &report["passed"]), (Some(1), &json!(false)));
+    let (_, failures) = printed
+        .split_once("FAILED")
+        .expect("the output reports a failure");
+
+    // The broken lock can show up in two ways: as concurrent holders, or as stale writes that
+    // fencing rejected to protect the money.
+    let names_cause = failures.contains("the lock at once") || failures.contains("stale");
+    assert!(failures.contains("\n  Pawl, ") && names_cause, "{printed}");
+    assert!(
+        !failures.contains("Row lock") && !failures.contains("Optimistic"),
+        "{printed}"
+    );
+}
+
+/// This is what `pawl-demo race 2>&1 | head` does.
+#[tokio::test]
+async fn the_race_finishes_if_nobody_reads_its_output() {
+    let dir = tempfile::tempdir().unwrap();
+    let (reader, writer) = std::io::pipe().unwrap();
+    drop(reader);
+
+    let mut command = race_command(dir.path(), &["--replicas", "3"]);
+    command.stdout(writer.try_clone().unwrap()).stderr(writer);
+    let mut race = ChildGuard(command.spawn().unwrap());
+
+    assert_eq!(race.wait().await.code(), Some(0));
+    assert!(dir.path().join("race.json").exists());
+}
+
+#[tokio::test]
+async fn no_child_outlives_the_race() {
+    for signal in [Signal::INT, Signal::KILL] {
+        let out = tempfile::tempdir().unwrap();
+        // The long think time keeps the first round's banks running until the signal arrives.
+        let mut race = ChildGuard(
+            race_command(out.path(), &["--think", "1m"])
+                .spawn()
+                .unwrap(),
+        );
+        let log = out.path().join("logs/bank-none-10.log");
+        wait_until("the banks have started", async || {
+            std::fs::read_to_string(&log).is_ok_and(|text| text.contains("the bank has started"))
+        })
+        .await;
+
+        let children = child_pids(race.0.id());
+        assert_eq!(children.len(), 11, "one sidecar and ten banks");
+
+        race.signal(signal);
+        let status = race.wait().await;
+        assert!(!status.success());
+
+        wait_until("all children are gone", async || {
+            children.iter().all(|pid| !is_running(*pid))
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn serve_keeps_the_page_up_with_a_locked_and_an_unlocked_account() {
+    let out = tempfile::tempdir().unwrap();
+    let address = format!("127.0.0.1:{}", free_port());
+    let arguments = ["--replicas", "2", &format!("--serve={address}")];
+    let mut race = ChildGuard(race_command(out.path(), &arguments).spawn().unwrap());
+
+    let page = HttpClient::new(&format!("http://{address}")).unwrap();
+    let account = async |name: &str| {
+        let response = page
+            .get(&format!("/api/balance/{name}"), Duration::from_secs(5))
+            .await
+            .ok()?;
+        serde_json::from_slice::<serde_json::Value>(response.body()).ok()
+    };
+
+    wait_until(
+        "the unlocked account has lost updates, and the locked one has deductions",
+        async || {
+            let unlocked = account("unlocked").await;
+            let locked = account("locked").await;
+            unlocked.is_some_and(|a| a["lostUpdates"].as_i64() > Some(2))
+                && locked.is_some_and(|a| a["deductions"].as_i64() > Some(6))
+        },
+    )
+    .await;
+    assert_eq!(account("locked").await.unwrap()["lostUpdates"], 0);
+
+    race.signal(Signal::INT);
+    assert_eq!(race.wait().await.code(), Some(0), "the race had passed");
+    assert!(
+        page.get("/livez", Duration::from_secs(1)).await.is_err(),
+        "the page is no longer served"
+    );
+}

@@ -1,0 +1,6 @@
+//! Tests of the demo with real servers and a browser.
+
+mod demos;
+mod page;
+mod postgres;
+mod redis;

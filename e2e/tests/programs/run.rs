@@ -1,0 +1,15 @@
+//! Tests of `pawl run` with servers, terminals, wrong clocks and the programs that it wraps.
+//! `cli/tests/it/main.rs` explains the terms.
+
+mod cron;
+mod descendants;
+mod loss;
+mod nemesis;
+mod once;
+mod private_sidecar;
+mod real_programs;
+mod refusals;
+mod servers;
+mod show;
+mod signals;
+mod terminal;

@@ -1,0 +1,14 @@
+//! Tests what `pawl who` and `pawl list` show when two sidecars share a key.
+
+use super::loss::SidecarPair;
+
+#[test]
+fn who_counts_the_waiters_of_other_sidecars() {
+    let pair = SidecarPair::new();
+    let _holder = pair.local.start_holder("k", "");
+    let _successor = pair.queue_successor();
+
+    let who = pair.local.pawl("who k").assert_exit(0);
+
+    assert!(who.contains("sidecars in the backend's queue: 1"), "{who}");
+}

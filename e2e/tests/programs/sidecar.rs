@@ -1,0 +1,17 @@
+//! Tests of the sidecar with real servers, including failing ones, and with foreign HTTP clients.
+//! They check what callers get over HTTP.
+
+mod api_examples;
+mod backend_flag;
+mod faults;
+mod host_names;
+mod memory_limit;
+mod openapi;
+mod pressure;
+mod private;
+mod protected_redis;
+mod readme;
+mod reasons;
+mod refusals;
+mod slow_store;
+mod tls;

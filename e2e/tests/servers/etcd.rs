@@ -1,0 +1,16 @@
+//! Tests of the `etcd` backend on real servers, with failing members, lost responses and invalid
+//! logins.
+
+mod auth_tokens;
+mod call_counts;
+mod clocks;
+mod cluster;
+mod config_errors;
+mod conformance;
+mod fixture;
+mod nemesis;
+mod race;
+mod records;
+mod server;
+mod sidecars;
+mod waiters;

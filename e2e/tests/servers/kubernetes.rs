@@ -1,0 +1,14 @@
+//! Tests of the `kubernetes` backend on a real API server.
+
+mod clocks;
+mod conformance;
+mod faults;
+mod fixture;
+mod load;
+mod nemesis;
+mod objects;
+mod permissions;
+mod server;
+mod sidecars;
+mod sweeps;
+mod tls;

@@ -1,0 +1,6 @@
+//! Runs the scenarios with sidecar processes on this backend.
+
+scenario_tests!("kubernetes":
+    permits::permits_conform,
+    private_sidecars::twenty_concurrent_runs_exclude_each_other_and_leave_nothing,
+);

@@ -1,0 +1,18 @@
+//! Tests of the `postgres` backend on real servers.
+
+mod cluster;
+mod conformance;
+mod fixture;
+mod heartbeats;
+mod holds;
+mod limits;
+mod marks;
+mod nemesis;
+mod pause_start;
+mod race;
+mod recovery;
+mod sessions;
+mod setup;
+mod sidecars;
+mod silent_connections;
+mod tls;

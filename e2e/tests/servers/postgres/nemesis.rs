@@ -1,0 +1,39 @@
+//! Runs this backend under random faults.
+
+use std::time::Duration;
+
+use pawl_e2e::server::postgres::{PostgresOptions, PostgresServer};
+use serde_json::json;
+use tokio::{task::block_in_place, time::sleep};
+
+use crate::scenarios::cron::{TTL, check_job};
+
+nemesis_test!(
+    #[ignore = "runs rounds of faults for minutes"]
+    advisory_keeps_its_guarantees: Advisory
+);
+nemesis_test!(
+    #[ignore = "runs rounds of faults for minutes"]
+    row_keeps_its_guarantees: Row
+);
+nemesis_test!(
+    #[ignore = "runs rounds of faults for minutes"]
+    pooled_keeps_its_guarantees: Pooled
+);
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "runs a job for half a minute"]
+async fn a_crashing_postgres_skips_no_run() {
+    let server = PostgresServer::start(PostgresOptions::default());
+    let url = server.url().replace("postgres://", "postgres://postgres@");
+    let spec = json!({ "backend": { "postgres": { "url": url } } });
+
+    let crashes = async {
+        for _ in 0..3 {
+            sleep(TTL * 2 + Duration::from_millis(rand::random_range(0..1_000))).await;
+            block_in_place(|| server.crash_and_restart());
+        }
+        sleep(TTL * 2).await;
+    };
+    check_job(vec![spec; 3], 3, crashes).await;
+}

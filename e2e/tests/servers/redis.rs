@@ -1,0 +1,26 @@
+//! Tests of the `redis` backend on real servers, mostly with injected faults. Tests that depend on
+//! the deadline of a slot use sidecar processes.
+
+mod call_counts;
+mod cluster;
+mod commands;
+mod conformance;
+mod connections;
+mod errors;
+mod fixture;
+mod formats;
+mod marks;
+mod memory;
+mod nemesis;
+mod queue_entries;
+mod race;
+mod reference;
+mod replicas;
+mod scripts;
+mod security;
+mod sentinel;
+mod sidecars;
+mod silent_connections;
+mod socket;
+mod state;
+mod wait_replicas;

@@ -1,0 +1,47 @@
+//! Runs this backend under random faults.
+
+use std::time::Duration;
+
+use pawl_e2e::server::{
+    latency::LatencyProxy,
+    redis::{RedisOptions, RedisServer},
+};
+use serde_json::json;
+use tokio::time::sleep;
+
+use crate::scenarios::cron::check_job;
+
+nemesis_test!(
+    #[ignore = "runs rounds of faults for minutes"]
+    redlock_keeps_its_guarantees: Redlock
+);
+
+/// Each sidecar is close to another node, so simultaneous attempts split the vote.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "runs a job for half a minute"]
+async fn a_split_vote_on_distant_redlock_nodes_skips_no_run() {
+    let nodes = [(); 3].map(|()| RedisServer::start(RedisOptions::default()));
+    let mut distant = Vec::new();
+    for node in &nodes {
+        let delay = Duration::from_millis(20);
+        distant.push(LatencyProxy::start_with_delays(node.port(), delay, delay).await);
+    }
+
+    let spec = |near| {
+        let urls = nodes.iter().zip(&distant).enumerate();
+        let urls = urls.map(|(index, (node, proxy))| {
+            let port = if index == near {
+                node.port()
+            } else {
+                proxy.port()
+            };
+            json!({ "url": format!("redis://127.0.0.1:{port}") })
+        });
+        json!({
+            "backend": { "redlock": { "nodes": urls.collect::<Vec<_>>(), "nodeTimeout": "500ms" } },
+            "acquire": { "order": "Any" },
+        })
+    };
+    let specs = (0..nodes.len()).map(spec).collect();
+    check_job(specs, 5, sleep(Duration::from_secs(30))).await;
+}

@@ -1,0 +1,9 @@
+//! Runs the scenarios with sidecar processes on this backend.
+
+shared_key_tests!("redlock");
+
+scenario_tests!("redlock":
+    permits::permits_conform,
+    shared_keys::sidecars_that_take_turns_retain_nothing,
+    private_sidecars::twenty_concurrent_runs_exclude_each_other_and_leave_nothing,
+);

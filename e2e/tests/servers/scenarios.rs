@@ -1,0 +1,57 @@
+//! Scenarios that run on several servers. Each server's module has the tests that call them.
+
+pub(crate) mod clocks;
+pub(crate) mod cron;
+pub(crate) mod fresh_grants;
+pub(crate) mod nemesis;
+pub(crate) mod permits;
+pub(crate) mod private_sidecars;
+pub(crate) mod race;
+pub(crate) mod shared_keys;
+mod shared_servers;
+
+/// Defines a test for each scenario, on a backend of [`shared_servers`].
+macro_rules! scenario_tests {
+    ($backend:literal: $($module:ident::$scenario:ident),+ $(,)?) => {$(
+        #[tokio::test]
+        async fn $scenario() {
+            $crate::scenarios::$module::$scenario($backend).await;
+        }
+    )+};
+}
+
+/// Defines the tests in which two sidecars share keys, for a backend that notifies its waiters and
+/// allows short ttls.
+macro_rules! shared_key_tests {
+    ($backend:literal) => {
+        scenario_tests!($backend:
+            shared_keys::a_try_lock_succeeds_after_a_release,
+            shared_keys::a_stream_without_a_wait_is_a_try_lock,
+            shared_keys::pollers_share_a_key,
+            shared_keys::reported_expiries_outlive_the_sidecar,
+            shared_keys::an_application_that_outlives_sigterm_keeps_its_key,
+            fresh_grants::a_caller_that_waited_gets_at_least_half_of_the_ttl,
+            fresh_grants::the_min_hold_of_several_keys_counts_from_the_grant,
+        );
+
+        #[tokio::test]
+        #[ignore = "waits for a minute"]
+        async fn idle_sidecars_disconnect() {
+            $crate::scenarios::shared_keys::idle_sidecars_disconnect($backend).await;
+        }
+    };
+}
+
+/// Defines a test that runs the nemesis on one setup. `make nemesis` selects it by its name.
+macro_rules! nemesis_test {
+    ($(#[$attribute:meta])* $name:ident: $setup:ident) => {
+        #[test]
+        $(#[$attribute])*
+        fn $name() {
+            $crate::scenarios::nemesis::run_nemesis(
+                concat!(module_path!(), "::", stringify!($name)),
+                pawl_e2e::nemesis::plan::BackendSetup::$setup,
+            );
+        }
+    };
+}

@@ -1,0 +1,120 @@
+//! Runs a backend under every fault that it must tolerate. See [`pawl_e2e::nemesis`].
+//!
+//! `make nemesis BACKEND=redis SECONDS=600 SEED=7` runs rounds on one backend for the given time,
+//! and prints the seed of each round. Add a failing seed to `nemesis.seeds`, so that it always runs
+//! first.
+
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use pawl_e2e::{
+    nemesis::{
+        Nemesis,
+        plan::{BackendSetup, RoundPlan},
+    },
+    server::packets::{PacketFilter, in_network_namespace},
+};
+use pawl_kit::clock::Clock;
+use tokio::runtime;
+
+/// The seeds of rounds that have failed in the past. Each line has a backend and a seed.
+const REGRESSION_SEEDS: &str = include_str!("../nemesis.seeds");
+
+/// Parses an environment variable. Returns `None` if it is unset or empty.
+fn parse_env<T: std::str::FromStr>(name: &str) -> Option<T> {
+    let value = std::env::var(name).ok().filter(|value| !value.is_empty())?;
+    Some(
+        value
+            .parse()
+            .unwrap_or_else(|_| panic!("{name}={value} cannot be parsed")),
+    )
+}
+
+/// Returns the directory to which each round writes its history.
+pub(crate) fn history_directory() -> PathBuf {
+    Path::new(env!("CARGO_TARGET_TMPDIR")).join("nemesis")
+}
+
+fn regression_seeds(backend: BackendSetup) -> impl Iterator<Item = u64> {
+    let lines = REGRESSION_SEEDS
+        .lines()
+        .filter(|line| !line.starts_with('#'));
+    let seeds = lines.filter_map(move |line| line.strip_prefix(backend.name()));
+    seeds.map(|seed| seed.trim().parse().unwrap())
+}
+
+/// The seed of a regular test run. It is fixed, so that the same commit always faces the same
+/// faults. `make nemesis`, which also runs every night, picks random seeds.
+const DEFAULT_SEED: u64 = 1;
+
+/// Runs the regression seeds and then new seeds: at least one, and more until
+/// `PAWL_NEMESIS_SECONDS` have passed. Returns the number of failed rounds.
+async fn run_rounds(backend: BackendSetup, packets: Option<PacketFilter>) -> u32 {
+    let clock = Clock::system();
+    let start = clock.now();
+    let seconds = parse_env("PAWL_NEMESIS_SECONDS");
+    let duration = Duration::from_secs(seconds.unwrap_or(0));
+    let first_seed: u64 = match (parse_env("PAWL_NEMESIS_SEED"), seconds) {
+        (Some(seed), _) => seed,
+        (None, None) => DEFAULT_SEED,
+        (None, Some(_)) => rand::random::<u32>().into(),
+    };
+
+    let mut nemesis = Nemesis::start(backend, packets).await;
+    let mut failed = 0;
+    // With a random seed, the faults of a round may leave no quiet moment for some of the checks.
+    // So each level of guarantees needs only one round that has tested enough.
+    let mut is_tested_by_level = BTreeMap::new();
+    let regression_rounds = regression_seeds(backend).count();
+    for (round, seed) in regression_seeds(backend).chain(first_seed..).enumerate() {
+        let plans = [
+            Some(RoundPlan::strict(backend, seed)),
+            RoundPlan::lossy(backend, seed),
+        ];
+        for plan in plans {
+            let Some(plan) = plan else { continue };
+            let fencing_enabled = true;
+            let report = nemesis
+                .run_round(plan, fencing_enabled, &history_directory())
+                .await;
+            eprintln!("{backend}: {report}");
+            failed += u32::from(!report.violations.is_empty());
+            *is_tested_by_level.entry(report.plan.level).or_insert(false) |= report.is_meaningful();
+        }
+
+        if round >= regression_rounds && clock.now().saturating_since(start) >= duration {
+            break;
+        }
+    }
+
+    for (level, is_tested) in is_tested_by_level {
+        if !is_tested {
+            eprintln!("{backend}: no round has tested enough of {level:?}");
+            failed += 1;
+        }
+    }
+    failed
+}
+
+/// Runs the nemesis on a backend, and asserts that no round fails.
+///
+/// `test` must be the full name of the calling test. The test binary uses it to run that test again
+/// in a network namespace of its own.
+pub(crate) fn run_nemesis(test: &str, backend: BackendSetup) {
+    in_network_namespace(test, |packets| {
+        let runtime = runtime::Builder::new_multi_thread()
+            .worker_threads(2)
+            .enable_all()
+            .build();
+
+        let failed = runtime.unwrap().block_on(run_rounds(backend, packets));
+        assert!(
+            failed == 0,
+            "{failed} rounds failed on {backend}; see above, and {}",
+            history_directory().display()
+        );
+    });
+}

@@ -1,0 +1,16 @@
+//! Tests of the `zookeeper` backend on real servers, with failing servers, network faults and
+//! invalid configurations.
+
+mod clocks;
+mod config;
+mod conformance;
+mod fixture;
+mod leases;
+mod members;
+mod nemesis;
+mod race;
+mod renewals;
+mod sessions;
+mod sidecars;
+mod state;
+mod tls;

@@ -1,0 +1,8 @@
+//! Runs the scenarios with sidecar processes on this backend.
+
+shared_key_tests!("zookeeper");
+
+scenario_tests!("zookeeper":
+    permits::permits_conform,
+    private_sidecars::twenty_concurrent_runs_exclude_each_other_and_leave_nothing,
+);
