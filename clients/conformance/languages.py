@@ -30,8 +30,8 @@ class Language:
 
     @property
     def variables(self):
-        # scripts/need-go installs Go there if the machine has none.
-        path = f"{os.environ['PATH']}:{ROOT}/target/programs/go/bin"
+        # scripts/need-go installs Go there if the machine has none, or one that is too old.
+        path = f"{ROOT}/target/programs/go/bin:{os.environ['PATH']}"
         return {"BUILD_DIR": str(self.build_directory), "PATH": path}
 
 
