@@ -65,7 +65,7 @@ pub use config::{
     SourceError, TlsSource,
 };
 pub use endpoint::{Endpoint, InvalidEndpoint};
-pub use schema::{grants_sql, schema_sql};
+pub use schema::schema_sql;
 
 mod advisory;
 mod calls;

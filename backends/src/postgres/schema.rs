@@ -28,21 +28,6 @@ fn statements(schema: &SchemaName) -> String {
     SQL_FILES.concat().replace("\"pawl\"", &schema.quoted())
 }
 
-/// Returns the `GRANT` statements with which an administrator lets `role` use a schema that it did
-/// not create.
-pub fn grants_sql(schema: &SchemaName, role: &str) -> String {
-    let schema = schema.quoted();
-    let role = format!("\"{}\"", role.replace('"', "\"\""));
-
-    format!(
-        "GRANT USAGE ON SCHEMA {schema} TO {role};\n\
-         GRANT SELECT ON {schema}.schema_version, {schema}.holds TO {role};\n\
-         GRANT SELECT, INSERT, UPDATE, DELETE ON {schema}.locks, {schema}.sharers, {schema}.waiters, \
-         {schema}.abandoned, {schema}.marks, {schema}.heartbeats, {schema}.epochs, {schema}.canaries TO {role};\n\
-         GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA {schema} TO {role};\n"
-    )
-}
-
 /// Creates the schema if it is missing. If several sidecars start at the same time, an advisory
 /// lock serializes them.
 ///
@@ -141,9 +126,8 @@ mod tests {
     }
 
     #[test]
-    fn the_docs_list_the_grants_and_the_sql_files() {
+    fn the_docs_list_the_sql_files() {
         let docs = include_str!("../../../docs/backends/postgres.md");
-        assert!(docs.contains(&grants_sql(&SchemaName::default(), "app")));
         assert!(docs.contains("cat tables.sql epochs.sql helpers.sql calls.sql upkeep.sql | psql"));
     }
 

@@ -189,3 +189,18 @@ pub(super) fn run_during_transaction(
         server.sql(call)
     })
 }
+
+/// Runs the `GRANT` statements of `docs/backends/postgres.md` one at a time, as an administrator
+/// would.
+pub(super) fn grant_documented_rights(server: &PostgresServer, schema: &str, role: &str) {
+    let statements = include_str!("../../../../docs/backends/postgres.md")
+        .lines()
+        .filter(|line| line.starts_with("GRANT "));
+
+    for statement in statements {
+        let statement = statement
+            .replace("\"pawl\"", schema)
+            .replace("\"app\"", role);
+        server.sql(&statement);
+    }
+}

@@ -4,7 +4,7 @@
 use std::{cell::Cell, sync::Mutex, time::Duration};
 
 use futures::{StreamExt as _, future::join_all, stream::FuturesUnordered};
-use pawl_backends::postgres::{PostgresMode, SchemaName, grants_sql, schema_sql};
+use pawl_backends::postgres::{PostgresMode, SchemaName, schema_sql};
 use pawl_e2e::{
     harness::{AcquireRequestExt as _, acquire_request, key, release_request, wait_for},
     server::{
@@ -16,8 +16,8 @@ use pawl_lock::backend::{AcquireResponse, CallOutcome, ErrorCategory};
 use tokio::time::{Instant, sleep};
 
 use super::fixture::{
-    MODES, as_user, assert_locking_works, config_at, expect_acquire_error, open_backend,
-    spawn_backend_at,
+    MODES, as_user, assert_locking_works, config_at, expect_acquire_error, grant_documented_rights,
+    open_backend, spawn_backend_at,
 };
 
 /// In Advisory mode, the first check detects a pooler of any pool size and refuses it. Row mode
@@ -233,10 +233,7 @@ async fn an_unprivileged_role_works_once_the_schema_is_created_for_it() {
     let error = expect_acquire_error(as_app(PostgresMode::Row), ErrorCategory::Config).await;
     assert!(error.to_string().contains("GRANT"), "{error}");
 
-    // Run the statements one at a time, as an administrator would.
-    for statement in grants_sql(&schema, "app").lines() {
-        server.sql(statement);
-    }
+    grant_documented_rights(&server, "team_locks", "app");
     for mode in MODES {
         assert_locking_works(as_app(mode)).await;
     }

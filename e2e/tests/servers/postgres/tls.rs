@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use pawl_backends::postgres::{Credentials, PostgresConfig, PostgresMode, SchemaName, grants_sql};
+use pawl_backends::postgres::{Credentials, PostgresConfig, PostgresMode};
 use pawl_e2e::{
     harness::{acquire_request, wait_for},
     server::{
@@ -19,7 +19,8 @@ use pawl_lock::backend::{AcquireResponse, ErrorCategory};
 use tokio::time::sleep;
 
 use super::fixture::{
-    MODES, as_user, assert_locking_works, config_at, expect_acquire_error, open_backend,
+    MODES, as_user, assert_locking_works, config_at, expect_acquire_error, grant_documented_rights,
+    open_backend,
 };
 
 /// A wrong password, an unknown user and a missing database are all configuration errors.
@@ -156,9 +157,7 @@ async fn tls_works_with_passwords_and_certificates() {
         "SELECT s.ssl FROM pg_stat_ssl s JOIN pg_stat_activity USING (pid) WHERE usename = 'app'";
     assert_eq!(server.sql(encrypted), ["t"]);
 
-    for statement in grants_sql(&SchemaName::default(), "robot").lines() {
-        server.sql(statement);
-    }
+    grant_documented_rights(&server, "pawl", "robot");
     let robot = authority.client_config(Some(&authority.issue(&["robot"])));
     assert_locking_works(with_tls(
         as_user(config_at(&url, PostgresMode::Advisory), "robot", ""),
