@@ -229,7 +229,11 @@ macro_rules! conformance {
         #[test]
         fn the_exceptions_do_not_apply() {
             $($crate::conformance::assert_does_not_apply(
-                stringify!($case), $reason, &SHARED, $start, $crate::conformance::cases::$group::$case,
+                stringify!($case),
+                $reason,
+                &SHARED,
+                $start,
+                $crate::conformance::cases::$group::$case,
             );)+
         }
     };

@@ -134,7 +134,7 @@ struct ManagerInner<D: Dialer> {
 enum ConnectionState<C> {
     Disconnected,
     Connecting,
-    /// A connection was opened. It may have been discarded since.
+    /// A connection was opened. It may be out of use by now.
     Connected(Arc<OpenConnection<C>>),
     /// The last attempt failed.
     BackingOff {
@@ -244,8 +244,12 @@ impl<D: Dialer> ConnectionManager<D> {
             match state {
                 ConnectionState::Connected(connection) if !connection.is_in_use() => {
                     delay = connection.reconnect_delay();
-                    let cause = if connection.is_slow() { "silent" } else { "closed or discarded" };
-                    debug!(connection = %connection.label(), cause, ?delay, "replacing a connection");
+                    debug!(
+                        connection = %connection.label(),
+                        is_silent = connection.is_slow(),
+                        ?delay,
+                        "replacing a connection"
+                    );
 
                     *self.inner.slow_connection.lock() =
                         connection.is_slow().then(|| Arc::clone(connection));

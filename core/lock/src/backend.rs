@@ -287,8 +287,8 @@ pub struct RenewRequest {
     /// hold needs one before it serves a new lease, because other sidecars may have acquired shared
     /// holds in the meantime.
     pub needs_new_token: bool,
-    /// Whether the server must extend this specific hold, so that it has the whole ttl. Otherwise the
-    /// backend may rely on a recent write of its shared heartbeat.
+    /// Whether the server must extend this specific hold, so that it has the whole ttl. Otherwise
+    /// the backend may rely on a recent write of its shared heartbeat.
     pub bypasses_heartbeat: bool,
     /// Set if the hold is exclusive and will serve no further lease. The backend stores this until
     /// the hold ends, and other sidecars see it as [`Holder::reason`].

@@ -3,8 +3,8 @@
 //!
 //! All durations in the rules are divided by [`SPEEDUP`], and nothing else is changed. One rule
 //! also runs with its original durations, against a fault that lasts from the first of these tests
-//! to the last. `e2e/tests/kubernetes/charts/alerts.rs` tests the original durations of all rules with
-//! promtool.
+//! to the last. `e2e/tests/kubernetes/charts/alerts.rs` tests the original durations of all rules
+//! with promtool.
 
 use std::{thread, time::Duration};
 

@@ -1,4 +1,5 @@
-//! Tests of the charts and the operator, which need helm and a Kubernetes API server, but no kubelet.
+//! Tests of the charts and the operator, which need helm and a Kubernetes API server, but no
+//! kubelet.
 //!
 //! `make test` runs all that are not ignored. The tests with real pods are in `cluster`, and those
 //! of the backend `kubernetes` in `servers`.

@@ -244,9 +244,9 @@ async fn a_cold_cycle_takes_two_commands_per_node() {
 mod essential {
     use super::*;
 
-    /// Sidecar `a` holds the key on nodes 0, 1 and 2, and node 2 restarts without its data. Sidecar `b`
-    /// reaches only nodes 2, 3 and 4, and is refused until node 2 has been up for `maxTtl`. By then the
-    /// hold of `a` has expired.
+    /// Sidecar `a` holds the key on nodes 0, 1 and 2, and node 2 restarts without its data. Sidecar
+    /// `b` reaches only nodes 2, 3 and 4, and is refused until node 2 has been up for `maxTtl`. By
+    /// then the hold of `a` has expired.
     #[tokio::test]
     async fn a_node_that_restarted_empty_does_not_count_at_first() {
         let max_ttl = Duration::from_secs(4);

@@ -209,8 +209,8 @@ fn sighup_reloads_the_policies_and_user_signals_are_ignored() {
     assert_eq!(sidecar.child.wait().unwrap().code(), Some(0));
 }
 
-/// A program that takes a Linux file lease (`F_SETLEASE`). Opening the file then blocks, as it would
-/// on a file system that hangs.
+/// A program that takes a Linux file lease (`F_SETLEASE`). Opening the file then blocks, as it
+/// would on a file system that hangs.
 const FILE_LEASE_SOURCE: &str = r#"
 #define _GNU_SOURCE
 #include <fcntl.h>

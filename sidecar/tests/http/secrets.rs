@@ -2,8 +2,8 @@
 
 use std::{fs, net::TcpListener, process::Command};
 
-/// Runs `--check --check-backends` on the policy `p` with this `backend`, and returns the report. `files`
-/// are the policy's secret files. `ADDRESS` in the backend stands for a port that accepts
+/// Runs `--check --check-backends` on the policy `p` with this `backend`, and returns the report.
+/// `files` are the policy's secret files. `ADDRESS` in the backend stands for a port that accepts
 /// connections.
 fn check(backend: &str, files: &[(&str, &str)], is_in_pod: bool) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -6,7 +6,7 @@
 //!   backend was created, plus the boot time that has elapsed since. So they keep increasing across
 //!   restarts, unless the wall clock was set back in between.
 //! * **Bounds:** the record of a free key without a mark is deleted immediately, and the policy
-//!   limits the number of keys in use. Only their `keep` bounds the marks.
+//!   limits the number of keys in use. A mark lasts for its `keep`, and their number has no limit.
 
 use std::{
     collections::{BTreeMap, HashMap},

@@ -18,8 +18,8 @@ const MAX_ENTRY_LIFETIME: Duration = Duration::from_mins(1);
 
 /// The key of a job that has succeeded before the applications start.
 const MARKED_KEY: &str = "job";
-/// How long its mark is kept. That exceeds the longest world, which lasts about eight days, plus the
-/// errors of two wall clocks that no server corrects, which are up to three days each.
+/// How long its mark is kept. That exceeds the longest world, which lasts about eight days, plus
+/// the errors of two wall clocks that no server corrects, which are up to three days each.
 const MARK_KEEP: Duration = Duration::from_hours(15 * 24);
 
 /// Stores the mark that [`check_mark_is_kept`] looks for.

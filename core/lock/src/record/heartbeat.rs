@@ -7,7 +7,8 @@
 //! ttl, and then mark it as stopped with a compare-and-swap on the version that it observed. That
 //! write succeeds only if there was no beat in between, and no later beat can succeed after it.
 //! Neither side therefore needs a transaction across two records.
-//! `core/lock/tests/model_heartbeat.rs` checks this design, but not this code, in all interleavings.
+//! `core/lock/tests/model_heartbeat.rs` checks this design, but not this code, in all
+//! interleavings.
 //!
 //! A missing heartbeat record does not prove that any time has passed, because it may have been
 //! deleted right after a beat. A process that finds it missing writes a

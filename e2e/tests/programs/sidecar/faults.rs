@@ -118,8 +118,8 @@ async fn an_inspection_shows_a_local_holder_although_the_mark_cannot_be_read() {
     assert!(inspection.body["lastSuccessError"].is_string());
 }
 
-/// The server loses a lock, and another sidecar acquires it. The first owner finds out when it marks
-/// its run as done, and the lost hold is not passed on to the local waiter.
+/// The server loses a lock, and another sidecar acquires it. The first owner finds out when it
+/// marks its run as done, and the lost hold is not passed on to the local waiter.
 #[tokio::test(flavor = "multi_thread")]
 async fn marking_a_run_reports_that_the_lock_was_lost() {
     let server = start_redis(&[]);

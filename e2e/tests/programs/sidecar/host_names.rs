@@ -15,8 +15,8 @@ use serde_json::{Value, json};
 /// A loopback address at which no name server runs, so that look-ups fail immediately.
 const ABSENT_NAME_SERVER: &str = "127.0.53.1";
 
-/// Runs `--check --check-backends` on one policy for each of the `backends`, and returns the report's line
-/// for each. `server.test.` is the only name that resolves without `name_server`.
+/// Runs `--check --check-backends` on one policy for each of the `backends`, and returns the
+/// report's line for each. `server.test.` is the only name that resolves without `name_server`.
 fn check(backends: &[Value], name_server: &str, authority: &str) -> Vec<String> {
     let dir = tempfile::tempdir().unwrap();
     let write = |name: &str, text: &str| fs::write(dir.path().join(name), text).unwrap();

@@ -201,8 +201,8 @@ async fn a_cluster_without_space_changes_no_record() {
 mod essential {
     use super::*;
 
-    /// A cluster that has lost its data grants nothing until all earlier holds have expired. After that
-    /// its tokens are still larger.
+    /// A cluster that has lost its data grants nothing until all earlier holds have expired. After
+    /// that its tokens are still larger.
     #[tokio::test(flavor = "multi_thread")]
     async fn a_replaced_cluster_grants_nothing_for_the_longest_ttl() {
         let server = EtcdServer::start();

@@ -256,9 +256,9 @@ async fn a_policy_waits_for_its_own_longest_ttl_after_a_restore() {
 mod essential {
     use super::*;
 
-    /// One process of the server is killed, or all of them. In Advisory mode the last commits are lost,
-    /// and with them a hold. Its holder may still rely on it, so the key is not granted before that
-    /// holder's deadline. Durable holds are renewed throughout.
+    /// One process of the server is killed, or all of them. In Advisory mode the last commits are
+    /// lost, and with them a hold. Its holder may still rely on it, so the key is not granted
+    /// before that holder's deadline. Durable holds are renewed throughout.
     #[tokio::test]
     async fn a_crash_grants_nothing_that_may_be_held() {
         let crashes: [fn(&PostgresServer); 2] = [
@@ -269,8 +269,8 @@ mod essential {
             .into_iter()
             .flat_map(|mode| crashes.map(|crash| (mode, crash)))
         {
-            // With this setting the server would lose the last commits in both modes, so Row mode has
-            // to request durable commits itself.
+            // With this setting the server would lose the last commits in both modes, so Row mode
+            // has to request durable commits itself.
             let server = PostgresServer::start(PostgresOptions {
                 settings: vec![("synchronous_commit", "off".to_owned())],
                 ..PostgresOptions::default()
@@ -282,8 +282,8 @@ mod essential {
             let kept_grant = a.acquire_until_granted(&kept).await;
             assert!(b.is_busy(&acquire_request("kept")).await);
 
-            // Reset the longest ttl that this epoch has served, and persist that. Later asynchronous
-            // commits stay in memory, because the WAL writer is paused.
+            // Reset the longest ttl that this epoch has served, and persist that. Later
+            // asynchronous commits stay in memory, because the WAL writer is paused.
             server.sql("UPDATE pawl.epochs SET served_ms = 0");
             server.sql("CHECKPOINT");
             server.pause_wal_writer();
@@ -329,8 +329,8 @@ mod essential {
         }
     }
 
-    /// A standby is promoted after it missed the last grant, which had the longest ttl. New grants must
-    /// therefore wait for the longest ttl that the policy allows.
+    /// A standby is promoted after it missed the last grant, which had the longest ttl. New grants
+    /// must therefore wait for the longest ttl that the policy allows.
     #[tokio::test]
     async fn a_promoted_standby_waits_for_grants_that_it_missed() {
         for mode in MODES {

@@ -131,8 +131,8 @@ async fn held_leases_survive_a_load_of_acquires() {
 mod essential {
     use super::*;
 
-    /// Without `waitReplicas`, a promoted replica may have missed the grant. The holder's renewal then
-    /// fails, and tokens still increase.
+    /// Without `waitReplicas`, a promoted replica may have missed the grant. The holder's renewal
+    /// then fails, and tokens still increase.
     #[tokio::test]
     async fn a_grant_that_the_promoted_replica_missed_is_lost() {
         let primary = start_server(&[]);

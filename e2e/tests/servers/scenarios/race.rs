@@ -1,4 +1,5 @@
-//! Runs the demo behind `make race` with the real sidecar, also under faults that must not lose money.
+//! Runs the demo behind `make race` with the real sidecar, also under faults that must not lose
+//! money.
 
 use std::{
     fs,

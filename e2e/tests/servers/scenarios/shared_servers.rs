@@ -1,4 +1,5 @@
-//! The servers that the scenarios share. Each starts on its first use, and each test has its own keys.
+//! The servers that the scenarios share. Each starts on its first use, and each test has its own
+//! keys.
 
 use std::{ffi::OsString, sync::OnceLock, time::Duration};
 

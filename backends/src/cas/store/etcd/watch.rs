@@ -139,7 +139,9 @@ impl EtcdStore {
             responses = connection.streaming(WATCH_METHOD, requests) => {
                 responses.map_err(|status| errors::from_status(&connection.address(), &status))?
             }
-            () = connection.out_of_use() => return Err(errors::connect_timeout(&connection.address())),
+            () = connection.out_of_use() => {
+                return Err(errors::connect_timeout(&connection.address()));
+            }
         };
 
         // The stream has no watches on records yet, so make the watcher request them all again.
@@ -227,8 +229,8 @@ impl EtcdStore {
     }
 }
 
-/// Waits for the next response. Returns `None` when the stream ends or the connection is discarded.
-/// Cancel safe.
+/// Waits for the next response. Returns `None` when the stream ends or the connection is out of
+/// use. Cancel safe.
 async fn next_response(
     connection: &OpenEtcdConnection,
     responses: &mut Streaming<WatchResponse>,
