@@ -21,6 +21,7 @@ mod peers;
 pub mod quick;
 pub mod results;
 pub mod table;
+#[cfg_attr(not(target_os = "linux"), path = "timer/unsupported.rs")]
 mod timer;
 mod wire;
 
