@@ -186,7 +186,8 @@ impl World {
     ///
     /// If the response to an acquire is lost, the server may have a hold that the slot does not
     /// know about. While callers are waiting, the slot must resolve this within its backoff,
-    /// instead of waiting for the ttl to pass.
+    /// instead of waiting for the ttl to pass. While the network loses or delays its call, it can
+    /// do nothing.
     pub(crate) fn check_unknown_holds(&mut self) {
         // The 700 ms cover the maximum backoff of 500 ms, with a margin.
         let limit = Duration::from_millis(700) + self.poll_interval + self.lock_delay;
@@ -196,12 +197,14 @@ impl World {
                 .server
                 .holders(self.now)
                 .any(|hold| sidecar_index(hold) == index);
-            let view = self.sidecars[index].slot.view(self.now);
-            let has_unknown_hold =
-                has_hold && !view.is_held && view.waiters > 0 && !self.is_suspended(index);
+            let sidecar = &self.sidecars[index];
+            let view = sidecar.slot.view(self.now);
+            let has_unknown_hold = has_hold && !view.is_held && view.waiters > 0;
+            let is_in_faulty_call = sidecar.is_last_call_faulty && !sidecar.calls.is_empty();
+            let is_hindered = is_in_faulty_call || self.is_suspended(index);
 
             let since = &mut self.sidecars[index].unknown_hold_since;
-            if !has_unknown_hold {
+            if !has_unknown_hold || is_hindered {
                 *since = None;
                 continue;
             }

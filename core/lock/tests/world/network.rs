@@ -90,6 +90,11 @@ impl World {
                 );
                 sidecar.calls.insert(id, call.clone());
                 let fault = sidecar.next_fault.take();
+                sidecar.is_last_call_faulty = fault.is_some();
+                if fault.is_some() {
+                    sidecar.unknown_hold_since = None;
+                }
+
                 self.schedule(
                     timeout,
                     WorldEvent::Timeout {
@@ -101,7 +106,6 @@ impl World {
                 let delay = match fault {
                     Some(CallFault::RequestLost) => return,
                     Some(CallFault::Rejected(category)) => {
-                        self.sidecars[index].unknown_hold_since = None;
                         let response = rejected_response(&call, category);
                         self.schedule(
                             LATENCY,

@@ -75,8 +75,10 @@ pub(crate) struct SimulatedSidecar {
     /// When one of the sidecar's waiters last disconnected or was refused.
     pub(crate) waiter_left_at: Instant,
     /// Since when the sidecar has had waiters while the server has a hold that the slot does not
-    /// know about. A failed call resets this.
+    /// know about. A call that fails or is delayed resets this.
     pub(crate) unknown_hold_since: Option<Instant>,
+    /// Whether a fault was injected into the latest call.
+    pub(crate) is_last_call_faulty: bool,
 }
 
 /// How the server's notifications reach a sidecar.
@@ -184,6 +186,7 @@ impl World {
             is_draining: false,
             waiter_left_at: Instant::default(),
             unknown_hold_since: None,
+            is_last_call_faulty: false,
         });
 
         Self {
