@@ -219,7 +219,7 @@ fn each_script_replies_as_documented() {
 
     assert_eq!(
         tested.len(),
-        9,
+        8,
         "each script of `find_script` needs a case: {tested:?}"
     );
 }

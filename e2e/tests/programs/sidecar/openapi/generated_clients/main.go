@@ -33,7 +33,7 @@ func main() {
 
 	lease, _, err := client.LeasesAPI.Lease(ctx, grant.LeaseId).Execute()
 	check(err)
-	_, _, err = client.LeasesAPI.Release(ctx, grant.LeaseId).Execute()
+	_, err = client.LeasesAPI.Release(ctx, grant.LeaseId).Execute()
 	check(err)
 
 	newer := `{"owner": "o", "mode": "shared", "fencingToken": 9007199254740991, "newField": 1}`
