@@ -27,15 +27,10 @@ jobs:
           # Fetch the version tag too.
           fetch-depth: 0
           persist-credentials: false
-      - uses: ./.github/actions/prepare
-        with:
-          cache-key: release
+      # A release starts from no cache, because other runs can write to caches. This job runs the
+      # code of every dependency, so it gets no secret.
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: make release
-        env:
-          # If the secret is empty, the release is signed with a throwaway key.
-          COSIGN_KEY: ${{ secrets.COSIGN_PRIVATE_KEY && 'env://COSIGN_PRIVATE_KEY' || '' }}
-          COSIGN_PRIVATE_KEY: ${{ secrets.COSIGN_PRIVATE_KEY }}
-          COSIGN_PASSWORD: ${{ secrets.COSIGN_PASSWORD }}
       - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
         with:
           name: release-files
@@ -82,7 +77,7 @@ jobs:
     needs: [make, test, kind, macos]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
-    # Required approvals are configured in this environment.
+    # This environment has the signing key, the required approvals, and a rule that admits only tags.
     environment: release
     permissions:
       # To create the GitHub release.
@@ -96,9 +91,8 @@ jobs:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
-      - uses: ./.github/actions/prepare
-        with:
-          cache-key: release
+      - name: Install the tools, before any secret is in the environment
+        run: scripts/need-cosign && scripts/need-packages skopeo=skopeo
       - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
         with:
           name: release-files
@@ -122,6 +116,7 @@ jobs:
           TOKEN: ${{ github.token }}
       - run: make publish
         env:
+          # Without a key, cosign signs with the identity of this workflow.
           COSIGN_KEY: ${{ secrets.COSIGN_PRIVATE_KEY && 'env://COSIGN_PRIVATE_KEY' || '' }}
           COSIGN_PRIVATE_KEY: ${{ secrets.COSIGN_PRIVATE_KEY }}
           COSIGN_PASSWORD: ${{ secrets.COSIGN_PASSWORD }}
