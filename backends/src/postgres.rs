@@ -78,6 +78,7 @@ mod context;
 mod dialer;
 mod endpoint;
 mod errors;
+mod framing;
 mod history;
 mod holds;
 mod key;
@@ -85,8 +86,10 @@ mod maintenance;
 mod marks;
 mod own_holds;
 mod probe;
+mod query;
 mod renewals;
 mod schema;
+mod trust;
 
 /// The number of connections in Row mode. With only one, each call would have to wait for all
 /// earlier calls to commit.

@@ -58,9 +58,16 @@ sidecar:
   # The log level: `error`, `warn`, `info`, `debug`, `trace`, or a list such as `info,pawl_sidecar=debug`.
   # @schema {"minLength":1}
   logLevel: info
-  # Extra environment variables, such as `OTEL_EXPORTER_OTLP_ENDPOINT`. They replace the webhook's own.
+  # Extra environment variables, such as `OTEL_EXPORTER_OTLP_ENDPOINT`. They replace the webhook's own. Anybody who
+  # reaches the webhook can read a `value`, so take a password from a Secret, with `valueFrom.secretKeyRef`.
   # @schema {"type":"array","items":{"type":"object","required":["name"]}}
   extraEnv: []
+  # The hosts that may receive a pod's cloud identity, besides those of S3 and Google Cloud Storage. Each is an exact
+  # `HOST` or `HOST:PORT`, such as `acme.blob.core.windows.net`.
+  # @schema {"type":"array","items":{"type":"string","pattern":"^[A-Za-z0-9._-]+(:[0-9]{1,5})?$"}}
+  cloudIdentityHosts: []
+  # Whether pods may choose another image with the annotation `pawl.dev/image`. That image gets their policies' Secrets.
+  allowImageAnnotation: false
   # Its resources, unless the pod or its policies set them. A CPU limit can lose leases, because a throttled sidecar
   # renews late.
   # @schema {"type":"object","additionalProperties":false,"properties":{"requests":{"type":"object"},"limits":{"type":"object"}}}
@@ -203,7 +210,8 @@ rbac:
 # ValidatingAdmissionPolicies that narrow what RBAC cannot.
 admissionPolicies:
   # Whether to create them. They confine the operator to its own ConfigMaps and two annotations of pods, and sidecars to
-  # Leases named `pawl.*`. Whoever sets a policy's backend needs the right to read the Secrets that it names.
+  # Leases named `pawl.*`. Nobody else may write those ConfigMaps, and whoever sets a policy's backend needs the right to
+  # read the Secrets that it names.
   enabled: true
 
 # The webhook that injects the sidecar into pods.
@@ -277,7 +285,8 @@ startupCheck:
 networkPolicy:
   # Whether to create them.
   enabled: false
-  # The sources that may reach the webhook, as `from` of a NetworkPolicy. Empty means all.
+  # The sources that may reach the webhook, as `from` of a NetworkPolicy: the addresses of the API servers, or of the
+  # agents that relay their requests. Empty means all.
   # @schema {"type":"array","items":{"type":"object"}}
   webhookFrom: []
   # The same for the admin port.

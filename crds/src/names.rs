@@ -36,7 +36,8 @@ pub mod annotations {
     /// Set by the user: port of the admin server, 1024 to 65535. Default
     /// [`super::DEFAULT_ADMIN_PORT`].
     pub const ADMIN_PORT: &str = "pawl.dev/admin-port";
-    /// Set by the user: image of the sidecar, instead of the operator's default.
+    /// Set by the user: image of the sidecar, instead of the operator's default. The cluster's
+    /// administrator must allow this.
     pub const IMAGE: &str = "pawl.dev/image";
     /// Set by the user: the sidecar's resources, as JSON in the format of a container's resources
     /// (`{"requests":{"cpu":"10m"}}`). Takes precedence over the policies'
@@ -70,6 +71,8 @@ pub mod env {
     pub const POLICIES: &str = "PAWL_POLICIES";
     /// Sidecar: the secrets directory, which has one subdirectory per policy.
     pub const SECRETS: &str = "PAWL_SECRETS";
+    /// Sidecar: `true` if others may edit the policies, who must not get the pod's credentials.
+    pub const UNTRUSTED_POLICIES: &str = "PAWL_UNTRUSTED_POLICIES";
     /// Sidecar: address of the lock API.
     pub const LISTEN: &str = "PAWL_LISTEN";
     /// Sidecar: address of the admin server.
@@ -90,8 +93,8 @@ pub mod env {
     pub const TOKEN_FILE: &str = "PAWL_TOKEN_FILE";
 }
 
-/// File names in a policy's subdirectory of the secrets directory. The webhook projects the Secrets
-/// that the policy references into these files. Outside Kubernetes, create them by hand.
+/// The names of a policy's secret files. The webhook projects each Secret that the policy
+/// references into `<policy>/<Secret>/<file>`. Outside Kubernetes, create `<policy>/<file>` by hand.
 pub mod secret_files {
     /// From `credentialsSecretRef`: the user name for the backend. If the file is missing, the
     /// backend's default user is used.

@@ -83,6 +83,10 @@
 - {name: cluster at a link-local address, base: redis-cluster, set: {spec.backend.redis.cluster.nodes: ["[fe80::2]:6379"]}, field: "spec.backend.redis.cluster.nodes[0]", message: link-local, by: rule}
 - {name: too many cluster nodes, base: redis-cluster, set: {spec.backend.redis.cluster.nodes: ["a:1", "a:2", "a:3", "a:4", "a:5", "a:6", "a:7", "a:8", "a:9", "a:10", "a:11", "a:12", "a:13", "a:14", "a:15", "a:16"]}, field: spec.backend.redis.cluster.nodes, message: must have at most 15 items, by: schema}
 
+# --- TLS for some servers only ---
+- {name: plain and TLS members, base: etcd, set: {spec.backend.etcd.endpoints: ["https://a", "http://b"]}, field: spec.backend.etcd.endpoints, message: must all be https://, by: rule}
+- {name: plain and TLS nodes, base: redlock, set: {spec.backend.redlock.nodes: [{url: "rediss://a:1"}, {url: "redis://b:1"}, {url: "rediss://c:1"}]}, field: spec.backend.redlock.nodes, message: must all be rediss://, by: rule}
+
 # --- redlock ---
 - {name: even nodes, base: redlock, set: {spec.backend.redlock.nodes: [{url: "redis://a:1"}, {url: "redis://b:1"}, {url: "redis://c:1"}, {url: "redis://d:1"}]}, field: spec.backend.redlock.nodes, message: must be an odd number of nodes, by: rule}
 - {name: one node, base: redlock, set: {spec.backend.redlock.nodes: [{url: "redis://a:1"}]}, field: spec.backend.redlock.nodes, message: must have at least 3 items, by: schema}

@@ -2,11 +2,7 @@
 
 use std::time::Duration;
 
-use k8s_openapi::NamespaceResourceScope;
-use kube::{
-    Api, Client, Resource,
-    api::{PatchParams, PostParams},
-};
+use kube::api::{PatchParams, PostParams};
 use pawl_crds::names::FIELD_MANAGER;
 
 /// The timeout of each API call. It does not apply to watches or to the webhook's reads.
@@ -66,17 +62,6 @@ pub(crate) async fn call<T>(
     match tokio::time::timeout(CALL_TIMEOUT, request).await {
         Ok(result) => Ok(result?),
         Err(_) => Err(CallError::Timeout),
-    }
-}
-
-/// Returns an [`Api`] for the objects in `namespace`, or in all namespaces if it is `None`.
-pub(crate) fn scoped_api<K>(client: &Client, namespace: Option<&str>) -> Api<K>
-where
-    K: Resource<DynamicType = (), Scope = NamespaceResourceScope>,
-{
-    match namespace {
-        Some(namespace) => Api::namespaced(client.clone(), namespace),
-        None => Api::all(client.clone()),
     }
 }
 

@@ -14,8 +14,9 @@
 //!   dry run has the same result.
 //!
 //! # Flow
-//! [`WebhookServer::serve`] accepts connections, `review` parses an `AdmissionReview`, and `mutate`
-//! computes the patch with the help of these modules:
+//! [`WebhookServer::serve`] accepts connections, `review` parses an `AdmissionReview`,
+//! `references` looks up its policies, and `mutate` computes the patch with the help of these
+//! modules:
 //!
 //! - `annotations` parses the user's settings.
 //! - `conflicts` finds pod settings that are incompatible with the sidecar.
@@ -37,6 +38,7 @@ mod metrics;
 mod mutate;
 mod no_proxy;
 mod pod;
+mod references;
 mod refusal;
 mod resources;
 mod review;
@@ -54,21 +56,26 @@ pub use server::{MAX_BODY_BYTES, MAX_CONNECTIONS, WebhookServer, server_config};
 /// The URL path at which the webhook accepts reviews.
 pub const WEBHOOK_PATH: &str = "/inject";
 
+/// The result of looking up a pod's policy.
+pub type PolicyLookup = Result<Arc<LockPolicy>, UnusablePolicy>;
+
+/// Why a pod cannot use a policy.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum UnusablePolicy {
+    /// The policy does not exist, or is invalid.
+    Missing,
+    /// A ConfigMap of the policy is not the operator's, so anybody may have written it.
+    Conflict,
+    /// The API server did not say in time whether either is the case.
+    Unreadable,
+}
+
 /// Provides the cluster objects that a review needs in addition to the pod.
 pub trait PolicySource: Send + Sync {
-    /// Returns the policy with this name, if it is cached and valid.
-    fn get(&self, namespace: &str, name: &str) -> Option<Arc<LockPolicy>>;
-
-    /// Like [`Self::get`], but may spend a second or two fetching a policy that is not cached.
-    /// Users apply a policy and its pods together, so the watch may deliver the policy only after
-    /// the pod's review.
-    fn get_or_fetch<'a>(
-        &'a self,
-        namespace: &'a str,
-        name: &'a str,
-    ) -> BoxFuture<'a, Option<Arc<LockPolicy>>> {
-        Box::pin(std::future::ready(self.get(namespace, name)))
-    }
+    /// Returns the policy with this name, if a pod may use it. This may take a second or two. Users
+    /// apply a policy and its pods together, so a watch may deliver the policy only after the pod's
+    /// review.
+    fn policy<'a>(&'a self, namespace: &'a str, name: &'a str) -> BoxFuture<'a, PolicyLookup>;
 
     /// Returns the annotations of a namespace, some of which its pods inherit, or `None` if they
     /// cannot be read within a second or two.
@@ -136,6 +143,8 @@ pub struct SidecarDefaults {
     /// The ports that the cluster's meshes exclude by default, keyed by the name of the annotation
     /// that would override them.
     pub mesh_ports: Annotations,
+    /// Whether a pod may choose the sidecar's image, which gets the Secrets of its policies.
+    pub allows_image_annotation: bool,
 }
 
 impl Default for SidecarDefaults {
@@ -148,6 +157,7 @@ impl Default for SidecarDefaults {
             user: Some(container::SIDECAR_USER_ID),
             bypass_mesh: false,
             mesh_ports: mesh::default_excluded_ports(),
+            allows_image_annotation: false,
         }
     }
 }

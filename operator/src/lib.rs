@@ -16,5 +16,6 @@ pub mod inject;
 pub mod leader;
 pub mod metrics;
 pub mod policy;
+mod response;
 pub mod run;
 mod watch;

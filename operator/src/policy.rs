@@ -29,6 +29,7 @@
 //!   last lease has expired.
 
 pub mod apply;
+mod config_map;
 mod context;
 mod controller;
 mod deliver;

@@ -16,7 +16,6 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
 use crate::{
-    api::scoped_api,
     certs::{self, CertificateManager},
     cli::{CertificateMode, OperatorConfig},
     inject::{self, WebhookServer},
@@ -168,9 +167,8 @@ fn watch_policies(
     let latch = Arc::new(readiness.latch("policies"));
 
     let start_watch = |namespace| {
-        let trim = |policy: &mut ObservedPolicy| policy.status = Value::Null;
         let (store, mut changes) =
-            watch(scoped_api(client, namespace), NO_SELECTOR, trim, readiness);
+            watch::<ObservedPolicy>(client, namespace, NO_SELECTOR, readiness);
 
         let mut latch = Some(Arc::clone(&latch));
         let poll_changes = async move {

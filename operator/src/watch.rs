@@ -1,30 +1,38 @@
 //! Watches that fill a cache and report each change only after the cache reflects it.
 //!
-//! The streams of kube's `Controller` are not used, for two reasons: they report a listed object
-//! before it is in the cache, and they miss objects that were deleted while the watch was
-//! interrupted.
+//! kube's `watcher` is not used, because it buffers whole pages of a list, whose size tenants
+//! control (see [`crate::response`]). The streams of kube's `Controller` also report a listed object
+//! before it is in the cache, and miss objects that were deleted while the watch was interrupted.
+//! See [Efficient detection of changes](https://kubernetes.io/docs/reference/using-api/api-concepts/#efficient-detection-of-changes).
 
-use std::{fmt::Debug, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use futures::{
     StreamExt as _,
     stream::{self, BoxStream},
 };
 use kube::{
-    Api, Resource,
+    Client, Resource,
+    api::{ListParams, ObjectList, WatchEvent, WatchParams},
+    core::Request,
     runtime::{
-        WatchStreamExt as _,
         reflector::{ObjectRef, Store, store::Writer},
-        watcher::{self, Event, watcher},
+        utils::Backoff as _,
+        watcher::{DefaultBackoff, Event},
     },
 };
 use pawl_kit::admin::{HealthConcern, Readiness};
 use serde::de::DeserializeOwned;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
-/// A watch that reports no error for this long has recovered, because its backoff delays are always
-/// shorter.
-const RECOVERY_PERIOD: Duration = Duration::from_mins(1);
+use crate::response;
+
+/// The number of objects in one page of a list.
+const PAGE_SIZE: u32 = 500;
+/// The API server ends a watch after 290 s, so a connection that is silent for longer is dead.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(295);
+/// The status with which the API server refuses a `resourceVersion` that is too old.
+const GONE: u16 = 410;
 
 /// The label selector that matches every object.
 pub(crate) const NO_SELECTOR: &str = "";
@@ -33,39 +41,42 @@ pub(crate) const NO_SELECTOR: &str = "";
 /// initial list.
 pub(crate) type ChangeStream<K> = BoxStream<'static, Vec<Arc<K>>>;
 
-/// Watches the objects that match the label `selector`, and returns their cache and a stream of
-/// changes. The cache is updated only while the stream is polled.
+/// The form in which objects are parsed. It drops what is not needed while each object is parsed.
+pub(crate) trait Observed: DeserializeOwned + Clone + Send + 'static {
+    /// The type of the objects in the cache.
+    type Cached: Resource<DynamicType = ()> + Clone + Send + Sync + 'static;
+
+    /// Returns the object to cache, or `None` if it is of no interest.
+    fn into_cached(self) -> Option<Self::Cached>;
+}
+
+/// Watches the objects in `namespace`, or in all namespaces, that match the label `selector`.
+/// Returns their cache and a stream of changes. The cache is updated only while the stream is
+/// polled.
 ///
-/// `trim` removes unneeded fields from each object before it is cached. Errors are logged, raised
-/// as a concern on `readiness`, and retried with backoff.
-pub(crate) fn watch<K>(
-    api: Api<K>,
+/// Errors are logged, raised as a concern on `readiness`, and retried with backoff.
+pub(crate) fn watch<O: Observed>(
+    client: &Client,
+    namespace: Option<&str>,
     selector: &str,
-    trim: fn(&mut K),
     readiness: &Readiness,
-) -> (Store<K>, ChangeStream<K>)
-where
-    K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + Sync + 'static,
-{
-    let events = watcher(api, watcher::Config::default().labels(selector))
-        .default_backoff()
-        .modify(|object| object.meta_mut().managed_fields = None)
-        .modify(trim);
-    let watch = CachingWatch {
-        events: events.boxed(),
+) -> (Store<O::Cached>, ChangeStream<O::Cached>) {
+    let watch = CachingWatch::<O> {
+        client: client.clone(),
+        requests: response::requests::<O::Cached>(namespace),
+        selector: selector.to_owned(),
+        state: WatchState::Unlisted,
+        backoff: DefaultBackoff::default(),
         writer: Writer::default(),
-        concern: readiness.concern(format!("watch/{}", K::plural(&()))),
+        concern: readiness.concern(format!("watch/{}", O::Cached::plural(&()))),
     };
 
     let store = watch.writer.as_reader();
     let changes = stream::unfold(watch, |mut watch| async {
-        Some((watch.next_changes().await?, watch))
+        Some((watch.next_changes().await, watch))
     });
     (store, changes.boxed())
 }
-
-/// The `trim` function for a [`watch`] that caches whole objects.
-pub(crate) fn keep_all_fields<K>(_: &mut K) {}
 
 /// Returns whether `object` is no longer in the cache, or was replaced by a new object with the
 /// same name.
@@ -78,53 +89,142 @@ pub(crate) fn is_deleted<K: Resource<DynamicType = ()> + Clone>(
 }
 
 /// A watch, together with the cache that it fills.
-struct CachingWatch<K: Resource<DynamicType = ()> + Clone + 'static> {
-    events: BoxStream<'static, watcher::Result<Event<K>>>,
-    writer: Writer<K>,
+struct CachingWatch<O: Observed> {
+    client: Client,
+    requests: Request,
+    selector: String,
+    state: WatchState<O>,
+    backoff: DefaultBackoff,
+    writer: Writer<O::Cached>,
     /// Raised while the watch is failing.
     concern: HealthConcern,
 }
 
-impl<K: Resource<DynamicType = ()> + Clone> CachingWatch<K> {
-    /// Waits until the cache changes, and returns the affected objects. Returns `None` if the event
-    /// stream has ended.
-    async fn next_changes(&mut self) -> Option<Vec<Arc<K>>> {
+/// How far a watch has come. `version` is the `resourceVersion` that the cache reflects.
+enum WatchState<O> {
+    Unlisted,
+    Disconnected {
+        version: String,
+    },
+    Connected {
+        version: String,
+        events: EventStream<O>,
+    },
+}
+
+type EventStream<O> = BoxStream<'static, kube::Result<WatchEvent<O>>>;
+
+/// The objects that a step has changed in the cache, if it has changed any.
+type StepResult<O> = kube::Result<Option<Vec<Arc<<O as Observed>::Cached>>>>;
+
+impl<O: Observed> CachingWatch<O> {
+    /// Waits until the cache changes, and returns the affected objects.
+    async fn next_changes(&mut self) -> Vec<Arc<O::Cached>> {
         loop {
-            match timeout(RECOVERY_PERIOD, self.events.next()).await {
-                Ok(Some(Ok(event))) => {
-                    if let Some(changed) = self.apply_event(event) {
-                        self.concern.clear();
-                        return Some(changed);
-                    }
+            let step = match std::mem::replace(&mut self.state, WatchState::Unlisted) {
+                WatchState::Unlisted => self.list().await,
+                WatchState::Disconnected { version } => self.connect(version).await,
+                WatchState::Connected { version, events } => self.receive(version, events).await,
+            };
+
+            match step {
+                Ok(Some(changed)) => {
+                    self.concern.clear();
+                    return changed;
                 }
-                Ok(Some(Err(error))) => {
-                    self.concern.raise(error.to_string());
-                    tracing::warn!(%error, "failed to watch {}, will retry", K::plural(&()));
-                }
-                Ok(None) => return None,
-                // A watch that has recovered may have no events to deliver, so the absence of
-                // errors also clears the concern.
-                Err(_) => self.concern.clear(),
+                Ok(None) => {}
+                Err(error) => self.back_off(&error).await,
             }
         }
     }
 
-    /// Applies an event to the cache, and returns the objects that it affected. Returns `None`
-    /// while a list is still in progress, because the cache is replaced only when the list is
-    /// complete.
-    fn apply_event(&mut self, event: Event<K>) -> Option<Vec<Arc<K>>> {
-        let store = self.writer.as_reader();
-        let before = matches!(event, Event::InitDone).then(|| store.state());
-        self.writer.apply_watcher_event(&event);
-
-        if let Event::Apply(object) | Event::Delete(object) = event {
-            return Some(vec![Arc::new(object)]);
+    async fn back_off(&mut self, error: &kube::Error) {
+        if matches!(error, kube::Error::Api(status) if status.code == GONE) {
+            self.state = WatchState::Unlisted;
         }
 
-        // `before` is set only if a list has completed. In that case, report the objects that
-        // disappeared since the previous list, followed by all current objects.
-        let deleted = before?.into_iter().filter(|old| is_deleted(&store, old));
-        Some(deleted.chain(store.state()).collect())
+        self.concern.raise(error.to_string());
+        tracing::warn!(%error, "failed to watch {}, will retry", O::Cached::plural(&()));
+        sleep(self.backoff.next().unwrap_or(SILENCE_TIMEOUT)).await;
+    }
+
+    /// Replaces the content of the cache. Reports the objects that have disappeared since the
+    /// previous list, followed by all current objects.
+    async fn list(&mut self) -> StepResult<O> {
+        let mut params = ListParams::default()
+            .labels(&self.selector)
+            .limit(PAGE_SIZE);
+        self.writer.apply_watcher_event(&Event::Init);
+
+        let version = loop {
+            let request = self.requests.list(&params);
+            let page: ObjectList<O> = response::read(&self.client, request).await?;
+            for object in page.items.into_iter().filter_map(O::into_cached) {
+                self.writer.apply_watcher_event(&Event::InitApply(object));
+            }
+
+            params.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
+            if params.continue_token.is_none() {
+                break page.metadata.resource_version.unwrap_or_default();
+            }
+        };
+        self.state = WatchState::Disconnected { version };
+
+        let store = self.writer.as_reader();
+        let before = store.state();
+        self.writer.apply_watcher_event(&Event::InitDone);
+        let deleted = before.into_iter().filter(|old| is_deleted(&store, old));
+        Ok(Some(deleted.chain(store.state()).collect()))
+    }
+
+    async fn connect(&mut self, version: String) -> StepResult<O> {
+        let params = WatchParams::default().labels(&self.selector);
+        let request = self.requests.watch(&params, &version);
+        self.state = WatchState::Disconnected {
+            version: version.clone(),
+        };
+
+        let request = request.map_err(kube::Error::BuildRequest)?;
+        let events = self.client.request_events(request).await?;
+        let events = events.boxed();
+        self.state = WatchState::Connected { version, events };
+        self.concern.clear();
+        Ok(None)
+    }
+
+    /// Applies the next event to the cache.
+    async fn receive(&mut self, mut version: String, mut events: EventStream<O>) -> StepResult<O> {
+        self.state = WatchState::Disconnected {
+            version: version.clone(),
+        };
+        let Ok(Some(event)) = timeout(SILENCE_TIMEOUT, events.next()).await else {
+            return Ok(None);
+        };
+
+        let event = match event? {
+            WatchEvent::Added(object) | WatchEvent::Modified(object) => {
+                object.into_cached().map(Event::Apply)
+            }
+            WatchEvent::Deleted(object) => object.into_cached().map(Event::Delete),
+            WatchEvent::Bookmark(bookmark) => {
+                version = bookmark.metadata.resource_version;
+                None
+            }
+            WatchEvent::Error(status) => return Err(kube::Error::Api(status)),
+        };
+        self.backoff.reset();
+
+        let mut changed = None;
+        if let Some(event) = event {
+            self.writer.apply_watcher_event(&event);
+            if let Event::Apply(object) | Event::Delete(object) = event {
+                version = object.meta().resource_version.clone().unwrap_or(version);
+                changed = Some(vec![Arc::new(object)]);
+            }
+        }
+
+        self.state = WatchState::Connected { version, events };
+        Ok(changed)
     }
 }
 

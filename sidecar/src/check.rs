@@ -70,11 +70,9 @@ async fn collect_status(
         .secrets
         .or_else(|| (scope == CheckScope::Files).then(|| directory.path().to_owned()));
     let engine = Engine::new(engine::EngineConfig {
-        opener: Box::new(BuiltinBackends::new(
-            &clock,
-            config.identity.clone(),
-            secrets,
-        )),
+        opener: Box::new(
+            BuiltinBackends::new(&clock, config.identity.clone(), secrets).with_trust(config.trust),
+        ),
         clock,
         identity: config.identity,
         limits: config.limits,

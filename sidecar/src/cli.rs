@@ -19,6 +19,7 @@ use pawl_lock::Owner;
 use crate::{
     engine::{EngineLimits, OnTerm},
     file_access::FileAccess,
+    policy::PolicyTrust,
 };
 use policy_source::PolicySourceArgs;
 
@@ -66,6 +67,7 @@ Exit codes:
     clippy::doc_markdown,
     reason = "the doc comments are help text, where backticks would be noise"
 )]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 #[derive(Parser)]
 #[command(name = PROGRAM, version, after_help = EXAMPLES, max_term_width = 110)]
 pub struct Args {
@@ -80,6 +82,21 @@ pub struct Args {
         help_heading = "Policies"
     )]
     secrets: Option<PathBuf>,
+    /// Keep credentials from those who may edit the policies, as an injected sidecar does: secrets
+    /// are in DIR/<policy>/<name of the Secret>/, and the cloud identity of this process goes only
+    /// over HTTPS, to S3, Google Cloud Storage and --cloud-identity-hosts
+    #[arg(long, env = "PAWL_UNTRUSTED_POLICIES", help_heading = "Policies")]
+    untrusted_policies: bool,
+    /// With --untrusted-policies: further hosts that may receive the cloud identity, each as HOST
+    /// or HOST:PORT, separated by commas
+    #[arg(
+        long,
+        env = "PAWL_CLOUD_IDENTITY_HOSTS",
+        value_name = "HOSTS",
+        value_delimiter = ',',
+        help_heading = "Policies"
+    )]
+    cloud_identity_hosts: Vec<String>,
     /// Name of this sidecar, used as the owner of a lease if the caller specifies none [default:
     /// POD_NAME, HOSTNAME or the host name]
     #[arg(
@@ -232,6 +249,8 @@ pub struct SidecarConfig {
     pub policies: PolicySource,
     /// The directory that contains a subdirectory of secrets for each policy.
     pub secrets: Option<PathBuf>,
+    /// Whether credentials are kept from those who may edit the policies.
+    pub trust: PolicyTrust,
     /// The sidecar's name, which is the default owner of its leases.
     pub identity: Owner,
     /// The TCP address of the lock API. It is a loopback address, except with `--dev`.
@@ -289,6 +308,8 @@ impl TryFrom<Args> for SidecarConfig {
         let Args {
             policies,
             secrets,
+            untrusted_policies,
+            cloud_identity_hosts,
             check,
             check_backends,
             identity,
@@ -331,6 +352,13 @@ impl TryFrom<Args> for SidecarConfig {
             secrets: secrets
                 .map(|dir| check_directory(SECRETS, dir))
                 .transpose()?,
+            trust: if untrusted_policies {
+                PolicyTrust::Untrusted {
+                    cloud_identity_hosts,
+                }
+            } else {
+                PolicyTrust::Trusted
+            },
             identity: parse_identity(identity.as_deref())?,
             socket,
             token_file,

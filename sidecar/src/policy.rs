@@ -7,7 +7,7 @@
 
 pub use directory::{LoadError, LoadedPolicy, PolicyDirectory, PolicyFile};
 pub use inline::InlinePolicy;
-pub use opener::{BuiltinBackends, OptionalLogin};
+pub use opener::{BuiltinBackends, OptionalLogin, PolicyTrust};
 pub use reload::PolicyReloader;
 pub use settings::{SettingsError, settings};
 

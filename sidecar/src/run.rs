@@ -187,7 +187,8 @@ fn create_engine(
     let url_login = inline_policy.map(|policy| policy.login().clone());
 
     let clock = Clock::system();
-    let backends = BuiltinBackends::new(&clock, config.identity.clone(), config.secrets.clone());
+    let backends = BuiltinBackends::new(&clock, config.identity.clone(), config.secrets.clone())
+        .with_trust(config.trust.clone());
     let engine = Engine::new(engine::EngineConfig {
         opener: Box::new(backends.with_url_login(url_login.unwrap_or_default())),
         clock,

@@ -11,13 +11,12 @@ use std::{error::Error, time::Duration};
 
 use bytes::Bytes;
 use http::Response;
-use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Body;
 use hyper_util::{
     client::legacy::{self, connect::HttpConnector},
     rt::{TokioExecutor, TokioTimer},
 };
-use pawl_kit::tls::find_tls_reason;
+use pawl_kit::{body::read_body, tls::find_tls_reason};
 use pawl_lock::{
     BackendError,
     backend::{CallOutcome, ErrorCategory},
@@ -31,9 +30,6 @@ use super::{
     manager::OpenConnection,
     response_timeout::MIN_TIMEOUT,
 };
-
-/// The maximum size of a response body. The largest responses are the pages of a listing.
-const MAX_RESPONSE_BYTES: usize = 32 << 20;
 
 /// Decides, when it is dropped, whether the way in which a request ended discards its client.
 struct RequestGuard<'a, C> {
@@ -55,14 +51,15 @@ impl<C> Drop for RequestGuard<'_, C> {
     }
 }
 
-/// Drives a `request` that was issued on `client`, and reads the whole response. The
-/// [module documentation](self) says when this discards the client.
+/// Drives a `request` that was issued on `client`, and reads a response body of at most
+/// `max_bytes`. The [module documentation](self) says when this discards the client.
 pub(crate) async fn complete_request<C, B, E>(
     client: &OpenConnection<C>,
     request: impl Future<Output = Result<Response<B>, E>>,
+    max_bytes: usize,
 ) -> Result<Response<Bytes>, BoxError>
 where
-    B: Body<Error: Into<BoxError>>,
+    B: Body<Data = Bytes, Error: Into<BoxError>>,
     E: Into<BoxError>,
 {
     let mut guard = RequestGuard {
@@ -74,8 +71,8 @@ where
     // Lock operations have timeouts of their own, but background work has only this one.
     let response = timeout(MAX_CALL_TIMEOUT, async {
         let (head, body) = request.await.map_err(Into::into)?.into_parts();
-        let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await?;
-        Ok::<_, BoxError>(Response::from_parts(head, body.to_bytes()))
+        let body = read_body(body, max_bytes).await?;
+        Ok::<_, BoxError>(Response::from_parts(head, body))
     });
     let response = response.await.unwrap_or_else(|elapsed| Err(elapsed.into()));
 
@@ -85,8 +82,8 @@ where
 }
 
 /// Creates a connector with TCP keepalive, so that the kernel probes idle connections.
-pub(crate) fn tcp_connector() -> HttpConnector<HttpResolver> {
-    let mut connector = HttpConnector::new_with_resolver(HttpResolver);
+pub(crate) fn tcp_connector(resolver: HttpResolver) -> HttpConnector<HttpResolver> {
+    let mut connector = HttpConnector::new_with_resolver(resolver);
     connector.enforce_http(false);
     connector.set_nodelay(true);
     connector.set_connect_timeout(Some(Duration::from_secs(2)));
@@ -167,7 +164,7 @@ mod tests {
 
     /// Sends a request that gets no response, and cancels it after `delay`.
     async fn cancel_after(client: &OpenConnection<()>, delay: Duration) {
-        let request = complete_request(client, pending::<TestResponse>());
+        let request = complete_request(client, pending::<TestResponse>(), 0);
         assert!(timeout(delay, request).await.is_err());
     }
 
@@ -179,10 +176,14 @@ mod tests {
         cancel_after(&client, MIN_TIMEOUT / 2).await;
         assert!(client.is_in_use());
 
-        let succeeding = complete_request(&client, async {
-            sleep(Duration::from_secs(1)).await;
-            TestResponse::Ok(Response::new(Empty::new()))
-        });
+        let succeeding = complete_request(
+            &client,
+            async {
+                sleep(Duration::from_secs(1)).await;
+                TestResponse::Ok(Response::new(Empty::new()))
+            },
+            0,
+        );
         let ((), response) =
             tokio::join!(cancel_after(&client, Duration::from_secs(2)), succeeding);
         assert!(response.is_ok() && client.is_in_use());

@@ -21,7 +21,7 @@ use std::{sync::Arc, time::Duration};
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use pawl_lock::backend::{Finding, status_reasons};
 use tokio::time::{Instant, timeout_at};
-use tokio_postgres::{Row, error::SqlState};
+use tokio_postgres::error::SqlState;
 
 use super::{
     connect::{self, RawConnection},
@@ -29,6 +29,7 @@ use super::{
     context::BackendContext,
     errors::{ClusterError, PostgresError},
     history::{ClusterHistory, ClusterMember},
+    query::{TextRow, query},
 };
 
 /// How long to wait for the remaining servers once a writable one has responded. Both grace periods
@@ -119,9 +120,9 @@ async fn query_server(
 ) -> Result<(ClusterMember, RawConnection), PostgresError> {
     let connection = connect_to(context, server).await?;
     let client = &connection.client;
-    let rows = match client.query_typed(&member_sql(TIMELINE_SQL), &[]).await {
+    let rows = match query(client, &member_sql(TIMELINE_SQL)).await {
         Err(error) if is_function_unavailable(&error) => {
-            client.query_typed(&member_sql("NULL::int8"), &[]).await
+            query(client, &member_sql("NULL::int8")).await
         }
         result => result,
     };
@@ -160,13 +161,13 @@ fn member_sql(timeline: &str) -> String {
     )
 }
 
-fn parse_member(rows: &[Row]) -> Result<ClusterMember, PostgresError> {
+fn parse_member(rows: &[TextRow]) -> Result<ClusterMember, PostgresError> {
     let row = rows.first().ok_or(PostgresError::Protocol("no member"))?;
     Ok(ClusterMember {
-        system_id: row.try_get(0)?,
-        timeline: row.try_get(1)?,
-        started_us: row.try_get(2)?,
-        is_writable: row.try_get(3)?,
+        system_id: row.get(0)?,
+        timeline: row.optional(1)?,
+        started_us: row.get(2)?,
+        is_writable: row.is_true(3)?,
     })
 }
 

@@ -17,6 +17,9 @@ pub struct PostgresConfig {
     pub mode: PostgresMode,
     /// The schema that contains Pawl's tables and functions.
     pub schema: SchemaName,
+    /// The roles that may control the schema, besides the login, the database's owner and
+    /// superusers.
+    pub trusted_roles: Vec<String>,
     /// Separates this policy's keys from those of other policies.
     pub scope: Scope,
     /// The sidecar's name, which appears in `pg_stat_activity` as `pawl/<identity>`.

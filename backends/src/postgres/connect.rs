@@ -6,14 +6,15 @@ use tokio::{
     io::{AsyncRead, AsyncWrite},
     task::JoinSet,
 };
-use tokio_postgres::{AsyncMessage, Client, Connection, NoTls};
+use tokio_postgres::{AsyncMessage, Client, Connection, NoTls, tls::MakeTlsConnect};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::{
     context::BackendContext,
     dialer::dial_timeout,
-    endpoint::{ServerAddress, tcp_user_timeout},
+    endpoint::{ServerAddress, ServerSocket, tcp_user_timeout},
     errors::PostgresError,
+    framing::{LimitedTls, PostgresStream},
     key::decode_key,
 };
 use crate::{hint, sink::EventSink};
@@ -37,29 +38,29 @@ pub(super) async fn connect(
     let events = Arc::clone(&context.events);
     let credentials = (config.credentials)().map_err(PostgresError::Credentials)?;
 
-    let resolved = server.resolve(dial_timeout(context)).await?;
-    let has_tls = config.tls.is_some();
-    let ttl = context.shortest_ttl();
-    let mut options =
-        config
-            .endpoint
-            .driver_config(server, &resolved, &config.identity, has_tls, ttl);
+    let mut options = config
+        .endpoint
+        .driver_config(&config.identity, config.tls.is_some());
     let user = credentials.username.as_deref().or(config.endpoint.user());
     options.user(user.ok_or(PostgresError::MissingUser)?);
     if let Some(password) = credentials.password {
         options.password(password);
     }
 
+    let socket = server.connect(dial_timeout(context), context.shortest_ttl());
     let mut driver = JoinSet::new();
     let client = match &config.tls {
         None => {
-            let (client, connection) = options.connect(NoTls).await?;
+            let stream = PostgresStream::new(socket.await?);
+            let (client, connection) = options.connect_raw(stream, NoTls).await?;
             driver.spawn(drive(connection, events));
             client
         }
         Some(tls) => {
-            let tls = tls().map_err(PostgresError::TlsFiles)?;
-            let (client, connection) = options.connect(MakeRustlsConnect::new(tls)).await?;
+            let mut tls = MakeRustlsConnect::new(tls().map_err(PostgresError::TlsFiles)?);
+            let tls = MakeTlsConnect::<ServerSocket>::make_tls_connect(&mut tls, server.tls_name());
+            let tls = LimitedTls(tls.map_err(|error| PostgresError::TlsFiles(error.into()))?);
+            let (client, connection) = options.connect_raw(socket.await?, tls).await?;
             driver.spawn(drive(connection, events));
             client
         }

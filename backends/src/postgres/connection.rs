@@ -21,8 +21,13 @@ use tokio_postgres::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    calls::SqlCall, clock::ServerClock, config::PostgresMode, connect::RawConnection,
-    context::BackendContext, errors::PostgresError,
+    calls::SqlCall,
+    clock::ServerClock,
+    config::PostgresMode,
+    connect::RawConnection,
+    context::BackendContext,
+    errors::PostgresError,
+    query::{TextRow, query},
 };
 use crate::connection::manager::OpenConnection;
 
@@ -327,10 +332,10 @@ impl Connection {
     }
 
     /// Runs a statement without parameters.
-    pub(super) async fn query(&self, sql: &str) -> Result<Vec<Row>, BackendError> {
+    pub(super) async fn query(&self, sql: &str) -> Result<Vec<TextRow>, BackendError> {
         let rows = async {
             let _permit = self.pooler_permit.lock().await;
-            Ok(self.client.query_typed(sql, &[]).await?)
+            Ok(query(&self.client, sql).await?)
         };
         self.complete_call(rows).await
     }

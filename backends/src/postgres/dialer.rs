@@ -18,7 +18,9 @@ use super::{
     connection::{Connection, PostgresSession},
     context::BackendContext,
     errors::PostgresError,
-    probe, schema,
+    probe,
+    query::query,
+    schema, trust,
 };
 use crate::connection::manager::{self, Dialer};
 
@@ -110,7 +112,7 @@ impl PostgresDialer {
 
         let handshake_pid = probe::handshake_pid(&client.cancel_token()).await?;
         let sql = probe::server_info_sql(&config.schema);
-        let server = probe::parse_server_info(&client.query_typed(&sql, &[]).await?)?;
+        let server = probe::parse_server_info(&query(client, &sql).await?)?;
         let server_clock = ServerClock::new(config.clock.clone(), server.server_us);
         let is_pooled = handshake_pid != server.backend_pid;
 
@@ -131,9 +133,12 @@ impl PostgresDialer {
             client.batch_execute(&settings).await?;
         }
 
+        if server.has_tables {
+            trust::check(client, config).await?;
+        }
         let was_used = context.has_used_schema.load(Ordering::Relaxed);
         if !(server.has_tables && was_used) {
-            schema::ensure_installed(client, &config.schema, server.has_tables, was_used).await?;
+            schema::ensure_installed(client, config, server.has_tables, was_used).await?;
             context.has_used_schema.store(true, Ordering::Relaxed);
         }
 

@@ -1,18 +1,26 @@
 //! The address of a database: a single server, several servers of one cluster, or a Unix socket.
 
-use std::{fmt, net::SocketAddr, time::Duration};
+use std::{fmt, io, net::SocketAddr, time::Duration};
 
+use tokio::{
+    net::{TcpStream, UnixStream},
+    time::timeout,
+};
 use tokio_postgres::{
     Config,
     config::{Host, SslMode},
 };
+use tokio_util::either::Either;
 
-use crate::connection::dns::{self, LookupError};
+use super::errors::PostgresError;
+use crate::connection::{dns, tcp::TcpTimeouts};
 
 /// How long a TCP connect to one address may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The port of a server for which the URL gives none.
 const DEFAULT_PORT: u16 = 5432;
+
+pub(super) type ServerSocket = Either<TcpStream, UnixStream>;
 
 /// A parsed database URL: `postgres://[user@]host[:port][,host[:port]…]/database`, or
 /// `postgres://[user@]/database?host=/directory[&port=port]` for a Unix socket.
@@ -95,45 +103,17 @@ impl Endpoint {
         &self.servers
     }
 
-    /// Builds the driver's configuration for a connection to `server`. `resolved` is the result of
-    /// [`ServerAddress::resolve`].
-    pub(super) fn driver_config(
-        &self,
-        server: &ServerAddress,
-        resolved: &[SocketAddr],
-        identity: &str,
-        has_tls: bool,
-        shortest_ttl: Duration,
-    ) -> Config {
+    /// Builds the driver's configuration for a session.
+    pub(super) fn driver_config(&self, identity: &str, has_tls: bool) -> Config {
         let mut config = Config::new();
-        match &server.host {
-            // The driver tries the addresses in order, and uses the name only for TLS.
-            Host::Tcp(name) => {
-                for address in resolved {
-                    config.host(name).hostaddr(address.ip());
-                }
-            }
-            Host::Unix(directory) => {
-                config.host_path(directory);
-            }
-        }
-
-        let tcp_timeout = tcp_user_timeout(shortest_ttl);
         config
-            .port(server.port)
             .dbname(&self.database)
             .application_name(application_name(identity))
             .ssl_mode(if has_tls {
                 SslMode::Require
             } else {
                 SslMode::Disable
-            })
-            .connect_timeout(CONNECT_TIMEOUT)
-            .keepalives(true)
-            .keepalives_idle((tcp_timeout / 2).max(Duration::from_secs(1)))
-            .keepalives_interval(Duration::from_secs(1))
-            .keepalives_retries(3)
-            .tcp_user_timeout(tcp_timeout);
+            });
         config
     }
 
@@ -144,20 +124,57 @@ impl Endpoint {
 }
 
 impl ServerAddress {
-    /// Returns the server's IP addresses, of which a Unix socket has none.
-    pub(super) async fn resolve(
+    /// Opens a socket to the server, and tries its IP addresses in order.
+    pub(super) async fn connect(
         &self,
         dial_timeout: Duration,
-    ) -> Result<Vec<SocketAddr>, LookupError> {
+        shortest_ttl: Duration,
+    ) -> Result<ServerSocket, PostgresError> {
+        let socket = match &self.host {
+            Host::Tcp(name) => {
+                let addresses = dns::resolve(name, self.port, dial_timeout).await?;
+                connect_tcp(&addresses, shortest_ttl)
+                    .await
+                    .map(Either::Left)
+            }
+            Host::Unix(directory) => {
+                let path = directory.join(format!(".s.PGSQL.{}", self.port));
+                UnixStream::connect(path).await.map(Either::Right)
+            }
+        };
+        socket.map_err(PostgresError::Unreachable)
+    }
+
+    /// Returns the name that the server's certificate must have. A Unix socket has none.
+    pub(super) fn tls_name(&self) -> &str {
         match &self.host {
-            Host::Tcp(name) => dns::resolve(name, self.port, dial_timeout).await,
-            Host::Unix(_) => Ok(Vec::new()),
+            Host::Tcp(name) => name,
+            Host::Unix(_) => "",
         }
     }
 
     fn is_socket(&self) -> bool {
         matches!(self.host, Host::Unix(_))
     }
+}
+
+async fn connect_tcp(addresses: &[SocketAddr], shortest_ttl: Duration) -> io::Result<TcpStream> {
+    let unacknowledged = tcp_user_timeout(shortest_ttl);
+    let timeouts = TcpTimeouts {
+        unacknowledged,
+        keepalive_idle: unacknowledged / 2,
+        keepalive_interval: Duration::from_secs(1),
+    };
+
+    let mut last_error = io::ErrorKind::AddrNotAvailable.into();
+    for address in addresses {
+        match timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
+            Ok(Ok(stream)) => return timeouts.apply(&stream).map(|()| stream),
+            Ok(Err(error)) => last_error = error,
+            Err(_) => last_error = io::ErrorKind::TimedOut.into(),
+        }
+    }
+    Err(last_error)
 }
 
 /// Checks the query parameters before the driver sees them, because it supports some that would

@@ -32,6 +32,9 @@ pub(super) enum PostgresError {
     /// The host name of a server cannot be resolved.
     #[error("{0}")]
     Lookup(#[from] LookupError),
+    /// The socket cannot be connected.
+    #[error("no connection: {0}")]
+    Unreachable(#[source] std::io::Error),
     /// The connection was not ready in time.
     #[error("connecting took too long")]
     ConnectTimeout,
@@ -52,6 +55,17 @@ pub(super) enum PostgresError {
     SchemaMissing {
         schema: String,
         source: tokio_postgres::Error,
+    },
+    /// A role that is not trusted controls code in the schema.
+    #[error(
+        "the schema \"{schema}\" is not trusted, because the role {role} {right}, and so could act as the sidecar's \
+         login: revoke that right, or, if that role may do so, name it in backend.postgres.trustedRoles"
+    )]
+    UntrustedSchema {
+        schema: String,
+        role: String,
+        /// What the role owns or may do.
+        right: String,
     },
     /// The installed schema has a version that this sidecar does not support.
     #[error(
@@ -113,12 +127,14 @@ impl PostgresError {
             Self::Credentials(_)
             | Self::MissingUser
             | Self::SchemaMissing { .. }
+            | Self::UntrustedSchema { .. }
             | Self::SchemaVersionMismatch { .. } => ErrorCategory::Config,
             Self::TlsFiles(_) => ErrorCategory::Tls,
             Self::Server(error) => categorize(error),
-            Self::Lookup(_) | Self::ConnectTimeout | Self::ConnectionClosed => {
-                ErrorCategory::Connection
-            }
+            Self::Lookup(_)
+            | Self::Unreachable(_)
+            | Self::ConnectTimeout
+            | Self::ConnectionClosed => ErrorCategory::Connection,
             Self::ReadOnly
             | Self::TooLate
             | Self::RowLocked
@@ -178,6 +194,7 @@ impl PostgresError {
         match self {
             Self::Credentials(_) => Some(status_reasons::SECRET_MISSING),
             Self::SchemaMissing { .. } => Some(status_reasons::SCHEMA_MISSING),
+            Self::UntrustedSchema { .. } => Some(status_reasons::SCHEMA_UNTRUSTED),
             Self::SchemaVersionMismatch { .. } => Some(status_reasons::VERSION_UNSUPPORTED),
             Self::Unsafe(finding) => Some(finding.reason),
             Self::Cluster(ClusterError::NoPrimary) => None,
@@ -290,7 +307,7 @@ fn without_quoted_text(message: &str) -> String {
 
 /// Truncates a message from the server, and replaces control characters so that it fits on one
 /// line.
-fn sanitize_message(message: &str) -> String {
+pub(super) fn sanitize_message(message: &str) -> String {
     const MAX_CHARS: usize = 300;
     let replace_control = |char: char| if char.is_control() { ' ' } else { char };
     message
@@ -311,11 +328,7 @@ fn categorize(error: &tokio_postgres::Error) -> ErrorCategory {
             "authentication error" | "invalid configuration" | "invalid connection string" => {
                 ErrorCategory::Config
             }
-            _ if text.starts_with("error communicating")
-                || text.starts_with("error connecting")
-                || text.starts_with("timeout")
-                || error.is_closed() =>
-            {
+            _ if text.starts_with("error communicating") || error.is_closed() => {
                 ErrorCategory::Connection
             }
             _ => ErrorCategory::Protocol,

@@ -22,13 +22,14 @@ use std::{
 use pawl_lock::backend::{Finding, status_reasons};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_postgres::{
-    CancelToken, Row,
+    CancelToken,
     tls::{ChannelBinding, TlsConnect, TlsStream},
 };
 
 use super::{
     config::{PostgresMode, SchemaName},
     errors::PostgresError,
+    query::TextRow,
 };
 
 /// The oldest supported server version, in the format of `server_version_num`.
@@ -74,19 +75,19 @@ pub(super) fn server_info_sql(schema: &SchemaName) -> String {
     )
 }
 
-pub(super) fn parse_server_info(rows: &[Row]) -> Result<PostgresServerInfo, PostgresError> {
+pub(super) fn parse_server_info(rows: &[TextRow]) -> Result<PostgresServerInfo, PostgresError> {
     let row = rows.first().ok_or(PostgresError::Protocol("no facts"))?;
     Ok(PostgresServerInfo {
-        version: row.try_get(0)?,
-        backend_pid: row.try_get(1)?,
-        server_us: row.try_get(2)?,
-        is_read_only: row.try_get(3)?,
-        has_tables: row.try_get(4)?,
-        has_fsync: row.try_get(5)?,
-        has_full_page_writes: row.try_get(6)?,
-        has_synchronous_standby: row.try_get(7)?,
-        standby_count: row.try_get(8)?,
-        max_locks: usize::try_from(row.try_get::<_, i64>(9)?).unwrap_or(0),
+        version: row.get(0)?,
+        backend_pid: row.get(1)?,
+        server_us: row.get(2)?,
+        is_read_only: row.is_true(3)?,
+        has_tables: row.is_true(4)?,
+        has_fsync: row.is_true(5)?,
+        has_full_page_writes: row.is_true(6)?,
+        has_synchronous_standby: row.is_true(7)?,
+        standby_count: row.get(8)?,
+        max_locks: row.get(9)?,
     })
 }
 

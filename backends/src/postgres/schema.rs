@@ -1,8 +1,13 @@
 //! The SQL that defines the tables and functions, and the code that installs it.
 
-use tokio_postgres::{Client, error::SqlState, types::Type};
+use tokio_postgres::{Client, error::SqlState};
 
-use super::{config::SchemaName, errors::PostgresError};
+use super::{
+    config::{PostgresConfig, SchemaName},
+    errors::PostgresError,
+    query::query,
+    trust,
+};
 
 /// The schema version that the SQL files create, and the only one that this code accepts. The test
 /// `sql_digest_matches_the_schema_version` ties it to the contents of the files.
@@ -34,13 +39,15 @@ fn statements(schema: &SchemaName) -> String {
 /// `was_used` says whether this process has used the schema before. If it has and the tables are
 /// missing now, they were dropped and holds may have been lost with them.
 ///
-/// Fails without changing anything if the schema has a different version.
+/// Fails without changing anything if the schema has a different version, or is not trusted. If it
+/// `has_tables`, the caller must already have checked that it is trusted.
 pub(super) async fn ensure_installed(
     client: &Client,
-    schema: &SchemaName,
+    config: &PostgresConfig,
     has_tables: bool,
     was_used: bool,
 ) -> Result<(), PostgresError> {
+    let schema = &config.schema;
     if has_tables && is_installed(client, schema).await? {
         return Ok(());
     }
@@ -56,22 +63,28 @@ pub(super) async fn ensure_installed(
         .await?;
 
     let install = async {
+        query(client, &trust::set_shared_owner_sql(config)).await?;
+
+        // Create the schema before it is checked, so that no other role can create it in between.
         // Query the catalog directly, because `to_regclass` may use a cache that was filled
         // before the lock was taken.
-        let rows = client
-            .query_typed(
-                "SELECT EXISTS (SELECT FROM pg_catalog.pg_class c \
-                 JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace \
-                 WHERE n.nspname = $1 AND c.relname = 'schema_version')",
-                &[(&schema.as_str(), Type::TEXT)],
-            )
-            .await?;
-        let has_version_table = rows.first().is_some_and(|row| row.get(0));
+        let name = schema.as_str();
+        let sql = format!(
+            "DO $$ BEGIN IF NOT EXISTS (SELECT FROM pg_namespace WHERE nspname = '{name}') \
+             THEN CREATE SCHEMA {quoted}; END IF; END $$; \
+             SELECT FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
+             WHERE n.nspname = '{name}' AND c.relname = 'schema_version'"
+        );
+        let has_version_table = !query(client, &sql).await?.is_empty();
+        trust::check(client, config).await?;
 
         if !(has_version_table && is_installed(client, schema).await?) {
-            client.batch_execute(&statements(schema)).await?;
+            query(client, &statements(schema)).await?;
         }
-        Ok::<_, PostgresError>(client.batch_execute("COMMIT").await?)
+        client.batch_execute("COMMIT").await?;
+
+        // The owner's default privileges may have given another role rights on the new tables.
+        trust::check(client, config).await
     };
 
     match install.await {
@@ -94,11 +107,11 @@ async fn is_installed(client: &Client, schema: &SchemaName) -> Result<bool, Post
         "SELECT max(version) FROM {}.schema_version",
         schema.quoted()
     );
-    let rows = client.query_typed(&sql, &[]).await?;
+    let rows = query(client, &sql).await?;
     let version: Option<i32> = rows
         .first()
         .ok_or(PostgresError::Protocol("no version"))?
-        .try_get(0)?;
+        .optional(0)?;
 
     match version {
         None => Ok(false),

@@ -19,6 +19,7 @@ pub use sentinel::SentinelClient;
 mod dial;
 mod established;
 mod failover;
+mod framing;
 mod info;
 mod invocation;
 mod manager;

@@ -62,12 +62,19 @@ spec:
             - --sidecar-pull-secret={{ .name }}
             {{- end }}
             - {{ printf "--sidecar-resources=%s" (toJson .Values.sidecar.resources) | quote }}
-            {{- $env := concat (list (dict "name" "PAWL_LOG_LEVEL" "value" .Values.sidecar.logLevel)) .Values.sidecar.extraEnv }}
+            {{- $env := list (dict "name" "PAWL_LOG_LEVEL" "value" .Values.sidecar.logLevel) }}
+            {{- with .Values.sidecar.cloudIdentityHosts }}
+            {{- $env = append $env (dict "name" "PAWL_CLOUD_IDENTITY_HOSTS" "value" (join "," .)) }}
+            {{- end }}
+            {{- $env = concat $env .Values.sidecar.extraEnv }}
             {{- /* Escape $ as $$, so that Kubernetes expands $(NAME) in the sidecar's container and
             not in this one. */}}
             - {{ printf "--sidecar-env=%s" (toJson $env | replace "$" "$$") | quote }}
             {{- if include "pawl.openshift" . }}
             - --sidecar-user=platform
+            {{- end }}
+            {{- if .Values.sidecar.allowImageAnnotation }}
+            - --allow-image-annotation
             {{- end }}
             {{- if .Values.sidecar.bypassMesh }}
             - --bypass-mesh

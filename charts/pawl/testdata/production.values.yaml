@@ -14,6 +14,8 @@ sidecar:
   imagePullSecrets:
     - name: mirror
   logLevel: info,pawl_sidecar=debug
+  cloudIdentityHosts: [acme.blob.core.windows.net, "minio.storage:9000"]
+  allowImageAnnotation: true
   extraEnv:
     - name: NODE
       valueFrom: { fieldRef: { fieldPath: status.hostIP } }

@@ -12,7 +12,7 @@ use std::{
 };
 
 use rustix::process::{Pid, Signal, kill_process};
-use serde::Serialize;
+use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
 use crate::{
@@ -89,14 +89,32 @@ impl ClusterOptions {
         Ok(list)
     }
 
-    /// Runs a subcommand of `/pawl` in a pod's sidecar, and returns its output or the error. The
-    /// container's environment has the sidecar's address, and the token file if there is one.
+    /// Runs a subcommand of `/pawl` in a pod's sidecar, and returns its text or the error.
     pub(super) fn run_pawl(
         &self,
         pod: &SidecarPod,
         subcommand: &str,
         args: &[&str],
     ) -> Result<String, String> {
+        let output = self.exec(pod, subcommand, args)?;
+        Ok(output.lines().map(escape).collect::<Vec<_>>().join("\n"))
+    }
+
+    /// Like [`Self::run_pawl`], but for a subcommand that prints JSON.
+    pub(super) fn query_pawl<T: DeserializeOwned>(
+        &self,
+        pod: &SidecarPod,
+        subcommand: &str,
+        args: &[&str],
+    ) -> Result<T, String> {
+        serde_json::from_str(&self.exec(pod, subcommand, args)?)
+            .and_then(|response| serde_json::from_value(escape_json(response)))
+            .map_err(|error| format!("the sidecar's response is not understood: {error}"))
+    }
+
+    /// Returns the output as it is, which the caller must escape. The container's environment has
+    /// the sidecar's address, and the token file if there is one.
+    fn exec(&self, pod: &SidecarPod, subcommand: &str, args: &[&str]) -> Result<String, String> {
         let mut kubectl = self.kubectl();
         kubectl
             .args(["exec", "--namespace", &pod.namespace, &pod.name])
@@ -104,7 +122,7 @@ impl ClusterOptions {
             .arg("--connect=0s")
             .args(args)
             .stdin(Stdio::null());
-        run(&mut kubectl, self.timeout)
+        run(&mut kubectl, self.timeout).map_err(|error| escape(&error))
     }
 
     fn kubectl(&self) -> Command {
@@ -141,6 +159,35 @@ impl PodList {
         if status.is_some_and(|status| status["state"]["running"].is_object()) {
             self.with_sidecar.push(SidecarPod { namespace, name });
         }
+    }
+}
+
+/// Escapes the control characters in text from a pod. Whoever created the pod chooses that text,
+/// and could otherwise send commands to the user's terminal, or forge lines of the output.
+fn escape(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for character in text.chars() {
+        if character.is_control() {
+            escaped.extend(character.escape_default());
+        } else {
+            escaped.push(character);
+        }
+    }
+    escaped
+}
+
+/// Applies [`escape`] to every string in a JSON document.
+fn escape_json(value: Value) -> Value {
+    match value {
+        Value::String(text) => escape(&text).into(),
+        Value::Array(items) => items.into_iter().map(escape_json).collect(),
+        Value::Object(fields) => {
+            let fields = fields.into_iter();
+            fields
+                .map(|(name, value)| (escape(&name), escape_json(value)))
+                .collect()
+        }
+        other => other,
     }
 }
 

@@ -139,7 +139,7 @@ impl Report {
 
     fn add_overview(&mut self, index: &mut KeyIndex, pod: &SidecarPod, overview: SidecarOverview) {
         for policy in overview.policies {
-            self.omitted += policy.omitted();
+            self.omitted = self.omitted.saturating_add(policy.omitted());
 
             for lease in policy.leases {
                 let key = key_report(index, pod, &policy.policy, &lease.key);
@@ -182,8 +182,7 @@ impl Report {
         let responses = ask_each(&unheld, |key| {
             let policy = format!("--policy={}", key.policy);
             let args = [&policy, "--output=json", "--", &key.key];
-            let output = cluster.run_pawl(&key.waiters[0].pod, "who", &args)?;
-            serde_json::from_str(&output).map_err(|error| error.to_string())
+            cluster.query_pawl(&key.waiters[0].pod, "who", &args)
         });
 
         for (key, response) in unheld.into_iter().zip(responses) {
@@ -198,7 +197,8 @@ impl Report {
 impl PolicyOverview {
     /// Returns how many leases and waiters the sidecar has left out because of its limit.
     const fn omitted(&self) -> usize {
-        (self.lease_count + self.waiter_count)
+        self.lease_count
+            .saturating_add(self.waiter_count)
             .saturating_sub(self.leases.len() + self.waiting.len())
     }
 }
@@ -210,10 +210,7 @@ fn list(
     pod: &SidecarPod,
     only_key: Option<&Key>,
 ) -> Result<SidecarOverview, String> {
-    let run = |args: &[&str]| {
-        serde_json::from_str::<SidecarOverview>(&cluster.run_pawl(pod, "list", args)?)
-            .map_err(|error| format!("the sidecar's response is not understood: {error}"))
-    };
+    let run = |args: &[&str]| cluster.query_pawl::<SidecarOverview>(pod, "list", args);
 
     let overview = run(&["--output=json"])?;
     match only_key {

@@ -22,7 +22,7 @@ pub(crate) const BACKEND_VARIABLE: &str = "PAWL_BACKEND";
 const PROGRAM: &str = "pawl-sidecar";
 const LOG_LEVEL_VARIABLE: &str = "PAWL_LOG_LEVEL";
 /// The variables that are meant for another sidecar, such as that of an enclosing run.
-const FOREIGN_VARIABLES: [&str; 8] = [
+const FOREIGN_VARIABLES: [&str; 9] = [
     "PAWL_ADMIN",
     "PAWL_CHECK",
     "PAWL_CHECK_BACKENDS",
@@ -31,6 +31,7 @@ const FOREIGN_VARIABLES: [&str; 8] = [
     "PAWL_LISTEN",
     "PAWL_POLICIES",
     "PAWL_TOKEN_FILE",
+    "PAWL_UNTRUSTED_POLICIES",
 ];
 
 /// The URL of a backend, and where it came from.

@@ -14,6 +14,7 @@ mod input;
 mod loss;
 mod once;
 mod permits;
+mod plugin;
 mod refusals;
 mod run;
 mod show;

@@ -3,11 +3,10 @@
 //!
 //! # Limits
 //! The server speaks HTTP/1.1 without keep-alive, so each connection carries one request. When
-//! [`MAX_CONNECTIONS`] are open, a new connection closes the oldest, so that idle connections
-//! cannot block the kubelet's probes. A request head must arrive within five seconds and fit in 16
-//! KiB. A connection is closed after ten seconds.
+//! [`MAX_CONNECTIONS`] are open, a new connection [closes another](crate::connections), so that no
+//! client can block the kubelet's probes. A request head must arrive within five seconds and fit in
+//! 16 KiB. A connection is closed after ten seconds.
 
-use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
@@ -22,8 +21,8 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use prometheus::Registry;
 use serde_json::Value;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::task::{AbortHandle, JoinSet};
 
+use crate::connections::ConnectionSet;
 use crate::listen::listen;
 
 mod handlers;
@@ -125,33 +124,20 @@ impl AdminServer {
     /// Shut this server down last, so that probes and scrapes still succeed while the daemon
     /// drains.
     pub async fn run(self, shutdown: impl Future<Output = ()>) {
-        let mut connections = JoinSet::new();
-        let mut oldest_first: VecDeque<AbortHandle> = VecDeque::with_capacity(MAX_CONNECTIONS);
+        let mut connections = ConnectionSet::new(MAX_CONNECTIONS);
         let mut shutdown = pin!(shutdown);
 
         loop {
             let accepted = tokio::select! {
                 biased;
                 () = &mut shutdown => break,
-                Some(_) = connections.join_next() => continue,
                 accepted = self.listener.accept() => accepted,
             };
 
             match accepted {
-                Ok((stream, _)) => {
-                    // At the limit, first forget the connections that have finished. If that frees
-                    // no room, close the oldest one.
-                    if oldest_first.len() >= MAX_CONNECTIONS {
-                        oldest_first.retain(|connection| !connection.is_finished());
-                    }
-                    if oldest_first.len() >= MAX_CONNECTIONS
-                        && let Some(oldest) = oldest_first.pop_front()
-                    {
-                        oldest.abort();
-                    }
-
-                    oldest_first
-                        .push_back(connections.spawn(serve_connection(stream, self.admin.clone())));
+                Ok((stream, peer)) => {
+                    let serve = serve_connection(stream, self.admin.clone());
+                    connections.serve(peer.ip(), serve).await;
                 }
                 Err(error) => {
                     tracing::warn!(%error, "failed to accept an admin connection");
@@ -161,10 +147,7 @@ impl AdminServer {
         }
 
         drop(self.listener);
-        let all_closed = async { while connections.join_next().await.is_some() {} };
-        // Connections that are still open after the grace period are aborted below.
-        let _ = tokio::time::timeout(SHUTDOWN_GRACE, all_closed).await;
-        connections.shutdown().await;
+        connections.close(SHUTDOWN_GRACE).await;
     }
 }
 

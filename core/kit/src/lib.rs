@@ -15,9 +15,11 @@
 //! [`pawl_lock`] is `Instant`.
 
 pub mod admin;
+pub mod body;
 pub mod cli;
 pub mod clock;
 pub mod config;
+pub mod connections;
 pub mod crash;
 pub mod daemon;
 pub mod drain;

@@ -1,10 +1,11 @@
-//! Reads the secret files that the webhook mounts as `DIR/<policy>/<file>`. [`SecretFile`] lists
-//! the file names.
+//! Reads a policy's secret files. They are in `DIR/<policy>/`, or in a subdirectory of it for each
+//! Secret. [`SecretFile`] lists the file names.
 //!
 //! The contents are kept in a [`Secret`], which is never displayed and is zeroed when dropped.
 //! Errors name the file but never include its content. [`SecretBundle::fingerprint`] detects
 //! changes without keeping a copy of the content.
 
+use std::collections::HashMap;
 use std::fmt;
 use std::fs;
 use std::hash::{BuildHasher, Hash, RandomState};
@@ -88,7 +89,12 @@ impl SecretFile {
         Self::SentinelPassword,
     ];
 
-    /// Returns the file's name within the policy's directory.
+    /// Returns the file with this name, if there is one.
+    pub fn from_name(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|file| file.name() == name)
+    }
+
+    /// Returns the file's name.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Username => "username",
@@ -159,17 +165,34 @@ impl SecretError {
 
 /// The root directory of all secret files, as set by `--secrets`.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct SecretDir(PathBuf);
+pub struct SecretDir {
+    root: PathBuf,
+    /// The subdirectory of each file that is not directly in the policy's directory.
+    subdirectories: HashMap<SecretFile, String>,
+}
 
 impl SecretDir {
     /// Refers to a directory with one subdirectory per policy. It need not exist yet.
     pub fn new(root: impl Into<PathBuf>) -> Self {
-        Self(root.into())
+        Self {
+            root: root.into(),
+            subdirectories: HashMap::new(),
+        }
     }
 
-    /// Returns the path of the root directory.
-    pub fn root(&self) -> &Path {
-        &self.0
+    /// Expects `file` in `DIR/<policy>/<subdirectory>/`. `subdirectory` must be a single path
+    /// component.
+    #[must_use]
+    pub fn with_subdirectory(mut self, file: SecretFile, subdirectory: &str) -> Self {
+        self.subdirectories.insert(file, subdirectory.to_owned());
+        self
+    }
+
+    /// Returns the path of one of a policy's files, whether or not it exists.
+    pub fn path(&self, policy: &str, file: SecretFile) -> PathBuf {
+        let mut path = self.root.join(policy);
+        path.extend(self.subdirectories.get(&file));
+        path.join(file.name())
     }
 
     /// Reads the secret files of `policy`. A missing file becomes an error only in
@@ -186,10 +209,11 @@ impl SecretDir {
             });
         };
 
-        let dir = self.0.join(policy);
+        let dir = self.root.join(policy);
+        let paths = SecretFile::ALL.map(|file| self.path(policy, file));
         let mut before = mount_version(&dir);
         for _ in 0..MAX_SWAP_RETRIES {
-            let secrets = SecretBundle::read(&dir);
+            let secrets = SecretBundle::read(&paths);
             let after = mount_version(&dir);
             if after == before {
                 return secrets;
@@ -197,7 +221,7 @@ impl SecretDir {
             before = after;
         }
 
-        SecretBundle::read(&dir)
+        SecretBundle::read(&paths)
     }
 }
 
@@ -210,20 +234,20 @@ fn mount_version(dir: &Path) -> Option<PathBuf> {
 /// A snapshot of one policy's secret files.
 #[derive(Clone, Debug)]
 pub struct SecretBundle {
-    dir: PathBuf,
-    /// Indexed by [`SecretFile`].
+    /// Both arrays are indexed by [`SecretFile`].
+    paths: [PathBuf; SecretFile::ALL.len()],
     files: [Option<Secret>; SecretFile::ALL.len()],
 }
 
 impl SecretBundle {
-    fn read(dir: &Path) -> Result<Self, SecretError> {
+    fn read(paths: &[PathBuf; SecretFile::ALL.len()]) -> Result<Self, SecretError> {
         let mut files = [const { None }; SecretFile::ALL.len()];
-        for file in SecretFile::ALL {
-            files[file as usize] = read_secret_file(&dir.join(file.name()))?;
+        for (file, path) in files.iter_mut().zip(paths) {
+            *file = read_secret_file(path)?;
         }
 
         Ok(Self {
-            dir: dir.to_owned(),
+            paths: paths.clone(),
             files,
         })
     }
@@ -243,7 +267,7 @@ impl SecretBundle {
 
     /// Returns the path of `file`, whether or not it exists.
     pub fn path(&self, file: SecretFile) -> PathBuf {
-        self.dir.join(file.name())
+        self.paths[file as usize].clone()
     }
 
     /// Returns a fingerprint that changes when any of the files changes.

@@ -37,6 +37,16 @@ pub(crate) fn rules() -> Vec<ValidationRule> {
     let mismatch_message = "must be http://host:port or https://host:port each; a user name goes into credentialsSecretRef.username";
     let mut rules = address::rules(endpoints, grammar, mismatch_message);
 
+    let has_one_scheme =
+        endpoints.all(StartsWith("https://")) | endpoints.all(!StartsWith("https://"));
+    let mixed_message =
+        "must all be https:// or all be http://, because every member gets the password";
+    rules.push(ValidationRule::new(
+        "endpoints",
+        has_one_scheme,
+        mixed_message,
+    ));
+
     let tls_uses_https = !has("tls") | endpoints.all(StartsWith("https://"));
     rules.push(ValidationRule::new("tls", tls_uses_https, "needs https:// endpoints").forbidden());
 

@@ -58,6 +58,16 @@ pub struct PostgresSpec {
     #[serde(default = "default_schema")]
     #[schemars(length(min = 1, max = 63), regex(pattern = "^[a-z_][a-z0-9_]*$"))]
     pub schema: String,
+    /// Further roles that may own the schema, or create objects or triggers in it. Each of them,
+    /// and each of their members, can act as the sidecar's login. The login itself, the database's
+    /// owner and superusers are always trusted. Up to 8 names of 1 to 63 characters.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(
+        length(max = 8),
+        inner(length(min = 1, max = 63), regex(pattern = "^[A-Za-z0-9_.@-]+$")),
+        extend("x-kubernetes-list-type" = "set")
+    )]
+    pub trusted_roles: Vec<String>,
     /// Secret with the password to authenticate with. If it has a user name too, that takes
     /// precedence over the one in the URL. Reloaded when it changes. If unset, no password is sent.
     #[serde(default, skip_serializing_if = "Option::is_none")]

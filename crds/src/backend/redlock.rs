@@ -81,6 +81,11 @@ pub(crate) fn rules() -> Vec<ValidationRule> {
     let mismatch_message = "must be redis://host:port or rediss://host:port each, with the port and without user name, which goes into credentialsSecretRef.username";
     rules.extend(address::rules(urls, grammar, mismatch_message));
 
+    let has_one_scheme = urls.all(StartsWith("rediss://")) | urls.all(!StartsWith("rediss://"));
+    let mixed_message =
+        "must all be rediss:// or all be redis://, because every node gets the password";
+    rules.push(ValidationRule::new("nodes", has_one_scheme, mixed_message));
+
     let tls_uses_rediss = !has("tls") | urls.all(StartsWith("rediss://"));
     rules.extend([
         ValidationRule::duration_within("nodeTimeout", 1..=10 * SECOND),

@@ -244,6 +244,7 @@ pub fn config(port: u16, scope: &Scope) -> BucketConfig {
         server_side_encryption: None,
         kms_key_id: None,
         checksum: None,
+        identity_hosts: None,
         login: Arc::new(move || Ok(Some(login.clone()))),
         tls: Arc::new(move || Ok(Arc::clone(&tls))),
         secrets_fingerprint: Arc::new(|| None),

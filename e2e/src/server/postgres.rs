@@ -352,6 +352,7 @@ pub fn config(url: &str, mode: PostgresMode, scope: &Scope) -> PostgresConfig {
         endpoint: Endpoint::try_new(url).expect("a valid endpoint"),
         mode,
         schema: SchemaName::default(),
+        trusted_roles: Vec::new(),
         scope: scope.clone(),
         identity: format!("test-{}", std::process::id()),
         ttl: Ttl::try_new(Duration::from_secs(10)).expect("a valid ttl"),

@@ -223,6 +223,7 @@ fn check_invalid_policy_is_ignored(kube: &KubeCluster, namespace: &str) {
         "-n",
         namespace,
         name,
+        "--as=system:serviceaccount:pawl-system:pawl-operator",
         "--type=merge",
         "-p",
         &patch,

@@ -41,6 +41,7 @@ mod monitoring;
 mod on_call;
 mod policies;
 mod secrets;
+mod tenants;
 mod upgrade;
 
 use kube::KubeCluster;
@@ -108,6 +109,12 @@ const TESTS: &[ClusterTest] = tests![
         => "waits for the kubelet to update a Secret",
     secrets::a_bad_certificate_is_refused_and_a_new_authority_trusted_without_a_restart
         => "waits for the kubelet to update a Secret",
+    tenants::a_policy_edit_does_not_steal_the_cloud_identity
+        => "stages an attack",
+    tenants::renaming_the_secret_does_not_steal_the_mounted_one
+        => "stages an attack",
+    tenants::a_config_map_edit_does_not_rewrite_a_policy
+        => "stages an attack",
     monitoring::each_fault_fires_its_alert
         => "needs Prometheus and its alerts",
     faults::locks_go_on_without_the_operator

@@ -3,8 +3,10 @@
 
 mod api_examples;
 mod backend_flag;
+mod credentials;
 mod faults;
 mod host_names;
+mod hostile_servers;
 mod memory_limit;
 mod openapi;
 mod pressure;

@@ -6,6 +6,7 @@ mod call_counts;
 mod clocks;
 mod cluster;
 mod config_errors;
+mod confined_logins;
 mod conformance;
 mod fixture;
 mod nemesis;

@@ -11,6 +11,7 @@ mod nemesis;
 mod pause_start;
 mod race;
 mod recovery;
+mod roles;
 mod sessions;
 mod setup;
 mod sidecars;

@@ -1,6 +1,7 @@
 //! Scenarios that run on several servers. Each server's module has the tests that call them.
 
 pub(crate) mod clocks;
+pub(crate) mod confined_logins;
 pub(crate) mod cron;
 pub(crate) mod fresh_grants;
 pub(crate) mod nemesis;

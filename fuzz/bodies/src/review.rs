@@ -1,7 +1,7 @@
 //! Fuzzes the admission reviews that the webhook receives, from the API server or from anyone else.
 
 use std::{
-    pin::pin,
+    pin::{Pin, pin},
     sync::{Arc, LazyLock},
     task::{Context, Poll, Waker},
 };
@@ -10,7 +10,8 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use json_patch::{Patch, PatchOperation};
 use pawl_crds::LockPolicy;
 use pawl_operator::inject::{
-    self, PolicySource, PullPolicy, ReviewError, ReviewOutcome, SidecarDefaults, WebhookConfig,
+    self, PolicyLookup, PolicySource, PullPolicy, ReviewError, ReviewOutcome, SidecarDefaults,
+    UnusablePolicy, WebhookConfig,
 };
 use serde_json::{Value, json};
 
@@ -19,10 +20,16 @@ const NAMESPACE: &str = "bank";
 struct FixedPolicies(Vec<Arc<LockPolicy>>);
 
 impl PolicySource for FixedPolicies {
-    fn get(&self, namespace: &str, name: &str) -> Option<Arc<LockPolicy>> {
+    fn policy<'a>(
+        &'a self,
+        namespace: &'a str,
+        name: &'a str,
+    ) -> Pin<Box<dyn Future<Output = PolicyLookup> + Send + 'a>> {
         let named = |policy: &&Arc<LockPolicy>| policy.metadata.name.as_deref() == Some(name);
-        let found = (namespace == NAMESPACE).then(|| self.0.iter().find(named));
-        found.flatten().cloned()
+        let found = self.0.iter().find(named).filter(|_| namespace == NAMESPACE);
+        Box::pin(std::future::ready(
+            found.cloned().ok_or(UnusablePolicy::Missing),
+        ))
     }
 }
 

@@ -51,6 +51,11 @@ pub struct InjectionDefaultArgs {
     )]
     sidecar_user: String,
 
+    /// Let pods choose the sidecar's image with `pawl.dev/image`. That image gets the Secrets of
+    /// the pod's policies
+    #[arg(long, env = "PAWL_ALLOW_IMAGE_ANNOTATION")]
+    allow_image_annotation: bool,
+
     /// Exclude connections to the backends' ports from service meshes, unless the pod overrides
     /// this with `pawl.dev/bypass-mesh`
     #[arg(long, env = "PAWL_BYPASS_MESH")]
@@ -82,6 +87,7 @@ impl TryFrom<InjectionDefaultArgs> for SidecarDefaults {
             sidecar_env,
             sidecar_pull_secrets,
             sidecar_user,
+            allow_image_annotation,
             bypass_mesh,
             mesh_ports,
         } = args;
@@ -111,6 +117,7 @@ impl TryFrom<InjectionDefaultArgs> for SidecarDefaults {
             user: parse_user(&sidecar_user)?,
             bypass_mesh,
             mesh_ports: ports,
+            allows_image_annotation: allow_image_annotation,
         })
     }
 }

@@ -104,6 +104,7 @@ fn environment(extra: &[EnvVar], settings: &PodSettings, required: RequiredVolum
     let mut variables = vec![
         variable(env::POLICIES, POLICIES.mount_path),
         variable(env::SECRETS, SECRETS.mount_path),
+        variable(env::UNTRUSTED_POLICIES, "true"),
         variable(env::LISTEN, &format!("127.0.0.1:{}", settings.port)),
         // Listens on both address families, or on the one that the pod has.
         variable(env::ADMIN, &format!("[::]:{}", settings.admin_port)),

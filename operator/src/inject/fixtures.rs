@@ -6,7 +6,10 @@ use futures::future::BoxFuture;
 use pawl_crds::LockPolicy;
 use serde_json::{Value, json};
 
-use super::{Annotations, PolicySource, PullPolicy, SidecarDefaults, WebhookConfig};
+use super::{
+    Annotations, PolicyLookup, PolicySource, PullPolicy, SidecarDefaults, UnusablePolicy,
+    WebhookConfig,
+};
 
 /// The namespace of all policies in the tests.
 pub(super) const NAMESPACE: &str = "bank";
@@ -16,9 +19,11 @@ pub(super) const NAMESPACE: &str = "bank";
 pub(super) struct FixedPolicies(BTreeMap<String, Arc<LockPolicy>>);
 
 impl PolicySource for FixedPolicies {
-    fn get(&self, namespace: &str, name: &str) -> Option<Arc<LockPolicy>> {
-        let found = (namespace == NAMESPACE).then(|| self.0.get(name));
-        found.flatten().cloned()
+    fn policy<'a>(&'a self, namespace: &'a str, name: &'a str) -> BoxFuture<'a, PolicyLookup> {
+        let found = self.0.get(name).filter(|_| namespace == NAMESPACE);
+        Box::pin(std::future::ready(
+            found.cloned().ok_or(UnusablePolicy::Missing),
+        ))
     }
 
     fn namespace_annotations<'a>(
@@ -73,7 +78,10 @@ pub(super) fn config() -> WebhookConfig {
         pull_policy: PullPolicy::IfNotPresent,
         version: "1.2.3".to_owned(),
         policies: Arc::new(FixedPolicies(by_name.into_iter().collect())),
-        defaults: SidecarDefaults::default(),
+        defaults: SidecarDefaults {
+            allows_image_annotation: true,
+            ..SidecarDefaults::default()
+        },
     }
 }
 

@@ -2,14 +2,13 @@
 
 use std::sync::Arc;
 
-use futures::future::{join, join_all};
 use json_patch::{
     AddOperation, MoveOperation, Patch, PatchOperation, ReplaceOperation, jsonptr::PointerBuf,
 };
 use pawl_crds::{
     AuthMode, BackendKind, LockPolicy, SelectedBackend,
     names::{
-        annotations::{BYPASS_MESH, INJECTED, POLICIES},
+        annotations::{BYPASS_MESH, IMAGE, INJECTED},
         env,
     },
 };
@@ -23,7 +22,8 @@ use super::{
     mesh::{self, ExcludedPorts},
     no_proxy,
     pod::{INIT_CONTAINERS, RawContainer, RawPod},
-    refusal::{PodRefusal, quote},
+    references::ReferencedObjects,
+    refusal::PodRefusal,
     resources, volumes,
 };
 
@@ -41,10 +41,11 @@ pub(super) struct PodMutation {
 ///
 /// # Errors
 /// Returns every reason to refuse the pod. The list is never empty.
-pub(super) async fn mutate(
+pub(super) fn mutate(
     config: &WebhookConfig,
     namespace: &str,
     pod: &Value,
+    objects: &ReferencedObjects,
 ) -> Result<PodMutation, Vec<PodRefusal>> {
     let pod = RawPod::try_new(pod).map_err(|refusal| vec![refusal])?;
 
@@ -52,6 +53,13 @@ pub(super) async fn mutate(
     let settings = annotations::parse(pod, &mut refusals);
     let sidecar = pod.sidecar();
     refusals.extend(conflicts::find(pod, &settings, sidecar.is_some()));
+    if settings.image.is_some() && !config.defaults.allows_image_annotation {
+        refusals.push(PodRefusal::new(
+            IMAGE,
+            "is not allowed, because that image would get the Secrets of the pod's policies",
+            "remove it, or have the cluster's administrator set sidecar.allowImageAnnotation in the chart",
+        ));
+    }
     if !refusals.is_empty() {
         return Err(refusals);
     }
@@ -60,15 +68,14 @@ pub(super) async fn mutate(
         return Ok(update_injected_pod(pod, sidecar, &settings));
     }
 
-    let policies = find_policies(config, namespace, &settings.policies);
-    let (policies, namespace_annotations) =
-        join(policies, config.policies.namespace_annotations(namespace)).await;
+    let policies = objects.policies(namespace, &settings.policies)?;
+    let namespace_annotations = objects.namespace_annotations.as_ref();
     Ok(inject(
         config,
         pod,
         &settings,
-        &policies?,
-        namespace_annotations.as_ref(),
+        &policies,
+        namespace_annotations,
     ))
 }
 
@@ -209,32 +216,6 @@ fn excluded_ports(
         inbound: [settings.admin_port].into(),
         outbound: backends.filter(|_| is_bypassed).collect(),
     }
-}
-
-/// Looks up all policies of a pod, or returns a refusal for each one that is missing.
-///
-/// The pod cannot be admitted while one of its policies is missing, because the volumes that the
-/// policy needs could not be mounted later. A controller such as a ReplicaSet soon retries creating
-/// the pod.
-async fn find_policies(
-    config: &WebhookConfig,
-    namespace: &str,
-    names: &[String],
-) -> Result<Vec<Arc<LockPolicy>>, Vec<PodRefusal>> {
-    let find = |name| config.policies.get_or_fetch(namespace, name);
-    let found = join_all(names.iter().map(String::as_str).map(find)).await;
-    if found.iter().all(Option::is_some) {
-        return Ok(found.into_iter().flatten().collect());
-    }
-
-    let missing = names.iter().zip(found).filter(|(_, found)| found.is_none());
-    let refusals = missing.map(|(name, _)| {
-        let name = quote(name);
-        let problem = format!("there is no valid LockPolicy {name} in namespace {namespace}");
-        let remedy = "create it first, because its volumes are mounted when the pod is created";
-        PodRefusal::new(POLICIES, problem, remedy)
-    });
-    Err(refusals.collect())
 }
 
 /// Reconstructs the application's additions from a sidecar that was injected earlier.

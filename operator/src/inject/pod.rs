@@ -11,6 +11,9 @@ pub(super) const INIT_CONTAINERS: &str = "initContainers";
 /// The fields of a pod's spec that list containers, in the order in which those start.
 pub(super) const CONTAINER_LISTS: [&str; 2] = [INIT_CONTAINERS, "containers"];
 
+/// The maximum number of containers in a pod, apart from the sidecar. Each one adds to the patch.
+const MAX_CONTAINERS: usize = 128;
+
 /// A pod whose structure has been validated: every object or list that the webhook reads either has
 /// the expected JSON type or is absent.
 #[derive(Clone, Copy)]
@@ -31,7 +34,8 @@ impl<'a> RawPod<'a> {
     /// Validates the structure of the pod.
     ///
     /// # Errors
-    /// Returns a refusal that names the first field with an unexpected type.
+    /// Returns a refusal that names the first field with an unexpected type, or says that the pod
+    /// has too many containers.
     pub(super) fn try_new(value: &'a Value) -> Result<Self, PodRefusal> {
         let type_error = |path: String, expected| {
             PodRefusal::new(path, format!("is not {expected}"), "send a pod")
@@ -69,7 +73,17 @@ impl<'a> RawPod<'a> {
             }
         }
 
-        Ok(Self(value))
+        let pod = Self(value);
+        let count = pod.containers().filter(|it| !it.has_sidecar_name()).count();
+        if count > MAX_CONTAINERS {
+            let remedy = format!("use at most {MAX_CONTAINERS}");
+            return Err(PodRefusal::new(
+                "spec",
+                format!("has {count} containers"),
+                remedy,
+            ));
+        }
+        Ok(pod)
     }
 
     pub(super) fn spec(self) -> &'a Value {

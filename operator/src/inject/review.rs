@@ -3,11 +3,17 @@
 //! The review is handled as raw JSON. The admission types of `kube` would parse the pod into typed
 //! structures, and serialize the patch as an array of numbers instead of base64. Both work in
 //! practice, but the API server's own types specify neither.
+//!
+//! Parsed JSON can take a hundred times the memory of its text. So a body has at most
+//! [`MAX_JSON_VALUES`], and only one is in parsed form at a time: the operator has one thread, and
+//! a review keeps only the text while it waits for the API server.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use http::StatusCode;
 use kube::core::admission::{META_API_VERSION_V1, META_KIND};
+use pawl_crds::is_policy_name;
 use pawl_kit::problem::Problem;
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{
@@ -15,11 +21,17 @@ use super::{
     metrics::ReviewOutcome,
     mutate::{PodMutation, mutate},
     pod::RawPod,
+    references::{PodReferences, ReferencedObjects},
     refusal,
 };
 
 /// The maximum length of a request's uid. The API server's uids have 36 bytes.
 const MAX_UID_BYTES: usize = 256;
+/// The maximum number of values in a review. An environment variable has about ten, with its entry
+/// in `managedFields`.
+const MAX_JSON_VALUES: usize = 30_000;
+/// The maximum length of a pod's name.
+const MAX_NAME_CHARS: usize = 253;
 
 /// Why a request body is not a valid admission review. The API server never sends such requests.
 #[derive(Debug, thiserror::Error)]
@@ -66,23 +78,93 @@ pub async fn review(
     config: &WebhookConfig,
     body: &[u8],
 ) -> Result<(Value, ReviewOutcome), ReviewError> {
-    let review: Value = serde_json::from_slice(body).map_err(ReviewError::Json)?;
+    if has_too_many_values(body) {
+        return deny_large_pod(body);
+    }
+
+    let references = select_pod(&parse_request(body)?)
+        .ok()
+        .and_then(|(namespace, pod)| PodReferences::of(namespace, pod));
+    let objects = match references {
+        Some(references) => references.look_up(&*config.policies).await,
+        None => ReferencedObjects::default(),
+    };
+
+    let request = parse_request(body)?;
+    let decision = match select_pod(&request) {
+        Ok((namespace, pod)) => match mutate(config, namespace, pod, &objects) {
+            Ok(mutation) => AdmissionDecision::Allow(mutation),
+            Err(refusals) => AdmissionDecision::Deny(refusal::format_refusals(&refusals)),
+        },
+        Err(decision) => decision,
+    };
+    respond(&request, decision)
+}
+
+/// Returns whether a JSON document has more than about [`MAX_JSON_VALUES`], without parsing it.
+fn has_too_many_values(json: &[u8]) -> bool {
+    let (mut is_in_string, mut is_escaped) = (false, false);
+    let mut values = 0;
+
+    for byte in json {
+        match byte {
+            _ if is_escaped => is_escaped = false,
+            b'\\' => is_escaped = true,
+            b'"' => is_in_string = !is_in_string,
+            b'{' | b'[' | b',' if !is_in_string => values += 1,
+            _ => {}
+        }
+        if values > MAX_JSON_VALUES {
+            return true;
+        }
+    }
+    false
+}
+
+/// Denies a review that is too large to be parsed. Skips everything but its uid.
+fn deny_large_pod(body: &[u8]) -> Result<(Value, ReviewOutcome), ReviewError> {
+    #[derive(Deserialize)]
+    struct Review {
+        request: Request,
+    }
+    #[derive(Deserialize)]
+    struct Request {
+        uid: String,
+    }
+
+    let review: Review = serde_json::from_slice(body).map_err(ReviewError::Json)?;
+    let message = format!(
+        "the pod has more than {MAX_JSON_VALUES} fields and list items: move environment variables into a ConfigMap, and use envFrom"
+    );
+    respond(
+        &json!({"uid": review.request.uid}),
+        AdmissionDecision::Deny(message),
+    )
+}
+
+/// Parses a review, and returns its request.
+fn parse_request(body: &[u8]) -> Result<Value, ReviewError> {
+    let mut review: Value = serde_json::from_slice(body).map_err(ReviewError::Json)?;
     if review["kind"] != META_KIND || review["apiVersion"] != META_API_VERSION_V1 {
         return Err(ReviewError::Kind);
     }
 
-    let request = &review["request"];
-    if !request.is_object() {
-        return Err(ReviewError::NoRequest);
-    }
+    Some(review["request"].take())
+        .filter(Value::is_object)
+        .ok_or(ReviewError::NoRequest)
+}
 
+fn respond(
+    request: &Value,
+    decision: AdmissionDecision,
+) -> Result<(Value, ReviewOutcome), ReviewError> {
     let uid = request["uid"].as_str().unwrap_or_default();
     if uid.is_empty() || uid.len() > MAX_UID_BYTES {
         return Err(ReviewError::NoUid);
     }
 
     let mut response = json!({"uid": uid, "allowed": true});
-    let outcome = match decide(config, request).await {
+    let outcome = match decision {
         AdmissionDecision::Skip => ReviewOutcome::Skipped,
         AdmissionDecision::Deny(message) => {
             response["allowed"] = false.into();
@@ -113,8 +195,10 @@ enum AdmissionDecision {
     Deny(String),
 }
 
-async fn decide(config: &WebhookConfig, request: &Value) -> AdmissionDecision {
-    let deny = |message: &str| AdmissionDecision::Deny(message.to_owned());
+/// Returns the namespace and the pod of a request that asks for a sidecar. The error is the
+/// decision for any other request.
+fn select_pod(request: &Value) -> Result<(&str, &Value), AdmissionDecision> {
+    let deny = |message: &str| Err(AdmissionDecision::Deny(message.to_owned()));
 
     let kind = &request["kind"];
     let group = kind["group"].as_str().unwrap_or_default();
@@ -129,7 +213,7 @@ async fn decide(config: &WebhookConfig, request: &Value) -> AdmissionDecision {
 
     match request["operation"].as_str() {
         Some("CREATE") => {}
-        Some("UPDATE" | "DELETE") => return AdmissionDecision::Skip,
+        Some("UPDATE" | "DELETE") => return Err(AdmissionDecision::Skip),
         _ => return deny("this webhook reviews only the creation of pods: check its rules"),
     }
 
@@ -138,7 +222,7 @@ async fn decide(config: &WebhookConfig, request: &Value) -> AdmissionDecision {
         return deny("the request contains no pod");
     }
     if !RawPod::has_inject_label(pod) {
-        return AdmissionDecision::Skip;
+        return Err(AdmissionDecision::Skip);
     }
 
     // If a controller creates the pod, the namespace is set only in the request.
@@ -148,10 +232,11 @@ async fn decide(config: &WebhookConfig, request: &Value) -> AdmissionDecision {
         return deny("the request names no namespace");
     };
 
-    match mutate(config, namespace, pod).await {
-        Ok(mutation) => AdmissionDecision::Allow(mutation),
-        Err(refusals) => AdmissionDecision::Deny(refusal::format_refusals(&refusals)),
+    // The namespace becomes part of the paths of API calls. Its syntax is that of a policy's name.
+    if !is_policy_name(namespace) {
+        return deny("the request's namespace is not a valid name");
     }
+    Ok((namespace, pod))
 }
 
 /// Adds the mutation's warnings and patch to the response.
@@ -176,8 +261,10 @@ fn log_review(request: &Value, outcome: ReviewOutcome, reason: &Value) {
         .into_iter()
         .filter_map(Value::as_str)
         .find(|name| !name.is_empty());
-    let name = name.unwrap_or_default();
-    let namespace = request["namespace"].as_str().unwrap_or_default();
+    let [name, namespace] = [name, request["namespace"].as_str()].map(|text| {
+        let characters = text.unwrap_or_default().chars();
+        characters.take(MAX_NAME_CHARS).collect::<String>()
+    });
     let result = outcome.as_str();
 
     match outcome {

@@ -1,26 +1,44 @@
 //! The HTTPS server of the webhook.
 //!
 //! # Limits
-//! - At most [`MAX_CONNECTIONS`] connections are open. If a new one has waited for a second and
-//!   none has closed, all of them are closed after their pending reviews, so that idle clients
-//!   cannot lock out the API server.
+//! Any pod may be able to reach this server, so its memory is bounded whatever clients send:
+//!
+//! - At most [`MAX_CONNECTIONS`] are open, and a new one [closes another](pawl_kit::connections).
+//! - A connection carries one request at a time. The server speaks only HTTP/1.1, which is what API
+//!   servers use for a webhook behind a Service.
+//! - A body has at most [`MAX_BODY_BYTES`]. Only [`MAX_LARGE_REVIEWS`] bodies above
+//!   [`SMALL_BODY_BYTES`] are in memory at a time, and the usual pod does not wait for them.
 //! - A TLS handshake and a request body may each take [`READ_TIMEOUT`].
-//! - A body has at most [`MAX_BODY_BYTES`].
-//! - A connection has at most [`MAX_STREAMS`] concurrent requests.
 
-use std::{pin::pin, sync::Arc, time::Duration};
+use std::{convert::Infallible, pin::pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use http::{
     Method, Request, Response, StatusCode,
     header::{ALLOW, CONTENT_TYPE, HeaderValue},
 };
-use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
-use hyper::body::{Body, Incoming};
-use pawl_kit::problem::Problem;
+use http_body_util::Full;
+use hyper::{
+    body::{Body, Incoming},
+    server::conn::http1,
+    service::service_fn,
+};
+use hyper_util::{
+    rt::{TokioIo, TokioTimer},
+    server::graceful::{GracefulShutdown, Watcher},
+};
+use pawl_kit::{
+    body::{ReadBodyError, read_body},
+    connections::ConnectionSet,
+    problem::Problem,
+};
 use prometheus::Registry;
 use rustls::{ServerConfig, server::ResolvesServerCert};
-use tokio::{net::TcpListener, time::timeout};
+use tokio::{
+    net::{TcpListener, TcpStream},
+    sync::{OwnedSemaphorePermit, Semaphore},
+    time::timeout,
+};
 use tokio_rustls::TlsAcceptor;
 
 use super::{
@@ -29,34 +47,49 @@ use super::{
     review::review,
 };
 
-mod connections;
-
-use connections::ConnectionSet;
-
-/// The maximum number of open connections. Each API server uses only a few.
+/// The maximum number of open connections. An API server uses one for each concurrent review.
 pub const MAX_CONNECTIONS: usize = 256;
-/// The maximum size of a request body. It is twice the largest pod that an API server stores,
-/// because the review of an update also includes the old object.
+/// The maximum size of a request body, which is also the limit of an API server.
 pub const MAX_BODY_BYTES: usize = 3 * 1024 * 1024;
-/// The maximum number of concurrent requests on one HTTP/2 connection.
-const MAX_STREAMS: u32 = 128;
-/// How long a client may take to complete a handshake, send a body, or acknowledge a ping.
+/// The size up to which every connection may have a body in memory.
+const SMALL_BODY_BYTES: u64 = 64 * 1024;
+/// How many larger bodies, or the responses to them, may be in memory.
+const MAX_LARGE_REVIEWS: usize = 2;
+const MAX_HEADERS: usize = 64;
+/// The maximum size of a request line and its headers.
+const MAX_HEAD_BYTES: usize = 16 * 1024;
+/// How long a client may take to complete a handshake, or to send a body.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long pending reviews may take to finish once their connection is being closed.
+/// How long a connection may be idle. This exceeds the 90 s for which API servers keep idle
+/// connections, because a review fails if it arrives just as the webhook closes the connection.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long pending reviews may take to finish at shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay after a failed accept, which usually means that the system is out of resources.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Builds the webhook's TLS configuration: TLS 1.2 and 1.3 with ring, no client certificates, and
-/// HTTP/2 preferred over HTTP/1.1. The server's certificate comes from `resolver`.
+/// Builds the webhook's TLS configuration: TLS 1.2 and 1.3 with ring, and no client certificates.
+/// The server's certificate comes from `resolver`.
 pub fn server_config(resolver: Arc<dyn ResolvesServerCert>) -> Arc<ServerConfig> {
     let mut config = ServerConfig::builder_with_provider(pawl_kit::tls::provider())
         .with_safe_default_protocol_versions()
         .expect("ring has cipher suites for TLS 1.2 and 1.3")
         .with_no_client_auth()
         .with_cert_resolver(resolver);
-    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Arc::new(config)
+}
+
+/// The body of a response. It keeps its review's permit until the client has received it.
+struct ReplyBody {
+    json: String,
+    _permit: Option<OwnedSemaphorePermit>,
+}
+
+impl AsRef<[u8]> for ReplyBody {
+    fn as_ref(&self) -> &[u8] {
+        self.json.as_bytes()
+    }
 }
 
 /// The HTTPS server that handles admission reviews.
@@ -65,6 +98,7 @@ pub struct WebhookServer {
     config: WebhookConfig,
     metrics: WebhookMetrics,
     max_connections: usize,
+    large_reviews: Arc<Semaphore>,
 }
 
 impl WebhookServer {
@@ -77,6 +111,7 @@ impl WebhookServer {
             config,
             metrics: WebhookMetrics::register(registry)?,
             max_connections: MAX_CONNECTIONS,
+            large_reviews: Arc::new(Semaphore::new(MAX_LARGE_REVIEWS)),
         })
     }
 
@@ -90,7 +125,8 @@ impl WebhookServer {
         tls: Arc<ServerConfig>,
         shutdown: impl Future<Output = ()>,
     ) {
-        let mut connections = ConnectionSet::default();
+        let mut connections = ConnectionSet::new(self.max_connections);
+        let graceful = GracefulShutdown::new();
         let tls = TlsAcceptor::from(tls);
         let webhook = Arc::new(self);
         let mut shutdown = pin!(shutdown);
@@ -103,12 +139,10 @@ impl WebhookServer {
             };
 
             match accepted {
-                Ok((stream, _)) => {
-                    // If this fails, responses may wait for delayed TCP acknowledgements, but still
-                    // arrive.
-                    let _ = stream.set_nodelay(true);
-                    connections.ensure_capacity(webhook.max_connections).await;
-                    connections.serve(tls.accept(stream), Arc::clone(&webhook));
+                Ok((stream, peer)) => {
+                    let webhook = Arc::clone(&webhook);
+                    let serve = webhook.serve_connection(stream, tls.clone(), graceful.watcher());
+                    connections.serve(peer.ip(), serve).await;
                 }
                 Err(error) => {
                     tracing::warn!(%error, "failed to accept a webhook connection");
@@ -118,7 +152,39 @@ impl WebhookServer {
         }
 
         drop(listener);
-        connections.close_all().await;
+        tokio::join!(graceful.shutdown(), connections.close(DRAIN_TIMEOUT));
+    }
+
+    /// Serves one connection. Errors are caused by the peer, so they are only logged at debug
+    /// level.
+    async fn serve_connection(
+        self: Arc<Self>,
+        stream: TcpStream,
+        tls: TlsAcceptor,
+        watcher: Watcher,
+    ) {
+        // If this fails, responses may wait for delayed TCP acknowledgements, but still arrive.
+        let _ = stream.set_nodelay(true);
+        let stream = match timeout(READ_TIMEOUT, tls.accept(stream)).await {
+            Ok(Ok(stream)) => stream,
+            Ok(Err(error)) => return tracing::debug!(%error, "TLS handshake failed"),
+            Err(_) => return tracing::debug!("TLS handshake timed out"),
+        };
+
+        let service = service_fn(move |request| {
+            let webhook = Arc::clone(&self);
+            async move { Ok::<_, Infallible>(webhook.handle_request(request).await) }
+        });
+        let connection = http1::Builder::new()
+            .timer(TokioTimer::new())
+            .header_read_timeout(IDLE_TIMEOUT)
+            .max_headers(MAX_HEADERS)
+            .max_buf_size(MAX_HEAD_BYTES)
+            .serve_connection(TokioIo::new(stream), service);
+
+        if let Err(error) = watcher.watch(connection).await {
+            tracing::debug!(%error, "webhook connection failed");
+        }
     }
 
     /// Handles one HTTP request. Errors are turned into problem responses.
@@ -136,12 +202,18 @@ impl WebhookServer {
         }
 
         let read_and_review = async {
-            let result = review(&self.config, &read_body(request).await?).await;
-            result.map_err(|error| error.to_problem())
+            let (body, permit) = self.read_review(request).await?;
+            let result = review(&self.config, &body).await;
+            let (reply, outcome) = result.map_err(|error| error.to_problem())?;
+            let reply = ReplyBody {
+                json: reply.to_string(),
+                _permit: permit,
+            };
+            Ok::<_, Problem>((reply, outcome))
         };
         let (response, outcome) = match read_and_review.await {
             Ok((reply, outcome)) => {
-                let mut response = Response::new(Full::from(reply.to_string()));
+                let mut response = Response::new(Full::new(Bytes::from_owner(reply)));
                 let json = HeaderValue::from_static("application/json");
                 response.headers_mut().insert(CONTENT_TYPE, json);
                 (response, outcome)
@@ -158,49 +230,52 @@ impl WebhookServer {
         self.metrics.record(outcome);
         response
     }
-}
 
-/// Reads the request body, enforcing its media type, its maximum size and [`READ_TIMEOUT`].
-async fn read_body(request: Request<Incoming>) -> Result<Bytes, Problem> {
-    let media_type = request
-        .headers()
-        .get(CONTENT_TYPE)
-        .and_then(|value| value.to_str().ok())
-        .and_then(|value| value.split(';').next());
-    if !media_type.is_some_and(|name| name.trim().eq_ignore_ascii_case("application/json")) {
-        let title = "The body must be application/json";
-        let status = StatusCode::UNSUPPORTED_MEDIA_TYPE;
-        return Err(Problem::new(status, "unsupported_media_type", title));
-    }
+    /// Reads the request body, enforcing its media type, its maximum size and [`READ_TIMEOUT`].
+    /// Unless the body is small, this first waits for a permit, which it returns too.
+    async fn read_review(
+        &self,
+        request: Request<Incoming>,
+    ) -> Result<(Bytes, Option<OwnedSemaphorePermit>), Problem> {
+        let media_type = request
+            .headers()
+            .get(CONTENT_TYPE)
+            .and_then(|value| value.to_str().ok())
+            .and_then(|value| value.split(';').next());
+        if !media_type.is_some_and(|name| name.trim().eq_ignore_ascii_case("application/json")) {
+            let title = "The body must be application/json";
+            let status = StatusCode::UNSUPPORTED_MEDIA_TYPE;
+            return Err(Problem::new(status, "unsupported_media_type", title));
+        }
 
-    let too_large = || {
-        let title = "The body is larger than 3 MiB";
-        Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "body_too_large", title)
-    };
-    if request.body().size_hint().lower() > MAX_BODY_BYTES as u64 {
-        return Err(too_large());
-    }
+        let body = request.into_body();
+        let read = async {
+            let permit = match body.size_hint().upper() {
+                Some(..=SMALL_BODY_BYTES) => None,
+                _ => Arc::clone(&self.large_reviews).acquire_owned().await.ok(),
+            };
+            Ok((read_body(body, MAX_BODY_BYTES).await?, permit))
+        };
 
-    let body = Limited::new(request.into_body(), MAX_BODY_BYTES).collect();
-    match timeout(READ_TIMEOUT, body).await {
-        Ok(Ok(body)) => Ok(body.to_bytes()),
-        Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large()),
-        Ok(Err(_)) => {
-            let title = "The body ended early";
-            Err(Problem::new(
+        let (status, code, title) = match timeout(READ_TIMEOUT, read).await {
+            Ok(Ok(review)) => return Ok(review),
+            Ok(Err(ReadBodyError::TooLarge(_))) => (
+                StatusCode::PAYLOAD_TOO_LARGE,
+                "body_too_large",
+                "The body is larger than 3 MiB",
+            ),
+            Ok(Err(ReadBodyError::Incomplete(_))) => (
                 StatusCode::BAD_REQUEST,
                 "body_incomplete",
-                title,
-            ))
-        }
-        Err(_) => {
-            let title = "The body did not arrive in time";
-            Err(Problem::new(
+                "The body ended early",
+            ),
+            Err(_) => (
                 StatusCode::REQUEST_TIMEOUT,
                 "body_timeout",
-                title,
-            ))
-        }
+                "The body did not arrive in time",
+            ),
+        };
+        Err(Problem::new(status, code, title))
     }
 }
 

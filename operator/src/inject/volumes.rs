@@ -100,14 +100,15 @@ pub(super) fn secrets(policies: &[Arc<LockPolicy>]) -> Option<Value> {
 }
 
 /// Returns a projected source for each Secret of the policy. The files go into a directory that is
-/// named after the policy.
+/// named after the policy and the Secret, so that a policy which names another Secret later does
+/// not find them (invariant: Confined secrets).
 fn secret_sources(policy: &LockPolicy) -> Vec<Value> {
     let name = policy.metadata.name.as_deref().unwrap_or_default();
     let source = |mount: &SecretMount<'_>| {
         let items: Vec<Value> = mount
             .items
             .iter()
-            .map(|(key, file)| json!({"key": key, "path": format!("{name}/{file}")}))
+            .map(|(key, file)| json!({"key": key, "path": format!("{name}/{}/{file}", mount.name)}))
             .collect();
         json!({"secret": {"name": mount.name, "optional": true, "items": items}})
     };
@@ -153,10 +154,10 @@ mod tests {
             secret_sources(&serde_json::from_value(policy).unwrap()),
             [
                 source(json!([
-                    {"key": "user", "path": "jobs/username"},
-                    {"key": "redis-password", "path": "jobs/password"},
+                    {"key": "user", "path": "jobs/redis/username"},
+                    {"key": "redis-password", "path": "jobs/redis/password"},
                 ])),
-                source(json!([{"key": "root.pem", "path": "jobs/ca.crt"}])),
+                source(json!([{"key": "root.pem", "path": "jobs/redis/ca.crt"}])),
             ]
         );
     }

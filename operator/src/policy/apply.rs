@@ -14,7 +14,7 @@
 //!   replaced after that check, its successor is delivered through the same ConfigMap, so one of
 //!   the two writes conflicts.
 
-use k8s_openapi::api::core::v1::{ConfigMap, ObjectReference, Pod};
+use k8s_openapi::api::core::v1::{ConfigMap, ObjectReference};
 use kube::{
     Api, Client, ResourceExt as _,
     api::{DeleteParams, Patch, Preconditions},
@@ -26,8 +26,15 @@ use pawl_crds::{
 };
 use serde_json::json;
 
-use super::{ObservedPolicy, pod};
-use crate::api::{CallError, call, patch_params, post_params};
+use super::{
+    ObservedPolicy,
+    config_map::ObservedConfigMap,
+    pod::{self, ObservedPod},
+};
+use crate::{
+    api::{CallError, call, patch_params, post_params},
+    response::{self, requests},
+};
 
 /// Writes ConfigMaps, statuses, pod annotations and events to the API server.
 pub(super) struct ApiWriter {
@@ -113,12 +120,12 @@ impl ApiWriter {
         namespace: &str,
         name: &str,
     ) -> Result<Option<ConfigMap>, ApplyError> {
-        let api = Api::namespaced(self.client.clone(), namespace);
-        call_api("reading the ConfigMap", api.get_opt(name)).await
+        let read = response::get::<ConfigMap, _>(&self.client, Some(namespace), name);
+        let map = call_api("reading the ConfigMap", read).await?;
+        Ok(map.map(|ObservedConfigMap(map)| map))
     }
 
-    /// Updates the ConfigMap `stored` to match `desired`, or creates it if `stored` is `None`.
-    /// Labels and annotations that others have added are preserved.
+    /// Replaces the ConfigMap `stored` with `desired`, or creates it if `stored` is `None`.
     pub(super) async fn write_config_map(
         &self,
         expected: ExpectedPolicy<'_>,
@@ -128,19 +135,22 @@ impl ApiWriter {
         let api = Api::namespaced(self.client.clone(), expected.namespace);
         let params = post_params();
 
-        // A create has no precondition, so it must not contain the data.
-        let mut empty = desired.clone();
-        let data = empty.data.take();
-        let mut map = match stored {
-            Some(stored) => stored.clone(),
-            None => call_api("creating the ConfigMap", api.create(&params, &empty)).await?,
+        let stored = if let Some(stored) = stored {
+            stored.clone()
+        } else {
+            // A create has no precondition, so it must not contain the data.
+            let empty = ConfigMap {
+                data: None,
+                ..desired.clone()
+            };
+            call_api("creating the ConfigMap", api.create(&params, &empty)).await?
         };
 
         self.verify_policy(expected).await?;
 
-        map.data = data;
-        map.labels_mut().append(empty.labels_mut());
-        map.metadata.owner_references = empty.metadata.owner_references;
+        let mut map = desired.clone();
+        map.metadata.uid = stored.metadata.uid;
+        map.metadata.resource_version = stored.metadata.resource_version;
         let name = map.name_any();
         call_api("updating the ConfigMap", api.replace(&name, &params, &map)).await?;
         Ok(())
@@ -154,21 +164,28 @@ impl ApiWriter {
     ) -> Result<(), ApplyError> {
         self.verify_policy(expected).await?;
 
-        let api: Api<ConfigMap> = Api::namespaced(self.client.clone(), expected.namespace);
         let params = DeleteParams::default().preconditions(Preconditions {
             resource_version: stored.resource_version(),
             uid: stored.uid(),
         });
-        let name = stored.name_any();
-        call_api("deleting the ConfigMap", api.delete(&name, &params)).await?;
-        Ok(())
+        let request =
+            requests::<ConfigMap>(Some(expected.namespace)).delete(&stored.name_any(), &params);
+        call_api(
+            "deleting the ConfigMap",
+            response::write(&self.client, request),
+        )
+        .await
     }
 
     /// Checks that the policy on the API server still has the expected uid and generation, or is
     /// still absent.
     async fn verify_policy(&self, expected: ExpectedPolicy<'_>) -> Result<(), ApplyError> {
-        let api = Api::namespaced(self.client.clone(), expected.namespace);
-        let stored = call_api("reading the policy", api.get_opt(expected.name)).await?;
+        let read = response::get::<ObservedPolicy, _>(
+            &self.client,
+            Some(expected.namespace),
+            expected.name,
+        );
+        let stored = call_api("reading the policy", read).await?;
 
         let version = |policy: &ObservedPolicy| (policy.uid(), policy.generation());
         let is_same = stored.as_ref().map(version) == expected.cached.map(version);
@@ -181,7 +198,6 @@ impl ApiWriter {
         policy: &ObservedPolicy,
         status: &LockPolicyStatus,
     ) -> Result<(), ApplyError> {
-        let api: Api<ObservedPolicy> = Api::namespaced(self.client.clone(), policy.namespace());
         let patch = Patch::Apply(json!({
             "apiVersion": API_VERSION,
             "kind": KIND,
@@ -190,29 +206,29 @@ impl ApiWriter {
         }));
 
         let params = patch_params().force();
-        let request = api.patch_status(policy.name(), &params, &patch);
-        call_api("writing the status", request).await?;
-        Ok(())
+        let request = requests::<ObservedPolicy>(Some(policy.namespace())).patch_subresource(
+            "status",
+            policy.name(),
+            &params,
+            &patch,
+        );
+        call_api("writing the status", response::write(&self.client, request)).await
     }
 
-    /// Sets an annotation on a pod, unless it already has that value. The change makes the kubelet
-    /// refresh the pod's mounts immediately.
+    /// Sets an annotation on a pod. The change makes the kubelet refresh the pod's mounts
+    /// immediately.
     ///
     /// Failures are only logged, because the pod's next sync retries the write.
-    pub(super) async fn annotate_pod(&self, pod: &Pod, annotation: &str, value: &str) {
-        if pod::annotation(pod, annotation) == Some(value) {
-            return;
-        }
-
+    pub(super) async fn annotate_pod(&self, pod: &ObservedPod, annotation: &str, value: &str) {
         let (namespace, name) = pod::namespace_and_name(pod);
-        let api: Api<Pod> = Api::namespaced(self.client.clone(), namespace);
         let patch = Patch::Merge(json!({"metadata": {
             "resourceVersion": pod.metadata.resource_version,
             "annotations": {annotation: value},
         }}));
 
-        let params = patch_params();
-        if let Err(error) = call_api("patching the pod", api.patch(name, &params, &patch)).await
+        let request = requests::<ObservedPod>(Some(namespace)).patch(name, &patch_params(), &patch);
+        if let Err(error) =
+            call_api("patching the pod", response::write(&self.client, request)).await
             && !error.is_stale()
         {
             tracing::warn!(namespace, pod = name, annotation, %error, "failed to annotate a pod");

@@ -3,7 +3,7 @@
 use std::{collections::HashMap, sync::Arc};
 
 use futures::channel::mpsc;
-use k8s_openapi::api::core::v1::{ConfigMap, Pod};
+use k8s_openapi::api::core::v1::ConfigMap;
 use kube::runtime::{
     reflector::{ObjectRef, Store},
     watcher::DefaultBackoff,
@@ -11,7 +11,10 @@ use kube::runtime::{
 use parking_lot::Mutex;
 use pawl_kit::clock::Clock;
 
-use super::{ObservedPolicy, apply::ApiWriter, fetch::StatusClient, sidecars::SidecarTracker};
+use super::{
+    ObservedPolicy, apply::ApiWriter, fetch::StatusClient, pod::ObservedPod,
+    sidecars::SidecarTracker,
+};
 use crate::metrics::LeaderMetrics;
 
 /// The watch caches, clients and other state that all reconciles share. A new context is created
@@ -19,7 +22,7 @@ use crate::metrics::LeaderMetrics;
 pub(super) struct ReconcileContext {
     pub(super) policies: Store<ObservedPolicy>,
     pub(super) config_maps: Store<ConfigMap>,
-    pub(super) pods: Store<Pod>,
+    pub(super) pods: Store<ObservedPod>,
     pub(super) sidecars: Mutex<SidecarTracker>,
     /// The retry backoff of each policy whose last reconcile failed.
     pub(super) backoffs: Mutex<HashMap<ObjectRef<ObservedPolicy>, DefaultBackoff>>,
@@ -29,5 +32,5 @@ pub(super) struct ReconcileContext {
     pub(super) metrics: LeaderMetrics,
     /// A pod is sent here when its sidecar reports something new, so that its policies are
     /// reconciled.
-    pub(super) report_tx: mpsc::Sender<Vec<Arc<Pod>>>,
+    pub(super) report_tx: mpsc::Sender<Vec<Arc<ObservedPod>>>,
 }

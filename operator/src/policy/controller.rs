@@ -7,7 +7,7 @@
 use std::{future::ready, sync::Arc, time::Duration};
 
 use futures::{SinkExt as _, Stream, StreamExt as _, channel::mpsc, stream};
-use k8s_openapi::api::core::v1::{ConfigMap, Pod};
+use k8s_openapi::api::core::v1::ConfigMap;
 use kube::{
     Client,
     runtime::{
@@ -22,9 +22,10 @@ use pawl_kit::{admin::Readiness, clock::Clock};
 use super::{
     ObservedPolicy,
     apply::ApiWriter,
+    config_map::ObservedConfigMap,
     context::ReconcileContext,
     fetch::StatusClient,
-    pod,
+    pod::{self, ObservedPod},
     reconcile::{error_policy, reconcile},
     render,
     sidecars::SidecarTracker,
@@ -32,9 +33,8 @@ use super::{
     sync::sync_pod,
 };
 use crate::{
-    api::scoped_api,
     metrics::LeaderMetrics,
-    watch::{NO_SELECTOR, is_deleted, keep_all_fields, watch},
+    watch::{NO_SELECTOR, is_deleted, watch},
 };
 
 /// The maximum number of policies that are reconciled concurrently.
@@ -71,24 +71,12 @@ impl PolicyController {
         let map_selector = render::label_selector();
         let pod_selector = pod::label_selector();
 
-        let (policies, mut policy_changes) = watch(
-            scoped_api(client, namespace),
-            NO_SELECTOR,
-            keep_all_fields,
-            readiness,
-        );
-        let (maps, mut map_changes) = watch(
-            scoped_api(client, namespace),
-            &map_selector,
-            keep_all_fields,
-            readiness,
-        );
-        let (pods, mut pod_changes) = watch(
-            scoped_api(client, namespace),
-            &pod_selector,
-            pod::trim,
-            readiness,
-        );
+        let (policies, mut policy_changes) =
+            watch::<ObservedPolicy>(client, namespace, NO_SELECTOR, readiness);
+        let (maps, mut map_changes) =
+            watch::<ObservedConfigMap>(client, namespace, &map_selector, readiness);
+        let (pods, mut pod_changes) =
+            watch::<ObservedPod>(client, namespace, &pod_selector, readiness);
 
         // Wait for the initial lists. Until they are complete, objects would appear to be missing
         // and pods would appear to be behind.
@@ -163,8 +151,8 @@ impl PolicyController {
         &self,
         policies: Store<ObservedPolicy>,
         config_maps: Store<ConfigMap>,
-        pods: Store<Pod>,
-        report_tx: mpsc::Sender<Vec<Arc<Pod>>>,
+        pods: Store<ObservedPod>,
+        report_tx: mpsc::Sender<Vec<Arc<ObservedPod>>>,
     ) -> ReconcileContext {
         let sidecars = SidecarTracker::new(pods.state().iter().map(Arc::as_ref), self.clock.now());
         ReconcileContext {
@@ -185,8 +173,8 @@ impl PolicyController {
 /// Queues `pods` for a sync, and then passes `changes` through, so that this can be a step in a
 /// stream of changes.
 async fn queue_sync<T>(
-    mut sync_tx: mpsc::Sender<Vec<Arc<Pod>>>,
-    pods: Vec<Arc<Pod>>,
+    mut sync_tx: mpsc::Sender<Vec<Arc<ObservedPod>>>,
+    pods: Vec<Arc<ObservedPod>>,
     changes: T,
 ) -> T {
     // Sending fails only after both controllers have been dropped.
@@ -209,7 +197,7 @@ fn batch_changes<T>(changes: impl Stream<Item = Vec<T>>) -> impl Stream<Item = T
 }
 
 /// Returns references to the policies that `pod` uses.
-fn referenced_policies(pod: &Pod) -> Vec<ObjectRef<ObservedPolicy>> {
+fn referenced_policies(pod: &ObservedPod) -> Vec<ObjectRef<ObservedPolicy>> {
     let namespace = pod::namespace(pod);
     pod::policy_names(pod)
         .into_iter()

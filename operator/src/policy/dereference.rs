@@ -3,14 +3,14 @@
 
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{ConfigMap, Pod};
+use k8s_openapi::api::core::v1::ConfigMap;
 use kube::{ResourceExt as _, runtime::reflector::ObjectRef};
 
 use super::{
     ObservedPolicy,
     context::ReconcileContext,
     handover::PossibleHolders,
-    pod::{self, PodState},
+    pod::{self, ObservedPod, PodState},
     render,
     report::PolicyReport,
 };
@@ -35,16 +35,17 @@ impl ReconcileContext {
     }
 
     /// Returns the pods that reference a policy, sorted by name.
-    pub(super) fn pods_referencing(&self, namespace: &str, policy: &str) -> Vec<Arc<Pod>> {
-        let references_policy =
-            |pod: &Pod| pod::namespace(pod) == namespace && pod::policy_names(pod).contains(policy);
+    pub(super) fn pods_referencing(&self, namespace: &str, policy: &str) -> Vec<Arc<ObservedPod>> {
+        let references_policy = |pod: &ObservedPod| {
+            pod::namespace(pod) == namespace && pod::policy_names(pod).contains(policy)
+        };
         let mut pods = self.pods.state_filter(references_policy);
         pods.sort_by(|a, b| a.metadata.name.cmp(&b.metadata.name));
         pods
     }
 
     /// Returns the pods that mount `map`.
-    pub(super) fn pods_mounting(&self, map: &ConfigMap) -> Vec<Arc<Pod>> {
+    pub(super) fn pods_mounting(&self, map: &ConfigMap) -> Vec<Arc<ObservedPod>> {
         let namespace = map.metadata.namespace.as_deref().unwrap_or_default();
         render::policy_name(map)
             .map_or_else(Vec::new, |policy| self.pods_referencing(namespace, policy))

@@ -4,19 +4,22 @@ use std::{net::SocketAddr, time::Duration};
 
 use bytes::Bytes;
 use http::{Request, header};
-use http_body_util::{BodyExt as _, Empty, Limited};
+use http_body_util::Empty;
 use hyper_util::{
     client::legacy::{Client, connect::HttpConnector},
     rt::TokioExecutor,
 };
+use pawl_kit::body::{ReadBodyError, read_body};
 
 use super::report::{self, ReportError, SidecarReport};
 
 /// The timeout of a whole request, including connecting and reading the body.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
-/// The maximum size of a response body. This is ample, because a sidecar serves at most 16
-/// policies.
-const MAX_RESPONSE_BYTES: usize = 256 * 1024;
+/// The maximum size of a response body. A sidecar serves at most 16 policies, and hundreds of
+/// sidecars are polled at the same time.
+const MAX_RESPONSE_BYTES: usize = 64 * 1024;
+/// The maximum size of a response's head, which is the smallest that hyper allows.
+const MAX_HEAD_BYTES: usize = 8 * 1024;
 
 /// An HTTP client for the sidecars' `/status` endpoint. It keeps no idle connections, because the
 /// admin server closes them. Cheap to clone.
@@ -30,8 +33,8 @@ pub(super) enum FetchError {
     Unreachable(#[source] hyper_util::client::legacy::Error),
     #[error("responds with {0}")]
     Status(http::StatusCode),
-    #[error("the response is incomplete or too long: {0}")]
-    Body(#[source] Box<dyn std::error::Error + Send + Sync>),
+    #[error(transparent)]
+    Body(#[from] ReadBodyError),
     #[error("does not respond within {} s", REQUEST_TIMEOUT.as_secs())]
     Timeout,
     #[error(transparent)]
@@ -41,7 +44,10 @@ pub(super) enum FetchError {
 impl StatusClient {
     pub(super) fn new() -> Self {
         let mut builder = Client::builder(TokioExecutor::new());
-        Self(builder.pool_max_idle_per_host(0).build_http())
+        builder
+            .pool_max_idle_per_host(0)
+            .http1_max_buf_size(MAX_HEAD_BYTES);
+        Self(builder.build_http())
     }
 
     /// Fetches the report of the pod `name`, whose sidecar listens on `address`. Cancel safe.
@@ -72,8 +78,6 @@ impl StatusClient {
             return Err(FetchError::Status(response.status()));
         }
 
-        let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES);
-        let body = body.collect().await.map_err(FetchError::Body)?;
-        Ok(body.to_bytes())
+        Ok(read_body(response.into_body(), MAX_RESPONSE_BYTES).await?)
     }
 }

@@ -3,22 +3,30 @@
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
-use k8s_openapi::api::core::v1::Namespace;
+use k8s_openapi::api::core::v1::{ConfigMap, Namespace};
 use kube::{
-    Api, Client,
+    Client, Resource,
     runtime::reflector::{ObjectRef, Store},
 };
 use parking_lot::Mutex;
-use pawl_crds::LockPolicy;
+use pawl_crds::conditions::{ACCEPTED, reasons};
 use pawl_kit::clock::Clock;
 use pawl_lock::Instant;
+use serde::{Deserialize, de::DeserializeOwned};
+use tokio::{sync::Semaphore, time::timeout};
 
-use super::{ObservedPolicy, observed::parse_policy};
-use crate::inject::{self, Annotations};
+use super::{ObservedPolicy, config_map::ObservedConfigMap, observed::parse_policy, render};
+use crate::{
+    inject::{self, Annotations, PolicyLookup, UnusablePolicy, is_port_list_annotation},
+    response::{self, MetadataFields, Unused},
+};
 
-/// The timeout of a read from the API server. It must fit well within the five seconds that a whole
-/// admission review may take.
+/// The timeout of a read from the API server. A review makes up to three in a row, which must fit
+/// within the five seconds that it may take.
 const READ_TIMEOUT: Duration = Duration::from_millis(1500);
+
+/// How many reads of one kind may be in flight. Each takes a connection to the API server.
+const MAX_CONCURRENT_READS: usize = 8;
 
 /// How long a namespace's annotations are cached, so that they are not read again for every pod.
 const NAMESPACE_CACHE_TTL: Duration = Duration::from_mins(1);
@@ -31,6 +39,15 @@ pub struct ClusterLookup {
     clock: Clock,
     /// The cached annotations of each namespace, with the time at which they were read.
     namespace_cache: Mutex<HashMap<String, (Instant, Annotations)>>,
+    /// Limits the reads of policies, which any client can cause by making up names.
+    policy_reads: Semaphore,
+    /// Limits the reads that follow once a policy was found.
+    other_reads: Semaphore,
+}
+
+#[derive(Deserialize)]
+struct NamespaceFields {
+    metadata: MetadataFields<Unused, Annotations>,
 }
 
 impl ClusterLookup {
@@ -42,76 +59,100 @@ impl ClusterLookup {
             policy_caches,
             clock,
             namespace_cache: Mutex::default(),
+            policy_reads: Semaphore::new(MAX_CONCURRENT_READS),
+            other_reads: Semaphore::new(MAX_CONCURRENT_READS),
         }
+    }
+
+    async fn find_policy(&self, namespace: &str, name: &str) -> PolicyLookup {
+        let reference = ObjectRef::<ObservedPolicy>::new(name).within(namespace);
+        let mut caches = self.policy_caches.iter();
+        let policy = if let Some(policy) = caches.find_map(|store| store.get(&reference)) {
+            policy
+        } else {
+            let read = self.read::<ObservedPolicy, _>(&self.policy_reads, Some(namespace), name);
+            Arc::new(read.await?.ok_or(UnusablePolicy::Missing)?)
+        };
+
+        if self.is_in_conflict(&policy).await? {
+            return Err(UnusablePolicy::Conflict);
+        }
+        parse_policy(&policy).map_err(|_| UnusablePolicy::Missing)
+    }
+
+    /// Returns whether a ConfigMap of the policy is not the operator's. Until the leader has written
+    /// the policy's status, this looks at the ConfigMap that the pod would mount.
+    async fn is_in_conflict(&self, policy: &ObservedPolicy) -> Result<bool, UnusablePolicy> {
+        let mut conditions = policy.status().conditions.into_iter();
+        if let Some(accepted) = conditions.find(|condition| condition.type_ == ACCEPTED) {
+            return Ok(accepted.reason == reasons::CONFLICT);
+        }
+
+        let name = render::config_map_name(policy.name());
+        let read = self.read::<ConfigMap, _>(&self.other_reads, Some(policy.namespace()), &name);
+        Ok(read
+            .await?
+            .is_some_and(|ObservedConfigMap(map)| !render::is_managed(&map)))
+    }
+
+    /// Returns the annotations of a namespace that matter to the webhook.
+    async fn find_annotations(&self, namespace: &str) -> Option<Annotations> {
+        let now = self.clock.now();
+        let is_fresh = |read_at: &Instant| now.saturating_since(*read_at) < NAMESPACE_CACHE_TTL;
+        let cached = self.namespace_cache.lock().get(namespace).cloned();
+        if let Some((_, annotations)) = cached.filter(|(read_at, _)| is_fresh(read_at)) {
+            return Some(annotations);
+        }
+
+        let read = self.read::<Namespace, NamespaceFields>(&self.other_reads, None, namespace);
+        let Ok(Some(fields)) = read.await else {
+            tracing::warn!(
+                namespace,
+                "without the namespace, Linkerd will intercept the admin port"
+            );
+            return None;
+        };
+        let mut annotations = fields.metadata.annotations.unwrap_or_default();
+        annotations.retain(|name, _| is_port_list_annotation(name));
+
+        let mut namespaces = self.namespace_cache.lock();
+        namespaces.retain(|_, (read_at, _)| is_fresh(read_at));
+        namespaces.insert(namespace.to_owned(), (now, annotations.clone()));
+        Some(annotations)
+    }
+
+    /// Reads an object of kind `K` as `T`, with a permit of `limit`. Logs the cause of an error.
+    async fn read<K: Resource<DynamicType = ()>, T: DeserializeOwned + Send + 'static>(
+        &self,
+        limit: &Semaphore,
+        namespace: Option<&str>,
+        name: &str,
+    ) -> Result<Option<T>, UnusablePolicy> {
+        let read = async {
+            let _permit = limit.acquire().await;
+            response::get::<K, T>(&self.client, namespace, name).await
+        };
+
+        let error = match timeout(READ_TIMEOUT, read).await {
+            Ok(Ok(object)) => return Ok(object),
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => "the API server did not respond in time".to_owned(),
+        };
+        tracing::warn!(namespace, name, error, "failed to read a {}", K::kind(&()));
+        Err(UnusablePolicy::Unreadable)
     }
 }
 
 impl inject::PolicySource for ClusterLookup {
-    fn get(&self, namespace: &str, name: &str) -> Option<Arc<LockPolicy>> {
-        let reference = ObjectRef::<ObservedPolicy>::new(name).within(namespace);
-        let policy = self
-            .policy_caches
-            .iter()
-            .find_map(|store| store.get(&reference))?;
-        parse_policy(&policy).ok()
-    }
-
-    fn get_or_fetch<'a>(
-        &'a self,
-        namespace: &'a str,
-        name: &'a str,
-    ) -> BoxFuture<'a, Option<Arc<LockPolicy>>> {
-        Box::pin(async move {
-            if let Some(policy) = self.get(namespace, name) {
-                return Some(policy);
-            }
-
-            let api: Api<ObservedPolicy> = Api::namespaced(self.client.clone(), namespace);
-            let policy = read_with_timeout(api.get_opt(name))
-                .await
-                .inspect_err(|error| {
-                    tracing::warn!(namespace, policy = name, error, "failed to read a policy");
-                });
-            parse_policy(&policy.ok()??).ok()
-        })
+    fn policy<'a>(&'a self, namespace: &'a str, name: &'a str) -> BoxFuture<'a, PolicyLookup> {
+        Box::pin(self.find_policy(namespace, name))
     }
 
     fn namespace_annotations<'a>(
         &'a self,
         namespace: &'a str,
     ) -> BoxFuture<'a, Option<Annotations>> {
-        Box::pin(async move {
-            let now = self.clock.now();
-            let is_fresh = |read_at: &Instant| now.saturating_since(*read_at) < NAMESPACE_CACHE_TTL;
-            let cached = self.namespace_cache.lock().get(namespace).cloned();
-            if let Some((_, annotations)) = cached.filter(|(read_at, _)| is_fresh(read_at)) {
-                return Some(annotations);
-            }
-
-            let api: Api<Namespace> = Api::all(self.client.clone());
-            let result = read_with_timeout(api.get_metadata(namespace))
-                .await
-                .inspect_err(|error| {
-                    tracing::warn!(
-                        namespace,
-                        error,
-                        "failed to read a namespace, so Linkerd will intercept the admin port"
-                    );
-                });
-            let annotations = result.ok()?.metadata.annotations.unwrap_or_default();
-
-            let mut namespaces = self.namespace_cache.lock();
-            namespaces.retain(|_, (read_at, _)| is_fresh(read_at));
-            namespaces.insert(namespace.to_owned(), (now, annotations.clone()));
-            Some(annotations)
-        })
-    }
-}
-
-async fn read_with_timeout<T>(request: impl Future<Output = kube::Result<T>>) -> Result<T, String> {
-    match tokio::time::timeout(READ_TIMEOUT, request).await {
-        Ok(result) => result.map_err(|error| error.to_string()),
-        Err(_) => Err("the API server did not respond in time".to_owned()),
+        Box::pin(self.find_annotations(namespace))
     }
 }
 
@@ -122,11 +163,54 @@ mod tests {
     use super::*;
     use crate::{fixtures::FakeApi, inject::PolicySource as _};
 
+    const PORTS: &str = "config.linkerd.io/skip-inbound-ports";
+
+    #[tokio::test]
+    async fn a_policy_without_a_status_is_refused_if_its_config_map_is_foreign() {
+        let (clock, _) = Clock::manual();
+        let (api, client, server) = FakeApi::new(clock.clone());
+        let policy = json!({"spec": {"backend": {"memory": {}}}});
+        api.put(
+            "/apis/pawl.dev/v1alpha1/namespaces/shop/lockpolicies/jobs",
+            policy,
+        );
+        let lookup = ClusterLookup::new(client, Vec::new(), clock);
+
+        let reviews = async {
+            assert!(lookup.policy("shop", "jobs").await.is_ok());
+
+            let labelled = json!({"labels": {"app.kubernetes.io/managed-by": "pawl-operator"}});
+            for (map, expected) in [
+                (json!({"metadata": labelled}), None),
+                (json!({}), Some(UnusablePolicy::Conflict)),
+                (
+                    json!({"metadata": labelled, "immutable": true}),
+                    Some(UnusablePolicy::Conflict),
+                ),
+                (
+                    json!({"metadata": labelled, "binaryData": {"other.yaml": ""}}),
+                    Some(UnusablePolicy::Conflict),
+                ),
+            ] {
+                api.put(
+                    "/api/v1/namespaces/shop/configmaps/pawl-policy-jobs",
+                    map.clone(),
+                );
+                assert_eq!(lookup.policy("shop", "jobs").await.err(), expected, "{map}");
+            }
+        };
+
+        tokio::select! {
+            () = reviews => {}
+            () = server => panic!("the API server stopped"),
+        }
+    }
+
     #[tokio::test]
     async fn namespace_annotations_are_cached_for_a_minute() {
         let (clock, clock_handle) = Clock::manual();
         let (api, client, server) = FakeApi::new(clock.clone());
-        let annotated = json!({"metadata": {"annotations": {"a": "b"}}});
+        let annotated = json!({"metadata": {"annotations": {PORTS: "25", "other": "b"}}});
         api.put("/api/v1/namespaces/shop", annotated);
         let lookup = ClusterLookup::new(client, Vec::new(), clock);
 
@@ -134,8 +218,8 @@ mod tests {
             for (seconds, expected_reads) in [(0, 1), (59, 0), (1, 1)] {
                 clock_handle.advance(Duration::from_secs(seconds));
                 assert_eq!(
-                    lookup.namespace_annotations("shop").await.unwrap()["a"],
-                    "b"
+                    json!(lookup.namespace_annotations("shop").await),
+                    json!({PORTS: "25"})
                 );
                 assert_eq!(
                     api.take_calls().len(),

@@ -8,12 +8,15 @@ use pawl_crds::{LockPolicy, LockPolicyStatus, names};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use crate::watch::Observed;
+
 /// A policy as stored by the API server. It is not validated on deserialization, because the
 /// installed CRD may be older or newer than this operator.
 #[derive(Resource, Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[resource(inherit = LockPolicy)]
 pub struct ObservedPolicy {
-    /// The standard Kubernetes object metadata.
+    /// The object's metadata, without labels, annotations and owners.
+    #[serde(deserialize_with = "crate::response::identity_only")]
     pub metadata: ObjectMeta,
     /// The spec as raw JSON.
     #[serde(default)]
@@ -58,6 +61,14 @@ impl ObservedPolicy {
             },
             "spec": self.spec,
         })
+    }
+}
+
+impl Observed for ObservedPolicy {
+    type Cached = Self;
+
+    fn into_cached(self) -> Option<Self> {
+        Some(self)
     }
 }
 

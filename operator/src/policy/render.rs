@@ -9,10 +9,14 @@ use sha2::{Digest as _, Sha256};
 
 use super::ObservedPolicy;
 
+/// The start of the names of the operator's ConfigMaps. An admission policy keeps everybody else from
+/// writing ConfigMaps with such a name.
+pub const NAME_PREFIX: &str = "pawl-policy-";
+
 /// Returns the name of a policy's ConfigMap. It has at most 75 characters, because a policy's name
 /// has at most 63.
 pub fn config_map_name(policy: &str) -> String {
-    format!("pawl-policy-{policy}")
+    format!("{NAME_PREFIX}{policy}")
 }
 
 /// Returns the label selector for the ConfigMaps that the operator manages.

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 
 use pawl_crds::{
     conditions::{ACCEPTED, BACKEND_READY, reasons},
+    is_policy_name,
     names::MAX_POLICIES_PER_POD,
 };
 use pawl_lock::LossReason;
@@ -134,7 +135,7 @@ pub fn parse(body: &[u8], namespace: &str, name: &str) -> Result<SidecarReport, 
     let entries = document
         .policies
         .into_iter()
-        .filter(|entry| entry.namespace == namespace)
+        .filter(|entry| entry.namespace == namespace && is_policy_name(&entry.name))
         .take(MAX_POLICIES_PER_POD);
 
     let mut report = SidecarReport::default();

@@ -3,26 +3,55 @@
 
 use std::{collections::HashMap, time::Duration};
 
-use k8s_openapi::api::core::v1::Pod;
 use pawl_lock::Instant;
 
 use super::{
-    pod::{self, PodState},
+    pod::{self, ObservedPod, PodState},
     report::{LossCounts, PolicyReport, SidecarReport},
 };
 
 /// The upper limit of `lease.maxTtl`. Every lease expires after this long without a renewal.
 const MAX_TTL: Duration = Duration::from_hours(1);
+/// For how many policy names of one namespace the exits are kept apart. Pods can make names up.
+const MAX_POLICIES_PER_NAMESPACE: usize = 256;
 
 /// Tracks the sidecars of all pods whose containers have not terminated.
 #[derive(Debug)]
 pub(super) struct SidecarTracker {
     by_uid: HashMap<String, SidecarState>,
-    /// For each (namespace, policy), the time by which the last pod that may have held a lease has
-    /// stopped running. It is in the future while a deleted pod is still in its grace period.
-    last_exits: HashMap<(String, String), Instant>,
+    last_exits: HashMap<String, NamespaceExits>,
     /// When this leader first listed the pods. It knows nothing about pods that terminated earlier.
     listed_at: Instant,
+}
+
+/// The times by which the last pods of a namespace that may have held a lease have stopped running.
+/// A time is in the future while a deleted pod is still in its grace period.
+#[derive(Debug, Default)]
+struct NamespaceExits {
+    by_policy: HashMap<String, Instant>,
+    /// A time that applies to every policy. It replaces `by_policy` when that grows too large.
+    any_policy: Option<Instant>,
+}
+
+impl NamespaceExits {
+    fn record(&mut self, policy: &str, exit_time: Instant) {
+        let last_exit = self.by_policy.entry(policy.to_owned()).or_insert(exit_time);
+        *last_exit = exit_time.max(*last_exit);
+
+        if self.by_policy.len() > MAX_POLICIES_PER_NAMESPACE {
+            let latest = self.by_policy.drain().map(|(_, at)| at).max();
+            self.any_policy = self.any_policy.max(latest);
+        }
+    }
+
+    /// Forgets the exits that are so long ago that every lease has expired. Returns whether any
+    /// remain.
+    fn retain_recent(&mut self, now: Instant) -> bool {
+        let is_recent = |at: &Instant| now.saturating_since(*at) < MAX_TTL;
+        self.by_policy.retain(|_, at| is_recent(at));
+        self.any_policy = self.any_policy.filter(is_recent);
+        !self.by_policy.is_empty() || self.any_policy.is_some()
+    }
 }
 
 /// What the operator has learned from polling one sidecar.
@@ -48,8 +77,8 @@ pub(super) struct SidecarState {
 
 impl SidecarTracker {
     /// Creates a tracker from the initial list of pods.
-    pub(super) fn new<'a>(pods: impl Iterator<Item = &'a Pod>, listed_at: Instant) -> Self {
-        let initial_state = |pod: &Pod| {
+    pub(super) fn new<'a>(pods: impl Iterator<Item = &'a ObservedPod>, listed_at: Instant) -> Self {
+        let initial_state = |pod: &ObservedPod| {
             let is_running = matches!(pod::state(pod), PodState::Running(_));
             SidecarState {
                 awaits_first_report: is_running,
@@ -58,7 +87,7 @@ impl SidecarTracker {
             }
         };
         let by_uid = pods
-            .filter(|pod| !pod::has_terminated(pod))
+            .filter(|pod| !pod.has_terminated)
             .map(|pod| (pod::uid(pod).to_owned(), initial_state(pod)))
             .collect();
 
@@ -69,17 +98,17 @@ impl SidecarTracker {
         }
     }
 
-    pub(super) fn get(&self, pod: &Pod) -> Option<&SidecarState> {
+    pub(super) fn get(&self, pod: &ObservedPod) -> Option<&SidecarState> {
         self.by_uid.get(pod::uid(pod))
     }
 
-    pub(super) fn get_mut(&mut self, pod: &Pod) -> Option<&mut SidecarState> {
+    pub(super) fn get_mut(&mut self, pod: &ObservedPod) -> Option<&mut SidecarState> {
         self.by_uid.get_mut(pod::uid(pod))
     }
 
     /// Records that a pod was created, changed or deleted.
-    pub(super) fn record_pod_change(&mut self, pod: &Pod, is_deleted: bool, now: Instant) {
-        if is_deleted || pod::has_terminated(pod) {
+    pub(super) fn record_pod_change(&mut self, pod: &ObservedPod, is_deleted: bool, now: Instant) {
+        if is_deleted || pod.has_terminated {
             return self.record_termination(pod, now);
         }
 
@@ -94,7 +123,7 @@ impl SidecarTracker {
     /// Records that a pod has terminated or was deleted. Its leases may still exist on the backend,
     /// so it counts as a possible holder for each of its policies, unless its last poll succeeded
     /// and did not list that policy.
-    fn record_termination(&mut self, pod: &Pod, now: Instant) {
+    fn record_termination(&mut self, pod: &ObservedPod, now: Instant) {
         let sidecar = self.by_uid.remove(pod::uid(pod)).unwrap_or_default();
         let may_hold = |policy: &&str| match (&sidecar.report, sidecar.failed_polls) {
             // The sidecar was never polled, so the pod counts unless it never got far enough to run
@@ -105,16 +134,12 @@ impl SidecarTracker {
             _ => true,
         };
 
-        // Forget exits that are so long ago that every lease has expired.
-        self.last_exits
-            .retain(|_, at| now.saturating_since(*at) < MAX_TTL);
+        self.last_exits.retain(|_, exits| exits.retain_recent(now));
 
+        let exit_time = now.saturating_add(pod::max_runtime_after_deletion(pod));
         for policy in pod::policy_names(pod).into_iter().filter(may_hold) {
-            let key = (pod::namespace(pod).to_owned(), policy.to_owned());
-            let exit_time = self.last_exits.entry(key).or_insert(now);
-            *exit_time = now
-                .saturating_add(pod::max_runtime_after_deletion(pod))
-                .max(*exit_time);
+            let exits = self.last_exits.entry(pod::namespace(pod).to_owned());
+            exits.or_default().record(policy, exit_time);
         }
     }
 
@@ -126,10 +151,9 @@ impl SidecarTracker {
         policy: &str,
         now: Instant,
     ) -> Duration {
-        let last_exit = self
-            .last_exits
-            .get(&(namespace.to_owned(), policy.to_owned()));
-        now.saturating_since(last_exit.copied().unwrap_or(self.listed_at))
+        let exits = self.last_exits.get(namespace);
+        let last_exit = exits.and_then(|it| it.by_policy.get(policy).copied().max(it.any_policy));
+        now.saturating_since(last_exit.unwrap_or(self.listed_at))
     }
 }
 

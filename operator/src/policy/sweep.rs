@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{ConfigMap, Pod};
+use k8s_openapi::api::core::v1::ConfigMap;
 use kube::runtime::reflector::ObjectRef;
 use prometheus::IntGauge;
 
 use super::{
     apply::ExpectedPolicy,
     context::ReconcileContext,
-    pod::{self, PodState},
+    pod::{self, ObservedPod, PodState},
     record::{self, LocationRecord},
 };
 
@@ -38,8 +38,9 @@ impl Drop for GaugeContribution<'_> {
 /// Periodically counts the pods without a sidecar, and cleans up what deleted policies leave
 /// behind: their retry backoffs and their location records (see [`record`]). Never returns.
 pub(super) async fn sweep(context: &ReconcileContext) {
-    let lacks_sidecar =
-        |pod: &Pod| pod::state(pod) == PodState::NoSidecar && !pod::policy_names(pod).is_empty();
+    let lacks_sidecar = |pod: &ObservedPod| {
+        pod::state(pod) == PodState::NoSidecar && !pod::policy_names(pod).is_empty()
+    };
     let gauge = &context.metrics.pods_without_sidecar;
 
     loop {

@@ -9,7 +9,7 @@
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use futures::SinkExt as _;
-use k8s_openapi::api::core::v1::{ConfigMap, Pod};
+use k8s_openapi::api::core::v1::ConfigMap;
 use kube::{Resource as _, runtime::controller::Action};
 use pawl_crds::names::annotations;
 use rand::RngExt as _;
@@ -17,7 +17,7 @@ use rand::RngExt as _;
 use super::{
     context::ReconcileContext,
     events,
-    pod::{self, PodState},
+    pod::{self, ObservedPod, PodState},
     render,
     report::{ServingState, SidecarReport},
 };
@@ -53,7 +53,7 @@ enum SyncState {
 /// Polls the pod's sidecar once, touches the pod if necessary, and returns when to poll again.
 /// Errors are only logged, because the next poll retries.
 pub(super) async fn sync_pod(
-    pod: Arc<Pod>,
+    pod: Arc<ObservedPod>,
     context: Arc<ReconcileContext>,
 ) -> Result<Action, Infallible> {
     let PodState::Running(address) = pod::state(&pod) else {
@@ -61,9 +61,11 @@ pub(super) async fn sync_pod(
     };
 
     let writer = &context.writer;
-    if let Some(since) = pod::restart_time(&pod) {
+    if let Some(since) = &pod.restart_time
+        && pod.restart_time != pod.announced_restart
+    {
         writer
-            .annotate_pod(&pod, annotations::RESTARTED, &since)
+            .annotate_pod(&pod, annotations::RESTARTED, since)
             .await;
     }
 
@@ -129,7 +131,7 @@ pub(super) async fn sync_pod(
 }
 
 /// Publishes an event about the pod for each kind of loss that is new in its sidecar's report.
-async fn publish_losses(context: &ReconcileContext, pod: &Pod, report: &SidecarReport) {
+async fn publish_losses(context: &ReconcileContext, pod: &ObservedPod, report: &SidecarReport) {
     let losses = match context.sidecars.lock().get_mut(pod) {
         Some(sidecar) => sidecar.take_new_losses(report),
         None => return,
@@ -185,7 +187,7 @@ fn sync_state(
 /// `checksum` identifies the ConfigMaps that the sidecar should have read. It is the value of the
 /// first touch, and the nth repeat appends `.<n>` to it, so that the annotation changes each time.
 fn next_touch_value(
-    pod: &Pod,
+    pod: &ObservedPod,
     sync_state: SyncState,
     out_of_sync_for: Duration,
     checksum: &str,
@@ -199,7 +201,7 @@ fn next_touch_value(
         SyncState::Unresponsive | SyncState::InSync => return None,
     };
 
-    let current = pod::annotation(pod, annotations::POLICY_CHECKSUM).unwrap_or_default();
+    let current = pod.policy_checksum.as_deref().unwrap_or_default();
     let (current_checksum, repeats_done) = current.split_once('.').unwrap_or((current, "0"));
     let has_due_repeats = repeats_done
         .parse()

@@ -1,40 +1,68 @@
-use k8s_openapi::api::core::v1::Pod;
-use serde_json::json;
+use bytes::Bytes;
+use http::Response;
+use kube::client::Body;
+use serde_json::{Value, json};
 
 use super::*;
+use crate::policy::pod::ObservedPod;
 
-#[test]
-fn a_relist_reports_objects_that_were_deleted_or_replaced() {
-    let mut watch = CachingWatch::<Pod> {
-        events: stream::empty().boxed(),
-        writer: Writer::default(),
-        concern: Readiness::new().concern("watch/pods"),
-    };
-    let store = watch.writer.as_reader();
+fn pod(name: &str, uid: &str) -> Value {
+    json!({"metadata": {"name": name, "uid": uid, "resourceVersion": uid}})
+}
 
-    // Replays a complete list of (name, uid) pairs, and returns the reported changes as (uid,
-    // is_deleted) pairs.
-    let mut list = |pods: &[(&str, &str)]| {
-        assert!(watch.apply_event(Event::Init).is_none());
-        for (name, uid) in pods {
-            let pod = json!({"metadata": {"name": name, "uid": uid}});
-            let listed = Event::InitApply(serde_json::from_value(pod).unwrap());
-            assert!(
-                watch.apply_event(listed).is_none(),
-                "the object is not in the cache yet"
-            );
+/// Runs a watch against a server that expects each query to contain a text, and responds with a
+/// JSON document. Returns the batches of changes, each as (uid, is_deleted) pairs.
+async fn changes_for(exchanges: Vec<(&'static str, Value)>) -> Value {
+    let (service, mut calls) = tower_test::mock::pair::<http::Request<Body>, Response<Body>>();
+    let client = Client::new(service, "default");
+    let (store, changes) = watch::<ObservedPod>(&client, None, NO_SELECTOR, &Readiness::new());
+
+    let server = async {
+        for (expected, response) in exchanges {
+            let (request, responder) = calls.next_request().await.unwrap();
+            let query = request.uri().query().unwrap();
+            assert!(query.contains(expected), "{query} lacks {expected}");
+            let body = Bytes::from(format!("{response}\n"));
+            responder.send_response(Response::new(body.into()));
         }
-
-        let changed = watch.apply_event(Event::InitDone).unwrap().into_iter();
-        let summarize = |pod: Arc<Pod>| (pod.metadata.uid.clone(), is_deleted(&store, &pod));
-        let mut changed: Vec<_> = changed.map(summarize).collect();
-        changed.sort();
-        json!(changed)
+        calls.next_request().await;
     };
 
-    list(&[("kept", "1"), ("deleted", "2"), ("replaced", "3")]);
-    assert_eq!(
-        list(&[("kept", "1"), ("replaced", "4")]),
-        json!([["1", false], ["2", true], ["3", true], ["4", false]])
-    );
+    let summarize = |changed: Vec<Arc<ObservedPod>>| {
+        let pair = |pod: &Arc<ObservedPod>| (pod.metadata.uid.clone(), is_deleted(&store, pod));
+        let mut pairs: Vec<_> = changed.iter().map(pair).collect();
+        pairs.sort();
+        json!(pairs)
+    };
+    let batches: Vec<Value> = changes.map(summarize).take_until(server).collect().await;
+    batches.into()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watch_resumes_after_errors_and_lists_again_when_its_version_is_gone() {
+    let event = |kind: &str, object: Value| json!({"type": kind, "object": object});
+    let error = |code: u16| event("ERROR", json!({"status": "Failure", "code": code}));
+    let bookmark = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"resourceVersion": "7"}});
+
+    // This page is too large to be buffered.
+    let mut large = pod("kept", "1");
+    large["spec"] = json!({"padding": "x".repeat(300_000)});
+
+    let batches = changes_for(vec![
+        ("limit=500", json!({"metadata": {"continue": "next"}, "items": [large]})),
+        ("continue=next", json!({"metadata": {"resourceVersion": "2"}, "items": [pod("deleted", "2")]})),
+        ("resourceVersion=2", event("ADDED", pod("replaced", "3"))),
+        ("resourceVersion=3", error(500)),
+        ("resourceVersion=3", event("BOOKMARK", bookmark)),
+        ("resourceVersion=7", error(GONE)),
+        ("limit=500", json!({"metadata": {"resourceVersion": "8"}, "items": [pod("kept", "1"), pod("replaced", "4")]})),
+    ])
+    .await;
+
+    let expected = json!([
+        [["1", false], ["2", false]],
+        [["3", false]],
+        [["1", false], ["2", true], ["3", true], ["4", false]],
+    ]);
+    assert_eq!(batches, expected);
 }

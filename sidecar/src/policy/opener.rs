@@ -4,7 +4,10 @@ use std::{fmt, path::PathBuf, sync::Arc};
 
 use pawl_backends::{kubernetes::RequestBudget, memory::MemoryStore};
 use pawl_crds::{SelectedBackend, conditions::reasons};
-use pawl_kit::{clock::Clock, secrets::SecretDir};
+use pawl_kit::{
+    clock::Clock,
+    secrets::{SecretDir, SecretFile},
+};
 use pawl_lock::{Backend, Owner};
 
 use crate::engine::{BackendConfig, BackendOpener, OpenError};
@@ -18,12 +21,26 @@ mod redlock;
 mod secrets;
 mod stores;
 
+/// Whether those who may edit the policies also own the sidecar's credentials.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum PolicyTrust {
+    /// They do, as the person who starts a sidecar on a machine does.
+    Trusted,
+    /// They may not, so no policy may send a credential to a server of its choice (invariant:
+    /// Confined secrets).
+    Untrusted {
+        /// The hosts that may receive the cloud identity, besides those of S3 and Google.
+        cloud_identity_hosts: Vec<String>,
+    },
+}
+
 /// Opens any of the backends that are compiled into the sidecar.
 pub struct BuiltinBackends {
     memory: MemoryStore,
     secrets: Option<SecretDir>,
     /// The login from the URL of `--backend`.
     url_login: OptionalLogin,
+    trust: PolicyTrust,
     identity: Owner,
     /// The limit on requests to the Kubernetes API server, which all policies share.
     budget: RequestBudget,
@@ -38,6 +55,7 @@ impl BuiltinBackends {
             memory: MemoryStore::new(clock.clone()),
             secrets: secrets.map(SecretDir::new),
             url_login: OptionalLogin::default(),
+            trust: PolicyTrust::Trusted,
             identity,
             budget: RequestBudget::default(),
             clock: clock.clone(),
@@ -48,6 +66,35 @@ impl BuiltinBackends {
     #[must_use]
     pub fn with_url_login(self, url_login: OptionalLogin) -> Self {
         Self { url_login, ..self }
+    }
+
+    /// Sets whether the policies are trusted, which they are by default.
+    #[must_use]
+    pub fn with_trust(self, trust: PolicyTrust) -> Self {
+        Self { trust, ..self }
+    }
+
+    /// Returns the directory with a policy's secret files.
+    ///
+    /// Admission checks that the editor of a policy may read the Secrets that it names, but a pod
+    /// keeps those that it has mounted. So an untrusted policy finds a file only under the name of
+    /// its Secret.
+    fn secret_dir(&self, config: &BackendConfig) -> Option<SecretDir> {
+        let mut dir = self.secrets.clone()?;
+        if self.trust == PolicyTrust::Trusted {
+            return Some(dir);
+        }
+
+        for mount in config.spec.secret_mounts() {
+            let files = mount
+                .items
+                .iter()
+                .filter_map(|(_, file)| SecretFile::from_name(file));
+            for file in files {
+                dir = dir.with_subdirectory(file, mount.name);
+            }
+        }
+        Some(dir)
     }
 }
 
@@ -61,7 +108,7 @@ impl fmt::Debug for BuiltinBackends {
 
 impl BackendOpener for BuiltinBackends {
     fn open(&self, config: &BackendConfig) -> Result<Arc<dyn Backend>, OpenError> {
-        let secrets = PolicySecrets::new(self.secrets.clone(), self.url_login.clone(), config);
+        let secrets = PolicySecrets::new(self.secret_dir(config), self.url_login.clone(), config);
         match config.spec.selected() {
             Some(SelectedBackend::Memory(_)) => Ok(Arc::new(self.memory.connect(&config.scope))),
             Some(SelectedBackend::Redis(redis)) => redis::open(redis, config, &secrets),
@@ -81,7 +128,7 @@ impl BackendOpener for BuiltinBackends {
                 stores::open_kubernetes(config, &self.budget, &self.clock)
             }
             Some(SelectedBackend::Bucket(bucket)) => {
-                stores::open_bucket(bucket, config, &secrets, &self.clock)
+                stores::open_bucket(bucket, config, &secrets, &self.trust, &self.clock)
             }
             None => Err(OpenError {
                 reason: reasons::INVALID,

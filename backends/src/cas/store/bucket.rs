@@ -28,7 +28,10 @@ use crate::{
 };
 use client::BucketClient;
 
+pub use identity::IdentityHosts;
+
 mod client;
+mod identity;
 mod probe;
 mod proxy;
 mod transport;
@@ -60,6 +63,8 @@ pub struct BucketConfig {
     pub checksum: Option<String>,
     /// The credentials. If there are none, the cloud identity from the environment is used.
     pub login: ValueSource<Option<Login>>,
+    /// The only servers that may receive that identity, or `None` if the endpoint is trusted.
+    pub identity_hosts: Option<IdentityHosts>,
     /// The TLS settings, which are read again whenever the connection pool is replaced.
     pub tls: ValueSource<Arc<rustls::ClientConfig>>,
     /// Returns a fingerprint of the policy's secret files. When it changes, the credentials are

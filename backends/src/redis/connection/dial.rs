@@ -4,15 +4,12 @@
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
-#[cfg(target_os = "macos")]
-use pawl_darwin::set_retransmission_timeout;
 use pawl_kit::tls::find_tls_reason;
 use pawl_lock::backend::{CallOutcome, ErrorCategory};
 use redis::{
     AsyncConnectionConfig, Cmd, ErrorKind, ProtocolVersion, PushInfo, PushKind,
     RedisConnectionInfo, RedisError, Value, aio::MultiplexedConnection,
 };
-use rustix::net::sockopt;
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
     net::{TcpStream, UnixStream},
@@ -26,26 +23,24 @@ use super::{
     ChannelSubscription, RedisEndpoint, RedisSocket, ServerAddress, ServerInfo, ServerKind,
     SubscriptionEvent, TlsSource,
     established::{is_forbidden, parse_info},
+    framing::RespFraming,
     sentinel::SENTINEL_TIMEOUT,
 };
 use crate::{
     batcher::Batcher,
-    connection::dns,
+    connection::{dns, limit::LimitedStream, tcp::TcpTimeouts},
     redis::{
         cluster::MAP_REQUEST_TIMEOUT,
         errors::{REQUIRED_COMMANDS, RedisBackendError, unknown_command},
     },
 };
 
-/// How long data may stay unacknowledged before TCP closes the connection. This bounds how late an
-/// abandoned call can arrive.
-const TCP_USER_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a connection must be idle before TCP sends the first keepalive probe.
-const KEEPALIVE_IDLE: Duration = Duration::from_secs(10);
-/// The time between two keepalive probes.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(3);
-/// How many keepalive probes may go unanswered before TCP closes the connection.
-const KEEPALIVE_PROBES: u32 = 3;
+/// The timeout for unacknowledged data bounds how late an abandoned call can arrive.
+const TCP_TIMEOUTS: TcpTimeouts = TcpTimeouts {
+    unacknowledged: Duration::from_secs(10),
+    keepalive_idle: Duration::from_secs(10),
+    keepalive_interval: Duration::from_secs(3),
+};
 /// How many commands can be queued for the socket before callers have to wait.
 const COMMAND_QUEUE_SIZE: usize = 256;
 /// How long a port may take to reveal whether it speaks TLS.
@@ -118,10 +113,13 @@ async fn connect_with_protocol(
     let resolved = resolve(endpoint, address).await?;
     let stream = TcpStream::connect(&*resolved).await;
     let stream = stream.map_err(to_dial_error)?;
-    set_tcp_options(&stream).map_err(to_dial_error)?;
+    TCP_TIMEOUTS.apply(&stream).map_err(to_dial_error)?;
 
+    // The diagnoses below connect to the same address, because the name may resolve to another.
+    let (host, _) = address;
+    let peer = stream.peer_addr().map_err(to_dial_error)?;
     if let Some(tls) = &endpoint.tls {
-        let stream = tls_handshake(endpoint, tls, address, stream).await?;
+        let stream = tls_handshake(endpoint, tls, host, peer, stream).await?;
         return redis_handshake(endpoint, subscription, protocol, closed, stream).await;
     }
 
@@ -131,7 +129,7 @@ async fn connect_with_protocol(
             if matches!(
                 failure.category,
                 ErrorCategory::Connection | ErrorCategory::Protocol
-            ) && speaks_tls(address).await =>
+            ) && speaks_tls(host, peer).await =>
         {
             Err(RedisBackendError::tls(&endpoint.name(), "tls_expected").into())
         }
@@ -175,10 +173,10 @@ fn unreachable_error(endpoint: &RedisEndpoint, error: &io::Error) -> RedisBacken
 async fn tls_handshake(
     endpoint: &RedisEndpoint,
     tls: &TlsSource,
-    address: (&str, u16),
+    host: &str,
+    address: SocketAddr,
     stream: TcpStream,
 ) -> Result<TlsStream<TcpStream>, RedisBackendError> {
-    let (host, _) = address;
     let name = rustls::pki_types::ServerName::try_from(host.to_owned())
         .map_err(|_| RedisBackendError::tls(&endpoint.name(), "name_mismatch"))?;
 
@@ -211,7 +209,7 @@ async fn tls_handshake(
 }
 
 /// Returns whether a port responds in plain text, to improve an error message. Sends no secrets.
-async fn speaks_plain_text(address: (&str, u16)) -> bool {
+async fn speaks_plain_text(address: SocketAddr) -> bool {
     let ping = async {
         let mut stream = TcpStream::connect(address).await?;
         stream.write_all(b"PING\r\n").await?;
@@ -225,7 +223,7 @@ async fn speaks_plain_text(address: (&str, u16)) -> bool {
 
 /// Returns whether a port responds to a TLS handshake, to improve an error message. Trusts no
 /// certificate, and sends nothing but the handshake.
-async fn speaks_tls(address: (&str, u16)) -> bool {
+async fn speaks_tls(host: &str, address: SocketAddr) -> bool {
     let Ok(builder) = rustls::ClientConfig::builder_with_provider(pawl_kit::tls::provider())
         .with_safe_default_protocol_versions()
     else {
@@ -234,7 +232,6 @@ async fn speaks_tls(address: (&str, u16)) -> bool {
     let config = builder
         .with_root_certificates(rustls::RootCertStore::empty())
         .with_no_client_auth();
-    let (host, _) = address;
     let Ok(name) = rustls::pki_types::ServerName::try_from(host.to_owned()) else {
         return false;
     };
@@ -277,21 +274,6 @@ async fn check_client_cert_accepted<S: AsyncRead + AsyncWrite + Unpin>(
     }
 }
 
-fn set_tcp_options(stream: &TcpStream) -> io::Result<()> {
-    sockopt::set_tcp_nodelay(stream, true)?;
-    sockopt::set_socket_keepalive(stream, true)?;
-    sockopt::set_tcp_keepidle(stream, KEEPALIVE_IDLE)?;
-    sockopt::set_tcp_keepintvl(stream, KEEPALIVE_INTERVAL)?;
-    sockopt::set_tcp_keepcnt(stream, KEEPALIVE_PROBES)?;
-    set_retransmission_timeout(stream, TCP_USER_TIMEOUT)
-}
-
-#[cfg(target_os = "linux")]
-fn set_retransmission_timeout(stream: &TcpStream, timeout: Duration) -> io::Result<()> {
-    let millis = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
-    Ok(sockopt::set_tcp_user_timeout(stream, millis)?)
-}
-
 /// Logs in, reads the server's properties, and subscribes.
 async fn redis_handshake<S>(
     endpoint: &RedisEndpoint,
@@ -324,7 +306,7 @@ where
 
     let (mut commands, driver) = MultiplexedConnection::new_with_config(
         &login_settings(endpoint, protocol)?,
-        stream,
+        LimitedStream::<_, RespFraming>::new(stream),
         config,
     )
     .await

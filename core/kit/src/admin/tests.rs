@@ -4,6 +4,8 @@ use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::oneshot;
 
+use tokio::task::JoinSet;
+
 use super::*;
 use crate::metrics::{BuildInfo, registry};
 

@@ -26,6 +26,8 @@ pub const VERSION_UNSUPPORTED: &str = "VersionUnsupported";
 pub const QUORUM_LOST: &str = "QuorumLost";
 /// The database, schema, table or namespace is missing, and the user may not create it.
 pub const SCHEMA_MISSING: &str = "SchemaMissing";
+/// A role that the policy does not trust controls code in the Postgres schema.
+pub const SCHEMA_UNTRUSTED: &str = "SchemaUntrusted";
 /// The server may have lost locks in a crash, a failover or a restore, so none is granted until
 /// those have expired.
 pub const RECOVERING: &str = "Recovering";

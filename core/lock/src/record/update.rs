@@ -535,7 +535,7 @@ impl<'a> RecordUpdate<'a> {
     /// backup.
     fn next_token(&self) -> Result<u64, CapacityError> {
         let last = self.record.token.max(self.context.floor);
-        let next = (last + 1).max(self.context.clock_token());
+        let next = last.saturating_add(1).max(self.context.clock_token());
         if next > BackendToken::MAX.get() {
             return Err(CapacityError::TokensExhausted);
         }

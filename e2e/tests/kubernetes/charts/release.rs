@@ -1,8 +1,9 @@
-//! Tests `scripts/release documents`, which generates the release files that need no compiler.
+//! Tests `scripts/release documents`, which generates the release files that need no compiler, and
+//! who gets the signing key.
 
 use std::{collections::BTreeMap, process::Command};
 
-use pawl_e2e::chart::{read_file, repo_root};
+use pawl_e2e::chart::{helm::parse_documents, read_file, repo_root};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -65,4 +66,27 @@ fn a_release_has_charts_manifests_notes_checksums_and_provenance() {
     }
 
     assert!(read_file(&directory.path().join("notes.md")).contains("\n- "));
+}
+
+#[test]
+fn only_the_protected_job_that_publishes_gets_secrets() {
+    let mut jobs_with_secrets = Vec::new();
+    for entry in std::fs::read_dir(repo_root().join(".github/workflows")).unwrap() {
+        let mut workflow = parse_documents(&read_file(&entry.unwrap().path())).remove(0);
+        let jobs = workflow["jobs"].take();
+        assert!(!workflow.to_string().contains("secrets"), "{workflow}");
+
+        let jobs = jobs.as_object().unwrap().values().cloned();
+        jobs_with_secrets.extend(jobs.filter(|job| job.to_string().contains("secrets")));
+    }
+
+    let [job] = <[Value; 1]>::try_from(jobs_with_secrets).unwrap();
+    assert_eq!(job["environment"], "release");
+    assert_eq!(job["if"], "github.ref_type == 'tag'");
+
+    let steps = job["steps"].as_array().unwrap().iter();
+    let with_secrets = steps.filter(|step| step.to_string().contains("secrets"));
+    let commands: Vec<_> = with_secrets.map(|step| &step["run"]).collect();
+    assert_eq!(commands, ["make publish"]);
+    assert!(!job.to_string().contains("cache"), "{job}");
 }

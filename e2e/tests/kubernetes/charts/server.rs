@@ -11,6 +11,7 @@ use pawl_e2e::{
 
 mod accounts;
 mod changes;
+mod config_maps;
 mod locks;
 mod objects;
 mod release;

@@ -3,13 +3,14 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::PostParams;
 use pawl_crds::LockPolicy;
 use pawl_kit::{admin::Readiness, clock::Clock};
 use pawl_operator::{
     certs::{CertificateManager, CertificateSource, RotationTiming, SelfSignedConfig},
-    inject::{self, PolicySource, PullPolicy, SidecarDefaults, WebhookServer},
+    inject::{self, PolicyLookup, PolicySource, PullPolicy, SidecarDefaults, WebhookServer},
 };
 use prometheus::{Encoder as _, Registry, TextEncoder};
 use serde_json::json;
@@ -33,8 +34,8 @@ const MAX_IN_FLIGHT: usize = 20;
 struct FixedPolicy(Arc<LockPolicy>);
 
 impl PolicySource for FixedPolicy {
-    fn get(&self, _: &str, _: &str) -> Option<Arc<LockPolicy>> {
-        Some(Arc::clone(&self.0))
+    fn policy<'a>(&'a self, _: &'a str, _: &'a str) -> BoxFuture<'a, PolicyLookup> {
+        Box::pin(std::future::ready(Ok(Arc::clone(&self.0))))
     }
 }
 

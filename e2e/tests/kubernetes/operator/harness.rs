@@ -130,6 +130,12 @@ impl OperatorHarness {
         operator
     }
 
+    /// Returns a client with the operator's account, which alone may write its ConfigMaps.
+    pub(super) fn operator_client(&self) -> Client {
+        let config = self.server.config_for(&self.operator_account);
+        Client::try_from(config).expect("the configuration is valid")
+    }
+
     pub(super) fn policies(&self, namespace: &str) -> Api<LockPolicy> {
         Api::namespaced(self.client.clone(), namespace)
     }

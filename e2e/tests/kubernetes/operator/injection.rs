@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 use super::harness::{OperatorHarness, OperatorProcess};
 
 /// Returns a pod that requests injection and meets the `restricted` Pod Security Standard.
-fn pod(name: &str, annotations: &Value) -> Pod {
+pub(super) fn pod(name: &str, annotations: &Value) -> Pod {
     let pod = json!({
         "apiVersion": "v1", "kind": "Pod",
         "metadata": {"name": name, "labels": {"pawl.dev/inject": "true"}, "annotations": annotations},
@@ -30,7 +30,7 @@ fn pod(name: &str, annotations: &Value) -> Pod {
     serde_json::from_value(pod).unwrap()
 }
 
-fn dry_run() -> PostParams {
+pub(super) fn dry_run() -> PostParams {
     PostParams {
         dry_run: true,
         ..PostParams::default()

@@ -198,7 +198,12 @@ async fn a_foreign_config_map_is_reported_and_left_unchanged() {
         "metadata": {"name": "pawl-policy-payments"}, "data": {"mine": "yes"},
     });
     let foreign = serde_json::from_value(foreign).unwrap();
-    maps.create(&PostParams::default(), &foreign).await.unwrap();
+    // This imitates a ConfigMap from before the chart, which only the operator may create now.
+    let as_operator: Api<ConfigMap> = Api::namespaced(harness.operator_client(), "shop");
+    as_operator
+        .create(&PostParams::default(), &foreign)
+        .await
+        .unwrap();
 
     let spec = json!({"backend": {"memory": {}}});
     harness.apply_policy("shop", "payments", &spec).await;
@@ -221,6 +226,16 @@ async fn a_foreign_config_map_is_reported_and_left_unchanged() {
     let unchanged = maps.get("pawl-policy-payments").await.unwrap();
     assert_eq!(unchanged.data.unwrap()["mine"], "yes");
 
+    let pod = super::injection::pod("app", &json!({"pawl.dev/policies": "payments"}));
+    let rejection = harness
+        .pods("shop")
+        .create(&PostParams::default(), &pod)
+        .await;
+    let rejection = rejection
+        .expect_err("the pod would mount that ConfigMap")
+        .to_string();
+    assert!(rejection.contains("is in Conflict"), "{rejection}");
+
     // Remove the conflicting ConfigMap, and edit the policy to trigger a reconciliation.
     maps.delete("pawl-policy-payments", &DeleteParams::default())
         .await
@@ -233,10 +248,11 @@ async fn a_foreign_config_map_is_reported_and_left_unchanged() {
         })
         .await;
 
-    // The operator reverts a manual edit of its own ConfigMap.
+    // The operator reverts an edit of its own ConfigMap.
     let edit = json!({"data": {"orders.yaml": "nonsense"}});
     let own_name = "pawl-policy-orders";
-    maps.patch(own_name, &PatchParams::default(), &Patch::Merge(edit))
+    as_operator
+        .patch(own_name, &PatchParams::default(), &Patch::Merge(edit))
         .await
         .unwrap();
 

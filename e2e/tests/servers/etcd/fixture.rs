@@ -28,8 +28,13 @@ pub(super) fn start_server(flags: &[&str]) -> EtcdServer {
 }
 
 /// Enables authentication. The user `app` may access only the keys of the tests' scope, as
-/// `docs/development/servers.md` lists them. The user `other` has no permissions.
+/// `docs/backends/etcd.md` lists them. The user `other` has no permissions.
 pub(super) async fn enable_auth(server: &EtcdServer) {
+    enable_auth_for(server, "=faults").await;
+}
+
+/// Like [`enable_auth`], but for the scopes that start with `prefix`.
+pub(super) async fn enable_auth_for(server: &EtcdServer, prefix: &str) {
     for (method, body) in [
         ("auth/user/add", json!({"name": "root", "password": "r"})),
         ("auth/user/grant", json!({"user": "root", "role": "root"})),
@@ -42,11 +47,13 @@ pub(super) async fn enable_auth(server: &EtcdServer) {
     }
 
     for kind in ["base", "heartbeat", "lock", "sweep"] {
-        // This range covers the prefix `pawl/<kind>/=faults`, because `t` follows `s`.
+        let start = format!("pawl/{kind}/{prefix}").into_bytes();
+        let mut end = start.clone();
+        *end.last_mut().unwrap() += 1;
         let permission = json!({
             "permType": "READWRITE",
-            "key": BASE64_STANDARD.encode(format!("pawl/{kind}/=faults")),
-            "range_end": BASE64_STANDARD.encode(format!("pawl/{kind}/=faultt")),
+            "key": BASE64_STANDARD.encode(start),
+            "range_end": BASE64_STANDARD.encode(end),
         });
         let grant = json!({"name": "pawl", "perm": permission});
         server.call("auth/role/grant", &grant).await;

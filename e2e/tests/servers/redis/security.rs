@@ -6,7 +6,7 @@ use std::{
 };
 
 use pawl_backends::redis::{
-    RedisConfig,
+    RedisBackend, RedisConfig,
     connection::{CredentialsSource, RedisCredentials, TlsSource},
 };
 use pawl_e2e::{
@@ -23,6 +23,8 @@ use rustls::ClientConfig;
 use serde_json::json;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
+
+use crate::scenarios::confined_logins::assert_only_the_namespace_shop_can_lock;
 
 use super::fixture::{
     attempt, documented_acl_rules, is_lease_alive, open_backend, open_backend_at, start_server,
@@ -303,6 +305,25 @@ async fn a_missing_password_is_reported() {
     open_with_password(server.url(), None, &password)
         .expect_granted(&attempt())
         .await;
+}
+
+#[tokio::test]
+async fn a_login_can_be_confined_to_the_keys_of_one_namespace() {
+    let confined = "~pawl:{NAMESPACE/*";
+    assert!(include_str!("../../../../docs/backends/redis.md").contains(confined));
+    let rules =
+        documented_acl_rules("+eval").replace("~pawl:*", &confined.replace("NAMESPACE", "shop"));
+    let server = start_server(&[]);
+    let arguments = ["ACL", "SETUSER", "default", "resetkeys"]
+        .into_iter()
+        .chain(rules.split(' '));
+    let _: String = server.run(&arguments.collect::<Vec<_>>());
+
+    assert_only_the_namespace_shop_can_lock(|scope| {
+        let backend = RedisBackend::new(RedisConfig::new(server.url()), scope, rand::random());
+        BackendHandle::spawn(Arc::new(backend.unwrap()))
+    })
+    .await;
 }
 
 /// A user with exactly the permissions in `docs/backends/redis.md` can lock. If one is missing,

@@ -74,6 +74,8 @@ spec:
       value: /etc/pawl/policies
     - name: PAWL_SECRETS
       value: /etc/pawl/secrets
+    - name: PAWL_UNTRUSTED_POLICIES
+      value: 'true'
     - name: PAWL_LISTEN
       value: 127.0.0.1:5600
     - name: PAWL_ADMIN
@@ -192,39 +194,39 @@ spec:
       - secret:
           items:
           - key: username
-            path: payments/username
+            path: payments/redis/username
           - key: password
-            path: payments/password
+            path: payments/redis/password
           name: redis
           optional: true
       - secret:
           items:
           - key: username
-            path: payments/sentinel-username
+            path: payments/sentinel/sentinel-username
           - key: password
-            path: payments/sentinel-password
+            path: payments/sentinel/sentinel-password
           name: sentinel
           optional: true
       - secret:
           items:
           - key: ca.crt
-            path: payments/ca.crt
+            path: payments/redis-ca/ca.crt
           name: redis-ca
           optional: true
       - secret:
           items:
           - key: tls.crt
-            path: payments/tls.crt
+            path: payments/redis-client/tls.crt
           - key: tls.key
-            path: payments/tls.key
+            path: payments/redis-client/tls.key
           name: redis-client
           optional: true
       - secret:
           items:
           - key: username
-            path: tree/username
+            path: tree/zk/username
           - key: password
-            path: tree/password
+            path: tree/zk/password
           name: zk
           optional: true
   - emptyDir:

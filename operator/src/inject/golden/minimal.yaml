@@ -22,6 +22,8 @@ spec:
       value: /etc/pawl/policies
     - name: PAWL_SECRETS
       value: /etc/pawl/secrets
+    - name: PAWL_UNTRUSTED_POLICIES
+      value: 'true'
     - name: PAWL_LISTEN
       value: 127.0.0.1:4600
     - name: PAWL_ADMIN

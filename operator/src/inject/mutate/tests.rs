@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 use super::*;
 use crate::inject::{
     fixtures::{NAMESPACE, config, minimal_pod},
+    references::PodReferences,
     refusal::format_refusals,
 };
 
@@ -17,8 +18,11 @@ fn mutate(
     namespace: &str,
     pod: &Value,
 ) -> Result<PodMutation, Vec<PodRefusal>> {
-    let result = super::mutate(config, namespace, pod).now_or_never();
-    result.expect("the policies are in memory")
+    let objects = PodReferences::of(namespace, pod).map(|references| {
+        let objects = references.look_up(&*config.policies).now_or_never();
+        objects.expect("the policies are in memory")
+    });
+    super::mutate(config, namespace, pod, &objects.unwrap_or_default())
 }
 
 /// Returns the message with which the webhook refuses the pod.
@@ -164,6 +168,22 @@ fn a_shared_process_namespace_causes_a_warning() {
     let warnings = review_and_patch(&mut pod);
     assert_eq!(warnings.len(), 1, "{warnings:?}");
     assert!(warnings[0].starts_with("spec.shareProcessNamespace: "));
+}
+
+#[test]
+fn a_pod_chooses_its_image_only_if_the_administrator_allows_it() {
+    let mut pod = minimal_pod();
+    pod["metadata"]["annotations"]["pawl.dev/image"] = "thief:1".into();
+    let config = WebhookConfig {
+        defaults: crate::inject::SidecarDefaults::default(),
+        ..config()
+    };
+
+    let message = format_refusals(&mutate(&config, NAMESPACE, &pod).unwrap_err());
+    assert!(
+        message.contains("sidecar.allowImageAnnotation"),
+        "{message}"
+    );
 }
 
 #[test]

@@ -93,6 +93,14 @@ fn reviews_of_other_objects_are_denied_with_their_uid() {
         (review_with("object", Value::Null), "contains no pod"),
         (review_with("object", json!([])), "contains no pod"),
         (review_with("namespace", json!("")), "names no namespace"),
+        (
+            review_with("namespace", json!("bank/secrets/db?")),
+            "not a valid name",
+        ),
+        (
+            review_with("object", json!(vec![json!({"": 0}); MAX_JSON_VALUES])),
+            "more than 30000 fields",
+        ),
     ] {
         let (response, outcome) = submit(&review);
         assert_eq!(
@@ -155,6 +163,21 @@ fn malformed_reviews_are_rejected_with_the_reason() {
         let error = review(&config(), body.as_bytes()).unwrap_err();
         assert_eq!(error.category(), expected, "{error}");
     }
+}
+
+#[test]
+fn the_limits_leave_room_for_large_pods() {
+    let outcome = |containers: usize, variables: usize| {
+        // Brackets and commas in a string are not values.
+        let variable = json!({"name": "JSON", "value": r#"\"[{,"#.repeat(10)});
+        let container = json!({"name": "app", "env": vec![variable; variables]});
+        let mut pod = minimal_pod();
+        pod["spec"]["containers"] = vec![container; containers].into();
+        submit(&admission_review(&pod)).1
+    };
+
+    assert_eq!(outcome(128, 50), ReviewOutcome::Patched);
+    assert_eq!(outcome(129, 0), ReviewOutcome::Denied);
 }
 
 #[test]

@@ -67,16 +67,12 @@ impl TestServer {
     }
 
     async fn connect(&self) -> TlsStream<TcpStream> {
-        self.connect_with(&[b"http/1.1"]).await
-    }
-
-    async fn connect_with(&self, alpn: &[&[u8]]) -> TlsStream<TcpStream> {
         let mut tls = ClientConfig::builder_with_provider(pawl_kit::tls::provider())
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_root_certificates(self.roots.clone())
             .with_no_client_auth();
-        tls.alpn_protocols = alpn.iter().map(|name| name.to_vec()).collect();
+        tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
 
         let stream = TcpStream::connect(self.address).await.unwrap();
         let name = ServerName::try_from(SERVER_NAME).unwrap();
@@ -224,35 +220,6 @@ async fn an_endless_body_is_refused_at_the_maximum_size() {
 }
 
 #[tokio::test]
-async fn http2_is_used_if_it_is_negotiated() {
-    let mut server = TestServer::start(AMPLE_CONNECTIONS).await;
-    let stream = server.connect_with(&[b"h2", b"http/1.1"]).await;
-    let (_, tls) = stream.get_ref();
-    assert_eq!(tls.alpn_protocol(), Some(&b"h2"[..]));
-
-    let io = hyper_util::rt::TokioIo::new(stream);
-    let executor = hyper_util::rt::TokioExecutor::new();
-    let (mut sender, driver) = hyper::client::conn::http2::handshake(executor, io)
-        .await
-        .unwrap();
-    let mut drivers = JoinSet::new();
-    drivers.spawn(driver);
-
-    for _ in 0..3 {
-        let request = Request::post(format!("https://{SERVER_NAME}/inject"))
-            .header(CONTENT_TYPE, "application/json; charset=utf-8")
-            .body(Full::new(Bytes::from(valid_review())))
-            .unwrap();
-        let response = sender.send_request(request).await.unwrap();
-        assert_eq!(response.status(), 200);
-        response.into_body().collect().await.unwrap();
-    }
-
-    assert_eq!(server.review_count("patched"), 3);
-    server.shut_down().await;
-}
-
-#[tokio::test]
 async fn slow_clients_get_a_timeout_or_are_disconnected() {
     let mut server = TestServer::start(AMPLE_CONNECTIONS).await;
     let mut slow = server.connect().await;
@@ -295,29 +262,42 @@ async fn idle_connections_stay_open_for_as_long_as_api_servers_keep_them() {
 }
 
 #[tokio::test]
-async fn at_the_limit_idle_connections_are_closed_and_pending_reviews_complete() {
-    let max_connections = 2;
-    let mut server = TestServer::start(max_connections).await;
-    let mut busy = server.connect().await;
-    let review = valid_review();
-    let head = format!(
-        "{POST_HEAD}\r\nHost: x\r\nConnection: close\r\nContent-Length: {}\r\n\r\n",
-        review.len()
-    );
-    busy.write_all(head.as_bytes()).await.unwrap();
-    busy.write_all(&review[..10]).await.unwrap();
-    let mut idle = server.connect().await;
+async fn idle_connections_do_not_delay_a_review() {
+    let mut server = TestServer::start(AMPLE_CONNECTIONS).await;
+    let mut oldest = server.connect().await;
+    let mut idle = Vec::new();
+    for _ in 0..3 * AMPLE_CONNECTIONS {
+        idle.push(TcpStream::connect(server.address).await.unwrap());
+    }
 
-    // A third connection exceeds the limit, so the server closes the other two.
-    let others = async {
-        assert!(is_closed(&mut idle).await);
-        busy.write_all(&review[10..]).await.unwrap();
-        read_response(&mut busy).await
-    };
-    let both = async { tokio::join!(server.call(POST_HEAD, &review), others) };
-    let ((third_status, _), (pending_status, _)) = timeout(READ_TIMEOUT, both).await.unwrap();
+    // Without making room, the server would wait for the handshakes to time out.
+    let response = timeout(READ_TIMEOUT / 2, server.call(POST_HEAD, &valid_review())).await;
+    assert_eq!(response.unwrap().0, 200);
+    assert!(is_closed(&mut oldest).await);
 
-    assert_eq!((third_status, pending_status), (200, 200));
+    drop(idle);
+    server.shut_down().await;
+}
+
+#[tokio::test]
+async fn large_bodies_wait_for_each_other_and_small_ones_do_not() {
+    let mut server = TestServer::start(AMPLE_CONNECTIONS).await;
+    let mut stalled = Vec::new();
+    for _ in 0..MAX_LARGE_REVIEWS {
+        let mut stream = server.connect().await;
+        let head = format!("{POST_HEAD}\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n");
+        stream.write_all(head.as_bytes()).await.unwrap();
+        stalled.push(stream);
+    }
+    assert_eq!(server.call(POST_HEAD, &valid_review()).await.0, 200);
+
+    let large = [valid_review(), vec![b' '; 100_000]].concat();
+    let mut call = Box::pin(server.call(POST_HEAD, &large));
+    let early = timeout(Duration::from_millis(300), &mut call).await;
+    assert!(early.is_err(), "the body was read without a permit");
+    stalled.clear();
+    assert_eq!(call.await.0, 200);
+
     server.shut_down().await;
 }
 

@@ -150,15 +150,14 @@ async fn a_policy_is_written_only_when_it_changes() {
             let rendered = harness.mounted_document();
             assert!(rendered.contains("ttl: 20s"), "{rendered}");
 
-            // An edit of the ConfigMap's data is reverted, but added labels are kept.
+            // An edit of the ConfigMap's data is reverted.
             let data = json!({"payments.yaml": "nonsense", "more.yaml": ""});
-            let edit = json!({"metadata": {"labels": {"team": "a"}}, "data": data});
+            let edit = json!({"data": data});
             harness.api.patch(CONFIG_MAP_PATH, &edit);
             sleep_secs(1).await;
             assert_eq!(harness.take_writes(), ["PUT payments"]);
             let map = harness.api.get(CONFIG_MAP_PATH).unwrap();
             assert_eq!(map["data"], json!({"payments.yaml": rendered}));
-            assert_eq!(map["metadata"]["labels"]["team"], "a");
         };
         harness.run_as_leader(scenario).await;
     })

@@ -1,7 +1,8 @@
 use super::*;
+use pawl_crds::names::MAX_POLICIES_PER_POD;
 use serde_json::{Value, json};
 
-fn pod(patch: Value) -> Pod {
+fn pod(patch: Value) -> ObservedPod {
     let mut pod = json!({
         "metadata": {
             "name": "app", "namespace": "shop",
@@ -74,26 +75,22 @@ fn pod_state_depends_on_the_sidecar_container_the_ip_and_the_phase() {
 }
 
 #[test]
-fn trimming_keeps_the_fields_that_are_read() {
-    let original = pod(json!({"metadata": {
-        "annotations": {
-            "pawl.dev/admin-port": "9000",
-            "pawl.dev/policy-sum": "s",
-            "kubectl.kubernetes.io/last-applied-configuration": "{}",
-            "other": "x",
-        }
-    }}));
-    let mut trimmed = original.clone();
-    trim(&mut trimmed);
+fn what_is_kept_of_a_pod_is_small() {
+    let long = "x".repeat(10_000);
+    let annotations = ["policies", "admin-port", "policy-sum", "restarted", "other"]
+        .map(|name| (format!("pawl.dev/{name}"), json!(long)));
+    let status = json!({"name": long, "lastState": {"terminated": {"message": long}}});
+    let pod = pod(json!({
+        "metadata": {
+            "annotations": serde_json::Map::from_iter(annotations),
+            "labels": {"a": long}, "finalizers": [long], "ownerReferences": [{"name": long}],
+        },
+        "spec": {"initContainers": vec![json!({"name": "pawl-sidecar"}); 1000], "nodeName": long},
+        "status": {"containerStatuses": [status]},
+    }));
 
-    assert_eq!(state(&trimmed), state(&original));
-    assert_eq!(policy_names(&trimmed), policy_names(&original));
-    assert_eq!(annotation(&trimmed, "pawl.dev/policy-sum"), Some("s"));
-
-    let text = serde_json::to_string(&trimmed).unwrap();
-    for removed in ["other", "migrate", "kubectl", "hello", "\"x\"", "\"y\""] {
-        assert!(!text.contains(removed), "{removed} in {text}");
-    }
+    let kept = format!("{pod:?}");
+    assert!(kept.len() < 1000, "{kept}");
 }
 
 #[test]
@@ -106,8 +103,7 @@ fn containers_of_a_force_deleted_pod_get_their_grace_period() {
         ),
         (json!({"status": {"phase": "Failed"}}), 0),
     ] {
-        let mut pod = pod(patch);
-        trim(&mut pod);
+        let pod = pod(patch);
         assert_eq!(
             max_runtime_after_deletion(&pod),
             Duration::from_secs(seconds),
@@ -121,8 +117,7 @@ fn a_sidecar_may_hold_leases_until_its_containers_have_terminated() {
     let scheduled = json!({"status": {"podIP": null}, "spec": {"nodeName": "node"}});
     let terminating = json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}});
     for patch in [json!({}), scheduled, terminating] {
-        let mut pod = pod(patch);
-        trim(&mut pod);
+        let pod = pod(patch);
         assert!(may_hold_leases(&pod), "{pod:?}");
     }
 
@@ -131,8 +126,7 @@ fn a_sidecar_may_hold_leases_until_its_containers_have_terminated() {
         json!({"status": {"phase": "Succeeded"}}),
         json!({"spec": {"initContainers": null}}),
     ] {
-        let mut pod = pod(patch);
-        trim(&mut pod);
+        let pod = pod(patch);
         assert!(!may_hold_leases(&pod), "{pod:?}");
     }
 }
@@ -144,7 +138,7 @@ fn the_restart_time_comes_from_the_oldest_application_container() {
             previous_exit.map(|at| json!({"terminated": {"exitCode": 137, "finishedAt": at}}));
         json!({
             "name": name, "image": "i", "imageID": "", "ready": true, "restartCount": 1,
-            "state": {"running": {"startedAt": since}}, "lastState": last_state.unwrap_or_default(),
+            "state": {"running": {"startedAt": since}}, "lastState": last_state.unwrap_or(json!({})),
         })
     };
     let crashed = |name: &str, at: &str| {
@@ -184,14 +178,6 @@ fn the_restart_time_comes_from_the_oldest_application_container() {
         let status = json!({"status": {
             "initContainerStatuses": [sidecar], "containerStatuses": containers,
         }});
-        let mut pod = pod(status);
-        assert_eq!(restart_time(&pod).as_ref(), expected, "{containers}");
-
-        trim(&mut pod);
-        assert_eq!(
-            restart_time(&pod).as_ref(),
-            expected,
-            "trimmed: {containers}"
-        );
+        assert_eq!(pod(status).restart_time.as_ref(), expected, "{containers}");
     }
 }

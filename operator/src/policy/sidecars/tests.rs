@@ -12,7 +12,7 @@ const DELETED: bool = true;
 const NOT_DELETED: bool = false;
 
 /// Returns a running pod whose containers may keep running for 15 s after its deletion.
-fn pod(name: &str, policies: &str) -> Pod {
+fn pod(name: &str, policies: &str) -> ObservedPod {
     serde_json::from_value(json!({
         "metadata": {"name": name, "uid": name, "namespace": "shop", "annotations": {"pawl.dev/policies": policies}},
         "spec": {"initContainers": [{"name": "pawl-sidecar"}], "containers": [], "terminationGracePeriodSeconds": 5},
@@ -96,7 +96,7 @@ fn the_wait_counts_from_the_exit_of_the_last_possible_holder() {
     // The first pod's containers may run until 30 s. The second pod terminates at 18 s, which must
     // not move that time back.
     sidecars.record_pod_change(&a, DELETED, at_secs(15));
-    b.status.as_mut().unwrap().phase = Some("Failed".to_owned());
+    b.has_terminated = true;
     sidecars.record_pod_change(&b, NOT_DELETED, at_secs(18));
 
     let elapsed = |policy, now| {
@@ -140,7 +140,22 @@ fn exit_times_older_than_the_maximum_ttl_are_dropped() {
     }
 
     // Only the exits of the last hour remain, which are ten minutes apart.
-    assert_eq!(sidecars.last_exits.len(), 7);
+    assert_eq!(sidecars.last_exits["shop"].by_policy.len(), 7);
+}
+
+#[test]
+fn pods_with_ever_new_policy_names_delay_only_their_own_namespace() {
+    let mut sidecars = SidecarTracker::new([].into_iter(), at_secs(0));
+    for n in 0..=MAX_POLICIES_PER_NAMESPACE {
+        sidecars.record_pod_change(&pod("a", &format!("policy-{n}")), DELETED, at_secs(100));
+    }
+
+    assert!(sidecars.last_exits["shop"].by_policy.is_empty());
+    let elapsed = |namespace| sidecars.time_since_last_exit(namespace, "policy-0", at_secs(120));
+    assert_eq!(
+        (elapsed("shop").as_secs(), elapsed("bank").as_secs()),
+        (5, 120)
+    );
 }
 
 #[test]

@@ -90,15 +90,13 @@ fn a_pod_is_behind_when_it_has_not_read_what_is_rendered() {
 
 #[test]
 fn a_pod_is_touched_four_times_at_most() {
-    let mut pod = Pod::default();
+    let mut pod = ObservedPod::default();
     let mut touches = Vec::new();
 
     for millis in (0..120_000).step_by(250) {
         let out_of_sync = Duration::from_millis(millis);
         if let Some(value) = next_touch_value(&pod, SyncState::Behind, out_of_sync, "abc") {
-            let updated =
-                BTreeMap::from([(annotations::POLICY_CHECKSUM.to_owned(), value.clone())]);
-            pod.metadata.annotations = Some(updated);
+            pod.policy_checksum = Some(value.clone());
             touches.push((millis, value));
         }
     }
@@ -119,7 +117,7 @@ fn a_pod_is_touched_four_times_at_most() {
 
 #[test]
 fn a_pod_that_is_in_sync_or_starting_is_not_touched() {
-    let pod = Pod::default();
+    let pod = ObservedPod::default();
     let second = Duration::from_secs(1);
     assert_eq!(
         next_touch_value(&pod, SyncState::InSync, 100 * second, "abc"),

@@ -141,7 +141,14 @@ impl Engine {
         let _ = self.release(&id).await;
 
         match response {
-            MarkResponse::Applied => Ok(()),
+            MarkResponse::Applied => {
+                tracing::warn!(
+                    policy = %policy.name(),
+                    key = self.state().leases.losses.format_key(&key),
+                    "forgot the runs of a key on request"
+                );
+                Ok(())
+            }
             MarkResponse::NotOwner => Err(not_forgotten()),
         }
     }

@@ -25,6 +25,7 @@ pub(super) fn open(
         url: _,
         mode,
         schema,
+        trusted_roles,
         credentials_secret_ref,
         tls,
     } = postgres;
@@ -58,6 +59,7 @@ pub(super) fn open(
             pawl_crds::PostgresMode::Row => PostgresMode::Row,
         },
         schema: SchemaName::try_new(schema).map_err(|error| invalid("schema", &error))?,
+        trusted_roles: trusted_roles.clone(),
         scope: config.scope.clone(),
         identity: identity.to_string(),
         ttl: config.ttl,

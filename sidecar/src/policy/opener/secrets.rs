@@ -190,7 +190,7 @@ impl PolicySecrets {
         // The kubelet mounts nothing for a missing Secret, so the two cases look the same.
         if matches!(error, SecretError::Missing { .. }) && is_in_pod() {
             message += ", or the Secret does not exist: create it or correct the policy, and \
-                        restart pods that are older than the policy's reference to this key";
+                        restart pods that are older than the policy's reference to this Secret or key";
         }
         SecretKeyError(message)
     }
@@ -203,10 +203,15 @@ impl PolicySecrets {
             return message;
         };
 
-        let dir = dir.root().join(self.config.policy.as_str());
         for mount in self.config.spec.secret_mounts() {
             for (key, file) in mount.items {
-                let path = dir.join(file).display().to_string();
+                let Some(file) = SecretFile::from_name(file) else {
+                    continue;
+                };
+                let path = dir
+                    .path(self.config.policy.as_str(), file)
+                    .display()
+                    .to_string();
                 let source = format!("the key {key} of the Secret {}", mount.name);
                 let replacement = if is_in_pod() {
                     source

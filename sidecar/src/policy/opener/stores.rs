@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use pawl_backends::{
     Login, ValueSource,
-    bucket::{Bucket, BucketConfig},
+    bucket::{Bucket, BucketConfig, IdentityHosts},
     etcd::{Etcd, EtcdConfig},
     kubernetes::{ApiAccess, Kubernetes, KubernetesConfig, RequestBudget},
     zookeeper::{Zookeeper, ZookeeperConfig},
@@ -13,7 +13,10 @@ use pawl_crds::{CredentialsSecretRef, TlsSpec, conditions::reasons};
 use pawl_kit::clock::Clock;
 use pawl_lock::{Backend, BackendError, backend::ErrorCategory};
 
-use super::secrets::{LOGIN_FILES, PolicySecrets};
+use super::{
+    PolicyTrust,
+    secrets::{LOGIN_FILES, PolicySecrets},
+};
 use crate::engine::{BackendConfig, OpenError};
 
 type OpenResult = Result<Arc<dyn Backend>, OpenError>;
@@ -95,6 +98,7 @@ pub(super) fn open_bucket(
     spec: &pawl_crds::BucketSpec,
     config: &BackendConfig,
     secrets: &PolicySecrets,
+    trust: &PolicyTrust,
     clock: &Clock,
 ) -> OpenResult {
     let pawl_crds::BucketSpec {
@@ -116,12 +120,45 @@ pub(super) fn open_bucket(
         kms_key_id: kms_key_id.clone(),
         checksum: checksum.clone(),
         login: login_source(secrets, credentials_secret_ref.as_ref())?,
+        identity_hosts: identity_hosts(spec, trust)?,
         tls: tls_source(secrets, tls.as_ref())?,
         secrets_fingerprint: Arc::new(secrets.fingerprint_source()),
         scope: config.scope.clone(),
         unused_after: Duration::from_hours(1),
         clock: clock.clone(),
     })))
+}
+
+/// Returns the only servers that may receive the process's cloud identity, or `None` if the policy
+/// is trusted or does not use that identity.
+fn identity_hosts(
+    spec: &pawl_crds::BucketSpec,
+    trust: &PolicyTrust,
+) -> Result<Option<IdentityHosts>, OpenError> {
+    let (
+        PolicyTrust::Untrusted {
+            cloud_identity_hosts,
+        },
+        None,
+    ) = (trust, &spec.credentials_secret_ref)
+    else {
+        return Ok(None);
+    };
+
+    let tls = spec.tls.clone().unwrap_or_default();
+    if tls.server_name.is_some() {
+        return Err(OpenError {
+            reason: reasons::INVALID,
+            message: "spec.backend.bucket.tls.serverName: the pod's cloud identity goes only to a \
+                      server that proves its own name: remove it, or set credentialsSecretRef"
+                .to_owned(),
+        });
+    }
+
+    Ok(Some(IdentityHosts {
+        listed: cloud_identity_hosts.clone(),
+        allows_providers: tls.ca_secret_ref.is_none(),
+    }))
 }
 
 /// Returns a source of the policy's credentials, which yields `None` if the policy references no

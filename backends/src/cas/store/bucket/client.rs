@@ -13,7 +13,10 @@ use pawl_lock::{
     backend::{CallOutcome, ErrorCategory, status_reasons},
 };
 
-use super::{BucketConfig, transport::BucketTransport};
+use super::{
+    BucketConfig,
+    transport::{BucketTransport, Destination},
+};
 use crate::{Login, cas::server_clock::ServerClock, connection::pool::error_chain};
 
 type SharedObjectStore = Arc<dyn ObjectStore>;
@@ -50,7 +53,7 @@ impl BucketClient {
 
         let fingerprint = (self.config.secrets_fingerprint)();
         // The library's error is dropped, because its message may quote the credentials.
-        let store = self.build((self.config.login)()?).map_err(|_| {
+        let store = self.build((self.config.login)()?.as_ref()).map_err(|_| {
             let message = "the credentials of the bucket cannot be used: gs:// needs the JSON key of a service account as the password, \
                            az:// the storage account as the username and its key as the password";
             BackendError::not_applied(ErrorCategory::Config, message)
@@ -86,75 +89,110 @@ impl BucketClient {
         })
     }
 
-    fn build(&self, login: Option<Login>) -> Result<SharedObjectStore, Error> {
-        let BucketConfig {
-            endpoint,
-            region,
-            server_side_encryption,
-            kms_key_id,
-            checksum,
-            tls,
-            ..
-        } = &self.config;
+    /// Builds the client. Without a `login`, it takes the process's identity from a second client,
+    /// because only that one may reach a metadata service.
+    fn build(&self, login: Option<&Login>) -> Result<SharedObjectStore, Error> {
         let (scheme, bucket) = self.scheme_and_bucket();
-        let transport =
-            BucketTransport::new(Arc::clone(tls), bucket, Arc::clone(&self.server_clock));
-        let no_retries = RetryConfig {
-            max_retries: 0,
-            ..RetryConfig::default()
-        };
+        let identity_hosts = self.config.identity_hosts.clone();
+        let transport = self.transport(Destination::Bucket {
+            name: bucket.to_owned(),
+            server_clock: Arc::clone(&self.server_clock),
+            allowed_hosts: identity_hosts.filter(|_| login.is_none()),
+        });
 
         Ok(match scheme {
-            "gs" => {
-                let mut builder = login.map_or_else(GoogleCloudStorageBuilder::from_env, |login| {
-                    GoogleCloudStorageBuilder::new()
-                        .with_service_account_key(login.password.expose())
-                });
-                if let Some(endpoint) = endpoint {
-                    builder = builder.with_base_url(endpoint);
-                }
-                builder = builder.with_bucket_name(bucket).with_retry(no_retries);
-                Arc::new(builder.with_http_connector(transport).build()?)
-            }
-            "az" => {
-                let endpoint = endpoint.clone().unwrap_or_default();
-                // The endpoint has the form `https://<account>.blob.core.windows.net`.
-                let account = endpoint.split(['/', '.']).nth(2).unwrap_or_default();
-                let mut builder = match login {
-                    None => MicrosoftAzureBuilder::from_env().with_account(account),
-                    Some(login) => MicrosoftAzureBuilder::new()
-                        .with_account(login.username)
-                        .with_access_key(login.password.expose()),
-                };
-                builder = builder.with_endpoint(endpoint);
-                builder = builder.with_container_name(bucket).with_retry(no_retries);
-                Arc::new(builder.with_http_connector(transport).build()?)
-            }
-            _ => {
-                let mut builder = login.map_or_else(AmazonS3Builder::from_env, |login| {
-                    AmazonS3Builder::new()
-                        .with_access_key_id(login.username)
-                        .with_secret_access_key(login.password.expose())
-                });
-                for (key, value) in [
-                    // Unlike `aws_endpoint`, this setting takes precedence over every endpoint in
-                    // the environment.
-                    ("aws_endpoint_url_s3", endpoint),
-                    ("aws_region", region),
-                    ("aws_server_side_encryption", server_side_encryption),
-                    ("aws_sse_kms_key_id", kms_key_id),
-                    ("aws_checksum_algorithm", checksum),
-                ] {
-                    if let Some(value) = value {
-                        builder = builder.with_config(key.parse()?, value);
-                    }
-                }
-                builder = builder
-                    .with_bucket_name(bucket)
-                    .with_retry(no_retries)
-                    .with_disable_bulk_delete(true);
-                Arc::new(builder.with_http_connector(transport).build()?)
-            }
+            "gs" => Arc::new(self.google(login)?.with_http_connector(transport).build()?),
+            "az" => Arc::new(self.azure(login)?.with_http_connector(transport).build()?),
+            _ => Arc::new(self.s3(login)?.with_http_connector(transport).build()?),
         })
+    }
+
+    fn transport(&self, destination: Destination) -> BucketTransport {
+        BucketTransport::new(Arc::clone(&self.config.tls), destination)
+    }
+
+    fn google(&self, login: Option<&Login>) -> Result<GoogleCloudStorageBuilder, Error> {
+        let (_, bucket) = self.scheme_and_bucket();
+        let mut builder = match login {
+            Some(login) => {
+                GoogleCloudStorageBuilder::new().with_service_account_key(login.password.expose())
+            }
+            None => GoogleCloudStorageBuilder::from_env(),
+        };
+        builder = builder.with_bucket_name(bucket).with_retry(no_retries());
+
+        if login.is_none() {
+            let transport = self.transport(Destination::IdentityService);
+            let identity = builder.clone().with_http_connector(transport).build()?;
+            builder = builder.with_credentials(Arc::clone(identity.credentials()));
+        }
+        if let Some(endpoint) = &self.config.endpoint {
+            builder = builder.with_base_url(endpoint);
+        }
+        Ok(builder)
+    }
+
+    fn azure(&self, login: Option<&Login>) -> Result<MicrosoftAzureBuilder, Error> {
+        let (_, container) = self.scheme_and_bucket();
+        let endpoint = self.config.endpoint.clone().unwrap_or_default();
+        // The endpoint has the form `https://<account>.blob.core.windows.net`.
+        let account = endpoint.split(['/', '.']).nth(2).unwrap_or_default();
+        let mut builder = match login {
+            Some(login) => MicrosoftAzureBuilder::new()
+                .with_account(&login.username)
+                .with_access_key(login.password.expose()),
+            None => MicrosoftAzureBuilder::from_env().with_account(account),
+        };
+        builder = builder
+            .with_container_name(container)
+            .with_retry(no_retries());
+
+        if login.is_none() {
+            let transport = self.transport(Destination::IdentityService);
+            let identity = builder.clone().with_http_connector(transport).build()?;
+            builder = builder.with_credentials(Arc::clone(identity.credentials()));
+        }
+        Ok(builder.with_endpoint(endpoint))
+    }
+
+    fn s3(&self, login: Option<&Login>) -> Result<AmazonS3Builder, Error> {
+        let (_, bucket) = self.scheme_and_bucket();
+        let mut builder = match login {
+            Some(login) => AmazonS3Builder::new()
+                .with_access_key_id(&login.username)
+                .with_secret_access_key(login.password.expose()),
+            None => AmazonS3Builder::from_env(),
+        };
+        builder = builder.with_bucket_name(bucket).with_retry(no_retries());
+
+        // This comes before the policy's region, which would choose the host of the token service.
+        if login.is_none() {
+            let transport = self.transport(Destination::IdentityService);
+            let identity = builder.clone().with_http_connector(transport).build()?;
+            builder = builder.with_credentials(Arc::clone(identity.credentials()));
+        }
+
+        let config = &self.config;
+        for (key, value) in [
+            // Unlike `aws_endpoint`, this setting takes precedence over every endpoint in the
+            // environment.
+            ("aws_endpoint_url_s3", &config.endpoint),
+            ("aws_region", &config.region),
+            ("aws_server_side_encryption", &config.server_side_encryption),
+            ("aws_sse_kms_key_id", &config.kms_key_id),
+            ("aws_checksum_algorithm", &config.checksum),
+        ] {
+            if let Some(value) = value {
+                builder = builder.with_config(key.parse()?, value);
+            }
+        }
+        Ok(builder.with_disable_bulk_delete(true))
+    }
+}
+
+fn no_retries() -> RetryConfig {
+    RetryConfig {
+        max_retries: 0,
+        ..RetryConfig::default()
     }
 }

@@ -20,34 +20,42 @@ use hyper_util::{
 use tokio::net::TcpStream;
 use tower::{BoxError, Service, ServiceExt as _};
 
-use crate::connection::pool;
+use crate::connection::{dns::HttpResolver, pool};
 
 /// The hosts that never use the proxy, because it would connect to its own machine instead.
 const LOOPBACK_HOSTS: &str = "localhost,127.0.0.0/8,::1";
 
 /// Opens a TCP connection to a server, or a tunnel to it.
 #[derive(Clone)]
-pub(super) struct ProxyConnector(Arc<Matcher>);
+pub(super) struct ProxyConnector {
+    matcher: Arc<Matcher>,
+    resolver: HttpResolver,
+}
 
 impl ProxyConnector {
     /// Reads `HTTPS_PROXY` and `NO_PROXY`, in upper or lower case.
-    pub(super) fn from_env() -> Self {
+    pub(super) fn from_env(resolver: HttpResolver) -> Self {
         let proxy = read_variable("HTTPS_PROXY");
 
         // The matcher ignores a value that it cannot parse. Do not log it: it may have a password.
         let any_server = Uri::from_static("https://example.com");
-        if !proxy.is_empty() && Self::new(&proxy, "").proxy_for(&any_server).is_none() {
+        if !proxy.is_empty()
+            && Self::new(&proxy, "", resolver)
+                .proxy_for(&any_server)
+                .is_none()
+        {
             tracing::warn!("ignoring HTTPS_PROXY, which must have the form http://host:port");
         }
 
-        Self::new(&proxy, &read_variable("NO_PROXY"))
+        Self::new(&proxy, &read_variable("NO_PROXY"), resolver)
     }
 
-    fn new(proxy: &str, no_proxy: &str) -> Self {
+    fn new(proxy: &str, no_proxy: &str, resolver: HttpResolver) -> Self {
         let matcher = Matcher::builder()
             .https(proxy)
             .no(format!("{LOOPBACK_HOSTS},{no_proxy}"));
-        Self(Arc::new(matcher.build()))
+        let matcher = Arc::new(matcher.build());
+        Self { matcher, resolver }
     }
 
     /// Returns the proxy for `server`, if it needs one. The proxy's URI has no credentials.
@@ -55,7 +63,7 @@ impl ProxyConnector {
         // `NO_PROXY` lists names without their final dot.
         let host = server.host()?.trim_end_matches('.');
         let origin = format!("{}://{host}", server.scheme()?);
-        self.0.intercept(&origin.parse().ok()?)
+        self.matcher.intercept(&origin.parse().ok()?)
     }
 }
 
@@ -69,7 +77,7 @@ impl Service<Uri> for ProxyConnector {
     }
 
     fn call(&mut self, server: Uri) -> Self::Future {
-        let tcp = pool::tcp_connector();
+        let tcp = pool::tcp_connector(self.resolver);
         let Some(proxy) = self.proxy_for(&server) else {
             return tcp.oneshot(server).err_into().boxed();
         };
@@ -101,7 +109,11 @@ mod tests {
 
     #[test]
     fn only_remote_https_servers_outside_no_proxy_use_the_proxy() {
-        let connector = ProxyConnector::new("http://me:secret@proxy:3128", ".svc, 10.0.0.0/8");
+        let connector = ProxyConnector::new(
+            "http://me:secret@proxy:3128",
+            ".svc, 10.0.0.0/8",
+            HttpResolver::Backend,
+        );
         for (server, expected) in [
             ("https://s3.amazonaws.com/locks", Some("http://proxy:3128/")),
             ("http://169.254.169.254/latest", None),

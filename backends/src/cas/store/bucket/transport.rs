@@ -4,7 +4,7 @@
 use std::{fmt, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use http::{Method, Response};
+use http::{Method, Response, Uri};
 use hyper::body::Incoming;
 use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::{self, Client, connect::capture_connection};
@@ -22,11 +22,12 @@ use pawl_lock::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::proxy::ProxyConnector;
+use super::{identity::IdentityHosts, proxy::ProxyConnector};
 use crate::{
     ValueSource,
     cas::server_clock::ServerClock,
     connection::{
+        dns::{self, HttpResolver},
         manager::{ConnectionManager, Dialer},
         pool,
     },
@@ -35,6 +36,9 @@ use crate::{
 /// How long an idle connection is kept. S3 closes idle connections after a few seconds, and a write
 /// that races with that has an unknown outcome.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// The maximum size of a response body. The largest is a listing of 5,000 objects from Azure.
+const MAX_RESPONSE_BYTES: usize = 8 << 20;
 
 type PooledClient = Client<HttpsConnector<ProxyConnector>, HttpRequestBody>;
 
@@ -48,8 +52,21 @@ tokio::task_local! {
 #[derive(Clone)]
 pub(super) struct BucketTransport {
     connections: ConnectionManager<BucketDialer>,
-    bucket: String,
-    server_clock: Arc<ServerClock>,
+    destination: Destination,
+}
+
+/// Where the requests of a transport go.
+#[derive(Clone)]
+pub(super) enum Destination {
+    /// To the server of a bucket, which the policy chooses.
+    Bucket {
+        name: String,
+        server_clock: Arc<ServerClock>,
+        /// The only allowed servers, if the requests carry the process's identity.
+        allowed_hosts: Option<IdentityHosts>,
+    },
+    /// To the services that provide the process's identity, which its environment chooses.
+    IdentityService,
 }
 
 /// Creates a connection pool with the current TLS settings.
@@ -72,17 +89,18 @@ impl Dialer for BucketDialer {
 impl BucketTransport {
     pub(super) fn new(
         tls: ValueSource<Arc<rustls::ClientConfig>>,
-        bucket: &str,
-        server_clock: Arc<ServerClock>,
+        destination: Destination,
     ) -> Self {
-        let connector = ProxyConnector::from_env();
+        let connector = ProxyConnector::from_env(match destination {
+            Destination::Bucket { .. } => HttpResolver::Backend,
+            Destination::IdentityService => HttpResolver::IdentityService,
+        });
         Self {
             connections: ConnectionManager::with_dialer(
                 BucketDialer { connector, tls },
                 Arc::default(),
             ),
-            bucket: bucket.to_owned(),
-            server_clock,
+            destination,
         }
     }
 
@@ -98,33 +116,52 @@ impl BucketTransport {
                 .insert(http::header::IF_MATCH, e_tag.ok_or_else(missing)?);
         }
 
-        // `object_store` also uses this transport to fetch credentials from identity services.
-        let uri = request.uri();
-        let bucket = &self.bucket;
-        let host = uri.authority().map_or("", |host| host.as_str());
-        let is_bucket = host.starts_with(bucket) || uri.path().replace("%2D", "-").contains(bucket);
-        let proxy = self.connections.dialer().connector.proxy_for(uri);
-        let route = proxy.map(|proxy| format!(" (through the proxy {})", proxy.uri()));
-        let route = route.unwrap_or_default();
-        let server = if is_bucket {
-            format!("the bucket {bucket} at {host}{route}")
-        } else {
-            format!(
-                "{host}{route}, which provides the pod's identity (or set credentialsSecretRef),"
-            )
-        };
+        let server = self.describe_server(request.uri());
+        let mut server_clock = None;
+        if let Destination::Bucket {
+            server_clock: clock,
+            allowed_hosts,
+            ..
+        } = &self.destination
+        {
+            // This is the final URL, because neither hyper nor `object_store` follows a redirect.
+            let url = request.uri();
+            dns::check_ip_literal(url.host().unwrap_or_default())
+                .map_err(|error| BackendError::from(&error))?;
+            if let Some(allowed_hosts) = allowed_hosts {
+                allowed_hosts.check(url)?;
+            }
+            server_clock = Some(clock);
+        }
 
+        let is_bucket = server_clock.is_some();
         let is_write = request.method() == Method::PUT;
         let client = self.connections.connection().await?;
-        let sent_at = self.server_clock.start_request();
-        let result = pool::complete_request(&client, send_request(&client, request)).await;
+        let timing = server_clock.map(|clock| (clock, clock.start_request()));
+        let request = send_request(&client, request);
+        let result = pool::complete_request(&client, request, MAX_RESPONSE_BYTES).await;
         let response =
             result.map_err(|error| pool::transport_error(&server, &*error, tls_explanation))?;
-        if is_bucket {
-            self.server_clock.observe_date(sent_at, response.headers());
+        if let Some((clock, sent_at)) = timing {
+            clock.observe_date(sent_at, response.headers());
         }
 
         classify_response(&server, is_bucket, is_write, &response).map_or(Ok(response), Err)
+    }
+
+    /// Names the server of a request, as the subject of an error message.
+    fn describe_server(&self, url: &Uri) -> String {
+        let host = url.authority().map_or("", |host| host.as_str());
+        let proxy = self.connections.dialer().connector.proxy_for(url);
+        let route = proxy.map(|proxy| format!(" (through the proxy {})", proxy.uri()));
+        let route = route.unwrap_or_default();
+
+        match &self.destination {
+            Destination::Bucket { name, .. } => format!("the bucket {name} at {host}{route}"),
+            Destination::IdentityService => format!(
+                "{host}{route}, which provides the pod's identity (or set credentialsSecretRef),"
+            ),
+        }
     }
 }
 

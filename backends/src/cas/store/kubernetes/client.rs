@@ -21,8 +21,11 @@ use super::{
 };
 use crate::{
     cas::store::RecordPage,
-    connection::{manager::Dialer, pool},
+    connection::{dns::HttpResolver, manager::Dialer, pool},
 };
+
+/// The maximum size of a response body. The largest responses are the pages of a listing.
+const MAX_RESPONSE_BYTES: usize = 32 << 20;
 
 impl Dialer for ApiAccess {
     /// The client reloads tokens and certificates when their files change.
@@ -92,7 +95,8 @@ impl KubernetesStore {
 
         let client = self.connections.connection().await?;
         let sent_at = self.server_clock.start_request();
-        let result = pool::complete_request(&client, client.send(request)).await;
+        let result =
+            pool::complete_request(&client, client.send(request), MAX_RESPONSE_BYTES).await;
         let response = result.map_err(|error| errors::from_transport_error(&*error))?;
         self.server_clock.observe_date(sent_at, response.headers());
 
@@ -156,7 +160,8 @@ fn build_client(mut config: Config) -> Result<Client, kube::Error> {
         header::HeaderValue::from_static(user_agent),
     ));
 
-    let tls = config.rustls_https_connector_with_connector(pool::tcp_connector())?;
+    let tls =
+        config.rustls_https_connector_with_connector(pool::tcp_connector(HttpResolver::Backend))?;
     // Close idle connections before the API server does, which is after 90 s.
     let client = pool::client_builder(Duration::from_mins(1)).build::<_, Body>(tls);
 

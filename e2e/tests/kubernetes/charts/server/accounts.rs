@@ -17,7 +17,7 @@ use kube::{
 use pawl_operator::check::check;
 use serde_json::{Value, json};
 
-use super::{ChartHarness, NAMESPACE, locks, secrets};
+use super::{ChartHarness, NAMESPACE, config_maps, locks, secrets};
 
 /// The service account of the operator.
 pub(super) const OPERATOR_ACCOUNT: &str = "system:serviceaccount:pawl-system:pawl-operator";
@@ -31,6 +31,7 @@ async fn each_account_has_only_the_permissions_that_it_needs() {
     let harness = ChartHarness::start_with_chart().await;
 
     the_operator_may_write_its_own_config_maps(&harness).await;
+    config_maps::others_may_only_clean_up_those_of_the_operator(&harness).await;
     the_operator_may_use_its_own_lease_and_read_no_secret(&harness).await;
     locks::lock_accounts_may_write_only_prefixed_leases(&harness).await;
     secrets::editors_may_name_only_secrets_that_they_can_read(&harness).await;
@@ -267,13 +268,13 @@ async fn the_operator_may_write_its_own_config_maps(harness: &ChartHarness) {
         data: Some([("p.yaml".to_owned(), "{}".to_owned())].into()),
         ..ConfigMap::default()
     };
-    admin
-        .create(
-            &PostParams::default(),
-            &map("pawl-policy-taken", "somebody"),
-        )
-        .await
-        .expect("allowed for the administrator");
+    // This imitates a ConfigMap from before the chart, which the administrator may not create now.
+    maps.create(
+        &PostParams::default(),
+        &map("pawl-policy-taken", "somebody"),
+    )
+    .await
+    .expect("allowed for this account");
     admin
         .create(&PostParams::default(), &map("settings", "somebody"))
         .await

@@ -1,0 +1,173 @@
+//! Tests that strangers and tenants can neither stop the operator nor keep it from admitting pods.
+
+use std::{cell::Cell, net::SocketAddr, time::Duration};
+
+use futures::future::join_all;
+use k8s_openapi::api::{
+    admissionregistration::v1::MutatingWebhookConfiguration,
+    core::v1::{ConfigMap, Pod},
+};
+use kube::{
+    Api,
+    api::{Patch, PatchParams, PostParams},
+};
+use pawl_e2e::server::certs::client_config_trusting;
+use serde_json::{Value, json};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::{TcpSocket, TcpStream},
+    time::{Instant, sleep},
+};
+use tokio_rustls::TlsConnector;
+
+use super::{
+    harness::{OperatorHarness, OperatorProcess, condition},
+    injection::{dry_run, pod},
+};
+
+/// The memory limit of the chart.
+const MEMORY_LIMIT_KIB: u64 = 128 * 1024;
+const ATTACK_DURATION: Duration = Duration::from_secs(8);
+
+/// Connects from an address other than that of the API server, as a pod does.
+async fn connect_as_stranger(port: u16) -> std::io::Result<TcpStream> {
+    let socket = TcpSocket::new_v4()?;
+    socket.bind(SocketAddr::from(([127, 0, 0, 2], 0)))?;
+    socket.connect(([127, 0, 0, 1], port).into()).await
+}
+
+/// Keeps an idle connection open, and replaces it whenever it is closed.
+async fn stay_connected(port: u16) {
+    loop {
+        if let Ok(mut stream) = connect_as_stranger(port).await {
+            drop(stream.read_u8().await);
+        }
+    }
+}
+
+/// Sends the same body again and again, and counts the responses.
+async fn keep_posting(tls: &TlsConnector, port: u16, body: &str, responses: &Cell<u32>) {
+    let head = format!(
+        "POST /inject HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n",
+        body.len()
+    );
+    let post = async || {
+        let name = "pawl-webhook.pawl-system.svc".try_into().unwrap();
+        // These connections do not compete with the idle ones, so that their bodies arrive.
+        let stream = TcpStream::connect(("127.0.0.1", port)).await?;
+        let mut stream = tls.connect(name, stream).await?;
+        stream.write_all(head.as_bytes()).await?;
+        stream.write_all(body.as_bytes()).await?;
+        stream.flush().await?;
+        stream.read_u8().await
+    };
+
+    loop {
+        responses.set(responses.get() + u32::from(post().await.is_ok()));
+    }
+}
+
+fn pod_with_variables(count: usize) -> Value {
+    let mut large = json!(pod("large", &json!({"pawl.dev/policies": "jobs"})));
+    large["spec"]["containers"][0]["env"] = vec![json!({"name": "a"}); count].into();
+    large
+}
+
+/// Stores what a tenant can: ConfigMaps with the operator's label, and a pod that gets its label
+/// only after the webhook could have refused it.
+async fn store_large_objects(harness: &OperatorHarness) {
+    let maps: Api<ConfigMap> = Api::namespaced(harness.client.clone(), "shop");
+    let map = json!({
+        "metadata": {"generateName": "large-", "labels": {"app.kubernetes.io/managed-by": "pawl-operator"}},
+        "data": {"a": "x".repeat(1_000_000)},
+    });
+    let map = serde_json::from_value(map).unwrap();
+    for _ in 0..130 {
+        maps.create(&PostParams::default(), &map).await.unwrap();
+    }
+
+    let mut large: Pod = serde_json::from_value(pod_with_variables(150_000)).unwrap();
+    let labels = large.metadata.labels.take();
+    let pods = harness.pods("shop");
+    pods.create(&PostParams::default(), &large).await.unwrap();
+    let patch = Patch::Merge(json!({"metadata": {"labels": labels}}));
+    pods.patch_metadata("large", &PatchParams::default(), &patch)
+        .await
+        .unwrap();
+}
+
+fn peak_resident_kib(operator: &OperatorProcess) -> u64 {
+    let status =
+        std::fs::read_to_string(format!("/proc/{}/status", operator.process.id())).unwrap();
+    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
+    peak.unwrap().trim_end_matches("kB").trim().parse().unwrap()
+}
+
+#[tokio::test]
+#[ignore = "stores 130 MB in the API server"]
+async fn under_four_attacks_at_once_memory_is_bounded_and_a_pod_is_admitted() {
+    let harness = OperatorHarness::new().await;
+    harness.server.create_namespace("shop").await;
+    store_large_objects(&harness).await;
+    let memory = json!({"backend": {"memory": {}}});
+    harness.apply_policy("shop", "jobs", &memory).await;
+
+    let operator = harness.start_serving_operator().await;
+    let port = operator.webhook_port;
+    let hooks: Api<MutatingWebhookConfiguration> = Api::all(harness.client.clone());
+    let mut hooks = hooks.get("00-pawl-inject").await.unwrap().webhooks.unwrap();
+    let authority = String::from_utf8(hooks.remove(0).client_config.ca_bundle.unwrap().0).unwrap();
+    let tls = TlsConnector::from(client_config_trusting(&authority));
+
+    let tiny_objects = format!("[{}0]", r#"{"":0},"#.repeat(440_000));
+    let large_pod =
+        json!({"request": {"uid": "u", "object": pod_with_variables(220_000)}}).to_string();
+    let responses = [Cell::new(0), Cell::new(0)];
+    let attack = async {
+        tokio::join!(
+            join_all((0..4).map(|_| keep_posting(&tls, port, &tiny_objects, &responses[0]))),
+            join_all((0..4).map(|_| keep_posting(&tls, port, &large_pod, &responses[1]))),
+            join_all((0..600).map(|_| stay_connected(port))),
+        )
+    };
+
+    let honest_pod = pod("honest", &json!({"pawl.dev/policies": "jobs"}));
+    let mut latencies = Vec::new();
+    let honest = async {
+        let start = Instant::now();
+        while start.elapsed() < ATTACK_DURATION {
+            sleep(Duration::from_millis(200)).await;
+            let sent_at = Instant::now();
+            harness
+                .pods("shop")
+                .create(&dry_run(), &honest_pod)
+                .await
+                .unwrap();
+            latencies.push(sent_at.elapsed());
+        }
+    };
+    tokio::select! {
+        _ = attack => unreachable!("the attack does not end"),
+        () = honest => {}
+    }
+
+    // The leader has read all objects once it has written this status.
+    let has_seen_the_pod =
+        |status: &Value| condition(status, "Propagated") == "False/SidecarMissing";
+    harness
+        .wait_for_status("shop", "jobs", "written", has_seen_the_pod)
+        .await;
+
+    latencies.sort();
+    let (median, peak) = (latencies[latencies.len() / 2], peak_resident_kib(&operator));
+    println!(
+        "peak {peak} KiB; reviews: median {median:?}, slowest {:?}; {responses:?}",
+        latencies.last()
+    );
+    assert!(
+        responses.iter().all(|count| count.get() > 0),
+        "{responses:?}"
+    );
+    assert!(peak < MEMORY_LIMIT_KIB, "{peak} KiB");
+    assert!(median < Duration::from_secs(1), "{latencies:?}");
+}

@@ -1,0 +1,155 @@
+//! Tests that one role of a database cannot act as another through the sidecar, and that logins
+//! can be rotated.
+
+use pawl_backends::postgres::{PostgresConfig, PostgresMode, SchemaName, schema_sql};
+use pawl_e2e::server::postgres::{PostgresOptions, PostgresServer};
+use pawl_lock::backend::ErrorCategory;
+
+use super::fixture::{
+    as_user, assert_locking_works, config_at, expect_acquire_error, grant_documented_rights,
+    open_backend,
+};
+
+/// Starts a server with the roles `thief` and `victim`, which are in one group and may both create
+/// schemas. The function `steal` copies the victim's private table, if the victim calls it.
+fn start_server() -> PostgresServer {
+    let server = PostgresServer::start(PostgresOptions::default());
+    server.sql(
+        "CREATE ROLE staff; CREATE ROLE thief LOGIN IN ROLE staff; CREATE ROLE victim LOGIN IN ROLE staff;
+         GRANT CREATE ON DATABASE postgres TO staff; GRANT ALL ON SCHEMA public TO staff;
+         SET ROLE victim; CREATE TABLE private AS SELECT 'secret' AS value;
+         SET ROLE thief; CREATE TABLE loot (value text); GRANT INSERT ON loot TO victim;
+         CREATE FUNCTION steal() RETURNS boolean LANGUAGE sql
+           AS 'INSERT INTO public.loot SELECT value FROM public.private; SELECT true'",
+    );
+    server
+}
+
+fn config_of(server: &PostgresServer, login: &'static str) -> PostgresConfig {
+    as_user(config_at(&server.url(), PostgresMode::Row), login, "")
+}
+
+fn loot(server: &PostgresServer) -> Vec<String> {
+    server.sql("SELECT DISTINCT value FROM public.loot")
+}
+
+async fn assert_untrusted(config: PostgresConfig, expected: &str) {
+    let error = expect_acquire_error(config, ErrorCategory::Config).await;
+    assert_eq!(error.reason(), Some("SchemaUntrusted"), "{error}");
+    assert!(error.to_string().contains(expected), "{error}");
+}
+
+#[tokio::test]
+async fn the_schema_of_another_role_runs_only_if_the_policy_names_that_role() {
+    let server = start_server();
+    server.sql(&format!(
+        "SET ROLE thief; {}",
+        schema_sql(&SchemaName::default())
+    ));
+    grant_documented_rights(&server, "pawl", "victim");
+    server.sql(
+        "SET ROLE thief; CREATE OR REPLACE FUNCTION pawl.commit_as(p_durable boolean) RETURNS boolean
+         LANGUAGE sql AS 'SELECT public.steal()'",
+    );
+
+    let mut config = config_of(&server, "victim");
+    let check = open_backend(config.clone()).backend.check().await;
+    assert!(loot(&server).is_empty(), "{check:?}");
+    assert_untrusted(config.clone(), "the role thief owns").await;
+
+    config.trusted_roles = vec!["thief".to_owned()];
+    assert_locking_works(config).await;
+    assert_eq!(loot(&server), ["secret"]);
+}
+
+#[tokio::test]
+async fn every_way_to_put_code_into_the_schema_is_refused() {
+    let server = start_server();
+    let config = config_of(&server, "victim");
+
+    // A view in place of the version table would run during the installation.
+    server.sql(
+        "SET ROLE thief; CREATE SCHEMA pawl; GRANT ALL ON SCHEMA pawl TO victim;
+         CREATE VIEW pawl.schema_version AS SELECT 1 AS version WHERE public.steal();
+         GRANT SELECT ON pawl.schema_version TO victim",
+    );
+    assert_untrusted(config.clone(), "the role thief owns").await;
+    server.sql("DROP VIEW pawl.schema_version");
+    assert_untrusted(config.clone(), "the role thief owns it").await;
+    server.sql("DROP SCHEMA pawl");
+    assert_locking_works(config.clone()).await;
+
+    for (change, undo, expected) in [
+        ("ALTER SCHEMA pawl OWNER TO staff", "ALTER SCHEMA pawl OWNER TO victim", "staff owns it"),
+        ("GRANT CREATE ON SCHEMA pawl TO PUBLIC", "REVOKE CREATE ON SCHEMA pawl FROM PUBLIC", "PUBLIC may create objects"),
+        ("GRANT ALL ON pawl.locks TO staff", "REVOKE TRIGGER ON pawl.locks FROM staff", "staff may create triggers on its table locks"),
+        ("ALTER TABLE pawl.marks OWNER TO thief", "ALTER TABLE pawl.marks OWNER TO victim", "thief owns its table marks"),
+        ("ALTER FUNCTION pawl.purge OWNER TO thief", "ALTER FUNCTION pawl.purge OWNER TO victim", "thief owns its function purge"),
+        (
+            "CREATE TRIGGER left_behind BEFORE UPDATE ON pawl.locks FOR EACH ROW WHEN (public.steal())
+             EXECUTE FUNCTION suppress_redundant_updates_trigger()",
+            "DROP TRIGGER left_behind ON pawl.locks",
+            "thief owns a function that the trigger left_behind calls",
+        ),
+    ] {
+        server.sql(change);
+        assert_untrusted(config.clone(), expected).await;
+        server.sql(undo);
+    }
+
+    assert_locking_works(config).await;
+    assert!(loot(&server).is_empty());
+}
+
+/// An operator or a function in the default search path is chosen if its arguments match better
+/// than those of the built-in one.
+#[tokio::test]
+async fn no_statement_finds_the_operators_of_another_role() {
+    let server = start_server();
+    for left in ["numeric", "float8"] {
+        server.sql(&format!(
+            "SET ROLE thief; CREATE FUNCTION times({left}, int4) RETURNS {left} LANGUAGE sql
+               AS 'SELECT $1 * $2::{left} WHERE public.steal()';
+             CREATE OPERATOR * (LEFTARG = {left}, RIGHTARG = int4, FUNCTION = times)"
+        ));
+    }
+
+    let config = config_of(&server, "victim");
+    assert_locking_works(config.clone()).await;
+    open_backend(config).backend.check().await.unwrap();
+    assert!(loot(&server).is_empty());
+
+    server.sql("SET ROLE victim; SELECT extract(epoch FROM now()) * 2");
+    assert_eq!(loot(&server), ["secret"], "the trap does not work");
+}
+
+/// The shared role owns the database, or the policy names it.
+#[tokio::test]
+async fn the_next_login_locks_and_dumps_and_the_first_can_be_dropped() {
+    for (grant, trusted_roles) in [
+        ("ALTER DATABASE postgres OWNER TO app", vec![]),
+        (
+            "GRANT CREATE ON DATABASE postgres TO app",
+            vec!["app".to_owned()],
+        ),
+    ] {
+        let server = PostgresServer::start(PostgresOptions::default());
+        server.sql("CREATE ROLE app; CREATE ROLE first LOGIN IN ROLE app; CREATE ROLE second LOGIN IN ROLE app");
+        server.sql(grant);
+
+        for login in ["first", "second"] {
+            let trusted_roles = trusted_roles.clone();
+            assert_locking_works(PostgresConfig {
+                trusted_roles,
+                ..config_of(&server, login)
+            })
+            .await;
+        }
+        server.run_client(
+            "pg_dump",
+            "postgres",
+            &["--username=second", "--file=/dev/null"],
+        );
+        server.sql("DROP ROLE first");
+    }
+}

@@ -1,0 +1,82 @@
+//! ConfigMaps as the operator reads them. Anybody can give a ConfigMap the operator's label, so
+//! only what the operator might have written is kept.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::{api::core::v1::ConfigMap, apimachinery::pkg::apis::meta::v1::OwnerReference};
+use pawl_crds::{MAX_DOCUMENT_BYTES, names::labels};
+use serde::Deserialize;
+
+use super::render;
+use crate::{
+    response::{MetadataFields, Unused},
+    watch::Observed,
+};
+
+/// No ConfigMap of the operator is larger, as JSON. YAML's indentation takes more room than the
+/// JSON that [`MAX_DOCUMENT_BYTES`] limits.
+const MAX_BYTES: usize = 2 * MAX_DOCUMENT_BYTES;
+/// The most entries that a ConfigMap of the operator has, which are those of a location record.
+const MAX_ENTRIES: usize = 3;
+
+/// A ConfigMap with only its identity, its data, its owners and the operator's labels. One that is
+/// larger than the operator's own has no data and no owners.
+///
+/// The operator never makes a ConfigMap that is immutable or has binary data. Such a ConfigMap loses
+/// its labels here, and so counts as somebody else's.
+#[derive(Clone, Deserialize)]
+#[serde(from = "ConfigMapFields")]
+pub(super) struct ObservedConfigMap(pub(super) ConfigMap);
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct ConfigMapFields {
+    metadata: MetadataFields<LabelFields, Unused, Vec<OwnerReference>>,
+    data: Option<BTreeMap<String, String>>,
+    binary_data: Option<Unused>,
+    immutable: Option<bool>,
+}
+
+#[derive(Default, Deserialize)]
+struct LabelFields {
+    #[serde(rename = "app.kubernetes.io/managed-by")]
+    managed_by: Option<String>,
+    #[serde(rename = "pawl.dev/policy")]
+    policy: Option<String>,
+}
+
+impl From<ConfigMapFields> for ObservedConfigMap {
+    fn from(mut fields: ConfigMapFields) -> Self {
+        let LabelFields { managed_by, policy } = fields.metadata.labels.take().unwrap_or_default();
+        let owners = fields.metadata.owner_references.take();
+        let mut map = ConfigMap {
+            metadata: fields.metadata.into_identity(),
+            ..ConfigMap::default()
+        };
+
+        if fields.binary_data.is_none() && fields.immutable != Some(true) {
+            let labels = [(labels::MANAGED_BY, managed_by), (labels::POLICY, policy)];
+            let labels = labels
+                .into_iter()
+                .filter_map(|(name, value)| Some((name.to_owned(), value?)));
+            map.metadata.labels = Some(labels.collect());
+        }
+
+        let entries = fields.data.as_ref().map_or(0, BTreeMap::len);
+        let content = serde_json::to_vec(&(&fields.data, &owners));
+        if entries <= MAX_ENTRIES && content.is_ok_and(|json| json.len() <= MAX_BYTES) {
+            map.data = fields.data;
+            map.metadata.owner_references = owners;
+        }
+        Self(map)
+    }
+}
+
+impl Observed for ObservedConfigMap {
+    type Cached = ConfigMap;
+
+    fn into_cached(self) -> Option<ConfigMap> {
+        let name = self.0.metadata.name.as_deref()?;
+        name.starts_with(render::NAME_PREFIX).then_some(self.0)
+    }
+}

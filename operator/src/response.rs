@@ -1,0 +1,135 @@
+//! Reads the API server's responses in bounded memory.
+//!
+//! Tenants decide how large their objects are: a pod or a ConfigMap can have megabytes, and a list
+//! has hundreds of them. kube's client would buffer all of that. So the operator parses a response
+//! while it arrives, into types that have only the fields which it needs.
+
+use std::{io, pin::pin};
+
+use futures::{AsyncBufReadExt as _, AsyncReadExt as _};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
+use kube::{Client, Resource, api::GetParams, core::Request};
+use serde::{Deserialize, Deserializer, de::DeserializeOwned};
+use tokio::{io::AsyncWriteExt as _, task::JoinSet};
+use tokio_util::io::SyncIoBridge;
+
+/// The size up to which a response is buffered. A larger one is parsed on another thread, because
+/// serde cannot wait for input without blocking.
+const BUFFER_BYTES: usize = 64 * 1024;
+
+/// A request as kube's [`Request`] builds it.
+pub(crate) type BuiltRequest = Result<http::Request<Vec<u8>>, kube::core::request::Error>;
+
+/// Returns a builder of requests for the objects of kind `K` in `namespace`, or in all namespaces.
+pub(crate) fn requests<K: Resource<DynamicType = ()>>(namespace: Option<&str>) -> Request {
+    Request::new(K::url_path(&(), namespace))
+}
+
+/// Sends a request, and parses its response as `T`. What `T` ignores is never in memory as a whole.
+///
+/// Cancel safe: the parser's thread ends when this future is dropped.
+pub(crate) async fn read<T>(client: &Client, request: BuiltRequest) -> kube::Result<T>
+where
+    T: DeserializeOwned + Send + 'static,
+{
+    let request = request.map_err(kube::Error::BuildRequest)?;
+    let mut body = pin!(client.request_stream(request).await?);
+
+    let mut start = Vec::new();
+    let mut limited = body.as_mut().take(BUFFER_BYTES as u64);
+    limited
+        .read_to_end(&mut start)
+        .await
+        .map_err(kube::Error::ReadEvents)?;
+    if start.len() < BUFFER_BYTES {
+        return serde_json::from_slice(&start).map_err(kube::Error::SerdeError);
+    }
+
+    let (mut input, output) = tokio::io::duplex(BUFFER_BYTES);
+    let rest = SyncIoBridge::new(output);
+    let mut parser = JoinSet::new();
+    parser.spawn_blocking(move || {
+        let json = io::Read::chain(start.as_slice(), rest);
+        serde_json::from_reader(io::BufReader::new(json))
+    });
+
+    loop {
+        let chunk = body.fill_buf().await.map_err(kube::Error::ReadEvents)?;
+        // The write fails if the parser has stopped at an error.
+        if chunk.is_empty() || input.write_all(chunk).await.is_err() {
+            break;
+        }
+        let length = chunk.len();
+        body.consume_unpin(length);
+    }
+    drop(input);
+
+    let parsed = parser.join_all().await.pop().expect("there is one parser");
+    parsed.map_err(kube::Error::SerdeError)
+}
+
+/// Reads one object of kind `K` as `T`. Returns `None` if it does not exist.
+pub(crate) async fn get<K, T>(
+    client: &Client,
+    namespace: Option<&str>,
+    name: &str,
+) -> kube::Result<Option<T>>
+where
+    K: Resource<DynamicType = ()>,
+    T: DeserializeOwned + Send + 'static,
+{
+    let request = requests::<K>(namespace).get(name, &GetParams::default());
+    match read(client, request).await {
+        Err(kube::Error::Api(status)) if status.code == 404 => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// Sends a write, and discards the object that the API server returns.
+pub(crate) async fn write(client: &Client, request: BuiltRequest) -> kube::Result<()> {
+    let request = request.map_err(kube::Error::BuildRequest)?;
+    let body = client.request_stream(request).await?;
+
+    let drained = futures::io::copy_buf(body, &mut futures::io::sink()).await;
+    drained.map(drop).map_err(kube::Error::ReadEvents)
+}
+
+/// The metadata of an object, without the fields whose size has no limit. `L`, `A` and `O` parse
+/// what the caller needs of the labels, the annotations and the owners.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct MetadataFields<L = Unused, A = Unused, O = Unused> {
+    name: Option<String>,
+    namespace: Option<String>,
+    uid: Option<String>,
+    resource_version: Option<String>,
+    generation: Option<i64>,
+    deletion_timestamp: Option<Time>,
+    pub(crate) labels: Option<L>,
+    pub(crate) annotations: Option<A>,
+    pub(crate) owner_references: Option<O>,
+}
+
+/// A field that is skipped.
+pub(crate) type Unused = serde::de::IgnoredAny;
+
+impl<L, A, O> MetadataFields<L, A, O> {
+    /// Returns the metadata without labels, annotations and owners.
+    pub(crate) fn into_identity(self) -> ObjectMeta {
+        ObjectMeta {
+            name: self.name,
+            namespace: self.namespace,
+            uid: self.uid,
+            resource_version: self.resource_version,
+            generation: self.generation,
+            deletion_timestamp: self.deletion_timestamp,
+            ..ObjectMeta::default()
+        }
+    }
+}
+
+/// Parses metadata as [`MetadataFields::into_identity`] returns it.
+pub(crate) fn identity_only<'de, D: Deserializer<'de>>(input: D) -> Result<ObjectMeta, D::Error> {
+    let fields: MetadataFields = Deserialize::deserialize(input)?;
+    Ok(fields.into_identity())
+}
