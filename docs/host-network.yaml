@@ -13,6 +13,7 @@ spec:
       restartPolicy: Always
       env:
         - { name: PAWL_POLICIES, value: /etc/pawl/policies }
+        - { name: PAWL_UNTRUSTED_POLICIES, value: "true" }
         - { name: PAWL_LISTEN, value: "127.0.0.1:24600" }
         - { name: PAWL_ADMIN, value: "127.0.0.1:24601" }
         - { name: PAWL_TOKEN_FILE, value: /var/run/pawl/token }
