@@ -37,7 +37,8 @@ paths:
         its sending half.
 
         With `Accept: text/event-stream` the lease lives as long as the connection: events `queued`, `granted`,
-        `renewed`, `uncertain`, `lost`, and `failed` (a problem) when the wait is over after `queued` was told.
+        `renewed`, `uncertain`, `lost`, `failing` (a problem) while a waiter's backend calls fail, and `failed` (a problem)
+        when the wait is over after an earlier event.
       parameters:
         - $ref: "#/components/parameters/idempotencyKey"
       requestBody:
@@ -96,6 +97,7 @@ paths:
         "401": { $ref: "#/components/responses/Unauthorized" }
         "403": { $ref: "#/components/responses/Forbidden" }
         "404": { $ref: "#/components/responses/NoPolicy" }
+        "429": { $ref: "#/components/responses/TooMany" }
         "503": { $ref: "#/components/responses/Unavailable" }
         "4XX": { $ref: "#/components/responses/Refused" }
         "5XX": { $ref: "#/components/responses/Refused" }
@@ -118,6 +120,7 @@ paths:
         "400": { $ref: "#/components/responses/BadRequest" }
         "401": { $ref: "#/components/responses/Unauthorized" }
         "404": { $ref: "#/components/responses/NoPolicy" }
+        "429": { $ref: "#/components/responses/TooMany" }
         "4XX": { $ref: "#/components/responses/Refused" }
         "5XX": { $ref: "#/components/responses/Refused" }
 
@@ -187,6 +190,7 @@ paths:
         "400": { $ref: "#/components/responses/BadRequest" }
         "401": { $ref: "#/components/responses/Unauthorized" }
         "404": { $ref: "#/components/responses/NoPolicy" }
+        "429": { $ref: "#/components/responses/TooMany" }
         "4XX": { $ref: "#/components/responses/Refused" }
         "5XX": { $ref: "#/components/responses/Refused" }
 
@@ -323,6 +327,7 @@ paths:
         "404": { $ref: "#/components/responses/NoLease" }
         "410": { $ref: "#/components/responses/Gone" }
         "422": { $ref: "#/components/responses/Unprocessable" }
+        "429": { $ref: "#/components/responses/TooMany" }
         "503": { $ref: "#/components/responses/Unavailable" }
         "4XX": { $ref: "#/components/responses/Refused" }
         "5XX": { $ref: "#/components/responses/Refused" }
@@ -381,6 +386,7 @@ paths:
         "401": { $ref: "#/components/responses/Unauthorized" }
         "404": { $ref: "#/components/responses/NoLease" }
         "410": { $ref: "#/components/responses/Gone" }
+        "429": { $ref: "#/components/responses/TooMany" }
         "4XX": { $ref: "#/components/responses/Refused" }
         "5XX": { $ref: "#/components/responses/Refused" }
 
@@ -874,11 +880,11 @@ components:
       type: object
       required: [event, data]
       properties:
-        event: { type: string, enum: [queued, granted, renewed, uncertain, lost, released, failed] }
+        event: { type: string, enum: [queued, failing, granted, renewed, uncertain, lost, released, failed] }
         data: { type: string }
       description: |
         Server-sent events; this is one of them. `data` is JSON: of `queued` `{"position"}`, of `granted` the grant, of `renewed` and
-        `uncertain` `{"expiresInMs","validUntil"}`, of `lost` `{"reason","detail"}`, of `released` `{}`, of `failed` a
+        `uncertain` `{"expiresInMs","validUntil"}`, of `lost` `{"reason","detail"}`, of `released` `{}`, of `failing` and `failed` a
         problem. A comment comes every 15 s at least.
 
     Problem:

@@ -31,6 +31,7 @@ use pawl_lock::{
     mark::{Mark, MarkRequest, MarkResponse},
     record::{
         CapacityError, HeartbeatQuery, RecordCodec as _, RecordParseError, RecordUpdate,
+        WallClockBounds,
         heartbeat::{self, HeartbeatTable},
     },
     slot::MAX_CALL_TIMEOUT,
@@ -40,6 +41,7 @@ use tokio::time::{sleep, timeout};
 use super::sink::EventSubscription;
 use floor::UnverifiedResponse;
 use local::{DecisionContext, LocalState, OverdueClaim, RecordSnapshot, UpdateDecision};
+use server_clock::ServerClock;
 use store::{ConditionalWrite, RecordName, Store, StoredRecord, WriteResult};
 
 pub(super) mod floor;
@@ -104,10 +106,17 @@ impl<S: Store> CasBackend<S> {
         bound * percent.unwrap_or(0) / 100
     }
 
+    fn wall_bounds(&self) -> WallClockBounds {
+        let exact = || WallClockBounds::exact(self.store.wall_clock_ms());
+        let clock = self.store.server_clock();
+        clock.map_or_else(exact, ServerClock::bounds)
+    }
+
     fn decision_context(&self, floor: u64) -> DecisionContext {
         DecisionContext {
             now: self.now(),
             wall_ms: self.store.wall_clock_ms(),
+            wall_bounds: self.wall_bounds(),
             floor,
             is_floor_cached: self.store.cached_floor().is_some(),
             queue_write_interval: self.store.queue_write_interval(),
@@ -371,9 +380,13 @@ impl<S: Store> Backend for CasBackend<S> {
         let mut was_owner = false;
         let updating = self.update_record(&request.key, |update| {
             was_owner = if request.remaining_min_hold.is_zero() {
-                update.release(request.hold)
+                update.release(request.hold, request.token)
             } else {
-                update.release_with_min_hold(request.hold, request.remaining_min_hold)
+                update.release_with_min_hold(
+                    request.hold,
+                    request.token,
+                    request.remaining_min_hold,
+                )
             };
             request
                 .next
@@ -389,7 +402,7 @@ impl<S: Store> Backend for CasBackend<S> {
                     && request.remaining_min_hold.is_zero() =>
             {
                 let releasing = self.update_record(&request.key, |update| {
-                    was_owner = update.release(request.hold);
+                    was_owner = update.release(request.hold, request.token);
                     Ok(None)
                 });
                 releasing.await?
@@ -437,6 +450,11 @@ impl<S: Store> Backend for CasBackend<S> {
 
     async fn change_mark(&self, request: &MarkRequest) -> Result<MarkResponse, BackendError> {
         self.change_record_mark(request).await
+    }
+
+    fn check_wall_clocks(&self) -> Result<(), BackendError> {
+        let clock = self.store.server_clock();
+        clock.map_or(Ok(()), ServerClock::check_agreement)
     }
 
     async fn check(&self) -> Result<Vec<Finding>, BackendError> {

@@ -408,11 +408,10 @@ impl Backend for RedisBackend {
             return Box::pin(self.release_with_tombstone(request)).await;
         }
 
-        let hold = (&request.key, request.hold);
         let Some(next) = &request.next else {
             let call = self
                 .manager
-                .call(|connection| async move { self.scripts.release(&connection, hold).await });
+                .call(|connection| async move { self.scripts.release(&connection, request).await });
             return Ok(call.await?.response);
         };
 
@@ -421,12 +420,12 @@ impl Backend for RedisBackend {
         let call = self.manager_for_grants().call(|connection| async move {
             if self.check_eviction(&connection).is_err() {
                 // Release the hold anyway. The next attempt gets the error when it calls `acquire`.
-                return self.scripts.release(&connection, hold).await;
+                return self.scripts.release(&connection, request).await;
             }
 
             let released = self
                 .scripts
-                .release_and_acquire(&connection, hold, Some(next), NO_PROPOSED_TOKEN)
+                .release_and_acquire(&connection, request, Some(next), NO_PROPOSED_TOKEN)
                 .await?;
             if let Some(AcquireResponse::Granted(_)) = released.next {
                 self.confirm_grant(&connection, next.ttl.as_duration())

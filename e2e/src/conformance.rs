@@ -284,6 +284,7 @@ macro_rules! conformance {
             tokens::tokens_increase_from_hold_to_hold,
             tokens::shared_tokens_are_unique_and_increase,
             tokens::a_renewal_can_request_a_new_token,
+            tokens::a_call_for_another_grant_has_no_effect,
             try_locks::a_hold_shows_whether_it_may_be_idle,
             reasons::a_released_hold_reports_its_min_hold,
             reasons::a_vacant_hold_reports_why_it_is_kept,

@@ -19,6 +19,7 @@ use pawl_lock::{
     record::{
         CapacityError, Claim, HeartbeatQuery, LockRecord, MAX_CLAIMS, RecordCodec as _,
         RecordObservations, RecordParseError, RecordUpdate, RecordVersion, UpdateContext,
+        WallClockBounds,
         heartbeat::{HeartbeatId, HeartbeatRecord, HeartbeatTable},
     },
 };
@@ -74,6 +75,7 @@ struct Tables {
 pub(super) struct DecisionContext {
     pub(super) now: Instant,
     pub(super) wall_ms: i64,
+    pub(super) wall_bounds: WallClockBounds,
     pub(super) floor: u64,
     /// Whether the write will succeed even if the floor has risen.
     pub(super) is_floor_cached: bool,
@@ -466,6 +468,7 @@ impl StoreWatcher for LocalState {
         let context = DecisionContext {
             now,
             wall_ms,
+            wall_bounds: WallClockBounds::exact(wall_ms),
             ..DecisionContext::default()
         };
         let events = self.state().apply_change(key, snapshot, context);
@@ -559,6 +562,7 @@ impl DecisionContext {
         UpdateContext {
             now: self.now,
             wall_ms: self.wall_ms,
+            wall_bounds: self.wall_bounds,
             observations,
             heartbeats,
             floor: self.floor,

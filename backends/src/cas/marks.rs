@@ -1,7 +1,7 @@
 //! Reads and changes [marks](pawl_lock::mark), which are part of the lock records.
 
 use pawl_lock::{
-    BackendError, Key, Occurrence,
+    Backend as _, BackendError, Key, Occurrence,
     mark::{Mark, MarkRequest, MarkResponse},
 };
 
@@ -19,6 +19,11 @@ impl<S: Store> CasBackend<S> {
         let (mark, _revision) = self
             .update_record(key, |update| Ok(update.read_mark(occurrence)))
             .await?;
+
+        // The server's time is known by now. An inspection decides nothing, so it needs no check.
+        if occurrence.is_some() {
+            self.check_wall_clocks()?;
+        }
         Ok(mark)
     }
 

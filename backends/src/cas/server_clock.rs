@@ -1,8 +1,9 @@
 //! The server's wall clock, which all sidecars of a scope share.
 //!
 //! No lease depends on wall time. But marks and `minHold` outlive the processes that could
-//! observe their age, so they are stamped with a time, and another machine compares it later. Both
-//! sides use the server's clock for that, so a node whose own clock is wrong harms nobody.
+//! observe their age, so they are stamped with a time, and another machine compares it later. Each
+//! side has two clocks for that, its own and the server's, and trusts neither alone (see
+//! [`WallClockBounds`]).
 //!
 //! The estimate follows Cristian's algorithm ("Probabilistic clock synchronization", 1989): the
 //! server read its clock at some instant between the request and the response.
@@ -13,22 +14,26 @@ use k8s_openapi::jiff::fmt::rfc2822;
 use parking_lot::Mutex;
 use pawl_kit::clock::Clock;
 use pawl_lock::{
-    Instant,
-    backend::{Finding, status_reasons},
+    BackendError, Instant,
+    backend::{ErrorCategory, Finding, status_reasons},
+    record::{MAX_CLOCK_DIFFERENCE, WallClockBounds},
 };
 
 /// How far outside the measured bounds the local clock may be, in milliseconds. A synchronized
 /// clock is more precise than a `Date` header, which web servers cache for up to a second, and the
 /// order of waiters needs that precision.
 const TOLERANCE_MS: i64 = 1_000;
-/// A larger difference between the local clock and the server's is reported as a finding.
-const MAX_PLAUSIBLE_SKEW: Duration = Duration::from_mins(1);
+/// Describes clocks that differ by more than [`MAX_CLOCK_DIFFERENCE`].
+const CLOCKS_DIFFER: &str = "the clocks of the sidecar and the server differ by more than a minute, \
+    so once and minHold are refused: synchronize both";
 
 /// An estimate of the server's wall clock.
-pub(crate) struct ServerClock {
+pub struct ServerClock {
     clock: Clock,
     /// `None` until a response has included the server's time.
     offset: Mutex<Option<OffsetBounds>>,
+    /// The later of the two clocks minus the boot clock, when they last agreed.
+    agreed_offset_ms: Mutex<Option<i64>>,
 }
 
 /// One reading of the server's wall clock.
@@ -70,6 +75,7 @@ impl ServerClock {
         Self {
             clock,
             offset: Mutex::default(),
+            agreed_offset_ms: Mutex::default(),
         }
     }
 
@@ -120,16 +126,49 @@ impl ServerClock {
         !self.correction().is_zero()
     }
 
-    /// Returns a warning if the clocks differ by more than [`MAX_PLAUSIBLE_SKEW`]. One of them is
-    /// wrong, and it may be the server's.
+    /// Returns the bounds of the true time, assuming that at most one of the two clocks is wrong. A
+    /// local clock that agrees with the server's within the precision of the estimate is trusted.
+    pub(crate) fn bounds(&self) -> WallClockBounds {
+        let local_ms = self.clock.wall().unix_millis();
+        let boot_ms = millis(self.clock.now());
+        let Some(offset) = *self.offset.lock() else {
+            return WallClockBounds::exact(local_ms);
+        };
+
+        let difference = Duration::from_millis(self.correct(local_ms).abs_diff(local_ms));
+        let mut bounds = WallClockBounds::exact(local_ms);
+        if !difference.is_zero() {
+            bounds.earliest_ms = local_ms.min(offset.min.saturating_add(boot_ms));
+            bounds.latest_ms = local_ms.max(offset.max.saturating_add(boot_ms));
+        }
+
+        // A clock may jump during a run, whose mark must still be written. The boot clock then
+        // carries the time forward from before the jump.
+        let mut agreed_offset_ms = self.agreed_offset_ms.lock();
+        if difference <= MAX_CLOCK_DIFFERENCE {
+            *agreed_offset_ms = Some(bounds.latest_ms.saturating_sub(boot_ms));
+        } else if let Some(offset_ms) = *agreed_offset_ms {
+            let carried_ms = offset_ms.saturating_add(boot_ms);
+            bounds.latest_ms = carried_ms.clamp(bounds.earliest_ms, bounds.latest_ms);
+        }
+        bounds
+    }
+
+    /// Fails if the clocks differ by more than [`MAX_CLOCK_DIFFERENCE`]. One of them is wrong, and
+    /// it may be the server's.
+    pub(crate) fn check_agreement(&self) -> Result<(), BackendError> {
+        if self.correction() <= MAX_CLOCK_DIFFERENCE {
+            return Ok(());
+        }
+
+        let error = BackendError::not_applied(ErrorCategory::Unsafe, CLOCKS_DIFFER);
+        Err(error.with_reason(status_reasons::CLOCK_IMPLAUSIBLE))
+    }
+
+    /// Returns the error of [`Self::check_agreement`] as a warning, since plain locks go on.
     pub(crate) fn finding(&self) -> Option<Finding> {
-        (self.correction() > MAX_PLAUSIBLE_SKEW).then(|| {
-            Finding::warning(
-                status_reasons::CLOCK_IMPLAUSIBLE,
-                "the clocks of the sidecar and the server differ by more than a minute; \
-                      tokens, marks and minHold follow the server's: synchronize both",
-            )
-        })
+        let warning = |_| Finding::warning(status_reasons::CLOCK_IMPLAUSIBLE, CLOCKS_DIFFER);
+        self.check_agreement().err().map(warning)
     }
 
     fn correction(&self) -> Duration {
@@ -207,6 +246,28 @@ mod tests {
             estimate.observe(clock.now(), reading(&clock, ahead_ms));
             clock_handle.advance(Duration::from_hours(1));
             assert!(error_ms(&estimate, ahead_ms) <= TOLERANCE_MS + 1);
+        }
+    }
+
+    #[test]
+    fn the_bounds_contain_both_clocks_and_a_jump_does_not_move_the_stamps() {
+        let (clock, clock_handle) = Clock::manual();
+        let estimate = ServerClock::new(clock.clone());
+
+        for (ahead_ms, bounds_ms, is_refused) in [
+            (-50_000, (-50_000, 0), false),
+            (50_000, (0, 50_001), false),
+            (0, (0, 0), false),
+            (960 * HOUR_MS, (0, 0), true),
+            (-960 * HOUR_MS, (-960 * HOUR_MS, 0), true),
+        ] {
+            clock_handle.advance(Duration::from_hours(1));
+            estimate.observe(clock.now(), reading(&clock, ahead_ms));
+
+            let (bounds, now_ms) = (estimate.bounds(), clock.wall().unix_millis());
+            let actual = (bounds.earliest_ms - now_ms, bounds.latest_ms - now_ms);
+            assert_eq!(actual, bounds_ms, "{ahead_ms}");
+            assert_eq!(estimate.check_agreement().is_err(), is_refused);
         }
     }
 

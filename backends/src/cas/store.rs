@@ -344,6 +344,9 @@ pub trait Store: Send + Sync + 'static {
     /// known once [`Store::floor`] or any other request has succeeded.
     fn wall_clock_ms(&self) -> i64;
 
+    /// Returns the estimate behind [`Store::wall_clock_ms`], unless that is the only clock.
+    fn server_clock(&self) -> Option<&super::server_clock::ServerClock>;
+
     /// Watches the records that [`StoreWatcher::next_command`] asks for, and reports their changes
     /// to [`StoreWatcher::on_change`]. Runs until the future is dropped.
     fn watch(&self, watcher: &impl StoreWatcher) -> impl Future<Output = ()> + Send;

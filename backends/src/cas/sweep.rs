@@ -5,8 +5,9 @@
 //! [`SweepRecord`] for the next process to continue.
 //!
 //! Ages are measured on the [server's clock](super::server_clock). If that clock jumps, records are
-//! deleted too early or too late. Leases and tokens survive this, but marks may not. No hold is
-//! removed because of its age: it must be observed until it expires, as in an acquire.
+//! deleted too early or too late, which leases and tokens survive. A mark or a `minHold` is kept
+//! until it has ended by the local clock too. No hold is removed because of its age: it must be
+//! observed until it expires, as in an acquire.
 
 use std::{
     cmp::Reverse,
@@ -242,7 +243,8 @@ impl<S: Store> CasBackend<S> {
             RecordName::Lock(key) => {
                 let record = RecordSnapshot::parse(key, stored).ok()?.record;
                 let is_old = age(record.written_ms) > self.store.unused_after();
-                let is_marked = record.has_mark(wall_ms - MARK_GRACE_MS);
+                let surely_past_ms = self.wall_bounds().earliest_ms - MARK_GRACE_MS;
+                let is_marked = record.has_mark(surely_past_ms);
 
                 // A hold that was released needs no observation once its `minHold` is over. Nor
                 // does a queue entry that its waiter has not rewritten, because it only affects the
@@ -252,7 +254,7 @@ impl<S: Store> CasBackend<S> {
                         return age(record.written_ms) <= claim.lifetime();
                     }
                     let until_ms = claim.min_hold_until_ms;
-                    until_ms.is_none_or(|until_ms| until_ms > wall_ms - MARK_GRACE_MS)
+                    until_ms.is_none_or(|until_ms| until_ms > surely_past_ms)
                 });
 
                 if is_old && has_claims {

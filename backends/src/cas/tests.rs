@@ -20,7 +20,7 @@ use std::{sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use pawl_lock::{
     Backend as _, Key, Owner, Ttl,
-    lease::{LockMode, QueueOrder, RenewMode},
+    lease::{LeaseKind, LockMode, QueueOrder, RenewMode},
     slot::{Backoff, NewWaiter, SlotConfig, WaiterId},
 };
 use tokio::{
@@ -36,6 +36,7 @@ use world::{SimulatedProcess, World, between, chance, millis, reseed};
 
 mod aftermath;
 mod application;
+mod clocks;
 mod costs;
 mod fleet;
 mod history;
@@ -84,6 +85,7 @@ fn new_waiter(id: u64, ttl_ms: u64, wait_until: pawl_lock::Instant) -> NewWaiter
         owner: Owner::try_new("app").unwrap(),
         may_retain: true,
         skips_if_held: false,
+        kind: LeaseKind::Lock,
     }
 }
 

@@ -72,21 +72,21 @@ impl SqlCall {
             ),
             Self::AcquireAny => (&*acquire_any, is_row_mode),
             Self::AcquireBatch => ("acquire_locks($1, $2::json, $3, $4)", is_row_mode),
-            Self::Release => ("release_lock($1, $2, $3::uuid)", NOT_DURABLE),
+            Self::Release => ("release_lock($1, $2, $3::uuid, $4)", NOT_DURABLE),
             Self::ReleaseBatch => ("release_locks($1, $2::json)", NOT_DURABLE),
             Self::ReleaseAndAcquire => (
                 &*format!(
-                    "release_and_acquire({FAST_PATH_PARAMS}, $9, $10, $11, $12, $13, $14::uuid)"
+                    "release_and_acquire({FAST_PATH_PARAMS}, $9, $10, $11, $12, $13, $14::uuid, $15)"
                 ),
                 is_row_mode,
             ),
-            Self::ReleaseWithMinHold => ("rest_lock($1, $2, $3::uuid, $4)", NOT_DURABLE),
+            Self::ReleaseWithMinHold => ("rest_lock($1, $2, $3::uuid, $4, $5)", NOT_DURABLE),
             Self::ReadMark => ("read_mark($1, $2, $3::uuid)", NOT_DURABLE),
             Self::AddToMark => (
                 "add_to_mark($1, $2, $3::uuid, $4, $5::uuid, $6, $7, $8, $9)",
                 DURABLE,
             ),
-            Self::ForgetMark => ("forget_mark($1, $2, $3::uuid)", DURABLE),
+            Self::ForgetMark => ("forget_mark($1, $2, $3::uuid, $4)", DURABLE),
             Self::Abandon => ("abandon_lock($1, $2, $3::uuid, $4)", DURABLE),
             Self::Beat => ("beat($1, $2, $3)", is_row_mode),
             Self::Renew => ("renew_locks($1, $2::json, $3)", is_row_mode),
@@ -242,7 +242,7 @@ impl Connection {
         };
 
         let sent_at = self.context.now();
-        let response = self.send_acquire(call, attempt, None).await?;
+        let response = self.send_acquire(call, attempt, &[]).await?;
         self.finish_acquire(response, sent_at)
     }
 
@@ -292,14 +292,17 @@ impl Connection {
     ) -> Result<ReleaseResponse, BackendError> {
         let sent_at = self.context.now();
         let hold = request.hold.to_string();
+        let token = request.token.get().cast_signed();
+        let grant: [SqlParam<'_>; 2] = [(&hold, Type::TEXT), (&token, Type::INT8)];
 
         let Some(next) = next else {
-            let extra_params: [SqlParam<'_>; 2] = [
+            let extra_params: [SqlParam<'_>; 3] = [
                 (&hold, Type::TEXT),
+                (&token, Type::INT8),
                 (&to_millis(request.remaining_min_hold), Type::INT8),
             ];
             let (call, extra_params) = if request.remaining_min_hold.is_zero() {
-                (SqlCall::Release, &extra_params[..1])
+                (SqlCall::Release, &grant[..])
             } else {
                 (SqlCall::ReleaseWithMinHold, &extra_params[..])
             };
@@ -311,7 +314,7 @@ impl Connection {
         };
 
         let (was_owner, response) = self
-            .send_acquire(SqlCall::ReleaseAndAcquire, next, Some(&hold))
+            .send_acquire(SqlCall::ReleaseAndAcquire, next, &grant)
             .await?;
 
         let next = Some(self.finish_acquire(response, sent_at)?);
@@ -326,7 +329,13 @@ impl Connection {
     ) -> Result<Vec<Option<bool>>, BackendError> {
         let requests = requests
             .iter()
-            .map(|request| json!({"key": encode_key(&request.key), "hold": request.hold.to_string()}))
+            .map(|request| {
+                json!({
+                    "key": encode_key(&request.key),
+                    "hold": request.hold.to_string(),
+                    "token": request.token.get(),
+                })
+            })
             .collect();
         self.call_for_batch(SqlCall::ReleaseBatch, &requests, &[])
             .await
@@ -391,15 +400,15 @@ impl Connection {
             .await
     }
 
-    /// Sends an acquire. `released_hold` is the hold that [`SqlCall::ReleaseAndAcquire`] releases
-    /// first, and must be `None` for the other calls.
+    /// Sends an acquire. `released` has the id and the token of the hold that
+    /// [`SqlCall::ReleaseAndAcquire`] releases first, and must be empty for the other calls.
     async fn send_acquire<T: DeserializeOwned>(
         &self,
         call: SqlCall,
         TimedAcquire { request, not_after }: &TimedAcquire,
-        released_hold: Option<&str>,
+        released: &[SqlParam<'_>],
     ) -> Result<T, BackendError> {
-        let all_params: [SqlParam<'_>; 12] = [
+        let params: [SqlParam<'_>; 11] = [
             (&request.hold.to_string(), Type::TEXT),
             (&i64::from(request.ttl.as_millis()), Type::INT8),
             (&request.may_idle, Type::BOOL),
@@ -417,12 +426,10 @@ impl Connection {
                 Type::INT8,
             ),
             (&to_millis(request.lock_delay), Type::INT8),
-            (&released_hold, Type::TEXT),
         ];
 
-        // The last parameter exists only if there is a hold to release.
-        let params = &all_params[..all_params.len() - usize::from(released_hold.is_none())];
-        self.call_for_key(call, &request.key, params).await
+        self.call_for_key(call, &request.key, &[&params, released].concat())
+            .await
     }
 
     /// Updates the estimate of the server's clock from a response, and converts the response.

@@ -65,6 +65,7 @@ impl Connection {
     ) -> Result<MarkResponse, BackendError> {
         let key = &request.key;
         let hold = request.hold.to_string();
+        let token = request.token.get().cast_signed();
 
         let is_applied = match &request.change {
             MarkChange::Add {
@@ -74,7 +75,7 @@ impl Connection {
             } => {
                 let extra_params: [SqlParam<'_>; 7] = [
                     (&hold, Type::TEXT),
-                    (&request.token.get().cast_signed(), Type::INT8),
+                    (&token, Type::INT8),
                     (&OccurrenceDigest::of(occurrence).to_string(), Type::TEXT),
                     (&to_millis(*keep), Type::INT8),
                     (&(MAX_OCCURRENCES as u64).cast_signed(), Type::INT8),
@@ -85,8 +86,12 @@ impl Connection {
                     .await?
             }
             MarkChange::Forget => {
-                self.call_for_key(SqlCall::ForgetMark, key, &[(&hold, Type::TEXT)])
-                    .await?
+                self.call_for_key(
+                    SqlCall::ForgetMark,
+                    key,
+                    &[(&hold, Type::TEXT), (&token, Type::INT8)],
+                )
+                .await?
             }
         };
 

@@ -142,7 +142,7 @@ mod tests {
             (SCHEMA_VERSION, &*digest),
             (
                 1,
-                "405cd8f71d36f066707bdbe5db2a1f167bad8552a86c4d0388772f45eb55b83a"
+                "87af953db6907d7d8072d152b38ff7d8c765fd187d918efbfd5f94c5e818576b"
             ),
             "the SQL has changed. Before the first release, just update the digest. After it, also \
              raise SCHEMA_VERSION and the versions in the SQL, and decide how to migrate existing schemas."

@@ -6,7 +6,7 @@ use pawl_lock::{
     BackendError, BackendToken, HoldId, Key, Occurrence, Owner, Ttl,
     backend::{
         AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, KeyInspection,
-        QueueEntry, ReleaseRequest, ReleaseResponse, RenewRequest, RenewResponse, Vacancy,
+        ReleaseRequest, ReleaseResponse, RenewRequest, RenewResponse, Vacancy,
     },
     lease::{LockMode, QueueOrder},
     mark::{MAX_OCCURRENCES, Mark, MarkChange, MarkRequest, MarkResponse, OccurrenceDigest},
@@ -47,6 +47,7 @@ pub(crate) struct ScriptClient {
     channel: String,
     /// How long a head is kept after its last use, in milliseconds.
     keep_tokens_millis: u64,
+    role: ServerRole,
 }
 
 /// How a server takes part in granting locks.
@@ -78,6 +79,16 @@ impl ScriptClient {
             },
             channel: format!("{sidecar_id:016x}"),
             keep_tokens_millis: millis(keep_tokens),
+            role,
+        }
+    }
+
+    /// Returns the `GRANT` argument for a hold with this token (see `scripts/prelude.lua`). A
+    /// Redlock node may have given the hold another number than the majority, so it accepts any.
+    const fn grant_token(&self, token: u64) -> u64 {
+        match self.role {
+            ServerRole::Standalone => token,
+            ServerRole::RedlockNode => 0,
         }
     }
 
@@ -133,10 +144,13 @@ impl ScriptClient {
         };
         let delay = millis(request.lock_delay);
         match request.queue_entry {
-            Some(QueueEntry { age, ttl, sequence }) => {
-                let age = millis(age);
-                let ttl = millis(ttl);
-                script.arg(format_args!("{order} {delay} {age} {ttl} {sequence}"))
+            Some(entry) => {
+                let (age, ttl, sequence) = (millis(entry.age), millis(entry.ttl), entry.sequence);
+                if entry.accepts_handover {
+                    script.arg(format_args!("{order} {delay} {age} {ttl} {sequence}"))
+                } else {
+                    script.arg(format_args!("{order} {delay} {age} {ttl}"))
+                }
             }
             None => script.arg(format_args!("{order} {delay}")),
         };
@@ -188,12 +202,13 @@ impl ScriptClient {
 
         for request in requests {
             let claim = self.format_claim(request.mode, request.ttl, request.hold, &request.owner);
+            let grant = self.grant_token(request.token.get());
             match (request.vacancy, proposed_token) {
-                (Some(Vacancy::LockDelay), _) => script.arg(format_args!("state2 {claim}")),
-                (Some(Vacancy::Reserved), _) => script.arg(format_args!("state3 {claim}")),
-                _ if !request.needs_new_token => script.arg(claim),
-                (None, Some(proposed)) => script.arg(format_args!("{proposed} {claim}")),
-                (None, None) => script.arg(format_args!("clock {claim}")),
+                (Some(Vacancy::LockDelay), _) => script.arg(format_args!("{grant} state2 {claim}")),
+                (Some(Vacancy::Reserved), _) => script.arg(format_args!("{grant} state3 {claim}")),
+                _ if !request.needs_new_token => script.arg(format_args!("{grant} {claim}")),
+                (None, Some(proposed)) => script.arg(format_args!("{grant} {proposed} {claim}")),
+                (None, None) => script.arg(format_args!("{grant} clock {claim}")),
             };
         }
 
@@ -201,14 +216,14 @@ impl ScriptClient {
         reply::decode(&value, |text| reply::parse_renewals(text, requests.len()))
     }
 
-    /// Releases a hold.
+    /// Releases a hold, without trying [`ReleaseRequest::next`].
     pub(crate) async fn release(
         &self,
         connection: &RedisConnection,
-        hold: (&Key, HoldId),
+        request: &ReleaseRequest,
     ) -> Result<ReleaseResponse, BackendError> {
         let next = None;
-        self.release_and_acquire(connection, hold, next, NO_PROPOSED_TOKEN)
+        self.release_and_acquire(connection, request, next, NO_PROPOSED_TOKEN)
             .await
     }
 
@@ -216,12 +231,13 @@ impl ScriptClient {
     pub(crate) async fn release_and_acquire(
         &self,
         connection: &RedisConnection,
-        (key, hold): (&Key, HoldId),
+        request: &ReleaseRequest,
         next: Option<&AcquireRequest>,
         proposed_token: Option<u64>,
     ) -> Result<ReleaseResponse, BackendError> {
-        let mut script = self.invocation(&RELEASE, &[key.as_str()]);
-        script.arg(hold);
+        let mut script = self.invocation(&RELEASE, &[request.key.as_str()]);
+        script.arg(request.hold);
+        script.arg(self.grant_token(request.token.get()));
         if let Some(next) = next {
             self.add_attempt_args(&mut script, next, proposed_token);
         }
@@ -239,6 +255,7 @@ impl ScriptClient {
         let mut script = self.invocation(&RELEASE_WITH_MIN_HOLD, &[request.key.as_str()]);
         script
             .arg(request.hold)
+            .arg(self.grant_token(request.token.get()))
             .arg(millis(request.remaining_min_hold));
 
         let value = connection.invoke(&script).await?;
@@ -277,7 +294,8 @@ impl ScriptClient {
         request: &MarkRequest,
     ) -> Result<MarkResponse, BackendError> {
         let mut script = self.mark_invocation(&CHANGE_MARK, &request.key);
-        script.arg(request.hold).arg(request.token);
+        let grant = self.grant_token(request.token.hold_token());
+        script.arg(request.hold).arg(grant).arg(request.token);
         script.arg(millis(TOMBSTONE_MARGIN));
 
         if let MarkChange::Add {

@@ -168,12 +168,7 @@ async fn request_vote(
         (Some(release), ineligibility) => {
             let next = ineligibility.is_none().then_some(&*request);
             match scripts
-                .release_and_acquire(
-                    &connection,
-                    (&release.key, release.hold),
-                    next,
-                    Some(proposed_token),
-                )
+                .release_and_acquire(&connection, &release, next, Some(proposed_token))
                 .await
             {
                 Err(error) => failed_vote(error),

@@ -216,10 +216,7 @@ async fn release_on_node(
         nodes.scripts.abandon(&connection, &abandon).await?;
         None
     } else {
-        let released = nodes
-            .scripts
-            .release(&connection, (&request.key, request.hold))
-            .await?;
+        let released = nodes.scripts.release(&connection, request).await?;
         Some(released.was_owner)
     };
 

@@ -9,6 +9,11 @@
 //! * **Calls are idempotent per [`HoldId`].** Repeating a call with the same id has the same
 //!   outcome, so a retry can recover a lost response. Acquiring a hold that the attempt already has
 //!   extends it to `ttl` from now, and returns its original token.
+//! * **A call for an exclusive hold names its grant.** A server that has lost a hold can grant the
+//!   same id again, for example to a queue entry that a replica still has. So a renewal, a release
+//!   or a change of a mark takes effect only if its token matches too. Shared holds and the nodes
+//!   of a quorum are exempt: their stored tokens may differ from the caller's, and they get no
+//!   handover.
 //! * **Errors state whether the call may have taken effect** ([`BackendError::outcome`]). If the
 //!   backend cannot tell, the outcome is [`CallOutcome::Unknown`].
 //! * **Calls can be cancelled.** Dropping a future leaves the outcome unknown, but never leaves the
@@ -104,6 +109,15 @@ pub trait Backend: Send + Sync + 'static {
     /// still [`MarkResponse::Applied`] as long as that run is the mark's newest.
     async fn change_mark(&self, request: &MarkRequest) -> Result<MarkResponse, BackendError>;
 
+    /// Checks that the clocks by which marks and `minHold` end can be trusted, as of the last call.
+    /// The default suits servers that compare these times with their own clock.
+    ///
+    /// # Errors
+    /// Fails with [`ErrorCategory::Unsafe`] if they cannot.
+    fn check_wall_clocks(&self) -> Result<(), BackendError> {
+        Ok(())
+    }
+
     /// Checks the server's configuration, and returns the problems found. Fails if the server is
     /// unreachable.
     ///
@@ -179,6 +193,8 @@ pub struct QueueEntry {
     pub ttl: Duration,
     /// The sequence number of this request within the attempt. [`BackendEvent::Granted`] echoes it.
     pub sequence: u32,
+    /// Whether the backend may grant the key to this entry without a further request.
+    pub accepts_handover: bool,
 }
 
 /// The response to [`Backend::acquire`].
@@ -290,7 +306,7 @@ pub struct RenewRequest {
     /// Whether the server must extend this specific hold, so that it has the whole ttl. Otherwise
     /// the backend may rely on a recent write of its shared heartbeat.
     pub bypasses_heartbeat: bool,
-    /// Set if the hold is exclusive and will serve no further lease. The backend stores this until
+    /// Set if the hold will serve no further lease. The backend stores this until
     /// the hold ends, and other sidecars see it as [`Holder::reason`].
     pub vacancy: Option<Vacancy>,
 }

@@ -57,6 +57,18 @@ pub enum QueueOrder {
 /// How many times local waiters may overtake a remote waiter under [`QueueOrder::Any`].
 pub const MAX_OVERTAKES: u8 = 16;
 
+/// What a lease is requested for (slot rule: Semaphores).
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+pub enum LeaseKind {
+    /// An ordinary lock.
+    #[default]
+    Lock,
+    /// One of several [permits](crate::permit), of which the caller needs any one.
+    Permit,
+    /// The gate of a semaphore. It is a place in a queue, and protects no work.
+    Gate,
+}
+
 /// Who renews a lease.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub enum RenewMode {

@@ -4,7 +4,9 @@
 //! and the others are `gpu~1`, `gpu~2` and so on. The keys do not depend on N, so callers that
 //! disagree on N never exceed the largest one, and a plain lock is a semaphore with one permit.
 //!
-//! Waiters queue for the *gate*, the key `gpu~q`. Only its holder waits for the permits.
+//! Waiters queue for a *gate*, such as the key `gpu~q3` for three permits. Only its holder waits
+//! for the permits. Each N has its own gate, so that nobody queues behind a waiter that cannot use
+//! all of its permits.
 
 use std::str::FromStr;
 
@@ -12,8 +14,8 @@ use crate::name::{InvalidNameError, Key};
 
 /// Separates the base key from the number of a permit.
 const SEPARATOR: char = '~';
-/// Takes the place of that number in the key of the gate.
-const GATE_SUFFIX: &str = "q";
+/// Precedes the number of permits in the key of a gate.
+const GATE_MARKER: char = 'q';
 
 /// The number of permits of a semaphore, from 1 to [`PermitCount::MAX`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -84,7 +86,7 @@ impl SemaphoreKeys {
         for number in 1..count.get() {
             permits.push(with_suffix(&number.to_string())?);
         }
-        let gate = (count.get() > 1).then(|| with_suffix(GATE_SUFFIX));
+        let gate = (count.get() > 1).then(|| with_suffix(&format!("{GATE_MARKER}{}", count.get())));
 
         Ok(Self {
             permits,
@@ -96,11 +98,17 @@ impl SemaphoreKeys {
 /// Returns the base key if `key` has the suffix of a permit or of a gate.
 pub fn base_key(key: &str) -> Option<&str> {
     let (base, suffix) = key.rsplit_once(SEPARATOR)?;
-    let is_permit = (1..PermitCount::MAX).any(|number| number.to_string() == suffix);
-    (is_permit || suffix == GATE_SUFFIX).then_some(base)
+    let (digits, mut numbers) = match suffix.strip_prefix(GATE_MARKER) {
+        Some(count) => (count, 2..=PermitCount::MAX),
+        None => (suffix, 1..=PermitCount::MAX - 1),
+    };
+
+    numbers
+        .any(|number| number.to_string() == digits)
+        .then_some(base)
 }
 
-/// Returns whether `key` is `base` itself, one of its permits, or its gate.
+/// Returns whether `key` is `base` itself, one of its permits, or one of its gates.
 pub fn belongs_to(key: &str, base: &str) -> bool {
     key == base || base_key(key) == Some(base)
 }
@@ -123,14 +131,16 @@ mod tests {
             assert_eq!(base_key(derived.as_str()), Some("a~1"));
         }
 
-        for other in ["a", "a~", "a~0", "a~01", "a~+1", "a~64", "a~Q", "a~1/b"] {
+        for other in [
+            "a", "a~", "a~0", "a~01", "a~+1", "a~64", "a~q", "a~q1", "a~1/b",
+        ] {
             assert_eq!(base_key(other), None, "{other}");
         }
     }
 
     #[test]
     fn the_longest_base_key_depends_on_the_count() {
-        for (count, max_len) in [(1, 253), (2, 251), (10, 251), (11, 250), (64, 250)] {
+        for (count, max_len) in [(1, 253), (2, 250), (9, 250), (10, 249), (64, 249)] {
             assert!(keys(&"k".repeat(max_len), count).is_ok(), "{count}");
             if max_len < Key::MAX_LEN {
                 assert!(keys(&"k".repeat(max_len + 1), count).is_err(), "{count}");

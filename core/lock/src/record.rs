@@ -15,9 +15,9 @@
 //! sent the write (see [`crate::observation`]). Once a hold has been renewed, it refers to its
 //! process's [heartbeat], and lasts as long as that keeps beating.
 //!
-//! The wall times in a record come from the server's clock. They are used to expire marks and
-//! `minHold`, to order the queue, and to find unused records in a sweep. The safety of leases and
-//! the order of tokens do not depend on them.
+//! The wall times in a record come from the server's clock. They are used to order the queue, and
+//! to find unused records in a sweep. Marks and `minHold` also need the local wall clock to agree
+//! (see [`WallClockBounds`]). The safety of leases and the order of tokens depend on neither.
 //!
 //! # Format
 //! Records are stored as JSON, which `docs/development/servers.md` describes. A record with a newer
@@ -38,6 +38,7 @@ use heartbeat::HeartbeatId;
 use mark::StoredMark;
 pub use sweep::SweepRecord;
 pub use update::{RecordUpdate, UpdateContext};
+pub use wall_clock::{MAX_CLOCK_DIFFERENCE, WallClockBounds};
 
 pub(crate) mod codec;
 mod expiry;
@@ -46,6 +47,7 @@ mod mark;
 mod reason;
 mod sweep;
 mod update;
+mod wall_clock;
 
 /// The version of the record format that this crate reads and writes.
 pub const FORMAT_VERSION: u32 = 1;

@@ -47,9 +47,9 @@
 //!   [`RetentionStats`]).
 //! * **Modes.** A hold serves only leases of its own mode. Shared waiters are served together, up
 //!   to the first exclusive waiter in the queue, whether local or remote.
-//! * **Lock delay.** After a lease has ended without a release, the hold serves no waiter for
-//!   `lock_delay`. The slot keeps renewing the hold during that time, so that remote waiters have
-//!   to wait too.
+//! * **Lock delay.** After a lease has ended without an orderly release, the hold serves no waiter
+//!   for `lock_delay`, counted from the end of the lease's reservation. The slot keeps renewing the
+//!   hold during that time, so that remote waiters have to wait too.
 //! * **Tokens.** The backend assigns a token `T` to each hold. Lease number `n` of that hold,
 //!   counted from 0, gets the fencing token `T * 1024 + n`. After 1024 leases, an exclusive key
 //!   is acquired again, and a shared hold gets a new `T` with a renewal. A shared hold also needs a
@@ -76,10 +76,14 @@
 //!   the try-lock instead waits in the backend's queue for eight round trips (at least 50 ms, at
 //!   most 500 ms). The other sidecar then releases that hold as it would for any waiter.
 //! * **Reasons.** A refusal has the reason that applies to its waiter (invariant: No silent
-//!   failure). If an exclusive hold stays closed after its lease was lost, it becomes *vacant*: it
-//!   serves no further lease, and a renewal tells the backend why it is kept, so that other
-//!   sidecars do not take it for one in use. A split vote is retried after a random delay, and a
-//!   try-lock does that for up to 500 ms.
+//!   failure). If a hold is kept only for a lock delay, or an exclusive one for a reservation, it
+//!   becomes *vacant*: it serves no further lease, and a renewal tells the backend why it is kept,
+//!   so that other sidecars do not take it for one in use. A split vote is retried after a random
+//!   delay, and a try-lock does that for up to 500 ms.
+//! * **Semaphores.** A place in a queue gets none of the protections of work. The lease of a gate
+//!   has neither a reservation nor a lock delay. The gate orders the waiters for permits, so an
+//!   attempt for a permit ignores the backend's queue and accepts no handover. The entries of a
+//!   dead waiter, who has one at every permit, then keep no permit from the others.
 //! * **Skipping.** A waiter with `skips_if_held` is refused as soon as the key is held or in its
 //!   `minHold`. For another sidecar's hold, that takes a response to a call that started after the
 //!   waiter arrived, and after the holder had a grace period to release. That period is the one of
@@ -100,7 +104,7 @@ pub use event::{
     SlotEvent, WaiterId,
 };
 use jitter::Jitter;
-use leases::ActiveLeases;
+use leases::{ActiveLeases, EndedLease};
 use phase::{Hold, RemoteWaiterState, SlotPhase};
 use queue::{LocalWaiter, WaiterQueue};
 pub use retention::RetentionStats;
@@ -142,7 +146,7 @@ mod view;
 /// use pawl_lock::{
 ///     BackendToken, Deadline, Instant, Key, Owner, Ttl,
 ///     backend::{AcquireResponse, HoldGrant},
-///     lease::{LockMode, QueueOrder, RenewMode},
+///     lease::{LeaseKind, LockMode, QueueOrder, RenewMode},
 ///     name::HoldIdGenerator,
 ///     slot::{
 ///         BackendCall, Backoff, CallResponse, NewWaiter, Slot, SlotAction, SlotConfig, SlotEvent,
@@ -174,6 +178,7 @@ mod view;
 /// let ttl = Ttl::try_new(Duration::from_secs(10))?;
 /// let acquire = SlotEvent::Acquire(NewWaiter {
 ///     waiter: WaiterId(1),
+///     kind: LeaseKind::Lock,
 ///     mode: LockMode::Exclusive,
 ///     ttl,
 ///     wait_until: start.saturating_add(Duration::from_secs(5)),
@@ -230,11 +235,9 @@ pub struct Slot {
     /// Whether the backend has hinted that the key may be free. If so, the next acquire is sent
     /// without waiting for the poll interval.
     may_be_free: bool,
-    /// The end of the lock delay, during which no waiter is served.
-    lock_delay_until: Option<Instant>,
-    /// The leases that the sidecar has ended, each with the instant until which its owner may still
-    /// rely on it. Before then the hold is not released, and serves only compatible leases.
-    reservations: Vec<(LeaseRef, Instant)>,
+    /// The leases for which the hold is kept. While one is reserved, the hold serves only
+    /// compatible leases, and until its lock delay has passed it serves none.
+    ended_leases: Vec<EndedLease>,
     /// Lease renewals that are waiting for a renewal of the hold, each with its arrival time.
     pending_renewals: Vec<(RenewId, LeaseRef, Instant)>,
     /// How long a try-lock waits for a conflicting hold (rule: Try-lock grace period). Zero if
@@ -287,8 +290,7 @@ impl Slot {
             call_in_flight: None,
             remote_waiter: None,
             may_be_free: false,
-            lock_delay_until: None,
-            reservations: Vec::new(),
+            ended_leases: Vec::new(),
             pending_renewals: Vec::new(),
             try_lock_grace: Duration::ZERO,
             last_acquire_at: Instant::default(),
@@ -336,7 +338,8 @@ impl Slot {
                 }
             }
             SlotEvent::Release(lease) => self.release_lease(now, lease, actions),
-            SlotEvent::ReleaseLost(lease) => self.reservations.retain(|(lost, _)| *lost != lease),
+            SlotEvent::ReleaseWithDelay(lease) => self.release_with_delay(now, lease, actions),
+            SlotEvent::ReleaseLost(lease) => self.release_lost(now, lease),
             SlotEvent::Revoke { lease, reason } => self.revoke(now, lease, reason, actions),
             SlotEvent::CallFinished { call, response } => {
                 if let Some(started_at) = self.on_response(now, call, response, actions) {
@@ -463,6 +466,7 @@ impl Slot {
                 let needs_new_attempt = self.queue_entry_waiter(now).is_none_or(|first| {
                     let is_backdated = attempt.is_queued && self.config.order == QueueOrder::Fifo;
                     first.mode != attempt.mode
+                        || first.kind != attempt.kind
                         || is_backdated && first.arrived_at != attempt.arrived_at
                 });
                 if !has_waiters_to_serve || needs_new_attempt {
@@ -586,7 +590,7 @@ impl Slot {
 
         if self.latest_instant < self.reserved_until() {
             wake = wake.min(self.reserved_until());
-        } else if let Some(delay_end) = self.lock_delay_until
+        } else if let Some(delay_end) = self.lock_delay_until()
             && self.latest_instant < delay_end
         {
             wake = wake.min(delay_end);

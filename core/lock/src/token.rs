@@ -91,6 +91,11 @@ impl FencingToken {
     pub const fn get(self) -> u64 {
         self.0
     }
+
+    /// Returns `T`, the number of the [`BackendToken`] that this token was derived from.
+    pub const fn hold_token(self) -> u64 {
+        self.0 / LEASES_PER_HOLD as u64
+    }
 }
 
 /// Implements `Display` and `Debug` to print the bare number.

@@ -32,6 +32,7 @@ pub fn queue_entry(age: Duration) -> QueueEntry {
         age,
         ttl: LONG_TTL,
         sequence: 0,
+        accepts_handover: true,
     }
 }
 

@@ -37,6 +37,7 @@ fn call_handler(
     let verb = route
         .verb
         .ok_or_else(|| ApiError::MethodNotAllowed(route.allowed_methods()))?;
+    api.limits.admit(verb)?;
     let query = RequestQuery::parse(request.query, verb)?;
 
     // For a verb that has body fields, an error in the bearer token or the key takes precedence

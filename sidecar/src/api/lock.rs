@@ -15,9 +15,13 @@ use super::{
 };
 use crate::engine::Policy;
 
+/// The number of holders above which the state of a key counts as a large response.
+const MAX_HOLDERS_OF_SMALL_RESPONSE: usize = 16;
+
 /// `GET /v1/locks/{policy}/{key}`: returns the holders, waiters and last success of a key.
 pub(super) fn inspect(api: &ApiState, policy: Rc<Policy>, key: Key) -> NextStep {
     let engine = api.engine.clone();
+    let large_response = api.limits.large_response();
     NextStep::Cancellable(Box::pin(async move {
         // The holders are read last, so that they are current when the response is written
         // (invariant: Local deadlines). They are reported even if the other reads fail.
@@ -25,7 +29,14 @@ pub(super) fn inspect(api: &ApiState, policy: Rc<Policy>, key: Key) -> NextStep 
             engine.last_success(&policy, &key),
             engine.remote_waiters_of_local_key(&policy, &key)
         );
-        let info = engine.inspect(&policy, &key).await?;
+        let mut info = engine.inspect(&policy, &key).await?;
+        let mut large_response_permit = None;
+        if info.holders.len() > MAX_HOLDERS_OF_SMALL_RESPONSE {
+            drop(info);
+            large_response_permit = Some(large_response.await?);
+            info = engine.inspect(&policy, &key).await?;
+        }
+
         let waiting_sidecars = if info.is_local {
             remote_waiters
         } else {
@@ -33,14 +44,18 @@ pub(super) fn inspect(api: &ApiState, policy: Rc<Policy>, key: Key) -> NextStep 
         };
 
         let now = engine.clock().wall();
-        Ok(Response::json(view::render_key(
+        let body = view::render_key(
             policy.name(),
             &key,
             &info,
             waiting_sidecars,
             &last_success,
             now,
-        )))
+        );
+        Ok(Response {
+            large_response_permit,
+            ..Response::json(body)
+        })
     }))
 }
 
@@ -61,9 +76,20 @@ pub(super) fn forget(
 /// `GET /v1/locks/{policy}`: returns this sidecar's leases, holds and waiters.
 pub(super) fn overview(api: &ApiState, policy: Rc<Policy>, only_key: Option<Key>) -> NextStep {
     let engine = api.engine.clone();
+    list(api, async move {
+        view::render_overview(&engine.overview(&policy, only_key.as_ref()).await)
+    })
+}
+
+/// Responds with the list that `render` builds, once there is room for another large response.
+fn list(api: &ApiState, render: impl Future<Output = Vec<u8>> + 'static) -> NextStep {
+    let large_response = api.limits.large_response();
     NextStep::Cancellable(Box::pin(async move {
-        let view = engine.overview(&policy, only_key.as_ref()).await;
-        Ok(Response::json(view::render_overview(&view)))
+        let large_response_permit = Some(large_response.await?);
+        Ok(Response {
+            large_response_permit,
+            ..Response::json(render.await)
+        })
     }))
 }
 
@@ -81,15 +107,14 @@ pub(super) fn overview_of_all(
         .partition(|policy| has_token || !policy.requires_token());
 
     let engine = api.engine.clone();
-    NextStep::Cancellable(Box::pin(async move {
+    list(api, async move {
         let mut views = Vec::new();
         for policy in allowed {
             views.push(engine.overview(&policy, only_key.as_ref()).await);
         }
 
-        let body = view::render_overview_of_all(&views, hidden.len());
-        Ok(Response::json(body))
-    }))
+        view::render_overview_of_all(&views, hidden.len())
+    })
 }
 
 /// `POST /v1/breaks/{policy}/{key}`: ends the lease that has the given token.

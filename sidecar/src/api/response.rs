@@ -3,6 +3,7 @@
 use std::{borrow::Cow, io::Write, rc::Rc};
 
 use http::StatusCode;
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::{delivery::GrantDelivery, request::ResponseFormat};
 
@@ -15,6 +16,8 @@ pub(super) struct Response {
     pub(super) body: Vec<u8>,
     /// The grant that this response delivers, if any.
     pub(super) delivery: Option<Rc<GrantDelivery>>,
+    /// Counts a large response towards [its limit](super::limits) until it has been written.
+    pub(super) large_response_permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Response {
@@ -25,6 +28,7 @@ impl Response {
             headers: Cow::Borrowed(""),
             body: Vec::new(),
             delivery: None,
+            large_response_permit: None,
         }
     }
 
@@ -35,6 +39,7 @@ impl Response {
             headers: Cow::Borrowed("content-type: application/json\r\n"),
             body,
             delivery: None,
+            large_response_permit: None,
         }
     }
 

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use pawl_kit::clock::WallTime;
 use pawl_lock::{
-    FencingToken, Instant, Key, LossReason, PolicyName, backend::BusyReason, lease::RenewMode,
-    mark::LastSuccess,
+    BackendError, FencingToken, Instant, Key, LossReason, PolicyName, backend::BusyReason,
+    lease::RenewMode, mark::LastSuccess,
 };
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -195,10 +195,10 @@ pub(super) fn render_expiry(remaining: Duration, valid_until: WallTime) -> Vec<u
 }
 
 /// Renders the data of a `lost` event.
-pub(super) fn render_loss(reason: LossReason) -> Vec<u8> {
+pub(super) fn render_loss(reason: LossReason, cause: Option<&BackendError>) -> Vec<u8> {
     write_object(|json| {
         json.put("reason", reason.as_str());
-        json.put("detail", loss_detail(reason));
+        json.put("detail", loss_detail(reason, cause));
     })
 }
 

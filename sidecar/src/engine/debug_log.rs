@@ -64,6 +64,9 @@ pub(super) fn event(entry: &SlotEntry, now: Instant, event: &SlotEvent) {
         SlotEvent::Release(lease) => {
             slot_debug!(entry, lease = lease.0, "lease released");
         }
+        SlotEvent::ReleaseWithDelay(lease) => {
+            slot_debug!(entry, lease = lease.0, "lease released with its lock delay");
+        }
         SlotEvent::ReleaseLost(lease) => slot_debug!(entry, lease = lease.0, "lost lease released"),
         SlotEvent::Orphaned { lease, .. } => {
             slot_debug!(entry, lease = lease.0, "owner has probably died");

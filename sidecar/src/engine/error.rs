@@ -4,10 +4,12 @@ use std::{sync::Arc, time::Duration};
 
 use pawl_lock::{
     BackendError, FencingToken, Key, LossReason, Occurrence, PolicyName,
-    backend::{BusyReason, Holder},
+    backend::{BusyReason, RetryAdvice},
     mark::LastSuccess,
     permit::PermitCount,
 };
+
+use super::HolderInfo;
 
 /// The error returned by the operations of the engine.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -88,8 +90,9 @@ pub enum EngineError {
         key: Key,
         /// Why it was not granted. A recovery pause is a [`Self::Backend`] error instead.
         reason: BusyReason,
-        /// The hold that conflicts with the request, if there is one.
-        holder: Option<Box<Holder>>,
+        /// The holder that conflicts with the request, if there is one. It has a token only if it
+        /// is a lease of this sidecar.
+        holder: Option<Box<HolderInfo>>,
         /// The longest delay that is worth waiting before a retry, if known.
         retry_after: Option<Duration>,
         /// The number of permits, if the caller asked for one. The other fields then describe the
@@ -170,6 +173,8 @@ pub enum EngineError {
     Lost {
         /// Why the lease was lost.
         reason: LossReason,
+        /// The error of its last renewal, if it expired after that had failed.
+        cause: Option<Arc<BackendError>>,
     },
     /// The lease has already been released and cannot become valid again.
     #[error("the lease was released before")]
@@ -193,7 +198,7 @@ fn describe_busy_permits(permits: Option<PermitCount>) -> String {
 }
 
 /// Completes the sentence "The key K …".
-fn describe_busy_key(reason: BusyReason, holder: Option<&Holder>) -> String {
+fn describe_busy_key(reason: BusyReason, holder: Option<&HolderInfo>) -> String {
     let owner = holder.map_or("another owner", |holder| holder.owner.as_str());
     match reason {
         BusyReason::Held => format!("is held by {owner}"),
@@ -254,7 +259,7 @@ pub enum FieldError {
         other: &'static str,
     },
     /// The key leaves no room for the suffixes of its permits.
-    #[error("needs a key of at most 250 bytes, because it adds a suffix such as ~12")]
+    #[error("needs a key of at most 249 bytes, because it adds a suffix such as ~q12")]
     KeyTooLong,
 }
 
@@ -273,6 +278,8 @@ pub enum LimitKind {
     Waiters,
     /// The limit on concurrent renewals of one lease.
     Renewals,
+    /// The limit on backend calls of one kind, if the backend cannot keep up with their queue.
+    Calls,
 }
 
 impl LimitKind {
@@ -285,6 +292,7 @@ impl LimitKind {
             Self::Leases => "leases",
             Self::Waiters => "waiters",
             Self::Renewals => "renewals",
+            Self::Calls => "calls",
         }
     }
 }
@@ -309,6 +317,11 @@ impl EngineError {
             Self::Backend { error, .. } => error.recovers_at().is_some(),
             other => matches!(other, Self::Held { .. }),
         }
+    }
+
+    /// Returns whether a backend call has failed in a way that a retry may overcome.
+    pub(super) fn is_transient_backend_error(&self) -> bool {
+        matches!(self, Self::Backend { error, .. } if error.retry_advice() == RetryAdvice::Backoff)
     }
 
     /// Returns the value of the metric label `result` for an acquire that failed with this error.

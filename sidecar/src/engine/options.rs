@@ -57,7 +57,7 @@ pub struct AcquireOptions {
     /// Whether the caller keeps a stream open after the grant, which proves that the owner is
     /// alive. Such a lease is exempt from the idle limit (`lease.idle`), which ends a lease that no
     /// request has referred to for a while. The stream must therefore call
-    /// [`super::Engine::release_now`] when it closes.
+    /// [`super::Engine::release_with_delay`] when it closes.
     pub is_attached: bool,
 }
 

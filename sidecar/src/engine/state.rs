@@ -30,6 +30,7 @@ pub(super) mod losses;
 pub(super) mod mailbox;
 pub(super) mod policy;
 pub(super) mod policy_backend;
+pub(super) mod query_queues;
 mod renewal_window;
 pub(super) mod slot_usage;
 pub(super) mod slots;

@@ -4,6 +4,7 @@
 mod cancellation;
 mod drain;
 mod edits;
+mod ends;
 mod faults;
 mod fresh_grants;
 mod harness;

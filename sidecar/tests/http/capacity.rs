@@ -8,6 +8,8 @@ use pawl_fixtures::sidecar::{
     raw::{RawConnection, format_request},
 };
 
+use crate::owner_death::start_with_unix_socket;
+
 /// Returns the sidecar's resident memory in bytes.
 fn resident_bytes(sidecar: &TestSidecar) -> usize {
     const PAGE_BYTES: usize = 4096;
@@ -112,17 +114,69 @@ fn waiting_connection_is_not_closed_to_make_room() {
     drop(idle);
 }
 
-/// With a limit of 64 file descriptors, the sidecar must refuse the excess connections without
-/// panicking or busy-looping.
-#[test]
-fn connections_beyond_the_file_limit_are_refused_until_there_is_room() {
-    let sidecar = TestSidecar::start_with(&[("p", DEFAULT_POLICY)], |command| {
+/// Starts a sidecar with these soft and hard limits of open files.
+fn start_with_file_limit(limits: &str) -> TestSidecar {
+    TestSidecar::start_with(&[("p", DEFAULT_POLICY)], |command| {
         let program = command.get_program().to_owned();
         let args: Vec<_> = command.get_args().map(ToOwned::to_owned).collect();
         *command = std::process::Command::new("prlimit");
-        command.arg("--nofile=64:64").arg(program).args(args);
-    });
+        command
+            .arg(format!("--nofile={limits}"))
+            .arg(program)
+            .args(args);
+    })
+}
+
+#[test]
+fn a_low_soft_file_limit_is_raised() {
+    let sidecar = start_with_file_limit("64:1024");
     sidecar.acquire("p/k", "");
+
+    let mut waiting: Vec<_> = (0..200).map(|_| sidecar.connect()).collect();
+    for connection in &mut waiting {
+        connection.send(format_request(
+            "POST",
+            "/v1/locks/p/k",
+            "",
+            r#"{"wait":"1m"}"#,
+        ));
+    }
+    sidecar.eventually("all callers are queued", |sidecar| {
+        sidecar.waiter_count("p") == 200
+    });
+}
+
+/// Each list has about 600 kB, and none of the callers reads it.
+#[test]
+fn concurrent_lists_take_a_bounded_amount_of_memory() {
+    let sidecar = start_with_unix_socket();
+    let mut connection = sidecar.connect();
+    for number in 0..1_000 {
+        let path = format!("/v1/locks/p/{number:0>200}");
+        assert_eq!(connection.call("POST", &path, "").status, 200);
+    }
+
+    let before = resident_bytes(&sidecar);
+    let connect = |_| RawConnection::connect_unix(&sidecar.socket_path());
+    let mut callers: Vec<_> = (0..200).map(connect).collect();
+    for caller in &mut callers {
+        caller.send(format_request("GET", "/v1/locks", "", ""));
+    }
+
+    let refusal = callers[199].read_response();
+    assert_eq!(refusal.json()["reason"], "lists");
+    let growth = resident_bytes(&sidecar).saturating_sub(before);
+    assert!(growth < 24 << 20, "memory grew by {growth} B");
+}
+
+/// With a limit of 64 file descriptors, the sidecar must refuse the excess requests without
+/// panicking or busy-looping, and still let finished work end.
+#[test]
+fn connections_beyond_the_file_limit_are_refused_until_there_is_room() {
+    let sidecar = start_with_file_limit("64:64");
+    sidecar.acquire("p/k", "");
+    let run = sidecar.call("POST", "/v1/once/p/job", r#"{"occurrence":"a"}"#);
+    let run = format!("/v1/leases/{}", run.json()["leaseId"].as_str().unwrap());
     let wait_request = format_request("POST", "/v1/locks/p/k", "", "{\"wait\":\"1m\"}");
 
     let mut waiting: Vec<RawConnection> = Vec::new();
@@ -142,12 +196,25 @@ fn connections_beyond_the_file_limit_are_refused_until_there_is_room() {
         waiting.len()
     );
 
-    let response = sidecar.connect().read_response();
+    let response = sidecar.call("POST", "/v1/locks/p/other", "");
     assert_eq!(
         (response.status, &*response.problem_code()),
         (429, "limit_reached")
     );
     assert_eq!(response.json()["reason"], "connections");
+
+    let _idle = [(); 8].map(|()| sidecar.connect());
+    assert_eq!(sidecar.call("GET", "/v1/locks/p/job", "").status, 200);
+    assert_eq!(
+        sidecar.call("POST", &format!("{run}/renew"), "").status,
+        200
+    );
+    assert_eq!(
+        sidecar
+            .call("DELETE", &format!("{run}?done=true"), "")
+            .status,
+        204
+    );
 
     waiting.clear();
     sidecar.eventually("connections are accepted again", |sidecar| {

@@ -242,3 +242,19 @@ fn a_grant_that_was_never_read_on_the_unix_socket_expires_after_its_ttl() {
     drop(socket);
     sidecar.eventually("the lease ends", |sidecar| !is_held(sidecar, "k"));
 }
+
+#[test]
+fn the_lock_delay_follows_a_stream_that_ends_without_a_release() {
+    let policy = "backend: {memory: {}}\nlease: {lockDelay: 1m}\n";
+    let sidecar = TestSidecar::start_with(&[("p", policy)], |_| ());
+
+    let mut stream = sidecar.connect();
+    let accept = "Accept: text/event-stream\r\n";
+    stream.send(format_request("POST", "/v1/locks/p/k", accept, ""));
+    stream.read_until(b"leaseId");
+    drop(stream);
+
+    sidecar.eventually("the lock delay has begun", |sidecar| {
+        sidecar.call("GET", "/v1/locks/p/k", "").json()["reason"] == "lock_delay"
+    });
+}

@@ -21,6 +21,7 @@ use pawl_lock::{
 use tokio::sync::OnceCell;
 
 use super::{ConditionalWrite, RecordName, RecordPage, Store, StoredRecord, WriteResult};
+use crate::cas::server_clock::ServerClock;
 use crate::{
     Login, Scope, ValueSource,
     cas::{CasBackend, floor::CachedFloor, store::StoreWatcher},
@@ -234,6 +235,10 @@ impl Store for BucketStore {
 
     fn wall_clock_ms(&self) -> i64 {
         self.client.server_clock.unix_millis()
+    }
+
+    fn server_clock(&self) -> Option<&ServerClock> {
+        Some(&self.client.server_clock)
     }
 
     async fn watch(&self, watcher: &impl StoreWatcher) {

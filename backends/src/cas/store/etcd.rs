@@ -417,6 +417,10 @@ impl Store for EtcdStore {
         self.connections.dialer().server_clock.unix_millis()
     }
 
+    fn server_clock(&self) -> Option<&ServerClock> {
+        Some(&self.connections.dialer().server_clock)
+    }
+
     async fn watch(&self, watcher: &impl StoreWatcher) {
         self.watch_loop(watcher).await;
     }

@@ -118,6 +118,10 @@ impl Store for KubernetesStore {
         self.server_clock.unix_millis()
     }
 
+    fn server_clock(&self) -> Option<&ServerClock> {
+        Some(&self.server_clock)
+    }
+
     async fn watch(&self, watcher: &impl StoreWatcher) {
         self.watch_loop(watcher).await;
     }

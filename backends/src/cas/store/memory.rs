@@ -21,6 +21,7 @@ use pawl_lock::{BackendError, Instant, backend::BackendProfile, record::RecordVe
 use tokio::sync::broadcast::{self, error::RecvError};
 
 use super::{ConditionalWrite, RecordName, RecordPage, Store, StoredRecord, WriteResult};
+use crate::cas::server_clock::ServerClock;
 use crate::{
     Scope,
     cas::{CasBackend, store::StoreWatcher},
@@ -179,6 +180,10 @@ impl Store for ScopedMemoryStore {
             .as_millis();
         self.created_wall_ms
             .saturating_add(i64::try_from(elapsed_ms).unwrap_or(i64::MAX))
+    }
+
+    fn server_clock(&self) -> Option<&ServerClock> {
+        None
     }
 
     async fn watch(&self, watcher: &impl StoreWatcher) {

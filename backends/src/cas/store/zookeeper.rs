@@ -314,6 +314,10 @@ impl Store for ZookeeperStore {
         self.connections.dialer().server_clock.unix_millis()
     }
 
+    fn server_clock(&self) -> Option<&ServerClock> {
+        Some(&self.connections.dialer().server_clock)
+    }
+
     async fn watch(&self, watcher: &impl StoreWatcher) {
         let mut failures = 0;
         loop {

@@ -1,7 +1,7 @@
 //! Scripted scenarios for orderings of events that the random worlds reach too rarely.
 
 use pawl_lock::{
-    Backend as _, BackendToken, Deadline, FencingToken, HoldId, Occurrence,
+    Backend as _, BackendToken, Deadline, HoldId, Occurrence,
     backend::{
         AcquireRequest, AcquireResponse, BackendEvent, EventHandler, QueueEntry, ReleaseRequest,
         RenewRequest, RenewResponse,
@@ -59,6 +59,7 @@ pub(super) fn queued_request(ttl: Duration, entry_ttl: Duration) -> AcquireReque
             age: Duration::ZERO,
             ttl: entry_ttl,
             sequence: 0,
+            accepts_handover: true,
         }),
         lock_delay: Duration::ZERO,
         owner: Owner::try_new("app").unwrap(),
@@ -70,21 +71,29 @@ fn short_ttl_request() -> AcquireRequest {
     queued_request(millis(1_000), Duration::from_mins(4))
 }
 
-fn renewal_for(request: &AcquireRequest) -> RenewRequest {
-    RenewRequest {
-        key: request.key.clone(),
-        hold: request.hold,
-        mode: request.mode,
-        ttl: request.ttl,
-        owner: request.owner.clone(),
-        token: BackendToken::MAX,
-        needs_new_token: false,
-        bypasses_heartbeat: false,
-        vacancy: None,
-    }
-}
-
 impl CasBackend<SimulatedStore> {
+    /// Returns the token that the store has for the attempt, or any token if it has none.
+    pub(super) fn token_of(&self, request: &AcquireRequest) -> BackendToken {
+        let stored = self.store.world.describe_record(&request.key);
+        let record = LockRecord::parse(stored.as_bytes()).unwrap_or_default();
+        let token = record.claim(request.hold).map_or(0, |claim| claim.token);
+        BackendToken::try_new(token).unwrap_or(BackendToken::MAX)
+    }
+
+    fn renewal_for(&self, request: &AcquireRequest) -> RenewRequest {
+        RenewRequest {
+            key: request.key.clone(),
+            hold: request.hold,
+            mode: request.mode,
+            ttl: request.ttl,
+            owner: request.owner.clone(),
+            token: self.token_of(request),
+            needs_new_token: false,
+            bypasses_heartbeat: false,
+            vacancy: None,
+        }
+    }
+
     /// Makes one acquire call, and returns whether the key was granted.
     pub(super) async fn try_acquire(&self, request: &AcquireRequest) -> bool {
         matches!(
@@ -104,7 +113,7 @@ impl CasBackend<SimulatedStore> {
 
     /// Renews a hold, and asserts that it was still held.
     pub(super) async fn extend(&self, request: &AcquireRequest) {
-        self.assert_renews(renewal_for(request)).await;
+        self.assert_renews(self.renewal_for(request)).await;
     }
 
     async fn assert_renews(&self, request: RenewRequest) {
@@ -145,7 +154,7 @@ impl CasBackend<SimulatedStore> {
         let request = MarkRequest {
             key: job.key.clone(),
             hold: job.hold,
-            token: FencingToken::MIN,
+            token: self.token_of(&job).fencing_token(0).unwrap(),
             change: MarkChange::Add {
                 occurrence: Occurrence::default(),
                 owner: job.owner.clone(),
@@ -167,7 +176,7 @@ impl CasBackend<SimulatedStore> {
             key,
             hold,
             mode,
-            token: BackendToken::MAX,
+            token: self.token_of(request),
             next: None,
         })
         .await
@@ -421,7 +430,7 @@ async fn a_renewal_that_bypasses_a_silent_heartbeat_attaches_no_claim_to_it() {
     assert!(a.try_acquire(&hold).await);
     a.assert_renews(RenewRequest {
         bypasses_heartbeat: true,
-        ..renewal_for(&hold)
+        ..a.renewal_for(&hold)
     })
     .await;
 
@@ -536,6 +545,6 @@ async fn a_restore_does_not_revive_a_grant_through_its_queue_entry() {
 
     // The restored record shows `a` as the holder, and `b` as the next in line.
     a.release_hold(&first).await;
-    let renewed = b.renew(&renewal_for(&waiting)).await.unwrap();
+    let renewed = b.renew(&b.renewal_for(&waiting)).await.unwrap();
     assert_eq!(renewed, RenewResponse::NotOwner);
 }

@@ -316,6 +316,7 @@ async fn a_waiter_that_died_long_ago_does_not_reserve_a_free_key() {
             age: Duration::ZERO,
             ttl: Duration::from_secs(3),
             sequence: 0,
+            accepts_handover: true,
         }),
         ..polling_request()
     };

@@ -336,6 +336,15 @@ impl SimulatedProcess {
         })
     }
 
+    /// Creates a process whose wall clock shows the true time.
+    pub(super) fn with_correct_clock(world: &World) -> Arc<Self> {
+        Arc::new(Self {
+            boot_offset_ns: u64::try_from(START_MS).unwrap() * 1_000_000,
+            clock_rate: 100_000,
+            ..Arc::into_inner(Self::new(world, 1)).unwrap()
+        })
+    }
+
     pub(super) fn now(&self) -> BootInstant {
         let elapsed_ns = u64::try_from(self.start.elapsed().as_nanos()).unwrap();
         BootInstant::from_nanos(self.boot_offset_ns + elapsed_ns / 100_000 * self.clock_rate)

@@ -7,6 +7,9 @@
 --
 -- The caller sets the commit mode (see commit_as), the search_path, and the lock_timeout, which
 -- limits how long a call waits for a locked row.
+--
+-- A call for an exclusive hold also names its token, so that it cannot act on a later grant with
+-- the same id.
 
 -- The fast path: grants an exclusive hold if the key is free and uncontended. Otherwise it returns
 -- null, and acquire_any decides.
@@ -46,8 +49,9 @@ $$;
 -- Removes a hold from a key whose row is already locked. Returns whether the hold was still valid.
 --
 -- An expired hold is kept, because the lock delay counts from its expiry. It is detached from its
--- heartbeat, though, because a beat in flight may still extend that.
-CREATE OR REPLACE FUNCTION "pawl".release_hold(p_id bigint, p_hold uuid) RETURNS boolean
+-- heartbeat, though, because a beat in flight may still extend that. A null p_token matches any
+-- grant.
+CREATE OR REPLACE FUNCTION "pawl".release_hold(p_id bigint, p_hold uuid, p_token bigint) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
   v_now CONSTANT timestamptz := clock_timestamp();
@@ -56,7 +60,7 @@ BEGIN
   UPDATE "pawl".locks l
   SET hold = CASE WHEN "pawl".ends_at(l.expires_at, l.heartbeat) <= v_now THEN l.hold END,
       expires_at = "pawl".ends_at(l.expires_at, l.heartbeat), heartbeat = NULL
-  WHERE l.id = p_id AND l.hold = p_hold RETURNING l.hold IS NULL INTO v_was_owner;
+  WHERE l.id = p_id AND l.hold = p_hold AND l.token = coalesce(p_token, l.token) RETURNING l.hold IS NULL INTO v_was_owner;
   IF FOUND THEN
     RETURN v_was_owner;
   END IF;
@@ -128,7 +132,8 @@ BEGIN
     UPDATE "pawl".locks l SET expires_at = greatest(l.expires_at, v_expires_at), owner = p_owner, channel = p_channel
     WHERE l.id = v_lock.id RETURNING l.token INTO v_token;
   ELSIF v_lock.hold IS NOT NULL AND v_lock.expires_at > v_now THEN
-    v_holder := (v_lock.id, v_lock.hold, v_lock.token, v_lock.owner, v_lock.channel, v_lock.since, v_lock.expires_at);
+    v_holder := (v_lock.id, v_lock.hold, v_lock.token, v_lock.owner, v_lock.channel, v_lock.since, v_lock.expires_at,
+                 v_lock.vacancy);
   ELSIF v_lock.hold NOT IN (p_hold, '00000000-0000-0000-0000-000000000000') THEN
     v_lost_at := v_lock.expires_at;
   END IF;
@@ -152,7 +157,8 @@ BEGIN
     WHERE s.lock_id = v_lock.id AND s.hold = p_hold AND s.expires_at > v_now RETURNING s.token INTO v_token;
     IF NOT p_shared AND v_holder.hold IS NULL THEN
       SELECT s.* INTO v_holder FROM "pawl".sharers s
-      WHERE s.lock_id = v_lock.id AND s.hold <> p_hold AND s.expires_at > v_now ORDER BY s.expires_at DESC LIMIT 1;
+      WHERE s.lock_id = v_lock.id AND s.hold <> p_hold AND s.expires_at > v_now
+      ORDER BY s.vacancy IS NULL DESC, s.expires_at DESC LIMIT 1;
     END IF;
   END IF;
 
@@ -163,7 +169,7 @@ BEGIN
 
   -- The epoch's recovery pause comes first, because a hold that is still listed then may have been
   -- released by a commit that was lost. After that come the holder and the lock delay.
-  v_holder_reason := CASE WHEN v_holder.hold = v_lock.hold THEN "pawl".hold_reason(v_lock.hold, v_lock.vacancy) ELSE 'held' END;
+  v_holder_reason := "pawl".hold_reason(v_holder.hold, v_holder.vacancy);
   IF v_epoch.paused_until > v_now THEN
     v_reason := 'recovering';
     v_until := v_epoch.paused_until;
@@ -267,7 +273,7 @@ END
 $$;
 
 -- Releases a hold, and notifies the next waiter. Returns whether the hold was still valid.
-CREATE OR REPLACE FUNCTION "pawl".release_lock(p_scope text, p_key text, p_hold uuid) RETURNS text
+CREATE OR REPLACE FUNCTION "pawl".release_lock(p_scope text, p_key text, p_hold uuid, p_token bigint) RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
   v_id CONSTANT bigint := "pawl".hash_key(p_scope, p_key);
@@ -275,12 +281,13 @@ DECLARE
   v_was_owner boolean := true;
 BEGIN
   -- The common case: an exclusive hold that is valid without its heartbeat.
-  UPDATE "pawl".locks l SET hold = NULL, heartbeat = NULL WHERE l.id = v_id AND l.hold = p_hold AND l.expires_at > clock_timestamp()
+  UPDATE "pawl".locks l SET hold = NULL, heartbeat = NULL
+  WHERE l.id = v_id AND l.hold = p_hold AND l.token = p_token AND l.expires_at > clock_timestamp()
   RETURNING l.has_others INTO v_has_others;
 
   IF NOT FOUND THEN
     SELECT l.has_others INTO v_has_others FROM "pawl".locks l WHERE l.id = v_id FOR UPDATE;
-    v_was_owner := "pawl".release_hold(v_id, p_hold);
+    v_was_owner := "pawl".release_hold(v_id, p_hold, p_token);
   END IF;
 
   IF v_has_others THEN
@@ -299,9 +306,9 @@ DECLARE
   v_responses text[];
   r record;
 BEGIN
-  FOR r IN SELECT x.* FROM json_to_recordset(p_requests) x (key text, hold uuid) LOOP
+  FOR r IN SELECT x.* FROM json_to_recordset(p_requests) x (key text, hold uuid, token bigint) LOOP
     PERFORM FROM "pawl".locks l WHERE l.id = "pawl".hash_key(p_scope, r.key) AND l.hold = r.hold FOR UPDATE SKIP LOCKED;
-    v_responses := v_responses || CASE WHEN FOUND THEN "pawl".release_lock(p_scope, r.key, r.hold) END;
+    v_responses := v_responses || CASE WHEN FOUND THEN "pawl".release_lock(p_scope, r.key, r.hold, r.token) END;
   END LOOP;
   RETURN '[' || array_to_string(v_responses, ',', 'null') || ']';
 END
@@ -311,7 +318,8 @@ $$;
 -- is still available to it. Returns [was_owner, the result of acquire_any].
 CREATE OR REPLACE FUNCTION "pawl".release_and_acquire(
   p_scope text, p_key text, p_hold uuid, p_ttl_ms bigint, p_idle boolean, p_owner text, p_channel text, p_not_after_us bigint,
-  p_shared boolean, p_fifo boolean, p_age_ms bigint, p_keep_ms bigint, p_lock_delay_ms bigint, p_released uuid
+  p_shared boolean, p_fifo boolean, p_age_ms bigint, p_keep_ms bigint, p_lock_delay_ms bigint, p_released uuid,
+  p_released_token bigint
 ) RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
   v_id bigint;
@@ -322,7 +330,7 @@ BEGIN
   PERFORM "pawl".enter_epoch(p_ttl_ms);
 
   v_id := ("pawl".lock_row(p_scope, p_key)).id;
-  v_was_owner := "pawl".release_hold(v_id, p_released);
+  v_was_owner := "pawl".release_hold(v_id, p_released, p_released_token);
 
   v_response := "pawl".acquire_any(p_scope, p_key, p_hold, p_ttl_ms, p_idle, p_owner, p_channel, p_not_after_us,
                                  p_shared, p_fifo, p_age_ms, p_keep_ms, p_lock_delay_ms);
@@ -334,13 +342,14 @@ $$;
 
 -- Releases an exclusive hold, but keeps the key closed for its remaining minHold. Returns whether
 -- the hold was still valid.
-CREATE OR REPLACE FUNCTION "pawl".rest_lock(p_scope text, p_key text, p_hold uuid, p_rest_ms bigint) RETURNS text
+CREATE OR REPLACE FUNCTION "pawl".rest_lock(p_scope text, p_key text, p_hold uuid, p_token bigint, p_rest_ms bigint) RETURNS text
 LANGUAGE plpgsql AS $$
 BEGIN
   UPDATE "pawl".locks l
   SET hold = '00000000-0000-0000-0000-000000000000', heartbeat = NULL, may_idle = false,
       expires_at = clock_timestamp() + p_rest_ms * interval '1 millisecond'
-  WHERE l.id = "pawl".hash_key(p_scope, p_key) AND l.hold = p_hold AND "pawl".ends_at(l.expires_at, l.heartbeat) > clock_timestamp();
+  WHERE l.id = "pawl".hash_key(p_scope, p_key) AND l.hold = p_hold AND l.token = p_token
+    AND "pawl".ends_at(l.expires_at, l.heartbeat) > clock_timestamp();
   RETURN FOUND::text;
 END
 $$;
@@ -362,11 +371,12 @@ $$;
 
 -- Returns whether p_hold holds the key exclusively. If it does, the key's row is locked, so that
 -- the next grant has to wait for this transaction and its holder sees the changed mark.
-CREATE OR REPLACE FUNCTION "pawl".lock_if_held(p_scope text, p_key text, p_hold uuid) RETURNS boolean
+CREATE OR REPLACE FUNCTION "pawl".lock_if_held(p_scope text, p_key text, p_hold uuid, p_lease_token bigint) RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
   PERFORM FROM "pawl".locks l
-  WHERE l.id = "pawl".hash_key(p_scope, p_key) AND l.hold = p_hold AND "pawl".ends_at(l.expires_at, l.heartbeat) > clock_timestamp()
+  WHERE l.id = "pawl".hash_key(p_scope, p_key) AND l.hold = p_hold AND l.token = p_lease_token / 1024
+    AND "pawl".ends_at(l.expires_at, l.heartbeat) > clock_timestamp()
   FOR UPDATE;
   RETURN FOUND;
 END
@@ -379,7 +389,7 @@ CREATE OR REPLACE FUNCTION "pawl".add_to_mark(
   p_occurrence text
 ) RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
-  v_is_held CONSTANT boolean := "pawl".lock_if_held(p_scope, p_key, p_hold);
+  v_is_held CONSTANT boolean := "pawl".lock_if_held(p_scope, p_key, p_hold, p_token);
   v_now CONSTANT timestamptz := clock_timestamp();
 BEGIN
   IF NOT v_is_held THEN
@@ -405,10 +415,10 @@ END
 $$;
 
 -- Deletes a key's mark, if p_hold holds the key. Returns whether it does.
-CREATE OR REPLACE FUNCTION "pawl".forget_mark(p_scope text, p_key text, p_hold uuid) RETURNS text
+CREATE OR REPLACE FUNCTION "pawl".forget_mark(p_scope text, p_key text, p_hold uuid, p_token bigint) RETURNS text
 LANGUAGE plpgsql AS $$
 BEGIN
-  IF NOT "pawl".lock_if_held(p_scope, p_key, p_hold) THEN
+  IF NOT "pawl".lock_if_held(p_scope, p_key, p_hold, p_token) THEN
     RETURN 'false';
   END IF;
 
@@ -438,7 +448,7 @@ BEGIN
   ON CONFLICT (hold) DO UPDATE SET keep_until = excluded.keep_until;
 
   DELETE FROM "pawl".waiters w WHERE w.lock_id = v_lock.id AND w.hold = p_hold;
-  PERFORM "pawl".release_hold(v_lock.id, p_hold);
+  PERFORM "pawl".release_hold(v_lock.id, p_hold, NULL);
   PERFORM "pawl".wake(v_lock.id, v_now);
   RETURN 'null';
 END
@@ -499,7 +509,7 @@ BEGIN
     SELECT "pawl".hash_key(p_scope, x.key) AS id, x.ttl_ms * interval '1 millisecond' AS ttl, x.*
     FROM json_to_recordset(p_requests)
       x (key text, hold uuid, shared boolean, ttl_ms bigint, owner text, fresh boolean, heartbeat bigint, next_heartbeat bigint,
-         vacancy text)
+         vacancy text, token bigint)
   LOOP
     -- A shared hold only locks its own row, so that other holders' calls cannot block its renewal.
     PERFORM WHERE ((r.fresh OR NOT r.shared) AND NOT EXISTS (SELECT FROM "pawl".locks l WHERE l.id = r.id FOR UPDATE SKIP LOCKED)
@@ -513,14 +523,14 @@ BEGIN
 
     v_now := clock_timestamp();
     IF r.shared THEN
-      UPDATE "pawl".sharers s SET expires_at = greatest(s.expires_at, v_now + r.ttl), owner = r.owner
+      UPDATE "pawl".sharers s SET expires_at = greatest(s.expires_at, v_now + r.ttl), owner = r.owner, vacancy = coalesce(r.vacancy, s.vacancy)
       WHERE s.lock_id = r.id AND s.hold = r.hold AND s.expires_at > v_now RETURNING NULL::bigint, true INTO v_heartbeat, v_has_others;
     ELSE
       UPDATE "pawl".locks l
       SET expires_at = greatest("pawl".ends_at(l.expires_at, l.heartbeat), v_now + r.ttl), owner = r.owner,
           vacancy = coalesce(r.vacancy, l.vacancy), may_idle = l.may_idle AND r.vacancy IS NULL,
           heartbeat = coalesce(CASE WHEN l.heartbeat IS NOT DISTINCT FROM r.heartbeat THEN r.next_heartbeat END, l.heartbeat)
-      WHERE l.id = r.id AND l.hold = r.hold AND "pawl".ends_at(l.expires_at, l.heartbeat) > v_now
+      WHERE l.id = r.id AND l.hold = r.hold AND l.token = r.token AND "pawl".ends_at(l.expires_at, l.heartbeat) > v_now
       RETURNING l.heartbeat, l.has_others INTO v_heartbeat, v_has_others;
     END IF;
     IF NOT FOUND THEN

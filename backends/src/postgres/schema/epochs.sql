@@ -125,6 +125,10 @@ DECLARE
   v_since timestamptz;
 BEGIN
   PERFORM "pawl".commit_as(true);
+
+  -- The row is missing if the tables were emptied, which counts as a restore.
+  INSERT INTO "pawl".epochs (canary, number, history, paused_until)
+  SELECT '0', 1, 'dropped', 'epoch' WHERE NOT EXISTS (SELECT FROM "pawl".epochs) ON CONFLICT DO NOTHING;
   SELECT e.* INTO STRICT v_epoch FROM "pawl".epochs e FOR UPDATE;
   v_now := clock_timestamp();
 

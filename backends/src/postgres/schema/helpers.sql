@@ -63,7 +63,7 @@ BEGIN
 END
 $$;
 
--- Returns why an exclusive hold that has not expired refuses other attempts.
+-- Returns why a hold that has not expired refuses other attempts.
 CREATE OR REPLACE FUNCTION "pawl".hold_reason(p_hold uuid, p_vacancy text) RETURNS text
 LANGUAGE sql IMMUTABLE AS $$
   SELECT CASE WHEN p_hold = '00000000-0000-0000-0000-000000000000' THEN 'min_hold' ELSE coalesce(p_vacancy, 'held') END
@@ -129,7 +129,7 @@ SELECT h.* FROM (
          "pawl".ends_at(l.expires_at, l.heartbeat) AS expires_at, l.may_idle, l.id, "pawl".hold_reason(l.hold, l.vacancy) AS reason
   FROM "pawl".locks l WHERE l.hold IS NOT NULL
   UNION ALL
-  SELECT l.scope, l.key, true, s.owner, s.token * 1024, s.since, s.expires_at, false, l.id, 'held'
+  SELECT l.scope, l.key, true, s.owner, s.token * 1024, s.since, s.expires_at, false, l.id, "pawl".hold_reason(s.hold, s.vacancy)
   FROM "pawl".sharers s JOIN "pawl".locks l ON l.id = s.lock_id
 ) h WHERE h.expires_at > clock_timestamp();
 

@@ -90,6 +90,8 @@ CREATE TABLE IF NOT EXISTS "pawl".sharers (
   channel text NOT NULL,
   since timestamptz NOT NULL,
   expires_at timestamptz NOT NULL,
+  -- As in the table locks.
+  vacancy text,
   PRIMARY KEY (lock_id, hold)
 ) WITH (fillfactor = 70, autovacuum_vacuum_scale_factor = 0.05);
 

@@ -6,6 +6,7 @@
 --
 -- p_made_us is the creation time of the tables that the caller used before. If it differs, those
 -- tables were dropped, and the first epoch of the new tables ends as if they had been restored.
+-- Tables that were emptied have no creation time, so the caller keeps the one that it knows.
 CREATE OR REPLACE FUNCTION "pawl".allow_ttl(p_max_ttl_ms bigint, p_made_us bigint) RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -20,7 +21,8 @@ BEGIN
     v_epoch := "pawl".change_epoch(0, p_max_ttl_ms);
   END IF;
 
-  RETURN json_build_array("pawl".milliseconds(v_epoch.paused_until - clock_timestamp()), "pawl".microseconds(v_made_at))::text;
+  RETURN json_build_array("pawl".milliseconds(v_epoch.paused_until - clock_timestamp()),
+                          coalesce("pawl".microseconds(v_made_at), p_made_us, 0))::text;
 END
 $$;
 

@@ -1,11 +1,11 @@
 
 -- Adds an occurrence to the mark or forgets the mark, if the given hold is the exclusive hold.
 --
--- ARGV: keep_tokens, the hold's id, the lease's token, and how long a call can be in flight. To add
---       an occurrence, also its digest, how long to keep it, the maximum number of occurrences, the
---       owner and the occurrence's name.
+-- ARGV: keep_tokens, the hold's id, its GRANT, the lease's token, and how long a call can be in
+--       flight. To add an occurrence, also its digest, how long to keep it, the maximum number of
+--       occurrences, the owner and the occurrence's name.
 -- Returns "applied", or "ended" if the change was refused.
-local id, lease_token, max_delay, new_digest, keep, max_occurrences, owner, occurrence =
+local id, grant_token, lease_token, max_delay, new_digest, keep, max_occurrences, owner, occurrence =
   unpack(ARGV, 2)
 
 load_head(call('GET', HEAD))
@@ -17,7 +17,7 @@ local mark = load_mark()
 -- clock could block the mark for its whole life.
 local is_overtaken =
   mark and mark.token + 0 > lease_token + 0 and math.abs(now - mark.since) < max_delay + 0
-if is_overtaken or not (exclusive and exclusive.id == id) then
+if is_overtaken or not (exclusive and exclusive.id == id and is_grant(exclusive, grant_token)) then
   -- An earlier copy of the request may have been applied while the hold was valid.
   return mark and mark.token == lease_token and 'applied' or 'ended'
 end

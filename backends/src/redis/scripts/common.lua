@@ -136,6 +136,12 @@ local function find_hold(id)
   return entry and entry.kind == HOLD and entry
 end
 
+-- Returns whether a hold is the one that a call means. After a failover, a queue entry that the
+-- replica still has can be granted again, with the same id and a new token.
+local function is_grant(hold, grant_token)
+  return hold.mode == 's' or grant_token == '0' or grant_token == token
+end
+
 local function conflicts(one, other)
   return one.mode == 'x' or other.mode == 'x'
 end

@@ -16,6 +16,7 @@
 --          queue entry that can receive a handover, and "-" otherwise.
 -- CLAIM    "STATE MODE TTL ID CHANNEL OWNER", as sent by the sidecar. MODE is "x" (exclusive) or
 --          "s" (shared).
+-- GRANT    Not stored: the token by which a call names the grant of its hold, or 0 for any grant.
 -- STATE    0 for a hold that is in use, and 1 if its sidecar may keep it without a lease. A hold
 --          that only keeps the key closed has 2 during a lock delay, 3 until its former owner's
 --          expiry, and 4 for the rest of its minHold.

@@ -60,15 +60,17 @@ end
 
 -- Returns the time until which an attempt is blocked, or nil if it can be granted now. The second
 -- result is the cause: "hold", "delay" for the lock delay, or "queue" for an earlier waiter. The
--- third is the oldest hold that blocks it, so that all Redlock nodes name the same one.
+-- third is the oldest hold that blocks it, so that all Redlock nodes name the same one. A hold that
+-- only keeps the key closed is named only if none is in use.
 --
 -- If the attempt waits (`age` is set), the holders that block it are notified.
 local function blocked_until(attempt, order, age, lock_delay)
   local until_time, holder
+  local function rank(hold) return token_of(hold) + (hold.state + 0 > 1 and MAX_TOKEN or 0) end
   local function check_hold(hold)
     if not conflicts(hold, attempt) then return true end
     until_time = hold.expiry
-    if not holder or token_of(hold) + 0 < token_of(holder) + 0 then holder = hold end
+    if not holder or rank(hold) < rank(holder) then holder = hold end
     if age then publish(hold, 'W ' .. attempt.mode .. ' ' .. age) end
   end
   if exclusive then check_hold(exclusive) else find_first(HOLD, check_hold) end
@@ -94,8 +96,9 @@ end
 
 -- Tries to acquire the lock.
 --
--- `options` is "ORDER DELAY", followed by "AGE ENTRY_TTL SEQUENCE" if the attempt waits. `proposed`
--- is the caller's proposal for the token, if this server is a Redlock node.
+-- `options` is "ORDER DELAY", followed by "AGE ENTRY_TTL SEQUENCE" if the attempt waits. SEQUENCE
+-- is missing if it accepts no handover. `proposed` is the caller's proposal for the token, if this
+-- server is a Redlock node.
 --
 -- Returns the reply and the attempt's id. The reply is "granted TOKEN PREVIOUS [MODE AGE]", where
 -- PREVIOUS is 0 if the previous token is unknown, or "busy CAUSE AHEAD RETRY_IN [HOLDER]". The
@@ -103,7 +106,7 @@ end
 local function acquire(claim, options, proposed)
   local attempt = parse_entry('0 0 - ' .. claim)
   local order, lock_delay, queue_options = match(options, '^(%a+) (%d+)(.*)')
-  local age, entry_ttl, sequence = match(queue_options, '(%d+) (%d+) (%d+)')
+  local age, entry_ttl, sequence = match(queue_options, '(%d+) (%d+) ?(%d*)')
 
   -- The attempt may already have been abandoned, granted or queued.
   local existing, previous = find_entry(attempt.id), token
@@ -132,7 +135,9 @@ local function acquire(claim, options, proposed)
     attempt.kind, attempt.expiry = QUEUED, now + entry_ttl
     -- Allow a handover, with two exceptions: a single Redlock node cannot grant the key, and a
     -- shared hold needs a token that is newer than the requests of its leases.
-    if attempt.mode == 'x' and not proposed then attempt.extra = sequence .. ',' .. lock_delay end
+    if sequence ~= '' and attempt.mode == 'x' and not proposed then
+      attempt.extra = sequence .. ',' .. lock_delay
+    end
     write_entry(attempt)
   end
 

@@ -1,9 +1,10 @@
 -- The fast path of a release (compare acquire_free.lua): the hold is exclusive, and there are no
 -- waiters and no next attempt. This needs no clock, so it runs before the prelude.
 local stored_head = redis.call('GET', KEYS[1])
-if stored_head and not ARGV[3] then
-  local free_head, id = string.match(stored_head, '^(pawl1 %d+ %-) %d+ %d+ %- . x %d+ (%x+)')
-  if id == ARGV[2] then
+if stored_head and not ARGV[4] then
+  local free_head, token, id =
+    string.match(stored_head, '^(pawl1 (%d+) %-) %d+ %d+ %- . x %d+ (%x+)')
+  if id == ARGV[2] and (token == ARGV[3] or ARGV[3] == '0') then
     redis.call('SET', KEYS[1], free_head, 'KEEPTTL')
     return '1'
   end

@@ -2,20 +2,21 @@
 -- Renews one or more holds.
 --
 -- KEYS: the head and the entries of each lock.
--- ARGV: keep_tokens, then each lock's CLAIM without STATE. If a hold needs a new token, its claim
--- is prefixed with the caller's proposal or with "clock". If it is vacant, the prefix is "state"
--- and its new STATE.
+-- ARGV: keep_tokens, then each lock's GRANT and its CLAIM without STATE. If a hold needs a new
+-- token, its claim is prefixed with the caller's proposal or with "clock". If it is vacant, the
+-- prefix is "state" and its new STATE.
 --
 -- Returns one line for each lock:
 -- * "extended TOKEN [MODE AGE]", where TOKEN is 0 if the hold keeps its token.
 -- * "ended" if the hold no longer exists. A renewal never acquires it again.
 -- * "failed" after an error. The caller must renew that hold on its own to see the error.
 local function renew(request)
-  local prefix, ttl, id, owner = match(request, '^(%w-) ?[xs] (%d+) (%x+) %x+ (.*)')
+  local grant_token, prefix, ttl, id, owner =
+    match(request, '^(%d+) (%w-) ?[xs] (%d+) (%x+) %x+ (.*)')
   load_head(call('GET', HEAD))
 
   local hold, reply = find_hold(id), 'ended'
-  if hold then
+  if hold and is_grant(hold, grant_token) then
     local state = match(prefix, '^state(%d)')
     local needs_token = prefix ~= '' and not state
     if needs_token then assign_token(hold, next_token(tonumber(prefix))) end

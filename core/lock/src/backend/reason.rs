@@ -68,7 +68,7 @@ impl BusyReason {
     }
 }
 
-/// Why a sidecar keeps an exclusive hold whose lease was lost.
+/// Why a sidecar keeps a hold whose lease was lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Vacancy {

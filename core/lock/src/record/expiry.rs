@@ -79,7 +79,7 @@ impl UpdateContext<'_> {
 
         // A released hold lasts until its `minHold` ends.
         if let Some(until_ms) = claim.min_hold_until_ms {
-            return own_end.min(self.to_instant(until_ms));
+            return own_end.min(self.min_hold_end(until_ms, claim.ttl));
         }
 
         match claim.heartbeat.map(|id| self.heartbeats.expiry(id)) {
@@ -154,10 +154,14 @@ impl UpdateContext<'_> {
         })
     }
 
-    /// Converts a wall time, past or future, to the boot clock.
-    fn to_instant(self, wall_ms: i64) -> Instant {
-        let distance = Duration::from_millis(wall_ms.abs_diff(self.wall_ms));
-        if wall_ms >= self.wall_ms {
+    /// Converts the end of a `minHold` to the boot clock. It was stamped `length` before that end.
+    fn min_hold_end(self, until_ms: i64, length: Duration) -> Instant {
+        let length_ms = i64::try_from(length.as_millis()).unwrap_or(i64::MAX);
+        let stamped_ms = until_ms.saturating_sub(length_ms);
+        let wall_ms = self.wall_bounds.earliest_after(stamped_ms);
+
+        let distance = Duration::from_millis(until_ms.abs_diff(wall_ms));
+        if until_ms >= wall_ms {
             self.now.saturating_add(distance)
         } else {
             self.now.saturating_sub(distance)

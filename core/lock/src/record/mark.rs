@@ -47,7 +47,7 @@ impl LockRecord {
 impl RecordUpdate<'_> {
     /// Returns the response to [`crate::Backend::read_mark`].
     pub fn read_mark(&self, occurrence: Option<&Occurrence>) -> Option<Mark> {
-        let wall_ms = self.context.wall_ms;
+        let wall_ms = self.context.wall_bounds.earliest_ms;
         let mark = self.record.valid_mark(wall_ms)?;
         let digest = occurrence.map(OccurrenceDigest::of);
 
@@ -66,7 +66,7 @@ impl RecordUpdate<'_> {
     /// Applies [`crate::Backend::change_mark`] to the record.
     pub fn change_mark(&mut self, request: &MarkRequest) -> MarkResponse {
         let token = request.token.get();
-        let hold = self.find_hold(request.hold);
+        let hold = self.find_grant(request.hold, request.token.hold_token());
         if hold.is_none_or(|index| self.record.claims[index].mode != LockMode::Exclusive) {
             // An earlier copy of the request may have been applied while the hold was valid.
             return match &self.record.mark {

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use super::{
-    CapacityError, Claim, LockRecord, REVISION_RANDOM_BITS,
+    CapacityError, Claim, LockRecord, REVISION_RANDOM_BITS, WallClockBounds,
     expiry::{HeartbeatQuery, RecordObservations},
     heartbeat::HeartbeatTable,
 };
@@ -32,6 +32,8 @@ pub struct UpdateContext<'a> {
     pub now: Instant,
     /// The server's wall clock, in milliseconds since the Unix epoch.
     pub wall_ms: i64,
+    /// The bounds of the true time, by which marks and `minHold` are stamped and end.
+    pub wall_bounds: WallClockBounds,
     /// Since when this process has seen each claim unchanged.
     pub observations: &'a RecordObservations,
     /// The heartbeats that this process knows about.
@@ -337,7 +339,7 @@ impl<'a> RecordUpdate<'a> {
     /// # Errors
     /// Fails if a new token is needed and the key's tokens are exhausted.
     pub fn renew(&mut self, request: &RenewRequest) -> Result<RenewResponse, CapacityError> {
-        let Some(index) = self.find_hold(request.hold) else {
+        let Some(index) = self.find_grant(request.hold, request.token.get()) else {
             return Ok(RenewResponse::NotOwner);
         };
 
@@ -374,8 +376,8 @@ impl<'a> RecordUpdate<'a> {
 
     /// Removes a hold, and returns whether it was still held. An expired hold stays in the record,
     /// so that others can see that it was lost.
-    pub fn release(&mut self, id: HoldId) -> bool {
-        let held = self.find_hold(id);
+    pub fn release(&mut self, id: HoldId, token: BackendToken) -> bool {
+        let held = self.find_grant(id, token.get());
         if let Some(index) = held {
             self.record.claims.remove(index);
             self.is_changed = true;
@@ -388,8 +390,13 @@ impl<'a> RecordUpdate<'a> {
 
     /// Releases a hold, but keeps the key closed for `remaining`. Returns whether it was still
     /// held.
-    pub fn release_with_min_hold(&mut self, id: HoldId, remaining: Duration) -> bool {
-        let Some(index) = self.find_hold(id) else {
+    pub fn release_with_min_hold(
+        &mut self,
+        id: HoldId,
+        token: BackendToken,
+        remaining: Duration,
+    ) -> bool {
+        let Some(index) = self.find_grant(id, token.get()) else {
             return false;
         };
 
@@ -523,11 +530,19 @@ impl<'a> RecordUpdate<'a> {
     }
 
     /// Returns the index of the attempt's hold, unless it has expired or was released.
-    pub(super) fn find_hold(&self, id: HoldId) -> Option<usize> {
+    fn find_hold(&self, id: HoldId) -> Option<usize> {
         let is_held = |claim: &Claim| claim.is_held() && claim.min_hold_until_ms.is_none();
         let is_match =
             |claim: &Claim| claim.id == id && is_held(claim) && self.context.is_valid(claim);
         self.record.claims.iter().position(is_match)
+    }
+
+    /// Like [`Self::find_hold`], but an exclusive hold must also have been granted with `token`.
+    pub(super) fn find_grant(&self, id: HoldId, token: u64) -> Option<usize> {
+        self.find_hold(id).filter(|index| {
+            let claim = &self.record.claims[*index];
+            claim.mode == LockMode::Shared || claim.token == token
+        })
     }
 
     /// Returns a token that is larger than the last one, regardless of the clock. It is also at
@@ -547,10 +562,10 @@ impl<'a> RecordUpdate<'a> {
         Duration::from_millis(u64::try_from(age).unwrap_or(0))
     }
 
-    /// Returns the wall time that is `duration` from now.
+    /// Returns a wall time that is at least `duration` from now.
     pub(super) fn wall_ms_after(&self, duration: Duration) -> i64 {
         let millis = i64::try_from(duration.as_millis()).unwrap_or(i64::MAX);
-        self.context.wall_ms.saturating_add(millis)
+        self.context.wall_bounds.latest_ms.saturating_add(millis)
     }
 
     fn remaining_lifetime(&self, claim: &Claim) -> Duration {

@@ -10,6 +10,7 @@ use crate::{
     },
     lease::{LeaseGrant, LeaseRef, LossReason},
     time::Deadline,
+    token::FencingToken,
 };
 
 /// An action for the driver of a slot. The driver must execute actions in the order in which they
@@ -85,6 +86,9 @@ pub enum AcquireRefusal {
         reason: BusyReason,
         /// The hold that conflicts with the waiter, if there is one.
         holder: Option<Holder>,
+        /// The token of the conflicting lease, if it is one of this slot. The holder's own token
+        /// does not tell which of a hold's leases is the current one.
+        lease_token: Option<FencingToken>,
         /// How long to wait before retrying, if known.
         retry_in: Option<Duration>,
     },

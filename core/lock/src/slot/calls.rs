@@ -14,7 +14,7 @@ use crate::{
         AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, BackendError,
         CallOutcome, HoldGrant, QueueEntry, ReleaseResponse, RenewResponse, RetryAdvice,
     },
-    lease::{LockMode, LossReason, QueueOrder},
+    lease::{LeaseKind, LockMode, LossReason, QueueOrder},
     time::{Instant, Ttl},
 };
 
@@ -67,12 +67,15 @@ impl Slot {
         let entry_waiter = self.queue_entry_waiter(now)?;
         let attempt = AttemptState {
             id,
+            kind: entry_waiter.kind,
             mode: first.mode,
             ttl: first.ttl,
             owner: first.owner.clone(),
             arrived_at: entry_waiter.arrived_at,
             order: if is_yielding {
                 QueueOrder::Fifo
+            } else if entry_waiter.kind == LeaseKind::Permit {
+                QueueOrder::Any
             } else {
                 self.config.order
             },
@@ -102,6 +105,7 @@ impl Slot {
             age: now.saturating_since(attempt.arrived_at),
             ttl: attempt.queue_entry_ttl,
             sequence: attempt.sequence,
+            accepts_handover: attempt.kind != LeaseKind::Permit,
         };
         AcquireRequest {
             key: self.key.clone(),
@@ -110,7 +114,7 @@ impl Slot {
             ttl: attempt.ttl,
             order: attempt.order,
             queue_entry: attempt.is_queued.then_some(entry),
-            lock_delay: self.config.lock_delay,
+            lock_delay: self.config.lock_delay_for(attempt.kind),
             owner: attempt.owner.clone(),
             may_idle: attempt.may_idle,
         }
@@ -142,6 +146,11 @@ impl Slot {
             attempt.is_queued |= entry_waiter.can_wait(now);
             attempt.owner = first.owner.clone();
             attempt.ttl = attempt.ttl.max(first.ttl);
+        }
+
+        // The waiter that the slot has yielded to has had its turn, and may be dead.
+        if attempt.kind == LeaseKind::Permit {
+            attempt.order = QueueOrder::Any;
         }
 
         attempt.last_call_at = now;

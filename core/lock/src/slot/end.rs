@@ -6,7 +6,7 @@ use super::{
     Slot,
     action::{AcquireRefusal, LeaseChange, RenewRefusal, SlotAction},
     event::{RenewId, ShutdownMode},
-    leases::{ActiveLease, DEFAULT_NOTICE},
+    leases::{ActiveLease, DEFAULT_NOTICE, EndedLease},
     phase::{Hold, SlotPhase},
 };
 use crate::{
@@ -18,7 +18,7 @@ use crate::{
 impl Slot {
     /// Ends the leases and the hold that have expired by `now`. This runs before every event.
     pub(super) fn expire(&mut self, now: Instant, actions: &mut Vec<SlotAction>) {
-        self.reservations.retain(|(_, until)| now < *until);
+        self.ended_leases.retain(|lease| now < lease.closed_until());
 
         let SlotPhase::Holding(hold) = &self.phase else {
             return;
@@ -48,7 +48,7 @@ impl Slot {
             .max()
             .unwrap_or_default();
         let delay_end = self
-            .lock_delay_until
+            .lock_delay_until()
             .max(Some(now.saturating_add(lock_delay)));
 
         if let Some(delay_end) = delay_end.filter(|delay_end| now < *delay_end) {
@@ -85,8 +85,7 @@ impl Slot {
         }
 
         // With the hold gone, it is up to the backend to enforce the lock delay.
-        self.lock_delay_until = None;
-        self.reservations.clear();
+        self.ended_leases.clear();
         self.remote_waiter = None;
     }
 
@@ -99,6 +98,13 @@ impl Slot {
         reason: LossReason,
         actions: &mut Vec<SlotAction>,
     ) {
+        self.keep_closed(now, lease, lease.reserved_until(now).max(now));
+        self.report_lost(lease.id, reason, actions);
+    }
+
+    /// Keeps the hold for a lease that has ended: until `reserved_until`, and then for its lock
+    /// delay.
+    fn keep_closed(&mut self, now: Instant, lease: &ActiveLease, reserved_until: Instant) {
         self.mark_idle_if_empty(now);
 
         // Do not retain the hold, so that the key becomes free right after the lock delay.
@@ -107,32 +113,32 @@ impl Slot {
             hold.is_retained = false;
         }
 
-        let until = lease.reserved_until(now).max(now);
-        self.reservations.push((lease.id, until));
-        self.extend_lock_delay(until, lease.lock_delay());
-        self.vacate(now, lease, until);
-
-        self.report_lost(lease.id, reason, actions);
+        self.ended_leases.push(EndedLease {
+            id: lease.id,
+            reserved_until,
+            lock_delay: lease.lock_delay(),
+        });
+        self.vacate_if_unused(now);
     }
 
-    /// Makes an exclusive hold vacant if it stays closed after the loss of its lease, which is
-    /// reserved until `reserved_until` (rule: Reasons). The default notice alone is too short to be
-    /// worth a call.
-    fn vacate(&mut self, now: Instant, lease: &ActiveLease, reserved_until: Instant) {
-        let vacancy = if !lease.lock_delay().is_zero() {
-            Vacancy::LockDelay
-        } else if reserved_until > now.saturating_add(DEFAULT_NOTICE) {
-            Vacancy::Reserved
-        } else {
+    /// Makes the hold vacant if it has no lease left, and stays closed for one that has ended
+    /// (rule: Reasons). The default notice alone is too short to be worth a call, and a shared hold
+    /// can serve further leases during a reservation.
+    fn vacate_if_unused(&mut self, now: Instant) {
+        let has_lock_delay = self.lock_delay_until().is_some();
+        let is_reserved = self.reserved_until() > now.saturating_add(DEFAULT_NOTICE);
+        let (SlotPhase::Holding(hold), true) = (&mut self.phase, self.leases.is_empty()) else {
             return;
         };
 
-        if let SlotPhase::Holding(hold) = &mut self.phase
-            && lease.mode == LockMode::Exclusive
-        {
-            hold.vacancy = Some(vacancy);
-            hold.must_announce_vacancy = true;
-        }
+        hold.vacancy = if has_lock_delay {
+            Some(Vacancy::LockDelay)
+        } else if is_reserved && hold.attempt.mode == LockMode::Exclusive {
+            Some(Vacancy::Reserved)
+        } else {
+            return;
+        };
+        hold.must_announce_vacancy = true;
     }
 
     /// Reports a lease as lost, and fails its pending renewals.
@@ -154,13 +160,6 @@ impl Slot {
         }
     }
 
-    /// Makes the lock delay last until at least `start + delay`.
-    fn extend_lock_delay(&mut self, start: Instant, delay: Duration) {
-        if !delay.is_zero() {
-            self.lock_delay_until = self.lock_delay_until.max(Some(start.saturating_add(delay)));
-        }
-    }
-
     /// Ends a lease at its owner's request. Unknown leases are ignored.
     pub(super) fn release_lease(
         &mut self,
@@ -173,7 +172,31 @@ impl Slot {
         }
 
         self.mark_idle_if_empty(now);
+        self.vacate_if_unused(now);
         self.refuse_renewals(lease, &RenewRefusal::Unknown, actions);
+    }
+
+    /// Like [`Self::release_lease`], but the key stays closed for the lease's lock delay.
+    pub(super) fn release_with_delay(
+        &mut self,
+        now: Instant,
+        lease: LeaseRef,
+        actions: &mut Vec<SlotAction>,
+    ) {
+        let delayed = self.leases.get(lease);
+        let delayed = delayed.filter(|it| !it.lock_delay().is_zero()).cloned();
+
+        self.release_lease(now, lease, actions);
+        if let Some(delayed) = delayed {
+            self.keep_closed(now, &delayed, now);
+        }
+    }
+
+    /// Ends the reservation of a lost lease, which starts its lock delay.
+    pub(super) fn release_lost(&mut self, now: Instant, lease: LeaseRef) {
+        if let Some(ended) = self.ended_leases.iter_mut().find(|it| it.id == lease) {
+            ended.reserved_until = ended.reserved_until.min(now);
+        }
     }
 
     /// Ends a lease at the driver's request. Unknown leases are ignored.
@@ -253,7 +276,7 @@ impl Slot {
     ) {
         let reason = LossReason::Draining;
         let has_lock_delay = self
-            .lock_delay_until
+            .lock_delay_until()
             .is_some_and(|delay_end| now < delay_end)
             || self
                 .leases

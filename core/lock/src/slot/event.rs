@@ -7,7 +7,7 @@ use crate::{
         AbandonResponse, AcquireResponse, BackendError, HoldGrant, ReleaseResponse, RemoteWaiter,
         RenewResponse,
     },
-    lease::{LeaseRef, LockMode, QueueOrder, RenewMode},
+    lease::{LeaseKind, LeaseRef, LockMode, QueueOrder, RenewMode},
     name::{HoldId, Owner},
     time::{Instant, Ttl},
 };
@@ -62,6 +62,14 @@ impl SlotConfig {
             .clamp(ttl / 5, ttl / 2)
             .min(MAX_CALL_TIMEOUT)
     }
+
+    /// Returns the lock delay of a lease of this kind (rule: Semaphores).
+    pub(super) const fn lock_delay_for(&self, kind: LeaseKind) -> Duration {
+        match kind {
+            LeaseKind::Lock | LeaseKind::Permit => self.lock_delay,
+            LeaseKind::Gate => Duration::ZERO,
+        }
+    }
 }
 
 /// A bounded exponential backoff, usually with full jitter ([Exponential Backoff And
@@ -83,6 +91,8 @@ pub struct Backoff {
 pub struct NewWaiter {
     /// The id by which later events and actions refer to this waiter.
     pub waiter: WaiterId,
+    /// What the lease is for.
+    pub kind: LeaseKind,
     /// Whether the lease is exclusive or shared.
     pub mode: LockMode,
     /// How long the lease lasts without a renewal.
@@ -143,8 +153,11 @@ pub enum SlotEvent {
     },
     /// A caller releases its lease.
     Release(LeaseRef),
+    /// The owner of a lease is gone, or had to cut its work off. This is a release after which the
+    /// lock delay applies, because the owner's last writes may still be in flight.
+    ReleaseWithDelay(LeaseRef),
     /// The owner of a lost lease releases it, which shows that it has stopped its work. The key is
-    /// no longer reserved for it, but a lock delay still applies.
+    /// no longer reserved for it, and the lock delay starts now unless it has started already.
     ReleaseLost(LeaseRef),
     /// The driver ends a lease early, for example because the lease covers several keys and another
     /// one of them was lost.

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use super::{event::SlotConfig, queue::LocalWaiter};
 use crate::{
-    lease::{LeaseRef, LockMode, LossReason, RenewMode},
+    lease::{LeaseKind, LeaseRef, LockMode, LossReason, RenewMode},
     name::Owner,
     time::{Deadline, Instant, Ttl},
     token::FencingToken,
@@ -23,6 +23,7 @@ const DEFAULT_IDLE_LIMIT: Duration = Duration::from_mins(10);
 pub(super) struct ActiveLease {
     pub(super) id: LeaseRef,
     pub(super) token: FencingToken,
+    kind: LeaseKind,
     pub(super) mode: LockMode,
     pub(super) ttl: Ttl,
     pub(super) owner: Owner,
@@ -61,6 +62,7 @@ impl ActiveLease {
             max_hold,
             owner,
             ttl,
+            kind,
             mode,
             renew,
             is_attached,
@@ -71,6 +73,7 @@ impl ActiveLease {
         Self {
             id,
             token,
+            kind,
             mode,
             ttl,
             owner,
@@ -151,7 +154,9 @@ impl ActiveLease {
     /// owner with an open stream is notified, and needs only its notice. Any other owner relies on
     /// the reported expiry.
     pub(super) fn reserved_until(&self, now: Instant) -> Instant {
-        if self.is_attached {
+        if self.kind == LeaseKind::Gate {
+            now
+        } else if self.is_attached {
             self.reported_expiry.min(now.saturating_add(self.notice))
         } else {
             self.reported_expiry
@@ -216,7 +221,23 @@ impl ActiveLease {
 
     /// Returns how long the key stays closed if this lease ends without a release.
     pub(super) fn lock_delay(&self) -> Duration {
-        self.config.lock_delay
+        self.config.lock_delay_for(self.kind)
+    }
+}
+
+/// A lease that has ended without an orderly release, and for which the key stays closed.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct EndedLease {
+    pub(super) id: LeaseRef,
+    /// Until when its owner may still be working.
+    pub(super) reserved_until: Instant,
+    /// How long the key stays closed after that.
+    pub(super) lock_delay: Duration,
+}
+
+impl EndedLease {
+    pub(super) fn closed_until(&self) -> Instant {
+        self.reserved_until.saturating_add(self.lock_delay)
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::jitter::Jitter;
 use crate::{
     backend::{HoldGrant, RemoteWaiter, Vacancy},
-    lease::{LockMode, QueueOrder},
+    lease::{LeaseKind, LockMode, QueueOrder},
     name::{HoldId, Owner},
     time::{Deadline, Instant, Ttl},
     token::{BackendToken, FencingToken},
@@ -74,6 +74,8 @@ pub(super) const MAX_GRACE: Duration = Duration::from_millis(500);
 #[derive(Clone, Debug)]
 pub(super) struct AttemptState {
     pub(super) id: HoldId,
+    /// What the attempt's waiter wants the key for.
+    pub(super) kind: LeaseKind,
     pub(super) mode: LockMode,
     /// The ttl sent with each call. It never decreases, because calls may arrive out of order and a
     /// late one must not shorten the hold.
@@ -81,8 +83,9 @@ pub(super) struct AttemptState {
     pub(super) owner: Owner,
     /// When the attempt's waiter arrived. The queue entry is backdated to this instant.
     pub(super) arrived_at: Instant,
-    /// The policy's order, with one exception: after the slot has released a hold for a remote
-    /// waiter, the next attempt uses `Fifo`, so that it cannot overtake that waiter.
+    /// The policy's order, with two exceptions. After the slot has released a hold for a remote
+    /// waiter, the next attempt uses `Fifo`, so that it cannot overtake that waiter. Otherwise an
+    /// attempt for a permit uses `Any` (rule: Semaphores).
     pub(super) order: QueueOrder,
     /// Whether the attempt requests a queue entry. Once set, this stays set.
     pub(super) is_queued: bool,

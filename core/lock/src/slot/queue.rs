@@ -7,7 +7,7 @@ use std::{
 
 use super::event::{NewWaiter, WaiterId};
 use crate::{
-    lease::{LockMode, RenewMode},
+    lease::{LeaseKind, LockMode, RenewMode},
     name::Owner,
     time::{Instant, Ttl},
 };
@@ -22,6 +22,7 @@ pub(super) struct LocalWaiter {
     pub(super) max_hold: Duration,
     pub(super) owner: Owner,
     pub(super) ttl: Ttl,
+    pub(super) kind: LeaseKind,
     pub(super) mode: LockMode,
     pub(super) renew: RenewMode,
     pub(super) is_attached: bool,
@@ -34,6 +35,7 @@ impl LocalWaiter {
     pub(super) fn new(now: Instant, request: NewWaiter) -> Self {
         let NewWaiter {
             waiter,
+            kind,
             mode,
             ttl,
             wait_until,
@@ -52,6 +54,7 @@ impl LocalWaiter {
             max_hold,
             owner,
             ttl,
+            kind,
             mode,
             renew,
             is_attached,
@@ -199,6 +202,7 @@ mod tests {
     fn waiter(id: u64, wait_until_nanos: u64) -> LocalWaiter {
         let request = NewWaiter {
             waiter: WaiterId(id),
+            kind: LeaseKind::Lock,
             mode: LockMode::Exclusive,
             ttl: Ttl::MIN,
             wait_until: Instant::from_nanos(wait_until_nanos),

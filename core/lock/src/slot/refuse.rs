@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use super::{
     Slot,
     action::{AcquireRefusal, SlotAction},
+    leases::ActiveLease,
     phase::{Hold, SlotPhase},
     queue::LocalWaiter,
 };
@@ -13,6 +14,7 @@ use crate::{
     backend::{BusyInfo, BusyReason, Holder},
     lease::LockMode,
     time::Instant,
+    token::FencingToken,
 };
 
 impl Slot {
@@ -126,7 +128,8 @@ impl Slot {
     fn build_refusal(&self, mode: LockMode, arrived_at: Instant) -> AcquireRefusal {
         let now = self.latest_instant;
         if let Some(busy) = self.local_busy_info(now, mode) {
-            return busy_refusal(now, busy);
+            let lease_token = self.conflicting_lease(mode).map(|lease| lease.token);
+            return busy_refusal(now, busy, lease_token);
         }
         if let Some(error) = &self.last_error {
             return AcquireRefusal::Backend(Arc::clone(error));
@@ -150,7 +153,8 @@ impl Slot {
                 }
             }
         };
-        busy_refusal(now, busy)
+        let lease_token = None;
+        busy_refusal(now, busy, lease_token)
     }
 
     /// Returns what the backend's response to this slot's attempt means for one of its waiters.
@@ -201,6 +205,14 @@ impl Slot {
         })
     }
 
+    /// Returns a lease that conflicts with this mode, if possible one whose owner is alive.
+    fn conflicting_lease(&self, mode: LockMode) -> Option<&ActiveLease> {
+        let leases = self.leases.iter();
+        leases
+            .filter(|lease| !mode.is_compatible(lease.mode))
+            .min_by_key(|lease| lease.is_orphaned())
+    }
+
     /// Returns why and until when the hold keeps a waiter in this mode out, and on whose behalf.
     fn local_obstacle(
         &self,
@@ -209,9 +221,7 @@ impl Slot {
         mode: LockMode,
     ) -> Option<(BusyReason, Instant, Option<Holder>)> {
         let is_conflicting = !mode.is_compatible(hold.attempt.mode);
-        let leases = self.leases.iter().filter(|_| is_conflicting);
-        let lease = leases.clone().find(|lease| !lease.is_orphaned());
-        let lease = lease.or_else(|| leases.clone().next());
+        let lease = self.conflicting_lease(mode);
 
         let (reason, until) = if let Some(lease) = lease {
             let reason = if lease.is_orphaned() {
@@ -220,7 +230,7 @@ impl Slot {
                 BusyReason::Held
             };
             (reason, lease.deadline(now, hold.deadline).instant())
-        } else if let Some(until) = self.lock_delay_until.filter(|until| now < *until) {
+        } else if let Some(until) = self.lock_delay_until().filter(|until| now < *until) {
             (BusyReason::LockDelay, until)
         } else if is_conflicting && now < self.reserved_until() {
             (BusyReason::Reserved, self.reserved_until())
@@ -247,7 +257,7 @@ impl Slot {
 
 /// Converts the description of a busy key to a refusal. A recovery pause is not about the key, so
 /// callers get it as an error of the backend.
-fn busy_refusal(now: Instant, busy: BusyInfo) -> AcquireRefusal {
+fn busy_refusal(now: Instant, busy: BusyInfo, lease_token: Option<FencingToken>) -> AcquireRefusal {
     if busy.reason == BusyReason::Recovering {
         let message = "the server may have lost locks in a crash, a failover or a restore: \
                        nothing is granted until they have expired";
@@ -258,6 +268,7 @@ fn busy_refusal(now: Instant, busy: BusyInfo) -> AcquireRefusal {
     AcquireRefusal::Busy {
         reason: busy.reason,
         holder: busy.holder,
+        lease_token,
         retry_in: busy.retry_in,
     }
 }

@@ -44,7 +44,7 @@ impl Slot {
     ) -> Admission {
         if self.drain_reason.is_some()
             || self
-                .lock_delay_until
+                .lock_delay_until()
                 .is_some_and(|delay_end| now < delay_end)
         {
             return Admission::Blocked;
@@ -55,10 +55,12 @@ impl Slot {
         let is_free = self.leases.is_empty() && now >= self.reserved_until();
 
         // The hold cannot serve the waiter if the modes differ, if a remote waiter goes first, or
-        // if it has run out of tokens. Only a shared hold can get new ones with a renewal.
+        // if it is vacant or has run out of tokens. Only a shared hold can get new ones with a
+        // renewal.
         let token = hold.next_token();
         let needs_new_hold = hold.attempt.mode != waiter.mode
             || self.must_yield(hold, waiter)
+            || hold.vacancy.is_some()
             || (token.is_none() && hold.attempt.mode == LockMode::Exclusive);
         if needs_new_hold {
             return if is_free {
@@ -258,11 +260,7 @@ impl Slot {
 
     /// Returns whether a hold without leases should be released now.
     fn is_release_due(&self, now: Instant, hold: &Hold) -> bool {
-        if now < self.reserved_until()
-            || self
-                .lock_delay_until
-                .is_some_and(|delay_end| now < delay_end)
-        {
+        if now < self.closed_until() {
             return false;
         }
         if self.drain_reason.is_some() {
@@ -313,7 +311,7 @@ impl Slot {
             .leases
             .last_end()
             .unwrap_or_else(|| self.retained_until(hold));
-        end.max(self.lock_delay_until.unwrap_or_default())
+        end.max(self.lock_delay_until().unwrap_or_default())
     }
 
     /// Returns when the next renewal is due, or `None` if the hold needs none or a call is in
@@ -347,7 +345,9 @@ impl Slot {
 
         let front = self.queue.front();
         let needs_new_token = front.is_some_and(|front| {
-            front.mode == hold.attempt.mode && hold.needs_new_token(front.arrived_at)
+            front.mode == hold.attempt.mode
+                && hold.vacancy.is_none()
+                && hold.needs_new_token(front.arrived_at)
         });
         let needed_ttl = self.leases.longest_ttl().max(front.map(|front| front.ttl));
         hold.is_awaiting_token = needs_new_token;

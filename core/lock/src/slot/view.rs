@@ -1,10 +1,15 @@
 //! Methods that read a slot's state or annotate a lease or a call, without going through an event.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
-use super::{BackendCall, Slot, event::WaiterId, leases::ActiveLease, phase::SlotPhase};
+use super::{
+    BackendCall, Slot,
+    event::WaiterId,
+    leases::{ActiveLease, EndedLease},
+    phase::SlotPhase,
+};
 use crate::{
-    backend::BusyReason,
+    backend::{BackendError, BusyReason},
     lease::{LeaseRef, LeaseState, LeaseView, LockMode, LossReason},
     name::HoldId,
     time::{Deadline, Instant},
@@ -129,8 +134,29 @@ impl Slot {
     /// Returns until when the key stays closed for the owners of lost leases, including the lock
     /// delay. The result is in the past if it does not.
     pub fn closed_until(&self) -> Instant {
-        self.reserved_until()
-            .max(self.lock_delay_until.unwrap_or_default())
+        let ends = self.ended_leases.iter().map(EndedLease::closed_until);
+        ends.max().unwrap_or_default()
+    }
+
+    /// Returns the end of the lock delay, during which no waiter is served.
+    pub(super) fn lock_delay_until(&self) -> Option<Instant> {
+        let ended = self.ended_leases.iter();
+        ended
+            .filter(|lease| !lease.lock_delay.is_zero())
+            .map(EndedLease::closed_until)
+            .max()
+    }
+
+    /// Returns the error of the slot's last backend call, if that has failed.
+    pub const fn last_error(&self) -> Option<&Arc<BackendError>> {
+        self.last_error.as_ref()
+    }
+
+    /// Returns the error that keeps the waiters from being served. Returns `None` if the last call
+    /// has succeeded, or if this sidecar itself keeps the key closed.
+    pub fn blocking_error(&self) -> Option<&Arc<BackendError>> {
+        let obstacle = self.local_busy_info(self.latest_instant, LockMode::Exclusive);
+        self.last_error().filter(|_| obstacle.is_none())
     }
 
     /// Returns the deadline of the slot's hold, or `None` if it has none.
@@ -174,7 +200,7 @@ impl Slot {
     /// Returns until when the key is reserved for owners that may still rely on a lease that the
     /// sidecar has ended. The instant is in the past if there is no such owner.
     pub fn reserved_until(&self) -> Instant {
-        let ends = self.reservations.iter().map(|(_, until)| *until);
+        let ends = self.ended_leases.iter().map(|lease| lease.reserved_until);
         ends.max().unwrap_or_default()
     }
 

@@ -9,7 +9,7 @@ use std::{
 
 use pawl_lock::{
     Instant, Key, Owner, Ttl,
-    lease::{LockMode, QueueOrder, RenewMode},
+    lease::{LeaseKind, LockMode, QueueOrder, RenewMode},
     name::HoldIdGenerator,
     slot::{Backoff, NewWaiter, Slot, SlotConfig, SlotEvent, WaiterId},
 };
@@ -89,5 +89,6 @@ pub(crate) fn acquire_event(caller: u64) -> SlotEvent {
         owner: Owner::try_new("me").unwrap(),
         may_retain: true,
         skips_if_held: false,
+        kind: LeaseKind::Lock,
     })
 }

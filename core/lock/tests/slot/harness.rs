@@ -8,7 +8,7 @@ use pawl_lock::{
         AcquireResponse, BusyInfo, BusyReason, HoldGrant, Holder, ReleaseResponse, RemoteWaiter,
         RenewResponse, Vacancy,
     },
-    lease::{LeaseGrant, LeaseRef, LockMode, QueueOrder, RenewMode},
+    lease::{LeaseGrant, LeaseKind, LeaseRef, LockMode, QueueOrder, RenewMode},
     name::HoldIdGenerator,
     slot::{
         BackendCall, Backoff, CallId, CallResponse, NewWaiter, Slot, SlotAction, SlotConfig,
@@ -89,6 +89,7 @@ impl SlotHarness {
             owner: Owner::try_new("me").unwrap(),
             may_retain: true,
             skips_if_held: false,
+            kind: LeaseKind::Lock,
         }
     }
 

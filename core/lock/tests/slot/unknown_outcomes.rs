@@ -8,7 +8,7 @@ use pawl_lock::{
         AbandonResponse, AcquireResponse, BusyInfo, CallOutcome, ErrorCategory, ReleaseResponse,
         RenewResponse,
     },
-    lease::{LockMode, QueueOrder, RenewMode},
+    lease::{LeaseKind, LockMode, QueueOrder, RenewMode},
     slot::{
         AcquireRefusal, BackendCall, Backoff, CallResponse, NewWaiter, SlotAction, SlotConfig,
         SlotEvent, WaiterId,
@@ -316,6 +316,7 @@ fn cancellation_abandons_a_queue_entry_that_outlasts_the_ttl() {
     harness.waiter_count += 1;
     harness.handle(SlotEvent::Acquire(NewWaiter {
         waiter: WaiterId(1),
+        kind: LeaseKind::Lock,
         mode: LockMode::Exclusive,
         ttl: Ttl::MIN,
         wait_until: harness.now.saturating_add(Duration::from_secs(60)),

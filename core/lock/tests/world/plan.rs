@@ -6,7 +6,7 @@ use std::time::Duration;
 use pawl_lock::{
     LossReason, Ttl,
     backend::ErrorCategory,
-    lease::{LockMode, QueueOrder, RenewMode},
+    lease::{LeaseKind, LockMode, QueueOrder, RenewMode},
     slot::{Backoff, NewWaiter, RenewId, ShutdownMode, SlotConfig, SlotEvent, WaiterId},
 };
 
@@ -126,6 +126,7 @@ impl World {
                     owner: owner(),
                     may_retain: true,
                     skips_if_held: false,
+                    kind: LeaseKind::Lock,
                 };
 
                 let caller = WaitingCaller {

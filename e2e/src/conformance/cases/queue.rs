@@ -135,6 +135,7 @@ pub async fn a_dead_waiter_does_not_block_the_queue(cx: &CaseContext) {
             age: Duration::from_secs(10),
             ttl: entry_ttl,
             sequence: 0,
+            accepts_handover: true,
         }),
         ..cx.attempt(&key, &profile)
     };

@@ -73,9 +73,14 @@ pub async fn a_vacant_hold_reports_why_it_is_kept(cx: &CaseContext) {
     let key = cx.new_key();
     let attempt = || cx.attempt(&key, &b.profile());
 
-    for vacancy in [Vacancy::Reserved, Vacancy::LockDelay] {
+    for (vacancy, mode) in [
+        (Vacancy::Reserved, LockMode::Exclusive),
+        (Vacancy::LockDelay, LockMode::Exclusive),
+        (Vacancy::LockDelay, LockMode::Shared),
+    ] {
         let hold = AcquireRequest {
-            may_idle: true,
+            mode,
+            may_idle: mode == LockMode::Exclusive,
             ..cx.attempt(&key, &a.profile())
         };
         let token = a.expect_granted(&hold).await.token;
@@ -90,6 +95,13 @@ pub async fn a_vacant_hold_reports_why_it_is_kept(cx: &CaseContext) {
         assert_extended(expect_response("renew", a.backend.renew(&renewal)).await);
         expect_reason(&b, &attempt(), vacancy.into()).await;
         assert!(!b.inspect(&key).await.holders[0].may_be_idle);
+
+        // A shared hold that is in use outweighs a vacant one.
+        if mode == LockMode::Shared {
+            let other = attempt().with_mode(mode);
+            b.expect_granted(&other).await;
+            expect_reason(&b, &attempt(), BusyReason::Held).await;
+        }
 
         a.expect_released(&hold, token).await;
     }

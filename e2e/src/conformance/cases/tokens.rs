@@ -1,14 +1,23 @@
 //! The tokens of a key (invariant: Increasing tokens).
 
+use std::time::Duration;
+
 use pawl_lock::{
     BackendToken,
-    backend::{RenewRequest, RenewResponse},
+    backend::{ReleaseRequest, RenewRequest, RenewResponse},
     lease::LockMode,
+    mark::MarkResponse,
 };
 
 use crate::{
-    conformance::{CaseContext, context::SHORT_TTL},
-    harness::{AcquireRequestExt as _, BackendHandle, TIMEOUT, renew_request},
+    conformance::{
+        CaseContext,
+        context::{SHORT_TTL, require_queue},
+    },
+    harness::{
+        AcquireRequestExt as _, BackendHandle, LONG_TTL, TIMEOUT, done_request, expect_response,
+        forget_request, release_request, renew_request,
+    },
 };
 
 /// A repeated acquire returns the original token, so a sidecar can recover from a lost response.
@@ -126,4 +135,37 @@ pub async fn a_renewal_can_request_a_new_token(cx: &CaseContext) {
 
         a.expect_released(&hold, current).await;
     }
+}
+
+/// A server that has lost a hold may grant the same id again, from its queue. A call with the
+/// earlier grant's token must not act on the new one.
+pub async fn a_call_for_another_grant_has_no_effect(cx: &CaseContext) {
+    let [a, b] = cx.sidecars().await;
+    require_queue(&a.profile());
+    let (key, hold, token) = cx.hold_new_key(&a).await;
+    let earlier = BackendToken::try_new(token.get() - 1).expect("tokens follow the clock");
+
+    assert_eq!(a.renew(&hold, earlier).await, RenewResponse::NotOwner);
+    let done = done_request(&hold, earlier, "monday", LONG_TTL);
+    for change in [done, forget_request(&hold, earlier)] {
+        assert_eq!(a.change_mark(&change).await, MarkResponse::NotOwner);
+    }
+
+    let next = Some(cx.attempt(&key, &a.profile()));
+    for (remaining_min_hold, next) in [
+        (LONG_TTL, None),
+        (Duration::ZERO, None),
+        (Duration::ZERO, next),
+    ] {
+        let release = ReleaseRequest {
+            next,
+            remaining_min_hold,
+            ..release_request(&hold, earlier)
+        };
+        let released = expect_response("release", a.backend.release(&release)).await;
+        assert!(!released.was_owner);
+        assert_eq!(b.inspect(&key).await.holders[0].token, Some(token));
+    }
+
+    a.expect_released(&hold, token).await;
 }

@@ -5,6 +5,7 @@ mod essential {
 
     scenario_tests!("etcd":
         permits::permits_conform,
+        permits::a_dead_sidecar_delays_a_waiter_for_one_ttl,
         shared_keys::sidecars_that_take_turns_retain_nothing,
     );
 }

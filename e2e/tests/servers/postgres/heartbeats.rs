@@ -253,7 +253,7 @@ const HOLD_ID_PREFIX: &str = "00000000-0000-0000-0000-00000000000";
 /// up on.
 fn renewal_sql(from: &str, to: u32) -> String {
     format!(
-        r#"SELECT pawl.renew_locks('s', '[{{"key":"k","hold":"{HOLD_ID_PREFIX}1","shared":false,"ttl_ms":1,"owner":"me","heartbeat":{from},"next_heartbeat":{to}}}]', 1)::json -> 0 ->> 'heartbeat'"#
+        r#"SELECT pawl.renew_locks('s', ('[{{"token":' || (SELECT token FROM pawl.locks WHERE key = 'k') || ',"key":"k","hold":"{HOLD_ID_PREFIX}1","shared":false,"ttl_ms":1,"owner":"me","heartbeat":{from},"next_heartbeat":{to}}}]')::json, 1)::json -> 0 ->> 'heartbeat'"#
     )
 }
 

@@ -294,7 +294,11 @@ fn a_batch_grants_a_duplicate_attempt_once() {
              FROM json_array_elements(pawl.acquire_locks('s', '{requests}', 'c', 9000000000000000)::json) answer"
         ));
         assert_eq!(acquired, ["object", "object", "null"], "{round}");
-        let released = server.sql(&format!("SELECT pawl.release_locks('s', '{requests}')"));
+        let released = server.sql(&format!(
+            "SELECT pawl.release_locks('s', json_agg(r || jsonb_build_object('token', l.token) ORDER BY n)) \
+             FROM jsonb_array_elements('{requests}') WITH ORDINALITY x (r, n) \
+             JOIN pawl.locks l ON l.key = r ->> 'key'"
+        ));
         assert_eq!(released, ["[true,true,null]"], "{round}");
     }
 }
@@ -383,8 +387,10 @@ async fn release_all(sidecar: &BackendHandle, held: Vec<(AcquireRequest, HoldGra
 #[test]
 fn an_acquire_decides_after_it_has_waited_for_the_row() {
     let server = PostgresServer::start(PostgresOptions::default());
-    let release_sql =
-        |key: &str, hold: u32| format!("SELECT pawl.release_lock('s', '{key}', '{hold:032}');");
+    let release_sql = |key: &str, hold: u32| {
+        let token = format!("(SELECT token FROM pawl.locks WHERE key = '{key}')");
+        format!("SELECT pawl.release_lock('s', '{key}', '{hold:032}', {token});")
+    };
     server.sql(&schema_sql(&SchemaName::default()));
 
     for key in ["new", "used"] {
@@ -436,10 +442,13 @@ fn a_batch_of_renewals_reads_only_its_own_rows() {
 
     let requests = format!(
         "SELECT json_agg(json_build_object('key', 'k' || n, 'hold', lpad(n::text, 32, '0'), 'shared', false, 'ttl_ms', 60000, \
-         'owner', 'me')) FROM generate_series(1, {HOLDS}) n"
+         'owner', 'me', 'token', l.token)) FROM generate_series(1, {HOLDS}) n JOIN pawl.locks l ON l.key = 'k' || n"
     );
+    let requests = server
+        .sql(&format!("SELECT replace(({requests})::text, chr(10), '')"))
+        .concat();
     let renewed = server.sql(&format!(
-        "BEGIN; SELECT count(*) FROM json_array_elements(pawl.renew_locks('s', ({requests}), 60000)::json) answer \
+        "BEGIN; SELECT count(*) FROM json_array_elements(pawl.renew_locks('s', '{requests}', 60000)::json) answer \
          WHERE answer -> 'error' IS NULL; \
          SELECT seq_tup_read + idx_tup_fetch FROM pg_stat_xact_user_tables WHERE relname = 'locks'; COMMIT"
     ));

@@ -40,12 +40,13 @@ async fn a_change_is_serialized_with_the_end_of_its_hold() {
     sidecar.expect_applied(&request).await;
 
     let arguments = format!("'={SCOPE}', 'job', '{}'", hold.hold);
-    let is_held = format!("SELECT pawl.lock_if_held({arguments})");
+    let lease_token = request.token;
+    let is_held = format!("SELECT pawl.lock_if_held({arguments}, {lease_token})");
     assert_eq!(server.sql(&is_held), ["t"]);
     let forgotten = run_during_transaction(
         &server,
-        &format!("SELECT pawl.release_lock({arguments});"),
-        &format!("SELECT pawl.forget_mark({arguments})"),
+        &format!("SELECT pawl.release_lock({arguments}, {token});"),
+        &format!("SELECT pawl.forget_mark({arguments}, {lease_token})"),
     );
 
     assert_eq!(forgotten, ["false"]);

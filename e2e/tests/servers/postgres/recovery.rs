@@ -195,6 +195,26 @@ async fn dropped_tables_grant_nothing_that_may_be_held() {
     }
 }
 
+#[tokio::test]
+async fn emptied_tables_count_as_lost_data() {
+    for mode in MODES {
+        let server = PostgresServer::start(PostgresOptions::default());
+        let a = spawn_backend_at(&server, mode);
+        a.acquire_until_granted(&acquire_request("k")).await;
+
+        server.sql(
+            "TRUNCATE pawl.schema_version, pawl.locks, pawl.sharers, pawl.waiters, pawl.abandoned, \
+             pawl.marks, pawl.heartbeats, pawl.epochs, pawl.canaries",
+        );
+        let busy = a.expect_busy(&acquire_request("k")).await;
+        assert_eq!(busy.reason.as_str(), "recovering", "{mode:?}");
+        a.backend.check().await.unwrap();
+
+        server.end_recovery_pause();
+        a.acquire_until_granted(&acquire_request("k")).await;
+    }
+}
+
 /// If another program recreates the tables, the recovery pause starts as soon as a sidecar that
 /// used the old tables reconnects.
 #[tokio::test]

@@ -157,6 +157,7 @@ async fn serve_waiters(
             age: (base.elapsed() + Duration::from_hours(1)).saturating_sub(arrival),
             ttl: Duration::from_secs(30),
             sequence: 0,
+            accepts_handover: true,
         };
         let request = AcquireRequest {
             queue_entry: Some(entry),

@@ -228,6 +228,7 @@ impl<'a> Comparison<'a> {
                 age,
                 ttl: entry_ttl,
                 sequence: 0,
+                accepts_handover: true,
             }),
             ..self.attempts[rank].clone()
         }
@@ -259,8 +260,9 @@ impl<'a> Comparison<'a> {
         let other = &next.owner;
         write!(self.trace, "\n{now} s: {kind} by {owner}, next is {other}").unwrap();
 
-        // The scripts find a hold by its id alone, so any token will do.
-        let token = BackendToken::MIN;
+        // An exclusive hold that has expired can still be released, and has the last token.
+        let token = self.tokens.get(owner).copied().or(self.last_token);
+        let token = token.unwrap_or(BackendToken::MIN);
 
         match kind {
             "acquire" => {

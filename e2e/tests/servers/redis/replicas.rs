@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pawl_backends::redis::RedisConfig;
 use pawl_e2e::{
-    harness::{assert_extended, key, release_request, renew_request},
+    harness::{assert_extended, key, queue_entry, release_request, renew_request},
     server::{
         latency::LatencyProxy,
         proxy::{ProxyFault, TcpProxy},
@@ -12,7 +12,10 @@ use pawl_e2e::{
     },
     sidecar::SidecarProcess,
 };
-use pawl_lock::backend::{CallOutcome, ErrorCategory, RenewResponse};
+use pawl_lock::{
+    backend::{AcquireRequest, CallOutcome, ErrorCategory, RenewResponse},
+    lease::QueueOrder,
+};
 use serde_json::json;
 use tokio::{task::JoinSet, time::sleep};
 
@@ -185,4 +188,36 @@ mod essential {
         let promoted = open_backend_at(replica.url());
         assert_extended(promoted.renew(&hold, granted.token).await);
     }
+}
+
+/// The promoted replica has B's queue entry, but not the handover to B. It hands the key over to
+/// the same id again, after C has held it.
+#[tokio::test]
+async fn a_second_handover_does_not_revive_a_lost_hold() {
+    let server = start_server(&[]);
+    let [a, b, c] = [(); 3].map(|()| open_backend_at(server.url()));
+    let any_order = || AcquireRequest {
+        order: QueueOrder::Any,
+        ..attempt()
+    };
+    let (first, third) = (any_order(), any_order());
+    let second = AcquireRequest {
+        queue_entry: Some(queue_entry(Duration::ZERO)),
+        ..any_order()
+    };
+    let first_token = a.expect_granted(&first).await.token;
+    b.expect_busy(&second).await;
+    let entries: Vec<String> = server.run(&["KEYS", "pawl:*:e"]);
+    let (entries, head) = (&entries[0], entries[0].trim_end_matches(":e"));
+    let _: bool = server.run(&["COPY", entries, "replica"]);
+
+    a.expect_released(&first, first_token).await;
+    let lost_token = b.expect_granted(&second).await.token;
+    let _: bool = server.run(&["COPY", "replica", entries, "REPLACE"]);
+    let _: String = server.run(&["SET", head, &format!("pawl1 {lost_token} +")]);
+
+    let third_token = c.expect_granted(&third).await.token;
+    c.expect_released(&third, third_token).await;
+    assert_eq!(c.inspect(&key(KEY)).await.holders[0].id, Some(second.hold));
+    assert_eq!(b.renew(&second, lost_token).await, RenewResponse::NotOwner);
 }

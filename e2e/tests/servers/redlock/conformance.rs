@@ -77,6 +77,7 @@ mod essential {
     pawl_e2e::conformance!(start,
         except "it has no queue": [
             release::release_queues_the_next_attempt_behind_older_waiters,
+            tokens::a_call_for_another_grant_has_no_effect,
             release::abandon_removes_a_queue_entry,
             events::abandoning_the_first_waiter_wakes_the_second,
             events::responses_report_the_oldest_waiter,

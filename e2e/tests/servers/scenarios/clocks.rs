@@ -1,10 +1,11 @@
-//! A scenario for the compare-and-swap stores, with sidecars whose wall clocks are wrong by weeks.
+//! A scenario for the compare-and-swap stores, with sidecars whose wall clocks are wrong.
 
 use std::{sync::Arc, time::Duration};
 
 use pawl_backends::Scope;
 use pawl_e2e::harness::{
-    AcquireRequestExt as _, BackendHandle, acquire_request, done_request, release_request,
+    AcquireRequestExt as _, BackendHandle, acquire_request, done_request, occurrence,
+    release_request,
 };
 use pawl_kit::clock::Clock;
 use pawl_lock::{
@@ -14,16 +15,20 @@ use pawl_lock::{
 use tokio::time::{Instant, sleep};
 
 /// A skew that is longer than the lifetime of any record in these tests.
-const SKEW_DAYS: i64 = 40;
+const LARGE_SKEW_SECS: i64 = 40 * 24 * 3_600;
+/// A skew at which marks and `minHold` are still allowed. It is longer than [`KEEP`].
+const SMALL_SKEW_SECS: i64 = 50;
+/// The duration of marks and `minHold`.
+const KEEP: Duration = Duration::from_secs(40);
 /// Makes the sidecars sweep about once a second.
 pub(crate) const UNUSED_AFTER: Duration = Duration::from_secs(2);
 const MINUTE: Duration = Duration::from_mins(1);
 
-/// Returns a clock that runs at the correct rate, but whose wall time is `days` ahead, or behind if
-/// `days` is negative.
-fn skewed_clock(days: i64) -> Clock {
+/// Returns a clock that runs at the correct rate, but whose wall time is `seconds` ahead, or behind
+/// if that is negative.
+fn skewed_clock(seconds: i64) -> Clock {
     let system = Clock::system();
-    let boot_ms = system.boot_time().unix_millis() + days * 24 * 3_600 * 1_000;
+    let boot_ms = system.boot_time().unix_millis() + seconds * 1_000;
     let offset = Duration::from_millis(boot_ms.try_into().unwrap());
     Clock::simulated(move || system.now().saturating_add(offset))
 }
@@ -38,14 +43,14 @@ async fn assert_records_survive(name: &str, writer: &BackendHandle, reader: &Bac
     // time.
     let job = attempt("job");
     let granted = writer.expect_granted(&job).await;
-    let done = done_request(&job, granted.token, "monday", MINUTE);
+    let done = done_request(&job, granted.token, "monday", KEEP);
     writer.expect_applied(&done).await;
     writer.expect_released(&job, granted.token).await;
 
     let min_hold = attempt("min-hold");
     let granted = writer.expect_granted(&min_hold).await;
     let early_release = ReleaseRequest {
-        remaining_min_hold: MINUTE,
+        remaining_min_hold: KEEP,
         ..release_request(&min_hold, granted.token)
     };
     writer.backend.release(&early_release).await.unwrap();
@@ -69,7 +74,7 @@ async fn assert_records_survive(name: &str, writer: &BackendHandle, reader: &Bac
 
     let next_job = attempt("job");
     let next_token = reader.expect_granted(&next_job).await.token;
-    let done = done_request(&next_job, next_token, "tuesday", MINUTE);
+    let done = done_request(&next_job, next_token, "tuesday", KEEP);
     reader.expect_applied(&done).await;
     let is_done = reader.is_done(&job.key, "monday").await;
     assert!(is_done, "{name}: the mark is gone");
@@ -90,10 +95,11 @@ fn assert_token_is_current(token: BackendToken) {
 }
 
 pub(crate) async fn assert_wrong_clocks_are_harmless<B: Backend>(open: impl Fn(Clock) -> B) {
-    let start = |skew_days| BackendHandle::spawn(Arc::new(open(skewed_clock(skew_days))));
+    let start = |skew| BackendHandle::spawn(Arc::new(open(skewed_clock(skew))));
     let correct = start(0);
-    let behind = start(-SKEW_DAYS);
-    let ahead = start(SKEW_DAYS);
+    let [behind, ahead] = [-SMALL_SKEW_SECS, SMALL_SKEW_SECS].map(start);
+    // These sweep during the whole test.
+    let [far_behind, far_ahead] = [-LARGE_SKEW_SECS, LARGE_SKEW_SECS].map(start);
 
     tokio::join!(
         assert_records_survive("behind", &behind, &correct),
@@ -101,7 +107,23 @@ pub(crate) async fn assert_wrong_clocks_are_harmless<B: Backend>(open: impl Fn(C
         assert_records_survive("ahead", &ahead, &behind),
     );
 
-    for (sidecar, is_wrong) in [(correct, false), (behind, true), (ahead, true)] {
+    for (number, (sidecar, is_wrong)) in [(correct, false), (far_behind, true), (far_ahead, true)]
+        .into_iter()
+        .enumerate()
+    {
+        let plain = acquire_request(&format!("plain/{number}"));
+        assert_token_is_current(sidecar.expect_granted(&plain).await.token);
+        sidecar
+            .expect_busy(&acquire_request("correct/min-hold"))
+            .await;
+
+        let mark = sidecar
+            .backend
+            .read_mark(&plain.key, Some(&occurrence("monday")))
+            .await;
+        assert_eq!(mark.is_err(), is_wrong);
+        assert_eq!(sidecar.backend.check_wall_clocks().is_err(), is_wrong);
+
         let findings = sidecar.backend.check().await.unwrap();
         let mut reasons = findings.iter().map(|finding| finding.reason);
         assert_eq!(reasons.any(|reason| reason == "ClockImplausible"), is_wrong);

@@ -9,6 +9,7 @@ use pawl_e2e::{
     sidecar::SidecarProcess,
     sidecar::requests::{HttpResponse, call, send_request},
 };
+use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
@@ -77,7 +78,7 @@ async fn waiters_never_share_a_number(sidecars: &[SidecarProcess; 2], backend: &
 async fn cancelled_waiters_leave_nothing(sidecars: &[SidecarProcess; 2], backend: &str) {
     let [holder, other] = sidecars;
     let path = lock_path(backend, "permits/cancelled");
-    let gate = format!("{path}~q");
+    let gate = format!("{path}~q{COUNT}");
     let mut grants = Vec::new();
     for _ in 0..COUNT {
         grants.push(acquire(holder, &path, "0s").await);
@@ -115,10 +116,54 @@ async fn cancelled_waiters_leave_nothing(sidecars: &[SidecarProcess; 2], backend
     }
 }
 
+/// The first waiter's sidecar freezes, and then the holders finish.
+async fn a_frozen_waiter_keeps_no_permit(sidecars: &[SidecarProcess; 2], backend: &str) {
+    let [holder, frozen] = sidecars;
+    let path = lock_path(backend, "permits/frozen");
+    let grants = join_all((0..COUNT).map(|_| acquire(holder, &path, "0s"))).await;
+
+    let _waiter = send_request(frozen.api, "POST", &path, &request_body("25s"));
+    for grant in &grants {
+        let key = SidecarProcess::lock_path(grant.body["key"].as_str().unwrap());
+        wait_for("the waiter to be queued at the backend")
+            .until(async || inspect(holder, &key).await["waitingSidecars"] == 1)
+            .await;
+    }
+    frozen.signal(Signal::STOP);
+
+    for grant in &grants {
+        release(holder, grant).await;
+    }
+    for _ in 0..COUNT {
+        permit(&acquire(holder, &path, "0s").await);
+    }
+    frozen.signal(Signal::CONT);
+}
+
+/// A dead sidecar had all permits and the gate. Where holds expire by observation, a waiter must
+/// observe them all at once.
+pub(crate) async fn a_dead_sidecar_delays_a_waiter_for_one_ttl(backend: &str) {
+    let [dead, other] = start_two_sidecars(backend).await;
+    let path = lock_path(backend, "permits/dead");
+    let body = |wait| json!({ "permits": COUNT, "ttl": "2s", "wait": wait }).to_string();
+    for _ in 0..COUNT {
+        permit(&call(&dead, "POST", &path, &body("0s")).await);
+    }
+
+    let _waiter = send_request(dead.api, "POST", &path, &body("25s"));
+    wait_for("the caller to be queued")
+        .until(async || inspect(&dead, &path).await["waitingCallers"] == 1)
+        .await;
+    dead.kill();
+
+    permit(&call(&other, "POST", &path, &body("3500ms")).await);
+}
+
 pub(crate) async fn permits_conform(backend: &str) {
     let sidecars = start_two_sidecars(backend).await;
 
     simultaneous_tries_get_all_permits(&sidecars, backend).await;
     waiters_never_share_a_number(&sidecars, backend).await;
     cancelled_waiters_leave_nothing(&sidecars, backend).await;
+    a_frozen_waiter_keeps_no_permit(&sidecars, backend).await;
 }

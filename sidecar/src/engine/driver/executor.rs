@@ -4,7 +4,6 @@ use std::{rc::Rc, task::Poll};
 
 use pawl_lock::{
     BackendError, Deadline, Instant,
-    backend::ErrorCategory,
     backend::{AcquireResponse, BusyReason},
     slot::{CallResponse, SlotEvent},
 };
@@ -13,7 +12,7 @@ use crate::engine::{
     debug_log,
     state::{
         EngineState,
-        call_queues::RequestedCall,
+        call_queues::{RequestedCall, queue_timeout_error},
         calls::{CallKind, InFlightCall},
         policy_backend::PolicyBackend,
     },
@@ -111,9 +110,16 @@ impl EngineState {
                 self.send_call(now, call);
             }
             if let Some(call) = expired {
+                // Only an acquire is new work, which its caller is told to send less of.
+                let queued_at = now.saturating_sub(call.timeout);
+                let has_progress = kind == CallKind::Acquire
+                    && backend
+                        .call_queues
+                        .borrow()
+                        .has_succeeded_since(kind, queued_at);
                 let finished = SlotEvent::CallFinished {
                     call: call.id,
-                    response: kind.error_response(queue_timeout_error()),
+                    response: kind.error_response(queue_timeout_error(has_progress)),
                 };
                 self.slots.push(call.slot, finished);
             }
@@ -211,12 +217,4 @@ impl EngineState {
             },
         );
     }
-}
-
-/// Returns the error for a call that has expired in its queue.
-fn queue_timeout_error() -> BackendError {
-    BackendError::not_applied(
-        ErrorCategory::Unavailable,
-        "the call was not sent, because too many others are waiting for the backend's response",
-    )
 }

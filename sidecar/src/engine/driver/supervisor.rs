@@ -10,7 +10,7 @@ use rand::RngExt;
 use crate::{
     engine::{
         Engine, debug_log,
-        state::{health::BackendHealth, lease_table::LeaseRole, policy_backend::PolicyBackend},
+        state::{health::BackendHealth, policy_backend::PolicyBackend},
     },
     metrics::BackendOperation,
 };
@@ -132,7 +132,7 @@ async fn report_loop(engine: &Engine, backend: &Rc<PolicyBackend>) {
 
         let leases = state.leases.values();
         let oldest_lease = leases
-            .filter(|lease| Rc::ptr_eq(&lease.backend, backend) && lease.role != LeaseRole::Step)
+            .filter(|lease| Rc::ptr_eq(&lease.backend, backend) && !lease.role.is_step())
             .map(|lease| lease.granted_instant)
             .min();
         let waiters = state.waiters.queued_at(backend);

@@ -1,21 +1,23 @@
 //! Validates and queues acquires, and handles their refusal or cancellation. [`super::grant`]
 //! handles the acquires that succeed.
 
-use std::{rc::Rc, task::Waker};
+use std::{rc::Rc, sync::Arc, task::Waker};
 
 use pawl_lock::{
-    Instant,
+    Instant, Key,
+    lease::LeaseKind,
     slot::{AcquireRefusal, SlotEvent, WaiterId},
 };
 
 use super::handle::HandleState;
 use crate::engine::{
-    AcquireKeys, AcquireOptions, Engine, EngineError, LeaseInfo, LimitKind, Policy, SlotId,
-    WaiterHandle, debug_log,
+    AcquireKeys, AcquireOptions, Engine, EngineError, HolderInfo, LeaseInfo, LimitKind, Policy,
+    SlotId, WaiterHandle, debug_log,
     error::DEFAULT_RETRY_AFTER,
     options::AcquireDurations,
     state::{
         EngineState,
+        lease_table::LeaseRole,
         policy_backend::PolicyBackend,
         waiters::{MultiKeyProgress, Waiter, WaiterState},
     },
@@ -50,7 +52,7 @@ impl Engine {
                 (AcquireKeys::One(key), None, Some(once)) => {
                     self.begin_once(policy, key, options, durations, once)
                 }
-                (keys, ..) => self.enqueue(&backend, keys, options, durations),
+                (keys, ..) => self.enqueue(&backend, keys, LeaseKind::Lock, options, durations),
             }
         });
         result.inspect_err(|error| {
@@ -66,6 +68,7 @@ impl Engine {
         &self,
         backend: &Rc<PolicyBackend>,
         keys: AcquireKeys,
+        kind: LeaseKind,
         options: AcquireOptions,
         durations: AcquireDurations,
     ) -> Result<WaiterHandle, EngineError> {
@@ -73,7 +76,7 @@ impl Engine {
         let backend = Rc::clone(backend);
         let id = self
             .state()
-            .enqueue(now, backend, keys, options, durations)?;
+            .enqueue(now, backend, keys, kind, options, durations)?;
 
         Ok(WaiterHandle::new(
             self.clone(),
@@ -98,17 +101,6 @@ impl Engine {
     }
 }
 
-impl PolicyBackend {
-    /// Fails if the policy has no room for another waiter.
-    pub(super) fn check_max_waiters(&self) -> Result<(), EngineError> {
-        let max = self.settings.borrow().max_waiters as usize;
-        if self.waiter_count.get() >= max {
-            return Err(EngineError::limit_reached(LimitKind::MaxWaiters, max));
-        }
-        Ok(())
-    }
-}
-
 impl EngineState {
     /// Checks the keys and limits, creates a waiter, and sends it to the slot of its first key. If
     /// no round trip to a server is needed, the waiter already has its result when this returns.
@@ -117,22 +109,27 @@ impl EngineState {
         now: Instant,
         backend: Rc<PolicyBackend>,
         keys: AcquireKeys,
+        kind: LeaseKind,
         options: AcquireOptions,
         durations: AcquireDurations,
     ) -> Result<WaiterId, EngineError> {
         let settings = backend.settings();
         let (key, remaining) = keys.into_first_and_remaining()?;
 
+        let role = match (kind, options.permits) {
+            (LeaseKind::Gate, _) => LeaseRole::Gate,
+            (_, Some(_)) => LeaseRole::Step,
+            (_, None) => LeaseRole::Lock,
+        };
+
         // A semaphore has passed these checks as a whole. Repeating them for its steps would refuse
         // a waiter just when it reaches the head of the queue.
-        let is_step = options.permits.is_some();
-        if !is_step {
+        if !role.is_step() {
             for key in std::iter::once(&key).chain(&remaining) {
                 settings.check_key_allowed(key)?;
             }
-            backend.check_max_waiters()?;
+            self.admit(now, &backend, &key)?;
         }
-        self.check_limits(now, &backend)?;
 
         let slot = self.slots.get_or_create(&backend, key, &mut self.timers)?;
         let multi_key = (!remaining.is_empty()).then(|| {
@@ -150,7 +147,8 @@ impl EngineState {
             renew: options.renew.unwrap_or(settings.renew),
             is_attached: options.is_attached,
             skips_if_held: options.skips_if_held,
-            is_step,
+            kind,
+            role,
             ttl: durations.ttl,
             started_at: now,
             wait_until: now.saturating_add(durations.wait),
@@ -167,8 +165,22 @@ impl EngineState {
         Ok(id)
     }
 
-    /// Fails if the sidecar has no room for another waiter or lease.
-    fn check_limits(&self, now: Instant, backend: &PolicyBackend) -> Result<(), EngineError> {
+    /// Fails if the policy or the sidecar has no room for another request, whose first key is
+    /// `key`. A request is admitted once, before it has a place in any queue.
+    pub(super) fn admit(
+        &self,
+        now: Instant,
+        backend: &PolicyBackend,
+        key: &Key,
+    ) -> Result<(), EngineError> {
+        let max_waiters = backend.settings.borrow().max_waiters as usize;
+        if backend.waiter_count.get() >= max_waiters {
+            return Err(EngineError::limit_reached(
+                LimitKind::MaxWaiters,
+                max_waiters,
+            ));
+        }
+
         // Refuse new work before old work is lost (invariant: Bounded resources).
         if backend
             .call_queues
@@ -189,7 +201,7 @@ impl EngineState {
             }
         }
 
-        Ok(())
+        self.slots.check_max_held(backend, key)
     }
 
     /// Queues the acquire event for the slot of the waiter's current key.
@@ -227,11 +239,17 @@ impl EngineState {
             AcquireRefusal::Busy {
                 reason,
                 holder,
+                lease_token,
                 retry_in,
             } => EngineError::Held {
                 key: entry.key.clone(),
                 reason,
-                holder: holder.map(Box::new),
+                holder: holder.map(|holder| {
+                    Box::new(HolderInfo {
+                        token: lease_token,
+                        ..holder.into()
+                    })
+                }),
                 retry_after: retry_in,
                 permits: None,
             },
@@ -286,6 +304,16 @@ impl EngineState {
 
         let entry = self.slots.get(waiter.slot)?;
         entry.slot.waiters_ahead(waiter.queued_as)
+    }
+
+    /// Returns the backend error that keeps a waiter from being served, if there is one. A recovery
+    /// pause is no such error, because it ends by itself.
+    pub(crate) fn blocking_error(&self, now: Instant, id: WaiterId) -> Option<EngineError> {
+        let entry = self.slots.get(self.waiters.get(id)?.slot)?;
+        let error = entry.slot.blocking_error()?;
+
+        let is_failure = error.recovers_at().is_none();
+        is_failure.then(|| entry.backend.wrap_error(now, Arc::clone(error)))
     }
 
     /// Fails all waiters with `error`. If `only_backend` is set, fails just the waiters of that

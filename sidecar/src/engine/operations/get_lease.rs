@@ -71,7 +71,7 @@ impl ActiveLease {
             grants: self.keys.grants(),
             permit: match self.role {
                 LeaseRole::Permit(number) => Some(number),
-                LeaseRole::Lock | LeaseRole::Step => None,
+                LeaseRole::Lock | LeaseRole::Step | LeaseRole::Gate => None,
             },
             owner: self.owner.clone(),
             mode: self.mode,
@@ -120,6 +120,7 @@ impl EngineState {
             .report_to_owner(now, *id, &mut self.slots, &self.clock);
         info.ok_or(EngineError::Lost {
             reason: LossReason::Expired,
+            cause: None,
         })
     }
 

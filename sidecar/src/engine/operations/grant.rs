@@ -8,7 +8,7 @@ use crate::engine::{
     Engine, EngineError, LeaseId, LeaseInfo, RenewOptions, SlotId,
     state::{
         EngineState,
-        lease_table::{ActiveLease, LeaseRole, LeasedKey, LeasedKeys},
+        lease_table::{ActiveLease, LeasedKey, LeasedKeys},
         slots::LeaseHolder,
         waiters::AcquireResult,
     },
@@ -102,11 +102,7 @@ impl EngineState {
         let lease = ActiveLease {
             backend: Rc::clone(&waiter.backend),
             owner: waiter.owner.clone(),
-            role: if waiter.is_step {
-                LeaseRole::Step
-            } else {
-                LeaseRole::Lock
-            },
+            role: waiter.role,
             mode: waiter.mode,
             renew: waiter.renew,
             ttl: waiter.ttl,
@@ -145,7 +141,7 @@ impl EngineState {
             return Err(lost_while_acquiring(&keys[0].key, LossReason::Expired));
         };
 
-        if lease.role != LeaseRole::Step {
+        if !lease.role.is_step() {
             lease.backend.metrics.record_grant(waited);
         }
         self.leases.insert(id, lease);
@@ -165,6 +161,7 @@ impl EngineState {
     ) -> Result<ClaimedGrant, EngineError> {
         let id = granted.lease_id;
         if !min_hold.is_zero() {
+            self.check_wall_clocks(now, &id)?;
             self.seal(&id, min_hold);
         } else if granted.deadline.remaining(now) >= Deadline::validity(granted.ttl) / 2
             && self.leases.contains(&id)
@@ -180,6 +177,19 @@ impl EngineState {
         } else {
             ClaimedGrant::Stale(current)
         })
+    }
+
+    /// Releases a lease and fails if its backend cannot tell when a `minHold` ends. This is checked
+    /// after the grant, because only a call reveals the server's clock.
+    fn check_wall_clocks(&mut self, now: Instant, id: &LeaseId) -> Result<(), EngineError> {
+        let Ok(ActiveLease { backend, .. }) = self.leases.get(id) else {
+            return Ok(());
+        };
+
+        let checked = backend.opened.client.check_wall_clocks();
+        checked
+            .map_err(|error| backend.wrap_error(now, error.into()))
+            .inspect_err(|_| self.release_now(now, id))
     }
 
     /// Returns whether every key of a lease [is fresh](pawl_lock::slot::Slot::is_fresh).
@@ -275,7 +285,7 @@ fn undelivered_error(granted: &LeaseInfo, error: EngineError) -> EngineError {
         EngineError::NotRenewed { error, retry_after } => {
             EngineError::Backend { error, retry_after }
         }
-        EngineError::Lost { reason } => lost_while_acquiring(key, reason),
+        EngineError::Lost { reason, .. } => lost_while_acquiring(key, reason),
         _ => lost_while_acquiring(key, LossReason::Expired),
     }
 }

@@ -14,7 +14,7 @@ use futures::future::LocalBoxFuture;
 use pawl_lock::slot::WaiterId;
 
 use super::grant::ClaimedGrant;
-use crate::engine::{Engine, LeaseId, state::waiters::AcquireResult};
+use crate::engine::{Engine, EngineError, LeaseId, state::waiters::AcquireResult};
 
 /// A future that resolves to the result of a pending acquire.
 ///
@@ -99,6 +99,15 @@ impl WaiterHandle {
         let place = self.place()?;
         let ahead = self.engine.state().waiters_ahead(place.waiter)?;
         Some(ahead.saturating_add(u32::from(place.is_behind_holder)))
+    }
+
+    /// Returns why the backend calls for this waiter fail, or `None` if the last one has succeeded.
+    /// The waiter stays queued, and the calls are retried.
+    pub fn blocking_error(&self) -> Option<EngineError> {
+        let now = self.engine.clock().now();
+        self.engine
+            .state()
+            .blocking_error(now, self.place()?.waiter)
     }
 }
 

@@ -6,7 +6,7 @@ use crate::{
     engine::{
         Engine, EngineError, HolderInfo, KeyInfo, LeaseId, LeaseSummary, MAX_LISTED, Policy,
         debug_log,
-        state::{EngineState, policy_backend::PolicyBackend},
+        state::{EngineState, policy_backend::PolicyBackend, query_queues::QueryClass},
     },
     metrics::BackendOperation,
 };
@@ -17,7 +17,8 @@ impl Engine {
     ///
     /// # Errors
     /// Returns [`EngineError::KeyNotAllowed`], [`EngineError::Backend`],
-    /// [`EngineError::PolicyRefused`] or [`EngineError::PolicyDraining`].
+    /// [`EngineError::LimitReached`], [`EngineError::PolicyRefused`] or
+    /// [`EngineError::PolicyDraining`].
     pub async fn inspect(&self, policy: &Policy, key: &Key) -> Result<KeyInfo, EngineError> {
         let backend = policy.serving_backend()?;
         backend.settings().check_key_or_base_allowed(key)?;
@@ -35,8 +36,16 @@ impl Engine {
 
         let call = backend.opened.client.inspect(key);
         let mut inspection = self
-            .call_with_timeout(&backend, key, BackendOperation::Inspect, call, |_| "ok")
-            .await?;
+            .query(
+                &backend,
+                QueryClass::New,
+                key,
+                BackendOperation::Inspect,
+                call,
+                |_| "ok",
+            )
+            .await
+            .map_err(|error| backend.wrap_error(self.clock().now(), error.into()))?;
 
         // Report a key that this sidecar only retains as free, because the next caller would get it
         // immediately.
@@ -72,32 +81,40 @@ impl Engine {
 
         let call = backend.opened.client.inspect(key);
         let inspection = self
-            .call_with_timeout(&backend, key, BackendOperation::Inspect, call, |_| "ok")
+            .query(
+                &backend,
+                QueryClass::New,
+                key,
+                BackendOperation::Inspect,
+                call,
+                |_| "ok",
+            )
             .await;
         Some(inspection.ok()?.waiters)
     }
 
-    /// Runs a backend call that does not belong to a slot. Applies the policy's call timeout and
-    /// records the call in the metrics. `summarize` names the response for the debug log.
-    pub(crate) async fn call_with_timeout<T>(
+    /// Runs a backend call that does not belong to a slot. It may wait in the queue of its class
+    /// for the policy's call timeout, and then gets that time for itself. Records the call in the
+    /// metrics. `summarize` names the response for the debug log.
+    pub(crate) async fn query<T>(
         &self,
         backend: &PolicyBackend,
+        class: QueryClass,
         key: &Key,
         operation: BackendOperation,
         call: impl Future<Output = Result<T, BackendError>>,
         summarize: impl FnOnce(&T) -> &'static str,
-    ) -> Result<T, EngineError> {
+    ) -> Result<T, BackendError> {
         backend.record_use();
+        let queues = &backend.query_queues;
+        let _permit = queues
+            .enter(class, self.clock(), backend.call_timeout())
+            .await?;
 
         let start = self.clock().now();
-        let limited_call = async {
-            // The semaphore is never closed.
-            let _permit = backend.query_permits.acquire().await;
-            call.await
-        };
         let result = tokio::select! {
             biased;
-            result = limited_call => result,
+            result = call => result,
             () = self.clock().sleep(backend.call_timeout()) => Err(backend.timeout_error()),
         };
 
@@ -109,7 +126,7 @@ impl Engine {
         let summary = result.as_ref().map(summarize);
         debug_log::call(backend, Some(key), operation, elapsed, summary);
 
-        result.map_err(|error| backend.wrap_error(self.clock().now(), error.into()))
+        result.inspect(|_| queues.record_success(class, self.clock().now()))
     }
 }
 

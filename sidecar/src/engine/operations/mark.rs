@@ -1,12 +1,13 @@
 //! Reads and changes the [marks](pawl_lock::mark) of keys. [`super::once`] acquires the leases
 //! whose runs they record.
 
-use std::{rc::Rc, sync::Arc, time::Duration};
+use std::{rc::Rc, time::Duration};
 
 use pawl_lock::{
     BackendError, HoldId, Instant, Key, LossReason, Occurrence,
     backend::{CallOutcome, RetryAdvice},
     mark::{LastSuccess, Mark, MarkChange, MarkRequest, MarkResponse},
+    slot::SlotEvent,
 };
 
 use super::grant::UndeliveredLease;
@@ -14,7 +15,7 @@ use crate::{
     engine::{
         AcquireOptions, Engine, EngineError, LeaseId, Policy,
         options::check_keep,
-        state::{ended_leases::LeaseEnd, policy_backend::PolicyBackend},
+        state::{ended_leases::LeaseEnd, policy_backend::PolicyBackend, query_queues::QueryClass},
     },
     metrics::BackendOperation,
 };
@@ -51,6 +52,8 @@ impl Engine {
     ///   mark may have been written. The lease is not released, so the call can be retried.
     pub async fn mark_done(&self, id: &LeaseId, keep: Option<Duration>) -> Result<(), EngineError> {
         let Ok(lease) = self.get_lease(id) else {
+            // The lease has ended, but its keys may still be reserved for the owner.
+            let _ = self.release(id).await;
             return self
                 .state()
                 .leases
@@ -77,23 +80,26 @@ impl Engine {
         let retry_until = lease.deadline.instant();
         let response = self.change_mark(&backend, &request, retry_until).await?;
 
-        // An error only means that the lease has ended in the meantime. The backend's response to
-        // the mark decides the result.
-        let _ = self.release(id).await;
-
-        let now = self.clock().now();
-        let ended = &mut self.state().leases.ended;
-        if ended.ensure_ended_as(id, LeaseEnd::Done).is_ok() {
-            // A concurrent retry of this call has already succeeded.
-            return Ok(());
-        }
-
         let end = match response {
             MarkResponse::Applied => LeaseEnd::Done,
             MarkResponse::NotOwner => LeaseEnd::Lost(LossReason::NotOwner),
         };
-        ended.replace(now, *id, end);
-        ended.ensure_ended_as(id, LeaseEnd::Done)
+
+        // The backend's response decides the result, even if the lease has ended in the meantime.
+        // Only a concurrent retry of this call that has already succeeded takes precedence.
+        match self.begin_end(id, end, SlotEvent::Release) {
+            Ok(Some(sent)) => sent.await,
+            Ok(None) => {}
+            Err(_) => self
+                .state()
+                .leases
+                .ended
+                .overrule(self.clock().now(), *id, end),
+        }
+        self.state()
+            .leases
+            .ended
+            .ensure_ended_as(id, LeaseEnd::Done)
     }
 
     /// Removes a key's mark, so that all of its occurrences can run again. Succeeds also if the key
@@ -161,8 +167,16 @@ impl Engine {
 
         let call = backend.opened.client.read_mark(key, None);
         let mark = self
-            .call_with_timeout(&backend, key, BackendOperation::Mark, call, |_| "ok")
-            .await?;
+            .query(
+                &backend,
+                QueryClass::New,
+                key,
+                BackendOperation::Mark,
+                call,
+                |_| "ok",
+            )
+            .await
+            .map_err(|error| backend.wrap_error(self.clock().now(), error.into()))?;
         Ok(mark.map(|mark| mark.last_success))
     }
 
@@ -170,6 +184,7 @@ impl Engine {
     pub(super) async fn check_done(
         &self,
         backend: &PolicyBackend,
+        class: QueryClass,
         key: &Key,
         occurrence: &Occurrence,
         retry_until: Instant,
@@ -180,7 +195,7 @@ impl Engine {
             _ => "not_done",
         };
         let mark = self
-            .call_with_retries(backend, key, call, summarize, retry_until)
+            .call_with_retries(backend, class, key, call, summarize, retry_until)
             .await?;
 
         let done = mark.filter(|mark| mark.is_done);
@@ -203,7 +218,11 @@ impl Engine {
             (MarkResponse::Applied, MarkChange::Forget) => "forgotten",
             (MarkResponse::NotOwner, _) => "not_owner",
         };
-        self.call_with_retries(backend, &request.key, call, summarize, retry_until)
+        let class = match request.change {
+            MarkChange::Add { .. } => QueryClass::Completion,
+            MarkChange::Forget => QueryClass::Admitted,
+        };
+        self.call_with_retries(backend, class, &request.key, call, summarize, retry_until)
             .await
     }
 
@@ -213,6 +232,7 @@ impl Engine {
     async fn call_with_retries<T, F: Future<Output = Result<T, BackendError>>>(
         &self,
         backend: &PolicyBackend,
+        class: QueryClass,
         key: &Key,
         call: impl Fn() -> F,
         summarize: impl Fn(&T) -> &'static str,
@@ -223,10 +243,10 @@ impl Engine {
 
         loop {
             let operation = BackendOperation::Mark;
-            let attempt = self.call_with_timeout(backend, key, operation, call(), &summarize);
+            let attempt = self.query(backend, class, key, operation, call(), &summarize);
             let error = match attempt.await {
-                Err(EngineError::Backend { error, .. }) => error,
-                result => return result,
+                Ok(response) => return Ok(response),
+                Err(error) => error,
             };
 
             if error.outcome() == CallOutcome::Unknown {
@@ -234,7 +254,7 @@ impl Engine {
             }
             let has_time = self.clock().now().saturating_add(backoff) < retry_until;
             if error.retry_advice() != RetryAdvice::Backoff || !has_time {
-                let error = Arc::unwrap_or_clone(error).with_outcome(outcome);
+                let error = error.with_outcome(outcome);
                 return Err(backend.wrap_error(self.clock().now(), error.into()));
             }
 

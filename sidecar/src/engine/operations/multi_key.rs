@@ -27,7 +27,8 @@ impl EngineState {
         };
 
         let backend = Rc::clone(&waiter.backend);
-        match self.slots.get_or_create(&backend, key, &mut self.timers) {
+        let room = self.slots.check_max_held(&backend, &key);
+        match room.and_then(|()| self.slots.get_or_create(&backend, key, &mut self.timers)) {
             Ok(slot) => {
                 self.waiters.move_to(id, slot);
                 self.send_to_slot(id);

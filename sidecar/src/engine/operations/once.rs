@@ -9,7 +9,7 @@
 
 use std::{cell::Cell, rc::Rc, time::Duration};
 
-use pawl_lock::{Key, Occurrence};
+use pawl_lock::{Key, Occurrence, lease::LeaseKind};
 
 use super::{
     grant::UndeliveredLease,
@@ -18,7 +18,8 @@ use super::{
 };
 use crate::engine::{
     AcquireOptions, Engine, EngineError, OnceOptions, Policy, WaiterHandle,
-    options::AcquireDurations, state::waiters::AcquireResult,
+    options::AcquireDurations,
+    state::{query_queues::QueryClass, waiters::AcquireResult},
 };
 
 impl Engine {
@@ -73,19 +74,24 @@ impl Engine {
         let backend = self.state().serving_backend(policy)?;
 
         // Check the mark first. Otherwise the callers of a completed run would take the lease one
-        // after another, and try-locks would be told that the run is in progress. An error is
-        // ignored here, because the acquire below waits for the backend or reports its own error.
-        let done = self.check_done(&backend, &key, &occurrence, started).await;
+        // after another, and try-locks would be told that the run is in progress. A transient
+        // error is ignored here, because the acquire below waits for the backend or reports its own
+        // error.
+        let done = self
+            .check_done(&backend, QueryClass::New, &key, &occurrence, started)
+            .await;
         // The policy may have changed during the call.
         let backend = self.state().serving_backend(policy)?;
         let waiter = match done {
             Ok(Some(done)) => Err(done),
+            Err(error) if !error.is_transient_backend_error() => Err(error),
             _ => {
                 // `minHold` is applied below, once it is certain that this caller gets the run.
                 let min_hold = Duration::ZERO;
                 self.enqueue(
                     &backend,
                     key.clone().into(),
+                    LeaseKind::Lock,
                     options,
                     AcquireDurations {
                         min_hold,
@@ -102,7 +108,9 @@ impl Engine {
             // The run may have completed in the meantime, with its `minHold` or the next holder
             // still keeping the key closed.
             Err(held) if held.is_busy() => {
-                let done = self.check_done(&backend, &key, &occurrence, started).await;
+                let done = self
+                    .check_done(&backend, QueryClass::Admitted, &key, &occurrence, started)
+                    .await;
                 return Err(done.ok().flatten().unwrap_or(held));
             }
             granted => granted?,
@@ -117,7 +125,13 @@ impl Engine {
             .deadline
             .instant()
             .min(started.saturating_add(durations.wait));
-        let check = self.check_done(&backend, &key, &occurrence, retry_until);
+        let check = self.check_done(
+            &backend,
+            QueryClass::Admitted,
+            &key,
+            &occurrence,
+            retry_until,
+        );
         if let Some(done) = check.await? {
             return Err(done);
         }

@@ -7,7 +7,11 @@ use pawl_lock::{Instant, Key, lease::LeaseState, permit};
 use crate::engine::{
     Engine, KeySummary, LeaseId, LeaseSummary, MAX_LISTED, Policy, PolicyView, SignOfLife, SlotId,
     WaiterSummary,
-    state::{EngineState, lease_table::ActiveLease, slots::LeaseHolder},
+    state::{
+        EngineState,
+        lease_table::{ActiveLease, LeaseRole},
+        slots::LeaseHolder,
+    },
 };
 
 /// How many slots are listed in one turn of the event loop, during which renewals wait.
@@ -97,8 +101,18 @@ impl EngineState {
 
             view.key_count += 1;
             view.lease_count += u64::from(entry.usage.leases());
-            let leases = self.lease_summaries(now, slot);
-            view.leases.extend(leases.map(|(_, lease)| lease));
+            for (id, lease) in self.lease_summaries(now, slot) {
+                // The holder of a gate is listed as a waiter for the permits.
+                let is_gate = self
+                    .leases
+                    .get(&id)
+                    .is_ok_and(|it| it.role == LeaseRole::Gate);
+                if is_gate {
+                    view.lease_count -= 1;
+                } else {
+                    view.leases.push(lease);
+                }
+            }
             view.keys.push(KeySummary {
                 key: entry.key.clone(),
                 is_held: entry.slot.view(now).is_held,

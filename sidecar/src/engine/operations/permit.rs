@@ -3,24 +3,26 @@
 //!
 //! * A **try** asks for the permits one at a time, in random order. Asking for all at once would
 //!   make simultaneous callers refuse each other, although there are enough permits.
-//! * A **waiter** first takes the gate, which gives the policy's order. It then tries each permit,
-//!   queues at all of them, keeps the first grant, and leaves the gate. So only one waiter among all
-//!   sidecars has several queue entries. The limit does not depend on the gate: losing it costs only
-//!   the order.
+//! * A **waiter** first takes the gate for its N, which gives the policy's order. It then tries
+//!   each permit, queues at all of them, keeps the first grant, and leaves the gate. So only one
+//!   waiter for each N has several queue entries. The limit does not depend on the gate: losing it
+//!   costs only the order (slot rule: Semaphores).
 //! * A caller that **skips** if all permits are held bypasses the gate, because a place in that
 //!   queue says nothing about the permits.
 //!
-//! Each step counts towards the limits, but only the acquire as a whole appears in the metrics of
-//! acquires. Dropping a step gives back whatever it has been granted (invariant: Cancellation).
+//! Each step counts towards the limits, but only the acquire as a whole is refused because of them,
+//! and appears in the metrics of acquires. Dropping a step gives back whatever it has been granted
+//! (invariant: Cancellation).
 
-use std::{cell::Cell, rc::Rc, time::Duration};
+use std::{cell::Cell, convert::Infallible, future::pending, rc::Rc, time::Duration};
 
-use futures::{StreamExt as _, stream::FuturesUnordered};
+use futures::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 use pawl_lock::{
     Instant, Key,
-    backend::{BusyReason, RetryAdvice},
-    lease::{LockMode, RenewMode},
+    backend::BusyReason,
+    lease::{LeaseKind, LockMode, RenewMode},
     permit::{PermitCount, SemaphoreKeys},
+    profile::ExpiryMode,
 };
 use rand::seq::SliceRandom as _;
 
@@ -29,7 +31,8 @@ use super::{
     handle::{HandleState, QueuePlace},
 };
 use crate::engine::{
-    AcquireKeys, AcquireOptions, Engine, EngineError, FieldError, LeaseInfo, Policy, WaiterHandle,
+    AcquireKeys, AcquireOptions, Engine, EngineError, FieldError, LeaseInfo, LimitKind, Policy,
+    WaiterHandle,
     options::AcquireDurations,
     state::{lease_table::LeaseRole, policy_backend::PolicyBackend, waiters::AcquireResult},
 };
@@ -40,6 +43,10 @@ const MAX_CONTENDED_ROUNDS: usize = 4;
 /// How long a caller that skips queues at the permits before it starts over. This is enough for a
 /// slot to confirm that its key is held, and it limits the age of such a confirmation.
 const SKIP_STEP_WAIT: Duration = Duration::from_secs(1);
+
+/// How long a caller waits at the gate before it first looks at the permits. Most waits are
+/// shorter.
+const FIRST_OBSERVATION_DELAY: Duration = Duration::from_millis(250);
 
 /// The number of a permit and its lease, or why none was granted.
 type PermitResult = Result<(u8, LeaseInfo), EngineError>;
@@ -86,7 +93,8 @@ impl Engine {
         let keys = SemaphoreKeys::new(&base, count).map_err(|_| invalid(FieldError::KeyTooLong))?;
 
         let backend = self.state().serving_backend(policy)?;
-        backend.check_max_waiters()?;
+        let started_at = self.clock().now();
+        self.state().admit(started_at, &backend, &base)?;
 
         let place = Rc::default();
         let acquire = PermitAcquire {
@@ -97,7 +105,7 @@ impl Engine {
             keys,
             options,
             durations,
-            started_at: self.clock().now(),
+            started_at,
             place: Rc::clone(&place),
             is_counted: false,
         };
@@ -175,7 +183,14 @@ impl PermitAcquire {
 
     /// Waits for the gate, and then for a permit.
     async fn wait_in_order(&self, gate: &Key) -> PermitResult {
-        let _gate = match self.begin_gate(gate)?.await {
+        let step = self.begin_gate(gate)?;
+        let result = tokio::select! {
+            biased;
+            result = step => result,
+            never = self.observe_permits(gate) => match never {},
+        };
+
+        let _gate = match result {
             Ok(lease) => Some(UndeliveredLease::new(&self.engine, lease.lease_id)),
             // If the time is up, a permit may still be free: the gate's holder may be dead, or
             // about to take another one. The try below finds that permit, or the true reason.
@@ -189,6 +204,44 @@ impl PermitAcquire {
             }
             result => result,
         }
+    }
+
+    /// Inspects the permits every half ttl, if their holds expire by observation. Otherwise a dead
+    /// sidecar that had the gate and the permits would be waited for twice, one ttl for each.
+    async fn observe_permits(&self, gate: &Key) -> Infallible {
+        if self.backend.opened.profile.expiry != ExpiryMode::Observed {
+            return pending().await;
+        }
+
+        let clock = self.engine.clock();
+        let interval = self.durations.ttl.as_duration() / 2;
+        clock.sleep(FIRST_OBSERVATION_DELAY).await;
+        loop {
+            let next_at = clock.now().saturating_add(interval);
+            if self.claim_observation(gate, next_at) {
+                // Only the side effect matters: the backend notes since when each hold is
+                // unchanged.
+                let inspect = |key| self.engine.inspect(&self.policy, key);
+                join_all(self.keys.permits.iter().map(inspect)).await;
+            }
+            clock.sleep_until(next_at).await;
+        }
+    }
+
+    /// Returns whether this caller is the one among the gate's local waiters that inspects the
+    /// permits now. None does if the gate's holder is local, because that is queued at them.
+    fn claim_observation(&self, gate: &Key, next_at: Instant) -> bool {
+        let state = self.engine.state();
+        let slot = self.backend.slots.borrow().get(gate).copied();
+        let Some(entry) = slot.and_then(|slot| state.slots.get(slot)) else {
+            return false;
+        };
+
+        let is_due = entry.observe_permits_at.get() <= self.engine.clock().now();
+        if is_due {
+            entry.observe_permits_at.set(next_at);
+        }
+        is_due && entry.usage.leases() == 0
     }
 
     /// Tries one permit after another, in random order.
@@ -235,7 +288,12 @@ impl PermitAcquire {
             min_hold: Duration::ZERO,
             ..self.durations
         };
-        self.enqueue(key, self.options.clone(), durations)
+        // A single permit has no gate, so its own queue must order the waiters.
+        let kind = match self.keys.gate {
+            Some(_) => LeaseKind::Permit,
+            None => LeaseKind::Lock,
+        };
+        self.enqueue(key, kind, self.options.clone(), durations)
     }
 
     /// Starts the acquire of the gate. Its lease belongs to this sidecar, so none of the caller's
@@ -254,7 +312,7 @@ impl PermitAcquire {
             min_hold: Duration::ZERO,
         };
 
-        let step = self.enqueue(gate, options, durations)?;
+        let step = self.enqueue(gate, LeaseKind::Gate, options, durations)?;
         self.place.set(step.place().map(QueuePlace::behind_holder));
         Ok(step)
     }
@@ -262,13 +320,14 @@ impl PermitAcquire {
     fn enqueue(
         &self,
         key: &Key,
+        kind: LeaseKind,
         options: AcquireOptions,
         durations: AcquireDurations,
     ) -> Result<WaiterHandle, EngineError> {
         // The policy may have changed since the last step.
         let backend = self.engine.state().serving_backend(&self.policy)?;
         self.engine
-            .enqueue(&backend, key.clone().into(), options, durations)
+            .enqueue(&backend, key.clone().into(), kind, options, durations)
     }
 
     /// Applies `minHold` to the grant of a step, and turns it into the caller's lease.
@@ -314,10 +373,15 @@ impl Drop for PermitAcquire {
 
 /// Returns whether an ordinary acquire with time left would wait after this error.
 fn may_end_by_waiting(error: &EngineError) -> bool {
-    match error {
-        EngineError::Backend { error, .. } => error.retry_advice() == RetryAdvice::Backoff,
-        other => matches!(other, EngineError::Held { .. }),
-    }
+    error.is_transient_backend_error()
+        || matches!(
+            error,
+            EngineError::Held { .. }
+                | EngineError::LimitReached {
+                    limit: LimitKind::Calls,
+                    ..
+                }
+        )
 }
 
 const fn refusal_reason(result: &PermitResult) -> Option<BusyReason> {

@@ -1,6 +1,8 @@
 //! Ends leases, either because the owner releases them or because they are lost.
 
-use pawl_lock::{Instant, LeaseRef, LossReason, slot::SlotEvent};
+use std::sync::Arc;
+
+use pawl_lock::{BackendError, Instant, LeaseRef, LossReason, slot::SlotEvent};
 
 use crate::engine::{
     Engine, EngineError, LeaseId, SlotId,
@@ -35,12 +37,24 @@ impl Engine {
         &self,
         id: &LeaseId,
     ) -> Result<Option<impl Future<Output = ()> + use<>>, EngineError> {
+        self.begin_end(id, LeaseEnd::Released, SlotEvent::Release)
+    }
+
+    /// Ends a lease at its owner's request, as [`EngineState::end_lease`] does. Whatever the
+    /// lease's state, the request shows that the owner has stopped its work.
+    pub(super) fn begin_end(
+        &self,
+        id: &LeaseId,
+        end: LeaseEnd,
+        event: fn(LeaseRef) -> SlotEvent,
+    ) -> Result<Option<impl Future<Output = ()> + use<>>, EngineError> {
         let now = self.clock().now();
         let mut state = self.state();
-        state.release_lost_keys(now, id);
 
         let calls_before = state.calls.len();
-        state.release_keys(now, id, LeaseEnd::Released)?;
+        let result = state.end_lease(now, id, end, event);
+        state.release_lost_keys(now, id);
+        result?;
         if state.calls.len() == calls_before {
             return Ok(None);
         }
@@ -56,13 +70,13 @@ impl Engine {
         }))
     }
 
-    /// Releases a lease whose owner has stopped its work because the deadline was near. The keys
-    /// are freed as by [`Engine::release`], but the lease counts as lost.
+    /// Releases a lease whose owner has stopped its work because the deadline was near. The lease
+    /// counts as lost, and its lock delay starts now.
     ///
     /// Returns [`EngineError::Lost`] with the cause, or else how the lease had ended before.
     pub fn give_up(&self, id: &LeaseId) -> EngineError {
         let now = self.clock().now();
-        let mut state = self.state();
+        let state = self.state();
 
         let keys = state.leases.get(id).map(|lease| lease.keys.ids());
         let reason = keys
@@ -70,40 +84,63 @@ impl Engine {
             .flatten()
             .find_map(|(slot, lease)| state.slots.get(slot)?.slot.impending_loss(now, lease))
             .unwrap_or(LossReason::GivenUp);
+        drop(state);
 
-        let result = state.release_keys(now, id, LeaseEnd::Lost(reason));
-        state.release_lost_keys(now, id);
-        result.err().unwrap_or(EngineError::Lost { reason })
+        // Whether or not the lease was still active, the history says how it has ended.
+        drop(self.begin_end(id, LeaseEnd::Lost(reason), SlotEvent::ReleaseWithDelay));
+        self.state().leases.ended.error_for(id)
     }
 
-    /// Releases a lease without waiting for the backend, for use in `Drop` when the owner is gone.
-    /// Does nothing if the lease has ended.
+    /// Releases a lease without waiting for the backend, for use in `Drop` when nobody has received
+    /// it. Does nothing if the lease has ended.
     pub fn release_now(&self, id: &LeaseId) {
         let now = self.clock().now();
         self.state().release_now(now, id);
     }
+
+    /// Like [`Engine::release_now`], for a lease whose owner has vanished. Its last writes may
+    /// still be in flight, so the lock delay applies.
+    pub fn release_with_delay(&self, id: &LeaseId) {
+        let now = self.clock().now();
+        let event = SlotEvent::ReleaseWithDelay;
+        // An error only means that the lease has already ended.
+        let _ = self.state().end_lease(now, id, LeaseEnd::Released, event);
+    }
 }
 
 impl EngineState {
-    /// Releases every key of an active lease, and records that the lease ended as `end` says.
-    fn release_keys(
+    /// Sends `event` to the slot of every key of an active lease, and records that the lease ended
+    /// as `end` says.
+    fn end_lease(
         &mut self,
         now: Instant,
         id: &LeaseId,
         end: LeaseEnd,
+        event: fn(LeaseRef) -> SlotEvent,
     ) -> Result<(), EngineError> {
-        self.push_lease_event(id, SlotEvent::Release)?;
+        let cause = self.loss_cause(id, end);
+        self.push_lease_event(id, event)?;
         self.settle(now);
 
         // A slot expires its leases before it handles an event. If the lease had expired at `now`,
         // it has just been closed as lost, and this call returns that error.
-        let lease = self.leases.close(now, id, end)?;
+        let lease = self.leases.close(now, id, end, cause)?;
         for leased in lease.keys.as_slice() {
             self.slots.remove_holder(leased.slot, leased.lease);
         }
         self.settle(now);
 
         Ok(())
+    }
+
+    /// Returns the error of the last renewal, if that explains why an active lease ends as `end`.
+    fn loss_cause(&self, id: &LeaseId, end: LeaseEnd) -> Option<Arc<BackendError>> {
+        if end != LeaseEnd::Lost(LossReason::Expired) {
+            return None;
+        }
+
+        let mut keys = self.leases.get(id).ok()?.keys.as_slice().iter();
+        keys.find_map(|leased| self.slots.get(leased.slot)?.slot.last_error().cloned())
     }
 
     /// Ends the reservations of a lost lease. Only its owner's release may do that: the sidecar
@@ -120,10 +157,10 @@ impl EngineState {
         self.settle(now);
     }
 
-    /// Releases a lease whose owner is gone.
+    /// Releases a lease that nobody has received.
     pub(crate) fn release_now(&mut self, now: Instant, id: &LeaseId) {
         // An error only means that the lease has already ended.
-        let _ = self.release_keys(now, id, LeaseEnd::Released);
+        let _ = self.end_lease(now, id, LeaseEnd::Released, SlotEvent::Release);
     }
 
     /// Ends a lease because one of its keys was lost, and revokes its other keys.
@@ -134,7 +171,9 @@ impl EngineState {
         lost_key: (SlotId, LeaseRef),
         reason: LossReason,
     ) {
-        let Ok(lease) = self.leases.close(now, &id, LeaseEnd::Lost(reason)) else {
+        let end = LeaseEnd::Lost(reason);
+        let cause = self.loss_cause(&id, end);
+        let Ok(lease) = self.leases.close(now, &id, end, cause) else {
             return;
         };
         let keys = lease.keys.ids();

@@ -79,7 +79,10 @@ impl Engine {
                 retry_after: lease.backend.retry_after(now, &error),
                 error,
             }),
-            Some(RenewRefusal::Lost(reason)) => Err(EngineError::Lost { reason }),
+            Some(RenewRefusal::Lost(reason)) => Err(EngineError::Lost {
+                reason,
+                cause: None,
+            }),
             Some(RenewRefusal::Unknown) => Err(EngineError::UnknownLease),
             None => {
                 lease.ttl = ttl.unwrap_or(lease.ttl);

@@ -7,8 +7,8 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use pawl_lock::{
-    Instant,
-    backend::BackendProfile,
+    BackendError, Instant,
+    backend::{BackendProfile, ErrorCategory},
     slot::{BackendCall, CallId},
 };
 
@@ -17,6 +17,23 @@ use super::{
     renewal_window::{MIN_WINDOW, RenewalSample, RenewalWindow},
 };
 use crate::engine::SlotId;
+
+/// The reason of the error for a call that has expired in a queue that was moving.
+pub(crate) const QUEUE_TOO_LONG: &str = "QueueTooLong";
+
+/// Returns the error for a call that has expired in its queue. `has_progress` says whether others
+/// of its kind have succeeded meanwhile. If so, the cause is the load and not the backend.
+pub(crate) fn queue_timeout_error(has_progress: bool) -> BackendError {
+    let error = BackendError::not_applied(
+        ErrorCategory::Unavailable,
+        "the call was not sent, because too many others are waiting for the backend's response",
+    );
+    if has_progress {
+        error.with_reason(QUEUE_TOO_LONG)
+    } else {
+        error
+    }
+}
 
 /// A call that a slot has requested, and that has not been sent yet.
 #[derive(Debug)]
@@ -44,6 +61,8 @@ pub(crate) struct CallQueues {
 struct CallQueue {
     in_flight: usize,
     max_in_flight: usize,
+    /// When a call of this kind last succeeded.
+    last_success_at: Instant,
     /// The queued calls, by the instant at which they expire and a unique sequence number.
     queued: BTreeMap<(Instant, u64), Box<RequestedCall>>,
 }
@@ -58,6 +77,7 @@ impl CallQueues {
                 // Every lost hold is abandoned, which must not cause the loss of further holds.
                 CallKind::Abandon => profile.max_calls.div_ceil(4),
             },
+            last_success_at: Instant::default(),
             queued: BTreeMap::new(),
         });
 
@@ -99,6 +119,7 @@ impl CallQueues {
 
         queue.in_flight -= 1;
         if is_success {
+            queue.last_success_at = now;
             self.last_success_at = now;
         }
     }
@@ -145,6 +166,11 @@ impl CallQueues {
         let first = self.queues[kind as usize].queued.first_entry()?;
         let (expires_at, _) = *first.key();
         (expires_at <= now).then(|| *first.remove())
+    }
+
+    /// Returns whether a call of this kind has succeeded after `instant`.
+    pub(crate) fn has_succeeded_since(&self, kind: CallKind, instant: Instant) -> bool {
+        self.queues[kind as usize].last_success_at > instant
     }
 
     /// Returns when the first queued call expires, or `None` if no call is queued.

@@ -1,8 +1,8 @@
 //! A bounded history of ended leases, so that their owners can find out how they ended.
 
-use std::{collections::VecDeque, time::Duration};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
-use pawl_lock::{Instant, LeaseRef, LossReason};
+use pawl_lock::{BackendError, Instant, LeaseRef, LossReason};
 
 use crate::engine::{EngineError, IdMap, LeaseId, SlotId};
 
@@ -14,15 +14,6 @@ pub(crate) enum LeaseEnd {
     Released,
     /// Released after the backend stored the mark of its `once` run.
     Done,
-}
-
-impl From<LeaseEnd> for EngineError {
-    fn from(end: LeaseEnd) -> Self {
-        match end {
-            LeaseEnd::Lost(reason) => Self::Lost { reason },
-            LeaseEnd::Released | LeaseEnd::Done => Self::Released,
-        }
-    }
 }
 
 /// The limits for lost leases. Losses are tracked separately from releases, because an owner must
@@ -46,6 +37,8 @@ pub(crate) struct EndedLeases {
     ends: IdMap<LeaseId, LeaseEnd>,
     /// The keys of the lost leases that their owners have not released yet.
     lost_keys: IdMap<LeaseId, Vec<(SlotId, LeaseRef)>>,
+    /// The error of the last renewal of each lease that expired after a failed one.
+    causes: IdMap<LeaseId, Arc<BackendError>>,
     lost: VecDeque<(Instant, LeaseId)>,
     released: VecDeque<(Instant, LeaseId)>,
 }
@@ -76,6 +69,7 @@ impl EndedLeases {
             queue.pop_front();
             self.ends.remove(&oldest);
             self.lost_keys.remove(&oldest);
+            self.causes.remove(&oldest);
         }
     }
 
@@ -84,13 +78,23 @@ impl EndedLeases {
         self.lost_keys.insert(id, keys);
     }
 
+    /// Remembers why a lease that was just added as lost could not be renewed.
+    pub(crate) fn set_cause(&mut self, id: LeaseId, cause: Arc<BackendError>) {
+        self.causes.insert(id, cause);
+    }
+
     /// Returns and forgets the keys of a lost lease.
     pub(crate) fn take_lost_keys(&mut self, id: &LeaseId) -> Option<Vec<(SlotId, LeaseRef)>> {
         self.lost_keys.remove(id)
     }
 
-    /// Replaces the entry of a released lease with the result that the backend reported.
-    pub(crate) fn replace(&mut self, now: Instant, id: LeaseId, end: LeaseEnd) {
+    /// Replaces the entry of a lease with what the backend reported about its mark, unless that is
+    /// known to be written.
+    pub(crate) fn overrule(&mut self, now: Instant, id: LeaseId, end: LeaseEnd) {
+        if self.ends.get(&id) == Some(&LeaseEnd::Done) {
+            return;
+        }
+
         if let Some(index) = self.released.iter().rposition(|(_, other)| *other == id) {
             self.released.remove(index);
         }
@@ -115,9 +119,14 @@ impl EndedLeases {
     /// Returns the error for an operation on a lease that is not active. This is
     /// [`EngineError::UnknownLease`] if the lease never existed or has been evicted.
     pub(crate) fn error_for(&self, id: &LeaseId) -> EngineError {
-        self.ends
-            .get(id)
-            .map_or(EngineError::UnknownLease, |end| (*end).into())
+        match self.ends.get(id) {
+            Some(&LeaseEnd::Lost(reason)) => EngineError::Lost {
+                reason,
+                cause: self.causes.get(id).cloned(),
+            },
+            Some(LeaseEnd::Released | LeaseEnd::Done) => EngineError::Released,
+            None => EngineError::UnknownLease,
+        }
     }
 }
 
@@ -131,7 +140,7 @@ mod tests {
         let now = Instant::from_nanos(1);
         let lost = LeaseId::random();
         ended.add(now, lost, LeaseEnd::Released);
-        ended.replace(now, lost, LeaseEnd::Lost(LossReason::Expired));
+        ended.overrule(now, lost, LeaseEnd::Lost(LossReason::Expired));
 
         let first = LeaseId::random();
         ended.add(now, first, LeaseEnd::Released);
@@ -145,7 +154,8 @@ mod tests {
         assert!(matches!(
             ended.error_for(&lost),
             EngineError::Lost {
-                reason: LossReason::Expired
+                reason: LossReason::Expired,
+                ..
             }
         ));
         assert_eq!(ended.ends.len(), RELEASED_LIMITS.max_entries + 1);

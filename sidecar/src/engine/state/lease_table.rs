@@ -2,12 +2,13 @@
 
 use std::{
     rc::{Rc, Weak},
+    sync::Arc,
     time::Duration,
 };
 
 use pawl_kit::clock::WallTime;
 use pawl_lock::{
-    Deadline, FencingToken, Instant, Key, LeaseRef, Owner, Ttl,
+    BackendError, Deadline, FencingToken, Instant, Key, LeaseRef, Owner, Ttl,
     lease::{LockMode, RenewMode},
     slot::{RenewId, RenewRefusal},
 };
@@ -73,6 +74,15 @@ pub(crate) enum LeaseRole {
     /// [permit](crate::engine::operations::permit). No application knows of it, so it is left out
     /// of the metrics of leases and the log of losses.
     Step,
+    /// It is the step that holds the gate of a semaphore. Lists of leases leave it out too.
+    Gate,
+}
+
+impl LeaseRole {
+    /// Returns whether this is only one step of a caller's acquire.
+    pub(crate) const fn is_step(self) -> bool {
+        matches!(self, Self::Step | Self::Gate)
+    }
 }
 
 /// One key of a lease.
@@ -181,20 +191,24 @@ impl LeaseTable {
     }
 
     /// Removes a lease, records how it ended, notifies its subscribers and updates the metrics. The
-    /// caller is responsible for notifying the lease's slots.
+    /// caller is responsible for notifying the lease's slots. `cause` is the error behind a loss.
     pub(crate) fn close(
         &mut self,
         now: Instant,
         id: &LeaseId,
         end: LeaseEnd,
+        cause: Option<Arc<BackendError>>,
     ) -> Result<ActiveLease, EngineError> {
         let lease = self
             .active
             .remove(id)
             .ok_or_else(|| self.ended.error_for(id))?;
         self.ended.add(now, *id, end);
+        if let Some(cause) = cause {
+            self.ended.set_cause(*id, cause);
+        }
         lease.publish_end(end);
-        if lease.role == LeaseRole::Step {
+        if lease.role.is_step() {
             return Ok(lease);
         }
 

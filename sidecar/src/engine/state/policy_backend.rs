@@ -13,12 +13,17 @@ use pawl_lock::{
     backend::{BackendProfile, CallOutcome, ErrorCategory, RetryAdvice},
     slot::{RetentionStats, SlotConfig},
 };
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::Notify;
 
-use super::{call_queues::CallQueues, health::BackendHealth, mailbox::Mailbox};
+use super::{
+    call_queues::{CallQueues, QUEUE_TOO_LONG},
+    health::BackendHealth,
+    mailbox::Mailbox,
+    query_queues::QueryQueues,
+};
 use crate::{
     engine::{
-        EngineError, SlotId,
+        EngineError, LimitKind, SlotId,
         settings::{BackendConfig, PolicySettings},
     },
     metrics::PolicyMetrics,
@@ -48,7 +53,7 @@ pub(crate) struct PolicyBackend {
     /// Limits the slots' calls in flight.
     pub(crate) call_queues: RefCell<CallQueues>,
     /// Limits the calls in flight that belong to no slot, such as inspections.
-    pub(crate) query_permits: Semaphore,
+    pub(crate) query_queues: QueryQueues,
     /// How often retained holds were reused, which decides whether holds are retained.
     pub(crate) retention: RefCell<RetentionStats>,
     /// Tells the supervisor to run a health check early.
@@ -96,7 +101,7 @@ impl PolicyBackend {
     ) -> Self {
         Self {
             call_queues: RefCell::new(CallQueues::new(&opened.profile)),
-            query_permits: Semaphore::new(opened.profile.max_calls),
+            query_queues: QueryQueues::new(opened.profile.max_calls),
             opened,
             mailbox: Arc::new(mailbox),
             metrics,
@@ -178,8 +183,13 @@ impl PolicyBackend {
         })
     }
 
-    /// Wraps the error of a backend call, adding a retry delay for the caller.
+    /// Wraps the error of a backend call, adding a retry delay for the caller. A call that only the
+    /// load has kept from being sent has reached a limit instead.
     pub(crate) fn wrap_error(&self, now: Instant, error: Arc<BackendError>) -> EngineError {
+        if error.reason() == Some(QUEUE_TOO_LONG) && error.outcome() == CallOutcome::NotApplied {
+            return EngineError::limit_reached(LimitKind::Calls, self.opened.profile.max_calls);
+        }
+
         let retry_after = self.retry_after(now, &error);
         EngineError::Backend { error, retry_after }
     }

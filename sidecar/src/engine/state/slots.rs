@@ -1,7 +1,7 @@
 //! The table of slots, which holds the state machine of each key along with its queued events and
 //! its *users*: the leases and waiters of the key.
 
-use std::{collections::VecDeque, rc::Rc, sync::Arc, time::Duration};
+use std::{cell::Cell, collections::VecDeque, rc::Rc, sync::Arc, time::Duration};
 
 use pawl_lock::{
     Deadline, Instant, Key, LeaseRef, LossReason, PolicyName,
@@ -33,6 +33,8 @@ pub(crate) struct SlotEntry {
     pub(crate) backend: Rc<PolicyBackend>,
     /// The number of leases and waiters that use the slot.
     pub(crate) usage: Rc<SlotUsage>,
+    /// If the key is a gate, when one of its waiters should next look at the permits.
+    pub(crate) observe_permits_at: Cell<Instant>,
     /// When the slot's next tick is scheduled. This is never later than the slot needs it.
     next_tick: Option<Instant>,
     /// Whether the slot had no users at its last cleanup. It ensures that
@@ -133,27 +135,37 @@ impl SlotTable {
         self.entries.keys().collect()
     }
 
-    /// Returns the slot of a key, and creates it if necessary. Fails if using the key would exceed
-    /// the policy's `maxHeld` or the sidecar's key limit.
+    /// Fails if using the key would exceed the policy's `maxHeld`.
+    pub(crate) fn check_max_held(
+        &self,
+        backend: &PolicyBackend,
+        key: &Key,
+    ) -> Result<(), EngineError> {
+        let max_held = backend.settings.borrow().max_held as usize;
+        if backend.active_slots.get() < max_held {
+            return Ok(());
+        }
+
+        let existing = backend.slots.borrow().get(key).copied();
+        match existing.and_then(|id| self.get(id)) {
+            Some(entry) if !entry.usage.has_no_users() => Ok(()),
+            _ => Err(EngineError::limit_reached(LimitKind::MaxHeld, max_held)),
+        }
+    }
+
+    /// Returns the slot of a key, and creates it if necessary. Fails if that would exceed the
+    /// sidecar's key limit.
     pub(crate) fn get_or_create(
         &mut self,
         backend: &Rc<PolicyBackend>,
         key: Key,
         timers: &mut TimerQueue,
     ) -> Result<SlotId, EngineError> {
-        let existing = backend.slots.borrow().get(&key).copied();
-        let is_active = existing
-            .and_then(|id| self.get(id))
-            .is_some_and(|entry| !entry.usage.has_no_users());
+        if let Some(id) = backend.slots.borrow().get(&key) {
+            return Ok(*id);
+        }
+
         let max_held = backend.settings.borrow().max_held as usize;
-        if !is_active && backend.active_slots.get() >= max_held {
-            return Err(EngineError::limit_reached(LimitKind::MaxHeld, max_held));
-        }
-
-        if let Some(id) = existing {
-            return Ok(id);
-        }
-
         // A new slot is needed. If there is no room, try to evict a spare one.
         if backend.slots.borrow().len() >= max_held || self.len() >= self.max_slots {
             self.evict_spare(backend, timers);
@@ -174,6 +186,7 @@ impl SlotTable {
             key: key.clone(),
             backend: Rc::clone(backend),
             usage: SlotUsage::new(Rc::clone(backend)),
+            observe_permits_at: Cell::default(),
             next_tick: None,
             had_no_users: false,
             is_spare: false,

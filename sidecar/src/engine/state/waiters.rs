@@ -5,11 +5,15 @@ use std::{rc::Rc, task::Waker, time::Duration};
 
 use pawl_lock::{
     Instant, Key, Owner, Ttl,
-    lease::{LockMode, RenewMode},
+    lease::{LeaseKind, LockMode, RenewMode},
     slot::{NewWaiter, WaiterId},
 };
 
-use super::{lease_table::LeasedKey, policy_backend::PolicyBackend, slot_usage::WaiterGuard};
+use super::{
+    lease_table::{LeaseRole, LeasedKey},
+    policy_backend::PolicyBackend,
+    slot_usage::WaiterGuard,
+};
 use crate::engine::{EngineError, IdMap, LeaseInfo, SlotId};
 
 /// The result that the caller of an acquire receives.
@@ -25,8 +29,9 @@ pub(crate) struct Waiter {
     /// Whether the caller keeps an event stream open.
     pub(crate) is_attached: bool,
     pub(crate) skips_if_held: bool,
-    /// Whether this is one step of the acquire of a [permit](crate::engine::operations::permit).
-    pub(crate) is_step: bool,
+    pub(crate) kind: LeaseKind,
+    /// The role that its lease will have.
+    pub(crate) role: LeaseRole,
     pub(crate) ttl: Ttl,
     pub(crate) started_at: Instant,
     pub(crate) wait_until: Instant,
@@ -65,6 +70,7 @@ impl Waiter {
     pub(crate) fn to_slot_request(&self, may_retain: bool) -> NewWaiter {
         NewWaiter {
             waiter: self.queued_as,
+            kind: self.kind,
             mode: self.mode,
             ttl: self.ttl,
             wait_until: self.wait_until,
@@ -81,7 +87,7 @@ impl Waiter {
 
     /// Counts an acquire that has ended without a grant. A step is not an acquire of its own.
     pub(crate) fn record_refusal(&self, result: &'static str) {
-        if !self.is_step {
+        if !self.role.is_step() {
             self.backend.metrics.record_refusal(result);
         }
     }

@@ -67,7 +67,8 @@ fn a_drain_releases_every_hold_and_fails_every_waiter() {
             matches!(
                 result,
                 Err(EngineError::Lost {
-                    reason: LossReason::Draining
+                    reason: LossReason::Draining,
+                    ..
                 })
             ),
             "{result:?}"
@@ -280,7 +281,8 @@ fn leases_stay_valid_during_the_grace_period() {
             assert!(matches!(
                 harness.engine.get_lease(&slow.lease_id),
                 Err(EngineError::Lost {
-                    reason: LossReason::Draining
+                    reason: LossReason::Draining,
+                    ..
                 })
             ));
         },

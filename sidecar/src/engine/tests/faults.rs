@@ -67,7 +67,8 @@ fn a_lease_on_an_unresponsive_backend_is_lost_exactly_at_its_deadline() {
             matches!(
                 lost,
                 Err(EngineError::Lost {
-                    reason: LossReason::Expired
+                    reason: LossReason::Expired,
+                    ..
                 })
             ),
             "{lost:?}"
@@ -98,7 +99,8 @@ fn every_call_reports_the_loss_after_a_suspension() {
             matches!(
                 error,
                 Err(EngineError::Lost {
-                    reason: LossReason::Expired
+                    reason: LossReason::Expired,
+                    ..
                 })
             )
         };

@@ -22,7 +22,7 @@ use pawl_kit::{
     drain::Drain,
 };
 use pawl_lock::{
-    Backend, BackendError, Key, Occurrence, Owner,
+    Backend, BackendError, Key, Occurrence, Owner, Ttl,
     backend::{
         AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, BackendProfile,
         CallOutcome, ErrorCategory, EventHandler, Finding, KeyInspection, ReleaseRequest,
@@ -88,6 +88,8 @@ pub(super) struct BackendScript {
     calls: [AtomicU64; BackendOperation::ALL.len()],
     /// The findings that health checks return.
     pub(super) findings: Mutex<Vec<Finding>>,
+    /// The error of the check of the wall clocks, if that fails.
+    pub(super) clock_error: Mutex<Option<BackendError>>,
 }
 
 impl BackendScript {
@@ -203,6 +205,11 @@ impl Backend for ScriptedBackend {
         self.script
             .intercept(BackendOperation::Mark, self.memory.change_mark(request))
             .await
+    }
+
+    fn check_wall_clocks(&self) -> Result<(), BackendError> {
+        let error = self.script.clock_error.lock().unwrap().clone();
+        error.map_or(Ok(()), Err)
     }
 
     async fn check(&self) -> Result<Vec<Finding>, BackendError> {
@@ -502,6 +509,21 @@ impl Harness {
             .await
             .unwrap();
         inspection.holders.len()
+    }
+
+    /// Removes the hold of a key from the backend, as a server that loses data would.
+    pub(super) async fn delete_hold(&self, name: &str) {
+        let scope = settings("p", "{backend: {memory: {}}}").backend.scope;
+        let backend = self.store.0.connect(&scope);
+        let holder = backend.inspect(&key(name)).await.unwrap().holders.remove(0);
+
+        let request = AbandonRequest {
+            key: key(name),
+            hold: holder.id.unwrap(),
+            mode: holder.mode,
+            ttl: Ttl::MIN,
+        };
+        backend.abandon(&request).await.unwrap();
     }
 
     /// Returns the lines of the metrics output that start with `name`.

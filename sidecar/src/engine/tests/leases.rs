@@ -143,7 +143,7 @@ fn an_auto_renewed_lease_stays_valid_and_a_manual_one_expires() {
         harness.advance_secs(4).await;
         assert!(harness.engine.get_lease(&auto.lease_id).is_ok());
         let lost = harness.engine.get_lease(&manual.lease_id).unwrap_err();
-        let EngineError::Lost { reason } = lost else {
+        let EngineError::Lost { reason, .. } = lost else {
             panic!("{lost}");
         };
         assert_eq!(reason, LossReason::NotRenewed);
@@ -339,7 +339,8 @@ fn an_idle_lease_expires_unless_a_stream_is_open() {
             matches!(
                 lost,
                 Err(EngineError::Lost {
-                    reason: LossReason::Idle
+                    reason: LossReason::Idle,
+                    ..
                 })
             ),
             "{lost:?}"
@@ -358,7 +359,8 @@ fn an_idle_lease_expires_unless_a_stream_is_open() {
             matches!(
                 lost,
                 Err(EngineError::Lost {
-                    reason: LossReason::Idle
+                    reason: LossReason::Idle,
+                    ..
                 })
             ),
             "{lost:?}"
@@ -406,7 +408,7 @@ fn only_a_lease_without_owner_activity_expires_after_ten_minutes() {
 
 fn loss_reason(harness: &Harness, lease: &LeaseId) -> Option<LossReason> {
     match harness.engine.get_lease(lease) {
-        Err(EngineError::Lost { reason }) => Some(reason),
+        Err(EngineError::Lost { reason, .. }) => Some(reason),
         _ => None,
     }
 }

@@ -2,6 +2,7 @@
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
+use futures::future::join_all;
 use pawl_lock::{
     Occurrence,
     backend::{CallOutcome, ErrorCategory},
@@ -11,7 +12,7 @@ use super::harness::{
     Gate, Harness, ScriptedResponse, key, poll_once, run_tasks, wait_secs, with_harness,
 };
 use crate::{
-    engine::{AcquireOptions, EngineError, LeaseInfo, OnceOptions},
+    engine::{AcquireOptions, EngineError, LeaseInfo, LimitKind, OnceOptions},
     metrics::BackendOperation,
 };
 
@@ -216,5 +217,52 @@ fn a_forget_whose_first_response_was_lost_has_an_unknown_outcome() {
         );
         run_tasks().await;
         assert_eq!(harness.holder_count("a").await, 0);
+    });
+}
+
+#[test]
+fn finished_runs_are_marked_while_new_work_is_refused() {
+    with_harness(SPEC, async |harness| {
+        let start_run = |number| harness.acquire_now(&format!("run/{number}"), run_of("x", 0));
+        let runs: Vec<_> = (0..8).map(|number| start_run(number).unwrap()).collect();
+        let latency = Duration::from_millis(300);
+        harness.set_latency(BackendOperation::Mark, latency);
+
+        // These reads would take 7 s, and the timeout of a call is 2 s.
+        let flood = (0..3_000).map(|number| {
+            let caller = harness.begin_acquire(&format!("new/{number}"), run_of("x", 0));
+            caller.unwrap()
+        });
+        let flood = tokio::task::spawn_local(join_all(flood));
+        run_tasks().await;
+
+        let marks = runs
+            .iter()
+            .map(|run| harness.engine.mark_done(&run.lease_id, None));
+        let mut marks = Box::pin(join_all(marks));
+        assert!(poll_once(&mut marks).is_none());
+        harness.advance(latency).await;
+        let sent = harness.engine.clock().now();
+        assert!(marks.await.iter().all(Result::is_ok));
+        assert_eq!(harness.engine.clock().now(), sent);
+
+        harness.advance_secs(4).await;
+        let errors: Vec<_> = flood
+            .await
+            .unwrap()
+            .into_iter()
+            .filter_map(Result::err)
+            .collect();
+        assert!(!errors.is_empty());
+        for error in errors {
+            let is_limit = matches!(
+                error,
+                EngineError::LimitReached {
+                    limit: LimitKind::Calls,
+                    ..
+                }
+            );
+            assert!(is_limit, "{error:?}");
+        }
     });
 }

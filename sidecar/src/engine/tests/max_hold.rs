@@ -38,7 +38,8 @@ async fn assert_ends_after(harness: &Harness, lease: &LeaseId, seconds: u64) {
     assert!(matches!(
         harness.engine.get_lease(lease),
         Err(EngineError::Lost {
-            reason: LossReason::MaxHold
+            reason: LossReason::MaxHold,
+            ..
         })
     ));
 }

@@ -142,7 +142,8 @@ fn acquired_keys_are_renewed_while_a_manually_renewing_owner_waits() {
             matches!(
                 lost,
                 Err(EngineError::Lost {
-                    reason: LossReason::NotRenewed
+                    reason: LossReason::NotRenewed,
+                    ..
                 })
             ),
             "{lost:?}"
@@ -200,7 +201,8 @@ fn the_loss_of_one_key_is_the_loss_of_all() {
             matches!(
                 lost,
                 Err(EngineError::Lost {
-                    reason: LossReason::NotOwner
+                    reason: LossReason::NotOwner,
+                    ..
                 })
             ),
             "{lost:?}"

@@ -38,7 +38,7 @@ fn metric(harness: &Harness, name: &str, label: &str) -> f64 {
 #[track_caller]
 fn assert_counted_once(harness: &Harness, error: &EngineError, expected: LossReason) {
     assert!(
-        matches!(error, EngineError::Lost { reason } if *reason == expected),
+        matches!(error, EngineError::Lost { reason, .. } if *reason == expected),
         "{error:?}"
     );
     let count = metric(harness, "pawl_leases_lost_total", expected.as_str());

@@ -174,7 +174,7 @@ fn a_late_mark_is_rejected_while_the_next_runner_holds_the_key() {
         gate.open();
         let reason = LossReason::NotOwner;
         assert!(
-            matches!(marking.await, Err(EngineError::Lost { reason: actual }) if actual == reason)
+            matches!(marking.await, Err(EngineError::Lost { reason: actual, .. }) if actual == reason)
         );
         harness.engine.mark_done(&second, None).await.unwrap();
     });

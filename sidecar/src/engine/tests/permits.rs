@@ -12,12 +12,14 @@ use super::harness::{
     Harness, ScriptedResponse, key, poll_once, run_tasks, settings, wait_secs, with_harness,
 };
 use crate::{
-    engine::{AcquireOptions, EngineError, LeaseInfo, OnceOptions, WaiterHandle},
+    engine::{
+        AcquireOptions, EngineError, EngineLimits, LeaseInfo, OnTerm, OnceOptions, WaiterHandle,
+    },
     metrics::BackendOperation,
 };
 
 const SPEC: &str = "{backend: {memory: {}}, lease: {ttl: 3s, retain: 0s}, keys: {allow: [gpu]}}";
-const ALL_KEYS: [&str; 4] = ["gpu", "gpu~1", "gpu~2", "gpu~q"];
+const ALL_KEYS: [&str; 4] = ["gpu", "gpu~1", "gpu~2", "gpu~q3"];
 
 /// Returns the options of a caller that waits up to `seconds` for one of `count` permits.
 fn permits(count: u64, seconds: u64) -> AcquireOptions {
@@ -212,7 +214,7 @@ fn a_lost_gate_costs_only_the_order() {
         let first = start_waiter(&harness, permits(2, 30)).await;
         let second = start_waiter(&harness, permits(2, 30)).await;
 
-        let (engine, policy, gate) = (&harness.engine, harness.policy(), key("gpu~q"));
+        let (engine, policy, gate) = (&harness.engine, harness.policy(), key("gpu~q2"));
         let token = engine.inspect(&policy, &gate).await.unwrap().holders[0].token;
         engine
             .break_lease(&policy, &gate, token.unwrap(), "test")
@@ -364,5 +366,128 @@ fn permits_need_one_exclusive_key_with_room_for_a_suffix() {
                 "{error:?}"
             );
         }
+    });
+}
+
+#[test]
+fn a_waiter_does_not_queue_behind_one_that_has_fewer_permits() {
+    with_harness(SPEC, async |harness| {
+        let _leases = take_all(&harness, 2).await;
+        let _standby = start_waiter(&harness, permits(2, 30)).await;
+        let newcomer = harness.acquire_now("gpu", permits(3, 30)).unwrap();
+        assert_eq!(newcomer.permit, Some(2));
+
+        let next = start_waiter(&harness, permits(3, 30)).await;
+        harness.release(&newcomer.lease_id).await.unwrap();
+        assert_eq!(next.await.unwrap().permit, Some(2));
+    });
+}
+
+#[test]
+fn a_waiter_that_was_admitted_is_not_refused_at_a_later_step() {
+    let limits = EngineLimits {
+        waiters: 6,
+        ..EngineLimits::default()
+    };
+    let harness = Harness::new(limits);
+    let spec = "{backend: {memory: {}}, keys: {maxHeld: 4}}";
+    harness.apply_policies(vec![settings("p", spec)]);
+
+    harness.run(async |harness| {
+        let leases = take_all(&harness, 4).await;
+        let mut waiters = Vec::new();
+        for _ in 0..3 {
+            waiters.push(start_waiter(&harness, permits(4, 30)).await);
+        }
+        assert!(harness.begin_acquire("gpu", permits(4, 30)).is_err());
+
+        for (lease, waiter) in leases.iter().zip(waiters) {
+            harness.release(&lease.lease_id).await.unwrap();
+            assert_eq!(harness.finish(waiter).await.unwrap().permit, lease.permit);
+        }
+    });
+}
+
+#[test]
+fn a_slow_renewal_does_not_empty_the_queue() {
+    let spec = "{backend: {memory: {}}, lease: {ttl: 10s}}";
+    with_harness(spec, async |harness| {
+        let leases = take_all(&harness, 16).await;
+        let mut waiters = Vec::new();
+        for _ in 0..6 {
+            waiters.push(start_waiter(&harness, permits(16, 30)).await);
+        }
+
+        // New work is refused while renewals are slow and compete with many other calls.
+        harness.set_latency(BackendOperation::Renew, Duration::from_millis(1_300));
+        harness.advance_secs(5).await;
+        harness.set_latency(BackendOperation::Acquire, Duration::from_secs(1));
+        let others = (0..64).map(|number| {
+            let options = AcquireOptions::default();
+            let key = key(&number.to_string());
+            harness
+                .engine
+                .begin_acquire(&harness.policy(), key, options)
+        });
+        let others: Vec<_> = others.collect();
+        assert!(matches!(others[63], Err(EngineError::Overloaded { .. })));
+
+        harness.release(&leases[0].lease_id).await.unwrap();
+        harness.finish(waiters.remove(0)).await.unwrap();
+        for waiter in &mut waiters {
+            assert!(poll_once(waiter).is_none());
+        }
+    });
+}
+
+#[test]
+fn a_dead_waiter_blocks_the_gate_for_one_ttl_and_a_terminated_one_not_at_all() {
+    let spec = "{backend: {memory: {}}, lease: {ttl: 5s, lockDelay: 20s}}";
+    for (is_terminated, max_seconds) in [(false, 5), (true, 0)] {
+        with_harness(spec, async |harness| {
+            let other = harness.another_sidecar();
+            other.apply_policies(vec![settings("p", spec)]);
+            other.set_shutdown_options(Duration::ZERO, OnTerm::Lapse);
+            let engine = other.start_engine();
+            let leases = take_all(&harness, 3).await;
+            let _first = start_waiter(&other, permits(3, 30)).await;
+
+            if is_terminated {
+                other.drain.start();
+            } else {
+                engine.abort();
+            }
+            run_tasks().await;
+            for lease in &leases {
+                harness.release(&lease.lease_id).await.unwrap();
+            }
+
+            // The dead waiter's queue entries reserve no permit.
+            for lease in take_all(&harness, 3).await {
+                harness.release(&lease.lease_id).await.unwrap();
+            }
+            let started_at = harness.engine.clock().now();
+            acquire(&harness, permits(3, 30)).await.unwrap();
+            let waited = harness.engine.clock().now().saturating_since(started_at);
+            assert!(waited.as_secs() <= max_seconds, "{waited:?}");
+        });
+    }
+}
+
+#[test]
+fn only_the_request_makes_a_key_a_gate() {
+    let spec = "{backend: {memory: {}}, lease: {lockDelay: 20s}}";
+    with_harness(spec, async |harness| {
+        let _leases = take_all(&harness, 2).await;
+        let _first = start_waiter(&harness, permits(2, 30)).await;
+        let lock = harness.grant("cpu~q2");
+
+        let view = harness.overview();
+        let listed: BTreeSet<_> = view.leases.iter().map(|it| it.key.as_str()).collect();
+        assert_eq!(listed, ["cpu~q2", "gpu", "gpu~1"].into());
+        assert_eq!(view.lease_count, 3);
+
+        harness.engine.release_with_delay(&lock.lease_id);
+        assert!(harness.acquire_now("cpu~q2", wait_secs(0)).is_err());
     });
 }

@@ -40,7 +40,8 @@ fn new_settings_apply_to_later_grants() {
         assert!(matches!(
             harness.engine.get_lease(&new.lease_id),
             Err(EngineError::Lost {
-                reason: LossReason::MaxHold
+                reason: LossReason::MaxHold,
+                ..
             })
         ));
     });
@@ -188,7 +189,8 @@ fn leases_on_the_old_backend_are_revoked_after_the_switch_timeout() {
             matches!(
                 lost,
                 Err(EngineError::Lost {
-                    reason: LossReason::PolicyRemoved
+                    reason: LossReason::PolicyRemoved,
+                    ..
                 })
             ),
             "{lost:?}"

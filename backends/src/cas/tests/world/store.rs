@@ -19,6 +19,8 @@ const CONNECTION_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) struct SimulatedStore {
     pub(in crate::cas::tests) world: Arc<World>,
     pub(in crate::cas::tests) process: Arc<SimulatedProcess>,
+    /// How far the clock of the server that this process talks to is ahead.
+    pub(in crate::cas::tests) server_skew_ms: i64,
     floor: CachedFloor,
     server_clock: ServerClock,
     knows_server_time: AtomicBool,
@@ -29,6 +31,7 @@ impl SimulatedStore {
         Self {
             world: Arc::clone(world),
             process: Arc::clone(process),
+            server_skew_ms: 0,
             floor: CachedFloor::default(),
             server_clock: ServerClock::new(process.clock()),
             knows_server_time: AtomicBool::new(false),
@@ -43,7 +46,7 @@ impl SimulatedStore {
         let sent_at = self.server_clock.start_request();
         sleep(world.delay()).await;
         let response = respond();
-        let server_time = ServerTime::from_unix_millis(world.wall_clock_ms());
+        let server_time = ServerTime::from_unix_millis(world.wall_clock_ms() + self.server_skew_ms);
         sleep(world.delay()).await;
         if (world.is_faulty() && chance(3)) || self.process.is_partitioned() {
             return self.time_out().await;
@@ -59,7 +62,8 @@ impl SimulatedStore {
     /// process would drift by minutes in a day.
     pub(in crate::cas::tests) fn measure_server_clock(&self) {
         let now = self.server_clock.start_request();
-        let server_time = ServerTime::from_unix_millis(self.world.wall_clock_ms());
+        let server_time =
+            ServerTime::from_unix_millis(self.world.wall_clock_ms() + self.server_skew_ms);
         self.server_clock.observe(now, server_time);
     }
 
@@ -247,6 +251,11 @@ impl Store for SimulatedStore {
         } else {
             self.server_clock.unix_millis()
         }
+    }
+
+    fn server_clock(&self) -> Option<&ServerClock> {
+        let is_used = self.world.plan.has_server_clock && !self.world.flaw.ignores_server_clock();
+        is_used.then_some(&self.server_clock)
     }
 
     async fn watch(&self, watcher: &impl StoreWatcher) {
