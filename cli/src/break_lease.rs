@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::{
     error::CliError,
     print_stderr, print_stdout,
-    show::{array_items, describe_key, format_age, plain_text},
+    show::{array_items, describe_key, describe_other_permits, format_age, is_free, plain_text},
     sidecar::{RESPONSE_TIMEOUT, SidecarClient, SidecarOptions},
 };
 
@@ -47,6 +47,14 @@ pub(crate) fn break_lease(BreakOptions { args, sidecar }: &BreakOptions) -> Resu
     let sidecar = SidecarClient::for_running_sidecar(sidecar)?;
     let path = sidecar.key_path("locks", &args.key);
     let state = sidecar.with_retries(|| sidecar.get(&path, RESPONSE_TIMEOUT))?;
+    if is_free(&state) {
+        let permits = describe_other_permits(&sidecar, &args.key);
+        if !permits.is_empty() {
+            let permits = permits.join("\n  ");
+            let message = format!("to break a permit, name its own key:\n  {permits}");
+            return Err(CliError::Failed(message));
+        }
+    }
     if state["local"] != true {
         let remedy = if array_items(&state["holders"]).next().is_some() {
             "only the holder's own sidecar can break a lease"

@@ -115,6 +115,13 @@ fn break_lease(cluster: &ClusterOptions, args: &BreakArgs) -> Result<(), CliErro
         .flat_map(|key| key.leases.iter().map(move |lease| (key, lease)))
         .collect();
     if leases.is_empty() {
+        if let Some(permit) = report.keys.iter().find(|key| !key.leases.is_empty()) {
+            return Err(CliError::Failed(format!(
+                "only permits of {} are held; to break one, name its own key, such as {}",
+                args.key.as_str(),
+                permit.key
+            )));
+        }
         return Err(CliError::Failed(format!(
             "none of the pods that responded holds {}; check -n and -l",
             args.key.as_str()

@@ -2,15 +2,21 @@
 
 use std::{fmt::Display, iter, time::Duration};
 
-use pawl_lock::{Key, permit::PermitCount};
+use pawl_lock::{
+    Key,
+    permit::{PermitCount, SemaphoreKeys},
+};
 use serde_json::{Value, json};
 
 use crate::{
-    duration,
+    clock, duration,
     error::CliError,
     print_stdout,
     sidecar::{self, RESPONSE_TIMEOUT, SidecarClient},
 };
+
+/// How many permits are inspected at a time.
+const MAX_CONCURRENT_LOOKUPS: usize = 16;
 
 /// The options that `who` and `list` share.
 #[derive(Debug, clap::Args)]
@@ -40,6 +46,12 @@ pub(crate) fn who(options: &ShowOptions, key: &Key) -> Result<(), CliError> {
         describe_key(&state),
         describe_waiters(&state)
     )];
+    if matches!(options.output, OutputFormat::Text) && is_free(&state) {
+        let permits = describe_other_permits(&sidecar, key);
+        if !permits.is_empty() {
+            lines = permits;
+        }
+    }
     if let Some(success) = state.get("lastSuccess") {
         lines.push(format!("last success: {}", describe_success(success)));
     } else if let Some(error) = state["lastSuccessError"].as_str() {
@@ -47,6 +59,45 @@ pub(crate) fn who(options: &ShowOptions, key: &Key) -> Result<(), CliError> {
     }
 
     options.print(&state, lines.join("\n"))
+}
+
+/// Returns whether an inspection shows a key that would be granted.
+pub(crate) fn is_free(state: &Value) -> bool {
+    state["reason"].is_null() && state["held"] != true
+}
+
+/// Describes each permit of a free key that is not free itself. Nothing tells how many permits the
+/// callers use, so this looks at all that are possible.
+pub(crate) fn describe_other_permits(sidecar: &SidecarClient<'_>, key: &Key) -> Vec<String> {
+    // A long key has room only for the suffixes of fewer permits, or for none.
+    let mut counts = (2..=PermitCount::MAX)
+        .rev()
+        .map(|count| PermitCount::try_new(count.into()));
+    let keys = counts.find_map(|count| SemaphoreKeys::new(key, count.ok()?).ok());
+    let permits = keys.map(|keys| keys.permits).unwrap_or_default();
+
+    let mut lines = Vec::new();
+    let numbered: Vec<(usize, &Key)> = permits.iter().enumerate().skip(1).collect();
+    for batch in numbered.chunks(MAX_CONCURRENT_LOOKUPS) {
+        let timeout_at = clock::now().saturating_add(RESPONSE_TIMEOUT);
+        let send = |&(number, permit): &(usize, &Key)| {
+            let path = sidecar.key_path("locks", permit);
+            (number, sidecar.send_get(&path, RESPONSE_TIMEOUT))
+        };
+
+        for (number, response) in batch.iter().map(send).collect::<Vec<_>>() {
+            match response.and_then(|response| response.wait_for_body(sidecar, timeout_at)) {
+                Ok(state) if is_free(&state) => {}
+                Ok(state) => lines.push(format!("permit {number}: {}", describe_key(&state))),
+                Err(error) => {
+                    let key = key.as_str();
+                    lines.push(format!("{key} itself is not locked, but its permits from {number} on are unknown: {error}"));
+                    return lines;
+                }
+            }
+        }
+    }
+    lines
 }
 
 /// Prints the holder of each permit of a key, and who waits for one.

@@ -68,6 +68,8 @@ pub(super) struct GuardStatus {
     pub(super) exit: Option<CommandExit>,
     /// Whether all descendants have exited. This is the last status.
     pub(super) is_finished: bool,
+    /// Whether any of them had to be killed.
+    pub(super) has_killed: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -76,6 +78,8 @@ pub(super) enum LockLoss {
     NotRenewed,
     /// The time for SIGKILL came before the guard could check the deadline.
     Paused,
+    /// The guard has died, so that nothing would enforce the deadline. Only the wrapper sets this.
+    GuardDied,
     /// The event stream has ended, for the given reason.
     Reported(String),
 }
@@ -160,6 +164,7 @@ pub(super) fn run_guard(
             loss: None,
             exit: None,
             is_finished: false,
+            has_killed: false,
         },
         leftovers: LeftoverState::Undecided,
     };
@@ -182,6 +187,7 @@ impl Guard<'_> {
                 self.status.loss.get_or_insert(LockLoss::Paused);
             }
             if now >= self.kill_at() {
+                self.status.has_killed = true;
                 break;
             }
 
@@ -265,7 +271,7 @@ impl Guard<'_> {
                     self.status.lease.expire();
                 }
             }
-            StreamEvent::Queued { .. } | StreamEvent::Granted(_) => {}
+            StreamEvent::Queued { .. } | StreamEvent::Failing(_) | StreamEvent::Granted(_) => {}
         }
     }
 

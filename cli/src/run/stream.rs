@@ -18,6 +18,8 @@ pub(super) enum StreamEvent {
     Queued {
         position: u64,
     },
+    /// The backend calls for this waiter fail, until the next `Queued` event.
+    Failing(CliError),
     Granted(GrantedPayload),
     Lost {
         detail: String,
@@ -90,6 +92,7 @@ impl<'a> EventStream<'a> {
                     .iter()
                     .any(|reason| data["reason"] == *reason),
             },
+            "failing" => StreamEvent::Failing(CliError::Unavailable(plain_text(&data["detail"]))),
             "failed" => StreamEvent::Failed(self.sidecar.problem_to_error(&data)),
             _ => return Ok(None),
         }))

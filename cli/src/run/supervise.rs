@@ -98,7 +98,12 @@ pub(super) fn supervise(
         return grant.lease.release_and_mark_done(sidecar).map(|()| exit);
     }
 
-    grant.lease.release(sidecar)?;
+    // The writes of a killed process may still be in flight. If the stream closes without a
+    // release, the lock delay applies.
+    let was_killed = status.has_killed || exit == CommandExit::Signal(Signal::KILL.as_raw());
+    if !was_killed {
+        grant.lease.release(sidecar)?;
+    }
     if is_done {
         return Err(CliError::NotMarked("a signal told it to end".into()));
     }
@@ -126,6 +131,7 @@ fn release_after_loss(
             CliError::MaxHold(limit)
         }
         (Some(LockLoss::NotRenewed), _) => CliError::Lost(cause),
+        (Some(LockLoss::GuardDied), _) => CliError::Lost(GUARD_DIED_REASON.into()),
         _ => CliError::Lost(PAUSED_REASON.into()),
     }
 }
@@ -232,6 +238,7 @@ impl<'a> CommandSupervisor<'a> {
                 loss: None,
                 exit: None,
                 is_finished: false,
+                has_killed: false,
             },
             stage: TermStage::Preparing,
             has_awaited_leftovers: false,
@@ -263,7 +270,8 @@ impl<'a> CommandSupervisor<'a> {
                 self.status.loss.get_or_insert(LockLoss::Paused);
                 return Ok(self.status.clone());
             } else if !is_guard_alive {
-                return Err(CliError::Lost(GUARD_DIED_REASON.into()));
+                self.status.loss = Some(LockLoss::GuardDied);
+                return Ok(self.status.clone());
             }
 
             let timeout = clock::time_until(kill_at).min(POLL_INTERVAL);

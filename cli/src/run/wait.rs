@@ -85,6 +85,7 @@ impl<'a> LeaseWaiter<'a> {
         let sent_at = clock::now();
         let mut stream = EventStream::new(self.sidecar, self.send_acquire()?);
         let mut queue_position = None;
+        let mut is_failing = false;
         let mut lookup = KeyLookup {
             response: None,
             due_at: sent_at.saturating_add(FIRST_LOOKUP_DELAY),
@@ -103,7 +104,15 @@ impl<'a> LeaseWaiter<'a> {
                 }
                 Some(StreamEvent::Failed(error)) => return Err(error),
                 Some(StreamEvent::Lost { detail, .. }) => return Err(CliError::Lost(detail)),
+                Some(StreamEvent::Failing(error)) => {
+                    is_failing = true;
+                    self.report_retry(error)?;
+                }
                 Some(StreamEvent::Queued { position }) => {
+                    if std::mem::take(&mut is_failing) {
+                        self.backoff.reset();
+                    }
+
                     // With `-n`, a refusal usually follows in a moment, and needs no message.
                     let is_first = queue_position.replace(position).is_none();
                     if is_first && lookup.response.is_none() && !self.options.skips_if_held() {
@@ -112,7 +121,11 @@ impl<'a> LeaseWaiter<'a> {
                 }
                 None => {
                     if let Some(result) = self.poll_lookup(&mut lookup) {
-                        let delay = self.handle_lookup(result, queue_position)?;
+                        let delay = match result {
+                            // A backend may serve reads, and refuse writes.
+                            Ok(_) if is_failing => REPORT_INTERVAL,
+                            result => self.handle_lookup(result, queue_position)?,
+                        };
                         lookup.due_at = clock::now().saturating_add(delay);
                     }
 

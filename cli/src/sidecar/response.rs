@@ -46,7 +46,7 @@ impl PendingResponse {
     }
 
     /// Blocks until the whole body has arrived, and returns it as [`Self::try_body`] does.
-    pub(super) fn wait_for_body(
+    pub(crate) fn wait_for_body(
         mut self,
         sidecar: &SidecarClient<'_>,
         timeout_at: Instant,

@@ -220,3 +220,26 @@ fn a_standby_that_has_reloaded_on_hup_still_waits_for_its_next_term() {
 
     wrapper.wait_for_output("retrying");
 }
+
+#[test]
+fn the_lock_delay_follows_a_killed_command_but_no_orderly_end() {
+    let fixture = CliFixture::new("backend: {memory: {}}, lease: {lockDelay: 1m}");
+    let _sidecar = fixture.start_sidecar(&[]);
+
+    for (key, script, state) in [
+        ("success", "true", "is free"),
+        ("failure", "exit 3", "is free"),
+        ("missing", "/nonexistent", "is free"),
+        ("terminated", "kill -TERM $$", "is free"),
+        ("killed", "kill -KILL $$", "lock_delay"),
+        ("guard", "kill -KILL $PPID; sleep 30", "lock_delay"),
+        ("leftover", "trap '' TERM; sleep 30 & exit 3", "lock_delay"),
+    ] {
+        fixture
+            .run(&format!("--kill-after 10ms {key}"), script)
+            .wait_for_exit();
+        fixture
+            .pawl(&format!("who {key}"))
+            .assert_exit_with(0, state);
+    }
+}

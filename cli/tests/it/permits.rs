@@ -62,3 +62,20 @@ fn bad_input_is_a_usage_error() {
         fixture.run(args, "true").assert_exit_with(EXIT_USAGE, text);
     }
 }
+
+#[test]
+fn a_key_is_not_called_free_while_one_of_its_permits_is_held() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+    let _holder = fixture.run("--owner ann gpu~41", "echo > held; exec sleep 30");
+    fixture.wait_for_line("held");
+
+    for (args, code) in [("who gpu", 0), ("break --yes --reason test gpu", 1)] {
+        let output = fixture.pawl(args).assert_exit(code);
+        assert!(
+            output.contains("permit 41: gpu~41 is held by ann"),
+            "{output}"
+        );
+        assert!(!output.contains("is free"), "{output}");
+    }
+    fixture.pawl("who cpu").assert_exit_with(0, "cpu is free");
+}

@@ -1,6 +1,6 @@
-//! Tests that a run is not skipped for a key that a server keeps closed without a holder.
+//! Tests of runs whose key is not granted, although it has no holder.
 
-use pawl_fixtures::cli::{CliFixture, wait_until};
+use pawl_fixtures::cli::{CliFixture, EXIT_UNAVAILABLE, wait_until};
 
 use super::servers::start_redis;
 
@@ -19,4 +19,31 @@ fn nonblock_runs_the_job_after_a_lock_delay_which_who_reports() {
     });
 
     remote.run("-n -E 0 k", "exit 4").assert_exit(4);
+}
+
+#[test]
+fn a_server_that_refuses_writes_is_an_outage() {
+    let (redis, backend) = start_redis();
+    let fixture = CliFixture::new(&backend);
+    let _sidecar = fixture.start_sidecar(&[]);
+    fixture.run("k", "true").assert_exit(0);
+
+    for (setting, reason) in [
+        ("maxmemory", "memory"),
+        ("min-replicas-to-write", "replicas"),
+    ] {
+        let _: String = redis.run(&["CONFIG", "SET", setting, "1"]);
+        for args in ["--connect 1s k", "--connect 1s -j 2 k"] {
+            let output = fixture.run(args, "true").assert_exit(EXIT_UNAVAILABLE);
+            assert!(
+                output.contains(reason) && !output.contains("is free"),
+                "{output}"
+            );
+        }
+
+        let mut patient = fixture.run("k", "true");
+        patient.wait_for_output("retrying");
+        let _: String = redis.run(&["CONFIG", "SET", setting, "0"]);
+        patient.assert_exit(0);
+    }
 }
