@@ -52,6 +52,9 @@ pub enum HistoryEvent {
         /// The occurrence, if this is the acquire of a `once` run.
         #[serde(skip_serializing_if = "Option::is_none")]
         occurrence: Option<String>,
+        /// The number of permits, if the acquire is for one of them.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        permits: Option<u64>,
     },
     /// The acquire was granted.
     Granted {

@@ -5,7 +5,7 @@
 //! * `worker`, `operation`: the simulated application and its lock operations.
 //! * [`cron`]: a job that runs under `pawl run` beside the workers.
 //! * `harness`: the servers, the sidecars and the proxies between them.
-//! * `inject`, `failover`, `caller_faults`: the injection of faults.
+//! * `inject`, `failover`, `caller_faults`, `overload`: the injection of faults.
 //! * `round`: the clock, the protected resources and the [`history`] of one round.
 //!
 //! Each key protects a *resource*: a counter that a holder reads, and writes back incremented after
@@ -26,8 +26,8 @@ use crate::{
     history::{
         self, HistoryEntry, HistoryEvent, HistoryStats, NO_LEASE,
         checker::{
-            GuaranteeLevel, Violation, count_free_try_locks, find_violations, may_have_leftovers,
-            may_lose_marks,
+            GuaranteeLevel, Violation, count_free_try_locks, find_unused_permits, find_violations,
+            may_have_leftovers, may_lose_marks,
         },
     },
     http::HttpConnection,
@@ -47,6 +47,7 @@ mod failover;
 mod harness;
 mod inject;
 mod operation;
+mod overload;
 pub mod plan;
 mod round;
 mod worker;
@@ -61,18 +62,20 @@ const MIN_FREE_TRY_LOCKS: usize = 2;
 /// Maximum number of violations of one kind that a report prints.
 const MAX_VIOLATIONS_PER_KIND: usize = 12;
 /// The roles of the workers at each sidecar. The two pollers use the same key.
-const WORKER_ROLES: [[WorkerRole; 8]; SIDECAR_COUNT] = {
+const WORKER_ROLES: [[WorkerRole; 9]; SIDECAR_COUNT] = {
     use WorkerRole::{Contender, JobRunner, LongHolder, PermitUser, Poller};
     [
         [
             Contender, Contender, Contender, Contender, LongHolder, Poller, JobRunner, PermitUser,
+            PermitUser,
         ],
         [
             Contender, Contender, Contender, Contender, LongHolder, Poller, JobRunner, PermitUser,
+            PermitUser,
         ],
         [
             Contender, Contender, Contender, Contender, Contender, LongHolder, JobRunner,
-            PermitUser,
+            PermitUser, PermitUser,
         ],
     ]
 };
@@ -153,6 +156,7 @@ impl Nemesis {
 
         let mut violations = find_violations(&history, plan.level);
         if plan.level == GuaranteeLevel::Exclusion {
+            violations.extend(find_unused_permits(&history, backend.max_permit_gap()));
             let time = |instant| context.time_of(instant);
             violations.extend(cron.violations(
                 |from, to| may_lose_marks(&history, time(from), time(to)),
@@ -290,14 +294,15 @@ impl RoundReport {
     /// Returns whether the round tested enough for a pass to mean something.
     ///
     /// At least one acquire must have been granted, and at least one must have failed because of a
-    /// fault. A [lossy](RoundPlan::lossy) round is short and needs no more than that. In other
-    /// rounds, a resource must also have rejected a late write and, unless the machine stalled,
-    /// there must have been enough grants, writes, try-locks on free keys and runs of the cron
-    /// job.
+    /// fault. A [lossy](RoundPlan::lossy) round is short, and for it a lost lease is enough too. In
+    /// other rounds, a resource must also have rejected a late write and, unless the machine
+    /// stalled, there must have been enough grants, writes, try-locks on free keys and runs of the
+    /// cron job.
     pub fn is_meaningful(&self) -> bool {
         let HistoryStats {
             granted,
             failed,
+            lost,
             applied_writes,
             rejected_writes,
             stalls,
@@ -311,7 +316,8 @@ impl RoundReport {
                 && self.free_try_locks >= MIN_FREE_TRY_LOCKS
                 && self.cron_runs > 0;
 
-        failed > 0 && granted > 0 && (is_lossy || rejected_writes > 0 && did_enough_work)
+        let has_effect = failed > 0 || is_lossy && lost > 0;
+        has_effect && granted > 0 && (is_lossy || rejected_writes > 0 && did_enough_work)
     }
 }
 

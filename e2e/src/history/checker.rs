@@ -7,12 +7,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use pawl_lock::token::LEASES_PER_HOLD;
+
 use super::{HistoryEntry, HistoryEvent, ReportedExpiry};
 
+pub use permits::find_unused_permits;
 pub use runs::may_lose_marks;
 pub use violation::Violation;
 
 mod intervals;
+mod permits;
 mod runs;
 #[cfg(test)]
 mod tests;
@@ -27,7 +31,8 @@ pub enum GuaranteeLevel {
     /// after a higher one. Nothing more is guaranteed while an `Efficiency` policy moves to another
     /// backend or key prefix.
     Liveness,
-    /// Tokens also increase. Nothing more is guaranteed if the servers lose data.
+    /// Tokens also increase, except for those of a hold whose loss its sidecar has yet to notice.
+    /// Nothing more is guaranteed if the servers lose data.
     Tokens,
     /// All guarantees hold, including mutual exclusion.
     Exclusion,
@@ -46,6 +51,10 @@ const LEFTOVER_LIFETIME_US: u64 = 8_000_000;
 /// A sidecar counts as starved if at least this many of its try-locks were all refused, while other
 /// sidecars were granted at least this many.
 const STARVATION_THRESHOLD: usize = 8;
+/// The faults in which the servers lose holds.
+const DATA_LOSS_FAULTS: [&str; 3] = ["WipeAllServers", "FlushAllServers", "LoseWrites"];
+/// The longest ttl on the backends that have these faults.
+const MAX_TTL_US: u64 = 4_000_000;
 /// The reasons for a loss that indicate a failure, as opposed to a lease that reached one of its
 /// own limits.
 const FAILURE_REASONS: [&str; 4] = ["expired", "not_owner", "session_lost", "policy_removed"];
@@ -73,7 +82,7 @@ pub fn find_violations(history: &[HistoryEntry], level: GuaranteeLevel) -> Vec<V
     }
     for (key, intervals) in &by_key {
         if level >= GuaranteeLevel::Tokens {
-            violations.extend(check_tokens(key, intervals));
+            violations.extend(check_tokens(history, key, intervals));
         }
         if level >= GuaranteeLevel::Exclusion {
             violations.extend(check_exclusion(history, key, intervals));
@@ -143,7 +152,11 @@ fn check_exclusion(
 }
 
 /// Checks that the tokens of one key are unique and increase (invariant: Increasing tokens).
-fn check_tokens(key: &str, intervals: &[&LeaseInterval<'_>]) -> Vec<Violation> {
+fn check_tokens(
+    history: &[HistoryEntry],
+    key: &str,
+    intervals: &[&LeaseInterval<'_>],
+) -> Vec<Violation> {
     let mut violations = Vec::new();
 
     let mut seen = BTreeSet::new();
@@ -168,7 +181,7 @@ fn check_tokens(key: &str, intervals: &[&LeaseInterval<'_>]) -> Vec<Violation> {
         {
             highest = highest.max(earlier.token);
         }
-        if interval.token < highest {
+        if interval.token < highest && !is_from_lost_hold(history, intervals, interval) {
             violations.push(Violation::TokenDecreased {
                 key: key.to_owned(),
                 tokens: (highest, interval.token),
@@ -177,6 +190,25 @@ fn check_tokens(key: &str, intervals: &[&LeaseInterval<'_>]) -> Vec<Violation> {
     }
 
     violations
+}
+
+/// Returns whether a lease came from a hold that was in use when the servers lost their data, and
+/// that its sidecar could still rely on.
+fn is_from_lost_hold(
+    history: &[HistoryEntry],
+    intervals: &[&LeaseInterval<'_>],
+    lease: &LeaseInterval<'_>,
+) -> bool {
+    let hold_of = |lease: &LeaseInterval<'_>| lease.token / u64::from(LEASES_PER_HOLD);
+    let same_hold = intervals.iter().filter(|it| hold_of(it) == hold_of(lease));
+
+    history.iter().any(|entry| match &entry.event {
+        HistoryEvent::Fault { name, began, .. } if DATA_LOSS_FAULTS.contains(&name.as_str()) => {
+            let mut earlier = same_hold.clone().filter(|it| it.requested_at <= entry.at);
+            (*began..=entry.at + MAX_TTL_US).contains(&lease.granted_at) && earlier.next().is_some()
+        }
+        _ => false,
+    })
 }
 
 /// Checks that no resource applied a write with a stale token, or one that was based on a stale

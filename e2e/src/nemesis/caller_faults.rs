@@ -38,6 +38,7 @@ impl NemesisHarness {
             keys: vec![key.clone()],
             is_shared: false,
             is_try: false,
+            permits: None,
             is_auto_renewed: true,
             occurrence: None,
         };

@@ -62,6 +62,10 @@ impl NemesisHarness {
             };
             context.record(sidecar, NO_LEASE, event);
 
+            // No connection breaks, so the sidecars notice only with their next renewals.
+            if fault == Fault::FlushAllServers {
+                sleep(self.backend.max_ttl() * 2).await;
+            }
             sleep(PAUSE_BETWEEN_FAULTS).await;
             self.restart_exited_sidecars(context).await;
         }
@@ -129,6 +133,8 @@ impl NemesisHarness {
             Fault::RestartServer => block_in_place(|| self.servers.restart()),
             Fault::WipeOneServer => block_in_place(|| self.servers.wipe(sidecar..=sidecar)),
             Fault::WipeAllServers => block_in_place(|| self.servers.wipe(0..=usize::MAX)),
+            Fault::FlushAllServers => block_in_place(|| self.servers.flush()),
+            Fault::Overload => super::overload::flood(pod.sidecar.api, beyond_ttl).await,
             Fault::CrashServer | Fault::IsolateServer | Fault::RevokeLeases => {
                 self.servers.inject_member_fault(fault, beyond_ttl).await;
             }
@@ -353,6 +359,12 @@ impl BackendServers {
             node.kill();
             node.delete_data();
             node.restart();
+        }
+    }
+
+    fn flush(&self) {
+        for server in self.primaries() {
+            let _: String = server.run(&["FLUSHALL"]);
         }
     }
 

@@ -18,8 +18,8 @@ pub(super) const MAX_HOLD: Duration = Duration::from_secs(8);
 /// The interval between two occurrences of the job.
 pub(super) const OCCURRENCE_INTERVAL: Duration = Duration::from_millis(700);
 
-/// The number of permits of the semaphore. It is less than the number of its users.
-pub(super) const PERMIT_COUNT: u64 = 2;
+/// The largest number of permits of the semaphore. It is less than the number of its users.
+const MAX_PERMITS: u64 = 3;
 
 /// The kind of application that a worker simulates.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -91,10 +91,6 @@ impl ReleaseMethod {
 
 /// The parameters of one use of a lock, from the acquire to the release.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[expect(
-    clippy::struct_excessive_bools,
-    reason = "they are independent choices"
-)]
 pub(super) struct LockOperation {
     pub(super) policy: &'static str,
     pub(super) keys: Vec<String>,
@@ -112,8 +108,8 @@ pub(super) struct LockOperation {
     pub(super) renews_manually: bool,
     /// The occurrence to run, if this is a `once` run.
     pub(super) occurrence: Option<String>,
-    /// Whether the lease is one of [`PERMIT_COUNT`] permits of the key.
-    pub(super) is_permit: bool,
+    /// The number of permits, if the lease is one of them. The users of a semaphore disagree on it.
+    pub(super) permits: Option<u64>,
     /// Whether somebody breaks the lease right after its grant, without telling the worker.
     pub(super) is_broken: bool,
     pub(super) release: ReleaseMethod,
@@ -142,7 +138,7 @@ impl LockOperation {
             max_hold: None,
             renews_manually: false,
             occurrence: None,
-            is_permit: false,
+            permits: None,
             is_broken: false,
             release: ReleaseMethod::Plain,
         };
@@ -162,13 +158,13 @@ impl LockOperation {
             },
             WorkerRole::PermitUser => Self {
                 keys: vec!["pool".to_owned()],
-                is_permit: true,
+                permits: Some(rng.random_range(2..=MAX_PERMITS)),
                 is_broken: rng.random_bool(0.1),
                 method: *[AcquireMethod::Plain, AcquireMethod::Stream]
                     .choose(rng)
                     .unwrap_or(&AcquireMethod::Plain),
                 check: Some(LeaseCheck::Get),
-                hold_time: Duration::from_millis(rng.random_range(200..1200)),
+                hold_time: Duration::from_millis(rng.random_range(200..2500)),
                 max_wait: Duration::from_secs(rng.random_range(0..4)),
                 ..try_lock
             },
@@ -180,6 +176,7 @@ impl LockOperation {
                     "run-{}",
                     elapsed.as_millis() / OCCURRENCE_INTERVAL.as_millis()
                 )),
+                is_broken: rng.random_bool(0.1),
                 // Some runs fail.
                 release: if rng.random_bool(0.8) {
                     ReleaseMethod::Done
@@ -247,7 +244,7 @@ impl LockOperation {
             max_hold: (ending == LeaseEnding::Leak && !renews_manually).then(|| backend.max_ttl()),
             renews_manually,
             occurrence: None,
-            is_permit: false,
+            permits: None,
             is_broken: rng.random_bool(0.1),
             release: ReleaseMethod::Plain,
         }
@@ -288,8 +285,8 @@ impl LockOperation {
         if let Some(max_hold) = self.max_hold {
             body["maxHold"] = format_millis(max_hold).into();
         }
-        if self.is_permit {
-            body["permits"] = PERMIT_COUNT.into();
+        if let Some(permits) = self.permits {
+            body["permits"] = permits.into();
         }
         if let Some(occurrence) = &self.occurrence {
             body["occurrence"] = occurrence.as_str().into();

@@ -74,6 +74,10 @@ pub enum Fault {
     WipeOneServer,
     /// All servers are killed and restarted without their data.
     WipeAllServers,
+    /// All keys are deleted from the running servers, whose connections stay open.
+    FlushAllServers,
+    /// A sidecar is flooded with inspections, lists and runs of fresh keys for more than a ttl.
+    Overload,
     /// One server process receives SIGKILL and then recovers from the crash. In a cluster, the
     /// leader or a primary is killed.
     CrashServer,
@@ -150,9 +154,12 @@ impl RoundPlan {
     /// Generates a round with a single fault that is allowed to break mutual exclusion: the servers
     /// lose data, or an `Efficiency` policy moves. Returns `None` if the backend has no such fault.
     pub fn lossy(backend: BackendSetup, seed: u64) -> Option<Self> {
-        let (level, fault) = match (backend, seed % 2) {
+        let (level, fault) = match (backend, seed % 4) {
             (BackendSetup::Redis | BackendSetup::Redlock, 0) => {
                 (GuaranteeLevel::Tokens, Fault::WipeAllServers)
+            }
+            (BackendSetup::Redis | BackendSetup::Redlock, 2) => {
+                (GuaranteeLevel::Tokens, Fault::FlushAllServers)
             }
             (BackendSetup::Redis | BackendSetup::Redlock, _) => {
                 (GuaranteeLevel::Liveness, Fault::MovePolicy)
@@ -258,14 +265,23 @@ impl BackendSetup {
         }
     }
 
+    /// Returns how long a free permit may stay unused while somebody waits for it.
+    pub const fn max_permit_gap(self) -> Duration {
+        match self {
+            // A waiter finds both the gate and the permit by polling.
+            Self::Bucket => Duration::from_secs(3),
+            _ => Duration::from_millis(1_200),
+        }
+    }
+
     /// Returns the faults under which the backend must keep all guarantees.
     fn tolerated_faults(self) -> Vec<Fault> {
         use Fault::{
             ChangeTtl, CrashServer, DelayReplica, DelayRequests, DelayResponses, DelayTraffic,
-            DeleteKey, IsolateServer, KillSidecar, LockRow, MovePolicy, MoveSlots, PauseServer,
-            RefuseWrites, RemovePolicy, ResetCaller, ResetConnections, RestartServer, RestoreDump,
-            RevokeLeases, StallConnections, StopSidecar, TermSidecar, TerminateSessions,
-            WipeOneServer,
+            DeleteKey, IsolateServer, KillSidecar, LockRow, MovePolicy, MoveSlots, Overload,
+            PauseServer, RefuseWrites, RemovePolicy, ResetCaller, ResetConnections, RestartServer,
+            RestoreDump, RevokeLeases, StallConnections, StopSidecar, TermSidecar,
+            TerminateSessions, WipeOneServer,
         };
 
         let mut faults = vec![
@@ -280,6 +296,7 @@ impl BackendSetup {
             PauseServer,
             ChangeTtl,
             RemovePolicy,
+            Overload,
         ];
 
         faults.extend_from_slice(match self {
@@ -347,6 +364,7 @@ impl Fault {
                 | Self::DelayReplica
                 | Self::ResetCaller
                 | Self::GoIdle
+                | Self::Overload
                 | Self::ChangeTtl
                 | Self::MoveSlots
         )

@@ -14,8 +14,8 @@ use tokio::{
 
 use super::{
     operation::{
-        AcquireMethod, LeaseCheck, LeaseEnding, LockOperation, OCCURRENCE_INTERVAL, PERMIT_COUNT,
-        ReleaseMethod, WorkerRole,
+        AcquireMethod, LeaseCheck, LeaseEnding, LockOperation, OCCURRENCE_INTERVAL, ReleaseMethod,
+        WorkerRole,
     },
     plan::BackendSetup,
     round::RoundContext,
@@ -133,6 +133,7 @@ impl Worker {
             is_try: self.role == WorkerRole::Poller,
             is_auto_renewed: !operation.renews_manually,
             occurrence: operation.occurrence.clone(),
+            permits: operation.permits,
         };
         self.record(lease, acquire);
 
@@ -287,8 +288,8 @@ impl Worker {
                     tokens.push((key.clone(), token(grant)?));
                 }
             }
-            None if operation.is_permit => {
-                let key = self.permit_key(lease, &operation.keys[0], grant);
+            None if operation.permits.is_some() => {
+                let key = self.permit_key(lease, operation, grant);
                 tokens.push((key, token(grant)?));
             }
             None => tokens.push((operation.keys[0].clone(), token(grant)?)),
@@ -342,15 +343,16 @@ impl Worker {
     /// does not match its key.
     ///
     /// The key is derived from the number. So if no two leases of a key overlap, no number is used
-    /// twice, and at most [`PERMIT_COUNT`] workers have a permit.
-    fn permit_key(&self, lease: u32, base: &str, grant: &Value) -> String {
+    /// twice, and no more workers have a permit than the largest count allows.
+    fn permit_key(&self, lease: u32, operation: &LockOperation, grant: &Value) -> String {
+        let base = &operation.keys[0];
         let number = grant["permit"].as_u64().unwrap_or(u64::MAX);
         let key = match number {
             0 => base.to_owned(),
             _ => format!("{base}~{number}"),
         };
 
-        if number >= PERMIT_COUNT || grant["key"] != key {
+        if Some(number) >= operation.permits || grant["key"] != key {
             let permit = format!("{} with the key {}", grant["permit"], grant["key"]);
             self.record(lease, HistoryEvent::InvalidPermit { permit });
         }

@@ -22,6 +22,7 @@ fn acquire(at: u64, lease: u32) -> HistoryEntry {
         keys,
         is_shared: false,
         is_try: false,
+        permits: None,
         is_auto_renewed: true,
         occurrence: None,
     };
@@ -157,6 +158,7 @@ fn shared_leases_may_overlap_each_other_but_not_an_exclusive_one() {
             keys,
             is_shared: true,
             is_try: false,
+            permits: None,
             is_auto_renewed: true,
             occurrence: None,
         };
@@ -269,6 +271,7 @@ fn refused_try_locks_on_a_free_key_are_rejected() {
             keys,
             is_shared: false,
             is_try: true,
+            permits: None,
             is_auto_renewed: true,
             occurrence: None,
         };
@@ -360,4 +363,50 @@ fn runs_that_are_repeated_or_skipped_without_a_success_are_rejected() {
             occurrence: occurrence(),
         },
     );
+}
+
+#[test]
+fn only_a_hold_that_was_just_lost_may_have_a_lower_token() {
+    let has_decrease = |token, granted_at| {
+        let flush = HistoryEvent::Fault {
+            name: "FlushAllServers".to_owned(),
+            began: 100 * MICROS_PER_MS,
+            affected_sidecar: None,
+            is_harmless: false,
+        };
+        let history = [
+            acquire(0, 1),
+            granted(1, 1, 7 * 1024, 50),
+            entry(101, NO_LEASE, flush),
+            acquire(110, 2),
+            granted(111, 2, 9 * 1024, 150),
+            acquire(200, 3),
+            granted(granted_at, 3, token, 9_000),
+        ];
+        !find_violations(&history, GuaranteeLevel::Tokens).is_empty()
+    };
+
+    assert!(!has_decrease(7 * 1024 + 1, 201));
+    assert!(has_decrease(7 * 1024 + 1, 5_000));
+    assert!(has_decrease(8 * 1024, 201));
+}
+
+#[test]
+fn a_permit_that_stays_free_while_somebody_waits_is_a_violation() {
+    let unused_count = |count| {
+        let mut waiter = acquire(10, 2);
+        if let HistoryEvent::Acquire { permits, .. } = &mut waiter.event {
+            *permits = Some(count);
+        }
+        let history = [
+            acquire(0, 1),
+            granted(1, 1, 1024, 9_000),
+            waiter,
+            entry(3_000, 1, HistoryEvent::Release),
+            granted(3_010, 2, 2048, 9_000),
+        ];
+        find_unused_permits(&history, std::time::Duration::from_secs(1)).len()
+    };
+
+    assert_eq!((unused_count(1), unused_count(2)), (0, 1));
 }

@@ -136,6 +136,16 @@ pub enum Violation {
         /// The number of try-locks that were considered.
         total: usize,
     },
+    /// A permit was free for a long time while a caller waited for it.
+    #[error("{key}: free for {} ms while acquire {lease} waited", gap / 1000)]
+    UnusedPermit {
+        /// The key of the permit.
+        key: String,
+        /// The acquire that waited.
+        lease: u32,
+        /// How long the permit was free, in microseconds.
+        gap: u64,
+    },
     /// A key could not be acquired after the last fault.
     #[error("{key}: cannot be acquired after the faults: {last_error}")]
     StuckKey {
@@ -174,6 +184,7 @@ impl Violation {
             Self::ExpiryMismatch { .. } => "expiries differ",
             Self::UnjustifiedLoss { .. } => "lost without a cause",
             Self::FreeKeyRefused { .. } => "free key refused",
+            Self::UnusedPermit { .. } => "unused permit",
             Self::StuckKey { .. } => "stuck key",
             Self::SidecarExited { .. } => "sidecar exited",
         }
