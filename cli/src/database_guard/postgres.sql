@@ -4,7 +4,7 @@
 -- See https://github.com/pawl-dev/pawl/blob/main/docs/guard.md for what it guarantees.
 --
 -- SQLSTATE PW001: the fencing token is stale, because a newer holder has presented its own.
--- SQLSTATE PW002: the key or the token is missing, or the token cannot have been granted.
+-- SQLSTATE PW002: the key or the token is missing, or the token was not presented or never granted.
 
 -- The highest fencing token that has been presented for each key.
 CREATE TABLE IF NOT EXISTS pawl_guard_tokens (
@@ -56,12 +56,14 @@ LANGUAGE sql AS $$
                     substring(current_setting('pawl.token', true) FROM '^[0-9]{1,18}$')::bigint)
 $$;
 
--- Refuses all writes to a table, except with the newest token of one key:
+-- Refuses all writes to a table, except with the newest token that pawl_guard has seen for one key:
 --
 --   CREATE TRIGGER pawl_guard BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE ON reports
 --   FOR EACH STATEMENT EXECUTE FUNCTION pawl_guard_writes('KEY');
 CREATE OR REPLACE FUNCTION pawl_guard_writes() RETURNS trigger
 LANGUAGE plpgsql AS $$
+DECLARE
+  v_highest bigint;
 BEGIN
   -- Before a row is written, returning null would silently skip the write.
   IF TG_NARGS <> 1 OR TG_LEVEL <> 'STATEMENT' THEN
@@ -79,6 +81,15 @@ BEGIN
       DETAIL = format('The setting pawl.key of this connection is %L.', current_setting('pawl.key', true)),
       HINT = 'Call pawl_guard(key, token) first in the transaction, or use pawl run --guard postgres.';
   END IF;
+
+  -- A holder that has not presented its token may have read before the previous one's last write.
+  SELECT t.highest INTO v_highest FROM pawl_guard_tokens t WHERE t.key = TG_ARGV[0] FOR UPDATE;
+  IF NOT FOUND OR v_highest < substring(current_setting('pawl.token', true) FROM '^[0-9]{1,18}$')::bigint THEN
+    RAISE 'the fencing token of % was not presented before this write to %', TG_ARGV[0], TG_TABLE_NAME
+      USING ERRCODE = 'PW002',
+      HINT = format('Call %I.pawl_guard() and commit, before the program reads.', current_schema());
+  END IF;
+
   PERFORM pawl_guard();
   RETURN NULL;
 END

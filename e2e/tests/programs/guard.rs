@@ -8,6 +8,7 @@ use pawl_e2e::{
     server::postgres::{PostgresOptions, PostgresServer},
     sidecar::SidecarProcess,
 };
+use pawl_fixtures::cli::CliFixture;
 use serde_json::json;
 use tokio::task::JoinSet;
 use tokio_postgres::{Client, NoTls};
@@ -56,6 +57,12 @@ fn start_server() -> PostgresServer {
     server
 }
 
+/// Returns the shell line at the top of `docs/guard.md`, with `program` as its program.
+fn documented_line(program: &str) -> String {
+    let line = include_str!("../../../docs/guard.md").split('"').nth(1);
+    line.unwrap().replace("./program", program)
+}
+
 fn create_trigger(server: &PostgresServer, key: &str) {
     server.sql(&format!(
         "CREATE TRIGGER pawl_guard BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE ON counter \
@@ -91,6 +98,11 @@ async fn each_kind_of_bad_token_has_its_sqlstate() {
         ("TRUNCATE counter".to_owned(), Some(MISSING)),
         (settings("k", "5"), None),
         (settings("k", "4"), Some(STALE)),
+        (settings("k", "6"), Some(MISSING)),
+        (
+            format!("DELETE FROM pawl_guard_tokens; {}", settings("k", "5")),
+            Some(MISSING),
+        ),
         (settings("k", "five"), Some(MISSING)),
         (settings("other", "6"), Some(MISSING)),
         (
@@ -143,7 +155,7 @@ async fn a_late_write_under_pawl_run_is_refused() {
             create_trigger(&server, KEY);
         }
         let run = |sql: &str| {
-            let line = format!("psql -Xc 'select pawl_guard()' && psql -Xc \"{sql}\"");
+            let line = documented_line(&format!("psql -Xc \"{sql}\""));
             let mut command = pawl();
             command
                 .args(["run", "--guard", "postgres", KEY, "-c", &line])
@@ -179,4 +191,29 @@ async fn a_late_write_under_pawl_run_is_refused() {
         assert_eq!(server.sql("SELECT value FROM counter"), [expected_value]);
         assert_eq!(server.log().contains("is stale"), has_trigger);
     }
+}
+
+#[test]
+fn a_program_whose_token_was_not_presented_cannot_write() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+    let server = start_server();
+    create_trigger(&server, "k");
+    let run = |line: &str| {
+        let login = format!("PGHOST=127.0.0.1 PGPORT={} PGUSER=postgres", server.port());
+        fixture.run(
+            "--guard postgres k",
+            &format!("export {login} PSQLRC=psqlrc; {line}"),
+        )
+    };
+    let program = "psql -Xqc 'update public.counter set value = 1'";
+
+    // The documented line commits its call whatever the user's settings are, and prints nothing.
+    fixture.write("psqlrc", "\\set AUTOCOMMIT off\n");
+    assert_eq!(run(&documented_line(program)).assert_exit(0), "");
+    run(&documented_line(program).replace("-Xq -o", "-o")).assert_exit_with(1, "not presented");
+
+    // This schema comes first in the search path, so the call misses the trigger's table.
+    server.sql("CREATE SCHEMA postgres");
+    run("pawl guard postgres | psql -Xq").assert_exit(0);
+    run(&documented_line(program)).assert_exit_with(1, "Call public.pawl_guard()");
 }
