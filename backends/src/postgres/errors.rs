@@ -65,6 +65,12 @@ pub(super) enum PostgresError {
         /// The version that this sidecar supports.
         supported: i32,
     },
+    /// Pawl's tables are missing, and the schema belongs to an application.
+    #[error(
+        "the schema \"{schema}\" has other tables, such as {table:?}, and migration tools would drop Pawl's tables \
+         beside them: name a schema that only Pawl uses in backend.postgres.schema"
+    )]
+    SchemaShared { schema: String, table: String },
     /// The server's configuration is unsafe for locking.
     #[error("{}", .0.message)]
     Unsafe(Finding),
@@ -113,6 +119,7 @@ impl PostgresError {
             Self::Credentials(_)
             | Self::MissingUser
             | Self::SchemaMissing { .. }
+            | Self::SchemaShared { .. }
             | Self::SchemaVersionMismatch { .. } => ErrorCategory::Config,
             Self::TlsFiles(_) => ErrorCategory::Tls,
             Self::Server(error) => categorize(error),
@@ -177,7 +184,9 @@ impl PostgresError {
     fn reason(&self) -> Option<&'static str> {
         match self {
             Self::Credentials(_) => Some(status_reasons::SECRET_MISSING),
-            Self::SchemaMissing { .. } => Some(status_reasons::SCHEMA_MISSING),
+            Self::SchemaMissing { .. } | Self::SchemaShared { .. } => {
+                Some(status_reasons::SCHEMA_MISSING)
+            }
             Self::SchemaVersionMismatch { .. } => Some(status_reasons::VERSION_UNSUPPORTED),
             Self::Unsafe(finding) => Some(finding.reason),
             Self::Cluster(ClusterError::NoPrimary) => None,
@@ -209,7 +218,12 @@ fn describe_error(error: &tokio_postgres::Error) -> String {
                 }
                 None => format!("the TLS handshake failed: {}", root_cause(error)),
             },
-            ErrorCategory::Config => "the configuration was refused".to_owned(),
+            ErrorCategory::Config if root_cause(error) == "password missing" => {
+                "it requires a password, and none is configured: set credentialsSecretRef, or put \
+                 it into the URL in PAWL_BACKEND"
+                    .to_owned()
+            }
+            ErrorCategory::Config => format!("the login failed: {}", root_cause(error)),
             ErrorCategory::Protocol => format!("it sent an unexpected response: {error}"),
             _ if error.is_closed() => "the connection ended".to_owned(),
             _ => format!("no connection: {}", root_cause(error)),

@@ -69,6 +69,7 @@ pub(super) async fn ensure_installed(
         let has_version_table = rows.first().is_some_and(|row| row.get(0));
 
         if !(has_version_table && is_installed(client, schema).await?) {
+            refuse_foreign_tables(client, schema).await?;
             client.batch_execute(&statements(schema)).await?;
         }
         Ok::<_, PostgresError>(client.batch_execute("COMMIT").await?)
@@ -84,6 +85,35 @@ pub(super) async fn ensure_installed(
             })
         }
         result => result,
+    }
+}
+
+/// Fails if the schema has a table that the SQL files do not create.
+async fn refuse_foreign_tables(client: &Client, schema: &SchemaName) -> Result<(), PostgresError> {
+    let own_tables: Vec<&str> = SQL_FILES
+        .iter()
+        .flat_map(|sql| sql.split("TABLE IF NOT EXISTS \"pawl\".").skip(1))
+        .filter_map(|definition| definition.split(' ').next())
+        .collect();
+
+    let rows = client
+        .query_typed(
+            "SELECT c.relname::text FROM pg_catalog.pg_class c \
+             JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace \
+             WHERE n.nspname = $1 AND c.relkind IN ('r', 'p') AND c.relname <> ALL ($2) LIMIT 1",
+            &[
+                (&schema.as_str(), Type::TEXT),
+                (&own_tables, Type::TEXT_ARRAY),
+            ],
+        )
+        .await?;
+
+    match rows.first() {
+        None => Ok(()),
+        Some(row) => Err(PostgresError::SchemaShared {
+            schema: schema.as_str().to_owned(),
+            table: row.try_get(0)?,
+        }),
     }
 }
 
