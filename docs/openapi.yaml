@@ -257,8 +257,11 @@ paths:
           description: How long to queue for the key. Default `acquire.wait`, at most `acquire.maxWait`.
           schema: { $ref: "#/components/schemas/Duration" }
       responses:
-        "204":
+        "200":
           description: The key has no mark any more, or had none.
+          content:
+            application/json:
+              schema: { $ref: "#/components/schemas/ForgottenMark" }
         "400": { $ref: "#/components/responses/BadRequest" }
         "401": { $ref: "#/components/responses/Unauthorized" }
         "403": { $ref: "#/components/responses/Forbidden" }
@@ -648,7 +651,7 @@ components:
       required: [fencingToken, reason]
       properties:
         fencingToken: { $ref: "#/components/schemas/FencingToken" }
-        reason: { description: "Why, for the sidecar's log.", type: string, minLength: 1, maxLength: 500 }
+        reason: { description: "Why, for the sidecar's log and the owner's `lost` event.", type: string, minLength: 1, maxLength: 500 }
 
     # A later version may add fields to any response. Some generators refuse those unless
     # `additionalProperties` is explicitly true.
@@ -860,6 +863,12 @@ components:
           description: How many policies are left out because the request lacks the pod's token.
           type: integer
           minimum: 0
+    ForgottenMark:
+      type: object
+      additionalProperties: true
+      required: [forgotten]
+      properties:
+        forgotten: { description: How many occurrences the mark listed., type: integer, minimum: 0 }
     BrokenLease:
       type: object
       additionalProperties: true
@@ -898,6 +907,7 @@ components:
         reason: { type: string }
         traceId: { type: string, pattern: "^[0-9a-f]{32}$" }
         field: { type: string }
+        maxMs: { $ref: "#/components/schemas/Millis" }
         key: { $ref: "#/components/schemas/Key" }
         done:
           description: The run that succeeded, or only its name if it is not the newest.

@@ -1,6 +1,6 @@
 //! `pawl forget`, which removes the mark of a key.
 
-use std::time::Duration;
+use std::{cell::Cell, time::Duration};
 
 use pawl_lock::Key;
 
@@ -25,7 +25,8 @@ pub(crate) struct ForgetOptions {
     sidecar: SidecarOptions,
 }
 
-/// Executes `pawl forget`. It also succeeds if the key had no mark.
+/// Executes `pawl forget`. It fails if the key had no mark, because the key or the server is then
+/// probably not the one that the user meant.
 pub(crate) fn forget(options: &ForgetOptions) -> Result<(), CliError> {
     let sidecar = SidecarClient::new(&options.sidecar)?;
     sidecar.report_location();
@@ -33,10 +34,23 @@ pub(crate) fn forget(options: &ForgetOptions) -> Result<(), CliError> {
     let path = format!("{path}?wait={}", duration::format(options.wait));
 
     let timeout = options.wait.saturating_add(RESPONSE_TIMEOUT);
-    sidecar.with_retries(|| sidecar.delete(&path, timeout))?;
+    let attempts = Cell::new(0);
+    let response = sidecar.with_retries(|| {
+        attempts.set(attempts.get() + 1);
+        sidecar.delete(&path, timeout)
+    })?;
 
-    print_stdout(format_args!(
-        "{} has no mark now, so each of its occurrences can run again",
-        options.key.as_str()
-    ))
+    let key = options.key.as_str();
+    match response["forgotten"].as_u64().unwrap_or(0) {
+        0 if attempts.get() > 1 => Err(CliError::Failed(format!(
+            "{key} has no mark; if it had one, an attempt that seemed to fail has removed it"
+        ))),
+        0 => Err(CliError::Failed(format!("{key} has no mark"))),
+        1 => print_stdout(format_args!(
+            "forgot 1 occurrence of {key}, which can run again"
+        )),
+        count => print_stdout(format_args!(
+            "forgot {count} occurrences of {key}, which can run again"
+        )),
+    }
 }

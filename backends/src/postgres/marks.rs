@@ -20,15 +20,16 @@ use super::{
 };
 
 /// A mark as the SQL function `read_mark` encodes it: `(is_done, occurrence, owner, token, at_ms,
-/// age_ms)`. Like the owner, the occurrence is percent-encoded.
+/// age_ms, count)`. Like the owner, the occurrence is percent-encoded.
 #[derive(Deserialize)]
-struct EncodedMark(bool, String, String, u64, i64, u64);
+struct EncodedMark(bool, String, String, u64, i64, u64, usize);
 
 impl EncodedMark {
     fn decode(self) -> Option<Mark> {
-        let Self(is_done, occurrence, owner, token, at_ms, age_ms) = self;
+        let Self(is_done, occurrence, owner, token, at_ms, age_ms, occurrence_count) = self;
         Some(Mark {
             is_done,
+            occurrence_count,
             last_success: LastSuccess {
                 occurrence: percent::decode(&occurrence).ok()?.parse().ok()?,
                 owner: decode_owner(&owner)?,

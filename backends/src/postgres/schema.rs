@@ -172,7 +172,7 @@ mod tests {
             (SCHEMA_VERSION, &*digest),
             (
                 1,
-                "405cd8f71d36f066707bdbe5db2a1f167bad8552a86c4d0388772f45eb55b83a"
+                "3f3cfaab0a910543093c9bc2806b59095dc2054e3426321856fd665f6307b190"
             ),
             "the SQL has changed. Before the first release, just update the digest. After it, also \
              raise SCHEMA_VERSION and the versions in the SQL, and decide how to migrate existing schemas."

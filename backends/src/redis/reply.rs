@@ -196,8 +196,8 @@ pub fn parse_inspection(text: &str) -> Option<KeyInspection> {
     })
 }
 
-/// Parses a mark: the lines `IS_DONE TOKEN SINCE AGE`, `OWNER` and `OCCURRENCE`. The inner value is
-/// `None` if the key has no mark.
+/// Parses a mark: the lines `IS_DONE COUNT TOKEN SINCE AGE`, `OWNER` and `OCCURRENCE`. The inner
+/// value is `None` if the key has no mark.
 pub fn parse_mark(text: &str) -> Option<Option<Mark>> {
     if text.is_empty() {
         return Some(None);
@@ -205,12 +205,13 @@ pub fn parse_mark(text: &str) -> Option<Option<Mark>> {
 
     let (numbers, names) = text.split_once('\n')?;
     let (owner, occurrence) = names.split_once('\n')?;
-    let [is_done @ ("0" | "1"), token, since, age] = split_fields(numbers) else {
+    let [is_done @ ("0" | "1"), count, token, since, age] = split_fields(numbers) else {
         return None;
     };
 
     Some(Some(Mark {
         is_done: is_done == "1",
+        occurrence_count: count.parse().ok()?,
         last_success: LastSuccess {
             occurrence: occurrence.parse().ok()?,
             owner: owner.parse().ok()?,

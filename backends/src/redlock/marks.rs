@@ -38,6 +38,7 @@ pub(super) async fn read(
 
     let mut responded = 0;
     let mut is_done = false;
+    let mut occurrence_count = 0;
     let mut successes = Vec::new();
     let mut errors = Vec::new();
     while !is_done && let Some((_, response)) = responses.next().await {
@@ -45,6 +46,7 @@ pub(super) async fn read(
         match response {
             Ok(Some(mark)) => {
                 is_done = mark.is_done;
+                occurrence_count = mark.occurrence_count.max(occurrence_count);
                 successes.push(mark.last_success);
             }
             Ok(None) => {}
@@ -60,6 +62,7 @@ pub(super) async fn read(
     let newest = successes.into_iter().max_by_key(|success| success.token);
     Ok(newest.map(|last_success| Mark {
         is_done,
+        occurrence_count,
         last_success,
     }))
 }

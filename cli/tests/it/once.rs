@@ -65,6 +65,7 @@ fn occurrences_of_one_job_exclude_each_other_and_each_runs_once() {
 #[test]
 fn who_shows_the_last_success_until_it_is_forgotten() {
     let (fixture, _sidecar) = CliFixture::with_sidecar();
+    fixture.run("--once-for v0 k", "true").assert_exit(0);
     fixture
         .run("--once-for v1 --owner ann k", "true")
         .assert_exit(0);
@@ -79,10 +80,12 @@ fn who_shows_the_last_success_until_it_is_forgotten() {
     let mut forget = fixture.pawl("forget -w 50s k");
     wait_until("it waits", || fixture.key_state()["waiters"] == 1);
     fixture.touch("go");
-    forget.assert_exit_with(0, "k has no mark now");
+    forget.assert_exit_with(0, "forgot 2 occurrences of k");
 
     assert!(!fixture.pawl("who k").assert_exit(0).contains("success"));
-    fixture.pawl("forget k").assert_exit(0);
+    fixture
+        .pawl("forget k")
+        .assert_exit_with(1, "k has no mark");
     fixture.run("--once-for v1 k", "exit 4").assert_exit(4);
 }
 

@@ -27,6 +27,8 @@ pub const MAX_OCCURRENCES: usize = 64;
 pub struct Mark {
     /// Whether the mark lists the requested occurrence, and that entry has not expired.
     pub is_done: bool,
+    /// How many occurrences the mark lists that have not expired: 1 to [`MAX_OCCURRENCES`].
+    pub occurrence_count: usize,
     /// The newest run. Its own entry may have expired before those of older runs.
     pub last_success: LastSuccess,
 }
@@ -150,7 +152,8 @@ impl<const MAX: usize> OccurrenceList<MAX> {
         self.valid_at(wall_ms).next().is_some()
     }
 
-    fn valid_at(&self, wall_ms: i64) -> impl Iterator<Item = OccurrenceDigest> {
+    /// Returns the entries that are valid at `wall_ms`, newest first.
+    pub fn valid_at(&self, wall_ms: i64) -> impl Iterator<Item = OccurrenceDigest> {
         let entries = self.0.iter();
         entries
             .filter_map(move |&ListEntry(digest, until_ms)| (wall_ms < until_ms).then_some(digest))

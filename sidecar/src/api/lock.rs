@@ -53,8 +53,8 @@ pub(super) fn forget(
 ) -> NextStep {
     let engine = api.engine.clone();
     NextStep::Cancellable(Box::pin(async move {
-        engine.forget(&policy, key, wait).await?;
-        Ok(Response::no_content())
+        let count = engine.forget(&policy, key, wait).await?;
+        Ok(Response::json(view::render_forget(count)))
     }))
 }
 

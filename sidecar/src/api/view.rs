@@ -168,6 +168,11 @@ fn put_overview(json: &mut JsonWriter, view: &PolicyView) {
     json.put("waiters", view.waiter_count);
 }
 
+/// Renders the response to the removal of a mark that listed `count` occurrences.
+pub(super) fn render_forget(count: usize) -> Vec<u8> {
+    write_object(|json| json.put("forgotten", count))
+}
+
 /// Renders the response to a break.
 pub(super) fn render_break(
     policy: &PolicyName,
@@ -194,11 +199,17 @@ pub(super) fn render_expiry(remaining: Duration, valid_until: WallTime) -> Vec<u
     write_object(|json| put_expiry(json, remaining, valid_until))
 }
 
-/// Renders the data of a `lost` event.
-pub(super) fn render_loss(reason: LossReason) -> Vec<u8> {
+/// Renders the data of a `lost` event. `break_note` is the reason that a break has given.
+pub(super) fn render_loss(reason: LossReason, break_note: Option<&str>) -> Vec<u8> {
+    let detail = match break_note {
+        // The owner may print this text, and somebody else has written it.
+        Some(note) => format!("somebody broke it: {}", note.replace(char::is_control, " ")),
+        None => loss_detail(reason).to_owned(),
+    };
+
     write_object(|json| {
         json.put("reason", reason.as_str());
-        json.put("detail", loss_detail(reason));
+        json.put("detail", detail);
     })
 }
 

@@ -135,7 +135,7 @@ fn a_release_overrides_keep_within_the_same_limits() {
 fn forgetting_takes_the_lock_and_lets_the_occurrence_run_again() {
     let sidecar = TestSidecar::start();
     let body = json!({"occurrence": "v42"});
-    assert_eq!(sidecar.call("DELETE", JOB, "").status, 204);
+    assert_eq!(sidecar.call("DELETE", JOB, "").json()["forgotten"], 0);
     succeed(&sidecar, &body);
 
     let holder = sidecar.acquire("p/job", "");
@@ -149,7 +149,7 @@ fn forgetting_takes_the_lock_and_lets_the_occurrence_run_again() {
         sidecar.waiter_count("p") == 1
     });
     release(&sidecar, &holder, "done=false");
-    assert_eq!(waiting.read_response().status, 204);
+    assert_eq!(waiting.read_response().json()["forgotten"], 1);
 
     assert_eq!(inspect(&sidecar).get("lastSuccess"), None);
     assert_eq!(start_run(&sidecar, &body).status, 200);

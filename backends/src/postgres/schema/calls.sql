@@ -354,7 +354,8 @@ DECLARE
 BEGIN
   RETURN coalesce((
     SELECT json_build_array(coalesce(m.expiries[array_position(m.digests, p_digest)] > v_now, false), m.occurrence, m.owner,
-                            m.token, "pawl".microseconds(m.done_at) / 1000, "pawl".milliseconds(v_now - m.done_at))::text
+                            m.token, "pawl".microseconds(m.done_at) / 1000, "pawl".milliseconds(v_now - m.done_at),
+                            (SELECT count(*) FROM unnest(m.expiries) expiry WHERE expiry > v_now))::text
     FROM "pawl".marks m WHERE m.scope = p_scope AND m.key = p_key AND m.keep_until > v_now
   ), 'null');
 END

@@ -1,14 +1,14 @@
 
 -- ARGV: keep_tokens, and optionally the digest of an occurrence.
--- Returns the lines "IS_DONE TOKEN SINCE AGE", OWNER and OCCURRENCE, or an empty string if the key
--- has no mark or all of its occurrences have expired.
+-- Returns the lines "IS_DONE COUNT TOKEN SINCE AGE", OWNER and OCCURRENCE, or an empty string if
+-- the key has no mark or all of its occurrences have expired.
 local mark = load_mark()
 
-local is_valid, is_done = false, false
+local count, is_done = 0, false
 for digest, expiry in occurrences(mark) do
-  if expiry + 0 > now then is_valid, is_done = true, is_done or digest == ARGV[2] end
+  if expiry + 0 > now then count, is_done = count + 1, is_done or digest == ARGV[2] end
 end
-if not is_valid then return '' end
+if count == 0 then return '' end
 
-return (is_done and '1 ' or '0 ') .. mark.token .. ' ' .. mark.since .. ' '
+return (is_done and '1 ' or '0 ') .. count .. ' ' .. mark.token .. ' ' .. mark.since .. ' '
   .. math.max(now - mark.since, 0) .. '\n' .. mark.owner .. '\n' .. mark.occurrence

@@ -53,6 +53,7 @@ impl RecordUpdate<'_> {
 
         Some(Mark {
             is_done: digest.is_some_and(|digest| mark.list.contains(digest, wall_ms)),
+            occurrence_count: mark.list.valid_at(wall_ms).count(),
             last_success: LastSuccess {
                 occurrence: mark.occurrence.clone(),
                 owner: mark.owner.clone(),

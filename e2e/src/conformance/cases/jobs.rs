@@ -184,6 +184,10 @@ pub async fn forgetting_removes_all_occurrences(cx: &CaseContext) {
     succeed(cx, &a, &other_key, "monday", LONG_KEEP).await;
     succeed(cx, &a, &key, "monday", LONG_KEEP).await;
     let tuesday = succeed(cx, &a, &key, "tuesday", LONG_KEEP).await;
+    assert_eq!(
+        b.read_mark(&key).await.map(|mark| mark.occurrence_count),
+        Some(2)
+    );
 
     let hold = cx.attempt(&key, &a.profile());
     let token = a.acquire_when_free(&hold, TIMEOUT).await.token;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pawl_lock::{FencingToken, Key, LossReason, Owner, slot::SlotEvent};
 
-use crate::engine::{Engine, EngineError, Policy};
+use crate::engine::{Engine, EngineError, LeaseId, Policy};
 
 /// A lease that has just been broken.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -18,7 +18,7 @@ pub struct BrokenLease {
 
 impl Engine {
     /// Ends the lease that holds `key` with `token`, together with its other keys. `note` says why,
-    /// and is logged.
+    /// and appears in the log and in the owner's `lost` event.
     ///
     /// The owner is notified, but may hang. So the keys stay closed until the last expiry that was
     /// reported to it, and then for the lock delay (invariant: Reported expiries are binding).
@@ -61,6 +61,7 @@ impl Engine {
         let reason = LossReason::Broken;
         state.push_lease_event(&id, |lease| SlotEvent::Revoke { lease, reason })?;
         state.settle(now);
+        state.leases.ended.set_break_note(id, note);
 
         let entry = state.slots.get(slot);
         let closed_until = entry.map_or(now, |entry| entry.slot.closed_until());
@@ -68,5 +69,10 @@ impl Engine {
             owner: lease.owner,
             free_in: closed_until.saturating_since(now),
         })
+    }
+
+    /// Returns why a lease was broken, for as long as its loss is remembered.
+    pub(crate) fn break_note(&self, id: &LeaseId) -> Option<String> {
+        self.state().leases.ended.break_note(id).map(str::to_owned)
     }
 }

@@ -96,8 +96,8 @@ impl Engine {
         ended.ensure_ended_as(id, LeaseEnd::Done)
     }
 
-    /// Removes a key's mark, so that all of its occurrences can run again. Succeeds also if the key
-    /// has no mark.
+    /// Removes a key's mark, so that all of its occurrences can run again. Returns their number,
+    /// which is 0 if the key has no mark.
     ///
     /// The mark is removed under a lease of its own, so the call waits for a run in progress, for
     /// up to `wait`. Dropping the future releases that lease, and the mark may have been removed.
@@ -110,7 +110,7 @@ impl Engine {
         policy: &Rc<Policy>,
         key: Key,
         wait: Option<Duration>,
-    ) -> Result<(), EngineError> {
+    ) -> Result<usize, EngineError> {
         let started = self.clock().now();
         let wait = wait.unwrap_or(policy.serving_backend()?.settings().wait);
         let options = AcquireOptions {
@@ -135,13 +135,17 @@ impl Engine {
             change: MarkChange::Forget,
         };
         let retry_until = lease.deadline.instant().min(started.saturating_add(wait));
+        let read = || backend.opened.client.read_mark(&key, None);
+        let mark = self
+            .call_with_retries(&backend, &key, read, |_| "ok", retry_until)
+            .await?;
         let response = self.change_mark(&backend, &request, retry_until).await?;
 
         // As in `mark_done`, the backend's response decides the result.
         let _ = self.release(&id).await;
 
         match response {
-            MarkResponse::Applied => Ok(()),
+            MarkResponse::Applied => Ok(mark.map_or(0, |mark| mark.occurrence_count)),
             MarkResponse::NotOwner => Err(not_forgotten()),
         }
     }

@@ -46,6 +46,8 @@ pub(crate) struct EndedLeases {
     ends: IdMap<LeaseId, LeaseEnd>,
     /// The keys of the lost leases that their owners have not released yet.
     lost_keys: IdMap<LeaseId, Vec<(SlotId, LeaseRef)>>,
+    /// The reasons that were given for breaking leases.
+    break_notes: IdMap<LeaseId, String>,
     lost: VecDeque<(Instant, LeaseId)>,
     released: VecDeque<(Instant, LeaseId)>,
 }
@@ -76,7 +78,19 @@ impl EndedLeases {
             queue.pop_front();
             self.ends.remove(&oldest);
             self.lost_keys.remove(&oldest);
+            self.break_notes.remove(&oldest);
         }
+    }
+
+    /// Remembers why a lease was broken, for as long as its entry.
+    pub(crate) fn set_break_note(&mut self, id: LeaseId, note: &str) {
+        if self.ends.get(&id) == Some(&LeaseEnd::Lost(LossReason::Broken)) {
+            self.break_notes.insert(id, note.to_owned());
+        }
+    }
+
+    pub(crate) fn break_note(&self, id: &LeaseId) -> Option<&str> {
+        self.break_notes.get(id).map(String::as_str)
     }
 
     /// Remembers the keys of a lease that was just added as lost, for as long as its entry.

@@ -86,6 +86,8 @@ impl Gate {
 pub(super) struct BackendScript {
     responses: Mutex<BTreeMap<&'static str, ScriptedResponse>>,
     calls: [AtomicU64; BackendOperation::ALL.len()],
+    /// Whether reads of marks bypass the script, so that it affects only their changes.
+    pub(super) forwards_mark_reads: AtomicBool,
     /// The findings that health checks return.
     pub(super) findings: Mutex<Vec<Finding>>,
 }
@@ -196,6 +198,9 @@ impl Backend for ScriptedBackend {
         occurrence: Option<&Occurrence>,
     ) -> Result<Option<Mark>, BackendError> {
         let call = self.memory.read_mark(key, occurrence);
+        if self.script.forwards_mark_reads.load(Ordering::Relaxed) {
+            return call.await;
+        }
         self.script.intercept(BackendOperation::Mark, call).await
     }
 

@@ -1,6 +1,10 @@
 //! Tests of occurrences, of `keep`, and of reading and forgetting marks.
 
-use std::{pin::pin, sync::Arc, time::Duration};
+use std::{
+    pin::pin,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use pawl_lock::{
     Occurrence,
@@ -53,7 +57,13 @@ async fn is_done(harness: &Harness, name: &str) -> bool {
 }
 
 /// Forgets the mark of the job `a`, and waits up to `seconds` for its key.
-async fn forget(harness: &Harness, seconds: u64) -> Result<(), EngineError> {
+async fn forget(harness: &Harness, seconds: u64) -> Result<usize, EngineError> {
+    // The faults of these tests are meant for the removal, and not for the count before it.
+    harness
+        .script
+        .forwards_mark_reads
+        .store(true, Ordering::Relaxed);
+
     let wait = Some(Duration::from_secs(seconds));
     let policy = harness.policy();
     harness.engine.forget(&policy, key("a"), wait).await
@@ -137,7 +147,7 @@ fn forgetting_waits_for_the_run_in_progress_and_removes_all_occurrences() {
         let mut forgetting = pin!(forget(&harness, 9));
         assert!(poll_once(&mut forgetting).is_none());
         harness.engine.mark_done(&tuesday, None).await.unwrap();
-        forgetting.await.unwrap();
+        assert_eq!(forgetting.await.unwrap(), 2);
 
         assert!(!is_done(&harness, "monday").await && !is_done(&harness, "tuesday").await);
     });
