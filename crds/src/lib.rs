@@ -71,5 +71,6 @@ pub use purpose::Purpose;
 pub use secret::{CaSecretRef, CredentialsSecretRef, SecretMount, SecretRef, TlsSpec};
 pub use sidecar::{AuthMode, Quantity, ResourceAmounts, SidecarResources, SidecarSpec};
 pub use status::{LockPolicyStatus, PodCounts};
+pub use structure::is_field;
 pub use validate::validate;
 pub use violation::Violation;

@@ -88,9 +88,9 @@ pub(crate) fn cel_rules() -> impl Iterator<Item = CelRule> {
 }
 
 /// Matches the end of a Postgres URL: the slash, the database name, and any parameters.
-const DATABASE_PATTERN: &str = "/[A-Za-z0-9_-]+([?].*)?$";
+const DATABASE_PATTERN: &str = "/[A-Za-z0-9_.-]+([?].*)?$";
 /// Matches the part of that end which identifies the database: all of it, except for an `sslmode`.
-const DATABASE_IDENTITY_PATTERN: &str = "^/[A-Za-z0-9_-]+([?]host=.*)?";
+const DATABASE_IDENTITY_PATTERN: &str = "^/[A-Za-z0-9_.-]+([?]host=.*)?";
 /// Matches the server list that precedes the database name, without the scheme and the user name.
 /// In a socket URL, it matches the empty string.
 const SERVERS_PATTERN: &str = "[^/@]*";

@@ -72,8 +72,8 @@ fn default_ca_key() -> String {
     CA_CERTIFICATE.to_owned()
 }
 
-/// TLS settings for connections to the backend. The server's certificate and name are always
-/// verified. Verification cannot be disabled, and there is no fallback to plain text.
+/// TLS settings for connections to the backend. The server's certificate is always verified.
+/// Verification cannot be disabled, and there is no fallback to plain text.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct TlsSpec {

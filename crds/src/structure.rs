@@ -28,13 +28,20 @@ pub(crate) fn check(document: &mut Map<String, Value>, violations: &mut Vec<Viol
     check_object(&SCHEMA, document, "", violations);
 }
 
-/// Returns whether the field at a dotted path, such as `spec.keys.allow`, is known and has a type
-/// other than string.
+/// Returns whether a policy has a field at this dotted path, such as `spec.keys.allow`.
+pub fn is_field(path: &str) -> bool {
+    !field_schema(path).is_null()
+}
+
+/// Returns whether the field at a dotted path is known and has a type other than string.
 pub(crate) fn is_non_string_field(path: &str) -> bool {
-    let field = path
-        .split('.')
-        .fold(&*SCHEMA, |schema, name| &schema["properties"][name]);
-    field["type"].as_str().is_some_and(|name| name != "string")
+    let type_name = field_schema(path)["type"].as_str();
+    type_name.is_some_and(|name| name != "string")
+}
+
+fn field_schema(path: &str) -> &'static Value {
+    path.split('.')
+        .fold(&*SCHEMA, |schema, name| &schema["properties"][name])
 }
 
 fn check_object(

@@ -56,3 +56,5 @@
 - {name: labels and annotations, base: memory, set: {metadata.labels: {team: a}, metadata.annotations: {note: b}, metadata.namespace: shop}}
 - {name: longest name, base: memory, set: {metadata.name: "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa"}}
 - {name: shortest name, base: memory, set: {metadata.name: "7"}}
+- {name: a dot in the database's name, base: postgres, set: {spec.backend.postgres.url: "postgres://db/shop.prod?sslmode=require", spec.backend.postgres.channelBinding: Require}}
+- {name: the socket of Cloud SQL, base: postgres, set: {spec.backend.postgres.url: "postgres:///app?host=/cloudsql/project:region:instance"}}

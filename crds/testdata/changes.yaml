@@ -17,6 +17,7 @@
 # --- postgres ---
 - {name: another host, base: postgres, from: {spec.purpose: Correctness}, to: {spec.backend.postgres.url: "postgres://other:5432/app"}, field: spec.backend}
 - {name: another database, base: postgres, from: {spec.purpose: Correctness, spec.backend.postgres.url: "postgres://db/app"}, to: {spec.backend.postgres.url: "postgres://db/other"}, field: spec.backend}
+- {name: another database after a dot, base: postgres, from: {spec.purpose: Correctness, spec.backend.postgres.url: "postgres://db.example/shop.prod"}, to: {spec.backend.postgres.url: "postgres://db.example/shop.test"}, field: spec.backend}
 - {name: another port, base: postgres, from: {spec.purpose: Correctness, spec.backend.postgres.url: "postgres://db:5432/app"}, to: {spec.backend.postgres.url: "postgres://db:5433/app"}, field: spec.backend}
 - {name: a further server of the cluster, base: postgres, from: {spec.purpose: Correctness, spec.backend.postgres.url: "postgres://a:5432/app"}, to: {spec.backend.postgres.url: "postgres://u@b:5432,a:5432/app"}}
 - {name: one server of the cluster is replaced, base: postgres, from: {spec.purpose: Correctness, spec.backend.postgres.url: "postgres://a,b/app"}, to: {spec.backend.postgres.url: "postgres://b,c/app"}}

@@ -19,6 +19,7 @@ use pawl_lock::Owner;
 use crate::{
     engine::{EngineLimits, OnTerm},
     file_access::FileAccess,
+    private,
 };
 use policy_source::PolicySourceArgs;
 
@@ -278,7 +279,14 @@ impl SidecarConfig {
     /// `--version`, or 64 for an invalid configuration.
     pub fn from_args(args: impl IntoIterator<Item = OsString>) -> Result<Self, ExitCode> {
         let args: Args = cli::parse(args)?;
-        Self::try_from(args).map_err(|error| error.report(PROGRAM))
+        let is_private = args.policies.is_private();
+        Self::try_from(args).map_err(|error| {
+            if is_private {
+                private::announce_error(&error)
+            } else {
+                error.report(PROGRAM)
+            }
+        })
     }
 }
 

@@ -10,10 +10,14 @@ use std::{
     io::{self, BufRead as _, Read as _, Write as _},
     os::unix::fs::PermissionsExt as _,
     path::PathBuf,
+    process::ExitCode,
     time::Duration,
 };
 
-use pawl_kit::drain::Drain;
+use pawl_kit::{
+    config::{ConfigError, EX_USAGE},
+    drain::Drain,
+};
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -51,6 +55,14 @@ pub(crate) fn read_backend_url() -> io::Result<String> {
     }
 }
 
+/// Tells the parent why the sidecar cannot start, and returns the exit code. The parent reports
+/// that to the user, who has never heard of this program.
+pub(crate) fn announce_error(error: &ConfigError) -> ExitCode {
+    // This fails only if the parent is gone.
+    let _ = writeln!(io::stdout(), "{}", json!({"error": error.to_string()}));
+    ExitCode::from(EX_USAGE)
+}
+
 /// The directory of the socket, which only this user can enter. It is removed on drop, so that
 /// nothing is left behind even if the parent was killed.
 #[derive(Debug)]
@@ -78,7 +90,11 @@ impl SocketDirectory {
     /// Tells the parent that the socket accepts connections, and where the locks are stored.
     pub(crate) fn announce(&self, policy: &InlinePolicy) {
         let url = ListenAddress::Unix(self.socket_path());
-        let line = json!({"url": url.to_string(), "location": policy.to_string()});
+        let line = json!({
+            "version": env!("CARGO_PKG_VERSION"),
+            "url": url.to_string(),
+            "location": policy.to_string(),
+        });
 
         // This fails only if the parent is gone, and then standard input is closed too.
         let _ = writeln!(io::stdout(), "{line}");

@@ -184,12 +184,16 @@ fn create_engine(
         | PolicySource::Private(policy)
         | PolicySource::Dev(policy) => Some(policy),
     };
-    let url_login = inline_policy.map(|policy| policy.login().clone());
 
     let clock = Clock::system();
-    let backends = BuiltinBackends::new(&clock, config.identity.clone(), config.secrets.clone());
+    let mut backends =
+        BuiltinBackends::new(&clock, config.identity.clone(), config.secrets.clone());
+    if let Some(policy) = inline_policy {
+        backends = backends.with_url_secrets(policy);
+    }
+
     let engine = Engine::new(engine::EngineConfig {
-        opener: Box::new(backends.with_url_login(url_login.unwrap_or_default())),
+        opener: Box::new(backends),
         clock,
         identity: config.identity.clone(),
         limits: config.limits,

@@ -33,6 +33,8 @@ pub struct PostgresConfig {
     /// Supplies the TLS configuration for every connection, or is `None` to connect without TLS. A
     /// TLS connection never falls back to plain text.
     pub tls: Option<TlsSource>,
+    /// Whether to refuse a server that does not authenticate with SCRAM and channel binding.
+    pub requires_channel_binding: bool,
     /// Returns a fingerprint of the policy's secret files. While the server rejects the login or a
     /// certificate, a change to these files triggers an immediate reconnect.
     pub secrets_fingerprint: FingerprintSource,

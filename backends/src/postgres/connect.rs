@@ -6,7 +6,7 @@ use tokio::{
     io::{AsyncRead, AsyncWrite},
     task::JoinSet,
 };
-use tokio_postgres::{AsyncMessage, Client, Connection, NoTls};
+use tokio_postgres::{AsyncMessage, Client, Connection, NoTls, config::ChannelBinding};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::{
@@ -48,6 +48,9 @@ pub(super) async fn connect(
     options.user(user.ok_or(PostgresError::MissingUser)?);
     if let Some(password) = credentials.password {
         options.password(password);
+    }
+    if config.requires_channel_binding {
+        options.channel_binding(ChannelBinding::Require);
     }
 
     let mut driver = JoinSet::new();

@@ -417,6 +417,11 @@ spec:
                   postgres:
                     description: A PostgreSQL database. Class Safe.
                     properties:
+                      channelBinding:
+                        description: With Require, the server must prove over TLS that it knows the password, as with libpq's channel_binding=require. If unset, channel binding is used if the server offers it.
+                        enum:
+                        - Require
+                        type: string
                       credentialsSecretRef:
                         description: Secret with the password to authenticate with. If it has a user name too, that takes precedence over the one in the URL. Reloaded when it changes. If unset, no password is sent.
                         properties:
@@ -462,7 +467,7 @@ spec:
                         pattern: ^[a-z_][a-z0-9_]*$
                         type: string
                       tls:
-                        description: TLS settings for the server, whose certificate and name are both verified. Not allowed with a Unix socket. If unset, the connection is encrypted only if the URL's sslmode says so.
+                        description: TLS settings for the server, whose certificate is always verified. Not allowed with a Unix socket. If unset, the connection is encrypted only if the URL's sslmode says so.
                         properties:
                           caSecretRef:
                             description: 'Secret that contains the trusted certificate authorities (one or more PEM certificates). Reloaded when it changes. If unset, the default authorities are used: the system''s, or the public web''s if the system has none.'
@@ -503,7 +508,7 @@ spec:
                             type: string
                         type: object
                       url:
-                        description: 'The server and database: postgres://host:port/database. The port defaults to 5432. The URL may contain a user name, but no password: put that in the Secret. It may list up to 8 servers of one cluster, as in postgres://a:5432,b:5432/database. The sidecar then uses the primary, and refuses servers that do not form one cluster. ?sslmode=require, verify-ca and verify-full all enable TLS and verify the server''s certificate and name, and ?sslmode=disable changes nothing. For a Unix socket on the sidecar''s machine, use postgres:///database?host=/run/postgresql. Other parameters are not allowed. Up to 512 characters.'
+                        description: 'The server and database: postgres://host:port/database. The port defaults to 5432. The URL may contain a user name, but no password: put that in the Secret. It may list up to 8 servers of one cluster, as in postgres://a:5432,b:5432/database. The sidecar then uses the primary, and refuses servers that do not form one cluster. ?sslmode=require, verify-ca and verify-full all enable TLS and verify the server''s certificate and name, but verify-ca with tls.caSecretRef accepts any name. ?sslmode=disable changes nothing. For a Unix socket on the sidecar''s machine, use postgres:///database?host=/run/postgresql. Other parameters are not allowed. Up to 512 characters.'
                         maxLength: 512
                         minLength: 1
                         type: string
@@ -512,9 +517,9 @@ spec:
                     type: object
                     x-kubernetes-validations:
                     - fieldPath: .url
-                      message: must be postgres://host:port/database, with up to 8 servers host:port,host:port and without parameters other than ?sslmode=require (or verify-ca, verify-full, disable), or postgres:///database?host=/directory for a Unix socket
+                      message: must be postgres://host:port/database, with up to 8 servers host:port,host:port and without parameters other than ?sslmode=require (or verify-ca, verify-full, disable), or postgres:///database?host=/directory for a Unix socket; the name of the database may have letters, digits, dots, underscores and hyphens
                       reason: FieldValueInvalid
-                      rule: self.url.matches('^postgres(ql)?://([^/?#@ ]*@)?(((25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])[.]){3}(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])|([A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?[.])*[A-Za-z]([A-Za-z0-9_-]*[A-Za-z0-9])?[.]?|\\[[0-9A-Fa-f:]{2,39}\\])(:([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5]))?(,(((25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])[.]){3}(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])|([A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?[.])*[A-Za-z]([A-Za-z0-9_-]*[A-Za-z0-9])?[.]?|\\[[0-9A-Fa-f:]{2,39}\\])(:([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5]))?){0,7}/[A-Za-z0-9_-]{1,63}([?]sslmode=(disable|require|verify-ca|verify-full))?$|^postgres(ql)?://([^/?#@ ]*@)?/[A-Za-z0-9_-]{1,63}[?]host=/[A-Za-z0-9_./-]{1,90}(&port=[1-9][0-9]{0,4})?$')
+                      rule: self.url.matches('^postgres(ql)?://([^/?#@ ]*@)?(((25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])[.]){3}(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])|([A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?[.])*[A-Za-z]([A-Za-z0-9_-]*[A-Za-z0-9])?[.]?|\\[[0-9A-Fa-f:]{2,39}\\])(:([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5]))?(,(((25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])[.]){3}(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])|([A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?[.])*[A-Za-z]([A-Za-z0-9_-]*[A-Za-z0-9])?[.]?|\\[[0-9A-Fa-f:]{2,39}\\])(:([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5]))?){0,7}/[A-Za-z0-9_.-]{1,63}([?]sslmode=(disable|require|verify-ca|verify-full))?$|^postgres(ql)?://([^/?#@ ]*@)?/[A-Za-z0-9_.-]{1,63}[?]host=/[A-Za-z0-9_.:/-]{1,90}(&port=[1-9][0-9]{0,4})?$')
                     - fieldPath: .url
                       message: 'must not contain a password: put it into the Secret named by credentialsSecretRef'
                       reason: FieldValueForbidden
@@ -724,6 +729,11 @@ spec:
                             pattern: ^[A-Za-z0-9]([A-Za-z0-9-]*[A-Za-z0-9])?([.][A-Za-z0-9]([A-Za-z0-9-]*[A-Za-z0-9])?)*$
                             type: string
                         type: object
+                      tlsVerify:
+                        description: With CA, a certificate of an authority in tls.caSecretRef is accepted for any name. If unset, without that Secret, or with tls.serverName, the name is verified too.
+                        enum:
+                        - CA
+                        type: string
                       url:
                         description: 'A standalone server: redis://host:port/database, or rediss:// for TLS. The port defaults to 6379 and the database to 0. The URL may contain a user name, but no password: put that in the Secret. For a Unix socket on the sidecar''s machine, use unix:///run/redis/redis.sock, and append ?db=number to select another database. Up to 512 characters.'
                         maxLength: 512
@@ -1307,7 +1317,7 @@ spec:
             - fieldPath: .backend
               message: 'must stay with the same server and schema with purpose Correctness, since sidecars read a change at different times and one key would have two holders: delete the policy and create it again, then the operator waits until the leases of the old one have ended'
               reason: FieldValueForbidden
-              rule: '(self.purpose != ''Correctness'' && oldSelf.purpose != ''Correctness'') || ((has(self.backend.postgres) && has(oldSelf.backend.postgres) && self.backend.postgres.url.find(''/[A-Za-z0-9_-]+([?].*)?$'').find(''^/[A-Za-z0-9_-]+([?]host=.*)?'') == oldSelf.backend.postgres.url.find(''/[A-Za-z0-9_-]+([?].*)?$'').find(''^/[A-Za-z0-9_-]+([?]host=.*)?'') && self.backend.postgres.url.find(''[^/@]*/[A-Za-z0-9_-]+([?].*)?$'').split(''/'')[0].split('','').exists(x, x in oldSelf.backend.postgres.url.find(''[^/@]*/[A-Za-z0-9_-]+([?].*)?$'').split(''/'')[0].split('','')) && self.backend.postgres.schema == oldSelf.backend.postgres.schema) || (has(self.backend.etcd) && has(oldSelf.backend.etcd) && self.backend.etcd.endpoints.exists(x, oldSelf.backend.etcd.endpoints.exists(y, x.find(''[^/]+$'') == y.find(''[^/]+$'')))) || (has(self.backend.zookeeper) && has(oldSelf.backend.zookeeper) && self.backend.zookeeper.chroot == oldSelf.backend.zookeeper.chroot && self.backend.zookeeper.servers.exists(x, x in oldSelf.backend.zookeeper.servers)) || (has(self.backend.kubernetes) && has(oldSelf.backend.kubernetes)) || (has(self.backend.bucket) && has(oldSelf.backend.bucket) && (has(self.backend.bucket.url) ? self.backend.bucket.url : '''') == (has(oldSelf.backend.bucket.url) ? oldSelf.backend.bucket.url : '''') && (has(self.backend.bucket.endpoint) ? self.backend.bucket.endpoint : '''') == (has(oldSelf.backend.bucket.endpoint) ? oldSelf.backend.bucket.endpoint : '''')))'
+              rule: '(self.purpose != ''Correctness'' && oldSelf.purpose != ''Correctness'') || ((has(self.backend.postgres) && has(oldSelf.backend.postgres) && self.backend.postgres.url.find(''/[A-Za-z0-9_.-]+([?].*)?$'').find(''^/[A-Za-z0-9_.-]+([?]host=.*)?'') == oldSelf.backend.postgres.url.find(''/[A-Za-z0-9_.-]+([?].*)?$'').find(''^/[A-Za-z0-9_.-]+([?]host=.*)?'') && self.backend.postgres.url.find(''[^/@]*/[A-Za-z0-9_.-]+([?].*)?$'').split(''/'')[0].split('','').exists(x, x in oldSelf.backend.postgres.url.find(''[^/@]*/[A-Za-z0-9_.-]+([?].*)?$'').split(''/'')[0].split('','')) && self.backend.postgres.schema == oldSelf.backend.postgres.schema) || (has(self.backend.etcd) && has(oldSelf.backend.etcd) && self.backend.etcd.endpoints.exists(x, oldSelf.backend.etcd.endpoints.exists(y, x.find(''[^/]+$'') == y.find(''[^/]+$'')))) || (has(self.backend.zookeeper) && has(oldSelf.backend.zookeeper) && self.backend.zookeeper.chroot == oldSelf.backend.zookeeper.chroot && self.backend.zookeeper.servers.exists(x, x in oldSelf.backend.zookeeper.servers)) || (has(self.backend.kubernetes) && has(oldSelf.backend.kubernetes)) || (has(self.backend.bucket) && has(oldSelf.backend.bucket) && (has(self.backend.bucket.url) ? self.backend.bucket.url : '''') == (has(oldSelf.backend.bucket.url) ? oldSelf.backend.bucket.url : '''') && (has(self.backend.bucket.endpoint) ? self.backend.bucket.endpoint : '''') == (has(oldSelf.backend.bucket.endpoint) ? oldSelf.backend.bucket.endpoint : '''')))'
             - fieldPath: .keys.prefix
               message: 'must stay as it is with purpose Correctness, since sidecars read a change at different times and one key would have two holders: delete the policy and create it again, then the operator waits until the leases of the old one have ended'
               reason: FieldValueForbidden

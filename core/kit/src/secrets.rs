@@ -17,6 +17,9 @@ use zeroize::Zeroizing;
 /// The maximum size of a secret file, in bytes.
 pub const MAX_SECRET_BYTES: usize = 64 * 1024;
 
+/// The maximum size of a file of certificate authorities. Amazon RDS's bundle exceeds 128 KiB.
+const MAX_AUTHORITIES_BYTES: usize = 1024 * 1024;
+
 /// How many times a policy's files are read again if the kubelet replaces them during the read.
 const MAX_SWAP_RETRIES: usize = 10;
 
@@ -39,7 +42,7 @@ impl Secret {
     /// # Errors
     /// Fails if the file is missing, empty, too large, not UTF-8 or unreadable.
     pub fn read(path: &Path) -> Result<Self, SecretError> {
-        read_secret_file(path)?.ok_or_else(|| SecretError::Missing {
+        read_secret_file(path, MAX_SECRET_BYTES)?.ok_or_else(|| SecretError::Missing {
             path: path.to_owned(),
         })
     }
@@ -100,6 +103,13 @@ impl SecretFile {
             Self::SentinelPassword => "sentinel-password",
         }
     }
+
+    const fn max_bytes(self) -> usize {
+        match self {
+            Self::Authorities => MAX_AUTHORITIES_BYTES,
+            _ => MAX_SECRET_BYTES,
+        }
+    }
 }
 
 /// The reason why a secret could not be read. No variant contains the content of a file.
@@ -125,11 +135,13 @@ pub enum SecretError {
         /// The offending path.
         path: PathBuf,
     },
-    /// The file is larger than [`MAX_SECRET_BYTES`].
-    #[error("{} is larger than {MAX_SECRET_BYTES} bytes", .path.display())]
+    /// The file is too large.
+    #[error("{} is larger than {max_bytes} bytes", .path.display())]
     TooLarge {
         /// The file's path.
         path: PathBuf,
+        /// The limit: [`MAX_SECRET_BYTES`], or 1 MiB for certificate authorities.
+        max_bytes: usize,
     },
     /// The file is not UTF-8.
     #[error("{} is not UTF-8 text", .path.display())]
@@ -159,17 +171,30 @@ impl SecretError {
 
 /// The root directory of all secret files, as set by `--secrets`.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct SecretDir(PathBuf);
+pub struct SecretDir {
+    root: PathBuf,
+    /// The files that are somewhere else, for all policies.
+    overrides: Vec<(SecretFile, PathBuf)>,
+}
 
 impl SecretDir {
     /// Refers to a directory with one subdirectory per policy. It need not exist yet.
     pub fn new(root: impl Into<PathBuf>) -> Self {
-        Self(root.into())
+        Self {
+            root: root.into(),
+            overrides: Vec::new(),
+        }
+    }
+
+    /// Reads each of these files from the given path, instead of from the policy's directory.
+    #[must_use]
+    pub fn with_overrides(self, overrides: Vec<(SecretFile, PathBuf)>) -> Self {
+        Self { overrides, ..self }
     }
 
     /// Returns the path of the root directory.
     pub fn root(&self) -> &Path {
-        &self.0
+        &self.root
     }
 
     /// Reads the secret files of `policy`. A missing file becomes an error only in
@@ -186,10 +211,15 @@ impl SecretDir {
             });
         };
 
-        let dir = self.0.join(policy);
+        let dir = self.root.join(policy);
+        let mut paths = SecretFile::ALL.map(|file| dir.join(file.name()));
+        for (file, path) in &self.overrides {
+            paths[*file as usize].clone_from(path);
+        }
+
         let mut before = mount_version(&dir);
         for _ in 0..MAX_SWAP_RETRIES {
-            let secrets = SecretBundle::read(&dir);
+            let secrets = SecretBundle::read(paths.clone());
             let after = mount_version(&dir);
             if after == before {
                 return secrets;
@@ -197,7 +227,7 @@ impl SecretDir {
             before = after;
         }
 
-        SecretBundle::read(&dir)
+        SecretBundle::read(paths)
     }
 }
 
@@ -210,22 +240,20 @@ fn mount_version(dir: &Path) -> Option<PathBuf> {
 /// A snapshot of one policy's secret files.
 #[derive(Clone, Debug)]
 pub struct SecretBundle {
-    dir: PathBuf,
+    /// Indexed by [`SecretFile`].
+    paths: [PathBuf; SecretFile::ALL.len()],
     /// Indexed by [`SecretFile`].
     files: [Option<Secret>; SecretFile::ALL.len()],
 }
 
 impl SecretBundle {
-    fn read(dir: &Path) -> Result<Self, SecretError> {
+    fn read(paths: [PathBuf; SecretFile::ALL.len()]) -> Result<Self, SecretError> {
         let mut files = [const { None }; SecretFile::ALL.len()];
         for file in SecretFile::ALL {
-            files[file as usize] = read_secret_file(&dir.join(file.name()))?;
+            files[file as usize] = read_secret_file(&paths[file as usize], file.max_bytes())?;
         }
 
-        Ok(Self {
-            dir: dir.to_owned(),
-            files,
-        })
+        Ok(Self { paths, files })
     }
 
     /// Returns the file's content with one trailing newline stripped, or `None` if the file is
@@ -243,7 +271,7 @@ impl SecretBundle {
 
     /// Returns the path of `file`, whether or not it exists.
     pub fn path(&self, file: SecretFile) -> PathBuf {
-        self.dir.join(file.name())
+        self.paths[file as usize].clone()
     }
 
     /// Returns a fingerprint that changes when any of the files changes.
@@ -279,7 +307,7 @@ impl fmt::Debug for Fingerprint {
 
 /// Reads one secret file, stripping one trailing newline. Returns `None` if the file is missing or
 /// empty.
-fn read_secret_file(path: &Path) -> Result<Option<Secret>, SecretError> {
+fn read_secret_file(path: &Path, max_bytes: usize) -> Result<Option<Secret>, SecretError> {
     let unreadable = |source| SecretError::Unreadable {
         path: path.to_owned(),
         source,
@@ -296,17 +324,18 @@ fn read_secret_file(path: &Path) -> Result<Option<Secret>, SecretError> {
     }
 
     // Allocate the full size up front, because growing the buffer would leave copies of the secret
-    // in freed memory.
+    // in freed memory. Only certificate authorities, which are public, can be larger.
     let mut bytes = Zeroizing::new(Vec::with_capacity(MAX_SECRET_BYTES + 1));
-    let limit = u64::try_from(MAX_SECRET_BYTES + 1).unwrap_or(u64::MAX);
+    let limit = u64::try_from(max_bytes + 1).unwrap_or(u64::MAX);
     match fs::File::open(path).and_then(|file| file.take(limit).read_to_end(&mut bytes)) {
         Ok(_) => {}
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(unreadable(error)),
     }
-    if bytes.len() > MAX_SECRET_BYTES {
+    if bytes.len() > max_bytes {
         return Err(SecretError::TooLarge {
             path: path.to_owned(),
+            max_bytes,
         });
     }
 

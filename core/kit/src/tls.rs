@@ -1,4 +1,4 @@
-//! TLS for connections to backends, using rustls and ring. The server's certificate is always fully
+//! TLS for connections to backends, using rustls and ring. The server's certificate is always
 //! verified.
 //!
 //! [`ClientTls`] holds a policy's TLS settings, [`TlsMaterial`] is built from those settings and
@@ -38,6 +38,10 @@ pub enum TrustedAuthorities {
     System,
     /// Only the authorities in `ca.crt`.
     File,
+    /// Like [`Self::File`], but their certificates are accepted for any name, unless
+    /// [`ClientTls::server_name`] is set. This is libpq's `verify-ca`, for an authority that signs
+    /// only the certificates of one server.
+    FileForAnyName,
 }
 
 /// The TLS settings of a policy.
@@ -178,6 +182,10 @@ impl TlsMaterial {
         let roots = match tls.authorities {
             TrustedAuthorities::System => TrustRoots::system()?,
             TrustedAuthorities::File => TrustRoots::read(&load_pem(SecretFile::Authorities)?)?,
+            TrustedAuthorities::FileForAnyName => TrustRoots {
+                checks_name: tls.server_name.is_some(),
+                ..TrustRoots::read(&load_pem(SecretFile::Authorities)?)?
+            },
         };
         let pair = if tls.client_certificate {
             Some((
@@ -220,7 +228,7 @@ fn fingerprint(tls: &ClientTls, secrets: &SecretBundle) -> Fingerprint {
     let content = |is_used: bool, file| secrets.get(file).filter(|_| is_used).map(Secret::expose);
     Fingerprint::from_content(&[
         content(
-            tls.authorities == TrustedAuthorities::File,
+            tls.authorities != TrustedAuthorities::System,
             SecretFile::Authorities,
         ),
         content(tls.client_certificate, SecretFile::Certificate),
@@ -240,6 +248,8 @@ struct TrustRoots {
     /// The certificates in the policy's `ca.crt`, any of which a server may present as its own.
     /// Empty if the system's authorities are used.
     trusted: Vec<CertificateDer<'static>>,
+    /// Whether a certificate must be valid for the server's name.
+    checks_name: bool,
 }
 
 /// Builds the rustls configuration. `pair` is the client's certificate and private key.
@@ -248,7 +258,11 @@ fn build_config(
     server_name: Option<&ServerName<'static>>,
     pair: Option<(PemFile, PemFile)>,
 ) -> Result<Arc<ClientConfig>, TlsError> {
-    let TrustRoots { store, trusted } = roots;
+    let TrustRoots {
+        store,
+        trusted,
+        checks_name,
+    } = roots;
     let store = Arc::new(store);
 
     let builder = ClientConfig::builder_with_provider(provider())
@@ -257,13 +271,15 @@ fn build_config(
     let builder = if server_name.is_none() && trusted.is_empty() {
         builder.with_root_certificates(store)
     } else {
-        let inner = WebPkiServerVerifier::builder_with_provider(store, provider())
+        let inner = WebPkiServerVerifier::builder_with_provider(Arc::clone(&store), provider())
             .build()
             .map_err(|error| TlsError::Setup(error.to_string()))?;
         let verifier = verifier::PolicyVerifier {
             inner,
+            roots: store,
             name_override: server_name.cloned(),
             trusted,
+            checks_name,
         };
         builder
             .dangerous()
@@ -336,6 +352,7 @@ impl TrustRoots {
         Ok(Self {
             store: system_roots()?,
             trusted: Vec::new(),
+            checks_name: true,
         })
     }
 
@@ -351,7 +368,11 @@ impl TrustRoots {
                 })?;
         }
 
-        Ok(Self { store, trusted })
+        Ok(Self {
+            store,
+            trusted,
+            checks_name: true,
+        })
     }
 }
 

@@ -17,10 +17,10 @@ const MAX_SERVERS: u32 = 8;
 /// Matches what follows the servers in a URL: a slash, the database name and an optional `sslmode`.
 /// The modes `allow` and `prefer` are left out, because they fall back to plain text.
 const DATABASE_PATTERN: &str =
-    "/[A-Za-z0-9_-]{1,63}([?]sslmode=(disable|require|verify-ca|verify-full))?";
+    "/[A-Za-z0-9_.-]{1,63}([?]sslmode=(disable|require|verify-ca|verify-full))?";
 /// Matches the libpq URL of a database behind a Unix socket. A socket path is limited to 107 bytes,
 /// which must leave room for the file name that the server appends to the directory.
-const SOCKET_URL_PATTERN: &str = "^postgres(ql)?://([^/?#@ ]*@)?/[A-Za-z0-9_-]{1,63}[?]host=/[A-Za-z0-9_./-]{1,90}(&port=[1-9][0-9]{0,4})?$";
+const SOCKET_URL_PATTERN: &str = "^postgres(ql)?://([^/?#@ ]*@)?/[A-Za-z0-9_.-]{1,63}[?]host=/[A-Za-z0-9_.:/-]{1,90}(&port=[1-9][0-9]{0,4})?$";
 
 /// How a lock is stored in the database.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -40,8 +40,9 @@ pub struct PostgresSpec {
     /// may contain a user name, but no password: put that in the Secret. It may list up to 8
     /// servers of one cluster, as in `postgres://a:5432,b:5432/database`. The sidecar then uses the
     /// primary, and refuses servers that do not form one cluster. `?sslmode=require`, `verify-ca`
-    /// and `verify-full` all enable TLS and verify the server's certificate and name, and
-    /// `?sslmode=disable` changes nothing. For a Unix socket on the sidecar's machine, use
+    /// and `verify-full` all enable TLS and verify the server's certificate and name, but
+    /// `verify-ca` with `tls.caSecretRef` accepts any name. `?sslmode=disable` changes nothing.
+    /// For a Unix socket on the sidecar's machine, use
     /// `postgres:///database?host=/run/postgresql`. Other parameters are not allowed. Up to 512
     /// characters.
     #[schemars(length(min = 1, max = MAX_ADDRESS_LENGTH))]
@@ -62,10 +63,15 @@ pub struct PostgresSpec {
     /// precedence over the one in the URL. Reloaded when it changes. If unset, no password is sent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credentials_secret_ref: Option<CredentialsSecretRef>,
-    /// TLS settings for the server, whose certificate and name are both verified. Not allowed with
-    /// a Unix socket. If unset, the connection is encrypted only if the URL's `sslmode` says so.
+    /// TLS settings for the server, whose certificate is always verified. Not allowed with a Unix
+    /// socket. If unset, the connection is encrypted only if the URL's `sslmode` says so.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsSpec>,
+    /// With Require, the server must prove over TLS that it knows the password, as with libpq's
+    /// `channel_binding=require`. If unset, channel binding is used if the server offers it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("enum" = ["Require"]))]
+    pub channel_binding: Option<String>,
 }
 
 impl PostgresSpec {
@@ -77,6 +83,11 @@ impl PostgresSpec {
     /// Returns whether connections use TLS, because `tls` is set or the URL's `sslmode` demands it.
     pub fn uses_tls(&self) -> bool {
         self.tls.is_some() || self.split_ssl_mode().1 != "disable"
+    }
+
+    /// Returns whether the URL asks to verify only the issuer of the server's certificate.
+    pub fn verifies_only_ca(&self) -> bool {
+        self.split_ssl_mode().1 == "verify-ca"
     }
 
     fn split_ssl_mode(&self) -> (&str, &str) {
@@ -92,7 +103,8 @@ fn default_schema() -> String {
 pub(crate) fn rules() -> Vec<ValidationRule> {
     let tcp_url = address::cluster_url_pattern("postgres(ql)?", MAX_SERVERS, DATABASE_PATTERN);
     let mismatch_message = "must be postgres://host:port/database, with up to 8 servers host:port,host:port and without parameters \
-                 other than ?sslmode=require (or verify-ca, verify-full, disable), or postgres:///database?host=/directory for a Unix socket";
+                 other than ?sslmode=require (or verify-ca, verify-full, disable), or postgres:///database?host=/directory for a Unix socket; \
+                 the name of the database may have letters, digits, dots, underscores and hyphens";
     let mut rules = address::rules(
         StringField::Required("url"),
         format!("{tcp_url}|{SOCKET_URL_PATTERN}"),

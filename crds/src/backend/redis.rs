@@ -62,6 +62,11 @@ pub struct RedisSpec {
     /// unset, a `rediss://` server is verified against the default certificate authorities.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsSpec>,
+    /// With CA, a certificate of an authority in `tls.caSecretRef` is accepted for any name. If
+    /// unset, without that Secret, or with `tls.serverName`, the name is verified too.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("enum" = ["CA"]))]
+    pub tls_verify: Option<String>,
     /// Number of replicas that must confirm a lock (with WAIT) before it is granted. If fewer
     /// confirm, the lock is rolled back and the request fails with status 503. With 0, a failover
     /// may lose locks. 0 to 5. Default 0.

@@ -363,6 +363,7 @@ pub fn config(url: &str, mode: PostgresMode, scope: &Scope) -> PostgresConfig {
             })
         }),
         tls: None,
+        requires_channel_binding: false,
         secrets_fingerprint: Arc::new(|| None),
         clock: Clock::system(),
     }

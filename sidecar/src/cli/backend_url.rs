@@ -1,26 +1,35 @@
 //! Translates the URL of `--backend` into the `spec.backend` of a policy, and separates the login
 //! from it. Whether the result is valid is left to [`pawl_crds::validate`].
 
+use std::path::PathBuf;
+
 use pawl_crds::BackendKind;
-use pawl_kit::secrets::Secret;
+use pawl_kit::secrets::{Secret, SecretFile};
 use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 
+use self::parameters::{ConnectionSettings, Setting};
 use crate::policy::OptionalLogin;
 
+mod parameters;
+mod postgres;
+
+/// The remedy for a URL, if there is no more specific one.
+pub(super) const SEE_URLS: &str = "docs/without-kubernetes.md describes the URLs";
+
 /// The accepted forms of the URL, for error messages.
-pub(super) const FORMATS: &str = "memory, kubernetes, redis://HOST[:PORT][/DB], rediss://…, \
+const FORMATS: &str = "memory, kubernetes, redis://HOST[:PORT][/DB], rediss://…, \
     redlock:HOST,HOST,HOST, sentinel:PRIMARY@HOST[,…], cluster:HOST[,…], \
     postgres://USER@HOST/DATABASE, etcd://HOST[,…], etcds://…, zookeeper://HOST[,…][/CHROOT], \
     s3://BUCKET[/PREFIX], gs://… or az://…";
-
-/// The query parameters that belong to the URL of a Postgres server, instead of setting a field.
-const LIBPQ_PARAMETERS: [&str; 3] = ["host", "port", "sslmode"];
 
 const REDIS_PORT: u16 = 6379;
 const SENTINEL_PORT: u16 = 26379;
 const ETCD_PORT: u16 = 2379;
 const ZOOKEEPER_PORT: u16 = 2181;
+
+/// Returns the value of an environment variable.
+pub(super) type ReadVariable<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// A parsed `--backend` URL.
 #[derive(Debug)]
@@ -31,21 +40,44 @@ pub(super) struct BackendUrl {
     /// Further fields of `spec` and their values, from the query parameters.
     pub(super) fields: Vec<(String, String)>,
     pub(super) login: OptionalLogin,
+    /// Whether the URL itself contains the password, as opposed to the environment.
+    pub(super) has_password: bool,
+    /// The files that stand in for the Secrets of the field `tls`.
+    pub(super) tls_files: Vec<(SecretFile, PathBuf)>,
 }
 
-/// Why a URL cannot be parsed. No message repeats the URL, because it may contain a password.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub(super) enum BackendUrlError {
-    #[error("this is not the URL of a backend")]
-    UnknownFormat,
-    #[error("the user name and the password must be UTF-8, with / and ? percent-encoded")]
-    MalformedLogin,
-    #[error("the nodes have different logins, but must share one")]
-    DifferentLogins,
+/// Why a URL is refused. The texts never repeat the URL, because it may contain a password.
+#[derive(Debug)]
+pub(super) struct BackendUrlError {
+    pub(super) problem: String,
+    pub(super) remedy: String,
+}
+
+impl BackendUrlError {
+    fn new(problem: impl Into<String>, remedy: impl Into<String>) -> Self {
+        Self {
+            problem: problem.into(),
+            remedy: remedy.into(),
+        }
+    }
+
+    fn unknown_format() -> Self {
+        Self::new(
+            "this is not the URL of a backend",
+            format!("write {FORMATS}"),
+        )
+    }
+
+    fn malformed_login() -> Self {
+        Self::new(
+            "the URL's login is malformed",
+            "write it in UTF-8, with /, ? and @ percent-encoded",
+        )
+    }
 }
 
 impl BackendUrl {
-    pub(super) fn parse(url: &str) -> Result<Self, BackendUrlError> {
+    pub(super) fn parse(url: &str, variable: ReadVariable<'_>) -> Result<Self, BackendUrlError> {
         let (scheme, rest) = url.split_once(':').unwrap_or((url, ""));
         let (rest, has_slashes) = match rest.strip_prefix("//") {
             Some(rest) => (rest, true),
@@ -58,23 +90,26 @@ impl BackendUrl {
             Some((host, query)) => (&rest[..host_start + host.len()], query),
             None => (rest, ""),
         };
-        let parameters = query.split('&').filter(|parameter| !parameter.is_empty());
-        let mut parameters: Vec<_> = parameters.map(split_parameter).collect();
 
+        let scheme = canonical_scheme(scheme);
         let mut login = OptionalLogin::default();
         let (kind, spec) = match (scheme, has_slashes) {
             _ if url == "memory" => (BackendKind::Memory, json!({})),
             _ if url == "kubernetes" => (BackendKind::Kubernetes, json!({})),
             ("redis" | "rediss", true) => (BackendKind::Redis, redis(scheme, rest, &mut login)?),
+            ("unix", true) => {
+                let url = format!("unix://{}", take_login(rest, &mut login)?);
+                (BackendKind::Redis, json!({"url": url}))
+            }
             ("redlock", false) => (BackendKind::Redlock, redlock(rest, &mut login)?),
             ("sentinel", false) => (BackendKind::Redis, sentinel(rest, &mut login)?),
             ("cluster", false) => {
                 let nodes = server_list(take_login(rest, &mut login)?, REDIS_PORT);
                 (BackendKind::Redis, json!({"cluster": {"nodes": nodes}}))
             }
-            ("postgres" | "postgresql", true) => {
-                let address = take_login(rest, &mut login)?;
-                (BackendKind::Postgres, postgres(address, &mut parameters))
+            ("postgres", true) => {
+                let url = format!("postgres://{}", take_login(rest, &mut login)?);
+                (BackendKind::Postgres, json!({"url": url}))
             }
             ("etcd", true) => (BackendKind::Etcd, etcd("http", rest, &mut login)?),
             ("etcds", true) => (BackendKind::Etcd, etcd("https", rest, &mut login)?),
@@ -83,22 +118,134 @@ impl BackendUrl {
                 let url = format!("{scheme}://{}", take_login(rest, &mut login)?);
                 (BackendKind::Bucket, json!({"url": url}))
             }
-            _ => return Err(BackendUrlError::UnknownFormat),
+            _ => return Err(BackendUrlError::unknown_format()),
         };
 
-        Ok(Self {
+        let (settings, fields) = parameters::parse(kind, query)?;
+        let user = settings.get(Setting::User).map(str::to_owned);
+        let password = settings.get(Setting::Password).map(str::to_owned);
+        login.username = user.or(login.username);
+        login.password = password.map(Secret::new).or(login.password);
+
+        let mut parsed = Self {
             kind,
             spec,
-            fields: parameters,
+            fields,
+            has_password: login.password.is_some(),
             login,
-        })
+            tls_files: Vec::new(),
+        };
+        match kind {
+            BackendKind::Postgres => postgres::apply_settings(&mut parsed, settings, variable)?,
+            BackendKind::Redis => parsed.apply_redis_settings(&settings)?,
+            _ => {}
+        }
+        Ok(parsed)
+    }
+
+    fn apply_redis_settings(
+        &mut self,
+        settings: &ConnectionSettings,
+    ) -> Result<(), BackendUrlError> {
+        let url = self.spec["url"].as_str().unwrap_or_default();
+        let url = match settings.get(Setting::Database) {
+            Some(database) => with_redis_database(url, database)?,
+            None => url.to_owned(),
+        };
+
+        let wants_tls = settings.wants_tls();
+        if wants_tls {
+            self.spec["tls"] = json!({});
+            self.add_tls_files(settings)?;
+        }
+        if settings.get(Setting::SslMode) == Some("verify-ca") {
+            self.spec["tlsVerify"] = "CA".into();
+        }
+
+        match url.strip_prefix("redis://") {
+            Some(rest) if wants_tls => self.spec["url"] = format!("rediss://{rest}").into(),
+            _ if url.is_empty() => {}
+            _ => self.spec["url"] = url.into(),
+        }
+        Ok(())
+    }
+
+    /// Lets the field `tls` refer to Secrets, and records the files that stand in for them.
+    fn add_tls_files(&mut self, settings: &ConnectionSettings) -> Result<(), BackendUrlError> {
+        for (setting, file, field) in [
+            (Setting::Authorities, SecretFile::Authorities, "caSecretRef"),
+            (
+                Setting::Certificate,
+                SecretFile::Certificate,
+                "clientCertSecretRef",
+            ),
+            (Setting::Key, SecretFile::Key, "clientCertSecretRef"),
+        ] {
+            let Some(path) = settings.get(setting).map(PathBuf::from) else {
+                continue;
+            };
+            if !path.is_file() {
+                let problem = format!("{} is not a file", settings.describe(setting));
+                return Err(BackendUrlError::new(problem, "correct the path"));
+            }
+
+            self.spec["tls"][field] = json!({"name": "url"});
+            self.tls_files.push((file, path));
+        }
+
+        if settings.get(Setting::Certificate).is_some() != settings.get(Setting::Key).is_some() {
+            let problem = "the URL has only one of a client certificate and its key";
+            return Err(BackendUrlError::new(problem, "name both files"));
+        }
+        Ok(())
+    }
+}
+
+/// Translates the schemes that other programs use for the same servers.
+fn canonical_scheme(scheme: &str) -> &str {
+    match scheme.split_once('+').unwrap_or((scheme, "")) {
+        // SQLAlchemy names its driver after the plus sign.
+        ("postgres" | "postgresql", _) => "postgres",
+        ("valkey", "") => "redis",
+        ("valkeys", "") => "rediss",
+        ("redis" | "valkey", "unix") => "unix",
+        _ => scheme,
     }
 }
 
 fn redis(scheme: &str, rest: &str, login: &mut OptionalLogin) -> Result<Value, BackendUrlError> {
+    // For `redis-cli`, a login without a colon is a password.
+    let rest = match rest.rsplit_once('@') {
+        Some((user_info, _)) if !user_info.contains(':') => &format!(":{rest}"),
+        _ => rest,
+    };
+
     let (server, database) = split_path(take_login(rest, login)?);
     let server = with_default_port(server, REDIS_PORT);
     Ok(json!({"url": format!("{scheme}://{server}{database}")}))
+}
+
+/// Adds the value of the parameter `db` to the URL of a standalone server.
+fn with_redis_database(url: &str, database: &str) -> Result<String, BackendUrlError> {
+    let Some((scheme, rest)) = url.split_once("://") else {
+        let problem = "the URL has the parameter db, which needs a standalone server";
+        return Err(BackendUrlError::new(
+            problem,
+            "remove it, or write sentinel.database",
+        ));
+    };
+
+    match (scheme, split_path(rest)) {
+        ("unix", _) => Ok(format!("{url}?db={database}")),
+        (_, (server, path)) if ["", database].contains(&path.trim_start_matches('/')) => {
+            Ok(format!("{scheme}://{server}/{database}"))
+        }
+        // Clients differ in which of the two they use.
+        _ => Err(BackendUrlError::new(
+            "the URL names one database in its path, and another in the parameter db",
+            "remove one of them",
+        )),
+    }
 }
 
 /// Parses a list whose entries are `HOST[:PORT]`, or complete Redis URLs.
@@ -114,29 +261,11 @@ fn redlock(nodes: &str, login: &mut OptionalLogin) -> Result<Value, BackendUrlEr
 fn sentinel(rest: &str, login: &mut OptionalLogin) -> Result<Value, BackendUrlError> {
     let (primary, nodes) = rest
         .rsplit_once('@')
-        .ok_or(BackendUrlError::UnknownFormat)?;
+        .ok_or_else(BackendUrlError::unknown_format)?;
     Ok(json!({"sentinel": {
         "masterName": take_login(primary, login)?,
         "nodes": server_list(nodes, SENTINEL_PORT),
     }}))
-}
-
-/// Builds the spec for Postgres, and moves libpq's own `parameters` back into the URL.
-fn postgres(address: &str, parameters: &mut Vec<(String, String)>) -> Value {
-    let libpq = parameters.extract_if(.., |(name, _)| LIBPQ_PARAMETERS.contains(&&**name));
-    let libpq: Vec<_> = libpq
-        .map(|(name, value)| format!("{name}={value}"))
-        .collect();
-    let separator = if libpq.is_empty() { "" } else { "?" };
-
-    // The values of libpq's parameters are lower case, so accept `?mode=row` for `Row` too.
-    for (_, mode) in parameters.iter_mut().filter(|(name, _)| name == "mode") {
-        if let Some(initial) = mode.get_mut(..1) {
-            initial.make_ascii_uppercase();
-        }
-    }
-
-    json!({"url": format!("postgres://{address}{separator}{}", libpq.join("&"))})
 }
 
 fn etcd(scheme: &str, rest: &str, login: &mut OptionalLogin) -> Result<Value, BackendUrlError> {
@@ -162,12 +291,12 @@ fn take_login<'a>(address: &'a str, login: &mut OptionalLogin) -> Result<&'a str
     };
     // After one of these characters, the `@` could just as well belong to a path or a query.
     if user_info.contains(['/', '?']) {
-        return Err(BackendUrlError::MalformedLogin);
+        return Err(BackendUrlError::malformed_login());
     }
 
     let decode = |text: &str| match percent_decode_str(text).decode_utf8() {
         Ok(text) => Ok((!text.is_empty()).then(|| text.into_owned())),
-        Err(_) => Err(BackendUrlError::MalformedLogin),
+        Err(_) => Err(BackendUrlError::malformed_login()),
     };
     let (username, password) = user_info.split_once(':').unwrap_or((user_info, ""));
     let found = OptionalLogin {
@@ -176,16 +305,15 @@ fn take_login<'a>(address: &'a str, login: &mut OptionalLogin) -> Result<&'a str
     };
 
     if *login != OptionalLogin::default() && *login != found {
-        return Err(BackendUrlError::DifferentLogins);
+        let problem = "the nodes have different logins";
+        return Err(BackendUrlError::new(problem, "give them all the same one"));
     }
     *login = found;
     Ok(rest)
 }
 
-fn split_parameter(parameter: &str) -> (String, String) {
-    let (name, value) = parameter.split_once('=').unwrap_or((parameter, ""));
-    let value = percent_decode_str(value).decode_utf8_lossy();
-    (name.to_owned(), value.into_owned())
+fn percent_decode(text: &str) -> String {
+    percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 
 /// Splits an address before its first slash.

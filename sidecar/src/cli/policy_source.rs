@@ -11,7 +11,7 @@ use pawl_kit::config::{ConfigError, SettingName};
 use serde_json::{Value, json};
 
 use super::{
-    backend_url::{BackendUrl, FORMATS},
+    backend_url::{BackendUrl, ReadVariable, SEE_URLS},
     check_directory,
 };
 use crate::{policy::InlinePolicy, private};
@@ -87,6 +87,10 @@ pub enum PolicySource {
 }
 
 impl PolicySourceArgs {
+    pub(super) const fn is_private(&self) -> bool {
+        self.private
+    }
+
     /// Validates the flags. With `--private`, this blocks until the parent has sent the URL.
     pub(super) fn into_source(self) -> Result<PolicySource, ConfigError> {
         let set_variable = std::env::var(SET.env).unwrap_or_default();
@@ -117,8 +121,8 @@ impl PolicySourceArgs {
             (Some(_), None, false) if !assignments.is_empty() => conflict(SET, POLICIES),
             (Some(dir), None, false) => check_directory(POLICIES, dir).map(PolicySource::Directory),
             (None, Some(url), false) => {
-                let url = parse_url(&url)?;
-                if (self.backend.is_some() || self.from_argument) && url.login.password.is_some() {
+                let url = parse_url(&url, &|name| std::env::var(name).ok())?;
+                if (self.backend.is_some() || self.from_argument) && url.has_password {
                     let problem = "the argument contains a password, which other users can read";
                     let remedy = "put the URL into the environment variable PAWL_BACKEND instead";
                     return Err(ConfigError::new(BACKEND, problem, remedy));
@@ -152,7 +156,7 @@ fn private_policy(url: BackendUrl, assignments: &[&str]) -> Result<InlinePolicy,
 }
 
 fn dev_policy(assignments: &[&str]) -> Result<InlinePolicy, ConfigError> {
-    let policy = build_policy(parse_url("memory")?, assignments)?;
+    let policy = build_policy(parse_url("memory", &|_| None)?, assignments)?;
     // Anybody may be able to reach this sidecar, so it must give no access to a real backend.
     if !policy.is_in_memory() {
         let problem = "--dev keeps its locks in memory";
@@ -161,9 +165,9 @@ fn dev_policy(assignments: &[&str]) -> Result<InlinePolicy, ConfigError> {
     Ok(policy)
 }
 
-fn parse_url(url: &str) -> Result<BackendUrl, ConfigError> {
-    BackendUrl::parse(url)
-        .map_err(|error| ConfigError::new(BACKEND, error.to_string(), format!("write {FORMATS}")))
+fn parse_url(url: &str, variable: ReadVariable<'_>) -> Result<BackendUrl, ConfigError> {
+    BackendUrl::parse(url, variable)
+        .map_err(|error| ConfigError::new(BACKEND, error.problem, error.remedy))
 }
 
 /// Builds the document that a policy file would contain, and validates it like one.
@@ -200,12 +204,22 @@ fn build_policy(url: BackendUrl, assignments: &[&str]) -> Result<InlinePolicy, C
         )
     };
     let policy = pawl_crds::validate(&document).map_err(|violations| {
+        // The user has written a URL, and may not know of policies.
+        if let Some(violation) = violations
+            .iter()
+            .find(|it| it.path == format!("spec.backend.{kind}.url"))
+        {
+            let problem = format!("the URL {}", violation.message);
+            return ConfigError::new(BACKEND, problem, SEE_URLS);
+        }
+
         let mut paths = violations.iter().map(|violation| &violation.path);
         let is_about_url = paths.all(|path| path.starts_with("spec.backend"));
         let setting = if is_about_url { BACKEND } else { SET };
         refusal(setting, &PolicyParseError::Invalid(violations))
     })?;
-    InlinePolicy::try_new(policy, url.login).map_err(|error| refusal(SET, &error))
+    let policy = InlinePolicy::try_new(policy, url.login).map_err(|error| refusal(SET, &error))?;
+    Ok(policy.with_tls_files(url.tls_files))
 }
 
 /// Sets a field of the document. Its path is relative to `spec`, unless it starts with `spec` or

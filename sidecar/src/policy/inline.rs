@@ -1,8 +1,9 @@
 //! A policy that is defined by flags instead of a file. It never changes while the sidecar runs.
 
-use std::fmt;
+use std::{fmt, path::PathBuf};
 
 use pawl_crds::LockPolicy;
+use pawl_kit::secrets::SecretFile;
 
 use super::{
     OptionalLogin,
@@ -17,6 +18,7 @@ pub struct InlinePolicy {
     policy: Box<LockPolicy>,
     settings: Box<PolicySettings>,
     login: OptionalLogin,
+    tls_files: Vec<(SecretFile, PathBuf)>,
 }
 
 impl InlinePolicy {
@@ -29,7 +31,19 @@ impl InlinePolicy {
             settings: Box::new(settings(&policy, PolicyOrigin::default())?),
             policy: Box::new(policy),
             login,
+            tls_files: Vec::new(),
         })
+    }
+
+    /// Sets the paths of the TLS files that the URL has named.
+    #[must_use]
+    pub fn with_tls_files(self, tls_files: Vec<(SecretFile, PathBuf)>) -> Self {
+        Self { tls_files, ..self }
+    }
+
+    /// Returns the paths of the TLS files that the URL has named.
+    pub fn tls_files(&self) -> &[(SecretFile, PathBuf)] {
+        &self.tls_files
     }
 
     /// Returns the policy, converted for the engine.
@@ -58,7 +72,7 @@ impl InlinePolicy {
 /// Describes where the locks are stored. Sidecars exclude each other only if they agree on this.
 impl fmt::Display for InlinePolicy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let Some(backend) = self.policy.spec.backend.selected() {
+        if let Some(backend) = self.settings.backend.spec.selected() {
             write!(f, "{backend}, ")?;
         }
 

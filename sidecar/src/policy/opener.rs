@@ -7,8 +7,9 @@ use pawl_crds::{SelectedBackend, conditions::reasons};
 use pawl_kit::{clock::Clock, secrets::SecretDir};
 use pawl_lock::{Backend, Owner};
 
+use super::InlinePolicy;
 use crate::engine::{BackendConfig, BackendOpener, OpenError};
-use secrets::PolicySecrets;
+use secrets::{NO_DIRECTORY, PolicySecrets};
 
 pub use secrets::OptionalLogin;
 
@@ -44,10 +45,16 @@ impl BuiltinBackends {
         }
     }
 
-    /// Sets the login that a backend uses unless its policy refers to a Secret.
+    /// Uses the TLS files from the URL of `policy`, and also its login, unless the policy refers to
+    /// a Secret for that.
     #[must_use]
-    pub fn with_url_login(self, url_login: OptionalLogin) -> Self {
-        Self { url_login, ..self }
+    pub fn with_url_secrets(mut self, policy: &InlinePolicy) -> Self {
+        self.url_login = policy.login().clone();
+        if !policy.tls_files().is_empty() {
+            let dir = self.secrets.unwrap_or_else(|| SecretDir::new(NO_DIRECTORY));
+            self.secrets = Some(dir.with_overrides(policy.tls_files().to_vec()));
+        }
+        self
     }
 }
 

@@ -37,7 +37,8 @@ pub fn tls_explanation(reason: &str) -> &'static str {
             "speaks TLS at this port: use TLS in the policy, or its port for plain text"
         }
         "no_subject_alt_name" => {
-            "has a certificate with a common name (CN) alone, which does not count: issue one with a subjectAltName"
+            "has a certificate with a common name (CN) alone, which does not count: issue one with a subjectAltName, \
+             or give its authority and set sslmode=verify-ca (Postgres) or tlsVerify: CA (Redis)"
         }
         "name_mismatch" => {
             "has a certificate for another name: correct the address, or give that name as tls.serverName"

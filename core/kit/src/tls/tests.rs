@@ -433,7 +433,16 @@ async fn a_system_without_authorities_trusts_the_bundled_roots() {
     assert!(store.len() > 50, "{}", store.len());
 
     let trusted = Vec::new();
-    let client = build_config(TrustRoots { store, trusted }, None, None).unwrap();
+    let client = build_config(
+        TrustRoots {
+            store,
+            trusted,
+            checks_name: true,
+        },
+        None,
+        None,
+    )
+    .unwrap();
     let private = self_signed(&["redis.example"], IsCa::NoCa);
     assert_eq!(
         handshake(client, server_config(&private, None)).await,

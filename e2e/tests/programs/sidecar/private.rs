@@ -149,7 +149,7 @@ fn closing_the_pipe_frees_only_keys_that_nobody_relies_on_and_leaves_no_file() {
 }
 
 #[test]
-fn a_bad_url_ends_the_process_before_it_announces_anything() {
+fn a_bad_url_is_reported_only_to_the_parent() {
     for (input, expected) in [
         ("memory\n", "would exclude nobody"),
         ("mysql://u:hunter2@db\n", "not the URL of a backend"),
@@ -166,9 +166,9 @@ fn a_bad_url_ends_the_process_before_it_announces_anything() {
             .unwrap();
         let output = process.wait_with_output().unwrap();
 
-        let error = String::from_utf8(output.stderr).unwrap();
+        let error = serde_json::from_slice::<Value>(&output.stdout).unwrap()["error"].to_string();
         assert_eq!(
-            (output.status.code(), &*output.stdout),
+            (output.status.code(), &*output.stderr),
             (Some(64), &[][..]),
             "{error}"
         );

@@ -3,7 +3,19 @@ use pawl_crds::BackendSpec;
 use super::*;
 
 fn build(url: &str, assignments: &[&str]) -> Result<InlinePolicy, String> {
-    parse_url(url)
+    build_in(&[], url, assignments)
+}
+
+fn build_in(
+    environment: &[(&str, &str)],
+    url: &str,
+    assignments: &[&str],
+) -> Result<InlinePolicy, String> {
+    let variable = |name: &str| {
+        let entry = environment.iter().find(|entry| entry.0 == name);
+        entry.map(|entry| entry.1.to_owned())
+    };
+    parse_url(url, &variable)
         .and_then(|url| build_policy(url, assignments))
         .map_err(|error| error.to_string())
 }
@@ -22,6 +34,16 @@ fn every_form_of_url_becomes_a_valid_policy() {
         "postgresql://db:6432/app": {"postgres": {"url": "postgres://db:6432/app"}},
         "postgres://ann@a,b/app?mode=row&sslmode=require": {"postgres": {"url": "postgres://a,b/app?sslmode=require", "mode": "Row"}},
         "postgres://ann@/app?host=/run/postgresql": {"postgres": {"url": "postgres:///app?host=/run/postgresql"}},
+        "postgresql+asyncpg://[::1]:1,b/app?schema=public&pgbouncer=true": {"postgres": {"url": "postgres://[::1]:1,b/app", "mode": "Row"}},
+        "postgres://db/app?channel_binding=require": {"postgres": {"url": "postgres://db/app?sslmode=require", "channelBinding": "Require"}},
+        "postgres://db/app?ssl=true": {"postgres": {"url": "postgres://db/app?sslmode=require"}},
+        "postgres://db/app?sslmode=verify-ca&sslrootcert=system": {"postgres": {"url": "postgres://db/app?sslmode=verify-ca"}},
+        "postgres://localhost/a%2Eb?host=/cloudsql/p:r:i": {"postgres": {"url": "postgres:///a.b?host=/cloudsql/p:r:i"}},
+        "postgres://%2Frun%2Fpg:5433/app": {"postgres": {"url": "postgres:///app?host=/run/pg&port=5433"}},
+        "postgres://x/y?host=a,b&port=1&dbname=app": {"postgres": {"url": "postgres://a:1,b:1/app"}},
+        "valkeys://cache?db=2": {"redis": {"url": "rediss://cache:6379/2"}},
+        "redis://cache?ssl=True": {"redis": {"url": "rediss://cache:6379", "tls": {}}},
+        "redis+unix:///run/redis.sock?db=1": {"redis": {"url": "unix:///run/redis.sock?db=1"}},
         "etcd://a:1,b/": {"etcd": {"endpoints": ["http://a:1", "http://b:2379"]}},
         "etcds://a": {"etcd": {"endpoints": ["https://a:2379"]}},
         "zookeeper://a/x": {"zookeeper": {"servers": ["a:2181"], "chroot": "/x"}},
@@ -101,14 +123,9 @@ fn refusals_name_the_field_and_never_the_password() {
         ("sentinel:a,b", "", "not the URL of a backend"),
         ("redis://u:a/hunter2@h", "", "percent-encoded"),
         ("redis://u:a?hunter2=@h", "", "percent-encoded"),
-        ("redis://u:hunter2", "", "spec.backend.redis.url: must be"),
+        ("redis://u:hunter2", "", "the URL must be redis://"),
         ("redlock:u:hunter2@a,u:other@b,c", "", "different logins"),
         ("redlock:u:hunter2@a,b", "", "spec.backend.redlock.nodes"),
-        (
-            "postgres://h/db?password=hunter2",
-            "",
-            "postgres.password: is not a field",
-        ),
         ("postgres://h/db?sslmode=prefer", "", "?sslmode=require"),
         ("redis://169.254.169.254", "", "metadata service"),
         (
@@ -142,6 +159,97 @@ fn refusals_name_the_field_and_never_the_password() {
         let assignments = Vec::from_iter((!assignment.is_empty()).then_some(assignment));
         let error = build(url, &assignments).unwrap_err();
         assert!(error.contains(expected), "{url} {assignment}: {error}");
+        assert!(!error.contains("hunter2"), "{error}");
+    }
+}
+
+#[test]
+fn a_login_without_a_colon_is_a_password_for_redis() {
+    let policy = build("redis://hunter2@h", &[]).unwrap();
+
+    assert_eq!(policy.login().username, None);
+    assert_eq!(
+        policy.login().password.as_ref().unwrap().expose(),
+        "hunter2"
+    );
+}
+
+#[test]
+fn the_url_wins_over_the_variables_of_libpq() {
+    let environment = [
+        ("PGUSER", "bob"),
+        ("PGPASSWORD", "other"),
+        ("PGSSLMODE", "require"),
+        ("PGSSLROOTCERT", "/none"),
+    ];
+
+    let policy = build_in(&environment, "postgres://ann:own@h/db?sslmode=disable", &[]).unwrap();
+
+    assert_eq!(policy.login().username.as_deref(), Some("ann"));
+    assert_eq!(policy.login().password.as_ref().unwrap().expose(), "own");
+    assert!(
+        !policy
+            .settings()
+            .backend
+            .spec
+            .postgres
+            .as_ref()
+            .unwrap()
+            .uses_tls()
+    );
+}
+
+#[test]
+fn the_login_in_the_variables_goes_only_to_their_own_server() {
+    for (variable, is_used) in [
+        (("PGHOST", ""), true),
+        (("PGHOST", "B,a"), true),
+        (("PGHOST", "a"), false),
+        (("PGSERVICE", "shop"), false),
+    ] {
+        let environment = [("PGUSER", "ann"), ("PGPASSWORD", "hunter2"), variable];
+        let policy = build_in(&environment, "postgres://a,b/db", &[]).unwrap();
+
+        let login = policy.login();
+        assert_eq!(
+            [login.username.is_some(), login.password.is_some()],
+            [is_used; 2],
+            "{variable:?}"
+        );
+    }
+}
+
+#[test]
+fn a_url_whose_meaning_cannot_be_kept_is_refused_without_its_password() {
+    for (url, expected) in [
+        ("postgres://h/db?password=a&hunter2", "malformed parameter"),
+        (
+            "postgres://h/db?secret=hunter2",
+            "parameter secret is unknown",
+        ),
+        ("postgres://h/db?gssencmode=require", "cannot enforce"),
+        ("postgres://h/db?sslcrl=list", "cannot enforce"),
+        ("postgres://h/db?channel_binding=requir", "unknown value"),
+        (
+            "postgres://h/db?channel_binding=require&sslmode=disable",
+            "contradicts",
+        ),
+        (
+            "postgres://h/db?target_session_attrs=standby",
+            "need the primary",
+        ),
+        (
+            "postgres://h/db?sslrootcert=/none",
+            "sslrootcert=/none is not a file",
+        ),
+        ("postgres://h/my%20db", "the name of the database may have"),
+        ("postgres://h", "names no database"),
+        ("postgres:///db", "names no host"),
+        ("redis://h/1?db=2", "another in the parameter db"),
+        ("rediss://h?ssl_cert_reqs=none", "always verified"),
+    ] {
+        let error = build(url, &[]).unwrap_err();
+        assert!(error.contains(expected), "{url}: {error}");
         assert!(!error.contains("hunter2"), "{error}");
     }
 }

@@ -27,6 +27,7 @@ pub(super) fn open(
         schema,
         credentials_secret_ref,
         tls,
+        channel_binding,
     } = postgres;
     let invalid = |field: &str, error: &dyn std::error::Error| OpenError {
         reason: reasons::INVALID,
@@ -64,6 +65,7 @@ pub(super) fn open(
         max_ttl: config.max_ttl,
         credentials,
         tls,
+        requires_channel_binding: channel_binding.is_some(),
         secrets_fingerprint: Arc::new(secrets.fingerprint_source()),
         clock: clock.clone(),
     })))

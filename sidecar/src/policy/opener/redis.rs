@@ -32,6 +32,7 @@ pub(super) fn open(
         cluster,
         credentials_secret_ref,
         tls,
+        tls_verify: _,
         wait_replicas,
         eviction,
         keep_tokens,

@@ -5,7 +5,7 @@
 
 use std::{fmt::Display, sync::Arc};
 
-use pawl_crds::{CredentialsSecretRef, TlsSpec, conditions::reasons};
+use pawl_crds::{CredentialsSecretRef, SelectedBackend, TlsSpec, conditions::reasons};
 use pawl_kit::{
     secrets::{Fingerprint, Secret, SecretDir, SecretError, SecretFile},
     tls::{ClientTls, ReloadingTls, TlsError, TrustedAuthorities},
@@ -15,6 +15,9 @@ use crate::engine::{BackendConfig, OpenError};
 
 /// The kubelet sets this variable in every container.
 const POD_MARKER_ENV: &str = "KUBERNETES_SERVICE_HOST";
+
+/// Stands in for the secrets directory where none of its files is needed.
+pub(super) const NO_DIRECTORY: &str = "/nonexistent";
 
 /// The location of one policy's secret files.
 #[derive(Clone, Debug)]
@@ -130,14 +133,14 @@ impl PolicySecrets {
         let dir = if needs_files {
             self.dir()?
         } else {
-            // No file is read in this case, so any path will do.
             self.dir
                 .clone()
-                .unwrap_or_else(|| SecretDir::new("/nonexistent"))
+                .unwrap_or_else(|| SecretDir::new(NO_DIRECTORY))
         };
 
         let mut client = ClientTls {
             authorities: match ca_secret_ref {
+                Some(_) if self.verifies_only_ca() => TrustedAuthorities::FileForAnyName,
                 Some(_) => TrustedAuthorities::File,
                 None => TrustedAuthorities::System,
             },
@@ -167,6 +170,15 @@ impl PolicySecrets {
                 .map_err(|error| this.explain_tls_error(&error))?
                 .config())
         })
+    }
+
+    /// Returns whether the policy accepts the certificates of its own authorities for any name.
+    fn verifies_only_ca(&self) -> bool {
+        match self.config.spec.selected() {
+            Some(SelectedBackend::Postgres(postgres)) => postgres.verifies_only_ca(),
+            Some(SelectedBackend::Redis(redis)) => redis.tls_verify.is_some(),
+            _ => false,
+        }
     }
 
     /// Returns a function whose result changes whenever any of the files changes.
