@@ -28,6 +28,7 @@ use tokio::{
 };
 
 mod azure;
+mod ceph;
 mod clocks;
 mod conformance;
 mod hardened;

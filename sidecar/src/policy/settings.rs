@@ -90,7 +90,7 @@ pub fn settings(
         max_waiters: keys.max_waiters,
         requires_token: sidecar.auth == AuthMode::Token,
         backend: BackendConfig {
-            spec: backend.clone(),
+            spec: with_resolved_endpoint(backend.clone()),
             policy: name.clone(),
             namespace: namespace.clone(),
             scope,
@@ -101,6 +101,17 @@ pub fn settings(
         name,
         namespace,
     })
+}
+
+/// Fills in the endpoint of a bucket from the environment, so that requests, the probe of the
+/// server and messages all use the same one.
+fn with_resolved_endpoint(mut backend: pawl_crds::BackendSpec) -> pawl_crds::BackendSpec {
+    if let Some(bucket) = &mut backend.bucket
+        && bucket.endpoint.is_none()
+    {
+        bucket.endpoint = pawl_backends::bucket::endpoint_from_env(&bucket.url);
+    }
+    backend
 }
 
 fn slot_config(

@@ -8,7 +8,13 @@
 //! * **Not every server enforces preconditions**, so the server is [probed](probe) before the first
 //!   write and the first deletion.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use object_store::{Error, ObjectStoreExt as _, PutMode, UpdateVersion, path::Path};
@@ -73,6 +79,15 @@ pub struct BucketConfig {
     pub clock: Clock,
 }
 
+/// Returns the endpoint that the environment selects for a bucket's `url`, as AWS's own tools read
+/// it. It belongs into [`BucketConfig::endpoint`], because only then is the server fully probed.
+pub fn endpoint_from_env(url: &str) -> Option<String> {
+    ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"]
+        .into_iter()
+        .filter_map(|name| std::env::var(name).ok())
+        .find(|endpoint| !endpoint.is_empty() && url.starts_with("s3://"))
+}
+
 /// A backend that stores its locks in one bucket.
 pub type Bucket = CasBackend<BucketStore>;
 
@@ -84,6 +99,8 @@ pub struct BucketStore {
     floor: CachedFloor,
     /// Set once a probe has shown that the server rejects writes whose precondition fails.
     writes_verified: OnceCell<()>,
+    /// Whether preconditions have their ETag without quotes. That probe decides it.
+    unquotes_e_tags: AtomicBool,
     /// The result of the probe for conditional deletes.
     can_delete: OnceCell<bool>,
 }
@@ -103,6 +120,7 @@ impl Bucket {
             client: BucketClient::new(config),
             floor: CachedFloor::default(),
             writes_verified: OnceCell::new(),
+            unquotes_e_tags: AtomicBool::new(false),
             can_delete: OnceCell::new(),
         };
         Self::new(store, clock)
@@ -148,7 +166,7 @@ impl BucketStore {
         expected: Option<&RecordVersion>,
     ) -> Result<Option<RecordVersion>, BackendError> {
         let mode = expected
-            .map(precondition)
+            .map(|version| self.precondition(version))
             .map_or(PutMode::Create, PutMode::Update);
 
         let result = self
@@ -170,9 +188,26 @@ impl BucketStore {
     ) -> Result<bool, BackendError> {
         let store = self.client.object_store()?;
         let result = transport::DELETE_PRECONDITION
-            .scope(expected.map(precondition), store.delete(path))
+            .scope(
+                expected.map(|version| self.precondition(version)),
+                store.delete(path),
+            )
             .await;
         Ok(self.none_on_conflict(result)?.is_some())
+    }
+
+    /// Unpacks a record version into the precondition of a write or a deletion.
+    fn precondition(&self, version: &RecordVersion) -> UpdateVersion {
+        let mut parts = version.0.lines();
+        let mut e_tag = parts.next();
+        if self.unquotes_e_tags.load(Ordering::Relaxed) {
+            e_tag = e_tag.map(|e_tag| e_tag.trim_matches('"'));
+        }
+
+        UpdateVersion {
+            e_tag: e_tag.map(str::to_owned),
+            version: parts.next().map(str::to_owned),
+        }
     }
 
     /// Converts the result of a request. Returns `None` if the object does not exist or a
@@ -313,13 +348,4 @@ fn record_version(e_tag: Option<String>, generation: Option<String>) -> RecordVe
             .join("\n")
             .into(),
     )
-}
-
-/// Unpacks a record version into the precondition of a write or a deletion.
-fn precondition(version: &RecordVersion) -> UpdateVersion {
-    let mut parts = version.0.lines().map(str::to_owned);
-    UpdateVersion {
-        e_tag: parts.next(),
-        version: parts.next(),
-    }
 }

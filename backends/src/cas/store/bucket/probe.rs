@@ -1,6 +1,8 @@
 //! Tests that the server enforces the preconditions of writes and deletions. Some S3-compatible
 //! servers ignore them and report success.
 
+use std::sync::atomic::Ordering;
+
 use object_store::path::Path;
 use pawl_lock::{
     BackendError,
@@ -9,6 +11,9 @@ use pawl_lock::{
 };
 
 use super::BucketStore;
+
+/// How often the probe repeats an update that has collided with the probe of another sidecar.
+const MAX_UPDATE_ATTEMPTS: usize = 5;
 
 impl BucketStore {
     /// Fails if the server does not support conditional writes, and returns a finding if unused
@@ -31,54 +36,72 @@ impl BucketStore {
     }
 
     /// Fails unless the server refuses to create an object twice and to overwrite a version other
-    /// than the expected one. Only success is cached.
+    /// than the expected one, but accepts the expected one. Only success is cached.
     pub(super) async fn ensure_conditional_writes(&self) -> Result<(), BackendError> {
         let probe = || async {
             let path = self.scope_path.clone().join("probe");
             // With no expected version, a write may only create the object.
-            let creates_twice =
-                self.accepts_write(&path, None).await? && self.accepts_write(&path, None).await?;
-            let ignores_preconditions = creates_twice
-                || self
-                    .accepts_write(&path, Some(&nonexistent_version()))
-                    .await?;
-            if !ignores_preconditions {
-                return self.ensure_updates_accepted(&path).await;
+            if self.accepts_write(&path, None).await? && self.accepts_write(&path, None).await? {
+                return Err(ignored_precondition_error());
             }
 
-            let message = "the bucket's server accepts a write whose condition (If-Match, If-None-Match) does not hold, so a key \
-                           could have two holders: use a server with conditional writes";
-            Err(BackendError::not_applied(ErrorCategory::Unsafe, message)
+            // RFC 9110 has quotes in `If-Match`, but Ceph 16 matches an ETag only without them.
+            for unquotes in [false, true] {
+                self.unquotes_e_tags.store(unquotes, Ordering::Relaxed);
+                if self
+                    .accepts_write(&path, Some(&nonexistent_version()))
+                    .await?
+                {
+                    return Err(ignored_precondition_error());
+                }
+                // The cloud providers' own servers are known to accept updates.
+                if self.client.config.endpoint.is_none() || self.accepts_update(&path).await? {
+                    return Ok(());
+                }
+            }
+
+            // No lock could ever be released on this server.
+            let message = "the bucket's server refuses a write whose condition (If-Match) holds: use a server with conditional writes";
+            Err(BackendError::not_applied(ErrorCategory::Config, message)
                 .with_reason(status_reasons::VERSION_UNSUPPORTED))
         };
         self.writes_verified.get_or_try_init(probe).await.copied()
     }
 
-    /// Fails if an S3-compatible server rejects a write even with the correct version. No lock
-    /// could ever be released on such a server.
-    async fn ensure_updates_accepted(&self, path: &Path) -> Result<(), BackendError> {
-        if self.client.config.endpoint.is_none() {
-            return Ok(());
-        }
-
+    /// Returns whether the server accepts a write that expects the object's current version.
+    async fn accepts_update(&self, path: &Path) -> Result<bool, BackendError> {
         let read_version = || async {
             Ok::<_, BackendError>(self.get_object(path).await?.map(|stored| stored.version))
         };
-        let version = read_version().await?;
-        // A rejection is legitimate if another sidecar has written the object in between.
-        if self.accepts_write(path, version.as_ref()).await? || read_version().await? != version {
-            return Ok(());
+
+        let mut version = read_version().await?;
+        for _ in 0..MAX_UPDATE_ATTEMPTS {
+            if self.accepts_write(path, version.as_ref()).await? {
+                return Ok(true);
+            }
+
+            // A rejection proves nothing if another sidecar has written the object in between.
+            let current = read_version().await?;
+            if current == version {
+                return Ok(false);
+            }
+            version = current;
         }
 
-        let message = "the bucket's server refuses a write whose condition (If-Match) holds: use a server with conditional writes";
-        Err(BackendError::not_applied(ErrorCategory::Config, message)
-            .with_reason(status_reasons::VERSION_UNSUPPORTED))
+        let message = "other sidecars keep probing the bucket at the same time";
+        Err(BackendError::not_applied(
+            ErrorCategory::Unavailable,
+            message,
+        ))
     }
 
     /// Returns whether deleting records is safe: the server deletes only the expected version, and
     /// rejects a write that expects a deleted version.
     pub(super) async fn can_delete(&self) -> Result<bool, BackendError> {
         let probe = || async {
+            // This decides the form of the preconditions.
+            self.ensure_conditional_writes().await?;
+
             let path = self
                 .scope_path
                 .clone()
@@ -130,6 +153,13 @@ impl BucketStore {
             .await?
             .is_some())
     }
+}
+
+fn ignored_precondition_error() -> BackendError {
+    let message = "the bucket's server accepts a write whose condition (If-Match, If-None-Match) does not hold, so a key \
+                   could have two holders: use a server with conditional writes";
+    BackendError::not_applied(ErrorCategory::Unsafe, message)
+        .with_reason(status_reasons::VERSION_UNSUPPORTED)
 }
 
 /// Returns a version that no object has.
