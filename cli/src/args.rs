@@ -1,8 +1,8 @@
 //! The command-line arguments.
 
-use std::path::PathBuf;
+use std::{env, path::PathBuf};
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand, error::ErrorKind};
 use clap_complete::Shell;
 use pawl_lock::{Key, permit::PermitCount};
 
@@ -15,7 +15,7 @@ const EXIT_CODES: &str = "\
 Exit codes:
   the command's own, or 128+n if signal n ended it
   0    with --once-per or --once-for: the run was done before
-  1    with break: no lease was broken
+  1    with break or forget: there was no such lease, or no mark
   64   wrong usage, or the sidecar refuses the request
   69   no sidecar or no backend, or with -n: the key is refused although nobody is using it
   75   the key is busy
@@ -39,6 +39,34 @@ Examples:
 pub(crate) struct CliArgs {
     #[command(subcommand)]
     pub(crate) subcommand: CliCommand,
+}
+
+impl CliArgs {
+    /// Parses the arguments, and refuses `--` before the key of `pawl run`. If the variable in
+    /// `pawl run $KEY -- env …` is empty, `env` would otherwise be taken for the key.
+    pub(crate) fn try_parse_checked() -> Result<Self, clap::Error> {
+        let args = Self::try_parse()?;
+        if !matches!(args.subcommand, CliCommand::Run(_)) {
+            return Ok(args);
+        }
+
+        let before_separator = env::args_os().take_while(|argument| argument != "--");
+        let start = Self::command()
+            .ignore_errors(true)
+            .try_get_matches_from(before_separator)?;
+        if start
+            .subcommand()
+            .is_some_and(|(_, run)| run.contains_id("key"))
+        {
+            return Ok(args);
+        }
+
+        let message = "the key is missing before `--`; check the variable that it comes from\n";
+        Err(clap::Error::raw(
+            ErrorKind::MissingRequiredArgument,
+            message,
+        ))
+    }
 }
 
 #[derive(Debug, Subcommand)]

@@ -27,7 +27,7 @@ pub(crate) struct BreakOptions {
 /// The arguments that `pawl break` and `kubectl pawl break` share.
 #[derive(Debug, clap::Args)]
 pub(crate) struct BreakArgs {
-    /// Why the lease is broken, for the sidecar's log
+    /// Why the lease is broken, for its owner and the sidecar's log
     #[arg(long, value_name = "TEXT")]
     pub(crate) reason: String,
     /// The fencing token of the lease; required if the key has several

@@ -48,13 +48,16 @@ pub(crate) enum CliError {
     /// A loss as `pawl run` reports it, with the key.
     #[error("lost the lock on {key}: {cause}")]
     LostKey { key: String, cause: String },
-    /// No lease was broken, or the plugin did not reach every pod.
+    /// No lease was broken, no mark was forgotten, or the plugin did not reach every pod.
     #[error("{0}")]
     Failed(String),
     #[error("the command succeeded, but was not marked as done, and may run again: {0}")]
     NotMarked(String),
     #[error("ended the command to stay within --max-hold {}", duration::format(*.0))]
     MaxHold(Duration),
+    /// The requested `maxHold` exceeds the policy's, which is the given one.
+    #[error("the policy's lease.maxHold is only {}", duration::format(*.0))]
+    AbovePolicyMaxHold(Duration),
     #[error("cannot run {program}: {source}")]
     Exec { program: String, source: io::Error },
     #[error("a system call failed: {0}")]
@@ -68,7 +71,7 @@ impl CliError {
     pub(crate) fn exit_code(&self) -> u8 {
         match self {
             Self::AlreadyDone(_) => 0,
-            Self::Usage(_) => EXIT_USAGE,
+            Self::Usage(_) | Self::AbovePolicyMaxHold(_) => EXIT_USAGE,
             Self::Unavailable(_) | Self::Recovering { .. } => EXIT_UNAVAILABLE,
             Self::Held(_) | Self::Blocked(_) => EXIT_BUSY,
             Self::Lost(_) | Self::LostKey { .. } | Self::NotMarked(_) => EXIT_LOST,

@@ -5,7 +5,7 @@
 //! * The command and all of its descendants have exited before the lease's deadline, as measured on
 //!   the boot clock (see [`run`]).
 //! * The lease is only released after they have exited, even if this program is killed. The
-//!   exception is what a successful command leaves running with `--close`.
+//!   exceptions are helper daemons such as `gpg-agent`, and what `--close` leaves running.
 //! * A run is only marked as done if the command exited with code 0, without an interruption, and
 //!   under a lease that was never lost.
 //!
@@ -46,7 +46,7 @@ fn main() -> ExitCode {
         let result = if kubectl::is_plugin() {
             kubectl::PluginArgs::try_parse().map(kubectl::execute)
         } else {
-            CliArgs::try_parse().map(|args| execute(args.subcommand))
+            CliArgs::try_parse_checked().map(|args| execute(args.subcommand))
         };
         result.unwrap_or_else(|error| Ok(print_usage(&error)))
     });

@@ -26,3 +26,9 @@ pub(crate) fn is_writable(file: BorrowedFd<'_>) -> bool {
     let mut files = [PollFd::new(&file, PollFlags::OUT)];
     poll(&mut files, Some(&Timespec::default())) != Ok(0)
 }
+
+/// Returns whether `file` becomes readable or is closed within `timeout`.
+pub(crate) fn is_readable_within(file: BorrowedFd<'_>, timeout: Duration) -> bool {
+    let mut files = [PollFd::new(&file, PollFlags::IN)];
+    poll(&mut files, Timespec::try_from(timeout).ok().as_ref()) != Ok(0)
+}

@@ -40,8 +40,16 @@ use self::linux as platform;
 #[cfg(target_os = "macos")]
 use self::macos as platform;
 pub(crate) use self::options::RunOptions;
-use self::{command::CommandExit, signals::SignalQueue, wait::LeaseWaiter};
-use crate::{error::CliError, print_stderr, sidecar::SidecarClient};
+use self::{
+    command::CommandExit,
+    signals::SignalQueue,
+    wait::{LeaseWaiter, WaitLimit},
+};
+use crate::{
+    error::CliError,
+    print_stderr,
+    sidecar::{RESPONSE_TIMEOUT, SidecarClient},
+};
 
 mod channel;
 mod command;
@@ -61,6 +69,7 @@ mod options;
 mod signals;
 mod stream;
 mod supervise;
+mod time_limit;
 mod wait;
 mod witness;
 
@@ -68,16 +77,25 @@ mod witness;
 pub(crate) fn run(mut options: RunOptions) -> Result<u8, CliError> {
     options.resolve_occurrence()?;
     platform::check_process_list()?;
-    let sidecar = SidecarClient::new(&options.sidecar)?;
+    let limit = WaitLimit::starting_now(options.wait);
+    let start_timeout = limit.clamp(RESPONSE_TIMEOUT);
+    let sidecar = SidecarClient::with_start_timeout(&options.sidecar, start_timeout)?;
 
-    let result = acquire_and_run(&options, &sidecar);
+    let result = acquire_and_run(&options, &sidecar, limit);
+    if let (Err(CliError::Unavailable(_)), Some(_), Some(private)) =
+        (&result, options.wait, &sidecar.private)
+    {
+        private.hurry();
+    }
     // This waits for a private sidecar, which would not happen if the signal below came first.
     drop(sidecar);
 
-    // A calling script continues after Ctrl-C unless its child was killed by SIGINT, so the wrapper
-    // has to die the same way. PID 1 cannot.
+    // A calling script continues after Ctrl-C unless its child was killed by SIGINT, and systemd
+    // takes the code 143 for a failure. So the wrapper has to die the same way. PID 1 cannot.
     if let Ok(CommandExit::Signal(signal)) | Err(CliError::Signal(signal)) = result
-        && signal == Signal::INT.as_raw()
+        && [Signal::INT, Signal::TERM, Signal::HUP]
+            .map(Signal::as_raw)
+            .contains(&signal)
         && !getpid().is_init()
     {
         emulate_default_handler(signal)?;
@@ -88,13 +106,15 @@ pub(crate) fn run(mut options: RunOptions) -> Result<u8, CliError> {
         // Only this refusal gets the code of `-E`. With any other, `-E 0` could make every replica
         // report success although none has run the command.
         Err(held @ CliError::Held(_)) => {
-            options.report(&held);
-
             // A caller that waits for an occurrence relies on its exit code to tell whether the
             // occurrence has succeeded (invariant: No silent failure).
             let awaits_result = options.occurrence.is_some() && !options.skips_if_held();
-            let code = options.conflict_exit_code.filter(|_| !awaits_result);
-            Ok(code.unwrap_or(held.exit_code()))
+            if awaits_result {
+                return Err(held);
+            }
+
+            options.report(&held);
+            Ok(options.conflict_exit_code.unwrap_or(held.exit_code()))
         }
         Err(CliError::Blocked(detail)) if options.skips_if_held() => Err(CliError::Unavailable(
             format!("{detail}; nobody is known to be doing the work, so try again"),
@@ -114,6 +134,7 @@ pub(crate) fn run(mut options: RunOptions) -> Result<u8, CliError> {
 fn acquire_and_run(
     options: &RunOptions,
     sidecar: &SidecarClient<'_>,
+    limit: WaitLimit,
 ) -> Result<CommandExit, CliError> {
     let mut signals = SignalQueue::new()?;
     if options.standby {
@@ -121,7 +142,7 @@ fn acquire_and_run(
         signals.catch_job_control()?;
     }
 
-    let mut waiter = LeaseWaiter::new(options, sidecar);
+    let mut waiter = LeaseWaiter::new(options, sidecar, limit);
     loop {
         let result = waiter
             .acquire(&mut signals)

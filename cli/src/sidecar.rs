@@ -10,7 +10,8 @@ use std::{
     io::{self, Write},
     net::{SocketAddr, TcpStream, ToSocketAddrs},
     os::{fd::OwnedFd, unix::net::UnixStream},
-    path::PathBuf,
+    path::{Path, PathBuf},
+    process::Command,
     thread,
     time::Duration,
 };
@@ -20,29 +21,33 @@ use pawl_lock::{
     permit::{PermitCount, SemaphoreKeys},
 };
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use rustix::{
+    io::{Errno, FdFlags, fcntl_setfd},
+    net::{self, AddressFamily, SocketAddrUnix, SocketType},
+};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use self::private::BackendUrl;
+use self::selection::{OuterSidecar, SelectedSidecar};
 pub(crate) use self::{
-    private::{BACKEND_VARIABLE, PrivateSidecar},
-    response::PendingResponse,
+    private::PrivateSidecar, response::PendingResponse, selection::BACKEND_VARIABLE,
 };
 use crate::{clock, duration, error::CliError, print_stderr, show::describe_success};
 
 mod private;
 mod response;
+mod selection;
 
-const DEFAULT_URL: &str = "http://127.0.0.1:4600";
 const JSON: &str = "application/json";
 const NO_BODY: &str = "";
 /// How long the sidecar may take to respond before it is considered hung.
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The system calls take a timeout of zero for an error, or for no timeout.
+const MIN_CONNECT_TIMEOUT: Duration = Duration::from_millis(1);
 
 /// The request fields that an option sets, each with that option.
-const FIELD_OPTIONS: [(&str, &str); 6] = [
+const FIELD_OPTIONS: [(&str, &str); 5] = [
     ("keep", "--keep"),
-    ("maxHold", "--max-hold"),
     ("minHold", "--min-hold"),
     ("reason", "--reason"),
     ("ttl", "--ttl"),
@@ -61,12 +66,12 @@ pub(crate) struct SidecarOptions {
     #[arg(long, env = unless_empty("PAWL_POLICY"), default_value = "-", value_name = "NAME", value_parser = parse_policy)]
     policy: String,
     /// The sidecar's address, http://HOST:PORT or unix:/PATH. Default: the socket in PAWL_SOCKET,
-    /// the address in PAWL_LISTEN, or else port 4600
-    #[arg(long, env = unless_empty("PAWL_URL"), value_name = "URL")]
+    /// the address in PAWL_LISTEN, or else port 4600 [env: PAWL_URL]
+    // These variables are not left to clap, which does not tell them apart from arguments.
+    #[arg(long, value_name = "URL")]
     sidecar: Option<String>,
     /// Start a private sidecar on this backend, such as redis://cache or s3://bucket/prefix. The
-    /// variable may contain a password, and counts only without --sidecar [env: PAWL_BACKEND]
-    // The variable is not left to clap, which does not tell it apart from an argument.
+    /// variable may contain a password, and cannot be combined with PAWL_URL [env: PAWL_BACKEND]
     #[arg(long, value_name = "URL")]
     #[serde(skip)]
     backend: Option<String>,
@@ -78,38 +83,10 @@ pub(crate) struct SidecarOptions {
     /// The file that contains the bearer token, if the policy requires one
     #[arg(long, env = unless_empty("PAWL_TOKEN_FILE"), value_name = "FILE")]
     token_file: Option<PathBuf>,
-    /// How long to retry while the sidecar or its backend is unavailable
+    /// How long to retry while the sidecar or its backend is unavailable. For `pawl run`, -w
+    /// replaces this limit
     #[arg(long, default_value = "10s", value_name = "DURATION", value_parser = duration::parse)]
     connect: Duration,
-}
-
-impl SidecarOptions {
-    /// Returns the backend of a private sidecar, if the options call for one. `PAWL_URL` wins over
-    /// `PAWL_BACKEND`, so that a nested run uses the sidecar of the enclosing one.
-    fn private_backend(&self) -> Option<BackendUrl> {
-        let from_variable = || variable(BACKEND_VARIABLE).filter(|_| self.sidecar.is_none());
-        Some(BackendUrl {
-            url: self.backend.clone().or_else(from_variable)?,
-            is_argument: self.backend.is_some(),
-        })
-    }
-
-    /// Refuses the arguments that a private sidecar would ignore, because the lock would then not
-    /// be the one that the user meant. Their variables are meant for another sidecar.
-    fn check_private(&self) -> Result<(), CliError> {
-        if self.policy != "-" && variable("PAWL_POLICY").as_ref() != Some(&self.policy) {
-            return Err(CliError::Usage(format!(
-                "--policy cannot select the policy of a private sidecar; write --set \
-                 metadata.name={}, or --set keys.prefix with that policy's prefix",
-                self.policy
-            )));
-        }
-        if self.sidecar.is_some() && self.sidecar != variable("PAWL_URL") {
-            let message = "--sidecar cannot be combined with --backend; remove one of them";
-            return Err(CliError::Usage(message.into()));
-        }
-        Ok(())
-    }
 }
 
 /// Hides `--backend` and `--set` from the help of a subcommand that needs a running sidecar.
@@ -157,12 +134,15 @@ fn parse_policy(name: &str) -> Result<String, pawl_lock::name::InvalidNameError>
 /// Sends requests to one sidecar, each over a new connection.
 #[derive(Debug)]
 pub(crate) struct SidecarClient<'a> {
-    pub(crate) url: String,
+    url: String,
     address: SidecarAddress,
-    /// The options with which another process reaches the same sidecar.
-    pub(crate) options: Cow<'a, SidecarOptions>,
+    options: Cow<'a, SidecarOptions>,
     /// The sidecar itself, if this client has started it.
     pub(crate) private: Option<PrivateSidecar>,
+    /// The server and the prefix, if the sidecar is a private one of this run or an outer one.
+    pub(crate) location: Option<String>,
+    /// What the command of `pawl run` learns of the private sidecar.
+    exported: Option<OuterSidecar>,
 }
 
 #[derive(Debug)]
@@ -192,16 +172,31 @@ impl SidecarAddress {
     /// Opens a connection. Returns it together with the value for the `Host` header.
     fn connect(&self, timeout: Duration) -> io::Result<(Socket, &str)> {
         let (host, resolved) = match self {
-            Self::Unix(path) => return Ok((UnixStream::connect(path)?, "localhost")),
+            Self::Unix(path) => return Ok((connect_unix(path, timeout)?, "localhost")),
             Self::Tcp { host, resolved } => (host, resolved),
         };
 
         // Try each resolved address until one accepts the connection.
+        let timeout_at = clock::now().saturating_add(timeout);
         let mut result = Err(io::ErrorKind::AddrNotAvailable.into());
         for address in resolved {
+            let timeout = clock::time_until(timeout_at).max(MIN_CONNECT_TIMEOUT);
             result = result.or_else(|_| TcpStream::connect_timeout(address, timeout));
         }
         Ok((OwnedFd::from(result?).into(), host))
+    }
+}
+
+/// Connects to a Unix socket. `UnixStream::connect` would block for as long as the backlog is full.
+fn connect_unix(path: &Path, timeout: Duration) -> io::Result<Socket> {
+    let socket = Socket::from(net::socket(AddressFamily::UNIX, SocketType::STREAM, None)?);
+    fcntl_setfd(&socket, FdFlags::CLOEXEC)?;
+    socket.set_write_timeout(Some(timeout.max(MIN_CONNECT_TIMEOUT)))?;
+
+    match net::connect(&socket, &SocketAddrUnix::new(path)?) {
+        Ok(()) => Ok(socket),
+        Err(Errno::AGAIN) => Err(io::ErrorKind::TimedOut.into()),
+        Err(error) => Err(error.into()),
     }
 }
 
@@ -209,23 +204,36 @@ impl<'a> SidecarClient<'a> {
     /// Creates a client for the sidecar that the options select, and starts it if it is a private
     /// one.
     pub(crate) fn new(options: &'a SidecarOptions) -> Result<Self, CliError> {
-        let Some(backend) = options.private_backend() else {
-            if variable(BACKEND_VARIABLE).is_some() {
-                print_stderr("PAWL_BACKEND is ignored, because --sidecar (PAWL_URL) is set");
+        Self::with_start_timeout(options, RESPONSE_TIMEOUT)
+    }
+
+    /// Like [`Self::new`], but gives a private sidecar only `timeout` to start.
+    pub(crate) fn with_start_timeout(
+        options: &'a SidecarOptions,
+        timeout: Duration,
+    ) -> Result<Self, CliError> {
+        let backend = match options.select()? {
+            SelectedSidecar::Running(url) => return Self::for_url(options, url),
+            SelectedSidecar::Outer(outer) => {
+                return Self::for_private_url(options, outer.url, outer.location);
             }
-            return Self::for_running_sidecar(options);
+            SelectedSidecar::Private(backend) => backend,
         };
 
-        options.check_private()?;
-        let private = PrivateSidecar::start(&backend, &options.policy_fields)?;
-        // The policy and the token file in the environment belong to another sidecar.
-        let options = SidecarOptions {
-            policy: "-".into(),
-            sidecar: Some(private.url().into()),
-            token_file: None,
-            ..options.clone()
-        };
-        Self::with_options(Cow::Owned(options), Some(private))
+        let private = PrivateSidecar::start(&backend, &options.policy_fields, timeout)?;
+        let location = private.location().to_owned();
+        let exported = (!backend.is_argument).then(|| OuterSidecar {
+            url: private.url().to_owned(),
+            location: location.clone(),
+            policy_fields: options.all_policy_fields(),
+        });
+
+        let client = Self::for_private_url(options, private.stable_url(), location)?;
+        Ok(Self {
+            private: Some(private),
+            exported,
+            ..client
+        })
     }
 
     /// Creates a client for a sidecar that is already running.
@@ -236,27 +244,39 @@ impl<'a> SidecarClient<'a> {
                  --sidecar, or look the key up with `pawl who`"
                     .into(),
             ));
-        } else if !options.policy_fields.is_empty() {
+        }
+        Self::for_url(options, options.running_url())
+    }
+
+    fn for_url(options: &'a SidecarOptions, url: String) -> Result<Self, CliError> {
+        if !options.policy_fields.is_empty() {
             return Err(CliError::Usage(
                 "--set cannot change the policy of a running sidecar; add --backend, or remove it"
                     .into(),
             ));
         }
-        Self::with_options(Cow::Borrowed(options), None)
+        Self::with_options(Cow::Borrowed(options), url)
     }
 
-    fn with_options(
-        options: Cow<'a, SidecarOptions>,
-        private: Option<PrivateSidecar>,
+    fn for_private_url(
+        options: &SidecarOptions,
+        url: String,
+        location: String,
     ) -> Result<Self, CliError> {
-        // These are the sidecar's own variables, so `pawl` needs no options in its container.
-        let url = options
-            .sidecar
-            .clone()
-            .or(variable("PAWL_SOCKET").map(|path| format!("unix:{path}")))
-            .or(variable("PAWL_LISTEN").map(|address| format!("http://{address}")))
-            .unwrap_or_else(|| DEFAULT_URL.into());
+        // The policy and the token file in the environment belong to another sidecar.
+        let options = SidecarOptions {
+            policy: "-".into(),
+            token_file: None,
+            ..options.clone()
+        };
 
+        Ok(Self {
+            location: Some(location),
+            ..Self::with_options(Cow::Owned(options), url)?
+        })
+    }
+
+    fn with_options(options: Cow<'a, SidecarOptions>, url: String) -> Result<Self, CliError> {
         let address = SidecarAddress::parse(&url).map_err(|error| {
             // A backend's URL that was put here by mistake may contain a password.
             let url = url.rsplit('@').next().unwrap_or_default();
@@ -269,15 +289,41 @@ impl<'a> SidecarClient<'a> {
             url,
             address,
             options,
-            private,
+            private: None,
+            location: None,
+            exported: None,
         })
+    }
+
+    /// Returns the options with which a child process reaches the same sidecar.
+    pub(crate) fn options_for_child(&self) -> SidecarOptions {
+        SidecarOptions {
+            sidecar: Some(self.url.clone()),
+            ..self.options.clone().into_owned()
+        }
+    }
+
+    /// Adjusts the variables that select a sidecar, for a process that `pawl run` starts.
+    pub(crate) fn set_environment(&self, command: &mut Command) {
+        if let Some(exported) = &self.exported {
+            exported.export(command, &self.options);
+        }
+    }
+
+    /// Describes where the locks are. A running sidecar does not reveal its server.
+    pub(crate) fn describe_location(&self) -> String {
+        match (&self.location, self.options.policy.as_str()) {
+            (Some(location), _) => location.clone(),
+            (None, "-") => format!("the only policy of the sidecar at {}", self.url),
+            (None, policy) => format!("the policy {policy} of the sidecar at {}", self.url),
+        }
     }
 
     /// Prints where a private sidecar keeps its locks, because a wrong server or prefix makes every
     /// key look free.
     pub(crate) fn report_location(&self) {
-        if let Some(private) = &self.private {
-            print_stderr(format_args!("using {}", private.location()));
+        if let Some(location) = &self.location {
+            print_stderr(format_args!("using {location}"));
         }
     }
 
@@ -434,6 +480,10 @@ impl<'a> SidecarClient<'a> {
                 detail: detail.into(),
                 remaining: Duration::from_millis(problem["retryAfterMs"].as_u64().unwrap_or(0)),
             },
+            422 if problem["field"] == "maxHold" && problem["maxMs"].is_u64() => {
+                let millis = problem["maxMs"].as_u64().unwrap_or_default();
+                CliError::AbovePolicyMaxHold(Duration::from_millis(millis))
+            }
             422 => CliError::Usage(name_option(detail, &problem["field"])),
             408 | 429 | 500.. => CliError::Unavailable(detail.into()),
             _ => CliError::Usage(detail.into()),
@@ -449,6 +499,8 @@ impl<'a> SidecarClient<'a> {
 
         if self.has_lost_private_sidecar() {
             return CliError::Unavailable("the private sidecar has exited".into());
+        } else if self.location.is_some() {
+            return CliError::Unavailable(format!("no response from the private sidecar: {cause}"));
         }
 
         CliError::Unavailable(format!(

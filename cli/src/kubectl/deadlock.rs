@@ -70,7 +70,16 @@ fn build_graph(keys: &[KeyReport]) -> WaitForGraph<'_> {
 }
 
 fn owner_id<'a>(pod: &'a SidecarPod, owner: &'a str) -> OwnerId<'a> {
-    (&pod.namespace, &pod.name, owner)
+    // The default owner of `pawl run` is `USER@HOST:PID`. Nested runs differ in their process ids,
+    // but the outer one waits for whatever the inner one waits for.
+    let without_pid = owner
+        .rsplit_once(':')
+        .filter(|(name, pid)| name.contains('@') && pid.parse::<u32>().is_ok());
+    (
+        &pod.namespace,
+        &pod.name,
+        without_pid.map_or(owner, |(name, _)| name),
+    )
 }
 
 impl<'a> Search<'a> {

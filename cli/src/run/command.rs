@@ -4,6 +4,8 @@
 //! thus create it in the caller's process group, and leave that group before any work starts.
 
 use std::{
+    collections::BTreeMap,
+    env,
     ffi::{OsStr, OsString},
     io,
     os::{
@@ -25,6 +27,30 @@ use crate::error::{CliError, signal_exit_code};
 /// The lowest file descriptor to use for those that the command inherits. Shell scripts use the
 /// lower ones for redirections, which would close them.
 const MIN_INHERITED_FD: i32 = 10;
+
+/// The prefix of the variables that carry the command's arguments to its process. It is followed by
+/// the index of the argument.
+const ARGUMENT_PREFIX: &str = "PAWL__ARGV_";
+
+/// Passes the command and its arguments through the guard's environment. If they were on its
+/// command line, `pkill -9 -f` with the job's name would kill the guard along with the wrapper, and
+/// nobody would end the job's other processes (invariant: The work stops before the lock moves).
+pub(super) fn pass_arguments(guard: &mut Command, argv: Vec<OsString>) {
+    for (index, argument) in argv.into_iter().enumerate() {
+        guard.env(format!("{ARGUMENT_PREFIX}{index}"), argument);
+    }
+}
+
+/// Returns the variables of [`pass_arguments`] and their values, in the order of the arguments.
+fn passed_arguments() -> (Vec<OsString>, Vec<OsString>) {
+    let by_index: BTreeMap<usize, _> = env::vars_os()
+        .filter_map(|(name, value)| {
+            let index = name.to_str()?.strip_prefix(ARGUMENT_PREFIX)?.parse().ok()?;
+            Some((index, (name, value)))
+        })
+        .collect();
+    by_index.into_values().unzip()
+}
 
 /// How the command's own process ended.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,13 +86,10 @@ pub(super) struct StartGate {
 
 impl StartGate {
     /// Creates the command's process, and returns its id and its gate.
-    pub(super) fn spawn(
-        argv: impl Iterator<Item = OsString>,
-        stdin: OwnedFd,
-    ) -> io::Result<(Pid, Self)> {
+    pub(super) fn spawn(stdin: OwnedFd) -> io::Result<(Pid, Self)> {
         let (channel, helper_end) = Channel::pair()?;
         let mut helper = helper::command(helper::EXEC_ROLE, helper_end);
-        let pid = Pid::from_child(&helper.args(argv).spawn()?);
+        let pid = Pid::from_child(&helper.spawn()?);
 
         Ok((pid, Self { channel, stdin }))
     }
@@ -83,7 +106,7 @@ impl StartGate {
 }
 
 /// The entry point of the helper that becomes the command. It only returns if it fails.
-pub(super) fn exec_command(guard: Pid, argv: &[OsString]) -> Result<(), CliError> {
+pub(super) fn exec_command(guard: Pid) -> Result<(), CliError> {
     platform::signal_on_parent_death(Signal::KILL)?;
     if getppid() != Some(guard) {
         return Err(CliError::Lost(
@@ -96,21 +119,29 @@ pub(super) fn exec_command(guard: Pid, argv: &[OsString]) -> Result<(), CliError
         platform::watch_parent_until_readable(guard, channel.as_fd())?;
         channel.receive()?
     };
-    let ([stdin, inherited @ ..], [program, args @ ..]) = (&fds[..], argv) else {
+    let (variables, argv) = passed_arguments();
+    let ([stdin, inherited @ ..], [program, args @ ..]) = (&fds[..], &argv[..]) else {
         return Err(io::Error::other("the guard sent no command or no input").into());
     };
     let copies = inherited.iter().map(make_inheritable);
     let _copies = copies.collect::<io::Result<Vec<_>>>()?;
 
-    let exec = |program: &OsStr, args: &[OsString]| match stdin.try_clone() {
-        Ok(stdin) => Command::new(program).args(args).stdin(stdin).exec(),
-        Err(error) => error,
+    let exec = |program: &OsStr, args: &[OsString]| {
+        let mut command = Command::new(program);
+        for name in &variables {
+            command.env_remove(name);
+        }
+
+        match stdin.try_clone() {
+            Ok(stdin) => command.args(args).stdin(stdin).exec(),
+            Err(error) => error,
+        }
     };
     let mut source = exec(program, args);
 
     // POSIX wants `execvp` to pass a script without `#!` to the shell, but musl does not do that.
     if Errno::from_io_error(&source) == Some(Errno::NOEXEC) {
-        let shell_args = [&["-c".into(), r#"exec "$0" "$@""#.into()], argv].concat();
+        let shell_args = [&["-c".into(), r#"exec "$0" "$@""#.into()], &argv[..]].concat();
         let shell_error = exec("/bin/sh".as_ref(), &shell_args);
         source = io::Error::other(format!("{source}, and /bin/sh failed: {shell_error}"));
     }

@@ -4,7 +4,7 @@ use std::{collections::HashSet, io, os::fd::BorrowedFd, thread, time::Duration};
 
 use rustix::{
     io::Errno,
-    process::{Pid, RawPid, Signal, WaitOptions, WaitStatus, kill_process, wait},
+    process::{Pid, RawPid, Signal, WaitOptions, WaitStatus, getpid, kill_process, wait},
 };
 
 use super::platform::{self, DescendantTracker, ProcessInfo};
@@ -20,20 +20,31 @@ const SURVIVOR_REPORT_DELAY: Duration = Duration::from_secs(2);
 /// How many processes a message names.
 const MAX_NAMED_PROCESSES: usize = 10;
 
+/// The daemons that programs start on demand, and that do no work of their own. `docs/cli.md` lists
+/// them. A process counts as one only if it has left the caller's session and closed the lease.
+const HELPER_DAEMONS: [&str; 4] = ["dirmngr", "gpg-agent", "keyboxd", "scdaemon"];
+/// A helper daemon that never closes the descriptors that it inherits.
+const SSH_AGENT: &str = "ssh-agent";
+
 /// All descendants of this process, whatever their process group or session.
 pub(super) struct Descendants {
     /// The children that do not count, along with their own descendants.
     spared: Vec<Pid>,
     tracker: DescendantTracker,
+    caller_session: Option<RawPid>,
+    /// The processes that have been asked to exit.
+    terminated: HashSet<Pid>,
 }
 
 impl Descendants {
     /// Starts tracking the descendants, including those that become orphans. `lease` is the socket
-    /// that they inherit.
+    /// that they inherit. This process must still be in the caller's session.
     pub(super) fn track(lease: BorrowedFd<'_>) -> io::Result<Self> {
         Ok(Self {
             spared: Vec::new(),
             tracker: DescendantTracker::start(lease)?,
+            caller_session: platform::session(getpid()),
+            terminated: HashSet::new(),
         })
     }
 
@@ -83,13 +94,25 @@ impl Descendants {
         is_guard_alive
     }
 
-    /// Sends SIGTERM to every descendant, and SIGCONT so that a stopped one can handle it. The
-    /// members of `terminated_group` already have SIGTERM, and a second one often means to quit
-    /// without cleaning up.
-    pub(super) fn terminate(&mut self, terminated_group: Option<RawPid>) {
-        // List them first, to leave alone the processes that they start in order to clean up.
-        for process in self.list() {
-            if Some(process.group) != terminated_group {
+    /// Sends `signal` to the command, which must be a child that has not been reaped. From then on
+    /// [`Self::terminate`] leaves it alone.
+    pub(super) fn stop_command(&mut self, command: Pid, signal: Signal) {
+        self.terminated.insert(command);
+        // An error means that the command has changed its user.
+        let _ = kill_process(command, signal);
+        let _ = kill_process(command, Signal::CONT);
+    }
+
+    /// Sends SIGTERM to `processes`, and SIGCONT so that a stopped one can handle it. None gets
+    /// SIGTERM twice, because that often means to quit without cleaning up. The members of
+    /// `terminated_group` have it already.
+    pub(super) fn terminate(
+        &mut self,
+        processes: &[ProcessInfo],
+        terminated_group: Option<RawPid>,
+    ) {
+        for process in processes {
+            if self.terminated.insert(process.pid) && Some(process.group) != terminated_group {
                 process.signal(Signal::TERM);
             }
             process.signal(Signal::CONT);
@@ -153,14 +176,37 @@ impl Descendants {
         describe(&self.list())
     }
 
-    /// Names the descendants other than `guard`, for a message.
-    pub(super) fn describe_except(&mut self, guard: Pid) -> String {
+    /// Names the descendants other than `guard` and the helper daemons, for a message.
+    pub(super) fn describe_work(&mut self, guard: Pid) -> String {
         let mut processes = self.list();
-        processes.retain(|process| process.pid != guard);
+        processes.retain(|process| process.pid != guard && !self.is_helper_daemon(process.pid));
         describe(&processes)
     }
 
-    fn list(&mut self) -> Vec<ProcessInfo> {
+    /// Returns whether all descendants are helper daemons.
+    pub(super) fn are_helper_daemons(&mut self) -> bool {
+        // This check is much cheaper than a scan. It also cannot miss work that keeps forking and
+        // exiting, because one of those processes is a child until it is reaped.
+        let children = platform::children();
+        if !children.iter().all(|child| self.is_helper_daemon(*child)) {
+            return false;
+        }
+
+        let mut pids = Vec::new();
+        let scan = self
+            .tracker
+            .for_each(&self.spared, |process| pids.push(process.pid));
+        scan.is_ok() && !pids.is_empty() && pids.iter().all(|pid| self.is_helper_daemon(*pid))
+    }
+
+    fn is_helper_daemon(&self, pid: Pid) -> bool {
+        let name = platform::process_name(pid).unwrap_or_default();
+        let is_listed = name == SSH_AGENT
+            || (HELPER_DAEMONS.contains(&name.as_str()) && !self.tracker.has_lease(pid));
+        is_listed && platform::session(pid).is_some_and(|id| Some(id) != self.caller_session)
+    }
+
+    pub(super) fn list(&mut self) -> Vec<ProcessInfo> {
         let mut processes = Vec::new();
         // After an error the list is incomplete, which only `kill_all` cannot accept.
         let _ = self

@@ -5,7 +5,6 @@
 //! nothing before it has sent SIGKILL, because a full pipe could block it.
 
 use std::{
-    ffi::OsString,
     io::{self, ErrorKind},
     iter,
     os::fd::{AsFd, OwnedFd},
@@ -25,6 +24,7 @@ use super::{
     platform,
     signals::{SignalQueue, SignalSet},
     stream::{EventStream, StreamEvent},
+    time_limit::StopSchedule,
 };
 use crate::{
     clock::{self, POLL_INTERVAL},
@@ -45,6 +45,10 @@ pub(super) struct GuardConfig {
     pub(super) lease: HeldLease,
     pub(super) command_inherits_lease: bool,
     pub(super) kill_after: Duration,
+    /// The number of the signal that asks the command to exit.
+    pub(super) stop_signal: i32,
+    /// The schedule of `--max-hold`.
+    pub(super) time_limit: Option<StopSchedule>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -65,9 +69,31 @@ pub(super) struct GuardStatus {
     pub(super) lease: HeldLease,
     /// Why the lock is considered lost. Once this is set, the work is being ended.
     pub(super) loss: Option<LockLoss>,
+    /// Whether the run has reached `--max-hold`. Once this is set, the work is being ended.
+    pub(super) is_timed_out: bool,
     pub(super) exit: Option<CommandExit>,
+    /// Whether the leftovers that the wrapper waits for are all helper daemons.
+    pub(super) has_only_helpers: bool,
     /// Whether all descendants have exited. This is the last status.
     pub(super) is_finished: bool,
+}
+
+impl GuardStatus {
+    pub(super) const fn new(lease: HeldLease) -> Self {
+        Self {
+            lease,
+            loss: None,
+            is_timed_out: false,
+            exit: None,
+            has_only_helpers: false,
+            is_finished: false,
+        }
+    }
+
+    /// Returns whether the guard is ending the work by its own decision.
+    pub(super) const fn is_stopping(&self) -> bool {
+        self.loss.is_some() || self.is_timed_out
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -99,7 +125,19 @@ struct Guard<'a> {
     /// When the command exited.
     exited_at: Option<Instant>,
     status: GuardStatus,
+    stop: StopStage,
     leftovers: LeftoverState,
+}
+
+/// How far the guard has got with asking a running command to exit.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum StopStage {
+    NotStarted,
+    /// The command has its stop signal, and its descendants get SIGTERM at this time.
+    CommandOnly {
+        descendants_at: Instant,
+    },
+    Complete,
 }
 
 /// What happens to the processes that remain when the command has exited.
@@ -116,10 +154,7 @@ enum LeftoverState {
 }
 
 /// The entry point of the guard process.
-pub(super) fn run_guard(
-    wrapper: Pid,
-    argv: impl Iterator<Item = OsString>,
-) -> Result<(), CliError> {
+pub(super) fn run_guard(wrapper: Pid) -> Result<(), CliError> {
     // SIGCHLD merely wakes the event loop, which then checks its parent.
     let signals = SignalQueue::new()?;
     signals.catch_job_control()?;
@@ -135,7 +170,7 @@ pub(super) fn run_guard(
     let stream = EventStream::new(&sidecar, PendingResponse::resume(socket.into())?);
 
     let descendants = Descendants::track(stream.socket())?;
-    let (command, gate) = StartGate::spawn(argv, stdin)?;
+    let (command, gate) = StartGate::spawn(stdin)?;
     let mut guard = Guard {
         config: &config,
         sidecar: &sidecar,
@@ -155,12 +190,8 @@ pub(super) fn run_guard(
         caller_group: platform::process_group(getpid()),
         is_group_terminated: false,
         exited_at: None,
-        status: GuardStatus {
-            lease: config.lease.clone(),
-            loss: None,
-            exit: None,
-            is_finished: false,
-        },
+        status: GuardStatus::new(config.lease.clone()),
+        stop: StopStage::NotStarted,
         leftovers: LeftoverState::Undecided,
     };
 
@@ -174,6 +205,7 @@ impl Guard<'_> {
     /// Runs until no descendant is left.
     fn run(&mut self) -> io::Result<()> {
         while self.reap() && self.wrapper.is_alive() {
+            self.check_time_limit();
             self.track_lease();
             self.wrapper.send_status(&self.status)?;
 
@@ -182,11 +214,18 @@ impl Guard<'_> {
                 self.status.loss.get_or_insert(LockLoss::Paused);
             }
             if now >= self.kill_at() {
+                // The limit may have passed since the last check, during a pause or a request.
+                self.check_time_limit();
                 break;
             }
 
             self.execute_orders()?;
+            self.stop_command_if_due();
             self.terminate_leftovers_if_due();
+            if self.leftovers == LeftoverState::Awaited && !self.status.has_only_helpers {
+                self.status.has_only_helpers = self.descendants.are_helper_daemons();
+                self.wrapper.send_status(&self.status)?;
+            }
 
             let mut wake_at = self.kill_at();
             if self.status.loss.is_none() {
@@ -207,9 +246,28 @@ impl Guard<'_> {
 
     /// Returns when all descendants get SIGKILL.
     fn kill_at(&self) -> Instant {
-        match self.leftovers {
-            LeftoverState::Terminated { kill_at } => kill_at.min(self.status.lease.kill_at()),
-            _ => self.status.lease.kill_at(),
+        let mut earliest = self.status.lease.kill_at();
+        if let LeftoverState::Terminated { kill_at } = self.leftovers {
+            earliest = earliest.min(kill_at);
+        }
+        if let Some(limit) = self.config.time_limit {
+            earliest = earliest.min(limit.kill_at);
+        }
+        earliest
+    }
+
+    /// Records that the run has reached `--max-hold`, unless its work is being ended already.
+    fn check_time_limit(&mut self) {
+        let limit = self.config.time_limit;
+        let is_due = limit.is_some_and(|limit| clock::now() >= limit.stop_at);
+        if is_due
+            && matches!(
+                self.leftovers,
+                LeftoverState::Undecided | LeftoverState::Awaited
+            )
+        {
+            self.status.is_timed_out = true;
+            self.end_leftovers();
         }
     }
 
@@ -269,19 +327,46 @@ impl Guard<'_> {
         }
     }
 
-    /// Records the first loss of the lock, and asks the command to exit.
+    /// Records the first loss of the lock.
     fn record_loss(&mut self, loss: LockLoss) {
-        if self.status.loss.is_some() {
+        self.status.loss.get_or_insert(loss);
+        self.end_leftovers();
+    }
+
+    /// Asks a running command and its descendants to exit, after a loss or at the time limit. This
+    /// is not called once it is time for SIGKILL, so none of their signal handlers run then.
+    ///
+    /// The descendants need SIGTERM of their own, because a shell runs its trap only after its
+    /// child has exited. They get it at once, as under `timeout`. But a command with another stop
+    /// signal first has half of the time to stop its workers in its own way.
+    fn stop_command_if_due(&mut self) {
+        if !self.status.is_stopping() || self.status.exit.is_some() {
             return;
         }
-        self.status.loss = Some(loss);
-        self.end_leftovers();
 
-        // If it is already time for SIGKILL, skip SIGTERM so that none of the command's signal
-        // handlers run.
-        if clock::now() < self.status.lease.kill_at() {
-            self.signal_command(Signal::TERM);
-            self.signal_command(Signal::CONT);
+        let signal = platform::signal_from_raw(self.config.stop_signal)
+            .filter(|_| self.gate.is_none())
+            .unwrap_or(Signal::TERM);
+        let now = clock::now();
+
+        match self.stop {
+            StopStage::NotStarted if signal != Signal::TERM => {
+                self.descendants.stop_command(self.command, signal);
+                let descendants_at = now.saturating_add(clock::time_until(self.kill_at()) / 2);
+                self.stop = StopStage::CommandOnly { descendants_at };
+            }
+            StopStage::CommandOnly { descendants_at } if now < descendants_at => {}
+            StopStage::NotStarted | StopStage::CommandOnly { .. } => {
+                // List them first, to leave alone the processes that a trap starts to clean up.
+                let processes = self.descendants.list();
+                if self.stop == StopStage::NotStarted {
+                    self.descendants.stop_command(self.command, signal);
+                }
+                self.descendants
+                    .terminate(&processes, self.terminated_group());
+                self.stop = StopStage::Complete;
+            }
+            StopStage::Complete => {}
         }
     }
 
@@ -297,7 +382,7 @@ impl Guard<'_> {
                     signal,
                     is_witnessed,
                 } => self.forward(signal, is_witnessed),
-                GuardOrder::AwaitLeftovers if self.status.loss.is_some() => {}
+                GuardOrder::AwaitLeftovers if self.status.is_stopping() => {}
                 GuardOrder::AwaitLeftovers => self.leftovers = LeftoverState::Awaited,
                 GuardOrder::EndLeftovers => self.end_leftovers(),
             }
@@ -315,7 +400,7 @@ impl Guard<'_> {
             inherited.extend(self.keepalive.as_ref().map(AsFd::as_fd));
         }
 
-        match self.gate.take_if(|_| self.status.loss.is_none()) {
+        match self.gate.take_if(|_| !self.status.is_stopping()) {
             Some(gate) => gate.open(&inherited),
             None => Ok(()),
         }
@@ -347,6 +432,11 @@ impl Guard<'_> {
         }
     }
 
+    /// Returns the process group that somebody else has sent SIGTERM to.
+    fn terminated_group(&self) -> Option<RawPid> {
+        self.caller_group.filter(|_| self.is_group_terminated)
+    }
+
     fn end_leftovers(&mut self) {
         if !matches!(self.leftovers, LeftoverState::Terminated { .. }) {
             self.leftovers = LeftoverState::Unwanted;
@@ -360,8 +450,9 @@ impl Guard<'_> {
         });
 
         if self.leftovers == LeftoverState::Unwanted && is_due {
-            let terminated_group = self.caller_group.filter(|_| self.is_group_terminated);
-            self.descendants.terminate(terminated_group);
+            let processes = self.descendants.list();
+            self.descendants
+                .terminate(&processes, self.terminated_group());
             let kill_at = clock::now().saturating_add(self.config.kill_after);
             self.leftovers = LeftoverState::Terminated { kill_at };
         }

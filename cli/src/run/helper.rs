@@ -1,6 +1,6 @@
 //! The helper processes of `pawl run`.
 //!
-//! They are started by re-executing this binary as `pawl ROLE PARENT_PID …`, because running code
+//! They are started by re-executing this binary as `pawl ROLE PARENT_PID`, because running code
 //! between `fork` and `exec` would require `unsafe`. A helper's standard input is a socket to its
 //! parent.
 
@@ -17,7 +17,7 @@ use std::{
 use rustix::process::{Pid, getpid};
 
 use super::{command, guard, platform, witness};
-use crate::{error::CliError, sidecar::BACKEND_VARIABLE};
+use crate::error::CliError;
 
 pub(super) const EXEC_ROLE: &str = "__exec";
 pub(super) const GUARD_ROLE: &str = "__guard";
@@ -31,8 +31,8 @@ pub(crate) fn try_run(mut args: impl Iterator<Item = OsString>) -> Option<Result
     let parent = Pid::from_raw(raw_pid.try_into().ok()?)?;
 
     let result = match role.to_str()? {
-        EXEC_ROLE => command::exec_command(parent, &args.collect::<Vec<_>>()),
-        GUARD_ROLE => guard::run_guard(parent, args),
+        EXEC_ROLE => command::exec_command(parent),
+        GUARD_ROLE => guard::run_guard(parent),
         WITNESS_ROLE => witness::run_witness(),
         _ => return None,
     };
@@ -45,7 +45,6 @@ pub(super) fn command(role: &str, socket: impl Into<OwnedFd>) -> Command {
     command
         .arg0("pawl")
         .args([role, &getpid().as_raw_pid().to_string()])
-        .env_remove(BACKEND_VARIABLE)
         .stdin(socket.into());
     command
 }

@@ -17,8 +17,6 @@ use crate::{
 
 /// The maximum time to wait for the response to a request about the lease.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
-/// How much shorter than `maxHold` a lease that has reached it may seem, because of rounding.
-const MAX_HOLD_TOLERANCE: Duration = Duration::from_millis(10);
 
 /// The payload of the `granted` event.
 #[derive(Deserialize)]
@@ -32,6 +30,17 @@ pub(super) struct GrantedPayload {
     waited_ms: u64,
     #[serde(flatten)]
     times: LeaseTimes,
+}
+
+impl GrantedPayload {
+    /// Returns the earliest time of the grant, if its request was sent after `sent_at`.
+    pub(super) const fn granted_at(&self, sent_at: Instant) -> Instant {
+        sent_at.saturating_add(Duration::from_millis(self.waited_ms))
+    }
+
+    pub(super) const fn ttl(&self) -> Duration {
+        Duration::from_millis(self.times.ttl_ms)
+    }
 }
 
 /// The times in a grant, or in the response to a request about the lease.
@@ -48,9 +57,7 @@ struct LeaseTimes {
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(super) struct HeldLease {
     id: String,
-    /// The time from the grant to the deadline, as the sidecar counts it.
-    lifetime: Duration,
-    /// The time on which the margins are based. It is the ttl, unless `lifetime` is shorter.
+    /// The time on which the margins are based. It is the ttl, unless the whole lease is shorter.
     /// Otherwise a short `maxHold` would make SIGTERM due before the command starts.
     period: Duration,
     #[serde(with = "clock::as_nanos")]
@@ -70,7 +77,7 @@ pub(super) struct HeldLease {
 impl HeldLease {
     /// Starts tracking a grant. `sent_at` is the instant just before the acquire request was sent.
     pub(super) fn new(grant: &GrantedPayload, sent_at: Instant) -> Self {
-        let granted_at = sent_at.saturating_add(Duration::from_millis(grant.waited_ms));
+        let granted_at = grant.granted_at(sent_at);
         let mut lease = Self {
             id: grant.lease_id.clone(),
             refreshed_at: granted_at,
@@ -85,8 +92,8 @@ impl HeldLease {
     /// back.
     fn extend(&mut self, times: LeaseTimes, reported_at: Instant) {
         let remaining = Duration::from_millis(times.expires_in_ms);
-        self.lifetime = Duration::from_millis(times.held_for_ms).saturating_add(remaining);
-        self.period = Duration::from_millis(times.ttl_ms).min(self.lifetime);
+        let lifetime = Duration::from_millis(times.held_for_ms).saturating_add(remaining);
+        self.period = Duration::from_millis(times.ttl_ms).min(lifetime);
 
         let deadline = reported_at.saturating_add(remaining);
         self.deadline = self.deadline.max(deadline);
@@ -104,11 +111,6 @@ impl HeldLease {
 
     pub(super) const fn kill_at(&self) -> Instant {
         self.kill_at
-    }
-
-    /// Returns whether the deadline is the end of `max_hold`, so that no renewal can move it.
-    pub(super) fn has_reached(&self, max_hold: Duration) -> bool {
-        self.lifetime.saturating_add(MAX_HOLD_TOLERANCE) >= max_hold
     }
 
     /// Returns when to call [`Self::refresh`] next: at regular intervals, and one last time before

@@ -5,7 +5,10 @@ use std::{
     collections::HashMap,
     fmt, fs,
     io::{self, ErrorKind},
-    os::{fd::BorrowedFd, unix::net::UnixDatagram},
+    os::{
+        fd::{AsRawFd, BorrowedFd},
+        unix::net::UnixDatagram,
+    },
     path::PathBuf,
 };
 
@@ -91,15 +94,37 @@ pub(super) fn process_group(pid: Pid) -> Option<RawPid> {
     Some(ProcessInfo::read(pid).ok()??.group)
 }
 
-/// Finds the descendants of this process. It needs no state, because they stay below a subreaper.
-pub(super) struct DescendantTracker;
+/// Returns the id of a process's session, or 0 if its leader is in an outer PID namespace.
+pub(super) fn session(pid: Pid) -> Option<RawPid> {
+    Some(ProcessInfo::read(pid).ok()??.session)
+}
 
-#[expect(clippy::unused_self, reason = "the tracker for macOS has state")]
+/// Returns the start of the name of a process's program.
+pub(super) fn process_name(pid: Pid) -> Option<String> {
+    Some(ProcessInfo::read(pid).ok()??.name)
+}
+
+/// Finds the descendants of this process, which all stay below a subreaper.
+pub(super) struct DescendantTracker {
+    /// The target of a link in `/proc/PID/fd` that refers to the lease's socket.
+    lease_link: PathBuf,
+}
+
+#[expect(clippy::unused_self, reason = "the tracker for macOS has more state")]
 impl DescendantTracker {
     /// Makes this process the parent of every descendant whose own parent exits.
-    pub(super) fn start(_lease: BorrowedFd<'_>) -> io::Result<Self> {
+    pub(super) fn start(lease: BorrowedFd<'_>) -> io::Result<Self> {
         set_child_subreaper(Some(getpid()))?;
-        Ok(Self)
+        let lease_link = fs::read_link(format!("/proc/self/fd/{}", lease.as_raw_fd()))?;
+        Ok(Self { lease_link })
+    }
+
+    /// Returns whether a process is known to have the lease's socket. Processes that keep secrets
+    /// hide their descriptors from everybody but root.
+    pub(super) fn has_lease(&self, pid: Pid) -> bool {
+        let entries = fs::read_dir(format!("/proc/{}/fd", pid.as_raw_pid()));
+        let mut entries = entries.into_iter().flatten().flatten();
+        entries.any(|entry| fs::read_link(entry.path()).is_ok_and(|link| link == self.lease_link))
     }
 
     pub(super) fn update(&mut self, _spared: &[Pid]) {}
@@ -161,6 +186,7 @@ pub(super) struct ProcessInfo {
     name: String,
     parent: RawPid,
     pub(super) group: RawPid,
+    session: RawPid,
     /// In clock ticks since boot. Together with the id, it identifies the process.
     start_time: u64,
 }
@@ -192,6 +218,7 @@ impl ProcessInfo {
             name: name.into(),
             parent: field(4)?.parse().ok()?,
             group: field(5)?.parse().ok()?,
+            session: field(6)?.parse().ok()?,
             start_time: field(22)?.parse().ok()?,
         })
     }

@@ -18,7 +18,7 @@ use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
     io::{Errno, retry_on_intr},
     net::sockopt::{set_socket_recv_buffer_size, set_socket_send_buffer_size},
-    process::{Pid, RawPid, Signal, getpid, getppid, kill_process},
+    process::{Pid, RawPid, Signal, getpid, getppid, getsid, kill_process},
 };
 
 use super::{
@@ -119,6 +119,16 @@ pub(super) fn process_group(pid: Pid) -> Option<RawPid> {
     Some(process::status(pid.as_raw_pid()).ok()?.group)
 }
 
+/// Returns the id of a process's session.
+pub(super) fn session(pid: Pid) -> Option<RawPid> {
+    getsid(Some(pid)).ok().map(Pid::as_raw_pid)
+}
+
+/// Returns the start of the name of a process's program.
+pub(super) fn process_name(pid: Pid) -> Option<String> {
+    Some(process::status(pid.as_raw_pid()).ok()?.name)
+}
+
 /// Finds the descendants of this process, although launchd adopts the orphans among them.
 pub(super) struct DescendantTracker {
     lineage: Lineage,
@@ -139,6 +149,12 @@ impl DescendantTracker {
                 parent_id: (!is_orphan).then_some(ids.parent),
             },
         })
+    }
+
+    /// Returns whether a process is known to have the lease's socket.
+    pub(super) fn has_lease(&self, pid: Pid) -> bool {
+        let identity = self.table.identify(pid);
+        identity.and_then(|identity| self.table.has_inherited_lease(identity)) == Some(true)
     }
 
     /// Records the current descendants, so that they and their children are still found when they

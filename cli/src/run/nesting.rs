@@ -10,6 +10,7 @@ use pawl_lock::Key;
 use super::{
     RunOptions,
     lease::{GrantedPayload, REQUEST_TIMEOUT},
+    wait::WaitLimit,
 };
 use crate::{
     error::CliError,
@@ -29,14 +30,18 @@ pub(super) fn env_var(grant: &GrantedPayload) -> (&'static str, String) {
 
 /// Fails if enclosing runs hold the key, or all of its permits. This includes shared locks, because
 /// the inner run would queue behind any exclusive waiter, which in turn waits for the outer run.
-pub(super) fn check(sidecar: &SidecarClient<'_>, options: &RunOptions) -> Result<(), CliError> {
+pub(super) fn check(
+    sidecar: &SidecarClient<'_>,
+    options: &RunOptions,
+    limit: WaitLimit,
+) -> Result<(), CliError> {
     let key = &options.key;
     let keys = match options.permits {
         Some(count) => semaphore_keys(key, count)?.permits,
         None => vec![key.clone()],
     };
     for key in &keys {
-        if !is_held_by_enclosing_run(sidecar, key)? {
+        if !is_held_by_enclosing_run(sidecar, key, limit)? {
             return Ok(());
         }
     }
@@ -47,13 +52,20 @@ pub(super) fn check(sidecar: &SidecarClient<'_>, options: &RunOptions) -> Result
     )))
 }
 
-fn is_held_by_enclosing_run(sidecar: &SidecarClient<'_>, key: &Key) -> Result<bool, CliError> {
+fn is_held_by_enclosing_run(
+    sidecar: &SidecarClient<'_>,
+    key: &Key,
+    limit: WaitLimit,
+) -> Result<bool, CliError> {
     let enclosing = env::var(VARIABLE).unwrap_or_default();
     if !enclosing.contains(&format!("/{}=", encode_key(key.as_str()))) {
         return Ok(false);
     }
 
-    let state = sidecar.get(&sidecar.key_path("locks", key), REQUEST_TIMEOUT)?;
+    let state = sidecar.get(
+        &sidecar.key_path("locks", key),
+        limit.clamp(REQUEST_TIMEOUT),
+    )?;
     let policy = plain_text(&state["policy"]);
     Ok(array_items(&state["holders"])
         .filter_map(|holder| holder["fencingToken"].as_u64())

@@ -1,14 +1,18 @@
 //! The options of `pawl run`.
 
-use std::{ffi::OsString, fmt::Display, io, os::fd::AsFd, time::Duration};
+use std::{env, ffi::OsString, fmt::Display, io, os::fd::AsFd, process, time::Duration};
 
 use clap::ArgGroup;
 use pawl_lock::{Key, Occurrence, Owner, permit::PermitCount};
-use rustix::process::Signal;
+use rustix::{
+    process::{Signal, getuid},
+    system::uname,
+};
 
 use super::{
     occurrence::{self, Period},
     signals::{self, SignalSet},
+    time_limit::{self, TimeLimit},
 };
 use crate::{
     database_guard::GuardedDatabase, duration, error::CliError, poll, print_stderr,
@@ -25,7 +29,8 @@ pub(crate) struct RunOptions {
     /// for up to two ttls plus the lock delay, and then exit with 69
     #[arg(short, long, aliases = ["nb", "nonblocking"], conflicts_with = "standby")]
     nonblock: bool,
-    /// Wait at most this long, such as 10m; a bare number is seconds. Default: no limit
+    /// Wait at most this long, such as 10m, also during an outage; a bare number is seconds.
+    /// Default: no limit
     #[arg(short, long, visible_alias = "timeout", value_name = "DURATION", value_parser = duration::parse, conflicts_with = "standby")]
     pub(super) wait: Option<Duration>,
     /// Take a shared lock, which other shared holders can have at the same time
@@ -41,8 +46,8 @@ pub(crate) struct RunOptions {
     /// The exit code if another owner holds the key, instead of 75
     #[arg(short = 'E', long, value_name = "CODE")]
     pub(super) conflict_exit_code: Option<u8>,
-    /// After a success, release the key at once, and leave running what the command has started.
-    /// The command does not inherit the lease
+    /// When the command exits, release the key at once, and leave running what it has started. The
+    /// command does not inherit the lease
     #[arg(short = 'o', long)]
     pub(super) close: bool,
     /// If the lock is lost, wait for it again and restart the command
@@ -62,32 +67,32 @@ pub(crate) struct RunOptions {
     /// earlier
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     pub(super) min_hold: Option<Duration>,
-    /// Hold the key for at most this long: end the command in time, and exit with 124
-    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    /// Send the stop signal after this long, KILL after --kill-after, and exit with 124
+    #[arg(long, value_name = "DURATION", value_parser = time_limit::parse)]
     pub(super) max_hold: Option<Duration>,
     /// Make the command's database connections present the key and the fencing token to the guard
     /// that `pawl guard` prints. For postgres, this extends PGOPTIONS
     #[arg(long = "guard", value_name = "DATABASE", conflicts_with_all = ["shared", "permits"])]
     pub(super) guarded_database: Option<GuardedDatabase>,
-    /// A further signal that interrupts a run, as TERM, INT and HUP do, such as QUIT for nginx. Can
-    /// be repeated
+    /// The signal with which pawl ends the command instead of TERM, such as QUIT for nginx. It also
+    /// interrupts a run, as TERM, INT and HUP do. If it is repeated, the first one is sent
     #[arg(long = "stop-signal", value_name = "SIGNAL", value_parser = signals::parse)]
     stop_signals: Vec<Signal>,
-    /// The time between TERM and KILL for the processes that the command leaves behind
+    /// The time until KILL: after --max-hold, or after TERM to what the command leaves behind
     #[arg(long, default_value = "10s", value_name = "DURATION", value_parser = duration::parse)]
     pub(super) kill_after: Duration,
-    /// The holder's name, as others see it. Default: the sidecar's name
+    /// The holder's name, as others see it. Default: USER@HOST:PID
     #[arg(long, value_name = "NAME")]
-    pub(super) owner: Option<Owner>,
+    owner: Option<Owner>,
     /// How long the lock lasts without a renewal. Default: `lease.ttl` of the policy
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     pub(super) ttl: Option<Duration>,
     /// Print no messages about waiting, a busy key, or a run that is already done
     #[arg(short, long)]
     quiet: bool,
-    /// Print those messages, which is the default
-    #[arg(long, hide = true, overrides_with = "quiet")]
-    verbose: bool,
+    /// Also print where the locks are
+    #[arg(long, overrides_with = "quiet")]
+    pub(super) verbose: bool,
     /// Run this command line with /bin/sh, instead of COMMAND
     #[arg(
         short = 'c',
@@ -99,8 +104,8 @@ pub(crate) struct RunOptions {
     /// The key to lock
     #[arg(value_parser = Key::try_new)]
     pub(super) key: Key,
-    /// The command and its arguments. Its environment includes PAWL_FENCING_TOKEN, PAWL_KEY,
-    /// PAWL_POLICY, PAWL_URL and, if they apply, PAWL_OCCURRENCE and PAWL_PERMIT
+    /// The command and its arguments. Its environment includes PAWL_FENCING_TOKEN, PAWL_KEY and,
+    /// if they apply, PAWL_OCCURRENCE and PAWL_PERMIT
     #[arg(
         trailing_var_arg = true,
         value_name = "COMMAND",
@@ -134,6 +139,29 @@ impl RunOptions {
         }
     }
 
+    /// Returns the holder's name, or `None` if the default would not be a valid one.
+    pub(super) fn owner(&self) -> Option<Owner> {
+        self.owner.clone().or_else(|| {
+            let mut names = ["USER", "LOGNAME"].into_iter().flat_map(env::var);
+            let user = names.find(|name| !name.is_empty());
+            let user = user.unwrap_or_else(|| getuid().as_raw().to_string());
+            let host = uname().nodename().to_string_lossy().into_owned();
+            Owner::try_new(&format!("{user}@{host}:{}", process::id())).ok()
+        })
+    }
+
+    pub(super) fn time_limit(&self) -> Option<TimeLimit> {
+        Some(TimeLimit {
+            stop_after: self.max_hold?,
+            kill_after: self.kill_after,
+        })
+    }
+
+    /// Returns the signal that asks the command to exit.
+    pub(super) fn stop_signal(&self) -> Signal {
+        self.stop_signals.first().copied().unwrap_or(Signal::TERM)
+    }
+
     /// Returns the signals that interrupt a run.
     fn interrupting_signals(&self) -> impl Iterator<Item = Signal> {
         // A leader is usually a server, and many servers reload their configuration on HUP.
@@ -162,11 +190,18 @@ impl RunOptions {
         Ok(())
     }
 
-    /// Prints a progress message, unless `--quiet` is set or nobody reads the messages. A write to
-    /// a full pipe would block, and the sidecar would keep the key for a command that never starts.
+    /// Prints a progress message as [`warn`] does, unless `--quiet` is set.
     pub(super) fn report(&self, line: impl Display) {
-        if !self.quiet && poll::is_writable(io::stderr().as_fd()) {
-            print_stderr(line);
+        if !self.quiet {
+            warn(line);
         }
+    }
+}
+
+/// Prints a message, unless nobody reads the messages. A write to a full pipe would block, and the
+/// sidecar would keep the key for a command that never starts.
+pub(super) fn warn(line: impl Display) {
+    if poll::is_writable(io::stderr().as_fd()) {
+        print_stderr(line);
     }
 }

@@ -2,6 +2,7 @@
 
 use std::os::fd::{AsFd, BorrowedFd};
 
+use rustix::net::{Shutdown, shutdown};
 use serde_json::Value;
 
 use super::lease::GrantedPayload;
@@ -47,6 +48,12 @@ impl<'a> EventStream<'a> {
 
     pub(super) fn socket(&self) -> BorrowedFd<'_> {
         self.response.as_fd()
+    }
+
+    /// Ends the stream for all processes that have its socket.
+    pub(super) fn shut_down(&self) {
+        // This fails only if the connection has ended already.
+        let _ = shutdown(self.socket(), Shutdown::Both);
     }
 
     /// Returns the socket to wait on for the next event, or `None` after the last event.

@@ -13,12 +13,12 @@ use rustix::process::{Pid, Signal};
 use super::{
     RunOptions,
     channel::Channel,
-    command::CommandExit,
+    command::{self, CommandExit},
     descendants::Descendants,
     guard::{GuardConfig, GuardOrder, GuardStatus, LockLoss},
     helper,
     lease::{self, GrantedPayload},
-    nesting,
+    nesting, options,
     signals::{SignalQueue, SignalSet},
     stream::StreamEvent,
     wait::Grant,
@@ -69,7 +69,7 @@ enum TermStage {
         report_at: Option<Instant>,
     },
     EndingLeftovers,
-    /// No process remains, except for those that `--close` leaves running.
+    /// No process remains, except for helper daemons and those that `--close` leaves running.
     Finished,
 }
 
@@ -86,8 +86,16 @@ pub(super) fn supervise(
     let status = run_command(options, sidecar, &mut grant, signals).inspect_err(|_| {
         let _ = grant.lease.release(sidecar);
     })?;
+    if let Some(limit) = options.max_hold
+        && status.is_timed_out
+        && !matches!(status.loss, Some(LockLoss::Reported(_)))
+    {
+        // The outcome is the same if the lease has reached its end in the meantime.
+        let _ = status.lease.release(sidecar);
+        return Err(CliError::MaxHold(limit));
+    }
     let (None, Some(exit)) = (&status.loss, status.exit) else {
-        return Err(release_after_loss(options, sidecar, status));
+        return Err(release_after_loss(sidecar, status));
     };
     grant.lease = status.lease;
 
@@ -109,11 +117,7 @@ pub(super) fn supervise(
 ///
 /// The sidecar keeps the key closed until it learns that the work has stopped. If the release
 /// fails, the key is free at the deadline.
-fn release_after_loss(
-    options: &RunOptions,
-    sidecar: &SidecarClient<'_>,
-    status: GuardStatus,
-) -> CliError {
+fn release_after_loss(sidecar: &SidecarClient<'_>, status: GuardStatus) -> CliError {
     let GuardStatus { lease, loss, .. } = status;
     if let Some(LockLoss::Reported(cause)) = loss {
         let _ = lease.release(sidecar);
@@ -121,17 +125,14 @@ fn release_after_loss(
     }
 
     let cause = lease.give_up(sidecar);
-    match (loss, options.max_hold) {
-        (Some(LockLoss::NotRenewed), Some(limit)) if lease.has_reached(limit) => {
-            CliError::MaxHold(limit)
-        }
-        (Some(LockLoss::NotRenewed), _) => CliError::Lost(cause),
+    match loss {
+        Some(LockLoss::NotRenewed) => CliError::Lost(cause),
         _ => CliError::Lost(PAUSED_REASON.into()),
     }
 }
 
 /// Runs the command, and returns the guard's last status. When this returns, even with an error,
-/// none of the command's processes remains, except for those that `--close` leaves running.
+/// none of the command's processes remains, except as in [`TermStage::Finished`].
 fn run_command(
     options: &RunOptions,
     sidecar: &SidecarClient<'_>,
@@ -161,13 +162,9 @@ fn set_environment(
     guard.envs([
         ("PAWL_FENCING_TOKEN", grant.fencing_token.to_string()),
         ("PAWL_KEY", grant.key.clone()),
-        ("PAWL_POLICY", grant.policy.clone()),
-        ("PAWL_URL", sidecar.url.clone()),
         nesting::env_var(grant),
     ]);
-    if sidecar.private.is_some() {
-        guard.env_remove("PAWL_TOKEN_FILE");
-    }
+    sidecar.set_environment(guard);
 
     let database = options.guarded_database;
     guard.envs(database.map(|database| database.env_var(&grant.key, grant.fencing_token)));
@@ -199,10 +196,12 @@ impl<'a> CommandSupervisor<'a> {
         descendants.spare_children();
 
         let config = GuardConfig {
-            sidecar: sidecar.options.clone().into_owned(),
+            sidecar: sidecar.options_for_child(),
             lease: grant.lease.clone(),
             command_inherits_lease: !options.close,
             kill_after: options.kill_after,
+            stop_signal: options.stop_signal().as_raw(),
+            time_limit: grant.time_limit,
         };
         let (channel, guard_end) = Channel::pair()?;
         let guard_end = OwnedFd::from(guard_end);
@@ -213,7 +212,8 @@ impl<'a> CommandSupervisor<'a> {
 
         let mut guard = helper::command(helper::GUARD_ROLE, guard_end.try_clone()?);
         set_environment(&mut guard, options, sidecar, &grant.payload);
-        let mut guard = guard.args(options.argv()).spawn()?;
+        command::pass_arguments(&mut guard, options.argv());
+        let mut guard = guard.spawn()?;
 
         // The witness comes last. `pkill` and `pidof` go by process id, in opposite orders. Either
         // way, the guard has its signal by the time both the wrapper and the witness have theirs.
@@ -227,12 +227,7 @@ impl<'a> CommandSupervisor<'a> {
             channel,
             _guard_end: guard_end,
             witness,
-            status: GuardStatus {
-                lease: config.lease,
-                loss: None,
-                exit: None,
-                is_finished: false,
-            },
+            status: GuardStatus::new(config.lease),
             stage: TermStage::Preparing,
             has_awaited_leftovers: false,
         })
@@ -374,8 +369,8 @@ impl<'a> CommandSupervisor<'a> {
             return;
         };
 
-        let may_keep_running = exit == CommandExit::SUCCESS
-            && self.status.loss.is_none()
+        let may_keep_running = (exit == CommandExit::SUCCESS || self.options.close)
+            && !self.status.is_stopping()
             && !self.options.standby
             && !self.options.is_interrupted_by(self.signals.seen);
 
@@ -385,14 +380,15 @@ impl<'a> CommandSupervisor<'a> {
                 self.send_order(&GuardOrder::EndLeftovers);
                 TermStage::EndingLeftovers
             }
-            _ if self.options.close => TermStage::Finished,
+            _ if self.options.close || self.status.has_only_helpers => TermStage::Finished,
             TermStage::AwaitingLeftovers { report_at } => {
                 if report_at.is_none_or(|report_at| clock::now() < report_at) {
                     return;
                 }
-                self.options.report(format_args!(
+                // Even with `--quiet`, because this wait may never end.
+                options::warn(format_args!(
                     "the command has succeeded; waiting for {}, which -o would leave running",
-                    self.descendants.describe_except(self.guard_pid())
+                    self.descendants.describe_work(self.guard_pid())
                 ));
                 TermStage::AwaitingLeftovers { report_at: None }
             }

@@ -1,6 +1,6 @@
 //! Requests the lease, and waits until it is granted.
 
-use std::{os::fd::AsFd, time::Duration};
+use std::{io::ErrorKind, os::fd::AsFd, time::Duration};
 
 use pawl_lock::{Instant, Owner, Ttl, permit::PermitCount};
 use rustix::process::{WaitOptions, wait};
@@ -9,9 +9,10 @@ use serde_json::{Value, json};
 use super::{
     RunOptions,
     lease::{GrantedPayload, HeldLease},
-    nesting,
+    nesting, options,
     signals::SignalQueue,
     stream::{EventStream, StreamEvent},
+    time_limit::{StopSchedule, TimeLimit},
 };
 use crate::{
     clock, duration,
@@ -33,12 +34,62 @@ const STANDBY_DELAY: Duration = Duration::from_millis(100);
 /// The bounds for the delay before an acquire is repeated during a recovery pause.
 const MIN_RECOVERY_DELAY: Duration = Duration::from_millis(20);
 const MAX_RECOVERY_DELAY: Duration = Duration::from_secs(1);
+/// How long after the end of `--wait` the sidecar's response may arrive.
+const RESPONSE_GRACE: Duration = Duration::from_secs(1);
+/// How long the one attempt of a very short `--wait` may take.
+const MIN_ATTEMPT_TIME: Duration = Duration::from_secs(3);
+
+/// The limit of `--wait`, if there is one.
+#[derive(Clone, Copy)]
+pub(super) struct WaitLimit {
+    /// When the sidecar should refuse the request, and when retries end.
+    give_up_at: Option<Instant>,
+    /// When `pawl` stops waiting for the sidecar.
+    timeout_at: Option<Instant>,
+}
+
+impl WaitLimit {
+    pub(super) fn starting_now(wait: Option<Duration>) -> Self {
+        let now = clock::now();
+        let timeout = wait.map(|wait| wait.saturating_add(RESPONSE_GRACE).max(MIN_ATTEMPT_TIME));
+        Self {
+            give_up_at: wait.map(|wait| now.saturating_add(wait)),
+            timeout_at: timeout.map(|timeout| now.saturating_add(timeout)),
+        }
+    }
+
+    /// Shortens a timeout, so that it ends within the limit.
+    pub(super) fn clamp(self, timeout: Duration) -> Duration {
+        let remaining = self.timeout_at.map(clock::time_until);
+        remaining.map_or(timeout, |remaining| timeout.min(remaining))
+    }
+
+    fn is_timed_out(self) -> bool {
+        self.timeout_at.is_some_and(|at| clock::now() >= at)
+    }
+}
 
 /// A lease that has just been granted, and the stream that holds it.
 pub(super) struct Grant<'a> {
     pub(super) payload: GrantedPayload,
     pub(super) lease: HeldLease,
     pub(super) stream: EventStream<'a>,
+    /// When `--max-hold` ends the command.
+    pub(super) time_limit: Option<StopSchedule>,
+}
+
+impl Drop for Grant<'_> {
+    fn drop(&mut self) {
+        // If the release has failed, a helper daemon that has the socket must not keep the lease.
+        self.stream.shut_down();
+    }
+}
+
+/// What a progress message is about.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum WaitState {
+    Queued,
+    Retrying,
 }
 
 /// The periodic request for the state of the key. It names the holder in progress messages. It also
@@ -55,33 +106,55 @@ pub(super) struct LeaseWaiter<'a> {
     options: &'a RunOptions,
     sidecar: &'a SidecarClient<'a>,
     backoff: RetryBackoff,
-    /// When to give up and report the key as busy, or `None` if `--wait` sets no limit.
-    give_up_at: Option<Instant>,
+    limit: WaitLimit,
+    /// The `maxHold` to request.
+    max_hold: Option<Duration>,
+    /// What the last progress message of this wait has said.
+    reported: Option<WaitState>,
     /// When the next progress message is due.
     report_at: Instant,
 }
 
 impl<'a> LeaseWaiter<'a> {
-    pub(super) fn new(options: &'a RunOptions, sidecar: &'a SidecarClient<'a>) -> Self {
+    pub(super) fn new(
+        options: &'a RunOptions,
+        sidecar: &'a SidecarClient<'a>,
+        limit: WaitLimit,
+    ) -> Self {
         let mut backoff = sidecar.backoff();
-        if options.standby {
+        if options.standby || options.wait.is_some() {
             backoff.max_outage = Duration::MAX;
         }
+        if options.verbose {
+            options.report(format_args!("using {}", sidecar.describe_location()));
+        }
 
-        let wait = options.wait.filter(|wait| !wait.is_zero());
         Self {
             options,
             sidecar,
             backoff,
-            give_up_at: wait.map(|wait| clock::now().saturating_add(wait)),
+            limit,
+            max_hold: options.time_limit().map(TimeLimit::required_max_hold),
+            reported: None,
             report_at: Instant::default(),
         }
     }
 
-    /// Sends one acquire request, and waits for its result.
+    /// Makes one attempt to acquire the lease.
     pub(super) fn acquire(&mut self, signals: &mut SignalQueue) -> Result<Grant<'a>, CliError> {
-        nesting::check(self.sidecar, self.options)?;
+        nesting::check(self.sidecar, self.options, self.limit)?;
 
+        match self.request_lease(signals) {
+            Err(CliError::AbovePolicyMaxHold(max_hold)) => {
+                self.max_hold = Some(max_hold);
+                self.request_lease(signals)
+            }
+            result => result,
+        }
+    }
+
+    /// Sends one acquire request, and waits for its result.
+    fn request_lease(&mut self, signals: &mut SignalQueue) -> Result<Grant<'a>, CliError> {
         let sent_at = clock::now();
         let mut stream = EventStream::new(self.sidecar, self.send_acquire()?);
         let mut queue_position = None;
@@ -92,14 +165,11 @@ impl<'a> LeaseWaiter<'a> {
 
         loop {
             self.handle_signals(signals)?;
+            // Read the clock first, so that a response that arrived during a pause is no timeout.
+            let is_timed_out = self.limit.is_timed_out();
             match stream.try_next() {
                 Some(StreamEvent::Granted(payload)) => {
-                    self.backoff.reset();
-                    return Ok(Grant {
-                        lease: HeldLease::new(&payload, sent_at),
-                        payload,
-                        stream,
-                    });
+                    return Ok(self.accept_grant(payload, stream, sent_at));
                 }
                 Some(StreamEvent::Failed(error)) => return Err(error),
                 Some(StreamEvent::Lost { detail, .. }) => return Err(CliError::Lost(detail)),
@@ -110,6 +180,14 @@ impl<'a> LeaseWaiter<'a> {
                         lookup.due_at = clock::now();
                     }
                 }
+                // A sidecar that has queued the request is running, and waits for its backend.
+                None if is_timed_out && queue_position.is_some() => {
+                    let message = "the sidecar or its backend did not respond within --wait";
+                    return Err(CliError::Unavailable(message.into()));
+                }
+                None if is_timed_out => {
+                    return Err(self.sidecar.unreachable_error(ErrorKind::TimedOut.into()));
+                }
                 None => {
                     if let Some(result) = self.poll_lookup(&mut lookup) {
                         let delay = self.handle_lookup(result, queue_position)?;
@@ -118,17 +196,58 @@ impl<'a> LeaseWaiter<'a> {
 
                     let lookup_socket = lookup.response.as_ref().map(AsFd::as_fd);
                     let sockets = lookup_socket.into_iter().chain([stream.socket()]);
-                    signals.wait(sockets, clock::time_until(lookup.due_at))?;
+                    let timeout = self.limit.clamp(clock::time_until(lookup.due_at));
+                    signals.wait(sockets, timeout)?;
                 }
             }
         }
+    }
+
+    fn accept_grant(
+        &mut self,
+        payload: GrantedPayload,
+        stream: EventStream<'a>,
+        sent_at: Instant,
+    ) -> Grant<'a> {
+        self.backoff.reset();
+        self.reported = None;
+        if self.options.standby {
+            self.options.report(format_args!(
+                "became the leader of {}, with the token {}",
+                payload.key, payload.fencing_token
+            ));
+        }
+
+        let time_limit = self.fit_time_limit(payload.ttl());
+        Grant {
+            lease: HeldLease::new(&payload, sent_at),
+            time_limit: time_limit.map(|limit| limit.schedule(payload.granted_at(sent_at))),
+            payload,
+            stream,
+        }
+    }
+
+    /// Returns the limit of `--max-hold`, and warns if the policy has shortened it.
+    fn fit_time_limit(&self, ttl: Duration) -> Option<TimeLimit> {
+        let (wanted, max_hold) = self.options.time_limit().zip(self.max_hold)?;
+        let fitted = wanted.fit_into(max_hold, ttl);
+        if fitted != wanted {
+            options::warn(format_args!(
+                "the policy's lease.maxHold of {} leaves no room for --max-hold and --kill-after, \
+                 so the command gets its stop signal after {}, and KILL {} later",
+                duration::format(max_hold),
+                duration::format(fitted.stop_after),
+                duration::format(fitted.kill_after),
+            ));
+        }
+        Some(fitted)
     }
 
     fn send_acquire(&self) -> Result<PendingResponse, CliError> {
         let Self {
             options, sidecar, ..
         } = self;
-        let wait = match self.give_up_at {
+        let wait = match self.limit.give_up_at {
             Some(give_up_at) => Some(duration::format(clock::time_until(give_up_at))),
             // The sidecar's default for `skipIfHeld` outlasts a dead holder.
             None if options.skips_if_held() => None,
@@ -137,10 +256,10 @@ impl<'a> LeaseWaiter<'a> {
         let mut body = json!({
             "wait": wait,
             "mode": if options.shared { "shared" } else { "exclusive" },
-            "owner": options.owner.as_ref().map(Owner::as_str),
+            "owner": options.owner().as_ref().map(Owner::as_str),
             "ttl": options.ttl.map(duration::format),
             "minHold": options.min_hold.map(duration::format),
-            "maxHold": options.max_hold.map(duration::format),
+            "maxHold": self.max_hold.map(duration::format),
             "renew": "auto",
             // Request the longest notice (the time for which the key stays closed after a `lost`
             // event), so that it lasts until the deadline. A shorter notice would count from an
@@ -166,7 +285,8 @@ impl<'a> LeaseWaiter<'a> {
 
         let path = sidecar.key_path(collection, &options.key);
         let accept = "text/event-stream";
-        sidecar.send("POST", &path, accept, &body.to_string(), RESPONSE_TIMEOUT)
+        let timeout = self.limit.clamp(RESPONSE_TIMEOUT);
+        sidecar.send("POST", &path, accept, &body.to_string(), timeout)
     }
 
     /// Sends the lookup if it is due, and returns its result once there is one.
@@ -177,7 +297,7 @@ impl<'a> LeaseWaiter<'a> {
                 .backoff
                 .max_outage
                 .clamp(MIN_LOOKUP_TIMEOUT, RESPONSE_TIMEOUT);
-            match self.sidecar.send_get(&path, timeout) {
+            match self.sidecar.send_get(&path, self.limit.clamp(timeout)) {
                 Ok(response) => lookup.response = Some(response),
                 Err(error) => return Some(Err(error)),
             }
@@ -191,7 +311,7 @@ impl<'a> LeaseWaiter<'a> {
     }
 
     /// Reports the result of a lookup, and returns the delay before the next one. Fails if the
-    /// sidecar or its backend has been unavailable for longer than `--connect`.
+    /// sidecar or its backend has been unavailable for too long.
     fn handle_lookup(
         &mut self,
         result: Result<Value, CliError>,
@@ -210,10 +330,13 @@ impl<'a> LeaseWaiter<'a> {
         let position = queue_position.map(|position| format!(" at position {position}"));
         let position = position.unwrap_or_default();
         // The state is only that of permit 0, which says nothing about the others.
-        self.report(&match self.options.permits.map(PermitCount::get) {
-            Some(count @ 2..) => format!("waiting{position} for one of {count} permits"),
-            _ => format!("waiting{position}: {}", show::describe_key(&state)),
-        });
+        self.report(
+            WaitState::Queued,
+            &match self.options.permits.map(PermitCount::get) {
+                Some(count @ 2..) => format!("waiting{position} for one of {count} permits"),
+                _ => format!("waiting{position}: {}", show::describe_key(&state)),
+            },
+        );
         Ok(REPORT_INTERVAL)
     }
 
@@ -236,7 +359,7 @@ impl<'a> LeaseWaiter<'a> {
     /// it should not be retried.
     fn report_retry(&mut self, error: CliError) -> Result<Duration, CliError> {
         let message = format!("retrying: {error}");
-        let has_time_left = match self.give_up_at {
+        let has_time_left = match self.limit.give_up_at {
             Some(give_up_at) => clock::now() < give_up_at,
             None => !self.options.skips_if_held(),
         };
@@ -247,13 +370,15 @@ impl<'a> LeaseWaiter<'a> {
                 self.backoff.reset();
                 remaining.clamp(MIN_RECOVERY_DELAY, MAX_RECOVERY_DELAY)
             }
-            error if self.give_up_at.is_some() && !has_time_left => return Err(error),
+            error if self.limit.give_up_at.is_some() && !has_time_left => return Err(error),
             error => self.backoff.next_delay(error)?,
         };
         if clock::now() >= self.report_at {
-            self.report(&message);
+            self.report(WaitState::Retrying, &message);
         }
-        Ok(delay)
+
+        let remaining = self.limit.give_up_at.map(clock::time_until);
+        Ok(remaining.map_or(delay, |remaining| delay.min(remaining)))
     }
 
     /// Sleeps while continuing to handle signals.
@@ -277,12 +402,17 @@ impl<'a> LeaseWaiter<'a> {
         Ok(())
     }
 
-    fn report(&mut self, line: &str) {
+    fn report(&mut self, state: WaitState, line: &str) {
+        // A standby may wait for months, so it reports only changes.
+        if self.reported.replace(state) == Some(state) && self.options.standby {
+            return;
+        }
+
         // A wrong server or prefix excludes nobody, so name them before the first message.
-        if let Some(private) = &self.sidecar.private
+        if let Some(location) = &self.sidecar.location
             && self.report_at == Instant::default()
+            && !self.options.verbose
         {
-            let location = private.location();
             self.options.report(format_args!("using {location}"));
         }
 

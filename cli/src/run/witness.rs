@@ -21,7 +21,7 @@ use super::{
     helper,
     signals::{SignalQueue, SignalSet},
 };
-use crate::error::CliError;
+use crate::{error::CliError, sidecar::BACKEND_VARIABLE};
 
 /// The wrapper's handle to the witness. Dropping it kills the witness.
 pub(super) struct WitnessHandle {
@@ -35,6 +35,7 @@ impl WitnessHandle {
     pub(super) fn start() -> io::Result<Self> {
         let (socket, witness_end) = UnixStream::pair()?;
         let process = helper::command(helper::WITNESS_ROLE, witness_end)
+            .env_remove(BACKEND_VARIABLE)
             .stdout(Stdio::null())
             .spawn()?;
 

@@ -11,10 +11,11 @@ use rustix::process::{Signal, kill_process};
 #[test]
 fn after_a_success_leftovers_are_named_and_keep_the_key() {
     let (fixture, _sidecar) = CliFixture::with_sidecar();
-    let mut wrapper = fixture.run("--kill-after 0 k", &daemon_script(""));
+    let mut wrapper = fixture.run("-q --kill-after 0 k", &daemon_script(""));
     let daemon = fixture.wait_for_line("pid");
 
     wrapper.wait_for_output(&format!("waiting for sh (pid {daemon})"));
+    wrapper.wait_for_output("-o would leave");
     fixture.pawl("run -w 200ms k true").assert_exit(EXIT_BUSY);
 
     fixture.touch("go");
@@ -26,10 +27,10 @@ fn after_a_success_leftovers_are_named_and_keep_the_key() {
 fn after_a_failure_leftovers_get_term_and_keep_the_key_until_they_exit() {
     let (fixture, _sidecar) = CliFixture::with_sidecar();
 
-    // `-o` only applies after a success. The leftover is stopped, and has to be continued.
+    // The leftover is stopped, and has to be continued.
     let daemon = daemon_script(RECORD_TERM);
     let line = format!("{daemon}; kill -STOP $(cat pid); exit 5");
-    let mut wrapper = fixture.run("-o --kill-after 1h k", &line);
+    let mut wrapper = fixture.run("--kill-after 1h k", &line);
 
     fixture.wait_for_line("term");
     fixture.pawl("run -w 200ms k true").assert_exit(EXIT_BUSY);
@@ -59,7 +60,7 @@ fn an_interruption_ends_the_wait_for_leftovers() {
     wrapper.signal(Signal::TERM);
 
     // The command has succeeded, but its work was cut short.
-    wrapper.assert_exit(128 + 15);
+    wrapper.assert_killed_by(Signal::TERM);
     assert_eq!(process_state(parse_pid(&fixture.read("pid"))), None);
 }
 
@@ -77,7 +78,7 @@ fn term_to_a_script_releases_the_key_only_when_the_work_below_timeout_has_ended(
         .assert_exit(EXIT_BUSY);
 
     fixture.touch("go");
-    wrapper.assert_exit(143);
+    wrapper.assert_killed_by(Signal::TERM);
 }
 
 #[test]
@@ -99,12 +100,66 @@ fn a_standby_leads_when_the_leaders_main_process_has_ended_without_its_worker() 
 
 #[test]
 fn with_close_a_daemon_keeps_running_without_the_key() {
-    let (fixture, _sidecar) = CliFixture::with_sidecar();
+    for code in [0, 5] {
+        let (fixture, _sidecar) = CliFixture::with_sidecar();
 
-    fixture.run("-o k", &daemon_script("")).assert_exit(0);
+        let line = format!("{}; exit {code}", daemon_script(""));
+        fixture.run("-o k", &line).assert_exit(code);
 
-    fixture.pawl("run k true").assert_exit(0);
-    assert!(process_state(parse_pid(&fixture.read("pid"))).is_some());
+        fixture.pawl("run k true").assert_exit(0);
+        assert!(process_state(parse_pid(&fixture.read("pid"))).is_some());
+    }
+}
+
+#[test]
+fn close_leaves_nothing_after_an_interruption_a_loss_or_with_standby() {
+    for end in [
+        "kill $(cat wrapper); sleep 60",
+        "pawl break k --reason r -y; sleep 60",
+        "exit 5",
+    ] {
+        let (fixture, _sidecar) = CliFixture::with_sidecar();
+        fixture.write("job", &format!("{}; {end}", daemon_script("")));
+        let standby = if end == "exit 5" { "--standby" } else { "" };
+
+        let line = format!("echo $$ > wrapper; exec pawl run -o {standby} k sh job");
+        assert!(!fixture.shell(&line).wait_for_exit().success());
+
+        assert_eq!(
+            process_state(parse_pid(&fixture.read("pid"))),
+            None,
+            "{end}"
+        );
+    }
+}
+
+#[test]
+fn only_a_listed_daemon_that_has_left_the_session_and_closed_the_lease_is_not_awaited() {
+    let close_sockets =
+        r#"for fd in /proc/$$/fd/*; do [ -S $fd ] && eval "exec ${fd##*/}>&-"; done"#;
+
+    for (name, session, setup, is_awaited) in [
+        ("gpg-agent", "setsid", close_sockets, false),
+        ("worker", "setsid", close_sockets, true),
+        ("gpg-agent", "", close_sockets, true),
+        ("gpg-agent", "setsid", "", true),
+    ] {
+        let (fixture, _sidecar) = CliFixture::with_sidecar();
+        let script = format!(
+            "{setup}\nln -s $(command -v sleep) {name}; {session} ./{name} 60 & echo $! > pid"
+        );
+        fixture.write("job", &script);
+        let mut wrapper = fixture.pawl("run --once-for v1 k bash job");
+        let daemon = parse_pid(&fixture.wait_for_line("pid"));
+
+        if is_awaited {
+            wrapper.wait_for_output(&format!("waiting for {name}"));
+        } else {
+            wrapper.assert_exit(0);
+            fixture.run("--once-for v1 k", "exit 1").assert_exit(0);
+        }
+        kill_process(daemon, Signal::KILL).unwrap();
+    }
 }
 
 #[test]
@@ -175,6 +230,6 @@ fn leftovers_get_a_term_to_the_whole_group_only_once() {
 
     wrapper.signal_group(Signal::TERM);
 
-    wrapper.assert_exit(128 + 15);
+    wrapper.assert_killed_by(Signal::TERM);
     assert_eq!(fixture.read("term").lines().count(), 1);
 }

@@ -14,6 +14,8 @@ fn invalid_usage_exits_with_64_and_names_the_cause() {
 
     for (args, cause) in [
         ("k", "<COMMAND>"),
+        ("-- env touch ran", "the key is missing before `--`"),
+        ("-n -w 1 -- env touch ran", "the key is missing before `--`"),
         ("k --unknown touch ran", "unexpected argument"),
         ("a/../b -- touch ran", "the segment at offset 2"),
         ("a\tb -- touch ran", "control character"),
@@ -53,10 +55,7 @@ fn invalid_usage_exits_with_64_and_names_the_cause() {
              longer period, use --once-per",
         ),
         ("--min-hold 1s -s k -- touch ran", "cannot be used with"),
-        (
-            "--max-hold 1ms k -- touch ran",
-            "--max-hold is shorter than 100ms",
-        ),
+        ("--max-hold 1ms k -- touch ran", "it is shorter than 100ms"),
         ("--stop-signal KILL k -- touch ran", "such as QUIT"),
         ("-E 256 k -- touch ran", "0..=255"),
         (
@@ -129,13 +128,15 @@ fn an_unreachable_backend_exits_with_69_instead_of_reporting_busy() {
 }
 
 #[test]
-fn only_a_standby_waits_for_an_unreachable_backend_beyond_connect() {
+fn only_a_standby_and_an_explicit_wait_outlast_connect() {
     let fixture = CliFixture::new("backend: {redis: {url: 'redis://127.0.0.1:1'}}");
     let _sidecar = fixture.start_listening_sidecar(&[]);
     let standby = fixture.pawl("run --standby --connect 0 k -- true");
+    let waiter = fixture.pawl("run -w 1h --connect 0 k -- true");
     standby.wait_for_output("retrying");
+    waiter.wait_for_output("retrying");
 
-    for options in ["", "-q ", "-w 1h "] {
+    for options in ["", "-q "] {
         let start = now();
         fixture
             .pawl(&format!("run {options}--connect 300ms k -- true"))
@@ -144,6 +145,7 @@ fn only_a_standby_waits_for_an_unreachable_backend_beyond_connect() {
     }
 
     assert!(standby.is_running(), "{}", standby.output());
+    assert!(waiter.is_running(), "{}", waiter.output());
 }
 
 #[test]

@@ -11,6 +11,7 @@
 
 mod descendants;
 mod input;
+mod limits;
 mod loss;
 mod once;
 mod permits;

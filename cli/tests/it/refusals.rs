@@ -78,7 +78,7 @@ fn nonblock_leaves_the_wait_to_the_sidecar_unless_it_is_limited() {
     for (options, wait) in [
         ("-n", Value::Null),
         ("--nb", Value::Null),
-        ("-w 0", Value::Null),
+        ("-w 0", json!("0s")),
         ("-n -w 1h", json!("59m")),
     ] {
         let fixture = CliFixture::new("");
@@ -90,7 +90,9 @@ fn nonblock_leaves_the_wait_to_the_sidecar_unless_it_is_limited() {
 
         // The seconds of the wait depend on how long `pawl` took to start.
         let request = requests.recv().unwrap();
-        let sent_wait = request["wait"].as_str().and_then(|wait| wait.get(..3));
+        let sent_wait = request["wait"]
+            .as_str()
+            .map(|wait| &wait[..wait.len().min(3)]);
         assert_eq!(request["skipIfHeld"], true, "{options}");
         assert_eq!(json!(sent_wait), wait, "{options}");
     }
@@ -123,13 +125,13 @@ fn who_reports_a_min_hold() {
 
 #[test]
 fn a_caller_that_waited_in_vain_for_its_occurrence_never_reports_success() {
-    for (option, code) in [("-n", 0), ("-w 1s", EXIT_BUSY)] {
+    for (option, code, message) in [("-n", 0, ""), ("-w 1s", EXIT_BUSY, "is busy")] {
         let fixture = CliFixture::new("");
         refuse_with(&fixture, vec![busy("held")]);
 
         fixture
-            .run(&format!("{option} -E 0 --once-for monday k"), "true")
-            .assert_exit(code);
+            .run(&format!("{option} -q -E 0 --once-for monday k"), "true")
+            .assert_exit_with(code, message);
     }
 }
 

@@ -1,9 +1,7 @@
 //! The options and exit codes of `pawl run`.
 
-use std::time::Duration;
-
 use pawl_fixtures::cli::{
-    CliFixture, EXIT_BUSY, EXIT_USAGE, MEMORY_BACKEND, TestProcess, now, pawl_binary,
+    CliFixture, EXIT_BUSY, EXIT_UNAVAILABLE, EXIT_USAGE, MEMORY_BACKEND, TestProcess, pawl_binary,
 };
 
 #[test]
@@ -18,15 +16,12 @@ fn the_command_gets_its_arguments_and_environment_and_sets_the_exit_code() {
     // A command that is killed by a signal gives 128 plus the signal's number.
     fixture.run("-n k", "kill -USR1 $$").assert_exit(138);
 
-    let line = "echo $PAWL_POLICY \"$PAWL_KEY\" $PAWL_URL; echo $PAWL_FENCING_TOKEN; pawl who -o json \"$PAWL_KEY\"";
+    let line = "echo \"$PAWL_KEY\"; echo $PAWL_FENCING_TOKEN; pawl who -o json \"$PAWL_KEY\"";
     let output = fixture.run("/é//?%", line).assert_exit(0);
     let [variables, token, key_state] = output.lines().collect::<Vec<_>>()[..] else {
         panic!("{output}");
     };
-    assert_eq!(
-        variables,
-        format!("p /é//?% unix:{}", fixture.path("api").display())
-    );
+    assert_eq!(variables, "/é//?%");
     assert!(
         key_state.contains(&format!("\"fencingToken\":{token},")),
         "{output}"
@@ -173,30 +168,92 @@ fn a_run_inside_a_run_of_the_same_key_exits_with_64() {
 }
 
 #[test]
-fn max_hold_ends_a_run_with_124_and_frees_the_key() {
+fn the_command_gets_no_variable_that_would_redirect_its_own_locks() {
     let (fixture, _sidecar) = CliFixture::with_sidecar();
-    fixture.run("--max-hold 1m k", "exit 3").assert_exit(3);
+    let list = "env | grep ^PAWL_ | grep -vE '^PAWL_(KEY|HELD|FENCING_TOKEN)=' | sort";
 
-    // The first limit is shorter than the ttl, and the second one needs renewals.
-    for args in ["--max-hold 3s k", "--standby --ttl 2s --max-hold 3s k"] {
-        let start = now();
-        fixture
-            .run(args, "trap 'echo term; exit 0' TERM; sleep 60 & wait")
-            .assert_exit_with(124, "term\npawl: ended the command to stay within");
-
-        assert!(now() >= start + Duration::from_millis(1_900));
-        fixture.pawl("run k true").assert_exit(0);
+    for variables in ["", "PAWL_URL=unix:/a PAWL_POLICY=b PAWL_BACKEND=etcd://c"] {
+        let print = |prefix: &str| {
+            let line = format!("{variables} {prefix} {list}");
+            fixture.shell(&line).assert_exit(0)
+        };
+        assert_eq!(print("pawl run --sidecar unix:api --policy p k"), print(""));
     }
 }
 
 #[test]
-fn the_command_gets_the_url_even_if_there_is_also_a_socket() {
+fn contradicting_variables_are_refused_unless_an_argument_chooses() {
     let (fixture, _sidecar) = CliFixture::with_sidecar();
-    let url = format!("unix:{}", fixture.path("api").display());
 
-    let mut command = fixture.command(pawl_binary());
-    command.env("PAWL_URL", &url).env("PAWL_SOCKET", "/absent");
-    command.args(["run", "k", "printenv", "PAWL_URL"]);
+    for variables in [
+        "PAWL_URL=unix:api PAWL_BACKEND=etcd://c",
+        "PAWL_SET=keys.prefix=a",
+    ] {
+        fixture
+            .shell(&format!("{variables} pawl run k true"))
+            .assert_exit_with(EXIT_USAGE, "--sidecar");
+        fixture
+            .shell(&format!("{variables} pawl run --sidecar unix:api k true"))
+            .assert_exit(0);
+    }
+}
 
-    assert_eq!(TestProcess::start(&mut command).assert_exit(0).trim(), url);
+#[test]
+fn verbose_says_where_the_locks_are() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+
+    fixture
+        .pawl("run --verbose --sidecar unix:api --policy p k true")
+        .assert_exit_with(0, "using the policy p of the sidecar at unix:api");
+}
+
+#[test]
+fn a_private_sidecar_of_a_distant_version_is_refused() {
+    let fixture = CliFixture::new("");
+    let script = r#"read url; echo '{"version":"99.0.0","url":"unix:none/s"}'; read end"#;
+    fixture.write("pawl-sidecar", &format!("#!/bin/sh\n{script}\n"));
+
+    fixture
+        .shell("chmod +x pawl-sidecar; cp $(command -v pawl) .; ./pawl who --backend etcd://a k")
+        .assert_exit_with(EXIT_UNAVAILABLE, "has the version `99.0.0`");
+}
+
+#[test]
+fn a_bad_url_gives_one_message() {
+    let output = CliFixture::new("")
+        .pawl("run --backend postgres://db/app?colour=red k true")
+        .assert_exit(EXIT_USAGE);
+
+    assert!(output.starts_with("pawl: --backend"), "{output}");
+    assert!(output.contains("parameter colour"), "{output}");
+    assert_eq!(output.lines().count(), 1, "{output}");
+}
+
+#[test]
+fn a_standby_reports_its_wait_once_and_then_its_token() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+    let _holder = fixture.start_holder("k", "");
+    let mut standby = fixture.run("--standby k", "echo $PAWL_FENCING_TOKEN > token");
+    standby.wait_for_output("waiting");
+
+    fixture.touch("go");
+
+    let output = standby.assert_exit(0);
+    let token = fixture.wait_for_line("token");
+    let expected = format!("pawl: became the leader of k, with the token {token}");
+    assert_eq!(output.lines().skip(1).collect::<Vec<_>>(), [expected]);
+}
+
+#[test]
+#[ignore = "outlasts the interval of the progress messages"]
+fn only_a_standby_does_not_repeat_its_progress_message() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+    let _holder = fixture.start_holder("k", "");
+    let standby = fixture.run("--standby k", "true");
+    standby.wait_for_output("waiting");
+
+    let output = fixture.run("-w 11 k", "true").assert_exit(EXIT_BUSY);
+
+    assert_eq!(output.matches("waiting").count(), 2, "{output}");
+    assert_eq!(standby.output().lines().count(), 1);
 }

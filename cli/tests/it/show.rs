@@ -67,14 +67,14 @@ fn break_ends_only_the_lease_that_was_meant() {
         (&format!("-y --token {token}"), 0, "broke the lease"),
     ] {
         fixture
-            .pawl(&format!("break k --reason r {args}"))
+            .pawl(&format!("break k --reason INC-7 {args}"))
             .assert_exit_with(code, text);
     }
 
-    first.assert_exit_with(EXIT_LOST, "lost the lock on k: somebody broke it");
+    first.assert_exit_with(EXIT_LOST, "lost the lock on k: somebody broke it: INC-7");
     assert!(second.is_running());
     second.signal(Signal::TERM);
-    second.assert_exit(128 + 15);
+    second.assert_killed_by(Signal::TERM);
 }
 
 #[test]
@@ -96,4 +96,15 @@ fn completions_and_man_pages_list_the_options() {
     fixture
         .pawl("man none")
         .assert_exit_with(EXIT_USAGE, "cannot write to none");
+}
+
+#[test]
+fn the_default_owner_names_the_user_the_host_and_the_process() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+    let host = fixture.shell("uname -n").assert_exit(0);
+
+    let mut wrapper = fixture.shell("LOGNAME=ann exec pawl run k pawl who k");
+
+    let owner = format!("ann@{}:{}", host.trim(), wrapper.id().as_raw_nonzero());
+    wrapper.assert_exit_with(0, &format!("k is held by {owner} "));
 }

@@ -92,7 +92,7 @@ pub(super) fn pawl_runs_in_an_image_without_glibc(kube: &KubeCluster) {
         codes.collect::<Option<Vec<_>>>()
     });
     assert!(codes[0] == 0 && codes[1] != 0, "{codes:?}");
-    assert!(kube.log(namespace, "job").contains("k is held by job"));
+    assert!(kube.log(namespace, "job").contains("@job:"));
 
     kube.run(&["delete", "namespace", namespace, "--wait=false"]);
 }

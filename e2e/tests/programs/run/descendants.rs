@@ -1,8 +1,8 @@
 //! Tests of the processes of a run that need a server, namespaces or Python.
 
 use pawl_fixtures::cli::{
-    CliFixture, EXIT_LOST, EXIT_USAGE, RECORD_TERM, TestProcess, children, daemon_script,
-    eventually, find_helper, pawl_binary, wait_until,
+    CliFixture, EXIT_LOST, EXIT_USAGE, RECORD_TERM, TestProcess, WORK_SCRIPT, children,
+    daemon_script, eventually, find_helper, pawl_binary, wait_until,
 };
 use rustix::process::{Signal, kill_process};
 
@@ -91,4 +91,26 @@ fn a_process_that_keeps_forking_and_exiting_is_killed_by_the_deadline() {
         .assert_exit(exit_max_hold);
 
     assert!(!fixture.path("survived").exists());
+}
+
+#[test]
+fn killing_the_job_by_its_name_leaves_no_second_holder() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+    // No other process on this machine has this name on its command line.
+    let name = format!("backup-{:x}.py", rand::random::<u64>());
+    // Python closes the lease's descriptor in the worker.
+    let script = "import subprocess; subprocess.run(['flock', 'running', 'sh', 'worker'])";
+    fixture.write(&name, script);
+    fixture.write("worker", WORK_SCRIPT);
+    let _wrapper = fixture.pawl(&format!("run k python3 {name}"));
+    fixture.wait_for_line("pid");
+    let mut successor = fixture.run("k", "flock -n running true");
+    successor.wait_for_output("waiting");
+
+    // Stop them first, so that none can react to the death of another.
+    for signal in ["-STOP", "-KILL"] {
+        TestProcess::start(fixture.command("pkill").args([signal, "-f", &name])).assert_exit(0);
+    }
+
+    successor.assert_exit(0);
 }

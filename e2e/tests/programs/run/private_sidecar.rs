@@ -111,17 +111,45 @@ fn a_password_is_refused_in_an_argument_and_hidden_from_the_command() {
 }
 
 #[test]
-fn the_argument_wins_over_the_url_which_wins_over_the_variable() {
+fn the_argument_wins_over_all_variables() {
     let setup = Setup::new();
-    let unreachable = [("PAWL_URL", "unix:/none"), ("PAWL_POLICY", "other")];
+    let mut command = setup.command("run -w 0 --verbose --backend URL k true");
+    command.envs([
+        ("PAWL_URL", "unix:/none"),
+        ("PAWL_POLICY", "other"),
+        ("PAWL_BACKEND", "etcd://none"),
+    ]);
 
-    let mut command = setup.command("run --backend URL k true");
-    TestProcess::start(command.envs(unreachable)).assert_exit(0);
+    let location = format!(
+        "pawl: using redis at {}, policy default/default\n",
+        setup.url
+    );
+    assert_eq!(TestProcess::start(&mut command).assert_exit(0), location);
+}
 
-    let mut command = setup.command("run --connect 0 k true");
-    command.envs(unreachable).env("PAWL_BACKEND", &setup.url);
-    let output = TestProcess::start(&mut command).assert_exit(EXIT_UNAVAILABLE);
-    assert!(output.contains("unix:/none") && output.contains("PAWL_BACKEND is ignored"));
+#[test]
+fn a_job_may_clean_the_temporary_directory() {
+    let setup = Setup::new();
+
+    let line = "rm -r $TMPDIR/* && sleep 1.5";
+    setup.run("--ttl 1s --once-for v1 k", line).assert_exit(0);
+
+    setup.run("--once-for v1 k", "exit 1").assert_exit(0);
+}
+
+#[test]
+fn the_crontab_line_prints_nothing_for_a_run_that_is_skipped() {
+    let setup = Setup::new();
+    let docs = include_str!("../../../../docs/cron.md");
+    let entry = docs
+        .lines()
+        .find_map(|line| line.strip_prefix("0 3 * * * /usr/local/bin/"));
+    let line = entry.unwrap().replace("redis://cache", &setup.url);
+    let line = line.replace("/opt/report", "echo ran");
+
+    let outputs = [(); 2].map(|()| setup.fixture.shell(&line).assert_exit(0));
+
+    assert_eq!(outputs, ["ran\n", ""]);
 }
 
 #[test]

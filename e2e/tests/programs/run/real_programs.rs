@@ -281,3 +281,29 @@ fn alembic_migrates_once_in_several_replicas_and_again_after_a_reset() {
     migrate().assert_exit(0);
     assert_eq!(fixture.read("work"), finished().repeat(2));
 }
+
+#[test]
+#[ignore = "needs the programs of `make needs-all`"]
+fn a_job_that_leaves_gpg_agent_or_ssh_agent_behind_ends_and_is_marked() {
+    for (program, job, stop_agent) in [
+        (
+            "gpg-agent",
+            "echo data | gpg --homedir . --batch --passphrase secret --symmetric > data.gpg",
+            "gpg-connect-agent --homedir . --no-autostart killagent /bye | grep OK",
+        ),
+        (
+            "ssh-agent",
+            "ssh-agent -s > agent",
+            ". ./agent && ssh-agent -k",
+        ),
+    ] {
+        let (fixture, _sidecar) = CliFixture::with_sidecar();
+        require(&fixture, program);
+
+        fixture.run("--once-for v1 k", job).assert_exit(0);
+
+        // This fails unless the agent is still running.
+        fixture.shell(stop_agent).assert_exit(0);
+        fixture.run("--once-for v1 k", "exit 1").assert_exit(0);
+    }
+}

@@ -1,6 +1,9 @@
 //! Tests that a run is not skipped for a key that a server keeps closed without a holder.
 
-use pawl_fixtures::cli::{CliFixture, wait_until};
+use std::time::Duration;
+
+use pawl_e2e::server::redis::RedisServer;
+use pawl_fixtures::cli::{CliFixture, EXIT_UNAVAILABLE, now, wait_until};
 
 use super::servers::start_redis;
 
@@ -19,4 +22,36 @@ fn nonblock_runs_the_job_after_a_lock_delay_which_who_reports() {
     });
 
     remote.run("-n -E 0 k", "exit 4").assert_exit(4);
+}
+
+#[test]
+fn a_wait_that_ends_during_an_outage_never_gives_the_conflict_exit_code() {
+    for fault in [RedisServer::pause, RedisServer::kill] {
+        let (redis, _) = start_redis();
+        let fixture = CliFixture::new("");
+        let backend = format!("--backend {}", redis.url());
+        let _holder = fixture.start_holder(&format!("{backend} k"), "");
+        let start = now();
+        let mut waiter = fixture.run(&format!("{backend} -w 2 -E 0 k"), "true");
+        waiter.wait_for_output("is held by");
+
+        fault(&redis);
+
+        waiter.assert_exit(EXIT_UNAVAILABLE);
+        assert!(now() < start + Duration::from_secs(6));
+    }
+}
+
+#[test]
+fn an_explicit_wait_outlasts_an_outage_of_the_backend() {
+    let (redis, _) = start_redis();
+    redis.kill();
+    let args = format!("--backend {} -w 1h --connect 0 k", redis.url());
+    let fixture = CliFixture::new("");
+    let mut waiter = fixture.run(&args, "exit 4");
+    waiter.wait_for_output("retrying");
+
+    redis.restart();
+
+    waiter.assert_exit(4);
 }

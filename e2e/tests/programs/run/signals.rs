@@ -192,8 +192,8 @@ fn term_int_quit_hup_and_the_stop_signals_end_a_waiter() {
         waiter.wait_for_output("waiting");
         waiter.signal(signal);
 
-        // After INT, the waiter dies by that signal, so that a calling script stops too.
-        let expected = if signal == Signal::INT {
+        // The waiter dies by the signals that a calling script or systemd takes for a request.
+        let expected = if [Signal::TERM, Signal::INT, Signal::HUP].contains(&signal) {
             (None, Some(signal.as_raw()))
         } else {
             (Some(128 + signal.as_raw()), None)

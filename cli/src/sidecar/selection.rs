@@ -1,0 +1,155 @@
+//! Decides which sidecar a command uses, and what the command of `pawl run` inherits of that.
+//!
+//! An outer run must never change where the runs inside it lock (invariant: Mutual exclusion). So
+//! it leaves alone all variables that select a sidecar or a policy, with two exceptions, if it has
+//! taken its own backend from `PAWL_BACKEND`:
+//!
+//! * It replaces a URL that contains a password with [`OUTER_BACKEND`]. An inner run that finds
+//!   this value shares the outer run's sidecar, if both have the same policy.
+//! * Unless it has `--set`, it sets `PAWL_URL` for client libraries. An inner run recognizes that
+//!   value, and does not take it for the user's choice.
+
+use std::{env, process::Command};
+
+use serde::{Deserialize, Serialize};
+
+use super::{SidecarOptions, private::BackendUrl, variable};
+use crate::error::CliError;
+
+/// The variable with the backend's URL, which may contain a password.
+pub(crate) const BACKEND_VARIABLE: &str = "PAWL_BACKEND";
+const SET_VARIABLE: &str = "PAWL_SET";
+const URL_VARIABLE: &str = "PAWL_URL";
+/// The variable with an [`OuterSidecar`], as JSON.
+const OUTER_VARIABLE: &str = "PAWL_OUTER_SIDECAR";
+
+/// Stands for the backend of the [`OuterSidecar`]. If `PAWL_BACKEND` were removed instead, a script
+/// would fall back to its default, and lock somewhere else.
+const OUTER_BACKEND: &str = "outer-run";
+
+const DEFAULT_URL: &str = "http://127.0.0.1:4600";
+
+/// The sidecar that the options and the environment select.
+pub(super) enum SelectedSidecar {
+    /// The one at this URL.
+    Running(String),
+    /// A new private one.
+    Private(BackendUrl),
+    Outer(OuterSidecar),
+}
+
+/// The private sidecar of an enclosing run that has taken its backend from `PAWL_BACKEND`.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct OuterSidecar {
+    pub(super) url: String,
+    /// The server and the prefix.
+    pub(super) location: String,
+    /// The assignments of `PAWL_SET` and `--set` that define its policy.
+    pub(super) policy_fields: Vec<String>,
+}
+
+impl OuterSidecar {
+    fn from_env() -> Option<Self> {
+        serde_json::from_str(&variable(OUTER_VARIABLE)?).ok()
+    }
+
+    /// Makes this sidecar the outer one of `command`.
+    pub(super) fn export(&self, command: &mut Command, options: &SidecarOptions) {
+        let json = serde_json::to_string(self).expect("strings can be serialized");
+        command.env(OUTER_VARIABLE, json);
+
+        if variable(BACKEND_VARIABLE).is_some_and(|url| may_have_password(&url)) {
+            command.env(BACKEND_VARIABLE, OUTER_BACKEND);
+        }
+        if options.policy_fields.is_empty() {
+            command.env(URL_VARIABLE, &self.url);
+        } else {
+            // The user has not set it, so it can only be that of a run further out.
+            command.env_remove(URL_VARIABLE);
+        }
+    }
+}
+
+/// Returns whether a URL has a login or a password parameter.
+fn may_have_password(url: &str) -> bool {
+    url.contains('@') || url.contains("password=")
+}
+
+impl SidecarOptions {
+    /// Selects a sidecar. An argument wins over all variables. Fails if the variables contradict
+    /// each other, because the lock might then not be the one that the user meant.
+    pub(super) fn select(&self) -> Result<SelectedSidecar, CliError> {
+        let usage = |message: &str| Err(CliError::Usage(message.into()));
+        let outer = OuterSidecar::from_env();
+        let user_url = variable(URL_VARIABLE)
+            .filter(|url| outer.as_ref().is_none_or(|outer| outer.url != *url));
+
+        let url = match (&self.backend, &self.sidecar, variable(BACKEND_VARIABLE)) {
+            (Some(_), Some(_), _) => {
+                return usage("--sidecar cannot be combined with --backend; remove one of them");
+            }
+            (Some(url), None, _) => url.clone(),
+            (None, Some(url), _) => return Ok(SelectedSidecar::Running(url.clone())),
+            (None, None, Some(_)) if user_url.is_some() => {
+                return usage(
+                    "PAWL_BACKEND and PAWL_URL are both set; unset one of them, or choose with \
+                     --backend or --sidecar",
+                );
+            }
+            (None, None, Some(url)) => url,
+            (None, None, None) if variable(SET_VARIABLE).is_some() => {
+                return usage(
+                    "PAWL_SET cannot change the policy of a running sidecar; unset it, add \
+                     --backend or PAWL_BACKEND, or choose that sidecar with --sidecar",
+                );
+            }
+            (None, None, None) => {
+                return Ok(SelectedSidecar::Running(user_url.unwrap_or_else(local_url)));
+            }
+        };
+
+        // The variable is meant for another sidecar, but the argument would be ignored.
+        if self.policy != "-" && variable("PAWL_POLICY").as_ref() != Some(&self.policy) {
+            return Err(CliError::Usage(format!(
+                "--policy cannot select the policy of a private sidecar; write --set \
+                 metadata.name={}, or --set keys.prefix with that policy's prefix",
+                self.policy
+            )));
+        }
+
+        if url != OUTER_BACKEND {
+            let is_argument = self.backend.is_some();
+            return Ok(SelectedSidecar::Private(BackendUrl { url, is_argument }));
+        }
+        match outer.filter(|outer| outer.policy_fields == self.all_policy_fields()) {
+            Some(outer) => Ok(SelectedSidecar::Outer(outer)),
+            None => usage(
+                "the outer `pawl run` keeps the login in PAWL_BACKEND to itself, and its sidecar \
+                 has another --set or PAWL_SET than this command; give both the same, set \
+                 PAWL_BACKEND again, or choose with --backend or --sidecar",
+            ),
+        }
+    }
+
+    /// Returns the URL for a command that only a running sidecar can serve.
+    pub(super) fn running_url(&self) -> String {
+        let url = self.sidecar.clone().or(variable(URL_VARIABLE));
+        url.unwrap_or_else(local_url)
+    }
+
+    /// Returns the assignments for a private sidecar, in the order in which it applies them.
+    pub(super) fn all_policy_fields(&self) -> Vec<String> {
+        let from_variable = env::var(SET_VARIABLE).unwrap_or_default();
+        let lines = from_variable.lines().filter(|line| !line.is_empty());
+        let lines = lines.map(str::to_owned);
+        lines.chain(self.policy_fields.iter().cloned()).collect()
+    }
+}
+
+/// Returns the URL from the sidecar's own variables, so `pawl` needs no options in its container.
+fn local_url() -> String {
+    variable("PAWL_SOCKET")
+        .map(|path| format!("unix:{path}"))
+        .or(variable("PAWL_LISTEN").map(|address| format!("http://{address}")))
+        .unwrap_or_else(|| DEFAULT_URL.into())
+}

@@ -1,0 +1,136 @@
+//! The time limits `--max-hold` and `--wait`, and how `pawl` asks a command to exit.
+
+use std::time::Duration;
+
+use pawl_fixtures::cli::{
+    CliFixture, EXIT_BUSY, EXIT_LOST, EXIT_UNAVAILABLE, IGNORE_TERM_SCRIPT, MEMORY_BACKEND,
+    RECORD_TERM, WORK_SCRIPT, daemon_script, now, parse_pid, process_state,
+};
+use rustix::{
+    net::{self, AddressFamily, SocketAddrUnix, SocketType},
+    process::Signal,
+};
+
+const EXIT_TIMED_OUT: i32 = 124;
+
+#[test]
+fn a_command_may_use_all_of_max_hold() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+
+    fixture.run("--max-hold 3 k", "sleep 2.2").assert_exit(0);
+}
+
+#[test]
+fn max_hold_sends_term_at_the_limit_and_holds_the_key_until_kill_after() {
+    // The second run needs renewals between TERM and KILL.
+    for options in ["-o", "--standby --ttl 1s"] {
+        let (fixture, _sidecar) = CliFixture::with_sidecar();
+        let start = now();
+        let args = format!("{options} --max-hold 500ms --kill-after 1s k");
+        let (mut wrapper, _) = fixture.start_holder(&args, IGNORE_TERM_SCRIPT);
+
+        fixture.wait_for_line("term");
+        assert!(now() >= start + Duration::from_millis(500));
+        fixture.run("k", "flock -n running true").assert_exit(0);
+
+        assert!(now() >= start + Duration::from_millis(1_500));
+        wrapper.assert_exit_with(EXIT_TIMED_OUT, "to stay within --max-hold 500ms");
+    }
+}
+
+#[test]
+fn max_hold_also_ends_the_wait_for_leftovers() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+
+    fixture
+        .run("--once-for v1 --max-hold 1 k", &daemon_script(""))
+        .assert_exit(EXIT_TIMED_OUT);
+
+    assert_eq!(process_state(parse_pid(&fixture.read("pid"))), None);
+    fixture.run("--once-for v1 k", "exit 4").assert_exit(4);
+}
+
+#[test]
+fn a_shorter_limit_of_the_policy_is_announced_at_the_start() {
+    let spec = format!("{MEMORY_BACKEND}, lease: {{ttl: 2s, maxHold: 2s}}");
+    let fixture = CliFixture::new(&spec);
+    let _sidecar = fixture.start_sidecar(&[]);
+
+    let (mut wrapper, _) = fixture.start_holder("-q --max-hold 1h k", IGNORE_TERM_SCRIPT);
+
+    let announcement = "stop signal after 900ms, and KILL 900ms later";
+    assert!(
+        wrapper.output().contains(announcement),
+        "{}",
+        wrapper.output()
+    );
+    wrapper.assert_exit(EXIT_TIMED_OUT);
+    assert!(fixture.path("term").exists());
+}
+
+/// The shell runs its trap only when its child has exited.
+#[test]
+fn the_program_inside_a_script_with_a_trap_gets_term() {
+    for (options, code) in [("--max-hold 1", EXIT_TIMED_OUT), ("--ttl 1m", EXIT_LOST)] {
+        let (fixture, _sidecar) = CliFixture::with_sidecar();
+        fixture.write("program", &format!("{RECORD_TERM}; {WORK_SCRIPT}"));
+        let line = "trap 'sleep 0.1 && echo > cleaned' TERM; sh program; true";
+        let mut wrapper = fixture.run(&format!("{options} --kill-after 1h k"), line);
+        fixture.wait_for_line("pid");
+
+        if code == EXIT_LOST {
+            fixture.pawl("break k --reason test -y").assert_exit(0);
+        }
+        fixture.wait_for_line("term");
+        fixture.touch("go");
+
+        wrapper.assert_exit(code);
+        assert!(fixture.path("cleaned").exists());
+    }
+}
+
+#[test]
+fn the_stop_signal_goes_to_the_command_before_its_workers_get_term() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+    let worker = "trap 'echo worker >> log' TERM; while :; do sleep 0.02; done";
+    fixture.write("worker", worker);
+    let line = "trap 'sleep 0.1; echo quit >> log' QUIT; trap 'echo term >> log' TERM
+        sh worker & while :; do wait; done";
+
+    fixture
+        .run("--stop-signal QUIT --max-hold 1 --kill-after 1.5 k", line)
+        .assert_exit(EXIT_TIMED_OUT);
+
+    assert_eq!(fixture.read("log"), "quit\nworker\n");
+}
+
+#[test]
+fn a_wait_of_zero_makes_one_attempt() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+    let _holder = fixture.start_holder("k", "");
+
+    fixture.run("-w 0 other", "exit 4").assert_exit(4);
+    fixture.run("-w 0 k", "exit 4").assert_exit(EXIT_BUSY);
+}
+
+#[test]
+fn the_wait_is_an_upper_limit_if_the_sidecar_does_not_respond() {
+    let (frozen, sidecar) = CliFixture::with_sidecar();
+    sidecar.signal(Signal::STOP);
+
+    // Nobody accepts connections here, and the backlog has room for one.
+    let full = CliFixture::new("");
+    let listener = net::socket(AddressFamily::UNIX, SocketType::STREAM, None).unwrap();
+    net::bind(&listener, &SocketAddrUnix::new(full.path("api")).unwrap()).unwrap();
+    net::listen(&listener, 0).unwrap();
+
+    let start = now();
+    let waiters = [(&frozen, 0), (&frozen, 2), (&full, 0), (&full, 2)]
+        .map(|(fixture, wait)| fixture.run(&format!("-w {wait} -E 0 k"), "true"));
+    for mut waiter in waiters {
+        waiter.assert_exit(EXIT_UNAVAILABLE);
+    }
+
+    // The limit is 3 s, and the rest is for a busy machine.
+    assert!(now() < start + Duration::from_secs(6));
+}
