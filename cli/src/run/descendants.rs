@@ -2,6 +2,7 @@
 
 use std::{collections::HashSet, io, os::fd::BorrowedFd, thread, time::Duration};
 
+use pawl_lock::Instant;
 use rustix::{
     io::Errno,
     process::{Pid, RawPid, Signal, WaitOptions, WaitStatus, getpid, kill_process, wait},
@@ -105,13 +106,14 @@ impl Descendants {
 
     /// Sends SIGTERM to `processes`, and SIGCONT so that a stopped one can handle it. None gets
     /// SIGTERM twice, because that often means to quit without cleaning up. The members of
-    /// `terminated_group` have it already.
+    /// `terminated_group` have it already. This stops at `kill_at`, when SIGKILL is due.
     pub(super) fn terminate(
         &mut self,
         processes: &[ProcessInfo],
         terminated_group: Option<RawPid>,
+        kill_at: Instant,
     ) {
-        for process in processes {
+        for process in processes.iter().take_while(|_| clock::now() < kill_at) {
             if self.terminated.insert(process.pid) && Some(process.group) != terminated_group {
                 process.signal(Signal::TERM);
             }
@@ -131,7 +133,7 @@ impl Descendants {
             self.kill_children();
 
             let mut has_found_any = false;
-            let scan = self.tracker.for_each(&self.spared, |process| {
+            let scan = self.tracker.for_each(&self.spared, None, |process| {
                 has_found_any = true;
                 process.signal(Signal::KILL);
             });
@@ -173,12 +175,12 @@ impl Descendants {
 
     /// Names the descendants, for a message.
     pub(super) fn describe(&mut self) -> String {
-        describe(&self.list())
+        describe(&self.list(None))
     }
 
     /// Names the descendants other than `guard` and the helper daemons, for a message.
     pub(super) fn describe_work(&mut self, guard: Pid) -> String {
-        let mut processes = self.list();
+        let mut processes = self.list(None);
         processes.retain(|process| process.pid != guard && !self.is_helper_daemon(process.pid));
         describe(&processes)
     }
@@ -195,7 +197,7 @@ impl Descendants {
         let mut pids = Vec::new();
         let scan = self
             .tracker
-            .for_each(&self.spared, |process| pids.push(process.pid));
+            .for_each(&self.spared, None, |process| pids.push(process.pid));
         scan.is_ok() && !pids.is_empty() && pids.iter().all(|pid| self.is_helper_daemon(*pid))
     }
 
@@ -206,12 +208,13 @@ impl Descendants {
         is_listed && platform::session(pid).is_some_and(|id| Some(id) != self.caller_session)
     }
 
-    pub(super) fn list(&mut self) -> Vec<ProcessInfo> {
+    /// Lists the descendants, or those that are found before `timeout_at`.
+    pub(super) fn list(&mut self, timeout_at: Option<Instant>) -> Vec<ProcessInfo> {
         let mut processes = Vec::new();
         // After an error the list is incomplete, which only `kill_all` cannot accept.
         let _ = self
             .tracker
-            .for_each(&self.spared, |process| processes.push(process));
+            .for_each(&self.spared, timeout_at, |process| processes.push(process));
         processes
     }
 }

@@ -352,18 +352,17 @@ impl Guard<'_> {
         match self.stop {
             StopStage::NotStarted if signal != Signal::TERM => {
                 self.descendants.stop_command(self.command, signal);
-                let descendants_at = now.saturating_add(clock::time_until(self.kill_at()) / 2);
+                let descendants_at = self.halfway_to_kill();
                 self.stop = StopStage::CommandOnly { descendants_at };
             }
             StopStage::CommandOnly { descendants_at } if now < descendants_at => {}
             StopStage::NotStarted | StopStage::CommandOnly { .. } => {
                 // List them first, to leave alone the processes that a trap starts to clean up.
-                let processes = self.descendants.list();
+                let processes = self.list_descendants();
                 if self.stop == StopStage::NotStarted {
                     self.descendants.stop_command(self.command, signal);
                 }
-                self.descendants
-                    .terminate(&processes, self.terminated_group());
+                self.terminate(&processes);
                 self.stop = StopStage::Complete;
             }
             StopStage::Complete => {}
@@ -432,9 +431,20 @@ impl Guard<'_> {
         }
     }
 
-    /// Returns the process group that somebody else has sent SIGTERM to.
-    fn terminated_group(&self) -> Option<RawPid> {
-        self.caller_group.filter(|_| self.is_group_terminated)
+    fn halfway_to_kill(&self) -> Instant {
+        clock::now().saturating_add(clock::time_until(self.kill_at()) / 2)
+    }
+
+    /// Lists the descendants that get SIGTERM. A slow scan is cut short, because it must not delay
+    /// SIGKILL (invariant: The work stops before the lock moves).
+    fn list_descendants(&mut self) -> Vec<platform::ProcessInfo> {
+        self.descendants.list(Some(self.halfway_to_kill()))
+    }
+
+    fn terminate(&mut self, processes: &[platform::ProcessInfo]) {
+        let terminated_group = self.caller_group.filter(|_| self.is_group_terminated);
+        self.descendants
+            .terminate(processes, terminated_group, self.kill_at());
     }
 
     fn end_leftovers(&mut self) {
@@ -450,9 +460,8 @@ impl Guard<'_> {
         });
 
         if self.leftovers == LeftoverState::Unwanted && is_due {
-            let processes = self.descendants.list();
-            self.descendants
-                .terminate(&processes, self.terminated_group());
+            let processes = self.list_descendants();
+            self.terminate(&processes);
             let kill_at = clock::now().saturating_add(self.config.kill_after);
             self.leftovers = LeftoverState::Terminated { kill_at };
         }

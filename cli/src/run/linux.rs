@@ -12,6 +12,7 @@ use std::{
     path::PathBuf,
 };
 
+use pawl_lock::Instant;
 use rustix::{
     io::Errno,
     process::{
@@ -22,7 +23,7 @@ use rustix::{
 use rustix_libc_wrappers::process::SignalExt;
 
 use super::signals::SignalSet;
-use crate::error::CliError;
+use crate::{clock, error::CliError};
 
 /// What messages call the source of the list of processes.
 pub(super) const PROCESS_LIST_NAME: &str = "/proc";
@@ -138,9 +139,10 @@ impl DescendantTracker {
     pub(super) fn for_each(
         &mut self,
         spared: &[Pid],
+        timeout_at: Option<Instant>,
         visit: impl FnMut(ProcessInfo),
     ) -> io::Result<()> {
-        for_each_descendant(spared, visit)
+        for_each_descendant(spared, timeout_at, visit)
     }
 }
 
@@ -150,13 +152,23 @@ impl DescendantTracker {
 /// The result is no snapshot: a process that starts or changes its parent meanwhile may be missed.
 /// But a child of this process is always found, if it existed at the start. `visit` is called
 /// during the scan, which gives it a chance to catch a process that keeps forking and exiting.
-fn for_each_descendant(spared: &[Pid], mut visit: impl FnMut(ProcessInfo)) -> io::Result<()> {
+///
+/// Fails at `timeout_at`, because a scan can take long on a busy machine with many processes.
+fn for_each_descendant(
+    spared: &[Pid],
+    timeout_at: Option<Instant>,
+    mut visit: impl FnMut(ProcessInfo),
+) -> io::Result<()> {
     // The start times of this process and of the descendants found so far.
     let mut ancestors = HashMap::from([(getpid().as_raw_pid(), 0)]);
     // The other processes, by parent. Ids wrap around, so a child can come before its parent.
     let mut unattached: HashMap<RawPid, Vec<ProcessInfo>> = HashMap::new();
 
     for entry in fs::read_dir("/proc")? {
+        if timeout_at.is_some_and(|at| clock::now() >= at) {
+            return Err(ErrorKind::TimedOut.into());
+        }
+
         let pid = entry?.file_name().to_str().and_then(parse_pid);
         let Some(pid) = pid.filter(|pid| !spared.contains(pid)) else {
             continue;

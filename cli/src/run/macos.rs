@@ -14,6 +14,7 @@ use std::{
 };
 
 use pawl_darwin::process;
+use pawl_lock::Instant;
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
     io::{Errno, retry_on_intr},
@@ -167,13 +168,15 @@ impl DescendantTracker {
     /// Returns whether a descendant may remain, given that this process has no child.
     pub(super) fn has_orphans(&mut self) -> bool {
         let mut has_found_any = false;
-        self.for_each(&[], |_| has_found_any = true).is_err() || has_found_any
+        self.for_each(&[], None, |_| has_found_any = true).is_err() || has_found_any
     }
 
-    /// Calls `visit` for each living descendant, as [`Lineage::scan`] does.
+    /// Calls `visit` for each living descendant, as [`Lineage::scan`] does. There is no timeout,
+    /// because each poll makes such a scan anyway.
     pub(super) fn for_each(
         &mut self,
         spared: &[Pid],
+        _timeout_at: Option<Instant>,
         mut visit: impl FnMut(ProcessInfo),
     ) -> io::Result<()> {
         self.lineage.scan(&self.table, spared, |identity| {
