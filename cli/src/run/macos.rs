@@ -14,11 +14,12 @@ use std::{
 };
 
 use pawl_darwin::process;
+use pawl_lock::Instant;
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
     io::{Errno, retry_on_intr},
     net::sockopt::{set_socket_recv_buffer_size, set_socket_send_buffer_size},
-    process::{Pid, RawPid, Signal, getpid, getppid, kill_process},
+    process::{Pid, RawPid, Signal, getpid, getppid, getsid, kill_process},
 };
 
 use super::{
@@ -119,6 +120,16 @@ pub(super) fn process_group(pid: Pid) -> Option<RawPid> {
     Some(process::status(pid.as_raw_pid()).ok()?.group)
 }
 
+/// Returns the id of a process's session.
+pub(super) fn session(pid: Pid) -> Option<RawPid> {
+    getsid(Some(pid)).ok().map(Pid::as_raw_pid)
+}
+
+/// Returns the start of the name of a process's program.
+pub(super) fn process_name(pid: Pid) -> Option<String> {
+    Some(process::status(pid.as_raw_pid()).ok()?.name)
+}
+
 /// Finds the descendants of this process, although launchd adopts the orphans among them.
 pub(super) struct DescendantTracker {
     lineage: Lineage,
@@ -141,6 +152,12 @@ impl DescendantTracker {
         })
     }
 
+    /// Returns whether a process is known to have the lease's socket.
+    pub(super) fn has_lease(&self, pid: Pid) -> bool {
+        let identity = self.table.identify(pid);
+        identity.and_then(|identity| self.table.has_inherited_lease(identity)) == Some(true)
+    }
+
     /// Records the current descendants, so that they and their children are still found when they
     /// have become orphans.
     pub(super) fn update(&mut self, spared: &[Pid]) {
@@ -151,13 +168,15 @@ impl DescendantTracker {
     /// Returns whether a descendant may remain, given that this process has no child.
     pub(super) fn has_orphans(&mut self) -> bool {
         let mut has_found_any = false;
-        self.for_each(&[], |_| has_found_any = true).is_err() || has_found_any
+        self.for_each(&[], None, |_| has_found_any = true).is_err() || has_found_any
     }
 
-    /// Calls `visit` for each living descendant, as [`Lineage::scan`] does.
+    /// Calls `visit` for each living descendant, as [`Lineage::scan`] does. There is no timeout,
+    /// because each poll makes such a scan anyway.
     pub(super) fn for_each(
         &mut self,
         spared: &[Pid],
+        _timeout_at: Option<Instant>,
         mut visit: impl FnMut(ProcessInfo),
     ) -> io::Result<()> {
         self.lineage.scan(&self.table, spared, |identity| {

@@ -1,6 +1,9 @@
 //! Tests of runs whose key is not granted, although it has no holder.
 
-use pawl_fixtures::cli::{CliFixture, EXIT_UNAVAILABLE, wait_until};
+use std::time::Duration;
+
+use pawl_e2e::server::redis::RedisServer;
+use pawl_fixtures::cli::{CliFixture, EXIT_UNAVAILABLE, now, wait_until};
 
 use super::servers::start_redis;
 
@@ -46,4 +49,36 @@ fn a_server_that_refuses_writes_is_an_outage() {
         let _: String = redis.run(&["CONFIG", "SET", setting, "0"]);
         patient.assert_exit(0);
     }
+}
+
+#[test]
+fn a_wait_that_ends_during_an_outage_never_gives_the_conflict_exit_code() {
+    for fault in [RedisServer::pause, RedisServer::kill] {
+        let (redis, _) = start_redis();
+        let fixture = CliFixture::new("");
+        let backend = format!("--backend {}", redis.url());
+        let _holder = fixture.start_holder(&format!("{backend} k"), "");
+        let start = now();
+        let mut waiter = fixture.run(&format!("{backend} -w 2 -E 0 k"), "true");
+        waiter.wait_for_output("is held by");
+
+        fault(&redis);
+
+        waiter.assert_exit(EXIT_UNAVAILABLE);
+        assert!(now() < start + Duration::from_secs(6));
+    }
+}
+
+#[test]
+fn an_explicit_wait_outlasts_an_outage_of_the_backend() {
+    let (redis, _) = start_redis();
+    redis.kill();
+    let args = format!("--backend {} -w 1h --connect 0 k", redis.url());
+    let fixture = CliFixture::new("");
+    let mut waiter = fixture.run(&args, "exit 4");
+    waiter.wait_for_output("retrying");
+
+    redis.restart();
+
+    waiter.assert_exit(4);
 }

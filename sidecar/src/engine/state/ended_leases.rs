@@ -39,6 +39,8 @@ pub(crate) struct EndedLeases {
     lost_keys: IdMap<LeaseId, Vec<(SlotId, LeaseRef)>>,
     /// The error of the last renewal of each lease that expired after a failed one.
     causes: IdMap<LeaseId, Arc<BackendError>>,
+    /// The reasons that were given for breaking leases.
+    break_notes: IdMap<LeaseId, String>,
     lost: VecDeque<(Instant, LeaseId)>,
     released: VecDeque<(Instant, LeaseId)>,
 }
@@ -70,7 +72,19 @@ impl EndedLeases {
             self.ends.remove(&oldest);
             self.lost_keys.remove(&oldest);
             self.causes.remove(&oldest);
+            self.break_notes.remove(&oldest);
         }
+    }
+
+    /// Remembers why a lease was broken, for as long as its entry.
+    pub(crate) fn set_break_note(&mut self, id: LeaseId, note: &str) {
+        if self.ends.get(&id) == Some(&LeaseEnd::Lost(LossReason::Broken)) {
+            self.break_notes.insert(id, note.to_owned());
+        }
+    }
+
+    pub(crate) fn break_note(&self, id: &LeaseId) -> Option<&str> {
+        self.break_notes.get(id).map(String::as_str)
     }
 
     /// Remembers the keys of a lease that was just added as lost, for as long as its entry.
