@@ -7,7 +7,7 @@ from pathlib import Path
 
 from .servers import ROOT
 
-FEATURES = {"close", "fork", "setenv", "unix"}
+FEATURES = {"close", "fork", "releaseSignal", "setenv"}
 
 
 @dataclass

@@ -182,6 +182,9 @@ class Probe:
                 count += os.readlink(path).startswith(kind)
         return count
 
+    def count_threads(self):
+        return len(os.listdir(f"/proc/{self.process.pid}/task"))
+
     def require_no_lease_id(self):
         for line in [*self._transcript, *self._stderr_lines()]:
             require(not LEASE_ID.search(line), f"the client revealed a lease id: {line}")

@@ -104,6 +104,16 @@ def several_keys_are_acquired_all_or_none(scene):
 
 
 @scenario(double=True)
+def the_token_of_several_keys_is_that_of_the_first(scene):
+    probe = scene.probe()
+    for keys in (["b", "a", "c"], ["c", "b", "c"]):
+        lease = probe.lock(keys)
+        grant = lease.result()
+        require_equal(grant.get("token"), grant["tokens"][keys[0]], f"the token of {keys}")
+        lease.release()
+
+
+@scenario(double=True)
 def each_call_may_name_its_policy(scene):
     sidecar = None if scene.uses_double else scene.sidecar(policies=["one", "two"])
     probe = scene.probe(sidecar, policy="one")

@@ -1,6 +1,6 @@
 """Rule 6: settings, proxies, forks, and what a client leaves behind."""
 
-from ..checks import require, require_equal, wait_until
+from ..checks import require, require_between, require_equal, wait_until
 from ..scene import scenario
 
 # The threads, tasks or descriptors that a runtime may add by itself.
@@ -55,12 +55,9 @@ def importing_reads_no_settings(scene):
 
 
 @scenario()
-def a_unix_url_works_or_is_refused(scene):
+def a_unix_url_works(scene):
     sidecar = scene.sidecar()
     probe = scene.bare_probe(PAWL_URL=f"unix:{sidecar.socket}")
-    if "unix" not in scene.features:
-        require("unix" in probe.send("client").error("Invalid")["message"], "no cause is named")
-        return
 
     probe.call("client")
     lease = probe.lock("k")
@@ -123,6 +120,23 @@ def a_lost_lease_leaves_nothing_behind(scene):
 
     wait_until(lambda: probe.call("resources")["count"] <= limit, f"at most {limit} resources", 3)
     probe.exit()
+
+
+@scenario(seconds=5)
+def many_leases_need_few_threads_even_when_the_sidecar_dies(scene):
+    sidecar = scene.sidecar(lease={"ttl": "1m"})
+    probe = scene.probe(sidecar)
+    probe.lock("first")
+    limit = probe.count_threads() + SLACK
+
+    leases = [probe.lock(f"k{number}") for number in range(400)]
+    wait_until(lambda: probe.count_threads() <= limit, f"at most {limit} threads", 3)
+
+    # Java runs up to 64 handlers at once.
+    sidecar.kill()
+    for lease in leases:
+        lease.event("lost")
+        require_between(probe.count_threads(), 1, limit + 64, "the number of threads")
 
 
 @scenario(needs="close")

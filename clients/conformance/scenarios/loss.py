@@ -94,6 +94,27 @@ def every_end_of_the_stream_is_a_loss(scene, case):
     sidecar.expect_nothing()
 
 
+@scenario(seconds=2, cases=["lost", "disconnect"])
+def check_sees_an_end_that_has_not_been_read(scene, case):
+    """After the pause, the check races with whatever reads the stream in the background."""
+    sidecar = scene.scripted()
+    probe = scene.probe(sidecar)
+
+    for _ in range(10):
+        lease = probe.start("lock", "k")
+        stream = sidecar.grant()
+        lease.result()
+
+        probe.freeze()
+        if case == "lost":
+            stream.send("lost", {"reason": "not_owner", "detail": "scripted"})
+        else:
+            stream.disconnect()
+        check = lease.then("check")
+        probe.resume()
+        check.error("Lost")
+
+
 @scenario(seconds=4, cases=["lock", "once", "lead"])
 def a_loss_is_final_and_the_stream_stays_open_until_the_work_ends(scene, op):
     sidecar = scene.scripted()

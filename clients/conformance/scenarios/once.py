@@ -73,6 +73,19 @@ def a_killed_run_is_not_done(scene):
     run_successfully(probe, waitMs=2000)
 
 
+@scenario(double=True)
+def a_cancelled_run_is_not_done_even_if_its_work_returns(scene):
+    """Work that stops early because of the cancellation may return like work that is complete."""
+    probe = scene.probe()
+    run = probe.work("once", "k")
+
+    run.then("cancel").result()
+    time.sleep(QUIET)
+    run.then("finish")
+    run.error("Cancelled")
+    run_successfully(probe, waitMs=3000)
+
+
 @scenario(double=True, seconds=3, cases=["returns", "fails"])
 def a_lost_run_is_not_done_and_keeps_the_error_of_its_work(scene, case):
     """The sidecar would still accept the mark, because the signal comes before the deadline."""

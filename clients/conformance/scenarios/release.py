@@ -43,6 +43,56 @@ def the_stream_ends_after_the_response_to_the_delete(scene, case):
     require(not lease.has("lost"), "the release was reported as a loss")
 
 
+@scenario(
+    cases=[f"{op},{end}" for op in ("once", "lead") for end in ("returns", "fails", "cancelled")]
+    + ["lock,released", "lock,lost", "lock,invalid_margin"]
+)
+def every_orderly_end_sends_the_delete(scene, case):
+    """The sidecar takes a stream that ends without it for a crash, and applies the lock delay."""
+    op, end = case.split(",")
+    options = {"marginMs": 40_000} if end == "invalid_margin" else {}
+    sidecar = scene.scripted()
+    call = scene.probe(sidecar).start(op, "k", **options)
+    stream = sidecar.grant(ttl=60)
+
+    if op != "lock":
+        call.event("started")
+        if end == "cancelled":
+            call.then("cancel").result()
+        call.then("finish", error="boom" if end == "fails" else None)
+    elif end != "invalid_margin":
+        call.result()
+        if end == "lost":
+            stream.send("lost", {"reason": "broken", "detail": "scripted"})
+            call.event("lost")
+        call.then("release")
+
+    request = sidecar.expect("DELETE")
+    time.sleep(QUIET / 2)
+    require(not stream.is_closed(), "the client closed the stream before the DELETE had a response")
+
+    request.respond(204)
+    wait_until(stream.is_closed, "the client closes the stream", 3)
+    if end == "invalid_margin":
+        call.error("Invalid")
+
+
+@scenario()
+def other_work_is_told_to_stop_before_the_key_is_free(scene):
+    """One branch of the work may still run when another one has failed."""
+    sidecar = scene.scripted()
+    run = scene.probe(sidecar).start("once", "k")
+    sidecar.grant()
+    run.event("started")
+
+    run.then("finish", error="boom")
+    sidecar.expect("DELETE")
+    require_equal(run.then("check").error("Lost")["reason"], "released", "the reason")
+    if "releaseSignal" in scene.features:
+        # Without a response, the release goes on for 2 s.
+        run.event("released", timeout=1)
+
+
 @scenario(double=True)
 def a_second_release_does_nothing(scene):
     probe = scene.probe()
