@@ -83,14 +83,15 @@ impl Attempt<'_> {
     async fn run(&mut self) -> Result<Lease, Error> {
         let mut stream = self.transport.open(self.request).await?;
         let grant = self.wait_for_grant(stream.as_mut()).await?;
-        let margin = choose_margin(self.request.margin, &grant)?;
-        let lease = Lease::start(self.transport.clone(), stream, grant, margin);
+        let margin = choose_margin(self.request.margin, &grant);
+        let valid_margin = margin.as_ref().copied().unwrap_or_default();
+        let lease = Lease::start(self.transport.clone(), stream, grant, valid_margin);
 
         // The process may have been paused since the grant was sent.
-        if let Err(lost) = lease.check() {
-            // This can only report the same loss again.
+        if let Err(error) = margin.and_then(|_| Ok(lease.check()?)) {
+            // This can only report a loss, and no work has started.
             let _ = lease.release().await;
-            return Err(lost.into());
+            return Err(error);
         }
 
         debug!(?lease, "acquired");

@@ -29,15 +29,14 @@ mod release;
 /// locked.
 ///
 /// # Dropping
-/// Dropping the last clone closes the connection, and the sidecar then frees the key. An early
-/// return, a cancellation or a panic therefore leaves no lock behind. This never blocks, and needs
-/// no runtime. Prefer `release`, because a drop:
+/// Dropping the last clone releases the lease, on a short-lived thread. An early return, a
+/// cancellation or a panic therefore leaves no lock behind. This never blocks, and needs no
+/// runtime. Prefer `release`, because a drop:
 ///
 /// - does not report whether the lease was lost before the work ended,
-/// - does not let the sidecar log and count a loss with the reason `deadline`,
 /// - does not wait until the key is free, so an immediate `try_lock` may still be refused,
-/// - leaves the key closed until the deadline, if the sidecar has already reported a loss,
-/// - and gives up a connection that could have been reused.
+/// - costs the policy's `lease.lockDelay` if the process exits right afterwards,
+/// - and starts a thread, and gives up a connection that could have been reused.
 ///
 /// # Runtimes
 /// A task in the runtime that acquired the lease reads its events. If that runtime shuts down, the
@@ -48,7 +47,7 @@ pub struct Lease(Arc<Shared>);
 
 struct Shared {
     transport: Transport,
-    grant: Grant,
+    grant: Arc<Grant>,
     margin: Duration,
     creator: Creator,
     state: Mutex<State>,
@@ -188,7 +187,7 @@ impl Drop for CancelGuard {
 
 /// Reads a lease's stream until it ends, also after a loss, so that no events pile up.
 ///
-/// The reference is weak, so that dropping the last [`Lease`] closes the stream at once.
+/// The reference is weak, so that dropping the last [`Lease`] releases it at once.
 async fn read_stream(lease: Weak<Shared>) {
     poll_fn(|cx| {
         let Some(lease) = lease.upgrade() else {
@@ -228,7 +227,7 @@ impl Shared {
 
         Self {
             transport,
-            grant,
+            grant: Arc::new(grant),
             margin,
             creator: Creator::current(),
             state: Mutex::new(state),

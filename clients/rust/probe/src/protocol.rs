@@ -60,6 +60,7 @@ pub(crate) fn write(id: u64, mut message: Value) {
 pub(crate) fn describe_lease(lease: &Lease) -> Value {
     let tokens = lease.keys().iter().zip(lease.tokens().iter().copied());
     json!({
+        "token": lease.token(),
         "tokens": tokens.collect::<Value>(),
         "permit": lease.permit(),
         "text": format!("{lease:#?}"),

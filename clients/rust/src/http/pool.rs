@@ -11,7 +11,7 @@ use super::address::Address;
 use super::socket::Socket;
 use crate::process::Creator;
 
-const MAX_IDLE_CONNECTIONS: usize = 16;
+const MAX_IDLE_CONNECTIONS: usize = 256;
 
 /// Opens connections, and keeps idle ones for reuse.
 ///

@@ -1,14 +1,16 @@
 //! Releases a lease, and marks the run of a job.
 
 use std::sync::Arc;
+use std::thread;
 use std::time::Duration;
 
+use tokio::runtime;
 use tracing::debug;
 
 use super::{Lease, Shared};
 use crate::clock::Instant;
 use crate::error::{Error, Lost};
-use crate::transport::ReleaseKind;
+use crate::transport::{ReleaseKind, Transport};
 
 /// How long a release waits for its response. Closing the stream releases the lease too.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -93,12 +95,8 @@ impl Shared {
     async fn release(&self, kind: ReleaseKind) -> Result<(), Error> {
         let response = match kind {
             ReleaseKind::Mark => self.mark().await,
-            ReleaseKind::Plain => {
-                let give_up_at = self.give_up_after(RELEASE_TIMEOUT);
-                self.transport.release(&self.grant, kind, give_up_at).await
-            }
-            ReleaseKind::GiveUp => {
-                let give_up_at = self.transport.clock().now() + GIVE_UP_TIMEOUT;
+            ReleaseKind::Plain | ReleaseKind::GiveUp => {
+                let give_up_at = self.give_up_time(kind);
                 self.transport.release(&self.grant, kind, give_up_at).await
             }
         };
@@ -125,7 +123,7 @@ impl Shared {
     /// Marks the run. Repeating the request is safe, even if an earlier one took effect.
     async fn mark(&self) -> Result<(), Error> {
         let clock = self.transport.clock();
-        let give_up_at = self.give_up_after(MARK_TIMEOUT);
+        let give_up_at = self.give_up_time(ReleaseKind::Mark);
 
         loop {
             let request = self
@@ -157,10 +155,49 @@ impl Shared {
         }
     }
 
+    /// Returns until when a release that starts now waits for the sidecar.
+    fn give_up_time(&self, kind: ReleaseKind) -> Instant {
+        match kind {
+            ReleaseKind::Plain => self.give_up_after(RELEASE_TIMEOUT),
+            ReleaseKind::Mark => self.give_up_after(MARK_TIMEOUT),
+            ReleaseKind::GiveUp => self.transport.clock().now() + GIVE_UP_TIMEOUT,
+        }
+    }
+
     /// Returns the end of a timeout that starts now. No call of a holder outlasts its deadline.
     fn give_up_after(&self, timeout: Duration) -> Instant {
         let deadline = self.state.lock().deadline;
         deadline.min(self.transport.clock().now() + timeout)
+    }
+}
+
+/// Sends the `DELETE` of a lease that was not released. The sidecar would take the mere end of the
+/// stream for a crash, and apply the lock delay.
+impl Drop for Shared {
+    fn drop(&mut self) {
+        let is_open = self.state.get_mut().stream.is_some();
+        if !is_open || matches!(self.transport, Transport::Memory(_)) {
+            return;
+        }
+        let Ok(kind) = self.begin_release(ReleaseKind::Plain) else {
+            return;
+        };
+
+        let give_up_at = self.give_up_time(kind);
+        let (transport, grant) = (self.transport.clone(), Arc::clone(&self.grant));
+        let stream = self.state.get_mut().stream.take();
+
+        // The caller's runtime may never run another task. If there is no thread or runtime for the
+        // request, the stream just ends.
+        let release = move || {
+            if let Ok(runtime) = runtime::Builder::new_current_thread().enable_all().build() {
+                let response = runtime.block_on(transport.release(&grant, kind, give_up_at));
+                debug!(keys = ?grant.keys, ?response, "released a dropped lease");
+            }
+            drop(stream);
+        };
+        let thread = thread::Builder::new().name("pawl-release".to_owned());
+        let _ = thread.spawn(release);
     }
 }
 
