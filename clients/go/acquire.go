@@ -69,7 +69,8 @@ func (c *Client) attempt(ctx context.Context, r *request) (*Lease, error) {
 	}
 	margin, err := chooseMargin(r, grant)
 	if err != nil {
-		stream.close()
+		// The release can only report a loss, and no work has started.
+		_ = newLease(ctx, r.keys, stream, grant, 0).Release()
 		return nil, err
 	}
 

@@ -13,8 +13,6 @@ var longAgo = time.Unix(1, 0)
 
 // A drainableConn can tell when its reader has consumed everything that has arrived. Package http
 // has no way to read a response without blocking, which a lease needs before it declares a loss.
-//
-// It relies on package http never setting a read deadline on a client's connection.
 type drainableConn struct {
 	net.Conn
 
@@ -54,10 +52,14 @@ func (c *drainableConn) drain(p []byte) (int, error) {
 	defer c.mu.Unlock()
 
 	n, err := readPending(c.Conn, p)
-	if errors.Is(err, os.ErrDeadlineExceeded) && c.onDrained != nil {
+	if !errors.Is(err, os.ErrDeadlineExceeded) {
+		return n, err
+	}
+
+	if c.onDrained != nil {
 		close(c.onDrained)
 		c.onDrained = nil
-		_ = c.SetReadDeadline(time.Time{})
 	}
+	_ = c.SetReadDeadline(time.Time{})
 	return n, err
 }

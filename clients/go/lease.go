@@ -123,8 +123,9 @@ func (l *Lease) Remaining() time.Duration {
 // error that matches [ErrLost] if the lease was lost, so that the end of the work was not
 // protected, and no other error.
 //
-// It cannot be canceled, takes at most 2 s, and ends at most 0.5 s after the deadline. A repeated
-// call has the same result, so a deferred call can be combined with one whose result is checked.
+// It cannot be canceled, takes at most about 2 s, and ends at most 0.5 s after the deadline. A
+// repeated call has the same result, so a deferred call can be combined with one whose result is
+// checked.
 func (l *Lease) Release() error { return l.release(false) }
 
 // String returns the keys and their tokens. It never reveals the lease's id.

@@ -5,7 +5,6 @@ import (
 	"context"
 	"io"
 	"net/http"
-	"net/http/httptrace"
 	"net/url"
 	"sync/atomic"
 	"time"
@@ -17,12 +16,12 @@ const (
 	// streamEndTimeout is how long a stream may take to end once the sidecar is done with it. Only
 	// a response that was read to its end leaves a connection that can be reused.
 	streamEndTimeout = 250 * time.Millisecond
-	// eventBufferSize is enough for a grant.
-	eventBufferSize = 1024
+	// followDelay is the age at which a lease gets a goroutine, unless it is checked earlier.
+	followDelay = 20 * time.Millisecond
 )
 
-// httpStream is the response to an acquire. The caller's goroutine reads it up to the grant, and
-// then a goroutine of its own reads the rest.
+// httpStream is the response to an acquire. The caller's goroutine reads it up to the grant. A
+// goroutine of its own reads the rest, unless the lease is released first.
 type httpStream struct {
 	transport *httpTransport
 	// ctx belongs to the request, so disconnect closes the connection unless the response is
@@ -30,9 +29,14 @@ type httpStream struct {
 	ctx        context.Context
 	disconnect context.CancelFunc
 
-	conn atomic.Pointer[drainableConn]
-	// isComplete is set before the connection returns to the pool.
+	conn atomic.Pointer[pooledConn]
+	// isComplete is set before the connection can serve another request.
 	isComplete atomic.Bool
+
+	observer    observer
+	followTimer *time.Timer
+	// hasReader is set by the one who reads the rest of the body.
+	hasReader atomic.Bool
 
 	// body needs no Close, because every stream ends with a call of disconnect.
 	body *bufio.Reader
@@ -51,7 +55,7 @@ func (t *httpTransport) acquire(ctx context.Context, r *request) (stream, grant,
 	waitCtx, giveUp := context.WithCancel(ctx)
 	defer giveUp()
 	detach := context.AfterFunc(waitCtx, s.disconnect)
-	silence := watchSilence(s.catchUp, giveUp)
+	silence := watchSilence(s.awaitDrained, giveUp)
 	defer silence.stop()
 
 	g, err := s.waitForGrant(r, silence)
@@ -74,19 +78,12 @@ func (t *httpTransport) acquire(ctx context.Context, r *request) (stream, grant,
 }
 
 func (s *httpStream) waitForGrant(r *request, silence *silenceWatch) (grant, error) {
-	traced := httptrace.WithClientTrace(s.ctx, &httptrace.ClientTrace{
-		GotConn: func(info httptrace.GotConnInfo) {
-			conn, _ := info.Conn.(*drainableConn)
-			s.conn.Store(conn)
-		},
-		PutIdleConn: func(error) { s.isComplete.Store(true) },
-	})
 	path, body := encodeAcquire(r)
-	response, err := s.transport.send(traced, http.MethodPost, path, body, http.StatusOK)
+	response, err := s.transport.send(s.ctx, http.MethodPost, path, body, http.StatusOK, s)
 	if err != nil {
 		return grant{}, err
 	}
-	s.body = bufio.NewReaderSize(response.Body, eventBufferSize)
+	s.body = bufio.NewReaderSize(response.Body, bufferSize)
 
 	for {
 		e, err := readEvent(s.body)
@@ -106,6 +103,7 @@ func (s *httpStream) waitForGrant(r *request, silence *silenceWatch) (grant, err
 			return g, nil
 		case "failed":
 			s.isFinishing = true
+			s.hasReader.Store(true)
 			go func() {
 				defer s.disconnect()
 				_, _ = s.body.WriteTo(io.Discard)
@@ -116,21 +114,10 @@ func (s *httpStream) waitForGrant(r *request, silence *silenceWatch) (grant, err
 	}
 }
 
-// follow keeps reading after a loss, so that no events pile up in the socket.
 func (s *httpStream) follow(to observer) {
-	hasMoreEvents := s.body.Buffered() > 0
-
-	go func() {
-		defer s.disconnect()
-		for {
-			e, err := readEvent(s.body)
-			if err != nil {
-				to.ended(leaseEnd{"disconnected", "the stream ended: " + describe(err)})
-				return
-			}
-			deliverEvent(e, to)
-		}
-	}()
+	s.observer = to
+	hasMoreEvents := s.body.Buffered() > 0 || s.hasUnparsedData()
+	s.followTimer = time.AfterFunc(followDelay, s.startReader)
 
 	// A loss that arrived together with the grant must keep the work from starting.
 	if hasMoreEvents {
@@ -138,7 +125,37 @@ func (s *httpStream) follow(to observer) {
 	}
 }
 
+// hasUnparsedData may be called only while nobody reads the body.
+func (s *httpStream) hasUnparsedData() bool {
+	return s.isComplete.Load() || s.conn.Load().reader.Buffered() > 0
+}
+
+func (s *httpStream) startReader() {
+	if s.hasReader.CompareAndSwap(false, true) {
+		go s.readToEnd()
+	}
+}
+
+// readToEnd keeps reading after a loss, so that no events pile up in the socket.
+func (s *httpStream) readToEnd() {
+	defer s.disconnect()
+	for {
+		e, err := readEvent(s.body)
+		if err != nil {
+			s.observer.ended(leaseEnd{"disconnected", "the stream ended: " + describe(err)})
+			return
+		}
+		deliverEvent(e, s.observer)
+	}
+}
+
 func (s *httpStream) catchUp() {
+	s.startReader()
+	s.awaitDrained()
+}
+
+// awaitDrained waits until the reader of the body has handled all data that has arrived.
+func (s *httpStream) awaitDrained() {
 	conn := s.conn.Load()
 	if conn == nil {
 		return
@@ -164,7 +181,7 @@ func (s *httpStream) release(ctx context.Context, kind releaseKind) error {
 		target += "?gaveUp=true"
 	}
 
-	response, err := s.transport.send(ctx, http.MethodDelete, target, nil, http.StatusNoContent)
+	response, err := s.transport.send(ctx, http.MethodDelete, target, nil, http.StatusNoContent, nil)
 	if err != nil {
 		return err
 	}
@@ -173,15 +190,24 @@ func (s *httpStream) release(ctx context.Context, kind releaseKind) error {
 	return nil
 }
 
-// close does not wait for the end of the response, because only the next request gains from that.
+// close reads the end of a short lease's response, which comes with that of its release. It does
+// not wait for a goroutine that reads, because only the next request gains from that.
 func (s *httpStream) close() {
+	if s.followTimer != nil {
+		s.followTimer.Stop()
+	}
 	if !s.isFinishing || s.ctx.Err() != nil {
 		s.disconnect()
 		return
 	}
 
 	timer := time.AfterFunc(streamEndTimeout, s.disconnect)
-	context.AfterFunc(s.ctx, func() { timer.Stop() })
+	if s.hasReader.CompareAndSwap(false, true) {
+		s.readToEnd()
+		timer.Stop()
+	} else {
+		context.AfterFunc(s.ctx, func() { timer.Stop() })
+	}
 }
 
 // A silenceWatch gives up on a sidecar that sends nothing for maxSilence.

@@ -3,7 +3,6 @@
 package main
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -109,7 +108,7 @@ func (p *probe) execute(c *call) (object, error) {
 	case "remaining":
 		return object{"ms": c.target.lease.Load().Remaining().Seconds() * 1000}, nil
 	case "resources":
-		return object{"count": countGoroutines()}, nil
+		return object{"count": runtime.NumGoroutine()}, nil
 	case "hold":
 		return nil, double.Hold(c.Key)
 	case "free":
@@ -169,28 +168,15 @@ func (p *probe) record(ctx context.Context, c *call, lease *pawl.Lease) object {
 			atMs := float64(time.Now().UnixMicro()) / 1000
 			p.send(c, object{"event": "lost", "reason": loss.Reason, "atMs": atMs})
 			time.Sleep(c.CallbackMs.duration())
+		} else if c.ctx.Err() == nil {
+			p.send(c, object{"event": "released"})
 		}
 	})
 
 	text := fmt.Sprintf("%+v %#v %+v", lease, lease, lease.Context())
-	grant := object{"tokens": lease.Tokens(), "text": text}
+	grant := object{"token": lease.Token(), "tokens": lease.Tokens(), "text": text}
 	if permit, ok := lease.Permit(); ok {
 		grant["permit"] = permit
 	}
 	return grant
-}
-
-// countGoroutines leaves out the two goroutines that package http runs for each connection. The
-// contract allows idle connections, and the suite counts their descriptors instead.
-func countGoroutines() int {
-	stacks := make([]byte, 4<<20)
-	stacks = stacks[:runtime.Stack(stacks, true)]
-
-	count := 0
-	for stack := range bytes.SplitSeq(stacks, []byte("\n\n")) {
-		if !bytes.Contains(stack, []byte("created by net/http.(*Transport).dialConn ")) {
-			count++
-		}
-	}
-	return count
 }
