@@ -37,10 +37,9 @@ class Call:
         try:
             error = await self.finishes.get()
         except asyncio.CancelledError:
-            # The cancellation is the loss signal. The work reports it, and then ignores it.
-            if not lease.lost:
-                raise
-            protocol.write_loss(self.command, protocol.loss_of(lease))
+            # A cancellation is also the loss signal. The work reports that, and then ignores it.
+            if lost := protocol.loss_of(lease):
+                protocol.write_loss(self.command, lost)
             error = await self.finishes.get()
 
         if error:

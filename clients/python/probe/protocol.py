@@ -58,7 +58,12 @@ def write_loss(command, lost):
 
 
 def describe_lease(lease):
-    return {"tokens": lease.tokens, "permit": lease.permit, "text": repr(lease)}
+    return {
+        "token": lease.token,
+        "tokens": lease.tokens,
+        "permit": lease.permit,
+        "text": repr(lease),
+    }
 
 
 def describe_error(error):

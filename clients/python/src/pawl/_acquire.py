@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import logging
-from dataclasses import replace
 
 from ._clock import now, time_until
-from ._errors import Lost, Unavailable
+from ._errors import Invalid, Lost, Unavailable
 from ._io import Io
-from ._lease import LeaseState
+from ._lease import LeaseState, is_margin_valid
 from ._request import AcquireRequest
 from ._transport import Ended, Granted, Refused, Stream, Transport, poll_timeout
 
@@ -34,6 +33,8 @@ class Acquirer:
         self._retry_for = retry_for
         # When the current attempt last heard from the sidecar.
         self._last_received = 0.0
+        self.acquired: LeaseState | None = None
+        """The last result. A signal handler may raise before the caller has received it."""
 
     async def acquire(self) -> LeaseState:
         """Returns a lease that is held, or raises one of the four errors or `AlreadyDone`."""
@@ -62,7 +63,7 @@ class Acquirer:
             await self._io.wait(None, min(delay, time_until(give_up_at)))
             delay = min(2 * delay, MAX_RETRY_DELAY)
             if request.wait is not None:
-                request = replace(request, wait=time_until(wait_until))
+                request = request._replace(wait=time_until(wait_until))
 
     async def campaign(self, last_error: Lost | Unavailable | None) -> LeaseState:
         """Acquires the lease of a leader's next term, however long the sidecar is unavailable."""
@@ -87,9 +88,11 @@ class Acquirer:
             state = LeaseState(self._transport, stream, request, grant)
 
             # The process may have been paused since the grant was sent.
-            if lost := state.end():
+            if error := _find_margin_error(request, grant) or state.end_at_grant():
                 await state.send_release(self._io, done=False)
-                raise lost
+                raise error
+
+            self.acquired = state
             return state
         except BaseException:
             self._last_received = stream.last_received
@@ -114,3 +117,14 @@ class Acquirer:
                 case None:
                     timeout = time_until(stream.last_received + MAX_SILENCE)
                     await self._io.wait(stream.socket, poll_timeout(stream, timeout))
+
+
+def _find_margin_error(request: AcquireRequest, grant: Granted) -> Invalid | None:
+    if is_margin_valid(request, grant):
+        return None
+
+    return Invalid(
+        f"margin is {request.margin:g} s, but must be at most half of the ttl, which is "
+        f"{grant.ttl:g} s; use a smaller margin or a longer ttl",
+        "invalid_field",
+    )

@@ -3,19 +3,22 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
+import contextvars
+import functools
 import inspect
-from collections.abc import Awaitable, Callable, Generator, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Generator, Sequence
 from datetime import date
 from types import TracebackType
-from typing import Any, Self, TypeVar, Unpack
+from typing import Any, ParamSpec, Self, TypeVar, Unpack
 
-from ._base import BaseClient, BaseLease, OnceResult, refuse_deferred_work
+from ._async_driver import AsyncDriver, Block, current_task, wait_for, wait_uncancelled
+from ._base import BaseClient, BaseLease, KeySource, OnceResult, refuse_deferred_work, resolve_key
 from ._errors import AlreadyDone, Held, Invalid, Lost
 from ._io import AsyncIo
 from ._lease import LeaseState
 from ._request import AcquireRequest, Duration, LeaseOptions, build_request, to_seconds
 
+P = ParamSpec("P")
 T = TypeVar("T")
 
 
@@ -23,29 +26,39 @@ class AsyncLease(BaseLease):
     """A lock that this process holds. The sidecar renews it until it is released or lost.
 
     A loss cancels the task that is inside the lease's `async with` block, as `asyncio.timeout`
-    does, and the block then raises `Lost`. Cancellation does not stop a thread that the block has
-    started. For such work, call `release` yourself when the thread has ended.
+    does, and the block then raises `Lost`. That does not stop a thread which the block has started,
+    so the key stays locked until the deadline. Any other cancellation releases it at once. Run
+    threads with `to_thread`, which waits for them.
     """
 
     def __init__(self, state: LeaseState) -> None:
         super().__init__(state)
-        self._loop = asyncio.get_running_loop()
-        self._has_ended = asyncio.Event()
-        self._block: _Block | None = None
-        self._release_task: asyncio.Task[None] | None = None
-        state.subscribe(self._schedule_end)
-
-        # Callbacks watch the stream. A task would be cancelled by code that cancels all tasks.
-        self._is_stream_finished = asyncio.Event()
-        self._timer = self._loop.call_soon(self._watch)
-        if state.stream.socket:
-            self._loop.add_reader(state.stream.socket.fileno(), self._watch)
+        self._driver = AsyncDriver(state, self)
 
     async def wait_lost(self, timeout: Duration | None = None) -> bool:
         """Waits until `lost` is true or the timeout has passed, and returns `lost`."""
         if not self.lost:
-            await _wait_for(self._has_ended, to_seconds("timeout", timeout))
+            await wait_for(self._driver.has_ended, to_seconds("timeout", timeout))
         return self.lost
+
+    async def to_thread(self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+        """Calls a function as `asyncio.to_thread` does, but never ends before the function does.
+
+        A cancellation ends the lease with the reason `cancelled`, and takes effect only when the
+        function has returned. The function must therefore look at `check` or `lost`.
+        """
+        context = contextvars.copy_context()
+        thread = asyncio.get_running_loop().run_in_executor(
+            None, lambda: context.run(function, *args, **kwargs)
+        )
+
+        try:
+            await asyncio.wait([thread])
+        except asyncio.CancelledError as cancellation:
+            self._state.cancel()
+            await wait_uncancelled(thread)
+            raise cancellation from thread.exception()
+        return thread.result()
 
     async def release(self) -> None:
         """Releases the lease. Call it when the work has ended, also after a loss.
@@ -56,17 +69,17 @@ class AsyncLease(BaseLease):
         Raises:
             Lost: The lease was lost before this call, so the end of the work was not protected.
         """
-        await self._release(done=False)
+        await self._driver.release()
         self._state.report_loss(None)
 
     async def __aenter__(self) -> Self:
-        if self._block:
+        if self._driver.block:
             raise Invalid("the lease is already in use by an async with block", "invalid_field")
         if lost := self._state.end():
-            await self._release(done=False)
+            await self._driver.release()
             raise lost
 
-        self._block = _Block()
+        self._driver.block = Block()
         return self
 
     async def __aexit__(
@@ -75,87 +88,16 @@ class AsyncLease(BaseLease):
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        block, self._block = self._block, None
+        block, self._driver.block = self._driver.block, None
         if block and block.leave() and isinstance(error, asyncio.CancelledError):
             error = None
 
-        await self._release(done=False)
+        # The work may go on in a thread (invariant: The work stops before the lock moves).
+        if block and block.is_cancelled:
+            self._driver.defer_release()
+
+        await self._driver.release()
         self._state.report_loss(error)
-
-    def _watch(self) -> None:
-        self._timer.cancel()
-        timeout = self._state.poll()
-        if timeout is None:
-            self._stop_watching()
-        else:
-            self._timer = self._loop.call_later(timeout, self._watch)
-
-    def _stop_watching(self) -> None:
-        self._timer.cancel()
-        sock = self._state.stream.socket
-        # In a forked child the socket is closed, and the parent still uses the loop's selector.
-        if sock and sock.fileno() >= 0 and not self._is_stream_finished.is_set():
-            self._loop.remove_reader(sock.fileno())
-        self._is_stream_finished.set()
-
-    def _schedule_end(self) -> None:
-        # Any thread may notice the loss, even after the loop was closed.
-        with contextlib.suppress(RuntimeError):
-            self._loop.call_soon_threadsafe(self._signal_end)
-
-    def _signal_end(self) -> None:
-        self._has_ended.set()
-        if self._block and not self._release_task and self._state.loss():
-            self._block.cancel()
-
-    async def _release(self, *, done: bool) -> None:
-        if self._state.is_inherited():
-            return
-
-        # A concurrent call waits for the first one, whose response may report a loss.
-        if self._release_task:
-            if cancellation := await _wait_uncancelled(self._release_task):
-                raise cancellation
-            return
-
-        self._state.begin_release()
-        task = self._release_task = self._loop.create_task(self._send_release(done))
-        cancellation = await _wait_uncancelled(task)
-
-        # Close the stream here, because the task may have been cancelled before it started.
-        self._stop_watching()
-        self._state.stream.close()
-
-        try:
-            task.result()
-        finally:
-            if cancellation:
-                raise cancellation
-
-    async def _send_release(self, done: bool) -> None:
-        timeout = await self._state.send_release(AsyncIo(), done=done)
-        await _wait_for(self._is_stream_finished, timeout)
-
-
-class _Block:
-    """The task inside an `async with` block. It tells our cancellation from those of others."""
-
-    def __init__(self) -> None:
-        task = asyncio.current_task()
-        if task is None:
-            raise RuntimeError("a lease's async with block must run in a task")
-
-        self._task = task
-        self._is_cancelled = False
-        self._earlier_cancellations = task.cancelling()
-
-    def cancel(self) -> None:
-        self._is_cancelled = True
-        self._task.cancel()
-
-    def leave(self) -> bool:
-        """Returns whether the task was cancelled by `cancel`, and by nothing else."""
-        return self._is_cancelled and self._task.uncancel() <= self._earlier_cancellations
 
 
 class PendingLease:
@@ -223,6 +165,31 @@ class AsyncClient(BaseClient):
         except Held:
             return None
 
+    def locked(
+        self,
+        key: KeySource,
+        *,
+        wait: Duration | None = None,
+        shared: bool = False,
+        permits: int | None = None,
+        **options: Unpack[LeaseOptions],
+    ) -> Callable[[Callable[P, Awaitable[T]]], Callable[P, Coroutine[Any, Any, T]]]:
+        """Returns a decorator for a coroutine function, which a loss cancels.
+
+        See `Client.locked`.
+        """
+
+        def decorate(function: Callable[P, Awaitable[T]]) -> Callable[P, Coroutine[Any, Any, T]]:
+            @functools.wraps(function)
+            async def call(*args: P.args, **kwargs: P.kwargs) -> T:
+                keys = resolve_key(key, *args, **kwargs)
+                async with self.lock(keys, wait=wait, shared=shared, permits=permits, **options):
+                    return await function(*args, **kwargs)
+
+            return call
+
+        return decorate
+
     async def once(
         self,
         key: str,
@@ -236,7 +203,9 @@ class AsyncClient(BaseClient):
     ) -> OnceResult[T]:
         """Awaits `work(lease)` unless the occurrence is done. A loss cancels the work.
 
-        The work may also be a plain function, which blocks the event loop. See `Client.once`.
+        If the calling task is cancelled, the run is not marked, even if the work catches that and
+        returns. A plain function blocks the event loop, so run it in a thread with
+        `lambda lease: lease.to_thread(job, lease)`. See `Client.once`.
         """
         request = build_request(
             self._policy,
@@ -256,7 +225,7 @@ class AsyncClient(BaseClient):
         async with lease:
             value = await _call(work, lease)
             lease.check()
-            await lease._release(done=True)
+            await lease._driver.release(done=True)
         return OnceResult(ran=True, value=value)
 
     async def lead(
@@ -273,6 +242,8 @@ class AsyncClient(BaseClient):
         """
         request = build_request(self._policy, key, options, permits=permits)
         acquirer = self._acquirer(AsyncIo(), request)
+        task = current_task()
+        earlier_cancellations = task.cancelling()
         last_loss = None
 
         while True:
@@ -285,6 +256,8 @@ class AsyncClient(BaseClient):
                 # The work may have lost another lock, which is an error like any other.
                 if not lease._state.loss():
                     raise
+                if task.cancelling() > earlier_cancellations:
+                    raise asyncio.CancelledError from lost
                 last_loss = lost
 
     async def __aenter__(self) -> Self:
@@ -299,8 +272,16 @@ class AsyncClient(BaseClient):
 
 async def _call(work: Callable[[AsyncLease], Awaitable[T] | T], lease: AsyncLease) -> T:
     """Calls the work, and awaits its result if that is awaitable."""
+    task = current_task()
+    earlier_cancellations = task.cancelling()
+
+    # In a task of its own, the work's timeouts and task groups cannot change the caller's count.
     result = work(lease)
-    value: T = await result if inspect.isawaitable(result) else result
+    value: T = await asyncio.ensure_future(result) if inspect.isawaitable(result) else result
+
+    # The work has caught a cancellation, so it may have stopped early.
+    if task.cancelling() > earlier_cancellations:
+        raise asyncio.CancelledError
 
     refuse_deferred_work(value)
     return value
@@ -308,26 +289,3 @@ async def _call(work: Callable[[AsyncLease], Awaitable[T] | T], lease: AsyncLeas
 
 def _refuse_reuse() -> Awaitable[AsyncLease]:
     raise Invalid("the result of lock() was already used; call lock() again", "invalid_field")
-
-
-async def _wait_uncancelled(task: asyncio.Task[None]) -> asyncio.CancelledError | None:
-    """Waits for a task even if the caller is cancelled, and returns that cancellation."""
-    cancellation = None
-    while not task.done():
-        try:
-            await asyncio.wait([task])
-        except asyncio.CancelledError as error:
-            cancellation = error
-    return cancellation
-
-
-async def _wait_for(event: asyncio.Event, timeout: float | None) -> None:
-    """Waits for an event or a timeout. Before 3.12, `asyncio.wait_for` can drop a cancellation."""
-    if event.is_set():
-        return
-
-    waiter = asyncio.ensure_future(event.wait())
-    try:
-        await asyncio.wait([waiter], timeout=timeout)
-    finally:
-        waiter.cancel()

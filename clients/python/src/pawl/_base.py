@@ -6,12 +6,12 @@ import asyncio
 import concurrent.futures
 import inspect
 import os
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, Self, TypeAlias, TypeVar
 
-from ._acquire import Acquirer
+from ._acquire import Acquirer, logger
 from ._connection import Address
 from ._errors import Invalid
 from ._http import HttpTransport
@@ -22,6 +22,8 @@ from ._transport import Transport
 from .testing import MemorySidecar
 
 T = TypeVar("T")
+
+KeySource: TypeAlias = str | Sequence[str] | Callable[..., str | Sequence[str]]
 
 DEFAULT_URL = "http://127.0.0.1:4600"
 DEFAULT_RETRY_FOR = 10.0
@@ -116,14 +118,9 @@ class BaseLease:
         """The fencing token, which is larger for every later grant of the key.
 
         Send it with each write, and let the resource refuse smaller ones. Nothing else stops work
-        that ignores a loss, or that was paused.
-
-        Raises:
-            Invalid: The lease has several keys. Use `tokens`.
+        that ignores a loss, or that was paused. With several keys, it is that of the first one.
         """
-        if len(self._state.tokens) > 1:
-            raise Invalid("each key has its own token; use lease.tokens[key]", "invalid_key")
-        return next(iter(self._state.tokens.values()))
+        return self._state.tokens[self._state.keys[0]]
 
     @property
     def tokens(self) -> Mapping[str, int]:
@@ -157,6 +154,25 @@ class BaseLease:
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self._state.tokens}>"
+
+    def __copy__(self) -> Self:
+        """A lease is released once, so a copy must not have a state of its own."""
+        return self
+
+
+def warn_unreachable(state: LeaseState) -> None:
+    """Reports a lease that nobody can release. It is kept, because its work may still run."""
+    if not state.loss():
+        logger.warning(
+            "the lease of %s is unreachable but was not released, so its key stays locked until "
+            "the process ends; use the lease in a with statement",
+            ", ".join(state.keys),
+        )
+
+
+def resolve_key(key: KeySource, *args: object, **kwargs: object) -> str | Sequence[str]:
+    """Returns the key for one call of a function that is decorated with `locked`."""
+    return key(*args, **kwargs) if callable(key) else key
 
 
 def refuse_deferred_work(result: object) -> None:

@@ -2,25 +2,25 @@
 
 from __future__ import annotations
 
+import functools
 import inspect
 import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import CancelledError
 from datetime import date
 from types import TracebackType
-from typing import Self, TypeVar, Unpack
+from typing import ParamSpec, Self, TypeVar, Unpack
 
-from ._base import BaseClient, BaseLease, OnceResult, refuse_deferred_work
+from . import _reentry
+from ._base import BaseClient, BaseLease, KeySource, OnceResult, refuse_deferred_work, resolve_key
+from ._driver import BlockingDriver
 from ._errors import AlreadyDone, Held, Invalid, Lost
-from ._io import BlockingIo, block_on, run_blocking
-from ._lease import LeaseState
+from ._io import BlockingIo, run_blocking
 from ._request import AcquireRequest, Duration, LeaseOptions, build_request, to_seconds
-from ._sync import Latch, Mutex
+from ._sync import Latch
 
+P = ParamSpec("P")
 T = TypeVar("T")
-
-# How long a release waits for the watcher, which does not run while the interpreter exits.
-JOIN_TIMEOUT = 1.0
 
 
 class Lease(BaseLease):
@@ -31,19 +31,12 @@ class Lease(BaseLease):
     if it was lost in the meantime.
     """
 
-    def __init__(self, state: LeaseState) -> None:
-        try:
-            super().__init__(state)
-            self._release_mutex = Mutex()
-            self._is_release_sent = False
-            self._has_ended = Latch()
-            state.subscribe(self._has_ended.set)
-
-            self._watcher = threading.Thread(target=self._watch, name="pawl-lease", daemon=True)
-            self._watcher.start()
-        except BaseException:
-            state.stream.interrupt()
-            raise
+    def __init__(self, driver: BlockingDriver) -> None:
+        super().__init__(driver.state)
+        self._driver = driver
+        self._has_ended = Latch()
+        self._state.subscribe(self._has_ended.set)
+        driver.watch(self)
 
     def wait_lost(self, timeout: Duration | None = None) -> bool:
         """Waits until `lost` is true or the timeout has passed, and returns `lost`.
@@ -57,14 +50,15 @@ class Lease(BaseLease):
 
         It is not called when a valid lease is released.
         """
+        state = self._state
 
         def start_callback() -> None:
-            if lost := self._state.loss():
+            if lost := state.loss():
                 threading.Thread(
                     target=callback, args=[lost], name="pawl-lost", daemon=True
                 ).start()
 
-        self._state.subscribe(start_callback)
+        state.subscribe(start_callback)
 
     def release(self) -> None:
         """Releases the lease. Call it when the work has ended, also after a loss.
@@ -78,13 +72,15 @@ class Lease(BaseLease):
         Raises:
             Lost: The lease was lost before this call, so the end of the work was not protected.
         """
-        self._release(done=False)
-        self._state.report_loss(None)
+        self.__exit__(None, None, None)
 
     def __enter__(self) -> Self:
-        if lost := self._state.end():
-            self._release(done=False)
-            raise lost
+        try:
+            self._driver.is_scoped = True
+            self.check()
+        except BaseException:
+            self._driver.release()
+            raise
         return self
 
     def __exit__(
@@ -93,51 +89,20 @@ class Lease(BaseLease):
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        self._release(done=False)
-        self._state.report_loss(error)
-
-    def _watch(self) -> None:
-        while (timeout := self._state.poll()) is not None:
-            block_on(self._state.stream.socket, timeout)
-
-    def _release(self, *, done: bool) -> None:
-        if self._state.is_inherited():
-            return
-
-        # A signal handler cannot wait for the release or the poll that it has interrupted.
-        if self._release_mutex.is_entered():
-            self._state.begin_release()
-        elif self._state.is_reentered():
-            self._state.begin_release()
-            threading.Thread(
-                target=lambda: self._release(done=done), name="pawl-release", daemon=False
-            ).start()
-        else:
-            # A concurrent call waits for the first one, whose response may report a loss.
-            self._release_mutex.run(lambda: self._send_release(done))
-
-    def _send_release(self, done: bool) -> None:
-        if self._is_release_sent:
-            return
-
-        self._state.begin_release()
-        self._is_release_sent = True
-
-        stream = self._state.stream
         try:
-            self._watcher.join(run_blocking(self._state.send_release(BlockingIo(), done=done)))
-        finally:
-            if self._watcher.is_alive():
-                stream.interrupt()
-                self._watcher.join(JOIN_TIMEOUT)
-            stream.close()
+            self._driver.release()
+        except BaseException:
+            # A signal handler has raised, and a release cannot be cancelled.
+            self._driver.release()
+            raise
+        self._state.report_loss(error)
 
 
 class Client(BaseClient):
     """Acquires locks through the sidecar, and blocks while it waits.
 
     One client can serve all threads, and can be forked or pickled. Locks are not re-entrant: a
-    thread that acquires a key twice waits for itself.
+    thread that acquires a key twice logs a warning, and waits for itself.
 
     Every operation raises `Unavailable` or `Invalid` if the sidecar cannot serve it, and `Lost` if
     the lease ends before the work has started. If its `cancel` event is set while it waits, it
@@ -195,6 +160,35 @@ class Client(BaseClient):
         except Held:
             return None
 
+    def locked(
+        self,
+        key: KeySource,
+        *,
+        wait: Duration | None = None,
+        shared: bool = False,
+        permits: int | None = None,
+        **options: Unpack[LeaseOptions],
+    ) -> Callable[[Callable[P, T]], Callable[P, T]]:
+        """Returns a decorator that runs each call of a function in `with self.lock(key)`.
+
+        `key` may also be a function, which gets the arguments of the call and returns the key. The
+        decorated function has no lease to check, so a loss is raised only when it has returned.
+        """
+
+        def decorate(function: Callable[P, T]) -> Callable[P, T]:
+            @functools.wraps(function)
+            def call(*args: P.args, **kwargs: P.kwargs) -> T:
+                keys = resolve_key(key, *args, **kwargs)
+                request = build_request(
+                    self._policy, keys, options, wait=wait, shared=shared, permits=permits
+                )
+                with self._acquire(request, None, is_scoped=True):
+                    return _require_complete(function(*args, **kwargs))
+
+            return call
+
+        return decorate
+
     def once(
         self,
         key: str,
@@ -222,7 +216,8 @@ class Client(BaseClient):
             wait: How long to wait for another caller's run. Default: without limit. If that run
                 fails, this call takes over.
             skip_if_held: Whether to raise `Held` as soon as another caller is running the job.
-            cancel: An event that ends the wait.
+            cancel: An event that ends the wait. If it is set when the work returns, the run is not
+                marked, because the work may have stopped early.
             **options: See `LeaseOptions`.
 
         Raises:
@@ -242,14 +237,16 @@ class Client(BaseClient):
             keep=keep,
         )
         try:
-            lease = self._acquire(request, cancel)
+            lease = self._acquire(request, cancel, is_scoped=True)
         except AlreadyDone:
             return OnceResult(ran=False)
 
         with lease:
-            value = _call(work, lease)
+            value = _require_complete(work(lease))
             lease.check()
-            lease._release(done=True)
+            if cancel and cancel.is_set():
+                raise CancelledError("the run is not marked, and may run again")
+            lease._driver.release(done=True)
         return OnceResult(ran=True, value=value)
 
     def lead(
@@ -265,28 +262,32 @@ class Client(BaseClient):
 
         The work must return when `lease.lost` becomes true. Only then does the next campaign begin.
         Losses and outages are logged, and never end this call. It ends when the work returns or
-        raises while it still leads, and it returns when `cancel` is set outside of a term.
+        raises while it still leads.
+
+        Set `cancel` to step down. The lease is then lost with the reason `cancelled`, and this call
+        releases the key and returns when the work has ended.
 
         With `permits`, that many callers lead at once, and each term may have another permit.
         """
         request = build_request(self._policy, key, options, permits=permits)
-        acquirer = self._acquirer(BlockingIo(cancel), request)
         last_loss = None
 
         while not (cancel and cancel.is_set()):
             try:
-                lease = Lease(run_blocking(acquirer.campaign(last_loss)))
+                lease = self._acquire(request, cancel, is_term=True, last_loss=last_loss)
             except CancelledError:
                 return
 
             try:
                 with lease:
-                    _call(work, lease)
+                    _require_complete(work(lease))
                 return
             except Lost as lost:
                 # The work may have lost another lock, which is an error like any other.
                 if not lease._state.loss():
                     raise
+                if lost.reason == "cancelled" and lost.__cause__:
+                    raise lost.__cause__ from None
                 last_loss = lost
 
     def __enter__(self) -> Self:
@@ -295,15 +296,39 @@ class Client(BaseClient):
     def __exit__(self, *exception: object) -> None:
         self.close()
 
-    def _acquire(self, request: AcquireRequest, cancel: threading.Event | None) -> Lease:
+    def _acquire(
+        self,
+        request: AcquireRequest,
+        cancel: threading.Event | None,
+        *,
+        is_scoped: bool = False,
+        is_term: bool = False,
+        last_loss: Lost | None = None,
+    ) -> Lease:
+        """Acquires a lease, or with `is_term` campaigns for one, which `cancel` also ends."""
         if cancel and cancel.is_set():
             raise CancelledError
-        return Lease(run_blocking(self._acquirer(BlockingIo(cancel), request).acquire()))
+        _reentry.warn_if_held(self._url, request)
+
+        acquirer = self._acquirer(BlockingIo(cancel), request)
+        driver = None
+        try:
+            state = run_blocking(acquirer.campaign(last_loss) if is_term else acquirer.acquire())
+            state.cancellation = cancel if is_term else None
+            _reentry.remember(self._url, state)
+
+            driver = BlockingDriver(state)
+            driver.is_scoped = is_scoped or is_term
+            return Lease(driver)
+        except BaseException:
+            # A signal handler may have raised after the grant.
+            if acquirer.acquired:
+                (driver or BlockingDriver(acquirer.acquired)).release()
+            raise
 
 
-def _call(work: Callable[[Lease], T], lease: Lease) -> T:
-    """Calls the work, which must be complete when it returns."""
-    value = work(lease)
+def _require_complete(value: T) -> T:
+    """Returns the result of the work, which must be complete when it returns."""
     if inspect.isawaitable(value):
         if inspect.iscoroutine(value):
             value.close()

@@ -1,8 +1,8 @@
 """Non-blocking HTTP/1.1 connections to the sidecar, and a pool of idle ones.
 
-h11 implements the protocol. This module owns the sockets, which a complete HTTP client would hide:
-a lease has to read its stream without blocking, and a forked child has to close the sockets that it
-inherited. No proxy setting applies to these connections.
+This module owns the sockets, which a complete HTTP client would hide: a lease has to read its
+stream without blocking, and a forked child has to close the sockets that it inherited. No proxy
+setting applies to these connections.
 """
 
 from __future__ import annotations
@@ -17,17 +17,13 @@ from dataclasses import dataclass
 from typing import Any
 from urllib.parse import urlsplit
 
-import h11
-
 from ._clock import time_until
 from ._errors import Invalid
 from ._io import Io
+from ._response import MalformedResponse, ResponseParser
 
-MAX_IDLE_CONNECTIONS = 16
+MAX_IDLE_CONNECTIONS = 256
 READ_SIZE = 65536
-
-# What a connection raises when it breaks or times out.
-CONNECTION_ERRORS = (OSError, h11.RemoteProtocolError)
 
 
 @dataclass(frozen=True)
@@ -64,11 +60,11 @@ class Address:
 
 
 class Connection:
-    """One connection, which belongs to the process that opened it."""
+    """One connection, which belongs to the process that opened it. It fails with `OSError`."""
 
     def __init__(self, family: socket.AddressFamily) -> None:
         self._pid = os.getpid()
-        self._http = h11.Connection(h11.CLIENT)
+        self.response = ResponseParser()
         self.socket = socket.socket(family, socket.SOCK_STREAM)
         _connections.add(self)
 
@@ -82,9 +78,8 @@ class Connection:
         if status:
             raise OSError(status, os.strerror(status))
 
-    async def send(self, io: Io, request: h11.Request, body: bytes, give_up_at: float) -> None:
-        events = (request, h11.Data(body), h11.EndOfMessage())
-        data = b"".join(self._http.send(event) or b"" for event in events)
+    async def send(self, io: Io, data: bytes, give_up_at: float) -> None:
+        self.response = ResponseParser()
 
         while data:
             try:
@@ -92,27 +87,21 @@ class Connection:
             except BlockingIOError:
                 await self.wait(io, give_up_at, writable=True)
 
-    def receive(self) -> h11.Event | None:
-        """Returns the next part of the response, or `None` if it has not arrived yet."""
-        while not isinstance(event := self._http.next_event(), h11.Event):
-            try:
-                self._http.receive_data(self.socket.recv(READ_SIZE))
-            except BlockingIOError:
-                return None
-        return event
+    def receive(self) -> bytes | None:
+        """Returns the next part of the body, which may be empty, or `None` if nothing arrived."""
+        try:
+            data = self.socket.recv(READ_SIZE)
+        except BlockingIOError:
+            return None
+
+        if not data:
+            raise MalformedResponse
+        return self.response.feed(data)
 
     async def wait(self, io: Io, give_up_at: float, *, writable: bool = False) -> None:
         """Waits until the socket is ready, or raises `TimeoutError`."""
         if not await io.wait(self.socket, time_until(give_up_at), writable=writable):
             raise TimeoutError("timed out")
-
-    def recycle(self) -> bool:
-        """Prepares the next request, if the last response is complete and allows one."""
-        if self._http.states != {h11.CLIENT: h11.DONE, h11.SERVER: h11.DONE}:
-            return False
-
-        self._http.start_next_cycle()
-        return self.is_usable()
 
     def is_usable(self) -> bool:
         """Returns whether this process may send a request on this idle connection."""
@@ -126,14 +115,11 @@ class Connection:
             return isinstance(error, BlockingIOError)
         return False
 
-    def shut_down(self) -> None:
-        """Ends the connection, even if a forked child still has a descriptor for it."""
+    def close(self) -> None:
+        # This ends the connection even if a forked child still has a descriptor for it.
         if self._pid == os.getpid():
             with contextlib.suppress(OSError):
                 self.socket.shutdown(socket.SHUT_RDWR)
-
-    def close(self) -> None:
-        self.shut_down()
         self.socket.close()
 
 
@@ -163,7 +149,7 @@ class ConnectionPool:
 
     def give_back(self, connection: Connection) -> None:
         """Keeps a connection if it can serve another request, and otherwise closes it."""
-        if len(self._idle) < MAX_IDLE_CONNECTIONS and connection.recycle():
+        if len(self._idle) < MAX_IDLE_CONNECTIONS and connection.response.is_reusable:
             self._idle.append(connection)
         else:
             connection.close()

@@ -48,7 +48,7 @@ class Lost(PawlError):
 
     Attributes:
         reason: One of the sidecar's reasons, such as `not_owner` or `max_hold`, or one that the
-            client adds: `deadline`, `disconnected`, `released` or `forked`.
+            client adds: `deadline`, `disconnected`, `released`, `cancelled` or `forked`.
         keys: The keys of the lease.
     """
 

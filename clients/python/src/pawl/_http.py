@@ -6,10 +6,8 @@ from collections import deque
 from pathlib import Path
 from socket import socket
 
-import h11
-
 from ._clock import now
-from ._connection import CONNECTION_ERRORS, Address, Connection, ConnectionPool
+from ._connection import Address, Connection, ConnectionPool
 from ._errors import Invalid, Unavailable
 from ._io import Io
 from ._request import AcquireRequest
@@ -30,65 +28,55 @@ class HttpTransport:
 
     async def open(self, io: Io, request: AcquireRequest) -> HttpStream:
         path, body = encode_acquire(request)
-        headers = [("Accept", "text/event-stream"), ("Content-Type", "application/json")]
+        headers = "Accept: text/event-stream\r\nContent-Type: application/json\r\n"
 
         connection = await self._send(io, "POST", path, headers, body, now() + SEND_TIMEOUT)
         return HttpStream(self._pool, connection)
 
     async def release(self, io: Io, lease_id: str, kind: ReleaseKind, give_up_at: float) -> None:
         path = encode_release(lease_id, kind)
-        connection = await self._send(io, "DELETE", path, [], b"", give_up_at)
+        connection = await self._send(io, "DELETE", path, "", b"", give_up_at)
 
-        status, body = 0, b""
+        response, body = connection.response, b""
         try:
-            while not isinstance(part := connection.receive(), h11.EndOfMessage):
-                if part is None:
-                    await connection.wait(io, give_up_at)
-                elif isinstance(part, h11.Response):
-                    status = part.status_code
-                elif isinstance(part, h11.Data):
-                    body += part.data
-        except CONNECTION_ERRORS as error:
+            while not response.is_complete:
+                await connection.wait(io, give_up_at)
+                body += connection.receive() or b""
+        except OSError as error:
             raise self._unreachable(error) from None
         finally:
             self._pool.give_back(connection)
 
-        if status != 204:
-            raise decode_error(status, body)
+        if response.status != 204:
+            raise decode_error(response.status, body)
 
     def close(self) -> None:
         self._pool.close()
 
     async def _send(
-        self,
-        io: Io,
-        method: str,
-        path: str,
-        headers: list[tuple[str, str]],
-        body: bytes,
-        give_up_at: float,
+        self, io: Io, method: str, path: str, headers: str, body: bytes, give_up_at: float
     ) -> Connection:
         """Sends a request, and returns the connection on which its response will arrive."""
-        common = [("Host", self._address.host_header), ("Content-Length", str(len(body)))]
-        request = h11.Request(
-            method=method, target=path, headers=[*common, *headers, *self._authorization()]
+        head = (
+            f"{method} {path} HTTP/1.1\r\nHost: {self._address.host_header}\r\n"
+            f"{headers}{self._authorization()}Content-Length: {len(body)}\r\n\r\n"
         )
 
         try:
             connection = await self._pool.take(io, give_up_at)
             try:
-                await connection.send(io, request, body, give_up_at)
+                await connection.send(io, head.encode() + body, give_up_at)
             except BaseException:
                 connection.close()
                 raise
-        except CONNECTION_ERRORS as error:
+        except OSError as error:
             raise self._unreachable(error) from None
         return connection
 
-    def _authorization(self) -> list[tuple[str, str]]:
+    def _authorization(self) -> str:
         """Reads the token for each request, because the sidecar creates the file when it starts."""
         if self._token_file is None:
-            return []
+            return ""
 
         name = f"the token file {self._token_file} (PAWL_TOKEN_FILE)"
         try:
@@ -100,11 +88,11 @@ class HttpTransport:
 
         if not (token.isascii() and token.isprintable()):
             raise Invalid(f"{name} must contain one line of ASCII", "unauthorized")
-        return [("Authorization", f"Bearer {token}".strip())]
+        return f"Authorization: Bearer {token}\r\n"
 
-    def _unreachable(self, error: Exception) -> Unavailable:
+    def _unreachable(self, error: OSError) -> Unavailable:
         return Unavailable(
-            f"the sidecar at {self._address.url} does not respond ({_describe(error)}); "
+            f"the sidecar at {self._address.url} does not respond ({error}); "
             "check that it runs, and that PAWL_URL is its address",
             "no_sidecar",
         )
@@ -118,9 +106,9 @@ class HttpStream:
         self._connection = connection
         self._parser = EventParser()
         self._events: deque[Event] = deque()
-        self._status = 0
         self._error_body = b""
         self._has_ended = False
+        self._is_closed = False
         self.last_received = now()
 
     @property
@@ -131,6 +119,10 @@ class HttpStream:
     def is_finished(self) -> bool:
         return self._has_ended and not self._events
 
+    @property
+    def has_unread_events(self) -> bool:
+        return bool(self._events)
+
     def next_event(self) -> Event | None:
         try:
             while not self._events and not self._has_ended:
@@ -138,38 +130,47 @@ class HttpStream:
                 if part is None:
                     break
                 self._handle(part)
-        except CONNECTION_ERRORS as error:
-            self._end(Ended("disconnected", f"the connection ended ({_describe(error)})"))
+        except OSError as error:
+            self._end(Ended("disconnected", f"the connection ended ({error})"))
 
         return self._events.popleft() if self._events else None
 
-    def interrupt(self) -> None:
-        self._connection.shut_down()
+    def try_close(self) -> bool:
+        try:
+            while not (self._has_ended or self._connection.response.is_complete):
+                if self._connection.receive() is None:
+                    return False
+        except OSError:
+            # The pool closes a connection that has broken.
+            pass
+
+        self.close()
+        return True
 
     def close(self) -> None:
+        # The connection may serve another lease afterwards, so it is given back only once.
+        if self._is_closed:
+            return
+        self._is_closed = self._has_ended = True
+
         # A connection whose response is incomplete is closed, which releases the lease.
         self._pool.give_back(self._connection)
 
-    def _handle(self, part: h11.Event) -> None:
+    def _handle(self, body: bytes) -> None:
         self.last_received = now()
+        response = self._connection.response
 
-        if isinstance(part, h11.Response):
-            self._status = part.status_code
-        elif isinstance(part, h11.Data) and self._status == 200:
-            self._events.extend(self._parser.feed(part.data))
-        elif isinstance(part, h11.Data):
-            self._error_body += part.data
-        elif isinstance(part, h11.EndOfMessage) and self._status == 200:
+        if response.status == 200:
+            self._events.extend(self._parser.feed(body))
+        else:
+            self._error_body += body
+
+        if response.is_complete and response.status == 200:
             self._end(Ended("disconnected", "the sidecar ended the stream"))
-        elif isinstance(part, h11.EndOfMessage):
-            self._end(Refused(decode_error(self._status, self._error_body)))
+        elif response.is_complete:
+            self._end(Refused(decode_error(response.status, self._error_body)))
 
     def _end(self, last_event: Event) -> None:
         self.last_received = now()
         self._has_ended = True
         self._events.append(last_event)
-
-
-def _describe(error: Exception) -> str:
-    # h11 quotes the bytes that it rejects, and those may contain the lease id.
-    return str(error) if isinstance(error, OSError) else "the response is incomplete or invalid"

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import os
+import threading
 from collections import deque
 from collections.abc import Callable
 
 from ._clock import now, time_until
-from ._errors import Invalid, Lost, PawlError, Unavailable
-from ._io import Io
+from ._errors import Lost, PawlError, Unavailable
+from ._io import CANCEL_INTERVAL, Io
 from ._request import AcquireRequest
 from ._sync import Mutex
 from ._transport import Ended, Extended, Granted, ReleaseKind, Stream, Transport, poll_timeout
@@ -27,6 +28,7 @@ IDLE_TIMEOUT = 60.0
 
 DEADLINE = Ended("deadline", "the lease was not renewed in time, or has reached its max_hold")
 RELEASED = Ended("released", "the lease was released")
+CANCELLED = Ended("cancelled", "the caller has cancelled the work")
 FORKED = Ended("forked", "the lease belongs to the process that forked this one")
 
 
@@ -37,9 +39,15 @@ class LeaseState:
         self, transport: Transport, stream: Stream, request: AcquireRequest, grant: Granted
     ) -> None:
         self.stream = stream
+        self.request = request
         self.keys = request.keys if grant.permit is None else tuple(grant.tokens)
         self.tokens = grant.tokens
         self.permit = grant.permit
+        self.cancellation: threading.Event | None = None
+        """An event that has the effect of `cancel`."""
+        self.deadline_at_loss = grant.deadline
+        """The deadline at the time of the loss, which later renewals do not move."""
+        self.is_closed = False
         self._transport = transport
         self._lease_id = grant.lease_id
         self._margin = _choose_margin(request, grant)
@@ -50,6 +58,7 @@ class LeaseState:
         self._deadline = grant.deadline
         self._stream_end: Ended | None = None
         self._loss: Ended | None = None
+        self._is_cancelled = False
         self._is_released = False
         self._listeners: deque[Callable[[], None]] = deque()
 
@@ -85,8 +94,32 @@ class LeaseState:
         self._refresh()
         return self.loss() or (self._error(RELEASED) if self._is_released else None)
 
+    def end_at_grant(self) -> Lost | None:
+        """Like `end`, but saves the read of a stream that has only just been read."""
+        is_in_doubt = self.stream.has_unread_events or not self.time_until_signal()
+        return self.end() if is_in_doubt else None
+
     def remaining(self) -> float:
         return 0.0 if self.end() else time_until(self._deadline)
+
+    def time_until_signal(self) -> float:
+        """Returns the time until the loss is reported, unless a renewal comes."""
+        return time_until(self._deadline - self._margin)
+
+    def cancel(self) -> None:
+        """Tells the work to stop, with the reason `cancelled`. The key stays locked."""
+        self._is_cancelled = True
+        self._refresh()
+
+    def try_close(self) -> bool:
+        """Closes the stream if its end has arrived, which leaves a connection to reuse."""
+        self.is_closed = self._mutex.run(self.stream.try_close)
+        return self.is_closed
+
+    def close(self) -> None:
+        """Closes the stream. It may be repeated."""
+        self._mutex.run(self.stream.close)
+        self.is_closed = True
 
     def is_inherited(self) -> bool:
         """Returns whether this is a forked child, which must leave the lease alone.
@@ -128,7 +161,9 @@ class LeaseState:
                 give_up_at = min(self._deadline, now() + RELEASE_TIMEOUT)
                 await self._transport.release(io, self._lease_id, ReleaseKind.PLAIN, give_up_at)
         except Lost as lost:
-            self._loss = self._loss or Ended(lost.reason, str(lost))
+            # A release that was interrupted is repeated, and may have taken effect already.
+            if done or lost.reason != RELEASED.reason:
+                self._loss = self._loss or Ended(lost.reason, str(lost))
             return 0.0
         except PawlError as error:
             if done and not self._loss:
@@ -141,11 +176,14 @@ class LeaseState:
     def report_loss(self, work_error: BaseException | None) -> None:
         """Raises `Lost` from the work's own error, if the lease was lost before the work ended."""
         lost = self.loss()
+        if not lost:
+            return
+
         is_reported = isinstance(work_error, Lost) and work_error.keys == self.keys
         # An interrupt, an exit or a cancellation must reach its handler unchanged.
         is_exit = work_error is not None and not isinstance(work_error, Exception)
 
-        if lost and not is_reported and not is_exit:
+        if not is_reported and not is_exit:
             raise lost from work_error
 
     async def _mark(self, io: Io) -> None:
@@ -183,25 +221,33 @@ class LeaseState:
         if self.stream.is_finished:
             return None
 
-        timeout = IDLE_TIMEOUT if self._has_ended() else time_until(self._deadline - self._margin)
+        timeout = IDLE_TIMEOUT if self._has_ended() else self.time_until_signal()
+        if self.cancellation:
+            timeout = min(timeout, CANCEL_INTERVAL)
         return poll_timeout(self.stream, timeout)
 
     def _detect_loss(self, instant: float) -> None:
-        is_late = instant >= self._deadline - self._margin
-        if (self._stream_end or is_late) and not self._has_ended():
+        if self._has_ended():
+            return
+
+        self.deadline_at_loss = self._deadline
+        if self._stream_end or instant >= self._deadline - self._margin:
             self._loss = self._stream_end or DEADLINE
+        elif self._is_cancelled or (self.cancellation and self.cancellation.is_set()):
+            self._loss = CANCELLED
 
     def _notify(self) -> None:
         # After a re-entry, the next poll calls the listeners.
-        if self.is_reentered():
+        if not (self._listeners and self._has_ended()) or self.is_reentered():
             return
 
-        for listener in self._mutex.run(self._take_due_listeners):
+        # Several threads may get here, but each listener is taken by only one.
+        while self._listeners:
+            try:
+                listener = self._listeners.popleft()
+            except IndexError:
+                return
             listener()
-
-    def _take_due_listeners(self) -> list[Callable[[], None]]:
-        count = len(self._listeners) if self._has_ended() else 0
-        return [self._listeners.popleft() for _ in range(count)]
 
     def _has_ended(self) -> bool:
         return self._loss is not None or self._is_released
@@ -211,17 +257,14 @@ class LeaseState:
         return Lost(message, end.reason, self.keys)
 
 
+def is_margin_valid(request: AcquireRequest, grant: Granted) -> bool:
+    """The sidecar renews only when two thirds of the ttl are left."""
+    return request.margin is None or request.margin <= grant.ttl / 2
+
+
 def _choose_margin(request: AcquireRequest, grant: Granted) -> float:
     # A grant has at least half of its ttl left, unless `max_hold` is shorter. Scale the margin down
     # in that case, or the lease could be lost before the work starts.
-    if request.margin is None:
+    if request.margin is None or not is_margin_valid(request, grant):
         return min(grant.ttl, 2 * grant.expires_in) / 10
-
-    # The sidecar renews only when two thirds of the ttl are left.
-    if request.margin > grant.ttl / 2:
-        raise Invalid(
-            f"margin is {request.margin:g} s, but must be at most half of the ttl, which is "
-            f"{grant.ttl:g} s; use a smaller margin or a longer ttl",
-            "invalid_field",
-        )
     return request.margin

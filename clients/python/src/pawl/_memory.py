@@ -80,7 +80,8 @@ class MemoryTransport:
 
     async def release(self, io: Io, lease_id: str, kind: ReleaseKind, give_up_at: float) -> None:
         with self.mutex:
-            self.streams[lease_id].release(done=kind is ReleaseKind.MARK)
+            if stream := self.streams.get(lease_id):
+                stream.release(done=kind is ReleaseKind.MARK)
 
     def close(self) -> None:
         pass
@@ -136,6 +137,10 @@ class MemoryStream:
         return self.has_ended and not self._events
 
     @property
+    def has_unread_events(self) -> bool:
+        return bool(self._events)
+
+    @property
     def last_received(self) -> float:
         return now()
 
@@ -148,13 +153,13 @@ class MemoryStream:
                     self._advance_waiter()
             return self._events.popleft() if self._events else None
 
-    def interrupt(self) -> None:
-        with self._transport.mutex:
-            self._end(Ended("disconnected", "the stream was closed"))
+    def try_close(self) -> bool:
+        self.close()
+        return True
 
     def close(self) -> None:
-        self.interrupt()
         with self._transport.mutex:
+            self._end(Ended("disconnected", "the stream was closed"))
             self._transport.streams.pop(self.lease_id, None)
 
     def release(self, done: bool) -> None:

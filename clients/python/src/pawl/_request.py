@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta
-from typing import TypeAlias, TypedDict
+from typing import NamedTuple, TypeAlias, TypedDict
 
 from ._errors import Invalid
 
@@ -35,8 +34,7 @@ class LeaseOptions(TypedDict, total=False):
     has to stop. At most half of the ttl. Default: a tenth of the ttl."""
 
 
-@dataclass(frozen=True)
-class AcquireRequest:
+class AcquireRequest(NamedTuple):
     """A validated acquire. All durations are in seconds."""
 
     policy: str
@@ -70,11 +68,12 @@ def build_request(
     keep: Duration | None = None,
 ) -> AcquireRequest:
     """Validates what the sidecar cannot validate, because it would not reach it intact."""
-    for name in options.keys() - LeaseOptions.__annotations__.keys():
-        known = ", ".join(LeaseOptions.__annotations__)
-        raise TypeError(f"unexpected keyword argument {name!r}; the options are {known}")
+    for name in options:
+        if name not in LeaseOptions.__annotations__:
+            known = ", ".join(LeaseOptions.__annotations__)
+            raise TypeError(f"unexpected keyword argument {name!r}; the options are {known}")
 
-    if isinstance(permits, bool) or not isinstance(permits, int | None):
+    if permits is not None and (isinstance(permits, bool) or not isinstance(permits, int)):
         raise Invalid(f"permits must be an integer, but is {permits!r}", "invalid_field")
 
     wait_seconds = to_seconds("wait", wait, is_unlimited_allowed=True)
@@ -127,6 +126,9 @@ def to_millis(seconds: float) -> int:
 
 
 def _to_keys(key: str | Sequence[str], is_once: bool) -> tuple[str, ...]:
+    if isinstance(key, str) and key.isascii():
+        return (key,)
+
     is_list = isinstance(key, Sequence) and not isinstance(key, str | bytes) and not is_once
     keys = []
     for name in key if is_list else [key]:

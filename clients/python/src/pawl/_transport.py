@@ -74,17 +74,21 @@ class Stream(Protocol):
         """Whether `next_event` has returned the last event."""
 
     @property
+    def has_unread_events(self) -> bool:
+        """Whether events have arrived together with the last one that `next_event` returned."""
+
+    @property
     def last_received(self) -> float:
         """When the sidecar last sent anything, or else when the stream was opened."""
 
     def next_event(self) -> Event | None:
         """Returns the next event if it has arrived. Never blocks, and never raises."""
 
-    def interrupt(self) -> None:
-        """Ends the stream, and wakes a thread that waits for it. `close` must still be called."""
+    def try_close(self) -> bool:
+        """Discards the events that have arrived. Returns whether it has closed the stream."""
 
     def close(self) -> None:
-        """Ends the stream, and frees its resources. Nobody may be waiting for it."""
+        """Ends the stream, and frees its resources. It may be repeated, and nobody may wait."""
 
 
 class Transport(Protocol):

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import functools
 import json
 import math
+import re
 import time
 from datetime import datetime
 from typing import Any
@@ -18,16 +20,25 @@ from ._transport import Ended, Event, Extended, Granted, Refused, ReleaseKind
 # its release (invariant: Reported expiries are binding).
 NOTICE = "1h"
 
+_NEEDS_NO_ESCAPES = re.compile(r"[\w./~-]*", re.ASCII)
+_RELEASE_QUERIES = {ReleaseKind.MARK: "?done=true", ReleaseKind.GIVE_UP: "?gaveUp=true"}
+
 
 def encode_acquire(request: AcquireRequest) -> tuple[str, bytes]:
     """Returns the path and the body of an acquire."""
-    path = f"/v1/{'once' if request.is_once else 'locks'}/{quote(request.policy, safe='')}"
+    path = f"/v1/{'once' if request.is_once else 'locks'}/{_escape(request.policy)}"
     has_one_key = len(request.keys) == 1
     if has_one_key:
-        path += f"/{quote(request.keys[0], safe='')}"
+        path += f"/{_escape(request.keys[0])}"
 
+    return path, _encode_body(request._replace(keys=()) if has_one_key else request)
+
+
+@functools.lru_cache(maxsize=64)
+def _encode_body(request: AcquireRequest) -> bytes:
+    """An application has many keys, but few sets of options."""
     fields = {
-        "keys": None if has_one_key else request.keys,
+        "keys": request.keys or None,
         "wait": "unlimited" if request.wait == math.inf else format_duration(request.wait),
         "skipIfHeld": request.skip_if_held or None,
         "mode": "shared" if request.shared else None,
@@ -43,13 +54,19 @@ def encode_acquire(request: AcquireRequest) -> tuple[str, bytes]:
         "notice": NOTICE,
     }
     body = {name: value for name, value in fields.items() if value is not None}
-    return path, json.dumps(body).encode()
+    return json.dumps(body).encode()
 
 
 def encode_release(lease_id: str, kind: ReleaseKind) -> str:
     """Returns the path and the query of a release."""
-    queries = {ReleaseKind.MARK: "?done=true", ReleaseKind.GIVE_UP: "?gaveUp=true"}
-    return f"/v1/leases/{lease_id}{queries.get(kind, '')}"
+    return f"/v1/leases/{_escape(lease_id)}{_RELEASE_QUERIES.get(kind, '')}"
+
+
+def _escape(segment: str) -> str:
+    """Percent-encodes one segment of a path. `quote` is slow, and most keys do not need it."""
+    if _NEEDS_NO_ESCAPES.fullmatch(segment):
+        return segment.replace("/", "%2F")
+    return quote(segment, safe="")
 
 
 def format_duration(seconds: float | None) -> str | None:
@@ -74,24 +91,25 @@ class EventParser:
         *lines, self._partial_line = (self._partial_line + data).split(b"\n")
 
         events = []
-        for line in (line.removesuffix(b"\r") for line in lines):
-            field, _, value = line.partition(b":")
+        for line in lines:
+            field, colon, value = line.removesuffix(b"\r").partition(b":")
             if field == b"event":
                 self._name = value.strip()
             elif field == b"data":
                 self._data.append(value)
-            elif not line:
-                events.append(_decode_event(self._name, b"\n".join(self._data)))
+            elif not (field or colon):
+                if event := _decode_event(self._name, b"\n".join(self._data)):
+                    events.append(event)
                 self._name, self._data = b"", []
 
-        return [event for event in events if event]
+        return events
 
 
 def _decode_event(name: bytes, data: bytes) -> Event | None:
     try:
         match name:
             case b"granted":
-                return _decode_grant(json.loads(data))
+                return _decode_grant(json.loads(data.decode()))
             case b"renewed" | b"uncertain":
                 return Extended(_decode_deadline(json.loads(data)))
             case b"lost":
@@ -120,7 +138,7 @@ def _decode_deadline(event: Any) -> float:
 
     The first is too late if the event was delayed, and the second if the wall clock was set back.
     """
-    valid_until = datetime.fromisoformat(event["validUntil"].replace("Z", "+00:00")).timestamp()
+    valid_until = datetime.fromisoformat(event["validUntil"]).timestamp()
 
     # In this order, a pause between the two clock reads can only make the deadline earlier.
     arrived_at = now()

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import threading
 import time
 
 import pytest
@@ -12,7 +13,7 @@ import pawl
 def test_a_loss_cancels_the_block_which_keeps_the_key_during_its_cleanup(sidecar):
     async def main():
         with pytest.raises(pawl.Lost) as raised:
-            async with pawl.AsyncClient(sidecar.url).lock("k", max_hold=4, margin=3.5):
+            async with pawl.AsyncClient(sidecar.url).lock("k", max_hold=1.5, margin=1.2):
                 try:
                     await asyncio.sleep(10)
                 finally:
@@ -20,7 +21,7 @@ def test_a_loss_cancels_the_block_which_keeps_the_key_during_its_cleanup(sidecar
                     assert not sidecar.acquire("k")
 
         assert raised.value.__cause__ is None
-        assert sidecar.acquire("k")
+        assert sidecar.acquire("k", wait=5)
 
     asyncio.run(main())
 
@@ -176,3 +177,95 @@ def test_once_marks_a_plain_function_but_no_work_that_is_deferred(double):
         assert not await locks.once("k", lambda lease: 42, keep=60)
 
     asyncio.run(main())
+
+
+def test_a_broken_lease_keeps_its_key_for_a_thread_until_the_deadline(sidecar):
+    async def main():
+        async with pawl.AsyncClient(sidecar.url) as locks, locks.lock("k", ttl=2) as lease:
+            body = {"fencingToken": lease.token, "reason": "it hangs"}
+            sidecar.request("POST", "/v1/breaks/test/k", body)
+            await asyncio.to_thread(time.sleep, 0.3)
+
+    with pytest.raises(pawl.Lost, match="broken"):
+        asyncio.run(main())
+
+    # The loop has ended, too.
+    assert not sidecar.acquire("k", wait=0.3)
+    assert sidecar.acquire("k", wait=5)
+
+
+def test_the_release_after_a_loss_is_sent_at_the_deadline(scripted):
+    async def main():
+        server = asyncio.create_task(asyncio.to_thread(scripted.grant, ttl=2))
+        with pytest.raises(pawl.Lost):
+            async with pawl.AsyncClient(scripted.url).lock("k", margin=1):
+                await asyncio.sleep(10)
+        return await server
+
+    stream = asyncio.run(main())
+    scripted.expect_nothing()
+    assert not stream.is_closed()
+    assert scripted.confirm_release(stream).path.endswith("?gaveUp=true")
+
+
+@pytest.mark.parametrize("operation", ["once", "lead"])
+def test_to_thread_keeps_the_key_of_a_cancelled_call_until_the_thread_has_ended(double, operation):
+    has_started, is_stopping, may_end = (threading.Event() for _ in range(3))
+
+    def job(lease):
+        has_started.set()
+        while not lease.lost:
+            time.sleep(0.01)
+        is_stopping.set()
+        may_end.wait(10)
+
+    async def main():
+        locks = pawl.AsyncClient(double)
+        options = {"keep": 60} if operation == "once" else {}
+        call = getattr(locks, operation)("k", lambda lease: lease.to_thread(job, lease), **options)
+        task = asyncio.create_task(call)
+        assert await asyncio.to_thread(has_started.wait, 5)
+
+        for _ in range(2):
+            task.cancel()
+            assert await asyncio.to_thread(is_stopping.wait, 5)
+            assert not await locks.try_lock("k")
+
+        may_end.set()
+        await asyncio.wait([task], timeout=5)
+        assert task.cancelled()
+        assert await locks.once("k", lambda lease: lease.to_thread(int), keep=60, wait=0)
+
+    asyncio.run(main())
+
+
+def test_a_task_group_that_fails_inside_the_work_is_not_taken_for_a_cancellation(double):
+    async def fail():
+        raise KeyError
+
+    async def work(lease):
+        # Before Python 3.13, this leaves its task's count of cancellations raised.
+        with contextlib.suppress(ExceptionGroup):
+            async with asyncio.TaskGroup() as group:
+                group.create_task(fail())
+
+    assert asyncio.run(pawl.AsyncClient(double).once("k", work, keep=60))
+
+
+def test_the_decorator_locks_each_call(double):
+    locks = pawl.AsyncClient(double)
+
+    @locks.locked(lambda account: f"account/{account}")
+    async def is_locked(account):
+        return not await locks.try_lock(f"account/{account}")
+
+    assert asyncio.run(is_locked(1)) and asyncio.run(is_locked(1))
+
+
+def test_an_unreachable_lease_is_reported(double, caplog):
+    async def main():
+        await pawl.AsyncClient(double).lock("dropped")
+        await asyncio.sleep(0.05)
+
+    asyncio.run(main())
+    assert "dropped is unreachable" in caplog.text

@@ -1,16 +1,19 @@
 """What the conformance suite cannot see of `Client`, because it is specific to Python."""
 
+import copy
 import multiprocessing
 import queue
 import signal
 import subprocess
 import sys
 import threading
+import time
 from concurrent.futures import Future, ProcessPoolExecutor, ThreadPoolExecutor
 from datetime import date, datetime, timedelta, timezone
 from pathlib import Path
 
 import pytest
+from conformance.checks import wait_until
 
 import pawl
 
@@ -239,9 +242,101 @@ def test_a_misspelled_option_is_refused(double):
         pawl.Client(double).lock("k", timeout=5)
 
 
-def test_several_keys_have_no_single_token(double):
-    with pawl.Client(double).lock(["a", "b"]) as lease, pytest.raises(pawl.Invalid):
-        _ = lease.token
+def test_a_copy_of_a_released_lease_frees_no_other_key(sidecar):
+    with pawl.Client(sidecar.url) as locks:
+        lease = locks.lock("k")
+        duplicate = copy.copy(lease)
+        lease.release()
+
+        with locks.lock("a") as first, locks.lock("b") as second:
+            duplicate.release()
+            assert not sidecar.acquire("a") and not sidecar.acquire("b")
+            assert not first.lost and not second.lost
+
+
+def test_an_unreachable_lease_is_reported_and_keeps_its_key(double, caplog):
+    locks = pawl.Client(double)
+    locks.lock("released").release()
+    locks.lock("forgotten")
+
+    wait_until(lambda: "forgotten is unreachable" in caplog.text, "a warning")
+    assert "released is unreachable" not in caplog.text
+    assert not locks.try_lock("forgotten")
+
+
+def test_a_thread_that_waits_for_its_own_key_is_warned(double, caplog):
+    locks = pawl.Client(double)
+    for options in ({"shared": True}, {"permits": 2}):
+        with locks.lock("several", **options), locks.lock("several", **options):
+            pass
+
+    with locks.lock("own"), ThreadPoolExecutor(1) as pool:
+        assert not locks.try_lock("own")
+        assert pool.submit(locks.lock, "own", wait=0.01).exception()
+        assert "holds itself" not in caplog.text
+
+        with pytest.raises(pawl.Held):
+            locks.lock("own", wait=0.01)
+        assert "own, which it holds itself" in caplog.text
+
+
+def test_the_decorator_locks_the_key_of_each_call(double):
+    locks = pawl.Client(double)
+
+    @locks.locked(lambda account, **_: f"account/{account}", wait=0)
+    def deposit(account, *, amount):
+        assert not locks.try_lock(f"account/{account}")
+        return amount
+
+    @locks.locked("k")
+    async def coroutine():
+        pass
+
+    double.hold("account/2")
+    assert [deposit(1, amount=5), deposit(1, amount=6), deposit.__name__] == [5, 6, "deposit"]
+    with pytest.raises(pawl.Held):
+        deposit(2, amount=5)
+    with pytest.raises(pawl.Invalid, match="AsyncClient"):
+        coroutine()
+
+
+def test_a_cancelled_leader_stops_its_work_and_then_steps_down(sidecar):
+    cancel = threading.Event()
+
+    def work(lease):
+        threading.Timer(0.1, cancel.set).start()
+        assert lease.wait_lost(5)
+        assert not sidecar.acquire("k")
+        lease.check()
+
+    with pawl.Client(sidecar.url) as locks:
+        locks.lead("k", work, cancel=cancel)
+    assert sidecar.acquire("k") and sidecar.losses() == {}
+
+
+def test_a_short_lock_starts_no_thread(sidecar, monkeypatch):
+    with pawl.Client(sidecar.url) as locks:
+        locks.lock("first").release()
+        monkeypatch.setattr(threading.Thread, "start", lambda _: pytest.fail("a thread starts"))
+
+        for _ in range(20):
+            with locks.lock("k") as lease:
+                lease.on_lost(print)
+
+
+def test_the_signal_before_the_deadline_does_not_wait_for_a_sweep(double, monkeypatch):
+    locks = pawl.Client(double)
+    monkeypatch.setattr("pawl._watcher.SWEEP_INTERVAL", 1.5)
+    time.sleep(0.1)
+
+    losses = queue.SimpleQueue()
+    with pytest.raises(pawl.Lost), locks.lock("k", max_hold=0.1) as lease:
+        lease.on_lost(losses.put)
+        assert losses.get(timeout=1)
+
+    # The other tests need the usual interval again.
+    monkeypatch.undo()
+    time.sleep(1.5)
 
 
 def test_reset_forgets_everything(double):

@@ -2,7 +2,9 @@
 
 import json
 import os
+import shutil
 import signal
+import subprocess
 import sys
 import sysconfig
 import urllib.error
@@ -10,6 +12,7 @@ import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import psycopg
 import pytest
 from conformance.checks import TIMEOUT
 from conformance.servers import Server, reserve_port
@@ -32,13 +35,14 @@ COMMANDS = {
     "uwsgi-threads": f"{UWSGI} --processes 2 --threads 4",
     "uvicorn": "{python} -m uvicorn --port {port} --workers 2 asgi:application",
 }
+DJANGO = GUNICORN.replace("wsgi:", "bank:") + " --workers 2 --threads 4"
 
 
 class ApplicationServer(Server):
-    def start(self, name, sidecar):
+    def start(self, command_line, sidecar, **variables):
         self.counter = self.directory / "counter"
         self.counter.write_text("0")
-        variables = {
+        variables |= {
             "PAWL_URL": sidecar.url,
             "PYTHONPATH": os.pathsep.join(map(str, PATHS)),
             # gunicorn keeps a control socket there.
@@ -47,7 +51,7 @@ class ApplicationServer(Server):
 
         with reserve_port() as reservation:
             self.port = reservation.getsockname()[1]
-            words = COMMANDS[name].split()
+            words = command_line.split()
             command = [word.format(python=sys.executable, port=self.port) for word in words]
             self._spawn(command, lambda: self.get("/") is None, variables)
         return self
@@ -68,10 +72,38 @@ class ApplicationServer(Server):
             return json.load(response)
 
 
+class Postgres(Server):
+    """Debian's Postgres, which listens only on a socket in its directory."""
+
+    def start(self):
+        programs = max(Path("/usr/lib/postgresql").glob("*/bin"))
+        as_user = []
+        # Postgres refuses to run as root.
+        if os.getuid() == 0:
+            shutil.chown(self.directory, "postgres")
+            as_user = ["setpriv", "--reuid=postgres", "--regid=postgres", "--clear-groups"]
+
+        initdb = [*as_user, programs / "initdb", "-Ddata", "-Upostgres", "-Atrust", "--no-sync"]
+        subprocess.run(initdb, cwd=self.directory, check=True, capture_output=True)
+
+        command = [*as_user, programs / "postgres", "-Ddata", "-F", "-h", "", "-k", self.directory]
+        self._spawn(command, lambda: "ready to accept connections" in self.log())
+        return self
+
+    def kill(self):
+        # This ends the server's other processes too.
+        if self.process:
+            self.process.send_signal(signal.SIGQUIT)
+            self.process.wait()
+
+    def connect(self):
+        return psycopg.connect(host=str(self.directory), user="postgres", autocommit=True)
+
+
 @pytest.mark.parametrize("name", COMMANDS)
 def test_locks_work_in_the_server(sidecar, name):
     with ApplicationServer() as server:
-        server.start(name, sidecar)
+        server.start(COMMANDS[name], sidecar)
 
         # No update is lost. Under uvicorn, each one is written after its response.
         with ThreadPoolExecutor(8) as pool:
@@ -96,10 +128,23 @@ def test_locks_work_in_the_server(sidecar, name):
 
 def test_the_middleware_refuses_a_request_whose_key_stays_busy(sidecar):
     with ApplicationServer() as server:
-        server.start("uvicorn", sidecar)
+        server.start(COMMANDS["uvicorn"], sidecar)
         sidecar.acquire("counter")
 
         with pytest.raises(urllib.error.HTTPError) as raised:
             server.get("/increment")
         with raised.value as response:
             assert (response.status, server.counter.read_text()) == (409, "0")
+
+
+def test_only_a_lock_outside_of_djangos_transaction_keeps_every_deposit(sidecar):
+    with Postgres() as postgres, postgres.start().connect() as database:
+        database.execute("CREATE TABLE account AS SELECT generate_series(1, 2) id, 0 balance")
+
+        with ApplicationServer() as server, ThreadPoolExecutor(8) as pool:
+            server.start(DJANGO, sidecar, PGHOST=str(postgres.directory))
+            for path in ("/outside/1", "/inside/2"):
+                list(pool.map(server.get, [path] * 80))
+
+        balances = dict(database.execute("SELECT id, balance FROM account"))
+        assert balances[1] == 80 and balances[2] < 80

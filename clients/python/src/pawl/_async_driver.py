@@ -1,0 +1,150 @@
+"""Watches and releases a lease in an event loop."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import weakref
+from typing import Any
+
+from ._base import warn_unreachable
+from ._driver import BlockingDriver
+from ._io import AsyncIo
+from ._lease import CANCELLED, LeaseState
+
+
+class Block:
+    """The task inside an `async with` block. It tells our cancellation from those of others."""
+
+    def __init__(self) -> None:
+        self._task = current_task()
+        self._earlier_cancellations = self._task.cancelling()
+        self.is_cancelled = False
+
+    def cancel(self) -> None:
+        self.is_cancelled = True
+        self._task.cancel()
+
+    def leave(self) -> bool:
+        """Returns whether the task was cancelled by `cancel`, and by nothing else."""
+        return self.is_cancelled and self._task.uncancel() <= self._earlier_cancellations
+
+
+class AsyncDriver:
+    """Does the I/O of a lease. It can outlive the object that the application has."""
+
+    def __init__(self, state: LeaseState, lease: object) -> None:
+        self.has_ended = asyncio.Event()
+        self.block: Block | None = None
+        """The block that a loss cancels."""
+
+        self._state = state
+        self._lease: weakref.ref[object] | None = weakref.ref(lease)
+        self._loop = asyncio.get_running_loop()
+        self._release_task: asyncio.Task[None] | None = None
+        self._is_release_deferred = False
+        state.subscribe(self._schedule_end)
+
+        # Callbacks watch the stream. A task would be cancelled by code that cancels all tasks.
+        self._is_stream_finished = asyncio.Event()
+        self._timer = self._loop.call_soon(self._watch)
+        if state.stream.socket:
+            self._loop.add_reader(state.stream.socket.fileno(), self._watch)
+
+    async def release(self, *, done: bool = False) -> None:
+        if self._state.is_inherited() or self._is_release_deferred:
+            return
+
+        # A concurrent call waits for the first one, whose response may report a loss.
+        if self._release_task:
+            if cancellation := await wait_uncancelled(self._release_task):
+                raise cancellation
+            return
+
+        self._state.begin_release()
+        task = self._release_task = self._loop.create_task(self._send_release(done))
+        cancellation = await wait_uncancelled(task)
+
+        # Close the stream here, because the task may have been cancelled before it started.
+        self._stop_watching()
+        self._state.close()
+
+        try:
+            task.result()
+        finally:
+            if cancellation:
+                raise cancellation
+
+    def defer_release(self) -> None:
+        """Keeps the key of a lost lease until its deadline, even if the event loop ends sooner."""
+        if not (self._state.is_inherited() or self._release_task):
+            self._is_release_deferred = True
+            self._stop_watching()
+            BlockingDriver(self._state).release_at(self._state.deadline_at_loss)
+
+    def _watch(self) -> None:
+        self._timer.cancel()
+        timeout = self._state.poll()
+        if timeout is None:
+            self._stop_watching()
+        else:
+            self._timer = self._loop.call_later(timeout, self._watch)
+
+        if self._lease and self._lease() is None and not self._release_task:
+            self._lease = None
+            warn_unreachable(self._state)
+
+    def _stop_watching(self) -> None:
+        self._timer.cancel()
+        sock = self._state.stream.socket
+        # In a forked child the socket is closed, and the parent still uses the loop's selector.
+        if sock and sock.fileno() >= 0 and not self._is_stream_finished.is_set():
+            self._loop.remove_reader(sock.fileno())
+        self._is_stream_finished.set()
+
+    def _schedule_end(self) -> None:
+        # Any thread may notice the loss, even after the loop was closed.
+        with contextlib.suppress(RuntimeError):
+            self._loop.call_soon_threadsafe(self._signal_end)
+
+    def _signal_end(self) -> None:
+        self.has_ended.set()
+
+        # A lease is lost with the reason `cancelled` because its task is cancelled already.
+        lost = self._state.loss()
+        if self.block and not self._release_task and lost and lost.reason != CANCELLED.reason:
+            self.block.cancel()
+
+    async def _send_release(self, done: bool) -> None:
+        timeout = await self._state.send_release(AsyncIo(), done=done)
+        await wait_for(self._is_stream_finished, timeout)
+
+
+def current_task() -> asyncio.Task[Any]:
+    task = asyncio.current_task()
+    if task is None:
+        raise RuntimeError("the work under a lease must run in a task")
+    return task
+
+
+async def wait_uncancelled(future: asyncio.Future[Any]) -> asyncio.CancelledError | None:
+    """Waits for a future even if the caller is cancelled, and returns that cancellation."""
+    cancellation = None
+    while not future.done():
+        try:
+            await asyncio.wait([future])
+        except asyncio.CancelledError as error:
+            cancellation = error
+    return cancellation
+
+
+async def wait_for(event: asyncio.Event, timeout: float | None) -> None:
+    """Waits for an event or a timeout. Before 3.12, `asyncio.wait_for` can drop a cancellation."""
+    if event.is_set():
+        return
+
+    waiter = asyncio.ensure_future(event.wait())
+    try:
+        await asyncio.wait([waiter], timeout=timeout)
+    finally:
+        waiter.cancel()

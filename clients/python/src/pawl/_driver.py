@@ -1,0 +1,100 @@
+"""Watches and releases a lease with blocking calls."""
+
+from __future__ import annotations
+
+import threading
+import weakref
+
+from ._base import warn_unreachable
+from ._clock import now, time_until
+from ._errors import PawlError
+from ._io import BlockingIo, block_on, run_blocking
+from ._lease import LeaseState
+from ._sync import Mutex
+from ._watcher import Watch
+
+
+class BlockingDriver:
+    """Does the I/O of a lease. It can outlive the object that the application has."""
+
+    def __init__(self, state: LeaseState) -> None:
+        self.state = state
+        self.is_scoped = False
+        """Whether a block has the lease, so that the work has ended if nothing refers to it."""
+
+        self._watch = Watch(state)
+        self._release_mutex = Mutex()
+
+    def watch(self, lease: object) -> None:
+        """Starts to read the stream in the background, and to look out for the end of `lease`."""
+        # A finalizer would swallow the exception of a signal handler that interrupts it.
+        reference = weakref.ref(lease)
+
+        def on_sweep() -> None:
+            if reference() is None:
+                self._handle_unreachable()
+
+        self._watch.on_sweep = on_sweep
+        self._watch.start()
+
+    def release_at(self, instant: float) -> None:
+        """Reads the stream in the background until `instant`, and then releases the lease."""
+
+        def on_sweep() -> None:
+            if now() >= instant:
+                self._release_in_background()
+
+        self._watch.on_sweep = on_sweep
+        self._watch.start()
+
+    def release(self, *, done: bool = False) -> None:
+        """Releases the lease. If a signal handler raises meanwhile, the caller must repeat this."""
+        if self.state.is_inherited():
+            return
+
+        # A signal handler cannot wait for the release or the poll that it has interrupted.
+        if self._release_mutex.is_entered():
+            self.state.begin_release()
+        elif self.state.is_reentered():
+            self.state.begin_release()
+            self._release_in_background()
+        else:
+            # A concurrent call waits for the first one, whose response may report a loss.
+            self._release_mutex.run(lambda: self._send_release(done))
+
+    def _handle_unreachable(self) -> None:
+        if self.is_scoped:
+            # A signal handler has raised before the first line of `__exit__`.
+            self._release_in_background()
+        else:
+            warn_unreachable(self.state)
+            self._watch.on_sweep = self._close_if_finished
+
+    def _close_if_finished(self) -> None:
+        if self.state.stream.is_finished:
+            self._watch.stop()
+            self.state.close()
+
+    def _release_in_background(self) -> None:
+        threading.Thread(target=self.release, name="pawl-release", daemon=False).start()
+        self._watch.on_sweep = lambda: None
+
+    def _send_release(self, done: bool) -> None:
+        state = self.state
+        if state.is_closed:
+            return
+
+        self._watch.stop()
+        state.begin_release()
+        try:
+            timeout = run_blocking(state.send_release(BlockingIo(), done=done))
+        except PawlError:
+            state.close()
+            raise
+
+        give_up_at = now() + timeout
+        while not state.try_close():
+            if now() >= give_up_at:
+                state.close()
+                return
+            block_on(state.stream.socket, time_until(give_up_at))

@@ -1,0 +1,148 @@
+"""The one thread of a process that reads the streams of blocking leases.
+
+It finds new leases at its next sweep, so a short lease neither starts nor wakes a thread. A lease
+can do without it meanwhile, because `check` reads the stream itself.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+import queue
+import selectors
+import threading
+from collections.abc import Callable
+
+from ._acquire import logger
+from ._clock import now, time_until
+from ._lease import LeaseState
+
+# The longest time for which the stream of a new lease is not watched.
+SWEEP_INTERVAL = 0.04
+
+
+class Watch:
+    """Polls one lease whenever its stream is readable or its loss signal is due."""
+
+    def __init__(self, state: LeaseState) -> None:
+        self.due_at = 0.0
+        self.on_sweep: Callable[[], None] = lambda: None
+        """Is called on the watcher's thread in each sweep. It must not block."""
+
+        self._state = state
+        self._watcher: _Watcher | None = None
+        # Once `stop` has had this lock, the watcher does not touch the socket again.
+        self._lock = threading.Lock()
+        self._is_stopped = False
+        self._descriptor: int | None = None
+
+    def start(self) -> None:
+        self._watcher = _Watcher.current()
+        self._watcher.add(self)
+
+        # The signal before the deadline cannot wait for the next sweep.
+        if (delay := self._state.time_until_signal()) < SWEEP_INTERVAL:
+            timer = threading.Timer(delay, self._state.poll)
+            timer.daemon = True
+            timer.start()
+
+    def stop(self) -> None:
+        """Ends the watch, which must happen before the stream is closed. It may be repeated."""
+        with self._lock:
+            self._is_stopped = True
+            self._unregister()
+
+        if self._watcher:
+            self._watcher.watches.discard(self)
+
+    def poll(self) -> None:
+        with self._lock:
+            timeout = None if self._is_stopped else self._state.poll()
+            if timeout is None:
+                self.due_at = math.inf
+                self._unregister()
+            else:
+                self.due_at = now() + timeout
+                self._register()
+
+    def _register(self) -> None:
+        sock = self._state.stream.socket
+        if self._watcher and sock and self._descriptor is None:
+            self._watcher.selector.register(sock.fileno(), selectors.EVENT_READ, self)
+            self._descriptor = sock.fileno()
+
+    def _unregister(self) -> None:
+        # A forked child shares the selector with its parent.
+        if self._watcher and self._descriptor is not None and not self._state.is_inherited():
+            descriptor, self._descriptor = self._descriptor, None
+            self._watcher.selector.unregister(descriptor)
+
+
+class _Watcher:
+    """The thread and its selector. It has no mutex, which a signal handler could wait for."""
+
+    def __init__(self) -> None:
+        self.watches: set[Watch] = set()
+        self.selector = selectors.DefaultSelector()
+        self._pid = os.getpid()
+        self._is_idle = False
+        self._wake_ups: queue.SimpleQueue[None] = queue.SimpleQueue()
+
+    @staticmethod
+    def current() -> _Watcher:
+        if watcher := _watchers.get(os.getpid()):
+            return watcher
+
+        # Starting comes first, so that an exception cannot leave a watcher without a thread.
+        watcher = _Watcher()
+        threading.Thread(target=watcher._run, name="pawl-watcher", daemon=True).start()
+        return _watchers.setdefault(watcher._pid, watcher)
+
+    def add(self, watch: Watch) -> None:
+        self.watches.add(watch)
+        if self._is_idle:
+            self._wake_ups.put(None)
+
+    def _run(self) -> None:
+        # Of several watchers that were started at once, only one goes on. A green thread would
+        # also go on in a forked child.
+        while _watchers.setdefault(self._pid, self) is self and self._pid == os.getpid():
+            self._serve_streams(until=self._sweep())
+
+    def _sweep(self) -> float:
+        """Polls the leases that are new or due, and returns the time of the next sweep."""
+        self._is_idle = not self.watches
+        if self._is_idle and not self.watches:
+            self._wake_ups.get()
+            self._is_idle = False
+            return now() + SWEEP_INTERVAL
+        self._is_idle = False
+
+        started_at = now()
+        next_sweep_at = started_at + SWEEP_INTERVAL
+        for watch in self.watches.copy():
+            if watch.due_at <= started_at:
+                _call(watch.poll)
+            _call(watch.on_sweep)
+            next_sweep_at = min(next_sweep_at, watch.due_at)
+        return next_sweep_at
+
+    def _serve_streams(self, until: float) -> None:
+        while True:
+            for key, _ in self.selector.select(time_until(until)):
+                _call(key.data.poll)
+                until = min(until, key.data.due_at)
+            if now() >= until:
+                return
+
+
+def _call(action: Callable[[], None]) -> None:
+    """Keeps an error of one lease, such as a thread that cannot start, from the others."""
+    try:
+        action()
+    except Exception:
+        logger.exception("cannot watch a lease")
+
+
+# By process id, because a fork in C runs no hook that could reset it.
+_watchers: dict[int, _Watcher] = {}
