@@ -46,6 +46,11 @@ function required<T>(value: T | undefined): T {
 function adopt({ id, callbackMs }: Command, call: Call, lease: Lease): object {
   const { signal } = lease;
   const onLoss = async () => {
+    if (signal.reason.reason === "released") {
+      send({ id, event: "released" });
+      return;
+    }
+
     send({ id, event: "lost", reason: signal.reason.reason, atMs: Date.now() });
     if (callbackMs) {
       await new Promise((resolve) => setTimeout(resolve, callbackMs));
@@ -60,7 +65,8 @@ function adopt({ id, callbackMs }: Command, call: Call, lease: Lease): object {
   }
 
   const text = inspect(lease, { depth: null, showHidden: true, getters: true });
-  return { tokens: Object.fromEntries(lease.tokens), permit: lease.permit, text };
+  const { token, permit } = lease;
+  return { token, tokens: Object.fromEntries(lease.tokens), permit, text };
 }
 
 function work(command: Command, call: Call, lease: Lease): Promise<void> {

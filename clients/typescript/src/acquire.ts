@@ -1,6 +1,6 @@
 /** Acquires a lease, and retries while the sidecar is unavailable. */
 
-import { UnavailableError } from "./errors.js";
+import { InvalidError, UnavailableError } from "./errors.js";
 import { StreamLease } from "./lease.js";
 import { debug } from "./log.js";
 import type { AcquireRequest } from "./request.js";
@@ -62,11 +62,26 @@ export async function acquire(
 }
 
 async function receiveLease(stream: Stream, request: AcquireRequest): Promise<StreamLease> {
-  const lease = new StreamLease(stream, request, await waitForGrant(stream, request.signal));
+  const grant = await waitForGrant(stream, request.signal);
+  // A grant has at least half of its ttl left, unless `maxHold` is shorter. Scale the margin down
+  // in that case, or the lease could be lost before the work starts.
+  const { marginMs = Math.max(0, Math.min(grant.ttlMs / 10, grant.expiresInMs / 5)) } = request;
+
+  // The sidecar renews only when two thirds of the ttl are left.
+  if (marginMs > grant.ttlMs / 2) {
+    await new StreamLease(stream, request, grant, 0).release().catch(() => {});
+    throw new InvalidError(
+      `marginMs is ${marginMs}, but must be at most half of the ttl, which is ${grant.ttlMs} ms; ` +
+        "use a smaller margin or a longer ttl",
+      "invalid_field",
+    );
+  }
+
+  const lease = new StreamLease(stream, request, grant, marginMs);
   debug("acquired %o", lease.tokens);
 
   // The process may have been paused since the grant was sent. The release then rejects.
-  if (lease.signal.aborted) {
+  if (!lease.seemsHeld()) {
     await lease.release();
   }
   return lease;

@@ -109,6 +109,9 @@ export class Client implements Disposable {
    * Runs the work under the lock, unless the occurrence is done, and marks it as done if the work
    * succeeds. By default it waits for another caller's run, and takes over if that run fails.
    *
+   * If `signal` is aborted when the work returns, the run is not marked, because the work may have
+   * stopped early. The call then rejects with the signal's reason.
+   *
    * @throws {@link HeldError} if the key is busy after `waitMs`, or with `skipIfHeld`.
    * @throws {@link LostError} if the lease was lost. The run is not marked.
    * @throws {@link UnavailableError} with the code `not_marked` if the work succeeded, but its mark
@@ -116,8 +119,9 @@ export class Client implements Disposable {
    */
   async once<T>(key: string, work: Work<T>, options: OnceOptions): Promise<OnceResult<T>> {
     try {
-      const lease = await this.#acquire(buildRequest("once", this.#policy, key, options));
-      return { ran: true, value: await lease.run(work, { done: true }) };
+      const request = buildRequest("once", this.#policy, key, options);
+      const lease = await this.#acquire(request);
+      return { ran: true, value: await lease.run(work, request) };
     } catch (error) {
       if (error instanceof AlreadyDoneError) {
         return { ran: false };

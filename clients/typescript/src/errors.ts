@@ -75,6 +75,13 @@ export class UnavailableError extends PawlError {
 /** An argument or a setting is wrong. Repeating the call does not help. */
 export class InvalidError extends PawlError {
   override readonly name = "InvalidError";
+  /** The field that the sidecar has refused, with its name in the HTTP API, such as `maxHold`. */
+  readonly field: string | undefined;
+
+  constructor(message: string, code: string, field?: string) {
+    super(message, code);
+    this.field = field;
+  }
 }
 
 /** The occurrence of a `once` call is marked as done. Callers get a result instead. */

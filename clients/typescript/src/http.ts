@@ -1,12 +1,17 @@
 /** The transport to a real sidecar. */
 
 import { readFileSync } from "node:fs";
-import http from "node:http";
+import { StringDecoder } from "node:string_decoder";
 import { urlToHttpOptions } from "node:url";
 import { createParser } from "eventsource-parser";
+import {
+  type Address,
+  type Connection,
+  ConnectionPool,
+  type ResponseHandler,
+} from "./connection.js";
 import { InvalidError, systemCode, UnavailableError } from "./errors.js";
 import type { AcquireRequest } from "./request.js";
-import { flush, readAvailable } from "./socket.js";
 import {
   disconnected,
   type ReleaseKind,
@@ -16,66 +21,63 @@ import {
 } from "./transport.js";
 import { decodeError, decodeEvent, encodeAcquire, encodeRelease } from "./wire.js";
 
-const MAX_IDLE_CONNECTIONS = 16;
+const ACQUIRE_HEADERS = "Accept: text/event-stream\r\nContent-Type: application/json\r\n";
 /** The sidecar writes to a waiting stream at least every 15 s. */
 const MAX_SILENT_SECONDS = 20;
 
-/**
- * Sends each acquire as a request for an event stream, and each release as a `DELETE`.
- *
- * It uses `node:http`, because `fetch` has no Unix sockets and resolves dot segments in keys. Its
- * errors keep only the code of a cause, whose other fields may contain the lease id.
- */
+/** Sends each acquire as a request for an event stream, and each release as a `DELETE`. */
 export class HttpTransport implements Transport {
   readonly #url: string;
-  readonly #address: http.RequestOptions;
+  readonly #host: string;
   readonly #tokenFile: string | undefined;
-  // The global agent may use a proxy.
-  readonly #agent = new http.Agent({ keepAlive: true, maxFreeSockets: MAX_IDLE_CONNECTIONS });
+  readonly #pool: ConnectionPool;
 
   constructor(url: string, tokenFile: string | undefined) {
+    const address = parseAddress(url);
     this.#url = url;
-    this.#address = parseAddress(url);
+    this.#host = "path" in address ? "localhost" : new URL(url).host;
     this.#tokenFile = tokenFile;
+    this.#pool = new ConnectionPool(address);
   }
 
   open(request: AcquireRequest): Stream {
     const { path, body } = encodeAcquire(request);
-    const headers = { Accept: "text/event-stream", "Content-Type": "application/json" };
-    return new HttpStream(this, this.#request("POST", path, headers).end(body));
+    const text = this.#format(`POST ${path}`, ACQUIRE_HEADERS, body);
+    return new HttpStream(this, (handler) => this.#pool.send(text, handler));
   }
 
   close(): void {
-    for (const socket of Object.values(this.#agent.freeSockets).flat()) {
-      socket?.destroy();
-    }
+    this.#pool.close();
   }
 
-  async release(leaseId: string, kind: ReleaseKind, timeoutMs: number): Promise<void> {
-    const request = this.#request("DELETE", encodeRelease(leaseId, kind), {}).end();
-    let timer: NodeJS.Timeout | undefined;
+  release(leaseId: string, kind: ReleaseKind, timeoutMs: number): Promise<void> {
+    return new Promise((resolve, reject) => {
+      let body = "";
+      let hasEnded = false;
+      const end = (error: Error | undefined) => {
+        hasEnded = true;
+        clearTimeout(timer);
+        return error ? reject(error) : resolve();
+      };
 
-    try {
-      await new Promise<void>((resolve, reject) => {
-        const fail = (error: Error) => reject(this.unreachable(systemCode(error)));
-        request.on("error", fail).on("response", (response) => {
-          const status = response.statusCode ?? 0;
-          response.on("error", fail);
-          readBody(response, (body) =>
-            status === 204 ? resolve() : reject(decodeError(status, body)),
-          );
-        });
-
-        // Timers run before I/O. The immediate lets a blocked event loop read the response first.
-        const giveUp = () => reject(this.unreachable("timed out"));
-        timer = setTimeout(() => setImmediate(giveUp), timeoutMs);
+      const request = this.#format(`DELETE ${encodeRelease(leaseId, kind)}`, "", "");
+      const connection = this.#pool.send(request, {
+        onBody: (_, bytes) => {
+          body += bytes;
+        },
+        onEnd: (status) => end(status === 204 ? undefined : decodeError(status, toText(body))),
+        onError: (cause) => end(this.unreachable(cause)),
       });
-    } catch (error) {
-      request.destroy();
-      throw error;
-    } finally {
-      clearTimeout(timer);
-    }
+
+      // Timers run before I/O. The immediate lets a blocked event loop read the response first.
+      const giveUp = () => {
+        if (!hasEnded) {
+          connection.close();
+          end(this.unreachable("timed out"));
+        }
+      };
+      const timer = setTimeout(() => setImmediate(giveUp), timeoutMs);
+    });
   }
 
   unreachable(cause: string): UnavailableError {
@@ -86,30 +88,34 @@ export class HttpTransport implements Transport {
     );
   }
 
-  #request(method: string, path: string, headers: Record<string, string>): http.ClientRequest {
+  #format(methodAndPath: string, headers: string, body: string): string {
     if (this.#tokenFile) {
-      headers = { ...headers, Authorization: `Bearer ${readToken(this.#tokenFile)}` };
+      headers += `Authorization: Bearer ${readToken(this.#tokenFile)}\r\n`;
     }
-    return http.request({ ...this.#address, agent: this.#agent, method, path, headers });
+    return (
+      `${methodAndPath} HTTP/1.1\r\nHost: ${this.#host}\r\n${headers}` +
+      `Content-Length: ${Buffer.byteLength(body)}\r\n\r\n${body}`
+    );
   }
 }
 
 /** The response to an acquire, which is either an event stream or an error. */
-class HttpStream extends Stream {
+class HttpStream extends Stream implements ResponseHandler {
   readonly #transport: HttpTransport;
-  readonly #request: http.ClientRequest;
   readonly #silenceTimer: NodeJS.Timeout;
-  #response: http.IncomingMessage | undefined;
+  readonly #decoder = new StringDecoder("utf8");
+  readonly #parser = createParser({ onEvent: ({ event, data }) => this.#handle(event, data) });
+  /** Is unset after the response, because the connection may then serve another request. */
+  #connection: Connection | undefined;
+  #hasResponse = false;
+  #errorBody = "";
   #silentSeconds = 0;
   #leaseId = "";
 
-  constructor(transport: HttpTransport, request: http.ClientRequest) {
+  constructor(transport: HttpTransport, send: (handler: ResponseHandler) => Connection) {
     super();
     this.#transport = transport;
-    this.#request = request;
-
-    request.on("response", (response) => this.#receive(response));
-    request.on("error", (error) => this.#disconnect(systemCode(error)));
+    this.#connection = send(this);
 
     // Ticks are counted, so that a blocked event loop is not taken for a silent sidecar.
     this.#silenceTimer = setInterval(() => {
@@ -122,19 +128,7 @@ class HttpStream extends Stream {
   }
 
   readPending(): void {
-    // The connection of a complete response may already serve another request.
-    const response = this.#response;
-    if (!response || this.isFinished) {
-      return;
-    }
-
-    const cause = response.complete ? undefined : readAvailable(response.socket);
-    flush(response);
-    if (response.complete) {
-      this.#endStream();
-    } else if (cause) {
-      this.#disconnect(cause);
-    }
+    this.#connection?.readPending();
   }
 
   release(kind: ReleaseKind, timeoutMs: number): Promise<void> {
@@ -144,33 +138,36 @@ class HttpStream extends Stream {
   close(): void {
     clearInterval(this.#silenceTimer);
     this.finish(disconnected("the stream was closed"));
+    this.#connection?.close();
+    this.#connection = undefined;
+  }
 
-    // The agent reuses the connection of a complete response.
-    if (!this.#response?.complete) {
-      this.#request.destroy();
+  onBody(status: number, bytes: string): void {
+    this.lastReceived = performance.now();
+    this.#silentSeconds = 0;
+    this.#hasResponse = true;
+
+    if (status === 200) {
+      this.#parser.feed(this.#decoder.write(Buffer.from(bytes, "latin1")));
+    } else {
+      this.#errorBody += bytes;
     }
   }
 
-  #receive(response: http.IncomingMessage): void {
-    this.#response = response;
-    response.on("error", (error) => this.#disconnect(systemCode(error)));
+  onEnd(status: number): void {
+    this.#end(
+      status === 200
+        ? disconnected("the sidecar ended the stream")
+        : { type: "refused", error: decodeError(status, toText(this.#errorBody)) },
+    );
+  }
 
-    const status = response.statusCode ?? 0;
-    if (status !== 200) {
-      readBody(response, (body) =>
-        this.#end({ type: "refused", error: decodeError(status, body) }),
-      );
-      return;
-    }
-
-    const parser = createParser({ onEvent: ({ event, data }) => this.#handle(event, data) });
-    response.setEncoding("utf8");
-    response.on("end", () => this.#endStream());
-    response.on("data", (text: string) => {
-      this.lastReceived = performance.now();
-      this.#silentSeconds = 0;
-      parser.feed(text);
-    });
+  onError(cause: string): void {
+    this.#end(
+      this.#hasResponse
+        ? disconnected(`the connection ended (${cause})`)
+        : { type: "refused", error: this.#transport.unreachable(cause) },
+    );
   }
 
   #handle(name: string | undefined, data: string): void {
@@ -186,40 +183,25 @@ class HttpStream extends Stream {
     }
   }
 
-  #endStream(): void {
-    this.#end(disconnected("the sidecar ended the stream"));
-  }
-
-  #disconnect(cause: string): void {
-    this.#end(
-      this.#response
-        ? disconnected(`the connection ended (${cause})`)
-        : { type: "refused", error: this.#transport.unreachable(cause) },
-    );
-  }
-
   #end(lastEvent: StreamEvent): void {
+    this.#connection = undefined;
     this.lastReceived = performance.now();
     this.finish(lastEvent);
   }
 }
 
-function readBody(response: http.IncomingMessage, onBody: (body: string) => void): void {
-  let body = "";
-  response.setEncoding("utf8");
-  response.on("end", () => onBody(body));
-  response.on("data", (text: string) => {
-    body += text;
-  });
+/** Decodes UTF-8 from a string that has one character for each byte. */
+function toText(bytes: string): string {
+  return Buffer.from(bytes, "latin1").toString();
 }
 
-function parseAddress(url: string): http.RequestOptions {
+function parseAddress(url: string): Address {
   if (url.startsWith("unix:/")) {
-    return { socketPath: url.slice("unix:".length) };
+    return { path: url.slice("unix:".length) };
   }
   if (/^http:\/\/[^/?#@]+\/?$/.test(url) && URL.canParse(url)) {
     const { hostname, port } = urlToHttpOptions(new URL(url));
-    return { hostname, port };
+    return { host: String(hostname), port: Number(port ?? 80) };
   }
 
   throw new InvalidError(

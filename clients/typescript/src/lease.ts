@@ -17,6 +17,9 @@ const MARK_RETRY_DELAY_MS = 100;
 /** How long to wait for the end of the stream after a release, in order to reuse its connection. */
 const STREAM_END_TIMEOUT_MS = 250;
 
+/** For this long, only the application's own checks read the stream without the event loop. */
+const NEW_LEASE_MS = 50;
+
 type Loss = Pick<Ended, "reason" | "detail">;
 
 const DEADLINE: Loss = {
@@ -32,9 +35,7 @@ export interface Lease extends AsyncDisposable {
   /**
    * The fencing token, which is larger for every later grant of the key. Send it with each write,
    * and let the resource refuse smaller ones. Nothing else stops work that ignores a loss, or that
-   * was paused.
-   *
-   * @throws {@link InvalidError} if the lease has several keys. Use `tokens`.
+   * was paused. With several keys, it is the token of the first one.
    */
   readonly token: number;
 
@@ -45,8 +46,8 @@ export interface Lease extends AsyncDisposable {
   readonly permit: number | undefined;
 
   /**
-   * Is aborted with a {@link LostError} when the lease is lost, but not when a valid lease is
-   * released. Pass it to every call that needs the lock.
+   * Is aborted with a {@link LostError} when the lease is lost, and with the reason `released`
+   * before a release frees the key. Pass it to every call that needs the lock.
    */
   readonly signal: AbortSignal;
 
@@ -79,42 +80,46 @@ export type Work<T> = (lease: Lease) => T | PromiseLike<T>;
 
 /** The lease of a stream. Its state is private, so that printing it reveals no lease id. */
 export class StreamLease implements Lease {
+  readonly token: number;
   readonly tokens: ReadonlyMap<string, number>;
   readonly permit: number | undefined;
 
   readonly #stream: Stream;
   readonly #name: string;
   readonly #marginMs: number;
-  readonly #controller = new AbortController();
+  readonly #grantedAt = performance.now();
+  /** Is created on first use, because most short leases never need it. */
+  #controller: AbortController | undefined;
   #deadline: Instant;
   #timer: NodeJS.Timeout | undefined;
   #streamEnd: Loss | undefined;
   #loss: LostError | undefined;
+  /** Is set when the work has ended, to whether the release marks the run. */
+  #marksRun: boolean | undefined;
   #release: Promise<void> | undefined;
 
-  constructor(stream: Stream, request: AcquireRequest, grant: Granted) {
+  constructor(stream: Stream, request: AcquireRequest, grant: Granted, marginMs: number) {
+    // The key of a permit is not the one that was requested.
+    const [onlyToken = 0] = grant.tokens.values();
+    this.token = grant.tokens.get(request.keys[0]) ?? onlyToken;
     this.tokens = grant.tokens;
     this.permit = grant.permit;
     this.#stream = stream;
     this.#name = [...grant.tokens.keys()].join(", ");
-    this.#marginMs = chooseMargin(request, grant);
+    this.#marginMs = marginMs;
     this.#deadline = grant.deadline;
 
     stream.onEvents = () => this.#watch();
     this.#watch();
   }
 
-  get token(): number {
-    const [token, ...others] = this.tokens.values();
-    if (token === undefined || others.length > 0) {
-      throw new InvalidError("each key has its own token; use lease.tokens", "invalid_key");
-    }
-    return token;
-  }
-
   get signal(): AbortSignal {
     // This lets a synchronous loop on `lease.signal.aborted` end.
     this.#poll();
+    if (!this.#controller) {
+      this.#controller = new AbortController();
+      this.#signalEnd();
+    }
     return this.#controller.signal;
   }
 
@@ -143,18 +148,32 @@ export class StreamLease implements Lease {
     return this.#loss !== undefined;
   }
 
+  /** Returns whether the lease is held, but saves the read of a stream that is new. */
+  seemsHeld(): boolean {
+    const instant = now();
+    const isNew = instant.monotonic - this.#grantedAt < NEW_LEASE_MS;
+    if (isNew && timeUntil(this.#deadline, instant) > this.#marginMs) {
+      this.#applyEvents();
+    } else {
+      this.#poll();
+    }
+    return !this.#hasEnded();
+  }
+
   /**
-   * Runs the work, and releases the lease when it has ended. With `done`, a success is marked.
+   * Runs the work, and releases the lease when it has ended. The success of a job is marked.
    * A loss takes precedence over the work's own error, which becomes its cause.
    */
-  async run<T>(work: Work<T>, { done = false } = {}): Promise<T> {
+  async run<T>(work: Work<T>, job?: Pick<AcquireRequest, "signal">): Promise<T> {
     let value: T;
     try {
       this.check();
       value = await work(this);
       refuseGenerator(value);
-      if (done) {
+      if (job) {
         this.check();
+        // The work may have returned early because of the cancellation.
+        job.signal?.throwIfAborted();
       }
     } catch (error) {
       await this.release().catch(() => {});
@@ -164,12 +183,12 @@ export class StreamLease implements Lease {
       throw isOwnError ? new LostError(loss.message, loss.reason, { cause: error }) : error;
     }
 
-    await this.#beginRelease(done);
+    await this.#beginRelease(job !== undefined);
     return value;
   }
 
   #hasEnded(): boolean {
-    return this.#loss !== undefined || this.#release !== undefined;
+    return this.#loss !== undefined || this.#marksRun !== undefined;
   }
 
   /** Decides whether the lease is held at this instant. Only this method judges the deadline. */
@@ -213,7 +232,7 @@ export class StreamLease implements Lease {
     }
 
     // During a release, the response decides whether the lease was lost.
-    if (this.#streamEnd && !this.#release) {
+    if (this.#streamEnd && !this.#hasEnded()) {
       this.#lose(this.#streamEnd);
     }
   }
@@ -227,7 +246,13 @@ export class StreamLease implements Lease {
     debug("lost %s: %s", this.#name, loss.reason);
     clearTimeout(this.#timer);
     this.#loss = this.#toError(loss);
-    this.#controller.abort(this.#loss);
+    this.#signalEnd();
+  }
+
+  #signalEnd(): void {
+    if (this.#hasEnded()) {
+      this.#controller?.abort(this.#loss ?? this.#toError(RELEASED));
+    }
   }
 
   #toError({ reason, detail }: Loss): LostError {
@@ -235,11 +260,17 @@ export class StreamLease implements Lease {
   }
 
   #beginRelease(done: boolean): Promise<void> {
-    this.#poll();
+    const isHeld = this.seemsHeld();
     clearTimeout(this.#timer);
 
     // A lost run is never marked, because the work may have returned early for that very reason.
-    this.#release ??= this.#sendRelease(done && !this.#loss);
+    this.#marksRun ??= done && isHeld;
+
+    // One branch of the work may still run when another one has failed (invariant: The work stops
+    // before the lock moves).
+    this.#signalEnd();
+
+    this.#release ??= this.#sendRelease(this.#marksRun);
     return this.#release;
   }
 
@@ -247,7 +278,9 @@ export class StreamLease implements Lease {
   async #sendRelease(done: boolean): Promise<void> {
     try {
       await (done ? this.#mark() : this.#releaseUnmarked());
-      await this.#waitForStreamEnd();
+      if (!this.#stream.isFinished) {
+        await this.#waitForStreamEnd();
+      }
     } catch (error) {
       if (!(error instanceof PawlError)) {
         throw error;
@@ -307,7 +340,6 @@ export class StreamLease implements Lease {
           resolve();
         }
       };
-      this.#stream.onEvents();
     });
   }
 
@@ -326,22 +358,4 @@ function refuseGenerator(result: unknown): void {
       "invalid_field",
     );
   }
-}
-
-function chooseMargin({ marginMs }: AcquireRequest, grant: Granted): number {
-  // A grant has at least half of its ttl left, unless `maxHold` is shorter. Scale the margin down
-  // in that case, or the lease could be lost before the work starts.
-  if (marginMs === undefined) {
-    return Math.max(0, Math.min(grant.ttlMs / 10, grant.expiresInMs / 5));
-  }
-
-  // The sidecar renews only when two thirds of the ttl are left.
-  if (marginMs > grant.ttlMs / 2) {
-    throw new InvalidError(
-      `marginMs is ${marginMs}, but must be at most half of the ttl, which is ${grant.ttlMs} ms; ` +
-        "use a smaller margin or a longer ttl",
-      "invalid_field",
-    );
-  }
-  return marginMs;
 }

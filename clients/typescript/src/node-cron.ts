@@ -19,6 +19,11 @@ import { MAX_TIMER_MS } from "./time.js";
 /** Limits a run whose end node-cron never reports, such as a background task that is killed. */
 const DEFAULT_MAX_HOLD_MS = 3_600_000;
 
+/** A task watches no signal, so its lease has to outlast a short outage of the backend. */
+const DEFAULT_TTL_MS = 60_000;
+/** A refusal does not tell the policy's limit, so the ttl is lowered by this much at a time. */
+const TTL_STEP_MS = 5000;
+
 /** node-cron's key of a run is the task's name, a colon, and the scheduled time. */
 const RUN_KEY = /^(.+):(\d{4}-\d\d-\d\dT[\d:.]+Z)$/s;
 
@@ -42,6 +47,8 @@ interface Run {
  * node-cron does not report the death of a background task's process either. A run therefore loses
  * its lease after `maxHoldMs`, and is not marked. The default is one hour, or the policy's
  * `lease.maxHold` if that is shorter. Raise it for a task that may take longer.
+ *
+ * The default `ttlMs` is one minute, or less if `maxHoldMs` or the policy's `lease.maxTtl` is less.
  */
 export class PawlCoordinator {
   readonly #client: Client;
@@ -78,6 +85,23 @@ export class PawlCoordinator {
       throw new InvalidError(message, "invalid_key");
     }
 
+    // The signal ends only the wait. If it reached `once`, a complete run would not be marked.
+    const { signal } = this.#options;
+    const wait = new AbortController();
+    const endWait = () => wait.abort(signal?.reason);
+    signal?.throwIfAborted();
+    signal?.addEventListener("abort", endWait);
+
+    try {
+      const options = { ...this.#options, occurrence: new Date(time), waitMs, signal: wait.signal };
+      return await this.#start(key, name, options);
+    } finally {
+      signal?.removeEventListener("abort", endWait);
+    }
+  }
+
+  /** Returns whether the run has started. */
+  #start(key: string, name: string, options: OnceOptions): Promise<boolean> {
     return new Promise((resolve, reject) => {
       // The work stands for the task, and lasts until node-cron calls `onComplete`.
       const work = (lease: Lease) =>
@@ -97,7 +121,6 @@ export class PawlCoordinator {
           resolve(true);
         });
 
-      const options = { ...this.#options, occurrence: new Date(time), waitMs };
       const result = this.#once(`cron/${name}`, work, options);
       result.then(
         () => resolve(false),
@@ -113,20 +136,27 @@ export class PawlCoordinator {
     await run?.complete();
   }
 
-  /** Calls `once` with a finite `maxHoldMs`. */
-  async #once(key: string, work: Work<void>, options: OnceOptions): Promise<OnceResult<void>> {
-    if (options.maxHoldMs === undefined) {
+  /** Calls `once` with the defaults of a run, as far as the policy allows them. */
+  async #once(key: string, work: Work<void>, given: OnceOptions): Promise<OnceResult<void>> {
+    const maxHoldMs = given.maxHoldMs ?? DEFAULT_MAX_HOLD_MS;
+    const ttlMs = given.ttlMs ?? Math.min(DEFAULT_TTL_MS, Math.max(maxHoldMs, TTL_STEP_MS));
+    const options: OnceOptions = { ...given, maxHoldMs, ttlMs };
+
+    while (true) {
       try {
-        return await this.#client.once(key, work, { ...options, maxHoldMs: DEFAULT_MAX_HOLD_MS });
+        return await this.#client.once(key, work, options);
       } catch (error) {
-        // A policy with a shorter limit refuses the default, and then applies its own.
-        if (!(error instanceof InvalidError && error.message.includes("lease.maxHold"))) {
+        // Without a field, the policy's own value applies.
+        const field = error instanceof InvalidError ? error.field : undefined;
+        if (field === "maxHold" && options.maxHoldMs && given.maxHoldMs === undefined) {
+          options.maxHoldMs = undefined;
+        } else if (field === "ttl" && options.ttlMs && given.ttlMs === undefined) {
+          options.ttlMs = (Math.ceil(options.ttlMs / TTL_STEP_MS) - 1) * TTL_STEP_MS || undefined;
+        } else {
           throw error;
         }
       }
     }
-
-    return this.#client.once(key, work, options);
   }
 }
 

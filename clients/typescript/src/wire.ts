@@ -144,12 +144,13 @@ export function decodeError(status: number, body: string): Error {
   if (status === 408 || status === 429 || status >= 500) {
     return new UnavailableError(detail, code);
   }
-  return new InvalidError(detail, code);
+  return new InvalidError(detail, code, problem.field);
 }
 
 interface Problem {
   code?: string;
   detail?: string;
+  field?: string;
   reason?: string;
   holder?: { owner: string; fencingToken?: number } | null;
 }

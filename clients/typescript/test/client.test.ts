@@ -96,9 +96,19 @@ test("durations beyond the range of setTimeout do not overflow", async (t) => {
   assert.equal(warnings.mock.callCount(), 0);
 });
 
-test("a lease of several keys has no single token", async () => {
-  await using lease = await setUp().locks.lock(["a", "b"]);
-  assert.throws(() => lease.token, { name: "InvalidError" });
+test("a branch of the work is aborted before another one's failure frees the key", async () => {
+  const { sidecar, locks } = setUp();
+  let wasHeldAtAbort = false;
+
+  const work = (lease: Lease) => {
+    lease.signal.addEventListener("abort", () => {
+      assert.throws(() => sidecar.hold("k"), { name: "HeldError" });
+      wasHeldAtAbort = true;
+    });
+    return Promise.all([Promise.reject(new Error("boom")), once(lease.signal, "abort")]);
+  };
+  await assert.rejects(locks.withLock("k", work), /boom/);
+  assert.ok(wasHeldAtAbort);
 });
 
 test("a Date names the same occurrence as in other languages", async () => {

@@ -1,13 +1,15 @@
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { once } from "node:events";
+import { join } from "node:path";
 import { createInterface } from "node:readline";
 import { test } from "node:test";
+import { setTimeout } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { Client } from "@pawl/client";
 import { PawlCoordinator } from "@pawl/client/node-cron";
 import { MemorySidecar } from "@pawl/client/testing";
-import { startSidecar, waitUntil } from "./sidecar.js";
+import { startSidecar, temporaryDirectory, waitUntil } from "./sidecar.js";
 
 const REPLICA = fileURLToPath(new URL("cron-replica.js", import.meta.url));
 const DATE = new Date("2027-01-31T03:00:00Z");
@@ -124,4 +126,60 @@ test("an outage is an error, and not another replica's run", async () => {
   const { sidecar, first } = setUp();
   sidecar.fail();
   await assert.rejects(first.shouldRun(RUN, 0), { name: "UnavailableError" });
+});
+
+for (const [limit, spec, options, ttlMs] of [
+  ["nothing", {}, {}, 60_000],
+  ["maxTtl", { lease: { maxTtl: "25s" } }, {}, 25_000],
+  ["a very short maxTtl", { lease: { ttl: "3s", maxTtl: "4s" } }, {}, 3000],
+  ["maxHoldMs", {}, { maxHoldMs: 20_000 }, 20_000],
+  ["ttlMs", {}, { ttlMs: 7000 }, 7000],
+] as const) {
+  test(`the ttl of a run is limited by ${limit}`, async (t) => {
+    const { url } = await startSidecar(t, spec);
+    const coordinator = new PawlCoordinator(new Client({ url }), options);
+
+    await coordinator.shouldRun(RUN, 0);
+    const remainingMs = coordinator.leaseOf({ date: DATE, task: { name: "backup" } }).remainingMs();
+    await coordinator.onComplete(RUN);
+    assert.ok(ttlMs - 2000 < remainingMs && remainingMs <= ttlMs, `${remainingMs} ms remain`);
+  });
+}
+
+test("a ttl that the user has set is not lowered", async (t) => {
+  const client = new Client({ url: (await startSidecar(t)).url });
+  const run = new PawlCoordinator(client, { ttlMs: 120_000 }).shouldRun(RUN, 0);
+  await assert.rejects(run, { name: "InvalidError", field: "ttl" });
+});
+
+test("a run survives a Redis that is frozen for 12 s", async (t) => {
+  const socket = join(temporaryDirectory(t), "redis.sock");
+  const redis = spawn("redis-server", ["--port", "0", "--unixsocket", socket, "--save", ""]);
+  t.after(() => redis.kill("SIGKILL"));
+  const replica = async () => {
+    const { url } = await startSidecar(t, { backend: { redis: { url: `unix://${socket}` } } });
+    return new PawlCoordinator(new Client({ url }));
+  };
+  const [first, second] = [await replica(), await replica()];
+  assert.equal(await first.shouldRun(RUN, 0), true);
+
+  redis.kill("SIGSTOP");
+  await setTimeout(12_000);
+  redis.kill("SIGCONT");
+
+  assert.equal(await second.shouldRun(RUN, 1000), false);
+  await first.onComplete(RUN);
+});
+
+test("the signal ends a wait, but a run that completes is still marked", async () => {
+  const shutdown = new AbortController();
+  const client = new Client({ sidecar: new MemorySidecar() });
+  const coordinator = new PawlCoordinator(client, { signal: shutdown.signal });
+  assert.equal(await coordinator.shouldRun(RUN, 0), true);
+  const waiter = coordinator.shouldRun(RUN, 60_000);
+
+  shutdown.abort();
+  await assert.rejects(waiter, { name: "AbortError" });
+  await coordinator.onComplete(RUN);
+  assert.equal(await new PawlCoordinator(client).shouldRun(RUN, 0), false);
 });

@@ -13,6 +13,28 @@ const { Client } = require("@pawl/client");
 new Client().withLock("k", (lease) => console.log(lease.token));
 `;
 
+const JEST_TEST = `
+const { Client, LostError } = require("@pawl/client");
+const { MemorySidecar } = require("@pawl/client/testing");
+
+test("a sidecar and the double", async () => {
+  expect(await new Client().withLock("k", (lease) => lease.token)).toBeGreaterThan(0);
+
+  const sidecar = new MemorySidecar();
+  const run = new Client({ sidecar }).withLock("k", () => sidecar.lose("k"));
+  await expect(run).rejects.toThrow(LostError);
+});
+`;
+
+const TYPESCRIPT = `
+import { Client } from "@pawl/client";
+import { PawlCoordinator } from "@pawl/client/node-cron";
+import { MemorySidecar } from "@pawl/client/testing";
+
+new PawlCoordinator(new Client({ sidecar: new MemorySidecar() }));
+new Client().withLock("k", (lease) => console.log(lease.token));
+`;
+
 test("the package works in an empty project", async (t) => {
   const project = temporaryDirectory(t);
   const env = {
@@ -33,6 +55,23 @@ test("the package works in an empty project", async (t) => {
   await t.test("from CommonJS", async () => {
     writeFileSync(join(project, "main.cjs"), COMMONJS);
     assert.match(await run(process.execPath, "main.cjs"), /^\d+\n$/);
+  });
+
+  await t.test("under Jest", async () => {
+    await run("npm", "install", "--no-audit", "--prefer-offline", "jest@30.5.2");
+    writeFileSync(join(project, "locks.test.cjs"), JEST_TEST);
+    await run("node_modules/.bin/jest", "--runInBand", "--testMatch", "**/*.test.cjs");
+  });
+
+  // With this setting, which NestJS projects have, TypeScript 5 ignores a package's `exports`.
+  await t.test("with TypeScript's module: commonjs", async () => {
+    const packages = ["typescript@5.9.3", ...pinned("@types/node")];
+    await run("npm", "install", "--no-audit", "--prefer-offline", ...packages);
+    writeFileSync(join(project, "nest.cts"), TYPESCRIPT);
+
+    const options = ["--strict", "--target", "es2021", "--module", "commonjs", "--types", "node"];
+    await run("node_modules/.bin/tsc", ...options, "nest.cts");
+    assert.match(await run(process.execPath, "nest.cjs"), /^\d+\n$/);
   });
 
   await t.test("the README's code compiles and runs", async () => {
