@@ -28,6 +28,7 @@
     <module>probe</module>
     <module>shedlock</module>
     <module>liquibase</module>
+    <module>spring-integration</module>
   </modules>
 
   <properties>

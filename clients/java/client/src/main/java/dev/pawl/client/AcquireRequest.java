@@ -29,7 +29,11 @@ record AcquireRequest(String policy, List<String> keys, LockOptions options, boo
   /** Returns the request for a retry, which waits only for the rest of a limited wait. */
   AcquireRequest withRestOfWait(Duration rest) {
     boolean isLimited = waitLimit().filter(wait -> !wait.equals(Durations.MAX)).isPresent();
-    return isLimited ? new AcquireRequest(policy, keys, options.withWait(rest), isOnce) : this;
+    return isLimited ? withOptions(options.withWait(rest)) : this;
+  }
+
+  AcquireRequest withOptions(LockOptions other) {
+    return new AcquireRequest(policy, keys, other, isOnce);
   }
 
   String describeKeys() {

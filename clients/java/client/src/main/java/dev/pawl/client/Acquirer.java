@@ -16,6 +16,10 @@ final class Acquirer {
   private static final Duration INITIAL_RETRY_DELAY = Duration.ofMillis(50);
   private static final Duration MAX_RETRY_DELAY = Duration.ofSeconds(1);
 
+  /** A refusal does not tell the policy's limit, so a preferred ttl is lowered in these steps. */
+  private static final Duration TTL_STEP = Duration.ofSeconds(5);
+
+  private final OwnLeases ownLeases = new OwnLeases();
   private final Transport transport;
   private final Duration retryFor;
 
@@ -25,7 +29,33 @@ final class Acquirer {
   }
 
   /** Returns a lease that is held, or nothing if the occurrence is already done. */
-  Optional<LeaseState> acquire(AcquireRequest original) throws InterruptedException {
+  Optional<LeaseState> acquire(AcquireRequest request) throws InterruptedException {
+    ownLeases.warnIfHeld(request);
+    Optional<LeaseState> lease = acquireWithPreferredTtl(request);
+    lease.ifPresent(held -> ownLeases.add(request, held));
+    return lease;
+  }
+
+  private Optional<LeaseState> acquireWithPreferredTtl(AcquireRequest request)
+      throws InterruptedException {
+    LockOptions options = request.options();
+    Duration ttl = options.get(Option.PREFERRED_TTL).orElse(Duration.ZERO);
+
+    while (Durations.isPositive(ttl) && options.get(Option.TTL).isEmpty()) {
+      try {
+        return acquireWithRetries(request.withOptions(options.withTtl(ttl)));
+      } catch (InvalidException error) {
+        if (!error.field().equals(Optional.of("ttl"))) {
+          throw error;
+        }
+      }
+      ttl = TTL_STEP.multipliedBy(ttl.minusNanos(1).dividedBy(TTL_STEP));
+    }
+    return acquireWithRetries(request);
+  }
+
+  private Optional<LeaseState> acquireWithRetries(AcquireRequest original)
+      throws InterruptedException {
     Moment waitUntil = Moment.after(original.waitLimit().orElse(Duration.ZERO));
     AcquireRequest request = original;
     Moment giveUpAt = null;
@@ -64,7 +94,8 @@ final class Acquirer {
       throw new InterruptedException();
     }
 
-    var lease = new LeaseState(stream);
+    var lease = new LeaseState(request, stream);
+    Optional<InvalidException> marginError;
     boolean isStarted = false;
     try {
       stream.open(lease::onEvent);
@@ -76,7 +107,9 @@ final class Acquirer {
         throw refusal(outcome);
       }
 
-      lease.start(chooseMargin(request, grant));
+      Duration margin = chooseMargin(request, grant);
+      marginError = checkMargin(margin, grant);
+      lease.start(marginError.isEmpty() ? margin : Duration.ZERO);
       isStarted = true;
     } finally {
       if (!isStarted) {
@@ -87,8 +120,9 @@ final class Acquirer {
     }
 
     // The process may have been paused since the grant was sent. The release reports that loss.
-    if (!lease.isHeld()) {
+    if (!lease.isHeld() || marginError.isPresent()) {
       lease.release();
+      throw marginError.orElseThrow();
     }
     LOG.log(DEBUG, () -> "acquired " + request.describeKeys());
     return Optional.of(lease);
@@ -98,9 +132,11 @@ final class Acquirer {
       throws InterruptedException {
     while (true) {
       Moment lastReceived = stream.lastReceived();
-      // The second wait lets a process that was paused read what has arrived in the meantime.
-      if (Threads.await(outcome, lastReceived.plus(MAX_SILENCE).remaining())
-          || Threads.await(outcome, LeaseState.MAX_CATCH_UP)) {
+      if (!Threads.await(outcome, lastReceived.plus(MAX_SILENCE).remaining())) {
+        // It may be this process that was paused.
+        stream.poll();
+      }
+      if (outcome.isDone()) {
         return outcome.join();
       }
 
@@ -113,7 +149,7 @@ final class Acquirer {
 
   private static PawlException refusal(Event outcome) {
     if (outcome instanceof Event.Refused refused) {
-      // The error was created on a thread of the HTTP client, whose stack says nothing.
+      // The error was created on the poller's thread, whose stack says nothing.
       refused.error().fillInStackTrace();
       return refused.error();
     }
@@ -124,15 +160,19 @@ final class Acquirer {
   private static Duration chooseMargin(AcquireRequest request, Event.Granted grant) {
     // A grant has at least half of its ttl left, unless maxHold is shorter. Scale the default down
     // in that case, or the lease could be lost before the work starts.
-    Duration fallback = Durations.min(grant.ttl(), grant.expiresIn().multipliedBy(2)).dividedBy(10);
-    Duration margin = request.options().get(Option.MARGIN).orElse(fallback);
+    long nanos = Math.min(grant.ttl().toNanos() / 10, grant.expiresIn().toNanos() / 5);
+    return request.options().get(Option.MARGIN).orElse(Duration.ofNanos(nanos));
+  }
 
-    // The sidecar renews only when two thirds of the ttl are left.
-    if (margin.multipliedBy(2).compareTo(grant.ttl()) > 0) {
-      throw InvalidException.field(
-          "margin is %s, but must be at most half of the ttl, which is %s; use a smaller margin or a longer ttl"
-              .formatted(margin, grant.ttl()));
+  /** The sidecar renews only when two thirds of the ttl are left. */
+  private static Optional<InvalidException> checkMargin(Duration margin, Event.Granted grant) {
+    if (margin.plus(margin).compareTo(grant.ttl()) <= 0) {
+      return Optional.empty();
     }
-    return margin;
+
+    return Optional.of(
+        InvalidException.field(
+            "margin is %s, but must be at most half of the ttl, which is %s; use a smaller margin or a longer ttl"
+                .formatted(margin, grant.ttl())));
   }
 }

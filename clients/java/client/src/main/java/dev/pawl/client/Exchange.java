@@ -1,23 +1,16 @@
 package dev.pawl.client;
 
+import static java.nio.charset.StandardCharsets.ISO_8859_1;
+import static java.nio.charset.StandardCharsets.UTF_8;
+
 import com.google.gson.JsonObject;
-import java.net.http.HttpClient;
-import java.net.http.HttpRequest;
-import java.net.http.HttpResponse;
-import java.net.http.HttpResponse.BodySubscribers;
+import java.io.IOException;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.Flow;
-import java.util.concurrent.Future;
 import java.util.function.Consumer;
 
-/**
- * One HTTP request, whose response is read line by line.
- *
- * <p>The end of the response is taken from the body, and not from the future of {@code sendAsync}.
- * That future completes in the common pool, which the application may have exhausted.
- */
-final class Exchange implements Flow.Subscriber<String> {
+/** One HTTP request. Its connection calls the {@code on} methods, one at a time. */
+final class Exchange {
   private static final int MAX_BODY_LENGTH = 1 << 20;
 
   /** A complete response. Its body is empty if it was streamed. */
@@ -25,11 +18,11 @@ final class Exchange implements Flow.Subscriber<String> {
 
   private final Optional<Consumer<String>> streamReader;
   private final CompletableFuture<Response> response = new CompletableFuture<>();
-  private final StringBuilder body = new StringBuilder();
-  private volatile int status;
-  private volatile Future<?> sending;
-  private volatile Flow.Subscription subscription;
-  private volatile boolean isAborted;
+
+  /** The body, or the last line of a stream. It has one character for each byte. */
+  private final StringBuilder unread = new StringBuilder();
+
+  private volatile Connection connection;
 
   /** Creates an exchange. If there is a reader, it gets the lines of a response with status 200. */
   Exchange(Optional<Consumer<String>> streamReader) {
@@ -40,69 +33,55 @@ final class Exchange implements Flow.Subscriber<String> {
     return response;
   }
 
-  boolean isAborted() {
-    return isAborted;
+  /** Sends the request. An error completes the response. */
+  void send(ConnectionPool pool, byte[] request, Moment giveUpAt) {
+    try {
+      connection = pool.take(giveUpAt);
+      connection.send(this, request, giveUpAt);
+    } catch (IOException error) {
+      abort();
+      onError(error);
+    }
   }
 
-  void send(HttpClient client, HttpRequest request) {
-    CompletableFuture<HttpResponse<Void>> future =
-        client.sendAsync(
-            request,
-            head -> {
-              status = head.statusCode();
-              return BodySubscribers.fromLineSubscriber(this);
-            });
-    sending = future;
-
-    // An error before the body is reported only here.
-    var unused =
-        future.exceptionally(
-            error -> {
-              onError(error);
-              return null;
-            });
+  /** Handles what has arrived, on the calling thread. */
+  void poll() {
+    if (connection != null) {
+      connection.poll();
+    }
   }
 
   /** Closes the connection, unless the response is complete and another request may be using it. */
   void abort() {
-    isAborted = true;
-    if (response.isDone()) {
+    if (connection != null) {
+      connection.abort(this);
+    }
+  }
+
+  void onBody(int status, String bytes) {
+    if (unread.length() < MAX_BODY_LENGTH) {
+      unread.append(bytes);
+    }
+    if (status != 200 || streamReader.isEmpty()) {
       return;
     }
 
-    if (subscription != null) {
-      subscription.cancel();
-    } else if (sending != null) {
-      sending.cancel(true);
+    for (int end = unread.indexOf("\n"); end >= 0; end = unread.indexOf("\n")) {
+      streamReader.get().accept(decode(unread.substring(0, end)).stripTrailing());
+      unread.delete(0, end + 1);
     }
   }
 
-  @Override
-  public void onSubscribe(Flow.Subscription lines) {
-    subscription = lines;
-    if (isAborted) {
-      lines.cancel();
-    } else {
-      lines.request(Long.MAX_VALUE);
-    }
+  void onEnd(int status) {
+    JsonObject body = unread.isEmpty() ? new JsonObject() : Wire.parse(decode(unread.toString()));
+    response.complete(new Response(status, body));
   }
 
-  @Override
-  public void onNext(String line) {
-    if (status == 200 && streamReader.isPresent()) {
-      streamReader.get().accept(line);
-    } else if (body.length() < MAX_BODY_LENGTH) {
-      body.append(line).append('\n');
-    }
-  }
-
-  @Override
-  public void onError(Throwable error) {
+  void onError(IOException error) {
     response.completeExceptionally(error);
   }
 
-  @Override
-  public void onComplete() {
-    response.complete(new Response(status, Wire.parse(body.toString())));
+  private static String decode(String bytes) {
+    return new String(bytes.getBytes(ISO_8859_1), UTF_8);
   }
 }

@@ -1,7 +1,6 @@
 package dev.pawl.client;
 
 import com.google.gson.JsonObject;
-import java.net.http.HttpRequest;
 import java.time.Duration;
 import java.util.Optional;
 import java.util.function.Consumer;
@@ -19,7 +18,7 @@ final class HttpStream implements LeaseStream {
   private volatile String leasePath;
   private volatile boolean isEnding;
 
-  // The event that is being read. The HTTP client delivers one line at a time.
+  // The event that is being read. The connection delivers one line at a time.
   private final StringBuilder eventData = new StringBuilder();
   private String eventName = "";
 
@@ -31,11 +30,13 @@ final class HttpStream implements LeaseStream {
   @Override
   public void open(Consumer<Event> eventListener) {
     listener = eventListener;
-    HttpRequest.Builder acquire =
-        transport.post(Wire.acquirePath(request), Wire.acquireBody(request));
-
     var unused = exchange.response().whenComplete(this::onEnd);
-    transport.send(exchange, acquire.header("Accept", "text/event-stream").build());
+    transport.openStream(exchange, Wire.acquirePath(request), Wire.acquireBody(request).toString());
+  }
+
+  @Override
+  public void poll() {
+    exchange.poll();
   }
 
   @Override
@@ -49,7 +50,7 @@ final class HttpStream implements LeaseStream {
     body.addProperty("maxHold", Durations.format(maxHold));
 
     JsonObject lease =
-        transport.call(transport.post(leasePath + "/renew", body).build(), 200, timeout);
+        transport.call("POST " + leasePath + "/renew", body.toString(), 200, timeout);
     Wire.decodeEvent("renewed", lease).ifPresent(listener);
   }
 
@@ -71,13 +72,14 @@ final class HttpStream implements LeaseStream {
   @Override
   public void close(Duration timeout) {
     if (isEnding) {
+      exchange.poll();
       Threads.awaitUninterruptibly(exchange.response(), Durations.min(timeout, END_TIMEOUT));
     }
     exchange.abort();
   }
 
   private void delete(String query, Duration timeout) {
-    transport.call(transport.request(leasePath + query).DELETE().build(), 204, timeout);
+    transport.call("DELETE " + leasePath + query, "", 204, timeout);
     isEnding = true;
   }
 
@@ -108,17 +110,12 @@ final class HttpStream implements LeaseStream {
   }
 
   private void onEnd(Exchange.Response response, Throwable error) {
-    // The client's own abort is not a sign of life, or a silent sidecar would be retried forever.
-    if (exchange.isAborted()) {
-      return;
-    }
     lastReceived = Moment.now();
 
     if (error != null) {
       listener.accept(Event.Ended.disconnected(transport.describeFailure(error)));
     } else if (response.status() == 200) {
-      listener.accept(
-          Event.Ended.disconnected("the sidecar at " + transport + " ended the stream"));
+      listener.accept(Event.Ended.disconnected("the sidecar ended the stream"));
     } else {
       listener.accept(Wire.decodeRefusal(response.status(), response.body()));
     }

@@ -1,37 +1,42 @@
 package dev.pawl.client;
 
 import static java.nio.charset.StandardCharsets.ISO_8859_1;
+import static java.nio.charset.StandardCharsets.UTF_8;
 
 import com.google.gson.JsonObject;
 import java.io.IOException;
+import java.net.InetSocketAddress;
+import java.net.SocketAddress;
+import java.net.SocketTimeoutException;
 import java.net.URI;
 import java.net.URISyntaxException;
-import java.net.http.HttpClient;
-import java.net.http.HttpRequest;
-import java.net.http.HttpRequest.BodyPublishers;
+import java.net.UnixDomainSocketAddress;
 import java.nio.file.Files;
+import java.nio.file.InvalidPathException;
 import java.nio.file.NoSuchFileException;
 import java.nio.file.Path;
-import java.security.NoSuchAlgorithmException;
 import java.time.Duration;
 import java.util.Optional;
 import java.util.concurrent.CompletionException;
-import java.util.concurrent.TimeoutException;
-import javax.net.ssl.SSLContext;
-import javax.net.ssl.SSLParameters;
 
 /** The transport to a real sidecar. */
 final class HttpTransport implements Transport {
   private static final Duration INSPECT_TIMEOUT = Duration.ofSeconds(10);
 
+  /** How long connecting and sending an acquire may take. */
+  private static final Duration SEND_TIMEOUT = Duration.ofSeconds(5);
+
   private final String url;
+  private final String host;
   private final Optional<Path> tokenFile;
-  private final HttpClient client;
+  private final ConnectionPool pool;
 
   HttpTransport(String url, Optional<Path> tokenFile) {
-    this.url = parseUrl(url);
+    SocketAddress address = parseUrl(url);
+    this.url = url;
+    this.host = address instanceof InetSocketAddress ? URI.create(url).getAuthority() : "localhost";
     this.tokenFile = tokenFile;
-    this.client = newClient();
+    this.pool = new ConnectionPool(address);
   }
 
   @Override
@@ -42,8 +47,13 @@ final class HttpTransport implements Transport {
   @Override
   public Optional<Holder> holder(String policy, String key) {
     String path = "/v1/locks/" + Wire.encode(policy) + "/" + Wire.encode(key);
-    JsonObject state = call(request(path).build(), 200, INSPECT_TIMEOUT);
+    JsonObject state = call("GET " + path, "", 200, INSPECT_TIMEOUT);
     return Wire.text(state, "held").filter("true"::equals).map(held -> Wire.decodeHolder(state));
+  }
+
+  @Override
+  public void closeIdleConnections() {
+    pool.closeIdle();
   }
 
   @Override
@@ -51,40 +61,32 @@ final class HttpTransport implements Transport {
     return url;
   }
 
-  HttpRequest.Builder request(String path) {
-    HttpRequest.Builder request = HttpRequest.newBuilder(URI.create(url + path));
-    tokenFile.ifPresent(file -> request.header("Authorization", "Bearer " + readToken(file)));
-    return request;
-  }
-
-  HttpRequest.Builder post(String path, JsonObject body) {
-    return request(path)
-        .header("Content-Type", "application/json")
-        .POST(BodyPublishers.ofString(body.toString()));
-  }
-
-  void send(Exchange exchange, HttpRequest request) {
-    exchange.send(client, request);
+  /** Sends a request for an event stream. */
+  void openStream(Exchange exchange, String path, String body) {
+    byte[] request = format("POST " + path, "Accept: text/event-stream\r\n", body);
+    exchange.send(pool, request, Moment.after(SEND_TIMEOUT));
   }
 
   /** Sends a request, and returns the body of its response. An interrupt does not end the call. */
-  JsonObject call(HttpRequest request, int expectedStatus, Duration timeout) {
+  JsonObject call(String methodAndPath, String body, int expectedStatus, Duration timeout) {
     if (timeout.isZero()) {
       throw UnavailableException.noSidecar("the lease's deadline left no time for the request");
     }
 
+    Moment giveUpAt = Moment.after(timeout);
     var exchange = new Exchange(Optional.empty());
-    send(exchange, request);
-    if (!Threads.awaitUninterruptibly(exchange.response(), timeout)) {
+    exchange.send(pool, format(methodAndPath, "", body), giveUpAt);
+    if (!Threads.awaitUninterruptibly(exchange.response(), giveUpAt.remaining())) {
+      exchange.poll();
       exchange.abort();
-      throw UnavailableException.noSidecar(describeFailure(new TimeoutException()));
+      exchange.onError(new SocketTimeoutException("timed out"));
     }
 
     Exchange.Response response;
     try {
       response = exchange.response().join();
     } catch (CompletionException error) {
-      throw UnavailableException.noSidecar(describeFailure(error));
+      throw UnavailableException.noSidecar(describeFailure(error.getCause()));
     }
     if (response.status() != expectedStatus) {
       throw Wire.decodeError(response.status(), response.body());
@@ -92,30 +94,36 @@ final class HttpTransport implements Transport {
     return response.body();
   }
 
-  /** Names only the class of the error, because its message may quote bytes with a lease id. */
   String describeFailure(Throwable error) {
-    Throwable cause = error instanceof CompletionException ? error.getCause() : error;
-    return "the sidecar at "
-        + url
-        + " does not respond ("
-        + cause.getClass().getSimpleName()
-        + "); check that it runs, and that PAWL_URL is its address";
+    return "the sidecar at %s does not respond (%s); check that it runs, and that PAWL_URL is its address"
+        .formatted(url, error);
   }
 
-  private static String parseUrl(String url) {
-    if (url.startsWith("unix:")) {
-      throw InvalidException.field(
-          "the url (PAWL_URL) is "
-              + url
-              + ", but Java's HTTP client cannot use unix: sockets; "
-              + "use the sidecar's TCP address, such as http://127.0.0.1:4600");
-    }
+  private byte[] format(String methodAndPath, String headers, String body) {
+    var text = new StringBuilder(methodAndPath).append(" HTTP/1.1\r\nHost: ").append(host);
+    text.append("\r\n").append(headers);
 
-    String expected = "the url (PAWL_URL) must be http://HOST:PORT or memory:, but is " + url;
+    if (tokenFile.isPresent()) {
+      text.append("Authorization: Bearer ").append(readToken(tokenFile.get())).append("\r\n");
+    }
+    if (!body.isEmpty()) {
+      text.append("Content-Type: application/json\r\n");
+      text.append("Content-Length: ").append(body.getBytes(UTF_8).length).append("\r\n");
+    }
+    return text.append("\r\n").append(body).toString().getBytes(UTF_8);
+  }
+
+  private static SocketAddress parseUrl(String url) {
+    String expected =
+        "the url (PAWL_URL) must be http://HOST:PORT, unix:/PATH or memory:, but is " + url;
+
     URI uri;
     try {
+      if (url.startsWith("unix:/")) {
+        return UnixDomainSocketAddress.of(url.substring("unix:".length()));
+      }
       uri = new URI(url);
-    } catch (URISyntaxException e) {
+    } catch (URISyntaxException | InvalidPathException e) {
       throw InvalidException.field(expected);
     }
 
@@ -123,26 +131,8 @@ final class HttpTransport implements Transport {
     if (uri.getPort() > 65_535 || !(url.equals(origin) || url.equals(origin + "/"))) {
       throw InvalidException.field(expected);
     }
-    return origin;
-  }
-
-  private static HttpClient newClient() {
-    // The API has no TLS. Without a context of its own, the HTTP client would load the trust store,
-    // and fix the JVM's default context before the application has configured it.
-    SSLContext unusedContext;
-    try {
-      unusedContext = SSLContext.getInstance("TLS");
-    } catch (NoSuchAlgorithmException e) {
-      throw new IllegalStateException("every Java platform supports TLS", e);
-    }
-
-    return HttpClient.newBuilder()
-        .version(HttpClient.Version.HTTP_1_1)
-        .proxy(HttpClient.Builder.NO_PROXY)
-        .executor(Threads.WORKERS)
-        .sslContext(unusedContext)
-        .sslParameters(new SSLParameters())
-        .build();
+    int port = uri.getPort() < 0 ? 80 : uri.getPort();
+    return InetSocketAddress.createUnresolved(uri.getHost(), port);
   }
 
   /** Reads the token for each request, because the sidecar creates the file when it starts. */
@@ -150,6 +140,7 @@ final class HttpTransport implements Transport {
     String name = "the token file " + file + " (PAWL_TOKEN_FILE)";
     String token;
     try {
+      // Unlike most ways to read a file, this one works on a thread that is interrupted.
       token = Files.readString(file, ISO_8859_1).strip();
     } catch (NoSuchFileException e) {
       throw UnavailableException.noSidecar(name + " does not exist; is the sidecar up?");

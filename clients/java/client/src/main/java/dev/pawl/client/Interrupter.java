@@ -43,7 +43,9 @@ final class Interrupter {
     boolean isOwnThread = thread.equals(Thread.currentThread());
     mutex.run(
         () -> {
-          if (!isStopped && hasInterrupted && isOwnThread) {
+          // Another thread may have closed the lease first.
+          if (hasInterrupted && isOwnThread) {
+            hasInterrupted = false;
             Thread.interrupted();
           }
           isStopped = true;

@@ -26,6 +26,14 @@ public final class JobRun extends Lease {
   }
 
   /**
+   * Does the same as {@link #interruptOnLoss}, unless the lease is lost only because the time of
+   * {@link #expireAfter} is nearly over.
+   */
+  public void interruptOnEarlyLoss() {
+    interruptOnLossIf(() -> !state().hasExpired());
+  }
+
+  /**
    * Marks the run as done, and releases the lease. This is retried for up to 10 s, but not beyond
    * the deadline, and an interrupt does not end it.
    *

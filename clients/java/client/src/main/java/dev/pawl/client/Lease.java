@@ -7,6 +7,7 @@ import java.util.Map;
 import java.util.OptionalInt;
 import java.util.Queue;
 import java.util.concurrent.ConcurrentLinkedQueue;
+import java.util.function.BooleanSupplier;
 import java.util.function.Consumer;
 
 /**
@@ -31,14 +32,11 @@ public sealed class Lease implements AutoCloseable permits JobRun {
   /**
    * Returns the fencing token. Send it with each write, and let the resource refuse smaller ones.
    *
-   * @return a number that is larger for every later grant of the key
-   * @throws InvalidException if the lease has several keys
+   * @return a number that is larger for every later grant of the key; with several keys, that of
+   *     the first one
    */
   public long token() {
-    if (tokens().size() > 1) {
-      throw InvalidException.key("each key has its own token; use lease.tokens().get(key)");
-    }
-    return tokens().values().iterator().next();
+    return state.token();
   }
 
   /**
@@ -61,11 +59,8 @@ public sealed class Lease implements AutoCloseable permits JobRun {
   }
 
   /**
-   * Checks that the lease is held. This reads the clock, and sends no request. If the process was
-   * paused beyond the margin, it waits for up to 250 ms for renewals that arrived in the meantime.
-   *
-   * <p>Only the deadline is exact. Right after a pause, this can miss an earlier loss whose event
-   * has not been read yet.
+   * Checks that the lease is held. This reads the clock and the events that have arrived, and
+   * neither waits nor sends a request.
    *
    * @throws LostException if the lease is lost or closed
    */
@@ -93,9 +88,7 @@ public sealed class Lease implements AutoCloseable permits JobRun {
    * @return this lease
    */
   public Lease interruptOnLoss() {
-    var interrupter = new Interrupter();
-    interrupters.add(interrupter);
-    state.onLost(lost -> interrupter.interrupt());
+    interruptOnLossIf(() -> true);
     return this;
   }
 
@@ -103,7 +96,7 @@ public sealed class Lease implements AutoCloseable permits JobRun {
    * Calls a handler once when the lease is lost, or at once if it already is. Closing a valid lease
    * is not a loss.
    *
-   * @param handler runs on a thread of its own, so it may block
+   * @param handler runs on another thread and may block, but only 64 handlers run at once
    * @return this lease
    */
   public Lease onLost(Consumer<? super LostException> handler) {
@@ -141,6 +134,17 @@ public sealed class Lease implements AutoCloseable permits JobRun {
 
   final LeaseState state() {
     return state;
+  }
+
+  final void interruptOnLossIf(BooleanSupplier condition) {
+    var interrupter = new Interrupter();
+    interrupters.add(interrupter);
+    state.onLostUrgently(
+        () -> {
+          if (condition.getAsBoolean()) {
+            interrupter.interrupt();
+          }
+        });
   }
 
   final void finish(Consumer<LeaseState> release) {

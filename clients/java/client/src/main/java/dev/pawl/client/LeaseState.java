@@ -7,6 +7,7 @@ import static java.util.Objects.requireNonNullElse;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.Map;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Future;
@@ -15,10 +16,6 @@ import java.util.function.Supplier;
 
 /** Decides whether a lease is held, signals its loss, and releases it. */
 final class LeaseState {
-  /** How long a process that was paused waits for the HTTP client to read its pending events. */
-  static final Duration MAX_CATCH_UP = Duration.ofMillis(250);
-
-  private static final Duration CATCH_UP_INTERVAL = Duration.ofMillis(1);
   private static final Duration RELEASE_TIMEOUT = Duration.ofSeconds(2);
 
   /** The deadline does not limit the release of a lease that is given up, as it may be over. */
@@ -28,42 +25,51 @@ final class LeaseState {
   private static final Duration WRITE_TIMEOUT = Duration.ofSeconds(10);
 
   private static final Duration MARK_RETRY_DELAY = Duration.ofMillis(100);
+
+  /** A deadline that is this close to the holder's own limit stands for that limit. */
+  private static final Duration EXPIRY_TOLERANCE = Duration.ofMillis(100);
+
   private static final Event.Ended DEADLINE =
       new Event.Ended("deadline", "the lease was not renewed in time, or has reached its maxHold");
+  private static final Optional<String> NOT_MARKED = Optional.of(Event.Ended.RELEASED.detail());
   private static final System.Logger LOG = System.getLogger(LeaseState.class.getName());
 
+  private final String firstKey;
   private final LeaseStream stream;
   private final CompletableFuture<Event> outcome = new CompletableFuture<>();
 
   /** Completes when the release has ended, with the reason why the run is not marked, if any. */
-  private final CompletableFuture<Optional<PawlException>> release = new CompletableFuture<>();
+  private final CompletableFuture<Optional<String>> release = new CompletableFuture<>();
 
   /**
    * Guards all writes to the fields below. It is never held during a wait or a call of the stream.
    */
   private final Mutex mutex = new Mutex();
 
-  private final List<Consumer<? super LostException>> handlers = new ArrayList<>();
+  /** Each is called once when the lease is lost, under the mutex, so it must not block. */
+  private final List<Runnable> listeners = new ArrayList<>();
+
   private volatile Deadline deadline;
   private volatile Event.Ended streamEnd;
   private volatile Event.Ended loss;
   private volatile boolean isReleased;
 
+  /** Whether the loss is only that of reaching {@link #expiresAt}. */
+  private volatile boolean hasExpired;
+
   /** The holder's own limit of the lease, which the sidecar does not know. */
   private volatile Moment expiresAt = Moment.after(Durations.MAX);
 
   /** When the loss at {@link #expiresAt} is signalled. */
-  private Moment expirySignalAt = expiresAt;
+  private volatile Moment expirySignalAt = expiresAt;
 
   /** Null until the lease is started. */
-  private Duration margin;
-
-  /** Null unless the loss signal is due, and waits for pending events. */
-  private Moment catchUpUntil;
+  private volatile Duration margin;
 
   private Future<?> timer;
 
-  LeaseState(LeaseStream stream) {
+  LeaseState(AcquireRequest request, LeaseStream stream) {
+    this.firstKey = request.keys().get(0);
     this.stream = stream;
   }
 
@@ -74,6 +80,12 @@ final class LeaseState {
 
   Event.Granted grant() {
     return (Event.Granted) outcome.join();
+  }
+
+  /** Returns the token of the first key, or else that of the permit, which has its own key. */
+  long token() {
+    Map<String, Long> tokens = grant().tokens();
+    return tokens.getOrDefault(firstKey, tokens.values().iterator().next());
   }
 
   void onEvent(Event event) {
@@ -103,15 +115,35 @@ final class LeaseState {
         });
   }
 
-  /** Reads the clock (invariant: Local deadlines). It waits only while the process catches up. */
+  /**
+   * Reads the clock and the pending events (invariant: Local deadlines). Only this method judges
+   * the deadline, because an event that is being read may have newer ones behind it.
+   */
   boolean isHeld() {
-    while (true) {
+    // Read the clock first. A pause then cannot hide a renewal that arrived in time.
+    boolean wasDue = isSignalDue();
+    if (!hasEnded()) {
       stream.poll();
-      if (mutex.get(this::isDecided)) {
-        return !hasEnded();
-      }
-      Threads.sleepUninterruptibly(CATCH_UP_INTERVAL);
     }
+
+    if (wasDue) {
+      mutex.run(
+          () -> {
+            if (isSignalDue() && !hasEnded()) {
+              lose(DEADLINE);
+            }
+          });
+    }
+    return !hasEnded();
+  }
+
+  /** Returns whether the lease is neither known to be lost nor released. It reads nothing. */
+  boolean seemsHeld() {
+    return !hasEnded();
+  }
+
+  boolean hasExpired() {
+    return hasExpired;
   }
 
   void check() {
@@ -125,14 +157,16 @@ final class LeaseState {
   }
 
   void onLost(Consumer<? super LostException> handler) {
-    mutex.run(
-        () -> {
-          if (loss != null) {
-            signal(handler);
-          } else if (!isReleased) {
-            handlers.add(handler);
-          }
-        });
+    addListener(() -> Threads.HANDLERS.execute(() -> handler.accept(lostError())));
+  }
+
+  /** Like {@link #onLost}, for a task that does not block and must not wait for any handler. */
+  void onLostUrgently(Runnable task) {
+    addListener(() -> Threads.runSoon(task));
+  }
+
+  void afterRelease(Runnable task) {
+    var unused = release.thenRun(task);
   }
 
   void setMaxHold(Duration maxHold) {
@@ -153,6 +187,7 @@ final class LeaseState {
           expirySignalAt = expiresAt.plus(Durations.min(margin, time.dividedBy(5)).negated());
           update();
         });
+    isHeld();
   }
 
   /** Releases the lease, and reports a loss that came before the end of the work. */
@@ -163,19 +198,18 @@ final class LeaseState {
   /** Like {@link #release}, but marks the run unless the lease is lost. */
   void mark(Optional<Duration> keep) {
     // Work that saw a loss may have returned early for that very reason.
-    Optional<PawlException> failure = finish(() -> loss == null ? sendMark(keep) : sendRelease());
+    Optional<String> failure = finish(() -> loss == null ? sendMark(keep) : sendRelease());
     if (failure.isPresent()) {
       throw new UnavailableException(
           "not_marked",
-          "the work succeeded, but may run again, because its mark failed: "
-              + failure.get().getMessage());
+          "the work succeeded, but may run again, because its mark failed: " + failure.get());
     }
   }
 
   /** Runs {@code send} for the first caller, and gives every caller its result. */
-  private Optional<PawlException> finish(Supplier<Optional<PawlException>> send) {
+  private Optional<String> finish(Supplier<Optional<String>> send) {
     if (beginRelease()) {
-      Optional<PawlException> failure = Optional.of(lostError());
+      Optional<String> failure = NOT_MARKED;
       try {
         failure = send.get();
       } catch (LostException lost) {
@@ -189,7 +223,7 @@ final class LeaseState {
       LOG.log(DEBUG, () -> "released " + describeKeys());
     }
 
-    Optional<PawlException> failure = release.join();
+    Optional<String> failure = release.join();
     if (loss != null) {
       throw lostError();
     }
@@ -205,7 +239,7 @@ final class LeaseState {
         () -> {
           boolean isFirst = !isReleased;
           isReleased = true;
-          handlers.clear();
+          listeners.clear();
           update();
           return isFirst;
         });
@@ -214,7 +248,7 @@ final class LeaseState {
   /**
    * Releases without a mark. For a lost lease, this tells the sidecar that the work has stopped.
    */
-  private Optional<PawlException> sendRelease() {
+  private Optional<String> sendRelease() {
     try {
       if (DEADLINE.equals(loss)) {
         stream.giveUp(GIVE_UP_TIMEOUT);
@@ -226,41 +260,43 @@ final class LeaseState {
           DEBUG,
           () -> "closing the stream of " + describeKeys() + " releases it: " + error.getMessage());
     }
-    return Optional.of(lostError());
+    return NOT_MARKED;
   }
 
   /** Marks the run. Repeating the request is safe, also if an earlier one took effect. */
-  private Optional<PawlException> sendMark(Optional<Duration> keep) {
+  private Optional<String> sendMark(Optional<Duration> keep) {
     Moment giveUpAt = Moment.after(limitToDeadline(WRITE_TIMEOUT));
     while (true) {
       try {
         stream.mark(keep, giveUpAt.remaining());
         return Optional.empty();
       } catch (InvalidException | HeldException error) {
-        return Optional.of(error);
+        return Optional.of(error.getMessage());
       } catch (UnavailableException error) {
         Event.Ended end = streamEnd;
         if (end != null && !end.equals(Event.Ended.RELEASED)) {
           throw new LostException(end.detail(), end.reason());
         }
         if (giveUpAt.remaining().compareTo(MARK_RETRY_DELAY) <= 0) {
-          return Optional.of(error);
+          return Optional.of(error.getMessage());
         }
       }
       Threads.sleepUninterruptibly(MARK_RETRY_DELAY);
     }
   }
 
-  /** Returns whether the lease is known to be either held or not. Needs the mutex. */
-  private boolean isDecided() {
-    if (deadline.fromNow().compareTo(margin) <= 0 || expirySignalAt.hasPassed()) {
-      update();
-      return hasEnded() || catchUpUntil == null;
-    }
-    return true;
+  private void addListener(Runnable listener) {
+    mutex.run(
+        () -> {
+          if (loss != null) {
+            listener.run();
+          } else if (!isReleased) {
+            listeners.add(listener);
+          }
+        });
   }
 
-  /** Declares a loss if it is due, and otherwise sets the timer for it. Needs the mutex. */
+  /** Reports the end of the stream, or else sets the timer for the signal. Needs the mutex. */
   private void update() {
     if (timer != null) {
       timer.cancel(false);
@@ -269,52 +305,42 @@ final class LeaseState {
       return;
     }
 
-    Duration delay =
-        streamEnd == null
-            ? Durations.min(timeUntilLoss(), expirySignalAt.remaining())
-            : Duration.ZERO;
-    if (Durations.isPositive(delay)) {
-      timer = Threads.schedule(delay, this::onTimer);
-      return;
+    if (streamEnd != null) {
+      lose(streamEnd);
+    } else {
+      timer = Threads.schedule(timeUntilSignal(), this::onTimer);
     }
-
-    // The stream stays open, because closing it would free the key under the running work
-    // (invariant: The work stops before the lock moves).
-    loss = requireNonNullElse(streamEnd, DEADLINE);
-    handlers.forEach(this::signal);
-    handlers.clear();
-    signal(lost -> LOG.log(WARNING, lost.getMessage()));
   }
 
   /**
-   * Returns how long the lease lasts without another event. Needs the mutex.
-   *
-   * <p>Only the HTTP client's own thread can read the stream, and after a pause it may run later
-   * than this one. It gets as much time as the signal is late, which is none without a pause, and
-   * at most half of what is left before the deadline.
+   * Signals a loss. Needs the mutex. The stream stays open, because closing it would free the key
+   * under the running work (invariant: The work stops before the lock moves).
    */
-  private Duration timeUntilLoss() {
-    Duration left = deadline.fromNow();
-    if (left.compareTo(margin) > 0) {
-      catchUpUntil = null;
-      return left.minus(margin);
-    }
+  private void lose(Event.Ended end) {
+    boolean lastsUntilExpiry =
+        deadline.monotonic().plus(EXPIRY_TOLERANCE).since(expiresAt).compareTo(Duration.ZERO) >= 0;
+    boolean isByTime = end.equals(DEADLINE) || end.reason().equals("max_hold");
+    hasExpired = isByTime && (lastsUntilExpiry || expirySignalAt.hasPassed());
+    loss = end;
+    update();
 
-    if (catchUpUntil == null) {
-      Duration catchUp = Durations.min(margin.minus(left), MAX_CATCH_UP);
-      catchUpUntil =
-          Moment.after(left.isNegative() ? catchUp : Durations.min(catchUp, left.dividedBy(2)));
-    }
-    return catchUpUntil.remaining();
+    listeners.forEach(Runnable::run);
+    listeners.clear();
+    onLost(lost -> LOG.log(WARNING, lost.getMessage()));
+  }
+
+  private Duration timeUntilSignal() {
+    return Durations.min(deadline.fromNow().minus(margin), expirySignalAt.remaining());
+  }
+
+  private boolean isSignalDue() {
+    return !Durations.isPositive(timeUntilSignal());
   }
 
   private void onTimer() {
-    stream.poll();
-    mutex.run(this::update);
-  }
-
-  private void signal(Consumer<? super LostException> handler) {
-    Threads.WORKERS.execute(() -> handler.accept(lostError()));
+    if (isHeld()) {
+      mutex.run(this::update);
+    }
   }
 
   private boolean hasEnded() {

@@ -15,8 +15,8 @@ interface LeaseStream {
   /** Returns when the sidecar last sent anything, or else when the stream was created. */
   Moment lastReceived();
 
-  /** Delivers the events that are due, if the stream has no thread that does so. */
-  default void poll() {}
+  /** Delivers the events that have arrived, before it returns. It does not wait for more. */
+  void poll();
 
   void setMaxHold(Duration maxHold, Duration timeout);
 

@@ -64,6 +64,18 @@ public final class LockOptions {
   }
 
   /**
+   * Sets a ttl that yields to {@link #withTtl} and to the policy's {@code lease.maxTtl}. It is for
+   * an adapter that does not know the policy.
+   *
+   * @param ttl the first ttl to ask for; after a refusal the next lower multiple of 5 s follows,
+   *     and finally the policy's own
+   * @return the new options
+   */
+  public LockOptions withPreferredTtl(Duration ttl) {
+    return withDuration(Option.PREFERRED_TTL, ttl);
+  }
+
+  /**
    * Limits the whole life of the lease.
    *
    * @param maxHold the time from the grant; by default, that of the policy

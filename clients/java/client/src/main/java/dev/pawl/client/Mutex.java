@@ -7,6 +7,15 @@ import java.util.function.Supplier;
 final class Mutex {
   private final ReentrantLock lock = new ReentrantLock();
 
+  /** Begins a section that throws a checked exception. It must end with {@link #unlock}. */
+  void lock() {
+    lock.lock();
+  }
+
+  void unlock() {
+    lock.unlock();
+  }
+
   <T> T get(Supplier<T> section) {
     lock.lock();
     try {

@@ -8,6 +8,7 @@ final class Option<T> {
   static final Option<String> POLICY = new Option<>("policy", String.class);
   static final Option<String> OWNER = new Option<>("owner", String.class);
   static final Option<Duration> TTL = new Option<>("ttl", Duration.class);
+  static final Option<Duration> PREFERRED_TTL = new Option<>("preferredTtl", Duration.class);
   static final Option<Duration> MAX_HOLD = new Option<>("maxHold", Duration.class);
   static final Option<Duration> MIN_HOLD = new Option<>("minHold", Duration.class);
   static final Option<Duration> MARGIN = new Option<>("margin", Duration.class);
@@ -19,7 +20,8 @@ final class Option<T> {
   static final Option<Boolean> SKIP_IF_HELD = new Option<>("skipIfHeld", Boolean.class);
 
   /** The options that all four operations have. */
-  static final Set<Option<?>> COMMON = Set.of(POLICY, OWNER, TTL, MAX_HOLD, MIN_HOLD, MARGIN);
+  static final Set<Option<?>> COMMON =
+      Set.of(POLICY, OWNER, TTL, PREFERRED_TTL, MAX_HOLD, MIN_HOLD, MARGIN);
 
   private final String name;
   private final Class<T> type;

@@ -20,8 +20,8 @@ import java.util.Optional;
  * }
  * }</pre>
  *
- * <p>An interrupt ends every wait for a key. Locks are not re-entrant: a caller that acquires a key
- * twice waits for itself. A client does not need to be closed.
+ * <p>An interrupt ends every wait for a key. Locks are not re-entrant: a thread that acquires a key
+ * twice logs a warning, and waits for itself.
  *
  * <p>Besides the errors that it names, each operation can throw:
  *
@@ -31,7 +31,7 @@ import java.util.Optional;
  *   <li>{@link LostException}, if the grant was already lost when it arrived.
  * </ul>
  */
-public final class PawlClient {
+public final class PawlClient implements AutoCloseable {
   private static final System.Logger LOG = System.getLogger(PawlClient.class.getName());
   private static final Duration CAMPAIGN_DELAY = Duration.ofSeconds(1);
 
@@ -112,6 +112,47 @@ public final class PawlClient {
   }
 
   /**
+   * Does the same as {@link #withLock(String, LockOptions, ValueWork)}, with the default options.
+   *
+   * @param <T> the result of the work
+   * @param <E> the checked exception of the work
+   * @param key the key to lock
+   * @param work the work
+   * @return what the work returns
+   * @throws E if the work fails
+   * @throws InterruptedException if the thread is interrupted by anything but a loss
+   */
+  public <T, E extends Exception> T withLock(String key, ValueWork<T, E> work)
+      throws E, InterruptedException {
+    return withLock(key, LockOptions.defaults(), work);
+  }
+
+  /**
+   * Waits for a key, runs the work, and releases the key. The work runs on the current thread,
+   * which a loss {@linkplain Lease#interruptOnLoss interrupts}.
+   *
+   * @param <T> the result of the work
+   * @param <E> the checked exception of the work
+   * @param key the key to lock
+   * @param options the options of {@link #lock(String, LockOptions)}
+   * @param work the work, which must begin and commit its own transactions
+   * @return what the work returns
+   * @throws E if the work fails
+   * @throws HeldException if the key is still busy after the wait
+   * @throws LostException if the lease was lost; its cause is the work's own exception, if any
+   * @throws InterruptedException if the thread is interrupted by anything but a loss
+   */
+  public <T, E extends Exception> T withLock(String key, LockOptions options, ValueWork<T, E> work)
+      throws E, InterruptedException {
+    requireNonNull(work, "work");
+    Lease lease = lock(key, options);
+
+    T result = runOrClose(lease, work);
+    lease.close();
+    return result;
+  }
+
+  /**
    * Acquires a key unless somebody holds it. If the holder seems to have died, this waits for up to
    * two ttls plus the policy's lock delay.
    *
@@ -174,8 +215,9 @@ public final class PawlClient {
    * this waits, and takes over if that run fails.
    *
    * <p>The work runs on the current thread, which a loss {@linkplain Lease#interruptOnLoss
-   * interrupts}. The run is marked as done only if the work returns and the lease was not lost. If
-   * the process dies between the work and the mark, the work runs again.
+   * interrupts}. The run is marked as done only if the work returns, the lease was not lost, and
+   * the thread is not interrupted. If the process dies between the work and the mark, the work runs
+   * again.
    *
    * @param <E> the checked exception of the work
    * @param key the name of the job
@@ -198,19 +240,18 @@ public final class PawlClient {
     }
 
     JobRun run = started.get();
-    try {
-      work.run(run.interruptOnLoss());
-    } catch (Throwable failure) {
-      try {
-        run.close();
-      } catch (LostException lost) {
-        if (!(failure instanceof Error)) {
-          lost.initCause(failure);
-          throw lost;
-        }
-        failure.addSuppressed(lost);
-      }
-      throw failure;
+    PawlClient.<Void, E>runOrClose(
+        run,
+        lease -> {
+          work.run(lease);
+          return null;
+        });
+
+    // The work may have returned early because of the interrupt.
+    if (Thread.currentThread().isInterrupted()) {
+      run.close();
+      Thread.interrupted();
+      throw new InterruptedException("the run of " + key + " is not marked, and may run again");
     }
 
     run.markDone();
@@ -285,6 +326,15 @@ public final class PawlClient {
     return transport.holder(policyOf(options), requireNonNull(key, "key"));
   }
 
+  /**
+   * Closes the idle connections. Leases are not affected, and the client remains usable. The thread
+   * that reads the connections ends with the last one.
+   */
+  @Override
+  public void close() {
+    transport.closeIdleConnections();
+  }
+
   @Override
   public String toString() {
     return "PawlClient[" + transport + ", policy=" + policy + "]";
@@ -293,6 +343,25 @@ public final class PawlClient {
   private Lease acquire(Collection<String> keys, LockOptions options) throws InterruptedException {
     var request = new AcquireRequest(policyOf(options), List.copyOf(keys), options, false);
     return new Lease(acquirer.acquire(request).orElseThrow());
+  }
+
+  /** Runs the work, and closes the lease if it fails. A loss then takes precedence. */
+  private static <T, E extends Exception> T runOrClose(Lease lease, ValueWork<T, E> work)
+      throws E, InterruptedException {
+    try {
+      return work.run(lease.interruptOnLoss());
+    } catch (Throwable failure) {
+      try {
+        lease.close();
+      } catch (LostException lost) {
+        if (!(failure instanceof Error)) {
+          lost.initCause(failure);
+          throw lost;
+        }
+        failure.addSuppressed(lost);
+      }
+      throw failure;
+    }
   }
 
   private Lease campaign(String key, LockOptions options) throws InterruptedException {
@@ -330,7 +399,8 @@ public final class PawlClient {
     /**
      * Sets the sidecar's address. The default is {@code PAWL_URL}, or else port 4600 of this host.
      *
-     * @param url {@code http://HOST:PORT}, or {@code memory:} for {@link MemorySidecar#shared}
+     * @param url {@code http://HOST:PORT}, {@code unix:/PATH}, or {@code memory:} for {@link
+     *     MemorySidecar#shared}
      * @return this builder
      */
     public Builder url(String url) {
@@ -387,7 +457,7 @@ public final class PawlClient {
      * Reads the environment, and creates the client.
      *
      * @return a client that has not connected yet, so the sidecar need not be running
-     * @throws InvalidException if the address is invalid, or is a Unix socket
+     * @throws InvalidException if the address is invalid
      */
     public PawlClient build() {
       String address = setting(url, "PAWL_URL").orElse(DEFAULT_URL);

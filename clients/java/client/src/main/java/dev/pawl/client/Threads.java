@@ -8,33 +8,47 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Executor;
 import java.util.concurrent.Future;
+import java.util.concurrent.LinkedTransferQueue;
 import java.util.concurrent.ScheduledThreadPoolExecutor;
-import java.util.concurrent.SynchronousQueue;
 import java.util.concurrent.ThreadFactory;
 import java.util.concurrent.ThreadPoolExecutor;
 import java.util.concurrent.TimeoutException;
 
 /** The threads that all clients share. They are daemons, start on demand, and end when idle. */
 final class Threads {
-  private static final long IDLE_SECONDS = 1;
+  /** How many handlers may block at once before further ones have to wait. */
+  private static final int MAX_HANDLER_THREADS = 64;
 
-  /** Runs the HTTP client's tasks and the application's callbacks. No task waits for another. */
-  static final Executor WORKERS =
-      new ThreadPoolExecutor(
-          0,
-          Integer.MAX_VALUE,
-          IDLE_SECONDS,
-          SECONDS,
-          new SynchronousQueue<>(),
-          daemons("pawl-worker"));
+  private static final long HANDLER_IDLE_SECONDS = 1;
+
+  /** Every lease needs the timer, so its thread outlasts the pauses between them. */
+  private static final long TIMER_IDLE_SECONDS = 60;
+
+  /** Runs the application's loss handlers, and the log. */
+  static final Executor HANDLERS = newHandlerPool();
 
   private static final ScheduledThreadPoolExecutor TIMER = newTimer();
+
+  /** Refuses a task unless a thread is idle, which makes its pool start another one. */
+  private static final class HandOffQueue extends LinkedTransferQueue<Runnable> {
+    private static final long serialVersionUID = 1L;
+
+    @Override
+    public boolean offer(Runnable task) {
+      return tryTransfer(task);
+    }
+  }
 
   private Threads() {}
 
   /** Runs a task after a delay. The task must not block, because all timers share one thread. */
   static Future<?> schedule(Duration delay, Runnable task) {
     return TIMER.schedule(task, delay.toNanos(), NANOSECONDS);
+  }
+
+  /** Runs a task on the timer's thread, where no handler can delay it. It must not block. */
+  static void runSoon(Runnable task) {
+    TIMER.execute(task);
   }
 
   /** Returns the number of pending timers. */
@@ -79,15 +93,28 @@ final class Threads {
     awaitUninterruptibly(new CompletableFuture<>(), time);
   }
 
+  /** Prefers an idle thread to a new one, and a new one to the queue. */
+  private static Executor newHandlerPool() {
+    var queue = new HandOffQueue();
+    return new ThreadPoolExecutor(
+        0,
+        MAX_HANDLER_THREADS,
+        HANDLER_IDLE_SECONDS,
+        SECONDS,
+        queue,
+        daemons("pawl-handler"),
+        (task, pool) -> queue.put(task));
+  }
+
   private static ScheduledThreadPoolExecutor newTimer() {
     var timer = new ScheduledThreadPoolExecutor(1, daemons("pawl-timer"));
     timer.setRemoveOnCancelPolicy(true);
-    timer.setKeepAliveTime(IDLE_SECONDS, SECONDS);
+    timer.setKeepAliveTime(TIMER_IDLE_SECONDS, SECONDS);
     timer.allowCoreThreadTimeOut(true);
     return timer;
   }
 
-  private static ThreadFactory daemons(String name) {
+  static ThreadFactory daemons(String name) {
     return task -> {
       // A shared thread must not keep the context of the caller that happened to start it.
       var thread = new Thread(null, task, name, 0, false);

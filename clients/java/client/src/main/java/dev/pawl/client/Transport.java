@@ -8,4 +8,6 @@ interface Transport {
   LeaseStream newStream(AcquireRequest request);
 
   Optional<Holder> holder(String policy, String key);
+
+  default void closeIdleConnections() {}
 }

@@ -123,7 +123,7 @@ final class Wire {
     if (status == 408 || status == 429 || status >= 500) {
       return new UnavailableException(code, detail);
     }
-    return new InvalidException(code, detail);
+    return new InvalidException(code, detail, text(problem, "field").orElse(null));
   }
 
   static Holder decodeHolder(JsonObject holder) {

@@ -3,6 +3,9 @@ package dev.pawl.client;
 /**
  * The work of a job or a leader. Its thread is interrupted when its lease is lost.
  *
+ * <p><strong>The work must not swallow an interrupt.</strong> It has to throw, or return with the
+ * thread still interrupted. Otherwise a job that has stopped early is marked as done.
+ *
  * @param <E> the checked exception that the work may throw
  */
 @FunctionalInterface

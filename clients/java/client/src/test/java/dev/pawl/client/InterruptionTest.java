@@ -58,6 +58,24 @@ class InterruptionTest {
   }
 
   @Test
+  void handlersThatBlockDelayNoInterrupt() throws Exception {
+    var mayReturn = new CompletableFuture<Void>();
+    Lease lease = pawl.lock("k");
+    for (int i = 0; i < 100; i++) {
+      lease.onLost(lost -> mayReturn.join());
+    }
+
+    lease.interruptOnLoss();
+    sidecar.lose("k");
+    try {
+      assertThatThrownBy(() -> Thread.sleep(10_000)).isInstanceOf(InterruptedException.class);
+    } finally {
+      mayReturn.complete(null);
+    }
+    assertThatThrownBy(lease::close).isInstanceOf(LostException.class);
+  }
+
+  @Test
   void anInterruptFromBeforeTheLossIsKept() {
     var interrupter = new Interrupter();
     Thread.currentThread().interrupt();

@@ -7,7 +7,9 @@ import com.google.gson.JsonObject;
 import java.time.Duration;
 import java.time.Instant;
 import java.time.temporal.ChronoUnit;
+import java.util.ArrayList;
 import java.util.List;
+import java.util.logging.Logger;
 import org.junit.jupiter.api.Test;
 
 /** What the Java client adds to the contract of all clients. */
@@ -26,6 +28,50 @@ class PawlClientTest {
         .isInstanceOf(InvalidException.class);
     assertThatThrownBy(() -> pawl.lead("k", DEFAULTS.withShared(true), lease -> {}))
         .isInstanceOf(InvalidException.class);
+  }
+
+  @Test
+  void withLockReturnsTheValueAndReleasesTheKey() throws Exception {
+    boolean wasBusy = pawl.withLock("k", lease -> pawl.tryLock("k").isEmpty());
+
+    assertThat(wasBusy).isTrue();
+    pawl.lock("k", Duration.ZERO).close();
+  }
+
+  @Test
+  void withLockReportsALossInsteadOfTheValue() {
+    ValueWork<Integer, RuntimeException> work =
+        lease -> {
+          sidecar.lose("k");
+          return 42;
+        };
+
+    assertThatThrownBy(() -> pawl.withLock("k", work)).isInstanceOf(LostException.class);
+    assertThat(Thread.interrupted()).isFalse();
+  }
+
+  @Test
+  void aThreadThatWaitsForItsOwnKeyIsWarned() throws Exception {
+    var warnings = new ArrayList<String>();
+    Logger log = Logger.getLogger(OwnLeases.class.getName());
+    log.setFilter(entry -> !warnings.add(entry.getMessage()));
+    LockOptions brief = DEFAULTS.withWait(Duration.ofMillis(10));
+
+    pawl.lock("released").close();
+    pawl.lock("released").close();
+    for (LockOptions options : List.of(brief.withShared(true), brief.withPermits(2))) {
+      Lease first = pawl.lock("several", options);
+      pawl.lock("several", options).close();
+      first.close();
+    }
+    Lease own = pawl.lock("own");
+    assertThat(pawl.tryLock("own")).isEmpty();
+    assertThat(warnings).isEmpty();
+
+    assertThatThrownBy(() -> pawl.lock("own", brief)).isInstanceOf(HeldException.class);
+    assertThat(warnings).singleElement().asString().contains("own, which it holds itself");
+    own.close();
+    log.setFilter(null);
   }
 
   @Test

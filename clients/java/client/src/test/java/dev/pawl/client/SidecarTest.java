@@ -5,6 +5,7 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import dev.pawl.testsupport.Server;
 import dev.pawl.testsupport.Sidecar;
+import java.lang.management.ManagementFactory;
 import java.net.InetSocketAddress;
 import java.net.ProxySelector;
 import java.net.Socket;
@@ -24,7 +25,8 @@ class SidecarTest {
   static void start(@TempDir Path directory) throws Exception {
     sidecar =
         Sidecar.start(
-            directory, "{\"backend\": {\"memory\": {}}, \"sidecar\": {\"auth\": \"Token\"}}");
+            directory,
+            "{\"backend\": {\"memory\": {}}, \"sidecar\": {\"auth\": \"Token\"}, \"lease\": {\"lockDelay\": \"1m\"}}");
     pawl = newClient();
   }
 
@@ -34,11 +36,24 @@ class SidecarTest {
   }
 
   @Test
-  void aThreadThatIsInterruptedStillMarksItsRun() throws Exception {
-    pawl.once("interrupted", "today", lease -> Thread.currentThread().interrupt());
+  void aJobThatReturnsBecauseOfAnInterruptIsReleasedButNotMarked() throws Exception {
+    assertThatThrownBy(() -> pawl.once("job", "today", lease -> Thread.currentThread().interrupt()))
+        .isInstanceOf(InterruptedException.class);
 
-    assertThat(Thread.interrupted()).isTrue();
-    assertThat(pawl.once("interrupted", "today", lease -> {})).isFalse();
+    assertThat(Thread.interrupted()).isFalse();
+    LockOptions options = LockOptions.defaults().withOccurrence("today").withWait(Duration.ZERO);
+    assertThat(pawl.once("job", options, lease -> {})).isTrue();
+  }
+
+  @Test
+  void aShortLockStartsNoThread() throws Exception {
+    pawl.lock("short").close();
+    long before = ManagementFactory.getThreadMXBean().getTotalStartedThreadCount();
+
+    for (int i = 0; i < 100; i++) {
+      pawl.withLock("short", Lease::token);
+    }
+    assertThat(ManagementFactory.getThreadMXBean().getTotalStartedThreadCount()).isEqualTo(before);
   }
 
   @Test

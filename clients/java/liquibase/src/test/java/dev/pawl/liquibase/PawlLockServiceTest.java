@@ -1,13 +1,14 @@
 package dev.pawl.liquibase;
 
-import static dev.pawl.liquibase.Postgres.query;
 import static dev.pawl.testsupport.Conditions.waitUntil;
+import static dev.pawl.testsupport.Postgres.query;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import dev.pawl.client.Lease;
 import dev.pawl.client.MemorySidecar;
 import dev.pawl.client.PawlClient;
+import dev.pawl.testsupport.Postgres;
 import dev.pawl.testsupport.Sidecar;
 import java.io.IOException;
 import java.nio.file.Files;

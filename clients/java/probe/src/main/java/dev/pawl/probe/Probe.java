@@ -12,6 +12,7 @@ import java.io.BufferedReader;
 import java.io.IOException;
 import java.io.InputStreamReader;
 import java.io.PrintStream;
+import java.nio.channels.SocketChannel;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
@@ -58,6 +59,9 @@ public final class Probe {
    */
   public static void main(String[] arguments) throws IOException {
     logEverything();
+    // The JDK keeps a socket of its own after its first channel, which is not the client's.
+    SocketChannel.open().close();
+
     var probe = new Probe();
     var input = new BufferedReader(new InputStreamReader(System.in, UTF_8));
 
@@ -90,6 +94,7 @@ public final class Probe {
 
     switch (command.get("op").getAsString()) {
       case "client" -> client = Protocol.client(command);
+      case "close" -> client.close();
       case "lock" ->
           result = watch(call, client.lock(Protocol.keys(command), Protocol.options(command)));
       case "tryLock" ->

@@ -84,6 +84,7 @@ final class Protocol {
     lease.tokens().forEach(tokens::addProperty);
 
     var grant = new JsonObject();
+    grant.addProperty("token", lease.token());
     grant.add("tokens", tokens);
     lease.permit().ifPresent(permit -> grant.addProperty("permit", permit));
     grant.addProperty("text", lease.toString());

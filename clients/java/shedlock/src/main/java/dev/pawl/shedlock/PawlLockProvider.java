@@ -17,7 +17,6 @@ import java.util.Map;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
-import net.javacrumbs.shedlock.core.AbstractSimpleLock;
 import net.javacrumbs.shedlock.core.ClockProvider;
 import net.javacrumbs.shedlock.core.ExtensibleLockProvider;
 import net.javacrumbs.shedlock.core.LockConfiguration;
@@ -34,8 +33,12 @@ import net.javacrumbs.shedlock.support.LockException;
  *       days. A JVM that dies during the task leaves no mark, so the task can run again sooner.
  * </ul>
  *
- * <p>ShedLock cannot tell a task that its lock is lost. A task that needs to know, or needs its
- * fencing token, asks for its {@link #lease}.
+ * <p>Unless the options have a ttl, it is one minute, or less if {@code lockAtMostFor} or the
+ * policy's {@code lease.maxTtl} is less.
+ *
+ * <p>A loss interrupts the thread that took the lock, unless the cause is {@code lockAtMostFor}.
+ * Unlocking on that thread clears the interrupt. A task that needs its fencing token, or has to
+ * know of every loss, asks for its {@link #lease}.
  */
 public final class PawlLockProvider implements ExtensibleLockProvider {
   private static final System.Logger LOG = System.getLogger(PawlLockProvider.class.getName());
@@ -51,8 +54,12 @@ public final class PawlLockProvider implements ExtensibleLockProvider {
 
   private static final Duration MIN_KEEP = Duration.ofMillis(1);
 
+  /** Most tasks watch no signal, so a lease has to outlast a short outage of the backend. */
+  private static final Duration DEFAULT_TTL = Duration.ofMinutes(1);
+
   private final PawlClient client;
   private final LockOptions options;
+  private final boolean interrupts;
   private final Map<String, Lease> leases = new ConcurrentHashMap<>();
 
   /**
@@ -71,8 +78,23 @@ public final class PawlLockProvider implements ExtensibleLockProvider {
    * @param options the policy, owner, ttl and margin of all locks
    */
   public PawlLockProvider(PawlClient client, LockOptions options) {
+    this(client, options, true);
+  }
+
+  private PawlLockProvider(PawlClient client, LockOptions options, boolean interrupts) {
     this.client = requireNonNull(client, "client");
     this.options = options.withSkipIfHeld(true);
+    this.interrupts = interrupts;
+  }
+
+  /**
+   * Returns a provider that never interrupts. Use it if a task does not run on the thread that
+   * locks and unlocks.
+   *
+   * @return a new provider with the same client and options
+   */
+  public PawlLockProvider withoutInterrupts() {
+    return new PawlLockProvider(client, options, false);
   }
 
   /**
@@ -83,9 +105,11 @@ public final class PawlLockProvider implements ExtensibleLockProvider {
   @Override
   public Optional<SimpleLock> lock(LockConfiguration configuration) {
     String name = configuration.getName();
+    Duration maxHold = max(configuration.getLockAtMostFor(), MIN_MAX_HOLD);
     LockOptions runOptions =
         options
-            .withMaxHold(max(configuration.getLockAtMostFor(), MIN_MAX_HOLD))
+            .withMaxHold(maxHold)
+            .withPreferredTtl(maxHold.compareTo(DEFAULT_TTL) < 0 ? maxHold : DEFAULT_TTL)
             .withKeep(max(configuration.getLockAtLeastFor(), MIN_KEEP));
 
     long requestedAt = System.nanoTime();
@@ -129,7 +153,11 @@ public final class PawlLockProvider implements ExtensibleLockProvider {
     }
 
     leases.put(name, run);
-    return Optional.of(new PawlLock(configuration, run, requestedAt));
+    var lock = new PawlLock(configuration, run, requestedAt);
+    if (interrupts) {
+      run.interruptOnEarlyLoss();
+    }
+    return Optional.of(lock);
   }
 
   private static Duration max(Duration first, Duration second) {
@@ -146,8 +174,12 @@ public final class PawlLockProvider implements ExtensibleLockProvider {
    *
    * <p>A timer ends it at {@code lockAtMostFor}, which may be shorter than any lease. The lease's
    * {@code maxHold} does the same for a JVM that is stopped.
+   *
+   * <p>Unlike ShedLock's base class, it can be unlocked after an extension has failed. Only that
+   * takes the interrupt of a loss off the scheduler's thread.
    */
-  private final class PawlLock extends AbstractSimpleLock {
+  private final class PawlLock implements SimpleLock {
+    private final LockConfiguration lockConfiguration;
     private final JobRun run;
 
     /** Precedes the grant, from which {@code maxHold} counts. */
@@ -156,8 +188,10 @@ public final class PawlLockProvider implements ExtensibleLockProvider {
     /** Completes with true at {@code lockAtMostFor}, unless an unlock or extension comes first. */
     private final CompletableFuture<Boolean> hasExpired = new CompletableFuture<>();
 
+    private volatile boolean isValid = true;
+
     PawlLock(LockConfiguration configuration, JobRun run, long requestedAt) {
-      super(configuration);
+      this.lockConfiguration = configuration;
       this.run = run;
       this.requestedAt = requestedAt;
 
@@ -176,13 +210,33 @@ public final class PawlLockProvider implements ExtensibleLockProvider {
     }
 
     @Override
-    protected void doUnlock() {
+    public void unlock() {
+      requireValid();
+      isValid = false;
+
       hasExpired.complete(false);
       release(timeUntil(lockConfiguration.getLockAtLeastUntil()));
     }
 
     @Override
-    protected Optional<SimpleLock> doExtend(LockConfiguration next) {
+    public Optional<SimpleLock> extend(Duration lockAtMostFor, Duration lockAtLeastFor) {
+      requireValid();
+      String name = lockConfiguration.getName();
+
+      Optional<SimpleLock> extended =
+          extendTo(new LockConfiguration(ClockProvider.now(), name, lockAtMostFor, lockAtLeastFor));
+      isValid = extended.isEmpty();
+      return extended;
+    }
+
+    private void requireValid() {
+      if (!isValid) {
+        throw new IllegalStateException(
+            "the lock " + lockConfiguration.getName() + " was already unlocked or extended");
+      }
+    }
+
+    private Optional<SimpleLock> extendTo(LockConfiguration next) {
       if (timeUntil(lockConfiguration.getLockAtMostUntil()).isZero()) {
         expire();
         return Optional.empty();
@@ -192,7 +246,7 @@ public final class PawlLockProvider implements ExtensibleLockProvider {
         Duration heldFor = Duration.ofNanos(System.nanoTime() - requestedAt);
         run.setMaxHold(heldFor.plus(max(next.getLockAtMostFor(), MIN_MAX_HOLD)));
       } catch (LostException lost) {
-        // ShedLock never unlocks after this. The task still runs, so the timer closes the lease.
+        // The task still runs, so only its unlock or the timer closes the lease.
         return Optional.empty();
       } catch (PawlException error) {
         throw new LockException(

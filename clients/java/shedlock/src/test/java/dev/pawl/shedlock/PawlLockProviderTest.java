@@ -20,7 +20,9 @@ import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.atomic.AtomicInteger;
+import net.javacrumbs.shedlock.core.DefaultLockingTaskExecutor;
 import net.javacrumbs.shedlock.core.ExtensibleLockProvider;
+import net.javacrumbs.shedlock.core.LockExtender;
 import net.javacrumbs.shedlock.core.SimpleLock;
 import net.javacrumbs.shedlock.support.LockException;
 import net.javacrumbs.shedlock.test.support.AbstractExtensibleLockProviderIntegrationTest;
@@ -28,20 +30,25 @@ import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.CsvSource;
+import org.junit.jupiter.params.provider.ValueSource;
 
 /** ShedLock's own suite, and more. Calls alternate between two sidecars with a default policy. */
 class PawlLockProviderTest extends AbstractExtensibleLockProviderIntegrationTest {
   private static final List<AutoCloseable> SERVERS = new ArrayList<>();
   private static final List<PawlClient> CLIENTS = new ArrayList<>();
+  private static Server redis;
 
   private final AtomicInteger turn = new AtomicInteger();
 
   @BeforeAll
   static void start(@TempDir Path directory) throws Exception {
     Path socket = directory.resolve("redis.sock");
-    List<String> redis =
+    List<String> command =
         List.of("redis-server", "--port", "0", "--unixsocket", socket.toString(), "--save", "");
-    SERVERS.add(Server.start(directory, redis, () -> Files.exists(socket)));
+    redis = Server.start(directory, command, () -> Files.exists(socket));
+    SERVERS.add(redis);
 
     for (int i = 0; i < 2; i++) {
       Sidecar sidecar =
@@ -116,15 +123,112 @@ class PawlLockProviderTest extends AbstractExtensibleLockProviderIntegrationTest
   @Test
   void aTaskLearnsOfALossThroughItsLease() {
     var sidecar = new MemorySidecar();
-    var provider = new PawlLockProvider(PawlClient.builder().sidecar(sidecar).build());
+    var provider =
+        new PawlLockProvider(PawlClient.builder().sidecar(sidecar).build()).withoutInterrupts();
     SimpleLock lock = provider.lock(lockConfig("report")).orElseThrow();
 
     sidecar.lose("shedlock/report");
     assertThatThrownBy(provider.lease("report").orElseThrow()::check)
         .isInstanceOf(LostException.class);
+    sleepFor(Duration.ofMillis(200));
+    assertThat(Thread.interrupted()).isFalse();
 
     lock.unlock();
     assertThat(provider.lease("report")).isEmpty();
+  }
+
+  @Test
+  void aTaskSurvivesARedisThatIsFrozenForTwelveSeconds() throws Exception {
+    var provider = new PawlLockProvider(CLIENTS.get(0));
+    var configuration = lockConfig("frozen", Duration.ofMinutes(10), Duration.ZERO);
+    SimpleLock lock = provider.lock(configuration).orElseThrow();
+
+    redis.signal("STOP");
+    try {
+      Thread.sleep(12_000);
+    } finally {
+      redis.signal("CONT");
+    }
+
+    assertThat(new PawlLockProvider(CLIENTS.get(1)).lock(configuration)).isEmpty();
+    provider.lease("frozen").orElseThrow().check();
+    lock.unlock();
+  }
+
+  /** The columns are maxTtl, lockAtMostFor, the user's ttl and the expected one, in seconds. */
+  @ParameterizedTest
+  @CsvSource({"300, 600, , 60", "25, 600, , 25", "60, 20, , 20", "4, 600, , 3", "60, 600, 7, 7"})
+  void theTtlIsOneMinuteOrLess(
+      int maxTtl, int atMost, Integer ttl, int expected, @TempDir Path directory) throws Exception {
+    String spec = "{'backend': {'memory': {}}, 'lease': {'ttl': '3s', 'maxTtl': '%ds'}}";
+    LockOptions options = LockOptions.defaults();
+
+    try (Sidecar sidecar = Sidecar.start(directory, spec.formatted(maxTtl).replace('\'', '"'))) {
+      var provider =
+          new PawlLockProvider(
+              PawlClient.builder().url(sidecar.url()).build(),
+              ttl == null ? options : options.withTtl(Duration.ofSeconds(ttl)));
+      SimpleLock lock =
+          provider.lock(lockConfig("k", Duration.ofSeconds(atMost), Duration.ZERO)).orElseThrow();
+
+      assertThat(provider.lease("k").orElseThrow().remaining())
+          .isBetween(Duration.ofSeconds(expected - 2), Duration.ofSeconds(expected));
+      lock.unlock();
+    }
+  }
+
+  @ParameterizedTest
+  @ValueSource(strings = {"returns", "failsToExtend", "outlastsLockAtMostFor"})
+  void aLossInterruptsTheTaskButNotTheSchedulerAfterIt(String behaviour) throws Exception {
+    var sidecar = new MemorySidecar();
+    var provider = new PawlLockProvider(PawlClient.builder().sidecar(sidecar).build());
+    Runnable task =
+        () -> {
+          sidecar.lose("shedlock/report");
+          assertThatThrownBy(() -> Thread.sleep(60_000)).isInstanceOf(InterruptedException.class);
+
+          if (behaviour.equals("failsToExtend")) {
+            assertThatThrownBy(
+                    () -> LockExtender.extendActiveLock(Duration.ofMinutes(1), Duration.ZERO))
+                .isInstanceOf(LockExtender.LockCanNotBeExtendedException.class);
+          } else if (behaviour.equals("outlastsLockAtMostFor")) {
+            sleepFor(Duration.ofMillis(2500));
+          }
+          Thread.currentThread().interrupt();
+        };
+
+    var configuration = lockConfig("report", Duration.ofSeconds(2), Duration.ZERO);
+    new DefaultLockingTaskExecutor(provider).executeWithLock(task, configuration);
+    assertThat(Thread.interrupted()).isFalse();
+  }
+
+  /** With the long margin, the signal comes from the sidecar's deadline instead of the timer. */
+  @ParameterizedTest
+  @ValueSource(ints = {500, 2400})
+  void lockAtMostForDoesNotInterruptTheTask(int marginMs) throws Exception {
+    LockOptions options =
+        LockOptions.defaults()
+            .withTtl(Duration.ofSeconds(6))
+            .withMargin(Duration.ofMillis(marginMs));
+    var provider = new PawlLockProvider(CLIENTS.get(0), options);
+    var configuration = lockConfig("slow" + marginMs, Duration.ofSeconds(5), Duration.ZERO);
+    SimpleLock lock = provider.lock(configuration).orElseThrow();
+    Lease lease = provider.lease(configuration.getName()).orElseThrow();
+
+    Thread.sleep(5200);
+    assertThat(lease.isHeld()).isFalse();
+    lock.unlock();
+  }
+
+  @Test
+  void lockAtLeastForAlsoHoldsForATaskThatWasInterruptedByOthers() {
+    Duration time = Duration.ofMinutes(1);
+    SimpleLock lock = getLockProvider().lock(lockConfig("interrupted", time, time)).orElseThrow();
+
+    Thread.currentThread().interrupt();
+    lock.unlock();
+    assertThat(Thread.interrupted()).isTrue();
+    assertLocked("interrupted");
   }
 
   @Test

@@ -50,6 +50,14 @@ public final class Server implements AutoCloseable {
     return reservation;
   }
 
+  /** Sends a signal, such as {@code STOP}. */
+  public void signal(String name) throws Exception {
+    var kill = new ProcessBuilder("sh", "-c", "kill -s " + name + " " + process.pid());
+    if (kill.start().waitFor() != 0) {
+      throw new AssertionError("cannot send the signal " + name);
+    }
+  }
+
   /** Asks the server to shut down, and kills it if it has not done so after ten seconds. */
   @Override
   public void close() {

@@ -1,9 +1,7 @@
-package dev.pawl.liquibase;
+package dev.pawl.testsupport;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
-import static org.assertj.core.api.Assertions.assertThat;
 
-import dev.pawl.testsupport.Server;
 import java.net.Socket;
 import java.nio.file.Files;
 import java.nio.file.Path;
@@ -17,8 +15,8 @@ import java.util.List;
 import java.util.stream.Stream;
 
 /** Debian's Postgres, on a free loopback port. */
-record Postgres(Server server, int port) implements AutoCloseable {
-  static Postgres start(Path directory) throws Exception {
+public record Postgres(Server server, int port) implements AutoCloseable {
+  public static Postgres start(Path directory) throws Exception {
     Path programs;
     try (Stream<Path> versions = Files.list(Path.of("/usr/lib/postgresql"))) {
       programs = versions.max(Comparator.naturalOrder()).orElseThrow().resolve("bin");
@@ -32,7 +30,9 @@ record Postgres(Server server, int port) implements AutoCloseable {
             .redirectErrorStream(true)
             .start();
     String output = new String(initdb.getInputStream().readAllBytes(), UTF_8);
-    assertThat(initdb.waitFor()).as(output).isZero();
+    if (initdb.waitFor() != 0) {
+      throw new AssertionError(output);
+    }
 
     try (Socket reservation = Server.reservePort()) {
       int port = reservation.getLocalPort();
@@ -49,7 +49,7 @@ record Postgres(Server server, int port) implements AutoCloseable {
   }
 
   /** Creates an empty database, and returns its JDBC URL. */
-  String createDatabase(String name) throws SQLException {
+  public String createDatabase(String name) throws SQLException {
     try (Connection connection = DriverManager.getConnection(url(port, "postgres"))) {
       query(connection, "CREATE DATABASE " + name);
     }
@@ -57,7 +57,7 @@ record Postgres(Server server, int port) implements AutoCloseable {
   }
 
   /** Runs a statement, and returns the first column of its rows. */
-  static List<String> query(Connection connection, String sql) throws SQLException {
+  public static List<String> query(Connection connection, String sql) throws SQLException {
     try (var statement = connection.createStatement()) {
       var values = new ArrayList<String>();
       if (statement.execute(sql)) {

@@ -1,0 +1,56 @@
+package dev.pawl.client;
+
+import java.io.IOException;
+import java.net.InetAddress;
+import java.net.InetSocketAddress;
+import java.net.SocketAddress;
+import java.util.concurrent.BlockingDeque;
+import java.util.concurrent.LinkedBlockingDeque;
+
+/** Opens connections, and keeps idle ones for reuse. */
+final class ConnectionPool {
+  private static final int MAX_IDLE_CONNECTIONS = 256;
+
+  private final SocketAddress address;
+  private final BlockingDeque<Connection> idle = new LinkedBlockingDeque<>(MAX_IDLE_CONNECTIONS);
+
+  /** Takes the path of a Unix socket, or a host that is resolved for each connection. */
+  ConnectionPool(SocketAddress address) {
+    this.address = address;
+  }
+
+  /** Returns an idle connection, or else a new one. */
+  Connection take(Moment giveUpAt) throws IOException {
+    for (Connection found = idle.pollLast(); found != null; found = idle.pollLast()) {
+      if (found.isUsable()) {
+        return found;
+      }
+    }
+
+    if (!(address instanceof InetSocketAddress named)) {
+      return Connection.open(address, giveUpAt, this::keep);
+    }
+
+    IOException failure = null;
+    for (InetAddress host : InetAddress.getAllByName(named.getHostString())) {
+      try {
+        return Connection.open(new InetSocketAddress(host, named.getPort()), giveUpAt, this::keep);
+      } catch (IOException error) {
+        failure = error;
+      }
+    }
+    throw failure;
+  }
+
+  void closeIdle() {
+    for (Connection found = idle.pollLast(); found != null; found = idle.pollLast()) {
+      found.close();
+    }
+  }
+
+  private void keep(Connection connection) {
+    if (!idle.offerLast(connection)) {
+      connection.close();
+    }
+  }
+}

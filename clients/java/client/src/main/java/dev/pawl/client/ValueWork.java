@@ -1,0 +1,20 @@
+package dev.pawl.client;
+
+/**
+ * Work that has a result. Its thread is interrupted when its lease is lost.
+ *
+ * @param <T> the result
+ * @param <E> the checked exception that the work may throw
+ */
+@FunctionalInterface
+public interface ValueWork<T, E extends Exception> {
+  /**
+   * Does the work.
+   *
+   * @param lease the lease that protects the work, which the client releases afterwards
+   * @return the result, which may be null
+   * @throws E if the work fails
+   * @throws InterruptedException if the work stops because its thread was interrupted
+   */
+  T run(Lease lease) throws E, InterruptedException;
+}

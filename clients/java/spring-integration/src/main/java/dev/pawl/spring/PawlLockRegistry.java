@@ -1,0 +1,181 @@
+package dev.pawl.spring;
+
+import static java.util.Objects.requireNonNull;
+
+import dev.pawl.client.HeldException;
+import dev.pawl.client.Lease;
+import dev.pawl.client.LockOptions;
+import dev.pawl.client.LostException;
+import dev.pawl.client.PawlClient;
+import dev.pawl.client.PawlException;
+import java.time.Duration;
+import java.time.temporal.ChronoUnit;
+import java.util.ConcurrentModificationException;
+import java.util.Map;
+import java.util.Optional;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.locks.Condition;
+import java.util.concurrent.locks.Lock;
+import org.springframework.dao.CannotAcquireLockException;
+import org.springframework.integration.support.locks.LockRegistry;
+
+/**
+ * Provides Spring Integration's locks through Pawl. The key of a lock is the text of its object.
+ *
+ * <p>As in Spring's own registries, a lock belongs to a thread and is re-entrant. Acquiring fails
+ * with a {@link CannotAcquireLockException} if Pawl is unavailable, or if the thread enters a lock
+ * again that it has lost. The last unlock of a lost lock throws a {@link
+ * ConcurrentModificationException}.
+ *
+ * <p>A {@link Lock} has no loss signal. Unless the options have a ttl, it is therefore one minute,
+ * or the policy's {@code lease.maxTtl} if that is less. For the signal and the fencing token, ask
+ * for the {@link #lease}.
+ */
+public final class PawlLockRegistry implements LockRegistry<Lock> {
+  private static final Duration DEFAULT_TTL = Duration.ofMinutes(1);
+  private static final Duration UNLIMITED = ChronoUnit.FOREVER.getDuration();
+
+  private record Owner(Thread thread, String key) {}
+
+  /** A lease, and how many unlocks it takes to release it. */
+  private record Entry(Lease lease, int depth) {}
+
+  private final PawlClient client;
+  private final LockOptions options;
+
+  /** Has only the locks that are held, so nothing needs to expire. */
+  private final Map<Owner, Entry> entries = new ConcurrentHashMap<>();
+
+  /**
+   * Creates a registry that uses the client's policy.
+   *
+   * @param client the client of the sidecar
+   */
+  public PawlLockRegistry(PawlClient client) {
+    this(client, LockOptions.defaults());
+  }
+
+  /**
+   * Creates a registry with options.
+   *
+   * @param client the client of the sidecar
+   * @param options the policy, owner, ttl, maxHold and margin of all locks
+   */
+  public PawlLockRegistry(PawlClient client, LockOptions options) {
+    this.client = requireNonNull(client, "client");
+    this.options = options.withPreferredTtl(DEFAULT_TTL);
+  }
+
+  @Override
+  public Lock obtain(Object lockKey) {
+    return new PawlLock(lockKey.toString());
+  }
+
+  /**
+   * Returns the lease of a lock that the current thread holds. Do not close it.
+   *
+   * @param lockKey the object with which the lock was obtained
+   * @return the lease, or nothing if this thread does not have the lock
+   */
+  public Optional<Lease> lease(Object lockKey) {
+    var owner = new Owner(Thread.currentThread(), lockKey.toString());
+    return Optional.ofNullable(entries.get(owner)).map(Entry::lease);
+  }
+
+  /** All instances with one key are the same lock, because the registry has their state. */
+  private final class PawlLock implements Lock {
+    private final String key;
+
+    PawlLock(String key) {
+      this.key = key;
+    }
+
+    @Override
+    public void lock() {
+      acquireUninterruptibly(UNLIMITED);
+    }
+
+    @Override
+    public void lockInterruptibly() throws InterruptedException {
+      acquire(UNLIMITED);
+    }
+
+    @Override
+    public boolean tryLock() {
+      return acquireUninterruptibly(Duration.ZERO);
+    }
+
+    @Override
+    public boolean tryLock(long time, TimeUnit unit) throws InterruptedException {
+      return acquire(Duration.ofNanos(Math.max(0, unit.toNanos(time))));
+    }
+
+    @Override
+    public void unlock() {
+      var owner = new Owner(Thread.currentThread(), key);
+      Entry entry = entries.remove(owner);
+      if (entry == null) {
+        throw new IllegalMonitorStateException("this thread does not hold " + key);
+      }
+      if (entry.depth > 1) {
+        entries.put(owner, new Entry(entry.lease, entry.depth - 1));
+        return;
+      }
+
+      try {
+        entry.lease.close();
+      } catch (LostException lost) {
+        throw new ConcurrentModificationException(lost.getMessage(), lost);
+      }
+    }
+
+    @Override
+    public Condition newCondition() {
+      throw new UnsupportedOperationException("a distributed lock has no conditions");
+    }
+
+    private boolean acquire(Duration wait) throws InterruptedException {
+      if (Thread.interrupted()) {
+        throw new InterruptedException();
+      }
+      var owner = new Owner(Thread.currentThread(), key);
+      Entry entry = entries.get(owner);
+
+      try {
+        if (entry == null) {
+          entries.put(owner, new Entry(client.lock(key, options.withWait(wait)), 1));
+        } else {
+          // Spring's leader election enters its lock again to find out whether it still leads.
+          entry.lease.check();
+          entries.put(owner, new Entry(entry.lease, entry.depth + 1));
+        }
+        return true;
+      } catch (PawlException error) {
+        // A caller without a limit ignores the result, so it must never get false.
+        if (error instanceof HeldException && !wait.equals(UNLIMITED)) {
+          return false;
+        }
+        throw new CannotAcquireLockException(
+            "cannot lock " + key + ": " + error.getMessage(), error);
+      }
+    }
+
+    private boolean acquireUninterruptibly(Duration wait) {
+      boolean wasInterrupted = false;
+      try {
+        while (true) {
+          try {
+            return acquire(wait);
+          } catch (InterruptedException interrupt) {
+            wasInterrupted = true;
+          }
+        }
+      } finally {
+        if (wasInterrupted) {
+          Thread.currentThread().interrupt();
+        }
+      }
+    }
+  }
+}

@@ -1,0 +1,86 @@
+package dev.pawl.spring;
+
+import static dev.pawl.testsupport.Conditions.waitUntil;
+import static java.util.concurrent.TimeUnit.MILLISECONDS;
+import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
+
+import dev.pawl.client.MemorySidecar;
+import dev.pawl.client.PawlClient;
+import java.time.Duration;
+import java.util.ConcurrentModificationException;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.locks.Lock;
+import org.junit.jupiter.api.Test;
+import org.springframework.dao.CannotAcquireLockException;
+import org.springframework.integration.leader.DefaultCandidate;
+import org.springframework.integration.support.leader.LockRegistryLeaderInitiator;
+
+/** The contract of {@link Lock}, and Spring's own use of it. */
+@SuppressWarnings("LockNotBeforeTry") // The unlocks are under test.
+class PawlLockRegistryTest {
+  private final MemorySidecar sidecar = new MemorySidecar();
+  private final PawlClient pawl = PawlClient.builder().sidecar(sidecar).build();
+  private final PawlLockRegistry registry = new PawlLockRegistry(pawl);
+  private final Lock lock = registry.obtain("k");
+
+  @Test
+  void aLockIsReentrantAndBelongsToItsThread() throws Exception {
+    lock.lock();
+    registry.obtain("k").lockInterruptibly();
+    lock.unlock();
+
+    assertThat(CompletableFuture.supplyAsync(lock::tryLock).get()).isFalse();
+    assertThatThrownBy(CompletableFuture.runAsync(lock::unlock)::get)
+        .hasCauseInstanceOf(IllegalMonitorStateException.class);
+    assertThat(registry.lease("k").orElseThrow().remaining()).isGreaterThan(Duration.ofSeconds(30));
+
+    lock.unlock();
+    assertThat(registry.lease("k")).isEmpty();
+    pawl.lock("k", Duration.ZERO).close();
+  }
+
+  @Test
+  void onlyTheInterruptibleMethodsEndWithAnInterrupt() {
+    Thread.currentThread().interrupt();
+    lock.lock();
+    lock.unlock();
+
+    assertThatThrownBy(lock::lockInterruptibly).isInstanceOf(InterruptedException.class);
+  }
+
+  @Test
+  void anOutageIsNotMistakenForABusyLock() throws Exception {
+    sidecar.hold("k");
+    assertThat(lock.tryLock(10, MILLISECONDS)).isFalse();
+
+    sidecar.fail();
+    assertThatThrownBy(lock::tryLock).isInstanceOf(CannotAcquireLockException.class);
+  }
+
+  @Test
+  void theUnlockReportsALoss() {
+    assertThatThrownBy(() -> registry.executeLocked("k", () -> sidecar.lose("k")))
+        .isInstanceOf(ConcurrentModificationException.class);
+    assertThat(registry.lease("k")).isEmpty();
+  }
+
+  @Test
+  void aLeaderStepsDownAfterALossAndLeadsAgainLater() throws Exception {
+    var initiator = new LockRegistryLeaderInitiator(registry, new DefaultCandidate("a", "role"));
+    initiator.setHeartBeatMillis(50);
+    initiator.start();
+
+    try {
+      waitUntil("it leads", initiator.getContext()::isLeader);
+      sidecar.fail();
+      sidecar.lose("role");
+      waitUntil("it steps down", () -> !initiator.getContext().isLeader());
+
+      sidecar.recover();
+      waitUntil("it leads again", initiator.getContext()::isLeader);
+    } finally {
+      initiator.stop();
+    }
+  }
+}
